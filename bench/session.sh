@@ -1,27 +1,27 @@
-# Servers for scripts that measure: on loopback, on ports of their own and a real disk, and ended with the script,
-# however that ends. To be sourced, by bash, from the top of the project.
+# Starts servers for benchmark scripts, on loopback with dedicated ports and a real disk, and stops them when the script exits for
+# any reason. Source it from bash in the repository root.
 #
-#   start NAME PROGRAM …    in the background; its words go to a file of its name
+#   start NAME PROGRAM …    in the background; output goes to NAME.log
 #   await NAME COMMAND …    until the command succeeds
 #   start_node I N [FLAG…]  node I of a cluster of N, not awaited
 #   start_quorate N [FLAG…] a cluster of N nodes, ready: http 17071…, resp 17271…, cluster 17371…
 #   start_redis [FLAG…]     a Redis on port 16379, listening
 #   stop                    everything, and its data
 #
-# Sets data (a folder that is removed in the end) and pids. QUORATE and BENCH name the programs; unless told otherwise those of
-# target/dist, or of the folder of the profile that PROFILE names.
+# Sets `data` (a temporary directory) and `pids`. QUORATE and BENCH are the binaries; by default they are taken from
+# target/$PROFILE, and PROFILE defaults to dist.
 
 built=${CARGO_TARGET_DIR:-target}/${PROFILE:=dist}
 quorate=${QUORATE:-$built/quorate} bench=${BENCH:-$built/quorate-bench}
-for program in "$quorate" "$bench"; do
-    [[ -x $program ]] || { echo "$program is not there: cargo build --profile $PROFILE --workspace" >&2; exit 1; }
+for binary in "$quorate" "$bench"; do
+    [[ -x $binary ]] || { echo "$binary is not there: cargo build --profile $PROFILE --workspace" >&2; exit 1; }
 done
 # On a real disk: /tmp may be in memory, and then fsync costs nothing.
 data=$(mktemp -d /var/tmp/quorate-bench-XXXXXX)
 host=127.0.0.1
 pids=()
 
-# Ends what was started, waits for it, and removes what it kept.
+# Stops all started processes, waits for them and deletes their data.
 stop() {
     local pid
     for pid in "${pids[@]}"; do kill "$pid" 2>/dev/null || true; done
@@ -52,18 +52,18 @@ await() {
     return 1
 }
 
-# Prints the processor time of all that was started, in hundredths of a second.
-processor_ticks() { for pid in "${pids[@]}"; do cat "/proc/$pid/stat"; done | awk '{ all += $14 + $15 } END { print all + 0 }'; }
+# Prints the total CPU time of all started processes, in hundredths of a second.
+cpu_ticks() { for pid in "${pids[@]}"; do cat "/proc/$pid/stat"; done | awk '{ all += $14 + $15 } END { print all + 0 }'; }
 
 # Whether a port takes connections.
 listens() { (exec 3<>"/dev/tcp/$host/$1"); }
 
-# Whether a node of Quorate is ready. A shell of its own: an `exec` that cannot connect ends the shell it stands in.
+# Whether a Quorate node is ready. Runs in a subshell, because an `exec` that fails to connect exits its shell.
 ready() (
     exec 3<>"/dev/tcp/$host/$1"
     printf 'GET /readyz HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n' >&3
-    read -r answer <&3
-    [[ $answer == *" 200 "* ]]
+    read -r reply <&3
+    [[ $reply == *" 200 "* ]]
 )
 
 start_node() {

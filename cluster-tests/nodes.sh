@@ -1,23 +1,23 @@
-# Real nodes for scripts: started here, and ended with the script, however that ends. To be sourced, by bash.
+# Starts real nodes for test scripts, and kills them when the script exits for any reason. Source it from bash.
 #
-#   form NODES [FLAG…]   starts these nodes, such as "1 2 3", as a new cluster with these flags; returns when all are ready
-#   join NODE            starts another node, which joins the cluster; returns when it is ready
-#   hit NODE             kill -9
-#   stop NODE            SIGTERM; returns when the node has ended
-#   revive NODE          starts a node that was hit or stopped; returns when it is ready
-#   lead NODE GROUP      makes a node the leader of a group
-#   start_redis [FLAG…]  starts a Redis on free_port; returns when it listens
-#   left_out WHY         ends the script with the status that means: not possible here
-#   fetch_packages …     installs Debian packages; fails where that cannot be
+#   start_cluster NODES [FLAG…]  bootstraps a cluster of these nodes, such as "1 2 3", and waits until all are ready
+#   join NODE                    starts another node, which joins the cluster, and waits until it is ready
+#   kill_node NODE               sends SIGKILL
+#   stop NODE                    sends SIGTERM and waits for the node to exit
+#   restart_node NODE            restarts a killed or stopped node and waits until it is ready
+#   make_leader NODE GROUP       transfers the leadership of a group to a node
+#   start_redis [FLAG…]          starts a Redis on `free_port` and waits until it listens
+#   skip REASON                  exits with status 77: a prerequisite is missing
+#   fetch_packages PACKAGE…      installs Debian packages, or fails if that is impossible
 #
-# Sets work (a folder that is removed in the end) and http, resp, resp_cluster (ports on 127.0.0.1, by node).
-# QUORATE_BIN names the program; without it this is built.
+# Sets `work` (a temporary directory) and `http`, `resp`, `resp_cluster` (ports on 127.0.0.1, indexed by node).
+# QUORATE_BIN is the server binary (default: build it).
 
-# The status of a script that could not run here, as in Automake.
-readonly LEFT_OUT=77
+# The exit status of a skipped test, as in Automake.
+readonly EXIT_SKIPPED=77
 # How long a node may take to become ready, and a leadership to move, in tenths of a second.
 readonly READY_TENTHS_MAX=300
-# Ports are below those that the kernel gives to outgoing connections.
+# Ports are chosen below the kernel's ephemeral range.
 readonly PORT_FIRST=12000 PORT_COUNT=18000
 
 nodes_root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
@@ -26,9 +26,9 @@ declare -A http=() peer=() resp=() resp_cluster=() flags=() pids=()
 
 clean_up() {
     local status=$?
-    ((status == 0 || status == LEFT_OUT)) || show_logs
+    ((status == 0 || status == EXIT_SKIPPED)) || show_logs
     local node
-    for node in "${!pids[@]}"; do hit "$node"; done
+    for node in "${!pids[@]}"; do kill_node "$node"; done
     rm -rf "$work"
 }
 trap clean_up EXIT
@@ -42,9 +42,9 @@ show_logs() {
     done
 }
 
-left_out() {
+skip() {
     echo "LEFT OUT: $*"
-    exit "$LEFT_OUT"
+    exit "$EXIT_SKIPPED"
 }
 
 fetch_packages() {
@@ -55,21 +55,21 @@ fetch_packages() {
         "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@"
 } >&2
 
-# The program under test, built if it is not named.
+# Sets QUORATE_BIN, building the server if it is unset.
 find_quorate() {
     [[ -n ${QUORATE_BIN:-} ]] && return
     (cd "$nodes_root" && cargo build --quiet --workspace --bin quorate)
     QUORATE_BIN=${CARGO_TARGET_DIR:-$nodes_root/target}/debug/quorate
 }
 
-is_taken() { (: <"/dev/tcp/127.0.0.1/$1") 2>/dev/null; }
+is_listening() { (: <"/dev/tcp/127.0.0.1/$1") 2>/dev/null; }
 
-# Puts a port that nobody listens on and that was not given before into free_port.
+# Sets `free_port` to an unused port that was not returned before.
 next_port=$((PORT_FIRST + RANDOM % PORT_COUNT))
 find_port() {
     while :; do
         next_port=$((PORT_FIRST + (next_port + 1 - PORT_FIRST) % PORT_COUNT))
-        is_taken "$next_port" || { free_port=$next_port; return; }
+        is_listening "$next_port" || { free_port=$next_port; return; }
     done
 }
 
@@ -80,7 +80,7 @@ find_ports() {
     find_port && resp_cluster[$1]=$free_port
 }
 
-form() {
+start_cluster() {
     local nodes=($1) node
     seeds=""
     shift
@@ -91,7 +91,7 @@ form() {
     done
     for node in "${nodes[@]}"; do
         flags[$node]="--seeds $seeds --bootstrap-expect ${#nodes[@]} $*"
-        # Leaders stay where the script puts them, unless it says otherwise.
+        # Disable rebalancing unless the caller sets it, so that leaders stay where the script puts them.
         [[ $* == *--rebalance* ]] || flags[$node]+=" --rebalance no"
         start "$node"
     done
@@ -110,12 +110,12 @@ start() {
     "$QUORATE_BIN" serve --id "$node" --data-dir "$work/node-$node" --http "127.0.0.1:${http[$node]}" \
         --peer "127.0.0.1:${peer[$node]}" --resp "127.0.0.1:${resp[$node]}" \
         --resp-cluster "127.0.0.1:${resp_cluster[$node]}" ${flags[$node]} \
-        >>"$work/node-$node.log" 2>&1 </dev/null 3>&- 4>&- & # It is to hold no pipe of the script open.
+        >>"$work/node-$node.log" 2>&1 </dev/null 3>&- 4>&- & # The node must not keep the script's pipes open.
     pids[$node]=$!
 }
 
-# Sends a request without a body to a node's HTTP port and prints the first line of the answer.
-ask() {
+# Sends an HTTP request to a node and prints the status line of the response.
+http_request() {
     local node=$1 method=$2 path=$3 body=${4:-} line
     {
         exec 3<>"/dev/tcp/127.0.0.1/${http[$node]}" &&
@@ -127,22 +127,22 @@ ask() {
     echo "$line"
 }
 
-# Asks until the answer is 2xx.
-ask_until_done() {
+# Repeats a request until the status is 2xx.
+request_until_ok() {
     local tenths
     for ((tenths = 0; tenths < READY_TENTHS_MAX; tenths++)); do
-        [[ $(ask "$@") == *" 2"[0-9][0-9]* ]] && return
+        [[ $(http_request "$@") == *" 2"[0-9][0-9]* ]] && return
         sleep 0.1
     done
-    echo "not done in time: $*" >&2
+    echo "timed out: $*" >&2
     return 1
 }
 
-await_ready() { ask_until_done "$1" GET /readyz; }
+await_ready() { request_until_ok "$1" GET /readyz; }
 
-hit() {
+kill_node() {
     kill -9 "${pids[$1]}" 2>/dev/null || true
-    # Without this the shell tells of its death.
+    # Suppresses the shell's "Killed" message.
     wait "${pids[$1]}" 2>/dev/null || true
     unset "pids[$1]"
 }
@@ -152,12 +152,12 @@ stop() {
     unset "pids[$1]"
 }
 
-revive() {
+restart_node() {
     start "$1"
     await_ready "$1"
 }
 
-lead() { ask_until_done "$1" PUT "/v1/cluster/groups/$2/leader" "{\"node\":$1}"; }
+make_leader() { request_until_ok "$1" PUT "/v1/cluster/groups/$2/leader" "{\"node\":$1}"; }
 
 start_redis() {
     find_port
@@ -166,7 +166,7 @@ start_redis() {
     redis-server --port "$free_port" --save '' --dir "$work/$name" "$@" >"$work/$name.log" 2>&1 </dev/null &
     pids[$name]=$!
     for ((tenths = 0; tenths < READY_TENTHS_MAX; tenths++)); do
-        is_taken "$free_port" && return
+        is_listening "$free_port" && return
         sleep 0.1
     done
     echo "not listening in time: $name" >&2

@@ -1,10 +1,10 @@
-# Tokens for the three nodes of compose.yml (docs/tokens.md):
+# Enables authentication for the three nodes of compose.yml (docs/tokens.md):
 #
 #   (umask 077; head -c 32 /dev/urandom | base64 > deploy/root-token)
 #   sudo chown 65532 deploy/root-token           (rootless Podman: podman unshare chown 65532 deploy/root-token)
 #   podman compose -f deploy/compose.yml -f deploy/compose.auth.yml up -d
 #
-# Metrics stay open: Prometheus reads them on the containers' own network.
+# Metrics need no token: Prometheus scrapes them over the internal container network.
 x-auth: &auth
   environment:
     QUORATE_AUTH: "yes"

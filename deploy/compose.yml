@@ -3,9 +3,9 @@
 #   podman compose -f deploy/compose.yml up -d --build      (or docker compose)
 #   quorate status                                          (node 1 is on 127.0.0.1:7070)
 #
-# Everything is published on this machine only, and nothing is encrypted: QUORATE_ALLOW_INSECURE says so to the nodes. To
-# encrypt, make certificates (quorate tls init deploy/certs), mount deploy/certs into each node at /certs, readable for
-# user 65532, and put in its place, for node 1 (names of services are in the certificates):
+# Ports are published on loopback only, and traffic is unencrypted (QUORATE_ALLOW_INSECURE). To enable TLS, create
+# certificates (quorate tls init deploy/certs), mount deploy/certs at /certs in each node, readable by user 65532, and
+# replace QUORATE_ALLOW_INSECURE as shown here for node 1 (the certificates include the service names):
 #
 #   QUORATE_TLS_CERT: /certs/node-1.pem
 #   QUORATE_TLS_KEY: /certs/node-1.key
@@ -25,7 +25,7 @@ x-environment: &environment
   QUORATE_HTTP: "0.0.0.0:7070"
   QUORATE_PEER: "0.0.0.0:7170"
   QUORATE_RESP: "0.0.0.0:7270"
-  # Clients of Redis Cluster are sent to the other nodes' addresses, which this machine cannot reach.
+  # The cluster port would redirect clients to container addresses that the host cannot reach.
   QUORATE_RESP_CLUSTER: none
   QUORATE_SEEDS: node-1:7170,node-2:7170,node-3:7170
   QUORATE_BOOTSTRAP_EXPECT: "3"
@@ -76,7 +76,7 @@ services:
   grafana:
     image: docker.io/grafana/grafana:12.0.0
     restart: unless-stopped
-    # Whoever reaches this port may look; to change anything takes the administrator's password.
+    # Anonymous users have read-only access. Changes require the administrator's password.
     environment: {GF_AUTH_ANONYMOUS_ENABLED: "true", GF_AUTH_ANONYMOUS_ORG_ROLE: Viewer}
     volumes:
       - ./grafana/provisioning:/etc/grafana/provisioning:ro

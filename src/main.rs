@@ -1,5 +1,7 @@
 //! `quorate`: one binary for the server, the demo cluster and the command line.
 
+#![forbid(unsafe_code)]
+
 #[global_allocator]
 static ALLOCATOR: quorate_alloc::Allocator = quorate_alloc::Allocator;
 

@@ -7,11 +7,11 @@ use std::cell::Cell;
 use bytes::Bytes;
 use divan::Bencher;
 use divan::counter::ItemsCount;
-use quorate_node::ring::SlotTable;
-use quorate_state::command::{Command, Condition, Content, Expiry, CommandBatch, BatchBuilder, Set};
 use quorate_base::key::{DEFAULT_NAMESPACE, Key};
-use quorate_state::map::TtlMap;
 use quorate_base::slot::slot_of;
+use quorate_node::ring::SlotTable;
+use quorate_state::command::{BatchBuilder, Command, CommandBatch, Condition, Content, Expiry, Set};
+use quorate_state::map::TtlMap;
 
 /// Keys in the map.
 const KEYS: u64 = 100_000;

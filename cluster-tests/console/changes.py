@@ -1,101 +1,101 @@
-"""Changes of the cluster through the page: each says its plan, and shows how it goes."""
+"""Checks cluster changes made in the console: each shows its plan and its progress."""
 
 
-def check_voter_leaves_and_returns(world):
-    page, person = world.open(view="groups/3")
-    world.nodes[2].leads(3)
-    person.waits_for_row("Groups", "3", lambda cells: cells[1] == "node 3", "led by node 3")
-    person.clicks("Remove voter…")
-    person.chooses("Node", "3")
-    person.sees("It leads the group now, so another voter will lead.")
-    person.sees("A quorum is 2 of 2 voters afterwards (now 2 of 3); no voter may fail")
-    person.clicks("Remove node 3")
-    person.sees("✓ remove-voter")
-    person.clicks("Close")
-    person.waits_for_row("Groups", "3", lambda cells: cells[3] == "1, 2" and cells[1] != "node 3", "voters 1 and 2")
+def check_voter_leaves_and_returns(fixture):
+    page, user = fixture.open(view="groups/3")
+    fixture.nodes[2].make_leader(3)
+    user.wait_for_row("Groups", "3", lambda cells: cells[1] == "node 3", "led by node 3")
+    user.click("Remove voter…")
+    user.select("Node", "3")
+    user.wait_for_text("It is the current leader, so another voter will become leader.")
+    user.wait_for_text("A quorum is 2 of 2 voters afterwards (now 2 of 3); no voter may fail")
+    user.click("Remove node 3")
+    user.wait_for_text("✓ remove-voter")
+    user.click("Close")
+    user.wait_for_row("Groups", "3", lambda cells: cells[3] == "1, 2" and cells[1] != "node 3", "voters 1 and 2")
 
-    person.clicks("Add voter…")
-    person.sees("Node 3 becomes a learner of group 3")
-    person.clicks("Add node 3")
-    person.sees("✓ add-voter")
-    person.clicks("Close")
-    person.waits_for_row("Groups", "3", lambda cells: cells[3] == "1, 2, 3", "three voters again")
-    person.clicks("Add voter…")
-    person.sees("Every node is a voter already.")
-    person.clicks("Close")
+    user.click("Add voter…")
+    user.wait_for_text("Node 3 becomes a learner of group 3")
+    user.click("Add node 3")
+    user.wait_for_text("✓ add-voter")
+    user.click("Close")
+    user.wait_for_row("Groups", "3", lambda cells: cells[3] == "1, 2, 3", "three voters again")
+    user.click("Add voter…")
+    user.wait_for_text("Every node is a voter already.")
+    user.click("Close")
 
-    person.goes_to("operations")
-    cells = person.waits_for_row("Operations", "add-voter", lambda cells: "done" in cells[2], "done")
+    user.navigate("operations")
+    cells = user.wait_for_row("Operations", "add-voter", lambda cells: "done" in cells[2], "done")
     assert cells[1] == "group 3, node 3", cells
-    person.goes_to("overview")
-    person.sees("The voters of group 3 are 1, 2 and 3 now")
+    user.navigate("overview")
+    user.wait_for_text("The voters of group 3 are 1, 2 and 3 now")
 
 
-def check_groups_come_and_go(world):
-    page, person = world.open(view="groups")
-    person.clicks("Add groups…")
-    person.chooses("How many", "2")
-    person.sees("The others give them their share of the slots: 3,276 each.")
-    person.clicks("Add 2 groups")
-    person.sees("✓ add-groups")
-    person.clicks("Close")
+def check_add_and_remove_groups(fixture):
+    page, user = fixture.open(view="groups")
+    user.click("Add groups…")
+    user.select("Number of groups", "2")
+    user.wait_for_text("Slots are redistributed evenly across all groups: 3,276 each.")
+    user.click("Add 2 groups")
+    user.wait_for_text("✓ add-groups")
+    user.click("Close")
     for group in ("5", "4"):
-        person.waits_for_row("Groups", group, lambda cells: cells[1].startswith("node"), "led")
-        person.goes_to(f"groups/{group}")
-        person.clicks("Remove group…")
-        person.sees("Then it is removed for ever.")
-        person.clicks("Remove the group")
-        person.sees("✓ remove-group")
-        person.clicks("Close")
-    person.goes_to("operations")
-    person.waits_for_row("Operations", "remove-group", lambda cells: "done" in cells[2], "done")
-    person.sees("Paused: this would move next.")
+        user.wait_for_row("Groups", group, lambda cells: cells[1].startswith("node"), "led")
+        user.navigate(f"groups/{group}")
+        user.click("Remove group…")
+        user.wait_for_text("The group is then removed permanently.")
+        user.click("Remove the group")
+        user.wait_for_text("✓ remove-group")
+        user.click("Close")
+    user.navigate("operations")
+    user.wait_for_row("Operations", "remove-group", lambda cells: "done" in cells[2], "done")
+    user.wait_for_text("Paused: these moves are pending.")
 
 
-def check_slots_move(world):
-    page, person = world.open(view="groups/2")
-    owner = lambda: world.nodes[0].ask("GET", "/v1/cluster")[1]["slots"][0]["group"]
+def check_slots_move(fixture):
+    page, user = fixture.open(view="groups/2")
+    owner = lambda: fixture.nodes[0].request("GET", "/v1/cluster")[1]["slots"][0]["group"]
     for group in (owner() % 3 + 1, owner()):
-        person.goes_to(f"groups/{group}")
-        person.clicks("Move slots here…")
-        person.fills("Slots, first-last", "0-9")
-        person.sees(f"The slots go to group {group} with their keys.")
-        person.clicks("Move the slots")
-        person.sees("✓ move-slots")
-        person.clicks("Close")
+        user.navigate(f"groups/{group}")
+        user.click("Move slots here…")
+        user.fill("Slots, first-last", "0-9")
+        user.wait_for_text(f"The slots are migrated to group {group} with their keys.")
+        user.click("Move the slots")
+        user.wait_for_text("✓ move-slots")
+        user.click("Close")
         assert owner() == group
 
 
-def check_moves_are_paused(world):
-    page, person = world.open(view="operations")
-    for button, done, then in [("Let things move…", "Let things move", "This moves next:"), ("Pause…", "Pause", "Paused:")]:
-        person.clicks(button)
-        person.clicks(done)
-        person.sees("✓ Done.")
-        person.clicks("Close")
-        person.sees(then)
+def check_moves_are_paused(fixture):
+    page, user = fixture.open(view="operations")
+    for button, done, then in [("Resume…", "Resume", "Next moves:"), ("Pause…", "Pause", "Paused:")]:
+        user.click(button)
+        user.click(done)
+        user.wait_for_text("✓ Done.")
+        user.click("Close")
+        user.wait_for_text(then)
 
 
-def check_snapshot(world):
-    page, person = world.open(view="groups/1")
-    world.nodes[0].ask("PUT", "/v1/kv/default/snapped", {"value": 1})
-    person.clicks("Take snapshot…")
-    person.sees("writes its state to disk now")
-    person.clicks("Take the snapshot")
-    person.sees("✓ Done.")
-    person.clicks("Close")
-    world.nodes[0].ask("DELETE", "/v1/kv/default/snapped")
+def check_snapshot(fixture):
+    page, user = fixture.open(view="groups/1")
+    fixture.nodes[0].request("PUT", "/v1/kv/default/snapped", {"value": 1})
+    user.click("Take snapshot…")
+    user.wait_for_text("writes its state to disk now")
+    user.click("Take the snapshot")
+    user.wait_for_text("✓ Done.")
+    user.click("Close")
+    fixture.nodes[0].request("DELETE", "/v1/kv/default/snapped")
 
 
-def check_refusals_are_shown(world):
-    """A node whose id is unknown cannot leave; the page says what the cluster says, and that nothing was changed."""
-    page, person = world.open()
-    person.clicks("Remove node 3 from the cluster…")
-    person.sees("is taken out of")
-    person.sees("Its id is never used again")
+def check_errors_are_shown(fixture):
+    """Removing an unknown node fails. The page shows the server's error and that nothing was changed."""
+    page, user = fixture.open()
+    user.click("Remove node 3 from the cluster…")
+    user.wait_for_text("is removed from")
+    user.wait_for_text("Its ID cannot be reused")
     page.run("window.fetch = ((real) => (path, options) => real(path.replace('members/3', 'members/99'), options))(window.fetch)")
-    person.clicks("Remove node 3")
-    person.sees("No such node")
-    person.sees("Nothing was changed. It is safe to try again.")
-    person.clicks("Close")
-    assert len(world.nodes[0].ask("GET", "/v1/cluster/members")[1]["members"]) == 3
+    user.click("Remove node 3")
+    user.wait_for_text("No such node")
+    user.wait_for_text("Nothing was changed. It is safe to try again.")
+    user.click("Close")
+    assert len(fixture.nodes[0].request("GET", "/v1/cluster/members")[1]["members"]) == 3

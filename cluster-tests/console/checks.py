@@ -1,4 +1,4 @@
-"""Runs the checks of the console one after the other, each on a page of its own. Started by `run`."""
+"""Runs the console checks sequentially, each in a new page. Started by `run`."""
 
 import argparse
 import base64
@@ -11,54 +11,54 @@ import access
 import changes
 import faults
 import keys
-import leaving
-import looks
+import member_removal
+import rendering
 from browser import Browser
 from nodes import Node
-from ui import Person
+from ui import User
 
-CHECKS = [check for part in (looks, access, keys, changes, faults, leaving) for name, check in inspect.getmembers(part)
+CHECKS = [check for module in (rendering, access, keys, changes, faults, member_removal) for name, check in inspect.getmembers(module)
           if name.startswith("check_")]
 
-# What a person sees, for the report of a failure: the dialog, or the beginning of the view.
+# The visible text to include in a failure report: the open dialog, or the start of the view.
 SHOWN = "((document.querySelector('dialog') || document.querySelector('main')).innerText || '').slice(0, 1500)"
 
 
-class World:
-    """What a check gets: the nodes, and pages by their side."""
+class Fixture:
+    """The fixture passed to each check: the cluster's nodes and the pages that the check opened."""
 
     def __init__(self, browser, nodes, axe):
         self.browser, self.nodes, self.axe, self.opened = browser, nodes, axe, []
 
     def open(self, url=None, view="overview"):
-        """A new page of the first node's console, or of another address; with the person who uses it."""
+        """Opens the first node's console, or `url`, in a new page. Returns the page and a `User` for it."""
         page = self.browser.page(f"{url or self.nodes[0].console}#/{view}")
         self.opened.append(page)
-        return page, Person(page)
+        return page, User(page)
 
-    def faultless(self):
-        """What every page is to be in the end: without errors and without anything against its policy."""
+    def assert_no_page_errors(self):
+        """Asserts that no page logged an error or violated its Content Security Policy."""
         for page in self.opened:
-            page.browser.ask("Page.enable", page.session)  # What was said before has arrived with this answer.
+            page.browser.request("Page.enable", page.session)  # A round trip flushes all earlier events.
             assert not page.faults, f"the page complains: {page.faults}"
 
 
-def carry_out(check, browser, nodes, axe):
-    world, began = World(browser, nodes, axe), time.monotonic()
+def run_check(check, browser, nodes, axe):
+    fixture, began = Fixture(browser, nodes, axe), time.monotonic()
     try:
-        check(world)
-        world.faultless()
-    except Exception as error:  # Whatever it is, the other checks go on.
+        check(fixture)
+        fixture.assert_no_page_errors()
+    except Exception as error:  # Continue with the other checks after any failure.
         print(f"FAILED {name_of(check)}: {type(error).__name__}: {error}")
-        for page in world.opened:
+        for page in fixture.opened:
             print(f"--- what the page shows\n{page.run(SHOWN)}")
         return False
     finally:
-        for page in world.opened:
-            page.ask("Page.close")
+        for page in fixture.opened:
+            page.request("Page.close")
         for node in nodes:
             if node.dead:
-                node.revive()
+                node.restart()
     print(f"ok {name_of(check)}, {time.monotonic() - began:.1f} s")
     return True
 
@@ -74,28 +74,28 @@ def main():
     parser.add_argument("--axe", default="")
     parser.add_argument("--screenshots", type=pathlib.Path)
     parser.add_argument("checks", nargs="*")
-    given = parser.parse_args()
-    if given.l:
+    args = parser.parse_args()
+    if args.l:
         print("\n".join(map(name_of, CHECKS)))
         return 0
-    unknown = set(given.checks) - set(map(name_of, CHECKS))
+    unknown = set(args.checks) - set(map(name_of, CHECKS))
     if unknown:
         parser.error(f"no such check: {', '.join(unknown)}")
-    nodes = [Node(*map(int, node.split(":"))) for node in given.node]
-    axe = pathlib.Path(given.axe).read_text() if given.axe else ""
-    wanted = [check for check in CHECKS if not given.checks or name_of(check) in given.checks]
+    nodes = [Node(*map(int, node.split(":"))) for node in args.node]
+    axe = pathlib.Path(args.axe).read_text() if args.axe else ""
+    selected = [check for check in CHECKS if not args.checks or name_of(check) in args.checks]
     try:
         with Browser() as browser:
-            if given.screenshots:
-                for name, picture in looks.screenshots(World(browser, nodes, axe)):
-                    (given.screenshots / name).write_bytes(base64.b64decode(picture))
+            if args.screenshots:
+                for name, picture in rendering.screenshots(Fixture(browser, nodes, axe)):
+                    (args.screenshots / name).write_bytes(base64.b64decode(picture))
                 return 0
-            failed = [name_of(check) for check in wanted if not carry_out(check, browser, nodes, axe)]
+            failed = [name_of(check) for check in selected if not run_check(check, browser, nodes, axe)]
     finally:
         for node in nodes:
             if node.process:
                 node.kill()
-    print(f"{len(wanted) - len(failed)} of {len(wanted)} checks passed" + (f"; failed: {', '.join(failed)}" if failed else ""))
+    print(f"{len(selected) - len(failed)} of {len(selected)} checks passed" + (f"; failed: {', '.join(failed)}" if failed else ""))
     return 1 if failed else 0
 
 

@@ -1,81 +1,81 @@
-"""What the page does while nodes die and come back, and where a token is wanted. It is never loaded again meanwhile."""
+"""Checks the console during node failures and restarts, and with authentication required, all without reloading the page."""
 
-import guard
+import proxy
 
 MARK = "window.marked = true"
 TOKEN = "qrt_test_secret"
 
 
-def check_leader_dies(world):
-    page, person = world.open()
-    victim = world.nodes[1]
-    victim.leads(2)
-    person.waits_for_row("Nodes", "2", lambda cells: "2" in cells[4].split(", "), "leading group 2")
+def check_leader_dies(fixture):
+    page, user = fixture.open()
+    victim = fixture.nodes[1]
+    victim.make_leader(2)
+    user.wait_for_row("Nodes", "2", lambda cells: "2" in cells[4].split(", "), "leading group 2")
     page.run(MARK)
     victim.kill()
-    person.waits_for_row("Nodes", "2", lambda cells: "down" in cells[1], "down")
-    person.sees("1 not answering")
-    person.sees("▲ 1 node down")
-    page.wait("document.querySelector('.history').textContent.includes('Node 2 does not answer.')", "it in the history")
-    person.goes_to("groups")
-    cells = person.waits_for_row("Groups", "2", lambda cells: cells[1] in ("node 1", "node 3"), "led by another")
-    person.goes_to("overview")
+    user.wait_for_row("Nodes", "2", lambda cells: "down" in cells[1], "down")
+    user.wait_for_text("1 unreachable")
+    user.wait_for_text("▲ 1 node down")
+    page.wait("document.querySelector('.history').textContent.includes('Node 2 is unreachable.')", "it in the history")
+    user.navigate("groups")
+    cells = user.wait_for_row("Groups", "2", lambda cells: cells[1] in ("node 1", "node 3"), "led by another")
+    user.navigate("overview")
     page.wait(f"document.querySelector('.history').textContent.includes('{cells[1].capitalize()} leads group 2 now')",
               "the new leader in the history")
-    victim.revive()
-    person.waits_for_row("Nodes", "2", lambda cells: "active" in cells[1], "active again")
-    person.sees("all answer")
-    assert page.run("window.marked"), "the page was loaded again"
+    victim.restart()
+    user.wait_for_row("Nodes", "2", lambda cells: "active" in cells[1], "active again")
+    user.wait_for_text("all reachable")
+    assert page.run("window.marked"), "the page was reloaded"
 
 
-def check_serving_node_dies(world):
-    page, person = world.open()
-    first, second, _ = world.nodes
-    person.sees("3/3")
+def check_serving_node_dies(fixture):
+    page, user = fixture.open()
+    first, second, _ = fixture.nodes
+    user.wait_for_text("3/3")
     page.run(MARK)
     first.kill()
-    person.sees("This node (1) does not answer")
-    person.sees("node 1: ▲ no answer")
+    user.wait_for_text("This node (1) is unreachable")
+    user.wait_for_text("node 1: ▲ unreachable")
     links = page.run("[...document.querySelectorAll('#banner a')].map((link) => link.href)")
-    members = second.ask("GET", "/v1/cluster/members")[1]["members"]
+    members = second.request("GET", "/v1/cluster/members")[1]["members"]
     assert links == [f"http://{member['http']}/console" for member in members if member["id"] != 1], links
-    page.wait("document.getElementById('announcer').textContent.includes('This node does not answer.')", "to hear of it")
-    person.goes_to("keys")
-    person.clicks("Scan")
-    person.sees("The connection to the node failed")
-    first.revive()
-    page.wait("document.getElementById('banner').hidden", "the bar to go")
-    person.clicks("Scan")
-    person.sees("all there are.")
-    person.goes_to("overview")
-    person.sees("This node answers again.")
-    assert page.run("window.marked"), "the page was loaded again"
-    second_page, second_person = world.open(second.console)
-    second_person.sees("node 2")
+    page.wait("document.getElementById('announcer').textContent.includes('This node is unreachable.')", "the screen reader announcement")
+    user.navigate("keys")
+    user.click("Scan")
+    user.wait_for_text("The connection to the node failed")
+    first.restart()
+    page.wait("document.getElementById('banner').hidden", "the banner to disappear")
+    user.click("Scan")
+    user.wait_for_text("all there are.")
+    user.navigate("overview")
+    user.wait_for_text("This node is reachable again.")
+    assert page.run("window.marked"), "the page was reloaded"
+    second_page, second_person = fixture.open(second.console)
+    second_person.wait_for_text("node 2")
 
 
-def check_token(world):
-    server = guard.start(world.nodes[0].port, token=TOKEN)
+def check_token(fixture):
+    server = proxy.start(fixture.nodes[0].port, token=TOKEN)
     url = f"http://127.0.0.1:{server.server_port}/console"
-    page, person = world.open(url)
-    person.sees("This node answers only those who have a token.")
-    # Nothing is asked while nobody answers: a node may count refusals.
+    page, user = fixture.open(url)
+    user.wait_for_text("Authentication required. Enter a token.")
+    # Polling must stop while the token prompt is open, because a node may rate-limit failed logins.
     page.run("new Promise((wake) => setTimeout(wake, 4000))")
     assert server.refused <= 8, f"{server.refused} requests without a token"
-    person.fills("Bearer token", "wrong")
-    person.clicks("Use this token")
-    person.sees("The node refused that token.")
-    person.fills("Bearer token", TOKEN)
-    person.clicks("Use this token")
-    person.sees("3/3")
-    page.wait("document.getElementById('banner').hidden", "the bar to go")
+    user.fill("Bearer token", "wrong")
+    user.click("Use this token")
+    user.wait_for_text("The node rejected that token.")
+    user.fill("Bearer token", TOKEN)
+    user.click("Use this token")
+    user.wait_for_text("3/3")
+    page.wait("document.getElementById('banner').hidden", "the banner to disappear")
     page.go(url)
-    person.sees("3/3")
-    kept = page.run("JSON.stringify([location.href, document.cookie, Object.values(localStorage)])")
-    assert TOKEN not in kept and TOKEN not in page.run("document.documentElement.outerHTML"), kept
-    person.clicks("Token…")
-    person.clicks("Forget it")
-    person.sees("This node answers only those who have a token.")
-    person.clicks("Cancel")
-    person.clicks("Enter a token")
+    user.wait_for_text("3/3")
+    stored = page.run("JSON.stringify([location.href, document.cookie, Object.values(localStorage)])")
+    assert TOKEN not in stored and TOKEN not in page.run("document.documentElement.outerHTML"), stored
+    user.click("Token…")
+    user.click("Clear token")
+    user.wait_for_text("Authentication required. Enter a token.")
+    user.click("Cancel")
+    user.click("Enter a token")
     server.shutdown()

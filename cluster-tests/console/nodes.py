@@ -1,4 +1,4 @@
-"""The nodes that ../nodes.sh started, for a script that kills them and asks them past the page."""
+"""Handles for the nodes that ../nodes.sh started, to kill them and to call their API directly."""
 
 import http.client
 import json
@@ -8,8 +8,8 @@ import signal
 import subprocess
 import time
 
-PATIENCE = 30
-LOOK_EVERY = 0.05
+TIMEOUT_SECONDS = 30
+POLL_SECONDS = 0.05
 
 
 class Node:
@@ -23,17 +23,17 @@ class Node:
     def console(self):
         return f"http://127.0.0.1:{self.port}/console"
 
-    def ask(self, method, path, body=None):
-        """Status and JSON of an answer."""
+    def request(self, method, path, body=None):
+        """Sends a request and returns the status and the body, decoded if it is JSON."""
         connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=35)
         connection.request(method, path, None if body is None else json.dumps(body), {"Content-Type": "application/json"})
-        answer = connection.getresponse()
-        text = answer.read()
-        return answer.status, json.loads(text) if answer.getheader("Content-Type", "").endswith("json") else text
+        response = connection.getresponse()
+        text = response.read()
+        return response.status, json.loads(text) if response.getheader("Content-Type", "").endswith("json") else text
 
-    def leads(self, group):
+    def make_leader(self, group):
         """Makes it the leader of a group."""
-        until(lambda: self.ask("PUT", f"/v1/cluster/groups/{group}/leader", {"node": self.number})[0] == 200)
+        until(lambda: self.request("PUT", f"/v1/cluster/groups/{group}/leader", {"node": self.number})[0] == 200)
 
     def kill(self):
         """kill -9."""
@@ -43,17 +43,17 @@ class Node:
             self.process = None
         self.dead = True
 
-    def revive(self):
+    def restart(self):
         """Starts it again and waits until it is ready."""
         self.process = subprocess.Popen(self.command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL,
                                         stderr=subprocess.DEVNULL)
         self.dead = False
-        until(lambda: self.ask("GET", "/readyz")[0] == 200)
+        until(lambda: self.request("GET", "/readyz")[0] == 200)
 
 
 def until(condition):
-    """Looks until it holds; a node that cannot be reached does not."""
-    deadline = time.monotonic() + PATIENCE
+    """Polls until `condition()` is true. Connection errors count as false."""
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while True:
         try:
             if condition():
@@ -61,4 +61,4 @@ def until(condition):
         except (OSError, http.client.HTTPException):
             pass
         assert time.monotonic() < deadline, "a node was not ready in time"
-        time.sleep(LOOK_EVERY)
+        time.sleep(POLL_SECONDS)

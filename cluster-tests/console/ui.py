@@ -1,8 +1,8 @@
-"""What a person does on the page, and what they find there: by words and roles, not by the page's own names."""
+"""Simulates a user. Elements are found by visible text and role, not by id or class."""
 
 import json
 
-# Finds the button or link of these words in the topmost dialog, or in the view that is shown.
+# Finds a button or link by its text in the topmost dialog, or in the visible view.
 FIND = """(words => {
   const dialogs = document.querySelectorAll('dialog[open]');
   const places = dialogs.length ? [[...dialogs].at(-1)] : [document.body];
@@ -20,22 +20,22 @@ LABELLED = """(words => {
 })"""
 
 
-class Person:
+class User:
     def __init__(self, page):
         self.page = page
 
-    def goes_to(self, view):
+    def navigate(self, view):
         self.page.run(f"location.hash = '#/{view}'")
         name = view.split("/")[0]
         self.page.wait(f"!document.getElementById('view-{name}').hidden")
 
-    def clicks(self, words):
+    def click(self, text):
         """Presses a button or link."""
-        found = f"{FIND}({json.dumps(words)})"
-        self.page.wait(f"Boolean({found})", f"a button {words!r}")
+        found = f"{FIND}({json.dumps(text)})"
+        self.page.wait(f"Boolean({found})", f"a button {text!r}")
         self.page.run(f"(node => {{ node.focus(); node.click(); }})({found})")
 
-    def fills(self, label, text):
+    def fill(self, label, text):
         """Types into an input, over what was there."""
         found = f"{LABELLED}({json.dumps(label)})"
         self.page.wait(f"Boolean({found})", f"an input {label!r}")
@@ -45,25 +45,25 @@ class Person:
         else:
             self.page.run("document.execCommand('delete')")
 
-    def chooses(self, label, value):
+    def select(self, label, value):
         """Chooses from a list."""
         found = f"{LABELLED}({json.dumps(label)})"
         self.page.wait(f"Boolean({found})", f"a list {label!r}")
         self.page.run(f"(node => {{ node.value = {json.dumps(value)}; node.dispatchEvent(new Event('change')); }})({found})")
 
-    def reads(self, label):
-        """What an input holds."""
+    def read_value(self, label):
+        """Returns the value of an input."""
         return self.page.wait(f"({LABELLED}({json.dumps(label)}) || {{}}).value", f"an input {label!r}")
 
-    def sees(self, words, seconds=30):
-        """Waits until the words are somewhere on the page, be it in a dialog."""
-        self.page.wait(f"document.body.innerText.includes({json.dumps(words)})", f"to see {words!r}", seconds)
+    def wait_for_text(self, text, seconds=30):
+        """Waits until the text appears anywhere on the page, including dialogs."""
+        self.page.wait(f"document.body.innerText.includes({json.dumps(text)})", f"to see {text!r}", seconds)
 
-    def sees_no_more(self, words):
-        self.page.wait(f"!document.body.innerText.includes({json.dumps(words)})", f"no more {words!r}")
+    def wait_for_no_text(self, text):
+        self.page.wait(f"!document.body.innerText.includes({json.dumps(text)})", f"no more {text!r}")
 
     def row(self, table, name):
-        """The texts of the cells of a row, by the table's caption and the words its first cell begins with."""
+        """Returns the cell texts of the row whose first cell starts with `name`, in the table with that caption."""
         return self.page.run(f"""(() => {{
           const tables = [...document.querySelectorAll('table')].filter((node) => node.checkVisibility());
           const table = tables.find((node) => node.caption.textContent === {json.dumps(table)});
@@ -72,12 +72,12 @@ class Person:
           return row ? [...row.cells].map((cell) => cell.textContent) : null;
         }})()""")
 
-    def waits_for_row(self, table, name, holds, what):
-        """Waits until a row is there and as it should be; its cells."""
-        deadline_looks = 600
-        for _ in range(deadline_looks):
+    def wait_for_row(self, table, name, predicate, what):
+        """Waits until the row exists and satisfies `predicate`. Returns its cells."""
+        max_polls = 600
+        for _ in range(max_polls):
             cells = self.row(table, name)
-            if cells and holds(cells):
+            if cells and predicate(cells):
                 return cells
             self.page.run("new Promise((wake) => setTimeout(wake, 50))")
         raise AssertionError(f"row {name!r} of {table!r} never was: {what}; it is {self.row(table, name)}")
@@ -87,10 +87,10 @@ class Person:
         return self.page.run("(node => node.getAttribute('aria-label') || (node.labels && node.labels[0] || node).textContent)"
                              "(document.activeElement).trim()")
 
-    def tabs_to(self, words, most=60):
-        """Goes on by Tab until that has the focus, as one without a mouse does."""
-        for _ in range(most):
-            if self.focus() == words:
+    def tab_to(self, text, max_presses=60):
+        """Presses Tab until the named element has the focus."""
+        for _ in range(max_presses):
+            if self.focus() == text:
                 return
             self.page.press("Tab")
-        raise AssertionError(f"Tab never reaches {words!r}")
+        raise AssertionError(f"Tab never reaches {text!r}")

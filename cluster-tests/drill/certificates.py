@@ -2,37 +2,37 @@
 
 import shutil
 
-from drills import Broken, drill
-from waits import until
+from drills import Fault, drill
+from polling import until
 
-# Within the bound of one alert, and of both.
-SOON, AT_ONCE = 10, 1
-TAKEN_UP = "took up a new certificate"
+# Days of validity: within the threshold of one alert, and of both.
+SOON, URGENT = 10, 1
+RELOADED_MESSAGE = "took up a new certificate"
 
 
-def replace(cluster, node, days, folder):
-    """Gives a node a certificate of so many days, made by the authority in a folder; waits until its log says that it is used."""
-    before = node.logged().count(TAKEN_UP)
-    cluster.ask("tls", "renew", folder, f"node-{node.number}", "--days", days)
-    cluster.deliver(node, folder)
-    until("the log says that the certificate is used", lambda: node.logged().count(TAKEN_UP) > before)
+def replace(cluster, node, days, directory):
+    """Installs a certificate valid for `days`, issued by the CA in `directory`, and waits until the node has reloaded it."""
+    before = node.read_log().count(RELOADED_MESSAGE)
+    cluster.cli("tls", "renew", directory, f"node-{node.number}", "--days", days)
+    cluster.install_certificate(node, directory)
+    until("the log says that the certificate is used", lambda: node.read_log().count(RELOADED_MESSAGE) > before)
 
 
 @drill("QuorateCertificateExpiring", "QuorateCertificateAlmostExpired")
 def certificates_expire(cluster, prometheus):
-    """One node's holds for ten days, another's for one."""
-    authority, soon, at_once = cluster.folder / "certs", cluster.node(1), cluster.node(2)
-    old = shutil.copytree(authority, cluster.folder / "old-certs")
+    """One node's certificate expires in ten days, another's in one."""
+    ca_dir, soon, urgent = cluster.directory / "certs", cluster.node(1), cluster.node(2)
+    old = shutil.copytree(ca_dir, cluster.directory / "old-certs")
     replace(cluster, soon, SOON, old)
-    replace(cluster, at_once, AT_ONCE, old)
+    replace(cluster, urgent, URGENT, old)
     processes = [node.process.pid for node in cluster.nodes]
-    yield Broken("certificates of 10 days and of 1 day", {
+    yield Fault("certificates of 10 days and of 1 day", {
         "QuorateCertificateExpiring": {"instance": soon.instance},
-        "QuorateCertificateAlmostExpired": {"instance": at_once.instance}})
-    cluster.see(["node 1", "node 2"], "doctor")
-    cluster.see(["not after"], "tls", "show", soon.tls / "node-1.pem")
-    for node in (soon, at_once):
-        replace(cluster, node, 365, authority)
+        "QuorateCertificateAlmostExpired": {"instance": urgent.instance}})
+    cluster.wait_for_output(["node 1", "node 2"], "doctor")
+    cluster.wait_for_output(["not after"], "tls", "show", soon.tls / "node-1.pem")
+    for node in (soon, urgent):
+        replace(cluster, node, 365, ca_dir)
     assert processes == [node.process.pid for node in cluster.nodes]
     yield {
         "QuorateCertificateExpiring": "`doctor`, `tls show`; `tls renew`, `mv`; no restart",

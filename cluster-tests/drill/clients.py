@@ -1,4 +1,4 @@
-"""Clients of the Redis protocol over TLS, which ask for the same again and again while a drill needs them."""
+"""RESP clients over TLS that generate load during a drill."""
 
 import itertools
 import socket
@@ -8,64 +8,64 @@ import time
 from nodes import NODES
 
 TIMEOUT = 30
-# Pause before a client connects again whose node is gone, s.
+# Delay before reconnecting to a failed node, in seconds.
 RETRY = 0.2
 END = b"+PONG\r\n"
 
 
-def encode(*words):
-    """A command as it is sent."""
-    words = [word if isinstance(word, bytes) else str(word).encode() for word in words]
-    return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in words)
+def encode(*args):
+    """Encodes a command as RESP."""
+    args = [arg if isinstance(arg, bytes) else str(arg).encode() for arg in args]
+    return b"*%d\r\n" % len(args) + b"".join(b"$%d\r\n%s\r\n" % (len(arg), arg) for arg in args)
 
 
 class Client:
     """One connection."""
 
     def __init__(self, cluster, node):
-        plain = socket.create_connection(("127.0.0.1", cluster.node(node).resp), timeout=TIMEOUT)
-        self.stream = cluster.trust.wrap_socket(plain, server_hostname="localhost")
+        tcp = socket.create_connection(("127.0.0.1", cluster.node(node).resp), timeout=TIMEOUT)
+        self.stream = cluster.tls_context.wrap_socket(tcp, server_hostname="localhost")
         token = cluster.tokens["app"].read_text().strip()
         if not self.send([encode("AUTH", "app", token)]).startswith(b"+OK"):
-            raise OSError("the token is not taken")
+            raise OSError("authentication failed")
 
     def send(self, commands):
-        """Sends all commands at once and returns all that is answered to them."""
+        """Sends the commands as one pipeline and returns the raw replies."""
         self.stream.sendall(b"".join(commands) + encode("PING"))
-        answers = bytearray()
-        while not answers.endswith(END):
-            some = self.stream.recv(1 << 18)
-            if not some:
+        replies = bytearray()
+        while not replies.endswith(END):
+            chunk = self.stream.recv(1 << 18)
+            if not chunk:
                 raise OSError("the node ended the connection")
-            answers += some
-        return bytes(answers.removesuffix(END))
+            replies += chunk
+        return bytes(replies.removesuffix(END))
 
     def close(self):
-        """Ends it."""
+        """Closes the connection."""
         self.stream.close()
 
 
 class Load:
-    """While it is entered, clients spread over the nodes send `batch(turn)`, then wait for `pause` seconds."""
+    """A context manager: clients spread over the nodes repeatedly send `batch(iteration)` and sleep `pause` seconds."""
 
     def __init__(self, cluster, batch, *, clients, pause=0.0):
         self.cluster, self.batch, self.pause = cluster, batch, pause
-        self.over = threading.Event()
+        self.stopped = threading.Event()
         nodes = itertools.islice(itertools.cycle(NODES), clients)
         self.threads = [threading.Thread(target=self._run, args=(node,), daemon=True) for node in nodes]
 
     def _run(self, node):
         client = None
-        for turn in itertools.count():
-            if self.over.is_set():
+        for iteration in itertools.count():
+            if self.stopped.is_set():
                 break
             try:
                 client = client or Client(self.cluster, node)
-                client.send(self.batch(turn))
+                client.send(self.batch(iteration))
             except OSError:
                 client = None
                 time.sleep(RETRY)
-            self.over.wait(self.pause)
+            self.stopped.wait(self.pause)
         if client:
             client.close()
 
@@ -75,6 +75,6 @@ class Load:
         return self
 
     def __exit__(self, *_):
-        self.over.set()
+        self.stopped.set()
         for thread in self.threads:
             thread.join()

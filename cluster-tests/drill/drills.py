@@ -1,30 +1,30 @@
-"""What a drill is, and how one is carried out.
+"""Defines and runs alert drills.
 
-A drill is a generator over a cluster and its Prometheus. It breaks something, and yields `Broken`; when the alerts fire
-it is gone on with, follows the runbook's sections, and yields what it did for each alert; when they have cleared it ends.
+A drill is a generator that takes a cluster and its Prometheus. It injects a fault and yields `Fault`. Once the alerts fire, it
+is resumed, follows the runbook, and yields the remedy that it applied for each alert. Once they have cleared, it returns.
 """
 
 import dataclasses
 import time
 
-from waits import Failure, until
+from polling import Failure, until
 
 DRILLS = []
-# Longest an alert may take, s of real time, which the scale divides; and what the nodes take whatever the scale.
+# Timeout for an alert in seconds, before scaling, and an unscaled allowance for the nodes.
 ALERT_MAX, SLACK = 2400, 60
 
 
 @dataclasses.dataclass
 class Drill:
-    """A function and the alerts it brings about."""
+    """A drill function and the alerts that it triggers."""
 
     alerts: tuple
     function: object
 
 
 @dataclasses.dataclass
-class Broken:
-    """What was done, and the labels that the alerts must have where these are known."""
+class Fault:
+    """A description of the injected fault, and the labels that each alert must have, if known."""
 
     how: str
     labels: dict = dataclasses.field(default_factory=dict)
@@ -32,57 +32,57 @@ class Broken:
 
 @dataclasses.dataclass
 class Row:
-    """What became of one alert; seconds."""
+    """The result for one alert. Times are in seconds."""
 
     alert: str
-    broken: str
+    fault: str
     fired: float
     step: str
     cleared: float
 
 
 def drill(*alerts):
-    """Registers the function that follows."""
+    """A decorator that registers a drill for these alerts."""
     def register(function):
         DRILLS.append(Drill(alerts, function))
         return function
     return register
 
 
-def perform(one, alerts, cluster, prometheus, scale):
-    """Carries a drill out; yields a row for each of these alerts of it."""
-    patience = ALERT_MAX / scale + SLACK
+def perform(item, alerts, cluster, prometheus, scale):
+    """Runs a drill and yields a row for each of `alerts`."""
+    timeout_s = ALERT_MAX / scale + SLACK
     for alert in alerts:
-        until(f"{alert} is quiet before its drill", lambda: prometheus.quiet(alert), patience)
-    steps = one.function(cluster, prometheus)
+        until(f"{alert} is quiet before its drill", lambda: prometheus.quiet(alert), timeout_s)
+    steps = item.function(cluster, prometheus)
     try:
-        began = time.monotonic()
-        broken = next(steps)
-        fired = _times(began, alerts, patience, "fires",
-                       lambda alert: prometheus.firing(alert, **broken.labels.get(alert, {})))
-        followed = next(steps)
-        cleared = _times(time.monotonic(), alerts, patience, "clears", lambda alert: not prometheus.firing(alert))
+        started = time.monotonic()
+        fault = next(steps)
+        fired = _times(started, alerts, timeout_s, "fires",
+                       lambda alert: prometheus.firing(alert, **fault.labels.get(alert, {})))
+        remedies = next(steps)
+        cleared = _times(time.monotonic(), alerts, timeout_s, "clears", lambda alert: not prometheus.firing(alert))
         if next(steps, None) is not None:
-            raise Failure("a drill goes on after its end")
+            raise Failure("the drill yielded more than twice")
     finally:
         steps.close()
     for alert in alerts:
-        yield Row(alert, broken.how, fired[alert], followed[alert], cleared[alert])
+        yield Row(alert, fault.how, fired[alert], remedies[alert], cleared[alert])
 
 
-def _times(began, alerts, patience, what, holds):
-    """Waits for all alerts; the seconds since `began` at which it first held of each."""
+def _times(started, alerts, timeout_s, what, predicate):
+    """Waits until `predicate` is true for every alert. Returns the seconds from `started` until then, per alert."""
     times = {}
 
-    def look():
+    def poll():
         for alert in alerts:
-            if alert not in times and holds(alert):
-                times[alert] = time.monotonic() - began
+            if alert not in times and predicate(alert):
+                times[alert] = time.monotonic() - started
         return len(times) == len(alerts)
 
     try:
-        until("", look, patience)
+        until("", poll, timeout_s)
     except Failure:
         missing = ", ".join(alert for alert in alerts if alert not in times)
-        raise Failure(f"waited {patience:.0f} s in vain that this {what}: {missing}") from None
+        raise Failure(f"timed out after {timeout_s:.0f} s waiting until the alert {what}: {missing}") from None
     return times

@@ -1,4 +1,4 @@
-"""Disks whose syncs take long: strace holds back the one call by which a node's log syncs."""
+"""Drills for slow disks, simulated by using strace to delay the WAL's fsync calls."""
 
 import contextlib
 import pathlib
@@ -6,26 +6,26 @@ import re
 import subprocess
 
 from clients import Load, encode
-from drills import Broken, drill
-from waits import PATIENCE, Failure, until
+from drills import Fault, drill
+from polling import TIMEOUT_SECONDS, Failure, until
 
 # How much longer a sync takes, µs.
 SLOW, VERY_SLOW = 150_000, 400_000
 # The thread of a node that writes and syncs its log.
 THREAD = "wal"
-# Clients, and writes of each at once: more than two entries take (`PROPOSALS_IN_FLIGHT_MAX`, `PACKED_COMMANDS_MAX`).
+# Clients, and pipelined writes per client: more than fit in two entries (`PROPOSALS_IN_FLIGHT_MAX`, `PACKED_COMMANDS_MAX`).
 BURST_CLIENTS, BURST_WRITES = 60, 1000
 
 
 def delay(microseconds):
-    """The words of strace that slow a sync."""
+    """Returns the strace command line that delays each fsync."""
     return ["strace", "-qq", "-o", "/dev/null", "-e", "trace=fdatasync,fsync",
             "-e", f"inject=fdatasync,fsync:delay_exit={microseconds}"]
 
 
 @contextlib.contextmanager
 def slow_syncs(nodes, microseconds):
-    """Syncs of these nodes' logs take so much longer, until it is left."""
+    """Delays the WAL fsyncs of these nodes while the context is active."""
     tracers = []
     try:
         for node in nodes:
@@ -39,21 +39,21 @@ def slow_syncs(nodes, microseconds):
         for _, tracer in tracers:
             tracer.terminate()
         for _, tracer in tracers:
-            tracer.wait(PATIENCE)
+            tracer.wait(TIMEOUT_SECONDS)
 
 
 @drill("QuorateSlowFsync", "QuorateSlowOnAverage", "QuorateSlowP95", "QuorateSlowP99")
 def slow_disks(cluster, prometheus):
     """All disks are slow, and so is every write."""
-    with Load(cluster, lambda turn: [encode("SET", f"slow:{turn % 10}", turn)], clients=6, pause=0.05):
+    with Load(cluster, lambda iteration: [encode("SET", f"slow:{iteration % 10}", iteration)], clients=6, pause=0.05):
         with slow_syncs(cluster.nodes, SLOW):
-            yield Broken(f"`fdatasync` takes {SLOW // 1000} ms more (strace), a write a time")
+            yield Fault(f"`fdatasync` takes {SLOW // 1000} ms more (strace), one write at a time")
             timed = cluster.run("doctor", "--data-dir", cluster.node(1).data, within=[*delay(SLOW), "-f"])
             if not re.search(r"PROBLEM +\w+ .*sync", timed.stdout):
-                raise Failure(f"doctor finds syncs quick:\n{timed.stdout}{timed.stderr}")
-            until("a leadership moves", lambda: cluster.run("group", "transfer", 1, 2).returncode == 0)
+                raise Failure(f"doctor did not report slow syncs:\n{timed.stdout}{timed.stderr}")
+            until("the leadership transfer succeeds", lambda: cluster.run("group", "transfer", 1, 2).returncode == 0)
         yield {
-            "QuorateSlowFsync": "`doctor --data-dir` times syncs; `group transfer`; disk mended",
+            "QuorateSlowFsync": "`doctor --data-dir` times syncs; `group transfer`; disk repaired",
             "QuorateSlowOnAverage": "all nodes, all writes: see QuorateSlowFsync",
             "QuorateSlowP95": "see QuorateSlowOnAverage",
             "QuorateSlowP99": "see QuorateSlowP95",
@@ -62,14 +62,14 @@ def slow_disks(cluster, prometheus):
 
 @drill("QuorateReplicationQueueLong")
 def burst(cluster, prometheus):
-    """More writes at once than slow disks take."""
-    def writes(turn):
-        return [encode("SET", f"{{one-group}}:{number}", turn) for number in range(BURST_WRITES)]
+    """A burst of writes exceeds what slow disks can absorb."""
+    def writes(iteration):
+        return [encode("SET", f"{{one-group}}:{number}", iteration) for number in range(BURST_WRITES)]
 
     with slow_syncs(cluster.nodes, VERY_SLOW), Load(cluster, writes, clients=BURST_CLIENTS):
-        yield Broken(f"{BURST_CLIENTS} clients, {BURST_WRITES} writes at once each, slow disks", {
+        yield Fault(f"{BURST_CLIENTS} clients, {BURST_WRITES} writes at once each, slow disks", {
             "QuorateReplicationQueueLong": {"queue": "commands to propose"}})
         cause = "histogram_quantile(0.99, sum by (instance, le) (rate(quorate_log_sync_seconds_bucket[1m])))"
         if not any(seconds > 0.1 for _, seconds in prometheus.query(cause)):
             raise Failure("the panel of syncs does not show the cause")
-    yield {"QuorateReplicationQueueLong": "`queue` of the alert, panel of syncs; disk mended, clients ended"}
+    yield {"QuorateReplicationQueueLong": "`queue` of the alert, panel of syncs; disk repaired, clients ended"}

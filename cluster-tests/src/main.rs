@@ -8,11 +8,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Parser;
-use quorate_checker::transactions;
+use quorate_checker::{self, edn, history, transactions};
 use quorate_harness::scenario::Scenario;
 use quorate_harness::{binary, report};
-use quorate_checker;
-use quorate_checker::{edn, history};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Runs real nodes under faults and checks their histories.

@@ -1,8 +1,8 @@
-"""What the manifests must hold to be let near a cluster, and that each rule is able to fail.
+"""Checks the manifests against security and availability rules, and checks that each rule can fail.
 
 Usage: policy.py MANIFEST [MANIFEST…]        (needs PyYAML)
 
-A rule is a name, a test, and a way to break it; the way is taken on a copy, where the test must say no.
+Each rule has a name, a test and a mutation. The test must pass on the manifests and fail on a mutated copy.
 """
 
 import copy
@@ -20,7 +20,7 @@ class Manifests:
         self.objects = objects
 
     def kind(self, kind):
-        return [one for one in self.objects if one["kind"] == kind]
+        return [item for item in self.objects if item["kind"] == kind]
 
     @property
     def set(self):
@@ -41,11 +41,11 @@ class Manifests:
 
 def every(test):
     """A rule about every container."""
-    return lambda all_: all(test(one) for one in all_.containers)
+    return lambda manifests: all(test(item) for item in manifests.containers)
 
 
 def secured(name, value):
-    return every(lambda one: one.get("securityContext", {}).get(name) == value)
+    return every(lambda item: item.get("securityContext", {}).get(name) == value)
 
 
 def pinned(image):
@@ -53,58 +53,58 @@ def pinned(image):
     return "@sha256:" in image or (":" in image.split("/")[-1] and not image.endswith(":latest"))
 
 
-def budget(all_):
-    """Nodes are taken away one at a time: three voters stand the loss of one."""
-    return any(one["spec"].get("maxUnavailable") == 1 for one in all_.kind("PodDisruptionBudget"))
+def budget(manifests):
+    """At most one node is disrupted at a time, because three voters tolerate one failure."""
+    return any(item["spec"].get("maxUnavailable") == 1 for item in manifests.kind("PodDisruptionBudget"))
 
 
-def headless(all_):
-    """The service that names the pods exists, has no address, and answers before the pods are ready."""
-    name = all_.set["spec"]["serviceName"]
-    found = [one for one in all_.kind("Service") if one["metadata"]["name"] == name]
-    return any(one["spec"].get("clusterIP") == "None" and one["spec"]["publishNotReadyAddresses"] for one in found)
+def headless(manifests):
+    """The StatefulSet's service exists, is headless, and publishes pod addresses before the pods are ready."""
+    name = manifests.set["spec"]["serviceName"]
+    found = [item for item in manifests.kind("Service") if item["metadata"]["name"] == name]
+    return any(item["spec"].get("clusterIP") == "None" and item["spec"]["publishNotReadyAddresses"] for item in found)
 
 
-def guarded(all_):
-    """Some policy selects the pods and lets nobody in but those it names."""
-    policies = [one["spec"] for one in all_.kind("NetworkPolicy")]
-    selected = [one for one in policies if one["podSelector"].get("matchLabels", {}).items() <= all_.labels.items()]
-    return any("Ingress" in one["policyTypes"] and all(rule.get("from") for rule in one["ingress"]) for one in selected)
+def has_network_policy(manifests):
+    """A network policy selects the pods and allows ingress only from listed sources."""
+    policies = [item["spec"] for item in manifests.kind("NetworkPolicy")]
+    selected = [item for item in policies if item["podSelector"].get("matchLabels", {}).items() <= manifests.labels.items()]
+    return any("Ingress" in item["policyTypes"] and all(rule.get("from") for rule in item["ingress"]) for item in selected)
 
 
-def selected(all_):
-    """Every selector there is finds the pods."""
-    selectors = [one["spec"]["selector"] for one in all_.kind("Service")]
-    selectors += [one["spec"]["selector"]["matchLabels"] for one in all_.kind("PodDisruptionBudget") + [all_.set]]
-    return all(one and one.items() <= all_.labels.items() for one in selectors)
+def selected(manifests):
+    """Every selector matches the pods."""
+    selectors = [item["spec"]["selector"] for item in manifests.kind("Service")]
+    selectors += [item["spec"]["selector"]["matchLabels"] for item in manifests.kind("PodDisruptionBudget") + [manifests.set]]
+    return all(item and item.items() <= manifests.labels.items() for item in selectors)
 
 
-def apart(all_):
+def spread_out(manifests):
     """No two nodes on one machine, and spread over zones."""
-    affinity = all_.pod.get("affinity", {}).get("podAntiAffinity", {})
-    never = [one["topologyKey"] for one in affinity.get("requiredDuringSchedulingIgnoredDuringExecution", [])]
-    zones = [one["topologyKey"] for one in all_.pod.get("topologySpreadConstraints", [])]
+    affinity = manifests.pod.get("affinity", {}).get("podAntiAffinity", {})
+    never = [item["topologyKey"] for item in affinity.get("requiredDuringSchedulingIgnoredDuringExecution", [])]
+    zones = [item["topologyKey"] for item in manifests.pod.get("topologySpreadConstraints", [])]
     return "kubernetes.io/hostname" in never and "topology.kubernetes.io/zone" in zones
 
 
-def probed(one):
-    """Alive and ready are different questions: a restart brings no quorum back."""
-    path = lambda name: one.get(name, {}).get("httpGet", {}).get("path")
+def has_probes(item):
+    """Liveness and readiness use different endpoints, because restarting a pod does not restore quorum."""
+    path = lambda name: item.get(name, {}).get("httpGet", {}).get("path")
     return (path("livenessProbe"), path("startupProbe"), path("readinessProbe")) == ("/livez", "/livez", "/readyz")
 
 
-def sized(one):
-    """Requests for both, a bound on memory; none on the processor, for a throttled leader misses heartbeats."""
-    resources = one.get("resources", {})
+def has_resources(item):
+    """CPU and memory requests and a memory limit are set. There is no CPU limit: a throttled leader misses heartbeats."""
+    resources = item.get("resources", {})
     requests, limits = resources.get("requests", {}), resources.get("limits", {})
     return {"cpu", "memory"} <= requests.keys() and limits.keys() == {"memory"} and limits["memory"] == requests["memory"]
 
 
-def remove(place, *names):
+def remove(locate, *names):
     """Breaks a rule by taking a field away."""
 
-    def broken(all_):
-        found = place(all_)
+    def broken(manifests):
+        found = locate(manifests)
         for name in names[:-1]:
             found = found[name]
         del found[names[-1]]
@@ -114,37 +114,37 @@ def remove(place, *names):
 
 def without(kind):
     """Breaks a rule by taking all objects of a kind away."""
-    return lambda all_: all_.objects.__setitem__(slice(None), [one for one in all_.objects if one["kind"] != kind])
+    return lambda manifests: manifests.objects.__setitem__(slice(None), [item for item in manifests.objects if item["kind"] != kind])
 
 
-pod, first = (lambda all_: all_.pod), (lambda all_: all_.containers[0])
+pod, first = (lambda manifests: manifests.pod), (lambda manifests: manifests.containers[0])
 RULES = [
     ("no root", lambda a: a.pod["securityContext"].get("runAsNonRoot") and a.pod["securityContext"]["runAsUser"] > 0,
      remove(pod, "securityContext", "runAsNonRoot")),
     ("seccomp", lambda a: a.pod["securityContext"].get("seccompProfile") == {"type": "RuntimeDefault"},
      remove(pod, "securityContext", "seccompProfile")),
-    ("no token of the cluster", lambda a: a.pod.get("automountServiceAccountToken") is False,
+    ("no service account token", lambda a: a.pod.get("automountServiceAccountToken") is False,
      remove(pod, "automountServiceAccountToken")),
-    ("nothing of the machine", lambda a: not any(a.pod.get(one) for one in ("hostNetwork", "hostPID", "hostIPC")),
+    ("no host namespaces", lambda a: not any(a.pod.get(item) for item in ("hostNetwork", "hostPID", "hostIPC")),
      lambda a: a.pod.update(hostNetwork=True)),
     ("read-only root", secured("readOnlyRootFilesystem", True), remove(first, "securityContext", "readOnlyRootFilesystem")),
-    ("no more rights", secured("allowPrivilegeEscalation", False), remove(first, "securityContext", "allowPrivilegeEscalation")),
+    ("no privilege escalation", secured("allowPrivilegeEscalation", False), remove(first, "securityContext", "allowPrivilegeEscalation")),
     ("no capabilities", secured("capabilities", {"drop": ["ALL"]}), remove(first, "securityContext", "capabilities")),
-    ("pinned image", every(lambda one: pinned(one["image"])), lambda a: a.containers[0].update(image="quorate:latest")),
-    ("probes", every(probed), remove(first, "readinessProbe")),
-    ("requests and limits", every(sized), remove(first, "resources", "limits")),
-    ("apart", apart, remove(pod, "affinity")),
+    ("pinned image", every(lambda item: pinned(item["image"])), lambda a: a.containers[0].update(image="quorate:latest")),
+    ("probes", every(has_probes), remove(first, "readinessProbe")),
+    ("requests and limits", every(has_resources), remove(first, "resources", "limits")),
+    ("anti-affinity", spread_out, remove(pod, "affinity")),
     ("budget", budget, without("PodDisruptionBudget")),
     ("headless service", headless, lambda a: a.kind("Service")[0]["spec"].pop("clusterIP")),
-    ("network policy", guarded, without("NetworkPolicy")),
+    ("network policy", has_network_policy, without("NetworkPolicy")),
     ("selectors", selected, lambda a: a.labels.update({LABEL: "other"})),
-    ("volumes stay", lambda a: set(a.set["spec"]["persistentVolumeClaimRetentionPolicy"].values()) == {"Retain"},
+    ("volumes retained", lambda a: set(a.set["spec"]["persistentVolumeClaimRetentionPolicy"].values()) == {"Retain"},
      lambda a: a.set["spec"]["persistentVolumeClaimRetentionPolicy"].update(whenScaled="Delete")),
 ]
 
 
 def main(paths):
-    objects = [one for path in paths for one in yaml.safe_load_all(open(path, encoding="utf-8")) if one]
+    objects = [item for path in paths for item in yaml.safe_load_all(open(path, encoding="utf-8")) if item]
     failed = []
     for name, test, break_ in RULES:
         broken = Manifests(copy.deepcopy(objects))
@@ -152,7 +152,7 @@ def main(paths):
         if test(broken):
             failed.append(f"{name}: the rule cannot fail")
         if not test(Manifests(objects)):
-            failed.append(f"{name}: not held{'. ' + test.__doc__ if test.__doc__ else ''}")
+            failed.append(f"{name}: violated{'. ' + test.__doc__ if test.__doc__ else ''}")
     print("\n".join(failed) if failed else f"{len(RULES)} rules hold, and each can fail")
     return 1 if failed else 0
 

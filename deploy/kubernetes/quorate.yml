@@ -4,18 +4,18 @@
 #   kubectl label namespace quorate pod-security.kubernetes.io/enforce=restricted
 #   kubectl apply -n quorate -f deploy/kubernetes/quorate.yml
 #
-# Pods know each other by names, which are resolved at each attempt to connect: they may all come back under other addresses.
-# A node's id is its pod's ordinal, and a disk is part of a node's identity: when a volume is lost, its pod does not come
-# back under that id. Scale up by one, add the new node to the groups, then remove the lost member (docs/runbook.md).
-# Everything is encrypted, with the certificate in the secret quorate-tls: tls.crt, tls.key and ca.crt, as cert-manager makes
-# it (usages "server auth" and "client auth", for the names below, localhost and 127.0.0.1), or by hand:
+# Pods address each other by DNS names, resolved on every connection attempt, so pod IPs may change freely.
+# A node's id is its pod's ordinal, and its disk is part of its identity: a pod that lost its volume cannot rejoin under
+# the same id. Scale up by one, add the new node to the groups, then remove the lost member (docs/runbook.md).
+# All traffic uses TLS, with tls.crt, tls.key and ca.crt from the secret quorate-tls. Create it with cert-manager (usages
+# "server auth" and "client auth", for the names below, localhost and 127.0.0.1), or manually:
 #
 #   quorate tls init certs --nodes 1 --host quorate --host quorate-1.quorate-peers --host quorate-2.quorate-peers \
 #           --host quorate-3.quorate-peers
 #   kubectl create secret generic quorate-tls -n quorate --from-file=tls.crt=certs/node-1.pem \
 #           --from-file=tls.key=certs/node-1.key --from-file=ca.crt=certs/ca.pem
 #
-# A new certificate in the secret is taken up without a restart. Clients need tokens (docs/tokens.md); the one that makes them:
+# An updated certificate is reloaded without a restart. Clients need tokens (docs/tokens.md). Create the root token:
 #
 #   kubectl create secret generic quorate-root-token -n quorate \
 #           --from-literal=root-token="$(head -c 32 /dev/urandom | base64)"
@@ -46,7 +46,7 @@ spec:
     - {name: http, port: 7070}
     - {name: resp, port: 7270}
 ---
-# One node at a time: three voters stand the loss of one.
+# One node at a time: three voters tolerate one failure.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -70,7 +70,7 @@ spec:
     # Peers among themselves.
     - from: [{podSelector: {matchLabels: {app.kubernetes.io/name: quorate}}}]
       ports: [{port: 7070}, {port: 7170}]
-    # Clients: pods of this namespace that say so.
+    # Clients: pods in this namespace with the client label.
     - from: [{podSelector: {matchLabels: {quorate.dev/client: "true"}}}]
       ports: [{port: 7070}, {port: 7270}]
     # Prometheus, wherever it runs, by the usual name of its namespace.
@@ -147,22 +147,22 @@ spec:
             - {name: QUORATE_TLS_CA, value: /etc/quorate/tls/ca.crt}
             - {name: QUORATE_AUTH, value: "yes"}
             - {name: QUORATE_ROOT_TOKEN_FILE, value: /etc/quorate/root-token/root-token}
-            # Prometheus finds the pods by annotations, which hold no token; the network policy keeps others out.
+            # Prometheus finds the pods by annotations, which cannot carry a token; the network policy keeps others out.
             - {name: QUORATE_METRICS_OPEN, value: "yes"}
-            # Half of the memory limit: what a snapshot being written and the process itself take comes on top.
+            # Half of the container's memory limit, leaving headroom for snapshots and process overhead.
             - {name: QUORATE_MEMORY_MAX, value: 1GiB}
             - {name: QUORATE_LOG_FORMAT, value: json}
           ports:
             - {name: http, containerPort: 7070}
             - {name: peer, containerPort: 7170}
             - {name: resp, containerPort: 7270}
-          # The runtime answers. It must not depend on a quorum: a restart would not bring one back.
+          # Checks only that the async runtime responds. It must not depend on quorum, which a restart would not restore.
           livenessProbe:
             httpGet: {path: /livez, port: http, scheme: HTTPS}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # A start applies the log behind the snapshots, which may take minutes; /livez answers from the first moment.
+          # Startup replays the log after the snapshots, which may take minutes. /livez responds from the start.
           startupProbe:
             httpGet: {path: /livez, port: http, scheme: HTTPS}
             periodSeconds: 2
@@ -174,7 +174,7 @@ spec:
             failureThreshold: 2
           resources:
             requests: {cpu: "1", memory: 2Gi}
-            # No bound on the processor: a throttled leader misses heartbeats.
+            # No CPU limit: a throttled leader misses heartbeats.
             limits: {memory: 2Gi}
           securityContext:
             allowPrivilegeEscalation: false

@@ -2,11 +2,11 @@
 # `promtool check rules alerts.yml` reads them, `promtool test rules alerts_test.yml` tests them.
 #
 # Expressions rely on the names in docs/metrics.md and on a scrape job called "quorate" that lists every node.
-# "page" wakes somebody up; "ticket" can wait for the morning.
+# Severity "page" needs immediate attention; "ticket" can wait for working hours.
 groups:
   - name: quorate-requests
     rules:
-      # Both protocols together. "or" unites series of different labels, so a node that speaks only one counts as well.
+      # Combines HTTP and RESP. "or" unions series with different labels, so a node that serves only one protocol is included.
       - record: quorate:request_seconds:mean5m
         expr: |
           sum by (instance) (
@@ -27,31 +27,31 @@ groups:
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: "Requests to {{ $labels.instance }} take {{ $value | humanizeDuration }} on average (bound 50 ms)"
+          summary: "Requests to {{ $labels.instance }} take {{ $value | humanizeDuration }} on average (threshold 50 ms)"
           runbook_url: docs/runbook.md#quorateslowonaverage
       - alert: QuorateSlowP95
         expr: histogram_quantile(0.95, quorate:request_seconds_bucket:rate5m) > 0.1
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: "One request in 20 to {{ $labels.instance }} takes over {{ $value | humanizeDuration }} (bound 100 ms)"
+          summary: "One request in 20 to {{ $labels.instance }} takes over {{ $value | humanizeDuration }} (threshold 100 ms)"
           runbook_url: docs/runbook.md#quorateslowp95
       - alert: QuorateSlowP99
         expr: histogram_quantile(0.99, quorate:request_seconds_bucket:rate5m) > 0.2
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: "One request in 100 to {{ $labels.instance }} takes over {{ $value | humanizeDuration }} (bound 200 ms)"
+          summary: "One request in 100 to {{ $labels.instance }} takes over {{ $value | humanizeDuration }} (threshold 200 ms)"
           runbook_url: docs/runbook.md#quorateslowp99
       - alert: QuorateHitRateLow
-        # Not on a cluster that hardly anybody reads from.
+        # Ignore clusters with almost no reads.
         expr: |
           sum(rate(quorate_reads_total{found="hit"}[15m])) / sum(rate(quorate_reads_total[15m])) < 0.8
           and sum(rate(quorate_reads_total[15m])) > 1
         for: 15m
         labels: {severity: ticket}
         annotations:
-          summary: "Only {{ $value | humanizePercentage }} of the keys asked for were there (bound 80 %)"
+          summary: "Only {{ $value | humanizePercentage }} of reads were cache hits (threshold 80 %)"
           runbook_url: docs/runbook.md#quoratehitratelow
       - alert: QuorateErrors
         expr: |
@@ -61,7 +61,7 @@ groups:
         for: 2m
         labels: {severity: page}
         annotations:
-          summary: "{{ $value | humanize }} requests failed within a minute (bound 100)"
+          summary: "{{ $value | humanize }} requests failed within a minute (threshold 100)"
           runbook_url: docs/runbook.md#quorateerrors
 
   - name: quorate-cluster
@@ -71,10 +71,10 @@ groups:
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
+          summary: "{{ $labels.instance }} is unreachable"
           runbook_url: docs/runbook.md#quoratenodedown
       - alert: QuorateGroupWithoutLeader
-        # A leader that a majority does not acknowledge takes itself for one until it hears of another, and serves nobody.
+        # A leader without a quorum reports itself as leader until it learns of a new one, but cannot serve requests.
         expr: |
           max by (group) (quorate_group_leads) == 0
           or max by (group) (quorate_group_voters_healthy - floor(quorate_group_voters / 2)) <= 0
@@ -84,7 +84,7 @@ groups:
           summary: "Group {{ $labels.group }} has no leader: its keys can be neither read nor written"
           runbook_url: docs/runbook.md#quorategroupwithoutleader
       - alert: QuorateOneLossFromNoQuorum
-        # Groups of one voter are meant to be so.
+        # Single-voter groups are intentionally not redundant.
         expr: |
           max by (group) (quorate_group_voters_healthy - floor(quorate_group_voters / 2)) == 1
           and max by (group) (quorate_group_voters) > 1
@@ -107,10 +107,10 @@ groups:
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "{{ $value }} {{ $labels.queue }} wait at {{ $labels.instance }} (bound 1000)"
+          summary: "{{ $value }} {{ $labels.queue }} are queued at {{ $labels.instance }} (threshold 1000)"
           runbook_url: docs/runbook.md#quoratereplicationqueuelong
       - alert: QuorateReplicationSlow
-        # A replica that has acknowledged nothing of this leadership has a lag and no age.
+        # A replica that has acknowledged nothing in the current term has a lag metric but no acknowledgement age.
         expr: |
           max by (group, peer) (quorate_group_replica_ack_age_seconds) > 1
           or max by (group, peer) (quorate_group_replica_lag_entries unless quorate_group_replica_ack_age_seconds)
@@ -129,25 +129,25 @@ groups:
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "Maps and log of {{ $labels.instance }} hold {{ $value | humanizePercentage }} of what they may, and nothing makes room; past it writes are refused"
+          summary: "Data and log of {{ $labels.instance }} use {{ $value | humanizePercentage }} of the memory limit and eviction is not freeing memory; writes are rejected at the limit"
           runbook_url: docs/runbook.md#quoratememoryhigh
       - alert: QuorateSlowFsync
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(quorate_log_sync_seconds_bucket[5m]))) > 0.1
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "One sync in 100 of {{ $labels.instance }}'s log takes over {{ $value | humanizeDuration }} (bound 100 ms)"
+          summary: "One fsync in 100 of {{ $labels.instance }}'s log takes over {{ $value | humanizeDuration }} (threshold 100 ms)"
           runbook_url: docs/runbook.md#quorateslowfsync
       - alert: QuorateStandsStill
         # The highest bucket that has grown; its upper bound is shown.
-        expr: histogram_quantile(1, sum by (instance, le) (rate(quorate_pulse_late_seconds_bucket[5m]))) > 0.1
+        expr: histogram_quantile(1, sum by (instance, le) (rate(quorate_event_loop_lag_seconds_bucket[5m]))) > 0.1
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} stands still now and then, for up to {{ $value | humanizeDuration }} (bound 67 ms); it loses its leaderships when it does for longer"
+          summary: "{{ $labels.instance }} stalls repeatedly, with event-loop lag of up to {{ $value | humanizeDuration }} (threshold 67 ms); longer stalls cost it its leaderships"
           runbook_url: docs/runbook.md#quoratestandsstill
       - alert: QuorateSnapshotTooOld
-        # An idle group needs no new one, so its age alone says nothing: what counts is how much is behind it.
+        # Age alone is not a problem, since an idle group needs no new snapshot. Also require many changes since the snapshot.
         expr: |
           quorate_group_snapshot_failures > 3
           or
@@ -157,7 +157,7 @@ groups:
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} takes no snapshot of group {{ $labels.group }}: its log grows, and a start takes longer"
+          summary: "{{ $labels.instance }} is not taking snapshots of group {{ $labels.group }}: its log grows, and restarts take longer"
           runbook_url: docs/runbook.md#quoratesnapshottooold
       - alert: QuorateDiskLow
         expr: quorate_disk_full == 1 or quorate_disk_free_bytes < 4 * quorate_disk_reserve_bytes
@@ -172,31 +172,31 @@ groups:
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }} (bound 14 days)"
+          summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }} (threshold 14 days)"
           runbook_url: docs/runbook.md#quoratecertificateexpiring
       - alert: QuorateCertificateAlmostExpired
         expr: quorate_tls_certificate_expiry_timestamp_seconds - time() < 3 * 86400
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }} (bound 3 days)"
+          summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }} (threshold 3 days)"
           runbook_url: docs/runbook.md#quoratecertificatealmostexpired
       - alert: QuorateMirrorBehind
         expr: quorate_mirror_lag_seconds > 60
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "The mirror {{ $labels.instance }} is {{ $value | humanizeDuration }} behind (bound 1 minute)"
+          summary: "The mirror {{ $labels.instance }} is {{ $value | humanizeDuration }} behind (threshold 1 minute)"
           runbook_url: docs/runbook.md#quoratemirrorbehind
       - alert: QuorateBackupLate
         expr: max(quorate_backup_interval_seconds) > 0 and max(quorate_backup_interval_seconds) * 2 < time() - max(quorate_backup_last_timestamp_seconds)
         for: 15m
         labels: {severity: ticket}
         annotations:
-          summary: "No backup was taken for more than twice the {{ $value | humanizeDuration }} that should lie between two"
+          summary: "No backup was taken for more than twice the {{ $value | humanizeDuration }} backup interval"
           runbook_url: docs/runbook.md#quoratebackuplate
       - alert: QuorateWritesMayBeLost
-        # The node that counts has mostly just started, so its first sample is already above 0.
+        # The reporting node has usually just restarted, so its first sample is already above 0.
         expr: quorate_majority_power_losses_total > 0 unless (quorate_majority_power_losses_total == quorate_majority_power_losses_total offset 1h and min_over_time(up[1h]) == 1)
         labels: {severity: ticket}
         annotations:

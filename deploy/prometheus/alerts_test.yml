@@ -1,5 +1,5 @@
-# Tests of alerts.yml: promtool test rules alerts_test.yml. Each alert is shown to fire after its time, and what is
-# just below its bound, or before its time, not to.
+# Tests of alerts.yml: promtool test rules alerts_test.yml. Each alert must fire after its `for` duration, and must not fire
+# earlier or just below its threshold.
 rule_files: [alerts.yml]
 evaluation_interval: 15s
 tests:
@@ -40,11 +40,11 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page, instance: "a:7070"}
             exp_annotations:
-              summary: "Requests to a:7070 take 60ms on average (bound 50 ms)"
+              summary: "Requests to a:7070 take 60ms on average (threshold 50 ms)"
               runbook_url: docs/runbook.md#quorateslowonaverage
           - exp_labels: {severity: page, instance: "c:7070"}
             exp_annotations:
-              summary: "Requests to c:7070 take 70ms on average (bound 50 ms)"
+              summary: "Requests to c:7070 take 70ms on average (threshold 50 ms)"
               runbook_url: docs/runbook.md#quorateslowonaverage
 
   - name: six requests in a hundred over 100 ms are a slow p95 and no slow p99
@@ -76,7 +76,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page, instance: "a:7070"}
             exp_annotations:
-              summary: "One request in 20 to a:7070 takes over 116.7ms (bound 100 ms)"
+              summary: "One request in 20 to a:7070 takes over 116.7ms (threshold 100 ms)"
               runbook_url: docs/runbook.md#quorateslowp95
       - eval_time: 15m
         alertname: QuorateSlowP99
@@ -114,10 +114,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page, instance: "a:7070"}
             exp_annotations:
-              summary: "One request in 100 to a:7070 takes over 350ms (bound 200 ms)"
+              summary: "One request in 100 to a:7070 takes over 350ms (threshold 200 ms)"
               runbook_url: docs/runbook.md#quorateslowp99
 
-  - name: seven hits in ten are too few, on a cluster that is read from
+  - name: a 70 % hit rate fires on a cluster with read traffic
     interval: 1m
     input_series:
       - series: 'quorate_reads_total{instance="a:7070",found="hit"}'
@@ -133,10 +133,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket}
             exp_annotations:
-              summary: "Only 70% of the keys asked for were there (bound 80 %)"
+              summary: "Only 70% of reads were cache hits (threshold 80 %)"
               runbook_url: docs/runbook.md#quoratehitratelow
 
-  - name: seven hits in ten are fine where hardly anybody reads
+  - name: a 70 % hit rate does not fire with almost no reads
     interval: 1m
     input_series:
       - series: 'quorate_reads_total{instance="a:7070",found="hit"}'
@@ -148,7 +148,7 @@ tests:
         alertname: QuorateHitRateLow
         exp_alerts: []
 
-  - name: 120 errors a minute over both protocols are too many, refusals of readyz are none
+  - name: 120 errors per minute across both protocols fire, and readyz failures are not counted
     interval: 15s
     input_series:
       - series: 'quorate_http_requests_total{instance="a:7070",operation="write",class="5xx"}'
@@ -165,10 +165,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page}
             exp_annotations:
-              summary: "120 requests failed within a minute (bound 100)"
+              summary: "120 requests failed within a minute (threshold 100)"
               runbook_url: docs/runbook.md#quorateerrors
 
-  - name: 80 errors a minute are few and 120 are not, and nobody need speak the Redis protocol
+  - name: 120 errors per minute fire and 80 do not, even without Redis protocol traffic
     interval: 15s
     input_series:
       - series: 'quorate_http_requests_total{instance="a:7070",operation="write",class="5xx"}'
@@ -182,10 +182,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page}
             exp_annotations:
-              summary: "120 requests failed within a minute (bound 100)"
+              summary: "120 requests failed within a minute (threshold 100)"
               runbook_url: docs/runbook.md#quorateerrors
 
-  - name: a node that does not answer for a minute is down
+  - name: a node that is unreachable for a minute fires
     interval: 15s
     input_series:
       - series: 'up{job="quorate",instance="a:7070"}'
@@ -201,10 +201,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page, job: quorate, instance: "a:7070"}
             exp_annotations:
-              summary: "a:7070 does not answer"
+              summary: "a:7070 is unreachable"
               runbook_url: docs/runbook.md#quoratenodedown
 
-  - name: a group led nowhere fires, and one whose leader lost its majority; one led anywhere does not
+  - name: a group without a leader, or whose leader lost quorum, fires
     interval: 15s
     input_series:
       - series: 'quorate_group_leads{instance="a:7070",group="3"}'
@@ -246,7 +246,7 @@ tests:
               summary: "Group 3 has no leader: its keys can be neither read nor written"
               runbook_url: docs/runbook.md#quorategroupwithoutleader
 
-  - name: two of three or three of five voters are one loss from none; one of one is meant so, one of three is past it
+  - name: two of three or three of five healthy voters fire; one of one and one of three do not
     interval: 15s
     input_series:
       - series: 'quorate_group_voters{instance="a:7070",group="6"}'
@@ -328,11 +328,11 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page, instance: "a:7070", queue: frames to peers}
             exp_annotations:
-              summary: "1200 frames to peers wait at a:7070 (bound 1000)"
+              summary: "1200 frames to peers are queued at a:7070 (threshold 1000)"
               runbook_url: docs/runbook.md#quoratereplicationqueuelong
           - exp_labels: {severity: page, instance: "b:7070", queue: commands to propose}
             exp_annotations:
-              summary: "1001 commands to propose wait at b:7070 (bound 1000)"
+              summary: "1001 commands to propose are queued at b:7070 (threshold 1000)"
               runbook_url: docs/runbook.md#quoratereplicationqueuelong
 
   - name: a replica that acknowledged two seconds ago is slow, and one that never did
@@ -364,7 +364,7 @@ tests:
               summary: "Node 4 has not acknowledged the leader of group 1 for over a second"
               runbook_url: docs/runbook.md#quoratereplicationslow
 
-  - name: 81 % of the memory bound is too much, 80 % is not, and neither is 95 % where keys make room
+  - name: 81 % of the memory limit fires; 80 % does not, nor does 95 % with eviction enabled
     interval: 1m
     input_series:
       - series: 'quorate_memory_bytes{instance="a:7070"}'
@@ -390,7 +390,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, instance: "a:7070"}
             exp_annotations:
-              summary: "Maps and log of a:7070 hold 81% of what they may, and nothing makes room; past it writes are refused"
+              summary: "Data and log of a:7070 use 81% of the memory limit and eviction is not freeing memory; writes are rejected at the limit"
               runbook_url: docs/runbook.md#quoratememoryhigh
 
   - name: two syncs in a hundred over 100 ms are slow
@@ -415,23 +415,23 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, instance: "a:7070"}
             exp_annotations:
-              summary: "One sync in 100 of a:7070's log takes over 150ms (bound 100 ms)"
+              summary: "One fsync in 100 of a:7070's log takes over 150ms (threshold 100 ms)"
               runbook_url: docs/runbook.md#quorateslowfsync
 
-  - name: a node that stood still once recovers; one that does so again and again is told of
+  - name: a single stall resolves, and repeated stalls fire
     interval: 1m
     input_series:
-      - series: 'quorate_pulse_late_seconds_bucket{instance="a:7070",le="0.067108864"}'
+      - series: 'quorate_event_loop_lag_seconds_bucket{instance="a:7070",le="0.067108864"}'
         values: '0+2399x20'
-      - series: 'quorate_pulse_late_seconds_bucket{instance="a:7070",le="0.134217728"}'
+      - series: 'quorate_event_loop_lag_seconds_bucket{instance="a:7070",le="0.134217728"}'
         values: '0+2400x20'
-      - series: 'quorate_pulse_late_seconds_bucket{instance="a:7070",le="+Inf"}'
+      - series: 'quorate_event_loop_lag_seconds_bucket{instance="a:7070",le="+Inf"}'
         values: '0+2400x20'
-      - series: 'quorate_pulse_late_seconds_bucket{instance="b:7070",le="0.067108864"}'
+      - series: 'quorate_event_loop_lag_seconds_bucket{instance="b:7070",le="0.067108864"}'
         values: '0+2400x8 21599+2400x12'
-      - series: 'quorate_pulse_late_seconds_bucket{instance="b:7070",le="0.134217728"}'
+      - series: 'quorate_event_loop_lag_seconds_bucket{instance="b:7070",le="0.134217728"}'
         values: '0+2400x20'
-      - series: 'quorate_pulse_late_seconds_bucket{instance="b:7070",le="+Inf"}'
+      - series: 'quorate_event_loop_lag_seconds_bucket{instance="b:7070",le="+Inf"}'
         values: '0+2400x20'
     alert_rule_test:
       - eval_time: 4m
@@ -442,14 +442,14 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, instance: "a:7070"}
             exp_annotations:
-              summary: "a:7070 stands still now and then, for up to 134.2ms (bound 67 ms); it loses its leaderships when it does for longer"
+              summary: "a:7070 stalls repeatedly, with event-loop lag of up to 134.2ms (threshold 67 ms); longer stalls cost it its leaderships"
               runbook_url: docs/runbook.md#quoratestandsstill
       - eval_time: 18m
         alertname: QuorateStandsStill
         exp_alerts:
           - exp_labels: {severity: ticket, instance: "a:7070"}
             exp_annotations:
-              summary: "a:7070 stands still now and then, for up to 134.2ms (bound 67 ms); it loses its leaderships when it does for longer"
+              summary: "a:7070 stalls repeatedly, with event-loop lag of up to 134.2ms (threshold 67 ms); longer stalls cost it its leaderships"
               runbook_url: docs/runbook.md#quoratestandsstill
 
   - name: failed or overdue snapshots fire; old ones of idle or large groups do not
@@ -513,11 +513,11 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, instance: "a:7070", group: "1"}
             exp_annotations:
-              summary: "a:7070 takes no snapshot of group 1: its log grows, and a start takes longer"
+              summary: "a:7070 is not taking snapshots of group 1: its log grows, and restarts take longer"
               runbook_url: docs/runbook.md#quoratesnapshottooold
           - exp_labels: {severity: ticket, instance: "a:7070", group: "2"}
             exp_annotations:
-              summary: "a:7070 takes no snapshot of group 2: its log grows, and a start takes longer"
+              summary: "a:7070 is not taking snapshots of group 2: its log grows, and restarts take longer"
               runbook_url: docs/runbook.md#quoratesnapshottooold
 
   - name: a full disk fires, and one within four reserves
@@ -557,7 +557,7 @@ tests:
               summary: "The disk of b:7070 is nearly full; below its reserve writes are refused"
               runbook_url: docs/runbook.md#quoratedisklow
 
-  - name: certificates are told of at 14 days and wake somebody up at 3
+  - name: certificate expiry raises a ticket at 14 days and a page at 3
     interval: 1m
     input_series:
       # Time begins at 0 here: this one has 14 days less ten minutes.
@@ -576,21 +576,21 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, instance: "a:7070", certificate: client}
             exp_annotations:
-              summary: "The client certificate of a:7070 expires in 13d 23h 40m 0s (bound 14 days)"
+              summary: "The client certificate of a:7070 expires in 13d 23h 40m 0s (threshold 14 days)"
               runbook_url: docs/runbook.md#quoratecertificateexpiring
           - exp_labels: {severity: ticket, instance: "b:7070", certificate: peer}
             exp_annotations:
-              summary: "The peer certificate of b:7070 expires in 2d 23h 40m 0s (bound 14 days)"
+              summary: "The peer certificate of b:7070 expires in 2d 23h 40m 0s (threshold 14 days)"
               runbook_url: docs/runbook.md#quoratecertificateexpiring
       - eval_time: 10m
         alertname: QuorateCertificateAlmostExpired
         exp_alerts:
           - exp_labels: {severity: page, instance: "b:7070", certificate: peer}
             exp_annotations:
-              summary: "The peer certificate of b:7070 expires in 2d 23h 40m 0s (bound 3 days)"
+              summary: "The peer certificate of b:7070 expires in 2d 23h 40m 0s (threshold 3 days)"
               runbook_url: docs/runbook.md#quoratecertificatealmostexpired
 
-  - name: a mirror that stays behind is told of
+  - name: a persistently lagging mirror fires
     interval: 1m
     input_series:
       - series: 'quorate_mirror_lag_seconds{instance="m:7079"}'
@@ -604,10 +604,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, instance: "m:7079"}
             exp_annotations:
-              summary: "The mirror m:7079 is 1m 30s behind (bound 1 minute)"
+              summary: "The mirror m:7079 is 1m 30s behind (threshold 1 minute)"
               runbook_url: docs/runbook.md#quoratemirrorbehind
 
-  - name: backups that are no longer taken are told of
+  - name: missed scheduled backups fire
     interval: 1m
     input_series:
       - series: 'quorate_backup_interval_seconds{instance="a:7070"}'
@@ -623,7 +623,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket}
             exp_annotations:
-              summary: "No backup was taken for more than twice the 10m 0s that should lie between two"
+              summary: "No backup was taken for more than twice the 10m 0s backup interval"
               runbook_url: docs/runbook.md#quoratebackuplate
 
   - name: without a schedule nothing is late
@@ -638,7 +638,7 @@ tests:
         alertname: QuorateBackupLate
         exp_alerts: []
 
-  - name: a majority that lost power is told of for an hour, also if the count is the same as before
+  - name: a majority power loss fires for an hour, even if the counter has the same value as before
     interval: 1m
     input_series:
       - series: 'quorate_majority_power_losses_total{instance="a:7070"}'

@@ -1,4 +1,4 @@
-# Scrapes three nodes by the names the compose file gives them; alerts.yml says what is wrong with what it finds.
+# Scrapes the three nodes of the compose file and evaluates the rules in alerts.yml.
 #
 # Nodes with TLS and tokens (docs/tokens.md) are scraped by a job that has three settings more:
 #   scheme: https

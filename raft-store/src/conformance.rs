@@ -12,14 +12,14 @@ use openraft::storage::{
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::vote::RaftLeaderId as _;
 use openraft::{StorageError, StorageHelper};
+use quorate_base::key::Key;
+use quorate_snapshots::SnapshotStore;
+use quorate_state::command::{BatchBuilder, Command, Condition, Incr};
+use quorate_state::map::Lookup;
+use quorate_wal::{SharedLog, WalOptions};
 use tempfile::TempDir;
 
 use crate::*;
-use quorate_state::command::{Command, Condition, Incr, BatchBuilder};
-use quorate_base::key::Key;
-use quorate_state::map::Lookup;
-use quorate_snapshots::SnapshotStore;
-use quorate_wal::{SharedLog, WalOptions};
 
 const META_GROUP: quorate_base::GroupId = 0;
 

@@ -2,10 +2,8 @@
 //!
 //! openraft's API is not stable yet, so only this module and the server's group layer depend on it.
 
-#[cfg(any(test, feature = "simulation"))]
-mod random;
-#[cfg(any(test, feature = "simulation"))]
-mod seeded_panic;
+#![forbid(unsafe_code)]
+
 #[cfg(test)]
 mod conformance;
 #[cfg(test)]
@@ -14,10 +12,14 @@ mod log_store;
 pub mod messages;
 #[cfg(feature = "mutants")]
 mod mutants;
+#[cfg(any(test, feature = "simulation"))]
+mod random;
 pub mod recovery;
 pub mod repair;
 #[cfg(any(test, feature = "simulation"))]
 mod runtime;
+#[cfg(any(test, feature = "simulation"))]
+mod seeded_panic;
 mod state_machine;
 pub mod types;
 
@@ -25,8 +27,8 @@ pub use log_store::{GroupLog, entry_id, from_stored};
 #[cfg(any(test, feature = "simulation"))]
 pub use runtime::Runtime;
 pub use state_machine::{
-    ApplyObserver, CommitGuard, GroupSnapshot, GroupSnapshotBuilder, GroupStateMachine, SnapshotPreloads, SharedMap,
-    SnapshotPin, LiveInstall, replay_offline, snapshot_meta, stored_meta,
+    ApplyObserver, CommitGuard, GroupSnapshot, GroupSnapshotBuilder, GroupStateMachine, LiveInstall,
+    SharedMap, SnapshotPin, SnapshotPreloads, replay_offline, snapshot_meta, stored_meta,
 };
 pub use types::*;
 

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use openraft::EmptyNode;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
 use openraft::vote::RaftLeaderId as _;
-
-use crate::types::*;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
 use quorate_state::command::CommandBatch;
+
+use crate::types::*;
 
 /// The maximum size of an entry's header: log id, kind and length.
 const ENTRY_HEADER_BYTES_MAX: usize = 30;

@@ -1,7 +1,8 @@
 //! Mutants (seeded bugs) in the openraft adapters.
 
-use quorate_base::mutant;
 use std::collections::BTreeMap;
+
+use quorate_base::mutant;
 
 use crate::types::Membership;
 

@@ -2,9 +2,8 @@
 
 use std::convert::Infallible;
 
-use rand_core::TryRng;
-
 use quorate_base::simulation::world;
+use rand_core::TryRng;
 
 /// A generator that uses the simulated world's random numbers, or a real generator outside a simulation.
 #[derive(Debug)]
@@ -44,9 +43,9 @@ impl<R: TryRng<Error = Infallible>> TryRng for Random<R> {
 mod tests {
     use std::rc::Rc;
 
+    use quorate_base::simulation::{Fixed, enter};
     use rand_core::Rng as _;
 
-    use quorate_base::simulation::{Fixed, enter};
     use crate::Runtime;
 
     #[test]

@@ -11,16 +11,16 @@ use std::io;
 use openraft::RaftLogReader as _;
 use openraft::storage::RaftLogStorage as _;
 use openraft::vote::RaftLeaderId as _;
+use quorate_base::{GroupId, NodeId};
+use quorate_snapshots::SnapshotStore;
+use quorate_state::command::{BatchBuilder, Command, SkipVersions};
+use quorate_wal::{EntryId, SharedLog};
 use tokio::sync::oneshot;
 
 use crate::log_store::{GroupLog, from_stored, to_stored};
 use crate::snapshot_meta;
 use crate::state_machine::blocking;
 use crate::types::{LeaderId, LogId, Membership, Payload, RaftEntry, Vote};
-use quorate_state::command::{Command, BatchBuilder, SkipVersions};
-use quorate_snapshots::SnapshotStore;
-use quorate_wal::{EntryId, SharedLog};
-use quorate_base::{GroupId, NodeId};
 
 /// The number of entries at the end of a log that are scanned to find its last write time.
 const TAIL_SCAN_ENTRIES: u64 = 64;
@@ -53,7 +53,11 @@ pub fn gap(log: &SharedLog, snapshots: &SnapshotStore, group: GroupId) -> io::Re
 ///
 /// # Errors
 /// If the log or the snapshot store has failed, or if the snapshot's metadata cannot be decoded.
-pub async fn reconcile(log: &SharedLog, snapshots: &SnapshotStore, group: GroupId) -> io::Result<Option<u64>> {
+pub async fn reconcile(
+    log: &SharedLog,
+    snapshots: &SnapshotStore,
+    group: GroupId,
+) -> io::Result<Option<u64>> {
     let current = snapshots.current(group);
     let covered = current.as_ref().map(snapshot_meta).transpose()?.and_then(|meta| meta.last_log_id);
     match covered {

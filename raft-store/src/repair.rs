@@ -1,19 +1,19 @@
 //! Identifies a command or a key that stops every replica, so that an operator can remove it. Error messages print these
 //! addresses, and `quorate repair` parses them.
 
-use std::fmt;
-use std::io;
 use std::str::FromStr;
+use std::{fmt, io};
+
+use quorate_base::GroupId;
+use quorate_base::codec::DecodeError;
+use quorate_base::key::Key;
+use quorate_snapshots::SnapshotStore;
+use quorate_state::command::{BatchBuilder, Command, Txn};
+use quorate_wal::SharedLog;
 
 use crate::log_store::from_stored;
 use crate::state_machine::META_GROUP;
 use crate::types::{LogId, Payload, RaftEntry};
-use quorate_base::GroupId;
-use quorate_base::codec::DecodeError;
-use quorate_state::command::{Command, BatchBuilder, Txn};
-use quorate_base::key::Key;
-use quorate_snapshots::SnapshotStore;
-use quorate_wal::SharedLog;
 
 /// One command in a group's log. The text form is `GROUP:TERM:INDEX:POSITION`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -187,10 +187,12 @@ impl FromStr for KeyAddress {
 #[cfg(test)]
 mod tests {
     use openraft::vote::RaftLeaderId as _;
+    use quorate_state::command::{
+        AssignSlots, Condition, Decide, Delete, Finish, Prepare, SkipVersions, TxnId,
+    };
+    use quorate_state::map::SlotSet;
 
     use super::*;
-    use quorate_state::command::{AssignSlots, Condition, Decide, Delete, Finish, Prepare, SkipVersions, TxnId};
-    use quorate_state::map::SlotSet;
     use crate::LeaderId;
 
     fn delete(name: &[u8]) -> Command {

@@ -1,11 +1,10 @@
 //! openraft's type configuration: the types that Quorate uses for node, term, entry and reply.
 
-
 use openraft::impls::leader_id_adv;
-
-use crate::Runtime;
 use quorate_base::NodeId;
 use quorate_state::command::{CommandBatch, Replies};
+
+use crate::Runtime;
 
 /// The types of a Quorate group.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -189,6 +189,10 @@ async fn scheduled_backups_run() {
     client.put("/v1/backup/schedule", &never.to_string()).await.not_applied(422, "invalid-value");
     let later = json!({ "location": dir.path(), "every_ms": 7_200_000, "keep_ms": 3_600_000, "last_ms": 1 });
     let known = client.put("/v1/backup/schedule", &later.to_string()).await.json(200);
-    assert_eq!(known["last_ms"].as_u64(), last().await, "the cluster keeps its own record of the last backup");
+    assert_eq!(
+        known["last_ms"].as_u64(),
+        last().await,
+        "the cluster keeps its own record of the last backup"
+    );
     assert_eq!(client.delete("/v1/backup/schedule").await.status, 204);
 }

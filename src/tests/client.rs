@@ -1,11 +1,15 @@
 //! Tests of the Rust client library against a cluster.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_client::{ChangeEvent, WatchOptions, Client, EntryValue, RemovalCause, HttpPeers, NearCache, NearCacheOptions, OriginResult, OriginError, Put};
+use quorate_client::{
+    ChangeEvent, Client, EntryValue, HttpPeers, NearCache, NearCacheOptions, OriginError, OriginResult, Put,
+    RemovalCause, WatchOptions,
+};
 
 use crate::support::{Cluster, Server, eventually};
 
@@ -105,8 +109,7 @@ async fn client_receives_the_change_feed() {
         }
     }
     assert!(matches!(&events[0], ChangeEvent::Put { key, .. } if key == "user:1"), "{events:?}");
-    let gone =
-        matches!(&events[1], ChangeEvent::Removed { key, cause: RemovalCause::Delete, .. } if key == "user:1");
+    let gone = matches!(&events[1], ChangeEvent::Removed { key, cause: RemovalCause::Delete, .. } if key == "user:1");
     assert!(gone, "{events:?}");
     while changes.age().is_none() {
         changes.next().await.unwrap();
@@ -127,8 +130,14 @@ async fn near_cache_sees_writes_of_other_clients() {
     }
     // The cached value is revalidated periodically.
     let age = async || cache.get("k").await.unwrap().age;
-    eventually("the value is served from the near cache", async || (age().await > Duration::from_millis(100)).then_some(())).await;
-    eventually("the cached value is revalidated", async || (age().await < Duration::from_secs(3)).then_some(())).await;
+    eventually("the value is served from the near cache", async || {
+        (age().await > Duration::from_millis(100)).then_some(())
+    })
+    .await;
+    eventually("the cached value is revalidated", async || {
+        (age().await < Duration::from_secs(3)).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

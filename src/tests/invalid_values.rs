@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_base::codec::Decoder;
-use quorate_state::command::{Command, Condition, Expiry, Set, content};
 use quorate_base::key::Key;
+use quorate_state::command::{Command, Condition, Expiry, Set, content};
 use tokio::time::Instant;
 
 use crate::support::{Cluster, Redis};

@@ -11,12 +11,12 @@ mod disk;
 mod http;
 mod import;
 mod invalid_values;
-mod read_through;
 mod log;
 mod memory;
 mod mirror;
 #[cfg(feature = "otlp")]
 mod otlp;
+mod read_through;
 mod repair;
 mod requests;
 mod resp;

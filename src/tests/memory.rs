@@ -25,5 +25,6 @@ async fn flushall_returns_memory_to_the_os() {
     let full = server.resident_bytes();
     assert!(full > fresh + ROUNDS / 2 * WRITES * value.len(), "{fresh} bytes, then {full}");
     assert_eq!(redis.call("FLUSHALL").await, "+OK");
-    eventually("the memory is returned to the OS", async || (server.resident_bytes() <= fresh).then_some(())).await;
+    eventually("the memory is returned to the OS", async || (server.resident_bytes() <= fresh).then_some(()))
+        .await;
 }

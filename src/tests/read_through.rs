@@ -1,7 +1,8 @@
 //! A namespace's loader obeys the origin's `Cache-Control`.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::SeqCst;
 
 use axum::Router;
 use axum::extract::Path;
@@ -38,7 +39,10 @@ async fn uncacheable_responses_are_served_but_not_stored() {
     for key in ["no-store", "no-cache", "max-age=0", "private,max-age=600"] {
         let next = requests.load(SeqCst) + 1;
         assert_eq!(redis.call(&format!("get {key}")).await, format!("\"{next}\""));
-        assert_eq!(redis.call(&format!("mget max-age=600 {key}")).await, format!("[\"1\", \"{}\"]", next + 1));
+        assert_eq!(
+            redis.call(&format!("mget max-age=600 {key}")).await,
+            format!("[\"1\", \"{}\"]", next + 1)
+        );
         let path = format!("/v1/raw/default/{key}");
         let response = cluster.client(0).send("GET", &path, &[("If-None-Match", "\"0\"")], "").await;
         assert_eq!((response.status, response.header("cache-control")), (200, "max-age=0"));

@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use super::stream::{Protocol, StreamConnection};
 use super::target::Endpoints;
-use super::{Reply, Driver, Request};
+use super::{Driver, Reply, Request};
 use crate::load::arguments::Consistency;
 use crate::load::keys::Shape;
 
@@ -74,9 +74,12 @@ impl Heads {
 impl Protocol for Http {
     fn encode(&self, request: Request, out: &mut Vec<u8>) {
         let (method, number, head, body) = match request {
-            Request::Set(number) => {
-                (&b"PUT"[..], number, &self.heads.set, [BODY_WRAPPER[0], self.shape.value(number), BODY_WRAPPER[1]])
-            }
+            Request::Set(number) => (
+                &b"PUT"[..],
+                number,
+                &self.heads.set,
+                [BODY_WRAPPER[0], self.shape.value(number), BODY_WRAPPER[1]],
+            ),
             Request::Get(number) | Request::Scan(number, _) => {
                 (&b"GET"[..], number, &self.heads.get, [&[][..]; 3])
             }
@@ -120,10 +123,7 @@ impl Head {
     /// `Content-Length` are rejected.
     pub(crate) fn read(input: &[u8]) -> anyhow::Result<Option<Self>> {
         let Some(end) = find(input, b"\r\n\r\n") else {
-            ensure!(
-                input.len() <= HEAD_BYTES_MAX,
-                "response head exceeds {HEAD_BYTES_MAX} bytes"
-            );
+            ensure!(input.len() <= HEAD_BYTES_MAX, "response head exceeds {HEAD_BYTES_MAX} bytes");
             return Ok(None);
         };
         let mut lines = input[..end].split(|&byte| byte == b'\n').map(<[u8]>::trim_ascii_end);

@@ -5,7 +5,7 @@ use anyhow::{Context, bail, ensure};
 use super::http::find;
 use super::stream::{Protocol, StreamConnection};
 use super::target::Endpoints;
-use super::{Reply, Driver, Request};
+use super::{Driver, Reply, Request};
 use crate::load::keys::Shape;
 
 /// memcached's port.
@@ -26,10 +26,7 @@ impl MemcachedDriver {
     /// A driver for these endpoints.
     pub(crate) fn new(endpoints: Endpoints, shape: Shape) -> anyhow::Result<Self> {
         ensure!(shape.key_bytes <= KEY_BYTES_MAX, "memcached takes keys of up to {KEY_BYTES_MAX} bytes");
-        ensure!(
-            endpoints.len() == 1,
-            "the memcached driver supports only one --endpoint"
-        );
+        ensure!(endpoints.len() == 1, "the memcached driver supports only one --endpoint");
         Ok(Self { endpoints, protocol: Memcached { shape } })
     }
 }

@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 
 use super::target::Endpoint;
-use super::{Reply, TimedReply, Connection, Request};
+use super::{Connection, Reply, Request, TimedReply};
 
 /// The buffer space reserved for each read, in bytes.
 const READ_BYTES: usize = 16 * 1024;

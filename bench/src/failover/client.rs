@@ -8,7 +8,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::nodes::NODES;
-use crate::driver::{Reply, Connection, Driver, Request};
+use crate::driver::{Connection, Driver, Reply, Request};
 
 /// Pause after a failure, so that a cluster without a leader is not flooded.
 const RETRY_PAUSE: Duration = Duration::from_millis(1);

@@ -140,7 +140,8 @@ async fn measure_all(arguments: &FailoverArguments, table: &mut Table) -> anyhow
 }
 
 fn row(fault: Fault, by: &str, gaps: &[Downtime]) -> Vec<serde_json::Value> {
-    let ms = |of: fn(&Downtime) -> Duration, at| json!(quantile(gaps.iter().map(of), at).as_secs_f64() * 1000.0);
+    let ms =
+        |of: fn(&Downtime) -> Duration, at| json!(quantile(gaps.iter().map(of), at).as_secs_f64() * 1000.0);
     vec![
         json!(fault.name()),
         json!(by),

@@ -129,7 +129,10 @@ impl Nodes {
     pub(super) async fn restart(&mut self, node: usize) -> anyhow::Result<()> {
         let deadline = Instant::now() + READY_MAX;
         while self.children[node].try_wait()?.is_none() {
-            ensure!(Instant::now() < deadline, "a node is still running {READY_MAX:?} after it was signalled to stop");
+            ensure!(
+                Instant::now() < deadline,
+                "a node is still running {READY_MAX:?} after it was signalled to stop"
+            );
             sleep(POLL_INTERVAL).await;
         }
         self.children[node] = self.spawn(node)?;
@@ -156,8 +159,10 @@ impl Nodes {
         let [http, peer, resp, cluster] = [0, 1, 2, 3].map(|which| self.address(node, which));
         let seeds: Vec<String> = (0..self.ports.len()).map(|node| self.address(node, 1)).collect();
         let data_root = self.scratch_dir.path();
-        let log =
-            File::options().create(true).append(true).open(data_root.join(format!("node-{}.log", node + 1)))?;
+        let log = File::options()
+            .create(true)
+            .append(true)
+            .open(data_root.join(format!("node-{}.log", node + 1)))?;
         let mut command = self.command(node);
         command.args(["serve", "--groups", "1", "--bootstrap-expect", "3", "--id", &(node + 1).to_string()]);
         command.args(["--http", &http, "--peer", &peer, "--seeds", &seeds.join(",")]);

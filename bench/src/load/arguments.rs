@@ -210,7 +210,8 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     let units = [("ms", 1), ("s", 1000), ("m", 60_000)];
     let parse = |(unit, ms): (&str, u64)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(ms);
     let ms = units.into_iter().find_map(parse);
-    ms.map(Duration::from_millis).ok_or_else(|| "expected an integer and a unit, such as 500ms, 10s or 2m".into())
+    ms.map(Duration::from_millis)
+        .ok_or_else(|| "expected an integer and a unit, such as 500ms, 10s or 2m".into())
 }
 
 fn ratio(text: &str) -> Result<f64, &'static str> {

@@ -3,7 +3,7 @@
 use anyhow::{Context, bail};
 use tokio::task::JoinSet;
 
-use crate::driver::{Reply, Connection, Driver, Request};
+use crate::driver::{Connection, Driver, Reply, Request};
 
 /// Connections that write, at most.
 const CONNECTIONS_MAX: u64 = 64;

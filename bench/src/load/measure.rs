@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::arguments::LoadArguments;
-use super::generator::Workload;
 use super::cost::Cost;
-use super::threads::LoadThreads;
+use super::generator::Workload;
 use super::progress::Progress;
 use super::recorder::Recorder;
 use super::series::{Sample, Sampler};
+use super::threads::LoadThreads;
 use super::window::Window;
 use crate::driver::Driver;
 

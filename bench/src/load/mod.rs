@@ -3,10 +3,9 @@
 
 pub(crate) mod arguments;
 mod arrivals;
-mod generator;
 pub(crate) mod cost;
-mod threads;
 mod fill;
+mod generator;
 mod inserted;
 pub(crate) mod keys;
 mod measure;
@@ -16,6 +15,7 @@ pub(crate) mod recorder;
 pub(crate) mod series;
 #[cfg(test)]
 mod tests;
+mod threads;
 mod timer;
 mod window;
 mod worker;

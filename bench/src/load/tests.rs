@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use super::arguments::{LoadArguments, parsed};
 use super::*;
-use crate::driver::{Reply, TimedReply, Connection, Request};
+use crate::driver::{Connection, Reply, Request, TimedReply};
 
 const REPLY_DELAY: Duration = Duration::from_millis(2);
 

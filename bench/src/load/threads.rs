@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 
 use super::arguments::LoadArguments;
 use super::arrivals::Arrivals;
-use super::generator::{Workload, Chooser};
+use super::generator::{Chooser, Workload};
 use super::recorder::Recorder;
 use super::window::Window;
 use super::worker::Worker;
@@ -48,7 +48,8 @@ impl LoadThreads {
         choice: &Arc<Workload>,
     ) -> anyhow::Result<Self> {
         let ((ready, connected), (run, running)) = (channel(), channel());
-        let mut load_threads = Self { threads: Vec::new(), starts: Vec::new(), open: rate.is_some(), running };
+        let mut load_threads =
+            Self { threads: Vec::new(), starts: Vec::new(), open: rate.is_some(), running };
         for thread in 0..load.threads {
             let (start, started) = oneshot::channel();
             let member = LoadThread {

@@ -11,7 +11,7 @@ use super::arrivals::Arrivals;
 use super::generator::{Chooser, Operation};
 use super::mix::Kind;
 use super::recorder::Recorder;
-use crate::driver::{Reply, TimedReply, Connection, Driver, Request};
+use crate::driver::{Connection, Driver, Reply, Request, TimedReply};
 
 /// The timeout for all replies of a batch.
 const BATCH_TIMEOUT: Duration = Duration::from_secs(10);

@@ -90,7 +90,11 @@ mod tests {
         let shares = shares(1000, 0.99);
         for rank in [0, 1] {
             let expected = expected_share(rank, 1000, 0.99);
-            assert!((shares[rank] / expected - 1.0).abs() < 0.02, "rank {rank}: {} of {expected}", shares[rank]);
+            assert!(
+                (shares[rank] / expected - 1.0).abs() < 0.02,
+                "rank {rank}: {} of {expected}",
+                shares[rank]
+            );
         }
     }
 
@@ -99,9 +103,14 @@ mod tests {
         for theta in [0.5, 0.99] {
             let shares = shares(1000, theta);
             for upto in [10, 100, 500] {
-                let (seen, expected): (f64, f64) =
-                    (shares[..upto].iter().sum(), (0..upto).map(|rank| expected_share(rank, 1000, theta)).sum());
-                assert!((seen / expected - 1.0).abs() < 0.05, "theta {theta}, first {upto}: {seen} of {expected}");
+                let (seen, expected): (f64, f64) = (
+                    shares[..upto].iter().sum(),
+                    (0..upto).map(|rank| expected_share(rank, 1000, theta)).sum(),
+                );
+                assert!(
+                    (seen / expected - 1.0).abs() < 0.05,
+                    "theta {theta}, first {upto}: {seen} of {expected}"
+                );
             }
         }
     }

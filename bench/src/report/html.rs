@@ -60,7 +60,8 @@ fn sweep(runs: &[Run]) -> String {
 }
 
 fn of_run(run: &Run) -> String {
-    let title = run.rate.map_or("Closed loop".into(), |rate| format!("Open loop, {rate} operations per second"));
+    let title =
+        run.rate.map_or("Closed loop".into(), |rate| format!("Open loop, {rate} operations per second"));
     let latencies: [Latency<crate::load::series::Sample>; 3] =
         [("p50", |s| s.p50_us), ("p99", |s| s.p99_us), ("max", |s| s.max_us)];
     // An interval without a successful operation has no latency.

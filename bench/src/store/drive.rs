@@ -4,8 +4,8 @@
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
-use quorate_state::command::{Command, CommandBatch, BatchBuilder};
 use quorate_base::limits::BATCH_COMMANDS_MAX;
+use quorate_state::command::{BatchBuilder, Command, CommandBatch};
 
 use super::latency::{histogram, record};
 use super::replica::Replica;
@@ -85,7 +85,9 @@ impl<F: FnMut(u64) -> Command> Driver<F> {
         let apply = replica.commit(entry.clone()).await?;
         let done = Instant::now();
         record(&mut samples.applies, apply);
-        due.for_each(|k| record(&mut samples.writes, done.saturating_duration_since(self.schedule.due_at(k))));
+        due.for_each(|k| {
+            record(&mut samples.writes, done.saturating_duration_since(self.schedule.due_at(k)))
+        });
         self.last_entry = done;
         samples.end = done;
         Ok(Some(entry))

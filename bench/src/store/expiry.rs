@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use clap::Args;
-use quorate_state::command::{Command, Expiry, CommandBatch};
+use quorate_state::command::{Command, CommandBatch, Expiry};
 use quorate_state::map::TtlMap;
 use quorate_state::snapshot;
 use quorate_state::snapshot::ChunkWriter;

@@ -1,8 +1,8 @@
 //! Deterministic test data: keys, values and log entries as functions of a number.
 
 use bytes::Bytes;
-use quorate_state::command::{Command, Condition, Content, Delete, Expiry, CommandBatch, BatchBuilder, Set};
 use quorate_base::key::{DEFAULT_NAMESPACE, Key};
+use quorate_state::command::{BatchBuilder, Command, CommandBatch, Condition, Content, Delete, Expiry, Set};
 use quorate_state::map::TtlMap;
 
 /// Bytes of every key, without its namespace.

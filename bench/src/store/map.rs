@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use quorate_state::command::{Command, Expiry, CommandBatch};
+use quorate_state::command::{Command, CommandBatch, Expiry};
 use quorate_state::map::{Lookup, TtlMap};
 use rustix::time::{ClockId, clock_gettime};
 use serde_json::json;

@@ -179,7 +179,11 @@ pub(crate) fn measure(
     let mut map = TtlMap::owning_all();
     let usage = |map: &TtlMap, values: u64| {
         let user = keys * KEY_BYTES as u64 + values;
-        anyhow::Ok(MemoryUsage { user, resident: resident()?.saturating_sub(empty), accounted: map.stats().bytes })
+        anyhow::Ok(MemoryUsage {
+            user,
+            resident: resident()?.saturating_sub(empty),
+            accounted: map.stats().bytes,
+        })
     };
     let commands = shuffled(keys, 0).map(|n| set(n, value_bytes, deadlines.expiry(n)));
     apply(&mut map, packed(commands, FILL_BATCH, 1))?;

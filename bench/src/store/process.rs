@@ -1,7 +1,5 @@
 //! Process and file system helpers: memory usage, disk usage, the page cache and child processes.
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -9,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
+use std::{fs, io};
 
 use anyhow::{Context, ensure};
 use serde::de::DeserializeOwned;

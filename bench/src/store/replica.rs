@@ -7,16 +7,17 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use futures_util::{StreamExt, stream};
+use openraft::RaftLogReader;
+use openraft::entry::RaftEntry as _;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::vote::RaftLeaderId;
-use openraft::{RaftLogReader, entry::RaftEntry as _};
 use quorate_base::GroupId;
-use quorate_state::command::{AssignSlots, Command, CommandBatch, BatchBuilder};
-use quorate_state::map::SlotSet;
-use raft_store::{GroupLog, GroupSnapshotBuilder, GroupStateMachine, SnapshotPreloads, SharedMap};
-use raft_store::types::{LeaderId, LogId, Payload, RaftEntry};
 use quorate_snapshots::{SnapshotStore, StoredSnapshot};
+use quorate_state::command::{AssignSlots, BatchBuilder, Command, CommandBatch};
+use quorate_state::map::SlotSet;
 use quorate_wal::{SharedLog, WalOptions};
+use raft_store::types::{LeaderId, LogId, Payload, RaftEntry};
+use raft_store::{GroupLog, GroupSnapshotBuilder, GroupStateMachine, SharedMap, SnapshotPreloads};
 
 use super::process::clock_ns;
 

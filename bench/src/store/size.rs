@@ -7,7 +7,10 @@ pub(crate) fn bytes(text: &str) -> Result<u64, String> {
     let unit = units.into_iter().find_map(|(unit, factor)| Some((text.strip_suffix(unit)?, factor)));
     let (number, factor) = unit.unwrap_or((&text, 1_u64));
     let number = number.parse::<u64>().ok().filter(|number| *number > 0);
-    number.and_then(|n| n.checked_mul(factor)).ok_or_else(|| "invalid size: expected a positive integer with an optional unit, such as 4096, 64k, 512m or 1g".into())
+    number.and_then(|n| n.checked_mul(factor)).ok_or_else(|| {
+        "invalid size: expected a positive integer with an optional unit, such as 4096, 64k, 512m or 1g"
+            .into()
+    })
 }
 
 /// Bytes in mebibytes.

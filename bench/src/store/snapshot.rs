@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use quorate_state::command::{Command, Expiry};
 use quorate_snapshots::StoredSnapshot;
+use quorate_state::command::{Command, Expiry};
 use serde_json::{Value, json};
 
 use super::drive::{Driver, Samples};

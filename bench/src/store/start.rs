@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use clap::Args;
 use quorate_base::GroupId;
-use quorate_state::command::{Expiry, CommandBatch};
+use quorate_state::command::{CommandBatch, Expiry};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 

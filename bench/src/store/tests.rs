@@ -1,9 +1,9 @@
-use super::*;
-
 use std::path::Path;
 use std::time::Duration;
 
 use quorate_node::storage::snapshot_policy::Policy;
+
+use super::*;
 
 fn in_temp() -> (tempfile::TempDir, Option<std::path::PathBuf>) {
     let dir = tempfile::tempdir().unwrap();

@@ -3,12 +3,11 @@
 //! Syncs of the preallocation thread are not counted. A rotation is the writer's first sync of a different
 //! file.
 
-use std::fmt;
-use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread::ThreadId;
 use std::time::{Duration, Instant};
+use std::{fmt, io};
 
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;

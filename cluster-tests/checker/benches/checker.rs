@@ -5,14 +5,14 @@
 
 use std::fmt;
 
-use quorate_checker::generate::{Mix, HistoryOptions, generate};
+use divan::Bencher;
+use divan::counter::ItemsCount;
+use quorate_checker::generate::{HistoryOptions, Mix, generate};
+use quorate_checker::history::{Input, Operation, Output};
 use quorate_checker::transactions::check as check_transactions;
 use quorate_checker::transactions::generate::{TxnHistoryOptions, generate as generate_transactions};
 use quorate_checker::unique_set::{SEPARATOR, UniqueSet};
 use quorate_checker::{check, check_linearizable};
-use quorate_checker::history::{Input, Operation, Output};
-use divan::Bencher;
-use divan::counter::ItemsCount;
 
 /// The number of keys, as in the histories that `quorate-check --generate` writes.
 const KEYS: u64 = 100;
@@ -96,8 +96,13 @@ fn set(bencher: Bencher<'_, '_>, case: Case) {
 /// Benchmarks list-append transactions, some of which failed or have an unknown outcome.
 #[divan::bench(args = [1_000, 10_000, 100_000], sample_count = 10)]
 fn transactions(bencher: Bencher<'_, '_>, transactions: usize) {
-    let history =
-        generate_transactions(&TxnHistoryOptions { transactions, lists: 10, clients: 32, lost: UNKNOWN, seed: 1 });
+    let history = generate_transactions(&TxnHistoryOptions {
+        transactions,
+        lists: 10,
+        clients: 32,
+        lost: UNKNOWN,
+        seed: 1,
+    });
     let verdict = check_transactions(&history);
     assert!(verdict.is_ok(), "a generated history is right: {verdict}");
     bencher.counter(ItemsCount::new(history.len())).bench_local(|| check_transactions(&history));

@@ -10,9 +10,9 @@ use anyhow::{Context, bail};
 use serde::Deserialize;
 use serde_json::Value;
 
+use crate::history::{Consistency, Expect, Input, Operation, Outcome, Output, Seen};
 use crate::register::Register;
 use crate::{Verdict, check_linearizable};
-use crate::history::{Consistency, Expect, Input, Operation, Outcome, Output, Seen};
 
 /// A public history's known verdict, and this checker's.
 #[derive(Debug)]

@@ -1,9 +1,9 @@
 //! Tests that the checker quickly accepts generated valid histories, and rejects them when a result is
 //! falsified.
 
-use crate::generate::{Mix, HistoryOptions, generate};
-use crate::{Kind, check};
+use crate::generate::{HistoryOptions, Mix, generate};
 use crate::history::Output;
+use crate::{Kind, check};
 
 const MIXES: [Mix; 4] = [Mix::Register, Mix::Counter, Mix::Append, Mix::Everything];
 
@@ -26,8 +26,14 @@ fn valid_histories_are_accepted() {
 #[test]
 fn long_histories_with_many_unknown_outcomes_are_decided() {
     let mix = Mix::Everything;
-    let history =
-        generate(&HistoryOptions { operations: 100_000, keys: 100, clients: 32, unknown: 0.05, mix, seed: 1 });
+    let history = generate(&HistoryOptions {
+        operations: 100_000,
+        keys: 100,
+        clients: 32,
+        unknown: 0.05,
+        mix,
+        seed: 1,
+    });
     for key in ["key-5", "key-78"] {
         let verdict = check(&history.iter().filter(|op| op.key == key).cloned().collect::<Vec<_>>());
         assert!(verdict.is_ok(), "{key}: {verdict}");

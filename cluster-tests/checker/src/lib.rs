@@ -4,17 +4,16 @@
 //! parallel. The cheap checks in [`order`] classify anomalies by kind; the linearizability search finds the
 //! ones they miss. Local (stale) reads have weaker guarantees and are checked only by [`order`].
 
-pub mod edn;
-pub mod history;
-pub mod corpus;
-pub mod timeline;
-pub mod clock_bounds;
 #[cfg(test)]
 mod brute_force;
+pub mod clock_bounds;
+pub mod corpus;
 mod deadline;
+pub mod edn;
 pub mod generate;
 #[cfg(test)]
 mod generated;
+pub mod history;
 pub mod losses;
 pub mod minimal;
 pub mod model;
@@ -26,6 +25,7 @@ mod sample;
 pub mod search;
 #[cfg(test)]
 mod tests;
+pub mod timeline;
 pub mod transactions;
 pub mod unique_set;
 mod verdict;
@@ -106,8 +106,11 @@ fn stuck_at(operations: &[&Operation], stuck: &Stuck) -> String {
     let intervals: Vec<_> = operations.iter().copied().filter_map(interval).collect();
     let (placed, all) = (stuck.placed.len(), intervals.len());
     let blocked = describe(intervals[stuck.blocked].op);
-    format!("after linearizing {placed} of {all} operations, with the key in state {}, no order explains \
-         {blocked}", stuck.state)
+    format!(
+        "after linearizing {placed} of {all} operations, with the key in state {}, no order explains \
+         {blocked}",
+        stuck.state
+    )
 }
 
 /// Maps the items on all CPUs and returns the results in order.

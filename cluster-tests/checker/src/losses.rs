@@ -52,8 +52,9 @@ pub fn check_losses(writes: &[AcknowledgedWrite], window: Option<Duration>) -> R
     if let Some(pair) = versions.windows(2).find(|pair| pair[0] >= pair[1]) {
         return Err(format!("version {} was given after {}", pair[1], pair[0]));
     }
-    let runs = writes
-        .chunk_by(|one, next| one.survived == next.survived && Some(next.acknowledged_at - one.acknowledged_at) <= window);
+    let runs = writes.chunk_by(|one, next| {
+        one.survived == next.survived && Some(next.acknowledged_at - one.acknowledged_at) <= window
+    });
     let mut losses = Losses { acknowledged: writes.len(), ..Losses::default() };
     for run in runs.filter(|run| !run[0].survived) {
         losses.lost += run.len();
@@ -72,7 +73,8 @@ mod tests {
             let called = Duration::from_millis(10 * nth);
             AcknowledgedWrite { called, acknowledged_at: called, version: Some(nth), survived: fate == '+' }
         });
-        check_losses(&writes.collect::<Vec<_>>(), window_ms.map(Duration::from_millis)).map(|losses| losses.lost)
+        check_losses(&writes.collect::<Vec<_>>(), window_ms.map(Duration::from_millis))
+            .map(|losses| losses.lost)
     }
 
     #[test]

@@ -8,10 +8,10 @@
 //! the rest.
 
 use crate::clock_bounds::Tolerances;
+use crate::history::{Input, Operation, Outcome};
 use crate::model::{Interval, Model};
 use crate::search::SearchResult;
 use crate::{Kind, Violation, interval, order, search};
-use crate::history::{Input, Operation, Outcome};
 
 /// Step limit for the search on one candidate. A candidate that needs more counts as passing.
 const STEPS_MAX: u64 = 20_000;
@@ -19,7 +19,12 @@ const STEPS_MAX: u64 = 20_000;
 const CANDIDATES_MAX: usize = 1000;
 
 /// Returns the smallest subset found of the key's operations that still shows the same kind of violation.
-pub fn minimal<M>(model: &M, history: &[Operation], violation: &Violation, tolerances: &Tolerances) -> Vec<Operation>
+pub fn minimal<M>(
+    model: &M,
+    history: &[Operation],
+    violation: &Violation,
+    tolerances: &Tolerances,
+) -> Vec<Operation>
 where
     M: Model<Op = Operation>,
 {
@@ -120,7 +125,7 @@ fn reduce(mut retained: Vec<usize>, fails: impl Fn(&[usize]) -> bool) -> Vec<usi
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::generate::{Mix, HistoryOptions, generate};
+    use crate::generate::{HistoryOptions, Mix, generate};
     use crate::register::Register;
     use crate::sample::{incr, read, set};
     use crate::{check, check_linearizable};
@@ -128,7 +133,12 @@ mod tests {
     fn reduced(history: &[Operation], kind: Kind) -> Vec<Operation> {
         let verdict = check(history);
         let violation = verdict.violations.iter().find(|violation| violation.kind == kind);
-        minimal(&Register::default(), history, violation.expect("the history has a violation of this kind"), &Tolerances::NONE)
+        minimal(
+            &Register::default(),
+            history,
+            violation.expect("the history has a violation of this kind"),
+            &Tolerances::NONE,
+        )
     }
 
     #[test]

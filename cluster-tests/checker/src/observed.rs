@@ -22,7 +22,10 @@ impl Observed {
     pub(crate) fn in_operations(operations: &[&Operation]) -> Self {
         let happened = || operations.iter().filter(|op| op.outcome != Outcome::Fail);
         let values = happened().flat_map(|op| observed_values(op)).cloned().collect();
-        Self { values: Arc::new(values), has_increments: happened().any(|op| matches!(op.input, Input::Incr { .. })) }
+        Self {
+            values: Arc::new(values),
+            has_increments: happened().any(|op| matches!(op.input, Input::Incr { .. })),
+        }
     }
 
     /// Whether any result can depend on this exact value.

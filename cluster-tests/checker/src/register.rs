@@ -10,9 +10,9 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::deadline::{Deadline, EffectTime};
+use crate::history::{Expect, Expires, Input, Operation, Outcome, Output, Seen};
 use crate::model::Model;
 use crate::observed::Observed;
-use crate::history::{Expect, Expires, Input, Operation, Outcome, Output, Seen};
 
 /// The register model, parameterised by its initial value.
 #[derive(Debug, Clone, Default)]
@@ -128,7 +128,9 @@ impl State {
         match (&op.input, output) {
             (Input::Get(_), Some(Output::Read(seen))) => self.check_read(seen.as_ref(), op),
             (Input::Get(_), _) => None,
-            (Input::Cas { expect, .. }, Some(Output::Mismatch { current })) => self.check_mismatch(expect, *current),
+            (Input::Cas { expect, .. }, Some(Output::Mismatch { current })) => {
+                self.check_mismatch(expect, *current)
+            }
             (Input::Touch { .. } | Input::Persist | Input::Incr { .. }, Some(Output::Missing)) => {
                 self.entry.is_none().then_some(self)
             }

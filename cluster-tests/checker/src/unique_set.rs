@@ -4,8 +4,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crate::model::Model;
 use crate::history::{Input, Operation, Outcome, Output};
+use crate::model::Model;
 
 /// Terminates each element of a list or set that is stored as a single value.
 pub const SEPARATOR: char = '\u{1f}';

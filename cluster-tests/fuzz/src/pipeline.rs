@@ -27,7 +27,12 @@ pub type Parsed = (Vec<Frame>, Option<ProtocolError>);
 /// If a property is violated.
 pub fn check(bytes: &[u8]) {
     let expected = parse([bytes]);
-    assert_eq!(parse(split_into_chunks(bytes)), expected, "{} parses differently when split into chunks", bytes.escape_ascii());
+    assert_eq!(
+        parse(split_into_chunks(bytes)),
+        expected,
+        "{} parses differently when split into chunks",
+        bytes.escape_ascii()
+    );
     let (frames, _) = &expected;
     assert_bounded(frames, bytes);
     assert_round_trip(frames);

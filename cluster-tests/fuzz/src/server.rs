@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use quorate_redis::commands::keyspace::{random_key_reply, matching, scan_reply};
-use quorate_redis::plan::{Applied, Context, ReadResult, KeyspaceOp, Plan, PopPlan};
-use quorate_node::types::Few;
-use quorate_redis::protocol::Value;
-use quorate_state::command::{Command, BatchBuilder, Replies};
 use quorate_base::key::Key;
 use quorate_base::limits::FLOAT_TEXT_BYTES_MAX;
+use quorate_node::types::Few;
+use quorate_redis::commands::keyspace::{matching, random_key_reply, scan_reply};
+use quorate_redis::plan::{Applied, Context, KeyspaceOp, Plan, PopPlan, ReadResult};
+use quorate_redis::protocol::Value;
+use quorate_state::command::{BatchBuilder, Command, Replies};
 use quorate_state::map::{Entry, Lookup, TtlMap, ValuePart};
 
 /// Maximum value size, in bytes. Small enough for inputs to reach it, but larger than the result of a float
@@ -63,7 +63,10 @@ impl Server {
                 self.execute(plan)
             }
             Err(error) => {
-                assert!(matches!(error, Value::Error(_)), "{frame:?} was rejected with the non-error reply {error:?}");
+                assert!(
+                    matches!(error, Value::Error(_)),
+                    "{frame:?} was rejected with the non-error reply {error:?}"
+                );
                 error
             }
         }
@@ -76,7 +79,8 @@ impl Server {
             Plan::Read { keys, part, builder: shape } => {
                 assert!(!keys.is_empty(), "read plan without keys");
                 let time_ms = self.apply(&[]).time_ms;
-                let found = keys.iter().map(|key| ReadResult { entry: self.entry(key, &part), time_ms }).collect();
+                let found =
+                    keys.iter().map(|key| ReadResult { entry: self.entry(key, &part), time_ms }).collect();
                 shape.build(&context, found)
             }
             Plan::Write { commands, builder: shape } => {
@@ -108,7 +112,8 @@ impl Server {
     }
 
     fn execute_keyspace(&mut self, keyspace: KeyspaceOp) -> Value {
-        let keys = self.written_keys.iter().filter(|key| self.entry(key, &ValuePart::Full).is_some()).cloned();
+        let keys =
+            self.written_keys.iter().filter(|key| self.entry(key, &ValuePart::Full).is_some()).cloned();
         match keyspace {
             KeyspaceOp::Scan(plan) => scan_reply(plan.pattern.as_ref(), keys, plan.cursor),
             KeyspaceOp::Keys(pattern) => Value::Array(matching(Some(&pattern), keys).collect()),

@@ -9,7 +9,7 @@ use quorate_common::api_types::{ClusterView, GroupView};
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
-use crate::http::{HttpResponse, HttpClient, request};
+use crate::http::{HttpClient, HttpResponse, request};
 use crate::wait;
 
 /// Timeout of an admin request, including any wait for the operation to finish.

@@ -6,13 +6,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use quorate_checker::history;
 
+use crate::binary;
 use crate::cluster::{Cluster, Options, with_cluster};
 use crate::report::summary::Summary;
 use crate::report::{HISTORY, Report, Run};
 use crate::workload::{Mix, Protocol, Workload};
-use crate::binary;
-use quorate_checker::history;
 
 /// Extra time allowed for bootstrap, the final reads and checking.
 const OVERHEAD_TIMEOUT: Duration = Duration::from_secs(300);
@@ -60,9 +60,18 @@ impl WorkloadRun {
     /// Runs the workloads, checks the history, and prints a table with one row per workload. Returns an error
     /// on any violation.
     pub async fn run(&self, to: &mut impl Write) -> anyhow::Result<()> {
-        let unsupported: Vec<String> =
-            self.mix.kinds().filter(|kind| !self.protocol.supports(*kind)).map(|kind| kind.to_string()).collect();
-        ensure!(unsupported.is_empty(), "workloads {} are not supported over {}", unsupported.join(", "), self.protocol);
+        let unsupported: Vec<String> = self
+            .mix
+            .kinds()
+            .filter(|kind| !self.protocol.supports(*kind))
+            .map(|kind| kind.to_string())
+            .collect();
+        ensure!(
+            unsupported.is_empty(),
+            "workloads {} are not supported over {}",
+            unsupported.join(", "),
+            self.protocol
+        );
         let limit = Duration::from_secs(self.seconds) + OVERHEAD_TIMEOUT;
         let options = Options { groups: Some(self.groups), timeout: Some(limit), ..Options::default() };
         with_cluster(self.nodes, options, async |cluster| self.run_on(cluster, to).await)

@@ -8,6 +8,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
+use quorate_checker::history::Outcome;
+use quorate_checker::transactions::{MicroOp, Transaction};
+use quorate_checker::{edn, transactions};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
@@ -15,11 +18,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use quorate_checker::transactions;
-use quorate_checker::transactions::{MicroOp, Transaction};
 use crate::client::{ListOperation, RespClient, TxnMethod};
-use quorate_checker::history::Outcome;
-use quorate_checker::edn;
 use crate::wait;
 
 /// Where a run's history is written.

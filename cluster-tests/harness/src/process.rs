@@ -64,7 +64,8 @@ impl Process {
             .stdout(out)
             .spawn()
             .with_context(|| format!("start {}", launch.program.display()))?;
-        let leftovers = launch.leftovers.iter().map(|prefix| format!("{prefix}{}", child.id()).into()).collect();
+        let leftovers =
+            launch.leftovers.iter().map(|prefix| format!("{prefix}{}", child.id()).into()).collect();
         Ok(Self { child, leftovers })
     }
 

@@ -8,12 +8,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
+use quorate_checker::history::Outcome;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::client::RespClient;
-use quorate_checker::history::Outcome;
 use crate::wait;
 
 const QUEUE: &str = "queue";
@@ -70,7 +70,10 @@ impl QueueHistory {
         for (number, outcome) in &self.added {
             let is_member = self.members.contains(number);
             ensure!(is_member || *outcome != Outcome::Ok, "{number} was added but is missing from the set");
-            ensure!(!is_member || *outcome != Outcome::Fail, "{number} is in the set although adding it failed");
+            ensure!(
+                !is_member || *outcome != Outcome::Fail,
+                "{number} is in the set although adding it failed"
+            );
         }
         let phantom = self.members.iter().find(|number| !self.added.contains_key(number));
         ensure!(phantom.is_none(), "{phantom:?} is in the set but was never added");
@@ -179,9 +182,14 @@ mod tests {
     fn duplicate_lost_and_phantom_numbers_are_detected() {
         let pushed = BTreeMap::from([(1, Outcome::Ok), (2, Outcome::Unknown), (3, Outcome::Fail)]);
         let check = |popped: &[u64], unknown_pops| {
-            QueueHistory { pushed: pushed.clone(), popped: popped.to_vec(), unknown_pops, ..QueueHistory::default() }
-                .check()
-                .map_err(|error| error.to_string())
+            QueueHistory {
+                pushed: pushed.clone(),
+                popped: popped.to_vec(),
+                unknown_pops,
+                ..QueueHistory::default()
+            }
+            .check()
+            .map_err(|error| error.to_string())
         };
         assert_eq!((check(&[1], 0), check(&[2, 1], 0), check(&[], 1)), (Ok(()), Ok(()), Ok(())));
         assert_eq!(check(&[1, 1], 1), Err("1 was popped twice".into()));

@@ -5,18 +5,18 @@
 
 use std::time::Duration;
 
+use quorate_checker::history::{Input, Operation, Outcome, Output};
 use rand::Rng;
 use rand::rngs::StdRng;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 
-use crate::request::OperationResult;
 use crate::clock::MS;
 use crate::keys;
 use crate::keys::OperationGenerator;
 use crate::plan::Plan;
+use crate::request::OperationResult;
 use crate::seed::Seed;
-use quorate_checker::history::{Input, Operation, Outcome, Output};
 
 /// Maximum network delay between client and node, in ns.
 const NETWORK_DELAY_NS: u64 = MS;
@@ -98,7 +98,8 @@ impl Client {
     /// times.
     pub(crate) fn poll_response(&mut self, now_ns: u64) -> Vec<Operation> {
         let State::Waiting(waiting) = &mut self.state else { return Vec::new() };
-        let lost = |why| waiting.operations.iter().map(|(_, input)| OperationResult::lost(input, why)).collect();
+        let lost =
+            |why| waiting.operations.iter().map(|(_, input)| OperationResult::lost(input, why)).collect();
         let results = match waiting.response.try_recv() {
             Ok(results) => results,
             Err(TryRecvError::Closed) => lost("the connection broke"),
@@ -161,7 +162,14 @@ impl Client {
         let timeout_ms = self.random.random_range(TIMEOUT_MS);
         let (sender, receiver) = oneshot::channel();
         let deadline_ns = now_ns + timeout_ms * MS;
-        let waiting = Waiting { node, operations: operations.clone(), starts, called_ns: now_ns, deadline_ns, response: receiver };
+        let waiting = Waiting {
+            node,
+            operations: operations.clone(),
+            starts,
+            called_ns: now_ns,
+            deadline_ns,
+            response: receiver,
+        };
         self.state = State::Waiting(waiting);
         let at_ns = now_ns + self.random.random_range(0..=NETWORK_DELAY_NS);
         let (timeout, api) = (Duration::from_millis(timeout_ms), ApiPath::of(self.id));
@@ -181,5 +189,6 @@ pub(crate) const EXPIRED_VALUE_RETURNED: &str = "value returned at or past its d
 fn expired_value_error(one: &OperationResult) -> Option<String> {
     let (deadline, time_ms) = (one.deadline?, one.time_ms?);
     let read = matches!(one.output, Some(Output::Read(Some(_))));
-    (read && deadline <= time_ms).then(|| format!("{EXPIRED_VALUE_RETURNED}: {deadline} at group time {time_ms}"))
+    (read && deadline <= time_ms)
+        .then(|| format!("{EXPIRED_VALUE_RETURNED}: {deadline} at group time {time_ms}"))
 }

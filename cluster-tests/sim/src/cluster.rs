@@ -7,24 +7,24 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use quorate_checker::history::Operation;
 use quorate_common::config::Config;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 
 use crate::client::{Client, Request};
 use crate::clock::{Clock, MS};
-use crate::eviction_workload::EvictionWorkload;
 use crate::eviction_check::LastWrites;
+use crate::eviction_workload::EvictionWorkload;
 use crate::invariants::{LogId, Replica};
 use crate::machine::Machine;
 use crate::net::{SimNetwork, address};
-use crate::read_through::OriginWorkload;
 use crate::plan::Plan;
+use crate::read_through::OriginWorkload;
 use crate::replication::LossWorkload;
 use crate::seed::Seed;
 use crate::trace::Trace;
 use crate::transactions::TxnClients;
-use quorate_checker::history::Operation;
 
 /// The length of a tick, in ns of true time.
 pub(crate) const TICK_NS: u64 = MS;
@@ -277,7 +277,8 @@ impl Cluster {
                 })
             };
             let groups: Vec<String> = (0..=self.plan.groups).filter_map(group).collect();
-            let state = [vec![machine.state().to_owned()], machine.failing_checks().unwrap_or_default()].concat();
+            let state =
+                [vec![machine.state().to_owned()], machine.failing_checks().unwrap_or_default()].concat();
             format!("node {} ({}): {}", machine.number, state.join("; "), groups.join(", "))
         };
         self.machines.values().map(one).collect::<Vec<_>>().join("; ")

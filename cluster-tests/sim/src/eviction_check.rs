@@ -8,13 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use quorate_common::error::Error;
-use quorate_util::outcome::Outcome;
+use quorate_base::key::Key;
 use quorate_common::config::consistency::Consistency;
+use quorate_common::error::Error;
 use quorate_node::{Read, ReadOk, WriteOk};
 use quorate_state::command::{Reply, Victim};
-use quorate_base::key::Key;
 use quorate_state::map::{Position, ValuePart};
+use quorate_util::outcome::Outcome;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -108,8 +108,11 @@ pub(crate) fn check(run: &mut Run) -> Result<(), Violation> {
         }
         left = unread;
         if !left.is_empty() && run.cluster.now_ns >= until_ns {
-            let detail =
-                format!("{} keys of the eviction workload could not be read; {}", left.len(), run.cluster.describe());
+            let detail = format!(
+                "{} keys of the eviction workload could not be read; {}",
+                left.len(),
+                run.cluster.describe()
+            );
             return Err(Violation::new("liveness", detail));
         }
         run.tick()?;

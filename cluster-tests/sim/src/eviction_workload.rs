@@ -7,11 +7,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_common::namespace::{EvictionPolicy, NamespaceSettings};
+use quorate_base::key::{Key, NamespaceId};
 use quorate_common::config::consistency::Consistency;
+use quorate_common::namespace::{EvictionPolicy, NamespaceSettings};
 use quorate_node::{Node, Read};
 use quorate_state::command::{Command, Condition, Content, Expiry, Set};
-use quorate_base::key::{Key, NamespaceId};
 use quorate_state::map::ValuePart;
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -124,6 +124,7 @@ async fn write(node: &Node, keys: Vec<Key>, ttl_ms: Option<u64>, last_writes: La
         Command::Set(Set { key, value, content, expiry, condition })
     };
     last_writes.begin(&keys);
-    let written = node.write_many(&keys.iter().map(set).collect::<Vec<_>>(), Instant::now() + REQUEST_TIMEOUT).await;
+    let written =
+        node.write_many(&keys.iter().map(set).collect::<Vec<_>>(), Instant::now() + REQUEST_TIMEOUT).await;
     last_writes.end(&keys, &written);
 }

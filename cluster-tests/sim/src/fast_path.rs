@@ -4,17 +4,17 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_node::Node;
-use quorate_common::trace::Protocol;
-use quorate_state::command::SimpleSet;
 use quorate_base::key::DEFAULT_NAMESPACE;
+use quorate_checker::history::{Input, Outcome, Output, Seen};
+use quorate_common::trace::Protocol;
+use quorate_node::Node;
+use quorate_state::command::SimpleSet;
 use quorate_state::map::KeyRef;
 use tokio::time::Instant;
 
-use crate::request::{OperationResult, execute, is_read, classify_write, read};
 use crate::client::ApiPath;
 use crate::near_cache::NodeNearCache;
-use quorate_checker::history::{Input, Outcome, Output, Seen};
+use crate::request::{OperationResult, classify_write, execute, is_read, read};
 
 type Operations = [(String, Input)];
 
@@ -38,7 +38,11 @@ pub(crate) async fn execute_via(
 }
 
 /// Executes operations through the fast paths. Returns `None` if they do not cover all of them.
-async fn execute_fast_path(node: &Node, operations: &Operations, timeout: Duration) -> Option<Vec<OperationResult>> {
+async fn execute_fast_path(
+    node: &Node,
+    operations: &Operations,
+    timeout: Duration,
+) -> Option<Vec<OperationResult>> {
     let reads = operations.iter().all(|(_, input)| is_read(input));
     if reads { get(node, operations).await } else { set(node, operations, timeout).await }
 }

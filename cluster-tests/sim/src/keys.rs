@@ -3,11 +3,11 @@
 //! Each key has one kind, with operations whose results are distinguishable: registers, counters, lists, and
 //! registers with TTLs short enough to expire during the run.
 
+use quorate_checker::history::{Consistency, Expect, Input, Operation, Output};
 use rand::Rng;
 use rand::rngs::StdRng;
 
 use crate::plan::Plan;
-use quorate_checker::history::{Consistency, Expect, Input, Operation, Output};
 
 /// The step between a client's logical process ids, so that no two clients share one.
 pub(crate) const PROCESSES_STEP: u64 = 1000;

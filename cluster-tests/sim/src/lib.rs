@@ -18,43 +18,43 @@
 //! [`Outcome::trace_hash`] in every process of the same binary, provided that it is the first simulation in
 //! that process ([`run_in_subprocess`]).
 
-#[cfg(feature = "mutants")]
-pub mod mutants;
-mod subprocess;
-mod request;
 mod client;
 pub mod clock;
 mod cluster;
-mod eviction_workload;
 pub mod entropy;
 mod eviction_check;
+mod eviction_workload;
+mod fast_path;
 mod faults;
-pub mod profiles;
 pub mod invariants;
 mod keys;
 mod liveness;
 mod machine;
+#[cfg(feature = "mutants")]
+pub mod mutants;
 mod near_cache;
 pub mod net;
-mod read_through;
+mod observer;
 mod outcome;
 mod panics;
 pub mod plan;
 mod probe;
 mod process;
+pub mod profiles;
+mod read_through;
 mod replication;
+mod request;
 mod run;
 pub mod seed;
+mod subprocess;
 pub mod sweep;
-mod fast_path;
 pub mod trace;
 mod transactions;
-mod observer;
 
 use std::path::PathBuf;
 
-pub use subprocess::{history_path, run_in_subprocess, transactions_path};
 pub use outcome::{Options, Outcome, Violation};
+pub use subprocess::{history_path, run_in_subprocess, transactions_path};
 
 use self::entropy::Seeded;
 use self::run::Run;

@@ -2,23 +2,22 @@
 
 use std::time::Duration;
 
-use quorate_common::api_types::OperationState;
 use quorate_base::GroupId;
 use quorate_base::slot::Slot;
+use quorate_checker::history::{Consistency, Input, Operation, Outcome};
+use quorate_common::api_types::OperationState;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::request;
-use crate::request::{OperationResult, execute};
 use crate::clock::{MS, SECOND};
 use crate::cluster::Cluster;
 use crate::faults::cancel_operations;
 use crate::outcome::Violation;
 use crate::plan::Fault;
+use crate::request::{OperationResult, execute};
 use crate::run::Run;
 use crate::transactions::check_unlocked;
-use crate::{eviction_check, keys, read_through, replication};
-use quorate_checker::history::{Consistency, Input, Operation, Outcome};
+use crate::{eviction_check, keys, read_through, replication, request};
 
 /// The time limit for each step, in simulated ns. It exceeds the product's own timeouts: an unresponsive
 /// learner is abandoned after 15 s, and a leaderless replica queries its peers after 10 s.
@@ -82,7 +81,10 @@ fn check_deadline(run: &mut Run, number: u64) -> Result<(), Violation> {
             done.is_some()
         })?;
         if done != Some(true) {
-            return Err(Violation::new("liveness", format!("a slot migration failed; {}", run.cluster.describe())));
+            return Err(Violation::new(
+                "liveness",
+                format!("a slot migration failed; {}", run.cluster.describe()),
+            ));
         }
     }
     let passed_ms = (run.cluster.now_ns - written_ns) / MS;
@@ -130,7 +132,9 @@ fn retry_until_ok(run: &mut Run, number: u64, name: &str, input: &Input) -> Resu
         run.until("an operation ends", WITHIN_NS, |_| {
             match response.try_recv() {
                 Ok(all) => result = all.into_iter().next(),
-                Err(oneshot::error::TryRecvError::Closed) => result = Some(OperationResult::lost(input, "closed")),
+                Err(oneshot::error::TryRecvError::Closed) => {
+                    result = Some(OperationResult::lost(input, "closed"))
+                }
                 Err(oneshot::error::TryRecvError::Empty) => {}
             }
             result.is_some()
@@ -151,7 +155,12 @@ fn retry_until_ok(run: &mut Run, number: u64, name: &str, input: &Input) -> Resu
     }
 }
 
-fn begin(cluster: &Cluster, number: u64, name: &str, input: &Input) -> oneshot::Receiver<Vec<OperationResult>> {
+fn begin(
+    cluster: &Cluster,
+    number: u64,
+    name: &str,
+    input: &Input,
+) -> oneshot::Receiver<Vec<OperationResult>> {
     let (sender, response) = oneshot::channel();
     let operations = vec![(name.to_owned(), input.clone())];
     if let Some(machine) = cluster.machines.get(&number) {

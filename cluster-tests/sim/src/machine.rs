@@ -8,26 +8,26 @@ use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use quorate_common::config::Config;
-use quorate_node::Node;
-use quorate_state::command::Victim;
 use quorate_base::key::Key;
-use quorate_state::map::SlotSet;
 use quorate_base::simulation;
 use quorate_base::simulation::TestRng;
-use quorate_wal::testing::FaultyDisk;
+use quorate_common::config::Config;
+use quorate_node::Node;
 use quorate_snapshots::faulty::{FaultySnapshots, FlushFault};
+use quorate_state::command::Victim;
+use quorate_state::map::SlotSet;
 use quorate_wal::Disk;
+use quorate_wal::testing::FaultyDisk;
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use crate::request::OperationResult;
 use crate::client::Request;
 use crate::clock::{Clock, SECOND};
+use crate::fast_path::execute_via;
 use crate::invariants::{LogId, Replica};
 use crate::net::{NodeNet, SimNetwork};
 use crate::process::Process;
-use crate::fast_path::execute_via;
+use crate::request::OperationResult;
 use crate::trace::Trace;
 
 /// How long the log's writer idles before marking its last batch as synced, and between retries on a full
@@ -72,7 +72,13 @@ pub(crate) struct Machine {
 
 impl Machine {
     /// A machine that is off, with empty disks. Its identity file is in `config.data_dir`.
-    pub(crate) fn new(config: Config, clock: Clock, random: StdRng, network: SimNetwork, trace: Trace) -> Self {
+    pub(crate) fn new(
+        config: Config,
+        clock: Clock,
+        random: StdRng,
+        network: SimNetwork,
+        trace: Trace,
+    ) -> Self {
         Self {
             number: config.id,
             starts: 0,
@@ -200,7 +206,8 @@ impl Machine {
     pub(crate) fn receive(&self, request: Request) {
         let Request { operations, timeout, api, responder, .. } = request;
         if self.node().is_none() {
-            let refused = operations.iter().map(|_| OperationResult::failed("connection refused".to_owned())).collect();
+            let refused =
+                operations.iter().map(|_| OperationResult::failed("connection refused".to_owned())).collect();
             // The client may have timed out.
             let _ = responder.send(refused);
             return;

@@ -4,12 +4,12 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use quorate_checker::history::{Consistency, Input, Outcome, Output, Seen};
 use quorate_client::{Client, NearCache, NearCacheOptions, NearRead};
 use quorate_http::NodeInProcess;
 use quorate_node::Node;
 
 use crate::request::{OperationResult, is_read};
-use quorate_checker::history::{Consistency, Input, Outcome, Output, Seen};
 
 /// The maximum age of cached entries.
 const AGE_MAX: Duration = Duration::from_secs(2);
@@ -58,5 +58,10 @@ fn to_result(NearRead { entry, age }: NearRead) -> OperationResult {
     });
     // The cache measures age back from the response, and a history back from the call.
     let age_ms = Some(age.as_millis() as u64 + 1);
-    OperationResult { outcome: Outcome::Ok, output: Some(Output::Read(seen)), age_ms, ..OperationResult::failed(String::new()) }
+    OperationResult {
+        outcome: Outcome::Ok,
+        output: Some(Output::Read(seen)),
+        age_ms,
+        ..OperationResult::failed(String::new())
+    }
 }

@@ -6,12 +6,12 @@ use quorate_base::key::Key;
 
 use crate::cluster::Cluster;
 use crate::eviction_check::Evictions;
-use crate::invariants::{LogId, Invariants, Replica};
+use crate::invariants::{Invariants, LogId, Replica};
 use crate::machine::Machine;
 use crate::outcome::Violation;
-use crate::plan::{Plan, DurabilityMode};
+use crate::plan::{DurabilityMode, Plan};
 use crate::transactions::ListNames;
-use crate::{request, keys};
+use crate::{keys, request};
 
 /// Entries of a log that are compared at once, backwards, until a known one is found.
 const STRIDE: u64 = 64;
@@ -47,8 +47,11 @@ impl ReplicaObserver {
     pub(crate) fn new(plan: &Plan) -> Self {
         let names = keys::all(plan).into_iter().chain(keys::for_each_group(plan.groups));
         let names = names.chain(ListNames::new(plan).until(0));
-        let invariants =
-            if plan.durability == DurabilityMode::Blackout { Invariants::despite_losses() } else { Invariants::default() };
+        let invariants = if plan.durability == DurabilityMode::Blackout {
+            Invariants::despite_losses()
+        } else {
+            Invariants::default()
+        };
         Self { invariants, keys: names.map(|name| request::key(&name)).collect(), ..Self::default() }
     }
 

@@ -1,10 +1,10 @@
 //! The options and the result of a simulation.
 
+use quorate_checker::history::Operation;
+use quorate_checker::transactions::Transaction;
 use serde::{Deserialize, Serialize};
 
 use crate::profiles::Profile;
-use quorate_checker::transactions::Transaction;
-use quorate_checker::history::Operation;
 
 /// The options of a simulation, apart from its seed.
 #[derive(Debug, Clone, Default)]

@@ -1,14 +1,14 @@
 //! Reads the replica state of a simulated process for the invariants.
 
+use quorate_base::key::Key;
 use quorate_group::probe::{GroupProbe, Role, VoteProbe};
 use quorate_state::command::{Command, Victim};
-use quorate_base::key::Key;
 use quorate_state::map::SlotSet;
-use raft_store::types::Payload;
-use raft_store::from_stored;
 use quorate_wal::{EntryId, LogEntry};
+use raft_store::from_stored;
+use raft_store::types::Payload;
 
-use crate::invariants::{LogId, Leadership, Members, Replica};
+use crate::invariants::{Leadership, LogId, Members, Replica};
 use crate::machine::Machine;
 use crate::process::Process;
 

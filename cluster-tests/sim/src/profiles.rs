@@ -5,7 +5,7 @@ use clap::ValueEnum;
 
 use crate::clock::MS;
 use crate::net::Link;
-use crate::plan::{Fault, Plan, DurabilityMode};
+use crate::plan::{DurabilityMode, Fault, Plan};
 
 /// The area that a simulation concentrates on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
@@ -121,7 +121,9 @@ impl Plan {
                 fault_duration_ns: 3000 * MS,
                 ..quick
             },
-            Profile::Restarts => Self { faults: vec![Fault::ForgetfulVoter], fault_interval_ns: 2000 * MS, ..quick },
+            Profile::Restarts => {
+                Self { faults: vec![Fault::ForgetfulVoter], fault_interval_ns: 2000 * MS, ..quick }
+            }
             Profile::Members => {
                 let faults =
                     vec![Fault::Members, Fault::Members, Fault::Halves, Fault::IsolateLeader, Fault::Kill];
@@ -176,7 +178,11 @@ impl Plan {
                 // A permanently lost disk would be one more replica that forgets entries.
                 let generated = calm.faults.iter().copied().filter(|fault| *fault != Fault::Replace);
                 let always = [Fault::PowerLoss, Fault::PowerLossMany, Fault::KillMany, Fault::LonelyLeader];
-                Self { durability: DurabilityMode::SemiSync, faults: generated.chain(always).collect(), ..calm }
+                Self {
+                    durability: DurabilityMode::SemiSync,
+                    faults: generated.chain(always).collect(),
+                    ..calm
+                }
             }
             Profile::Blackout => Self {
                 durability: DurabilityMode::Blackout,
@@ -239,8 +245,8 @@ impl Plan {
 
 #[cfg(test)]
 mod tests {
-    use crate::seed::Seed;
     use super::*;
+    use crate::seed::Seed;
 
     #[test]
     fn profile_preserves_unrelated_settings() {
@@ -261,7 +267,10 @@ mod tests {
         ];
         for profile in narrow {
             let restricted = generated.clone().with_profile(profile);
-            assert_eq!((restricted.fault_phase_ns, restricted.ttl_ms), (generated.fault_phase_ns, generated.ttl_ms));
+            assert_eq!(
+                (restricted.fault_phase_ns, restricted.ttl_ms),
+                (generated.fault_phase_ns, generated.ttl_ms)
+            );
             assert_ne!(restricted, generated);
         }
     }

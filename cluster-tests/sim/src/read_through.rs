@@ -11,11 +11,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_common::config::consistency::Consistency;
-use quorate_node::{Fence, FillLease, LockResult, Node, Read, IdempotencyKey, FillOptions, LockAcquisition, lock_key};
-use quorate_state::command::{Append, Command, Condition, Content, Delete, Expiry, Incr, Invalidation, Reply, Set, Tags};
 use quorate_base::key::{Key, NamespaceId};
 use quorate_base::limits::IDEMPOTENCY_TTL_MS;
+use quorate_common::config::consistency::Consistency;
+use quorate_node::{
+    Fence, FillLease, FillOptions, IdempotencyKey, LockAcquisition, LockResult, Node, Read, lock_key,
+};
+use quorate_state::command::{
+    Append, Command, Condition, Content, Delete, Expiry, Incr, Invalidation, Reply, Set, Tags,
+};
 use quorate_state::map::ValuePart;
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -144,12 +148,16 @@ pub(crate) fn check(run: &mut Run) -> Result<(), Violation> {
     }
     let (counted, fences) = shared.found.take().unwrap_or_default();
     if !fences.is_sorted() {
-        return Err(Violation::new("fences", format!("a write with a stale fencing token was applied: {fences:?}")));
+        return Err(Violation::new(
+            "fences",
+            format!("a write with a stale fencing token was applied: {fences:?}"),
+        ));
     }
     let (sent, acknowledged) =
         (shared.acknowledged.len() as u64, shared.acknowledged.iter().filter(|one| **one).count() as u64);
     if counted < acknowledged || counted > sent && !idempotency_records_expired(run) {
-        let detail = format!("{acknowledged} of {sent} requests were acknowledged, but {counted} were counted");
+        let detail =
+            format!("{acknowledged} of {sent} requests were acknowledged, but {counted} were counted");
         return Err(Violation::new("repeated", detail));
     }
     Ok(())
@@ -184,7 +192,9 @@ async fn fetch(node: &Node, index: usize, duration: Duration, shared: &Shared) {
         Ok((found, _)) if found.entry.is_some() => {
             let value = found.entry.and_then(|entry| std::str::from_utf8(&entry.value).ok()?.parse().ok());
             if value.is_none_or(|value: u64| value < least) {
-                let broken = format!("{name} was read as {value:?} after it was invalidated for the origin value {least}");
+                let broken = format!(
+                    "{name} was read as {value:?} after it was invalidated for the origin value {least}"
+                );
                 shared.lock().violation.get_or_insert(broken);
             }
         }

@@ -5,16 +5,19 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_common::limits::ASYNC_LAG_MAX;
-use quorate_common::namespace::ReplicationMode;
-use quorate_common::config::consistency::Consistency;
-use quorate_node::{Node, Read};
-use quorate_state::command::{SimpleSet, Reply};
 use quorate_base::key::{Key, NamespaceId};
+use quorate_checker::losses;
+use quorate_checker::losses::AcknowledgedWrite;
+use quorate_common::config::consistency::Consistency;
+use quorate_common::namespace::ReplicationMode;
+use quorate_group::limits::ASYNC_LAG_MAX;
+use quorate_node::{Node, Read};
+use quorate_state::command::{Reply, SimpleSet};
 use quorate_state::map::ValuePart;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use tokio::sync::oneshot::{self, error::TryRecvError};
+use tokio::sync::oneshot::error::TryRecvError;
+use tokio::sync::oneshot::{self};
 use tokio::time::Instant;
 
 use crate::clock::{MS, SECOND};
@@ -25,8 +28,6 @@ use crate::outcome::Violation;
 use crate::plan::{Fault, Plan};
 use crate::run::Run;
 use crate::seed::Seed;
-use quorate_checker::losses;
-use quorate_checker::losses::AcknowledgedWrite;
 
 /// The namespace in which writes may be lost.
 const NAMESPACE: NamespaceId = 9;
@@ -112,7 +113,11 @@ impl LossWorkload {
         Self {
             random: seed.stream("risky writer"),
             node: None,
-            next_ns: if matches!(plan.durability, DurabilityMode::Blackout | DurabilityMode::Async) { 0 } else { u64::MAX },
+            next_ns: if matches!(plan.durability, DurabilityMode::Blackout | DurabilityMode::Async) {
+                0
+            } else {
+                u64::MAX
+            },
             in_flight: None,
             acknowledged: Vec::new(),
             missed: MissedKeys::default(),
@@ -139,9 +144,12 @@ impl LossWorkload {
             Err(TryRecvError::Closed) => self.node = None,
             Ok(reply) => {
                 let version = if let Reply::Written(written) = reply { Some(written.version) } else { None };
-                let (called, acknowledged_at) = (Duration::from_nanos(*called_ns), Duration::from_nanos(now_ns));
-                self.acknowledged
-                    .push((key(*called_ns), AcknowledgedWrite { called, acknowledged_at, version, survived: false }));
+                let (called, acknowledged_at) =
+                    (Duration::from_nanos(*called_ns), Duration::from_nanos(now_ns));
+                self.acknowledged.push((
+                    key(*called_ns),
+                    AcknowledgedWrite { called, acknowledged_at, version, survived: false },
+                ));
             }
         }
         (self.in_flight, self.next_ns) = (None, now_ns + PAUSE_NS);
@@ -155,7 +163,8 @@ fn key(called_ns: u64) -> Key {
 
 async fn write_and_read(node: Node, key: Key, sender: oneshot::Sender<Reply>, missed: MissedKeys) {
     let set = SimpleSet { key: (&key).into(), value: &Bytes::new() };
-    let written = node.write_replicated(&[set], ReplicationMode::Async, Instant::now() + REQUEST_TIMEOUT).await.pop();
+    let written =
+        node.write_replicated(&[set], ReplicationMode::Async, Instant::now() + REQUEST_TIMEOUT).await.pop();
     let Some(Ok(written)) = written else { return };
     let _ = sender.send(written.reply);
     let read = Read {
@@ -178,7 +187,8 @@ pub(crate) fn check(run: &mut Run, number: u64) -> Result<(), Violation> {
     }
     let found = eviction_check::read(run, number, keys.clone())?;
     for ((key, write), found) in keys.iter().zip(&mut writes).zip(found) {
-        write.survived = found.map_err(|error| Violation::new("liveness", error.to_string()))?.entry.is_some();
+        write.survived =
+            found.map_err(|error| Violation::new("liveness", error.to_string()))?.entry.is_some();
         if write.survived && run.cluster.loss_workload.missed.lock().contains(key) {
             return Err(Violation::new(
                 "stale-read",
@@ -186,8 +196,8 @@ pub(crate) fn check(run: &mut Run, number: u64) -> Result<(), Violation> {
             ));
         }
     }
-    let losses =
-        losses::check_losses(&writes, loss_window(&run.cluster)).map_err(|why| Violation::new("lost-write", why))?;
+    let losses = losses::check_losses(&writes, loss_window(&run.cluster))
+        .map_err(|why| Violation::new("lost-write", why))?;
     run.cluster.trace.event(losses.to_string());
     Ok(())
 }

@@ -3,17 +3,18 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_common::error::Error;
-use quorate_util::outcome::Outcome as ErrorOutcome;
-use quorate_common::config::consistency::Consistency as Fresh;
-use quorate_node::{Node, Read, ReadOk, WriteOk};
-use quorate_state::command::{Append, Command, Condition, Content, Delete, Expiry, Incr, Persist, Rejection, Reply, Set, Touch};
 use quorate_base::key::{DEFAULT_NAMESPACE, Key};
 use quorate_base::limits::VALUE_BYTES_CEILING;
-use quorate_state::map::ValuePart;
-use tokio::time::Instant;
-
 use quorate_checker::history::{Consistency, Expect, Input, Outcome, Output, Seen};
+use quorate_common::config::consistency::Consistency as Fresh;
+use quorate_common::error::Error;
+use quorate_node::{Node, Read, ReadOk, WriteOk};
+use quorate_state::command::{
+    Append, Command, Condition, Content, Delete, Expiry, Incr, Persist, Rejection, Reply, Set, Touch,
+};
+use quorate_state::map::ValuePart;
+use quorate_util::outcome::Outcome as ErrorOutcome;
+use tokio::time::Instant;
 
 /// The classified result of one operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,7 +48,11 @@ pub(crate) fn is_read(input: &Input) -> bool {
 }
 
 /// Executes operations at one node as one batch. They must be all reads or all writes.
-pub(crate) async fn execute(node: Node, operations: Vec<(String, Input)>, timeout: Duration) -> Vec<OperationResult> {
+pub(crate) async fn execute(
+    node: Node,
+    operations: Vec<(String, Input)>,
+    timeout: Duration,
+) -> Vec<OperationResult> {
     let deadline = Instant::now() + timeout;
     if operations.iter().all(|(_, input)| is_read(input)) {
         let reads = operations.iter().map(|(key, input)| read(key, input)).collect();
@@ -136,7 +141,12 @@ pub(crate) fn outcome_of(error: &Error) -> Outcome {
 pub(crate) fn classify_write(input: &Input, result: Result<WriteOk, Error>) -> OperationResult {
     let ok = match result {
         Ok(ok) => ok,
-        Err(error) => return OperationResult { outcome: outcome_of(&error), ..OperationResult::failed(error.to_string()) },
+        Err(error) => {
+            return OperationResult {
+                outcome: outcome_of(&error),
+                ..OperationResult::failed(error.to_string())
+            };
+        }
     };
     let is_cas = matches!(input, Input::Cas { .. });
     let (output, deadline) = match ok.reply {

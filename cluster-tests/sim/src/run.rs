@@ -3,20 +3,21 @@
 
 use std::path::Path;
 
+use quorate_checker;
+use quorate_checker::clock_bounds::Tolerances;
+use quorate_checker::history::Operation;
+
 use crate::client::EXPIRED_VALUE_RETURNED;
 use crate::clock::SECOND;
 use crate::cluster::Cluster;
 use crate::eviction_check::Evictions;
 use crate::faults::Nemesis;
+use crate::observer::ReplicaObserver;
 use crate::outcome::{Options, Violation};
 use crate::plan::{Fault, Plan};
 use crate::seed::Seed;
 use crate::trace::Trace;
-use crate::observer::ReplicaObserver;
 use crate::{liveness, panics, replication};
-use quorate_checker;
-use quorate_checker::clock_bounds::Tolerances;
-use quorate_checker::history::Operation;
 
 /// The time limit for a fault-free bootstrap, in simulated ns.
 const BOOTSTRAP_TIMEOUT_NS: u64 = 30 * SECOND;
@@ -105,7 +106,8 @@ impl Run {
 /// Checks the clients' history. Each group has its own time, so if slots migrate, late expiry can only be
 /// checked against real time.
 fn check_history(history: &[Operation], plan: &Plan) -> Result<(), Violation> {
-    if let Some(shown) = history.iter().find(|operation| operation.error.starts_with(EXPIRED_VALUE_RETURNED)) {
+    if let Some(shown) = history.iter().find(|operation| operation.error.starts_with(EXPIRED_VALUE_RETURNED))
+    {
         return Err(Violation::new("shown-expired", quorate_checker::describe(shown)));
     }
     let verdict = if plan.faults.contains(&Fault::MoveSlots) {

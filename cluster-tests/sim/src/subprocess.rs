@@ -23,7 +23,12 @@ const POLL: Duration = Duration::from_millis(10);
 ///
 /// # Errors
 /// If the binary could not be run or its output could not be read.
-pub fn run_in_subprocess(binary: &Path, seed: u64, options: &Options, keep: &Path) -> anyhow::Result<Outcome> {
+pub fn run_in_subprocess(
+    binary: &Path,
+    seed: u64,
+    options: &Options,
+    keep: &Path,
+) -> anyhow::Result<Outcome> {
     let mut command = Command::new(binary);
     command.args(["sim", "--json", "--seed", &seed.to_string()]).arg("--keep").arg(keep);
     command.args(["--profile", options.profile.name()]);
@@ -49,7 +54,9 @@ pub fn run_in_subprocess(binary: &Path, seed: u64, options: &Options, keep: &Pat
     }
     match serde_json::from_str(&output) {
         Ok(outcome) => Ok(outcome),
-        Err(error) => Ok(Outcome::from_violation(seed, Violation::new("panic", format!("{error}: {output}")))),
+        Err(error) => {
+            Ok(Outcome::from_violation(seed, Violation::new("panic", format!("{error}: {output}"))))
+        }
     }
 }
 

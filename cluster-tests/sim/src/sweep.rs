@@ -5,8 +5,7 @@ use std::fs::OpenOptions;
 use std::io::{BufRead, BufReader, Write};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::mpsc;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError, mpsc};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
@@ -128,7 +127,8 @@ impl Sweep {
             let line = line?;
             let mut fields = line.split(' ');
             // The last line may be torn: its seed runs again.
-            let (Some(seed), Some(verdict)) = (fields.next().and_then(|field| field.parse().ok()), fields.nth(1))
+            let (Some(seed), Some(verdict)) =
+                (fields.next().and_then(|field| field.parse().ok()), fields.nth(1))
             else {
                 continue;
             };
@@ -150,7 +150,11 @@ pub fn report(outcome: &Outcome, options: &Options, keep: &Path, out: &mut impl 
     writeln!(out, "seed {} after {:.3} simulated s: {}", outcome.seed, outcome.simulated_s, violation.kind)?;
     writeln!(out, "  {}", violation.detail)?;
     let profile = options.profile.name();
-    writeln!(out, "  to reproduce: cluster-tests sim --seed {}{seconds} --profile {profile} --trace", outcome.seed)?;
+    writeln!(
+        out,
+        "  to reproduce: cluster-tests sim --seed {}{seconds} --profile {profile} --trace",
+        outcome.seed
+    )?;
     writeln!(out, "  history: {}", history_path(outcome.seed, keep).display())?;
     writeln!(out, "  transactions: {}", transactions_path(outcome.seed, keep).display())?;
     Ok(())

@@ -142,8 +142,9 @@ impl Crash {
     pub(crate) async fn run(self, out: &mut impl Write) -> anyhow::Result<()> {
         let plan = self.plan()?;
         if plan.storage != Storage::Plain {
-            disk::available()
-                .map_err(|why| anyhow!("fault-injecting disks are not available ({why}); use --disk plain"))?;
+            disk::available().map_err(|why| {
+                anyhow!("fault-injecting disks are not available ({why}); use --disk plain")
+            })?;
         }
         writeln!(out, "{}", plan.command())?;
         crash::run(&plan, out).await

@@ -3,11 +3,10 @@
 use std::io::Write;
 use std::path::PathBuf;
 
-use quorate_sim::profiles::Profile;
-use quorate_sim::sweep;
-use quorate_sim::sweep::Sweep;
 use quorate_checker::{edn, history};
-use quorate_sim;
+use quorate_sim::profiles::Profile;
+use quorate_sim::sweep::Sweep;
+use quorate_sim::{self, sweep};
 
 /// Simulations.
 #[derive(Debug, clap::Args)]
@@ -44,7 +43,8 @@ pub(crate) struct Sim {
 impl Sim {
     /// Runs the simulations and returns whether all passed.
     pub(crate) fn run(self, out: &mut impl Write) -> anyhow::Result<bool> {
-        let options = quorate_sim::Options { seconds: self.seconds, profile: self.profile, print: self.trace };
+        let options =
+            quorate_sim::Options { seconds: self.seconds, profile: self.profile, print: self.trace };
         let keep = self.keep.unwrap_or_else(std::env::temp_dir);
         if let Some(seed) = self.seed {
             let outcome = quorate_sim::run(seed, &options);

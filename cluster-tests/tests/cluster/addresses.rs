@@ -3,13 +3,12 @@
 use std::io::{Write as _, stderr};
 
 use anyhow::ensure;
-use quorate_harness::admin;
+use quorate_checker::history::{Consistency, Input, Outcome};
 use quorate_harness::client::RespClient;
 use quorate_harness::cluster::{Cluster, Options, with_cluster};
-use quorate_checker::history::{Consistency, Input, Outcome};
 use quorate_harness::process::run;
 use quorate_harness::workload::Protocol;
-use quorate_harness::{binary, nemesis, wait};
+use quorate_harness::{admin, binary, nemesis, wait};
 
 use crate::support::{FAILOVER_MAX, get, set};
 

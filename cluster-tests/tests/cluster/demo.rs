@@ -4,8 +4,8 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
 use anyhow::Context;
-use quorate_harness::cluster::{READY_TIMEOUT, acquire_permit};
 use quorate_checker::history::Consistency;
+use quorate_harness::cluster::{READY_TIMEOUT, acquire_permit};
 use quorate_harness::process::{Launch, Process, run, tail};
 use quorate_harness::{binary, ports, wait};
 

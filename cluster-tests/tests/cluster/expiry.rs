@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use quorate_checker::history::{Consistency, Input, Outcome};
 use quorate_harness::client::Client;
 use quorate_harness::cluster::{Cluster, Options, with_cluster};
-use quorate_checker::history::{Consistency, Input, Outcome};
 use quorate_harness::{admin, wait};
 
 use crate::support::{FAILOVER_MAX, get, set, set_eventually};

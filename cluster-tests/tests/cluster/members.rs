@@ -1,9 +1,8 @@
 //! Membership changes under write load, requested through any node.
 
 use anyhow::ensure;
-use quorate_harness::admin;
 use quorate_harness::cluster::{Cluster, Options, with_cluster};
-use quorate_harness::wait;
+use quorate_harness::{admin, wait};
 
 use crate::support::{FAILOVER_MAX, every_group_takes_writes, mixed_workload};
 

@@ -1,8 +1,8 @@
 //! Workers consume a queue while leaders are killed.
 
+use quorate_checker::history::Outcome;
 use quorate_harness::admin;
 use quorate_harness::cluster::{Options, with_cluster};
-use quorate_checker::history::Outcome;
 use quorate_harness::queues::QueueClients;
 use quorate_harness::workload::Protocol;
 

@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use quorate_harness::cluster::{Cluster, Options, with_cluster};
+use hyper::Method;
 use quorate_checker::history::Consistency;
+use quorate_harness::cluster::{Cluster, Options, with_cluster};
 use quorate_harness::process::run;
 use quorate_harness::{admin, binary, wait};
-use hyper::Method;
 use serde_json::{Value, json};
 
 use crate::support::{FAILOVER_MAX, HEALED_WITHIN, get, set, set_eventually};

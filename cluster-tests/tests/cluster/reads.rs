@@ -1,11 +1,11 @@
 //! A write acknowledged by one node is immediately visible through every other node.
 
+use quorate_checker::history::{Consistency, Expect, Input, Outcome, Output};
 use quorate_harness::client::Client;
 use quorate_harness::cluster::{Cluster, Options, with_cluster};
-use quorate_checker::history::{Consistency, Expect, Input, Outcome, Output};
 use quorate_harness::workload::Workload;
 
-use crate::support::{FAILOVER_MAX, get, set_input, set};
+use crate::support::{FAILOVER_MAX, get, set, set_input};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn set_through_any_node_is_read_through_every_other() -> anyhow::Result<()> {

@@ -1,12 +1,12 @@
 //! Consistency checks for Redis clients on both RESP ports, while leaders are killed.
 
+use quorate_base::slot::SLOTS;
+use quorate_checker::history::{Input, Outcome, Output};
 use quorate_harness::client::RespClient;
 use quorate_harness::cluster::{Cluster, Options, with_cluster};
-use quorate_checker::history::{Input, Outcome, Output};
 use quorate_harness::lists::ListClients;
 use quorate_harness::workload::{Protocol, Workload};
 use quorate_harness::{admin, wait};
-use quorate_base::slot::SLOTS;
 
 use crate::support::{FAILOVER_MAX, every_group_takes_writes, registers};
 
@@ -41,7 +41,10 @@ async fn transactions_and_scripts_are_strictly_serialisable_while_nodes_die() ->
             cluster.restart(id).await?;
         }
         let history = lists.stop_and_check(cluster.dir()).await?;
-        assert!(history.iter().any(|txn| txn.outcome != Outcome::Ok), "expected some transaction to fail when a node was killed");
+        assert!(
+            history.iter().any(|txn| txn.outcome != Outcome::Ok),
+            "expected some transaction to fail when a node was killed"
+        );
         Ok(())
     })
     .await
@@ -99,7 +102,10 @@ async fn registers_are_linearizable(protocol: Protocol) -> anyhow::Result<()> {
         let history = running.stop_and_check(cluster, keys).await?;
         let read = history.iter().filter(|op| matches!(op.output, Some(Output::Read(Some(_)))));
         assert!(read.count() > 0, "reads see what was written");
-        assert!(history.iter().any(|op| op.outcome != Outcome::Ok), "expected some operation to fail when a node was killed");
+        assert!(
+            history.iter().any(|op| op.outcome != Outcome::Ok),
+            "expected some operation to fail when a node was killed"
+        );
         Ok(())
     })
     .await

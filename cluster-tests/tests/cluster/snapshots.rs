@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use quorate_harness::cluster::{Cluster, Options, with_cluster};
+use hyper::Method;
 use quorate_checker::history::Consistency;
+use quorate_harness::cluster::{Cluster, Options, with_cluster};
 use quorate_harness::http::{HttpClient, request};
 use quorate_harness::workload::Workload;
 use quorate_harness::{admin, wait};
-use hyper::Method;
 use serde_json::Value;
 
 use crate::support::{FAILOVER_MAX, get, registers, set, set_eventually};
@@ -135,7 +135,12 @@ async fn purge_beyond(cluster: &Cluster, group: u64, last: u64) -> anyhow::Resul
 
 /// Makes the node that installed the snapshot the leader, and checks that it has the old value and assigns
 /// higher versions.
-async fn check_versions_increase(cluster: &Cluster, group: u64, node: u64, before: u64) -> anyhow::Result<()> {
+async fn check_versions_increase(
+    cluster: &Cluster,
+    group: u64,
+    node: u64,
+    before: u64,
+) -> anyhow::Result<()> {
     let at = cluster.http(node)?;
     if admin::leader(cluster, group).await? != node {
         admin::transfer_leader(at, group, node).await?;

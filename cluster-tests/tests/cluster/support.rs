@@ -4,13 +4,12 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use quorate_harness::admin;
-use quorate_harness::client::Client;
-use quorate_checker::history::{Consistency, Input, Outcome, Output, Seen};
-use quorate_harness::wait;
-use quorate_harness::workload::{Mix, Workload};
 use futures_util::future::try_join_all;
 use quorate_base::slot::slot_of;
+use quorate_checker::history::{Consistency, Input, Outcome, Output, Seen};
+use quorate_harness::client::Client;
+use quorate_harness::workload::{Mix, Workload};
+use quorate_harness::{admin, wait};
 
 /// Maximum time until writes resume after a node dies: an election, on a machine shared with all clients.
 pub(crate) const FAILOVER_MAX: Duration = Duration::from_secs(10);
@@ -42,7 +41,11 @@ pub(crate) async fn every_group_takes_writes(node: SocketAddr) -> anyhow::Result
 }
 
 /// Reads a key. Fails if the read does.
-pub(crate) async fn get(node: SocketAddr, key: &str, consistency: Consistency) -> anyhow::Result<Option<Seen>> {
+pub(crate) async fn get(
+    node: SocketAddr,
+    key: &str,
+    consistency: Consistency,
+) -> anyhow::Result<Option<Seen>> {
     let result = Client::default().execute(node, key, &Input::Get(consistency)).await;
     match result.output {
         Some(Output::Read(seen)) => Ok(seen),

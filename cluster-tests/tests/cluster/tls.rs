@@ -113,7 +113,8 @@ impl TlsCluster {
     }
 
     fn cli(&self, nodes: &[usize]) -> anyhow::Result<Cli> {
-        let endpoints: Vec<String> = nodes.iter().map(|index| format!("https://{}", self.http[*index])).collect();
+        let endpoints: Vec<String> =
+            nodes.iter().map(|index| format!("https://{}", self.http[*index])).collect();
         let ca = text(&self.dir.path().join("certs/ca.pem"))?.to_owned();
         Ok(Cli { binary_path: binary::quorate()?, endpoints: endpoints.join(","), ca })
     }

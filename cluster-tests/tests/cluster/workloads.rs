@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use quorate_harness::cluster::{Options, with_cluster};
 use quorate_checker::history::{Consistency, Input, Outcome};
+use quorate_harness::cluster::{Options, with_cluster};
 use quorate_harness::workload::{Kind, Mix};
 
 use crate::support::{FAILOVER_MAX, mixed_workload};

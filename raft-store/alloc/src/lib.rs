@@ -10,18 +10,18 @@
 //! 370 with a fixed threshold. Other C libraries are not tuned.
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
-mod small;
-#[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod pool;
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod small;
 
 #[cfg(not(all(target_os = "linux", target_env = "gnu")))]
 pub use std::alloc::System as Allocator;
 
 use parking_lot::Mutex;
+use quorate_base::blocking::runs_inline;
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 pub use self::pool::Allocator;
-use quorate_base::blocking::runs_inline;
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 #[allow(unsafe_code, reason = "there is no other way to call it")]

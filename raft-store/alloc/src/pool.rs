@@ -234,7 +234,8 @@ mod tests {
 
     #[test]
     fn full_pool_evicts_the_oldest_block() {
-        for (bytes, capacity) in [(LARGE_BLOCK_BYTES, BLOCKS_MAX), (BLOCK_BYTES_MAX, BYTES_MAX / BLOCK_BYTES_MAX)]
+        for (bytes, capacity) in
+            [(LARGE_BLOCK_BYTES, BLOCKS_MAX), (BLOCK_BYTES_MAX, BYTES_MAX / BLOCK_BYTES_MAX)]
         {
             let mut pool = BlockPool::NONE;
             assert!((0..capacity).all(|older| pool.add(block(bytes - older)).is_none()));

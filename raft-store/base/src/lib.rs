@@ -10,6 +10,8 @@
 //! This crate opens no socket and never reads a clock (`clippy.toml` enforces it). The `simulation` module,
 //! compiled only for tests and the feature of that name, lets a simulator replace the operating system.
 
+#![forbid(unsafe_code)]
+
 pub mod mutants;
 
 pub mod blocking;

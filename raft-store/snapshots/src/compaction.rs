@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use crate::{CurrentSnapshot, Result, SnapshotStore, StoreShared, StoreState};
 use quorate_base::limits::{SNAPSHOT_DISK_FACTOR_MAX, SNAPSHOT_DISK_SLACK_BYTES};
+
+use crate::{CurrentSnapshot, Result, SnapshotStore, StoreShared, StoreState};
 
 impl StoreState {
     /// Returns the current changes that a volume recorded.
@@ -47,7 +48,10 @@ impl StoreShared {
     fn close_idle(&self) -> Result<()> {
         let volumes: Vec<_> = self.state.lock().volumes.values().cloned().collect();
         // There is one reference in the store's list, and one in this list.
-        volumes.iter().filter(|volume| Arc::strong_count(volume) == 2).try_for_each(|volume| volume.close_if_flushed())
+        volumes
+            .iter()
+            .filter(|volume| Arc::strong_count(volume) == 2)
+            .try_for_each(|volume| volume.close_if_flushed())
     }
 
     /// Returns the volume with the most garbage, if the store uses too much space in total.

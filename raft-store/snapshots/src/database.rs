@@ -28,10 +28,10 @@ use std::{io, mem};
 
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
-
-use crate::directory::SPAWN_LOCK;
 use quorate_base::blocking::cores;
 use quorate_base::limits::{SNAPSHOT_CACHE_BYTES, SNAPSHOT_READERS_MAX};
+
+use crate::directory::SPAWN_LOCK;
 
 /// The number of values in one leaf, sled's unit of reading and writing. It is small because the values are
 /// large.

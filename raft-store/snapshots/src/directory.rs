@@ -192,7 +192,8 @@ impl VolumeBackend for SnapshotDir {
             fs::rename(self.path(volume), &destination)?;
             sync(&self.root)
         };
-        move_there().map_err(|error| SnapshotError::failed(format!("making {}", destination.display()), error))?;
+        move_there()
+            .map_err(|error| SnapshotError::failed(format!("making {}", destination.display()), error))?;
         self.links.lock().remove(&volume);
         Ok(destination.display().to_string())
     }
@@ -316,7 +317,10 @@ fn link_all(from: &Path, to: &Path) -> io::Result<()> {
             return Ok(());
         }
     }
-    Err(io::Error::other(format!("cannot link the files of {}: the directory keeps changing", from.display())))
+    Err(io::Error::other(format!(
+        "cannot link the files of {}: the directory keeps changing",
+        from.display()
+    )))
 }
 
 /// Rejects a database in an unknown format. That is not treated as corruption, because a newer version can

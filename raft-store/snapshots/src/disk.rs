@@ -7,12 +7,14 @@ use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 
 #[cfg(any(test, feature = "simulation"))]
 use parking_lot::Mutex;
+use quorate_base::limits::{
+    SNAPSHOT_ABANDONED_MAX, SNAPSHOT_RESIDENT_BYTES_MAX, SNAPSHOT_UNFLUSHED_BYTES_MAX,
+};
 
 use crate::Result;
 use crate::database::Database;
 use crate::error::SnapshotError;
 use crate::space::{FreeSpace, with_reserve};
-use quorate_base::limits::{SNAPSHOT_ABANDONED_MAX, SNAPSHOT_RESIDENT_BYTES_MAX, SNAPSHOT_UNFLUSHED_BYTES_MAX};
 
 /// The memory limits are halved each time a database is abandoned, at most this many times.
 const HALVINGS_MAX: u32 = 3;
@@ -120,7 +122,9 @@ impl SnapshotDisk {
         let times = self.abandoned.fetch_add(1, Ordering::Relaxed) + 1;
         if times == SNAPSHOT_ABANDONED_MAX {
             let backend = self.backend.name();
-            let reason = format!("writing in {backend} failed {times} times; snapshot writes are disabled until a restart");
+            let reason = format!(
+                "writing in {backend} failed {times} times; snapshot writes are disabled until a restart"
+            );
             tracing::error!(reason, "the snapshot store has stopped accepting writes");
             self.free_space.disable_writes(&reason);
         }

@@ -1,14 +1,14 @@
 //! The errors of stored snapshots.
 
-use std::fmt;
-use std::io;
 use std::path::PathBuf;
+use std::{fmt, io};
 
-use crate::SnapshotId;
-use crate::database::{is_damage, is_full};
 use quorate_base::GroupId;
 use quorate_base::codec::DecodeError;
 use quorate_state::snapshot::InvalidSnapshot;
+
+use crate::SnapshotId;
+use crate::database::{is_damage, is_full};
 
 /// The reason why a snapshot could not be stored or read.
 #[derive(Debug, thiserror::Error)]
@@ -67,7 +67,9 @@ pub enum SnapshotError {
         reason: CorruptReason,
     },
     /// A chunk is larger than `SNAPSHOT_CHUNK_BYTES_MAX`, or the snapshot has more than `u32::MAX` chunks.
-    #[error("a snapshot chunk of {0} bytes exceeds the chunk size limit, or the snapshot has too many chunks")]
+    #[error(
+        "a snapshot chunk of {0} bytes exceeds the chunk size limit, or the snapshot has too many chunks"
+    )]
     TooLarge(usize),
     /// The chunks are intact, but the snapshot does not load.
     #[error("the snapshot is invalid: {0}")]
@@ -117,7 +119,9 @@ impl SnapshotError {
     pub(crate) fn with_context(self, action: impl fmt::Display) -> Self {
         match self {
             Self::Full(what) => Self::Full(format!("{action}: {what}")),
-            Self::Failed { context, error } => Self::Failed { context: format!("{action}: {context}"), error },
+            Self::Failed { context, error } => {
+                Self::Failed { context: format!("{action}: {context}"), error }
+            }
             error => error,
         }
     }

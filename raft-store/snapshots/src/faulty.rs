@@ -8,15 +8,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_base::power_loss::Power;
+#[cfg(any(test, feature = "simulation"))]
+use quorate_base::power_loss::TestRng;
 
 use crate::Result;
 #[cfg(any(test, feature = "simulation"))]
 use crate::SnapshotStore;
 use crate::database::{Database, Pairs};
 use crate::disk::VolumeBackend;
-#[cfg(any(test, feature = "simulation"))]
-use quorate_base::power_loss::TestRng;
-use quorate_base::power_loss::Power;
 
 /// The number of a volume, and a key in it.
 type Key = (u64, Vec<u8>);
@@ -252,7 +252,8 @@ impl Database for OpenDatabase {
         let power_lost = !disk.power.operate();
         let key = (self.volume, key.to_vec());
         let corrupt = disk.damaged.contains(&key).then_some(io::ErrorKind::InvalidData);
-        let fault = countdown(&mut disk.write_fault).or(power_lost.then_some(io::ErrorKind::Other)).or(corrupt);
+        let fault =
+            countdown(&mut disk.write_fault).or(power_lost.then_some(io::ErrorKind::Other)).or(corrupt);
         if let Some(kind) = fault {
             return self.fail(kind);
         }

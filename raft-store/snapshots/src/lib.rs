@@ -19,17 +19,19 @@
 //! Calls block on disk I/O. Dropping a handle or writer does not: its data is removed by a later call or at
 //! the next startup.
 
-mod meta;
+#![forbid(unsafe_code)]
+
+mod compaction;
 mod database;
+mod directory;
 mod disk;
 mod error;
 #[cfg(any(test, feature = "simulation"))]
 pub mod faulty;
-mod directory;
 mod frame;
-mod space;
+mod meta;
 mod snapshot;
-mod compaction;
+mod space;
 #[cfg(test)]
 mod tests;
 mod volume;
@@ -40,18 +42,16 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use directory::SnapshotDir;
+use disk::{SnapshotDisk, VolumeBackend};
+pub use error::{CorruptReason, SnapshotError};
+use frame::StoreChange;
+pub use meta::{LastIncluded, SnapshotMetadata};
 use parking_lot::Mutex;
-
 use quorate_base::GroupId;
 use quorate_base::limits::SNAPSHOT_VOLUMES_OPEN;
-use disk::{SnapshotDisk, VolumeBackend};
-use directory::SnapshotDir;
-use frame::StoreChange;
-use volume::Volume;
-
-pub use meta::{LastIncluded, SnapshotMetadata};
-pub use error::{CorruptReason, SnapshotError};
 pub use snapshot::{SnapshotWriter, StoredSnapshot};
+use volume::Volume;
 
 type Result<T> = std::result::Result<T, SnapshotError>;
 
@@ -247,7 +247,8 @@ impl SnapshotStore {
             let _changing = self.0.change_lock.lock();
             self.0.change(group, None, None)
         };
-        removed.map_err(|error| error.with_context(format_args!("removing the snapshot of group {group}")))?;
+        removed
+            .map_err(|error| error.with_context(format_args!("removing the snapshot of group {group}")))?;
         self.sweep_best_effort();
         Ok(was_there)
     }

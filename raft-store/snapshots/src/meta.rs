@@ -1,7 +1,6 @@
 //! Snapshot metadata, as far as the store needs to understand it.
 
 use bytes::Bytes;
-
 use quorate_base::codec::{DecodeError, Decoder, put_option, put_u64};
 
 /// The position of an entry in a group's log: the term and node of its leader, then its index. Positions are

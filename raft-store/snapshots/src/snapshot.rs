@@ -5,16 +5,18 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-
-use crate::meta::SnapshotMetadata;
-use crate::frame;
-use crate::frame::StoreFrame;
-use crate::volume::Volume;
-use crate::{CorruptReason, Result, SnapshotError, SnapshotId, SnapshotRecord, SnapshotStore};
 use quorate_base::GroupId;
 use quorate_base::key::Key;
-use quorate_base::limits::{SNAPSHOT_CHUNK_BYTES_MAX, SNAPSHOT_READ_BUFFER_BYTES_MIN, SNAPSHOT_READ_BUFFER_DIVISOR, SNAPSHOT_PIECE_BYTES, SNAPSHOT_UNFLUSHED_BYTES_MAX};
+use quorate_base::limits::{
+    SNAPSHOT_CHUNK_BYTES_MAX, SNAPSHOT_PIECE_BYTES, SNAPSHOT_READ_BUFFER_BYTES_MIN,
+    SNAPSHOT_READ_BUFFER_DIVISOR, SNAPSHOT_UNFLUSHED_BYTES_MAX,
+};
 use quorate_state::snapshot::SnapshotValidator;
+
+use crate::frame::StoreFrame;
+use crate::meta::SnapshotMetadata;
+use crate::volume::Volume;
+use crate::{CorruptReason, Result, SnapshotError, SnapshotId, SnapshotRecord, SnapshotStore, frame};
 
 /// A snapshot that is being written. If it is dropped before [`SnapshotWriter::finish`], its data is removed
 /// again.
@@ -236,7 +238,8 @@ impl StoredSnapshot {
     /// Returns the concatenated pieces of a chunk's frame. Only a full-sized piece can be followed by
     /// another.
     fn read_pieces(&self, volume: &Volume, index: u32) -> Result<Option<Bytes>> {
-        let cache_bytes_max = (self.record.bytes as usize / SNAPSHOT_READ_BUFFER_DIVISOR).max(SNAPSHOT_READ_BUFFER_BYTES_MIN);
+        let cache_bytes_max =
+            (self.record.bytes as usize / SNAPSHOT_READ_BUFFER_DIVISOR).max(SNAPSHOT_READ_BUFFER_BYTES_MIN);
         let mut pieces: Vec<Bytes> = Vec::new();
         while pieces.last().is_none_or(|last| last.len() == SNAPSHOT_PIECE_BYTES)
             && let Some(piece) =

@@ -9,10 +9,10 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use parking_lot::Mutex;
+use quorate_base::limits::SNAPSHOT_RESERVED_SPACE_BYTES;
 
 use crate::Result;
 use crate::error::SnapshotError;
-use quorate_base::limits::SNAPSHOT_RESERVED_SPACE_BYTES;
 
 /// At maximum backoff, one attempt in this many is allowed.
 const ATTEMPT_INTERVAL_MAX: u32 = 64;
@@ -100,7 +100,9 @@ impl FreeSpace {
             *shortage = None;
         }
         shortage.as_ref().map(|shortage| match shortage {
-            Shortage::Predicted { reason, .. } | Shortage::Observed { reason, .. } | Shortage::Permanent { reason } => reason.clone(),
+            Shortage::Predicted { reason, .. }
+            | Shortage::Observed { reason, .. }
+            | Shortage::Permanent { reason } => reason.clone(),
         })
     }
 

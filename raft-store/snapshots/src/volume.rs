@@ -17,13 +17,12 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use parking_lot::RwLock;
+use quorate_base::limits::SNAPSHOT_VOLUME_BYTES;
 
 use crate::database::{Database, is_damage};
 use crate::disk::SnapshotDisk;
-use crate::frame;
 use crate::frame::StoreChange;
-use crate::{Result, SnapshotError, SnapshotId};
-use quorate_base::limits::SNAPSHOT_VOLUME_BYTES;
+use crate::{Result, SnapshotError, SnapshotId, frame};
 
 /// A database with the chunks and the records of snapshots.
 pub(crate) struct Volume {
@@ -82,7 +81,9 @@ impl Volume {
         for (key, value) in &pairs {
             match StoreChange::decode(key, value) {
                 Ok(change) => changes.push(change),
-                Err(error) if error.is_damage() => tracing::error!(%error, "skipping a corrupt snapshot record; the snapshot is lost"),
+                Err(error) if error.is_damage() => {
+                    tracing::error!(%error, "skipping a corrupt snapshot record; the snapshot is lost")
+                }
                 Err(error) => return Err(error),
             }
         }
@@ -265,8 +266,8 @@ mod tests {
     use std::sync::mpsc::channel;
     use std::time::Duration;
 
-    use crate::faulty::FaultySnapshots;
     use super::*;
+    use crate::faulty::FaultySnapshots;
 
     #[test]
     fn reads_run_concurrently() {

@@ -7,14 +7,19 @@ use bytes::Bytes;
 use openraft::storage::{RaftSnapshotBuilder as _, RaftStateMachine as _};
 use openraft::vote::RaftLeaderId as _;
 use parking_lot::Mutex;
-
 use quorate_base::GroupId;
-use quorate_state::command::{AssignSlots, Command, Condition, Content, Delete, Expiry, Incr, BatchBuilder, Set};
 use quorate_base::key::Key;
-use quorate_state::map::{Lookup, SlotSet, TtlMap};
 use quorate_base::power_loss::TestRng;
-use crate::{ApplyObserver, GroupSnapshot, GroupStateMachine, LeaderId, LogId, Membership, Payload, RaftEntry, StoredMembership};
 use quorate_snapshots::faulty::FaultySnapshots;
+use quorate_state::command::{
+    AssignSlots, BatchBuilder, Command, Condition, Content, Delete, Expiry, Incr, Set,
+};
+use quorate_state::map::{Lookup, SlotSet, TtlMap};
+
+use crate::{
+    ApplyObserver, GroupSnapshot, GroupStateMachine, LeaderId, LogId, Membership, Payload, RaftEntry,
+    StoredMembership,
+};
 
 /// Entries of a group's whole history.
 pub(super) const ENTRIES: u64 = 40;

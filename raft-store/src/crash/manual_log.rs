@@ -5,7 +5,6 @@ use std::pin::pin;
 use std::task::Poll;
 
 use parking_lot::Mutex;
-
 use quorate_wal::LogSteps;
 
 /// Drives the log for all replicas of a node.

@@ -13,9 +13,9 @@
 //! [`GroupLog`]: crate::raft::GroupLog
 //! [`GroupStateMachine`]: crate::raft::GroupStateMachine
 
-mod manual_log;
 mod durable_state;
 mod history;
+mod manual_log;
 mod node;
 mod plan;
 mod replica;

@@ -4,15 +4,15 @@ use std::io;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-
-use super::manual_log::ManualDriver;
-use super::plan::Step;
-use super::replica::{ReplicaModel, Replica};
-use quorate_base::power_loss::{TestRng, Power};
+use quorate_base::power_loss::{Power, TestRng};
 use quorate_snapshots::SnapshotStore;
 use quorate_snapshots::faulty::FaultySnapshots;
 use quorate_wal::testing::FaultyDisk;
 use quorate_wal::{SharedLog, WalError, WalOptions};
+
+use super::manual_log::ManualDriver;
+use super::plan::Step;
+use super::replica::{Replica, ReplicaModel};
 
 /// Small segments and a small cache, to exercise rotation, removal, compaction and disk reads constantly.
 const OPTIONS: WalOptions = WalOptions {
@@ -45,12 +45,17 @@ impl Machine {
     /// Returns the disks as a power loss or process kill would leave them now, on a new power supply.
     pub(super) fn after_crash(&self, power: Power, rng: &mut TestRng) -> Self {
         let log = if rng.below(3) == 0 { self.log.after_kill() } else { self.log.crash(rng) };
-        let (log, snapshots) = (log.with_power(power.clone()), self.snapshots.crash(rng).with_power(power.clone()));
+        let (log, snapshots) =
+            (log.with_power(power.clone()), self.snapshots.crash(rng).with_power(power.clone()));
         Self { log, snapshots, power }
     }
 
     pub(super) fn with_power(self, power: Power) -> Self {
-        Self { log: self.log.with_power(power.clone()), snapshots: self.snapshots.with_power(power.clone()), power }
+        Self {
+            log: self.log.with_power(power.clone()),
+            snapshots: self.snapshots.with_power(power.clone()),
+            power,
+        }
     }
 
     fn open(&self) -> io::Result<Stores> {
@@ -72,7 +77,10 @@ pub(super) struct Node {
 impl Node {
     /// Opens the machine's disks and checks them against each group's model. On error, also returns the
     /// updated models.
-    pub(super) async fn open(machine: &Machine, model: Vec<ReplicaModel>) -> Result<Self, (io::Error, Vec<ReplicaModel>)> {
+    pub(super) async fn open(
+        machine: &Machine,
+        model: Vec<ReplicaModel>,
+    ) -> Result<Self, (io::Error, Vec<ReplicaModel>)> {
         let stores = match machine.open() {
             Ok(stores) => stores,
             Err(error) => return Err((error, model)),

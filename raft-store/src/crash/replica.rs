@@ -8,7 +8,10 @@ use openraft::storage::{RaftLogReader as _, RaftLogStorage as _, RaftStateMachin
 use super::durable_state::{LogContents, LogModel};
 use super::history::{ENTRIES, History};
 use super::node::Stores;
-use crate::{GroupLog, GroupSnapshotBuilder, GroupStateMachine, SnapshotPreloads, LogId, RaftEntry, recovery, snapshot_meta};
+use crate::{
+    GroupLog, GroupSnapshotBuilder, GroupStateMachine, LogId, RaftEntry, SnapshotPreloads, recovery,
+    snapshot_meta,
+};
 
 /// The model of a group and of what its disks may contain. It survives crashes.
 pub(super) struct ReplicaModel {
@@ -74,7 +77,10 @@ pub(super) struct Replica {
 
 impl Replica {
     /// Recovers a replica as a node does. On error, also returns the updated model.
-    pub(super) async fn open(stores: &Stores, mut model: ReplicaModel) -> Result<Self, (io::Error, ReplicaModel)> {
+    pub(super) async fn open(
+        stores: &Stores,
+        mut model: ReplicaModel,
+    ) -> Result<Self, (io::Error, ReplicaModel)> {
         let history = model.history.clone();
         let mut log = GroupLog::new(&stores.log, history.group);
         if let Err(error) = model.check_recovered(&mut log, stores).await {

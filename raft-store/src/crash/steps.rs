@@ -67,8 +67,10 @@ impl Replica {
         let (sender, receiver) = TypeConfig::oneshot();
         let added = entries.clone();
         self.log.append(entries, IOFlushed::signal(sender)).await?;
-        let number =
-            self.model.log.submit(|contents| contents.entries.extend(added.into_iter().map(|e| (e.log_id.index, e))));
+        let number = self
+            .model
+            .log
+            .submit(|contents| contents.entries.extend(added.into_iter().map(|e| (e.log_id.index, e))));
         self.model.log.expect_report(number, receiver);
         Ok(())
     }
@@ -156,7 +158,10 @@ impl Replica {
 
     /// Deletes the replica's data, as a node does after it was removed from the group.
     async fn retire(&mut self, stores: &Stores) -> io::Result<()> {
-        let number = self.model.log.submit(|contents| *contents = LogContents { vote: contents.vote, ..LogContents::default() });
+        let number = self
+            .model
+            .log
+            .submit(|contents| *contents = LogContents { vote: contents.vote, ..LogContents::default() });
         self.model.snapshots.push(None);
         let group = self.model.history.group;
         stores.writer.drive(recovery::clear(&stores.log, &stores.snapshots, group)).await?;

@@ -3,12 +3,12 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
+use quorate_base::power_loss::{Power, TestRng};
 
 use super::history::History;
 use super::node::{Machine, Node};
 use super::plan::{Step, plan};
 use super::replica::ReplicaModel;
-use quorate_base::power_loss::{TestRng, Power};
 
 /// The number of random plans in a normal test run.
 const PLANS: u64 = 8;
@@ -59,8 +59,7 @@ impl Case {
             let ended = !machine.power.is_cut();
             assert!(!ended || outcome.end.is_ok(), "failed without a fault: {:?}", outcome.end);
             let again = crashes == 1 && !ended && rng.below(2) == 0;
-            let power =
-                if again { Power::cut_at(rng.below(STARTUP_OPERATIONS)) } else { Power::default() };
+            let power = if again { Power::cut_at(rng.below(STARTUP_OPERATIONS)) } else { Power::default() };
             machine = machine.after_crash(power, &mut rng);
             if ended {
                 break;
@@ -71,7 +70,12 @@ impl Case {
     }
 
     /// Opens the node and runs `steps`, removing each completed one, and then finishes the histories.
-    async fn run_until_crash(&self, machine: &Machine, model: Vec<ReplicaModel>, steps: &mut &[(usize, Step)]) -> RunOutcome {
+    async fn run_until_crash(
+        &self,
+        machine: &Machine,
+        model: Vec<ReplicaModel>,
+        steps: &mut &[(usize, Step)],
+    ) -> RunOutcome {
         let mut node = match Node::open(machine, model).await {
             Ok(node) => node,
             Err((error, model)) => return RunOutcome { model, end: Err(error) },
@@ -146,7 +150,7 @@ async fn install_removes_a_short_tail_of_a_newer_leader() {
 /// Purged entries are always covered by a durable snapshot.
 #[tokio::test]
 async fn a_purge_follows_a_durable_snapshot() {
-    use Step::{Append, Apply, Build, Flush, Freeze, Purge, Idle};
+    use Step::{Append, Apply, Build, Flush, Freeze, Idle, Purge};
     let first = [Append(6), Flush, Apply(5), Freeze, Append(3), Apply(2), Build, Purge(0), Flush];
     let second = [Freeze, Append(4), Flush, Build, Purge(1), Flush, Idle];
     crash_everywhere_in(&[first.as_slice(), &second].concat()).await;

@@ -40,7 +40,8 @@ pub(super) fn batch_stream(
             };
             let last = batch.as_ref().ok().and_then(|entries| entries.last());
             let after = last.map_or(end, |entry| entry.log_id.index + 1);
-            let ahead = if after < end { Some(start_prefetch(log, after..end, bytes_max).await) } else { None };
+            let ahead =
+                if after < end { Some(start_prefetch(log, after..end, bytes_max).await) } else { None };
             Some((batch, (after, ahead)))
         }
     })
@@ -48,7 +49,8 @@ pub(super) fn batch_stream(
 
 /// Starts reading the first batch of `range`. A disk read continues without being polled again.
 async fn start_prefetch(log: GroupLog, range: Range<u64>, bytes_max: u64) -> Prefetch {
-    let mut batch = maybe_done(async move { log.read_batch(range.start, range.end, bytes_max).await }.boxed());
+    let mut batch =
+        maybe_done(async move { log.read_batch(range.start, range.end, bytes_max).await }.boxed());
     poll_immediate(&mut batch).await;
     batch
 }

@@ -16,16 +16,16 @@ use futures_util::stream::{self, Stream, StreamExt as _, TryStreamExt as _};
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::vote::RaftLeaderId as _;
+use quorate_base::GroupId;
+use quorate_base::codec::{DecodeError, Decoder};
+use quorate_state::command::CommandBatch;
+use quorate_wal::{EntryId, LogEntry, SharedLog};
 use tokio::sync::watch;
 
 use self::chunked_read::batch_stream;
 use crate::messages::{membership, put_membership, put_vote, vote};
 use crate::repair::CommandAddress;
 use crate::types::{LeaderId, LogId, Payload, RaftEntry, TypeConfig, Vote};
-use quorate_base::GroupId;
-use quorate_base::codec::{DecodeError, Decoder};
-use quorate_state::command::CommandBatch;
-use quorate_wal::{EntryId, LogEntry, SharedLog};
 
 /// The maximum size of one batch of a long read, unless its first entry alone is larger.
 const READ_BYTES_MAX: u64 = 256 << 10;
@@ -190,8 +190,12 @@ impl RaftLogReader<TypeConfig> for GroupLog {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let (start, end) = bounds(&range);
-        let batches =
-            batch_stream(self.clone(), start..end, READ_BYTES_MAX, matches!(range.start_bound(), Bound::Unbounded));
+        let batches = batch_stream(
+            self.clone(),
+            start..end,
+            READ_BYTES_MAX,
+            matches!(range.start_bound(), Bound::Unbounded),
+        );
         // openraft requires the stream to be `Unpin`.
         Box::pin(batches.map_ok(|batch| stream::iter(batch).map(Ok)).try_flatten())
     }

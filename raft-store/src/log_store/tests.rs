@@ -10,13 +10,13 @@ use openraft::storage::{
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::type_config::alias::SnapshotOf;
 use parking_lot::Mutex;
+use quorate_base::key::{DEFAULT_NAMESPACE, Key};
+use quorate_state::command::{BatchBuilder, Command, Condition, Content, Delete, Expiry, Set};
+use quorate_wal::WalOptions;
 use tempfile::TempDir;
 
 use super::*;
-use quorate_state::command::{Command, Condition, Content, Delete, Expiry, BatchBuilder, Set};
-use quorate_base::key::{DEFAULT_NAMESPACE, Key};
 use crate::types::{SnapshotMeta, StoredMembership};
-use quorate_wal::WalOptions;
 
 /// Remembers what was applied last: as much of a state machine as the suite needs.
 #[derive(Debug, Default, Clone)]

@@ -1,17 +1,16 @@
 //! The snapshot builder: writes a group's snapshot from a frozen map, while the live map continues to change.
 
-use std::fmt;
-use std::io;
+use std::{fmt, io};
 
 use openraft::storage::RaftSnapshotBuilder;
+use quorate_base::GroupId;
+use quorate_snapshots::{SnapshotError, SnapshotStore, StoredSnapshot};
+use quorate_state::map::FrozenMap;
+use quorate_state::snapshot::InvalidSnapshot;
 use tokio::sync::watch;
 
 use super::install::write;
 use super::{CommitGuard, GroupSnapshot, SnapshotMeta, TypeConfig, blocking, to_group_snapshot};
-use quorate_base::GroupId;
-use quorate_state::map::FrozenMap;
-use quorate_state::snapshot::InvalidSnapshot;
-use quorate_snapshots::{SnapshotError, SnapshotStore, StoredSnapshot};
 
 /// A builder with a view of the state at one log id, and the store for its snapshot.
 pub struct GroupSnapshotBuilder {
@@ -53,7 +52,8 @@ impl RaftSnapshotBuilder<TypeConfig> for GroupSnapshotBuilder {
         let built = || io::Error::other("this builder's snapshot was built already");
         let frozen = self.frozen.take().ok_or_else(built)?;
         let (group, meta, snapshots) = (self.group, self.meta.clone(), self.snapshots.clone());
-        let (commit_guard, forced, rejected) = (self.commit_guard.clone(), self.forced, self.rejected.clone());
+        let (commit_guard, forced, rejected) =
+            (self.commit_guard.clone(), self.forced, self.rejected.clone());
         let stored = blocking(move || match build(group, &snapshots, &commit_guard, frozen, &meta) {
             Err(error) if (error.is_retryable() || error.is_damage()) && !forced => {
                 postpone(group, &snapshots, &error)

@@ -8,7 +8,6 @@ use std::fmt;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-
 use quorate_base::GroupId;
 use quorate_snapshots::SnapshotError;
 

@@ -4,16 +4,16 @@ use std::io;
 use std::time::Duration;
 
 use openraft::type_config::TypeConfigExt as _;
-
-use super::{CommitGuard, SharedMap, TypeConfig, blocking};
 use quorate_base::GroupId;
 use quorate_base::blocking::cores;
 use quorate_base::key::Key;
 use quorate_base::limits::SNAPSHOT_INSTALL_TRIES_MAX;
+use quorate_snapshots::{SnapshotError, SnapshotMetadata, SnapshotStore, StoredSnapshot};
 use quorate_state::map::{FrozenMap, TtlMap};
 use quorate_state::snapshot;
 use quorate_state::snapshot::{ChunkWriter, SnapshotValidator};
-use quorate_snapshots::{SnapshotMetadata, SnapshotError, SnapshotStore, StoredSnapshot};
+
+use super::{CommitGuard, SharedMap, TypeConfig, blocking};
 
 /// The maximum number of threads that load a snapshot while no clients are served. There is one per core.
 const READERS_MAX: usize = 16;
@@ -44,7 +44,9 @@ pub(super) async fn commit(
         match blocking(move || Ok(commit())).await? {
             Ok(true) => break,
             Ok(false) => return Err(io::Error::other("the group already has a newer snapshot")),
-            Err(error) if (error.is_retryable() || error.is_damage()) && attempt < SNAPSHOT_INSTALL_TRIES_MAX => {
+            Err(error)
+                if (error.is_retryable() || error.is_damage()) && attempt < SNAPSHOT_INSTALL_TRIES_MAX =>
+            {
                 tracing::warn!(group, %error, "the received snapshot is not stored yet; trying again");
                 lost |= error.is_damage() || matches!(error, SnapshotError::Lost(_));
                 TypeConfig::sleep(RETRY_DELAY).await;

@@ -11,13 +11,13 @@
 
 use std::io;
 
+use quorate_snapshots::StoredSnapshot;
+use quorate_state::map::TtlMap;
 use tokio::sync::oneshot;
 
 use super::install::load;
-use super::{GroupStateMachine, META_GROUP, meta, free};
-use quorate_state::map::TtlMap;
+use super::{GroupStateMachine, META_GROUP, free, meta};
 use crate::types::*;
-use quorate_snapshots::StoredSnapshot;
 
 /// The number of threads that read a snapshot while the node serves clients, which need the other cores.
 const READERS: u32 = 2;
@@ -62,7 +62,8 @@ impl GroupStateMachine {
     /// If the snapshot's metadata is invalid.
     pub fn begin_live_install(&mut self, snapshot: &StoredSnapshot) -> io::Result<Option<LiveInstall>> {
         let meta = meta::snapshot_meta(snapshot)?;
-        let after = self.pending_install.as_ref().map_or_else(|| self.last_applied(), |pending| pending.after);
+        let after =
+            self.pending_install.as_ref().map_or_else(|| self.last_applied(), |pending| pending.after);
         if self.group == META_GROUP || meta.last_log_id <= after {
             return Ok(None);
         }
@@ -80,9 +81,9 @@ impl GroupStateMachine {
     pub(super) async fn complete_pending_install(&mut self) -> io::Result<()> {
         let Some(pending) = &mut self.pending_install else { return Ok(()) };
         let Ok(map) = (&mut pending.map).await else {
-            return Err(
-                self.corrupt(format_args!("the state was dropped to install a snapshot that could not be read"))
-            );
+            return Err(self.corrupt(format_args!(
+                "the state was dropped to install a snapshot that could not be read"
+            )));
         };
         if let Some(PendingInstall { meta, .. }) = self.pending_install.take() {
             self.installed_through = meta.last_log_id;
@@ -93,6 +94,7 @@ impl GroupStateMachine {
 
     /// Returns whether the state comes from a snapshot that openraft may not know about yet.
     pub(super) fn is_ahead(&self) -> bool {
-        self.pending_install.is_some() || (self.installed_through.is_some() && self.installed_through == self.last_applied())
+        self.pending_install.is_some()
+            || (self.installed_through.is_some() && self.installed_through == self.last_applied())
     }
 }

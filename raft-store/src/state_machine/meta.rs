@@ -3,18 +3,19 @@
 use std::io;
 
 use quorate_base::codec::{DecodeError, Decoder, put_option};
+use quorate_snapshots::{LastIncluded, SnapshotMetadata, StoredSnapshot};
+
 use crate::messages::{log_id, membership, put_log_id, put_membership};
 use crate::types::*;
-use quorate_snapshots::{LastIncluded, SnapshotMetadata, StoredSnapshot};
 
 /// Converts openraft's snapshot metadata to the form that the snapshot store persists.
 pub fn stored_meta(meta: &SnapshotMeta) -> SnapshotMetadata {
-        let position =
-            |id: LogId| LastIncluded { term: id.leader_id.term, node: id.leader_id.node_id, index: id.index };
-        let mut rest = Vec::new();
-        put_option(&mut rest, meta.last_membership.log_id().as_ref(), put_log_id);
-        put_membership(&mut rest, meta.last_membership.membership());
-        SnapshotMetadata { last: meta.last_log_id.map(position), extra: rest.into() }
+    let position =
+        |id: LogId| LastIncluded { term: id.leader_id.term, node: id.leader_id.node_id, index: id.index };
+    let mut rest = Vec::new();
+    put_option(&mut rest, meta.last_membership.log_id().as_ref(), put_log_id);
+    put_membership(&mut rest, meta.last_membership.membership());
+    SnapshotMetadata { last: meta.last_log_id.map(position), extra: rest.into() }
 }
 
 /// Returns the metadata of `snapshot` as openraft's type. Fails if the stored metadata is invalid.

@@ -14,50 +14,48 @@
 //!   waits.
 
 mod builder;
-mod meta;
 mod commit_guard;
 mod install;
-mod preload;
+mod live_install;
+mod meta;
 mod panics;
 mod pin;
+mod preload;
 mod restore;
-mod live_install;
 #[cfg(test)]
 mod tests;
 
-use quorate_base::mutant;
-use std::fmt;
-use std::io;
 use std::sync::Arc;
 #[cfg(feature = "mutants")]
 use std::sync::atomic::Ordering::Relaxed;
-
-use futures_util::{Stream, TryStreamExt as _};
-use openraft::OptionalSend;
-use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
-use parking_lot::RwLock;
-use tokio::sync::watch;
-
-use panics::catch_apply_panic;
-use live_install::PendingInstall;
-
-use crate::types::*;
-use quorate_state::command::{CommandBatch, Replies};
-use quorate_base::key::Key;
-use quorate_base::limits::{FREED_AT_ONCE_BYTES, FREED_FOR_REUSE_BYTES, LONG_ENTRY_BYTES, LONG_ENTRY_COMMANDS, SNAPSHOT_MEMORY_RATIO};
-use quorate_state::map::{Dropped, KeyEvent, TtlMap, ChangeRecord};
-use quorate_state::snapshot::InvalidSnapshot;
-use quorate_snapshots::{SnapshotStore, StoredSnapshot};
-use quorate_base::GroupId;
-use quorate_alloc;
+use std::{fmt, io};
 
 pub use builder::GroupSnapshotBuilder;
-pub use meta::{snapshot_meta, stored_meta};
 pub use commit_guard::CommitGuard;
-pub use preload::SnapshotPreloads;
-pub use pin::SnapshotPin;
-pub use restore::replay_offline;
+use futures_util::{Stream, TryStreamExt as _};
 pub use live_install::LiveInstall;
+use live_install::PendingInstall;
+pub use meta::{snapshot_meta, stored_meta};
+use openraft::OptionalSend;
+use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
+use panics::catch_apply_panic;
+use parking_lot::RwLock;
+pub use pin::SnapshotPin;
+pub use preload::SnapshotPreloads;
+use quorate_alloc;
+use quorate_base::key::Key;
+use quorate_base::limits::{
+    FREED_AT_ONCE_BYTES, FREED_FOR_REUSE_BYTES, LONG_ENTRY_BYTES, LONG_ENTRY_COMMANDS, SNAPSHOT_MEMORY_RATIO,
+};
+use quorate_base::{GroupId, mutant};
+use quorate_snapshots::{SnapshotStore, StoredSnapshot};
+use quorate_state::command::{CommandBatch, Replies};
+use quorate_state::map::{ChangeRecord, Dropped, KeyEvent, TtlMap};
+use quorate_state::snapshot::InvalidSnapshot;
+pub use restore::replay_offline;
+use tokio::sync::watch;
+
+use crate::types::*;
 
 /// The map, shared by the task that applies entries and the tasks that read.
 pub type SharedMap = Arc<RwLock<TtlMap>>;
@@ -251,7 +249,8 @@ impl GroupStateMachine {
         let meta =
             SnapshotMeta { last_log_id: self.last_applied(), last_membership: self.membership.clone() };
         let frozen = self.map.read().freeze();
-        let (snapshots, commit_guard, rejected) = (self.snapshots.clone(), self.commit_guard.clone(), self.rejected.clone());
+        let (snapshots, commit_guard, rejected) =
+            (self.snapshots.clone(), self.commit_guard.clone(), self.rejected.clone());
         GroupSnapshotBuilder::new(self.group, frozen, meta, snapshots, commit_guard, forced, rejected)
     }
 
@@ -331,11 +330,14 @@ impl RaftStateMachine<TypeConfig> for GroupStateMachine {
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: StoredSnapshot) -> io::Result<()> {
         self.complete_pending_install().await?;
         if meta.last_log_id < self.last_applied() {
-            return Err(self.corrupt(format_args!("cannot install the snapshot {meta}: it is older than the applied state")));
+            return Err(self.corrupt(format_args!(
+                "cannot install the snapshot {meta}: it is older than the applied state"
+            )));
         }
         let stored_meta = meta::snapshot_meta(&snapshot)?;
         if *meta != stored_meta {
-            return Err(self.corrupt(format_args!("snapshot metadata mismatch: expected {meta}, found {stored_meta}")));
+            return Err(self
+                .corrupt(format_args!("snapshot metadata mismatch: expected {meta}, found {stored_meta}")));
         }
         if meta.last_log_id > self.last_applied() {
             self.load(snapshot.clone(), Vec::new()).await?;

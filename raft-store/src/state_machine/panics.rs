@@ -6,6 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use quorate_base::GroupId;
 use quorate_state::command::Command;
+
 use crate::repair::{CommandAddress, is_skippable};
 use crate::types::LogId;
 
@@ -25,7 +26,8 @@ impl ApplyTracker {
             return;
         };
         let address = CommandAddress::new(self.group, entry, position);
-        self.current = Some((address, Command::NAMES[command.kind_index()], is_skippable(self.group, command)));
+        self.current =
+            Some((address, Command::NAMES[command.kind_index()], is_skippable(self.group, command)));
         #[cfg(any(test, feature = "simulation"))]
         crate::seeded_panic::seeded_panic(command);
     }

@@ -8,7 +8,6 @@ use std::fmt;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-
 use quorate_snapshots::StoredSnapshot;
 
 /// While set, overrides the snapshot that openraft sees as current. Clones share it.

@@ -5,15 +5,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use quorate_base::blocking::cores;
+use quorate_base::{GroupId, blocking};
+use quorate_snapshots::{SnapshotId, SnapshotStore, StoredSnapshot};
+use quorate_state::map::TtlMap;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
 use super::install::{load, readers};
-use quorate_base::GroupId;
-use quorate_base::blocking;
-use quorate_base::blocking::cores;
-use quorate_state::map::TtlMap;
-use quorate_snapshots::{SnapshotId, SnapshotStore, StoredSnapshot};
 
 /// A map, and the id of the snapshot it was built from.
 pub(super) type Loaded = (SnapshotId, TtlMap);

@@ -5,18 +5,18 @@ use std::pin::pin;
 
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use openraft::storage::{RaftLogStorage as _, RaftStateMachine as _, Snapshot};
-
-use super::{GroupStateMachine, SnapshotPreloads, blocking, catch_apply_panic, initial_map, install};
 use quorate_base::GroupId;
 use quorate_base::blocking::free;
-use quorate_state::command::Command;
 use quorate_base::key::Key;
 use quorate_base::limits::REPLAY_BATCH_BYTES;
+use quorate_snapshots::SnapshotStore;
+use quorate_state::command::Command;
 use quorate_state::map::{ReplayEntry, TtlMap};
+
+use super::{GroupStateMachine, SnapshotPreloads, blocking, catch_apply_panic, initial_map, install};
 use crate::GroupLog;
 use crate::repair::CommandAddress;
 use crate::types::*;
-use quorate_snapshots::SnapshotStore;
 
 /// The number of log batches that are decoded ahead while another is applied.
 const DECODED_AHEAD: usize = 1;

@@ -1,9 +1,11 @@
 //! TODO
 
+#![forbid(unsafe_code)]
+
 pub mod backup;
 pub mod budget;
 pub mod collection;
-pub mod rdb;
 pub mod command;
 pub mod map;
+pub mod rdb;
 pub mod snapshot;

@@ -4,8 +4,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_state::command::{Append, Command, Condition, Content, Copy, Delete, Expiry, Flush, CommandBatch, BatchBuilder, Persist, Rename, Set, SetRange, Touch, Txn};
 use quorate_base::key::Key;
+use quorate_state::command::{
+    Append, BatchBuilder, Command, CommandBatch, Condition, Content, Copy, Delete, Expiry, Flush, Persist,
+    Rename, Set, SetRange, Touch, Txn,
+};
 use quorate_state::map::{Lookup, TtlMap};
 use quorate_state::snapshot::{ChunkWriter, read_all};
 
@@ -28,7 +31,8 @@ impl SplitMix {
 fn key(number: u64) -> Key {
     let tag = if number.is_multiple_of(3) { "" } else { "{tag}" };
     let width = if number.is_multiple_of(100) { 1_000 } else { 1 };
-    Key::new((number % 2) as u16, format!("{tag}{number:0width$}").as_bytes()).expect("the key is within the length limit")
+    Key::new((number % 2) as u16, format!("{tag}{number:0width$}").as_bytes())
+        .expect("the key is within the length limit")
 }
 
 fn value(rng: &mut SplitMix) -> Bytes {
@@ -44,8 +48,7 @@ fn command(rng: &mut SplitMix, sets: u64) -> Command {
     let (key, condition) = (key(rng.below(KEYS)), Condition::None);
     match rng.below(20) {
         what if what < sets => {
-            let expiry =
-                if rng.below(2) == 0 { Expiry::Never } else { Expiry::AfterMs(rng.below(9_000)) };
+            let expiry = if rng.below(2) == 0 { Expiry::Never } else { Expiry::AfterMs(rng.below(9_000)) };
             Command::Set(Set { key, value: value(rng), content: Content::Octets, expiry, condition })
         }
         what if what < 16 => Command::Delete(Delete { key, condition }),

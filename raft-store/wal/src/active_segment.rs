@@ -25,7 +25,12 @@ pub(crate) struct ActiveSegment {
 
 impl ActiveSegment {
     /// Continues `file` at `offset`.
-    pub(crate) fn new(segment_id: SegmentId, file: Arc<dyn DiskFile>, offset: u64, zeros: ZeroFill) -> io::Result<Self> {
+    pub(crate) fn new(
+        segment_id: SegmentId,
+        file: Arc<dyn DiskFile>,
+        offset: u64,
+        zeros: ZeroFill,
+    ) -> io::Result<Self> {
         let size = file.size()?;
         let written_to = if zeros == ZeroFill::Written { size } else { offset };
         Ok(Self { segment_id, file, offset, size, batches: 0, start_offset: offset, written_to })

@@ -8,8 +8,8 @@ use std::thread::JoinHandle;
 
 use crate::disk::DiskFile;
 use crate::options::PREPARE_RETRY;
-use crate::segment::{SegmentPool, Retired, ZeroFill};
-use crate::preallocate::{SegmentSource, Preallocator, PreallocatorState};
+use crate::preallocate::{Preallocator, PreallocatorState, SegmentSource};
+use crate::segment::{Retired, SegmentPool, ZeroFill};
 
 /// Handle to the thread that preallocates and removes segments.
 #[derive(Debug)]

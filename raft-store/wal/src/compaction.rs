@@ -1,10 +1,11 @@
 //! WAL compaction: selects live entries to copy to the active segment, so that the oldest segment can be
 //! removed. The bytes copied and the entries scanned per batch are both limited.
 
-use crate::index::Index;
-use crate::options::{SCANNED_ENTRIES_PER_BATCH, RELOCATED_BYTES_PER_BATCH};
-use crate::record::{EntryId, LogPosition};
 use quorate_base::GroupId;
+
+use crate::index::Index;
+use crate::options::{RELOCATED_BYTES_PER_BATCH, SCANNED_ENTRIES_PER_BATCH};
+use crate::record::{EntryId, LogPosition};
 
 /// The compaction position within a segment. Old segments never gain entries, so entries before the cursor
 /// need not be scanned again.
@@ -81,8 +82,8 @@ impl Relocation {
 
 #[cfg(test)]
 mod tests {
-    use crate::record::Effect;
     use super::*;
+    use crate::record::Effect;
 
     /// Returns an index with these entries. Each is given by its group, its index, its segment and its bytes.
     fn index(entries: impl IntoIterator<Item = (GroupId, u64, u64, u32)>) -> Index {
@@ -111,7 +112,11 @@ mod tests {
             cursor = movable.after;
         }
         assert_eq!(batches, [vec![(1, 6), (1, 7)], vec![(1, 8)], vec![(2, 1)]]);
-        assert_eq!(selected(&next(&index, 4, cursor)), [(2, 2)], "a different segment is scanned from its start");
+        assert_eq!(
+            selected(&next(&index, 4, cursor)),
+            [(2, 2)],
+            "a different segment is scanned from its start"
+        );
     }
 
     /// The first entries of a group were moved earlier. They must not be examined with every batch.

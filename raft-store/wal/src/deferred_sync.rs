@@ -13,9 +13,10 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
+use quorate_base::GroupId;
+
 use crate::disk::Disk;
 use crate::record::Effect;
-use quorate_base::GroupId;
 
 const FAILED_SUFFIX: &str = ".failed";
 

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::term_runs::TermRuns;
 use crate::record::{EntryId, LogPosition};
+use crate::term_runs::TermRuns;
 
 /// The number of entries in a chunk.
 const CHUNK: u64 = 256;

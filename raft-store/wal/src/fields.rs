@@ -1,8 +1,9 @@
 //! Zero-copy decoding of WAL record fields.
 
-use crate::record::EntryId;
 use quorate_base::GroupId;
 use quorate_base::codec::DecodeError;
+
+use crate::record::EntryId;
 
 /// The fields of an entry's record.
 pub(crate) struct EntryFields<'a> {

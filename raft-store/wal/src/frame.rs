@@ -65,7 +65,11 @@ pub(crate) fn header(segment_id: SegmentId) -> [u8; HEADER_BYTES] {
 pub(crate) fn check_header(segment: u64, bytes: &[u8]) -> Result<SegmentId, WalError> {
     let file = segment_name(segment);
     let Some(actual) = bytes.get(..HEADER_BYTES).filter(|actual| actual[..8] == SEGMENT_MAGIC) else {
-        return Err(WalError::Corrupt { file, offset: 0, what: "not a log segment (bad magic number)".into() });
+        return Err(WalError::Corrupt {
+            file,
+            offset: 0,
+            what: "not a log segment (bad magic number)".into(),
+        });
     };
     let version = u32_at(actual, 8);
     if version != VERSION {
@@ -73,11 +77,7 @@ pub(crate) fn check_header(segment: u64, bytes: &[u8]) -> Result<SegmentId, WalE
     }
     let segment_id = SegmentId { salt: u64_at(actual, 24), segment };
     if actual != header(segment_id) {
-        return Err(WalError::Corrupt {
-            file,
-            offset: 0,
-            what: "invalid segment header".into(),
-        });
+        return Err(WalError::Corrupt { file, offset: 0, what: "invalid segment header".into() });
     }
     Ok(segment_id)
 }
@@ -148,7 +148,10 @@ pub(crate) struct LogFrame {
 /// Returns the batch header at `at`, if it is valid and belongs to `segment_id`.
 pub(crate) fn batch_header(segment_id: SegmentId, bytes: &[u8], at: usize) -> Option<BatchHeader> {
     let header_bytes = bytes.get(at..at + BATCH_HEADER_BYTES)?;
-    if !has_magic(header_bytes) || u64_at(header_bytes, 8) != segment_id.salt || u64_at(header_bytes, 16) != segment_id.segment {
+    if !has_magic(header_bytes)
+        || u64_at(header_bytes, 8) != segment_id.salt
+        || u64_at(header_bytes, 16) != segment_id.segment
+    {
         return None;
     }
     let intact = crc32fast::hash(&header_bytes[8..]) == u32_at(header_bytes, 4);
@@ -172,7 +175,11 @@ pub(crate) fn parse(segment_id: SegmentId, bytes: &[u8]) -> Option<LogFrame> {
 
 /// Returns the first valid batch header of `segment_id` at or after `from`, and its offset. Runs in linear
 /// time on any input.
-pub(crate) fn next_batch_header(segment_id: SegmentId, bytes: &[u8], from: usize) -> Option<(usize, BatchHeader)> {
+pub(crate) fn next_batch_header(
+    segment_id: SegmentId,
+    bytes: &[u8],
+    from: usize,
+) -> Option<(usize, BatchHeader)> {
     // Skip zero blocks quickly: a partly filled segment ends with megabytes of zeros, and recovery scans them
     // all.
     const ZEROS: [u8; 4 << 10] = [0; _];
@@ -223,7 +230,11 @@ mod tests {
             let mut damaged = bytes.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);
             assert_eq!(parse(SEGMENT_ID, &damaged), None, "bit {bit}");
-            assert_eq!(batch_header(SEGMENT_ID, &damaged, 0).is_some(), bit >= BATCH_HEADER_BYTES * 8, "bit {bit}");
+            assert_eq!(
+                batch_header(SEGMENT_ID, &damaged, 0).is_some(),
+                bit >= BATCH_HEADER_BYTES * 8,
+                "bit {bit}"
+            );
         }
     }
 
@@ -233,7 +244,10 @@ mod tests {
         bytes.extend(batch(SegmentId { salt: 0, ..SEGMENT_ID }, 9, b"made by a client"));
         let at = bytes.len();
         bytes.extend(batch(SEGMENT_ID, 9, b"hello"));
-        assert_eq!(next_batch_header(SEGMENT_ID, &bytes, 0).map(|(at, head)| (at, head.batch)), Some((at, 9)));
+        assert_eq!(
+            next_batch_header(SEGMENT_ID, &bytes, 0).map(|(at, head)| (at, head.batch)),
+            Some((at, 9))
+        );
         assert_eq!(next_batch_header(SEGMENT_ID, &bytes, at + ALIGN), None);
     }
 
@@ -251,8 +265,7 @@ mod tests {
             let mut bytes = header(SegmentId { segment: 7, salt: 1 });
             bytes[8] = version;
             let error = check_header(7, &bytes).unwrap_err().to_string();
-            let expected =
-                format!("00000000000000000007.wal: unsupported log format {version}");
+            let expected = format!("00000000000000000007.wal: unsupported log format {version}");
             assert!(error.starts_with(&expected), "{error}");
         }
     }

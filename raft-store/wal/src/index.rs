@@ -8,13 +8,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use quorate_base::GroupId;
 
 use crate::deferred_sync::DeferringGroups;
 use crate::entries::{Entries, Freed};
 use crate::error::WalError;
-use crate::segment_usage::SegmentUsage;
 use crate::record::{Effect, EntryId, RECORD_BYTES_MAX};
-use quorate_base::GroupId;
+use crate::segment_usage::SegmentUsage;
 
 /// The on-disk state of one group.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -147,8 +147,8 @@ impl GroupIndex {
 
 #[cfg(test)]
 mod tests {
-    use crate::record::LogPosition;
     use super::*;
+    use crate::record::LogPosition;
 
     fn id(index: u64) -> EntryId {
         EntryId { term: 1, node: 1, index }

@@ -26,34 +26,36 @@
 //! Only the writer and segment preallocation use threads. For simulation, `LogSteps` drives the same code
 //! without them.
 
+#![forbid(unsafe_code)]
+
+mod active_segment;
 mod background;
+mod compaction;
+mod completion;
 mod deferred_sync;
 mod disk;
 mod driver;
 mod entries;
 mod error;
 mod fields;
-mod completion;
-mod read;
 mod frame;
-mod active_segment;
 mod histogram;
 mod index;
-mod term_runs;
-mod segment_usage;
 mod log;
-mod state;
-mod compaction;
-mod options;
-mod segment_reader;
-mod record;
-mod recover;
-mod space;
-mod segment;
-mod stats;
 #[cfg(any(test, feature = "simulation"))]
 mod manual_driver;
+mod options;
 mod preallocate;
+mod read;
+mod record;
+mod recover;
+mod segment;
+mod segment_reader;
+mod segment_usage;
+mod space;
+mod state;
+mod stats;
+mod term_runs;
 mod view;
 mod writer;
 
@@ -66,9 +68,9 @@ pub use disk::{Disk, DiskFile, FsDisk};
 pub use error::WalError;
 pub use histogram::{Durations, Histogram, Numbers, Sizes};
 pub use log::SharedLog;
-pub use state::OnDurable;
-pub use options::{APPEND_BYTES_MAX, WalOptions};
-pub use record::{EntryId, LogEntry};
-pub use stats::{GroupStats, WalStats};
 #[cfg(any(test, feature = "simulation"))]
 pub use manual_driver::LogSteps;
+pub use options::{APPEND_BYTES_MAX, WalOptions};
+pub use record::{EntryId, LogEntry};
+pub use state::OnDurable;
+pub use stats::{GroupStats, WalStats};

@@ -1,29 +1,28 @@
 //! The WAL's public API: a shared handle with a bounded queue in front of the writer thread.
 
-use std::fmt;
 use std::future::poll_fn;
-use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::task::Poll;
 use std::thread::JoinHandle;
+use std::{fmt, io};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_base::{GroupId, blocking};
 use tokio::sync::{SemaphorePermit, oneshot};
 
 use crate::background::SegmentThread;
 use crate::disk::{Disk, FsDisk};
 use crate::driver::{Driver, LogShared};
 use crate::error::WalError;
-use crate::read::{EntryLocation, load_all};
 use crate::frame::parse_segment_name;
-use crate::state::{Callback, OnDurable, LogChange, LogOperation, WalState, closed};
 use crate::options::WalOptions;
+use crate::read::{EntryLocation, load_all};
 use crate::record::{EntryId, LogEntry};
 use crate::recover::{Recovered, recover};
+use crate::state::{Callback, LogChange, LogOperation, OnDurable, WalState, closed};
 use crate::stats::{GroupStats, WalStats};
-use quorate_base::{GroupId, blocking};
 
 /// A node's write-ahead log. Clones share the log, and dropping the last one closes it.
 #[derive(Clone)]

@@ -13,9 +13,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::{Condvar, Mutex};
 
 use crate::disk::DiskFile;
-use crate::error::{LogFailure, is_disk_full, io_context};
+use crate::error::{LogFailure, io_context, is_disk_full};
 use crate::frame::segment_name;
-use crate::segment::{SegmentPool, Retired, ZeroFill};
+use crate::segment::{Retired, SegmentPool, ZeroFill};
 
 /// The source of the writer's segments.
 pub(crate) trait SegmentSource: Debug + Send {
@@ -63,7 +63,10 @@ impl Preallocator {
     /// Creates the state. `ready` is the segment that was already prepared when the log was opened, if there
     /// was one.
     pub(crate) fn new(ready: Option<Arc<dyn DiskFile>>) -> Self {
-        Self { state: Mutex::new(PreallocatorState { ready, ..PreallocatorState::default() }), ..Self::default() }
+        Self {
+            state: Mutex::new(PreallocatorState { ready, ..PreallocatorState::default() }),
+            ..Self::default()
+        }
     }
 
     /// Returns why the log cannot create another segment, if the disk is full. Otherwise costs one atomic
@@ -93,7 +96,12 @@ impl Preallocator {
     }
 
     /// Records the result of an attempt to preallocate a segment.
-    pub(crate) fn record_attempt(&self, pool: &SegmentPool, requested: (u64, u64), result: io::Result<Arc<dyn DiskFile>>) {
+    pub(crate) fn record_attempt(
+        &self,
+        pool: &SegmentPool,
+        requested: (u64, u64),
+        result: io::Result<Arc<dyn DiskFile>>,
+    ) {
         let (segment, bytes) = requested;
         let mut state = self.state.lock();
         let (was_full, had_failed) = (state.disk_full_reason.is_some(), state.failure.is_some());

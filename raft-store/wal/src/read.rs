@@ -3,12 +3,13 @@
 use std::io;
 use std::sync::Arc;
 
+use quorate_base::GroupId;
+use quorate_base::blocking::{cores, parallel_map};
+
 use crate::disk::DiskFile;
 use crate::error::io_context;
 use crate::frame::segment_name;
 use crate::record::{EntryId, LogEntry, LogPosition, read_entry};
-use quorate_base::GroupId;
-use quorate_base::blocking::{cores, parallel_map};
 
 /// Reads of at least this many bytes from disk are split across all cores. Only log replay at startup reads
 /// this much at once.
@@ -54,7 +55,8 @@ impl EntryLocation {
 
 /// Loads all of these entries, in order.
 pub(crate) fn load_all(locations: Vec<EntryLocation>) -> io::Result<Vec<LogEntry>> {
-    let bytes: u64 = locations.iter().filter(|location| location.is_stored()).map(EntryLocation::stored_bytes).sum();
+    let bytes: u64 =
+        locations.iter().filter(|location| location.is_stored()).map(EntryLocation::stored_bytes).sum();
     if bytes < PARALLEL_READ_BYTES {
         return locations.into_iter().map(EntryLocation::load).collect();
     }

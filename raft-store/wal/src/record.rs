@@ -7,12 +7,12 @@ use std::io;
 use std::num::NonZeroU64;
 
 use bytes::Bytes;
+use quorate_base::GroupId;
+use quorate_base::codec::{DecodeError, put_u32, put_u64};
 
 use crate::deferred_sync::Boot;
 use crate::fields::FieldReader;
 use crate::frame;
-use quorate_base::GroupId;
-use quorate_base::codec::{DecodeError, put_u32, put_u64};
 
 const ENTRY: u8 = 1;
 const VOTE: u8 = 2;
@@ -283,7 +283,8 @@ mod tests {
         let batch = batch();
         let records = &batch.bytes[frame::BATCH_HEADER_BYTES..];
         let mut effects = Vec::new();
-        for_each_effect(4, 96 + frame::BATCH_HEADER_BYTES as u64, records, |effect| effects.push(effect)).unwrap();
+        for_each_effect(4, 96 + frame::BATCH_HEADER_BYTES as u64, records, |effect| effects.push(effect))
+            .unwrap();
         assert_eq!(effects, batch.effects);
         assert_eq!(groups_in(&records[..records.len() - 3]), [1]);
     }

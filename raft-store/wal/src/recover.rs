@@ -10,23 +10,25 @@
 //! about earlier batches, and any subset of them may survive a crash. Those beyond the end of the log are
 //! erased, so that a later recovery cannot mistake them for a continuation.
 
-use quorate_base::mutant;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
+use quorate_base::{GroupId, mutant};
+
 use crate::deferred_sync::Boot;
 use crate::disk::{Disk, DiskFile};
 use crate::error::WalError;
-use crate::frame;
-use crate::frame::{BATCH_HEADER_BYTES, HEADER_BYTES, SegmentId, LogFrame, check_header, next_batch_header, segment_name, parse_segment_name};
+use crate::frame::{
+    BATCH_HEADER_BYTES, HEADER_BYTES, LogFrame, SegmentId, check_header, next_batch_header,
+    parse_segment_name, segment_name,
+};
 use crate::index::Index;
 use crate::options::{READ_BYTES, SEGMENT_NUMBER_MAX, WalOptions};
-use crate::segment_reader::{Window, read_all};
 use crate::record::{Effect, for_each_effect, groups_in, starts_with_checkpoint};
-use crate::segment;
 use crate::segment::{SPARE_SUFFIX, UNFINISHED_SUFFIX};
-use quorate_base::GroupId;
+use crate::segment_reader::{Window, read_all};
+use crate::{frame, segment};
 
 const FIRST_SEGMENT: u64 = 1;
 const FIRST_BATCH: u64 = 1;
@@ -79,7 +81,17 @@ pub(crate) fn recover(
     let prepared = truncate_tail(disk, &scan, &mut files, options.segment_bytes)?;
     let SegmentScan { index, segment_id, offset, next_batch, last, .. } = scan;
     let sealed = last.is_some_and(|(from, to)| to - from == BATCH_HEADER_BYTES);
-    Ok(Recovered { index, files, segment_id, offset: offset as u64, next_batch, sealed, prepared, spares, boot })
+    Ok(Recovered {
+        index,
+        files,
+        segment_id,
+        offset: offset as u64,
+        next_batch,
+        sealed,
+        prepared,
+        spares,
+        boot,
+    })
 }
 
 fn create_empty(
@@ -184,11 +196,21 @@ impl SegmentScan {
     }
 
     /// Applies a valid batch at `at` with these records.
-    fn apply_batch(&mut self, segment_id: SegmentId, at: usize, frame: LogFrame, records: &[u8]) -> Result<(), WalError> {
+    fn apply_batch(
+        &mut self,
+        segment_id: SegmentId,
+        at: usize,
+        frame: LogFrame,
+        records: &[u8],
+    ) -> Result<(), WalError> {
         let segment = segment_id.segment;
         // A torn write is always the last write, so a valid batch after an invalid one means corruption.
         if let Some((segment, at)) = self.broken {
-            return Err(self.corruption_at(segment, at, "invalid batch followed by a valid one in a later segment"));
+            return Err(self.corruption_at(
+                segment,
+                at,
+                "invalid batch followed by a valid one in a later segment",
+            ));
         }
         if self.last.is_none() && !(segment == self.oldest && starts_with_checkpoint(records)) {
             // The oldest batch must contain every vote, because the segments that originally recorded them
@@ -219,8 +241,14 @@ impl SegmentScan {
 
     /// Scans the bytes after a segment's last valid batch, which may be zeros, leftovers in a recycled file,
     /// or corruption.
-    fn scan_tail(&mut self, segment_id: SegmentId, at: usize, window: &mut Window<'_>) -> Result<(), WalError> {
-        let broken = frame::batch_header(segment_id, window.at(at, BATCH_HEADER_BYTES)?, 0).map_or(0, |head| head.batch_bytes());
+    fn scan_tail(
+        &mut self,
+        segment_id: SegmentId,
+        at: usize,
+        window: &mut Window<'_>,
+    ) -> Result<(), WalError> {
+        let broken = frame::batch_header(segment_id, window.at(at, BATCH_HEADER_BYTES)?, 0)
+            .map_or(0, |head| head.batch_bytes());
         let records = window.at(at, broken.max(READ_BYTES))?.get(BATCH_HEADER_BYTES..).unwrap_or_default();
         self.groups.insert(segment_id.segment, groups_in(records));
         let mut from = at;
@@ -239,7 +267,11 @@ impl SegmentScan {
                 self.strays.push(from + distance);
             } else {
                 // The first batch of a segment is never deferred, so it was synced too.
-                return Err(self.corruption_at(segment_id.segment, at, "invalid batch followed by a later batch"));
+                return Err(self.corruption_at(
+                    segment_id.segment,
+                    at,
+                    "invalid batch followed by a later batch",
+                ));
             }
             self.broken.get_or_insert((segment_id.segment, at));
             from += distance + frame::ALIGN;
@@ -261,9 +293,7 @@ impl SegmentScan {
     /// are readable there.
     fn corruption_at(&self, segment: u64, offset: usize, what: &str) -> WalError {
         match self.groups.get(&segment).filter(|groups| !groups.is_empty()) {
-            Some(groups) => {
-                corrupt(segment, offset, format!("{what}; affected groups: {groups:?}"))
-            }
+            Some(groups) => corrupt(segment, offset, format!("{what}; affected groups: {groups:?}")),
             None => corrupt(segment, offset, what.to_owned()),
         }
     }
@@ -290,7 +320,8 @@ fn truncate_tail(
         let name = segment_name(segment);
         let is_full_size = file.size().map_err(WalError::io(&name))? >= segment_bytes;
         if segment == scan.segment_id.segment + 1 && is_full_size {
-            let blanked = segment::erase_batch_header(&*file, HEADER_BYTES as u64).and_then(|()| file.sync_data());
+            let blanked =
+                segment::erase_batch_header(&*file, HEADER_BYTES as u64).and_then(|()| file.sync_data());
             blanked.map_err(WalError::io(&name))?;
             prepared = Some(file);
         } else {

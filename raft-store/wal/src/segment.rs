@@ -11,7 +11,7 @@ use std::io;
 use std::sync::Arc;
 
 use crate::disk::{Disk, DiskFile};
-use crate::error::{is_disk_full, io_context};
+use crate::error::{io_context, is_disk_full};
 use crate::frame::{BATCH_HEADER_BYTES, HEADER_BYTES, SegmentId, header, segment_name};
 use crate::options::{WalOptions, ZERO_FILL_CHUNK};
 
@@ -137,7 +137,12 @@ impl SegmentPool {
 
 /// Creates a fully allocated segment of `bytes` that reads as zeros. On failure, such as a full disk, the
 /// file is removed.
-pub(crate) fn create(disk: &dyn Disk, segment_id: SegmentId, bytes: u64, zeros: ZeroFill) -> io::Result<Arc<dyn DiskFile>> {
+pub(crate) fn create(
+    disk: &dyn Disk,
+    segment_id: SegmentId,
+    bytes: u64,
+    zeros: ZeroFill,
+) -> io::Result<Arc<dyn DiskFile>> {
     let name = segment_name(segment_id.segment);
     let unfinished = format!("{name}{UNFINISHED_SUFFIX}");
     let make = || {

@@ -38,7 +38,8 @@ pub(crate) fn read_all(
     let (mut before, mut buffer) = (0, Vec::new());
     for ((&segment, file), size) in files.iter().zip(sizes) {
         let on_progress = |read| progress(before + read as u64, total);
-        let mut window = Window { file: &**file, segment, size, start: 0, buffer, filled: 0, on_progress: &on_progress };
+        let mut window =
+            Window { file: &**file, segment, size, start: 0, buffer, filled: 0, on_progress: &on_progress };
         check(segment, &mut window)?;
         buffer = window.buffer;
         before += size as u64;
@@ -83,9 +84,9 @@ impl Window<'_> {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
     use crate::disk::Disk;
     use crate::testing::FaultyDisk;
-    use super::*;
 
     #[test]
     fn window_returns_file_contents_for_any_stride() {

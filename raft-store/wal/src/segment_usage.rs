@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::entries::Freed;
 use quorate_base::GroupId;
+
+use crate::entries::Freed;
 
 /// The bytes of live entries, by segment and then by group. A segment without live entries is not listed.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::state::{LogChange, LogOperation};
-use crate::options::{RESERVE_BYTES_MAX, RESERVE_DIVISOR};
 use quorate_base::GroupId;
+
+use crate::options::{RESERVE_BYTES_MAX, RESERVE_DIVISOR};
+use crate::state::{LogChange, LogOperation};
 
 /// Returns the bytes reserved at the end of a segment for operations admitted by [`StalledQueue::push_or_bypass`].
 pub(crate) fn reserve(segment_bytes: u64) -> u64 {
@@ -47,7 +48,11 @@ impl StalledQueue {
     ///
     /// This preserves the order within each group, except between purges and appends that commute. Groups are
     /// independent.
-    pub(crate) fn push_or_bypass(&mut self, new: VecDeque<LogOperation>, free_bytes: usize) -> VecDeque<LogOperation> {
+    pub(crate) fn push_or_bypass(
+        &mut self,
+        new: VecDeque<LogOperation>,
+        free_bytes: usize,
+    ) -> VecDeque<LogOperation> {
         let (mut bypassing, mut remaining) = (VecDeque::new(), free_bytes);
         for operation in new {
             let bytes = operation.change.stored_bytes();
@@ -99,9 +104,9 @@ fn lowest_index(change: &LogChange) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use crate::state::Callback;
-    use crate::record::{EntryId, LogEntry};
     use super::*;
+    use crate::record::{EntryId, LogEntry};
+    use crate::state::Callback;
 
     fn append(number: u64, group: GroupId) -> LogOperation {
         let entry = LogEntry {
@@ -129,9 +134,13 @@ mod tests {
         let mut waiting = StalledQueue::default();
         let first = waiting.push_or_bypass([append(1, 1), vote(2, 2), vote(3, 1)].into(), 1000);
         assert_eq!((numbers(&first), waiting.bytes()), (vec![2], 77 + 40));
-        let second = waiting.push_or_bypass([vote(4, 1), vote(5, 3), vote(6, 4), vote(7, 4), vote(8, 2)].into(), 99);
+        let second =
+            waiting.push_or_bypass([vote(4, 1), vote(5, 3), vote(6, 4), vote(7, 4), vote(8, 2)].into(), 99);
         assert_eq!(numbers(&second), [5, 6], "two have 80 bytes");
-        assert!(waiting.push_or_bypass([vote(9, 4), vote(10, 2)].into(), 1000).is_empty(), "7 and 8 wait before them");
+        assert!(
+            waiting.push_or_bypass([vote(9, 4), vote(10, 2)].into(), 1000).is_empty(),
+            "7 and 8 wait before them"
+        );
         assert_eq!(numbers(&waiting.take()), [1, 3, 4, 7, 8, 9, 10]);
         assert!(waiting.is_empty() && waiting.bytes() == 0);
         assert_eq!(numbers(&waiting.push_or_bypass([vote(11, 1)].into(), 1000)), [11]);

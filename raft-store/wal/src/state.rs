@@ -9,20 +9,20 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_base::GroupId;
 
 use crate::deferred_sync::Boot;
 use crate::disk::DiskFile;
 use crate::entries::Entries;
 use crate::error::LogFailure;
-use crate::read::EntryLocation;
 use crate::index::Index;
 use crate::options::{APPEND_BYTES_MAX, OPERATION_COST};
+use crate::read::EntryLocation;
 use crate::record::{Effect, EntryId, LogEntry, LogPosition, RECORD_BYTES_MAX};
-use crate::space::StalledQueue;
 use crate::segment::Retired;
+use crate::space::StalledQueue;
 use crate::stats::WalStats;
-use crate::view::{Cached, CacheLimits, View};
-use quorate_base::GroupId;
+use crate::view::{CacheLimits, Cached, View};
 
 /// A callback that is called once: when an operation is durable, or when it has failed. It runs on the
 /// writer's thread, so it must not block.
@@ -59,9 +59,7 @@ impl Callback {
 impl Drop for Callback {
     fn drop(&mut self) {
         if let Some(done) = self.0.take() {
-            done(Err(io::Error::other(
-                "the log's thread has panicked; the write may or may not be durable",
-            )));
+            done(Err(io::Error::other("the log's thread has panicked; the write may or may not be durable")));
         }
     }
 }

@@ -14,11 +14,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::ops::Range;
 
+use quorate_base::GroupId;
+
 use crate::entries::Entries;
 use crate::index::Index;
 use crate::record::{EntryId, LogEntry};
 use crate::stats::GroupStats;
-use quorate_base::GroupId;
 
 /// The number of stale operations allowed in the eviction queue before it is swept.
 const EVICTION_SLACK: usize = 64;

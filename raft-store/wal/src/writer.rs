@@ -5,32 +5,29 @@
 //! Otherwise operations wait, except those that a node needs to keep voting and to free space (see
 //! `StalledQueue`).
 
-use quorate_base::mutant;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorate_base::{GroupId, mutant};
 
+use crate::active_segment::ActiveSegment;
+use crate::compaction::{Cursor, Relocation};
+use crate::completion::Completions;
 use crate::disk::Disk;
 use crate::error::io_context;
-use crate::completion::Completions;
-use crate::read::EntryLocation;
-use crate::frame;
 use crate::frame::{ALIGN, BATCH_HEADER_BYTES, HEADER_BYTES, SegmentId, segment_name};
-use crate::active_segment::ActiveSegment;
-use crate::state::{LogChange, LogOperation, WalState};
-use crate::compaction;
-use crate::compaction::{Cursor, Relocation};
 use crate::options::{BUFFER_RETAINED_BYTES, SEGMENT_NUMBER_MAX, WalOptions};
+use crate::preallocate::SegmentSource;
+use crate::read::EntryLocation;
 use crate::record::{Effect, LogBatch, LogEntry, RECORD_BYTES_MAX};
 use crate::recover::Recovered;
-use crate::space;
 use crate::segment::ZeroFill;
+use crate::state::{LogChange, LogOperation, WalState};
 use crate::stats::BatchStats;
-use crate::preallocate::SegmentSource;
-use quorate_base::GroupId;
+use crate::{compaction, frame, space};
 
 /// An old segment is compacted once less than 1/N of it is live.
 const SPARSE_DIVISOR: u64 = 4;
@@ -141,8 +138,8 @@ impl Writer {
     fn sync_deferred(&mut self, memory: &Mutex<WalState>) -> io::Result<()> {
         if self.unsynced_since_ns.is_some() {
             let synced = self.sync_active_segment();
-            let sync_ns =
-                synced.map_err(io_context(format!("syncing {}", segment_name(self.active.segment_id.segment))))?;
+            let sync_ns = synced
+                .map_err(io_context(format!("syncing {}", segment_name(self.active.segment_id.segment))))?;
             memory.lock().stats.count_sync(sync_ns);
         }
         Ok(())
@@ -244,7 +241,9 @@ impl Writer {
         drop(locked);
         let (moved, cursor) = self.entries_to_relocate(memory)?;
         if moved.is_empty() {
-            return Ok(std::mem::replace(&mut self.compaction_cursor, cursor) != cursor && !cursor.is_at_start());
+            return Ok(
+                std::mem::replace(&mut self.compaction_cursor, cursor) != cursor && !cursor.is_at_start()
+            );
         }
         if !self.ensure_space(moved.iter().map(|(_, entry)| entry.stored_bytes()).sum(), memory)? {
             return Ok(false);
@@ -317,7 +316,12 @@ impl Writer {
         }
         memory.lock().files.insert(segment, file.clone());
         let zeros = std::mem::replace(&mut self.next_zeros, later_zeros);
-        self.active = ActiveSegment::new(SegmentId { segment, ..self.active.segment_id }, file, HEADER_BYTES as u64, zeros)?;
+        self.active = ActiveSegment::new(
+            SegmentId { segment, ..self.active.segment_id },
+            file,
+            HEADER_BYTES as u64,
+            zeros,
+        )?;
         Ok(true)
     }
 
@@ -355,7 +359,8 @@ impl Writer {
         if self.unsynced_since_ns.is_some() {
             frame::mark_previous_unsynced(&mut batch.bytes);
         }
-        let (bytes, offset, segment) = (batch.bytes.len(), self.active.offset, self.active.segment_id.segment);
+        let (bytes, offset, segment) =
+            (batch.bytes.len(), self.active.offset, self.active.segment_id.segment);
         let context = |what| format!("{what} {bytes} bytes at byte {offset} of {}", segment_name(segment));
         mutant!(FlushedBeforeFsync => self.active.file.sync_data()?);
         self.active.write(&mut batch.bytes).map_err(|error| io_context(context("writing"))(error))?;
@@ -382,7 +387,10 @@ impl Writer {
     ///
     /// Returns nothing while the writer is stalled. While the disk is full, returns entries only if
     /// relocating them frees more space than it uses.
-    fn entries_to_relocate(&self, memory: &Mutex<WalState>) -> io::Result<(Vec<(GroupId, LogEntry)>, Cursor)> {
+    fn entries_to_relocate(
+        &self,
+        memory: &Mutex<WalState>,
+    ) -> io::Result<(Vec<(GroupId, LogEntry)>, Cursor)> {
         let memory = memory.lock();
         let nothing = Ok((Vec::new(), self.compaction_cursor));
         let Some((&oldest, _)) = memory.files.first_key_value() else { return nothing };
@@ -396,7 +404,8 @@ impl Writer {
         if !(sparse || dead) {
             return nothing;
         }
-        let Relocation { entries, after, .. } = compaction::next(&memory.index, oldest, self.compaction_cursor);
+        let Relocation { entries, after, .. } =
+            compaction::next(&memory.index, oldest, self.compaction_cursor);
         let locations: Vec<_> =
             entries.into_iter().map(|(group, id, at)| (group, memory.locate(group, id, at))).collect();
         drop(memory);

@@ -7,22 +7,25 @@ use futures_util::StreamExt;
 use http_body_util::BodyExt;
 use hyper::Method;
 use quorate_base::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
+use quorate_client::{ApiRequest, Client, encode};
+use quorate_common::api_types::NamespaceView;
+use quorate_common::config::units;
+use quorate_common::namespace::{EvictionPolicy, NamespaceSettings};
+use quorate_node::backup::repository::{
+    BackupHead, BackupKeys, BackupSchedule, BackupStorage, BackupStorageError, SavedBackup, StoredBackup,
+    save,
+};
 use quorate_state::map::CopiedKey;
+use quorate_util::clock::wall_ms;
 use serde_json::json;
 use tokio::time::Instant;
 
 use crate::client::{CliRequest, failure};
-use crate::error::{Subject, Exit, Failure};
+use crate::error::{Exit, Failure, Subject};
 use crate::import::{KeySender, SentCounts, print_restore_result};
 use crate::output::{Format, progress_message};
 use crate::session::ApiSession;
 use crate::table::{Table, format_bytes};
-use quorate_node::backup::repository::{BackupStorageError, BackupHead, BackupKeys, BackupStorage, BackupSchedule, SavedBackup, StoredBackup, save};
-use quorate_client::{ApiRequest, Client, encode};
-use quorate_util::clock::wall_ms;
-use quorate_common::config::units;
-use quorate_common::namespace::{EvictionPolicy, NamespaceSettings};
-use quorate_common::api_types::NamespaceView;
 
 const SCHEDULE: &str = "/v1/backup/schedule";
 
@@ -108,11 +111,15 @@ pub(crate) struct LocationArg {
 impl From<BackupStorageError> for Failure {
     fn from(failure: BackupStorageError) -> Self {
         match failure {
-            BackupStorageError::Storage(reason) => Self::new(Exit::Error, "The backup location is not usable", reason),
+            BackupStorageError::Storage(reason) => {
+                Self::new(Exit::Error, "The backup location is not usable", reason)
+            }
             BackupStorageError::Damaged { .. } => {
                 Self::new(Exit::Error, "The backup cannot be used", failure.to_string())
             }
-            BackupStorageError::Cluster(reason) => Self::new(Exit::Unavailable, "The backup was not taken", reason),
+            BackupStorageError::Cluster(reason) => {
+                Self::new(Exit::Unavailable, "The backup was not taken", reason)
+            }
         }
     }
 }
@@ -120,7 +127,9 @@ impl From<BackupStorageError> for Failure {
 /// Runs a `quorate backup` command.
 pub(crate) async fn run(session: ApiSession, command: BackupCommand) -> Result<(), Failure> {
     match command {
-        BackupCommand::Create { location, incremental } => create(session, &location.open()?, incremental).await,
+        BackupCommand::Create { location, incremental } => {
+            create(session, &location.open()?, incremental).await
+        }
         BackupCommand::List { location } => list(session, &location.open()?).await,
         BackupCommand::Verify { location, name } => verify(session, &location.open()?, name).await,
         BackupCommand::Schedule { location, every, keep, full_every, off } => {
@@ -172,8 +181,9 @@ async fn schedule_backups(
     let last = last_ms.map_or("none yet".to_owned(), |last_ms| {
         format!("{} ago", units::format_duration(wall_ms().saturating_sub(last_ms) / 1000 * 1000))
     });
-    let text =
-        format!("to {location} every {every}, a full one every {full}, kept for {keep}; the last one: {last}");
+    let text = format!(
+        "to {location} every {every}, a full one every {full}, kept for {keep}; the last one: {last}"
+    );
     Ok(session.output.line(&text)?)
 }
 
@@ -231,7 +241,12 @@ async fn list(mut session: ApiSession, storage: &BackupStorage) -> Result<(), Fa
             let base = backups.iter().find(|other| other.head.id == *id);
             base.map_or_else(|| format!("{id} (missing)"), |base| base.name.clone())
         });
-        table.row(vec![backup.name.clone(), format_bytes(backup.bytes), backup.head.cluster_id.clone(), base]);
+        table.row(vec![
+            backup.name.clone(),
+            format_bytes(backup.bytes),
+            backup.head.cluster_id.clone(),
+            base,
+        ]);
     }
     Ok(session.output.line(&table.render())?)
 }
@@ -243,13 +258,17 @@ async fn open(
 ) -> Result<(String, BackupHead, BackupKeys), Failure> {
     let all = storage.list().await?;
     let name = name.or_else(|| all.last().map(|backup| backup.name.clone()));
-    let name =
-        name.ok_or_else(|| Failure::new(Exit::NotFound, "There is no backup", "this location contains none"))?;
+    let name = name
+        .ok_or_else(|| Failure::new(Exit::NotFound, "There is no backup", "this location contains none"))?;
     let (head, keys) = BackupKeys::open(storage, &all, &name).await?;
     Ok((name, head, keys))
 }
 
-async fn verify(mut session: ApiSession, storage: &BackupStorage, name: Option<String>) -> Result<(), Failure> {
+async fn verify(
+    mut session: ApiSession,
+    storage: &BackupStorage,
+    name: Option<String>,
+) -> Result<(), Failure> {
     let (name, _, keys) = open(storage, name).await?;
     let count = keys.check().await?;
     Ok(session.output.line(&format!("{name} is intact: {count} keys"))?)
@@ -311,7 +330,8 @@ pub(crate) async fn each_key(
 
 /// Returns whether a namespace is empty and still has its initial settings.
 fn is_untouched(namespace: &NamespaceView) -> bool {
-    let initial = NamespaceSettings { eviction: Some(EvictionPolicy::S3Fifo), ..NamespaceSettings::default() };
+    let initial =
+        NamespaceSettings { eviction: Some(EvictionPolicy::S3Fifo), ..NamespaceSettings::default() };
     namespace.keys == 0 && [initial, NamespaceSettings::default()].contains(&namespace.settings)
 }
 
@@ -341,7 +361,8 @@ pub(crate) async fn create_namespaces(
     only: Option<&str>,
 ) -> Result<(), Failure> {
     let client = session.client.inner();
-    let listed = session.client.call(CliRequest::new(Method::GET, "/v1/namespaces", Subject::Cluster)).await?;
+    let listed =
+        session.client.call(CliRequest::new(Method::GET, "/v1/namespaces", Subject::Cluster)).await?;
     let existing: Vec<NamespaceView> = listed.rows("namespaces")?;
     for saved in head.namespaces.values() {
         if only.is_some_and(|only| only != saved.name) {

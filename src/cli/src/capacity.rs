@@ -7,12 +7,12 @@
 //! | disk | the size limit of the snapshot store, and the log |
 //! | CPU time | `bench/README.md`: 64 clients, three groups on three nodes |
 
+use quorate_common::config::units;
 use serde::Serialize;
 
 use crate::error::Failure;
 use crate::output::{Format, Output};
 use crate::table::format_bytes;
-use quorate_common::config::units;
 
 /// The overhead of an entry beyond its key and value, in bytes: its record and its index in a page.
 const ENTRY_EXTRA_BYTES: u64 = 30;

@@ -9,12 +9,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::Method;
 use hyper::header::{HeaderName, HeaderValue};
+use quorate_client::{
+    ApiRequest, ChangeStream, Client, ClientError, HttpPeers, ProblemDetails, WatchOptions,
+};
+use quorate_net::tls::Dialer;
+use quorate_util::outcome::Outcome;
 use serde::de::DeserializeOwned;
 
-use crate::error::{Subject, Exit, Failure, failure_of};
-use quorate_client::{ApiRequest, ChangeStream, WatchOptions, Client, ClientError, HttpPeers, ProblemDetails};
-use quorate_util::outcome::Outcome;
-use quorate_net::tls::Dialer;
+use crate::error::{Exit, Failure, Subject, failure_of};
 
 /// The title of the failure when no endpoint accepted a connection.
 pub(crate) const UNREACHABLE: &str = "No node could be reached";
@@ -123,7 +125,9 @@ impl ApiClient {
 
     /// Returns a library client with the same settings, for other endpoints.
     pub(crate) fn inner_at(&self, endpoints: Vec<String>) -> Client {
-        Client::from_parts(Arc::new(endpoints), self.peers.clone()).timeout(self.timeout).token(self.token.clone())
+        Client::from_parts(Arc::new(endpoints), self.peers.clone())
+            .timeout(self.timeout)
+            .token(self.token.clone())
     }
 
     /// Sends a request.
@@ -156,7 +160,9 @@ pub(crate) fn failure(error: ClientError, is_write: bool, about: &Subject) -> Fa
                 about,
             )
         }
-        ClientError::NoResponse { .. } => Failure::new(Exit::Unavailable, "No response", detail).suggest_command("status"),
+        ClientError::NoResponse { .. } => {
+            Failure::new(Exit::Unavailable, "No response", detail).suggest_command("status")
+        }
         ClientError::Unreachable { .. } => {
             let hint = match detail.contains("certificate") {
                 true => {

@@ -4,16 +4,16 @@
 
 use std::path::PathBuf;
 
+use quorate_common::config::load::{RawSetting, load_with_origins};
+use quorate_common::config::settings::Settings;
+use quorate_common::config::validation::problems;
+use quorate_net::tls::Security;
 use serde_json::json;
 
 use crate::error::Failure;
 use crate::flags::Flags;
 use crate::output::{Format, Output};
 use crate::table::Table;
-use quorate_common::config::validation::problems;
-use quorate_common::config::load::{RawSetting, load_with_origins};
-use quorate_common::config::settings::Settings;
-use quorate_net::tls::Security;
 
 /// Where the settings of a node come from, besides the environment.
 #[derive(Debug, clap::Args)]
@@ -93,7 +93,8 @@ fn valid(format: Format, id: u64) -> String {
 fn dump(format: Format, all: &[RawSetting]) -> String {
     match format {
         Format::Json => {
-            let row = |g: &RawSetting| json!({ "name": g.name, "value": g.text, "from": g.origin.to_string() });
+            let row =
+                |g: &RawSetting| json!({ "name": g.name, "value": g.text, "from": g.origin.to_string() });
             json!({ "settings": all.iter().map(row).collect::<Vec<_>>() }).to_string()
         }
         Format::Raw => all.iter().filter_map(as_toml).collect(),
@@ -116,9 +117,10 @@ fn as_toml(given: &RawSetting) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use quorate_common::config::load::Origin;
     use quorate_common::config::settings::SETTINGS;
+
+    use super::*;
 
     fn sample() -> Vec<RawSetting> {
         let flag = RawSetting { name: "id", text: Some("3".into()), origin: Origin::Flag("id") };

@@ -5,20 +5,20 @@ use std::io::Write;
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::Method;
-use quorate_state::backup::{BackupFrame, BackupKey, BackupReader, BackupRecord, records};
-use quorate_state::collection::Collection;
-use quorate_state::rdb::RdbValue;
-use quorate_state::command::Content;
 use quorate_base::key::{DEFAULT_NAMESPACE, NamespaceId};
-use quorate_state::map::{CopiedKey, Entry};
-
-use crate::client::failure;
-use crate::error::{Subject, Exit, Failure, NAMESPACE_DEFAULT};
-use crate::session::ApiSession;
-use quorate_node::backup::repository::BackupHead;
 use quorate_client::ApiRequest;
 use quorate_common::error::Error;
 use quorate_http::write_exported;
+use quorate_node::backup::repository::BackupHead;
+use quorate_state::backup::{BackupFrame, BackupKey, BackupReader, BackupRecord, records};
+use quorate_state::collection::Collection;
+use quorate_state::command::Content;
+use quorate_state::map::{CopiedKey, Entry};
+use quorate_state::rdb::RdbValue;
+
+use crate::client::failure;
+use crate::error::{Exit, Failure, NAMESPACE_DEFAULT, Subject};
+use crate::session::ApiSession;
 
 /// The output format of an export.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]

@@ -2,7 +2,6 @@
 
 use clap::error::Error;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
-
 use quorate_common::config::settings::{SETTINGS, Setting};
 
 /// The value name of settings that are on or off.

@@ -41,9 +41,9 @@ pub(crate) async fn run(mut session: ApiSession, args: GetArgs) -> Result<(), Fa
 fn raw(entry: PrintedEntry) -> Result<Vec<u8>, Failure> {
     match entry.value_b64 {
         None => Ok(text(&entry.value).into_bytes()),
-        Some(encoded) => STANDARD.decode(encoded).map_err(|error| {
-            Failure::new(Exit::Error, "Invalid response", format!("value_b64: {error}"))
-        }),
+        Some(encoded) => STANDARD
+            .decode(encoded)
+            .map_err(|error| Failure::new(Exit::Error, "Invalid response", format!("value_b64: {error}"))),
     }
 }
 

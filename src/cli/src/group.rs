@@ -2,19 +2,19 @@
 
 use hyper::Method;
 use quorate_base::{GroupId, NodeId};
+use quorate_common::api_types::GroupView;
+use quorate_node::limits::GROUPS_ADDED_MAX;
 use serde_json::json;
 
 use crate::client::CliRequest;
 use crate::confirm::{confirm, needs_confirmation};
-use crate::error::{Subject, Failure};
+use crate::error::{Failure, Subject};
 use crate::operation;
 use crate::operation::OperationStart;
 use crate::output::Format;
 use crate::session::ApiSession;
 use crate::status::{or_unknown, summary};
-use crate::table::{Table, format_bytes, ids, format_optional};
-use quorate_common::limits::GROUPS_ADDED_MAX;
-use quorate_common::api_types::GroupView;
+use crate::table::{Table, format_bytes, format_optional, ids};
 
 const GROUPS: &str = "/v1/cluster/groups";
 const SLOTS: &str = "/v1/cluster/slots";
@@ -211,15 +211,20 @@ fn details(group: &GroupView) -> String {
     log.row(indexes.into_iter().map(format_optional).chain([format!("node {}", group.seen_by)]).collect());
     let mut replicas = Table::new(&["REPLICA", "MATCHED", "LAG"]);
     for replica in &group.replicas {
-        replicas.row(vec![replica.node.to_string(), format_optional(replica.matched), replica.lag.to_string()]);
+        replicas.row(vec![
+            replica.node.to_string(),
+            format_optional(replica.matched),
+            replica.lag.to_string(),
+        ]);
     }
     [table(std::slice::from_ref(group)), log.render(), replicas.render()].join("\n")
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use quorate_common::api_types::{GroupSummary, ReplicaView};
+
+    use super::*;
 
     #[test]
     fn details_of_a_group() {

@@ -1,7 +1,7 @@
 //! Arguments and helpers shared by the single-key commands.
 
 use crate::client::CliRequest;
-use crate::error::{Subject, Exit, Failure, KeyName, NAMESPACE_DEFAULT};
+use crate::error::{Exit, Failure, KeyName, NAMESPACE_DEFAULT, Subject};
 
 /// A key and its namespace.
 #[derive(Debug, Clone, clap::Args)]

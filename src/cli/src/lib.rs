@@ -5,7 +5,10 @@
 //! in this process, and `demo` starts processes that run `serve`. Only data goes to stdout; messages for the
 //! user go to stderr.
 
+#![forbid(unsafe_code)]
+
 mod backup;
+mod capacity;
 mod client;
 mod completion;
 mod config;
@@ -13,14 +16,15 @@ mod confirm;
 mod del;
 mod demo;
 mod doctor;
-mod export;
 mod error;
+mod export;
 mod flags;
 mod get;
 mod group;
 mod import;
 mod incr;
 mod kv;
+pub mod limits;
 mod log;
 mod member;
 mod mirror;
@@ -28,7 +32,6 @@ mod namespace;
 mod openapi;
 mod operation;
 mod output;
-mod capacity;
 mod rebalance;
 mod repair;
 mod scan;
@@ -50,12 +53,10 @@ use std::process::ExitCode;
 
 use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory, Parser, Subcommand};
-
 use error::{Exit, Failure};
 use output::Output;
-use session::{ApiSession, GlobalArgs};
-
 use quorate_util::redact::redact_url;
+use session::{ApiSession, GlobalArgs};
 
 /// A strongly consistent, sharded cache: Raft-replicated TTL maps over HTTP JSON.
 #[derive(Debug, Parser)]
@@ -207,17 +208,27 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Subcommands::Status(args) => run_with_session("status", cli.global, |s| status::run(s, args)),
         Subcommands::Member(command) => run_with_session("member", cli.global, |s| member::run(s, command)),
         Subcommands::Group(command) => run_with_session("group", cli.global, |s| group::run(s, command)),
-        Subcommands::Operation(command) => run_with_session("operation", cli.global, |s| operation::command(s, command)),
+        Subcommands::Operation(command) => {
+            run_with_session("operation", cli.global, |s| operation::command(s, command))
+        }
         Subcommands::Slots(command) => run_with_session("slots", cli.global, |s| group::slots(s, command)),
-        Subcommands::Rebalance(args) => run_with_session("rebalance", cli.global, |s| rebalance::run(s, args)),
-        Subcommands::Namespace(command) => run_with_session("namespace", cli.global, |s| namespace::run(s, command)),
+        Subcommands::Rebalance(args) => {
+            run_with_session("rebalance", cli.global, |s| rebalance::run(s, args))
+        }
+        Subcommands::Namespace(command) => {
+            run_with_session("namespace", cli.global, |s| namespace::run(s, command))
+        }
         Subcommands::Token(command) => run_with_session("token", cli.global, |s| token::run(s, command)),
         Subcommands::Log(command) => run_with_session("log", cli.global, |s| log::run(s, command)),
     }
 }
 
 /// Runs the command called `name` with a session to a cluster.
-fn run_with_session<F>(name: &str, global: GlobalArgs, command: impl FnOnce(ApiSession) -> F) -> Result<(), Failure>
+fn run_with_session<F>(
+    name: &str,
+    global: GlobalArgs,
+    command: impl FnOnce(ApiSession) -> F,
+) -> Result<(), Failure>
 where
     F: Future<Output = Result<(), Failure>>,
 {

@@ -2,14 +2,14 @@
 
 use hyper::Method;
 use quorate_base::NodeId;
+use quorate_client::parse_endpoint;
+use quorate_common::api_types::NodeView;
 use serde_json::{Value, json};
 
 use crate::client::{ApiClient, CliRequest};
-use crate::error::{Subject, Exit, Failure};
+use crate::error::{Exit, Failure, Subject};
 use crate::output::Format;
 use crate::session::ApiSession;
-use quorate_client::parse_endpoint;
-use quorate_common::api_types::NodeView;
 
 const LOG: &str = "/v1/log";
 
@@ -43,7 +43,9 @@ pub(crate) async fn run(mut session: ApiSession, command: LogCommand) -> Result<
 fn request(filter: Option<String>) -> CliRequest {
     match filter {
         None => CliRequest::new(Method::GET, LOG, Subject::Cluster),
-        Some(filter) => CliRequest::new(Method::PUT, LOG, Subject::Cluster).json(&json!({ "filter": filter })),
+        Some(filter) => {
+            CliRequest::new(Method::PUT, LOG, Subject::Cluster).json(&json!({ "filter": filter }))
+        }
     }
 }
 

@@ -4,19 +4,18 @@ use std::time::Duration;
 
 use hyper::Method;
 use quorate_base::NodeId;
+use quorate_common::api_types::{ClusterView, GroupView, MemberSpec, NodeView};
+use quorate_util::outcome::Outcome;
 use serde_json::json;
 use tokio::time::sleep;
 
-use crate::client::{CliResponse, CliRequest};
+use crate::client::{CliRequest, CliResponse};
 use crate::confirm::{confirm, needs_confirmation};
-use crate::error::{Subject, Exit, Failure};
-use crate::operation;
+use crate::error::{Exit, Failure, Subject};
 use crate::operation::OperationStart;
 use crate::output::Format;
 use crate::session::ApiSession;
-use crate::status;
-use quorate_util::outcome::Outcome;
-use quorate_common::api_types::{ClusterView, GroupView, MemberSpec, NodeView};
+use crate::{operation, status};
 
 const MEMBERS: &str = "/v1/cluster/members";
 /// The polling interval while a node is being drained.
@@ -107,8 +106,10 @@ async fn await_drained(session: &ApiSession, ids: &[NodeId]) -> Result<(), Failu
             return Ok(());
         }
         if !wait.keep_waiting(&format!("{remaining} replicas left")) {
-            let detail = format!("{remaining} replicas remain; they keep moving as other nodes have capacity");
-            return Err(Failure::new(Exit::Unknown, "Timed out waiting for the drain", detail).suggest_command("rebalance status"));
+            let detail =
+                format!("{remaining} replicas remain; they keep moving as other nodes have capacity");
+            return Err(Failure::new(Exit::Unknown, "Timed out waiting for the drain", detail)
+                .suggest_command("rebalance status"));
         }
         sleep(POLL).await;
     }
@@ -184,8 +185,9 @@ fn plan(cluster: &ClusterView, id: NodeId) -> Result<String, Failure> {
         Failure::new(Exit::NotFound, "No such node", format!("node {id} is not part of this cluster"))
             .suggest_command("member list")
     })?;
-    let of_node =
-        |group: &&quorate_common::api_types::GroupSummary| group.voters.contains(&id) || group.learners.contains(&id);
+    let of_node = |group: &&quorate_common::api_types::GroupSummary| {
+        group.voters.contains(&id) || group.learners.contains(&id)
+    };
     let groups: Vec<String> = cluster.groups.iter().filter(of_node).map(|g| g.id.to_string()).collect();
     Ok(format!(
         "Node {id} ({}) will lose its replicas of groups {} and leave the cluster permanently: its id can \

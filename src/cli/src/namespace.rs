@@ -2,17 +2,19 @@
 
 use hyper::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use quorate_common::api_types::NamespaceView;
+use quorate_common::config::units;
+use quorate_common::namespace::{
+    EvictionPolicy, KeyspaceEventFlags, LoaderSettings, NamespaceSettings, ReplicationMode,
+};
+use quorate_util::redact::redact_url;
 
 use crate::client::CliRequest;
 use crate::confirm::{confirm, needs_confirmation};
-use crate::error::{Subject, Failure};
+use crate::error::{Failure, Subject};
 use crate::output::Format;
 use crate::session::ApiSession;
 use crate::table::{Table, format_bytes};
-use quorate_common::config::units;
-use quorate_common::namespace::{EvictionPolicy, KeyspaceEventFlags, LoaderSettings, NamespaceSettings, ReplicationMode};
-use quorate_util::redact::redact_url;
-use quorate_common::api_types::NamespaceView;
 
 const NAMESPACES: &str = "/v1/namespaces";
 
@@ -133,8 +135,10 @@ async fn set(mut session: ApiSession, name: &str, requested: NamespaceSettings) 
         Format::Table | Format::Raw => {
             let settings: NamespaceSettings = response.read()?;
             let eviction = settings.eviction.map_or("as default", EvictionPolicy::name);
-            let (max_bytes, max_keys) =
-                (format_limit(settings.max_bytes, format_bytes), format_limit(settings.max_keys, |keys| keys.to_string()));
+            let (max_bytes, max_keys) = (
+                format_limit(settings.max_bytes, format_bytes),
+                format_limit(settings.max_keys, |keys| keys.to_string()),
+            );
             let others = other_settings(&settings);
             session.output.line(&format!(
                 "{name}: eviction {eviction}, max bytes {max_bytes}, max keys {max_keys}, {others}"

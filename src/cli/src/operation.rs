@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use hyper::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use quorate_common::api_types::{Operation, OperationState};
+use quorate_util::clock::wall_ms;
+use quorate_util::outcome::Outcome;
 use tokio::time::sleep;
 
-use crate::client::{CliResponse, CliRequest};
-use crate::error::{Subject, Exit, Failure};
+use crate::client::{CliRequest, CliResponse};
+use crate::error::{Exit, Failure, Subject};
 use crate::output::Format;
 use crate::session::ApiSession;
 use crate::table::{Table, format_optional};
-use quorate_util::clock::wall_ms;
-use quorate_util::outcome::Outcome;
-use quorate_common::api_types::{Operation, OperationState};
 
 const OPERATIONS: &str = "/v1/operations";
 /// The longest time that one request waits at the server.
@@ -76,7 +76,8 @@ pub(crate) async fn command(mut session: ApiSession, command: OperationCommand) 
 }
 
 fn listed(operations: &[Operation], now_ms: u64) -> String {
-    let mut table = Table::new(&["ID", "KIND", "GROUP", "NODE", "BY", "STATE", "STARTED", "DETAIL", "REASON"]);
+    let mut table =
+        Table::new(&["ID", "KIND", "GROUP", "NODE", "BY", "STATE", "STARTED", "DETAIL", "REASON"]);
     for operation in operations {
         let started = format!("{} s ago", now_ms.saturating_sub(operation.started_ms) / 1000);
         let state = match operation.state {
@@ -85,9 +86,23 @@ fn listed(operations: &[Operation], now_ms: u64) -> String {
             OperationState::Failed => "failed",
         };
         let (kind, detail) = (operation.kind.clone(), operation.detail.clone());
-        let (group, node, by) = (format_optional(operation.group.map(u64::from)), format_optional(operation.node), format_optional(operation.by));
+        let (group, node, by) = (
+            format_optional(operation.group.map(u64::from)),
+            format_optional(operation.node),
+            format_optional(operation.by),
+        );
         let reason = operation.reason.clone().unwrap_or_else(|| "requested".to_owned());
-        table.row(vec![operation.id.clone(), kind, group, node, by, state.to_owned(), started, detail, reason]);
+        table.row(vec![
+            operation.id.clone(),
+            kind,
+            group,
+            node,
+            by,
+            state.to_owned(),
+            started,
+            detail,
+            reason,
+        ]);
     }
     table.render()
 }

@@ -3,10 +3,10 @@
 use std::io::{self, IsTerminal, Write};
 
 use clap::ValueEnum;
-
-use crate::error::Failure;
 use quorate_util::outcome::Outcome;
 use quorate_util::redact::redact_urls_in;
+
+use crate::error::Failure;
 
 /// How results are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
@@ -96,7 +96,9 @@ fn format_failure(failure: &Failure) -> String {
             text += &format!("outcome: partial (at least {keys} keys were written, and they remain)\n")
         }
         (None, Some(Outcome::NotApplied)) => text += "outcome: not_applied (nothing was changed)\n",
-        (None, Some(Outcome::Unknown)) => text += "outcome: unknown (it may have been applied, at most once)\n",
+        (None, Some(Outcome::Unknown)) => {
+            text += "outcome: unknown (it may have been applied, at most once)\n"
+        }
         (None, None) => {}
     }
     if let Some(hint) = &failure.hint {

@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use hyper::Method;
 use quorate_base::NodeId;
+use quorate_common::api_types::RebalanceView;
 use serde_json::json;
 use tokio::time::sleep;
 
 use crate::client::CliRequest;
-use crate::error::{Subject, Exit, Failure};
+use crate::error::{Exit, Failure, Subject};
 use crate::output::Format;
 use crate::session::ApiSession;
-use crate::table::{Table, ids, format_optional};
-use quorate_common::api_types::RebalanceView;
+use crate::table::{Table, format_optional, ids};
 
 const REBALANCE: &str = "/v1/cluster/rebalance";
 /// The polling interval while waiting for the plan to complete.
@@ -74,7 +74,8 @@ async fn await_balance(session: &ApiSession) -> Result<(), Failure> {
             None => not_planned(&settling),
         };
         if !wait.keep_waiting(&progress) {
-            let failure = Failure::new(Exit::Unknown, "Timed out waiting for the cluster to balance", progress);
+            let failure =
+                Failure::new(Exit::Unknown, "Timed out waiting for the cluster to balance", progress);
             return Err(failure.suggest_command("operation list"));
         }
         sleep(POLL).await;
@@ -107,15 +108,21 @@ fn render(view: &RebalanceView) -> String {
     }
     let mut table = Table::new(&["MOVE", "GROUP", "NODE", "REASON"]);
     for next in &view.next {
-        table.row(vec![next.kind.clone(), next.group.to_string(), format_optional(next.node), next.reason.clone()]);
+        table.row(vec![
+            next.kind.clone(),
+            next.group.to_string(),
+            format_optional(next.node),
+            next.reason.clone(),
+        ]);
     }
     format!("{state}\n{}", table.render())
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use quorate_common::api_types::MoveView;
+
+    use super::*;
 
     #[test]
     fn moves_are_shown_with_their_reasons() {

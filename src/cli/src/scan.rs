@@ -3,15 +3,15 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use hyper::Method;
+use quorate_http::limits::SCAN_LIMIT_MAX;
 use serde::Deserialize;
 use serde_json::Value;
 
 use crate::client::CliRequest;
-use crate::error::{Subject, Exit, Failure, NAMESPACE_DEFAULT};
+use crate::error::{Exit, Failure, NAMESPACE_DEFAULT, Subject};
 use crate::kv::encode;
 use crate::output::{Format, progress_message};
 use crate::session::ApiSession;
-use quorate_common::limits::SCAN_LIMIT_MAX;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ScanArgs {
@@ -40,7 +40,8 @@ struct PrintedRow {
 pub(crate) async fn run(mut session: ApiSession, args: ScanArgs) -> Result<(), Failure> {
     let mut cursor = None;
     loop {
-        let request = CliRequest::new(Method::GET, path(&session, &args, cursor.as_deref()), Subject::Cluster);
+        let request =
+            CliRequest::new(Method::GET, path(&session, &args, cursor.as_deref()), Subject::Cluster);
         let response = session.client.call(request).await?;
         let page: PrintedPage = response.read()?;
         match session.output.format {
@@ -72,7 +73,9 @@ fn lines(rows: Vec<PrintedRow>, format: Format) -> Result<Vec<u8>, Failure> {
                 lines.extend(STANDARD.decode(&encoded).map_err(invalid_response)?)
             }
             (None, Some(encoded)) => {
-                progress_message("A key that is not UTF-8 is shown in base64; --output raw prints its bytes.");
+                progress_message(
+                    "A key that is not UTF-8 is shown in base64; --output raw prints its bytes.",
+                );
                 lines.extend_from_slice(encoded.as_bytes());
             }
             (None, None) => return Err(invalid_response("an entry without a key")),

@@ -4,14 +4,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use quorate_client::{ENDPOINT_DEFAULT, parse_endpoint};
+use quorate_common::config::units;
 use tokio::time::Instant;
 
 use crate::client::{ApiClient, TlsFlags};
 use crate::error::Failure;
 use crate::output::{Format, Output, progress_message};
 use crate::token;
-use quorate_client::{ENDPOINT_DEFAULT, parse_endpoint};
-use quorate_common::config::units;
 
 /// The default timeout of a data command.
 const DATA_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);

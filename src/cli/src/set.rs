@@ -7,6 +7,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use hyper::Method;
 use hyper::header::IF_NONE_MATCH;
+use quorate_common::config::units;
 use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
@@ -15,7 +16,6 @@ use crate::error::Failure;
 use crate::kv::{KeyArgs, ms};
 use crate::output::Format;
 use crate::session::ApiSession;
-use quorate_common::config::units;
 
 /// The length of the longest value read from stdin, in bytes. It is more than any node accepts.
 const STDIN_BYTES_MAX: u64 = quorate_base::limits::VALUE_BYTES_CEILING as u64 + 1;

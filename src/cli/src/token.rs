@@ -7,18 +7,18 @@ use std::time::Duration;
 use hyper::Method;
 use hyper::header::HeaderValue;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use quorate_common::api_types::TokenView;
+use quorate_common::config::units;
+use quorate_net::auth::Secret;
+use quorate_net::limits::TOKEN_BYTES_MAX;
+use quorate_util::clock;
 
-use crate::client::{CliResponse, CliRequest};
+use crate::client::{CliRequest, CliResponse};
 use crate::confirm::{confirm, needs_confirmation};
-use crate::error::{Subject, Exit, Failure};
+use crate::error::{Exit, Failure, Subject};
 use crate::output::{Format, progress_message};
 use crate::session::ApiSession;
 use crate::table::Table;
-use quorate_net::auth::Secret;
-use quorate_util::clock;
-use quorate_common::config::units;
-use quorate_common::limits::TOKEN_BYTES_MAX;
-use quorate_common::api_types::TokenView;
 
 const TOKENS: &str = "/v1/tokens";
 /// The environment variable that may contain the token itself. There is no flag for it, because other users
@@ -113,10 +113,15 @@ async fn fetch_tokens(session: &ApiSession) -> Result<CliResponse, Failure> {
 async fn delete(mut session: ApiSession, id_or_name: &str, yes: bool) -> Result<(), Failure> {
     let must_confirm = needs_confirmation(yes)?;
     let tokens: Vec<TokenView> = fetch_tokens(&session).await?.rows("tokens")?;
-    let found = tokens.iter().find(|token| token.id == id_or_name || token.name == id_or_name).ok_or_else(|| {
-        Failure::new(Exit::NotFound, "No such token", format!("no token has the id or name `{id_or_name}`"))
+    let found =
+        tokens.iter().find(|token| token.id == id_or_name || token.name == id_or_name).ok_or_else(|| {
+            Failure::new(
+                Exit::NotFound,
+                "No such token",
+                format!("no token has the id or name `{id_or_name}`"),
+            )
             .suggest_command("token list")
-    })?;
+        })?;
     if must_confirm {
         confirm(&format!("Token {} ({}, user {}) will be revoked.", found.id, found.name, found.user))?;
     }
@@ -133,7 +138,9 @@ async fn delete(mut session: ApiSession, id_or_name: &str, yes: bool) -> Result<
 fn table(tokens: &[TokenView], now_ms: u64) -> String {
     let mut table = Table::new(&["ID", "NAME", "USER", "EXPIRES", "ALLOW"]);
     for token in tokens {
-        let expires = token.expires_ms.map_or_else(|| "never".to_owned(), |expires_ms| format_remaining(expires_ms, now_ms));
+        let expires = token
+            .expires_ms
+            .map_or_else(|| "never".to_owned(), |expires_ms| format_remaining(expires_ms, now_ms));
         let first = [token.id.clone(), token.name.clone(), token.user.clone(), expires];
         for (index, rule) in token.allow.iter().enumerate() {
             let same = || " ".to_owned();

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use hyper::Method;
+use quorate_common::config::units;
 use serde_json::json;
 
 use crate::error::Failure;
 use crate::kv::{KeyArgs, ms};
 use crate::output::Format;
 use crate::session::ApiSession;
-use quorate_common::config::units;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct TouchArgs {

@@ -1,8 +1,9 @@
 //! `quorate version`: prints the version and commit of the binary.
 
+use quorate_node::version::{COMMIT, LONG_VERSION, VERSION};
+
 use crate::error::Failure;
 use crate::output::{Format, Output};
-use quorate_node::version::{LONG_VERSION, COMMIT, VERSION};
 
 /// Prints version and commit.
 pub(crate) fn run(mut output: Output) -> Result<(), Failure> {

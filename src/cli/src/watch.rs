@@ -2,13 +2,13 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use quorate_client::WatchOptions;
 use serde_json::Value;
 
 use crate::client::failure;
-use crate::error::{Subject, Failure, NAMESPACE_DEFAULT};
+use crate::error::{Failure, NAMESPACE_DEFAULT, Subject};
 use crate::output::{Format, progress_message};
 use crate::session::ApiSession;
-use quorate_client::WatchOptions;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct WatchArgs {

@@ -27,8 +27,11 @@ async fn main() -> Result<(), ClientError> {
         client.put(name_of(user), Put::new("Ann").expires_in(Duration::from_secs(600))).await?;
     }
 
-    let options =
-        NearCacheOptions { prefix: "user:".into(), max_age: Duration::from_secs(3), ..NearCacheOptions::default() };
+    let options = NearCacheOptions {
+        prefix: "user:".into(),
+        max_age: Duration::from_secs(3),
+        ..NearCacheOptions::default()
+    };
     let cache = NearCache::new(client.clone(), options);
     let keys: Vec<String> = (0..USERS).map(name_of).collect();
     let (started, mut reads, mut oldest) = (Instant::now(), 0, Duration::ZERO);

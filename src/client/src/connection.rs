@@ -1,9 +1,8 @@
 //! The client's transport: HTTP over a shared connection pool.
 
-use std::fmt;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;

@@ -1,8 +1,7 @@
 //! Client errors, and whether a failed write may have been applied.
 
-use serde::Deserialize;
-
 use quorate_util::outcome::Outcome;
+use serde::Deserialize;
 
 /// The maximum number of characters kept from a non-JSON error body.
 const TEXT_MAX: usize = 200;

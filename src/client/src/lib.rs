@@ -29,17 +29,19 @@
 //! | Client-side caching with bounded staleness | `NearCache` |
 //! | Mirroring to another cluster | `Mirror` |
 
-mod retry;
-mod watch;
+#![forbid(unsafe_code)]
+
+mod connection;
 mod endpoint;
 mod entry;
 mod error;
-mod read_through;
 mod locks;
 mod mirror;
 mod near_cache;
-mod connection;
+mod read_through;
+mod retry;
 mod router;
+mod watch;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,23 +49,21 @@ use std::time::Duration;
 use hyper::Method;
 use hyper::header::{self, HeaderName, HeaderValue};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
+pub use quorate_util::outcome::Outcome;
 use serde::Deserialize;
 use serde_json::json;
 
-pub use self::retry::{ApiResponse, ApiRequest};
-pub use self::watch::RawEvent;
-pub use self::watch::{ChangeEvent, ChangeStream, WatchOptions, RemovalCause};
+pub use self::connection::{HttpPeers, PeerClient, PeerError, ResponseBody};
 pub use self::endpoint::{ENDPOINT_DEFAULT, parse as parse_endpoint};
-pub use self::entry::decode_key;
-pub use self::entry::{EntryValue, FetchedEntry, Put, PutResult};
+pub use self::entry::{EntryValue, FetchedEntry, Put, PutResult, decode_key};
 pub use self::error::{ClientError, ProblemDetails};
-pub use self::read_through::{OriginResult, OriginError};
 pub use self::locks::OwnedLock;
 pub use self::mirror::{Mirror, MirrorStats};
 pub use self::near_cache::{NearCache, NearCacheOptions, NearRead};
-pub use self::connection::{ResponseBody, HttpPeers, PeerClient, PeerError};
+pub use self::read_through::{OriginError, OriginResult};
+pub use self::retry::{ApiRequest, ApiResponse};
 pub use self::router::{Router, SlotRouter};
-pub use quorate_util::outcome::Outcome;
+pub use self::watch::{ChangeEvent, ChangeStream, RawEvent, RemovalCause, WatchOptions};
 
 /// All characters except the unreserved ones of RFC 3986.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
@@ -136,7 +136,8 @@ impl Client {
         }
         let token = options.token.as_deref().map(bearer).transpose()?;
         let peers = Arc::new(HttpPeers::new(options.tls));
-        let seed_client = Self::from_parts(Arc::new(endpoints.clone()), peers).token(token).timeout(options.timeout);
+        let seed_client =
+            Self::from_parts(Arc::new(endpoints.clone()), peers).token(token).timeout(options.timeout);
         let router = Arc::new(SlotRouter::new(endpoints, seed_client.clone()));
         Ok(Self { router, ..seed_client })
     }

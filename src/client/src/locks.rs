@@ -76,7 +76,8 @@ impl Client {
             released: bool,
         }
         let path = format!("{}?owner={}", self.lock_path(&lock.name), encode(lock.owner.as_bytes()));
-        let response: ReleaseResponse = self.call(&ApiRequest::new(Method::DELETE, path).idempotent()).await?.parse()?;
+        let response: ReleaseResponse =
+            self.call(&ApiRequest::new(Method::DELETE, path).idempotent()).await?.parse()?;
         Ok(response.released)
     }
 

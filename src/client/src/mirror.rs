@@ -15,14 +15,14 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use hyper::Method;
 use hyper::header::HeaderName;
+use quorate_util::clock;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use crate::watch::RawEvent;
 use crate::entry::decode_key;
-use crate::{ApiResponse, ApiRequest, ChangeStream, WatchOptions, Client, ClientError, encode};
-use quorate_util::clock;
+use crate::watch::RawEvent;
+use crate::{ApiRequest, ApiResponse, ChangeStream, Client, ClientError, WatchOptions, encode};
 
 /// The header with the number of key states in a response.
 const KEYS: HeaderName = HeaderName::from_static("x-quorate-keys");
@@ -263,7 +263,8 @@ impl Mirror {
             None => json!({ "key_b64": key }),
         });
         let body = json!({ "keys": requested.collect::<Vec<_>>() });
-        let path = format!("/v1/mirror/{}/states?gone={only_removed}", encode(self.from.namespace.as_bytes()));
+        let path =
+            format!("/v1/mirror/{}/states?gone={only_removed}", encode(self.from.namespace.as_bytes()));
         self.from.call(&ApiRequest::new(Method::POST, path).json(&body).idempotent()).await
     }
 

@@ -17,11 +17,11 @@ use std::time::Duration;
 
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
+use quorate_util::clock::boot_ns;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::{ChangeEvent, ChangeStream, WatchOptions, Client, ClientError, FetchedEntry, Put, PutResult};
-use quorate_util::clock::boot_ns;
+use crate::{ChangeEvent, ChangeStream, Client, ClientError, FetchedEntry, Put, PutResult, WatchOptions};
 
 /// The overhead of an entry in addition to its key and value, in bytes.
 const ENTRY_BYTES: u64 = 250;
@@ -100,7 +100,8 @@ impl NearCache {
     pub fn new(client: Client, options: NearCacheOptions) -> Self {
         let shared = Arc::new(NearShared::new(options));
         let progress = (shared.options.max_age / 4).clamp(Duration::from_millis(100), Duration::from_secs(1));
-        let watch_options = WatchOptions { prefix: shared.options.prefix.clone(), values: false, progress, after: None };
+        let watch_options =
+            WatchOptions { prefix: shared.options.prefix.clone(), values: false, progress, after: None };
         let mut follower = JoinSet::new();
         follower.spawn(shared.clone().follow(client.changes(watch_options)));
         Self { client, shared, _follower: follower }
@@ -221,7 +222,9 @@ impl NearShared {
                 Ok(ChangeEvent::Reset | ChangeEvent::Flushed { .. } | ChangeEvent::Invalidated) => {
                     self.reset()
                 }
-                Ok(ChangeEvent::Progress) => self.caught_up_ns.store(changes.caught_up_ns().unwrap_or(0), Release),
+                Ok(ChangeEvent::Progress) => {
+                    self.caught_up_ns.store(changes.caught_up_ns().unwrap_or(0), Release)
+                }
                 Err(error) => {
                     tracing::debug!(%error, "the near cache's watch failed");
                     sleep(WATCH_RETRY_DELAY).await;

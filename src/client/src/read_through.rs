@@ -8,7 +8,9 @@ use hyper::{HeaderMap, Method};
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::{CACHE_STATUS, Client, ClientError, EntryValue, FILL, FetchedEntry, Put, ProblemDetails, WAIT_DIVISOR};
+use crate::{
+    CACHE_STATUS, Client, ClientError, EntryValue, FILL, FetchedEntry, ProblemDetails, Put, WAIT_DIVISOR,
+};
 
 /// The duration of the fill lease. After it, another client may fetch the key too.
 const FILL_LEASE: Duration = Duration::from_secs(10);
@@ -103,7 +105,11 @@ impl Client {
         Ok(value)
     }
 
-    async fn get_or_acquire_fill_lease(&self, key: &[u8], refresh: Duration) -> Result<FillResponse, ClientError> {
+    async fn get_or_acquire_fill_lease(
+        &self,
+        key: &[u8],
+        refresh: Duration,
+    ) -> Result<FillResponse, ClientError> {
         let wait = (self.timeout / WAIT_DIVISOR).max(Duration::from_millis(1));
         let [fill, wait, refresh] = [FILL_LEASE, wait, refresh].map(|time| time.as_millis());
         let query = format!("?fill={fill}ms&wait={wait}ms&refresh={refresh}ms");
@@ -113,9 +119,11 @@ impl Client {
                     (Some(FetchedEntry::parse(&response.body)?), header_text(&response.headers, &FILL));
                 Ok(FillResponse { found, token, is_known_absent: false })
             }
-            Err(ClientError::Rejected(problem)) if problem.kind() == "miss" => {
-                Ok(FillResponse { found: None, token: problem.fill, is_known_absent: problem.is_known_absent })
-            }
+            Err(ClientError::Rejected(problem)) if problem.kind() == "miss" => Ok(FillResponse {
+                found: None,
+                token: problem.fill,
+                is_known_absent: problem.is_known_absent,
+            }),
             Err(error) => Err(error),
         }
     }
@@ -130,7 +138,8 @@ impl Client {
 impl ProblemDetails {
     /// Adds the fill token and the negative cache status from the headers of a miss.
     pub(crate) fn with_headers(self, headers: &HeaderMap) -> Self {
-        let is_known_absent = header_text(headers, &CACHE_STATUS).is_some_and(|status| status.contains("absent"));
+        let is_known_absent =
+            header_text(headers, &CACHE_STATUS).is_some_and(|status| status.contains("absent"));
         Self { fill: header_text(headers, &FILL), is_known_absent, ..self }
     }
 }

@@ -14,12 +14,12 @@ use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt, Limited};
 use hyper::header::{self, HeaderMap, HeaderName};
 use hyper::{Method, Request, StatusCode};
+use quorate_util::outcome::Outcome;
+use quorate_util::random;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout_at};
 
-use crate::{ResponseBody, Client, ClientError, IDEMPOTENCY_KEY, PeerError, ProblemDetails};
-use quorate_util::outcome::Outcome;
-use quorate_util::random;
+use crate::{Client, ClientError, IDEMPOTENCY_KEY, PeerError, ProblemDetails, ResponseBody};
 
 /// The longest request timeout that a node accepts.
 const NODE_TIMEOUT_MAX: Duration = Duration::from_secs(60);
@@ -224,7 +224,10 @@ impl Client {
         let response = match timeout_at(deadline, self.peers.send(built)).await {
             Ok(Ok(response)) => response,
             Ok(Err(PeerError::Unreachable(detail))) => {
-                return Err(AttemptError::Retry(ClientError::Unreachable { endpoint: endpoint.to_owned(), detail }));
+                return Err(AttemptError::Retry(ClientError::Unreachable {
+                    endpoint: endpoint.to_owned(),
+                    detail,
+                }));
             }
             Ok(Err(PeerError::NoResponse(detail))) => return Err(lost(detail)),
             Err(_) => return Err(lost("timed out waiting for a response".to_owned())),

@@ -121,7 +121,8 @@ impl Router for SlotRouter {
         let leader = key.and_then(|key| topology.leader(key));
         let scheme =
             self.seeds.first().and_then(|first| first.split_once("://")).map_or("http", |(scheme, _)| scheme);
-        let mut nodes: Vec<&TopologyNode> = topology.nodes.iter().filter(|node| node.state != "down").collect();
+        let mut nodes: Vec<&TopologyNode> =
+            topology.nodes.iter().filter(|node| node.state != "down").collect();
         nodes.sort_by_key(|node| Some(node.id) != leader);
         let mut endpoints: Vec<String> =
             nodes.iter().map(|node| format!("{scheme}://{}", node.http)).collect();

@@ -7,13 +7,13 @@ use bytes::{Buf, Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::Method;
 use hyper::header::HeaderName;
+use quorate_util::clock;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::time::{sleep, timeout};
 
 use crate::entry::{ReceivedEntry, decode_key};
-use crate::{ResponseBody, ApiRequest, Client, ClientError, FetchedEntry, encode};
-use quorate_util::clock;
+use crate::{ApiRequest, Client, ClientError, FetchedEntry, ResponseBody, encode};
 
 /// The header that carries the resume cursor (HTML standard, "server-sent events").
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
@@ -301,9 +301,8 @@ impl EventConnection {
 impl RawEvent {
     /// Parses the event's JSON data.
     pub(crate) fn parse<T: DeserializeOwned>(&self) -> Result<T, ClientError> {
-        serde_json::from_str(&self.data).map_err(|error| {
-            ClientError::Invalid(format!("invalid `{}` event: {error}", self.name))
-        })
+        serde_json::from_str(&self.data)
+            .map_err(|error| ClientError::Invalid(format!("invalid `{}` event: {error}", self.name)))
     }
 
     fn key(&self) -> Result<Bytes, ClientError> {

@@ -1,15 +1,17 @@
 //! Maps the media type of an incoming value to the content type with which it is stored.
 
 use bytes::Bytes;
-use quorate_state::command::Content;
 use quorate_base::limits::CONTENT_TYPE_BYTES_MAX;
+use quorate_state::command::Content;
 use serde_json::value::RawValue;
 
 /// Why a value cannot be stored with its media type.
 #[derive(Debug, thiserror::Error)]
 pub enum ContentTypeError {
     /// The media type is malformed or too long.
-    #[error("invalid Content-Type: expected type/subtype in at most {CONTENT_TYPE_BYTES_MAX} ASCII characters")]
+    #[error(
+        "invalid Content-Type: expected type/subtype in at most {CONTENT_TYPE_BYTES_MAX} ASCII characters"
+    )]
     Type,
     /// The media type is JSON, but the value is not valid JSON.
     #[error("the body is not JSON: {0}")]

@@ -1,9 +1,8 @@
 //! The common error of the server's inner layers: what went wrong, and whether a write was applied.
 
 use quorate_base::{GroupId, NodeId};
-use serde::{Deserialize, Serialize};
-
 pub use quorate_util::outcome::Outcome;
+use serde::{Deserialize, Serialize};
 
 /// What went wrong; the names are the API's problem types.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

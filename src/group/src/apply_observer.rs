@@ -3,19 +3,19 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use quorate_state::map::{KeyEvent, TtlMap, ChangeRecord};
+use quorate_base::{GroupId, NodeId};
+use quorate_state::map::{ChangeRecord, KeyEvent, TtlMap};
 use raft_store::ApplyObserver;
 use raft_store::types::{LeaderId, LogId};
-use quorate_base::{GroupId, NodeId};
 use tokio::sync::{Notify, watch};
 
 use crate::GroupDeps;
-use crate::watch::blocked_keys::BlockedKeys;
-use crate::watch::{ChangePosition, ChangeBuffer};
-use crate::group_time::GroupClock;
-use crate::eviction::Evictor;
 use crate::election::log_floor::LogFloor;
+use crate::eviction::Evictor;
+use crate::group_time::GroupClock;
+use crate::watch::blocked_keys::BlockedKeys;
 use crate::watch::keyspace_events::KeyEventFeed;
+use crate::watch::{ChangeBuffer, ChangePosition};
 
 const NO_DEADLINE: u64 = u64::MAX;
 

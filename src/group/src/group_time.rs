@@ -15,13 +15,13 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_state::map::TtlMap;
+use quorate_util::clock::{boot_ms, wall_ms};
 use raft_store::types::LeaderId;
 use tokio::time::Instant;
 
-use crate::propose::{Batch, Batcher};
 use crate::election::leadership::Leadership;
-use quorate_util::clock::{boot_ms, wall_ms};
-use quorate_common::limits::{TICK_INTERVAL, TICK_PAUSE_MIN, TICK_RETRY};
+use crate::limits::{TICK_INTERVAL, TICK_PAUSE_MIN, TICK_RETRY};
+use crate::propose::{Batch, Batcher};
 
 const UNSET: i64 = i64::MIN;
 
@@ -146,9 +146,10 @@ pub(crate) async fn tick(leadership: Leadership, batcher: Batcher) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use openraft::vote::RaftLeaderId as _;
     use quorate_state::command::BatchBuilder;
+
+    use super::*;
 
     const HOUR: u64 = 3_600_000;
 

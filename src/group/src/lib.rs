@@ -3,27 +3,30 @@
 //! Writes are batched into log entries, linearizable reads share read-index rounds, and the leader's clock
 //! advances group time. Results reflect only what openraft has committed and this replica has applied.
 
-mod election;
-mod quiesce;
+#![forbid(unsafe_code)]
+
 mod apply_observer;
-mod propose;
-mod watch;
-mod group_time;
+mod election;
 mod eviction;
-pub mod replication;
-mod migration;
+mod group_time;
+pub mod limits;
 mod manual_repair;
 mod membership;
+mod migration;
 #[cfg(feature = "mutants")]
 mod mutants;
 mod open;
 #[cfg(feature = "simulation")]
 pub mod probe;
+mod propose;
+mod quiesce;
 mod read;
+pub mod replication;
 mod snapshot;
 mod status;
 #[cfg(test)]
 mod tests;
+mod watch;
 
 use std::fmt;
 use std::sync::Arc;
@@ -31,53 +34,49 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft::async_runtime::WatchReceiver as _;
-use parking_lot::Mutex;
-use quorate_base::codec::DecodeError;
-use quorate_state::command::{Command, Decide, Prepare, Replies, decode_commands};
-use quorate_base::key::Key;
-use raft_store::{CommitGuard, GroupStateMachine, SnapshotPreloads, SharedMap};
-use raft_store::types::TypeConfig;
-use quorate_state::snapshot::InvalidSnapshot;
-use quorate_snapshots::SnapshotStore;
-use quorate_wal::SharedLog;
-use quorate_base::{GroupId, NodeId, mutant};
-use tokio::sync::Semaphore;
-use tokio::task::AbortHandle;
-use tokio::time::Instant;
-
-use quorate_util::clock::boot_ms;
-use quorate_common::tasks::TaskMonitor;
-use quorate_net::transport::{Responder, Service, Transport};
-use propose::Batcher;
-use read::lease::LeaderLease;
-use replication::inbound::Inbound;
 use election::leadership::Leadership;
-use read::{LeaderView, ReadRounds, Rounds};
-use snapshot::outgoing::OutgoingSnapshot;
-
-pub use watch::blocked_keys::WaitingTime;
-pub use propose::{Batch, ProposeError};
-pub use watch::ChangeNotifier;
-pub use watch::{ChangePosition, ChangesAfter, ChangesPage, PositionedChange, WatchedKeys};
-pub use eviction::{GroupQuotas, FrequencyChunk, HotKeys, GroupNamespaceQuota, ReadReport};
-pub use quiesce::keepalive::{receive_keepalive, send_keepalives};
-pub use election::log_floor::LogFloor;
-pub use election::log_floor::{clear, stored_log_end};
-pub use migration::{MigrationSource, ReleasedSlots};
-pub use watch::keyspace_events::KeyEventFeed;
+pub use election::log_floor::{LogFloor, clear, stored_log_end};
+pub use eviction::{FrequencyChunk, GroupNamespaceQuota, GroupQuotas, HotKeys, ReadReport};
 pub use manual_repair::{ManualRepairs, RemovedKey, SkippedCommand};
 pub use membership::ChangeError;
-pub use replication::network::AppendTimes;
+pub use migration::{MigrationSource, ReleasedSlots};
 pub use open::settings;
+use openraft::async_runtime::WatchReceiver as _;
+use parking_lot::Mutex;
 #[cfg(feature = "simulation")]
 pub use probe::{GroupProbe, MembersProbe, Role, VoteProbe};
-pub use read::query::{QueryOutput, GroupQuery, QueryResult};
+use propose::Batcher;
+pub use propose::{Batch, ProposeError};
+pub use quiesce::keepalive::{receive_keepalive, send_keepalives};
+use quorate_base::codec::DecodeError;
+use quorate_base::key::Key;
+use quorate_base::{GroupId, NodeId, mutant};
+use quorate_common::tasks::TaskMonitor;
+use quorate_net::transport::{Responder, Service, Transport};
+use quorate_snapshots::SnapshotStore;
+use quorate_state::command::{Command, Decide, Prepare, Replies, decode_commands};
+use quorate_state::snapshot::InvalidSnapshot;
+use quorate_util::clock::boot_ms;
+use quorate_wal::SharedLog;
+use raft_store::types::TypeConfig;
+use raft_store::{CommitGuard, GroupStateMachine, SharedMap, SnapshotPreloads};
+use read::lease::LeaderLease;
+pub use read::query::{GroupQuery, QueryOutput, QueryResult};
 pub use read::{Follower, LeadershipProof, ReadIndexError};
+use read::{LeaderView, ReadRounds, Rounds};
+use replication::inbound::Inbound;
+pub use replication::network::AppendTimes;
+use snapshot::outgoing::OutgoingSnapshot;
 pub use snapshot::receive::{Destination, SnapshotReceiver};
 pub use snapshot::repair::{NeedsSnapshot, Repair, inspect_snapshot};
 pub use snapshot::send::SnapshotThrottle;
 pub use status::{ReplicaProgress, ReplicationStatus};
+use tokio::sync::Semaphore;
+use tokio::task::AbortHandle;
+use tokio::time::Instant;
+pub use watch::blocked_keys::WaitingTime;
+pub use watch::keyspace_events::KeyEventFeed;
+pub use watch::{ChangeNotifier, ChangePosition, ChangesAfter, ChangesPage, PositionedChange, WatchedKeys};
 
 pub(crate) type Raft = openraft::Raft<TypeConfig, GroupStateMachine>;
 pub(crate) type GroupMetrics = openraft::RaftMetrics<TypeConfig>;
@@ -173,16 +172,17 @@ impl Group {
     }
 
     /// Handles a Raft message from a peer.
-    pub fn handle(
-        &self,
-        service: Service,
-        body: Bytes,
-        responder: Responder,
-    ) -> Result<(), DecodeError> {
+    pub fn handle(&self, service: Service, body: Bytes, responder: Responder) -> Result<(), DecodeError> {
         match service {
             replication::wire::RECOVER => self.handle_recovery_poll(responder),
-            replication::wire::SNAPSHOT_BEGIN if self.diverges_from(&replication::wire::decode(body.clone(), replication::wire::Offer::read)?) => {}
-            _ if replication::wire::is_snapshot(service) => self.snapshots.handle(service, body, responder)?,
+            replication::wire::SNAPSHOT_BEGIN
+                if self.diverges_from(&replication::wire::decode(
+                    body.clone(),
+                    replication::wire::Offer::read,
+                )?) => {}
+            _ if replication::wire::is_snapshot(service) => {
+                self.snapshots.handle(service, body, responder)?
+            }
             _ => self.inbound.handle(service, body, responder)?,
         }
         Ok(())

@@ -5,16 +5,16 @@
 
 use openraft::ServerState;
 use quorate_base::GroupId;
-use quorate_state::command::{Command, Condition, Delete};
 use quorate_base::key::Key;
+use quorate_snapshots::SnapshotStore;
+use quorate_state::command::{Command, Condition, Delete};
 use quorate_state::map::{Lookup, TtlMap};
 use raft_store::repair::{CommandAddress, KeyAddress};
-use quorate_snapshots::SnapshotStore;
 use serde::{Deserialize, Serialize};
 
-use crate::propose::{Batch, Batcher};
 use crate::election::leadership::Leadership;
-use quorate_common::limits::LEADERSHIP_POLL;
+use crate::limits::LEADERSHIP_POLL;
+use crate::propose::{Batch, Batcher};
 
 /// The repairs of one node. They are stored in its identity file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,8 +10,8 @@ use quorate_base::NodeId;
 use raft_store::types::TypeConfig;
 use tokio::time::Instant;
 
+use crate::limits::{CAUGHT_UP_LAG, LEARNER_POLL, LEARNER_SILENT_MAX, TRANSFER_POLL, VOTER_ACKED_WITHIN};
 use crate::{Group, ReadIndexError};
-use quorate_common::limits::{CAUGHT_UP_LAG, LEARNER_POLL, LEARNER_SILENT_MAX, TRANSFER_POLL, VOTER_ACKED_WITHIN};
 
 /// The reason why a change was not made.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -60,7 +60,8 @@ impl Group {
     /// Returns whether the group is in joint consensus, and so needs a majority of both the old and the new
     /// voters.
     pub fn is_joint(&self) -> bool {
-        self.leadership.with_metrics(|metrics| metrics.membership_config.membership().get_joint_config().len() > 1)
+        self.leadership
+            .with_metrics(|metrics| metrics.membership_config.membership().get_joint_config().len() > 1)
     }
 
     /// Leaves joint consensus. In openraft only the call that entered it does so, which never happens if that
@@ -98,7 +99,9 @@ impl Group {
                 return Ok(());
             }
             if responded_at.elapsed() > LEARNER_SILENT_MAX {
-                return Err(ChangeError::Unresponsive(format!("node {node} does not respond; is it running?")));
+                return Err(ChangeError::Unresponsive(format!(
+                    "node {node} does not respond; is it running?"
+                )));
             }
             tokio::time::sleep(LEARNER_POLL).await;
         }
@@ -109,7 +112,10 @@ impl Group {
         self.ensure_leader()?;
         let metrics = self.metrics();
         if !metrics.membership_config.nodes().any(|(&known, _)| known == node) {
-            return Err(ChangeError::NotAMember(format!("node {node} is not a learner of group {}", self.id)));
+            return Err(ChangeError::NotAMember(format!(
+                "node {node} is not a learner of group {}",
+                self.id
+            )));
         }
         let voters: BTreeSet<NodeId> = metrics.membership_config.voter_ids().chain([node]).collect();
         let promoted = usize::from(self.acked_within(&metrics, node, VOTER_ACKED_WITHIN));
@@ -227,8 +233,8 @@ impl Group {
         }
         self.await_ack(node).await?;
         let paused = tokio::time::timeout_at(deadline, self.batcher.async_writes.pause()).await;
-        let _paused =
-            paused.map_err(|_| ChangeError::TimedOut(format!("group {} still has writes to commit", self.id)))?;
+        let _paused = paused
+            .map_err(|_| ChangeError::TimedOut(format!("group {} still has writes to commit", self.id)))?;
         self.raft.trigger().transfer_leader(node).await.map_err(|e| ChangeError::Unknown(e.to_string()))?;
         while Instant::now() < deadline {
             if self.leader() == Some(node) && self.leadership.progress.leader() == Some(node) {
@@ -236,7 +242,10 @@ impl Group {
             }
             tokio::time::sleep(TRANSFER_POLL).await;
         }
-        Err(ChangeError::TimedOut(format!("timed out waiting for node {node} to become the leader of group {}", self.id)))
+        Err(ChangeError::TimedOut(format!(
+            "timed out waiting for node {node} to become the leader of group {}",
+            self.id
+        )))
     }
 
     /// Waits briefly for an acknowledgement from a voter, since a new leader has none yet.
@@ -245,7 +254,9 @@ impl Group {
         while !self.acked_within(&self.metrics(), node, VOTER_ACKED_WITHIN) {
             self.ensure_leader()?;
             if Instant::now() >= until {
-                return Err(ChangeError::Unresponsive(format!("node {node} does not respond, so it cannot become the leader")));
+                return Err(ChangeError::Unresponsive(format!(
+                    "node {node} does not respond, so it cannot become the leader"
+                )));
             }
             tokio::time::sleep(TRANSFER_POLL).await;
         }

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use quorate_state::command::{ImportInvalidations, TxnId};
-use quorate_state::map::{CopiedKey, SlotSet, TtlMap};
 use quorate_base::mutant;
 use quorate_base::slot::Slot;
+use quorate_state::command::{ImportInvalidations, TxnId};
+use quorate_state::map::{CopiedKey, SlotSet, TtlMap};
 
 use crate::Group;
 

@@ -1,17 +1,17 @@
 //! Mutants (`raft_store::mutants`) of the group layer that need code of their own.
 
 use openraft::Instant as _;
+use quorate_base::mutant;
 use quorate_state::command::CommandBatch;
 use quorate_state::map::{Lookup, TtlMap};
-use quorate_base::mutant;
-use raft_store::types::LeaderId;
+use quorate_util::clock::wall_ms;
 use raft_store::SharedMap;
+use raft_store::types::LeaderId;
 
 use crate::propose::{Waiters, send_results};
-use crate::read::query::deadline_of;
 use crate::read::Confirm;
+use crate::read::query::deadline_of;
 use crate::{Raft, metrics_of};
-use quorate_util::clock::wall_ms;
 
 /// The map as it will be if everything this leadership proposed is committed.
 #[derive(Debug, Default)]

@@ -7,30 +7,29 @@ use std::time::Duration;
 use anyhow::Context as _;
 use openraft::RaftLogReader as _;
 use parking_lot::Mutex;
-use raft_store::{CommitGuard, GroupLog, GroupStateMachine, recovery};
-use raft_store::types::Vote;
-use quorate_state::snapshot::InvalidSnapshot;
 use quorate_base::{GroupId, blocking, mutant};
+use quorate_state::snapshot::InvalidSnapshot;
+use raft_store::types::Vote;
+use raft_store::{CommitGuard, GroupLog, GroupStateMachine, recovery};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::apply_observer::{AppliedState, Progress};
-use crate::propose::Batcher;
-use crate::election::{Election, LastLeader, OwnCampaigns};
-use crate::read::lease::{LeaseDemand, VoteHoldOff, LeaderLease, LeasePromises};
-use crate::election::log_floor;
-use crate::election::power_loss::Recovery;
-use crate::quiesce::Quiescer;
-use crate::replication::inbound::Inbound;
 use crate::election::leadership::Leadership;
+use crate::election::power_loss::Recovery;
+use crate::election::{Election, LastLeader, OwnCampaigns, log_floor};
+use crate::limits::{SNAPSHOT_INSTALL_TIMEOUT, first_campaign_timeout};
 use crate::manual_repair::remove_keys;
+use crate::propose::Batcher;
+use crate::quiesce::Quiescer;
+use crate::read::lease::{LeaderLease, LeaseDemand, LeasePromises, VoteHoldOff};
 use crate::read::{Confirm, ReadRounds, leader_views};
+use crate::replication::inbound::Inbound;
+use crate::replication::network;
 use crate::snapshot::outgoing::OutgoingSnapshot;
 use crate::snapshot::receive::{Destination, SnapshotReceiver};
 use crate::snapshot::repair;
-use crate::{LogFloor, Group, GroupDeps, NeedsSnapshot, Raft, group_time};
-use crate::replication::network;
-use quorate_common::limits::{SNAPSHOT_INSTALL_TIMEOUT, first_campaign_timeout};
+use crate::{Group, GroupDeps, LogFloor, NeedsSnapshot, Raft, group_time};
 
 impl Group {
     /// Recovers a replica from its log and snapshot, or creates an empty one, and starts it.
@@ -121,8 +120,14 @@ impl Group {
         let monitor = deps.transport.task_monitor();
         let failover = tokio::spawn(monitor.essential("elections", election.clone().run())).abort_handle();
         let inbound = Inbound::new(leadership.clone(), vote_hold_off, election);
-        let mut group =
-            Self::assemble(id, deps, leadership, inbound, (snapshots, commit_guard, rejected), (outgoing, demand));
+        let mut group = Self::assemble(
+            id,
+            deps,
+            leadership,
+            inbound,
+            (snapshots, commit_guard, rejected),
+            (outgoing, demand),
+        );
         group.tasks.push(failover);
         if !keys_to_remove.is_empty() {
             let remove = remove_keys(group.leadership.clone(), group.batcher.clone(), keys_to_remove.clone());

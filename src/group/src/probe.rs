@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use openraft::ServerState;
 use quorate_base::codec::Decoder;
-use quorate_state::map::SlotSet;
-use raft_store::types::{LogId, Vote};
-use raft_store::messages;
-use quorate_wal::EntryId;
 use quorate_base::{GroupId, NodeId};
+use quorate_state::map::SlotSet;
+use quorate_wal::EntryId;
+use raft_store::messages;
+use raft_store::types::{LogId, Vote};
 
 use crate::{Group, GroupMetrics};
 

@@ -6,13 +6,13 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::{Instant as _, ServerState};
 use quorate_base::NodeId;
+use quorate_common::api_types::{GroupSummary, GroupView, ReplicaView};
 use quorate_wal::Numbers;
 
 use crate::election::leadership::led_by;
+use crate::limits::{HEALTHY_WITHIN, VOTER_ACKED_WITHIN};
 use crate::manual_repair::pending_deletes;
 use crate::{Group, GroupMetrics, metrics_of};
-use quorate_common::limits::{HEALTHY_WITHIN, VOTER_ACKED_WITHIN};
-use quorate_common::api_types::{GroupSummary, GroupView, ReplicaView};
 
 /// A group's replication status, as seen by its leader.
 #[derive(Debug, Clone)]
@@ -182,7 +182,8 @@ impl Group {
             Some(leader) => self.inbound.committed_by(leader),
             None => None,
         };
-        let (Some((leader, Some(committed))), Some(applied)) = (reported, self.leadership.progress.last()) else {
+        let (Some((leader, Some(committed))), Some(applied)) = (reported, self.leadership.progress.last())
+        else {
             return false;
         };
         applied.leader_id >= leader

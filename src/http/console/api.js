@@ -1,14 +1,14 @@
-// The HTTP API of the node that served this page: one call, one answer or one `Problem`. Nothing is retried here: whether
-// to ask again depends on what became of the first time, and the caller shows that.
+// Client for the HTTP API of the node that served this page. A call returns a response or throws a `Problem`. Nothing
+// is retried here: whether a retry is safe depends on the outcome, which the caller displays.
 
-import { authorization, tokenTurn } from './token.js';
+import { authorization, tokenGeneration } from './token.js';
 
 const TIMEOUT_MS = 8000;
 const WRITES = ['PUT', 'POST', 'PATCH', 'DELETE'];
 
 /**
- * A call that did not succeed, as RFC 9457 has it. `status` is 0 when there was no answer at all. `turn` is that of the token
- * a refused call was sent with.
+ * A failed call, as RFC 9457 problem details. `status` is 0 if no response arrived. `generation` identifies the token
+ * that a rejected call was sent with.
  */
 export class Problem extends Error {
   constructor(status, body) {
@@ -20,18 +20,18 @@ export class Problem extends Error {
   }
 }
 
-/** Asks, and gives `{ status, headers, body }`; the body is what `read` makes of the response. */
+/** Sends a request and returns `{ status, headers, body }`. `read` decodes the response body. */
 export async function call(method, path, { headers = {}, body, read = readJson, timeoutMs = TIMEOUT_MS } = {}) {
-  const turn = tokenTurn();
+  const generation = tokenGeneration();
   const response = await send(method, path, {
     method, body, headers: { ...authorization(), ...headers }, signal: AbortSignal.timeout(timeoutMs),
     cache: 'no-store', credentials: 'omit', redirect: 'error',
   });
-  if (!response.ok) throw Object.assign(await refusal(response), { turn });
+  if (!response.ok) throw Object.assign(await responseProblem(response), { generation });
   try {
     return { status: response.status, headers: response.headers, body: await read(response) };
   } catch (error) {
-    throw lost(method, error);
+    throw networkProblem(method, error);
   }
 }
 
@@ -39,44 +39,44 @@ async function send(method, path, options) {
   try {
     return await fetch(path, options);
   } catch (error) {
-    throw lost(method, error);
+    throw networkProblem(method, error);
   }
 }
 
-// A write whose answer is lost may have happened.
-function lost(method, error) {
-  const late = error.name === 'TimeoutError';
-  const title = late ? 'No answer in time' : 'This node does not answer';
+// If the response to a write is lost, the write may still have been applied.
+function networkProblem(method, error) {
+  const timedOut = error.name === 'TimeoutError';
+  const title = timedOut ? 'Request timed out' : 'This node is unreachable';
   const outcome = WRITES.includes(method) ? 'unknown' : null;
   return new Problem(0, { title, detail: 'The connection to the node failed or took too long.', outcome });
 }
 
-async function refusal(response) {
+async function responseProblem(response) {
   const body = await response.json().catch(() => ({}));
-  return new Problem(response.status, { title: `The node answered with status ${response.status}`, ...body });
+  return new Problem(response.status, { title: `The node responded with status ${response.status}`, ...body });
 }
 
-// Numbers that JavaScript cannot hold stay as they were written, where the browser can do that.
-export function exact(_name, value, context) {
+// JSON reviver: keeps the source text of numbers that JavaScript would round, if the browser supports it.
+export function preserveNumbers(_name, value, context) {
   const inexact = typeof value === 'number' && context && String(value) !== context.source;
   return inexact && JSON.rawJSON ? JSON.rawJSON(context.source) : value;
 }
 
 async function readJson(response) {
-  return JSON.parse(await response.text(), exact);
+  return JSON.parse(await response.text(), preserveNumbers);
 }
 
-/** Gives the text of an answer that goes on and on, as it comes. */
+/** Yields the text of a streaming response as it arrives. */
 export async function* openText(path, signal) {
-  const turn = tokenTurn();
+  const generation = tokenGeneration();
   const options = { headers: authorization(), signal, cache: 'no-store', credentials: 'omit', redirect: 'error' };
   const response = await send('GET', path, options);
-  if (!response.ok) throw Object.assign(await refusal(response), { turn });
+  if (!response.ok) throw Object.assign(await responseProblem(response), { generation });
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
-  for (let part = await reader.read(); !part.done; part = await reader.read()) yield part.value;
+  for (let chunk = await reader.read(); !chunk.done; chunk = await reader.read()) yield chunk.value;
 }
 
-/** Reads an answer as bytes. */
+/** Reads a response body as bytes. */
 export async function readBytes(response) {
   return new Uint8Array(await response.arrayBuffer());
 }
@@ -86,9 +86,9 @@ export async function get(path, options) {
   return (await call('GET', path, options)).body;
 }
 
-/** Sends JSON; gives the answer's body. */
+/** Sends JSON and returns the response body. */
 export async function sendJson(method, path, value) {
   const headers = { 'Content-Type': 'application/json' };
-  // Changes of a group take as long as the API gives them.
+  // Long enough for the server's own timeout on group changes.
   return (await call(method, path, { headers, body: JSON.stringify(value), timeoutMs: 35_000 })).body;
 }

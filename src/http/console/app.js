@@ -1,6 +1,6 @@
-// The console: starts everything. It uses nothing but the public HTTP API of the node that served it.
+// Entry point of the web console, which uses only the public HTTP API of the node that served it.
 
-import { askToken } from './ask_token.js';
+import { promptForToken } from './token_dialog.js';
 import { startBanner } from './banner.js';
 import { byId, setText } from './dom.js';
 import { startGroups } from './groups.js';
@@ -13,30 +13,30 @@ import { startRoute } from './route.js';
 import { startSlots } from './slots.js';
 import { listen, refresh, state } from './state.js';
 import { startTheme } from './theme.js';
-import { hasToken, tokenTurn } from './token.js';
+import { hasToken, tokenGeneration } from './token.js';
 
-/** Sentences read out at once; more would talk over each other. */
+/** Maximum number of events announced to a screen reader at once. */
 const SPOKEN_MAX = 3;
 
-// Reads out what happened since the last time.
+// Announces new events to screen readers.
 function startAnnouncer() {
   let spokenMs = 0;
   listen(['history'], () => {
-    const fresh = state.history.filter(({ atMs }) => atMs > spokenMs).slice(0, SPOKEN_MAX).reverse();
+    const recent = state.history.filter(({ atMs }) => atMs > spokenMs).slice(0, SPOKEN_MAX).reverse();
     spokenMs = state.history[0]?.atMs ?? spokenMs;
-    setText(byId('announcer'), fresh.map(({ text }) => text).join(' '));
+    setText(byId('announcer'), recent.map(({ text }) => text).join(' '));
   });
 }
 
-// Asks for a token once for each that was refused; whoever wants none finds the button in the bar.
+// Prompts once per rejected token. After dismissing the prompt, the user can reopen it from the header.
 function startToken() {
-  byId('token').addEventListener('click', () => askToken());
-  let refused = null;
+  byId('token').addEventListener('click', () => promptForToken());
+  let rejectedGeneration = null;
   listen(['health'], () => {
-    // What was asked with the token before says nothing of this one.
-    if (state.problem?.status !== 401 || state.problem.turn !== tokenTurn() || refused === tokenTurn()) return;
-    refused = tokenTurn();
-    askToken(hasToken() ? 'The node refused that token.' : 'This node answers only those who have a token.');
+    // Ignore rejections of requests that were sent with an earlier token.
+    if (state.problem?.status !== 401 || state.problem.generation !== tokenGeneration() || rejectedGeneration === tokenGeneration()) return;
+    rejectedGeneration = tokenGeneration();
+    promptForToken(hasToken() ? 'The node rejected that token.' : 'Authentication required. Enter a token.');
   });
 }
 
@@ -48,8 +48,8 @@ startToken();
 startOverview();
 startSlots();
 startOperations();
-const showing = { groups: startGroups(), namespaces: startNamespaces(), keys: startKeys() };
-startRoute((view, what) => showing[view]?.(what));
+const viewHandlers = { groups: startGroups(), namespaces: startNamespaces(), keys: startKeys() };
+startRoute((view, argument) => viewHandlers[view]?.(argument));
 byId('skip').addEventListener('click', (event) => {
   event.preventDefault();
   byId('main').focus();

@@ -1,16 +1,16 @@
-// Small line charts in SVG. Lines differ by dash and by their label as well as by colour, and every chart says in words
-// what it shows.
+// Small SVG line charts. For accessibility, lines differ by dash pattern and label as well as colour, and every chart
+// has a text summary.
 
 import { el, setAttribute, setText, svg } from './dom.js';
 
 const WIDTH = 320;
 const HEIGHT = 96;
-/** What a chart spans, ms: at least two minutes, then all there is. */
+/** Possible time ranges of a chart, in ms. The shortest that covers all points is used. */
 const SPANS_MS = [120_000, 600_000, 1_800_000, 3_600_000];
-/** A pause between two points that is not drawn over, ms. */
+/** Points further apart than this are not connected, in ms. */
 const GAP_MS = 25_000;
 
-/** The next of 1, 2 and 5 times a power of ten that is not below: axes end on round figures. Pure. */
+/** Rounds up to 1, 2 or 5 times a power of ten, so that axes end on round numbers. */
 export function roundUp(value) {
   if (value <= 0) return 1;
   const power = 10 ** Math.floor(Math.log10(value));
@@ -33,8 +33,8 @@ export function path(points, nowMs, top, spanMs) {
     }
     const x = WIDTH * (1 - (nowMs - atMs) / spanMs);
     const y = HEIGHT * (1 - Math.min(value / top, 1));
-    const goesOn = lastMs !== null && atMs - lastMs <= GAP_MS;
-    drawn += `${goesOn ? 'L' : 'M'}${x.toFixed(1)} ${y.toFixed(1)}`;
+    const continues = lastMs !== null && atMs - lastMs <= GAP_MS;
+    drawn += `${continues ? 'L' : 'M'}${x.toFixed(1)} ${y.toFixed(1)}`;
     lastMs = atMs;
   }
   return drawn;
@@ -46,41 +46,41 @@ function spanOf(lines, nowMs) {
 }
 
 /**
- * A chart of `lines`: `{ label, series }`. `show` makes a value text; the axis ends at `top`, or where `round` says for the
- * largest value.
+ * Creates a chart of `lines` (`{ label, series }`). `show` formats a value. The y axis ends at `top`, or at
+ * `round(largest value)`.
  */
 export function chart({ title, lines, show, top = null, round = roundUp }) {
-  const paths = lines.map((_, place) => svg('path', { class: `line line-${place}` }));
+  const paths = lines.map((_, index) => svg('path', { class: `line line-${index}` }));
   const drawing = svg('svg', { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: 'none', role: 'img' },
     svg('path', { class: 'grid', d: `M0 0H${WIDTH}M0 ${HEIGHT / 2}H${WIDTH}M0 ${HEIGHT}H${WIDTH}` }), ...paths);
-  const [axis, began] = [el('span', { class: 'axis-top' }), el('span')];
-  const figures = lines.map(() => el('output', { class: 'figure' }));
-  const legend = lines.map(({ label }, place) => el('div', { class: 'legend' },
-    el('span', { class: `key key-${place}`, 'aria-hidden': 'true' }), el('span', {}, label), figures[place]));
+  const [axis, startLabel] = [el('span', { class: 'axis-top' }), el('span')];
+  const readings = lines.map(() => el('output', { class: 'reading' }));
+  const legend = lines.map(({ label }, index) => el('div', { class: 'legend' },
+    el('span', { class: `key key-${index}`, 'aria-hidden': 'true' }), el('span', {}, label), readings[index]));
   const node = el('figure', { class: 'chart' }, el('figcaption', {}, title), ...legend,
     el('div', { class: 'plot' }, axis, drawing),
-    el('div', { class: 'axis', 'aria-hidden': 'true' }, began, el('span', {}, 'now')));
+    el('div', { class: 'axis', 'aria-hidden': 'true' }, startLabel, el('span', {}, 'now')));
 
   const update = (nowMs) => {
     const spanMs = spanOf(lines, nowMs);
     const high = top ?? round(Math.max(0, ...lines.flatMap(({ series }) => series.values())));
     setText(axis, show(high));
-    setText(began, `${spanMs / 60_000} min ago`);
-    lines.forEach(({ series }, place) => {
-      paths[place].setAttribute('d', path(series.points, nowMs, high, spanMs));
-      setText(figures[place], words(series.points.at(-1)?.value, show));
+    setText(startLabel, `${spanMs / 60_000} min ago`);
+    lines.forEach(({ series }, index) => {
+      paths[index].setAttribute('d', path(series.points, nowMs, high, spanMs));
+      setText(readings[index], formatReading(series.points.at(-1)?.value, show));
     });
     setAttribute(drawing, 'aria-label', `${title}, last ${spanMs / 60_000} minutes: ${lines.map((line) => summary(line, show)).join('; ')}`);
   };
   return { node, update };
 }
 
-function words(value, show) {
+function formatReading(value, show) {
   return value === null || value === undefined ? '–' : show(value);
 }
 
 function summary({ label, series }, show) {
   const values = series.values();
-  if (values.length === 0) return `${label}: no figures yet`;
-  return `${label} from ${show(Math.min(...values))} to ${show(Math.max(...values))}, now ${words(series.points.at(-1).value, show)}`;
+  if (values.length === 0) return `${label}: no data yet`;
+  return `${label} from ${show(Math.min(...values))} to ${show(Math.max(...values))}, now ${formatReading(series.points.at(-1).value, show)}`;
 }

@@ -1,13 +1,13 @@
-// Asking before a change of the cluster: the plan, a button that says what it does, then how it goes.
+// Confirmation dialog for cluster changes: shows the plan, a confirm button, and then progress.
 
 import { get } from './api.js';
 import { buttons, form, open } from './dialog.js';
 import { el, field, setText } from './dom.js';
 import { problemBox } from './problem.js';
-import { refresh, remember } from './state.js';
+import { refresh, recordEvents } from './state.js';
 
-const LOOK_EVERY_MS = 500;
-/** Problems in a row after which the dialog stops following an operation; it goes on all the same. */
+const POLL_INTERVAL_MS = 500;
+/** Consecutive polling failures after which the dialog stops tracking an operation. The operation itself continues. */
 const FAILURES_MAX = 40;
 
 function planList(plan) {
@@ -18,65 +18,66 @@ function planList(plan) {
 }
 
 /**
- * Opens the dialog. `plan()` gives its lines and `button()` what the button says, both for what is chosen in `node`, a
- * control under its `label`, or nothing; `send()` does it. Without `send` it only says why there is nothing to do.
+ * Opens the dialog. `node` is an optional input control with the caption `label`. `plan()` returns the plan's lines and
+ * `button()` the button text, both for the control's current value. `send()` makes the request. Without `send`, the
+ * dialog only explains why the action is unavailable.
  */
 export function confirm({ title, plan, node = null, label = 'Node', button = null, send = null, danger = false }) {
   const { items, update } = planList(plan);
-  const said = el('div', { class: 'said' });
+  const feedback = el('div', { class: 'feedback' });
   const cancel = el('button', { type: 'button', onclick: () => dialog.close() }, send ? 'Cancel' : 'Close');
-  const go = send && el('button', { type: 'submit', class: danger ? 'danger' : 'primary' }, button());
-  let followed = true;
+  const submitButton = send && el('button', { type: 'submit', class: danger ? 'danger' : 'primary' }, button());
+  let isOpen = true;
   const submit = async () => {
-    go.disabled = true;
+    submitButton.disabled = true;
     if (node) node.disabled = true;
-    said.replaceChildren(el('p', { role: 'status' }, 'Asked; waiting for the answer…'));
-    const done = await carryOut(send, said, () => followed);
+    feedback.replaceChildren(el('p', { role: 'status' }, 'Waiting for the response…'));
+    const done = await execute(send, feedback, () => isOpen);
     refresh();
     if (node) node.disabled = done;
-    go.disabled = done;
-    go.hidden = done;
+    submitButton.disabled = done;
+    submitButton.hidden = done;
     setText(cancel, 'Close');
-    if (followed) cancel.focus();
+    if (isOpen) cancel.focus();
   };
   node?.addEventListener('change', () => {
     update();
-    setText(go, button());
+    setText(submitButton, button());
   });
-  const content = form(submit, node && field(label, node), el('h3', {}, 'Plan'), items, said, buttons(cancel, go));
-  const dialog = open(title, [content], { closed: () => { followed = false; } });
+  const content = form(submit, node && field(label, node), el('h3', {}, 'Plan'), items, feedback, buttons(cancel, submitButton));
+  const dialog = open(title, [content], { closed: () => { isOpen = false; } });
   (node ?? cancel).focus();
 }
 
-// Whether it was begun; what was refused may be asked for again.
-async function carryOut(send, said, followed) {
+// Returns whether the request was accepted. A rejected request can be submitted again.
+async function execute(send, feedback, isOpen) {
   try {
-    const answer = await send();
-    if (answer.state) await follow(answer, said, followed);
-    else said.replaceChildren(el('p', { role: 'status', class: 'good' }, '✓ Done.'));
+    const response = await send();
+    if (response.state) await showProgress(response, feedback, isOpen);
+    else feedback.replaceChildren(el('p', { role: 'status', class: 'good' }, '✓ Done.'));
     return true;
   } catch (problem) {
-    said.replaceChildren(problemBox(problem));
+    feedback.replaceChildren(problemBox(problem));
     return false;
   }
 }
 
 const MARKS = { running: '…', done: '✓', failed: '▲' };
 
-async function follow(begun, said, followed) {
+async function showProgress(started, feedback, isOpen) {
   const line = el('p', { role: 'status' });
-  said.replaceChildren(line);
-  let [operation, failures] = [begun, 0];
+  feedback.replaceChildren(line);
+  let [operation, failures] = [started, 0];
   for (;;) {
     setText(line, `${MARKS[operation.state]} ${operation.kind}: ${operation.detail || operation.state}`);
-    if (operation.state !== 'running') remember([`The operation ${operation.kind} is ${operation.state}.`]);
-    if (operation.state !== 'running' || !followed() || failures >= FAILURES_MAX) return;
-    await new Promise((wake) => setTimeout(wake, LOOK_EVERY_MS));
+    if (operation.state !== 'running') recordEvents([`The operation ${operation.kind} is ${operation.state}.`]);
+    if (operation.state !== 'running' || !isOpen() || failures >= FAILURES_MAX) return;
+    await new Promise((wake) => setTimeout(wake, POLL_INTERVAL_MS));
     try {
       operation = await get(`/v1/operations/${encodeURIComponent(operation.id)}`);
       failures = 0;
     } catch {
-      failures += 1; // The node may be away for a moment; the operation goes on without us.
+      failures += 1; // The node may be briefly unreachable; the operation continues regardless.
     }
   }
 }

@@ -1,4 +1,4 @@
-// Dialogs on `<dialog>`: the browser keeps the focus inside, closes on Escape and gives the focus back to what opened it.
+// Modal dialogs built on `<dialog>`. The browser traps focus, closes on Escape and restores focus afterwards.
 
 import { Problem } from './api.js';
 import { el, newId } from './dom.js';
@@ -18,31 +18,31 @@ export function open(title, children, { closed = () => {}, wide = false } = {}) 
   return { node, heading, close: () => node.close() };
 }
 
-/** A row of buttons: first what leaves everything as it is, last what the dialog is for. */
+/** A row of buttons. By convention, cancel comes first and the primary action last. */
 export function buttons(...nodes) {
   return el('div', { class: 'buttons' }, ...nodes);
 }
 
 /**
- * What a dialog's form does when it is submitted: `send()`, and then `done(answer)`. Problems are shown in `said`, and
- * `button` rests meanwhile.
+ * Returns a submit handler that calls `send()` and then `done(response)`. Errors are shown in `feedback`, and `button`
+ * is disabled while the request is in flight.
  */
-export function attempt(said, button, send, done) {
+export function attempt(feedback, button, send, done) {
   return async () => {
     button.disabled = true;
-    said.replaceChildren();
+    feedback.replaceChildren();
     try {
       done(await send());
       refresh();
     } catch (error) {
       const problem = error instanceof Problem ? error : new Problem(0, { title: 'This cannot be sent', detail: error.message });
-      said.replaceChildren(problemBox(problem));
+      feedback.replaceChildren(problemBox(problem));
     }
     button.disabled = false;
   };
 }
 
-/** A form inside a dialog. Submitting never leaves the page: its policy has no place to submit to. */
+/** A form inside a dialog. Submitting never navigates, which the Content Security Policy would forbid. */
 export function form(submit, ...children) {
   const onsubmit = (event) => {
     event.preventDefault();

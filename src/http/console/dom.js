@@ -1,5 +1,5 @@
-// Elements without markup. What data says only ever becomes text here, so no key, zone or value can be code; the page's
-// policy forbids everything else (require-trusted-types-for 'script').
+// DOM helpers that never parse HTML. Data only becomes text nodes, so a key, zone or value cannot inject code. The
+// Content Security Policy enforces this (require-trusted-types-for 'script').
 
 const SVG = 'http://www.w3.org/2000/svg';
 
@@ -8,7 +8,7 @@ export function el(tag, attributes = {}, ...children) {
   return fill(document.createElement(tag), attributes, children);
 }
 
-/** The same for the elements of a drawing. */
+/** Like `el`, for SVG elements. */
 export function svg(tag, attributes = {}, ...children) {
   return fill(document.createElementNS(SVG, tag), attributes, children);
 }
@@ -23,13 +23,13 @@ function fill(node, attributes, children) {
   return node;
 }
 
-/** Writes a text where it changed only, so that assistive technology hears of changes and nothing else. */
+/** Sets the text only if it differs, so that screen readers announce real changes only. */
 export function setText(node, text) {
-  const wanted = String(text);
-  if (node.textContent !== wanted) node.textContent = wanted;
+  const next = String(text);
+  if (node.textContent !== next) node.textContent = next;
 }
 
-/** Sets a class or takes it away, and an attribute likewise. */
+/** Sets an attribute, or removes it if `value` is null or false. */
 export function setAttribute(node, name, value) {
   if (value === null || value === false) node.removeAttribute(name);
   else if (node.getAttribute(name) !== String(value)) node.setAttribute(name, String(value));
@@ -48,7 +48,7 @@ export function newId(prefix) {
   return `${prefix}-${lastId}`;
 }
 
-/** A form field under its label; `hint` is read with it, and what is `beside` the input stands there. */
+/** A labelled form field. `hint` is its accessible description, and `beside` is placed next to the input. */
 export function field(label, input, hint = '', beside = null) {
   input.id ||= newId('field');
   const about = hint === '' ? null : el('span', { id: newId('hint'), class: 'hint' }, hint);
@@ -57,8 +57,8 @@ export function field(label, input, hint = '', beside = null) {
   return el('div', { class: 'field' }, el('label', { for: input.id }, label), inputs, about);
 }
 
-/** A list to choose one of: pairs of value and label. */
-export function select(options, chosen, attributes = {}) {
-  const nodes = options.map(([value, label]) => el('option', { value, selected: value === chosen }, label));
+/** A `<select>` built from `[value, label]` pairs. */
+export function select(options, selected, attributes = {}) {
+  const nodes = options.map(([value, label]) => el('option', { value, selected: value === selected }, label));
   return el('select', attributes, ...nodes);
 }

@@ -1,5 +1,5 @@
-// One entry in a dialog: look, change, delete. A change says which version it replaces, so nobody's work is overwritten
-// unseen; bytes go through the raw view, so they come back exactly as they were.
+// Dialogs to create, view, edit and delete a key. Writes are conditional on the version that was read, so concurrent
+// updates are not overwritten. Values use the raw API, so bytes round-trip exactly.
 
 import { call, Problem, readBytes } from './api.js';
 import { attempt, buttons, form, open } from './dialog.js';
@@ -20,18 +20,18 @@ async function read(path) {
     type: headers.get('X-Quorate-Type'),
     tag: headers.get('ETag'),
     group: headers.get('X-Quorate-Group'),
-    endsMs: age ? Date.now() + Number(age[1]) * 1000 : null,
+    expiresAtMs: age ? Date.now() + Number(age[1]) * 1000 : null,
   };
 }
 
-function facts(entry) {
+function details(entry) {
   const expires = el('dd');
-  const count = () => setText(expires, entry.endsMs === null ? 'never' : format.left(entry.endsMs - Date.now()));
+  const count = () => setText(expires, entry.expiresAtMs === null ? 'never' : format.left(entry.expiresAtMs - Date.now()));
   count();
-  const fact = (name, value) => el('div', {}, el('dt', {}, name), value instanceof Node ? value : el('dd', {}, value));
+  const detailRow = (name, value) => el('div', {}, el('dt', {}, name), value instanceof Node ? value : el('dd', {}, value));
   const node = el('dl', { class: 'facts' },
-    fact('Version', entry.tag.replaceAll('"', '')), fact('Group', entry.group), fact('Expires in', expires),
-    fact('Size', format.bytes(entry.bytes.length)), entry.type ? fact('Type', entry.type) : fact('Media type', entry.mediaType));
+    detailRow('Version', entry.tag.replaceAll('"', '')), detailRow('Group', entry.group), detailRow('Expires in', expires),
+    detailRow('Size', format.bytes(entry.bytes.length)), entry.type ? detailRow('Type', entry.type) : detailRow('Media type', entry.mediaType));
   return { node, count };
 }
 
@@ -51,19 +51,19 @@ function saveEdit(path, condition, value, expiry) {
   return call('PATCH', path.replace('/v1/raw/', '/v1/kv/'), { headers, body });
 }
 
-/** Asks for a new key; `changed()` is called when it is there. */
+/** Opens the dialog for a new key. Calls `changed()` once the key is created. */
 export function newEntry(namespace, prefix, changed) {
   const key = el('input', { type: 'text', value: prefix, autocomplete: 'off', spellcheck: 'false' });
-  const [value, expiry, said] = [valueField(), expiryField(null), el('div')];
+  const [value, expiry, feedback] = [valueField(), expiryField(null), el('div')];
   const save = el('button', { type: 'submit', class: 'primary' }, 'Create');
   const send = () => put(rawPath(namespace, keyBytes({ key: key.value })), { 'If-None-Match': '*' }, value.read(), expiry.read());
-  const submit = attempt(said, save, send, () => {
+  const submit = attempt(feedback, save, send, () => {
     dialog.close();
     changed();
   });
   const cancel = el('button', { type: 'button', onclick: () => dialog.close() }, 'Cancel');
   const dialog = open(`New key in ${namespace}`,
-    [form(submit, field('Key', key), value.node, expiry.node, said, buttons(cancel, save))], { wide: true });
+    [form(submit, field('Key', key), value.node, expiry.node, feedback, buttons(cancel, save))], { wide: true });
   key.focus();
 }
 
@@ -76,7 +76,7 @@ export function editEntry(namespace, row, changed) {
     try {
       const path = rawPath(namespace, keyBytes(row));
       const entry = await read(path);
-      const shown = facts(entry);
+      const shown = details(entry);
       clearInterval(timer);
       timer = setInterval(shown.count, COUNT_EVERY_MS);
       content.replaceChildren(shown.node, editor(path, entry, row, { dialog, changed, load }));
@@ -91,7 +91,7 @@ export function editEntry(namespace, row, changed) {
 }
 
 function editor(path, entry, row, { dialog, changed, load }) {
-  const [value, expiry, said] = [valueField(entry), expiryField(entry.endsMs), el('div')];
+  const [value, expiry, feedback] = [valueField(entry), expiryField(entry.expiresAtMs), el('div')];
   const condition = { 'If-Match': entry.tag };
   const save = el('button', { type: 'submit', class: 'primary', disabled: value.readOnly }, 'Save');
   const saved = () => {
@@ -99,20 +99,20 @@ function editor(path, entry, row, { dialog, changed, load }) {
     load();
   };
   const remove = el('button', { type: 'button', class: 'danger' }, 'Delete…');
-  remove.addEventListener('click', () => askToDelete(path, condition, row, () => {
+  remove.addEventListener('click', () => confirmDelete(path, condition, row, () => {
     dialog.close();
     changed();
   }));
-  const reload = el('button', { type: 'button', onclick: load }, 'Read again');
+  const reload = el('button', { type: 'button', onclick: load }, 'Reload');
   const close = el('button', { type: 'button', onclick: () => dialog.close() }, 'Close');
-  return form(attempt(said, save, () => saveEdit(path, condition, value, expiry), saved),
-    value.node, expiry.node, said, buttons(close, reload, remove, save));
+  return form(attempt(feedback, save, () => saveEdit(path, condition, value, expiry), saved),
+    value.node, expiry.node, feedback, buttons(close, reload, remove, save));
 }
 
-function askToDelete(path, condition, row, done) {
-  const said = el('div');
-  const go = el('button', { type: 'submit', class: 'danger' }, 'Delete the key');
-  const submit = attempt(said, go, () => call('DELETE', path, { headers: condition }), () => {
+function confirmDelete(path, condition, row, done) {
+  const feedback = el('div');
+  const submitButton = el('button', { type: 'submit', class: 'danger' }, 'Delete the key');
+  const submit = attempt(feedback, submitButton, () => call('DELETE', path, { headers: condition }), () => {
     dialog.close();
     done();
   });
@@ -120,6 +120,6 @@ function askToDelete(path, condition, row, done) {
   const version = condition['If-Match'].replaceAll('"', '');
   const dialog = open('Delete this key?', [form(submit,
     el('p', {}, 'The key ', el('code', {}, keyText(row)), ` and its value are deleted, if it still has version ${version}.`),
-    said, buttons(cancel, go))]);
+    feedback, buttons(cancel, submitButton))]);
   cancel.focus();
 }

@@ -1,10 +1,10 @@
-// Figures as people read them. All pure.
+// Human-readable formatting of numbers, sizes and times. Pure functions.
 
 const BYTE_UNITS = ['B', 'KiB', 'MiB', 'GiB', 'TiB'];
 const DURATIONS = [['d', 86_400_000], ['h', 3_600_000], ['min', 60_000]];
 const GROUPED = new Intl.NumberFormat('en-GB');
 
-/** 12345 as 12,345; nothing as a dash. */
+/** Formats 12345 as 12,345, and a missing value as a dash. */
 export function count(value) {
   return value === null || value === undefined ? '–' : GROUPED.format(value);
 }
@@ -35,7 +35,7 @@ export function percent(fraction) {
   return `${(fraction * 100).toFixed(fraction >= 0.9995 || fraction === 0 ? 0 : 1)} %`;
 }
 
-/** A time to live of so many ms; `null` never ends. */
+/** Formats a remaining TTL given in ms. `null` means no expiry. */
 export function left(ms) {
   if (ms === null || ms === undefined) return 'never';
   if (ms <= 0) return 'expired';
@@ -45,7 +45,7 @@ export function left(ms) {
   return `${Math.ceil(ms / 1000)} s`;
 }
 
-/** A point in time, ms since 1970, to the second, in the reader's zone. */
+/** Formats a Unix timestamp in ms as local date and time. */
 export function moment(ms) {
   if (!ms) return '–';
   const at = new Date(ms);
@@ -54,7 +54,7 @@ export function moment(ms) {
   return `${day} ${clock(ms)}`;
 }
 
-/** Its time of day. */
+/** Formats a Unix timestamp in ms as local time of day. */
 export function clock(ms) {
   return new Date(ms).toLocaleTimeString('en-GB', { hour12: false });
 }
@@ -65,7 +65,7 @@ export function list(items) {
   return items.length === 1 ? String(items[0]) : `${items.slice(0, -1).join(', ')} and ${items.at(-1)}`;
 }
 
-/** What people call a group, within a sentence. */
+/** The name of a group, for use within a sentence. */
 export function groupName(id) {
   return id === 0 ? 'the meta group (0)' : `group ${id}`;
 }

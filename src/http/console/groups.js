@@ -1,14 +1,14 @@
-// Groups: each Raft group as its leader sees it, and one of them in full with what can be done to it.
+// Groups view: every Raft group as reported by its leader, plus details and actions for the selected group.
 
 import { addGroups, groupActions } from './actions.js';
 import { byId, el, setAttribute, setText } from './dom.js';
 import * as format from './format.js';
 import { listen, state } from './state.js';
-import { table, textPart } from './table.js';
+import { table, textView } from './table.js';
 
-let chosen = null;
+let selected = null;
 
-function leaderPart() {
+function leaderCell() {
   const node = el('span', { class: 'state' });
   return { node, update: ({ leader }) => {
     setText(node, leader === null ? '▲ none' : `node ${leader}`);
@@ -16,29 +16,29 @@ function leaderPart() {
   } };
 }
 
-function linkPart() {
+function linkCell() {
   const node = el('a');
   return { node, update: ({ id }) => {
     const name = id === 0 ? '0 (meta)' : String(id);
     setText(node, name);
     setAttribute(node, 'href', `#/groups/${id}`);
     setAttribute(node, 'aria-label', `Group ${name}`);
-    setAttribute(node, 'aria-current', String(id) === chosen ? 'true' : null);
+    setAttribute(node, 'aria-current', String(id) === selected ? 'true' : null);
   } };
 }
 
-const lagMost = ({ replicas }) => (replicas.length ? Math.max(...replicas.map(({ lag }) => lag)) : null);
+const maxLag = ({ replicas }) => (replicas.length ? Math.max(...replicas.map(({ lag }) => lag)) : null);
 const range = ({ log_first: first, log_last: last }) => `${format.count(first)} – ${format.count(last)}`;
 
 const COLUMNS = [
-  { title: 'Group', header: true, make: linkPart },
-  { title: 'Leader', make: leaderPart },
+  { title: 'Group', header: true, make: linkCell },
+  { title: 'Leader', make: leaderCell },
   { title: 'Term', number: true, text: ({ term }) => format.count(term) },
   { title: 'Voters', text: ({ voters }) => voters.join(', ') },
   { title: 'Learners', text: ({ learners }) => learners.join(', ') || '–' },
   { title: 'Log', number: true, text: range },
   { title: 'Applied', number: true, text: ({ applied }) => format.count(applied) },
-  { title: 'Most lag', number: true, text: (group) => format.count(lagMost(group)) },
+  { title: 'Max lag', number: true, text: (group) => format.count(maxLag(group)) },
   { title: 'Group time', number: true, text: (group) => format.moment(group.time_ms) },
   { title: 'Items', number: true, text: ({ items }) => format.count(items) },
   { title: 'Bytes', number: true, text: ({ bytes }) => format.bytes(bytes) },
@@ -47,8 +47,8 @@ const COLUMNS = [
 const REPLICA_COLUMNS = [
   { title: 'Node', header: true, text: ({ node }) => `node ${node}` },
   { title: 'Role', text: ({ node, group }) => role(node, group) },
-  { title: 'Health', text: ({ healthy }) => (healthy ? '✓ answers' : '▲ silent') },
-  { title: 'In its log up to', number: true, text: ({ matched }) => format.count(matched) },
+  { title: 'Health', text: ({ healthy }) => (healthy ? '✓ reachable' : '▲ unreachable') },
+  { title: 'Match index', number: true, text: ({ matched }) => format.count(matched) },
   { title: 'Lag, entries', number: true, text: ({ lag }) => format.count(lag) },
 ];
 
@@ -57,15 +57,15 @@ function role(node, group) {
   return group.voters.includes(node) ? 'voter' : 'learner';
 }
 
-const FACTS = [
+const DETAILS = [
   ['Leader', ({ leader }) => (leader === null ? '▲ none' : `node ${leader}`)],
   ['Term', ({ term }) => format.count(term)],
-  ['Seen by', (group) => `node ${group.seen_by}`],
-  ['Slots', ({ id, slots }) => (id === 0 ? 'none: it holds the cluster’s document' : format.count(slots))],
+  ['Reported by', (group) => `node ${group.seen_by}`],
+  ['Slots', ({ id, slots }) => (id === 0 ? 'none: stores the cluster metadata' : format.count(slots))],
   ['Log', range],
   ['Committed', ({ committed }) => format.count(committed)],
   ['Applied', ({ applied }) => format.count(applied)],
-  ['Snapshot up to', ({ snapshot }) => format.count(snapshot)],
+  ['Snapshot index', ({ snapshot }) => format.count(snapshot)],
   ['Log bytes', (group) => format.bytes(group.log_bytes)],
   ['Group time', (group) => format.moment(group.time_ms)],
   ['Items', ({ items }) => format.count(items)],
@@ -74,42 +74,42 @@ const FACTS = [
 
 function detail() {
   const heading = el('h2', { tabindex: '-1' });
-  const facts = FACTS.map(([name, text]) => [name, textPart(text, {}, 'dd')]);
+  const details = DETAILS.map(([name, text]) => [name, textView(text, {}, 'dd')]);
   const replicas = table({
-    caption: 'Replicas', columns: REPLICA_COLUMNS, keyOf: ({ node }) => node, empty: 'Only a leader knows how far they are.',
+    caption: 'Replicas', columns: REPLICA_COLUMNS, keyOf: ({ node }) => node, empty: 'Replication progress is only available from a leader.',
   });
   const node = el('section', { class: 'panel', hidden: true }, heading,
-    groupActions(() => state.groups.find(({ id }) => String(id) === chosen)),
-    el('dl', { class: 'facts' }, ...facts.map(([name, part]) => el('div', {}, el('dt', {}, name), part.node))),
+    groupActions(() => state.groups.find(({ id }) => String(id) === selected)),
+    el('dl', { class: 'facts' }, ...details.map(([name, view]) => el('div', {}, el('dt', {}, name), view.node))),
     el('h3', {}, 'Replicas'), replicas.node);
   const update = (group) => {
     node.hidden = !group;
     if (!group) return;
     setText(heading, group.id === 0 ? 'Meta group (0)' : `Group ${group.id}`);
-    facts.forEach(([, part]) => part.update(group));
+    details.forEach(([, view]) => view.update(group));
     replicas.update(group.replicas.map((replica) => ({ ...replica, group })));
   };
   return { node, heading, update };
 }
 
-/** Fills the view; gives a function that shows the group of this number, as text. */
+/** Builds the view. Returns a function that selects a group by its ID, given as a string. */
 export function startGroups() {
-  const groups = table({ caption: 'Groups', columns: COLUMNS, keyOf: ({ id }) => id, empty: 'No answer yet.' });
-  const one = detail();
+  const groups = table({ caption: 'Groups', columns: COLUMNS, keyOf: ({ id }) => id, empty: 'Loading…' });
+  const panel = detail();
   const add = el('div', { class: 'buttons' }, el('button', { type: 'button', onclick: addGroups }, 'Add groups…'));
   const update = () => {
     groups.update(state.groups);
     add.hidden = !state.cluster;
-    // Its changes are planned by the nodes there are.
-    one.update(state.cluster ? state.groups.find(({ id }) => String(id) === chosen) : undefined);
+    // Group actions need the node list, so hide the panel until that has loaded.
+    panel.update(state.cluster ? state.groups.find(({ id }) => String(id) === selected) : undefined);
   };
   update();
   listen(['groups', 'cluster'], update);
-  const hint = el('p', { class: 'hint' }, 'As each leader sees its group. Choose one to see its replicas and to change its members.');
-  byId('view-groups').append(hint, groups.node, add, one.node);
-  return (what) => {
-    chosen = what === '' ? null : what;
+  const hint = el('p', { class: 'hint' }, 'Each group is shown as reported by its leader. Select one to see its replicas and to change its members.');
+  byId('view-groups').append(hint, groups.node, add, panel.node);
+  return (argument) => {
+    selected = argument === '' ? null : argument;
     update();
-    if (!one.node.hidden) one.heading.focus();
+    if (!panel.node.hidden) panel.heading.focus();
   };
 }

@@ -1,4 +1,4 @@
-// Keys: a namespace's keys by prefix, page by page, and from there a single entry.
+// Keys view: a paginated, live-updating prefix scan of a namespace.
 
 import { get } from './api.js';
 import { byId, el, field, setAttribute, setText } from './dom.js';
@@ -7,16 +7,16 @@ import { editEntry, newEntry } from './entry.js';
 import * as format from './format.js';
 import { watch } from './live.js';
 import { problemBox } from './problem.js';
-import { table, textPart } from './table.js';
+import { table, textView } from './table.js';
 import { keyText } from './value.js';
 
 const PAGE_KEYS = 50;
 /** Characters of a value in the list. */
 const PREVIEW_CHARS = 80;
 const COUNT_EVERY_MS = 1000;
-/** Changes that come within this time are shown together. */
+/** Changes within this interval are batched into one render. */
 const SHOW_EVERY_MS = 200;
-/** Rows in the list, as far as they come by themselves. */
+/** Maximum number of rows that live updates can grow the list to. */
 const LIVE_ROWS_MAX = 500;
 
 function preview({ value, value_b64: encoded }) {
@@ -32,7 +32,7 @@ function kind({ type, value, value_b64: encoded }) {
 
 const leftMs = ({ expires_in_ms: ms, readMs }) => (ms === null ? null : Math.max(0, ms - (Date.now() - readMs)));
 
-function keyPart(changed) {
+function keyCell(changed) {
   const node = el('button', { type: 'button', class: 'link key-name' });
   let row = null;
   node.addEventListener('click', () => editEntry(row.namespace, row, changed));
@@ -44,12 +44,12 @@ function keyPart(changed) {
 }
 
 const columns = (changed) => [
-  { title: 'Key', header: true, make: () => keyPart(changed) },
+  { title: 'Key', header: true, make: () => keyCell(changed) },
   { title: 'Kind', text: kind },
-  { title: 'Value', make: () => textPart(preview, { class: 'preview' }) },
+  { title: 'Value', make: () => textView(preview, { class: 'preview' }) },
   { title: 'Version', number: true, text: ({ version }) => version },
   { title: 'Expires in', number: true, text: (item) => format.left(leftMs(item)) },
-  { title: 'Changed', number: true, text: (item) => format.moment(item.modified_ms) },
+  { title: 'Modified', number: true, text: (item) => format.moment(item.modified_ms) },
 ];
 
 async function page(namespace, prefix, cursor) {
@@ -59,15 +59,15 @@ async function page(namespace, prefix, cursor) {
   return { rows: body.entries.map((entry) => ({ ...entry, namespace, readMs })), cursor: body.cursor };
 }
 
-/** The list: what was asked for, what has come of it, and what changes there. */
+/** State of the key list: the current query, the rows loaded so far, and the watch that updates them. */
 class Browser {
   rows = [];
   cursor = null;
-  asked = 0;
+  latestRequest = 0;
   busy = false;
   /** Ends the watch; null while there is none. */
   watching = null;
-  due = null;
+  renderTimer = null;
 
   constructor(show) {
     this.show = show;
@@ -76,35 +76,35 @@ class Browser {
   /** Begins again with the first page. */
   async begin(namespace, prefix) {
     Object.assign(this, { namespace, prefix, cursor: null });
-    this.follow();
+    this.subscribe();
     await this.more([]);
   }
 
-  /** Hears from now on what changes. This comes before the first page, so that nothing is missed in between. */
-  follow() {
-    this.leave();
+  /** Starts the watch. It is opened before the first page is fetched, so that no change is missed in between. */
+  subscribe() {
+    this.unsubscribe();
     this.watching = new AbortController();
     const query = new URLSearchParams({ prefix: this.prefix });
     const { signal } = this.watching;
-    watch(`/v1/watch/${encodeURIComponent(this.namespace)}?${query}`, signal, (name, data) => signal.aborted || this.hear(name, data));
+    watch(`/v1/watch/${encodeURIComponent(this.namespace)}?${query}`, signal, (name, data) => signal.aborted || this.onEvent(name, data));
   }
 
-  leave() {
+  unsubscribe() {
     this.watching?.abort();
     this.watching = null;
   }
 
-  hear(name, data) {
-    if (byId('view-keys').hidden) return this.leave();
+  onEvent(name, data) {
+    if (byId('view-keys').hidden) return this.unsubscribe();
     if (name === 'reset' || name === 'invalidate') return this.begin(this.namespace, this.prefix);
     const others = this.rows.filter((row) => keyText(row) !== keyText(data));
     if (['delete', 'expire', 'evict'].includes(name)) this.rows = others;
-    // Without an entry the key has changed again, which comes next.
+    // An event without an entry means that the key has changed again, and another event follows.
     else if (name !== 'put' || data.modified_ms === undefined) return;
     else if (others.length < this.rows.length) this.rows = this.rows.map((row) => (keyText(row) === keyText(data) ? this.row(data) : row));
     else this.rows = [this.row(data), ...this.rows].slice(0, Math.max(LIVE_ROWS_MAX, this.rows.length));
-    this.due ??= setTimeout(() => {
-      this.due = null;
+    this.renderTimer ??= setTimeout(() => {
+      this.renderTimer = null;
       this.show({ busy: this.busy });
     }, SHOW_EVERY_MS);
   }
@@ -114,29 +114,29 @@ class Browser {
   }
 
   /**
-   * Adds the next page to those `before`. They are shown until it is there, so rows that stay keep the focus. An answer to
-   * an older question is thrown away.
+   * Appends the next page to `before`. The old rows stay visible while it loads, so that they keep the focus. Responses
+   * to superseded requests are discarded.
    */
   async more(before = this.rows) {
-    const turn = this.asked += 1;
+    const generation = this.latestRequest += 1;
     this.busy = true;
     this.show({ busy: true });
     try {
       const { rows, cursor } = await page(this.namespace, this.prefix, this.cursor);
-      if (turn !== this.asked) return;
-      // A key that came by itself may be on the next page too.
+      if (generation !== this.latestRequest) return;
+      // A key that the watch added may also be on the next page.
       const known = new Set(rows.map(keyText));
       Object.assign(this, { rows: [...before.filter((row) => !known.has(keyText(row))), ...rows], cursor, busy: false });
       this.show({});
     } catch (problem) {
-      if (turn !== this.asked) return;
+      if (generation !== this.latestRequest) return;
       Object.assign(this, { rows: before, busy: false });
       this.show({ problem });
     }
   }
 }
 
-// Whoever writes an address by hand may write it wrongly.
+// A hand-typed URL may have invalid percent-encoding.
 function decoded(name) {
   try {
     return decodeURIComponent(name);
@@ -145,12 +145,12 @@ function decoded(name) {
   }
 }
 
-/** Fills the view. Returns what shows a namespace, or the default one when the view is first shown. */
+/** Builds the view. Returns a function that shows a namespace (initially the default one). */
 export function startKeys() {
   const namespace = el('input', { type: 'text', value: 'default', required: true, autocomplete: 'off', spellcheck: 'false' });
   const prefix = el('input', { type: 'text', autocomplete: 'off', spellcheck: 'false' });
   const status = el('p', { class: 'hint', role: 'status' }, 'Scanning…');
-  const trouble = el('div');
+  const errorBox = el('div');
   const more = el('button', { type: 'button', hidden: true, onclick: () => browser.more() }, `Next ${PAGE_KEYS} keys`);
   const scan = () => browser.begin(namespace.value, prefix.value);
   const list = table({ caption: 'Keys', columns: columns(scan), keyOf: keyText, empty: '' });
@@ -158,9 +158,9 @@ export function startKeys() {
     list.update(browser.rows);
     more.hidden = browser.cursor === null;
     more.disabled = Boolean(busy);
-    trouble.replaceChildren(...(problem ? [problemBox(problem, () => browser.more())] : []));
+    errorBox.replaceChildren(...(problem ? [problemBox(problem, () => browser.more())] : []));
     const found = browser.rows.length === 1 ? '1 key' : `${format.count(browser.rows.length)} keys`;
-    setText(status, busy ? 'Scanning…' : `${found}${browser.cursor === null ? ', all there are.' : ' so far; there are more.'}`);
+    setText(status, busy ? 'Scanning…' : `${found}${browser.cursor === null ? ' in total.' : ' so far; there are more.'}`);
     if (problem) setText(status, 'The scan failed.');
   });
   const fields = form(scan, el('div', { class: 'row' }, field('Namespace', namespace), field('Key or prefix', prefix),
@@ -168,7 +168,7 @@ export function startKeys() {
     el('button', { type: 'button', onclick: () => editEntry(namespace.value, { key: prefix.value }, scan) }, 'Open this key'),
     el('button', { type: 'button', onclick: () => newEntry(namespace.value, prefix.value, scan) }, 'New key…')));
   fields.setAttribute('role', 'search');
-  byId('view-keys').append(fields, status, trouble, list.node, more);
+  byId('view-keys').append(fields, status, errorBox, list.node, more);
   setInterval(() => byId('view-keys').hidden || list.update(browser.rows), COUNT_EVERY_MS);
   return (name) => {
     if (name === '' && browser.watching !== null) return;

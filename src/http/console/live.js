@@ -1,32 +1,32 @@
-// What changes in keys, as the node tells it while it happens.
+// Client for the watch API, which streams key changes as server-sent events.
 
-import { exact, openText } from './api.js';
+import { preserveNumbers, openText } from './api.js';
 
 /** Pause before a lost connection is opened again. */
 const RETRY_MS = 2000;
 
-function parsed(event) {
+function parseEvent(event) {
   const fields = event.split('\n').map((line) => line.split(/: (.*)/s, 2));
   const { event: name, id, data } = Object.fromEntries(fields);
-  return { name, id, data: JSON.parse(data, exact) };
+  return { name, id, data: JSON.parse(data, preserveNumbers) };
 }
 
-/** Calls `tell(name, data)` for each event of a watch, until `signal` aborts. A lost connection loses no event. */
-export async function watch(path, signal, tell) {
+/** Calls `onEvent(name, data)` for each watch event until `signal` aborts. Reconnects without losing events. */
+export async function watch(path, signal, onEvent) {
   let last = '';
   while (!signal.aborted) {
     try {
       let text = '';
-      for await (const part of openText(`${path}&after=${last}`, signal)) {
-        const events = (text + part).split('\n\n');
+      for await (const chunk of openText(`${path}&after=${last}`, signal)) {
+        const events = (text + chunk).split('\n\n');
         text = events.pop();
-        for (const { name, id, data } of events.map(parsed)) {
+        for (const { name, id, data } of events.map(parseEvent)) {
           last = id;
-          tell(name, data);
+          onEvent(name, data);
         }
       }
     } catch (problem) {
-      // The other questions of the page say what is wrong with the node.
+      // Stop on a client error. The page's regular polling reports problems with the node.
       if (problem.status > 0 && problem.status < 500) return;
     }
     await new Promise((again) => setTimeout(again, RETRY_MS));

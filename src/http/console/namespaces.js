@@ -1,4 +1,4 @@
-// Namespaces: what each holds and may hold, and the settings that say so.
+// Namespaces view: usage, quotas and settings of each namespace.
 
 import { get, sendJson } from './api.js';
 import { confirm } from './confirm.js';
@@ -14,29 +14,29 @@ const REPLICATIONS = [
   ['semi-sync', 'semi-sync: a majority that loses power loses the last writes'],
   ['async', 'async: a leader that dies loses the last writes'],
 ];
-/** The settings that are numbers, each with its label and how it is shown among the others. */
+/** The numeric settings: name, form label, and formatter for the summary column. */
 const NUMBERS = [
-  ['max_bytes', 'Most bytes, in the whole cluster', null],
-  ['max_keys', 'Most keys, in the whole cluster', null],
-  ['default_ttl_ms', 'Time to live of keys written without one, ms', (ms) => `live ${format.left(ms)}`],
-  ['max_ttl_ms', 'Longest time to live, ms', (ms) => `live ${format.left(ms)} at most`],
-  ['ttl_jitter_percent', 'Times to live are shortened at random by up to, %', (percent) => `less up to ${percent} %`],
-  ['idle_ttl_ms', 'Keys go when nobody uses them for, ms', (ms) => `unused ${format.left(ms)} at most`],
-  ['operations_per_second', 'Most operations a second through each node', (rate) => `${format.count(rate)} operations/s`],
-  ['compress_min_bytes', 'Values are compressed from, bytes', (bytes) => `compressed from ${format.bytes(bytes)}`],
+  ['max_bytes', 'Memory quota (whole cluster), bytes', null],
+  ['max_keys', 'Key quota (whole cluster)', null],
+  ['default_ttl_ms', 'Default TTL, ms', (ms) => `default TTL ${format.left(ms)}`],
+  ['max_ttl_ms', 'Maximum TTL, ms', (ms) => `max TTL ${format.left(ms)}`],
+  ['ttl_jitter_percent', 'TTL jitter (maximum random reduction), %', (percent) => `jitter ${percent} %`],
+  ['idle_ttl_ms', 'Idle TTL (expire unused keys), ms', (ms) => `idle TTL ${format.left(ms)}`],
+  ['operations_per_second', 'Rate limit per node, operations/s', (rate) => `${format.count(rate)} operations/s`],
+  ['compress_min_bytes', 'Compression threshold, bytes', (bytes) => `compressed from ${format.bytes(bytes)}`],
 ];
 
 const path = (name) => `/v1/namespaces/${encodeURIComponent(name)}`;
-const boundOf = (held, most) => (most === undefined ? held : `${held} of ${most}`);
+const usageOf = (used, quota) => (quota === undefined ? used : `${used} of ${quota}`);
 
-function others({ settings }) {
+function otherSettings({ settings }) {
   const given = NUMBERS.filter(([name, , show]) => show && settings[name] !== undefined);
   const events = settings.key_events ? [`events ${settings.key_events}`] : [];
   const replication = settings.replication ? [settings.replication] : [];
   return [...replication, ...given.map(([name, , show]) => show(settings[name])), ...events].join(', ') || '–';
 }
 
-function namePart() {
+function nameCell() {
   const node = el('a', {});
   return { node, update: ({ name }) => {
     setText(node, name);
@@ -44,10 +44,10 @@ function namePart() {
   } };
 }
 
-function changePart(changed) {
+function actionsCell(changed) {
   let row = null;
   const change = el('button', { type: 'button', class: 'quiet', onclick: () => edit(row, changed) }, 'Change…');
-  const remove = el('button', { type: 'button', class: 'quiet', onclick: () => askToDelete(row, changed) }, 'Delete…');
+  const remove = el('button', { type: 'button', class: 'quiet', onclick: () => confirmDelete(row, changed) }, 'Delete…');
   return { node: el('span', {}, change, remove), update: (item) => {
     row = item;
     remove.hidden = item.name === 'default';
@@ -57,18 +57,18 @@ function changePart(changed) {
 }
 
 const columns = (changed) => [
-  { title: 'Namespace', header: true, make: namePart },
+  { title: 'Namespace', header: true, make: nameCell },
   { title: 'Keys', number: true, text: ({ keys, settings }) =>
-    boundOf(format.count(keys), settings.max_keys && format.count(settings.max_keys)) },
+    usageOf(format.count(keys), settings.max_keys && format.count(settings.max_keys)) },
   { title: 'Bytes', number: true, text: ({ bytes, settings }) =>
-    boundOf(format.bytes(bytes), settings.max_bytes && format.bytes(settings.max_bytes)) },
-  { title: 'Expire', number: true, text: ({ expiring }) => format.count(expiring) },
+    usageOf(format.bytes(bytes), settings.max_bytes && format.bytes(settings.max_bytes)) },
+  { title: 'With TTL', number: true, text: ({ expiring }) => format.count(expiring) },
   { title: 'Eviction', text: ({ eviction }) => eviction },
-  { title: 'Others', text: others },
-  { title: 'Settings', make: () => changePart(changed) },
+  { title: 'Other settings', text: otherSettings },
+  { title: 'Settings', make: () => actionsCell(changed) },
 ];
 
-/** Asks for the settings of a namespace, or of a new one if there is no `row`. */
+/** Opens the settings dialog for a namespace, or for a new one if `row` is null. */
 function edit(row, changed) {
   const settings = row?.settings ?? {};
   const name = el('input', { type: 'text', autocomplete: 'off', spellcheck: 'false' });
@@ -80,61 +80,61 @@ function edit(row, changed) {
     return { setting, input, node: field(label, input) };
   });
   const events = el('input', { type: 'text', autocomplete: 'off', spellcheck: 'false', value: settings.key_events ?? '' });
-  const wanted = () => {
+  const readSettings = () => {
     const numbers = inputs.filter(({ input }) => input.value !== '' || input.validity.badInput);
-    const wrong = numbers.find(({ input }) => !input.validity.valid);
-    if (wrong) throw new Error(`${wrong.setting} is a whole number from 1.`);
+    const invalid = numbers.find(({ input }) => !input.validity.valid);
+    if (invalid) throw new Error(`${invalid.setting} must be a positive integer.`);
     const all = numbers.map(({ setting, input }) => [setting, Number(input.value)]);
     const texts = { eviction: eviction.value, replication: replication.value, key_events: events.value };
     const given = Object.entries(texts).filter(([, text]) => text !== '');
-    // It is set on the command line, and stays.
+    // The loader is configured with the CLI, so preserve it.
     const loader = settings.loader ? [['loader', settings.loader]] : [];
     return Object.fromEntries([...given, ...all, ...loader]);
   };
-  const said = el('div');
+  const feedback = el('div');
   const save = el('button', { type: 'submit', class: 'primary' }, row ? 'Save' : 'Create');
-  const submit = attempt(said, save, () => sendJson('PUT', path(row?.name ?? name.value), wanted()), () => {
+  const submit = attempt(feedback, save, () => sendJson('PUT', path(row?.name ?? name.value), readSettings()), () => {
     dialog.close();
     changed();
   });
   const cancel = el('button', { type: 'button', onclick: () => dialog.close() }, 'Cancel');
-  const hint = el('p', { class: 'hint' }, 'What is left empty has no bound.');
+  const hint = el('p', { class: 'hint' }, 'Leave a field empty for no limit.');
   const content = form(submit, row ? null : field('Name', name), field('Eviction', eviction), hint,
-    ...inputs.map(({ node }) => node), field('Events that subscribers hear of, such as KEx', events),
-    field('Replication', replication), said, buttons(cancel, save));
+    ...inputs.map(({ node }) => node), field('Keyspace events, such as KEx', events),
+    field('Replication', replication), feedback, buttons(cancel, save));
   const dialog = open(row ? `Settings of ${row.name}` : 'New namespace', [content], { wide: true, closed: changed });
   (row ? eviction : name).focus();
 }
 
-function askToDelete({ name, keys }, changed) {
+function confirmDelete({ name, keys }, changed) {
   return confirm({
     title: `Delete the namespace ${name}`, danger: true,
-    plan: () => [`Its ${format.count(keys)} keys are deleted.`, 'Its settings and its name are forgotten.'],
+    plan: () => [`Its ${format.count(keys)} keys are deleted.`, 'Its settings and its name are removed.'],
     button: () => `Delete ${name}`,
     send: async () => {
-      const answer = await sendJson('DELETE', path(name));
+      const response = await sendJson('DELETE', path(name));
       changed();
-      return answer;
+      return response;
     },
   });
 }
 
-/** Fills the view. Returns what shows it as it is now. */
+/** Builds the view. Returns a function that reloads it. */
 export function startNamespaces() {
-  const trouble = el('div');
-  const look = async () => {
+  const errorBox = el('div');
+  const reload = async () => {
     try {
       list.update((await get('/v1/namespaces')).namespaces);
-      trouble.replaceChildren();
+      errorBox.replaceChildren();
     } catch (problem) {
-      trouble.replaceChildren(problemBox(problem, look));
+      errorBox.replaceChildren(problemBox(problem, reload));
     }
   };
-  const list = table({ caption: 'Namespaces', columns: columns(look), keyOf: ({ name }) => name });
+  const list = table({ caption: 'Namespaces', columns: columns(reload), keyOf: ({ name }) => name });
   byId('view-namespaces').append(
-    el('p', { class: 'hint' }, 'Each has keys and bounds of its own; the Redis protocol’s databases go by their numbers.'),
-    trouble, list.node,
-    el('div', { class: 'buttons' }, el('button', { type: 'button', onclick: look }, 'Look again'),
-      el('button', { type: 'button', onclick: () => edit(null, look) }, 'New namespace…')));
-  return look;
+    el('p', { class: 'hint' }, 'Each namespace has its own keys and quotas. Redis databases appear under their numbers.'),
+    errorBox, list.node,
+    el('div', { class: 'buttons' }, el('button', { type: 'button', onclick: reload }, 'Refresh'),
+      el('button', { type: 'button', onclick: () => edit(null, reload) }, 'New namespace…')));
+  return reload;
 }

@@ -1,14 +1,14 @@
-// The nodes: who is a member, how each is, what it holds, and taking one out.
+// The node table: members, their health and resource usage, and buttons to drain or remove them.
 
 import { drainMember, removeMember } from './actions.js';
 import { el, setAttribute, setText } from './dom.js';
 import * as format from './format.js';
 import { listen, state } from './state.js';
-import { table, textPart } from './table.js';
+import { table, textView } from './table.js';
 
 const MARKS = { active: '✓', alive: '✓', suspect: '◆', down: '▲' };
 
-/** Where the console of a node is, from the address it tells clients; `null` when that is none. */
+/** The console URL of a node, from its advertised HTTP address, or `null` if that is invalid. */
 export function consoleOf(node) {
   try {
     return new URL('/console', `${location.protocol}//${node.http}`).href;
@@ -18,12 +18,12 @@ export function consoleOf(node) {
 }
 
 function stateOf(node) {
-  const troubles = [node.disk_full && `disk: ${node.disk_full}`];
-  if (node.repairing?.length) troubles.push(`repairs ${format.list(node.repairing.map(format.groupName))}`);
-  return [node.state, ...troubles.filter(Boolean)].join(', ');
+  const problems = [node.disk_full && `disk: ${node.disk_full}`];
+  if (node.repairing?.length) problems.push(`repairs ${format.list(node.repairing.map(format.groupName))}`);
+  return [node.state, ...problems.filter(Boolean)].join(', ');
 }
 
-function statePart() {
+function stateCell() {
   const node = el('span', { class: 'state' });
   return { node, update: (item) => {
     setText(node, `${MARKS[item.state] ?? '◆'} ${stateOf(item)}`);
@@ -31,7 +31,7 @@ function statePart() {
   } };
 }
 
-function addressPart() {
+function addressCell() {
   const node = el('a', {});
   return { node, update: (item) => {
     setText(node, item.http);
@@ -52,8 +52,8 @@ function roles({ id }) {
   return learns === 0 ? `voter of ${votes}` : `voter of ${votes}, learner of ${learns}`;
 }
 
-function memoryPart() {
-  const text = textPart((node) => node.memory_bytes_max
+function memoryCell() {
+  const text = textView((node) => node.memory_bytes_max
     ? `${format.bytes(node.memory_bytes)} of ${format.bytes(node.memory_bytes_max)}` : '–');
   const fill = el('span');
   const bar = el('span', { class: 'bar', 'aria-hidden': 'true' }, fill);
@@ -63,31 +63,31 @@ function memoryPart() {
   } };
 }
 
-function changePart() {
+function actionsCell() {
   let shown = null;
   const isDrained = () => shown.state === 'drained';
   const drain = el('button', { type: 'button', class: 'quiet', onclick: () => drainMember(shown.id, !isDrained()) });
   const remove = el('button', { type: 'button', class: 'quiet', onclick: () => removeMember(shown.id) }, 'Remove…');
   return { node: el('span', {}, drain, ' ', remove), update: (item) => {
     shown = item;
-    setText(drain, isDrained() ? 'Use again…' : 'Empty…');
-    setAttribute(drain, 'aria-label', isDrained() ? `Use node ${item.id} again…` : `Empty node ${item.id}…`);
+    setText(drain, isDrained() ? 'Undrain…' : 'Drain…');
+    setAttribute(drain, 'aria-label', isDrained() ? `Undrain node ${item.id}…` : `Drain node ${item.id}…`);
     setAttribute(remove, 'aria-label', `Remove node ${item.id} from the cluster…`);
   } };
 }
 
 const COLUMNS = [
   { title: 'Node', header: true, text: ({ id }) => (id === state.self ? `${id} (this one)` : id) },
-  { title: 'State', make: statePart },
-  { title: 'Address', make: addressPart },
+  { title: 'State', make: stateCell },
+  { title: 'Address', make: addressCell },
   { title: 'Zone', text: ({ zone }) => zone || '–' },
   { title: 'Leads groups', text: led },
   { title: 'Roles', text: roles },
-  { title: 'Memory', make: memoryPart },
+  { title: 'Memory', make: memoryCell },
   { title: 'Disk', number: true, text: (node) => format.bytes(node.disk_bytes) },
   { title: 'Disk free', number: true, text: (node) => format.bytes(node.disk_free_bytes) },
   { title: 'Version', text: ({ version }) => version || '–' },
-  { title: 'Change', make: changePart },
+  { title: 'Actions', make: actionsCell },
 ];
 
 /** The table of nodes with its heading. */

@@ -1,4 +1,4 @@
-// Operations: changes that take a while, as the cluster remembers them, and what moves by itself next.
+// Operations view: long-running cluster changes, and the moves that automatic rebalancing plans next.
 
 import { cancelOperation, pauseRebalancing } from './actions.js';
 import { byId, el, setAttribute, setText } from './dom.js';
@@ -14,8 +14,8 @@ function about({ group, node }) {
   return parts.filter(Boolean).join(', ') || '–';
 }
 
-/** A button for what can end between two steps. */
-function cancelPart() {
+/** A cancel button for operations that can stop between two steps. */
+function cancelCell() {
   const node = el('button', { type: 'button', class: 'quiet' }, 'Cancel…');
   let shown = null;
   node.addEventListener('click', () => cancelOperation(shown));
@@ -28,38 +28,38 @@ function cancelPart() {
 
 const COLUMNS = [
   { title: 'Operation', header: true, text: ({ kind }) => kind },
-  { title: 'Of', text: about },
+  { title: 'Target', text: about },
   { title: 'State', text: (operation) => MARKS[operation.state] ?? operation.state },
-  { title: 'What it does, or how it ended', text: ({ detail, error }) => error?.detail ?? detail },
-  { title: 'Why', text: ({ reason }) => reason ?? 'asked for' },
-  { title: 'Began', number: true, text: (operation) => format.moment(operation.started_ms) },
-  { title: 'Last heard of', number: true, text: (operation) => format.moment(operation.updated_ms) },
-  { title: 'Change', make: cancelPart },
+  { title: 'Details', text: ({ detail, error }) => error?.detail ?? detail },
+  { title: 'Reason', text: ({ reason }) => reason ?? 'requested' },
+  { title: 'Started', number: true, text: (operation) => format.moment(operation.started_ms) },
+  { title: 'Updated', number: true, text: (operation) => format.moment(operation.updated_ms) },
+  { title: 'Actions', make: cancelCell },
 ];
 
 const MOVE_COLUMNS = [
   { title: 'Move', header: true, text: ({ kind }) => kind },
-  { title: 'Of', text: ({ group, node }) => about({ group, node: node ?? null }) },
-  { title: 'Why', text: ({ reason }) => reason },
+  { title: 'Target', text: ({ group, node }) => about({ group, node: node ?? null }) },
+  { title: 'Reason', text: ({ reason }) => reason },
 ];
 
-/** What moves by itself next, and a button that stops or allows that. */
-function movesPart() {
+/** The planned rebalancing moves, with a pause/resume button. */
+function rebalanceSection() {
   const moves = table({
-    caption: 'What moves next', columns: MOVE_COLUMNS,
+    caption: 'Planned moves', columns: MOVE_COLUMNS,
     keyOf: ({ kind, group, node, reason }) => `${kind} ${group} ${node} ${reason}`,
-    empty: 'Everything is where it should be.',
+    empty: 'The cluster is balanced.',
   });
-  const said = el('p', { class: 'hint' });
+  const feedback = el('p', { class: 'hint' });
   const button = el('button', { type: 'button', onclick: () => pauseRebalancing(!state.rebalance.paused) });
-  const node = el('section', { hidden: true }, el('h2', {}, 'What moves by itself'), said, moves.node,
+  const node = el('section', { hidden: true }, el('h2', {}, 'Automatic rebalancing'), feedback, moves.node,
     el('div', { class: 'buttons' }, button));
   const update = () => {
     node.hidden = state.rebalance === null;
     if (node.hidden) return;
     const { paused, next } = state.rebalance;
-    setText(said, paused ? 'Paused: this would move next.' : 'Replicas, leaderships and slots spread over the nodes. This moves next:');
-    setText(button, paused ? 'Let things move…' : 'Pause…');
+    setText(feedback, paused ? 'Paused: these moves are pending.' : 'Replicas, leaderships and slots spread over the nodes. Next moves:');
+    setText(button, paused ? 'Resume…' : 'Pause…');
     moves.update(next);
   };
   return { node, update };
@@ -68,9 +68,9 @@ function movesPart() {
 /** Fills the view. */
 export function startOperations() {
   const operations = table({
-    caption: 'Operations', columns: COLUMNS, keyOf: ({ id }) => id, empty: 'The cluster remembers no operation.',
+    caption: 'Operations', columns: COLUMNS, keyOf: ({ id }) => id, empty: 'No recent operations.',
   });
-  const moves = movesPart();
+  const moves = rebalanceSection();
   listen(['operations'], () => {
     operations.update(state.operations);
     moves.update();

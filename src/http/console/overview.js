@@ -1,22 +1,22 @@
-// Overview: how the cluster is doing, who is in it, what passes through it, and what changed lately.
+// Overview: cluster health, members, traffic charts and recent events.
 
 import { chart, roundUpBytes } from './chart.js';
 import { byId, el, setText } from './dom.js';
 import * as format from './format.js';
 import { nodeTable } from './nodes.js';
 import { listen, state } from './state.js';
-import { keyed, textPart } from './table.js';
+import { keyed, textView } from './table.js';
 
-/** How often charts are drawn at most, ms: they move although nothing is heard. */
+/** Minimum interval between chart redraws, in ms. Charts scroll even without new data. */
 const DRAW_EVERY_MS = 1000;
 
 function tile(label) {
   const value = el('span', { class: 'tile-value' }, '–');
   const note = el('span', { class: 'tile-note' });
   const node = el('div', { class: 'tile' }, el('h2', {}, label), value, note);
-  const show = (text, ok, said) => {
+  const show = (text, ok, feedback) => {
     setText(value, text);
-    setText(note, `${ok ? '✓' : '▲'} ${said}`);
+    setText(note, `${ok ? '✓' : '▲'} ${feedback}`);
     node.className = ok ? 'tile' : 'tile bad';
   };
   return { node, show };
@@ -27,9 +27,9 @@ function tiles() {
   listen(['cluster'], () => {
     const { health, nodes: all, groups: every, slots: ranges } = state.cluster;
     const down = all.length - health.nodes_up;
-    nodes.show(`${health.nodes_up}/${all.length}`, down === 0, down === 0 ? 'all answer' : `${down} not answering`);
-    const led = every.length - health.groups_ok;
-    groups.show(`${health.groups_ok}/${every.length}`, led === 0, led === 0 ? 'all have a leader' : `${led} without a leader`);
+    nodes.show(`${health.nodes_up}/${all.length}`, down === 0, down === 0 ? 'all reachable' : `${down} unreachable`);
+    const leaderless = every.length - health.groups_ok;
+    groups.show(`${health.groups_ok}/${every.length}`, leaderless === 0, leaderless === 0 ? 'all have a leader' : `${leaderless} without a leader`);
     const total = ranges.reduce((sum, { first, last }) => sum + last - first + 1, 0);
     const served = health.slots_served === total;
     slots.show(format.count(health.slots_served), served, served ? 'all served' : `of ${format.count(total)} served`);
@@ -43,13 +43,13 @@ function tiles() {
 function charts() {
   const line = (label, name) => ({ label, series: state.recorder.of(name) });
   const rate = (value) => `${format.significant(value)}/s`;
-  const whole = (value) => format.count(Math.round(value));
+  const integer = (value) => format.count(Math.round(value));
   return [
     chart({ title: 'Operations', show: rate, lines: [line('HTTP', 'http'), line('Redis protocol', 'resp')] }),
     chart({ title: 'Latency', show: format.latency, lines: [line('p50', 'p50'), line('p99', 'p99')] }),
     chart({ title: 'Hit rate', show: format.percent, top: 1, lines: [line('hits of reads', 'hitRate')] }),
     chart({ title: 'Errors', show: rate, lines: [line('refused or unknown', 'errors')] }),
-    chart({ title: 'Keys', show: whole, lines: [line('keys', 'items')] }),
+    chart({ title: 'Keys', show: integer, lines: [line('keys', 'items')] }),
     chart({ title: 'Memory', show: format.bytes, round: roundUpBytes, lines: [line('all replicas', 'memory')] }),
   ];
 }
@@ -63,7 +63,7 @@ function traffic() {
     for (const { update } of all) update(drawnMs);
   };
   listen(['charts', 'groups', 'cluster'], draw);
-  const note = el('p', { class: 'hint' }, 'What clients asked all nodes, as these remember it.');
+  const note = el('p', { class: 'hint' }, 'Client requests across all nodes, from each node’s recorded history.');
   return el('section', {}, el('h2', {}, 'The last hour'), note, el('div', { class: 'charts' }, ...all.map(({ node }) => node)));
 }
 
@@ -71,8 +71,8 @@ function history() {
   const items = el('ol', { class: 'history' });
   const none = el('p', { class: 'empty' }, 'Nothing changed since this page was opened.');
   const make = () => {
-    const time = textPart(({ atMs }) => format.clock(atMs), {}, 'time');
-    const text = textPart((item) => item.text);
+    const time = textView(({ atMs }) => format.clock(atMs), {}, 'time');
+    const text = textView((item) => item.text);
     return { node: el('li', {}, time.node, text.node), update: (item) => [time, text].forEach((part) => part.update(item)) };
   };
   const update = keyed(items, (item) => item, make);
@@ -80,12 +80,12 @@ function history() {
     update(state.history);
     none.hidden = state.history.length > 0;
   });
-  return el('section', {}, el('h2', {}, 'Lately'), none, items);
+  return el('section', {}, el('h2', {}, 'Recent events'), none, items);
 }
 
 /** Fills the view. */
 export function startOverview() {
   const id = el('p', { class: 'hint' });
-  listen(['cluster'], () => setText(id, `Cluster ${state.cluster.cluster_id}, slot table of epoch ${state.cluster.epoch}`));
+  listen(['cluster'], () => setText(id, `Cluster ${state.cluster.cluster_id}, slot table epoch ${state.cluster.epoch}`));
   byId('view-overview').append(id, tiles(), nodeTable(), traffic(), history());
 }

@@ -1,26 +1,26 @@
-// The cluster's health in a few words, in the bar of every view.
+// The cluster health badge in the page header.
 
 import { byId, setAttribute, setText } from './dom.js';
 import { listen, state } from './state.js';
 
-/** What is wrong with a cluster, as `GET /v1/cluster` gives it; nothing for one in health. Pure. */
-export function troubles({ nodes, groups }) {
+/** Lists the problems in a `GET /v1/cluster` response. Empty for a healthy cluster. */
+export function problems({ nodes, groups }) {
   const down = nodes.filter((node) => node.state === 'down').length;
-  const headless = groups.filter(({ leader }) => leader === null).length;
+  const leaderless = groups.filter(({ leader }) => leader === null).length;
   const full = nodes.filter((node) => node.disk_full).length;
-  const told = [[down, 'down'], [headless, 'without a leader'], [full, 'with a full disk']];
+  const counts = [[down, 'down'], [leaderless, 'without a leader'], [full, 'with a full disk']];
   const kinds = [['node', 'nodes'], ['group', 'groups'], ['node', 'nodes']];
-  return told.map(([count, what], place) => count && `${count} ${kinds[place][count === 1 ? 0 : 1]} ${what}`).filter(Boolean);
+  return counts.map(([count, what], index) => count && `${count} ${kinds[index][count === 1 ? 0 : 1]} ${what}`).filter(Boolean);
 }
 
 function text() {
-  if (state.problem?.status === 0) return '▲ no answer';
+  if (state.problem?.status === 0) return '▲ unreachable';
   if (state.problem) return `▲ ${state.problem.title}`;
-  const found = troubles(state.cluster);
+  const found = problems(state.cluster);
   return found.length === 0 ? '✓ healthy' : `▲ ${found.join(', ')}`;
 }
 
-/** Shows it and which node this is, from the first answer on. */
+/** Shows the health and this node's ID, once the first poll has completed. */
 export function startPill() {
   const pill = byId('pill');
   listen(['cluster', 'health'], () => {

@@ -1,49 +1,48 @@
-// Asks again and again at a bounded rate: the next question begins a pause after the last answer, and the pause grows with
-// what the answer took, so a node with much to do is asked less. Nothing is asked while the page is hidden, nor while the
-// node wants a token that we do not have.
+// Polling with adaptive backoff. The delay starts after each response and grows with the response time, so a busy node
+// is polled less often. Polling stops while the page is hidden or a valid token is missing.
 
-/** Statuses that asking again does not change: the token has to. */
+/** Statuses for which retrying is pointless until the token changes. */
 const WAIT_FOR_TOKEN = [401, 403];
-/** A pause is at least this many times what the answer took, but no longer than this for that. */
+/** The delay is at least `PAUSE_TIMES` times the response time, and that backoff is capped at `PAUSE_MAX_MS`. */
 const PAUSE_TIMES = 2;
 const PAUSE_MAX_MS = 5_000;
 
 export class Poll {
-  #ask;
+  #request;
   #everyMs;
   #timer = null;
-  #asking = false;
+  #inFlight = false;
   #blocked = false;
   #again = false;
 
-  /** `ask()` does it all and throws a `Problem` when it failed. */
-  constructor(ask, everyMs) {
-    this.#ask = ask;
+  /** `request()` performs one poll and throws a `Problem` on failure. */
+  constructor(request, everyMs) {
+    this.#request = request;
     this.#everyMs = everyMs;
     document.addEventListener('visibilitychange', () => !document.hidden && this.now());
   }
 
-  /** Asks at once, also after a token was refused. */
+  /** Polls immediately, even after a token was rejected. */
   now() {
     this.#blocked = false;
-    this.#again = this.#asking;
-    if (!this.#asking) this.#run();
+    this.#again = this.#inFlight;
+    if (!this.#inFlight) this.#run();
   }
 
   async #run() {
     clearTimeout(this.#timer);
     if (this.#blocked || document.hidden) return;
-    this.#asking = true;
+    this.#inFlight = true;
     this.#again = false;
-    const beganMs = performance.now();
+    const startedMs = performance.now();
     try {
-      await this.#ask();
+      await this.#request();
     } catch (problem) {
       this.#blocked = WAIT_FOR_TOKEN.includes(problem.status);
     }
-    this.#asking = false;
+    this.#inFlight = false;
     if (this.#again) this.#blocked = false;
-    this.#timer = setTimeout(() => this.#run(), this.#again ? 0 : this.#pauseMs(performance.now() - beganMs));
+    this.#timer = setTimeout(() => this.#run(), this.#again ? 0 : this.#pauseMs(performance.now() - startedMs));
   }
 
   #pauseMs(tookMs) {

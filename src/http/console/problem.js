@@ -1,24 +1,24 @@
-// Problems as the API states them: title, detail, what became of the write, and whether to try again.
+// Renders API errors: title, detail, the outcome of the write, and whether a retry is safe.
 
 import { el } from './dom.js';
 
 const OUTCOMES = {
   not_applied: 'Nothing was changed. It is safe to try again.',
-  unknown: 'It may have happened all the same. Look before you try again.',
+  unknown: 'The change may have been applied. Check before you try again.',
 };
 
-/** A sentence on what became of the write; empty for reads. */
+/** Describes the outcome of a failed write. Empty for reads. */
 export function outcomeText(problem) {
   return OUTCOMES[problem.outcome] ?? '';
 }
 
-function facts(problem) {
+function details(problem) {
   const wait = problem.retryAfterMs === null ? '' : `try again after ${problem.retryAfterMs} ms`;
   const status = problem.status === 0 ? '' : `status ${problem.status}`;
   return [problem.name, status, wait, problem.requestId && `request ${problem.requestId}`].filter(Boolean).join(' · ');
 }
 
-/** A box that is read out at once; `retry`, if given, is what its button does. */
+/** An error box that screen readers announce immediately. `retry`, if given, adds a retry button. */
 export function problemBox(problem, retry = null) {
   const again = retry && el('button', { type: 'button', onclick: retry }, 'Try again');
   const outcome = outcomeText(problem);
@@ -26,6 +26,6 @@ export function problemBox(problem, retry = null) {
     el('p', { class: 'problem-title' }, el('span', { 'aria-hidden': 'true' }, '▲ '), problem.title),
     problem.detail && el('p', {}, problem.detail),
     outcome && el('p', { class: 'outcome' }, outcome),
-    el('p', { class: 'hint' }, facts(problem)),
+    el('p', { class: 'hint' }, details(problem)),
     again);
 }

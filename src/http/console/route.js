@@ -1,30 +1,29 @@
-// Which view is shown: the part of the address behind `#`. A view's heading takes the focus when one goes there, so that
-// keyboard and screen reader arrive with the eye.
+// Routing by URL fragment. Navigation moves the focus to the view's heading, for keyboard and screen reader users.
 
 import { byId, setAttribute } from './dom.js';
 
 const VIEWS = ['overview', 'groups', 'slots', 'namespaces', 'keys', 'operations'];
 
-/** The view and what it shows, such as `['groups', '2']`. */
+/** The current view and its argument, such as `['groups', '2']`. */
 export function current() {
-  const [view, what = ''] = location.hash.replace(/^#\/?/, '').split('/');
-  return VIEWS.includes(view) ? [view, what] : ['overview', ''];
+  const [view, argument = ''] = location.hash.replace(/^#\/?/, '').split('/');
+  return VIEWS.includes(view) ? [view, argument] : ['overview', ''];
 }
 
 function show(moved, changed) {
-  const [view, what] = current();
+  const [view, argument] = current();
   for (const name of VIEWS) byId(`view-${name}`).hidden = name !== view;
   for (const link of document.querySelectorAll('nav a')) {
     setAttribute(link, 'aria-current', link.getAttribute('href') === `#/${view}` ? 'page' : null);
   }
   const heading = byId(`view-${view}`).querySelector('h1');
   document.title = `${heading.textContent} · Quorate`;
-  changed(view, what);
-  if (moved && what === '') heading.focus({ preventScroll: true });
-  if (moved && what === '') window.scrollTo(0, 0);
+  changed(view, argument);
+  if (moved && argument === '') heading.focus({ preventScroll: true });
+  if (moved && argument === '') window.scrollTo(0, 0);
 }
 
-/** Shows the view of the address, now and whenever that changes; then calls `changed(view, what)`. */
+/** Shows the view that the URL names, now and on every change, and then calls `changed(view, argument)`. */
 export function startRoute(changed) {
   window.addEventListener('hashchange', () => show(true, changed));
   show(false, changed);

@@ -1,6 +1,6 @@
-// The series behind the charts, from what the nodes remember of the last hour.
+// Time series for the charts, built from the nodes' metrics history of the last hour.
 
-/** What one period says, by the name of its series: rates in 1/s, latencies in s, a hit rate from 0 to 1. */
+/** Computes each series' value for one period: rates per second, latencies in seconds, hit rate from 0 to 1. */
 const VALUES = {
   http: ({ http }, { seconds }) => http / seconds,
   resp: ({ resp }, { seconds }) => resp / seconds,
@@ -16,13 +16,13 @@ const VALUES = {
 export class Series {
   points = [];
 
-  /** Values that are there. */
+  /** The non-null values. */
   values() {
     return this.points.map(({ value }) => value).filter((value) => value !== null);
   }
 }
 
-/** Series that stay the same while their points change. */
+/** A set of series whose objects keep their identity when their points are replaced. */
 export class Recorder {
   series = new Map(Object.keys(VALUES).map((name) => [name, new Series()]));
 
@@ -30,7 +30,7 @@ export class Recorder {
     return this.series.get(name);
   }
 
-  /** Takes the answer of `/v1/cluster/history`. */
+  /** Loads a `/v1/cluster/history` response. */
   read({ period_ms: periodMs, latency_bounds_us: boundsUs, periods }) {
     const scale = { seconds: periodMs / 1000, bounds: boundsUs.map((bound) => bound / 1e6) };
     for (const [name, value] of Object.entries(VALUES)) {
@@ -40,14 +40,14 @@ export class Recorder {
 }
 
 /**
- * A quantile by linear interpolation within its bucket, as Prometheus's histogram_quantile has it; `null`: nothing came.
- * `counts` has one number for each bound, and one for what is above them all. Pure.
+ * Estimates a quantile by linear interpolation within its bucket, like Prometheus's histogram_quantile. Returns `null`
+ * for an empty histogram. `counts` has one entry per upper bound, plus an overflow bucket.
  */
 export function quantile(counts, bounds, fraction) {
   const total = counts.reduce((sum, count) => sum + count, 0);
   if (total === 0) return null;
-  let [place, under] = [0, 0];
-  while (under + counts[place] < fraction * total) under += counts[place++];
-  const lower = place === 0 ? 0 : bounds[place - 1];
-  return place === bounds.length ? lower : lower + ((bounds[place] - lower) * (fraction * total - under)) / counts[place];
+  let [index, under] = [0, 0];
+  while (under + counts[index] < fraction * total) under += counts[index++];
+  const lower = index === 0 ? 0 : bounds[index - 1];
+  return index === bounds.length ? lower : lower + ((bounds[index] - lower) * (fraction * total - under)) / counts[index];
 }

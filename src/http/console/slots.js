@@ -1,5 +1,5 @@
-// Slots: who owns which of the 16,384, as a map to look at and as a table to read. A group is chosen by its button; the map
-// then shows its slots against all others, so colour is never the only way to tell groups apart.
+// Slots view: the owner of each of the 16,384 slots, as a map and as a table. Selecting a group highlights its slots,
+// so colour is never the only way to distinguish groups.
 
 import { byId, el, newId, setAttribute, setText, svg } from './dom.js';
 import * as format from './format.js';
@@ -8,10 +8,10 @@ import { keyed, table } from './table.js';
 
 /** Slots in a row of the map. */
 const ROW = 256;
-/** Colours there are; groups take turns. */
+/** Number of colours. Groups cycle through them. */
 const COLOURS = 8;
 
-/** The runs of a range of slots within the rows of the map. Pure. */
+/** Splits a slot range into one run per row of the map. */
 export function runs({ first, last, group }) {
   const found = [];
   for (let from = first; from <= last;) {
@@ -22,10 +22,10 @@ export function runs({ first, last, group }) {
   return found;
 }
 
-function drawMap(ranges, chosen) {
+function drawMap(ranges, selected) {
   const rows = Math.ceil(16_384 / ROW);
   const rects = ranges.flatMap(runs).map(({ x, y, width, group }) => svg('rect', {
-    x, y, width, height: 1, class: `slot colour-${group % COLOURS}${chosen === null || chosen === group ? '' : ' other'}`,
+    x, y, width, height: 1, class: `slot colour-${group % COLOURS}${selected === null || selected === group ? '' : ' other'}`,
   }));
   return svg('svg', { viewBox: `0 0 ${ROW} ${rows}`, preserveAspectRatio: 'none', class: 'slot-map', role: 'img',
     'aria-label': 'Map of all slots by group; a table below says the same' }, ...rects);
@@ -54,24 +54,24 @@ const COLUMNS = [
 
 /** Fills the view. */
 export function startSlots() {
-  let [chosen, drawn] = [null, ''];
+  let [selected, drawn] = [null, ''];
   const map = el('div', { class: 'slot-frame' });
   const chips = el('div', { class: 'chips', role: 'group', 'aria-labelledby': newId('chips') });
   const heading = el('h2', { id: chips.getAttribute('aria-labelledby') }, 'Groups');
   const ranges = table({ caption: 'Ranges of slots', columns: COLUMNS, keyOf: ({ first }) => first });
-  const details = el('details', { ontoggle: () => update() }, el('summary', {}, 'The same as a table'), ranges.node);
+  const details = el('details', { ontoggle: () => update() }, el('summary', {}, 'Show as a table'), ranges.node);
   const buttons = keyed(chips, ({ id }) => id, () => groupButton((id) => {
-    chosen = chosen === id ? null : id;
+    selected = selected === id ? null : id;
     update();
   }));
   const update = () => {
     const { slots, groups } = state.cluster;
-    buttons(groups.filter(({ id }) => id !== 0).map((group) => ({ ...group, pressed: group.id === chosen })));
+    buttons(groups.filter(({ id }) => id !== 0).map((group) => ({ ...group, pressed: group.id === selected })));
     const leaders = new Map(groups.map(({ id, leader }) => [id, leader]));
-    const wanted = slots.filter(({ group }) => details.open && (chosen === null || group === chosen));
-    ranges.update(wanted.map((range) => ({ ...range, leader: leaders.get(range.group) ?? null })));
-    const now = JSON.stringify([slots, chosen]);
-    if (now !== drawn) map.replaceChildren(drawMap(slots, chosen));
+    const visible = slots.filter(({ group }) => details.open && (selected === null || group === selected));
+    ranges.update(visible.map((range) => ({ ...range, leader: leaders.get(range.group) ?? null })));
+    const now = JSON.stringify([slots, selected]);
+    if (now !== drawn) map.replaceChildren(drawMap(slots, selected));
     drawn = now;
   };
   listen(['cluster'], update);

@@ -1,4 +1,4 @@
-// What the page knows of the cluster, and who wants to hear of it. Views read it and never ask for it themselves.
+// The shared cluster state and its listeners. Views read this state and do not poll for it themselves.
 
 import { get } from './api.js';
 import { changes } from './changes.js';
@@ -9,12 +9,12 @@ const CLUSTER_EVERY_MS = 1500;
 const GROUPS_EVERY_MS = 2000;
 const CHARTS_EVERY_MS = 5000;
 const OPERATIONS_EVERY_MS = 2000;
-/** Changes remembered. */
+/** Maximum number of events in the history. */
 const HISTORY_MAX = 50;
 
 /**
- * Empty until the first answer. `rebalance` is what moves by itself, `problem` why the last look failed, `since` when that
- * began, ms.
+ * Empty until the first response. `rebalance` is the automatic rebalancing plan, `problem` is why the last poll failed,
+ * and `since` is when polls began to fail, in ms.
  */
 export const state = {
   self: null, cluster: null, groups: [], operations: [], rebalance: null, problem: null, since: null, history: [],
@@ -22,84 +22,84 @@ export const state = {
 };
 
 const listeners = new Map();
-let silent = false;
+let unreachable = false;
 
 /** Calls `listener()` whenever one of these changes: `cluster`, `groups`, `operations`, `charts`, `health`, `history`. */
 export function listen(names, listener) {
   for (const name of names) listeners.set(name, [...(listeners.get(name) ?? []), listener]);
 }
 
-function tell(name) {
+function notify(name) {
   for (const listener of listeners.get(name) ?? []) listener();
 }
 
-/** Writes down what happened, newest first; it is read out too. */
-export function remember(sentences) {
+/** Adds events to the history, newest first. They are also announced to screen readers. */
+export function recordEvents(sentences) {
   if (sentences.length === 0) return;
   const atMs = Date.now();
   state.history = [...sentences.map((text) => ({ atMs, text })), ...state.history].slice(0, HISTORY_MAX);
-  tell('history');
+  notify('history');
 }
 
-async function askCluster() {
+async function pollCluster() {
   try {
     state.self ??= (await get('/v1/cluster/groups/0?local=true')).seen_by;
     const now = await get('/v1/cluster?timeout=6s');
-    remember(state.cluster ? changes(state.cluster, now) : []);
+    recordEvents(state.cluster ? changes(state.cluster, now) : []);
     state.cluster = now;
     healthy();
   } catch (problem) {
     failed(problem);
     throw problem;
   }
-  tell('cluster');
+  notify('cluster');
 }
 
 function healthy() {
-  answered();
+  markReachable();
   Object.assign(state, { problem: null, since: null });
-  tell('health');
+  notify('health');
 }
 
 function failed(problem) {
-  if (problem.status !== 0) answered();
-  else if (!silent) remember(['This node does not answer.']);
-  silent = problem.status === 0;
+  if (problem.status !== 0) markReachable();
+  else if (!unreachable) recordEvents(['This node is unreachable.']);
+  unreachable = problem.status === 0;
   Object.assign(state, { problem, since: state.since ?? Date.now() });
-  tell('health');
+  notify('health');
 }
 
-// Be it that it is still starting.
-function answered() {
-  if (silent) remember(['This node answers again.']);
-  silent = false;
+// Any response counts, even an error from a node that is still starting.
+function markReachable() {
+  if (unreachable) recordEvents(['This node is reachable again.']);
+  unreachable = false;
 }
 
-async function askGroups() {
+async function pollGroups() {
   state.groups = (await get('/v1/cluster/groups?timeout=6s')).groups;
-  tell('groups');
+  notify('groups');
 }
 
-async function askCharts() {
+async function pollCharts() {
   state.recorder.read(await get('/v1/cluster/history?timeout=6s'));
-  tell('charts');
+  notify('charts');
 }
 
-async function askOperations() {
-  const asked = [get('/v1/operations?timeout=6s'), get('/v1/cluster/rebalance?timeout=6s')];
-  const [{ operations }, rebalance] = await Promise.all(asked);
+async function pollOperations() {
+  const requests = [get('/v1/operations?timeout=6s'), get('/v1/cluster/rebalance?timeout=6s')];
+  const [{ operations }, rebalance] = await Promise.all(requests);
   Object.assign(state, { operations, rebalance });
-  tell('operations');
+  notify('operations');
 }
 
 const polls = {
-  cluster: new Poll(askCluster, CLUSTER_EVERY_MS),
-  groups: new Poll(askGroups, GROUPS_EVERY_MS),
-  charts: new Poll(askCharts, CHARTS_EVERY_MS),
-  operations: new Poll(askOperations, OPERATIONS_EVERY_MS),
+  cluster: new Poll(pollCluster, CLUSTER_EVERY_MS),
+  groups: new Poll(pollGroups, GROUPS_EVERY_MS),
+  charts: new Poll(pollCharts, CHARTS_EVERY_MS),
+  operations: new Poll(pollOperations, OPERATIONS_EVERY_MS),
 };
 
-/** Looks at everything now: at the start, after a change, and with a new token. */
+/** Polls everything now: at startup, after a change, and after a new token is entered. */
 export function refresh() {
   for (const poll of Object.values(polls)) poll.now();
 }

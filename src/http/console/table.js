@@ -1,45 +1,45 @@
-// Tables that change in place: a row stays the same element as long as its item is there, so focus, selection and a
-// screen reader's place survive every poll.
+// Tables that update in place. A row keeps its DOM element while its item exists, so focus, selection and screen reader
+// position survive every poll.
 
 import { el, setText } from './dom.js';
 
 /**
- * Keeps a container's children in step with items. `make(item)` gives `{ node, update(item) }`.
- * Returns `update(items)`; `keyOf` tells which item is which.
+ * Keeps a container's children in sync with a list of items. `make(item)` returns `{ node, update(item) }`, and `keyOf`
+ * identifies an item. Returns `update(items)`.
  */
 export function keyed(container, keyOf, make) {
   let known = new Map();
   return (items) => {
     const next = new Map();
     for (const item of items) {
-      const part = known.get(keyOf(item)) ?? make(item);
-      part.update(item);
-      next.set(keyOf(item), part);
+      const view = known.get(keyOf(item)) ?? make(item);
+      view.update(item);
+      next.set(keyOf(item), view);
     }
-    for (const [key, part] of known) if (!next.has(key)) leave(part.node, container);
-    [...next.values()].forEach(({ node }, place) => {
-      if (container.children[place] !== node) container.insertBefore(node, container.children[place] ?? null);
+    for (const [key, view] of known) if (!next.has(key)) removeRow(view.node, container);
+    [...next.values()].forEach(({ node }, index) => {
+      if (container.children[index] !== node) container.insertBefore(node, container.children[index] ?? null);
     });
     known = next;
   };
 }
 
-// Whoever was on it stays in the view.
-function leave(node, container) {
+// If the removed row had the focus, move the focus to the view's heading.
+function removeRow(node, container) {
   const focused = node.contains(document.activeElement);
   node.remove();
   if (focused) container.closest('section')?.querySelector('h1')?.focus();
 }
 
-/** A part whose text is computed from its item. */
-export function textPart(text, attributes = {}, tag = 'span') {
+/** An element whose text is computed from its item. */
+export function textView(text, attributes = {}, tag = 'span') {
   const node = el(tag, attributes);
   return { node, update: (item) => setText(node, text(item)) };
 }
 
 /**
- * A table: `columns` are `{ title, text(item) }` or `{ title, make(item) }`, with `number` for figures and `header` for the
- * cell that names the row. It scrolls by itself where the page is narrow, and can be reached by keyboard for that.
+ * Creates a table. `columns` are `{ title, text(item) }` or `{ title, make(item) }`; `number` marks a numeric column
+ * and `header` the row header. On narrow pages the table scrolls horizontally, and is focusable for keyboard scrolling.
  */
 export function table({ caption, columns, keyOf, empty = 'Nothing to show.' }) {
   const heads = columns.map(({ title, number }) => el('th', { scope: 'col', class: number && 'number' }, title));
@@ -57,10 +57,10 @@ export function table({ caption, columns, keyOf, empty = 'Nothing to show.' }) {
 }
 
 function row(columns, item) {
-  const parts = columns.map(({ text, make }) => (make ? make(item) : textPart(text)));
-  const cells = columns.map(({ header, number }, place) => {
+  const views = columns.map(({ text, make }) => (make ? make(item) : textView(text)));
+  const cells = columns.map(({ header, number }, index) => {
     const attributes = { class: number && 'number', scope: header && 'row' };
-    return el(header ? 'th' : 'td', attributes, parts[place].node);
+    return el(header ? 'th' : 'td', attributes, views[index].node);
   });
-  return { node: el('tr', {}, ...cells), update: (now) => parts.forEach((part) => part.update(now)) };
+  return { node: el('tr', {}, ...cells), update: (now) => views.forEach((view) => view.update(now)) };
 }

@@ -1,13 +1,13 @@
-// Light, dark, or as the system has it; kept in this browser.
+// The colour theme (light, dark or system), saved in localStorage.
 
 import { byId, setAttribute, setText } from './dom.js';
 
-const PLACE = 'quorate.theme';
+const STORAGE_KEY = 'quorate.theme';
 const NAMES = { system: 'System', light: 'Light', dark: 'Dark' };
 
-function kept() {
+function storedTheme() {
   try {
-    return localStorage.getItem(PLACE) ?? 'system';
+    return localStorage.getItem(STORAGE_KEY) ?? 'system';
   } catch {
     return 'system';
   }
@@ -18,18 +18,18 @@ function show(theme) {
   setText(byId('theme'), `Theme: ${NAMES[theme]}`);
 }
 
-/** Shows the theme that was kept, and lets the button go on to the next. */
+/** Applies the saved theme and makes the button cycle through the themes. */
 export function startTheme() {
-  let theme = kept() in NAMES ? kept() : 'system';
+  let theme = storedTheme() in NAMES ? storedTheme() : 'system';
   show(theme);
   byId('theme').addEventListener('click', () => {
     const order = Object.keys(NAMES);
     theme = order[(order.indexOf(theme) + 1) % order.length];
     show(theme);
     try {
-      localStorage.setItem(PLACE, theme);
+      localStorage.setItem(STORAGE_KEY, theme);
     } catch {
-      // Then it holds for this page.
+      // Storage is unavailable, so the theme lasts only until the page is reloaded.
     }
   });
 }

@@ -1,39 +1,39 @@
 // The bearer token: kept for this tab only (sessionStorage), never in a URL, never shown again.
 
-const PLACE = 'quorate.token';
+const STORAGE_KEY = 'quorate.token';
 let token = read();
-let turn = 0;
+let generation = 0;
 
 function read() {
   try {
-    return sessionStorage.getItem(PLACE) ?? '';
+    return sessionStorage.getItem(STORAGE_KEY) ?? '';
   } catch {
-    return ''; // Storage may be forbidden; then it lives as long as the page.
+    return ''; // Storage may be blocked; the token then lasts until the page is reloaded.
   }
 }
 
-/** The header that proves who asks, if there is a token. */
+/** The Authorization header, if a token is set. */
 export function authorization() {
   return token === '' ? {} : { Authorization: `Bearer ${token}` };
 }
 
-/** Whether there is one. */
+/** Whether a token is set. */
 export function hasToken() {
   return token !== '';
 }
 
-/** Another number for each token there was, to tell whether a refusal is news. */
-export function tokenTurn() {
-  return turn;
+/** A counter that increases with each token change. Identifies the token that a rejection refers to. */
+export function tokenGeneration() {
+  return generation;
 }
 
-/** Takes a token over; an empty one forgets it. */
+/** Sets the token. An empty string clears it. */
 export function setToken(text) {
   token = text.trim();
-  turn += 1;
+  generation += 1;
   try {
-    if (token === '') sessionStorage.removeItem(PLACE);
-    else sessionStorage.setItem(PLACE, token);
+    if (token === '') sessionStorage.removeItem(STORAGE_KEY);
+    else sessionStorage.setItem(STORAGE_KEY, token);
   } catch {
     // As above.
   }

@@ -5,11 +5,10 @@ use axum::http::{HeaderMap, header};
 use bytes::Bytes;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::Body as _;
+use quorate_common::content_type;
+use quorate_common::error::{Error, ErrorKind, Result};
 use serde::Deserialize;
 use tokio::time::{Instant, timeout_at};
-
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::content_type;
 
 /// Maximum number of characters of a serde error to quote in a response.
 const DETAIL_CHARS_MAX: usize = 200;
@@ -45,7 +44,8 @@ pub(crate) fn object<'a, T: Deserialize<'a>>(text: &'a [u8]) -> Result<T> {
     if text.trim_ascii_start().first() != Some(&b'{') {
         return Err(bad_request("expected a JSON object"));
     }
-    serde_json::from_slice(text).map_err(|error| bad_request(format!("bad JSON: {}", truncated_message(&error))))
+    serde_json::from_slice(text)
+        .map_err(|error| bad_request(format!("bad JSON: {}", truncated_message(&error))))
 }
 
 /// Rejects content types other than JSON. A missing type and the default type of `curl -d` count as JSON.
@@ -56,7 +56,10 @@ fn expect_json(headers: &HeaderMap) -> Result<()> {
     match essence {
         "application/json" | "text/json" | "application/x-www-form-urlencoded" => Ok(()),
         other if other.ends_with("+json") => Ok(()),
-        _ => Err(Error::not_applied(ErrorKind::MediaType, "unsupported content type: expected application/json")),
+        _ => Err(Error::not_applied(
+            ErrorKind::MediaType,
+            "unsupported content type: expected application/json",
+        )),
     }
 }
 

@@ -40,9 +40,8 @@ impl<'a> CollectionView<'a> {
 impl Serialize for CollectionView<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self.collection {
-            Collection::Hash(hash) => {
-                serializer.collect_map(hash.iter().map(|(field, value)| (self.string(field), self.string(value))))
-            }
+            Collection::Hash(hash) => serializer
+                .collect_map(hash.iter().map(|(field, value)| (self.string(field), self.string(value)))),
             Collection::List(list) => serializer.collect_seq(list.iter().map(|element| self.string(element))),
             Collection::Set(set) => serializer.collect_seq(set.iter().map(|(member, _)| self.string(member))),
             Collection::SortedSet(set) => {

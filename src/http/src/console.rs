@@ -5,15 +5,15 @@
 //! origin, forbids framing, and prevents text from being parsed as markup (`require-trusted-types-for`), so a
 //! key or zone name cannot inject code.
 
-use crate::problem::ApiResult;
 use axum::Router;
 use axum::extract::Path;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::IntoResponse;
 use axum::routing::get;
-
-use crate::response::ascii;
 use quorate_common::error::{Error, ErrorKind};
+
+use crate::problem::ApiResult;
+use crate::response::ascii;
 
 /// The console's Content Security Policy.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
@@ -44,9 +44,9 @@ macro_rules! files {
 
 /// Every file of the page, with its name and its bytes.
 const FILES: &[(&str, &[u8])] = files! {
-    "index.html" "icon.svg" "base.css" "parts.css"
+    "index.html" "icon.svg" "base.css" "components.css"
     "app.js" "route.js" "state.js" "poll.js" "api.js" "token.js" "theme.js"
-    "dom.js" "table.js" "dialog.js" "confirm.js" "ask_token.js" "problem.js" "banner.js" "pill.js"
+    "dom.js" "table.js" "dialog.js" "confirm.js" "token_dialog.js" "problem.js" "banner.js" "pill.js"
     "format.js" "value.js" "fields.js" "changes.js" "samples.js" "chart.js" "live.js"
     "overview.js" "nodes.js" "groups.js" "actions.js" "slots.js" "namespaces.js" "keys.js" "entry.js" "operations.js"
 };

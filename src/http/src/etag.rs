@@ -1,9 +1,8 @@
 //! Key versions as strong ETags, and conditional requests (RFC 9110 sections 8.8.3 and 13).
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
-use quorate_state::command::Condition;
-
 use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_state::command::Condition;
 
 /// A version that never matches, because versions start at 1.
 const NO_VERSION: u64 = 0;

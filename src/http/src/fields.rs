@@ -3,14 +3,16 @@
 //! All share one set of fields. Each operation lists the fields it accepts and rejects all others, so that
 //! typos are reported.
 
-use quorate_state::command::{Append, Command, Condition, Content, Delete, Expiry, Incr, Persist, Set, Tags, Touch};
 use quorate_base::key::Key;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_state::command::{
+    Append, Command, Condition, Content, Delete, Expiry, Incr, Persist, Set, Tags, Touch,
+};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
 use crate::value::HttpValue;
 use crate::{body, ttl};
-use quorate_common::error::{Error, ErrorKind, Result};
 
 /// All fields of a write request. Fields that accept `null` or arbitrary JSON are kept raw. The others reject
 /// `null`, which is ambiguous: it could mean the default, "none", or an unset variable in the client.
@@ -52,7 +54,9 @@ fn raw_json<'de, D: Deserializer<'de>>(field: D) -> Result<Option<&'de RawValue>
 }
 
 /// Deserialises an optional field that must not be `null`.
-pub(crate) fn non_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(field: D) -> Result<Option<T>, D::Error> {
+pub(crate) fn non_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    field: D,
+) -> Result<Option<T>, D::Error> {
     T::deserialize(field).map(Some)
 }
 
@@ -84,7 +88,10 @@ impl<'a> OperationFields<'a> {
         let HttpValue { bytes, content } = self.value()?.check_size(value_bytes_max)?;
         let tags = Tags::of(self.tags.iter().flatten())
             .map_err(|error| Error::not_applied(ErrorKind::InvalidValue, error.to_string()))?;
-        Ok(WriteOperation::Set(HttpValue { bytes, content: content.tagged(tags) }, ttl::from_json(self.ttl_ms)?))
+        Ok(WriteOperation::Set(
+            HttpValue { bytes, content: content.tagged(tags) },
+            ttl::from_json(self.ttl_ms)?,
+        ))
     }
 
     /// Returns the negative-caching TTL in milliseconds if the body of a `PUT` marks the key as absent at the
@@ -131,8 +138,12 @@ impl<'a> OperationFields<'a> {
         self.allow_only(&[&["op"], own, others].concat())?;
         match op {
             "set" => self.set(value_bytes_max),
-            "incr" => Ok(WriteOperation::Incr(integer("by", self.by)?.unwrap_or(1), integer("init", self.init)?)),
-            "append" => Ok(WriteOperation::Append(self.suffix()?.check_size(value_bytes_max)?, value_bytes_max)),
+            "incr" => {
+                Ok(WriteOperation::Incr(integer("by", self.by)?.unwrap_or(1), integer("init", self.init)?))
+            }
+            "append" => {
+                Ok(WriteOperation::Append(self.suffix()?.check_size(value_bytes_max)?, value_bytes_max))
+            }
             "touch" => ttl::required(self.ttl_ms).map(WriteOperation::Touch),
             "persist" => Ok(WriteOperation::Persist),
             _ => Ok(WriteOperation::Delete),
@@ -152,7 +163,10 @@ impl<'a> OperationFields<'a> {
         let value = self.value()?;
         match value.content {
             Content::Text | Content::Octets => Ok(value),
-            _ => Err(Error::not_applied(ErrorKind::InvalidValue, "append requires a string value or value_b64")),
+            _ => Err(Error::not_applied(
+                ErrorKind::InvalidValue,
+                "append requires a string value or value_b64",
+            )),
         }
     }
 
@@ -237,7 +251,10 @@ mod tests {
     #[test]
     fn put_has_a_value_and_an_optional_ttl() {
         assert_eq!(put(r#"{"value":"x"}"#), Ok(WriteOperation::Set(text("x"), Expiry::Default)));
-        assert_eq!(put(r#"{"value":"x","ttl_ms":5}"#), Ok(WriteOperation::Set(text("x"), Expiry::JitteredMs(5))));
+        assert_eq!(
+            put(r#"{"value":"x","ttl_ms":5}"#),
+            Ok(WriteOperation::Set(text("x"), Expiry::JitteredMs(5)))
+        );
         let null = HttpValue { bytes: Bytes::from_static(b"null"), content: Content::Json };
         assert_eq!(put(r#"{"value":null,"ttl_ms":null}"#), Ok(WriteOperation::Set(null, Expiry::Never)));
     }

@@ -2,11 +2,10 @@
 //! (draft-ietf-httpapi-idempotency-key-header).
 
 use axum::http::{HeaderMap, HeaderName};
-
-use quorate_net::auth::Caller;
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::limits::IDEMPOTENCY_KEY_BYTES_MAX;
+use quorate_net::auth::Caller;
 use quorate_node::IdempotencyKey;
+use quorate_node::limits::IDEMPOTENCY_KEY_BYTES_MAX;
 
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
@@ -16,7 +15,9 @@ pub(crate) fn parse_key(headers: &HeaderMap, caller: &Caller) -> Result<Option<I
     let name = value.as_bytes();
     let name = name.strip_prefix(b"\"").and_then(|name| name.strip_suffix(b"\"")).unwrap_or(name);
     if name.len() > IDEMPOTENCY_KEY_BYTES_MAX {
-        return Err(bad_request(format!("Idempotency-Key is too long: the limit is {IDEMPOTENCY_KEY_BYTES_MAX} bytes")));
+        return Err(bad_request(format!(
+            "Idempotency-Key is too long: the limit is {IDEMPOTENCY_KEY_BYTES_MAX} bytes"
+        )));
     }
     Ok((!name.is_empty()).then(|| IdempotencyKey { caller: caller.name().to_owned(), name: name.to_vec() }))
 }
@@ -24,7 +25,9 @@ pub(crate) fn parse_key(headers: &HeaderMap, caller: &Caller) -> Result<Option<I
 /// Rejects `Idempotency-Key`, for endpoints that cannot deduplicate requests.
 pub(crate) fn reject_if_present(headers: &HeaderMap) -> Result<()> {
     if headers.contains_key(IDEMPOTENCY_KEY) {
-        return Err(bad_request("Idempotency-Key is only supported for single-key writes and /v1/txn".into()));
+        return Err(bad_request(
+            "Idempotency-Key is only supported for single-key writes and /v1/txn".into(),
+        ));
     }
     Ok(())
 }

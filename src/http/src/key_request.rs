@@ -1,25 +1,24 @@
 //! Single-key requests: the parsing, authorisation and execution steps shared by all key handlers.
 
-use crate::problem::ApiResult;
 use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use quorate_state::command::{Command, Condition, Delete};
 use quorate_base::key::Key;
+use quorate_common::config::consistency::Consistency;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_net::auth::{Caller, Verb};
+use quorate_node::{Fence, FillLease, FillToken, IdempotencyKey, LoadedKey, Node, Read, ReadOk};
+use quorate_state::command::{Command, Condition, Delete};
 use quorate_state::map::ValuePart;
 use tokio::time::Instant;
 
-use crate::response;
-use crate::response::{NamespacedKey, ResponseMeta};
 use crate::fields::WriteOperation;
-use crate::query::Query;
-use crate::{AppState, etag, idempotency, path};
-use crate::handlers::{read_through, locks};
+use crate::handlers::{locks, read_through};
 use crate::middleware::auth;
-use quorate_net::auth::{Caller, Verb};
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::config::consistency::Consistency;
-use quorate_node::{Fence, FillToken, FillLease, LoadedKey, Node, Read, ReadOk, IdempotencyKey};
+use crate::problem::ApiResult;
+use crate::query::Query;
+use crate::response::{NamespacedKey, ResponseMeta};
+use crate::{AppState, etag, idempotency, path, response};
 
 /// The header that requests a redirect to the leader instead of forwarding.
 const ROUTE: HeaderName = HeaderName::from_static("x-quorate-route");
@@ -64,7 +63,8 @@ impl KeyRequest {
         caller.check_key(auth::verb(&parts.method), &target.key)?;
         let fence = locks::fence(&parts.headers, target.key.namespace())?;
         fence.iter().try_for_each(|fence| caller.check_key(Verb::Read, &fence.lock))?;
-        let (fill, idempotency_key) = (read_through::token(&parts.headers)?, idempotency::parse_key(&parts.headers, &caller)?);
+        let (fill, idempotency_key) =
+            (read_through::token(&parts.headers)?, idempotency::parse_key(&parts.headers, &caller)?);
         Ok(Self { target, query, deadline, caller, fence, fill, idempotency_key })
     }
 
@@ -92,7 +92,9 @@ impl KeyRequest {
         self.caller.check_command(&command)?;
         let result = match (&self.fence, self.fill, &self.idempotency_key, &command) {
             (None, None, None, _) => app.node.write(command.clone(), self.deadline).await?,
-            (None, None, Some(name), _) => app.node.write_idempotent(command.clone(), name, self.deadline).await?,
+            (None, None, Some(name), _) => {
+                app.node.write_idempotent(command.clone(), name, self.deadline).await?
+            }
             (Some(fence), None, None, _) => {
                 app.node.write_fenced(vec![command.clone()], fence, self.deadline).await?
             }
@@ -100,7 +102,9 @@ impl KeyRequest {
                 app.node.write_filled(set.clone(), token, self.deadline).await?
             }
             (_, Some(_), ..) => {
-                return Err(bad_request("X-Quorate-Fill is only allowed on a PUT without other conditions").into());
+                return Err(
+                    bad_request("X-Quorate-Fill is only allowed on a PUT without other conditions").into()
+                );
             }
             _ => return Err(bad_request("X-Quorate-Fence and Idempotency-Key are mutually exclusive").into()),
         };
@@ -114,7 +118,9 @@ impl KeyRequest {
     /// Deletes the key and records for `ttl_ms` that it is absent at the origin (negative caching).
     pub(crate) async fn write_absent(self, app: &AppState, ttl_ms: u64, condition: Condition) -> ApiResult {
         if self.fence.is_some() || self.idempotency_key.is_some() || condition != Condition::None {
-            return Err(bad_request("marking a key as absent allows no condition other than X-Quorate-Fill").into());
+            return Err(
+                bad_request("marking a key as absent allows no condition other than X-Quorate-Fill").into()
+            );
         }
         let command = Command::Delete(Delete { key: self.target.key.clone(), condition });
         self.caller.check_command(&command)?;
@@ -132,7 +138,8 @@ pub(crate) async fn read_key(app: &AppState, parts: &Parts) -> Result<ReadOutcom
     if let Some(redirect) = request.redirect(&app.node, parts)? {
         return Ok(ReadOutcome::Response(redirect));
     }
-    let mut read = Read { key: request.target.key.clone(), consistency, max_staleness, part: ValuePart::Full };
+    let mut read =
+        Read { key: request.target.key.clone(), consistency, max_staleness, part: ValuePart::Full };
     let fill_request = read_through::parse_options(&request.query)?;
     let mut loaded = LoadedKey::Unchanged;
     if fill_request.is_none() && app.node.has_loader(request.target.key.namespace()) {

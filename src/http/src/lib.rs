@@ -5,46 +5,48 @@
 //! panics, and bodies, headers and connections have named limits. A request that is rejected here never
 //! reached the node, so its outcome is `not_applied`.
 
-mod handlers;
-mod response;
+#![forbid(unsafe_code)]
+
 mod body;
-mod key_request;
+mod collections;
 mod console;
 mod duration;
 mod etag;
 mod fields;
-mod listener;
+mod handlers;
 mod idempotency;
+mod key_request;
+pub mod limits;
+mod listener;
+mod middleware;
 mod openapi;
-mod collections;
 mod path;
 mod problem;
 mod query;
+mod response;
 mod routes;
 #[cfg(feature = "simulation")]
 mod simulation;
-mod middleware;
 mod ttl;
 mod value;
 
-use crate::problem::ApiError;
 use std::sync::Arc;
 
 use axum::Router;
 use axum::middleware::from_fn_with_state;
 use axum::routing::{delete, get, post, put};
-
-pub use response::{entry_json, write_exported};
-pub use middleware::auth::{ENDPOINTS, Endpoint, RouteAccess};
 pub use listener::{serve, serve_with_grace_period};
+pub use middleware::auth::{ENDPOINTS, Endpoint, RouteAccess};
 pub use openapi::openapi;
+use quorate_common::error::{Error, ErrorKind};
+use quorate_node::{Node, Starting};
+pub use response::{entry_json, write_exported};
+use routes::Routes;
 pub use value::json_value;
 
 #[cfg(feature = "simulation")]
 pub use self::simulation::NodeInProcess;
-use quorate_common::error::{Error, ErrorKind};
-use quorate_node::{Node, Starting};
-use routes::Routes;
+use crate::problem::ApiError;
 
 /// Handler state while the node is starting.
 #[derive(Debug, Clone)]
@@ -67,7 +69,7 @@ impl AppState {
 
     /// Returns the maximum request body size, in bytes.
     fn body_bytes_max(&self) -> usize {
-        quorate_common::limits::body_bytes_max(self.value_bytes_max())
+        crate::limits::body_bytes_max(self.value_bytes_max())
     }
 }
 
@@ -83,7 +85,9 @@ fn router(app: AppState) -> Router {
 }
 
 fn routes() -> Router<AppState> {
-    let entry = || get(handlers::kv::get).put(handlers::kv::put).patch(handlers::kv::patch).delete(handlers::kv::delete);
+    let entry = || {
+        get(handlers::kv::get).put(handlers::kv::put).patch(handlers::kv::patch).delete(handlers::kv::delete)
+    };
     let bytes = || get(handlers::raw::get).put(handlers::raw::put).delete(handlers::kv::delete);
     Routes::default()
         .route("/v1/kv/{ns}", get(handlers::kv::scan))
@@ -95,9 +99,15 @@ fn routes() -> Router<AppState> {
         .route("/v1/mirror/{ns}", get(handlers::mirror::show).post(handlers::mirror::merge))
         .route("/v1/mirror/{ns}/states", post(handlers::mirror::states))
         .route("/v1/backup", post(handlers::backup::backup))
-        .route("/v1/backup/schedule", get(handlers::backup::show).put(handlers::backup::set).delete(handlers::backup::delete))
+        .route(
+            "/v1/backup/schedule",
+            get(handlers::backup::show).put(handlers::backup::set).delete(handlers::backup::delete),
+        )
         .route("/v1/import/{ns}", post(handlers::backup::import))
-        .route("/v1/locks/{ns}/{name}", get(handlers::locks::get).put(handlers::locks::put).delete(handlers::locks::delete))
+        .route(
+            "/v1/locks/{ns}/{name}",
+            get(handlers::locks::get).put(handlers::locks::put).delete(handlers::locks::delete),
+        )
         .route("/v1/invalidate", post(handlers::invalidate::post))
         .route("/v1/batch", post(handlers::batch::batch))
         .route("/v1/txn", post(handlers::txn::txn))
@@ -105,18 +115,32 @@ fn routes() -> Router<AppState> {
         .route("/v1/redis/pipeline", post(handlers::redis::pipeline))
         .route("/v1/redis/multi-exec", post(handlers::redis::transaction))
         .route("/v1/namespaces", get(handlers::namespaces::list))
-        .route("/v1/namespaces/{ns}", get(handlers::namespaces::show).put(handlers::namespaces::put).delete(handlers::namespaces::delete))
+        .route(
+            "/v1/namespaces/{ns}",
+            get(handlers::namespaces::show)
+                .put(handlers::namespaces::put)
+                .delete(handlers::namespaces::delete),
+        )
         .route("/v1/tokens", get(handlers::tokens::list).post(handlers::tokens::create))
         .route("/v1/tokens/{id}", get(handlers::tokens::show).delete(handlers::tokens::delete))
         .route("/v1/cluster", get(handlers::cluster::show))
         .route("/v1/cluster/init", post(handlers::cluster::init))
         .route("/v1/cluster/history", get(handlers::cluster::history))
         .route("/v1/cluster/members", get(handlers::cluster::members).post(handlers::cluster::add_member))
-        .route("/v1/cluster/members/{node}", put(handlers::cluster::drain_member).delete(handlers::cluster::remove_member))
-        .route("/v1/cluster/rebalance", get(handlers::cluster::rebalancing).put(handlers::cluster::pause_rebalancing))
+        .route(
+            "/v1/cluster/members/{node}",
+            put(handlers::cluster::drain_member).delete(handlers::cluster::remove_member),
+        )
+        .route(
+            "/v1/cluster/rebalance",
+            get(handlers::cluster::rebalancing).put(handlers::cluster::pause_rebalancing),
+        )
         .route("/v1/cluster/slots", post(handlers::groups::move_slots))
         .route("/v1/cluster/groups", get(handlers::groups::list).post(handlers::groups::add_groups))
-        .route("/v1/cluster/groups/{group}", get(handlers::groups::show).delete(handlers::groups::remove_group))
+        .route(
+            "/v1/cluster/groups/{group}",
+            get(handlers::groups::show).delete(handlers::groups::remove_group),
+        )
         .route("/v1/cluster/groups/{group}/voters", post(handlers::groups::add_voter))
         .route("/v1/cluster/groups/{group}/voters/{node}", delete(handlers::groups::remove_voter))
         .route("/v1/cluster/groups/{group}/learners", post(handlers::groups::add_learner))
@@ -154,8 +178,6 @@ async fn unknown_path() -> ApiError {
 }
 
 async fn unknown_method() -> ApiError {
-    Error::not_applied(
-        ErrorKind::MethodNotAllowed,
-        "method not allowed for this path; see the Allow header",
-    ).into()
+    Error::not_applied(ErrorKind::MethodNotAllowed, "method not allowed for this path; see the Allow header")
+        .into()
 }

@@ -17,23 +17,23 @@ use hyper::body::{Body as _, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use quorate_common::client_memory::ClientAccount;
+use quorate_net::listener::{accept, close, finish};
+use quorate_net::tls::{ClientAcceptor, ClientListener, HTTP_PLAINTEXT_ERROR, Port, Stream};
+use quorate_node::Starting;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::middleware::csrf::AllowedHosts;
-use crate::middleware::auth::RemoteAddr;
-use crate::middleware::linger::Linger;
-use crate::middleware::client_memory::{ChargedStream, charge_request, charge_response};
 use crate::handlers::metrics::HttpMetrics;
+use crate::limits::{HTTP_CONNECTIONS_MAX, HTTP_HEAD_BYTES_MAX, HTTP_HEAD_TIMEOUT, HTTP_STOP_TIMEOUT};
 use crate::middleware::InstrumentedRouter;
+use crate::middleware::auth::RemoteAddr;
+use crate::middleware::client_memory::{ChargedStream, charge_request, charge_response};
+use crate::middleware::csrf::AllowedHosts;
+use crate::middleware::linger::Linger;
 use crate::{AppState, StartupState, router, startup_router};
-use quorate_net::listener::{accept, close, finish};
-use quorate_common::client_memory::ClientAccount;
-use quorate_common::limits::{HTTP_CONNECTIONS_MAX, HTTP_HEAD_BYTES_MAX, HTTP_HEAD_TIMEOUT, HTTP_STOP_TIMEOUT};
-use quorate_node::Starting;
-use quorate_net::tls::{ClientListener, ClientAcceptor, HTTP_PLAINTEXT_ERROR, Port, Stream};
 
 /// The name of this protocol in the log.
 const PROTOCOL: &str = "http";
@@ -51,7 +51,8 @@ impl ServedRoutes {
     fn new(starting: Starting) -> Self {
         let metrics = Arc::<HttpMetrics>::default();
         let router = startup_router(StartupState { starting: starting.clone() });
-        let during_startup = InstrumentedRouter { router, metrics: metrics.clone(), node: None, allowed_hosts: None };
+        let during_startup =
+            InstrumentedRouter { router, metrics: metrics.clone(), node: None, allowed_hosts: None };
         Self { starting, during_startup, started: OnceLock::new(), metrics }
     }
 
@@ -201,8 +202,9 @@ async fn handle_request(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use quorate_net::listener::testing::responses_at_shutdown;
+
+    use super::*;
 
     #[tokio::test]
     async fn requests_received_before_shutdown_get_a_response() {

@@ -22,7 +22,10 @@ const PREFIXES: [&str; 2] = ["/v1/kv/", "/v1/raw/"];
 pub(crate) fn parse(path: &str) -> Result<DataPath> {
     let rest = PREFIXES.iter().find_map(|view| path.strip_prefix(view));
     let Some((namespace, key)) = rest.and_then(|rest| rest.split_once('/')) else {
-        return Err(Error::not_applied(ErrorKind::NotFound, "expected a path of the form /v1/kv/{namespace}/{key}"));
+        return Err(Error::not_applied(
+            ErrorKind::NotFound,
+            "expected a path of the form /v1/kv/{namespace}/{key}",
+        ));
     };
     let namespace = namespace_of(namespace)?;
     let key = decode(key).ok_or_else(|| {
@@ -34,11 +37,9 @@ pub(crate) fn parse(path: &str) -> Result<DataPath> {
 /// Returns the namespace of a `/v1/kv/{ns}` path.
 pub(crate) fn parse_namespace(path: &str) -> Result<String> {
     let name = path.strip_prefix(PREFIXES[0]).filter(|name| !name.contains('/'));
-    namespace_of(
-        name.ok_or_else(|| {
-            Error::not_applied(ErrorKind::NotFound, "expected a path of the form /v1/kv/{namespace}")
-        })?,
-    )
+    namespace_of(name.ok_or_else(|| {
+        Error::not_applied(ErrorKind::NotFound, "expected a path of the form /v1/kv/{namespace}")
+    })?)
 }
 
 fn namespace_of(text: &str) -> Result<String> {

@@ -5,12 +5,12 @@ use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use quorate_base::{GroupId, NodeId};
+use quorate_common::error::{Error, ErrorKind};
+use quorate_util::outcome::Outcome;
 use serde::Serialize;
 
 use crate::etag;
 use crate::middleware::request_id::RequestId;
-use quorate_common::error::{Error, ErrorKind};
-use quorate_util::outcome::Outcome;
 
 /// The prefix of every problem's `type` URI.
 const TYPE_PREFIX: &str = "https://quorate.dev/problems/";
@@ -95,9 +95,7 @@ pub(crate) const fn describe(kind: ErrorKind) -> (StatusCode, &'static str, &'st
         ErrorKind::UnknownToken => (S::NOT_FOUND, "unknown-token", "No such token"),
         ErrorKind::Unauthenticated => (S::UNAUTHORIZED, "unauthenticated", "Authentication required"),
         ErrorKind::Forbidden => (S::FORBIDDEN, "forbidden", "Permission denied"),
-        ErrorKind::Misdirected => {
-            (S::MISDIRECTED_REQUEST, "misdirected", "Hostname not allowed")
-        }
+        ErrorKind::Misdirected => (S::MISDIRECTED_REQUEST, "misdirected", "Hostname not allowed"),
         ErrorKind::RateLimited => (S::TOO_MANY_REQUESTS, "rate-limited", "Too many requests"),
         ErrorKind::NotFound => (S::NOT_FOUND, "not-found", "Unknown path"),
         ErrorKind::MethodNotAllowed => (S::METHOD_NOT_ALLOWED, "method-not-allowed", "Method not allowed"),
@@ -107,9 +105,7 @@ pub(crate) const fn describe(kind: ErrorKind) -> (StatusCode, &'static str, &'st
         ErrorKind::OperationRunning => (S::CONFLICT, "operation-running", "Another operation is in progress"),
         ErrorKind::Conflict => (S::CONFLICT, "conflict", "Conflict with the cluster's current state"),
         ErrorKind::Locked => (S::LOCKED, "locked", "The lock is held by another owner"),
-        ErrorKind::VersionMismatch => {
-            (S::PRECONDITION_FAILED, "version-mismatch", "Precondition failed")
-        }
+        ErrorKind::VersionMismatch => (S::PRECONDITION_FAILED, "version-mismatch", "Precondition failed"),
         ErrorKind::TooLarge => (S::PAYLOAD_TOO_LARGE, "too-large", "Too large"),
         ErrorKind::MediaType => (S::UNSUPPORTED_MEDIA_TYPE, "media-type", "Unsupported media type"),
         ErrorKind::InvalidValue => (S::UNPROCESSABLE_ENTITY, "invalid-value", "Invalid value"),
@@ -125,7 +121,9 @@ pub(crate) const fn describe(kind: ErrorKind) -> (StatusCode, &'static str, &'st
             (S::INSUFFICIENT_STORAGE, "quota-exceeded", "Memory limit or quota exceeded")
         }
         ErrorKind::DiskFull => (S::INSUFFICIENT_STORAGE, "disk-full", "The disk is full"),
-        ErrorKind::OriginFailed => (S::BAD_GATEWAY, "origin-failed", "Failed to fetch the key from its origin"),
+        ErrorKind::OriginFailed => {
+            (S::BAD_GATEWAY, "origin-failed", "Failed to fetch the key from its origin")
+        }
     }
 }
 
@@ -265,7 +263,8 @@ mod tests {
 
     #[test]
     fn retry_after_and_etag_headers_are_set() {
-        let busy = ApiError(Error::not_applied(ErrorKind::QueueFull, "full").retry_after_ms(1_200)).into_response();
+        let busy =
+            ApiError(Error::not_applied(ErrorKind::QueueFull, "full").retry_after_ms(1_200)).into_response();
         assert_eq!(busy.headers()[header::RETRY_AFTER], "2");
         let quiet = ApiError(Error::of_read(ErrorKind::NotReady, "starting")).into_response();
         assert_eq!(quiet.headers()[header::RETRY_AFTER], "1");

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use quorate_common::config::consistency::Consistency;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_net::limits::REQUEST_TIMEOUT_MAX;
+use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
 use tokio::time::Instant;
 
 use crate::{duration, path};
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::limits::{REQUEST_TIMEOUT_DEFAULT, REQUEST_TIMEOUT_MAX};
-use quorate_common::config::consistency::Consistency;
 
 /// The decoded query of a request.
 #[derive(Debug, Default)]
@@ -60,7 +61,10 @@ impl Query {
     pub(crate) fn wait(&self, name: &str) -> Result<Option<Duration>> {
         let Some(wait) = self.duration(name)? else { return Ok(None) };
         if wait.is_zero() || wait > REQUEST_TIMEOUT_MAX {
-            return Err(bad_request(format!("{name} must be between 1ms and {}s", REQUEST_TIMEOUT_MAX.as_secs())));
+            return Err(bad_request(format!(
+                "{name} must be between 1ms and {}s",
+                REQUEST_TIMEOUT_MAX.as_secs()
+            )));
         }
         Ok(Some(wait))
     }
@@ -72,7 +76,9 @@ impl Query {
             Some("lease") => Consistency::Lease,
             Some("local") => Consistency::Local,
             Some(other) => {
-                return Err(bad_request(format!("consistency must be linearizable, lease or local, got {other:?}")));
+                return Err(bad_request(format!(
+                    "consistency must be linearizable, lease or local, got {other:?}"
+                )));
             }
         };
         let max_staleness = self.duration("max_staleness")?;

@@ -1,8 +1,7 @@
 //! An in-process HTTP client for simulations, which calls the router without a socket.
 
-use std::fmt;
-use std::io;
 use std::sync::Arc;
+use std::{fmt, io};
 
 use axum::Router;
 use axum::body::Body;
@@ -10,12 +9,12 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http_body_util::BodyExt;
 use hyper::{Request, Response};
+use quorate_client::{PeerClient, PeerError, ResponseBody};
+use quorate_node::Node;
 use tower::ServiceExt;
 
-use crate::{AppState, router};
 use crate::handlers::metrics;
-use quorate_client::{ResponseBody, PeerClient, PeerError};
-use quorate_node::Node;
+use crate::{AppState, router};
 
 /// An HTTP client that sends every request to one node in the same process.
 pub struct NodeInProcess(Router);

@@ -10,13 +10,13 @@
 //! The same limits apply to `?ttl=30s` and `Cache-Control: max-age=30`.
 
 use axum::http::{HeaderMap, header};
-use quorate_state::command::Expiry;
 use quorate_base::limits::TTL_MS_MAX;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_state::command::Expiry;
 use serde_json::value::RawValue;
 
 use crate::duration;
 use crate::duration::DurationError;
-use quorate_common::error::{Error, ErrorKind, Result};
 
 /// Parses the `ttl_ms` field of a body. The argument is `None` if the field was omitted.
 pub(crate) fn from_json(ttl_ms: Option<&RawValue>) -> Result<Expiry> {

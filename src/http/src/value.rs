@@ -14,13 +14,13 @@ use axum::http::HeaderValue;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
+use quorate_common::content_type::{ContentTypeError, content_of};
+use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_state::command::Content;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
 use crate::collections::CollectionView;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::content_type::{ContentTypeError, content_of};
 
 /// A value to store.
 #[derive(Debug, Clone, PartialEq, Eq)]

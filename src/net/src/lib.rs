@@ -1,6 +1,9 @@
 //! TODO
 
-pub mod listener;
+#![forbid(unsafe_code)]
+
 pub mod auth;
+pub mod limits;
+pub mod listener;
 pub mod tls;
 pub mod transport;

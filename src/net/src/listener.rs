@@ -38,7 +38,8 @@ pub async fn accept(listener: &TcpListener, protocol: &'static str) -> TcpStream
 pub fn close(listener: TcpListener) -> Vec<TcpStream> {
     let Ok(listener) = listener.into_std() else { return Vec::new() };
     let waiting = listener.incoming().take(LAST_CLIENTS_MAX);
-    let waiting = waiting.take_while(|next| next.as_ref().err().is_none_or(is_per_connection_error)).flatten();
+    let waiting =
+        waiting.take_while(|next| next.as_ref().err().is_none_or(is_per_connection_error)).flatten();
     let streams =
         waiting.map(|stream| stream.set_nonblocking(true).and_then(|()| TcpStream::from_std(stream)));
     streams.flatten().collect()

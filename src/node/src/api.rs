@@ -6,26 +6,33 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_state::command::{Command, Condition, Encode, Invalidation};
 use quorate_base::key::{Key, NamespaceId};
-use quorate_state::map::{CopiedKey, KeyRef, TtlPolicies, SlotSpan};
 use quorate_base::{GroupId, NodeId};
-use tokio::time::Instant;
-
-use crate::cluster::META_GROUP;
-use crate::rpc::AdminRequest;
-use crate::{BackupStream, GroupChange, ImportCounts, KeyCount, Node, Read, ReadOk, Scan, ScanPage, Scope, StopError, TokenRequest, Topology, WatchCursor, WatchSpec, Watcher, WriteOk};
-use quorate_net::auth::{Authenticator, Secret, Token};
-use crate::backup::repository::{BackupHead, BackupSchedule};
+use quorate_common::api_types::{
+    ClusterView, GroupView, HistoryView, MemberSpec, NamespaceView, NodeView, Operation, ReadyView,
+    RebalanceView,
+};
 use quorate_common::config::Config;
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_group::WaitingTime;
-use quorate_common::limits::{ADMIN_RPC_TIMEOUT, REQUEST_TIMEOUT_MAX};
 use quorate_common::namespace::{KeyspaceEventFlags, NamespaceSettings, ReplicationMode};
 use quorate_common::tasks::TaskMonitor;
 use quorate_common::trace;
-use quorate_common::trace::{AccessKind, RequestStats, Protocol, SlowLogEntry, SlowLog};
-use quorate_common::api_types::{ClusterView, GroupView, HistoryView, MemberSpec, NamespaceView, NodeView, Operation, ReadyView, RebalanceView};
+use quorate_common::trace::{AccessKind, Protocol, RequestStats, SlowLog, SlowLogEntry};
+use quorate_group::WaitingTime;
+use quorate_net::auth::{Authenticator, Secret, Token};
+use quorate_net::limits::REQUEST_TIMEOUT_MAX;
+use quorate_state::command::{Command, Condition, Encode, Invalidation};
+use quorate_state::map::{CopiedKey, KeyRef, SlotSpan, TtlPolicies};
+use tokio::time::Instant;
+
+use crate::backup::repository::{BackupHead, BackupSchedule};
+use crate::cluster::META_GROUP;
+use crate::limits::ADMIN_RPC_TIMEOUT;
+use crate::rpc::AdminRequest;
+use crate::{
+    BackupStream, GroupChange, ImportCounts, KeyCount, Node, Read, ReadOk, Scan, ScanPage, Scope, StopError,
+    TokenRequest, Topology, WatchCursor, WatchSpec, Watcher, WriteOk,
+};
 
 impl Node {
     /// Makes readiness checks fail from now on, in preparation for shutdown.
@@ -154,7 +161,9 @@ impl Node {
     ) -> Vec<Result<ReadOk>> {
         let Some(first) = reads.first() else { return Vec::new() };
         trace_request(AccessKind::Read, reads.len(), Some((&first.key).into()));
-        if let Err(error) = self.inner.requests.check_rate_limits(reads.iter().map(|read| read.key.namespace())) {
+        if let Err(error) =
+            self.inner.requests.check_rate_limits(reads.iter().map(|read| read.key.namespace()))
+        {
             return vec![Err(error.without_outcome()); reads.len()];
         }
         let found = self.inner.requests.read_at_least(&reads, required, deadline).await;
@@ -180,7 +189,9 @@ impl Node {
     pub async fn read_consistent(&self, reads: Vec<Read>, deadline: Instant) -> Vec<Result<ReadOk>> {
         let Some(first) = reads.first() else { return Vec::new() };
         trace_request(AccessKind::Read, reads.len(), Some((&first.key).into()));
-        if let Err(error) = self.inner.requests.check_rate_limits(reads.iter().map(|read| read.key.namespace())) {
+        if let Err(error) =
+            self.inner.requests.check_rate_limits(reads.iter().map(|read| read.key.namespace()))
+        {
             return vec![Err(error.without_outcome()); reads.len()];
         }
         let found = self.inner.requests.read_consistent(&reads, deadline).await;
@@ -409,7 +420,11 @@ impl Node {
 
     /// Returns whether automatic rebalancing is enabled, and the next planned moves.
     pub async fn rebalancing(&self) -> Result<RebalanceView> {
-        let response = self.inner.cluster.call_leader(META_GROUP, &AdminRequest::Rebalance, Instant::now() + ADMIN_RPC_TIMEOUT);
+        let response = self.inner.cluster.call_leader(
+            META_GROUP,
+            &AdminRequest::Rebalance,
+            Instant::now() + ADMIN_RPC_TIMEOUT,
+        );
         response.await.map_err(Error::without_outcome)
     }
 
@@ -438,7 +453,10 @@ impl Node {
     pub async fn transfer_leader(&self, group: GroupId, to: NodeId, deadline: Instant) -> Result<()> {
         self.inner.cluster.check_group(group)?;
         let timeout_ms = deadline.saturating_duration_since(Instant::now()).as_millis() as u64;
-        self.inner.cluster.call_leader(group, &AdminRequest::Transfer { group, to, timeout_ms }, deadline).await
+        self.inner
+            .cluster
+            .call_leader(group, &AdminRequest::Transfer { group, to, timeout_ms }, deadline)
+            .await
     }
 
     /// Takes a snapshot of a group at its leader. Returns the last log index that the snapshot covers.
@@ -573,7 +591,9 @@ impl Node {
         let Some(kind) = noted.kind else { return };
         self.inner.requests.operations.record_latency(protocol, kind, took);
         if self.inner.slow_log.is_slow(took) {
-            self.inner.slow_log.record(SlowLogEntry::new(protocol, operation, request_id(), took, &noted).with_key(key));
+            self.inner
+                .slow_log
+                .record(SlowLogEntry::new(protocol, operation, request_id(), took, &noted).with_key(key));
         }
     }
 

@@ -4,13 +4,13 @@
 //! The reply is stored next to the key, in the same log entry as the change ([`raft_store::command::Idempotent`]).
 //! So a retry may go to any node, even while the first attempt is still in flight.
 
-use quorate_state::command::{Branch, Command, Encode, Idempotent, Rejection, Reply, Txn};
 use quorate_base::key::Key;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_state::command::{Branch, Command, Encode, Idempotent, Rejection, Reply, Txn};
 use sha2::{Digest, Sha256};
 use tokio::time::Instant;
 
 use crate::{Node, WriteOk};
-use quorate_common::error::{Error, ErrorKind, Result};
 
 /// Identifies a request across retries.
 #[derive(Debug, Clone, PartialEq, Eq)]

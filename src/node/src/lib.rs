@@ -12,26 +12,26 @@
 //! - A write is retried on another node only if it was certainly not proposed.
 //! - Every error states whether the request was certainly not applied or may have been.
 
-mod metadata;
-mod membership;
-mod migration;
-mod txn;
-mod watch;
-pub mod recovery;
-pub mod placement;
-pub mod ring;
-pub mod version;
+#![forbid(unsafe_code)]
+
 mod api;
 pub mod backup;
 mod cluster;
-mod read_through;
-mod locks;
-mod metrics;
-mod mirror;
 mod idempotency;
-mod rpc;
+pub mod limits;
+mod locks;
+mod membership;
+mod metadata;
+mod metrics;
+mod migration;
+mod mirror;
+pub mod placement;
+mod read_through;
+pub mod recovery;
 mod redis;
+pub mod ring;
 mod routing;
+mod rpc;
 #[cfg(feature = "simulation")]
 pub mod simulation;
 mod start;
@@ -40,35 +40,41 @@ mod stop;
 pub mod storage;
 #[cfg(test)]
 mod tests;
+mod txn;
 pub mod types;
+pub mod version;
+mod watch;
 
 use std::fmt;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
-
-use quorate_common::client_memory::ClientMemory;
-use quorate_common::trace::SlowLog;
-use cluster::Cluster;
-use read_through::Loaders;
-use routing::Requests;
-use storage::Storage;
-
-pub use quorate_net::transport::PeerState;
 pub use api::CompletedRequest;
 pub use backup::BackupStream;
-pub use cluster::{ServedSlots, PeerHealth, TokenRequest, Topology};
-pub use read_through::lease::{FillToken, FillLease, FillOptions};
-pub use read_through::LoadedKey;
-pub use locks::{Fence, LockInfo, LockResult, LockAcquisition, lock_key};
-pub use mirror::{CURSORS as MIRROR_CURSORS, KnownDeletion, MergeCounts, MirroredState, StateRank, decode_states, encode_states};
+use cluster::Cluster;
+pub use cluster::{PeerHealth, ServedSlots, TokenRequest, Topology};
 pub use idempotency::IdempotencyKey;
+pub use locks::{Fence, LockAcquisition, LockInfo, LockResult, lock_key};
+pub use mirror::{
+    CURSORS as MIRROR_CURSORS, KnownDeletion, MergeCounts, MirroredState, StateRank, decode_states,
+    encode_states,
+};
+use parking_lot::Mutex;
+use quorate_common::client_memory::ClientMemory;
+pub use quorate_common::config::consistency::Consistency;
+use quorate_common::trace::SlowLog;
+pub use quorate_net::transport::PeerState;
+pub use read_through::LoadedKey;
+use read_through::Loaders;
+pub use read_through::lease::{FillLease, FillOptions, FillToken};
 pub use redis::{ChannelMessage, JsonCommands, KeyEventMessage, RedisCommands};
-pub use routing::{DeliveredChange, GroupChanges, ImportCounts, KeyCount, Scan, ScanPage, Scope, WatchCursor, WatchEvent, WatchSpec, Watcher};
+use routing::Requests;
+pub use routing::{
+    DeliveredChange, GroupChanges, ImportCounts, KeyCount, Scan, ScanPage, Scope, WatchCursor, WatchEvent,
+    WatchSpec, Watcher,
+};
 pub use start_progress::Starting;
 pub use stop::StopError;
-
-pub use quorate_common::config::consistency::Consistency;
+use storage::Storage;
 pub use types::{Few, GroupChange, Read, ReadOk, WriteOk};
 
 /// A handle to a cluster node. Clones are cheap and refer to the same node.

@@ -7,18 +7,20 @@
 
 use std::time::Duration;
 
-use quorate_state::command::{Command, Condition, Content, Delete, Expiry, Rejection, Reply, Set, Touch, Txn};
 use quorate_base::key::{Key, NamespaceId};
-use quorate_state::map::ValuePart;
 use quorate_base::mutant;
+use quorate_common::config::consistency::Consistency;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_state::command::{
+    Command, Condition, Content, Delete, Expiry, Rejection, Reply, Set, Touch, Txn,
+};
+use quorate_state::map::ValuePart;
+use quorate_util::outcome::Outcome;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout_at};
 
-use quorate_common::config::consistency::Consistency;
+use crate::limits::WATCH_PROGRESS_DEFAULT;
 use crate::{Node, Read, ReadOk, WatchSpec, Watcher, WriteOk};
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_util::outcome::Outcome;
-use quorate_common::limits::WATCH_PROGRESS_DEFAULT;
 
 /// The prefix of lock keys.
 const LOCKS: &[u8] = b"lock:";
@@ -100,8 +102,12 @@ impl Node {
                     let fence = found.version + 1;
                     (request.acquire_command(vec![(request.key.clone(), found.unchanged())], fence)?, fence)
                 }
-                Some(current) if current.owner == request.owner => (request.extend_command(&current), current.fence),
-                Some(current) if Instant::now() >= request.wait_until => return Ok(LockResult::Busy(current)),
+                Some(current) if current.owner == request.owner => {
+                    (request.extend_command(&current), current.fence)
+                }
+                Some(current) if Instant::now() >= request.wait_until => {
+                    return Ok(LockResult::Busy(current));
+                }
                 Some(current) => {
                     self.await_lock(&mut watcher, &request.key, current.free_by(request.wait_until)).await;
                     continue;
@@ -127,7 +133,8 @@ impl Node {
             let (_, current) = self.read_lock(key, deadline).await?;
             let Some(current) = current.filter(|current| current.owner == owner) else { return Ok(false) };
             let condition = Condition::Version(current.version);
-            let result = self.write(Command::Delete(Delete { key: key.clone(), condition }), deadline).await?;
+            let result =
+                self.write(Command::Delete(Delete { key: key.clone(), condition }), deadline).await?;
             if single(result.reply, result.group)?.is_some() {
                 return Ok(true);
             }
@@ -151,7 +158,10 @@ impl Node {
             let (found, current) = self.read_lock(&fence.lock, deadline).await?;
             let is_own = |current: &LockInfo| current.fence == fence.number || mutant!(TrustFences);
             let Some(current) = current.filter(is_own) else {
-                let detail = format!("fencing token {} is stale: the lock has expired or has a new owner", fence.number);
+                let detail = format!(
+                    "fencing token {} is stale: the lock has expired or has a new owner",
+                    fence.number
+                );
                 return Err(Error::not_applied(ErrorKind::VersionMismatch, detail).group(found.group));
             };
             let watched = current.unchanged(&fence.lock);
@@ -188,11 +198,7 @@ impl Node {
     }
 
     /// Reads a lock's key linearizably, and returns both the read and the lock's state.
-    pub(crate) async fn read_lock(
-        &self,
-        key: &Key,
-        deadline: Instant,
-    ) -> Result<(ReadOk, Option<LockInfo>)> {
+    pub(crate) async fn read_lock(&self, key: &Key, deadline: Instant) -> Result<(ReadOk, Option<LockInfo>)> {
         let (consistency, part) = (Consistency::Linearizable, ValuePart::Full);
         let read = Read { key: key.clone(), consistency, max_staleness: None, part };
         let unwritten = |error| Error { outcome: Some(Outcome::NotApplied), ..error };

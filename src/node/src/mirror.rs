@@ -18,15 +18,15 @@
 
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
-use quorate_state::command::{Command, Condition, Content, Delete, Expiry, Reply, Set, Txn};
 use quorate_base::key::{Key, NamespaceId};
+use quorate_common::config::consistency::Consistency;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_state::command::{Command, Condition, Content, Delete, Expiry, Reply, Set, Txn};
 use quorate_state::map::{Entry, ValuePart, entry, put_entry};
 use tokio::time::Instant;
 
-use quorate_common::config::consistency::Consistency;
+use crate::limits::{MIRROR_TOMBSTONE_TTL, MIRROR_TRIES_MAX};
 use crate::{Node, Read, ReadOk};
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::limits::{MIRROR_TOMBSTONE_TTL, MIRROR_TRIES_MAX};
 
 /// The name suffix of the namespace that stores the stamps.
 const STAMPS: &str = ".mirror";
@@ -202,13 +202,15 @@ impl Node {
         only_gone: bool,
         deadline: Instant,
     ) -> Result<Vec<(Bytes, MirroredState)>> {
-        let (own, stamps) = (self.namespace(namespace)?, self.ensure_namespace(&format!("{namespace}{STAMPS}")).await?);
+        let (own, stamps) =
+            (self.namespace(namespace)?, self.ensure_namespace(&format!("{namespace}{STAMPS}")).await?);
         let cluster = self.own_cluster()?;
         let mut states = Vec::with_capacity(keys.len());
         for _ in 0..MIRROR_TRIES_MAX {
             let left = &keys[states.len()..];
-            let found =
-                self.read_with_stamps(left.iter().map(|(key, _)| key), (own, stamps), ValuePart::Full, deadline).await?;
+            let found = self
+                .read_with_stamps(left.iter().map(|(key, _)| key), (own, stamps), ValuePart::Full, deadline)
+                .await?;
             let pairs = found.chunks(2).zip(left);
             for (pair, (key, deleted)) in pairs {
                 let found = match pair {
@@ -240,12 +242,18 @@ impl Node {
         mut states: Vec<(Bytes, MirroredState)>,
         deadline: Instant,
     ) -> Result<MergeCounts> {
-        let (own, stamps) = (self.namespace(namespace)?, self.ensure_namespace(&format!("{namespace}{STAMPS}")).await?);
+        let (own, stamps) =
+            (self.namespace(namespace)?, self.ensure_namespace(&format!("{namespace}{STAMPS}")).await?);
         self.ensure_namespace(CURSORS).await?;
         let (cluster, mut counts) = (self.own_cluster()?, MergeCounts::default());
         for _ in 0..MIRROR_TRIES_MAX {
             let found = self
-                .read_with_stamps(states.iter().map(|(key, _)| key), (own, stamps), ValuePart::Metadata, deadline)
+                .read_with_stamps(
+                    states.iter().map(|(key, _)| key),
+                    (own, stamps),
+                    ValuePart::Metadata,
+                    deadline,
+                )
                 .await?;
             let (mut tried, mut commands) = (Vec::new(), Vec::new());
             for (pair, (key, state)) in found.chunks(2).zip(states) {
@@ -266,7 +274,8 @@ impl Node {
                 tried.push((is_taken, (key, state)));
             }
             states = Vec::new();
-            for (result, (is_taken, tried)) in self.write_many(&commands, deadline).await.into_iter().zip(tried)
+            for (result, (is_taken, tried)) in
+                self.write_many(&commands, deadline).await.into_iter().zip(tried)
             {
                 match result?.reply {
                     Reply::Many(replies) => {

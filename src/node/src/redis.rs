@@ -7,13 +7,13 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use quorate_base::key::Key;
 use quorate_base::{GroupId, NodeId};
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_net::auth::Caller;
+use quorate_net::transport::{CallError, Lane};
 use tokio::time::Instant;
 
+use crate::limits::BROADCAST_TIMEOUT;
 use crate::{GroupChanges, Node, WatchCursor, rpc};
-use quorate_net::auth::Caller;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::limits::BROADCAST_TIMEOUT;
-use quorate_net::transport::{CallError, Lane};
 
 /// Commands that a client sent over HTTP.
 #[derive(Debug, Clone)]
@@ -71,7 +71,11 @@ impl Node {
 
     /// Returns the data groups that this node knows.
     pub fn data_groups(&self) -> Vec<GroupId> {
-        self.inner.requests.metadata().map(|metadata| metadata.groups.keys().copied().collect()).unwrap_or_default()
+        self.inner
+            .requests
+            .metadata()
+            .map(|metadata| metadata.groups.keys().copied().collect())
+            .unwrap_or_default()
     }
 
     /// Reads the changes of a group after `cursor` from its leader. The last page includes every write that was

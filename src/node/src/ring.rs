@@ -16,11 +16,10 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use quorate_base::GroupId;
-use quorate_state::map::SlotSet;
 use quorate_base::slot::{SLOTS, Slot};
-use serde::{Deserialize, Serialize};
-
 use quorate_common::api_types::SlotRange;
+use quorate_state::map::SlotSet;
+use serde::{Deserialize, Serialize};
 
 /// Slots are rebalanced automatically once two groups differ by more than the fair share divided by this.
 const UNEVEN_SHARE: usize = 4;

@@ -6,26 +6,25 @@
 //! true even of calls that wait for nothing, such as [`Node::ready`]. Dropping the runtime kills the node.
 //! Only the small identity file in the data directory is real.
 
-use std::fmt;
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::{fmt, io};
 
 use quorate_base::GroupId;
 use quorate_base::key::Key;
-use quorate_state::map::Lookup;
-use raft_store::SnapshotPreloads;
+use quorate_common::config::Config;
+pub use quorate_group::{GroupProbe, MembersProbe, Role, VoteProbe};
+use quorate_net::tls::Security;
+use quorate_net::transport::{Net, SimulatedNet, Transport, TransportConfig};
 use quorate_snapshots::SnapshotStore;
+use quorate_state::map::Lookup;
 use quorate_wal::{SharedLog, WalOptions};
+use raft_store::SnapshotPreloads;
 
 use crate::Node;
 use crate::start::{Opened, log_options};
 use crate::start_progress::StartProgress;
 use crate::storage::{DiskMonitor, IdentityFile};
-use quorate_common::config::Config;
-pub use quorate_group::{GroupProbe, MembersProbe, Role, VoteProbe};
-use quorate_net::tls::Security;
-use quorate_net::transport::{Net, SimulatedNet, Transport, TransportConfig};
 
 /// The environment of a simulated node.
 pub struct Parts {
@@ -61,8 +60,9 @@ impl Node {
         let identity = IdentityFile::open(&config.data_dir, config.id)?;
         let Parts { net, log, snapshots, free_bytes } = parts;
         let (node, listen, net) = (config.id, config.peer, Net::Simulated(net));
-        let heartbeat_interval = quorate_common::limits::peer_heartbeat_interval(config.heartbeat);
-        let transport = Transport::bind(TransportConfig { node, listen, net, heartbeat: heartbeat_interval }).await?;
+        let heartbeat_interval = quorate_net::limits::peer_heartbeat_interval(config.heartbeat);
+        let transport =
+            Transport::bind(TransportConfig { node, listen, net, heartbeat: heartbeat_interval }).await?;
         let disk = DiskMonitor::new(&config, Arc::new(move |_| free_bytes()));
         let (security, loads) = (Security::default(), SnapshotPreloads::begin(&snapshots));
         let client_memory = Arc::default();

@@ -8,30 +8,31 @@ use anyhow::Context as _;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use quorate_base::blocking;
-use raft_store::SnapshotPreloads;
+use quorate_common::api_types::MemberSpec;
+use quorate_common::client_memory::ClientMemory;
+use quorate_common::config::Config;
+use quorate_common::tasks::count_panics;
+use quorate_common::trace::SlowLog;
+use quorate_group::{GroupDeps, SnapshotThrottle, send_keepalives, settings};
+use quorate_net::limits::peer_heartbeat_interval;
+use quorate_net::tls::Security;
+use quorate_net::transport::{Net, Transport, TransportConfig};
 use quorate_snapshots::SnapshotStore;
+use quorate_util::clock::boot_ns;
+use quorate_util::random;
 use quorate_wal::{SharedLog, WalOptions};
+use raft_store::SnapshotPreloads;
 use tokio::sync::{Semaphore, oneshot, watch};
 
 use crate::cluster::{Cluster, ClusterDeps, authenticator};
+use crate::limits::{client_memory_default, log_memory_max};
 use crate::read_through::Loaders;
+use crate::recovery::lost_wal::open_log;
 use crate::routing::Requests;
 use crate::rpc::server::PeerHandler;
 use crate::start_progress::{StartPhase, StartProgress};
-use crate::recovery::lost_wal::open_log;
 use crate::storage::{DiskMonitor, IdentityFile, Storage, free_bytes};
 use crate::{Node, NodeInner};
-use quorate_common::client_memory::ClientMemory;
-use quorate_util::clock::boot_ns;
-use quorate_common::config::Config;
-use quorate_group::{GroupDeps, SnapshotThrottle, send_keepalives, settings};
-use quorate_common::limits::{client_memory_default, log_memory_max, peer_heartbeat_interval};
-use quorate_util::random;
-use quorate_common::tasks::count_panics;
-use quorate_net::tls::Security;
-use quorate_common::trace::SlowLog;
-use quorate_net::transport::{Net, Transport, TransportConfig};
-use quorate_common::api_types::MemberSpec;
 
 /// The resources that a node needs to start, besides its configuration.
 pub(crate) struct Opened {
@@ -58,7 +59,8 @@ impl Node {
         let identity = IdentityFile::open(&config.data_dir, config.id)?;
         let member = identity.identity.cluster.is_some();
         let net = security.peers().map_or(Net::Tcp, Net::Tls);
-        let (node, listen, heartbeat_interval) = (config.id, config.peer, peer_heartbeat_interval(config.heartbeat));
+        let (node, listen, heartbeat_interval) =
+            (config.id, config.peer, peer_heartbeat_interval(config.heartbeat));
         let transport = Transport::bind(TransportConfig { node, listen, net, heartbeat: heartbeat_interval })
             .await
             .with_context(|| format!("listening for peers on {listen}"))?;

@@ -10,14 +10,14 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorate_common::api_types::{ReadyCheck, ReadyView};
+use quorate_common::client_memory::ClientMemory;
+use quorate_common::config::Config;
+use quorate_net::tls::Security;
 use tokio::time::Instant;
 
 use crate::Node;
-use quorate_common::client_memory::ClientMemory;
-use quorate_common::config::Config;
-use quorate_common::limits::START_REPORT_INTERVAL;
-use quorate_net::tls::Security;
-use quorate_common::api_types::{ReadyCheck, ReadyView};
+use crate::limits::START_REPORT_INTERVAL;
 
 /// The phase of a starting node, and the progress in it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

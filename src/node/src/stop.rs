@@ -6,11 +6,12 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use quorate_base::blocking;
+use quorate_net::limits::REQUEST_TIMEOUT_MAX;
 use tokio::time::{Instant, timeout_at};
 
 use crate::NodeInner;
 use crate::cluster::Cluster;
-use quorate_common::limits::{LEADERSHIP_TRANSFER_TIMEOUT, REQUEST_TIMEOUT_MAX};
+use crate::limits::LEADERSHIP_TRANSFER_TIMEOUT;
 
 /// Why a shutdown did not complete cleanly. All acknowledged writes are on disk regardless.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -42,7 +43,8 @@ impl Cluster {
         let groups = replicas.all();
         let leads = groups.iter().any(|group| group.leads());
         let transferees = if leads { self.nodes_with_free_space().await } else { BTreeSet::new() };
-        let transfers = groups.iter().map(|group| group.transfer_leadership(LEADERSHIP_TRANSFER_TIMEOUT, &transferees));
+        let transfers =
+            groups.iter().map(|group| group.transfer_leadership(LEADERSHIP_TRANSFER_TIMEOUT, &transferees));
         // Transfer all groups in parallel, with a timeout so that they cannot stall the shutdown.
         let transfer_deadline = deadline.min(Instant::now() + 2 * LEADERSHIP_TRANSFER_TIMEOUT);
         let _ = timeout_at(transfer_deadline, join_all(transfers)).await;

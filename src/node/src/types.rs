@@ -2,15 +2,13 @@
 
 use std::time::Duration;
 
-use quorate_state::command::{Condition, Reply};
 use quorate_base::key::Key;
-use quorate_state::map::{Entry, ValuePart};
 use quorate_base::{GroupId, NodeId};
-use serde::{Deserialize, Serialize};
-
-pub use quorate_common::config::Consistency;
-
 pub use quorate_common::Few;
+pub use quorate_common::config::Consistency;
+use quorate_state::command::{Condition, Reply};
+use quorate_state::map::{Entry, ValuePart};
+use serde::{Deserialize, Serialize};
 
 /// A read of one key.
 #[derive(Debug, Clone, PartialEq, Eq)]

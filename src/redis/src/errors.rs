@@ -4,9 +4,10 @@
 //! and `MASTERDOWN`, so these are used only if nothing was changed. No client library recognises `UNKNOWN`.
 //! It means that the write may have been applied, or may still be, at most once.
 
-use crate::protocol::Value;
 use quorate_common::error::{Error, ErrorKind};
 use quorate_util::outcome::Outcome;
+
+use crate::protocol::Value;
 
 /// The error for keys in different slots, which Redis Cluster clients must avoid.
 pub const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";

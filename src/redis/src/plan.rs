@@ -7,15 +7,15 @@
 use std::fmt;
 
 use bytes::Bytes;
+use quorate_base::key::{Key, NamespaceId};
+pub use quorate_common::Few;
 use quorate_state::budget::ReplyBudget;
 use quorate_state::command::{Command, Reply};
-use quorate_base::key::{Key, NamespaceId};
 use quorate_state::map::{Entry, ValuePart};
 
 use crate::commands::glob::Glob;
+use crate::limits::RESP_STEP_REPLIES_BYTES_MAX;
 use crate::protocol::Value;
-use quorate_common::limits::RESP_STEP_REPLIES_BYTES_MAX;
-pub use quorate_common::Few;
 
 /// The context in which a command is planned and its reply is built.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,15 +6,15 @@
 
 use bytes::Bytes;
 use quorate_base::key::{Key, NamespaceId};
-use tokio::time::{Instant, sleep_until};
-
+use quorate_node::Node;
 use quorate_redis::commands::collections::block_timeout;
 use quorate_redis::commands::spec::{KeyPositions, Spec};
 use quorate_redis::errors;
-use quorate_redis::protocol::parse::Frame;
-use crate::command_table;
 use quorate_redis::protocol::Value;
-use quorate_node::Node;
+use quorate_redis::protocol::parse::Frame;
+use tokio::time::{Instant, sleep_until};
+
+use crate::command_table;
 
 /// A command that is blocked on keys.
 #[derive(Debug)]
@@ -48,7 +48,8 @@ pub(crate) fn after_attempt(
     (attempted_at, reply): (Instant, Value),
 ) -> AttemptOutcome {
     let Some(time) = block_timeout(spec, &frame[1..]) else { return AttemptOutcome::Finished(reply) };
-    let is_other_type = previous.is_some() && stays_blocked_on_wrong_type(spec) && errors::is_wrong_type(&reply);
+    let is_other_type =
+        previous.is_some() && stays_blocked_on_wrong_type(spec) && errors::is_wrong_type(&reply);
     if !reply.is_null() && !errors::is_retryable(&reply) && !is_other_type {
         return AttemptOutcome::Finished(reply);
     }

@@ -4,17 +4,18 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU16, AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicI64, AtomicU16, AtomicU64, AtomicUsize};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_common::client_memory::{ClientAccount, ClientMemory};
+use quorate_net::auth::Caller;
+use quorate_redis::protocol::Value;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use crate::command_table;
-use quorate_redis::protocol::Value;
-use quorate_net::auth::Caller;
-use quorate_common::client_memory::{ClientAccount, ClientMemory};
 
 /// Sentinel for a connection that has not sent a command yet.
 const NO_COMMAND: usize = usize::MAX;

@@ -4,9 +4,10 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use crate::command_table;
-use quorate_redis::commands::unsupported::UNSUPPORTED;
 use quorate_redis::commands::spec::Spec;
+use quorate_redis::commands::unsupported::UNSUPPORTED;
+
+use crate::command_table;
 
 /// The path of the file.
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/redis-commands.md");
@@ -41,7 +42,11 @@ fn document<'a>(specs: impl Iterator<Item = &'a Spec>) -> String {
     }
     let mut text = HEAD.to_owned();
     for (group, specs) in groups {
-        let _ = write!(text, "\n## {}\n\n| Command | Description | Differs |\n|---|---|---|\n", capitalize(group));
+        let _ = write!(
+            text,
+            "\n## {}\n\n| Command | Description | Differs |\n|---|---|---|\n",
+            capitalize(group)
+        );
         let every = specs.values().flat_map(|spec| [*spec].into_iter().chain(spec.subcommands));
         every.for_each(|spec| text += &row(spec));
     }
@@ -92,7 +97,8 @@ fn every_redis_command_is_supported_or_listed_as_unsupported() {
     let unsupported = UNSUPPORTED.iter().flat_map(|family| family.commands).copied();
     let mut all: Vec<&str> = supported.chain(unsupported).collect();
     all.sort_unstable();
-    let redis: Vec<&str> = include_str!("../../redis/src/commands/tests/transcripts/commands.txt").lines().collect();
+    let redis: Vec<&str> =
+        include_str!("../../redis/src/commands/tests/transcripts/commands.txt").lines().collect();
     assert_eq!(all, redis);
 }
 

@@ -68,7 +68,9 @@ pub(crate) enum FindKeys {
 /// Returns every command and subcommand, by name.
 fn all() -> &'static BTreeMap<&'static str, CommandInfo> {
     static ALL: OnceLock<BTreeMap<&'static str, CommandInfo>> = OnceLock::new();
-    ALL.get_or_init(|| COMMAND_INFO_TSV.lines().filter(|line| !line.starts_with('#')).filter_map(parse_line).collect())
+    ALL.get_or_init(|| {
+        COMMAND_INFO_TSV.lines().filter(|line| !line.starts_with('#')).filter_map(parse_line).collect()
+    })
 }
 
 /// Returns a command's metadata. A subcommand is named like `object|encoding`.
@@ -170,8 +172,8 @@ impl CommandInfo {
     /// specifications cannot locate them.
     pub(crate) fn keys<'a>(&'a self, args: &'a [Bytes]) -> Option<Vec<(&'a Bytes, &'a Tokens)>> {
         let specs = self.keys.iter().filter(|key_spec| !key_spec.flags.contains(&"not_key"));
-        let keys =
-            specs.map(|key_spec| Some(key_spec.keys(args)?.into_iter().map(move |key| (key, &key_spec.flags))));
+        let keys = specs
+            .map(|key_spec| Some(key_spec.keys(args)?.into_iter().map(move |key| (key, &key_spec.flags))));
         Some(keys.collect::<Option<Vec<_>>>()?.into_iter().flatten().collect())
     }
 }

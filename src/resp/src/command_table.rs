@@ -7,6 +7,7 @@ use std::sync::OnceLock;
 
 use quorate_redis::commands::args::parse_integer;
 use quorate_redis::commands::spec::{DataCommand, KeyPositions, Spec};
+
 use crate::server;
 use crate::server::ServerCommand;
 
@@ -37,7 +38,8 @@ pub(crate) enum CommandKind {
 pub(crate) fn all() -> &'static [CommandEntry] {
     static ALL: OnceLock<Vec<CommandEntry>> = OnceLock::new();
     ALL.get_or_init(|| {
-        let data = quorate_redis::commands::commands().map(|command| (&command.spec, CommandKind::Data(command)));
+        let data =
+            quorate_redis::commands::commands().map(|command| (&command.spec, CommandKind::Data(command)));
         let server = server::COMMANDS.iter().map(|(spec, server)| (spec, CommandKind::Server(*server)));
         let mut all: Vec<_> =
             data.chain(server).filter(|(spec, _)| !spec.name.contains(SUBCOMMAND)).collect();
@@ -108,7 +110,8 @@ pub(crate) fn keys<'a, T: AsRef<[u8]>>(spec: &Spec, args: &'a [T]) -> impl Itera
 /// Returns the indexes of the keys after `STREAMS`: the first half of the remaining arguments. The second
 /// half are their ids.
 fn keys_of_streams<T: AsRef<[u8]>>(args: &[T], from: usize) -> Range<i32> {
-    let keyword_at = args.iter().skip(from).position(|keyword_at| keyword_at.as_ref().eq_ignore_ascii_case(b"streams"));
+    let keyword_at =
+        args.iter().skip(from).position(|keyword_at| keyword_at.as_ref().eq_ignore_ascii_case(b"streams"));
     let first = keyword_at.map_or(args.len(), |at| from + at + 1);
     first as i32..((first + args.len()) / 2) as i32
 }

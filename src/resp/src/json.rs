@@ -8,19 +8,18 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
+use quorate_net::auth::Caller;
+use quorate_node::{ChannelMessage, JsonCommands, KeyEventMessage, RedisCommands};
+use quorate_redis::protocol::Value;
+use quorate_redis::protocol::parse::Frame;
 use serde_json::{Value as Json, json};
 
+use crate::command_table::CommandKind;
 use crate::connection::Registration;
-use quorate_redis::protocol::parse::Frame;
+use crate::limits::RESP_OUTPUT_BYTES_MAX;
 use crate::server::{pubsub, transaction_rejection};
 use crate::session::{ListenerKind, Session};
-use crate::command_table;
-use crate::command_table::CommandKind;
-use quorate_redis::protocol::Value;
-use crate::{Resp, RespShared, executor, scripting};
-use quorate_net::auth::Caller;
-use quorate_common::limits::RESP_OUTPUT_BYTES_MAX;
-use quorate_node::{ChannelMessage, JsonCommands, KeyEventMessage, RedisCommands};
+use crate::{Resp, RespShared, command_table, executor, scripting};
 
 /// The error for a request whose replies were dropped by client eviction.
 const EVICTED: &str =
@@ -109,7 +108,10 @@ async fn execute(shared: Arc<RespShared>, caller: Caller, commands: &[Frame]) ->
         session.blocked.iter_mut().for_each(|blocked| blocked.finish_with(Value::NullArray));
     }
     for _ in at..commands.len() {
-        session.write_reply(&Value::err("not executed: the replies to the preceding commands exceed the size limit"), &mut out);
+        session.write_reply(
+            &Value::err("not executed: the replies to the preceding commands exceed the size limit"),
+            &mut out,
+        );
     }
     Some(out)
 }
@@ -159,7 +161,8 @@ impl<'a> ReplyReader<'a> {
     }
 
     fn line(&mut self) -> &'a [u8] {
-        let end = self.remaining.windows(2).position(|bytes| bytes == b"\r\n").unwrap_or(self.remaining.len());
+        let end =
+            self.remaining.windows(2).position(|bytes| bytes == b"\r\n").unwrap_or(self.remaining.len());
         let (line, rest) = self.remaining.split_at(end);
         self.remaining = rest.get(2..).unwrap_or_default();
         line
@@ -176,7 +179,8 @@ mod tests {
 
     #[test]
     fn replies_use_upstash_format() {
-        let read = |base64, text: &str| ReplyReader { remaining: text.as_bytes(), base64 }.result().to_string();
+        let read =
+            |base64, text: &str| ReplyReader { remaining: text.as_bytes(), base64 }.result().to_string();
         for (encoded, plain, base64) in [
             ("+OK\r\n", r#"{"result":"OK"}"#, r#"{"result":"OK"}"#),
             ("+PONG\r\n", r#"{"result":"PONG"}"#, r#"{"result":"UE9ORw=="}"#),

@@ -5,20 +5,22 @@
 
 use quorate_base::key::Key;
 use quorate_base::limits::SCAN_KEYS_MAX;
+use quorate_common::config::Consistency;
+use quorate_common::error::Result;
+use quorate_net::limits::REQUEST_TIMEOUT_MAX;
+use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
+use quorate_node::{Node, Read, ReadOk, Scan, Scope};
+use quorate_redis::commands::glob::Glob;
+use quorate_redis::commands::keys::type_of;
+use quorate_redis::commands::keyspace::{matching, random_key_reply, scan_reply};
+use quorate_redis::errors;
+use quorate_redis::plan::{Context, KeyspaceOp, ScanPlan};
+use quorate_redis::protocol::Value;
 use quorate_state::map::ValuePart;
 use tokio::time::Instant;
 
-use quorate_redis::commands::glob::Glob;
-use quorate_redis::commands::keys::type_of;
-use quorate_redis::commands::keyspace::{random_key_reply, matching, scan_reply};
-use quorate_redis::errors;
-use quorate_redis::plan::{Context, KeyspaceOp, ScanPlan};
+use crate::limits::RESP_KEYS_BYTES_MAX;
 use crate::session::{ListenerKind, Session};
-use quorate_redis::protocol::Value;
-use quorate_common::config::Consistency;
-use quorate_common::error::Result;
-use quorate_common::limits::{REQUEST_TIMEOUT_DEFAULT, REQUEST_TIMEOUT_MAX, RESP_KEYS_BYTES_MAX};
-use quorate_node::{Node, Read, ReadOk, Scan, Scope};
 
 /// Executes a keyspace command.
 pub(crate) async fn run(node: &Node, context: &Context, session: &Session, keyspace: KeyspaceOp) -> Value {
@@ -33,7 +35,9 @@ pub(crate) async fn run(node: &Node, context: &Context, session: &Session, keysp
             let usage = node.count(scope, deadline).await;
             usage.map(|usage| count(usage.get(&namespace).map_or(0, |usage| usage.keys)))
         }
-        KeyspaceOp::Random => node.random_key(namespace, scope, deadline).await.map(|key| random_key_reply(key.as_ref())),
+        KeyspaceOp::Random => {
+            node.random_key(namespace, scope, deadline).await.map(|key| random_key_reply(key.as_ref()))
+        }
         KeyspaceOp::Flush => node.flush(Some(namespace), scope, deadline).await.map(|()| Value::OK),
         KeyspaceOp::FlushAll => node.flush(None, scope, deadline).await.map(|()| Value::OK),
     };
@@ -70,7 +74,8 @@ async fn filter_by_type(
     consistency: Consistency,
     deadline: Instant,
 ) -> Result<Vec<Key>> {
-    let head = |key: &Key| Read { key: key.clone(), consistency, max_staleness: None, part: ValuePart::Metadata };
+    let head =
+        |key: &Key| Read { key: key.clone(), consistency, max_staleness: None, part: ValuePart::Metadata };
     let found = node.read_many(keys.iter().map(head).collect(), deadline).await;
     let found = found.into_iter().collect::<Result<Vec<_>>>()?;
     let has_type = |found: &ReadOk| type_of(found.entry.as_ref()) == kind;

@@ -8,41 +8,43 @@
 //! - An error that starts with `UNKNOWN` means that a write may have been applied. Any other error means that
 //!   it was not.
 
-#[cfg(test)]
-mod command_docs;
-mod lua;
+#![forbid(unsafe_code)]
+
+mod acl;
 mod blocking;
 mod clients;
-mod connection;
+#[cfg(test)]
+mod command_docs;
 mod command_info;
-mod acl;
-mod pubsub;
+mod command_table;
+mod connection;
+mod executor;
 mod json;
 mod keyspace;
+pub mod limits;
 mod listener;
+mod lua;
 mod metrics;
-mod reply;
+mod pubsub;
 mod redirect;
-mod executor;
+mod reply;
 mod scripting;
 mod server;
 mod session;
-mod command_table;
 mod tracking;
 mod transaction;
 
 use std::sync::Arc;
 
+use clients::Clients;
 pub use command_info::changed_keys;
-pub use session::ListenerKind;
-
+use metrics::RespMetrics;
+use pubsub::Broker;
 use quorate_common::config::Config;
 use quorate_node::{Node, Starting};
-use clients::Clients;
-use pubsub::Broker;
-use metrics::RespMetrics;
 use redirect::TopologyCache;
 use scripting::ScriptScheduler;
+pub use session::ListenerKind;
 use tokio::time::Instant;
 use tracking::Tracker;
 

@@ -9,15 +9,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use quorate_net::listener::{accept, close, finish};
+use quorate_net::tls::{ClientAcceptor, ClientListener, Port, RESP_PLAINTEXT_ERROR, Stream};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use crate::limits::{RESP_KEEPALIVE, RESP_STOP_TIMEOUT};
 use crate::session::ListenerKind;
 use crate::{Resp, RespShared, connection};
-use quorate_net::listener::{accept, close, finish};
-use quorate_common::limits::{RESP_KEEPALIVE, RESP_STOP_TIMEOUT};
-use quorate_net::tls::{ClientListener, ClientAcceptor, Port, RESP_PLAINTEXT_ERROR, Stream};
 
 /// The name of the protocol in the log.
 const PROTOCOL: &str = "resp";
@@ -109,7 +109,12 @@ async fn handshake_and_serve(
     }
 }
 
-async fn serve_connection(stream: Stream, listener_kind: ListenerKind, shared: Arc<RespShared>, stopping: watch::Receiver<bool>) {
+async fn serve_connection(
+    stream: Stream,
+    listener_kind: ListenerKind,
+    shared: Arc<RespShared>,
+    stopping: watch::Receiver<bool>,
+) {
     shared.metrics.accepted.fetch_add(1, Relaxed);
     shared.metrics.open.fetch_add(1, Relaxed);
     let _open = OpenConnectionGuard(shared.clone());

@@ -6,22 +6,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_base::key::Key;
+use quorate_common::client_memory::{ClientAccount, ClientMemory, MemoryCharge};
+use quorate_net::auth::Verb;
+use quorate_redis::commands::glob::Glob;
+use quorate_redis::protocol::Value;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::clients::RespClient;
-use quorate_redis::commands::glob::Glob;
+use crate::limits::{SUBSCRIBER_BYTES_MAX, SUBSCRIBER_MESSAGES_MAX, SUBSCRIPTIONS_MAX};
 use crate::tracking::session::INVALIDATIONS;
-use quorate_redis::protocol::Value;
-use quorate_net::auth::Verb;
-use quorate_common::client_memory::{ClientAccount, ClientMemory, MemoryCharge};
-use quorate_common::limits::{SUBSCRIBER_BYTES_MAX, SUBSCRIBER_MESSAGES_MAX, SUBSCRIPTIONS_MAX};
 
 /// The memory overhead of a subscription, in bytes: its entries in the connection's set and in the broker.
 const SUBSCRIPTION_BYTES: usize = 256;

@@ -7,17 +7,17 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use quorate_base::slot::{Slot, slot_of};
+use quorate_common::error::Result;
+use quorate_node::{Node, ServedSlots, Topology};
+use quorate_redis::commands::spec::Spec;
+use quorate_redis::errors;
+use quorate_redis::protocol::Value;
+use quorate_redis::protocol::parse::Frame;
 use tokio::time::Instant;
 
-use quorate_redis::commands::spec::Spec;
-use quorate_redis::protocol::parse::Frame;
+use crate::limits::RESP_TOPOLOGY_TTL;
 use crate::session::Session;
-use quorate_redis::protocol::Value;
 use crate::{RespShared, command_table};
-use quorate_redis::errors;
-use quorate_common::error::Result;
-use quorate_common::limits::RESP_TOPOLOGY_TTL;
-use quorate_node::{Node, ServedSlots, Topology};
 
 /// A short-lived cache of slot owners and leaders.
 #[derive(Debug, Default)]
@@ -84,8 +84,9 @@ pub(crate) fn range_of(topology: &Topology, slot: Slot) -> Option<&ServedSlots> 
 mod tests {
     use std::collections::BTreeMap;
 
-    use super::*;
     use quorate_common::api_types::MemberSpec;
+
+    use super::*;
 
     fn topology(leader: Option<u64>) -> Topology {
         let member = |id: u64| MemberSpec {

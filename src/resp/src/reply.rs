@@ -2,15 +2,15 @@
 
 use std::borrow::Cow;
 
+use quorate_common::Few;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_node::{ReadOk, WriteOk};
 use quorate_redis::commands::unsupported;
 use quorate_redis::errors;
-use quorate_redis::protocol::parse::Frame;
-use quorate_redis::plan::{Applied, Context, ReadResult, ReadReplyBuilder, WriteReplyBuilder};
-use quorate_common::Few;
+use quorate_redis::plan::{Applied, Context, ReadReplyBuilder, ReadResult, WriteReplyBuilder};
 use quorate_redis::protocol::Value;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_redis::protocol::parse::Frame;
 use quorate_util::outcome::Outcome;
-use quorate_node::{ReadOk, WriteOk};
 
 /// The maximum length of client input quoted in an error, in bytes.
 const QUOTED_BYTES_MAX: usize = 128;
@@ -48,7 +48,10 @@ pub(crate) fn write_reply(
 }
 
 /// Partitions results into successes and errors.
-fn partition<P, T>(results: impl ExactSizeIterator<Item = Result<P>>, convert: impl Fn(P) -> T) -> (Few<T>, Vec<Error>) {
+fn partition<P, T>(
+    results: impl ExactSizeIterator<Item = Result<P>>,
+    convert: impl Fn(P) -> T,
+) -> (Few<T>, Vec<Error>) {
     let (mut done, mut failed) = (Few::with_capacity(results.len()), Vec::new());
     for result in results {
         match result {
@@ -118,11 +121,14 @@ mod tests {
     #[test]
     fn unknown_command_error_quotes_truncated_arguments() {
         let arg = |text: &str| bytes::Bytes::copy_from_slice(text.as_bytes());
-        let Value::Error(text) = unknown_command(&vec![arg("nosuch"), arg("a"), arg(&"b".repeat(200)), arg("c")])
+        let Value::Error(text) =
+            unknown_command(&vec![arg("nosuch"), arg("a"), arg(&"b".repeat(200)), arg("c")])
         else {
             panic!("expected an error")
         };
-        let Value::Error(unsupported) = unknown_command(&vec![arg("SwapDb")]) else { panic!("expected an error") };
+        let Value::Error(unsupported) = unknown_command(&vec![arg("SwapDb")]) else {
+            panic!("expected an error")
+        };
         assert!(unsupported.contains("databases"), "{unsupported}");
         let expected =
             format!("ERR unknown command 'nosuch', with args beginning with: 'a' '{}' ", "b".repeat(124));

@@ -6,26 +6,25 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::{Bytes, BytesMut};
-use quorate_state::command::Condition;
 use quorate_base::key::{DEFAULT_NAMESPACE, Key, NUMBERED_NAMESPACES, NamespaceId};
+use quorate_common::client_memory::MemoryCharge;
+use quorate_common::config::{Config, Consistency};
+use quorate_net::auth::{Caller, Grant};
+use quorate_node::limits::RESP_QUEUED_COMMANDS_MAX;
+use quorate_redis::plan::Context;
+use quorate_redis::protocol::encode::RespVersion;
+use quorate_redis::protocol::parse::Frame;
+use quorate_redis::protocol::{Value, encode};
+use quorate_state::command::Condition;
+use quorate_util::{clock, random};
 
+use crate::acl::channels::may_subscribe;
 use crate::blocking::BlockedCommand;
 use crate::clients::RespClient;
-use quorate_redis::protocol::encode;
-use quorate_redis::protocol::encode::RespVersion;
-use crate::acl::channels::may_subscribe;
-use crate::pubsub::{Broker, PushMessage, Subscriptions};
-use quorate_redis::protocol::parse::Frame;
-use quorate_redis::plan::Context;
 use crate::command_table::CommandKind;
+use crate::limits::{RESP_BATCH_COMMANDS_MAX, RESP_QUEUED_BYTES_MAX};
+use crate::pubsub::{Broker, PushMessage, Subscriptions};
 use crate::tracking::session::{Tracking, invalidation};
-use quorate_redis::protocol::Value;
-use quorate_net::auth::{Caller, Grant};
-use quorate_common::client_memory::MemoryCharge;
-use quorate_util::clock;
-use quorate_common::config::{Config, Consistency};
-use quorate_common::limits::{RESP_BATCH_COMMANDS_MAX, RESP_QUEUED_BYTES_MAX, RESP_QUEUED_COMMANDS_MAX};
-use quorate_util::random;
 
 /// The kind of listener that accepted a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -308,7 +307,8 @@ impl Session {
     /// Returns whether the connection is in RESP2 subscriber mode. RESP2 cannot distinguish messages from
     /// replies, so a subscriber may send only a few commands.
     pub(crate) fn is_resp2_subscriber(&self) -> bool {
-        let is_subscribed = self.subscriptions.as_ref().is_some_and(|subscriptions| !subscriptions.is_empty());
+        let is_subscribed =
+            self.subscriptions.as_ref().is_some_and(|subscriptions| !subscriptions.is_empty());
         is_subscribed && self.protocol == RespVersion::Resp2
     }
 

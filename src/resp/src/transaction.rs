@@ -8,27 +8,28 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use quorate_state::command::{Command, Condition, Get, Rejection, Reply, Txn};
 use quorate_base::key::Key;
+use quorate_common::config::Consistency;
+use quorate_common::yield_budget::YieldBudget;
+use quorate_net::limits::PROPOSAL_BYTES_MAX;
+use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
+use quorate_node::{Read, ReadOk};
+use quorate_redis::errors;
+use quorate_redis::plan::{Applied, Context, Plan, ReadReplyBuilder, ReadResult, WriteReplyBuilder};
+use quorate_redis::protocol::Value;
+use quorate_redis::protocol::parse::Frame;
+use quorate_state::command::{Command, Condition, Get, Rejection, Reply, Txn};
 use quorate_state::map::ValuePart;
+use quorate_util::random;
 use tokio::time::Instant;
 
-use quorate_redis::errors;
-use quorate_redis::protocol::parse::Frame;
-use quorate_redis::plan::{Applied, Context, ReadResult, Plan, ReadReplyBuilder, WriteReplyBuilder};
+use crate::command_table::CommandKind;
+use crate::limits::{RESP_OUTPUT_BYTES_MAX, RESP_WATCHED_MAX};
 use crate::scripting::commands as script;
 use crate::server::connection::parse_select;
-use crate::server;
 use crate::server::{Call, ServerCommand};
 use crate::session::{ListenerKind, Session};
-use crate::command_table;
-use crate::command_table::CommandKind;
-use quorate_redis::protocol::Value;
-use quorate_common::config::Consistency;
-use quorate_common::limits::{PROPOSAL_BYTES_MAX, REQUEST_TIMEOUT_DEFAULT, RESP_OUTPUT_BYTES_MAX, RESP_WATCHED_MAX};
-use quorate_node::{Read, ReadOk};
-use quorate_util::random;
-use quorate_common::yield_budget::YieldBudget;
+use crate::{command_table, server};
 
 /// The reply to `EXEC` if a queued command was rejected.
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
@@ -150,7 +151,10 @@ fn in_context(mut context: Context, frames: &[Frame]) -> Vec<(Context, &Frame)> 
     for frame in frames {
         context.seed = random::bits64();
         all.push((context, frame));
-        if matches!(command_table::find(&frame[0]).map(|entry| entry.kind), Some(CommandKind::Server(ServerCommand::Select))) {
+        if matches!(
+            command_table::find(&frame[0]).map(|entry| entry.kind),
+            Some(CommandKind::Server(ServerCommand::Select))
+        ) {
             context.namespace = parse_select(&context, &frame[1..]).unwrap_or(context.namespace);
         }
     }
@@ -158,8 +162,11 @@ fn in_context(mut context: Context, frames: &[Frame]) -> Vec<(Context, &Frame)> 
 }
 
 /// Plans the queued commands. `RESTORE` can make them far larger than the queue, so their size is checked after each one.
-async fn plan_all<'a>(queued: &[(Context, &'a Frame)]) -> Result<(Vec<QueuedReply<'a>>, Vec<Command>), Value> {
-    let (mut pending, mut commands, mut bytes, mut time_slice) = (Vec::new(), Vec::new(), 0, YieldBudget::start());
+async fn plan_all<'a>(
+    queued: &[(Context, &'a Frame)],
+) -> Result<(Vec<QueuedReply<'a>>, Vec<Command>), Value> {
+    let (mut pending, mut commands, mut bytes, mut time_slice) =
+        (Vec::new(), Vec::new(), 0, YieldBudget::start());
     for (context, frame) in queued {
         let planned = commands.len();
         pending.push(plan_one(context, frame, &mut commands));
@@ -295,7 +302,12 @@ async fn build_replies(
     Value::Array(values)
 }
 
-fn read_reply(context: &Context, replies: impl Iterator<Item = Reply>, time_ms: u64, builder: ReadReplyBuilder) -> Value {
+fn read_reply(
+    context: &Context,
+    replies: impl Iterator<Item = Reply>,
+    time_ms: u64,
+    builder: ReadReplyBuilder,
+) -> Value {
     let found = replies.map(|reply| match reply {
         Reply::Found(entry) => Ok(ReadResult { entry: entry.map(|entry| *entry), time_ms }),
         Reply::Rejected(rejection) => Err(Value::err(rejection)),

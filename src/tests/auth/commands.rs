@@ -182,7 +182,8 @@ const MORE: [(Permission, &str); 4] = [
 
 /// Returns all examples of [`COMMANDS`] and [`MORE`].
 fn commands() -> impl Iterator<Item = (Permission, &'static str)> {
-    let more = MORE.into_iter().flat_map(|(permission, all)| all.split("; ").map(move |args| (permission, args)));
+    let more =
+        MORE.into_iter().flat_map(|(permission, all)| all.split("; ").map(move |args| (permission, args)));
     COMMANDS.iter().copied().chain(more)
 }
 
@@ -212,7 +213,9 @@ fn rules(permission: Permission) -> (&'static [&'static str], &'static [&'static
         Permission::Locks => {
             (&["write on default prefix lock:"], &["read on *", "write on default prefix k:", "admin"])
         }
-        Permission::ReadAll => (&["read on default"], &["read,write on default prefix k:", "write on *", "admin"]),
+        Permission::ReadAll => {
+            (&["read on default"], &["read,write on default prefix k:", "write on *", "admin"])
+        }
     }
 }
 

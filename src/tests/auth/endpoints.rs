@@ -127,7 +127,10 @@ async fn every_endpoint_requires_its_permission() {
             let (_, token) = secured.token(&format!("t{made}"), right).await;
             for token in [token.as_str(), AuthCluster::root()] {
                 let response = secured.call(Some(token), method, &path, body).await;
-                assert!(!matches!(response.status, 401 | 429) && !is_forbidden(&response), "{what}: {response:?}");
+                assert!(
+                    !matches!(response.status, 401 | 429) && !is_forbidden(&response),
+                    "{what}: {response:?}"
+                );
                 calls[3] += 1;
             }
         }

@@ -119,7 +119,7 @@ async fn failed_logins_are_rate_limited_but_valid_tokens_are_not() {
         let name = format!("quorate_auth_decisions_total{{protocol=\"http\",result=\"{result}\"}} ");
         text.lines().find_map(|line| line.strip_prefix(&name)).and_then(|n| n.parse::<u64>().ok()).unwrap()
     };
-    assert!(value("invalid") >= quorate_common::limits::AUTH_FAILURES_MAX && value("limited") >= 1, "{text}");
+    assert!(value("invalid") >= quorate_net::limits::AUTH_FAILURES_MAX && value("limited") >= 1, "{text}");
     assert_eq!((value("missing"), value("allowed") >= 1), (1, true), "{text}");
     secured.stop().await;
 }

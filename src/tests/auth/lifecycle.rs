@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_common::limits::TOKENS_CONFIRM_INTERVAL;
+use quorate_node::limits::TOKENS_CONFIRM_INTERVAL;
 use serde_json::json;
 
 use super::report;
-use crate::support::{AuthCluster, Redis, AuthProcess, eventually};
+use crate::support::{AuthCluster, AuthProcess, Redis, eventually};
 
 /// Extra time allowed on a slow machine.
 const SLACK: Duration = Duration::from_secs(4);
@@ -14,7 +14,8 @@ const SLACK: Duration = Duration::from_secs(4);
 #[tokio::test(flavor = "multi_thread")]
 async fn token_expires_on_time() {
     let secured = AuthCluster::single().await;
-    let (_, token) = secured.create_token(&json!({"name": "t", "allow": ["read on *"], "expires_in_ms": 1500})).await;
+    let (_, token) =
+        secured.create_token(&json!({"name": "t", "allow": ["read on *"], "expires_in_ms": 1500})).await;
     let mut redis = secured.redis(&token).await;
     assert_eq!(redis.call("GET a").await, "nil");
     secured.call(Some(&token), "GET", "/v1/kv/default/a", "").await.problem(404, "miss");
@@ -41,7 +42,11 @@ async fn revocation_applies_to_open_connections_and_transactions() {
     secured.call(Some(&token), "GET", "/v1/kv/default/a", "").await.problem(401, "unauthenticated");
     let (_, again) = secured.token("t", &["read,write on *"]).await;
     assert_eq!(queueing.call(&format!("AUTH {again}")).await, "+OK");
-    assert_eq!(queueing.call("EXEC").await, "-ERR EXEC without MULTI", "the next user must not inherit the queued commands");
+    assert_eq!(
+        queueing.call("EXEC").await,
+        "-ERR EXEC without MULTI",
+        "the next user must not inherit the queued commands"
+    );
     assert_eq!(queueing.call("EXISTS a b").await, ":0");
     secured.stop().await;
 }

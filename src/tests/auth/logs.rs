@@ -3,7 +3,7 @@
 use std::process::Output;
 
 use super::secret_of;
-use crate::support::{Redis, AuthProcess};
+use crate::support::{AuthProcess, Redis};
 
 const GUESS: &str = "qrt_0000000000000001_guessguessguessguessguessguessguessguessguess0";
 const VALUE: &str = "the-value-that-must-not-appear-in-a-log";

@@ -10,7 +10,8 @@ const NO_KEY: &str = "-NOPERM this user has no permissions to access one of the 
 #[tokio::test(flavor = "multi_thread")]
 async fn connection_stays_authenticated_until_reset() {
     let secured = AuthCluster::single().await;
-    let (_, token) = secured.create_token(&json!({"name": "app", "user": "web", "allow": ["read on *"]})).await;
+    let (_, token) =
+        secured.create_token(&json!({"name": "app", "user": "web", "allow": ["read on *"]})).await;
     let mut redis = Redis::connect(secured.cluster.servers[0].resp).await;
     assert_eq!(redis.call("GET a").await, NO_AUTH);
     assert!(redis.call("HELLO 3").await.starts_with("-NOAUTH HELLO must be called"));
@@ -76,7 +77,10 @@ async fn unauthenticated_clients_have_small_request_limits() {
     let mut redis = Redis::connect(secured.cluster.servers[0].resp).await;
     let large = format!("SET a {}", "x".repeat(100_000));
     redis.send(&[format!("AUTH {token}"), large, "STRLEN a".into()].map(|c| request(&c)).concat()).await;
-    assert_eq!([redis.read_reply().await, redis.read_reply().await, redis.read_reply().await], ["+OK", "+OK", ":100000"]);
+    assert_eq!(
+        [redis.read_reply().await, redis.read_reply().await, redis.read_reply().await],
+        ["+OK", "+OK", ":100000"]
+    );
     secured.stop().await;
 }
 

@@ -66,7 +66,10 @@ async fn bad_bodies_are_refused() {
         client.post("/v1/cluster/members", body).await.not_applied(400, "bad-request");
     }
     client.post("/v1/cluster/groups/1/voters?wait=5", r#"{"node":1}"#).await.not_applied(400, "bad-request");
-    client.post("/v1/cluster/groups/1/voters?wait=61s", r#"{"node":1}"#).await.not_applied(400, "bad-request");
+    client
+        .post("/v1/cluster/groups/1/voters?wait=61s", r#"{"node":1}"#)
+        .await
+        .not_applied(400, "bad-request");
     cluster.stop().await;
 }
 

@@ -2,7 +2,7 @@
 
 use quorate_common::config::Config;
 
-use crate::support::{Cluster, AuthCluster};
+use crate::support::{AuthCluster, Cluster};
 
 const PATH: &str = "/v1/kv/default/b";
 /// A request body that any page can make a browser send without a CORS preflight.
@@ -25,7 +25,10 @@ async fn cross_site_writes_are_rejected() {
     for site in ["cross-site", "same-site", "new-word"] {
         let headers = [("sec-fetch-site", site)];
         client.send("PUT", PATH, &headers, r#"{"value":1}"#).await.not_applied(403, "forbidden");
-        client.send("POST", "/v1/cluster/groups/1/snapshot", &headers, "").await.not_applied(403, "forbidden");
+        client
+            .send("POST", "/v1/cluster/groups/1/snapshot", &headers, "")
+            .await
+            .not_applied(403, "forbidden");
         assert_eq!(client.send("GET", "/livez", &headers, "").await.status, 200);
     }
     for origin in ["http://evil.example", "https://127.0.0.1:1", "http://127.0.0.1", "null", ""] {

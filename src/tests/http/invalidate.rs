@@ -37,7 +37,10 @@ async fn invalidation_by_tag_or_prefix_is_immediate() {
     {
         client.post("/v1/invalidate", &wrong.to_string()).await.not_applied(400, "bad-request");
     }
-    client.post("/v1/invalidate", &json!({ "tags": [""] }).to_string()).await.not_applied(422, "invalid-value");
+    client
+        .post("/v1/invalidate", &json!({ "tags": [""] }).to_string())
+        .await
+        .not_applied(422, "invalid-value");
     client
         .post("/v1/invalidate", &json!({ "ns": "x", "tags": ["a"] }).to_string())
         .await
@@ -59,7 +62,10 @@ async fn retry_with_idempotency_key_returns_the_original_response() {
     let txn = r#"{"compare":[{"key":"hits","present":true}],"then":[{"op":"incr","key":"hits"}]}"#;
     let done = client.send("POST", "/v1/txn", &[(IDEMPOTENCY_KEY, "a2")], txn).await.json(200);
     assert_eq!(done["results"][0]["value"], 2);
-    assert_eq!(other.send("POST", "/v1/txn", &[(IDEMPOTENCY_KEY, "a2")], txn).await.json(200)["results"][0]["value"], 2);
+    assert_eq!(
+        other.send("POST", "/v1/txn", &[(IDEMPOTENCY_KEY, "a2")], txn).await.json(200)["results"][0]["value"],
+        2
+    );
     assert_eq!(client.get(path).await.json(200)["value"], 2);
     for path in ["/v1/batch", "/v1/redis"] {
         client.send("POST", path, &named, r#"{"operations":[]}"#).await.not_applied(400, "bad-request");

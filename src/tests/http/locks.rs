@@ -56,7 +56,10 @@ async fn invalid_lock_requests_are_rejected() {
     client.delete(LOCK).await.not_applied(400, "bad-request");
     client.put("/v1/locks/none/a", r#"{"owner":"a","ttl_ms":1}"#).await.not_applied(404, "unknown-namespace");
     client.put("/v1/kv/default/lock:taken", r#"{"value":1}"#).await.json(201);
-    client.put("/v1/locks/default/taken", r#"{"owner":"a","ttl_ms":1}"#).await.not_applied(422, "invalid-value");
+    client
+        .put("/v1/locks/default/taken", r#"{"owner":"a","ttl_ms":1}"#)
+        .await
+        .not_applied(422, "invalid-value");
     for fence in ["", "a", "a=", "=1", "a=-1", "a=x", "%=1"] {
         let headers = [("X-Quorate-Fence", fence)];
         let refused = client.send("PUT", "/v1/kv/default/k", &headers, r#"{"value":1}"#).await;

@@ -28,7 +28,11 @@ async fn fill(client: &Client, namespace: &str, keys: usize, bytes: usize) {
 async fn namespaces_are_created_updated_and_deleted() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
-    assert_eq!(get_namespace(client, "default").await["settings"]["eviction"], "s3-fifo", "a new cluster is a cache");
+    assert_eq!(
+        get_namespace(client, "default").await["settings"]["eviction"],
+        "s3-fifo",
+        "a new cluster is a cache"
+    );
     client.get("/v1/kv/sessions/a").await.problem(404, "unknown-namespace");
     let created = client.put("/v1/namespaces/sessions", r#"{"max_keys":5}"#).await.json(200);
     assert_eq!(created, json!({ "max_keys": 5 }));

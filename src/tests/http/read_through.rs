@@ -24,13 +24,19 @@ async fn one_reader_gets_the_lease_and_others_wait() {
     written.json(201);
     assert_eq!(waited.json(200)["value"], "Ann");
     // A fill token can be used only once.
-    client.send("PUT", PATH, &[(FILL, &token)], r#"{"value":"old"}"#).await.not_applied(412, "version-mismatch");
+    client
+        .send("PUT", PATH, &[(FILL, &token)], r#"{"value":"old"}"#)
+        .await
+        .not_applied(412, "version-mismatch");
     assert_eq!(client.get(PATH).await.json(200)["value"], json!("Ann"));
     // A value fetched before a delete is rejected, even if there was nothing to delete.
     client.delete(PATH).await.json(200);
     let token = client.get(&format!("{PATH}?fill=30s")).await.header(FILL).to_owned();
     assert_eq!(other.delete(PATH).await.json(200)["deleted"], false);
-    client.send("PUT", PATH, &[(FILL, &token)], r#"{"value":"old"}"#).await.not_applied(412, "version-mismatch");
+    client
+        .send("PUT", PATH, &[(FILL, &token)], r#"{"value":"old"}"#)
+        .await
+        .not_applied(412, "version-mismatch");
     // The raw endpoint supports fill leases too.
     let raw = "/v1/raw/default/user:42";
     let token = client.get(&format!("{raw}?fill=30s")).await.header(FILL).to_owned();

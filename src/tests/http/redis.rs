@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::support::{Cluster, AuthCluster, Redis};
+use crate::support::{AuthCluster, Cluster, Redis};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replies_use_the_upstash_format() {
@@ -35,7 +35,11 @@ async fn replies_use_the_upstash_format() {
     let silent = json!([["CLIENT", "REPLY", "OFF"], ["GET", "a"]]).to_string();
     client.post("/v1/redis/pipeline", &silent).await.json(200);
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
-    assert_eq!(redis.call("CLIENT LIST").await.matches("id=").count(), 1, "HTTP requests must not leave clients registered");
+    assert_eq!(
+        redis.call("CLIENT LIST").await.matches("id=").count(),
+        1,
+        "HTTP requests must not leave clients registered"
+    );
     cluster.stop().await;
 }
 

@@ -32,7 +32,10 @@ async fn comparisons_select_the_branch() {
         (&json!(30_000), &json!(1))
     );
     let contended = run(cluster.client(1), acquire).await.json(200);
-    assert_eq!((&contended["succeeded"], &contended["results"][0]["value"]), (&json!(false), &json!("worker-1")));
+    assert_eq!(
+        (&contended["succeeded"], &contended["results"][0]["value"]),
+        (&json!(false), &json!("worker-1"))
+    );
 
     let version = &acquired["results"][0]["version"];
     let release = |version: &Value| {

@@ -14,7 +14,8 @@ async fn one_client_fetches_a_missing_key() {
     let (_cluster, mut one, mut other) = clients().await;
     assert_eq!(one.call("CACHE.GET k").await, "nil");
     let lease = one.call("CACHE.GET k FILL 30000").await;
-    let token = lease.strip_prefix("[nil, :").and_then(|rest| rest.strip_suffix(']')).expect(&lease).to_owned();
+    let token =
+        lease.strip_prefix("[nil, :").and_then(|rest| rest.strip_suffix(']')).expect(&lease).to_owned();
     assert_eq!(other.call("CACHE.GET k FILL 30000").await, "[nil, nil]");
     let set = format!("CACHE.SET k Ann PX 60000 FILL {token}");
     let (waited, set) = tokio::join!(other.call("CACHE.GET k FILL 30000 WAIT 30000"), one.call(&set));

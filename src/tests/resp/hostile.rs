@@ -1,6 +1,8 @@
 //! Hostile input: malformed, huge or incomplete requests, and short commands that are expensive.
 
-use quorate_common::limits::{RESP_ARGUMENTS_MAX, RESP_QUEUED_COMMANDS_MAX, RESP_SERVER_ARGUMENTS_MAX};
+use quorate_node::limits::RESP_QUEUED_COMMANDS_MAX;
+use quorate_redis::limits::RESP_ARGUMENTS_MAX;
+use quorate_resp::limits::RESP_SERVER_ARGUMENTS_MAX;
 
 use crate::support::{Cluster, Redis, request};
 
@@ -97,7 +99,9 @@ async fn server_command_replies_in_a_transaction_are_limited() {
         redis.read_reply().await;
     }
     let reply = redis.read_reply().await;
-    assert!(reply.ends_with("-ERR not executed: the replies of this transaction exceed the size limit, +OK]"));
+    assert!(
+        reply.ends_with("-ERR not executed: the replies of this transaction exceed the size limit, +OK]")
+    );
     cluster.stop().await;
 }
 

@@ -1,6 +1,7 @@
 //! Limits on clients: output buffers, connection count, and request size.
 
-use quorate_common::limits::{RESP_ARGUMENTS_MAX, RESP_OUTPUT_BYTES_MAX};
+use quorate_redis::limits::RESP_ARGUMENTS_MAX;
+use quorate_resp::limits::RESP_OUTPUT_BYTES_MAX;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
@@ -33,7 +34,8 @@ async fn client_that_never_reads_gets_backpressure() {
         line.and_then(|line| line.rsplit(' ').next()?.parse::<usize>().ok())
     };
     let limit = RESP_OUTPUT_BYTES_MAX / value.len();
-    eventually("the output buffer limit is reached", || async { sent().await.filter(|sent| *sent >= limit) }).await;
+    eventually("the output buffer limit is reached", || async { sent().await.filter(|sent| *sent >= limit) })
+        .await;
     for _ in 0..20 {
         // Meanwhile others are served.
         assert_eq!(other.call("PING").await, "+PONG");

@@ -18,10 +18,7 @@ fn allowed(desired: usize) -> usize {
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
     let allowed =
         maximum.map_or(desired, |files| (files as usize).saturating_sub(OTHER_FILES_MAX)).min(desired);
-    assert!(
-        allowed >= desired / 20,
-        "the hard limit on open files allows only {allowed} connections"
-    );
+    assert!(allowed >= desired / 20, "the hard limit on open files allows only {allowed} connections");
     allowed
 }
 

@@ -178,10 +178,7 @@ async fn every_subcommand_that_is_listed_is_served() {
             _ => "a b c d e",
         };
         let reply = redis.call(&format!("{} {arguments}", name.replace('|', " "))).await;
-        assert!(
-            !reply.contains("unknown subcommand") && !reply.contains("not supported"),
-            "{name}: {reply}"
-        );
+        assert!(!reply.contains("unknown subcommand") && !reply.contains("not supported"), "{name}: {reply}");
     }
     cluster.stop().await;
 }

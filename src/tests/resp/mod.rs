@@ -1,18 +1,19 @@
 //! RESP integration tests over real connections: ordering, limits, transactions, redirects and shutdown.
 
 mod amplification;
-mod limits;
 mod client_memory;
 mod compressed;
 mod databases;
-mod metrics;
+mod fairness;
 mod foreign;
 mod hostile;
-mod read_fast_path;
+mod limits;
 mod long_commands;
 mod many_clients;
+mod metrics;
 mod pipelines;
 mod queues;
+mod read_fast_path;
 mod redirects;
 mod replication;
 mod scans;
@@ -22,4 +23,3 @@ mod sessions;
 mod stop;
 mod tracking;
 mod transactions;
-mod fairness;

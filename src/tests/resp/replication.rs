@@ -24,7 +24,10 @@ async fn acknowledged_writes_are_visible_on_every_node() {
             assert_eq!(reader.call("INCR k").await, ":8");
         }
         let written = client.put("/v1/kv/default/k", r#"{"value":1}"#).await.json(200);
-        assert!(written["version"].as_u64() > Some(0), "HTTP responses include the version, so they are never acknowledged asynchronously");
+        assert!(
+            written["version"].as_u64() > Some(0),
+            "HTTP responses include the version, so they are never acknowledged asynchronously"
+        );
     }
 }
 

@@ -86,7 +86,11 @@ async fn failed_scripts_report_the_error_and_change_nothing() {
     }
     let returned = "redis.call('SET', KEYS[1], 'changed') return redis.error_reply('MY reply')";
     assert_eq!(eval(&mut redis, returned, &["k"], &[]).await, "-MY reply");
-    assert_eq!(redis.call("GET k").await, "\"changed\"", "a returned error is a normal reply and does not roll back");
+    assert_eq!(
+        redis.call("GET k").await,
+        "\"changed\"",
+        "a returned error is a normal reply and does not roll back"
+    );
     let refused = redis.call_args(&["EVAL_RO", "return redis.call('SET', 'k', 1)", "0"]).await;
     assert!(refused.starts_with("-ERR Write commands are not allowed from read-only scripts."), "{refused}");
     for (command, expected) in [

@@ -6,7 +6,7 @@ use quorate_common::config::Config;
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 
-use super::{Cluster, Redis, HttpResponse};
+use super::{Cluster, HttpResponse, Redis};
 
 /// The root token of every such cluster.
 const ROOT: &str = "root-token-of-the-tests-0123456789abcdef";
@@ -33,7 +33,13 @@ impl AuthCluster {
     }
 
     /// Sends a request to the first node, with an optional token.
-    pub(crate) async fn call(&self, token: Option<&str>, method: &str, path: &str, body: &str) -> HttpResponse {
+    pub(crate) async fn call(
+        &self,
+        token: Option<&str>,
+        method: &str,
+        path: &str,
+        body: &str,
+    ) -> HttpResponse {
         self.call_at(0, token, method, path, body).await
     }
 

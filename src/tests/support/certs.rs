@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
-use quorate_util::clock::wall_ms;
 use quorate_common::config::Config;
 use quorate_net::tls::Dialer;
 use quorate_net::tls::ca::{CertificateAuthority, Purpose, Validity};
+use quorate_util::clock::wall_ms;
 use tempfile::TempDir;
 
 /// Returns a validity period from an hour ago until a day from now.

@@ -4,9 +4,9 @@
 use std::net::SocketAddr;
 
 use quorate_common::config::Config;
+use quorate_net::tls::{ClientListener, Security};
 use quorate_node::{Node, Starting};
 use quorate_resp::{ListenerKind, Resp};
-use quorate_net::tls::{ClientListener, Security};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
@@ -87,7 +87,9 @@ impl Server {
             let listener = ClientListener::new(listener, certificates.clients());
             let mut served = JoinSet::new();
             served.spawn(quorate_http::serve(listener, node.clone(), stopped(stopping.clone())));
-            for (port_kind, listener) in [(ListenerKind::Standalone, resp_listener), (ListenerKind::Cluster, cluster_listener)] {
+            for (port_kind, listener) in
+                [(ListenerKind::Standalone, resp_listener), (ListenerKind::Cluster, cluster_listener)]
+            {
                 let (redis, listener) = (redis.clone(), TcpListener::from_std(listener)?);
                 let listener = ClientListener::new(listener, certificates.clients());
                 let stopping = stopping.clone();

@@ -1,24 +1,23 @@
 //! Shared test support: in-process and subprocess nodes, and HTTP and RESP clients.
 
+mod auth;
 mod certs;
 mod client;
 mod cluster;
-mod auth;
 mod process;
 mod redis;
 mod served;
 
 use std::time::Duration;
 
-use tokio::time::Instant;
-
+pub(crate) use auth::AuthCluster;
 pub(crate) use certs::{Certs, today, yesterday};
 pub(crate) use client::{Client, HttpResponse};
 pub(crate) use cluster::{Cluster, Server, fresh_config};
-pub(crate) use auth::AuthCluster;
 pub(crate) use process::Process;
 pub(crate) use redis::{Redis, request};
 pub(crate) use served::AuthProcess;
+use tokio::time::Instant;
 
 /// Maximum time to wait for a condition.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);

@@ -3,8 +3,7 @@
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
 use std::process::{Child, ChildStderr, Command, ExitStatus, Stdio};
-use std::sync::mpsc;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, mpsc};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -104,7 +103,8 @@ impl Process {
 
     /// Waits for a log line whose message contains `message`, and returns it.
     pub(crate) async fn wait_for_log(&self, message: &str) -> Value {
-        let is_match = |line: &&Value| line["fields"]["message"].as_str().is_some_and(|m| m.contains(message));
+        let is_match =
+            |line: &&Value| line["fields"]["message"].as_str().is_some_and(|m| m.contains(message));
         eventually(message, async || self.log.lock().unwrap().iter().find(is_match).cloned()).await
     }
 

@@ -50,7 +50,13 @@ impl AuthProcess {
     }
 
     /// Sends an HTTP request, with an optional token.
-    pub(crate) async fn call(&self, token: Option<&str>, method: &str, path: &str, body: &str) -> HttpResponse {
+    pub(crate) async fn call(
+        &self,
+        token: Option<&str>,
+        method: &str,
+        path: &str,
+        body: &str,
+    ) -> HttpResponse {
         let bearer = token.map(|token| format!("Bearer {token}"));
         let headers: Vec<(&str, &str)> = bearer.iter().map(|b| ("authorization", b.as_str())).collect();
         Client::new(self.http).send(method, path, &headers, body.to_owned()).await

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::{dial, exchange, metric, http, single};
+use super::{dial, exchange, http, metric, single};
 use crate::support::{Certs, Cluster, request};
 
 #[tokio::test(flavor = "multi_thread")]

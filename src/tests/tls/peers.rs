@@ -2,7 +2,7 @@
 
 use quorate_net::tls::ca::Purpose;
 
-use super::{metric, http};
+use super::{http, metric};
 use crate::support::{Certs, Cluster, Server, eventually, fresh_config, yesterday};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -33,7 +33,11 @@ async fn three_nodes_form_a_cluster_over_mutual_tls() {
 }
 
 /// Asserts that a joining node's handshakes fail for `reason` and that it never becomes a member.
-async fn assert_join_rejected(certs: &Certs, joins_as: impl Fn(&mut quorate_common::config::Config), reason: &str) {
+async fn assert_join_rejected(
+    certs: &Certs,
+    joins_as: impl Fn(&mut quorate_common::config::Config),
+    reason: &str,
+) {
     let cluster = Cluster::single_with(|config| certs.configure(config, "node")).await;
     let first = &cluster.servers[0];
     let mut config = fresh_config(2);

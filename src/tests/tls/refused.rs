@@ -4,7 +4,7 @@ use quorate_net::tls::ca::Purpose;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::{exchange, metric, http, single};
+use super::{exchange, http, metric, single};
 use crate::support::{Certs, Cluster, yesterday};
 
 const ALL: &str = "quorate_tls_handshakes_failed_total";

@@ -1,5 +1,7 @@
 //! TODO
 
+#![forbid(unsafe_code)]
+
 pub mod clock;
 pub mod outcome;
 pub mod random;

@@ -68,7 +68,11 @@ pub(super) fn unframe(body: &[u8]) -> anyhow::Result<&[u8]> {
     let (head, message) = body.split_at_checked(FRAME_BYTES).context("the response has no gRPC message")?;
     ensure!(head[0] == 0, "compressed gRPC messages are not supported");
     let length = u32::from_be_bytes([head[1], head[2], head[3], head[4]]) as usize;
-    ensure!(length == message.len(), "the gRPC message has {} bytes, but its header says {length}", message.len());
+    ensure!(
+        length == message.len(),
+        "the gRPC message has {} bytes, but its header says {length}",
+        message.len()
+    );
     Ok(message)
 }
 

@@ -16,7 +16,7 @@ use http::{HeaderMap, Method, Uri};
 
 use self::message::{get, put, range_count, scan, unframe};
 use super::target::Endpoints;
-use super::{Reply, TimedReply, Connection, Driver, Request};
+use super::{Connection, Driver, Reply, Request, TimedReply};
 use crate::load::arguments::Consistency;
 use crate::load::keys::Shape;
 
@@ -119,7 +119,11 @@ impl EtcdConnection {
 
 async fn receive(index: usize, request: Request, response: ResponseFuture) -> anyhow::Result<TimedReply> {
     let response = response.await?;
-    ensure!(response.status().is_success(), "expected a gRPC response, got HTTP status {}", response.status());
+    ensure!(
+        response.status().is_success(),
+        "expected a gRPC response, got HTTP status {}",
+        response.status()
+    );
     let (head, mut stream) = response.into_parts();
     let body = read_body(&mut stream).await?;
     // A call that fails immediately has its status in the headers.

@@ -12,7 +12,7 @@ use super::slots::{Slots, moved};
 use super::{Resp, call};
 use crate::driver::stream::StreamConnection;
 use crate::driver::target::{Endpoint, Endpoints};
-use crate::driver::{Reply, TimedReply, Connection, Driver, Request};
+use crate::driver::{Connection, Driver, Reply, Request, TimedReply};
 use crate::load::arguments::Consistency;
 use crate::load::keys::Shape;
 
@@ -232,7 +232,8 @@ mod tests {
             let mut replies = Vec::new();
             connection.execute(&requests, &mut replies).await.unwrap();
             replies.sort_by_key(|timed_reply| timed_reply.index);
-            let all: Vec<_> = replies.iter().map(|timed_reply| (timed_reply.index, &timed_reply.reply)).collect();
+            let all: Vec<_> =
+                replies.iter().map(|timed_reply| (timed_reply.index, &timed_reply.reply)).collect();
             assert_eq!(all, [(0, &Reply::Done), (1, &Reply::Done)]);
         }
         let slot = slot_of(b"0001");

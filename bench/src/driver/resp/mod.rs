@@ -7,13 +7,13 @@ pub(crate) mod value;
 use anyhow::{Context, bail};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use value::{Value, command};
 
 use super::stream::{Protocol, StreamConnection};
 use super::target::{Endpoint, Endpoints};
-use super::{Reply, Driver, Request};
+use super::{Driver, Reply, Request};
 use crate::load::arguments::Consistency;
 use crate::load::keys::Shape;
-use value::{Value, command};
 
 /// Where a node of `quorate demo` listens.
 pub(crate) const ENDPOINT: &str = "127.0.0.1:7270";

@@ -126,7 +126,9 @@ impl Shared {
             durable.await??;
             record(&mut latencies, start.elapsed());
             if index % PURGE_EVERY == 0 && index > RETAINED_ENTRIES {
-                self.log.purge(group.id, EntryId { term: 1, node: 1, index: index - RETAINED_ENTRIES }).await?;
+                self.log
+                    .purge(group.id, EntryId { term: 1, node: 1, index: index - RETAINED_ENTRIES })
+                    .await?;
             }
         }
         Ok(latencies)

@@ -101,7 +101,8 @@ impl<'a> DiskUsage<'a> {
         let now = self.log.stats();
         let moved = now.relocated_bytes - self.before.relocated_bytes;
         let written = now.written_bytes - self.before.written_bytes;
-        let mut cells = vec![json!(self.sample_count), json!(now.segments), json!(mib(disk_bytes(self.dir)?))];
+        let mut cells =
+            vec![json!(self.sample_count), json!(now.segments), json!(mib(disk_bytes(self.dir)?))];
         cells.extend([now.live_bytes, moved, written].map(|bytes| json!(mib(bytes))));
         self.table.row(cells);
         self.sample_count += 1;

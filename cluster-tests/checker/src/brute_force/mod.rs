@@ -7,11 +7,11 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
+use crate::history::{Consistency, Expect, Input, Operation, Outcome, Output, Seen};
 use crate::model::{Interval, Model};
 use crate::register::{Register, State};
 use crate::search::{SearchResult, search};
 use crate::{STEPS_MAX, describe, interval};
-use crate::history::{Consistency, Expect, Input, Operation, Outcome, Output, Seen};
 
 const HISTORIES: u64 = 20_000;
 const OPERATIONS_MAX: usize = 7;
@@ -84,9 +84,13 @@ fn search_agrees_with_brute_force() {
         verdicts[usize::from(found)] += 1;
         for steps_max in LOW_STEP_LIMITS {
             let result = search(&Register::default(), &intervals, steps_max);
-            let agrees = result == SearchResult::Undecided || (result == SearchResult::Linearizable) == expected;
+            let agrees =
+                result == SearchResult::Undecided || (result == SearchResult::Linearizable) == expected;
             assert!(agrees, "seed {seed}, {steps_max} steps: {result:?}\n{}", lines.join("\n"));
         }
     }
-    assert!(verdicts.iter().all(|count| count * 10 > HISTORIES), "too few valid or too few invalid histories: {verdicts:?}");
+    assert!(
+        verdicts.iter().all(|count| count * 10 > HISTORIES),
+        "too few valid or too few invalid histories: {verdicts:?}"
+    );
 }

@@ -7,12 +7,12 @@
 use proptest::prelude::*;
 
 use crate::generate::Store;
+use crate::history::{Consistency, Expect, Expires, Input, Operation, Outcome, Output, Seen};
 use crate::model::Interval;
 use crate::register::Register;
 use crate::sample::op;
 use crate::search::{SearchResult, search};
 use crate::{STEPS_MAX, describe, interval};
-use crate::history::{Consistency, Expect, Expires, Input, Operation, Outcome, Output, Seen};
 
 /// The latest group time at which an operation can take effect, in ms. Later than every possible deadline.
 const TIME_MS_MAX: u64 = 24;

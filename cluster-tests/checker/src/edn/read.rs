@@ -6,8 +6,8 @@ use anyhow::{Context, bail};
 
 use super::Subject;
 use super::value::Value;
-use crate::unique_set::SEPARATOR;
 use crate::history::{Consistency, Expect, Expires, Input, Operation, Outcome, Output, Seen};
+use crate::unique_set::SEPARATOR;
 
 /// The key used for a single-key history.
 const ONLY_KEY: &str = "r";
@@ -63,8 +63,10 @@ impl Reader {
                 }
                 history.push(operation);
             } else {
-                let called =
-                    running.remove(&process).context("a completion without an invocation").with_context(context)?;
+                let called = running
+                    .remove(&process)
+                    .context("a completion without an invocation")
+                    .with_context(context)?;
                 self.complete(&mut history[called], map, at_ns).with_context(context)?;
             }
         }

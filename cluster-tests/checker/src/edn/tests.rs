@@ -1,15 +1,16 @@
 //! Tests that histories round-trip through EDN, and that those of other tools are parsed.
 
 use super::*;
-use crate::generate::{Mix, HistoryOptions, generate};
+use crate::generate::{HistoryOptions, Mix, generate};
+use crate::history::{Consistency, Expect, Input, Outcome, Output};
 use crate::register::Register;
 use crate::unique_set::UniqueSet;
 use crate::{check_linearizable, sample};
-use crate::history::{Consistency, Expect, Input, Outcome, Output};
 
 #[test]
 fn all_operation_types_round_trip() {
-    let shape = HistoryOptions { operations: 500, keys: 4, clients: 5, unknown: 0.1, mix: Mix::Everything, seed: 3 };
+    let shape =
+        HistoryOptions { operations: 500, keys: 4, clients: 5, unknown: 0.1, mix: Mix::Everything, seed: 3 };
     let mut history = generate(&shape);
     for (number, op) in history.iter_mut().enumerate() {
         // A process has only one operation at a time, even after one with an unknown outcome, so give each

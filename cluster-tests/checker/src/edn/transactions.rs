@@ -9,9 +9,9 @@ use anyhow::{Context, bail};
 
 use super::read::unquoted;
 use super::value::{self, Value};
+use crate::history::Outcome;
 use crate::transactions::bank::Balances;
 use crate::transactions::{MicroOp, Transaction};
-use crate::history::Outcome;
 
 /// Reads a history of transactions over lists or registers.
 pub fn parse_transactions(text: &str) -> anyhow::Result<Vec<Transaction>> {
@@ -34,7 +34,8 @@ pub fn parse_transactions(text: &str) -> anyhow::Result<Vec<Transaction>> {
             history.push(Transaction { client, call_ns: position, return_ns: position, outcome, operations });
             continue;
         }
-        let called = running.remove(&client).with_context(|| format!("a completion without an invocation: {map}"))?;
+        let called =
+            running.remove(&client).with_context(|| format!("a completion without an invocation: {map}"))?;
         history[called] = Transaction { return_ns: position, outcome, operations, ..history[called].clone() };
     }
     Ok(history)

@@ -195,11 +195,7 @@ impl Parser<'_> {
             return self.form()?.ok_or_else(|| self.error("a tag without a form")).map(Some);
         }
         let token = self.token();
-        if token.is_empty() {
-            Err(self.error("unexpected character"))
-        } else {
-            Ok(Some(atom(token)))
-        }
+        if token.is_empty() { Err(self.error("unexpected character")) } else { Ok(Some(atom(token))) }
     }
 
     fn until(&mut self, close: &str) -> Result<Vec<Value>, EdnError> {

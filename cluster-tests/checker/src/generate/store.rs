@@ -58,7 +58,10 @@ impl Store {
         let entry = Entry { value, version: self.version, deadline_ms };
         let expires = remaining_ttl(&entry, now_ms);
         self.entries.insert(key.to_owned(), entry);
-        (Output::Written { version: Some(self.version), created: Some(old.is_none()), value: returned }, expires)
+        (
+            Output::Written { version: Some(self.version), created: Some(old.is_none()), value: returned },
+            expires,
+        )
     }
 
     fn delete(&mut self, key: &str) -> Output {

@@ -83,7 +83,10 @@ mod tests {
         std::fs::write(file.path(), line.replace('\n', "")).unwrap();
         let operation = &read(file.path()).unwrap()[0];
         assert_eq!(operation.input.ttl_ms(), None);
-        assert_eq!((operation.age_ms, operation.expires, operation.connection), (None, Expires::Unreported, 0));
+        assert_eq!(
+            (operation.age_ms, operation.expires, operation.connection),
+            (None, Expires::Unreported, 0)
+        );
     }
 
     #[test]

@@ -5,9 +5,8 @@
 
 mod lines;
 
-use serde::{Deserialize, Serialize};
-
 pub use lines::{read, write};
+use serde::{Deserialize, Serialize};
 
 /// Whether an operation took effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]

@@ -3,7 +3,7 @@
 //!
 //! Like Jepsen's counter checker (`jepsen.checker/counter`), but for increments of both signs.
 
-use super::{Reporter, Kind, is_local, may_write};
+use super::{Kind, Reporter, is_local, may_write};
 use crate::history::{Input, Operation, Outcome, Output};
 
 pub(super) fn check<'a>(operations: &[&'a Operation], report: &mut impl Reporter<'a>) {
@@ -50,7 +50,10 @@ impl CounterRange {
     fn of(adds: &[(&Operation, i128)]) -> Self {
         let called = adds.iter().map(|(op, by)| (op.call_ns, *by));
         let definite = adds.iter().filter(|(op, _)| op.outcome == Outcome::Ok);
-        Self { called: PrefixSums::of(called), returned: PrefixSums::of(definite.map(|(op, by)| (op.return_ns, *by))) }
+        Self {
+            called: PrefixSums::of(called),
+            returned: PrefixSums::of(definite.map(|(op, by)| (op.return_ns, *by))),
+        }
     }
 
     /// The minimum and maximum count that `op` can observe. `own` is its own increment.

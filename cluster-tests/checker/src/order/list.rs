@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use super::{Reporter, Kind, is_local, may_write};
+use super::{Kind, Reporter, is_local, may_write};
 use crate::history::{Input, Operation, Outcome, Output};
 
 pub(super) fn check<'a>(operations: &[&'a Operation], report: &mut impl Reporter<'a>) {

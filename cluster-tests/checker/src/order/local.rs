@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::sweep::largest_before;
-use super::{Reporter, Kind, is_local, may_remove, version};
+use super::{Kind, Reporter, is_local, may_remove, version};
 use crate::history::{Operation, Output};
 
 /// Allowance for reported ages being rounded to whole milliseconds.
@@ -45,7 +45,11 @@ fn fresh_since_ns(op: &Operation) -> u64 {
     op.call_ns.saturating_sub(age_ns.saturating_add(AGE_ROUNDING_NS))
 }
 
-fn versions_are_fresh<'a>(operations: &[&'a Operation], reads: &[&'a Operation], report: &mut impl Reporter<'a>) {
+fn versions_are_fresh<'a>(
+    operations: &[&'a Operation],
+    reads: &[&'a Operation],
+    report: &mut impl Reporter<'a>,
+) {
     let versioned: Vec<&Operation> =
         operations.iter().filter(|op| version(op).is_some() && !is_local(op)).copied().collect();
     let hits: Vec<&Operation> = reads.iter().filter(|op| version(op).is_some()).copied().collect();
@@ -59,7 +63,11 @@ fn versions_are_fresh<'a>(operations: &[&'a Operation], reads: &[&'a Operation],
 
 /// A miss is valid only after a delete or a write with a TTL, or if the read may predate the key's first
 /// write.
-fn misses_are_fresh<'a>(operations: &[&'a Operation], reads: &[&'a Operation], report: &mut impl Reporter<'a>) {
+fn misses_are_fresh<'a>(
+    operations: &[&'a Operation],
+    reads: &[&'a Operation],
+    report: &mut impl Reporter<'a>,
+) {
     let wrote = |op: &&&Operation| matches!(op.output, Some(Output::Written { .. }));
     let Some(first) = operations.iter().filter(wrote).min_by_key(|op| op.return_ns) else { return };
     let first_removal = operations.iter().filter(|op| may_remove(op)).map(|op| op.call_ns).min();

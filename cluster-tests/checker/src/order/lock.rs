@@ -1,7 +1,7 @@
 //! Mutual exclusion check. A set-if-absent acquires a lock (a lease, if it has a TTL), which must never have
 //! two holders.
 
-use super::{Reporter, Kind, may_write, version};
+use super::{Kind, Reporter, may_write, version};
 use crate::history::{Expect, Input, Operation, Outcome, Output};
 
 pub(super) fn check<'a>(operations: &[&'a Operation], report: &mut impl Reporter<'a>) {

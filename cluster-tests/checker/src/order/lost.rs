@@ -1,6 +1,6 @@
 //! Lost-write check: after an acknowledged write, the key can only be absent because of a delete or expiry.
 
-use super::{Reporter, Kind, may_remove, observes_absent};
+use super::{Kind, Reporter, may_remove, observes_absent};
 use crate::history::{Operation, Output};
 
 pub(super) fn check<'a>(operations: &[&'a Operation], report: &mut impl Reporter<'a>) {

@@ -16,9 +16,9 @@ mod tests;
 mod time;
 mod versions;
 
-use crate::{Kind, Violation, by_key, describe};
 use crate::clock_bounds::Tolerances;
 use crate::history::{Consistency, Input, Operation, Outcome, Output};
+use crate::{Kind, Violation, by_key, describe};
 
 /// Runs all cheap checks and returns the violations.
 pub fn check(history: &[Operation], tolerances: &Tolerances) -> Vec<Violation> {

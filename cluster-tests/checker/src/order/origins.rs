@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 
-use super::{Reporter, Kind, may_write};
+use super::{Kind, Reporter, may_write};
 use crate::history::{Input, Operation, Outcome, Output};
 
 pub(super) fn check<'a>(operations: &[&'a Operation], report: &mut impl Reporter<'a>) {

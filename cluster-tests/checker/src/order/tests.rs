@@ -1,8 +1,8 @@
 //! Tests each cheap check with a history that it must reject and a similar one that it must accept.
 
 use super::*;
-use crate::sample::*;
 use crate::history::Expect;
+use crate::sample::*;
 
 const MS: u64 = 1_000_000;
 
@@ -121,7 +121,11 @@ fn group_time_never_goes_back() {
     assert_violation(Kind::TimeBackwards, &[write.clone(), at_time(read(2, 3, Some(("a", 1))), 99)]);
     assert_valid(&[write.clone(), at_time(set(1, 3, "b", 2), 99)]);
     // A read reports its leader's clock, and the next leader's clock may be slightly behind.
-    assert_valid(&[write, at_time(read(2, 3, Some(("a", 1))), 120), at_time(read(4, 5, Some(("a", 1))), 119)]);
+    assert_valid(&[
+        write,
+        at_time(read(2, 3, Some(("a", 1))), 120),
+        at_time(read(4, 5, Some(("a", 1))), 119),
+    ]);
 }
 
 #[test]

@@ -4,11 +4,15 @@
 use std::collections::HashMap;
 
 use super::sweep::largest_before;
-use super::{Reporter, Kind, is_local, may_write, latest_effect_ns, observes_absent, version};
+use super::{Kind, Reporter, is_local, latest_effect_ns, may_write, observes_absent, version};
 use crate::clock_bounds::Tolerances;
 use crate::history::{Operation, Outcome, Output};
 
-pub(super) fn check<'a>(operations: &[&'a Operation], tolerances: &Tolerances, report: &mut impl Reporter<'a>) {
+pub(super) fn check<'a>(
+    operations: &[&'a Operation],
+    tolerances: &Tolerances,
+    report: &mut impl Reporter<'a>,
+) {
     time_is_monotonic(operations, report);
     if let Some(early_ms) = tolerances.early_ms {
         never_early(operations, early_ms, tolerances, report);
@@ -41,7 +45,12 @@ fn time_is_monotonic<'a>(operations: &[&'a Operation], report: &mut impl Reporte
 }
 
 /// Reports a key that is absent too soon after the only write that can have set its deadline.
-fn never_early<'a>(operations: &[&'a Operation], early_ms: u64, tolerances: &Tolerances, report: &mut impl Reporter<'a>) {
+fn never_early<'a>(
+    operations: &[&'a Operation],
+    early_ms: u64,
+    tolerances: &Tolerances,
+    report: &mut impl Reporter<'a>,
+) {
     let writes: Vec<&Operation> = operations.iter().filter(|op| may_write(op)).copied().collect();
     let sets_ttl = |op: &Operation| op.outcome == Outcome::Ok && op.input.ttl_ms().is_some();
     for op in operations.iter().filter(|op| observes_absent(op)) {
@@ -50,7 +59,8 @@ fn never_early<'a>(operations: &[&'a Operation], early_ms: u64, tolerances: &Tol
         let done = writes.iter().filter(|w| sets_ttl(w) && w.return_ns < op.call_ns);
         let Some(last) = done.max_by_key(|w| w.call_ns) else { continue };
         let between = |w: &&&&Operation| w.call_ns < op.return_ns && latest_effect_ns(w) >= last.call_ns;
-        let is_only_write = writes.iter().filter(|w| !std::ptr::eq(**w, *op)).filter(|w| between(&w)).count() == 1;
+        let is_only_write =
+            writes.iter().filter(|w| !std::ptr::eq(**w, *op)).filter(|w| between(&w)).count() == 1;
         let ttl_ms = last.input.ttl_ms().unwrap_or_default();
         let min_ms = (ttl_ms - tolerances.drift(ttl_ms)).saturating_sub(early_ms);
         if is_only_write && op.return_ns - last.call_ns < min_ms.saturating_mul(1_000_000) {
@@ -60,7 +70,12 @@ fn never_early<'a>(operations: &[&'a Operation], early_ms: u64, tolerances: &Tol
 }
 
 /// Reports a key that still has the version of a write too long after that write's TTL ran out.
-fn never_late<'a>(operations: &[&'a Operation], late_ms: u64, tolerances: &Tolerances, report: &mut impl Reporter<'a>) {
+fn never_late<'a>(
+    operations: &[&'a Operation],
+    late_ms: u64,
+    tolerances: &Tolerances,
+    report: &mut impl Reporter<'a>,
+) {
     let version_and_ttl = |op: &Operation| match (&op.output, op.input.ttl_ms()) {
         (Some(Output::Written { version: Some(version), .. }), Some(ttl_ms)) => Some((*version, ttl_ms)),
         _ => None,

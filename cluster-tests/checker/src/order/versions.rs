@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use super::sweep::largest_before;
-use super::{Reporter, Kind, is_local, observes_absent, version};
+use super::{Kind, Reporter, is_local, observes_absent, version};
 use crate::history::{Expect, Input, Operation, Output};
 
 pub(super) fn check<'a>(operations: &[&'a Operation], report: &mut impl Reporter<'a>) {

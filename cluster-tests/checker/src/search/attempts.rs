@@ -20,7 +20,8 @@ impl<M: Model> Search<'_, M> {
     /// attempt is enough.
     pub(super) fn attempts(&mut self) -> AttemptResult {
         let mut exhausted = if self.unknown.count() == 0 { usize::MAX } else { 0 };
-        for (share, run_max) in BUDGET_DIVISORS.into_iter().flat_map(|share| RUNS_MAX.map(|run_max| (share, run_max)))
+        for (share, run_max) in
+            BUDGET_DIVISORS.into_iter().flat_map(|share| RUNS_MAX.map(|run_max| (share, run_max)))
         {
             if run_max <= exhausted {
                 continue;

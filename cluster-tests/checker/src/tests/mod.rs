@@ -2,9 +2,9 @@
 
 mod deadlines;
 
+use crate::history::{Expect, Output};
 use crate::sample::*;
 use crate::*;
-use crate::history::{Expect, Output};
 
 #[track_caller]
 fn accepted(history: &[Operation]) {

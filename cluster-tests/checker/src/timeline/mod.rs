@@ -12,8 +12,8 @@ mod tests;
 use std::fmt::Write;
 
 use self::lanes::Lanes;
-use crate::{Stuck, Violation, describe};
 use crate::history::{Operation, Outcome, Output};
+use crate::{Stuck, Violation, describe};
 
 /// The horizontal distance between two events, in px.
 const STEP_PX: usize = 56;
@@ -125,7 +125,9 @@ fn rank(drawing: &Drawing, index: usize) -> String {
     let position = stuck.placed.iter().position(|placed| *placed == index);
     match position {
         _ if stuck.blocked == index => "✗".into(),
-        Some(position @ 0..20) => char::from_u32('①' as u32 + position as u32).map_or(String::new(), String::from),
+        Some(position @ 0..20) => {
+            char::from_u32('①' as u32 + position as u32).map_or(String::new(), String::from)
+        }
         Some(position) => format!("({})", position + 1),
         None => String::new(),
     }

@@ -79,8 +79,14 @@ impl<'a> ListHistory<'a> {
             before.is_last = false;
             before.element
         });
-        let append =
-            AppendedElement { element, transaction, previous, is_last: true, observed_by: None, position: None };
+        let append = AppendedElement {
+            element,
+            transaction,
+            previous,
+            is_last: true,
+            observed_by: None,
+            position: None,
+        };
         self.appends.push(append);
     }
 
@@ -115,7 +121,11 @@ impl<'a> ListHistory<'a> {
             }
             self.reads[read].is_prefix = false;
             let both = [self.reads[longest].transaction, self.reads[read].transaction];
-            self.record(AnomalyKind::IncompatibleOrder, "was read in two incompatible orders".to_owned(), &both);
+            self.record(
+                AnomalyKind::IncompatibleOrder,
+                "was read in two incompatible orders".to_owned(),
+                &both,
+            );
             self.check_elements(read, committed);
         }
     }
@@ -130,7 +140,11 @@ impl<'a> ListHistory<'a> {
         let (reader, elements) = (self.reads[read].transaction, self.reads[read].elements);
         for &element in elements {
             let Some(append) = self.find(element) else {
-                self.record(AnomalyKind::Phantom, format!("contains {element}, which was never appended"), &[reader]);
+                self.record(
+                    AnomalyKind::Phantom,
+                    format!("contains {element}, which was never appended"),
+                    &[reader],
+                );
                 continue;
             };
             let writer = self.appends[append].transaction;
@@ -138,7 +152,11 @@ impl<'a> ListHistory<'a> {
                 self.record(AnomalyKind::Duplicate, format!("contains {element} twice"), &[reader, writer]);
             }
             if self.history[writer].outcome == Outcome::Fail {
-                self.record(AnomalyKind::G1a, format!("contains {element} from a failed append"), &[reader, writer]);
+                self.record(
+                    AnomalyKind::G1a,
+                    format!("contains {element} from a failed append"),
+                    &[reader, writer],
+                );
             } else {
                 committed[writer] = true;
             }
@@ -154,7 +172,8 @@ impl<'a> ListHistory<'a> {
         };
         if let Some(append) = self.appends.iter().find(is_out_of_order) {
             let (element, writer) = (append.element, append.transaction);
-            let description = format!("contains {element} without the same transaction's previous append before it");
+            let description =
+                format!("contains {element} without the same transaction's previous append before it");
             self.record(AnomalyKind::IncompatibleOrder, description, &[writer]);
         }
         let half_done = self.reads.iter().find_map(|read| {
@@ -194,7 +213,8 @@ impl<'a> ListHistory<'a> {
             return;
         }
         let lines: Vec<String> = involved.iter().map(|one| format!("\n{}", self.history[*one])).collect();
-        self.anomalies.push(Anomaly { kind, detail: format!("{} {description}{}", self.key, lines.concat()) });
+        self.anomalies
+            .push(Anomaly { kind, detail: format!("{} {description}{}", self.key, lines.concat()) });
     }
 
     /// Takes the recorded anomalies.
@@ -241,7 +261,9 @@ impl<'a> ListHistory<'a> {
     fn unobserved_writers(&self, committed: &[bool]) -> Vec<usize> {
         let last_call_ns = self.last_read().map_or(0, |read| self.history[read.transaction].call_ns);
         let is_behind = |append: &&AppendedElement| {
-            committed[append.transaction] && append.observed_by.is_none() && !self.is_lost(append, last_call_ns)
+            committed[append.transaction]
+                && append.observed_by.is_none()
+                && !self.is_lost(append, last_call_ns)
         };
         let mut writers: Vec<usize> =
             self.appends.iter().filter(is_behind).map(|append| append.transaction).collect();

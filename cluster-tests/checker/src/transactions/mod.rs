@@ -77,7 +77,9 @@ fn explain_step(history: &[Transaction], keys: &[&str], step: CycleStep) -> Stri
         Relation::WriteWrite => format!("the next transaction wrote {key} after this one (ww)"),
         Relation::WriteRead => format!("the next transaction read this one's write to {key} (wr)"),
         Relation::ReadWrite => format!("this transaction did not see the next one's write to {key} (rw)"),
-        Relation::RealTime | Relation::FromJunction => "this transaction returned before the next was called".to_owned(),
+        Relation::RealTime | Relation::FromJunction => {
+            "this transaction returned before the next was called".to_owned()
+        }
     };
     format!("\n{}\n  {why}", history[step.transaction])
 }

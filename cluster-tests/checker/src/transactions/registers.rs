@@ -101,7 +101,8 @@ impl RegisterHistory {
                 _ if is_overwritten => (AnomalyKind::G1b, "the middle of a transaction"),
                 _ => return None,
             };
-            let detail = format!("{key} was read with a value from {what}\n{}\n{}", history[reader], history[writer]);
+            let detail =
+                format!("{key} was read with a value from {what}\n{}\n{}", history[reader], history[writer]);
             Some(Anomaly { kind, detail })
         };
         self.reads.iter().filter_map(wrong).collect()

@@ -4,9 +4,9 @@
 //! outcome `not_applied` or a refused connection is `fail`. Everything else is `unknown`, except that a read
 //! without a response is `fail`, since it has no effect.
 
-mod response;
 mod request;
 mod resp;
+mod response;
 #[cfg(test)]
 mod tests;
 
@@ -16,11 +16,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::Request;
-
-pub use self::response::classify;
-pub use self::resp::{ListOperation, RespClient, TxnMethod};
 use quorate_checker::history::{Expires, Input, Outcome, Output};
-use crate::http::{HttpResponse, HttpClient, SendError};
+
+pub use self::resp::{ListOperation, RespClient, TxnMethod};
+pub use self::response::classify;
+use crate::http::{HttpClient, HttpResponse, SendError};
 
 /// How long an operation may take.
 pub const OPERATION_TIMEOUT: Duration = Duration::from_secs(3);
@@ -55,7 +55,8 @@ impl Client {
     /// Executes one operation at one node, without retries.
     pub async fn execute(&mut self, node: SocketAddr, key: &str, input: &Input) -> OperationResult {
         let limit_staleness = self.should_limit_staleness();
-        let response = self.http.send(node, request::one(key, input, limit_staleness), OPERATION_TIMEOUT).await;
+        let response =
+            self.http.send(node, request::one(key, input, limit_staleness), OPERATION_TIMEOUT).await;
         classify(input, response)
     }
 
@@ -69,7 +70,11 @@ impl Client {
     }
 
     /// Sends an arbitrary request.
-    pub async fn send(&mut self, node: SocketAddr, request: Request<Full<Bytes>>) -> Result<HttpResponse, SendError> {
+    pub async fn send(
+        &mut self,
+        node: SocketAddr,
+        request: Request<Full<Bytes>>,
+    ) -> Result<HttpResponse, SendError> {
         self.http.send(node, request, OPERATION_TIMEOUT).await
     }
 

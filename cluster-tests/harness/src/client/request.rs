@@ -4,9 +4,9 @@ use bytes::Bytes;
 use http_body_util::Full;
 use hyper::header::{HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH};
 use hyper::{Method, Request};
+use quorate_checker::history::{Consistency, Expect, Input};
 use serde_json::{Value, json};
 
-use quorate_checker::history::{Consistency, Expect, Input};
 use crate::http::request;
 
 /// A `max_staleness` so large that any staleness bound satisfies it.

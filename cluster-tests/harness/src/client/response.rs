@@ -3,10 +3,10 @@
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use hyper::StatusCode;
+use quorate_checker::history::{Expires, Input, Outcome, Output, Seen};
 use serde_json::Value;
 
 use super::OperationResult;
-use quorate_checker::history::{Expires, Input, Outcome, Output, Seen};
 use crate::http::{HttpResponse, SendError};
 
 /// Classifies an operation by its response or transport error.
@@ -43,7 +43,10 @@ pub fn classify(input: &Input, response: Result<HttpResponse, SendError>) -> Ope
 }
 
 /// Classifies each operation of a batch. An operation without its own result counts as having no response.
-pub(super) fn classify_batch(operations: &[(String, Input)], sent: Result<HttpResponse, SendError>) -> Vec<OperationResult> {
+pub(super) fn classify_batch(
+    operations: &[(String, Input)],
+    sent: Result<HttpResponse, SendError>,
+) -> Vec<OperationResult> {
     let results = match &sent {
         Ok(response) if response.status.is_success() => response.json()["results"].take(),
         _ => return operations.iter().map(|(_, input)| classify(input, sent.clone())).collect(),
@@ -59,7 +62,8 @@ pub(super) fn classify_batch(operations: &[(String, Input)], sent: Result<HttpRe
 fn from_item(item: &Value) -> Result<HttpResponse, SendError> {
     let status = item["status"].as_u64().and_then(|s| u16::try_from(s).ok());
     let status = status.and_then(|s| StatusCode::from_u16(s).ok());
-    let status = status.ok_or_else(|| SendError::NoResponse("the batch response has no result for this operation".into()))?;
+    let status = status
+        .ok_or_else(|| SendError::NoResponse("the batch response has no result for this operation".into()))?;
     Ok(HttpResponse { status, headers: Default::default(), body: item.to_string().into() })
 }
 

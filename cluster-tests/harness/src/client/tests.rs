@@ -1,9 +1,9 @@
 use hyper::StatusCode;
 use hyper::header::HeaderValue;
+use quorate_checker::history::{Consistency, Expect, Seen};
 use serde_json::{Value, json};
 
 use super::*;
-use quorate_checker::history::{Consistency, Expect, Seen};
 
 fn response(status: u16, body: Value) -> Result<HttpResponse, SendError> {
     let status = StatusCode::from_u16(status).unwrap();
@@ -81,7 +81,9 @@ fn batch_operations_are_classified_separately() {
 
 #[test]
 fn requests_carry_the_consistency_level() {
-    let query = |level, limit_staleness| request::one("k", &Input::Get(level), limit_staleness).uri().query().map(str::to_owned);
+    let query = |level, limit_staleness| {
+        request::one("k", &Input::Get(level), limit_staleness).uri().query().map(str::to_owned)
+    };
     assert_eq!(query(Consistency::Lease, true).as_deref(), Some("consistency=lease"));
     assert_eq!(query(Consistency::Local, false).as_deref(), Some("consistency=local"));
     assert_eq!(query(Consistency::Local, true).as_deref(), Some("consistency=local&max_staleness=24h"));

@@ -4,13 +4,13 @@
 //! does not delay another's elections. When a test fails, the tail of every node's log is printed and the
 //! directory with the data is kept.
 
+mod addresses;
 pub mod clocks;
 mod failure_artifacts;
 mod launch;
-pub mod memory_limit;
-mod addresses;
-mod options;
 mod membership;
+pub mod memory_limit;
+mod options;
 mod storage;
 
 use std::collections::BTreeMap;
@@ -27,18 +27,16 @@ use tempfile::TempDir;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
-use crate::binary;
+use self::clocks::Clocks;
+use self::memory_limit::MemoryLimit;
+pub use self::options::{NetworkMode, Options, Storage};
 use crate::client::Client;
 use crate::disk::FaultDisk;
 use crate::http::request;
 use crate::netns::Network;
 use crate::process::Process;
-use crate::wait;
 use crate::workload::Protocol;
-
-use self::clocks::Clocks;
-use self::memory_limit::MemoryLimit;
-pub use self::options::{Options, Storage, NetworkMode};
+use crate::{binary, wait};
 
 /// How long nodes may take to become ready.
 pub const READY_TIMEOUT: Duration = Duration::from_secs(30);

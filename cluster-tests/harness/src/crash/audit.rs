@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, HashSet};
 
 use anyhow::ensure;
+use quorate_checker::history::{Consistency, Input, Operation, Outcome, Output, Seen};
 
 use crate::client::{Client, OPERATION_TIMEOUT};
 use crate::cluster::Cluster;
-use quorate_checker::history::{Consistency, Input, Operation, Outcome, Output, Seen};
 use crate::wait;
 
 /// The last value read from each key.

@@ -5,16 +5,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, ensure};
 use hyper::Method;
+use quorate_checker::history::{Consistency, Input, Output};
+use quorate_checker::losses;
+use quorate_checker::losses::{AcknowledgedWrite, Losses};
 use quorate_common::config::Config;
 use serde_json::{Value, json};
 
 use super::RECOVERY_TIMEOUT;
-use quorate_checker::losses;
-use quorate_checker::losses::{AcknowledgedWrite, Losses};
 use crate::client::Client;
 use crate::cluster::Cluster;
 use crate::disk::PowerLoss;
-use quorate_checker::history::{Consistency, Input, Output};
 use crate::{admin, wait};
 
 /// How long the client writes before and after the power loss. Spans several syncs.
@@ -66,7 +66,12 @@ async fn write(cluster: &Cluster, started: Instant) -> Vec<AcknowledgedWrite> {
         let done =
             client.execute(node, &key(called), &Input::Set { value: "v".to_owned(), ttl_ms: None }).await;
         if let Some(Output::Written { version, .. }) = done.output {
-            writes.push(AcknowledgedWrite { called, acknowledged_at: started.elapsed(), version, survived: false });
+            writes.push(AcknowledgedWrite {
+                called,
+                acknowledged_at: started.elapsed(),
+                version,
+                survived: false,
+            });
         }
     }
     writes

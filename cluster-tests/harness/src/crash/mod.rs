@@ -14,17 +14,17 @@ use std::io::Write;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use quorate_checker::history;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
 use self::audit::Audit;
-use self::plan::{Fault, Plan, CrashRound};
+use self::plan::{CrashRound, Fault, Plan};
 use self::votes::VoteMonitor;
+use crate::admin;
 use crate::cluster::{Cluster, Options, Storage, with_cluster};
 use crate::disk::Failing;
 use crate::workload::{Mix, RunningWorkload, Workload};
-use crate::admin;
-use quorate_checker::history;
 
 /// Rounds per history: enough to detect a loss several rounds later, but few enough to check quickly.
 const ROUNDS_PER_HISTORY: u64 = 5;
@@ -90,11 +90,15 @@ async fn rounds(cluster: &mut Cluster, plan: &Plan, out: &mut impl Write) -> any
         let running = workload.start(cluster.endpoints());
         let mut descriptions = Vec::new();
         for round in round..until {
-            descriptions.push(run_round(cluster, plan, round, &running).await.with_context(|| format!("round {round}"))?);
+            descriptions.push(
+                run_round(cluster, plan, round, &running).await.with_context(|| format!("round {round}"))?,
+            );
             watch.verdict().with_context(|| format!("round {round}"))?;
         }
-        let history =
-            running.stop_and_check(cluster, KEYS).await.with_context(|| format!("rounds {round}..{until}"))?;
+        let history = running
+            .stop_and_check(cluster, KEYS)
+            .await
+            .with_context(|| format!("rounds {round}..{until}"))?;
         admin::all_converged(cluster, &cluster.ids()).await?;
         let unknown = history.iter().filter(|op| op.outcome == history::Outcome::Unknown).count();
         writeln!(
@@ -123,14 +127,22 @@ fn mix() -> anyhow::Result<Mix> {
 }
 
 /// Runs one round and returns a short description of it.
-async fn run_round(cluster: &mut Cluster, plan: &Plan, round: u64, running: &RunningWorkload) -> anyhow::Result<String> {
+async fn run_round(
+    cluster: &mut Cluster,
+    plan: &Plan,
+    round: u64,
+    running: &RunningWorkload,
+) -> anyhow::Result<String> {
     let mut random = StdRng::seed_from_u64(plan.seed ^ round.wrapping_mul(plan::SEED_STEP));
     let crash = plan.sample_round(&cluster.ids(), &mut random);
     running.await_writes(crash.after_writes, RECOVERY_TIMEOUT).await?;
     tokio::time::sleep(crash.after).await;
     crash_victims(cluster, &crash).await?;
     if crash.victims.len() * 2 < cluster.ids().len() {
-        running.await_writes(crash.after_writes / 4, RECOVERY_TIMEOUT).await.context("the majority must keep accepting writes")?;
+        running
+            .await_writes(crash.after_writes / 4, RECOVERY_TIMEOUT)
+            .await
+            .context("the majority must keep accepting writes")?;
     }
     crash.victims.iter().try_for_each(|&id| cluster.start(id))?;
     if let Some(again) = crash.again {

@@ -157,8 +157,9 @@ impl Plan {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use rand::SeedableRng;
+
+    use super::*;
 
     #[test]
     fn rounds_are_deterministic_and_cover_all_faults() {

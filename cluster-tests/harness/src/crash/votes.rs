@@ -129,14 +129,18 @@ mod tests {
         let mut votes = Votes::default();
         for &(node, term, leader) in shown {
             let (voters, learners) = (vec![], vec![]);
-            votes.observe(node, &GroupSummary { id: 1, leader, term: Some(term), voters, learners, slots: 0 });
+            votes
+                .observe(node, &GroupSummary { id: 1, leader, term: Some(term), voters, learners, slots: 0 });
         }
         votes.regressions.len()
     }
 
     #[test]
     fn vote_regressions_are_detected() {
-        assert_eq!(regressions(&[(1, 1, None), (1, 1, Some(2)), (1, 1, None), (1, 1, Some(3)), (1, 2, None)]), 0);
+        assert_eq!(
+            regressions(&[(1, 1, None), (1, 1, Some(2)), (1, 1, None), (1, 1, Some(3)), (1, 2, None)]),
+            0
+        );
         assert_eq!(regressions(&[(1, 2, None), (2, 1, None)]), 0, "other replicas may be behind");
         assert_eq!(regressions(&[(1, 2, None), (1, 1, Some(3))]), 1);
         assert_eq!(regressions(&[(1, 2, Some(3)), (1, 2, None), (1, 2, Some(2))]), 1);

@@ -246,7 +246,8 @@ struct RandomSurvival<'a> {
 
 impl<'a> RandomSurvival<'a> {
     fn new(how: PowerLoss, random: &'a mut StdRng) -> Self {
-        let probability = if how == PowerLoss::Dropped { 0.0 } else { random.random_range(0..=4) as f64 / 4.0 };
+        let probability =
+            if how == PowerLoss::Dropped { 0.0 } else { random.random_range(0..=4) as f64 / 4.0 };
         let unit = if random.random() { 1 } else { PAGE_SECTORS };
         Self { random, probability, unit, decided: BTreeMap::new() }
     }

@@ -121,10 +121,13 @@ struct MemoryUsage {
 }
 
 fn memory_usage(pid: u32) -> anyhow::Result<MemoryUsage> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).context("read a node's memory usage")?;
+    let status =
+        std::fs::read_to_string(format!("/proc/{pid}/status")).context("read a node's memory usage")?;
     let bytes = |name: &str| {
-        let line =
-            status.lines().find_map(|line| line.strip_prefix(name)).context("the process status has no memory usage")?;
+        let line = status
+            .lines()
+            .find_map(|line| line.strip_prefix(name))
+            .context("the process status has no memory usage")?;
         let kib: u64 = line.trim().trim_end_matches("kB").trim().parse()?;
         anyhow::Ok(kib << 10)
     };

@@ -11,9 +11,9 @@ use super::round::LOG_SEGMENT;
 use super::scheduler::{Injected, Injector, Undo};
 use super::{members, starve};
 use crate::disk::{Call, Failing, PowerLoss};
+use crate::netns::conditions::{CLIENTS, Links, describe};
 use crate::netns::link::{Conditions, Cut};
 use crate::netns::partition::{Shape, pairs};
-use crate::netns::conditions::{CLIENTS, Links, describe};
 
 /// Maximum number of disk calls that succeed before the disk fails.
 const GOOD_CALLS_MAX: u64 = 200;
@@ -143,7 +143,8 @@ impl Injector<'_> {
                 _ => faults.capacity = Some(capacity),
             });
         }
-        let detail = if kind == Kind::SlowDisk { format!("{sync:?}") } else { format!("{free_bytes} bytes left") };
+        let detail =
+            if kind == Kind::SlowDisk { format!("{sync:?}") } else { format!("{free_bytes} bytes left") };
         Ok(Some((victims.clone(), Undo::Disk(victims), detail)))
     }
 

@@ -5,18 +5,16 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use hyper::Method;
+use quorate_checker::history::{Consistency, Input, Outcome};
 use quorate_common::api_types::{ClusterView, GroupSummary};
 use serde_json::Value;
 use tokio::time::Instant;
 
 use super::scheduler::Injector;
-use crate::admin;
 use crate::client::Client;
 use crate::cluster::Cluster;
-use quorate_checker::history::{Consistency, Input, Outcome};
 use crate::http::request;
-use crate::wait;
-use crate::workload;
+use crate::{admin, wait, workload};
 
 /// Every node must serve every group within this time after healing.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -47,7 +45,11 @@ impl Injector<'_> {
         while self.jobs.join_next().await.is_some() {}
         while let Err(error) = self.check_recovered(keys).await {
             self.check_no_unexpected_exit()?;
-            let late = || format!("the cluster did not recover within {RECOVERY_TIMEOUT:?} after all faults were healed");
+            let late = || {
+                format!(
+                    "the cluster did not recover within {RECOVERY_TIMEOUT:?} after all faults were healed"
+                )
+            };
             if started.elapsed() > RECOVERY_TIMEOUT {
                 return Err(error).with_context(late);
             }

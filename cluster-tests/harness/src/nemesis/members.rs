@@ -11,9 +11,8 @@ use tokio::time::{sleep, timeout};
 
 use super::events::{Edge, Events};
 use super::plan::Kind;
-use crate::admin;
-use crate::http::{HttpResponse, HttpClient, SendError, request};
-use crate::wait;
+use crate::http::{HttpClient, HttpResponse, SendError, request};
+use crate::{admin, wait};
 
 /// The client-side timeout for a change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(8);
@@ -88,7 +87,8 @@ impl Job {
                 pick(voters).map(|node| (Method::PUT, format!("{group}/leader"), json!({ "node": node })))
             }
             Kind::Slots => {
-                let (one, other) = (self.random_bits % u64::from(SLOTS), (self.random_bits >> 32) % u64::from(SLOTS));
+                let (one, other) =
+                    (self.random_bits % u64::from(SLOTS), (self.random_bits >> 32) % u64::from(SLOTS));
                 let body = json!({ "first": one.min(other), "last": one.max(other), "to": self.group });
                 Some((Method::POST, format!("/v1/cluster/slots?wait={CHANGE_WAIT}"), body))
             }
@@ -102,7 +102,8 @@ impl Job {
 pub(super) async fn remove_member(node: SocketAddr, member: u64) -> (bool, String) {
     let path = format!("/v1/cluster/members/{member}?wait={CHANGE_WAIT}");
     let response = call(node, Method::DELETE, &path, &Value::Null).await;
-    let refused = response.as_ref().is_ok_and(|response| response.outcome().as_deref() == Some("not_applied"));
+    let refused =
+        response.as_ref().is_ok_and(|response| response.outcome().as_deref() == Some("not_applied"));
     (refused, describe(response))
 }
 
@@ -146,7 +147,15 @@ mod tests {
     fn chosen(kind: Kind, random_bits: u64, voters: &[u64], learners: &[u64]) -> Option<String> {
         let dir = tempfile::tempdir().unwrap();
         let events = Events::create(dir.path(), std::time::Instant::now()).unwrap();
-        let job = Job { number: 0, kind, group: 2, nodes: (1..=5).collect(), endpoints: vec![], random_bits, events };
+        let job = Job {
+            number: 0,
+            kind,
+            group: 2,
+            nodes: (1..=5).collect(),
+            endpoints: vec![],
+            random_bits,
+            events,
+        };
         job.choose(voters, learners).map(|(method, path, body)| format!("{method} {path} {body}"))
     }
 

@@ -10,12 +10,12 @@
 pub mod events;
 mod faults;
 mod heal;
-pub mod results;
 mod members;
 mod near_cache;
 pub mod plan;
 mod readers;
 mod replace;
+pub mod results;
 mod round;
 mod scheduler;
 mod starve;
@@ -30,8 +30,8 @@ use anyhow::Context;
 use clap::ValueEnum;
 use tokio::time::Instant;
 
-use self::results::{RoundRecord, ResultLog, Totals};
 use self::plan::{Kind, Plan, round_seed};
+use self::results::{ResultLog, RoundRecord, Totals};
 use crate::cluster::clocks;
 use crate::{disk, netns};
 

@@ -4,13 +4,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quorate_checker::history::{Consistency, Input, Operation, Outcome, Output, Seen};
 use quorate_client::{Client, HttpPeers, NearCache, NearCacheOptions, NearRead};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::{sleep, timeout};
 
 use super::plan::SEED_STEP;
-use quorate_checker::history::{Consistency, Input, Operation, Outcome, Output, Seen};
 use crate::workload;
 
 /// The maximum age of the results of these caches.

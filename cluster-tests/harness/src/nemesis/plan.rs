@@ -152,7 +152,8 @@ impl Plan {
         let mut at = WARM_UP;
         while at < duration && !kinds.is_empty() {
             let kind = *kinds.choose_weighted(&mut random, |kind| kind.weight()).unwrap_or(&Kind::Kill);
-            let fault = PlannedFault { at, duration: random_duration(&mut random), kind, seed: random.random() };
+            let fault =
+                PlannedFault { at, duration: random_duration(&mut random), kind, seed: random.random() };
             if faults.iter().filter(|other| other.at + other.duration > at).count() < concurrent_max {
                 match kind {
                     Kind::Rolling => faults.extend(rolling_restart(fault, nodes)),

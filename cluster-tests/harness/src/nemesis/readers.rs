@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use quorate_checker::history::{Consistency, Input, Operation, Outcome};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::task::JoinSet;
@@ -12,7 +13,6 @@ use tokio::time::{sleep, timeout};
 use super::near_cache::NearReader;
 use super::plan::SEED_STEP;
 use crate::client::Client;
-use quorate_checker::history::{Consistency, Input, Operation, Outcome};
 use crate::workload;
 
 /// Readers per node.

@@ -35,7 +35,11 @@ pub(super) enum AfterRemoval {
 
 impl Injector<'_> {
     /// Requests a node's removal through another node. Only one node is removed at a time.
-    pub(super) async fn leave(&mut self, number: u64, random: &mut StdRng) -> anyhow::Result<Option<Injected>> {
+    pub(super) async fn leave(
+        &mut self,
+        number: u64,
+        random: &mut StdRng,
+    ) -> anyhow::Result<Option<Injected>> {
         let free = self.free_nodes(random).await;
         let &[id, via, ..] = free.as_slice() else { return Ok(None) };
         let spared = self.cluster.ids().len() <= SMALL && random.random();
@@ -53,7 +57,8 @@ impl Injector<'_> {
             }
             events.write(Edge::End, number, &Kind::Replace.name(), &[id], format!("leave: {description}"));
         });
-        let after = [AfterRemoval::Gone, AfterRemoval::Zombie, AfterRemoval::WipedZombie][random.random_range(0..3)];
+        let after =
+            [AfterRemoval::Gone, AfterRemoval::Zombie, AfterRemoval::WipedZombie][random.random_range(0..3)];
         Ok(Some((vec![id], Undo::Replace(id, after), format!("through {via}, {after:?} then"))))
     }
 
@@ -72,7 +77,9 @@ impl Injector<'_> {
         self.leaving.remove(&id);
         match after {
             AfterRemoval::Gone => self.cluster.discard(id)?,
-            AfterRemoval::Zombie | AfterRemoval::WipedZombie => self.restart_as_zombie(id, after == AfterRemoval::WipedZombie)?,
+            AfterRemoval::Zombie | AfterRemoval::WipedZombie => {
+                self.restart_as_zombie(id, after == AfterRemoval::WipedZombie)?
+            }
         }
         let new = self.start_new_node()?;
         Ok(format!("replaced by {new}"))
@@ -131,7 +138,10 @@ impl Injector<'_> {
         }
         for id in self.zombies.clone() {
             let stopped = self.cluster.try_exited(id)?.is_some() || !self.cluster.is_running(id);
-            ensure!(stopped, "node {id} was removed from the cluster and restarted under its old id, but did not exit");
+            ensure!(
+                stopped,
+                "node {id} was removed from the cluster and restarted under its old id, but did not exit"
+            );
             self.zombies.remove(&id);
             self.cluster.discard(id)?;
             self.update_client_nodes();

@@ -4,19 +4,18 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use quorate_checker::history::{Operation, Outcome};
+use quorate_checker::{self, history};
 
 use super::heal::{Disagreement, replicas_agree};
-use super::results::{RoundRecord, Finding};
 use super::plan::{Kind, Plan};
 use super::readers::Readers;
+use super::results::{Finding, RoundRecord};
 use super::scheduler::Injector;
 use super::watchers::Watchers;
 use super::{NemesisOptions, events};
-use quorate_checker;
-use crate::cluster::{Cluster, Options, Storage, NetworkMode, with_cluster};
+use crate::cluster::{Cluster, NetworkMode, Options, Storage, with_cluster};
 use crate::crash::votes::VoteMonitor;
-use quorate_checker::history;
-use quorate_checker::history::{Operation, Outcome};
 use crate::lists::{self, ListClients};
 use crate::workload::{Mix, Protocol, RunningWorkload, Workload};
 
@@ -107,7 +106,8 @@ async fn run_and_check(cluster: &mut Cluster, plan: &Plan, entry: &mut RoundReco
     let lists = ListClients::start(&cluster.endpoints_for(Protocol::Resp), LIST_CLIENTS, plan.seed);
     let watchers = Watchers::start(&cluster.endpoints(), plan.seed);
     let injected = inject_and_heal(cluster, &running, plan, entry).await;
-    let transacted = lists.stop_and_check(cluster.dir()).await.inspect_err(|_| entry.finding = Finding::Violation);
+    let transacted =
+        lists.stop_and_check(cluster.dir()).await.inspect_err(|_| entry.finding = Finding::Violation);
     // Check the history even after another failure, because a wrong result is more serious.
     let moves_slots = plan.faults.iter().any(|fault| fault.kind == Kind::Slots);
     let checked = check_history(cluster, (running, readers), (injected.is_ok(), moves_slots), entry).await;
@@ -116,7 +116,10 @@ async fn run_and_check(cluster: &mut Cluster, plan: &Plan, entry: &mut RoundReco
         (checked, injected) => checked.and(injected)?,
     }
     transacted?;
-    watchers.stop_and_check(&cluster.endpoints()).await.inspect_err(|_| entry.finding = Finding::Violation)?;
+    watchers
+        .stop_and_check(&cluster.endpoints())
+        .await
+        .inspect_err(|_| entry.finding = Finding::Violation)?;
     if let Err(Disagreement { at_same_index, error }) = replicas_agree(cluster).await {
         if at_same_index {
             entry.finding = Finding::Violation;
@@ -167,7 +170,9 @@ async fn check_history(
     if moves_slots {
         history.iter_mut().for_each(|operation| operation.time_ms = None);
     }
-    let verdict = tokio::task::spawn_blocking(move || quorate_checker::check(&history)).await.context("check the history")?;
+    let verdict = tokio::task::spawn_blocking(move || quorate_checker::check(&history))
+        .await
+        .context("check the history")?;
     if !verdict.violations.is_empty() {
         entry.finding = Finding::Violation;
     } else if !verdict.undecided.is_empty() {

@@ -161,7 +161,10 @@ impl<'a> Injector<'a> {
                 continue;
             }
             let ended = self.cluster.try_exited(id)?;
-            ensure!(ended.is_none() || self.leaving.contains(&id), "node {id} exited unexpectedly: {ended:?}");
+            ensure!(
+                ended.is_none() || self.leaving.contains(&id),
+                "node {id} exited unexpectedly: {ended:?}"
+            );
         }
         Ok(())
     }

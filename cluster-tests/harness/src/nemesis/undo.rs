@@ -25,7 +25,9 @@ impl Injector<'_> {
                     self.reserved.remove(&id);
                 }
             }
-            Undo::HealNetwork(layer) => self.cluster.network()?.update_faults(|weather| weather.remove(layer)),
+            Undo::HealNetwork(layer) => {
+                self.cluster.network()?.update_faults(|weather| weather.remove(layer))
+            }
             Undo::Disk(ids) => {
                 for disk in ids.iter().filter_map(|&id| self.cluster.disk(id).ok()) {
                     disk.fault(|faults| (faults.sync_extra, faults.capacity) = Default::default());

@@ -9,7 +9,9 @@ use super::{NAME_PREFIX, shell};
 /// Removes the namespaces of processes that are gone, and ends what runs in them.
 pub(super) fn leftovers() -> anyhow::Result<()> {
     let list = shell::run("ip", &["netns", "list"], "")?;
-    for name in list.lines().filter_map(|line| line.split_whitespace().next()).filter(|name| is_orphaned(name)) {
+    for name in
+        list.lines().filter_map(|line| line.split_whitespace().next()).filter(|name| is_orphaned(name))
+    {
         let Ok(running) = shell::run("ip", &["netns", "pids", name], "") else { continue };
         for pid in running.lines().filter_map(|line| line.trim().parse().ok()).filter_map(Pid::from_raw) {
             // A failure means that the process has already exited.

@@ -9,13 +9,13 @@
 //! everything. The devices disappear with this process however it exits; the next process removes any other
 //! leftovers.
 
+mod cleanup;
+pub mod conditions;
 pub mod link;
 pub mod partition;
 mod reset;
 mod shell;
-mod cleanup;
 mod switch;
-pub mod conditions;
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -23,8 +23,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::Context;
 
-use self::switch::Switch;
 use self::conditions::{CLIENTS, End, NetworkFaults};
+use self::switch::Switch;
 
 /// Last byte of the clients' address.
 const CLIENTS_BYTE: u8 = 254;

@@ -17,9 +17,9 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
 use tokio_tun::Tun;
 
+use super::conditions::{End, NetworkFaults};
 use super::link::{Delivery, Flow};
 use super::reset;
-use super::conditions::{End, NetworkFaults};
 
 /// The maximum packet size of a device.
 pub(super) const MTU: i32 = 1400;
@@ -71,8 +71,11 @@ impl Switch {
     pub(super) fn start(seed: u64, address_of: fn(End) -> u8) -> anyhow::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (later, receiver) = mpsc::channel(IN_FLIGHT_MAX);
-        let links =
-            LinkStates { faults: NetworkFaults::default(), flows: BTreeMap::new(), random: StdRng::seed_from_u64(seed) };
+        let links = LinkStates {
+            faults: NetworkFaults::default(),
+            flows: BTreeMap::new(),
+            random: StdRng::seed_from_u64(seed),
+        };
         let shared = Arc::new(Shared {
             address_of,
             ports: Mutex::default(),
@@ -97,7 +100,8 @@ impl Switch {
         let made = Tun::builder().name(device).mtu(MTU).build();
         let made = made.map_err(|error| anyhow!("make the device {device}: {error:?}"))?;
         let device = Arc::new(made.into_iter().next().context("no device was made")?);
-        let reader = self.handle.spawn(forward_packets(self.shared.clone(), end, device.clone())).abort_handle();
+        let reader =
+            self.handle.spawn(forward_packets(self.shared.clone(), end, device.clone())).abort_handle();
         self.shared.ports().insert((self.shared.address_of)(end), (end, Port { device, reader }));
         Ok(())
     }
@@ -176,7 +180,8 @@ impl Shared {
             return self.deliver(to, packet);
         }
         // If too many packets are in flight, drop this one, like a router with a full queue.
-        let _ = self.later.try_send(DelayedPacket { due: Instant::now() + after, to, packet: packet.to_vec() });
+        let _ =
+            self.later.try_send(DelayedPacket { due: Instant::now() + after, to, packet: packet.to_vec() });
     }
 
     /// Writes a packet to an endpoint's device. It is lost if the endpoint is removed or not up yet.

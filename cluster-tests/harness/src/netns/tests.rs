@@ -6,8 +6,8 @@ use std::net::{TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use super::link::{Conditions, Cut};
 use super::conditions::Links;
+use super::link::{Conditions, Cut};
 use super::*;
 
 const NODE: u64 = 1;

@@ -104,11 +104,15 @@ mod tests {
             fault: Some(fault),
             ..event(t_s, at, "pause", if t_s > 2 { "late" } else { "" })
         };
-        let events = [numbered(1, FaultEdge::Begin, 8), numbered(2, FaultEdge::Begin, 9), numbered(3, FaultEdge::End, 9)];
+        let events = [
+            numbered(1, FaultEdge::Begin, 8),
+            numbered(2, FaultEdge::Begin, 9),
+            numbered(3, FaultEdge::End, 9),
+        ];
         let ends = |events: &[FaultEvent]| -> Vec<_> { bands(events).iter().map(|band| band.to_s).collect() };
         assert_eq!(ends(&events), [None, Some(3.0)]);
-        let alike =
-            [(1, FaultEdge::Begin), (2, FaultEdge::Begin), (3, FaultEdge::End)].map(|(t_s, at)| event(t_s, at, "pause", ""));
+        let alike = [(1, FaultEdge::Begin), (2, FaultEdge::Begin), (3, FaultEdge::End)]
+            .map(|(t_s, at)| event(t_s, at, "pause", ""));
         assert_eq!(ends(&alike), [Some(3.0), None], "without numbers the oldest is over first");
     }
 

@@ -18,6 +18,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::Context;
+use quorate_checker::history::{Operation, Outcome};
+use quorate_checker::{Verdict, history};
 use serde::Serialize;
 
 use self::band::Band;
@@ -25,9 +27,6 @@ pub use self::fault::{FaultEdge, FaultEvent};
 pub use self::run::Run;
 use self::series::Point;
 use self::summary::Summary;
-use quorate_checker::Verdict;
-use quorate_checker::history;
-use quorate_checker::history::{Operation, Outcome};
 
 /// The name of the history file in a run's directory.
 pub const HISTORY: &str = "history.jsonl";

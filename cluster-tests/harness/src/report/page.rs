@@ -52,7 +52,8 @@ fn fill(page: &str, values: &[(&str, String)]) -> String {
     out.push_str(parts.next().unwrap_or_default());
     for part in parts {
         let (name, rest) = part.split_once("}}").unwrap_or(("", part));
-        let text = values.iter().find(|(placeholder, _)| *placeholder == name).map_or("", |(_, text)| text.as_str());
+        let text =
+            values.iter().find(|(placeholder, _)| *placeholder == name).map_or("", |(_, text)| text.as_str());
         out.push_str(text);
         out.push_str(rest);
     }

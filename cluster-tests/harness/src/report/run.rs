@@ -5,12 +5,10 @@ use std::fs::File;
 use std::path::Path;
 
 use anyhow::Context;
-use serde::{Deserialize, Serialize};
-
 use quorate_checker::clock_bounds::Tolerances;
-use quorate_checker;
-use quorate_checker::Verdict;
 use quorate_checker::history::Operation;
+use quorate_checker::{self, Verdict};
+use serde::{Deserialize, Serialize};
 
 /// The name of the metadata file in a run's directory.
 pub const FILE: &str = "run.json";

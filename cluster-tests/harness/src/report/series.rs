@@ -1,8 +1,7 @@
 //! Time series of a history: throughput by outcome, and latency.
 
-use serde::Serialize;
-
 use quorate_checker::history::{Operation, Outcome};
+use serde::Serialize;
 
 /// Nanoseconds in a second.
 const NS_PER_S: u64 = 1_000_000_000;

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use quorate_checker::Verdict;
+use quorate_checker::history::{Operation, Outcome};
 use serde::Serialize;
 
 use super::series::{Latency, took_ns};
-use quorate_checker::Verdict;
-use quorate_checker::history::{Operation, Outcome};
 use crate::workload::Kind;
 
 /// The name of the total row.
@@ -118,8 +118,9 @@ impl fmt::Display for Summary {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use quorate_checker::{Kind as Fault, Violation};
+
+    use super::*;
 
     #[test]
     fn rows_are_by_workload_and_sum_up() {

@@ -1,7 +1,8 @@
 //! Tests of generating a report from a run's output directory.
 
-use super::*;
 use quorate_checker::history::{Input, Output, Seen};
+
+use super::*;
 
 fn op(key: &str, call_s: f64, outcome: Outcome, error: &str) -> Operation {
     let call_ns = (call_s * 1e9) as u64;
@@ -73,7 +74,10 @@ fn report_is_written_as_html_and_json() {
     for expected in fragments {
         assert!(page.contains(expected), "the page does not contain {expected:?}");
     }
-    assert!(!page.contains("{{") && !page.contains("<script"), "a placeholder was not filled, or a value was not escaped");
+    assert!(
+        !page.contains("{{") && !page.contains("<script"),
+        "a placeholder was not filled, or a value was not escaped"
+    );
     for outside in ["http:", "https:", "src=", "@import", "url("] {
         assert!(!page.contains(outside), "the page references an external resource: {outside}");
     }

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use hyper::Method;
+use quorate_checker::history::{Consistency, Input, Outcome, Output};
 use serde_json::{Value, json};
 
 use super::{PROBE, RECOVERY_TIMEOUT, Setup};
 use crate::client::Client;
 use crate::cluster::Cluster;
-use quorate_checker::history::{Consistency, Input, Outcome, Output};
 use crate::http::request;
 use crate::{admin, wait};
 

@@ -2,8 +2,8 @@
 //! throughout; at the end their history is checked and the replicas are compared.
 
 mod damage;
-mod failing;
 mod disk_full;
+mod failing;
 mod votes;
 
 use std::time::Duration;

@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::Workload;
+use quorate_checker::history::{Input, Operation, Outcome};
 use rand::seq::IndexedRandom;
 
-use super::random::Sampler;
+use super::Workload;
 use super::kind::Mix;
+use super::random::Sampler;
 use super::script::{self, Script, Step};
 use super::shared::{Caller, Node, Shared};
-use quorate_checker::history::{Input, Operation, Outcome};
 
 /// Maximum pause after a failed operation, so that a node that rejects requests is not flooded.
 const BACK_OFF_MS_MAX: u64 = 20;

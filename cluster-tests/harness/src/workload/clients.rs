@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use quorate_checker::history::Operation;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::task::JoinSet;
@@ -16,7 +17,6 @@ use tokio::time::{Instant, sleep};
 use super::Workload;
 use super::actor::Actor;
 use super::shared::Shared;
-use quorate_checker::history::Operation;
 
 /// Maximum number of clients. With hundreds of concurrent clients on few keys, the linearizability search
 /// cannot finish.

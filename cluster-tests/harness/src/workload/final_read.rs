@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 
 use anyhow::Context;
+use quorate_checker::history::{Consistency, Input, Operation, Outcome};
 
 use super::shared::{Caller, Node, Shared};
 use crate::client::OPERATION_TIMEOUT;
-use quorate_checker::history::{Consistency, Input, Operation, Outcome};
 use crate::wait;
 
 /// Keys per batch. Limited because values may be huge.

@@ -153,8 +153,9 @@ impl fmt::Display for Mix {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use rand::SeedableRng;
+
+    use super::*;
 
     #[test]
     fn mix_round_trips_through_text() {

@@ -6,10 +6,10 @@
 
 mod actor;
 mod clients;
-mod random;
-mod kind;
 mod final_read;
+mod kind;
 mod protocol;
+mod random;
 mod script;
 mod shared;
 #[cfg(test)]
@@ -25,15 +25,14 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use quorate_checker::history::Operation;
+use quorate_checker::{self, history};
 use tokio::task::JoinSet;
 
 pub use self::kind::{Kind, Mix, MixError};
 pub use self::protocol::Protocol;
 use self::shared::Shared;
 use crate::cluster::Cluster;
-use quorate_checker::history;
-use quorate_checker::history::Operation;
-use quorate_checker;
 use crate::wait;
 
 /// The parameters of a workload.

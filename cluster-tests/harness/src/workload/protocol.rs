@@ -4,10 +4,10 @@ use std::fmt;
 use std::net::SocketAddr;
 
 use clap::ValueEnum;
+use quorate_checker::history::Input;
 
 use super::kind::{Kind, Mix};
 use crate::client::{Client, OperationResult, RespClient};
-use quorate_checker::history::Input;
 
 /// The protocol that clients use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
@@ -73,7 +73,11 @@ impl ProtocolClient {
     }
 
     /// Executes several operations: as one request over HTTP, or sequentially over the Redis protocol.
-    pub(super) async fn batch(&mut self, node: SocketAddr, operations: &[(String, Input)]) -> Vec<OperationResult> {
+    pub(super) async fn batch(
+        &mut self,
+        node: SocketAddr,
+        operations: &[(String, Input)],
+    ) -> Vec<OperationResult> {
         let client = match self {
             Self::Http(client) => return client.batch(node, operations).await,
             Self::Resp(client) => client,

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use quorate_checker::history::Consistency;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::kind::Kind;
 use super::{Workload, value};
-use quorate_checker::history::Consistency;
 
 /// Multiplier that derives a seed for each client.
 const SEED_STEP: u64 = 0x9E37_79B9_7F4A_7C15;

@@ -4,12 +4,12 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
+use quorate_checker::history::{Input, Operation, Outcome, Output};
 use tokio::sync::{Semaphore, watch};
 
 use super::protocol::{Protocol, ProtocolClient};
 use super::value;
 use crate::client::OperationResult;
-use quorate_checker::history::{Input, Operation, Outcome, Output};
 
 /// A node's id and client address.
 pub(super) type Node = (u64, SocketAddr);
@@ -90,7 +90,8 @@ impl Caller {
         node: Node,
         list: Vec<(String, Input)>,
     ) -> Vec<Operation> {
-        let list: Vec<_> = list.into_iter().map(|(key, input)| (key, self.protocol_client.adapt_input(input))).collect();
+        let list: Vec<_> =
+            list.into_iter().map(|(key, input)| (key, self.protocol_client.adapt_input(input))).collect();
         let call_ns = shared.now_ns();
         let sent: Vec<_> = list.iter().map(|(key, input)| (key.clone(), expand_input(input))).collect();
         let results = self.protocol_client.batch(node.1, &sent).await;

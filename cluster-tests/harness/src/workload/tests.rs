@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::stub::{Fault, serve};
-use super::*;
 use quorate_checker::Verdict;
 use quorate_checker::clock_bounds::Tolerances;
 use quorate_checker::history::{Input, Outcome, Output};
+
+use super::stub::{Fault, serve};
+use super::*;
 
 const KEYS: u64 = 4;
 /// Writes to acknowledge before checking a history. The stub's faults trigger every few operations.
@@ -68,7 +69,8 @@ async fn correct_store_passes_every_workload() {
     }
     let has_input = |predicate: fn(&Input) -> bool| good.iter().any(|op| predicate(&op.input));
     assert!(
-        has_input(|input| matches!(input, Input::Delete)) && has_input(|input| matches!(input, Input::Cas { .. }))
+        has_input(|input| matches!(input, Input::Delete))
+            && has_input(|input| matches!(input, Input::Cas { .. }))
     );
     assert!(history.iter().all(|op| op.outcome != Outcome::Unknown));
 }
@@ -80,7 +82,10 @@ async fn correct_store_passes_ttl_workload() {
     assert!(verdict.is_ok(), "{verdict}");
     let good: Vec<_> = history.iter().filter(|op| op.outcome == Outcome::Ok).collect();
     let has_input = |predicate: fn(&Input) -> bool| good.iter().any(|op| predicate(&op.input));
-    assert!(has_input(|input| matches!(input, Input::Touch { .. })) && has_input(|input| *input == Input::Persist));
+    assert!(
+        has_input(|input| matches!(input, Input::Touch { .. }))
+            && has_input(|input| *input == Input::Persist)
+    );
     assert!(good.iter().any(|op| op.output == Some(Output::Missing)), "no touch came too late");
 }
 
@@ -116,7 +121,10 @@ async fn local_reads_older_than_reported_are_caught() {
     // Ages are whole milliseconds, so a key must stay unchanged for longer than that. Use many keys for the
     // eight clients.
     let workload = Workload { keys: 16 * KEYS, ..workload("register") };
-    let verdict = quorate_checker::check_with_tolerances(&run(Fault::StaleLocal, workload).await, &Tolerances::DOCUMENTED);
+    let verdict = quorate_checker::check_with_tolerances(
+        &run(Fault::StaleLocal, workload).await,
+        &Tolerances::DOCUMENTED,
+    );
     assert_any(&kinds(&verdict), &["LocalStale"]);
 }
 

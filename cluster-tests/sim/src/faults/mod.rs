@@ -10,19 +10,17 @@ mod timed;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+pub(crate) use admin::cancel_operations;
+use quorate_wal::testing::Fault as DiskFault;
 use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
-
-use quorate_wal::testing::Fault as DiskFault;
 
 use crate::clock::{MS, SECOND};
 use crate::cluster::Cluster;
 use crate::net::Link;
 use crate::plan::Fault;
 use crate::seed::Seed;
-
-pub(crate) use admin::cancel_operations;
 
 /// Maximum clock drift in parts per million: far worse than quartz, but well within what leases tolerate.
 const DRIFT_PPM_MAX: i64 = 20_000;

@@ -24,7 +24,9 @@ impl Nemesis {
             Fault::OneWay => (self.one_way(&all, number), cut),
             Fault::SlowLink => (self.some_of(&all, number), self.slow(usual)),
             Fault::ThinLink => (self.some_of(&all, number), Link { bytes_per_ms: 5, ..usual }),
-            Fault::Ring => (links_except(&all, |a, b| a.abs_diff(b) == 1 || a.abs_diff(b) == all.len() - 1), cut),
+            Fault::Ring => {
+                (links_except(&all, |a, b| a.abs_diff(b) == 1 || a.abs_diff(b) == all.len() - 1), cut)
+            }
             Fault::Bridge => {
                 let middle = all.len() / 2;
                 (links_except(&all, |a, b| a == middle || b == middle || (a < middle) == (b < middle)), cut)

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_common::limits::RECOVERY_WAIT_MAX;
+use quorate_group::limits::RECOVERY_WAIT_MAX;
 use rand::Rng;
 use rand::seq::SliceRandom;
 use tokio::time::Instant;
@@ -46,7 +46,9 @@ impl Nemesis {
     /// Starts a leadership transfer while all messages to the leader are delayed.
     pub(super) fn transfer_with_late_responses(&mut self, cluster: &mut Cluster) {
         let Some(Roles { leader, others }) = self.roles(cluster) else { return };
-        let (Some(&transferee), Some(machine)) = (others.first(), cluster.machines.get(&leader)) else { return };
+        let (Some(&transferee), Some(machine)) = (others.first(), cluster.machines.get(&leader)) else {
+            return;
+        };
         machine.spawn(move |node| async move {
             // The result is irrelevant.
             let _ = node.transfer_leader(1, transferee, Instant::now() + TRANSFER_TIMEOUT).await;
@@ -69,7 +71,12 @@ impl Nemesis {
         let campaign_ns = (earliest_ms + self.random.random_range(0..=election_min)) * MS;
         let links = vec![(leader, candidate), (candidate, leader)];
         let cut = Link { cut: true, ..cluster.plan.link };
-        self.degrade_links(cluster, links, cut, campaign_ns + isolation_leases(power_lost) * election_max * MS);
+        self.degrade_links(
+            cluster,
+            links,
+            cut,
+            campaign_ns + isolation_leases(power_lost) * election_max * MS,
+        );
         self.schedule(cluster, campaign_ns, Undo::CrashVoter { leader, voter, power_lost });
     }
 
@@ -78,7 +85,12 @@ impl Nemesis {
         let [.., election_max] = cluster.plan.timing_ms;
         let all: Vec<u64> = cluster.machines.keys().copied().collect();
         let cut = Link { cut: true, ..cluster.plan.link };
-        self.degrade_links(cluster, links_of(&all, leader), cut, isolation_leases(power_lost) * election_max * MS);
+        self.degrade_links(
+            cluster,
+            links_of(&all, leader),
+            cut,
+            isolation_leases(power_lost) * election_max * MS,
+        );
         self.crash(cluster, &[voter], power_lost, DOWNTIME_NS);
     }
 
@@ -87,7 +99,12 @@ impl Nemesis {
     pub(super) fn outlive_majority(&mut self, cluster: &mut Cluster) {
         let Some(Roles { leader, others }) = self.roles(cluster) else { return };
         let isolation_ns = (RECOVERY_WAIT_MAX + 3 * TRANSFER_TIMEOUT).as_nanos() as u64;
-        self.degrade_links(cluster, links_of(&others, leader), Link { cut: true, ..cluster.plan.link }, isolation_ns);
+        self.degrade_links(
+            cluster,
+            links_of(&others, leader),
+            Link { cut: true, ..cluster.plan.link },
+            isolation_ns,
+        );
         self.crash(cluster, &others, true, DOWNTIME_NS);
         self.next_ns += isolation_ns;
     }

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{InvariantResult, Invariant, Leadership, Replica};
+use super::{Invariant, InvariantResult, Leadership, Replica};
 
 #[derive(Default)]
 pub(super) struct ElectionSafety {

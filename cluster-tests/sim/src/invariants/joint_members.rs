@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{InvariantResult, Invariant, Leadership, Members, Replica};
+use super::{Invariant, InvariantResult, Leadership, Members, Replica};
 
 /// Maximum number of voters in a simulation, counting old and new ones.
 const VOTERS_MAX: usize = 16;
@@ -45,8 +45,7 @@ fn quorums_intersect(old: &[BTreeSet<u64>], new: &[BTreeSet<u64>]) -> bool {
     // Two disjoint quorums exist if and only if some old quorum's complement is a new quorum.
     !(0..1_u32 << all.len()).any(|chosen| {
         let subset = |inside: bool| {
-            let nodes =
-                all.iter().enumerate().filter(move |(index, _)| (chosen >> index & 1 == 1) == inside);
+            let nodes = all.iter().enumerate().filter(move |(index, _)| (chosen >> index & 1 == 1) == inside);
             nodes.map(|(_, node)| *node).collect::<BTreeSet<u64>>()
         };
         is_quorum(old, &subset(true)) && is_quorum(new, &subset(false))

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{InvariantResult, LogId, Invariant, Leadership, Replica};
+use super::{Invariant, InvariantResult, Leadership, LogId, Replica};
 
 #[derive(Default)]
 pub(super) struct LeaderAppendOnly {
@@ -27,7 +27,9 @@ impl Invariant for LeaderAppendOnly {
         }
         let foreign = |id: &&LogId| before.is_some_and(|before| id.index <= before.index);
         match replica.new_entries.iter().find(foreign) {
-            Some(id) => Err(format!("as leader, with its log at {before:?}, it replaced an entry with {id:?}")),
+            Some(id) => {
+                Err(format!("as leader, with its log at {before:?}, it replaced an entry with {id:?}"))
+            }
             None => Ok(()),
         }
     }

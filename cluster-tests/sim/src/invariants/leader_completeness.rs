@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{InvariantResult, LogId, Invariant, Leadership, Replica};
+use super::{Invariant, InvariantResult, Leadership, LogId, Replica};
 
 #[derive(Default)]
 pub(super) struct LeaderCompleteness {
@@ -26,7 +26,10 @@ impl Invariant for LeaderCompleteness {
                 known.by < replica.vote.0 && replica.last.is_none_or(|last| last.index < known.index)
             });
             if lacks {
-                return Err(format!("it became leader with its log at {:?}, but {known:?} is committed", replica.last));
+                return Err(format!(
+                    "it became leader with its log at {:?}, but {known:?} is committed",
+                    replica.last
+                ));
             }
         }
         let newest = known.into_iter().chain(replica.committed).max_by_key(|id| id.index);

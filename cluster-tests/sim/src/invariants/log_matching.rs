@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{InvariantResult, LogId, Invariant, Replica};
+use super::{Invariant, InvariantResult, LogId, Replica};
 
 #[derive(Default)]
 pub(super) struct LogMatching {

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{InvariantResult, LogId, Invariant, Replica};
+use super::{Invariant, InvariantResult, LogId, Replica};
 
 #[derive(Default)]
 pub(super) struct SameMembers {

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{InvariantResult, LogId, Invariant, Replica};
+use super::{Invariant, InvariantResult, LogId, Replica};
 
 /// The number of digests remembered per group, more than the lag between replicas that matters here.
 const DIGESTS_MAX: usize = 4096;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use quorate_state::map::SlotSet;
 
-use super::{InvariantResult, Invariant, Replica};
+use super::{Invariant, InvariantResult, Replica};
 
 /// Group 0.
 const META_GROUP: u32 = 0;

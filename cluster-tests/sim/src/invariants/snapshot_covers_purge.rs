@@ -5,7 +5,7 @@
 //! A replica that lost its snapshot stays closed until it receives one from a peer, so it is not observed
 //! here.
 
-use super::{InvariantResult, Invariant, Replica};
+use super::{Invariant, InvariantResult, Replica};
 
 #[derive(Default)]
 pub(super) struct SnapshotCoversPurge;

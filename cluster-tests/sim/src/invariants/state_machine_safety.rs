@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{InvariantResult, LogId, Invariant, Leadership, Replica};
+use super::{Invariant, InvariantResult, Leadership, LogId, Replica};
 
 #[derive(Default)]
 pub(super) struct StateMachineSafety {

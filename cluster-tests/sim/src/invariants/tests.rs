@@ -117,7 +117,11 @@ fn applied_entries_must_agree_and_not_regress() {
     assert_eq!(violated(&[replica(), other]), Some("state-machine-safety"));
     let back = Replica { applied: Some(id(1, 2, 2)), new_entries: vec![], ..replica() };
     assert_eq!(violated(&[replica(), back.clone()]), Some("state-machine-safety"));
-    assert_eq!(violated(&[replica(), Replica { closings: 1, ..back }]), None, "it left the group and was added again");
+    assert_eq!(
+        violated(&[replica(), Replica { closings: 1, ..back }]),
+        None,
+        "it left the group and was added again"
+    );
 }
 
 #[test]

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{InvariantResult, Invariant, Replica};
+use super::{Invariant, InvariantResult, Replica};
 
 #[derive(Default)]
 pub(super) struct TimeAndVersions {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{InvariantResult, Invariant, Leadership, Replica};
+use super::{Invariant, InvariantResult, Leadership, Replica};
 
 #[derive(Default)]
 pub(super) struct VoteDurability {
@@ -32,7 +32,10 @@ impl Invariant for VoteDurability {
         // A replica's reported vote may lag behind its disk, but not behind the vote that its process started
         // with. It reports no vote before the first iteration of its Raft core.
         if replica.vote.0.term > 0 && Some(replica.vote) < at_start {
-            return Err(format!("its process started with the vote {at_start:?} but now uses {:?}", replica.vote));
+            return Err(format!(
+                "its process started with the vote {at_start:?} but now uses {:?}",
+                replica.vote
+            ));
         }
         Ok(())
     }

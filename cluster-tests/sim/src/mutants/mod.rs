@@ -10,11 +10,10 @@ mod table;
 
 use std::io::Write;
 
+pub use cases::Case;
 use quorate_base::mutants;
 use quorate_base::mutants::Mutant;
-
-pub use cases::Case;
-pub use search::{SeedSearch, CaughtBy, search_seeds};
+pub use search::{CaughtBy, SeedSearch, search_seeds};
 pub use table::Row;
 
 use crate::profiles::Profile;
@@ -70,7 +69,9 @@ impl MutationTest {
     fn run_case(&self, case: &Case) -> Row {
         let seeds_max = self.seeds.unwrap_or(case.seed_limit);
         let options = self.options(case.profile);
-        let search = search_seeds(self.first, seeds_max, self.jobs, |seed| run_seed(Some(case.mutant), seed, &options));
+        let search = search_seeds(self.first, seeds_max, self.jobs, |seed| {
+            run_seed(Some(case.mutant), seed, &options)
+        });
         let (number, name) = (case.mutant.number(), case.mutant.name());
         Row { number, name, profile: case.profile.name(), search, seed_limit: Some(case.seed_limit) }
     }

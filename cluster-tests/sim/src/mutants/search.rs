@@ -20,7 +20,12 @@ pub struct SeedSearch {
 
 /// Tries up to `seeds_max` seeds starting at `first`, `jobs` at a time, until `check` finds a violation. The
 /// result does not depend on `jobs`.
-pub fn search_seeds(first: u64, seeds_max: u64, jobs: usize, check: impl Fn(u64) -> Option<CaughtBy> + Sync) -> SeedSearch {
+pub fn search_seeds(
+    first: u64,
+    seeds_max: u64,
+    jobs: usize,
+    check: impl Fn(u64) -> Option<CaughtBy> + Sync,
+) -> SeedSearch {
     let next = AtomicU64::new(0);
     let caught: Mutex<Option<(u64, CaughtBy)>> = Mutex::new(None);
     let search = || loop {

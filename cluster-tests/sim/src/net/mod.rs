@@ -22,13 +22,12 @@ use std::task::{Context, Poll};
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use self::state::{Close, Listening, State};
-use self::stream::Connecting;
-use crate::trace::Trace;
-
 pub use self::link::Link;
 pub use self::node::NodeNet;
+use self::state::{Close, Listening, State};
+use self::stream::Connecting;
 pub use self::stream::Socket;
+use crate::trace::Trace;
 
 /// All links and sockets. Clones share the same network.
 #[derive(Clone)]

@@ -9,7 +9,7 @@ use std::task::Waker;
 use rand::rngs::StdRng;
 
 use super::link::{Link, Links, retransmit_ns};
-use super::pipe::{Segment, Pipe};
+use super::pipe::{Pipe, Segment};
 use crate::trace::Trace;
 
 /// An end of a connection: 0 connected, 1 accepted. Each end writes to the pipe with its index and reads from

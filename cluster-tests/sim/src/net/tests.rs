@@ -152,7 +152,8 @@ fn killed_peer_is_detected_but_powered_off_peer_is_not() {
         drop(far);
         let read = fixture.read(near);
         fixture.advance(500);
-        let detected = taken(&read).map(|(read, _)| read.is_err() || read.is_ok_and(|bytes| bytes.is_empty()));
+        let detected =
+            taken(&read).map(|(read, _)| read.is_err() || read.is_ok_and(|bytes| bytes.is_empty()));
         assert_eq!(detected, (!power_lost).then_some(true));
     }
 }

@@ -5,16 +5,16 @@
 
 use std::time::Duration;
 
+use quorate_checker::history::{Consistency, Outcome};
+use quorate_checker::transactions::Transaction;
 use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 
-use super::request::{ListOperation, TxnCall, SeenList, TxnResponse};
 use super::lists::ListNames;
-use quorate_checker::transactions::Transaction;
-use quorate_checker::history::{Consistency, Outcome};
+use super::request::{ListOperation, SeenList, TxnCall, TxnResponse};
 use crate::clock::MS;
 use crate::plan::Plan;
 use crate::seed::Seed;
@@ -100,7 +100,8 @@ impl TxnClient {
         let timeout_ms = self.random.random_range(TIMEOUT_MS);
         let (sender, receiver) = oneshot::channel();
         let deadline_ns = now_ns + timeout_ms * MS;
-        self.pending = Some(Pending { call: call.clone(), called_ns: now_ns, deadline_ns, response: receiver });
+        self.pending =
+            Some(Pending { call: call.clone(), called_ns: now_ns, deadline_ns, response: receiver });
         let at_ns = now_ns + self.random.random_range(0..=NETWORK_DELAY_NS);
         TxnRequest { node, at_ns, call, timeout: Duration::from_millis(timeout_ms), responder: sender }
     }

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 
 use quorate_node::ring::SlotTable;
 
-use crate::request::key;
 use crate::clock::SECOND;
 use crate::plan::Plan;
+use crate::request::key;
 
 /// How long a list is in use, ns.
 const LIST_LIFETIME_NS: u64 = 3 * SECOND;
@@ -42,6 +42,8 @@ impl ListNames {
 
     /// Returns all lists that were in use until a time.
     pub(crate) fn until(&self, now_ns: u64) -> Vec<String> {
-        (0..=now_ns / LIST_LIFETIME_NS).flat_map(|generation| self.at(generation * LIST_LIFETIME_NS)).collect()
+        (0..=now_ns / LIST_LIFETIME_NS)
+            .flat_map(|generation| self.at(generation * LIST_LIFETIME_NS))
+            .collect()
     }
 }

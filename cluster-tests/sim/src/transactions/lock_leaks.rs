@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use quorate_checker::history::Outcome;
+use quorate_checker::transactions::Transaction;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 
-use super::request::{TxnCall, TxnResponse};
 use super::client::TxnRequest;
+use super::request::{TxnCall, TxnResponse};
 use super::{FIRST_CLIENT, ListNames};
-use quorate_checker::transactions::Transaction;
-use quorate_checker::history::Outcome;
 use crate::clock::SECOND;
 use crate::outcome::Violation;
 use crate::run::Run;
@@ -48,11 +48,11 @@ pub(crate) fn check_unlocked(run: &mut Run) -> Result<(), Violation> {
 fn attempt(run: &mut Run, node: u64, list: &str) -> Result<Result<(), String>, Violation> {
     let call_ns = run.cluster.stamp();
     let element = FIRST_ELEMENT + call_ns;
-    let call =
-        TxnCall::Commit(Vec::new(), vec![(list.to_owned(), Some(element)), (list.to_owned(), None)]);
+    let call = TxnCall::Commit(Vec::new(), vec![(list.to_owned(), Some(element)), (list.to_owned(), None)]);
     let (sender, mut receiver) = oneshot::channel();
     let sent = call.clone();
-    let request = TxnRequest { node, at_ns: call_ns, call: sent, timeout: ATTEMPT_TIMEOUT, responder: sender };
+    let request =
+        TxnRequest { node, at_ns: call_ns, call: sent, timeout: ATTEMPT_TIMEOUT, responder: sender };
     run.cluster.deliver_transaction(request);
     let mut response: Option<TxnResponse> = None;
     run.until("a transaction ends", 2 * UNLOCK_TIMEOUT_NS, |_| {
@@ -65,7 +65,12 @@ fn attempt(run: &mut Run, node: u64, list: &str) -> Result<Result<(), String>, V
         }
         response.is_some()
     })?;
-    let Some(TxnResponse { outcome, operations, error, .. }) = response else { return Ok(Err(String::new())) };
-    run.cluster.record_transaction(Transaction { client: CLIENT, call_ns, return_ns: 0, outcome, operations }, &error);
+    let Some(TxnResponse { outcome, operations, error, .. }) = response else {
+        return Ok(Err(String::new()));
+    };
+    run.cluster.record_transaction(
+        Transaction { client: CLIENT, call_ns, return_ns: 0, outcome, operations },
+        &error,
+    );
     Ok(if outcome == Outcome::Ok { Ok(()) } else { Err(error) })
 }

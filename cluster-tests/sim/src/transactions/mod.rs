@@ -3,21 +3,22 @@
 //! They share nodes and faults with the other clients, but have their own keys and their own history, which
 //! [`crate::checker::transactions`] checks.
 
-mod request;
 mod client;
-mod lock_leaks;
 mod lists;
+mod lock_leaks;
+mod request;
+
+use quorate_checker::history::Outcome;
+use quorate_checker::transactions;
+use quorate_checker::transactions::Transaction;
 
 use self::client::{TxnClient, TxnRequest};
-pub(crate) use self::lock_leaks::check_unlocked;
 pub(crate) use self::lists::ListNames;
+pub(crate) use self::lock_leaks::check_unlocked;
 use crate::cluster::Cluster;
 use crate::outcome::Violation;
 use crate::plan::Plan;
 use crate::seed::Seed;
-use quorate_checker::transactions;
-use quorate_checker::transactions::Transaction;
-use quorate_checker::history::Outcome;
 
 /// The id of the first transaction client. Lower ids belong to the other clients.
 const FIRST_CLIENT: u64 = 100;

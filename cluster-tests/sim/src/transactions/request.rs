@@ -3,19 +3,19 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_base::limits::VALUE_BYTES_CEILING;
+use quorate_checker::history::{Consistency, Input, Outcome, Output};
+use quorate_checker::transactions::MicroOp;
 use quorate_common::error::{Error, Result};
 use quorate_node::{Node, ReadOk, WriteOk};
 use quorate_state::command::{Append, Command, Condition, Content, Get, Reply, Txn};
-use quorate_base::limits::VALUE_BYTES_CEILING;
 use quorate_state::map::Entry;
 use tokio::time::Instant;
 
-use quorate_checker::transactions::MicroOp;
-use quorate_checker::history::{Consistency, Input, Outcome, Output};
-use crate::request::{key, outcome_of, read};
 use crate::client::ApiPath;
-use crate::near_cache::NodeNearCache;
 use crate::fast_path::execute_via;
+use crate::near_cache::NodeNearCache;
+use crate::request::{key, outcome_of, read};
 
 /// A list as a client read it, with a condition that holds until the list changes.
 #[derive(Debug, Clone)]
@@ -70,7 +70,9 @@ impl TxnCall {
     pub(super) async fn execute(self, node: &Node, timeout: Duration) -> TxnResponse {
         let deadline = Instant::now() + timeout;
         let response = match &self {
-            Self::ConsistentRead(keys, consistency) => consistent_read(node, keys, *consistency, deadline).await,
+            Self::ConsistentRead(keys, consistency) => {
+                consistent_read(node, keys, *consistency, deadline).await
+            }
             Self::Commit(watched, operations) => commit(node, watched, operations, deadline).await,
             Self::Single(operation, fast_path) => single(node, operation, *fast_path, timeout).await,
         };
@@ -163,7 +165,12 @@ fn to_micro_op((key, element): &ListOperation, reply: &Reply) -> Option<MicroOp>
     }
 }
 
-async fn single(node: &Node, (key, element): &ListOperation, fast_path: bool, timeout: Duration) -> TxnResult {
+async fn single(
+    node: &Node,
+    (key, element): &ListOperation,
+    fast_path: bool,
+    timeout: Duration,
+) -> TxnResult {
     let input = match element {
         Some(element) => Input::Append { value: text(*element) },
         None => Input::Get(Consistency::Lease),

@@ -1,4 +1,4 @@
-# Grafana reads every dashboard of this folder when it starts.
+# Grafana loads every dashboard in this directory at startup.
 apiVersion: 1
 providers:
   - name: quorate

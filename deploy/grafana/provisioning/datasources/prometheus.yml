@@ -1,4 +1,4 @@
-# Where the dashboard's figures come from: the Prometheus of the compose file.
+# The dashboard's data source: the Prometheus service of the compose file.
 apiVersion: 1
 datasources:
   - name: Prometheus

@@ -8,14 +8,14 @@
 //! for each seed. Otherwise the environment variable `QUORATE_MUTANT` selects one for the whole process.
 
 #[cfg(feature = "mutants")]
-mod catalogue;
-#[cfg(feature = "mutants")]
 mod active;
+#[cfg(feature = "mutants")]
+mod catalogue;
 
 #[cfg(feature = "mutants")]
-pub use catalogue::{Mutant, UnknownMutant};
+pub use active::{ENV_VAR, MutantGuard, active, current, enter, with};
 #[cfg(feature = "mutants")]
-pub use active::{MutantGuard, ENV_VAR, active, current, enter, with};
+pub use catalogue::{Mutant, UnknownMutant};
 
 /// A seeded bug: see the module [`mutants`](self).
 #[cfg(feature = "mutants")]

@@ -14,7 +14,8 @@
 mod fixed;
 pub mod world;
 
-pub use crate::power_loss::TestRng;
 #[cfg(any(test, feature = "simulation"))]
 pub use fixed::Fixed;
-pub use world::{WorldGuard, World, enter, world};
+pub use world::{World, WorldGuard, enter, world};
+
+pub use crate::power_loss::TestRng;

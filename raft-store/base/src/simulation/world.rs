@@ -78,7 +78,11 @@ mod tests {
         let outer = enter(Rc::new(Fixed(1)));
         let inner = enter(Rc::new(Fixed(2)));
         assert_eq!(current_boot_ns(), Some(2));
-        assert_eq!(std::thread::spawn(current_boot_ns).join().unwrap(), None, "other threads are not simulated");
+        assert_eq!(
+            std::thread::spawn(current_boot_ns).join().unwrap(),
+            None,
+            "other threads are not simulated"
+        );
         drop(inner);
         assert_eq!(current_boot_ns(), Some(1));
         drop(outer);

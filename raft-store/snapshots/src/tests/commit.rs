@@ -1,7 +1,8 @@
 //! Tests of committing snapshots: which one is current, which are retained, and what survives a crash.
 
-use super::*;
 use quorate_base::limits::SNAPSHOT_CHUNK_BYTES;
+
+use super::*;
 
 #[test]
 fn a_committed_snapshot_outlives_a_crash() {

@@ -214,7 +214,9 @@ fn real_database_survives_a_corrupt_leaf() {
     damage_a_chunk(dir);
     let store = backend.open();
     let corrupt = current(&store, 1);
-    assert!((0..corrupt.chunks()).any(|index| corrupt.read_chunk(index).is_err_and(|error| error.is_damage())));
+    assert!(
+        (0..corrupt.chunks()).any(|index| corrupt.read_chunk(index).is_err_and(|error| error.is_damage()))
+    );
     assert!(store.is_damaged(1));
     write_current(&store, 1, 20, &[b"new"]);
     for store in [&store, &backend.crashed().open()] {

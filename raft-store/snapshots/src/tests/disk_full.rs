@@ -3,9 +3,10 @@
 
 use std::io::ErrorKind::{Other, QuotaExceeded, StorageFull};
 
-use crate::faulty::FlushFault::{After, Before};
-use super::*;
 use quorate_base::limits::{SNAPSHOT_ABANDONED_MAX, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_RESIDENT_BYTES_MAX};
+
+use super::*;
+use crate::faulty::FlushFault::{After, Before};
 
 fn memory() -> (TestBackend, FaultySnapshots, SnapshotStore) {
     let faulty = FaultySnapshots::default();

@@ -1,7 +1,8 @@
 //! Tests of snapshot frames received from other nodes.
 
-use super::*;
 use quorate_base::limits::SNAPSHOT_CHUNK_BYTES_MAX;
+
+use super::*;
 
 #[test]
 fn frames_move_a_snapshot_to_another_store() {

@@ -1,7 +1,8 @@
 //! Tests that a long chunk is stored in pieces, transparently to readers.
 
-use super::*;
 use quorate_base::limits::SNAPSHOT_PIECE_BYTES;
+
+use super::*;
 
 /// Returns a current snapshot of one chunk whose frame is stored in pieces of `piece_bytes`. `kept` selects
 /// which pieces exist.

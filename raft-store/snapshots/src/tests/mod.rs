@@ -3,21 +3,20 @@
 
 mod commit;
 mod damage;
-mod frames;
 mod disk_full;
+mod frames;
 mod large_chunks;
 mod simulated;
 mod space;
 
-use std::fs;
-use std::io;
+use std::{fs, io};
 
 use bytes::Bytes;
+use quorate_base::limits::SNAPSHOT_UNFLUSHED_BYTES_MAX;
 use tempfile::TempDir;
 
 use crate::faulty::FaultySnapshots;
 use crate::*;
-use quorate_base::limits::SNAPSHOT_UNFLUSHED_BYTES_MAX;
 
 /// The storage of a store under test.
 enum TestBackend {

@@ -1,7 +1,11 @@
 //! Tests that the snapshot store's memory and disk usage stay bounded.
 
+use quorate_base::limits::{
+    SNAPSHOT_CHUNK_BYTES, SNAPSHOT_DISK_FACTOR_MAX, SNAPSHOT_DISK_SLACK_BYTES, SNAPSHOT_RESIDENT_BYTES_MAX,
+    SNAPSHOT_VOLUME_BYTES,
+};
+
 use super::*;
-use quorate_base::limits::{SNAPSHOT_CHUNK_BYTES, SNAPSHOT_DISK_FACTOR_MAX, SNAPSHOT_DISK_SLACK_BYTES, SNAPSHOT_RESIDENT_BYTES_MAX, SNAPSHOT_VOLUME_BYTES};
 
 #[test]
 fn snapshot_larger_than_resident_limit_round_trips() {

@@ -1,7 +1,8 @@
 //! Tests that a full disk postpones snapshots without stopping the group.
 
-use super::*;
 use quorate_base::limits::SNAPSHOT_ABANDONED_MAX;
+
+use super::*;
 
 #[tokio::test]
 async fn full_disk_postpones_snapshot_without_error() {

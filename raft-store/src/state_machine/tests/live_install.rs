@@ -1,9 +1,10 @@
 //! Tests of live install, in which a running replica drops its state and loads a snapshot in its place.
 
-use super::*;
+use quorate_snapshots::StoredSnapshot;
 use quorate_state::command::AssignSlots;
 use quorate_state::map::SlotSet;
-use quorate_snapshots::StoredSnapshot;
+
+use super::*;
 
 const GROUP: GroupId = 1;
 
@@ -36,7 +37,10 @@ async fn old_state_is_dropped_before_the_new_one_loads() {
     let snapshot = receive_snapshot(&mut leader, &own).await;
     let install = follower.begin_live_install(&snapshot).unwrap().unwrap();
     assert_eq!((get(&follower, 4), follower.last_applied()), (Lookup::NotOwner, None));
-    assert!(follower.try_create_snapshot_builder(false).await.is_none(), "a snapshot of the empty state was started");
+    assert!(
+        follower.try_create_snapshot_builder(false).await.is_none(),
+        "a snapshot of the empty state was started"
+    );
     install.finish().unwrap();
     let meta = snapshot_meta(&snapshot).unwrap();
     follower.install_snapshot(&meta, snapshot).await.unwrap();

@@ -1,6 +1,6 @@
 //! Tests a group's snapshot when another group's write fails in the same database.
 
-use super::live_install::{replica, receive_snapshot};
+use super::live_install::{receive_snapshot, replica};
 use super::*;
 
 #[tokio::test]

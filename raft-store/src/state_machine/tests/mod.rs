@@ -1,8 +1,8 @@
 mod closed;
 mod damage;
 mod disk_full;
-mod lost;
 mod live_install;
+mod lost;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,14 +11,13 @@ use futures_util::stream;
 use openraft::storage::RaftSnapshotBuilder as _;
 use openraft::vote::RaftLeaderId as _;
 use parking_lot::Mutex;
+use quorate_base::key::Key;
+use quorate_state::command::{BatchBuilder, Command, Condition, Content, Delete, Expiry, Reply, Set};
+use quorate_state::map::{Lookup, TtlMap};
+use quorate_state::snapshot::ChunkWriter;
 use tempfile::TempDir;
 
 use super::*;
-use quorate_state::command::{Command, Condition, Content, Delete, Expiry, BatchBuilder, Reply, Set};
-use quorate_base::key::Key;
-use quorate_state::map::Lookup;
-use quorate_state::map::TtlMap;
-use quorate_state::snapshot::ChunkWriter;
 
 fn store() -> (TempDir, SnapshotStore) {
     let dir = tempfile::tempdir().unwrap();

@@ -7,7 +7,6 @@
 //! ```
 
 use bytes::{Buf, Bytes, BytesMut};
-
 use quorate_base::codec::{Decoder, put_u32};
 use quorate_base::limits::BACKUP_PAGE_BYTES_MAX;
 

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
-
 use quorate_base::codec::{DecodeError, Decoder, put_varint};
 use quorate_base::limits::{BACKUP_PAGE_BYTES, BACKUP_PAGE_BYTES_MAX};
-use crate::map::{CopiedKey, Position, TtlMap, copied, put_copied};
 use quorate_base::slot::{SLOTS, Slot};
+
+use crate::map::{CopiedKey, Position, TtlMap, copied, put_copied};
 
 const KEY: u8 = 0;
 const UNCHANGED: u8 = 1;

@@ -98,7 +98,9 @@ pub(super) fn count_and_option<'a>(
     let number = negatable(count)?;
     match rest {
         [] => Ok((Some(count), false)),
-        [given] if is_keyword(given, option) && number.abs() > i64::MAX / 2 => Err(redis_error("value is out of range")),
+        [given] if is_keyword(given, option) && number.abs() > i64::MAX / 2 => {
+            Err(redis_error("value is out of range"))
+        }
         [given] if is_keyword(given, option) => Ok((Some(count), true)),
         _ => Err(syntax_error()),
     }
@@ -186,7 +188,8 @@ mod tests {
 
     #[test]
     fn index_ranges_are_clamped_or_empty() {
-        let range = |first: &str, last: &str| parse_index_range(first.as_bytes(), last.as_bytes(), 4).unwrap();
+        let range =
+            |first: &str, last: &str| parse_index_range(first.as_bytes(), last.as_bytes(), 4).unwrap();
         assert_eq!((range("0", "-1"), range("-100", "100"), range("1", "2")), (0..4, 0..4, 1..3));
         assert_eq!((range("0", "-5"), range("2", "1"), range("4", "9")), (0..0, 0..0, 0..0));
     }

@@ -1,17 +1,17 @@
 //! Collection command dispatch: the command table, and a command bound to its arguments.
 
 use bytes::Bytes;
+use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_varint};
+use quorate_base::limits::VALUE_BYTES_CEILING;
 
-use super::{
-    Collection, CollectionKind, CollectionReply, Dict, EntryStream, PagedList, ELEMENT_OVERHEAD_BYTES_MAX, SortedSet,
-};
-use super::{geo, hash, list, set};
 use super::stream::{entries, groups, info};
 use super::zset::commands;
+use super::{
+    Collection, CollectionKind, CollectionReply, Dict, ELEMENT_OVERHEAD_BYTES_MAX, EntryStream, PagedList,
+    SortedSet, geo, hash, list, set,
+};
 use crate::budget::ReplyBudget;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_varint};
 use crate::command::{Growth, Rejection};
-use quorate_base::limits::VALUE_BYTES_CEILING;
 
 /// The most bytes that a command adds beyond its arguments, such as the digits of a sum or the initial score
 /// dictionary of a sorted set.
@@ -209,7 +209,8 @@ impl CollectionCall {
         collection: &mut Collection,
         budget: &mut ReplyBudget,
     ) -> Result<(CollectionReply, bool), Rejection> {
-        let (fingerprint, before) = (collection.fingerprint(), self.may_fail_late(collection).then(|| collection.clone()));
+        let (fingerprint, before) =
+            (collection.fingerprint(), self.may_fail_late(collection).then(|| collection.clone()));
         let rejection = match self.execute(collection, budget) {
             Ok(_) if collection.encoded_len() > VALUE_BYTES_CEILING => Rejection::TooLarge,
             Ok(reply) => return Ok((reply, !collection.is_unchanged_since(&fingerprint))),
@@ -218,7 +219,11 @@ impl CollectionCall {
         if let Some(before) = before {
             *collection = before;
         }
-        debug_assert!(collection.is_unchanged_since(&fingerprint), "rejected {} modified the collection", self.command.name);
+        debug_assert!(
+            collection.is_unchanged_since(&fingerprint),
+            "rejected {} modified the collection",
+            self.command.name
+        );
         Err(rejection)
     }
 

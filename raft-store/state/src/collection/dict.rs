@@ -4,10 +4,10 @@
 //! which gives fast lookups and scan cursors that stay valid while it changes.
 
 use quorate_base::codec::put_varint;
-use crate::map::{KeyRef, hash_of};
 
 use super::paged_list::{PagedList, split_item};
 use super::validation::are_distinct;
+use crate::map::{KeyRef, hash_of};
 
 /// A dictionary with more names, or with a longer name or value, is converted to hash order. Redis uses the
 /// same limits.

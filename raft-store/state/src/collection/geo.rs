@@ -87,7 +87,8 @@ impl GeoPosition {
             return EARTH_RADIUS_M * (other_north - north).abs();
         }
         let sin_latitude = ((other_north - north) / 2.0).sin();
-        let chord = sin_latitude * sin_latitude + north.cos() * other_north.cos() * sin_longitude * sin_longitude;
+        let chord =
+            sin_latitude * sin_latitude + north.cos() * other_north.cos() * sin_longitude * sin_longitude;
         2.0 * EARTH_RADIUS_M * chord.sqrt().asin()
     }
 
@@ -221,12 +222,15 @@ impl GeoSearch<'_> {
         let before = |score: u64| self.set.count_before(|(other, _)| other < score as f64);
         let ranks = before(first)..before(first + scores(depth));
         let side = f64::from(1_u32 << (STEPS - depth));
-        if ranks.is_empty() || self.found.len() >= self.limit || !self.area.may_intersect(&Corner::from_score(first), side)
+        if ranks.is_empty()
+            || self.found.len() >= self.limit
+            || !self.area.may_intersect(&Corner::from_score(first), side)
         {
             return;
         }
         if ranks.len() > CELL_SCAN_POINTS_MAX && depth < STEPS {
-            return (0..4).for_each(|quadrant| self.search_cell(first + quadrant * scores(depth + 1), depth + 1));
+            return (0..4)
+                .for_each(|quadrant| self.search_cell(first + quadrant * scores(depth + 1), depth + 1));
         }
         let set = self.set;
         for (score, member) in set.iter_from(ranks.start).take(ranks.len()) {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::arguments::{Sampler, count_and_option, exactly, integer, redis_error, syntax_error, arity_error};
+use super::arguments::{Sampler, arity_error, count_and_option, exactly, integer, redis_error, syntax_error};
 use super::call::{CollectionCommand, CommandResult, Handler};
 use super::{CollectionReply, Dict, NameAndValue};
 use crate::budget::ReplyBudget;
@@ -138,7 +138,9 @@ fn hrandfield(hash: &Dict, arguments: &[Bytes], budget: &mut ReplyBudget) -> Com
     };
     let sample = sampler.sample(hash.len(), count, budget)?.into_iter().filter_map(|at| hash.at(at));
     if with_values {
-        return Ok(CollectionReply::Pairs(sample.map(|pair| pair_reply(pair, budget)).collect::<Result<_, _>>()?));
+        return Ok(CollectionReply::Pairs(
+            sample.map(|pair| pair_reply(pair, budget)).collect::<Result<_, _>>()?,
+        ));
     }
     CollectionReply::copy_all(sample.map(|(field, _)| field), budget).map(CollectionReply::List)
 }

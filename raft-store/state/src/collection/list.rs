@@ -5,7 +5,8 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::arguments::{
-    exactly, parse_index, integer, is_keyword, negatable, positive, parse_index_range, redis_error, syntax_error, arity_error,
+    arity_error, exactly, integer, is_keyword, negatable, parse_index, parse_index_range, positive,
+    redis_error, syntax_error,
 };
 use super::call::{CollectionCommand, CommandResult, Handler};
 use super::{CollectionReply, PagedList};
@@ -156,7 +157,8 @@ fn lindex(list: &PagedList, arguments: &[Bytes], budget: &mut ReplyBudget) -> Co
 
 fn lrange(list: &PagedList, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
     let range = range(list, arguments)?;
-    CollectionReply::copy_all(list.iter_from(range.start).take(range.len()), budget).map(CollectionReply::List)
+    CollectionReply::copy_all(list.iter_from(range.start).take(range.len()), budget)
+        .map(CollectionReply::List)
 }
 
 /// `LPOS element [RANK rank] [COUNT count] [MAXLEN len]`.

@@ -13,28 +13,26 @@ mod call;
 mod dict;
 mod geo;
 mod hash;
-pub(crate) mod paged_list;
 mod list;
+pub(crate) mod paged_list;
 mod reply;
 mod set;
-mod zset;
 pub(crate) mod stream;
 pub(crate) mod validation;
+mod zset;
 
 pub use arguments::double as parse_double;
+use bytes::Bytes;
 pub use call::{CollectionCall, CollectionCommand};
 pub use dict::{Dict, NameAndValue};
 pub use geo::GeoPosition;
 pub use paged_list::PagedList;
-pub use reply::CollectionReply;
-pub use zset::{Scored, SortedSet};
-pub use stream::{EntryStream, StreamId};
-pub use stream::groups::NO_GROUP;
-
-use bytes::Bytes;
-
 use quorate_base::codec::{DecodeError, Decoder};
 use quorate_base::limits::VALUE_BYTES_CEILING;
+pub use reply::CollectionReply;
+pub use stream::groups::NO_GROUP;
+pub use stream::{EntryStream, StreamId};
+pub use zset::{Scored, SortedSet};
 
 /// A hash, list, set, sorted set or stream. Clones share their pages (copy-on-write).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -166,13 +164,18 @@ impl Collection {
     }
 
     pub(crate) fn fingerprint(&self) -> CollectionFingerprint {
-        CollectionFingerprint { header: self.header(), lists: self.lists().map(PagedList::fingerprint).collect() }
+        CollectionFingerprint {
+            header: self.header(),
+            lists: self.lists().map(PagedList::fingerprint).collect(),
+        }
     }
 
     /// Returns whether the collection is unchanged since the fingerprint was taken.
     pub(crate) fn is_unchanged_since(&self, fingerprint: &CollectionFingerprint) -> bool {
         let mut fingerprints = fingerprint.lists.iter();
-        let are_same = self.lists().all(|items| fingerprints.next().is_some_and(|fingerprint| items.is_unchanged_since(fingerprint)));
+        let are_same = self.lists().all(|items| {
+            fingerprints.next().is_some_and(|fingerprint| items.is_unchanged_since(fingerprint))
+        });
         are_same && fingerprints.next().is_none() && self.header() == fingerprint.header
     }
 

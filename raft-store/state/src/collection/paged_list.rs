@@ -13,7 +13,8 @@
 
 use std::cmp::Ordering;
 use std::ops::Range;
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 
 use quorate_base::codec::{DecodeError, Decoder, put_varint};
@@ -84,7 +85,8 @@ impl PagedList {
 
     /// Iterates over the items starting at `index`.
     pub fn iter_from(&self, index: usize) -> impl Iterator<Item = &[u8]> {
-        let position = if index < self.count { self.position(index) } else { ItemPosition::after(self.runs.len()) };
+        let position =
+            if index < self.count { self.position(index) } else { ItemPosition::after(self.runs.len()) };
         let runs = self.runs[position.run..].iter().flat_map(|run| run.pages.iter());
         runs.skip(position.page).flat_map(|page| items_in(&page.bytes)).skip(position.item)
     }
@@ -180,7 +182,8 @@ impl PagedList {
         let split_points = is_at_an_end.then_some(start..bytes.len());
         bytes.extend_from_slice(after);
         self.bytes = self.bytes + bytes.len() - old.len();
-        let new_pages = replace_page(pages, position.page, &bytes, count + added.len() - removed, split_points);
+        let new_pages =
+            replace_page(pages, position.page, &bytes, count + added.len() - removed, split_points);
         merge_small_pages(pages, position.page..position.page + new_pages);
         run.count = run.count + added.len() - removed;
         self.count = self.count + added.len() - removed;
@@ -257,7 +260,8 @@ impl PagedList {
     }
 
     fn from_packed(bytes: &[u8], count: usize) -> Self {
-        let runs = split_into_pages(bytes, PAGE_BYTES_MAX).chunks(RUN_PAGES_MAX).map(PageRun::from_pages).collect();
+        let runs =
+            split_into_pages(bytes, PAGE_BYTES_MAX).chunks(RUN_PAGES_MAX).map(PageRun::from_pages).collect();
         Self { runs: Arc::new(runs), count, bytes: bytes.len() }
     }
 }

@@ -1,9 +1,9 @@
 //! Replies of collection commands, and their binary encoding.
 
 use bytes::Bytes;
+use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_u64, put_varint};
 
 use crate::budget::ReplyBudget;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_u64, put_varint};
 use crate::command::{Rejection, put_rejection, rejection};
 
 /// A reply, or an element of an aggregate reply.

@@ -70,7 +70,9 @@ fn sismember(set: &Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandRes
 }
 
 fn smismember(set: &Dict, members: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
-    Ok(CollectionReply::List(members.iter().map(|member| CollectionReply::flag(set.contains(member))).collect()))
+    Ok(CollectionReply::List(
+        members.iter().map(|member| CollectionReply::flag(set.contains(member))).collect(),
+    ))
 }
 
 fn smembers(set: &Dict, _: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {

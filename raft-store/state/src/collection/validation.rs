@@ -4,11 +4,12 @@
 //! The invariants are inductive: every command preserves them, and relies on nothing else. The backup
 //! round-trip tests check this property.
 
+use quorate_base::codec::DecodeError;
+use quorate_base::limits::VALUE_BYTES_CEILING;
+
 use super::Collection;
 use super::paged_list::PagedList;
 use super::stream::{ConsumerGroup, EntryStream, ID_BYTES, StreamId};
-use quorate_base::codec::DecodeError;
-use quorate_base::limits::VALUE_BYTES_CEILING;
 
 /// The bytes of a pending entry in front of its consumer's name: the ID, the delivery time and the delivery count.
 pub(crate) const PENDING_HEAD_BYTES: usize = ID_BYTES + 2 * size_of::<u64>();
@@ -52,7 +53,10 @@ impl EntryStream {
             top = id;
         }
         require(top <= self.last_id, "stream: its last ID is below its top entry")?;
-        require(self.entries_added >= self.len() as u64, "stream: its entries-added counter is below its length")?;
+        require(
+            self.entries_added >= self.len() as u64,
+            "stream: its entries-added counter is below its length",
+        )?;
         require(
             self.groups.iter().is_sorted_by(|one, next| one.name < next.name),
             "stream: a consumer group is duplicate or out of order",
@@ -65,7 +69,8 @@ impl ConsumerGroup {
     fn check(&self) -> Result<(), DecodeError> {
         require(self.consumers.is_valid(), "stream: a consumer is malformed, duplicate or out of order")?;
         for item in self.pending.iter() {
-            let has_consumer = item.get(PENDING_HEAD_BYTES..).is_some_and(|name| self.consumers.contains(name));
+            let has_consumer =
+                item.get(PENDING_HEAD_BYTES..).is_some_and(|name| self.consumers.contains(name));
             require(has_consumer, "stream: a pending entry has no consumer")?;
         }
         require(

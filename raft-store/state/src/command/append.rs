@@ -1,16 +1,16 @@
 //! `append`: appends bytes to a value, creating the key if it does not exist.
 
 use bytes::Bytes;
+use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_varint};
+use quorate_base::key::Key;
+use quorate_base::limits::VALUE_BYTES_CEILING;
 
 use super::edit::uncompressed_value;
 use super::{
     Access, CommandKind, Condition, Content, Expiry, Growth, Rejection, Reply, content, key, put_content,
     put_key,
 };
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_varint};
-use quorate_base::key::Key;
-use quorate_base::limits::VALUE_BYTES_CEILING;
-use crate::map::{KeyLocation, Change, FoundRecord, RecordValue, TtlMap};
+use crate::map::{Change, FoundRecord, KeyLocation, RecordValue, TtlMap};
 
 /// Append bytes to a value. The deadline and content type are preserved, except that text which is no longer
 /// UTF-8 becomes octets. A new key gets the deadline of [`Expiry::Default`].
@@ -32,7 +32,8 @@ pub struct Append {
 impl Append {
     /// Returns the content type of the result. Text remains text only if the suffix is valid UTF-8.
     fn new_content(&self, current: Option<FoundRecord<'_>>) -> Result<Content, Rejection> {
-        let content = current.map_or_else(|| self.content.clone(), |found| found.record.uncompressed_content());
+        let content =
+            current.map_or_else(|| self.content.clone(), |found| found.record.uncompressed_content());
         match content.base() {
             Content::Json => Err(Rejection::WrongContent),
             Content::Text if std::str::from_utf8(&self.suffix).is_err() => {

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::collection::{CollectionCall, CollectionCommand};
-use crate::map::{CopiedKey, Entry, JITTER_PERCENT_MAX, TtlPolicy, Lookup, Position, SlotSet, ValuePart};
+use crate::map::{CopiedKey, Entry, JITTER_PERCENT_MAX, Lookup, Position, SlotSet, TtlPolicy, ValuePart};
 
 /// Returns a proptest configuration with `short` cases, unless `PROPTEST_CASES` overrides it.
 pub(crate) fn cases(short: u32) -> ProptestConfig {
@@ -98,8 +98,11 @@ fn expiry() -> impl Strategy<Value = Expiry> {
 /// Returns a command that sets TTL policies, often to an empty table.
 fn set_ttl_policies() -> impl Strategy<Value = Command> {
     let policy = (option::of(ttl_ms()), option::of(ttl_ms()), 0..=JITTER_PERCENT_MAX);
-    let policy =
-        policy.prop_map(|(default_ms, max_ms, jitter_percent)| TtlPolicy { default_ms, max_ms, jitter_percent });
+    let policy = policy.prop_map(|(default_ms, max_ms, jitter_percent)| TtlPolicy {
+        default_ms,
+        max_ms,
+        jitter_percent,
+    });
     prop::collection::btree_map(prop::sample::select(vec![0, 7]), policy, 0..3)
         .prop_map(|lifetimes| Command::SetTtlPolicies(SetTtlPolicies { policies: lifetimes }))
 }

@@ -1,7 +1,8 @@
 //! `assign`: sets the slots that the group owns, according to the meta group's slot table.
 
-use super::{CommandKind, Rejection, Reply};
 use quorate_base::codec::{DecodeError, Decoder, put_u64};
+
+use super::{CommandKind, Rejection, Reply};
 use crate::map::{SlotSet, TtlMap, put_slot_set, slot_set};
 
 /// Make the group own exactly these slots, if `epoch` is newer than that of the last assignment.

@@ -6,10 +6,10 @@
 use std::fmt;
 
 use bytes::{Buf, Bytes};
+use quorate_base::codec::{DecodeError, Decoder};
+use quorate_base::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX, DETACHED_BYTES_MAX};
 
 use super::Command;
-use quorate_base::codec::{DecodeError, Decoder};
-use quorate_base::limits::{DETACHED_BYTES_MAX, BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX};
 
 /// The version of the batch layout. Readers reject any other.
 const FORMAT: u8 = 1;

@@ -1,11 +1,12 @@
 //! `on-collection`: executes a hash, list, set, sorted set or stream command. A key whose collection becomes
 //! empty is deleted.
 
-use super::{Access, CommandKind, Condition, Content, Expiry, Growth, Rejection, Reply, key, put_key};
 use quorate_base::codec::{DecodeError, Decoder};
-use crate::collection::CollectionCall;
 use quorate_base::key::Key;
-use crate::map::{KeyLocation, Change, RecordValue, TtlMap};
+
+use super::{Access, CommandKind, Condition, Content, Expiry, Growth, Rejection, Reply, key, put_key};
+use crate::collection::CollectionCall;
+use crate::map::{Change, KeyLocation, RecordValue, TtlMap};
 
 /// Execute a command on a key's collection ([`Reply::Collection`]). A missing key counts as an empty
 /// collection. The deadline is preserved. The version changes only if the collection does.

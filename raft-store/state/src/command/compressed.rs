@@ -8,11 +8,11 @@
 //! ```
 
 use bytes::Bytes;
-
-use super::{Branch, Command, Content, Set, Txn};
 use quorate_base::codec::DecodeError;
 use quorate_base::key::NamespaceId;
 use quorate_base::limits::VALUE_BYTES_CEILING;
+
+use super::{Branch, Command, Content, Set, Txn};
 
 /// A value is stored compressed only if that saves at least 1/N of its size.
 const MIN_SAVING_DIVISOR: usize = 8;
@@ -35,7 +35,9 @@ pub(crate) fn uncompressed_len(compressed: &[u8]) -> Result<usize, DecodeError> 
 pub(crate) fn decompress(compressed: &[u8]) -> Result<Vec<u8>, DecodeError> {
     let len = uncompressed_len(compressed)?;
     let uncompressed = lz4_flex::block::decompress_size_prepended(compressed).ok();
-    uncompressed.filter(|uncompressed| uncompressed.len() == len).ok_or(DecodeError::Invalid("compressed value"))
+    uncompressed
+        .filter(|uncompressed| uncompressed.len() == len)
+        .ok_or(DecodeError::Invalid("compressed value"))
 }
 
 impl Set {
@@ -79,16 +81,19 @@ impl Command {
 fn all_compressed(commands: &[Command], threshold: CompressionThreshold<'_>) -> Option<Vec<Command>> {
     let compressed: Vec<_> = commands.iter().map(|command| command.with_compressed(threshold)).collect();
     let any = compressed.iter().any(Option::is_some);
-    any.then(|| compressed.into_iter().zip(commands).map(|(new, old)| new.unwrap_or_else(|| old.clone())).collect())
+    any.then(|| {
+        compressed.into_iter().zip(commands).map(|(new, old)| new.unwrap_or_else(|| old.clone())).collect()
+    })
 }
 
 #[cfg(test)]
 mod tests {
+    use quorate_base::key::Key;
+
     use super::*;
     use crate::command::arbitrary::packed;
     use crate::command::{Append, Condition, Expiry, Get, Reply, SetRange};
-    use quorate_base::key::Key;
-    use crate::map::{IndexRange, Entry, Lookup, TtlMap, ValuePart};
+    use crate::map::{Entry, IndexRange, Lookup, TtlMap, ValuePart};
 
     const FROM: CompressionThreshold<'_> = &|namespace| (namespace == 7).then_some(100);
 
@@ -144,7 +149,8 @@ mod tests {
         assert_eq!((found.len, found.uncompressed_bytes(), &found.value), (600, 600, &long.value));
         let Entry { value, content, .. } = found.decompressed().unwrap();
         assert_eq!((value, content), (uncompressed.value, Content::Text));
-        let Lookup::Hit(slice) = map.get_part(&key, &ValuePart::Range(IndexRange { start: 1, end: 3 })) else {
+        let Lookup::Hit(slice) = map.get_part(&key, &ValuePart::Range(IndexRange { start: 1, end: 3 }))
+        else {
             panic!()
         };
         assert_eq!((&slice.value[..], slice.len, slice.content), (&b"bab"[..], 600, Content::Text));

@@ -1,7 +1,8 @@
 //! Preconditions of commands, such as compare-and-set. They are evaluated at apply time, never earlier.
 
-use super::Rejection;
 use quorate_base::codec::{DecodeError, Decoder, put_u32, put_u64};
+
+use super::Rejection;
 use crate::collection::CollectionKind;
 
 /// The precondition of a command, evaluated when the command is applied.
@@ -32,7 +33,11 @@ pub enum Condition {
 impl Condition {
     /// Checks the condition for a key with version `current`, which is `None` if the key is absent or
     /// expired. In that case `tombstone_version` returns the highest version that the key may have had.
-    pub(crate) fn check(self, current: Option<u64>, tombstone_version: impl FnOnce() -> u64) -> Result<(), Rejection> {
+    pub(crate) fn check(
+        self,
+        current: Option<u64>,
+        tombstone_version: impl FnOnce() -> u64,
+    ) -> Result<(), Rejection> {
         let is_met = match self {
             Self::None | Self::StringOrAbsent | Self::HasCapacity(..) | Self::TagsSince(_) => true,
             Self::Absent => current.is_none(),

@@ -1,12 +1,12 @@
 //! The content type that is stored with each value, so that every protocol can present it correctly.
 
 use bytes::Bytes;
+use quorate_base::codec::{DecodeError, Decoder, put_bytes};
+use quorate_base::limits::CONTENT_TYPE_BYTES_MAX;
 
 use super::tags::{Tags, put_tags, tags};
 use super::{Rejection, uncompressed_len};
-use quorate_base::codec::{DecodeError, Decoder, put_bytes};
 use crate::collection::Collection;
-use quorate_base::limits::CONTENT_TYPE_BYTES_MAX;
 
 /// The content type of a value.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

@@ -1,9 +1,10 @@
 //! `copy`: copies a value to another key of the same group, like Redis's `COPY`.
 
-use super::{Access, CommandKind, Condition, Growth, Rejection, Reply, key, put_key};
 use quorate_base::codec::{DecodeError, Decoder};
 use quorate_base::key::Key;
-use crate::map::{KeyLocation, Change, RecordValue, TtlMap};
+
+use super::{Access, CommandKind, Condition, Growth, Rejection, Reply, key, put_key};
+use crate::map::{Change, KeyLocation, RecordValue, TtlMap};
 
 /// Write a key's value, content and deadline to another key. If that key exists, it keeps its creation time,
 /// as with `set`. The reply is [`Reply::Written`] about `to`. The command is rejected with
@@ -34,7 +35,8 @@ impl CommandKind for Copy {
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
         let to = KeyLocation::of(&self.to);
         let replaced = map.admit(to, Condition::None)?.map(|found| found.record.stamp);
-        let entry = map.admit(KeyLocation::of(&self.from), Condition::None)?.ok_or(Rejection::Missing)?.to_entry();
+        let entry =
+            map.admit(KeyLocation::of(&self.from), Condition::None)?.ok_or(Rejection::Missing)?.to_entry();
         if self.from == self.to || replaced.is_some() && !self.replace {
             return Err(Rejection::ConditionNotMet);
         }

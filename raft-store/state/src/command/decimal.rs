@@ -8,8 +8,9 @@
 
 use std::cmp::Ordering;
 
+use quorate_base::limits::{FLOAT_INTEGER_DIGITS_MAX, FLOAT_TEXT_BYTES_MAX};
+
 use super::Rejection;
-use quorate_base::limits::{FLOAT_TEXT_BYTES_MAX, FLOAT_INTEGER_DIGITS_MAX};
 
 /// The number of decimals of a sum.
 const DECIMALS: usize = 17;

@@ -1,8 +1,9 @@
 //! `delete`: removes a key. A missing key is not an error.
 
-use super::{Access, CommandKind, Condition, Rejection, Reply, key, put_key};
 use quorate_base::codec::{DecodeError, Decoder};
 use quorate_base::key::Key;
+
+use super::{Access, CommandKind, Condition, Rejection, Reply, key, put_key};
 use crate::map::{KeyLocation, TtlMap};
 
 /// Remove a key.

@@ -2,9 +2,10 @@
 
 use std::borrow::Cow;
 
-use super::{Content, Expiry, Rejection, Written};
 use quorate_base::limits::VALUE_BYTES_CEILING;
-use crate::map::{KeyLocation, Change, FoundRecord, RecordValue, Stamp, TtlMap};
+
+use super::{Content, Expiry, Rejection, Written};
+use crate::map::{Change, FoundRecord, KeyLocation, RecordValue, Stamp, TtlMap};
 
 /// A string value that is being modified.
 #[derive(Debug)]
@@ -18,7 +19,9 @@ pub(super) struct ValueEdit {
 }
 
 /// Returns the uncompressed value of an entry, or an empty one if there is no entry.
-pub(super) fn uncompressed_value<'a>(current: Option<&'a FoundRecord<'_>>) -> Result<Cow<'a, [u8]>, Rejection> {
+pub(super) fn uncompressed_value<'a>(
+    current: Option<&'a FoundRecord<'_>>,
+) -> Result<Cow<'a, [u8]>, Rejection> {
     current.map_or(Ok(Cow::Borrowed(&[])), FoundRecord::uncompressed)
 }
 

@@ -2,10 +2,12 @@
 //! client's request.
 
 use bytes::Bytes;
-
-use super::{Command, CommandKind, CompressionThreshold, Condition, Content, Expiry, KindIndex, Set, put_content};
 use quorate_base::codec::{put_bytes, put_varint};
 use quorate_base::key::NAMESPACE_BYTES;
+
+use super::{
+    Command, CommandKind, CompressionThreshold, Condition, Content, Expiry, KindIndex, Set, put_content,
+};
 use crate::map::KeyRef;
 
 /// The estimated overhead of a command and its reply per key, excluding the key and value.

@@ -1,7 +1,8 @@
 //! `evict`: removes keys to free memory. The leader chooses the victims, so all replicas evict the same keys.
 
-use super::{CommandKind, Rejection, Reply};
 use quorate_base::codec::{DecodeError, Decoder, put_varint};
+
+use super::{CommandKind, Rejection, Reply};
 use crate::map::{Position, TtlMap};
 
 /// An entry chosen for eviction.

@@ -1,9 +1,10 @@
 //! `expire`: conditionally sets the TTL of an existing key, like Redis's `PEXPIRE`. The value, creation time
 //! and modification time are preserved. The version increases.
 
-use super::{Access, CommandKind, Condition, Expiry, Rejection, Reply, key, put_key};
 use quorate_base::codec::{DecodeError, Decoder, put_varint};
 use quorate_base::key::Key;
+
+use super::{Access, CommandKind, Condition, Expiry, Rejection, Reply, key, put_key};
 use crate::map::{KeyLocation, TtlMap};
 
 /// Give an existing key a new deadline. The reply is [`Reply::Written`], or [`Reply::Deleted`] if the key

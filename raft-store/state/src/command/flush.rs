@@ -1,8 +1,9 @@
 //! `flush`: removes all keys of a namespace from a group, like Redis's `FLUSHDB`.
 
-use super::{CommandKind, Rejection, Reply};
 use quorate_base::codec::{DecodeError, Decoder, put_option, put_varint};
 use quorate_base::key::{FILL_LEASES, NamespaceId};
+
+use super::{CommandKind, Rejection, Reply};
 use crate::map::{SlotSet, TtlMap, put_slot_set, slot_set};
 
 /// The encoding of "all namespaces". It is not a valid namespace ID.

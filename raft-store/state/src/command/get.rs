@@ -1,9 +1,10 @@
 //! `get`: reads a key inside a transaction. Reads outside transactions do not go through the log.
 
-use super::{Access, CommandKind, Condition, Rejection, Reply, key, put_key};
 use quorate_base::codec::{DecodeError, Decoder};
 use quorate_base::key::Key;
 use quorate_base::limits::BATCH_BYTES_TARGET;
+
+use super::{Access, CommandKind, Condition, Rejection, Reply, key, put_key};
 use crate::map::{KeyLocation, TtlMap, ValuePart, part, put_part};
 
 /// Return the entry of a key ([`Reply::Found`]). Nothing changes.

@@ -1,12 +1,13 @@
 //! `idempotent`: idempotent writes. The reply is stored under the idempotency key and replayed when the
 //! client retries.
 
-use quorate_base::mutant;
-use super::{Branch, CommandKind, Condition, Content, Rejection, Reply, key, put_key, put_reply, reply};
 use quorate_base::codec::{DecodeError, Decoder, put_u64};
 use quorate_base::key::Key;
-use quorate_base::limits::{IDEMPOTENCY_BYTES_MIN, IDEMPOTENCY_TTL_MS, IDEMPOTENCY_SHARE_DIVISOR};
-use crate::map::{KeyLocation, Change, FoundRecord, RecordValue, TtlMap};
+use quorate_base::limits::{IDEMPOTENCY_BYTES_MIN, IDEMPOTENCY_SHARE_DIVISOR, IDEMPOTENCY_TTL_MS};
+use quorate_base::mutant;
+
+use super::{Branch, CommandKind, Condition, Content, Rejection, Reply, key, put_key, put_reply, reply};
+use crate::map::{Change, FoundRecord, KeyLocation, RecordValue, TtlMap};
 
 /// Execute a branch at most once per idempotency key. The reply is that of [`Branch`]; a retry gets the
 /// original reply.
@@ -135,7 +136,10 @@ mod tests {
         assert!(matches!(&first, Reply::Branched { succeeded: true, replies } if replies.len() == 2));
         assert_eq!(apply(&mut map, 1_020, &both), first);
         assert!(matches!(map.get(&key), Lookup::Hit(found) if found.value == "6"));
-        assert_eq!(apply(&mut map, 1_020, &idempotent(8, vec![])), Reply::Rejected(Rejection::IdempotencyKeyReused));
+        assert_eq!(
+            apply(&mut map, 1_020, &idempotent(8, vec![])),
+            Reply::Rejected(Rejection::IdempotencyKeyReused)
+        );
         assert_eq!(apply(&mut map, 1_000 + IDEMPOTENCY_TTL_MS - 1, &both), first);
         assert_ne!(apply(&mut map, 1_000 + IDEMPOTENCY_TTL_MS, &both), first);
     }

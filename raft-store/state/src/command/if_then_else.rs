@@ -1,10 +1,11 @@
 //! `branch`: an atomic if-then-else. It compares keys and applies one of two command lists, like etcd's
 //! `Txn`.
 
-use super::{Command, CommandKind, Condition, Rejection, Reply, key, put_key};
 use quorate_base::codec::{DecodeError, Decoder, put_varint};
 use quorate_base::key::Key;
 use quorate_base::limits::TXN_COMMANDS_MAX;
+
+use super::{Command, CommandKind, Condition, Rejection, Reply, key, put_key};
 use crate::map::{KeyLocation, TtlMap};
 
 /// Apply one of two command lists within a group. The reply is [`Reply::Branched`]: which branch was taken,

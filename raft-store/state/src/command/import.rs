@@ -1,7 +1,8 @@
 //! `import`: stores entries from a backup or another store.
 
-use super::{CommandKind, Growth, Rejection, Reply};
 use quorate_base::codec::{DecodeError, Decoder};
+
+use super::{CommandKind, Growth, Rejection, Reply};
 use crate::map::{CopiedKey, TtlMap, copied_keys, put_copied_keys};
 
 /// Import entries. The reply is [`Reply::Imported`]. All times are Unix milliseconds, converted to group time

@@ -1,13 +1,13 @@
 //! `incr`: increments a signed 64-bit integer stored as decimal text, like Redis's `INCRBY`.
 
 use bytes::Bytes;
+use quorate_base::codec::{DecodeError, Decoder, put_option, put_u64};
+use quorate_base::key::Key;
 
 use super::{
     Access, CommandKind, Condition, Content, Expiry, Growth, Rejection, Reply, Written, key, put_key,
 };
-use quorate_base::codec::{DecodeError, Decoder, put_option, put_u64};
-use quorate_base::key::Key;
-use crate::map::{KeyLocation, Change, FoundRecord, RecordValue, TtlMap};
+use crate::map::{Change, FoundRecord, KeyLocation, RecordValue, TtlMap};
 
 /// Increment an integer. The content type and deadline are preserved. A new key is JSON and gets the deadline
 /// of [`Expiry::Default`].

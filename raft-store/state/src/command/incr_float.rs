@@ -3,14 +3,13 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-
-use super::decimal;
-use super::{
-    Access, CommandKind, Condition, Content, Expiry, Growth, Rejection, Reply, Written, key, put_key,
-};
 use quorate_base::codec::{DecodeError, Decoder, put_bytes};
 use quorate_base::key::Key;
-use crate::map::{KeyLocation, Change, FoundRecord, RecordValue, TtlMap};
+
+use super::{
+    Access, CommandKind, Condition, Content, Expiry, Growth, Rejection, Reply, Written, decimal, key, put_key,
+};
+use crate::map::{Change, FoundRecord, KeyLocation, RecordValue, TtlMap};
 
 /// Add to a decimal number. An absent key counts as zero. The content and the deadline stay; a new key is
 /// JSON and gets the deadline of [`Expiry::Default`]. The reply is [`Reply::Written`] with the sum as text, or the command is rejected

@@ -1,10 +1,10 @@
 //! `invalidate`: invalidates all keys with a prefix or a tag in one step, however many there are.
 
 use bytes::Bytes;
-
-use super::{CommandKind, Rejection, Reply};
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_varint};
 use quorate_base::key::NamespaceId;
+
+use super::{CommandKind, Rejection, Reply};
 use crate::map::{SlotSet, TtlMap, put_slot_set, slot_set};
 
 /// Selects the keys to invalidate in a namespace.
@@ -95,7 +95,10 @@ impl CommandKind for ImportInvalidations {
 }
 
 /// Encodes the invalidations of a set of slots. Snapshots use the same format.
-pub(crate) fn put_import_invalidations(out: &mut Vec<u8>, ImportInvalidations { slots, invalidations }: &ImportInvalidations) {
+pub(crate) fn put_import_invalidations(
+    out: &mut Vec<u8>,
+    ImportInvalidations { slots, invalidations }: &ImportInvalidations,
+) {
     put_slot_set(out, slots);
     put_varint(out, invalidations.len() as u64);
     for (invalidation, version) in invalidations {
@@ -108,7 +111,10 @@ pub(crate) fn put_import_invalidations(out: &mut Vec<u8>, ImportInvalidations { 
 pub(crate) fn import_invalidations(input: &mut Decoder) -> Result<ImportInvalidations, DecodeError> {
     let slots = slot_set(input)?;
     let read_pair = |input: &mut Decoder| Ok((invalidation(input)?, input.varint()?));
-    Ok(ImportInvalidations { slots, invalidations: (0..input.count()?).map(|_| read_pair(input)).collect::<Result<_, _>>()? })
+    Ok(ImportInvalidations {
+        slots,
+        invalidations: (0..input.count()?).map(|_| read_pair(input)).collect::<Result<_, _>>()?,
+    })
 }
 
 /// Purge the invalidations up to a version, after a scan found that they no longer cover any key. This is a

@@ -1,9 +1,10 @@
 //! The trait that every command implements, and the macro that generates the `Command` enum and its dispatch.
 
-use super::{Command, Condition, Decide, Idempotent, Prepare, Rejection, Reply};
 use quorate_base::codec::{DecodeError, Decoder};
 use quorate_base::key::Key;
 use quorate_base::limits::TXN_COMMANDS_MAX;
+
+use super::{Command, Condition, Decide, Idempotent, Prepare, Rejection, Reply};
 use crate::map::{KeyLocation, TtlMap};
 
 /// How a command accesses a key.
@@ -177,7 +178,9 @@ impl Command {
             Self::Txn(txn) | Self::Prepare(Prepare { txn, .. }) | Self::Decide(Decide { txn, .. }) => {
                 (&txn.commands, &[])
             }
-            Self::Branch(branch) | Self::Idempotent(Idempotent { branch, .. }) => (&branch.then, &branch.otherwise),
+            Self::Branch(branch) | Self::Idempotent(Idempotent { branch, .. }) => {
+                (&branch.then, &branch.otherwise)
+            }
             _ => (&[], &[]),
         };
         first.iter().chain(second)
@@ -217,7 +220,8 @@ impl Command {
         match self {
             Self::Set(set) => set.always_succeeds(),
             Self::Txn(txn) => {
-                let is_unconditional = |command: &Self| matches!(command, Self::Set(set) if set.always_succeeds());
+                let is_unconditional =
+                    |command: &Self| matches!(command, Self::Set(set) if set.always_succeeds());
                 txn.watched.is_empty()
                     && txn.commands.len() <= TXN_COMMANDS_MAX
                     && txn.commands.iter().all(is_unconditional)

@@ -1,12 +1,13 @@
 //! The commands of slot migration: `copy-slots` stages keys in the destination group, `release-slots` makes the
 //! source stop serving the slots, and `acquire-slots` commits the change of ownership.
 
-use super::txn_prepare::{put_txn_id, txn_id};
-use super::{CommandKind, Growth, Rejection, Reply, TxnId};
 use quorate_base::GroupId;
 use quorate_base::codec::{DecodeError, Decoder, put_option, put_u32, put_u64, put_varint};
-use crate::map::{CopiedKey, SlotSet, TtlMap, copied_keys, put_copied_keys, put_slot_set, slot_set};
 use quorate_base::slot::{SLOTS, Slot};
+
+use super::txn_prepare::{put_txn_id, txn_id};
+use super::{CommandKind, Growth, Rejection, Reply, TxnId};
+use crate::map::{CopiedKey, SlotSet, TtlMap, copied_keys, put_copied_keys, put_slot_set, slot_set};
 
 /// Stage keys of slots that the source group still owns. They are invisible until [`AcquireSlots`]. The command
 /// is rejected with [`Rejection::Aborted`] if another copy has started since.

@@ -11,12 +11,12 @@ mod append;
 #[cfg(test)]
 pub(crate) mod arbitrary;
 mod assign_slots;
-mod if_then_else;
+mod batch;
+mod collection;
 mod compressed;
 mod condition;
 mod content_type;
 mod copy;
-mod txn_decision;
 mod decimal;
 mod delete;
 mod edit;
@@ -26,19 +26,16 @@ mod expire;
 mod expiry;
 mod flush;
 mod get;
+mod idempotency;
+mod if_then_else;
 mod import;
 mod incr;
 mod incr_float;
 mod invalidate;
 mod kind;
-mod ttl_policy;
-mod move_element;
 mod migration;
-mod collection;
-mod idempotency;
-mod batch;
+mod move_element;
 mod persist;
-mod txn_prepare;
 mod rename;
 mod reply;
 mod set;
@@ -49,38 +46,46 @@ mod tags;
 #[cfg(test)]
 mod tests;
 mod touch;
+mod ttl_policy;
 mod txn;
+mod txn_decision;
+mod txn_prepare;
 
 pub use append::Append;
 pub use assign_slots::AssignSlots;
-pub use if_then_else::Branch;
+pub use batch::{BatchBuilder, CommandBatch, decode_commands, encode_commands};
+pub use collection::OnCollection;
 pub use compressed::CompressionThreshold;
+pub(crate) use compressed::{decompress, uncompressed_len};
 pub use condition::{Condition, condition, put_condition};
 pub use content_type::{Content, content, put_content};
 pub use copy::Copy;
-pub use txn_decision::{Decide, Forget, Resolve};
+pub(crate) use decimal::sum as decimal_sum;
 pub use delete::Delete;
 pub use encode::{Encode, SimpleSet};
 pub use evict::{Evict, Victim};
 pub use expire::{Expire, ExpireCondition};
+pub(crate) use expiry::DEADLINE_MS_MAX;
 pub use expiry::Expiry;
 pub use flush::Flush;
 pub use get::Get;
+pub use idempotency::Idempotent;
+pub use if_then_else::Branch;
 pub use import::Import;
 pub use incr::Incr;
+pub(crate) use incr::parse_integer;
 pub use incr_float::IncrFloat;
 pub use invalidate::{
-    PurgeInvalidations, Invalidate, Invalidation, ImportInvalidations, invalidation, put_invalidation,
+    ImportInvalidations, Invalidate, Invalidation, PurgeInvalidations, invalidation, put_invalidation,
 };
+pub(crate) use invalidate::{import_invalidations, put_import_invalidations};
 pub use kind::{Access, Growth};
-pub use ttl_policy::SetTtlPolicies;
-pub use move_element::{PushCommand, MoveElement};
-pub use migration::{CopySlots, ReleaseSlots, AcquireSlots};
-pub use collection::OnCollection;
-pub use idempotency::Idempotent;
-pub use batch::{CommandBatch, BatchBuilder, decode_commands, encode_commands};
+use kind::{CommandKind, commands};
+pub use migration::{AcquireSlots, CopySlots, ReleaseSlots};
+pub use move_element::{MoveElement, PushCommand};
 pub use persist::Persist;
-pub use txn_prepare::{Finish, Prepare, TxnId};
+use quorate_base::codec::{DecodeError, Decoder, put_bytes};
+use quorate_base::key::Key;
 pub use rename::Rename;
 pub use reply::{
     Rejection, Replies, Reply, Written, put_rejection, put_replies, put_reply, rejection, replies, reply,
@@ -89,22 +94,15 @@ pub use set::Set;
 pub use set_bit::SetBit;
 pub use set_range::SetRange;
 pub use skip_versions::SkipVersions;
-pub use tags::{Tags, InvalidTags};
-pub use touch::Touch;
-pub use txn::Txn;
-
-pub(crate) use compressed::{decompress, uncompressed_len};
-pub(crate) use decimal::sum as decimal_sum;
-pub(crate) use expiry::DEADLINE_MS_MAX;
-pub(crate) use incr::parse_integer;
-pub(crate) use invalidate::{import_invalidations, put_import_invalidations};
-pub(crate) use txn_prepare::{put_txn_id, txn_id};
+pub use tags::{InvalidTags, Tags};
 pub(crate) use tags::{are_tags, tags_in};
+pub use touch::Touch;
+pub use ttl_policy::SetTtlPolicies;
+pub use txn::Txn;
+pub use txn_decision::{Decide, Forget, Resolve};
+pub use txn_prepare::{Finish, Prepare, TxnId};
+pub(crate) use txn_prepare::{put_txn_id, txn_id};
 
-use kind::{CommandKind, commands};
-
-use quorate_base::codec::{DecodeError, Decoder, put_bytes};
-use quorate_base::key::Key;
 use crate::map::{KeyLocation, TtlMap};
 
 commands! {

@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use quorate_base::codec::{DecodeError, Decoder, put_bytes};
+use quorate_base::key::Key;
 
 use super::{Access, Command, CommandKind, Condition, Growth, OnCollection, Rejection, Reply, key, put_key};
-use quorate_base::codec::{DecodeError, Decoder, put_bytes};
 use crate::collection::{CollectionCall, CollectionCommand, CollectionReply};
-use quorate_base::key::Key;
 use crate::map::{KeyLocation, TtlMap};
 
 /// Move an element from one collection to another. The reply is that of the pop command. If there is no

@@ -1,9 +1,10 @@
 //! `persist`: remove the deadline of an existing key, so that it never expires. Like `touch`, it increases
 //! the version and keeps the modification time, even if the key had no deadline.
 
-use super::{Access, CommandKind, Condition, Rejection, Reply, key, put_key};
 use quorate_base::codec::{DecodeError, Decoder};
 use quorate_base::key::Key;
+
+use super::{Access, CommandKind, Condition, Rejection, Reply, key, put_key};
 use crate::map::{KeyLocation, TtlMap};
 
 /// Remove the deadline of an existing key.

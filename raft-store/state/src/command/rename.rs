@@ -1,9 +1,10 @@
 //! `rename`: moves a value to another key of the same group, like Redis's `RENAME` and `RENAMENX`.
 
-use super::{Access, CommandKind, Condition, Growth, Rejection, Reply, Written, key, put_key};
 use quorate_base::codec::{DecodeError, Decoder};
 use quorate_base::key::Key;
-use crate::map::{KeyLocation, Change, RecordValue, TtlMap};
+
+use super::{Access, CommandKind, Condition, Growth, Rejection, Reply, Written, key, put_key};
+use crate::map::{Change, KeyLocation, RecordValue, TtlMap};
 
 /// Move a value to another key, with its content, deadline and creation time. It replaces the value of that
 /// key. The reply is [`Reply::Written`] about `to`, which gets a new version. The command is rejected with

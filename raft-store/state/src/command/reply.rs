@@ -1,15 +1,14 @@
 //! Command replies and rejections, and their wire encoding.
 
+use std::borrow::Cow;
 use std::fmt;
 
-use std::borrow::Cow;
-
 use bytes::Bytes;
+use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
+use quorate_base::limits::REPLY_BYTES_MAX;
 
 use super::Content;
 use crate::budget::ReplyTooLarge;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
-use quorate_base::limits::REPLY_BYTES_MAX;
 use crate::map::{Entry, entry, put_entry};
 
 /// The result of a command.
@@ -226,7 +225,9 @@ fn decompress_reply(reply: &mut Reply) -> Result<(), DecodeError> {
             **entry = entry.as_ref().clone().decompressed()?;
             Ok(())
         }
-        Reply::Many(replies) | Reply::Branched { replies, .. } => replies.iter_mut().try_for_each(decompress_reply),
+        Reply::Many(replies) | Reply::Branched { replies, .. } => {
+            replies.iter_mut().try_for_each(decompress_reply)
+        }
         _ => Ok(()),
     }
 }

@@ -1,15 +1,15 @@
 //! `set`: writes a value, optionally with a precondition.
 
 use bytes::Bytes;
+use quorate_base::codec::{DecodeError, Decoder, put_bytes};
+use quorate_base::key::Key;
+use quorate_base::limits::VALUE_BYTES_CEILING;
 
 use super::{
     Access, CommandKind, Condition, Content, Expiry, Growth, Rejection, Reply, content, key, put_content,
     put_key,
 };
-use quorate_base::codec::{DecodeError, Decoder, put_bytes};
-use quorate_base::key::Key;
-use quorate_base::limits::VALUE_BYTES_CEILING;
-use crate::map::{KeyLocation, Change, RecordValue, Stamp, TtlMap};
+use crate::map::{Change, KeyLocation, RecordValue, Stamp, TtlMap};
 
 /// Write a value. An existing key keeps its creation time.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,9 +1,10 @@
 //! `set_bit`: sets or clears one bit of a value, like Redis's `SETBIT`.
 
-use super::edit::{ValueEdit, uncompressed_value};
-use super::{Access, CommandKind, Condition, Growth, Rejection, Reply, key, put_key};
 use quorate_base::codec::{DecodeError, Decoder, put_varint};
 use quorate_base::key::Key;
+
+use super::edit::{ValueEdit, uncompressed_value};
+use super::{Access, CommandKind, Condition, Growth, Rejection, Reply, key, put_key};
 use crate::map::{KeyLocation, TtlMap};
 
 /// Set or clear one bit. A value that is too short is padded with zeros, and a missing key counts as empty.

@@ -1,11 +1,11 @@
 //! `set_range`: overwrites a byte range of a value, like Redis's `SETRANGE`.
 
 use bytes::Bytes;
+use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_varint};
+use quorate_base::key::Key;
 
 use super::edit::ValueEdit;
 use super::{Access, CommandKind, Condition, Growth, Rejection, Reply, key, put_key};
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_varint};
-use quorate_base::key::Key;
 use crate::map::{KeyLocation, TtlMap};
 
 /// Overwrite bytes starting at `offset`. A value that is too short is padded with zeros, and a missing key

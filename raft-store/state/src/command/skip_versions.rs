@@ -1,8 +1,9 @@
 //! `skip-versions`: advances the version counter past all versions that lost log entries may have assigned.
 
-use quorate_base::mutant;
-use super::{CommandKind, Rejection, Reply};
 use quorate_base::codec::{DecodeError, Decoder};
+use quorate_base::mutant;
+
+use super::{CommandKind, Rejection, Reply};
 use crate::map::TtlMap;
 
 /// The counter resumes at a multiple of this. Thousands of skips still fit into an integer that JSON

@@ -1,7 +1,6 @@
 //! Cache tags on values. Invalidating a tag invalidates all values that have it.
 
 use bytes::Bytes;
-
 use quorate_base::codec::{DecodeError, Decoder, put_bytes};
 use quorate_base::limits::TAGS_BYTES_MAX;
 
@@ -13,8 +12,10 @@ pub struct Tags(Bytes);
 
 /// A tag is empty or too long, or the tags exceed their total size limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("invalid tags: each tag must be 1 to 255 bytes long, and all tags of a value at most {TAGS_BYTES_MAX} \
-     bytes in total")]
+#[error(
+    "invalid tags: each tag must be 1 to 255 bytes long, and all tags of a value at most {TAGS_BYTES_MAX} \
+     bytes in total"
+)]
 pub struct InvalidTags;
 
 impl Tags {

@@ -1,9 +1,10 @@
 //! `touch`: sets a new TTL on an existing key. The value, creation time and modification time are preserved.
 //! The version increases, so that one ETag never refers to two different deadlines.
 
-use super::{Access, CommandKind, Condition, Expiry, Rejection, Reply, key, put_key};
 use quorate_base::codec::{DecodeError, Decoder, put_varint};
 use quorate_base::key::Key;
+
+use super::{Access, CommandKind, Condition, Expiry, Rejection, Reply, key, put_key};
 use crate::map::{KeyLocation, TtlMap};
 
 /// Set a new TTL on an existing key.

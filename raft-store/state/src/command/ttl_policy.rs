@@ -1,8 +1,9 @@
 //! `set-ttl-policies`: sets the TTL policies of namespaces from the cluster metadata.
 
-use super::{CommandKind, Rejection, Reply};
 use quorate_base::codec::{DecodeError, Decoder};
-use crate::map::{TtlPolicies, TtlMap, ttl_policies, put_ttl_policies};
+
+use super::{CommandKind, Rejection, Reply};
+use crate::map::{TtlMap, TtlPolicies, put_ttl_policies, ttl_policies};
 
 /// Replace the TTL policies of all namespaces. Existing keys keep their deadlines until they are next
 /// written.

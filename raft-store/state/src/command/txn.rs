@@ -3,10 +3,11 @@
 //! If a watch fails, nothing runs. There is no rollback: a rejected command neither stops nor undoes the
 //! others. The commands share one [`crate::budget::ReplyBudget`].
 
-use super::{Command, CommandKind, Condition, Rejection, Reply, key, put_key};
 use quorate_base::codec::{DecodeError, Decoder, put_varint};
 use quorate_base::key::Key;
 use quorate_base::limits::TXN_COMMANDS_MAX;
+
+use super::{Command, CommandKind, Condition, Rejection, Reply, key, put_key};
 use crate::map::{KeyLocation, TtlMap};
 
 /// Commands of one group, applied atomically. The reply is [`Reply::Many`], with one reply per command, in
@@ -43,7 +44,9 @@ impl CommandKind for Txn {
             return Err(Rejection::TooLarge);
         }
         self.all_keys().try_for_each(|key| map.admit(KeyLocation::of(key), Condition::None).map(drop))?;
-        self.watched.iter().try_for_each(|(key, condition)| map.admit(KeyLocation::of(key), *condition).map(drop))?;
+        self.watched
+            .iter()
+            .try_for_each(|(key, condition)| map.admit(KeyLocation::of(key), *condition).map(drop))?;
         Ok(Reply::Many(map.apply_nested(&self.commands)))
     }
 

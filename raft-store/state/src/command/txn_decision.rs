@@ -1,9 +1,10 @@
 //! The coordinator group's steps of two-phase commit: `decide`, `resolve` and `forget`.
 
-use super::txn_prepare::{put_txn_id, txn_id};
-use super::{CommandKind, Rejection, Reply, Txn, TxnId};
 use quorate_base::GroupId;
 use quorate_base::codec::{DecodeError, Decoder, put_u32, put_u64, put_varint};
+
+use super::txn_prepare::{put_txn_id, txn_id};
+use super::{CommandKind, Rejection, Reply, Txn, TxnId};
 use crate::map::TtlMap;
 
 /// Commit a cross-group transaction whose other participants are prepared. This group's commands and the

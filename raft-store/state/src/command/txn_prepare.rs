@@ -1,8 +1,9 @@
 //! A participant's steps of two-phase commit: `prepare` and `finish`.
 
-use super::{CommandKind, Rejection, Reply, Txn};
 use quorate_base::GroupId;
 use quorate_base::codec::{DecodeError, Decoder, put_u32, put_u64};
+
+use super::{CommandKind, Rejection, Reply, Txn};
 use crate::map::TtlMap;
 
 /// The random ID of a cross-group transaction. Each attempt gets a new one.

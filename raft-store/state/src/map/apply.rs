@@ -3,17 +3,18 @@
 //! Everything here depends only on the replicated state and the batch, so the result is the same on every
 //! replica, whether or not it was restored from a snapshot.
 
-use quorate_base::mutant;
-use super::expiry_index::ExpiryItem;
-use super::leaf::{NewEntry, FoundRecord, EntrySummary};
-use super::record::{INLINE_VALUE_BYTES_MAX, Record, RecordValue, Stamp, put_head};
-use super::prefetch::{PREFETCH_BATCH, PREFETCH_MIN};
-use super::{KeyLocation, Entry, EventClass, RemovalCause, SlotSet, Slots, TtlMap, cost};
-use crate::budget::ReplyBudget;
 use quorate_base::codec::DecodeError;
+use quorate_base::limits::{BATCH_COMMANDS_MAX, ENTRY_BUDGET_BYTES, VALUE_BYTES_CEILING};
+use quorate_base::mutant;
+
+use super::expiry_index::ExpiryItem;
+use super::leaf::{EntrySummary, FoundRecord, NewEntry};
+use super::prefetch::{PREFETCH_BATCH, PREFETCH_MIN};
+use super::record::{INLINE_VALUE_BYTES_MAX, Record, RecordValue, Stamp, put_head};
+use super::{Entry, EventClass, KeyLocation, RemovalCause, SlotSet, Slots, TtlMap, cost};
+use crate::budget::ReplyBudget;
 use crate::collection::Collection;
-use crate::command::{Command, Condition, Content, CommandBatch, Rejection, Replies, Reply, Written};
-use quorate_base::limits::{ENTRY_BUDGET_BYTES, BATCH_COMMANDS_MAX, VALUE_BYTES_CEILING};
+use crate::command::{Command, CommandBatch, Condition, Content, Rejection, Replies, Reply, Written};
 
 /// The new state that a write gives a key.
 pub(crate) struct Change<'a> {
@@ -100,7 +101,9 @@ impl TtlMap {
         for chunk in commands.chunks(PREFETCH_BATCH) {
             let should_prefetch = chunk.len() >= PREFETCH_MIN;
             locations.clear();
-            locations.extend(chunk.iter().map(|command| command.key().filter(|_| should_prefetch).map(KeyLocation::of)));
+            locations.extend(
+                chunk.iter().map(|command| command.key().filter(|_| should_prefetch).map(KeyLocation::of)),
+            );
             self.state.slots.prefetch(&locations);
             for (command, at) in chunk.iter().zip(&locations) {
                 let is_locked = self.is_blocked_by_lock(command);
@@ -294,7 +297,11 @@ pub(super) fn store(
     if value.len() <= INLINE_VALUE_BYTES_MAX {
         value.put(record);
     }
-    debug_assert_eq!(bytes, cost::of(&Record::from_validated(record)), "the computed cost must match the stored record");
+    debug_assert_eq!(
+        bytes,
+        cost::of(&Record::from_validated(record)),
+        "the computed cost must match the stored record"
+    );
     let draft = NewEntry {
         hash,
         key,

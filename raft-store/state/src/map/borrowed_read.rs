@@ -1,8 +1,9 @@
 //! Zero-copy lookups, for callers that use the value immediately.
 
 use quorate_base::mutant;
+
 use super::prefetch::PREFETCH_BATCH;
-use super::{KeyLocation, FoundRecord, KeyRef, Position, TtlMap};
+use super::{FoundRecord, KeyLocation, KeyRef, Position, TtlMap};
 
 /// The result of a zero-copy lookup, which borrows from the map.
 #[derive(Debug, Clone, Copy)]

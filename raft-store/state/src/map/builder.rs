@@ -1,7 +1,8 @@
 //! Bulk loading: builds slot tables from sorted entries without a lookup per entry. Used for snapshots,
 //! imports and slot migration.
 
-use super::cost;
+use quorate_base::slot::Slot;
+
 use super::hash::KeyHash;
 use super::leaf::Leaf;
 use super::page::{LOADED_EXTRA_BYTES_MAX, PAGE_BYTES_MAX, PageBuilder};
@@ -9,8 +10,7 @@ use super::record::{LargeValue, Record, RecordValue, Stamp, put_head};
 use super::slots::Slots;
 use super::table::SlotTable;
 use super::usage::UsageByNamespace;
-use super::{KeyLocation, ExpiryItem, Entry, TtlMap};
-use quorate_base::slot::Slot;
+use super::{Entry, ExpiryItem, KeyLocation, TtlMap, cost};
 
 /// A page is closed before it grows past this, so that the first writes to a loaded map do not have to split
 /// it.
@@ -81,13 +81,20 @@ pub(super) struct BulkLoad(Option<SlotsBuilder>);
 
 impl BulkLoad {
     pub(super) fn new(locations: &[KeyLocation<'_>]) -> Self {
-        let in_order =
-            locations.is_sorted_by(|one, next| (one.slot, one.hash, one.key) < (next.slot, next.hash, next.key));
+        let in_order = locations
+            .is_sorted_by(|one, next| (one.slot, one.hash, one.key) < (next.slot, next.hash, next.key));
         Self(in_order.then(SlotsBuilder::default))
     }
 
     /// Does the same as [`TtlMap::put`] for the next key. The entry may not be found before [`Self::finish`].
-    pub(super) fn put(&mut self, map: &mut TtlMap, at: KeyLocation<'_>, stamp: &Stamp, entry: &Entry, created: bool) {
+    pub(super) fn put(
+        &mut self,
+        map: &mut TtlMap,
+        at: KeyLocation<'_>,
+        stamp: &Stamp,
+        entry: &Entry,
+        created: bool,
+    ) {
         let (content, value) = (&entry.content, RecordValue::Borrowed(&entry.value));
         let Some(builder) = self.0.as_mut().filter(|_| map.state.slots.table(at.slot).is_none()) else {
             return map.put(at, stamp, content, value, created);
@@ -98,7 +105,10 @@ impl BulkLoad {
         builder.push(at.slot, at.hash, &Record::from_validated(&map.scratch), value);
         map.mark_dirty(at);
         map.record_put(at, stamp.version);
-        stamp.deadline.into_iter().for_each(|deadline| map.expiry_index.insert(ExpiryItem::new(deadline, at.slot, at.hash)));
+        stamp
+            .deadline
+            .into_iter()
+            .for_each(|deadline| map.expiry_index.insert(ExpiryItem::new(deadline, at.slot, at.hash)));
     }
 
     pub(super) fn finish(self, map: &mut TtlMap) {

@@ -1,12 +1,12 @@
 //! Read selectors and results, and their wire encoding.
 
 use bytes::Bytes;
+use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
+use quorate_base::limits::VALUE_BYTES_CEILING;
 
 use super::IndexRange;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
 use crate::collection::CollectionCall;
 use crate::command::{Content, content, decompress, put_content};
-use quorate_base::limits::VALUE_BYTES_CEILING;
 
 /// The part of a value that a read returns. The entry's metadata is always returned.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

@@ -1,10 +1,11 @@
 //! Eviction: enumerating candidates and removing victims.
 
-use quorate_base::mutant;
-use super::{KeyLocation, EventClass, FoundRecord, Position, RemovalCause, TtlMap, hash_of};
-use crate::command::Victim;
 use quorate_base::key::{IDEMPOTENCY_RECORDS, NamespaceId};
+use quorate_base::mutant;
 use quorate_base::slot::{SLOTS, Slot};
+
+use super::{EventClass, FoundRecord, KeyLocation, Position, RemovalCause, TtlMap, hash_of};
+use crate::command::Victim;
 
 /// An entry that could be evicted, with the attributes that eviction policies use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,8 +65,8 @@ impl TtlMap {
             (from.slot..SLOTS).chain(0..from.slot).filter(|slot| self.state.header.owned.contains(*slot));
         let is_selected = move |other: NamespaceId| namespace.is_none_or(|namespace| namespace == other);
         let tables = slots.filter_map(|slot| Some((slot, self.state.slots.table(slot)?)));
-        let tables =
-            tables.filter(move |(_, table)| namespace.is_none_or(|namespace| table.usage().of(namespace).keys > 0));
+        let tables = tables
+            .filter(move |(_, table)| namespace.is_none_or(|namespace| table.usage().of(namespace).keys > 0));
         tables
             .flat_map(move |(slot, table)| {
                 let hash = if slot == from.slot { from.hash } else { 0 };
@@ -96,11 +97,11 @@ fn candidate(slot: Slot, found: &FoundRecord<'_>) -> EvictionCandidate {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use quorate_base::key::Key;
 
     use super::*;
     use crate::command::arbitrary::packed;
     use crate::command::{Command, Condition, Content, Evict, Expiry, Set};
-    use quorate_base::key::Key;
     use crate::map::Lookup;
 
     fn set(key: &Key, expiry: Expiry, condition: Condition) -> Command {
@@ -114,7 +115,8 @@ mod tests {
         let mut map = TtlMap::owning_all();
         let all: Vec<_> = keys.iter().map(|key| set(key, Expiry::Never, Condition::None)).collect();
         map.apply(&packed(1, 0, &all)).unwrap();
-        let victims: Vec<_> = map.eviction_candidates(Position::default(), None).map(|found| found.victim).collect();
+        let victims: Vec<_> =
+            map.eviction_candidates(Position::default(), None).map(|found| found.victim).collect();
         assert_eq!(victims.len(), 3);
         let evict = Command::Evict(Evict { victims });
         map.apply(&packed(2, 0, &[all[1].clone(), evict])).unwrap();

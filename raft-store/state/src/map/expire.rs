@@ -15,10 +15,14 @@
 //! fixed fraction per log entry: 500,000 keys that expire simultaneously are gone after about 320 entries,
 //! including ticks.
 
+use quorate_base::limits::{
+    EXPIRED_PENDING_REMOVED_MAX, EXPIRED_PENDING_SHARE, EXPIRED_REMOVED_PER_COMMAND,
+    EXPIRED_REMOVED_PER_ENTRY,
+};
+
 use super::expiry_index::ExpiryItem;
 use super::prefetch::PREFETCH_BATCH;
-use super::{KeyLocation, EventClass, KeyRef, Record, RemovalCause, TtlMap, hash_of};
-use quorate_base::limits::{EXPIRED_PENDING_REMOVED_MAX, EXPIRED_PENDING_SHARE, EXPIRED_REMOVED_PER_COMMAND, EXPIRED_REMOVED_PER_ENTRY};
+use super::{EventClass, KeyLocation, KeyRef, Record, RemovalCause, TtlMap, hash_of};
 
 impl TtlMap {
     /// Removes expired entries after `commands` commands were applied.
@@ -34,7 +38,9 @@ impl TtlMap {
     /// Removes the entries for up to [`PREFETCH_BATCH`] items taken from the expiry index.
     fn remove_expired_chunk(&mut self, chunk: &[ExpiryItem]) {
         // The leaf of an entry can be found without its key.
-        let locate = |item: &ExpiryItem| Some(KeyLocation { slot: item.slot(), hash: item.hash(), key: KeyRef::FIRST });
+        let locate = |item: &ExpiryItem| {
+            Some(KeyLocation { slot: item.slot(), hash: item.hash(), key: KeyRef::FIRST })
+        };
         self.state.slots.prefetch(&chunk.iter().map(locate).collect::<Vec<_>>());
         chunk.iter().for_each(|item| self.remove_expired_item(*item));
     }
@@ -43,13 +49,16 @@ impl TtlMap {
     fn remove_expired_item(&mut self, item: ExpiryItem) {
         let (slot, hash) = (item.slot(), item.hash());
         let key = self.state.slots.table(slot).and_then(|table| {
-            let is_unlocked = |key: &KeyRef<'_>| self.key_lock(KeyLocation { slot, hash, key: *key }).is_none();
+            let is_unlocked =
+                |key: &KeyRef<'_>| self.key_lock(KeyLocation { slot, hash, key: *key }).is_none();
             table.key_expiring_at(hash, item.deadline_ms()).filter(is_unlocked).or_else(|| {
                 // A locked key has the same hash and deadline, so look for the unlocked one.
                 let same = table.iter_from(hash).map(|found| found.record);
                 let mut same = same.take_while(|record| hash_of(record.key) == hash);
-                let has_same_deadline = |record: &Record<'_>| record.stamp.deadline == Some(item.deadline_ms());
-                same.find(|record| has_same_deadline(record) && is_unlocked(&record.key)).map(|record| record.key)
+                let has_same_deadline =
+                    |record: &Record<'_>| record.stamp.deadline == Some(item.deadline_ms());
+                same.find(|record| has_same_deadline(record) && is_unlocked(&record.key))
+                    .map(|record| record.key)
             })
         });
         let KeyRef { namespace, user_key } = key.expect("every item in the expiry index has an entry");

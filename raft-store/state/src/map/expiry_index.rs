@@ -9,9 +9,10 @@
 
 use std::collections::VecDeque;
 
-use super::hash::{KeyLocation, KeyHash};
-use crate::command::DEADLINE_MS_MAX;
 use quorate_base::slot::{SLOTS, Slot};
+
+use super::hash::{KeyHash, KeyLocation};
+use crate::command::DEADLINE_MS_MAX;
 
 /// The most items in a run. An insert moves half of them on average.
 const RUN_ITEMS_MAX: usize = if cfg!(test) { 8 } else { 256 };
@@ -86,7 +87,8 @@ impl ExpiryIndex {
     pub(crate) fn count_expired(&self, now_ms: u64) -> usize {
         let mut counted = 0;
         for (at, run) in self.runs.iter().enumerate() {
-            let next_is_expired = self.runs.get(at + 1).is_some_and(|next| next.first.deadline_ms() <= now_ms);
+            let next_is_expired =
+                self.runs.get(at + 1).is_some_and(|next| next.first.deadline_ms() <= now_ms);
             if !next_is_expired {
                 return counted + run.items.partition_point(|item| item.deadline_ms() <= now_ms);
             }
@@ -115,7 +117,12 @@ impl ExpiryIndex {
     }
 
     /// Changes an entry's deadline from `before` to `after`, if they differ.
-    pub(crate) fn change(&mut self, KeyLocation { slot, hash, .. }: KeyLocation<'_>, before: Option<u64>, after: Option<u64>) {
+    pub(crate) fn change(
+        &mut self,
+        KeyLocation { slot, hash, .. }: KeyLocation<'_>,
+        before: Option<u64>,
+        after: Option<u64>,
+    ) {
         if before != after {
             before.into_iter().for_each(|deadline| self.remove(ExpiryItem::new(deadline, slot, hash)));
             after.into_iter().for_each(|deadline| self.insert(ExpiryItem::new(deadline, slot, hash)));
@@ -136,7 +143,8 @@ impl ExpiryIndex {
     pub(crate) fn take_expired(&mut self, now_ms: u64, max: usize) -> Vec<ExpiryItem> {
         let mut taken = Vec::new();
         while let Some(run) = self.runs.front_mut() {
-            let expired = run.items.partition_point(|expired| expired.deadline_ms() <= now_ms).min(max - taken.len());
+            let expired =
+                run.items.partition_point(|expired| expired.deadline_ms() <= now_ms).min(max - taken.len());
             let is_drained = expired == run.items.len();
             taken.extend(run.items.drain(..expired));
             self.rebalance(0);
@@ -205,7 +213,10 @@ impl ExpiryIndex {
             (self.iter().is_sorted(), "the expiry index is out of order"),
             (self.iter().count() == self.len, "the expiry index is miscounted"),
             (self.runs.iter().all(|run| valid_len.contains(&run.items.len())), "a run is empty or too long"),
-            (self.runs.iter().all(|run| run.items.first() == Some(&run.first)), "a run's cached first item is stale"),
+            (
+                self.runs.iter().all(|run| run.items.first() == Some(&run.first)),
+                "a run's cached first item is stale",
+            ),
         ];
         rules.iter().find(|(is_met, _)| !is_met).map_or(Ok(()), |(_, message)| Err(message))
     }

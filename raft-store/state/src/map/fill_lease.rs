@@ -5,9 +5,10 @@
 //! then no longer store it, because its write is conditional on the lease (R. Nishtala et al., "Scaling
 //! Memcache at Facebook", NSDI 2013, section 3.2.1).
 
-use quorate_base::mutant;
-use super::{KeyLocation, KeyRef, TtlMap};
 use quorate_base::key::FILL_LEASES;
+use quorate_base::mutant;
+
+use super::{KeyLocation, KeyRef, TtlMap};
 
 impl TtlMap {
     /// Revokes a key's fill lease, if there is one.
@@ -16,20 +17,23 @@ impl TtlMap {
         if !has_leases || at.key.namespace >= FILL_LEASES {
             return;
         }
-        self.remove_unlocked(KeyLocation::from(KeyRef { namespace: at.key.namespace | FILL_LEASES, ..at.key }));
+        self.remove_unlocked(KeyLocation::from(KeyRef {
+            namespace: at.key.namespace | FILL_LEASES,
+            ..at.key
+        }));
     }
 }
 
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use quorate_base::key::Key;
 
     use super::*;
     use crate::command::arbitrary::packed;
     use crate::command::{
         Command, Condition, Content, Delete, Expiry, Finish, Flush, Incr, Prepare, Reply, Set, Txn, TxnId,
     };
-    use quorate_base::key::Key;
     use crate::map::Lookup;
 
     fn set(key: &Key) -> Command {
@@ -54,9 +58,17 @@ mod tests {
         let delete = |key: &Key| Command::Delete(Delete { key: key.clone(), condition });
         assert!(lease_survives(&[]));
         assert!(lease_survives(&[set(&other), delete(&other), Command::Flush(Flush::all_slots(Some(0)))]));
-        assert!(!lease_survives(&[delete(&key)]), "deleting an absent key signals that the origin has changed");
+        assert!(
+            !lease_survives(&[delete(&key)]),
+            "deleting an absent key signals that the origin has changed"
+        );
         assert!(!lease_survives(&[set(&key)]));
-        assert!(!lease_survives(&[Command::Incr(Incr { key: key.clone(), by: 1, init: Some(0), condition })]));
+        assert!(!lease_survives(&[Command::Incr(Incr {
+            key: key.clone(),
+            by: 1,
+            init: Some(0),
+            condition
+        })]));
         assert!(!lease_survives(&[Command::Flush(Flush::all_slots(Some(7)))]));
         assert!(!lease_survives(&[Command::Flush(Flush::all_slots(None))]));
         let two_phase = |commits| {

@@ -4,9 +4,10 @@
 //! ([`TtlMap::take_dropped`]), so flushing millions of keys takes one step per slot. Entries are removed
 //! individually only in slots that several namespaces share.
 
-use super::{KeyLocation, KeyRef, SlotSet, UsageByNamespace, TtlMap, ChangeKind};
 use quorate_base::key::NamespaceId;
 use quorate_base::slot::Slot;
+
+use super::{ChangeKind, KeyLocation, KeyRef, SlotSet, TtlMap, UsageByNamespace};
 
 impl TtlMap {
     /// Removes all entries of a namespace (or of all namespaces) from these slots, including expired ones.
@@ -14,7 +15,8 @@ impl TtlMap {
     pub(crate) fn flush(&mut self, namespace: Option<NamespaceId>, slots: &SlotSet) {
         self.flush_locked(namespace, slots);
         let usages = self.state.slots.tables().map(|(slot, table)| (slot, table.usage()));
-        let keys = |usage: &UsageByNamespace| namespace.map_or(usage.all(), |namespace| usage.of(namespace)).keys;
+        let keys =
+            |usage: &UsageByNamespace| namespace.map_or(usage.all(), |namespace| usage.of(namespace)).keys;
         let (exclusive, shared): (Vec<_>, Vec<_>) = usages
             .filter(|(slot, usage)| slots.contains(*slot) && keys(usage) > 0)
             .map(|(slot, usage)| (slot, keys(usage) == usage.all().keys && !self.has_locks_in(slot)))
@@ -45,11 +47,11 @@ impl TtlMap {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use quorate_base::key::Key;
 
     use super::*;
     use crate::command::arbitrary::packed;
     use crate::command::{Command, Condition, Content, Expiry, Flush, Reply, Set};
-    use quorate_base::key::Key;
     use crate::map::Lookup;
     use crate::snapshot::ChunkWriter;
 

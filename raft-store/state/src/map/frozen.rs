@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::slots::Slots;
-use super::{GroupTxns, InvalidationTable, TtlPolicies, SlotSet};
+use super::{GroupTxns, InvalidationTable, SlotSet, TtlPolicies};
 
 /// A copy-on-write copy of a map's state, as used for snapshots.
 #[derive(Debug, Clone)]
@@ -49,6 +49,16 @@ impl MapHeader {
     pub(crate) fn owning(owned: SlotSet) -> Self {
         let (time_ms, wall_ms, version, expired_total, evicted_total, epoch) = Default::default();
         let (ttl_policies, invalidated) = Default::default();
-        Self { time_ms, wall_ms, version, expired_total, evicted_total, epoch, owned, ttl_policies, invalidated }
+        Self {
+            time_ms,
+            wall_ms,
+            version,
+            expired_total,
+            evicted_total,
+            epoch,
+            owned,
+            ttl_policies,
+            invalidated,
+        }
     }
 }

@@ -7,7 +7,6 @@
 //! Here each additional 32-bit collision costs about 2³² attempts.
 
 use bytes::BytesMut;
-
 use quorate_base::key::{Key, KeyError, NamespaceId, check_user_key};
 use quorate_base::slot::{Slot, slot_of};
 

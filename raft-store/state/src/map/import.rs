@@ -1,16 +1,18 @@
 //! Imports entries from a backup or another store.
 
+use quorate_base::limits::IMPORTED_VERSION_MAX;
 use quorate_base::mutant;
+
 use super::builder::BulkLoad;
 use super::prefetch::PREFETCH_BATCH;
-use super::{KeyLocation, CopiedKey, Entry, EventClass, Stamp, TtlMap};
+use super::{CopiedKey, Entry, EventClass, KeyLocation, Stamp, TtlMap};
 use crate::command::{DEADLINE_MS_MAX, Import, Rejection, Reply};
-use quorate_base::limits::IMPORTED_VERSION_MAX;
 
 impl TtlMap {
     /// Applies an [`Import`]. Nothing changes if the group does not own all slots, or if a key is locked.
     pub(crate) fn import(&mut self, Import { replaces, keys }: &Import) -> Result<Reply, Rejection> {
-        let locations: Vec<KeyLocation<'_>> = keys.iter().map(|copied| KeyLocation::of(&copied.key)).collect();
+        let locations: Vec<KeyLocation<'_>> =
+            keys.iter().map(|copied| KeyLocation::of(&copied.key)).collect();
         let newest = self.check_import(keys, &locations)?;
         if !mutant!(VersionsGoBack) {
             self.state.header.version = newest;
@@ -53,7 +55,13 @@ impl TtlMap {
 
     /// Stores one entry, or deletes the key if there is no entry. Returns whether this counts as a write; an
     /// expired entry does not.
-    fn import_one(&mut self, load: &mut BulkLoad, at: KeyLocation<'_>, copied: &CopiedKey, exists: bool) -> bool {
+    fn import_one(
+        &mut self,
+        load: &mut BulkLoad,
+        at: KeyLocation<'_>,
+        copied: &CopiedKey,
+        exists: bool,
+    ) -> bool {
         if let Some(entry) = &copied.entry
             && let Some(stamp) = self.stamp_imported(at, entry, copied.is_lock)
         {
@@ -79,8 +87,10 @@ impl TtlMap {
         if deadline.is_some_and(|deadline| deadline <= now_ms) {
             return None;
         }
-        let (deadline, modified_ms) = (self.cap_deadline(at, deadline), to_group_time(entry.modified_ms).min(now_ms));
-        let (created_ms, is_lock) = (to_group_time(entry.created_ms).min(modified_ms), is_lock && deadline.is_some());
+        let (deadline, modified_ms) =
+            (self.cap_deadline(at, deadline), to_group_time(entry.modified_ms).min(now_ms));
+        let (created_ms, is_lock) =
+            (to_group_time(entry.created_ms).min(modified_ms), is_lock && deadline.is_some());
         Some(Stamp { version: self.next_version(), deadline, created_ms, modified_ms, is_lock })
     }
 }

@@ -8,21 +8,21 @@
 //! destination continues above them. Each invalidation is therefore scoped to the slots that the group owned
 //! at the time, and migrates with them.
 
-use quorate_base::mutant;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-
-use super::{KeyLocation, FoundRecord, KeyRef, Position, SlotSet, TtlMap, ChangeKind, hash_of};
 use quorate_base::codec::{DecodeError, Decoder, put_varint};
-use crate::command::{
-    Condition, Content, PurgeInvalidations, Invalidate, Invalidation, ImportInvalidations, Rejection, Tags,
-    Victim, import_invalidations, put_import_invalidations,
-};
 use quorate_base::key::{FILL_LEASES, Key, NamespaceId};
 use quorate_base::limits::{INVALIDATIONS_BYTES_MAX, INVALIDATIONS_MAX};
+use quorate_base::mutant;
 use quorate_base::slot::Slot;
+
+use super::{ChangeKind, FoundRecord, KeyLocation, KeyRef, Position, SlotSet, TtlMap, hash_of};
+use crate::command::{
+    Condition, Content, ImportInvalidations, Invalidate, Invalidation, PurgeInvalidations, Rejection, Tags,
+    Victim, import_invalidations, put_import_invalidations,
+};
 
 /// The invalidations that have not been purged yet.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -114,7 +114,12 @@ impl InvalidationTable {
     }
 
     /// Returns the version of the last invalidation that covers a key with these tags, or 0.
-    fn latest_version<'t>(&self, slot: Slot, key: KeyRef<'_>, tags: impl Iterator<Item = &'t [u8]> + Clone) -> u64 {
+    fn latest_version<'t>(
+        &self,
+        slot: Slot,
+        key: KeyRef<'_>,
+        tags: impl Iterator<Item = &'t [u8]> + Clone,
+    ) -> u64 {
         // An invalidation also revokes fill leases, so that a load in flight cannot store a stale value.
         let namespace = key.namespace & !FILL_LEASES;
         let here = self.all().iter().filter(|scope| scope.slots.contains(slot));
@@ -139,7 +144,10 @@ impl InvalidationTable {
 
 impl TtlMap {
     /// Makes all entries that these invalidations cover invisible.
-    pub(crate) fn invalidate(&mut self, Invalidate { slots, invalidations: all }: &Invalidate) -> Result<(), Rejection> {
+    pub(crate) fn invalidate(
+        &mut self,
+        Invalidate { slots, invalidations: all }: &Invalidate,
+    ) -> Result<(), Rejection> {
         if !slots.without(&self.state.header.owned).is_empty() {
             return Err(Rejection::NotOwner);
         }
@@ -147,7 +155,8 @@ impl TtlMap {
             return Err(Rejection::Locked);
         }
         let known: usize = self.state.header.invalidated.all().iter().map(SlotInvalidations::len).sum();
-        let namespaces = self.state.header.invalidated.all().iter().flat_map(|scope| scope.namespaces.values());
+        let namespaces =
+            self.state.header.invalidated.all().iter().flat_map(|scope| scope.namespaces.values());
         let known_bytes: usize = namespaces.map(|names| names.bytes).sum();
         let new_bytes: usize = all.iter().map(|one| one.name().len()).sum();
         if known + all.len() > INVALIDATIONS_MAX || known_bytes + new_bytes > INVALIDATIONS_BYTES_MAX {
@@ -165,12 +174,18 @@ impl TtlMap {
     }
 
     /// Records the source group's invalidations for migrating slots.
-    pub(crate) fn import_invalidations(&mut self, ImportInvalidations { slots, invalidations: all }: &ImportInvalidations) {
+    pub(crate) fn import_invalidations(
+        &mut self,
+        ImportInvalidations { slots, invalidations: all }: &ImportInvalidations,
+    ) {
         self.state.header.invalidated.add(slots, all);
     }
 
     /// Purges the invalidations up to a version, unless slots have migrated since the scan.
-    pub(crate) fn purge_invalidations(&mut self, &PurgeInvalidations { version, epoch }: &PurgeInvalidations) {
+    pub(crate) fn purge_invalidations(
+        &mut self,
+        &PurgeInvalidations { version, epoch }: &PurgeInvalidations,
+    ) {
         if epoch == self.state.header.epoch && !self.is_migrating() {
             self.state.header.invalidated.purge(version);
         }

@@ -9,6 +9,8 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use quorate_base::key::NamespaceId;
+use quorate_base::slot::Slot;
 
 use super::expiry_index::ExpiryItem;
 use super::hash::{KeyHash, KeyRef, hash_of};
@@ -18,8 +20,6 @@ use super::{Entry, ValuePart, cost};
 use crate::budget::ReplyBudget;
 use crate::collection::{Collection, CollectionReply};
 use crate::command::{Content, Rejection, decompress, uncompressed_len};
-use quorate_base::key::NamespaceId;
-use quorate_base::slot::Slot;
 
 /// A sorted run of a slot's entries. Clones share the data.
 #[derive(Debug, Clone)]
@@ -98,8 +98,11 @@ impl FoundRecord<'_> {
         };
         let should_decompress = !is_full && self.record.is_compressed;
         // A metadata read needs only the length, so skip the decompression.
-        let stored =
-            if should_decompress && *part != ValuePart::Metadata { self.uncompressed() } else { Ok(self.value().into()) };
+        let stored = if should_decompress && *part != ValuePart::Metadata {
+            self.uncompressed()
+        } else {
+            Ok(self.value().into())
+        };
         // A corrupt value cannot be sliced. Return all of it, so that the reader detects the corruption.
         let Ok(stored) = stored else { return self.to_entry() };
         let value = match (shared, part) {
@@ -107,7 +110,8 @@ impl FoundRecord<'_> {
             (None, ValuePart::Call(_)) => CollectionReply::Rejected(Rejection::WrongType).encode(),
             (None, part) => Bytes::copy_from_slice(part.of(&stored)),
         };
-        let content = if should_decompress { self.record.uncompressed_content() } else { self.record.content() };
+        let content =
+            if should_decompress { self.record.uncompressed_content() } else { self.record.content() };
         self.record.to_entry(value, self.uncompressed_len(), content)
     }
 
@@ -119,9 +123,10 @@ impl FoundRecord<'_> {
         budget: &mut ReplyBudget,
     ) -> Entry {
         let value = match part {
-            ValuePart::Call(call) => {
-                call.execute_read(Some(&collection), budget).unwrap_or_else(CollectionReply::Rejected).encode()
-            }
+            ValuePart::Call(call) => call
+                .execute_read(Some(&collection), budget)
+                .unwrap_or_else(CollectionReply::Rejected)
+                .encode(),
             _ => Bytes::new(),
         };
         let included =
@@ -133,7 +138,9 @@ impl FoundRecord<'_> {
     pub(crate) fn collection(&self) -> Option<Cow<'_, Collection>> {
         match self.large {
             Some(LargeValue::Collection(collection)) => Some(Cow::Borrowed(collection)),
-            _ if self.record.is_collection => Some(Cow::Owned(Collection::from_validated_bytes(self.value()))),
+            _ if self.record.is_collection => {
+                Some(Cow::Owned(Collection::from_validated_bytes(self.value())))
+            }
             _ => None,
         }
     }
@@ -141,7 +148,8 @@ impl FoundRecord<'_> {
     /// Returns the entry's content, including a collection.
     #[cfg(feature = "mutants")]
     pub(crate) fn content(&self) -> Content {
-        self.collection().map_or_else(|| self.record.content(), |collection| Content::Collection(collection.into_owned()))
+        self.collection()
+            .map_or_else(|| self.record.content(), |collection| Content::Collection(collection.into_owned()))
     }
 
     /// Appends the value in snapshot format.
@@ -197,7 +205,10 @@ impl Leaf {
 
     /// Creates a leaf with one entry.
     pub(super) fn of(entry: NewEntry<'_>) -> Self {
-        Self::new(RecordPage::of(&[Piece::Single(entry.hash, entry.record)]), entry.large.into_iter().collect())
+        Self::new(
+            RecordPage::of(&[Piece::Single(entry.hash, entry.record)]),
+            entry.large.into_iter().collect(),
+        )
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -272,7 +283,8 @@ impl Leaf {
         let found = self.page.find(entry.hash, entry.key);
         let (Ok(at) | Err(at)) = found;
         let old = found.is_ok().then(|| self.page.record(at));
-        let (removed, had_large) = (old.as_ref().map(cost::removed_entry), old.is_some_and(|old| old.is_large()));
+        let (removed, had_large) =
+            (old.as_ref().map(cost::removed_entry), old.is_some_and(|old| old.is_large()));
         self.put_large(at, had_large, entry.large);
         let one = Piece::Single(entry.hash, entry.record);
         if removed.is_none() {

@@ -15,82 +15,80 @@
 //! ```
 
 mod apply;
+mod borrowed_read;
 mod builder;
 mod cost;
-mod expiry_index;
 mod entry;
 mod eviction;
 mod expire;
+mod expiry_index;
 mod fill_lease;
 mod flush;
 mod frozen;
-mod migration;
 mod hash;
-mod txn;
 mod import;
-mod borrowed_read;
 mod invalidation;
 mod leaf;
-mod ttl_policy;
+mod migration;
 #[cfg(test)]
 mod model;
 #[cfg(feature = "mutants")]
 mod mutants;
 mod page;
+mod prefetch;
 mod range;
 mod record;
-mod tombstone_versions;
 mod replay;
 mod scan;
 mod slot_set;
 mod slots;
 mod table;
-mod usage;
 #[cfg(test)]
 mod tests;
+mod tombstone_versions;
+mod ttl_policy;
+mod txn;
+mod usage;
 mod validate;
-mod prefetch;
 mod watch;
 
 use std::sync::Arc;
 
-pub use entry::{Entry, Lookup, ValuePart, entry, lookup, part, put_entry, put_lookup, put_part};
-pub use watch::keyspace_events::{EventClass, KeyEvent};
-pub use eviction::EvictionCandidate;
-pub use frozen::FrozenMap;
-pub use migration::{CopiedKey, copied_keys, put_copied, put_copied_keys};
-pub use hash::KeyRef;
-pub use txn::OverdueTxn;
-pub use borrowed_read::FoundInPlace;
-pub use leaf::FoundRecord;
-pub use ttl_policy::{JITTER_PERCENT_MAX, TtlPolicies, TtlPolicy};
-pub use range::IndexRange;
-pub use replay::ReplayEntry;
-pub use scan::{KeyPage, Position, SlotSpan, ScanRequest};
-pub use slot_set::{SlotSet, put_slot_set, slot_set};
-pub use usage::Usage;
-pub use txn::scratch::DryRun;
-pub use watch::{RemovalCause, ChangeRecord, ChangeKind, put_change_record, change_record};
-
 pub(crate) use apply::Change;
+pub use borrowed_read::FoundInPlace;
 pub(crate) use builder::SlotsBuilder;
-pub(crate) use expiry_index::{ExpiryItem, ExpiryIndex};
+pub use entry::{Entry, Lookup, ValuePart, entry, lookup, part, put_entry, put_lookup, put_part};
+pub use eviction::EvictionCandidate;
+pub(crate) use expiry_index::{ExpiryIndex, ExpiryItem};
+pub use frozen::FrozenMap;
 pub(crate) use frozen::MapHeader;
-pub(crate) use migration::copied;
-pub(crate) use hash::{KeyLocation, KeyHash, hash_of};
-pub(crate) use txn::{GroupTxns, put_txns, txns};
+pub use hash::KeyRef;
+pub(crate) use hash::{KeyHash, KeyLocation, hash_of};
 pub(crate) use invalidation::{InvalidationTable, invalidated, put_invalidated};
+pub use leaf::FoundRecord;
 pub(crate) use leaf::Leaf;
-pub(crate) use ttl_policy::{ttl_policies, put_ttl_policies};
+pub(crate) use migration::copied;
+use migration::dirty_keys::DirtyKeys;
+pub use migration::{CopiedKey, copied_keys, put_copied, put_copied_keys};
+use quorate_base::key::{IDEMPOTENCY_RECORDS, Key, NamespaceId};
+pub use range::IndexRange;
 pub(crate) use record::{Record, RecordValue, Stamp};
+pub use replay::ReplayEntry;
+pub use scan::{KeyPage, Position, ScanRequest, SlotSpan};
+pub use slot_set::{SlotSet, put_slot_set, slot_set};
 pub(crate) use slots::Slots;
 pub(crate) use table::SlotTable;
+pub use ttl_policy::{JITTER_PERCENT_MAX, TtlPolicies, TtlPolicy};
+pub(crate) use ttl_policy::{put_ttl_policies, ttl_policies};
+pub use txn::OverdueTxn;
+pub use txn::scratch::DryRun;
+pub(crate) use txn::{GroupTxns, put_txns, txns};
+pub use usage::Usage;
 pub(crate) use usage::UsageByNamespace;
-
-use migration::dirty_keys::DirtyKeys;
+pub use watch::keyspace_events::{EventClass, KeyEvent};
+pub use watch::{ChangeKind, ChangeRecord, RemovalCause, change_record, put_change_record};
 
 use crate::budget::ReplyBudget;
-use quorate_base::key::{IDEMPOTENCY_RECORDS, Key, NamespaceId};
 
 /// The replicated state of one group.
 #[derive(Debug)]
@@ -162,8 +160,10 @@ impl TtlMap {
 
     /// Restores a map from a frozen copy, rebuilding the expiry index.
     pub fn from_frozen(state: FrozenMap) -> Self {
-        let expiry_index =
-            state.slots.tables().flat_map(|(slot, table)| table.iter().filter_map(move |e| e.expiry_item(slot)));
+        let expiry_index = state
+            .slots
+            .tables()
+            .flat_map(|(slot, table)| table.iter().filter_map(move |e| e.expiry_item(slot)));
         let expiry_index = ExpiryIndex::from_items(expiry_index.collect());
         Self::from_parts(state, expiry_index)
     }
@@ -171,7 +171,17 @@ impl TtlMap {
     pub(crate) fn from_parts(state: FrozenMap, expiry_index: ExpiryIndex) -> Self {
         let last_cross_group_commit = state.header.version;
         let (dropped, scratch, budget, events, dirty_keys, change_feed) = Default::default();
-        let mut map = Self { state, expiry_index, dropped, last_cross_group_commit, scratch, budget, events, dirty_keys, change_feed };
+        let mut map = Self {
+            state,
+            expiry_index,
+            dropped,
+            last_cross_group_commit,
+            scratch,
+            budget,
+            events,
+            dirty_keys,
+            change_feed,
+        };
         map.suspend_expiry_of_locked_keys();
         map
     }
@@ -270,7 +280,8 @@ impl TtlMap {
 
     /// Returns the bytes used by idempotency records.
     pub(crate) fn idempotency_bytes(&self) -> u64 {
-        let all = self.state.slots.usage().iter().filter(|(namespace, _)| namespace & IDEMPOTENCY_RECORDS != 0);
+        let all =
+            self.state.slots.usage().iter().filter(|(namespace, _)| namespace & IDEMPOTENCY_RECORDS != 0);
         all.map(|(_, count)| count.bytes).sum()
     }
 

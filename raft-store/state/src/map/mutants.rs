@@ -1,6 +1,7 @@
 //! Snapshot mutants: seeded bugs that make a snapshot differ from the map.
 
 use quorate_base::mutant;
+
 use super::frozen::FrozenMap;
 use super::record::{Record, RecordValue, Stamp, put_head};
 use super::{KeyRef, SlotsBuilder, hash_of};

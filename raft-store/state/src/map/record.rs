@@ -20,13 +20,13 @@
 //! express. [`Record::read`] rejects anything else, so the records in a page are known to be valid.
 
 use bytes::Bytes;
-
-use super::{Entry, KeyRef};
 use quorate_base::codec::{DecodeError, put_varint};
-use crate::collection::Collection;
-use crate::command::{Content, DEADLINE_MS_MAX, Tags, are_tags, tags_in};
 use quorate_base::key::NamespaceId;
 use quorate_base::limits::{CONTENT_TYPE_BYTES_MAX, KEY_BYTES_MAX, TAGS_BYTES_MAX, VALUE_BYTES_CEILING};
+
+use super::{Entry, KeyRef};
+use crate::collection::Collection;
+use crate::command::{Content, DEADLINE_MS_MAX, Tags, are_tags, tags_in};
 
 /// The longest value that is stored in a page. A longer one has an allocation of its own, which reads share.
 pub(super) const INLINE_VALUE_BYTES_MAX: usize = if cfg!(test) { 8 } else { 1024 };
@@ -234,7 +234,11 @@ impl RecordValue<'_> {
 
     /// Returns the collection in `content` if there is one, or else this value.
     pub(super) fn of_content(self, content: &Content) -> Self {
-        if let Content::Collection(collection) = content { Self::Collection(collection.clone()) } else { self }
+        if let Content::Collection(collection) = content {
+            Self::Collection(collection.clone())
+        } else {
+            self
+        }
     }
 
     /// Returns the bytes of a string value.

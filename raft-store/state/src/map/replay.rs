@@ -8,15 +8,16 @@
 //! A run ends at any other command, and wherever an expired key must be removed. There are no runs while a
 //! fill lease exists, because a set would have to revoke it.
 
+use quorate_base::blocking::{cores, parallel_map};
+use quorate_base::codec::DecodeError;
+use quorate_base::key::FILL_LEASES;
+use quorate_base::slot::Slot;
+
 use super::apply::store;
 use super::hash::KeyHash;
 use super::prefetch::PREFETCH_BATCH;
-use super::{KeyLocation, Change, KeyRef, Slots, Stamp, TtlMap};
-use quorate_base::blocking::{cores, parallel_map};
-use quorate_base::codec::DecodeError;
-use crate::command::{Command, Expiry, CommandBatch, Set};
-use quorate_base::key::FILL_LEASES;
-use quorate_base::slot::Slot;
+use super::{Change, KeyLocation, KeyRef, Slots, Stamp, TtlMap};
+use crate::command::{Command, CommandBatch, Expiry, Set};
 
 /// The shortest run for which a second thread is worthwhile.
 const PARALLEL_WRITES_MIN: usize = if cfg!(test) { 4 } else { 1024 };
@@ -84,7 +85,10 @@ impl TtlMap {
             return false;
         }
         let owned = &self.state.header.owned;
-        decoded.locations.as_ref().is_some_and(|locations| locations.iter().all(|(slot, _)| owned.contains(*slot)))
+        decoded
+            .locations
+            .as_ref()
+            .is_some_and(|locations| locations.iter().all(|(slot, _)| owned.contains(*slot)))
     }
 
     /// Adds the sets of a log entry to a run, and updates the map's header as if they were already applied.
@@ -102,11 +106,17 @@ impl TtlMap {
         let slots = &mut self.state.slots;
         let threads = if run.len() < PARALLEL_WRITES_MIN { 1 } else { cores() };
         let before = slots.totals().clone();
-        let mut partitions: Vec<_> = slots.split(threads).into_iter().map(|shard| (shard, Vec::new())).collect();
-        run.into_iter().for_each(|write| partitions[Slots::partition_of(write.at.slot, threads)].1.push(write));
-        let (shards, deadline_changes): (Vec<_>, Vec<_>) = parallel_map(partitions, apply_writes).into_iter().unzip();
+        let mut partitions: Vec<_> =
+            slots.split(threads).into_iter().map(|shard| (shard, Vec::new())).collect();
+        run.into_iter()
+            .for_each(|write| partitions[Slots::partition_of(write.at.slot, threads)].1.push(write));
+        let (shards, deadline_changes): (Vec<_>, Vec<_>) =
+            parallel_map(partitions, apply_writes).into_iter().unzip();
         *slots = Slots::join(shards, &before);
-        deadline_changes.into_iter().flatten().for_each(|(at, before, after)| self.expiry_index.change(at, before, after));
+        deadline_changes
+            .into_iter()
+            .flatten()
+            .for_each(|(at, before, after)| self.expiry_index.change(at, before, after));
     }
 }
 

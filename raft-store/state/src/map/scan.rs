@@ -10,11 +10,12 @@
 
 use std::collections::BTreeMap;
 
-use super::leaf::FoundRecord;
-use super::{Usage, Entry, KeyHash, SlotTable, TtlMap, hash_of};
 use quorate_base::key::{IDEMPOTENCY_RECORDS, Key, NamespaceId};
 use quorate_base::limits::{SCAN_BYTES_MAX, SCAN_KEYS_MAX, SCAN_VISITED_MAX};
 use quorate_base::slot::{SLOTS, Slot};
+
+use super::leaf::FoundRecord;
+use super::{Entry, KeyHash, SlotTable, TtlMap, Usage, hash_of};
 
 /// A range of slots: the first and the last one.
 pub type SlotSpan = (Slot, Slot);
@@ -146,8 +147,9 @@ impl TtlMap {
         from: Position,
         last: Slot,
     ) -> impl Iterator<Item = (Position, FoundRecord<'_>)> {
-        let is_clients =
-            |found: &FoundRecord<'_>| found.record.key.namespace < IDEMPOTENCY_RECORDS && self.is_alive(found);
+        let is_clients = |found: &FoundRecord<'_>| {
+            found.record.key.namespace < IDEMPOTENCY_RECORDS && self.is_alive(found)
+        };
         let slots = (from.slot..=last).filter(|slot| self.owned().1.contains(*slot));
         let tables = slots.filter_map(|slot| Some((slot, self.state.slots.table(slot)?)));
         tables

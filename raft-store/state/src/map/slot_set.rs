@@ -3,10 +3,10 @@
 use std::sync::{Arc, LazyLock};
 
 use bytes::Buf;
-
-use super::SlotSpan;
 use quorate_base::codec::{DecodeError, Decoder};
 use quorate_base::slot::{SLOTS, Slot};
+
+use super::SlotSpan;
 
 const WORDS: usize = SLOTS as usize / 64;
 

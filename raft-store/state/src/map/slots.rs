@@ -7,13 +7,14 @@
 
 use std::sync::Arc;
 
+use quorate_base::slot::{SLOTS, Slot};
+
 use super::cost::SLOT_OVERHEAD_BYTES;
 use super::hash::{KeyHash, KeyRef};
-use super::leaf::{NewEntry, FoundRecord, EntrySummary};
-use super::tombstone_versions::TombstoneVersions;
+use super::leaf::{EntrySummary, FoundRecord, NewEntry};
 use super::table::SlotTable;
+use super::tombstone_versions::TombstoneVersions;
 use super::usage::UsageByNamespace;
-use quorate_base::slot::{SLOTS, Slot};
 
 pub(super) const PAGE_SLOTS: usize = 64;
 const PAGES: usize = SLOTS as usize / PAGE_SLOTS;
@@ -83,7 +84,9 @@ impl Slots {
     pub(crate) fn tombstone_versions(&self) -> impl Iterator<Item = (Slot, u64)> {
         let pages = self.pages.iter().zip(0..).filter_map(|(page, number)| Some((page.as_deref()?, number)));
         pages.flat_map(|(page, number)| {
-            page.tombstones.iter().map(move |(index, version)| ((number * PAGE_SLOTS + index) as Slot, version))
+            page.tombstones
+                .iter()
+                .map(move |(index, version)| ((number * PAGE_SLOTS + index) as Slot, version))
         })
     }
 
@@ -210,8 +213,12 @@ impl Slots {
         if self.pages.is_empty() {
             self.pages.resize_with(PAGES, || None);
         }
-        let empty =
-            || Arc::new(SlotPage { tables: [const { None }; PAGE_SLOTS], tombstones: TombstoneVersions::default() });
+        let empty = || {
+            Arc::new(SlotPage {
+                tables: [const { None }; PAGE_SLOTS],
+                tombstones: TombstoneVersions::default(),
+            })
+        };
         Arc::make_mut(self.pages[address(slot).0].get_or_insert_with(empty))
     }
 }

@@ -3,13 +3,16 @@
 
 use bytes::Bytes;
 use proptest::prelude::*;
+use quorate_base::limits::{
+    EXPIRED_PENDING_REMOVED_MAX, EXPIRED_PENDING_SHARE, EXPIRED_REMOVED_PER_COMMAND,
+    EXPIRED_REMOVED_PER_ENTRY,
+};
 
 use super::expire::expiry_budget;
 use super::model::Model;
 use super::*;
 use crate::command::arbitrary::{cases, commands, keys, packed};
 use crate::command::*;
-use quorate_base::limits::{EXPIRED_PENDING_REMOVED_MAX, EXPIRED_PENDING_SHARE, EXPIRED_REMOVED_PER_COMMAND, EXPIRED_REMOVED_PER_ENTRY};
 use crate::snapshot::{ChunkWriter, read_all};
 
 #[derive(Debug, Clone)]

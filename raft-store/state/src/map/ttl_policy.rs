@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use super::{KeyLocation, Stamp, TtlMap};
 use quorate_base::codec::{DecodeError, Decoder, put_option, put_varint};
-use crate::command::Expiry;
 use quorate_base::key::NamespaceId;
+
+use super::{KeyLocation, Stamp, TtlMap};
+use crate::command::Expiry;
 
 /// The largest [`TtlPolicy::jitter_percent`].
 pub const JITTER_PERCENT_MAX: u8 = 50;
@@ -54,7 +55,12 @@ impl TtlMap {
     }
 
     /// Returns the deadline that a key gets if it is written now. `current` is the stamp of its visible entry.
-    pub(crate) fn deadline(&self, at: KeyLocation<'_>, expiry: Expiry, current: Option<Stamp>) -> Option<u64> {
+    pub(crate) fn deadline(
+        &self,
+        at: KeyLocation<'_>,
+        expiry: Expiry,
+        current: Option<Stamp>,
+    ) -> Option<u64> {
         let (now_ms, old) = (self.time_ms(), current.and_then(|stamp| stamp.deadline));
         let Some(policy) = self.state.header.ttl_policies.get(&at.key.namespace) else {
             return expiry.deadline(now_ms, old);

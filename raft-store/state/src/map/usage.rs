@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 use std::iter::Sum;
 use std::ops::{Add, Sub};
 
-use super::leaf::EntrySummary;
 use quorate_base::key::{DEFAULT_NAMESPACE, NamespaceId};
+
+use super::leaf::EntrySummary;
 
 /// The usage of a set of entries: their number, size and deadlines.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -147,8 +148,9 @@ mod tests {
     #[test]
     fn default_namespace_usage_is_total_minus_others() {
         let entries = [(0, None), (7, Some(5)), (0, Some(3)), (9, None), (7, Some(4))];
-        let entries = entries
-            .map(|(namespace, deadline)| (namespace, EntrySummary { deadline, bytes: 10, is_lock: namespace == 7 }));
+        let entries = entries.map(|(namespace, deadline)| {
+            (namespace, EntrySummary { deadline, bytes: 10, is_lock: namespace == 7 })
+        });
         let mut usage = UsageByNamespace::default();
         entries.into_iter().for_each(|(namespace, size)| usage.add(namespace, size));
         let count = |keys, lock_bytes, expiring, deadlines_ms| Usage {

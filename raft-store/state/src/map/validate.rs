@@ -1,11 +1,12 @@
 //! Checks all invariants of a map between two log entries. It visits every entry, so only tests call it,
 //! after each step.
 
+use quorate_base::slot::{Slot, slot_of};
+
 use super::cost::{self, SLOT_OVERHEAD_BYTES};
 use super::expiry_index::ExpiryItem;
 use super::leaf::FoundRecord;
-use super::{SlotTable, UsageByNamespace, TtlMap, hash_of};
-use quorate_base::slot::{Slot, slot_of};
+use super::{SlotTable, TtlMap, UsageByNamespace, hash_of};
 
 impl TtlMap {
     /// Checks that the tables, expiry index, usage totals and header are consistent. Returns the first
@@ -35,10 +36,7 @@ impl TtlMap {
             (stamps().all(|s| s.modified_ms <= head.time_ms), "an entry is newer than group time"),
             (self.expiry_index.len() == expiry_items.len(), "the expiry index has the wrong number of items"),
             (self.expiry_index.iter().eq(expiry_items), "the expiry index has the wrong items"),
-            (
-                tables.iter().all(|(slot, _)| used.contains(*slot)),
-                "an entry is in a slot of another group",
-            ),
+            (tables.iter().all(|(slot, _)| used.contains(*slot)), "an entry is in a slot of another group"),
         ];
         rules.iter().find(|(is_met, _)| !is_met).map_or(Ok(()), |(_, broken)| Err(broken))
     }

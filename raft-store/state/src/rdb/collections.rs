@@ -1,12 +1,12 @@
 //! Decodes lists, sets, hashes and sorted sets. Each element is charged to the budget before it is added.
 
 use bytes::Bytes;
+use quorate_base::codec::{DecodeError, Decoder};
 
 use super::budget::DecodeBudget;
 use super::form;
 use super::listpack::{PackedElements, PackedEncoding};
 use super::strings::{count, number, string};
-use quorate_base::codec::{DecodeError, Decoder};
 use crate::collection::arguments::double;
 use crate::collection::paged_list::PagedListBuilder;
 use crate::collection::{Collection, Dict, SortedSet};
@@ -59,8 +59,11 @@ pub(super) fn read(
         form::SORTED_SET | form::SORTED_SET_TEXT => {
             for _ in 0..count(input)? {
                 let member = string(input, budget)?;
-                let score =
-                    if value_type == form::SORTED_SET { f64::from_bits(input.u64()?) } else { text_score(input)? };
+                let score = if value_type == form::SORTED_SET {
+                    f64::from_bits(input.u64()?)
+                } else {
+                    text_score(input)?
+                };
                 add_scored(&mut sorted, &member, score, budget)?;
             }
             Ok(Collection::SortedSet(sorted))

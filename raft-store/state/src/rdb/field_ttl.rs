@@ -1,13 +1,13 @@
 //! Decodes hashes with per-field TTLs (Redis 7.4 and Valkey).
 
 use bytes::Bytes;
+use quorate_base::codec::{DecodeError, Decoder};
 
 use super::RdbValue;
 use super::budget::DecodeBudget;
 use super::collections::add_name;
 use super::listpack::{PackedElements, PackedEncoding};
 use super::strings::{count, number, string};
-use quorate_base::codec::{DecodeError, Decoder};
 use crate::collection::{Collection, Dict};
 
 /// Hash fields with their deadlines, in Unix milliseconds.

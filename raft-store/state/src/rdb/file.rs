@@ -4,11 +4,11 @@
 //! The format is defined by the Redis sources (`rdb.h`, `rdb.c`).
 
 use bytes::{Buf, Bytes};
+use quorate_base::codec::{DecodeError, Decoder};
 
 use super::budget::DecodeBudget;
 use super::strings::{number, skip_string, string};
-use super::{RdbValue, FieldDeadlines, update_checksum, field_ttl, skip};
-use quorate_base::codec::{DecodeError, Decoder};
+use super::{FieldDeadlines, RdbValue, field_ttl, skip, update_checksum};
 
 /// A key in an RDB file.
 #[derive(Debug, Clone, PartialEq)]
@@ -146,7 +146,8 @@ impl RdbReader {
     pub fn next_item(&mut self) -> Result<Option<RdbItem>, RdbFileError> {
         loop {
             let mut input = Decoder::new(self.rest.clone());
-            let item = if self.version == 0 { self.read_header(&mut input)? } else { self.read_item(&mut input) };
+            let item =
+                if self.version == 0 { self.read_header(&mut input)? } else { self.read_item(&mut input) };
             match item {
                 Ok(item) => {
                     let read = self.rest.split_to(self.rest.len() - input.remaining());
@@ -173,7 +174,10 @@ impl RdbReader {
     }
 
     /// Reads the magic string and the version.
-    fn read_header(&mut self, input: &mut Decoder) -> Result<Result<Option<RdbItem>, DecodeError>, RdbFileError> {
+    fn read_header(
+        &mut self,
+        input: &mut Decoder,
+    ) -> Result<Result<Option<RdbItem>, DecodeError>, RdbFileError> {
         let magic = match input.take(MAGIC_BYTES) {
             Ok(magic) => magic,
             Err(short) => return Ok(Err(short)),
@@ -227,8 +231,7 @@ impl RdbReader {
             };
             let key = string(input, &mut DecodeBudget::default())?;
             if value_type == MODULE_VALUE {
-                return skip_module(input)
-                    .map(|()| Some(RdbItem::Skipped("a key with a value of a module")));
+                return skip_module(input).map(|()| Some(RdbItem::Skipped("a key with a value of a module")));
             }
             let (mut encoded, database) = (input.clone(), self.database);
             skip::value(value_type, self.is_valkey, input)?;

@@ -2,7 +2,6 @@
 //! and zipmap.
 
 use bytes::Bytes;
-
 use quorate_base::codec::{DecodeError, Decoder};
 
 /// Ends a listpack, a ziplist and a zipmap.

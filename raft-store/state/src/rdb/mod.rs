@@ -12,16 +12,15 @@ mod skip;
 mod stream;
 mod strings;
 
-pub use field_ttl::FieldDeadlines;
-pub use file::{RdbFileError, RdbItem, RdbReader, RdbKey};
-
+use budget::DecodeBudget;
 use bytes::Bytes;
+pub use field_ttl::FieldDeadlines;
+pub use file::{RdbFileError, RdbItem, RdbKey, RdbReader};
+use quorate_base::codec::{DecodeError, Decoder, put_u64};
+use strings::{put_length, put_string, string};
 use thiserror::Error;
 
 use crate::collection::Collection;
-use quorate_base::codec::{DecodeError, Decoder, put_u64};
-use budget::DecodeBudget;
-use strings::{put_length, put_string, string};
 
 /// An RDB value, without its key and TTL.
 #[derive(Debug, Clone, PartialEq)]
@@ -102,10 +101,12 @@ impl RdbValue {
     pub fn load_with_fields(dump: &Bytes) -> Result<(Self, FieldDeadlines), DumpError> {
         let mut input = verify_footer(dump)?;
         let value_type = input.u8()?;
-        let found = match field_ttl::read(value_type, dump[dump.len() - FOOTER_BYTES] >= VALKEY_VERSION, &mut input)? {
-            Some(found) => found,
-            None => (Self::read(value_type, &mut input)?, FieldDeadlines::new()),
-        };
+        let found =
+            match field_ttl::read(value_type, dump[dump.len() - FOOTER_BYTES] >= VALKEY_VERSION, &mut input)?
+            {
+                Some(found) => found,
+                None => (Self::read(value_type, &mut input)?, FieldDeadlines::new()),
+            };
         input.finish()?;
         Ok(found)
     }

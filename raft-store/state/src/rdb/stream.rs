@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use quorate_base::codec::{DecodeError, Decoder, put_u64};
 
 use super::budget::DecodeBudget;
 use super::form;
 use super::listpack::{PackedElements, PackedEncoding};
 use super::strings::{count, number, put_length, put_string, string};
-use quorate_base::codec::{DecodeError, Decoder, put_u64};
 use crate::collection::paged_list::PagedListBuilder;
 use crate::collection::stream::{ConsumerGroup, EntryStream, ID_BYTES, PendingEntry, StreamId};
 use crate::collection::validation::PENDING_HEAD_BYTES;
@@ -137,7 +137,12 @@ fn read_group(
             budget.store(consumer.len())?;
             let id = raw_id(input)?;
             let (delivered_ms, times) = delivered.remove(&id).ok_or(INVALID)?;
-            group.insert(&PendingEntry { id, delivered_ms, delivery_count: times, consumer: consumer.clone() });
+            group.insert(&PendingEntry {
+                id,
+                delivered_ms,
+                delivery_count: times,
+                consumer: consumer.clone(),
+            });
         }
     }
     // Every pending entry must belong to a consumer.

@@ -1,9 +1,9 @@
 //! RDB length and string encodings, including LZF decompression.
 
 use bytes::Bytes;
+use quorate_base::codec::{DecodeError, Decoder};
 
 use super::budget::DecodeBudget;
-use quorate_base::codec::{DecodeError, Decoder};
 
 /// A decoded length prefix.
 enum Length {

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use quorate_base::codec::{DecodeError, Decoder, put_u64, put_varint};
-use crate::map::{
-    FrozenMap, GroupTxns, MapHeader, SlotSet, invalidated, ttl_policies, put_invalidated, put_ttl_policies,
-    put_slot_set, put_txns, slot_set, txns,
-};
 use quorate_base::slot::{SLOTS, Slot};
+
+use crate::map::{
+    FrozenMap, GroupTxns, MapHeader, SlotSet, invalidated, put_invalidated, put_slot_set, put_ttl_policies,
+    put_txns, slot_set, ttl_policies, txns,
+};
 
 /// The name of the format version in a [`DecodeError::Unknown`].
 pub(super) const FORMAT_NAME: &str = "snapshot format";

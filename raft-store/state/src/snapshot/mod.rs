@@ -10,8 +10,8 @@
 
 mod digest;
 mod header;
-mod slot_builder;
 mod reader;
+mod slot_builder;
 #[cfg(test)]
 mod tests;
 mod validator;

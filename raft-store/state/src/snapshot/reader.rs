@@ -4,14 +4,14 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-
-use super::header::{self, Header};
-use super::slot_builder::{SlotRangeLoader, Span};
 use quorate_base::blocking::parallel_map;
 use quorate_base::codec::{DecodeError, Decoder};
 use quorate_base::key::Key;
-use crate::map::{ExpiryItem, ExpiryIndex, FrozenMap, Slots, TtlMap};
 use quorate_base::slot::SLOTS;
+
+use super::header::{self, Header};
+use super::slot_builder::{SlotRangeLoader, Span};
+use crate::map::{ExpiryIndex, ExpiryItem, FrozenMap, Slots, TtlMap};
 
 /// Loads a map from a snapshot of `chunks` chunks, using `readers` threads. The callback `chunk` fills a
 /// buffer with the chunk of the given number, counted from 0. All data is validated, except the values of the

@@ -1,11 +1,12 @@
 //! Parallel snapshot loading: builds the tables for a range of slots from chunks, validating every record.
 
-use super::header::Header;
 use quorate_base::codec::DecodeError;
-use crate::collection::Collection;
 use quorate_base::key::{Key, NamespaceId};
-use crate::map::{ExpiryItem, KeyHash, KeyRef, Record, RecordValue, Slots, SlotsBuilder, hash_of};
 use quorate_base::slot::{Slot, slot_of};
+
+use super::header::Header;
+use crate::collection::Collection;
+use crate::map::{ExpiryItem, KeyHash, KeyRef, Record, RecordValue, Slots, SlotsBuilder, hash_of};
 
 /// A range of consecutive slots.
 #[derive(Debug, Clone, Copy)]
@@ -109,7 +110,8 @@ impl<'a> SlotRangeLoader<'a> {
             let (slot, hash) = self.sequence.check(self.header, &record)?;
             if self.span.after < Some(slot) && slot <= self.span.through {
                 self.slots.push(slot, hash, &record, decode_value(&record, value, self.exempt)?);
-                self.deadlines.extend(record.stamp.deadline.map(|deadline| ExpiryItem::new(deadline, slot, hash)));
+                self.deadlines
+                    .extend(record.stamp.deadline.map(|deadline| ExpiryItem::new(deadline, slot, hash)));
             }
         }
         Ok(self.sequence.last.is_some_and(|(slot, ..)| slot > self.span.through))

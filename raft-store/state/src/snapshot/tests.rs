@@ -2,15 +2,15 @@
 
 use bytes::Bytes;
 use proptest::prelude::*;
-
-use super::*;
 use quorate_base::codec::DecodeError;
-use crate::command::arbitrary::{cases, packed};
-use crate::command::*;
 use quorate_base::key::Key;
 use quorate_base::limits::SNAPSHOT_CHUNK_BYTES;
-use crate::map::{Lookup, TtlMap};
 use quorate_base::slot::slot_of;
+
+use super::*;
+use crate::command::arbitrary::{cases, packed};
+use crate::command::*;
+use crate::map::{Lookup, TtlMap};
 
 fn set(name: &str, value: Vec<u8>) -> Command {
     Command::Set(Set {

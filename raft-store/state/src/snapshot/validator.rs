@@ -2,12 +2,12 @@
 //! It runs the same checks as the reader.
 
 use bytes::Bytes;
-
-use super::header::{self, FORMAT_NAME, Header};
-use super::slot_builder::{RecordSequence, decode_value, next_record};
 use quorate_base::codec::{DecodeError, Decoder};
 use quorate_base::key::Key;
 use quorate_base::limits::SNAPSHOT_CHUNK_BYTES_MAX;
+
+use super::header::{self, FORMAT_NAME, Header};
+use super::slot_builder::{RecordSequence, decode_value, next_record};
 
 /// The reason why a snapshot does not load although its checksums are correct.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -2,8 +2,9 @@
 
 use std::fmt;
 
-use super::header;
 use quorate_base::limits::SNAPSHOT_CHUNK_BYTES;
+
+use super::header;
 use crate::map::{FrozenMap, Leaf};
 
 /// A lazy iterator over the chunks of a frozen map. It releases each leaf once it is written, so the

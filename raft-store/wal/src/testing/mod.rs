@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
+use content::Content;
 use parking_lot::Mutex;
+use quorate_base::power_loss::Power;
+pub use quorate_base::power_loss::TestRng;
 
 use crate::disk::{Disk, DiskFile};
-pub use quorate_base::power_loss::TestRng;
-use quorate_base::power_loss::Power;
-use content::Content;
 
 /// A fault that is injected at one disk operation (write, sync, create, rename or remove).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,8 +1,8 @@
 //! Tests of commit records: they are never wrong, and are persisted with the next append.
 
 use super::harness::{TestWal, entry, id};
-use crate::state::LogChange;
 use crate::record::{EntryId, LogEntry};
+use crate::state::LogChange;
 use crate::testing::FaultyDisk;
 
 fn commit(wal: &TestWal, id: EntryId) {

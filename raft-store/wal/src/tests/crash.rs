@@ -1,11 +1,11 @@
 //! Crash tests: after a power loss at any operation, acknowledged data survives and other batches are atomic.
 
 use proptest::prelude::*;
+use quorate_base::power_loss::TestRng;
 
-use super::harness::{ModelRun, Model, TestWal, entry};
+use super::harness::{Model, ModelRun, TestWal, entry};
 use crate::WalError;
 use crate::state::LogChange;
-use quorate_base::power_loss::TestRng;
 use crate::testing::{Fault, FaultyDisk};
 
 const STEPS: u64 = 100;

@@ -2,8 +2,9 @@
 
 use std::sync::atomic::Ordering;
 
-use super::harness::{ModelRun, Model, ModelGroup, TestWal};
 use quorate_base::GroupId;
+
+use super::harness::{Model, ModelGroup, ModelRun, TestWal};
 use crate::state::LogChange;
 use crate::testing::FaultyDisk;
 

@@ -1,15 +1,15 @@
 //! Tests that WAL corruption which a crash cannot explain is reported with file and offset, and never served.
 
+use quorate_base::power_loss::TestRng;
+
 use super::harness::{OPTIONS, TestWal, entry, id};
-use crate::WalError;
 use crate::disk::Disk;
-use crate::frame;
 use crate::frame::{BATCH_HEADER_BYTES, HEADER_BYTES, SegmentId, parse, segment_name};
-use crate::state::LogChange;
 use crate::options::WalOptions;
 use crate::record::LogEntry;
-use quorate_base::power_loss::TestRng;
+use crate::state::LogChange;
 use crate::testing::{Fault, FaultyDisk};
+use crate::{WalError, frame};
 
 /// A log of several batches in several segments, none of them purged or moved.
 fn log(batches: u64) -> FaultyDisk {

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use quorate_base::power_loss::TestRng;
 use tokio::sync::oneshot;
 
 use super::harness::{OPTIONS, entry};
 use crate::frame::segment_name;
-use quorate_base::power_loss::TestRng;
 use crate::testing::{Fault, FaultyDisk};
 use crate::{LogSteps, SharedLog, WalError, WalOptions};
 
@@ -108,7 +108,10 @@ fn lost_entries_are_always_flagged_and_never_reappear() {
                 4 | 5 => {
                     machine = machine.rebooted(rng);
                     assert!((synced..=before).contains(&machine.entries()), "seed {seed}");
-                    assert!(machine.entries() == before || machine.log.may_have_lost_entries(1), "seed {seed}");
+                    assert!(
+                        machine.entries() == before || machine.log.may_have_lost_entries(1),
+                        "seed {seed}"
+                    );
                     losses += u64::from(machine.entries() < before);
                     machine.recover();
                 }
@@ -162,7 +165,11 @@ fn a_failed_sync_counts_as_lost_power() {
     assert!(machine.log.health().is_err());
     let again = machine.killed();
     assert!(again.log.may_have_lost_entries(1));
-    assert_eq!(again.rebooted(&mut TestRng(1)).entries(), 5, "entries in the page cache are rewritten during recovery");
+    assert_eq!(
+        again.rebooted(&mut TestRng(1)).entries(),
+        5,
+        "entries in the page cache are rewritten during recovery"
+    );
 }
 
 #[test]

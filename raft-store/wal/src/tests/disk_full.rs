@@ -3,10 +3,11 @@
 
 use std::sync::Arc;
 
-use super::crash::run_count;
-use super::harness::{ModelRun, Model, OPTIONS, TestWal, entry, id};
-use crate::state::LogChange;
 use quorate_base::power_loss::TestRng;
+
+use super::crash::run_count;
+use super::harness::{Model, ModelRun, OPTIONS, TestWal, entry, id};
+use crate::state::LogChange;
 use crate::testing::{Fault, FaultyDisk};
 use crate::{SharedLog, WalError, WalOptions};
 

@@ -7,10 +7,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use quorate_base::GroupId;
 use tokio::sync::oneshot;
 
 use super::harness::{OPTIONS, id};
-use quorate_base::GroupId;
 use crate::{EntryId, LogEntry, SharedLog, WalOptions};
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures");

@@ -7,17 +7,17 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-
 use quorate_base::GroupId;
+use quorate_base::power_loss::TestRng;
+
 use crate::background::InlineSource;
 use crate::error::WalError;
-use crate::state::{Callback, LogChange, LogOperation, WalState};
 use crate::options::WalOptions;
+use crate::preallocate::{Preallocator, SegmentSource};
 use crate::record::{EntryId, LogEntry};
 use crate::recover::recover;
 use crate::segment::SegmentPool;
-use crate::preallocate::{SegmentSource, Preallocator};
-use quorate_base::power_loss::TestRng;
+use crate::state::{Callback, LogChange, LogOperation, WalState};
 use crate::testing::FaultyDisk;
 use crate::writer::Writer;
 

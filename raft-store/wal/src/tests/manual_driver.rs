@@ -3,11 +3,11 @@
 use std::io;
 use std::sync::Arc;
 
+use quorate_base::power_loss::TestRng;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 
 use super::harness::{OPTIONS, entry};
-use quorate_base::power_loss::TestRng;
 use crate::testing::{Fault, FaultyDisk};
 use crate::{LogSteps, SharedLog};
 
@@ -119,7 +119,10 @@ async fn dropping_the_driver_simulates_a_process_crash() {
     let (log, steps) = open(&disk);
     append(&log, 0, 10).await;
     drop(steps);
-    assert!(log.append(1, vec![entry(1, 10)], Box::new(|_| ())).await.is_err(), "an append must fail rather than hang");
+    assert!(
+        log.append(1, vec![entry(1, 10)], Box::new(|_| ())).await.is_err(),
+        "an append must fail rather than hang"
+    );
     drop(log);
     assert_eq!(indexes(&open(&disk.after_kill()).0), [] as [u64; 0]);
 }

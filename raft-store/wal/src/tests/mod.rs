@@ -1,15 +1,15 @@
 //! WAL integration tests. Most drive the log manually on the faulty disk; some use its threads on a real
 //! directory.
 
-mod crash_model;
 mod commits;
 mod crash;
+mod crash_model;
 mod damage;
 mod deferred;
-mod fixture;
 mod disk_full;
+mod fixture;
 mod harness;
-mod threads;
+mod manual_driver;
 mod space;
 mod stall;
-mod manual_driver;
+mod threads;

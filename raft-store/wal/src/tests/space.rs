@@ -1,9 +1,10 @@
 //! Tests of WAL disk usage: purged segments are removed, and a lagging group does not pin any.
 
-use super::harness::{OPTIONS, TestWal, entry, id};
 use quorate_base::GroupId;
-use crate::state::LogChange;
+
+use super::harness::{OPTIONS, TestWal, entry, id};
 use crate::options::WalOptions;
+use crate::state::LogChange;
 use crate::testing::FaultyDisk;
 
 fn write(wal: &mut TestWal, group: GroupId, indexes: std::ops::Range<u64>) {

@@ -1,17 +1,16 @@
 //! Tests that a writer stalled on disk space is woken correctly.
 
-use std::fmt;
-use std::io;
 use std::sync::Arc;
+use std::{fmt, io};
 
 use parking_lot::Mutex;
 
 use super::harness::{OPTIONS, TestWal, entry};
-use crate::background::{SegmentThread, InlineSource};
+use crate::background::{InlineSource, SegmentThread};
 use crate::disk::DiskFile;
+use crate::preallocate::{Preallocator, SegmentSource};
+use crate::segment::{Retired, SegmentPool, ZeroFill};
 use crate::state::WalState;
-use crate::segment::{SegmentPool, Retired, ZeroFill};
-use crate::preallocate::{SegmentSource, Preallocator};
 use crate::testing::FaultyDisk;
 
 /// A segment source that finishes each segment just after reporting that it is not ready, and wakes the
@@ -49,7 +48,8 @@ impl SegmentSource for LateSource {
 
 #[test]
 fn wakeup_before_wait_is_not_lost() {
-    let late = |inline, memory| -> Box<dyn SegmentSource> { Box::new(LateSource { inline, ready: None, memory }) };
+    let late =
+        |inline, memory| -> Box<dyn SegmentSource> { Box::new(LateSource { inline, ready: None, memory }) };
     let mut rig = TestWal::open_with_source(&FaultyDisk::default(), OPTIONS, late).unwrap();
     for index in 0..50 {
         rig.append(1, vec![entry(index, 100)]);

@@ -4,10 +4,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_base::GroupId;
 use tokio::sync::oneshot;
 
 use super::harness::{entry, id};
-use quorate_base::GroupId;
 use crate::frame::{BATCH_HEADER_BYTES, HEADER_BYTES, segment_name};
 use crate::options::IDLE_BEFORE_SEAL;
 use crate::testing::{Fault, FaultyDisk};
@@ -192,7 +192,11 @@ async fn an_idle_log_compacts_itself() {
         append(&log, 2, index, 10).await;
     }
     log.purge(1, id(39, 1)).await.unwrap();
-    assert!(eventually_while_idle(|| log.stats().segments <= OPTIONS.segments_max as u64), "{:?}", log.stats());
+    assert!(
+        eventually_while_idle(|| log.stats().segments <= OPTIONS.segments_max as u64),
+        "{:?}",
+        log.stats()
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

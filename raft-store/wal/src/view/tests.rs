@@ -44,7 +44,11 @@ fn only_durable_payloads_are_evicted_oldest_first() {
     let mut view = View::default();
     view.append(1, &entries(0..4), 1, 0).unwrap();
     view.append(1, &entries(4..8), 2, 0).unwrap();
-    assert_eq!(view.evict(limits_for(0), 1).len(), 4, "evicted entries are returned to be freed outside the lock");
+    assert_eq!(
+        view.evict(limits_for(0), 1).len(),
+        4,
+        "evicted entries are returned to be freed outside the lock"
+    );
     assert_eq!((cached(&view), view.cached_bytes()), (vec![4, 5, 6, 7], limits_for(4).bytes_max));
     view.evict(limits_for(2), 2);
     assert_eq!((cached(&view), view.cached_bytes()), (vec![6, 7], limits_for(2).bytes_max));

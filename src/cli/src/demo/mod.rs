@@ -3,29 +3,29 @@
 //! Each node runs `serve` of the same binary. No child process outlives the demo, however it ends
 //! ([`children`]). A node that dies is reported, and the user decides whether to restart it.
 
-mod processes;
 mod data_dir;
 mod plan;
+mod processes;
 mod text;
 mod watch;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use data_dir::DemoDir;
+use plan::DemoPlan;
+use processes::{Children, NodeExit};
 use quorate_base::NodeId;
+use quorate_net::tls::Dialer;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+use watch::StatusLine;
 
 use crate::client::{ApiClient, TlsFlags};
 use crate::error::Failure;
 use crate::output::{Output, progress_message};
 use crate::signals::Signals;
 use crate::tls;
-use quorate_net::tls::Dialer;
-use processes::{Children, NodeExit};
-use data_dir::DemoDir;
-use plan::DemoPlan;
-use watch::StatusLine;
 
 /// How long the nodes may take to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -160,7 +160,12 @@ async fn watch(plan: &DemoPlan, children: &mut Children, output: &mut Output) ->
     }
 }
 
-fn report(plan: &DemoPlan, death: &NodeExit, status: &StatusLine, output: &mut Output) -> Result<(), Failure> {
+fn report(
+    plan: &DemoPlan,
+    death: &NodeExit,
+    status: &StatusLine,
+    output: &mut Output,
+) -> Result<(), Failure> {
     status.clear();
     Ok(output.line(&text::death(plan, death))?)
 }

@@ -102,7 +102,8 @@ impl DemoPlan {
                 ("Redis", node.resp),
                 ("Redis Cluster", node.resp_cluster),
             ] {
-                check_port(address, node.id, what).map_err(|failure| failure.hint(self.command_with_other_ports()))?;
+                check_port(address, node.id, what)
+                    .map_err(|failure| failure.hint(self.command_with_other_ports()))?;
             }
         }
         Ok(())

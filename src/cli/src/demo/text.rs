@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use quorate_base::NodeId;
 
-use super::processes::NodeExit;
 use super::data_dir::DemoDir;
 use super::plan::{DemoPlan, NodePlan};
+use super::processes::NodeExit;
 use crate::error::{Exit, Failure, quote};
 use crate::table::Table;
 
@@ -16,12 +16,7 @@ const LOG_TAIL_LINES: usize = 5;
 const NODES_TO_SURVIVE: usize = 3;
 
 /// Returns the introduction: endpoints, processes, the data directory, and example commands.
-pub(super) fn introduction(
-    plan: &DemoPlan,
-    pids: &[(NodeId, u32)],
-    dir: &DemoDir,
-    took: Duration,
-) -> String {
+pub(super) fn introduction(plan: &DemoPlan, pids: &[(NodeId, u32)], dir: &DemoDir, took: Duration) -> String {
     let count = plan.nodes.len();
     let nodes = if count == 1 { "node" } else { "nodes" };
     format!(

@@ -4,6 +4,8 @@
 use std::time::Duration;
 
 use hyper::Method;
+use quorate_common::api_types::{ClusterView, GroupSummary, GroupView};
+use quorate_net::tls::Dialer;
 use tokio::time::Instant;
 
 use super::plan::DemoPlan;
@@ -11,8 +13,6 @@ use crate::client::{ApiClient, CliRequest};
 use crate::error::Subject;
 use crate::output::{on_terminal, stderr};
 use crate::status;
-use quorate_net::tls::Dialer;
-use quorate_common::api_types::{ClusterView, GroupSummary, GroupView};
 
 /// The metrics that count the writes a node acknowledged to its clients.
 const WRITES_METRICS: [&str; 2] = [
@@ -122,8 +122,9 @@ fn leaders(groups: &[GroupSummary]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use quorate_common::api_types::HealthView;
+
+    use super::*;
 
     #[test]
     fn successful_writes_and_deletes_are_summed() {

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use quorate_base::slot::SLOTS;
+use quorate_common::api_types::{ClusterView, GroupView, NodeView};
 
 use super::{Finding, problems_or_passed};
 use crate::capacity::node_memory;
 use crate::table::format_bytes;
-use quorate_common::api_types::{ClusterView, GroupView, NodeView};
 
 /// The number of entries that a replica may lag behind its leader without being reported.
 const LAG_MAX: u64 = 10_000;
@@ -66,15 +66,20 @@ fn leaders(cluster: &ClusterView, groups: &[GroupView]) -> Vec<Finding> {
     let without = groups.iter().filter(|group| group.summary.leader.is_none()).map(|group| {
         let voters = &group.summary.voters;
         let majority = voters.len() / 2 + 1;
-        let todo =
-            format!("{majority} of the nodes {voters:?} must run and reach each other: quorate status --watch");
+        let todo = format!(
+            "{majority} of the nodes {voters:?} must run and reach each other: quorate status --watch"
+        );
         Finding::problem("leaders", format!("group {} has no leader", group.summary.id), todo)
     });
     let mut problems: Vec<Finding> = without.collect();
     let served = cluster.health.slots_served;
     if problems.is_empty() && served != u32::from(SLOTS) {
         let detail = format!("{served} of {SLOTS} slots are served");
-        problems.push(Finding::problem("leaders", detail, "check again shortly; if it persists: quorate group list"));
+        problems.push(Finding::problem(
+            "leaders",
+            detail,
+            "check again shortly; if it persists: quorate group list",
+        ));
     }
     problems_or_passed(problems, "leaders", format!("all {} groups have one", groups.len()))
 }
@@ -121,7 +126,11 @@ fn lag(groups: &[GroupView]) -> Vec<Finding> {
             Finding::problem("lag", detail, todo)
         })
     });
-    problems_or_passed(behind.collect(), "lag", format!("no leader sees a replica more than {LAG_MAX} entries behind"))
+    problems_or_passed(
+        behind.collect(),
+        "lag",
+        format!("no leader sees a replica more than {LAG_MAX} entries behind"),
+    )
 }
 
 fn disk(nodes: &[NodeView]) -> Vec<Finding> {
@@ -164,7 +173,8 @@ fn memory(nodes: &[NodeView]) -> Vec<Finding> {
 /// Compares each node's memory usage with the estimate of `quorate plan` for its keys.
 fn planned(nodes: &[NodeView], groups: &[GroupView]) -> Vec<Finding> {
     let entries = |node: &NodeView| {
-        let hosted = groups.iter().filter(|group| group.replicas.iter().any(|replica| replica.node == node.id));
+        let hosted =
+            groups.iter().filter(|group| group.replicas.iter().any(|replica| replica.node == node.id));
         hosted.filter_map(|group| group.bytes).sum::<u64>()
     };
     let far = nodes.iter().filter(is_reachable).filter_map(|node| {
@@ -228,7 +238,11 @@ fn clocks(nodes: &[NodeView]) -> Vec<Finding> {
     let apart = last.0 - first.0;
     let problems = if apart > CLOCKS_APART_MAX_MS {
         let detail = format!("the clock of node {} is {apart} ms ahead of node {}'s", last.1, first.1);
-        vec![Finding::problem("clocks", detail, "have every node keep time by NTP (chronyc tracking shows it)")]
+        vec![Finding::problem(
+            "clocks",
+            detail,
+            "have every node keep time by NTP (chronyc tracking shows it)",
+        )]
     } else {
         Vec::new()
     };

@@ -5,11 +5,12 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use quorate_common::limits::RESP_CONNECTIONS_DEFAULT;
+use quorate_node::limits::DISK_RESERVE_SEGMENTS;
 use rustix::process::{Resource, getrlimit};
 
 use super::Finding;
 use crate::table::format_bytes;
-use quorate_common::limits::{DISK_RESERVE_SEGMENTS, RESP_CONNECTIONS_DEFAULT};
 
 /// The number of syncs that are timed.
 const SYNCS: usize = 20;
@@ -88,7 +89,11 @@ fn free(dir: &Path) -> io::Result<u64> {
 fn space(free: io::Result<u64>) -> Finding {
     match free {
         Ok(free) if free < FREE_MIN => {
-            let detail = format!("{} are free; below {} writes are refused", format_bytes(free), format_bytes(FREE_MIN));
+            let detail = format!(
+                "{} are free; below {} writes are refused",
+                format_bytes(free),
+                format_bytes(FREE_MIN)
+            );
             Finding::problem("disk", detail, "free space, or give the node a larger disk")
         }
         Ok(free) => Finding::passed("disk", format!("{} are free", format_bytes(free))),
@@ -110,7 +115,9 @@ fn files(limit: Option<u64>) -> Finding {
                 format!("ulimit -n {FILES_MIN}, or LimitNOFILE={FILES_MIN} in the service's unit"),
             )
         }
-        Some(limit) => Finding::passed("files", format!("a process started from here may open {limit} files")),
+        Some(limit) => {
+            Finding::passed("files", format!("a process started from here may open {limit} files"))
+        }
         None => Finding::passed("files", "any number of files may be open"),
     }
 }

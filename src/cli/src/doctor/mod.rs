@@ -10,14 +10,14 @@ mod local;
 use std::path::PathBuf;
 
 use hyper::Method;
+use quorate_common::api_types::GroupView;
 use serde::Serialize;
 
 use crate::client::{CliRequest, UNREACHABLE};
-use crate::error::{Subject, Exit, Failure};
+use crate::error::{Exit, Failure, Subject};
 use crate::output::Format;
 use crate::session::ApiSession;
 use crate::status;
-use quorate_common::api_types::GroupView;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct DoctorArgs {
@@ -49,7 +49,11 @@ impl Finding {
 }
 
 /// Returns the findings of one check: its `problems` or, if there are none, a single passing finding.
-fn problems_or_passed(problems: Vec<Finding>, check: &'static str, passed_detail: impl Into<String>) -> Vec<Finding> {
+fn problems_or_passed(
+    problems: Vec<Finding>,
+    check: &'static str,
+    passed_detail: impl Into<String>,
+) -> Vec<Finding> {
     if problems.is_empty() { vec![Finding::passed(check, passed_detail)] } else { problems }
 }
 
@@ -110,7 +114,10 @@ mod tests {
     use super::*;
 
     fn sample() -> [Finding; 2] {
-        [Finding::passed("members", "3 nodes are up"), Finding::problem("disk", "node 2 is full", "free space")]
+        [
+            Finding::passed("members", "3 nodes are up"),
+            Finding::problem("disk", "node 2 is full", "free space"),
+        ]
     }
 
     #[test]

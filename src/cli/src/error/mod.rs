@@ -6,9 +6,10 @@ mod problem;
 use std::fmt;
 use std::process::ExitCode;
 
-pub(crate) use self::context::{Subject, KeyName, NAMESPACE_DEFAULT, quote};
-pub(crate) use self::problem::failure_of;
 use quorate_util::outcome::Outcome;
+
+pub(crate) use self::context::{KeyName, NAMESPACE_DEFAULT, Subject, quote};
+pub(crate) use self::problem::failure_of;
 
 /// The exit codes of all commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,8 +1,9 @@
 //! Converts a server's problem details to a CLI failure with a suggested next step.
 
-use super::{Subject, Exit, Failure, Hint};
 use quorate_client::ProblemDetails;
 use quorate_util::outcome::Outcome;
+
+use super::{Exit, Failure, Hint, Subject};
 
 /// The suggestion for a request without a valid token.
 const TOKEN_HINT: &str = "the same command with --token-file FILE (or QUORATE_TOKEN_FILE, or QUORATE_TOKEN)";

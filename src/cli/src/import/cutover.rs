@@ -7,23 +7,26 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use bytes::Bytes;
+use quorate_http::entry_json;
 use quorate_state::map::Entry;
+use quorate_util::clock::wall_ms;
+use quorate_util::outcome::Outcome;
 use serde::Serialize;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::validate::describe;
-use super::psync::ReplicationStream;
 use super::imported_keys::key_id;
+use super::psync::ReplicationStream;
 use super::redis::RedisReply;
 use super::replica::RunningImport;
+use super::validate::describe;
 use crate::error::{Exit, Failure};
+use crate::limits::{
+    IMPORT_CATCH_UP_ROUNDS_MAX, IMPORT_FETCH_KEYS, IMPORT_REPORTED_KEYS_MAX, IMPORT_SAMPLE_KEYS,
+    IMPORT_TTL_TOLERANCE,
+};
 use crate::output::stderr;
 use crate::signals::Signals;
-use quorate_util::clock::wall_ms;
-use quorate_util::outcome::Outcome;
-use quorate_http::entry_json;
-use quorate_common::limits::{IMPORT_CATCH_UP_ROUNDS_MAX, IMPORT_FETCH_KEYS, IMPORT_REPORTED_KEYS_MAX, IMPORT_SAMPLE_KEYS, IMPORT_TTL_TOLERANCE};
 
 /// A Redis that requires this many replicas refuses all writes.
 const REPLICAS_NEVER: &str = "1000000";

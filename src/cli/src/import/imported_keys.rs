@@ -10,15 +10,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use hyper::Method;
+use quorate_client::{ApiRequest, Client, ClientError, Put};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use super::psync::ReplicationPosition;
 use crate::client::failure;
-use crate::error::{Subject, Exit, Failure};
-use quorate_client::{ApiRequest, Client, ClientError, Put};
-use quorate_common::limits::{IMPORT_LEDGER_CHUNK_BYTES, IMPORT_LEDGER_CHUNK_COST, IMPORT_LEDGER_SLACK};
+use crate::error::{Exit, Failure, Subject};
+use crate::limits::{IMPORT_LEDGER_CHUNK_BYTES, IMPORT_LEDGER_CHUNK_COST, IMPORT_LEDGER_SLACK};
 
 /// The namespace of all ledgers.
 const IMPORTS: &str = "imports";

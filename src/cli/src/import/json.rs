@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
-use quorate_state::rdb::RdbValue;
+use quorate_http::json_value;
 use quorate_state::collection::{Collection, Dict, PagedList, SortedSet};
 use quorate_state::command::{Content, Tags};
 use quorate_state::map::CopiedKey;
+use quorate_state::rdb::RdbValue;
+use quorate_util::clock::wall_ms;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
 use super::rdb::entry;
-use quorate_util::clock::wall_ms;
-use quorate_http::json_value;
 
 /// One line.
 #[derive(Debug, Deserialize)]

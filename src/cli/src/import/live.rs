@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_state::rdb::{RdbKey, RdbValue};
 use quorate_state::map::CopiedKey;
+use quorate_state::rdb::{RdbKey, RdbValue};
+use quorate_util::clock::wall_ms;
 
-use super::validate::{KeyChecker, describe};
 use super::redis::{RedisReply, RedisSession, command, refused_by_redis};
 use super::source::{DatabaseMapping, name_collision};
+use super::validate::{KeyChecker, describe};
 use super::{FieldTtl, rdb};
 use crate::error::{Exit, Failure};
-use quorate_util::clock::wall_ms;
-use quorate_common::limits::IMPORT_FETCH_KEYS;
+use crate::limits::IMPORT_FETCH_KEYS;
 
 /// A running Redis, seen through the mapping of its databases to namespaces.
 pub(super) struct LiveSource {

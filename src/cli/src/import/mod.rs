@@ -4,41 +4,41 @@
 //! takes a full copy and then follows the replication stream; a ledger records the keys that it may overwrite
 //! and delete. `--cut-over` finishes such an import.
 
-mod validate;
 mod cutover;
-mod rdb;
-mod psync;
-mod json;
 mod imported_keys;
+mod json;
 mod live;
+mod psync;
+mod rdb;
 mod redis;
 mod replica;
 mod sender;
 mod source;
 mod target;
+mod validate;
 
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
+use quorate_client::parse_endpoint;
+use quorate_node::backup::repository::BackupStorage;
+use quorate_util::outcome::Outcome;
+use quorate_util::redact::redact_url;
 use serde_json::json;
 use tempfile::NamedTempFile;
 use tokio::time::Instant;
 
-use self::validate::KeyChecker;
 use self::cutover::CutOverReport;
 use self::imported_keys::key_id;
 pub(crate) use self::sender::{KeySender, SentCounts};
 use self::source::{DatabaseMapping, KeySource};
 use self::target::ImportTarget;
+use self::validate::KeyChecker;
 use crate::backup;
 use crate::error::{Exit, Failure, NAMESPACE_DEFAULT};
 use crate::output::Format;
 use crate::session::ApiSession;
-use quorate_node::backup::repository::BackupStorage;
-use quorate_client::parse_endpoint;
-use quorate_util::outcome::Outcome;
-use quorate_util::redact::redact_url;
 
 /// How to import hash fields that have their own TTL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -106,7 +106,11 @@ pub(crate) async fn run(mut session: ApiSession, args: ImportArgs) -> Result<(),
 }
 
 /// Prints the result of a restore that began at `started`.
-pub(crate) fn print_restore_result(session: &mut ApiSession, counts: SentCounts, started: Instant) -> Result<(), Failure> {
+pub(crate) fn print_restore_result(
+    session: &mut ApiSession,
+    counts: SentCounts,
+    started: Instant,
+) -> Result<(), Failure> {
     print_result(session, counts, false, None, started)
 }
 
@@ -177,7 +181,8 @@ impl Importer<'_> {
         let storage = BackupStorage::Dir(directory.path().to_owned());
         let saved = backup::take_backup(&session.client.inner_at(endpoints), &storage, None).await?;
         let names = backup::namespace_names(&saved.head, args.ns.as_deref())?;
-        let source = |is_hot| KeySource::Backup { storage: &storage, name: &saved.name, names: &names, is_hot };
+        let source =
+            |is_hot| KeySource::Backup { storage: &storage, name: &saved.name, names: &names, is_hot };
         if !self.validate(&source(None)).await? {
             return Ok(());
         }

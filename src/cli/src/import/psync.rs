@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_redis::protocol::parse::{Limits, Parser};
+use quorate_resp::changed_keys;
 use tempfile::NamedTempFile;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -16,8 +18,6 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::redis::{RedisAddress, RedisConnection, RedisReply, RedisSession, command};
 use crate::error::{Exit, Failure};
 use crate::output::progress_message;
-use quorate_resp::changed_keys;
-use quorate_redis::protocol::parse::{Limits, Parser};
 
 /// How often the replication offset is acknowledged to Redis.
 const ACK_INTERVAL: Duration = Duration::from_secs(1);
@@ -90,14 +90,19 @@ pub(super) struct ReplicationStream {
 impl ReplicationStream {
     /// Attaches to Redis as a replica. Resumes from `from` if that position is still in the replication
     /// backlog.
-    pub(super) async fn attach(address: &RedisAddress, from: Option<&ReplicationPosition>) -> Result<Self, Failure> {
+    pub(super) async fn attach(
+        address: &RedisAddress,
+        from: Option<&ReplicationPosition>,
+    ) -> Result<Self, Failure> {
         let mut redis = address.connect().await?;
         redis.request(&["REPLCONF", "capa", "eof", "capa", "psync2"]).await?;
         let (replication_id, next) = match from {
             Some(position) => (position.replication_id.as_str(), (position.offset + 1).to_string()),
             None => ("?", "-1".to_owned()),
         };
-        let psync = ["PSYNC", replication_id, &next].map(|argument| Bytes::copy_from_slice(argument.as_bytes())).to_vec();
+        let psync = ["PSYNC", replication_id, &next]
+            .map(|argument| Bytes::copy_from_slice(argument.as_bytes()))
+            .to_vec();
         let reply = loop {
             redis.send(std::slice::from_ref(&psync)).await?;
             let reply = next_line(&mut redis).await?;
@@ -154,7 +159,11 @@ impl ReplicationStream {
 
     /// Returns the stream position up to which `changed` extends.
     pub(super) fn position(&self, changed: &PendingChanges) -> ReplicationPosition {
-        ReplicationPosition { replication_id: self.replication_id.clone(), offset: changed.offset, database: changed.database }
+        ReplicationPosition {
+            replication_id: self.replication_id.clone(),
+            offset: changed.offset,
+            database: changed.database,
+        }
     }
 
     /// Waits until more changes may be available.

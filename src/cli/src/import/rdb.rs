@@ -5,16 +5,16 @@ use std::io::Read;
 use std::path::Path;
 
 use bytes::Bytes;
-use quorate_state::collection::Collection;
-use quorate_state::rdb::{RdbItem, RdbReader, RdbKey, RdbValue};
-use quorate_state::command::Content;
 use quorate_base::key::{DEFAULT_NAMESPACE, Key};
+use quorate_state::collection::Collection;
+use quorate_state::command::Content;
 use quorate_state::map::{CopiedKey, Entry};
+use quorate_state::rdb::{RdbItem, RdbKey, RdbReader, RdbValue};
+use quorate_util::clock::wall_ms;
 
 use super::FieldTtl;
 use super::validate::describe;
 use crate::error::{Exit, Failure};
-use quorate_util::clock::wall_ms;
 
 const READ_CHUNK_BYTES: usize = 1 << 20;
 
@@ -195,7 +195,8 @@ mod tests {
             let content: Value = serde_json::from_slice(&std::fs::read(content).unwrap()).unwrap();
             let keys = content.as_array().unwrap().iter();
             forms.extend(keys.clone().map(|key| key["encoding"].to_string()));
-            let expected = keys.filter(|key| key["type"] != "aux" && key["type"] != "functions").map(expected_json);
+            let expected =
+                keys.filter(|key| key["type"] != "aux" && key["type"] != "functions").map(expected_json);
             assert_eq!(sorted(found.into_iter()), sorted(expected), "{name:?}");
         }
         assert!(forms.len() >= 10, "{forms:?}");

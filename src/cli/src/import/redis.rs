@@ -5,12 +5,12 @@ use std::io;
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use percent_encoding::percent_decode_str;
+use quorate_net::tls::Dialer;
+use quorate_util::redact::{MASK, redact_url};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use crate::error::{Exit, Failure};
-use quorate_util::redact::{MASK, redact_url};
-use quorate_net::tls::Dialer;
 
 /// The variable from which `redis-cli` takes a password.
 const PASSWORD: &str = "REDISCLI_AUTH";
@@ -60,7 +60,8 @@ impl std::fmt::Display for RedisAddress {
 impl RedisAddress {
     /// Reads `redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE]`, or `rediss://` for TLS.
     pub(super) fn parse(url: &str, tls: Option<Dialer>) -> Result<Self, Failure> {
-        let wrong = |reason: &str| Failure::usage("Invalid Redis URL", format!("{}: {reason}", redact_url(url)));
+        let wrong =
+            |reason: &str| Failure::usage("Invalid Redis URL", format!("{}: {reason}", redact_url(url)));
         let (is_tls, rest) = match (url.strip_prefix("rediss://"), url.strip_prefix("redis://")) {
             (Some(rest), _) => (true, rest),
             (None, Some(rest)) => (false, rest),
@@ -114,7 +115,8 @@ impl RedisAddress {
         let mut redis = RedisConnection { stream, buffer: BytesMut::new() };
         if let Some(password) = &self.password {
             let user = self.user.iter().map(String::as_str);
-            let arguments: Vec<&str> = std::iter::once("AUTH").chain(user).chain([password.as_str()]).collect();
+            let arguments: Vec<&str> =
+                std::iter::once("AUTH").chain(user).chain([password.as_str()]).collect();
             // A Redis that does not know AUTH repeats the arguments in its error.
             redis.request(&arguments).await.map_err(|failure| {
                 let detail = failure.detail.split(", with args").next().unwrap_or_default();
@@ -187,8 +189,7 @@ impl RedisConnection {
     fn reply(&mut self) -> BoxFuture<'_, io::Result<RedisReply>> {
         Box::pin(async {
             let line = self.line().await?;
-            let malformed =
-                || io::Error::new(io::ErrorKind::InvalidData, "Redis sent a malformed reply");
+            let malformed = || io::Error::new(io::ErrorKind::InvalidData, "Redis sent a malformed reply");
             let (kind, rest) = line.split_at_checked(1).ok_or_else(malformed)?;
             let number = || rest.parse::<i64>().map_err(|_| malformed());
             Ok(match kind {

@@ -14,19 +14,19 @@ use quorate_state::map::CopiedKey;
 use tokio::time::{Instant, timeout};
 
 use super::Importer;
-use super::validate::describe;
 use super::cutover::CutOverReport;
-use super::psync::{PendingChanges, ReplicationPosition, ReplicationStream};
 use super::imported_keys::{ImportLedger, KeyId, key_id};
 use super::live::LiveSource;
+use super::psync::{PendingChanges, ReplicationPosition, ReplicationStream};
 use super::redis::{RedisAddress, RedisSession};
 use super::sender::SentCounts;
 use super::source::{DatabaseMapping, KeySource};
+use super::validate::describe;
 use crate::error::{Exit, Failure, NAMESPACE_DEFAULT};
+use crate::limits::{IMPORT_FETCH_KEYS, IMPORT_REPORTED_KEYS_MAX, IMPORT_STREAM_TIMEOUT};
 use crate::output::{progress_message, stderr};
 use crate::session::ApiSession;
 use crate::signals::Signals;
-use quorate_common::limits::{IMPORT_FETCH_KEYS, IMPORT_REPORTED_KEYS_MAX, IMPORT_STREAM_TIMEOUT};
 
 /// How often the offset is saved while following.
 const SAVE_EVERY: Duration = Duration::from_secs(1);

@@ -7,17 +7,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::Method;
 use quorate_base::codec::put_varint;
-use quorate_state::map::{CopiedKey, put_copied};
 use quorate_base::slot::Slot;
+use quorate_client::{ApiRequest, ApiResponse, Client, ClientError};
+use quorate_state::map::{CopiedKey, put_copied};
+use quorate_util::outcome::Outcome;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::client::failure;
-use crate::error::{Subject, Exit, Failure};
+use crate::error::{Exit, Failure, Subject};
 use crate::session::ApiSession;
-use quorate_client::{ApiResponse, ApiRequest, Client, ClientError};
-use quorate_util::outcome::Outcome;
 
 /// Up to this many bytes of keys are buffered and sorted by slot before sending. The cluster ingests adjacent
 /// slots faster.
@@ -165,10 +165,7 @@ impl KeySender {
 
     /// Finishes a command with this result. A failure reports the outcome of the entire command, not that of
     /// the last request.
-    pub(crate) async fn finish<T>(
-        &mut self,
-        result: Result<T, Failure>,
-    ) -> Result<(T, SentCounts), Failure> {
+    pub(crate) async fn finish<T>(&mut self, result: Result<T, Failure>) -> Result<(T, SentCounts), Failure> {
         let mut failure = match result {
             Ok(value) => match self.flush().await {
                 Ok(counts) => return Ok((value, counts)),
@@ -239,7 +236,11 @@ impl KeySender {
 }
 
 /// Sends a request with this many keys. Also returns whether an attempt had an unknown outcome.
-async fn send_batch(client: Client, request: ApiRequest, keys: u64) -> (Result<SentCounts, ClientError>, bool) {
+async fn send_batch(
+    client: Client,
+    request: ApiRequest,
+    keys: u64,
+) -> (Result<SentCounts, ClientError>, bool) {
     let (response, is_uncertain) = call_with_retries(&client, &request).await;
     let done = response.and_then(|response| response.parse::<SentCounts>());
     (

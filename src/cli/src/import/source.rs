@@ -5,18 +5,18 @@ use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 
-use quorate_state::rdb::RdbItem;
 use quorate_base::key::NamespaceId;
-use quorate_state::map::CopiedKey;
-
-use super::validate::{KeyChecker, describe};
-use super::imported_keys::{KeyId, key_id};
-use super::{FieldTtl, rdb, json};
 use quorate_node::backup::repository::BackupStorage;
+use quorate_state::map::CopiedKey;
+use quorate_state::rdb::RdbItem;
+use quorate_util::clock::wall_ms;
+
+use super::imported_keys::{KeyId, key_id};
+use super::validate::{KeyChecker, describe};
+use super::{FieldTtl, json, rdb};
 use crate::backup::each_key;
 use crate::error::Failure;
 use crate::output::stderr;
-use quorate_util::clock::wall_ms;
 
 /// Maps the databases of a Redis to namespaces.
 #[derive(Debug, Clone)]

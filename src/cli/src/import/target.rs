@@ -6,16 +6,16 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use hyper::Method;
+use quorate_client::{ApiRequest, Client, ClientError, decode_key, encode};
+use quorate_common::api_types::NamespaceView;
+use quorate_http::limits::SCAN_LIMIT_MAX;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::sender::call_with_retries;
 use crate::client::failure;
-use crate::error::{Subject, Exit, Failure, NAMESPACE_DEFAULT};
-use quorate_client::{ApiRequest, Client, ClientError, encode, decode_key};
-use quorate_common::limits::SCAN_LIMIT_MAX;
-use quorate_common::api_types::NamespaceView;
+use crate::error::{Exit, Failure, NAMESPACE_DEFAULT, Subject};
 
 /// The status of a key that does not exist.
 const NOT_FOUND: u64 = 404;

@@ -2,17 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use quorate_state::command::Content;
 use quorate_base::key::NUMBERED_NAMESPACES;
 use quorate_base::limits::VALUE_BYTES_CEILING;
+use quorate_state::command::Content;
 use quorate_state::map::CopiedKey;
 
-use super::invalid_keys;
 use super::imported_keys::{KeyId, key_id};
+use super::invalid_keys;
 use super::target::ImportTarget;
 use crate::error::Failure;
+use crate::limits::IMPORT_REPORTED_KEYS_MAX;
 use crate::output::stderr;
-use quorate_common::limits::IMPORT_REPORTED_KEYS_MAX;
 
 /// The most bytes of a key's name that a message shows.
 const SHOWN_KEY_BYTES: usize = 100;

@@ -9,6 +9,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hyper::Method;
+use quorate_client::{
+    ApiRequest, ChangeStream, Client, ClientError, RawEvent, WatchOptions, decode_key, encode,
+};
+use quorate_util::clock;
 use rskafka::chrono::DateTime;
 use rskafka::client::partition::{Compression, PartitionClient, UnknownTopicHandling};
 use rskafka::client::{Client as Kafka, ClientBuilder};
@@ -18,9 +22,7 @@ use serde_json::value::RawValue;
 use tokio::time::{Instant, timeout};
 
 use crate::client::failure;
-use crate::error::{Subject, Exit, Failure};
-use quorate_client::{ApiRequest, ChangeStream, WatchOptions, Client, ClientError, RawEvent, encode, decode_key};
-use quorate_util::clock;
+use crate::error::{Exit, Failure, Subject};
 
 /// The URL scheme of a Kafka destination.
 pub(super) const SCHEME: &str = "kafka://";
@@ -132,7 +134,8 @@ impl KafkaMirror {
 
     /// Writes a page of entries. Returns the cursor of the next one.
     async fn write_page(&self, cursor: &str) -> Result<Option<String>, Failure> {
-        let (namespace, prefix) = (encode(self.from.namespace_name().as_bytes()), encode(self.prefix.as_bytes()));
+        let (namespace, prefix) =
+            (encode(self.from.namespace_name().as_bytes()), encode(self.prefix.as_bytes()));
         let cursor =
             if cursor.is_empty() { String::new() } else { format!("&cursor={}", encode(cursor.as_bytes())) };
         let path = format!("/v1/kv/{namespace}?prefix={prefix}&limit={PAGE_KEYS}{cursor}");

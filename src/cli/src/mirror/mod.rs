@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::routing::get;
+use quorate_client::{Mirror, MirrorStats, parse_endpoint};
+use quorate_util::redact::redact_url;
 use tokio::net::TcpListener;
 use tokio::time::sleep;
 
 use crate::client::failure;
-use crate::error::{Subject, Failure, NAMESPACE_DEFAULT};
+use crate::error::{Failure, NAMESPACE_DEFAULT, Subject};
 use crate::output::progress_message;
 use crate::session::ApiSession;
-use quorate_client::{Mirror, MirrorStats, parse_endpoint};
-use quorate_util::redact::redact_url;
 
 #[cfg(feature = "kafka")]
 mod kafka;
@@ -57,7 +57,10 @@ pub(crate) async fn run(session: ApiSession, args: MirrorArgs) -> Result<(), Fai
     #[cfg(feature = "kafka")]
     if args.to.starts_with(kafka::SCHEME) {
         if args.metrics.is_some() {
-            return Err(Failure::usage("Invalid --metrics", "--metrics is not supported when mirroring to Kafka"));
+            return Err(Failure::usage(
+                "Invalid --metrics",
+                "--metrics is not supported when mirroring to Kafka",
+            ));
         }
         return kafka::KafkaMirror::new(from, &args.to, &args.prefix).await?.run().await;
     }
@@ -83,7 +86,9 @@ async fn report_progress(stats: &MirrorStats) {
         sleep(PROGRESS_INTERVAL).await;
         let applied = stats.applied.load(Relaxed);
         match stats.lag() {
-            Some(lag) => progress_message(&format!("{applied} changes applied; {:.1} s behind", lag.as_secs_f64())),
+            Some(lag) => {
+                progress_message(&format!("{applied} changes applied; {:.1} s behind", lag.as_secs_f64()))
+            }
             None => progress_message(&format!("{applied} keys applied; the initial copy is in progress")),
         }
     }

@@ -10,17 +10,17 @@ mod removal;
 use std::path::PathBuf;
 
 use quorate_base::GroupId;
+use quorate_node::recovery::OfflineNode;
+use quorate_node::recovery::force_new_cluster::Survivor;
+use quorate_node::recovery::lost_wal::{LostNode, examine, set_aside, set_aside_path};
+use quorate_util::clock::wall_ms;
+use raft_store::recovery::ReplicaEnd;
+use raft_store::repair::{CommandAddress, KeyAddress};
 
 use crate::confirm::{confirm, needs_confirmation};
 use crate::error::{Exit, Failure, quote};
 use crate::output::Output;
 use crate::table::Table;
-use quorate_util::clock::wall_ms;
-use raft_store::recovery::ReplicaEnd;
-use quorate_node::recovery::force_new_cluster::Survivor;
-use quorate_node::recovery::lost_wal::{LostNode, set_aside_path, examine, set_aside};
-use raft_store::repair::{CommandAddress, KeyAddress};
-use quorate_node::recovery::OfflineNode;
 
 #[derive(Debug, Default, clap::Args)]
 pub(crate) struct RepairArgs {
@@ -68,7 +68,12 @@ pub(crate) fn run(args: &RepairArgs, mut output: Output) -> Result<(), Failure> 
     };
     let aside = set_aside_path(&args.data_dir).map_err(failed)?;
     if needs_confirmation(args.yes)? {
-        confirm(&format!("{}\n{} is moved to {}.", verdict(&lost), args.data_dir.display(), aside.display()))?;
+        confirm(&format!(
+            "{}\n{} is moved to {}.",
+            verdict(&lost),
+            args.data_dir.display(),
+            aside.display()
+        ))?;
     }
     let aside = set_aside(&args.data_dir).map_err(failed)?;
     output.line(&next_steps(&lost, args, &aside.display().to_string()))?;
@@ -164,8 +169,9 @@ fn next_steps(lost: &LostNode, args: &RepairArgs, aside: &str) -> String {
 mod tests {
     use std::collections::BTreeMap;
 
-    use super::*;
     use quorate_node::recovery::lost_wal::LostLog;
+
+    use super::*;
 
     #[test]
     fn next_steps_name_lost_node_new_id_and_seeds() {

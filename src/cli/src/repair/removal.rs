@@ -1,14 +1,14 @@
 //! Finds and removes a command or a key that stops every replica. The procedure is in `docs/runbook.md`.
 
 use quorate_base::GroupId;
+use quorate_node::recovery::OfflineNode;
 use quorate_state::command::Command;
+use raft_store::repair::{CommandAddress, KeyAddress};
 
 use super::{RepairArgs, failed};
 use crate::confirm::{confirm, needs_confirmation};
 use crate::error::Failure;
 use crate::output::Output;
-use raft_store::repair::{CommandAddress, KeyAddress};
-use quorate_node::recovery::OfflineNode;
 
 const NEXT_STEP: &str =
     "Run the same command on every other node with a replica of the group, then start the nodes.";

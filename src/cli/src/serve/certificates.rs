@@ -1,12 +1,12 @@
 //! Reloads certificates that change while the node runs. It checks their files regularly, and at SIGHUP.
 
+use quorate_net::tls::Security;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::AbortHandle;
 use tokio::time::{MissedTickBehavior, interval};
 use tracing::warn;
 
-use quorate_common::limits::TLS_FILES_INTERVAL;
-use quorate_net::tls::Security;
+use crate::limits::TLS_FILES_INTERVAL;
 
 /// Loads changed files until it is dropped. Once it exists, SIGHUP does not end the process.
 pub(super) struct CertificateWatcher(AbortHandle);

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use quorate_common::config::settings::{LogFormat, Settings};
+use quorate_common::trace::log_filter;
 use tokio::runtime::Handle;
 use tracing_subscriber::filter::{ParseError, Targets};
 use tracing_subscriber::layer::SubscriberExt as _;
@@ -9,13 +11,10 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{Layer as _, Registry, fmt, reload};
 
 use super::log_writer::LogWriter;
-use crate::error::Failure;
-use crate::output;
-use quorate_common::config::settings::{LogFormat, Settings};
-use quorate_common::trace::log_filter;
-
 #[cfg(feature = "otlp")]
 pub(super) use super::otlp::Exporter as SpanExporter;
+use crate::error::Failure;
+use crate::output;
 
 /// A layer that receives events and spans.
 pub(super) type Sink = Box<dyn tracing_subscriber::Layer<Registry> + Send + Sync>;

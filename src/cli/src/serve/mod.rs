@@ -1,13 +1,13 @@
 //! `quorate serve`: runs one node in this process, until a signal stops it.
 
 mod certificates;
-mod rlimit;
-mod parent_death;
-mod log_writer;
 mod log;
+mod log_writer;
 #[cfg(feature = "otlp")]
 mod otlp;
+mod parent_death;
 mod resp;
+mod rlimit;
 mod shutdown;
 mod threads;
 
@@ -16,20 +16,20 @@ use std::time::Duration;
 
 use anyhow::Context;
 use quorate_alloc;
+use quorate_common::config::Config;
+use quorate_net::tls::{ClientListener, Security};
+use quorate_node::Starting;
+use quorate_node::recovery::lost_wal::LostLog;
+use resp::RespListeners;
+use shutdown::{ClientListeners, ShutdownBudget};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tracing::{info, warn};
 
 use crate::config::Sources;
 use crate::error::{Exit, Failure, quote};
+use crate::limits::BLOCKED_WORK_TIMEOUT;
 use crate::signals::Signals;
-use quorate_common::config::Config;
-use quorate_common::limits::BLOCKED_WORK_TIMEOUT;
-use quorate_node::Starting;
-use quorate_node::recovery::lost_wal::LostLog;
-use quorate_net::tls::{ClientListener, Security};
-use resp::RespListeners;
-use shutdown::{ShutdownBudget, ClientListeners};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ServeArgs {
@@ -74,7 +74,8 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
 
 async fn serve(mut config: Config, security: Security, budget: ShutdownBudget) -> anyhow::Result<()> {
     let mut signals = Signals::new().context("cannot listen for signals")?;
-    let _watch = certificates::CertificateWatcher::new(security.clone()).context("cannot listen for SIGHUP")?;
+    let _watch =
+        certificates::CertificateWatcher::new(security.clone()).context("cannot listen for SIGHUP")?;
     let listener = bind(config.http).await?;
     let http = listener.local_addr()?;
     let resp = RespListeners::bind(&mut config).await?;
@@ -85,7 +86,8 @@ async fn serve(mut config: Config, security: Security, budget: ShutdownBudget) -
     let stopped = async { stopped.await.unwrap_or_default() };
     // Serve before opening the stores, which may take a while, so that clients can see the startup progress.
     let listener = ClientListener::new(listener, security.clients());
-    let serving = quorate_http::serve_with_grace_period(listener, starting.clone(), stopped, budget.clients());
+    let serving =
+        quorate_http::serve_with_grace_period(listener, starting.clone(), stopped, budget.clients());
     let serving = tokio::spawn(serving);
     let resp = resp.serve(&config, &security, &starting, budget.clients());
     info!(node = id, %http, "starting");

@@ -19,6 +19,7 @@ use opentelemetry_otlp::{SpanExporter, WithExportConfig as _, WithHttpConfig as 
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::trace::SdkTracerProvider;
 use quorate_base::blocking;
+use quorate_common::trace::TARGET;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 use tracing_subscriber::Layer as _;
@@ -26,8 +27,7 @@ use tracing_subscriber::filter::{LevelFilter, Targets};
 
 use super::log::Sink;
 use crate::error::Failure;
-use quorate_common::limits::{OTLP_RESPONSE_BYTES_MAX, OTLP_TIMEOUT};
-use quorate_common::trace::TARGET;
+use crate::limits::{OTLP_RESPONSE_BYTES_MAX, OTLP_TIMEOUT};
 
 /// The path for traces at a collector.
 const PATH: &str = "/v1/traces";

@@ -4,15 +4,14 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::Context;
+use quorate_common::config::Config;
+use quorate_net::tls::{ClientListener, Security};
+use quorate_node::{Node, Starting};
+use quorate_resp::{ListenerKind, Resp};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tracing::info;
-
-use quorate_common::config::Config;
-use quorate_node::{Node, Starting};
-use quorate_resp::{ListenerKind, Resp};
-use quorate_net::tls::{ClientListener, Security};
 
 /// Listeners that are bound but do not serve yet.
 pub(super) struct RespListeners {

@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use quorate_node::Node;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -15,9 +16,8 @@ use tracing::{error, info};
 
 use super::resp::RespServing;
 use crate::error::Exit;
+use crate::limits::NODE_STOP_RESERVE;
 use crate::signals::Signals;
-use quorate_common::limits::NODE_STOP_RESERVE;
-use quorate_node::Node;
 
 /// Divides the shutdown timeout between client requests and the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

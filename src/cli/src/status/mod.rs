@@ -4,13 +4,13 @@ mod watch;
 
 use hyper::Method;
 use quorate_base::slot::SLOTS;
+use quorate_common::api_types::{ClusterView, GroupSummary, NodeView};
 
 use crate::client::CliRequest;
-use crate::error::{Subject, Failure};
+use crate::error::{Failure, Subject};
 use crate::output::Format;
 use crate::session::ApiSession;
-use crate::table::{Table, format_bytes, format_usage, ids, format_optional};
-use quorate_common::api_types::{ClusterView, GroupSummary, NodeView};
+use crate::table::{Table, format_bytes, format_optional, format_usage, ids};
 
 /// The width of the column for addresses. It fits the IPv4 address and port of most clusters.
 const ADDRESS_WIDTH: usize = 15;
@@ -126,8 +126,9 @@ pub(crate) fn summary(group: &GroupSummary) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use quorate_common::api_types::{HealthView, MemberSpec};
+
+    use super::*;
 
     fn down(id: u64, http: &str, zone: &str) -> NodeView {
         let (http, peer, zone) = (http.into(), "127.0.0.1:7170".into(), zone.into());

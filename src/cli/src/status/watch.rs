@@ -4,11 +4,12 @@
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
+use quorate_common::api_types::{ClusterView, GroupSummary, NodeView};
+
 use super::{render, request};
 use crate::error::Failure;
 use crate::output::Format;
 use crate::session::ApiSession;
-use quorate_common::api_types::{ClusterView, GroupSummary, NodeView};
 
 /// The pause between two queries of the cluster.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -39,7 +40,10 @@ async fn poll_cluster(session: &ApiSession) -> Observation {
         Ok(response) => response.read(),
         Err(failure) => Err(failure),
     };
-    response.map_or_else(|failure| Observation::Unavailable(describe_failure(&failure)), |seen| Observation::Cluster(Box::new(seen)))
+    response.map_or_else(
+        |failure| Observation::Unavailable(describe_failure(&failure)),
+        |seen| Observation::Cluster(Box::new(seen)),
+    )
 }
 
 fn describe_failure(failure: &Failure) -> String {
@@ -75,7 +79,9 @@ impl Observation {
             (Format::Json, Self::Cluster(now)) => {
                 vec![serde_json::to_string(now).expect("a view is plain data")]
             }
-            (Format::Json, Self::Unavailable(reason)) => vec![serde_json::json!({ "unavailable": reason }).to_string()],
+            (Format::Json, Self::Unavailable(reason)) => {
+                vec![serde_json::json!({ "unavailable": reason }).to_string()]
+            }
             (Format::Table | Format::Raw, _) => lines,
         }
     }

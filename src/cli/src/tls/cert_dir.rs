@@ -6,9 +6,10 @@ use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use quorate_net::tls::ca::{CertificateAuthority, Issued};
+
 use super::failed;
 use crate::error::{Exit, Failure, quote};
-use quorate_net::tls::ca::{CertificateAuthority, Issued};
 
 /// The base name of the CA's files.
 const CA_FILE_STEM: &str = "ca";
@@ -63,7 +64,8 @@ impl TlsDir {
     fn ensure_files_absent(&self, mut files: impl Iterator<Item = PathBuf>) -> Result<(), Failure> {
         let Some(existing) = files.find(|file| file.exists()) else { return Ok(()) };
         let detail = format!("{} already exists and will not be overwritten", existing.display());
-        let hint = format!("quorate tls show {}", quote(&existing.with_extension("pem").display().to_string()));
+        let hint =
+            format!("quorate tls show {}", quote(&existing.with_extension("pem").display().to_string()));
         Err(Failure::new(Exit::Conflict, "Nothing was written", detail).hint(hint))
     }
 

@@ -1,11 +1,12 @@
 //! `quorate tls init`: creates a CA, a certificate for each node and one for a client, and prints the next
 //! steps.
 
+use quorate_net::tls::ca::{CertificateAuthority, Purpose};
+use quorate_util::random;
+
 use super::cert_dir::TlsDir;
 use super::{CA_DAYS, InitArgs, failed, for_days, hosts};
 use crate::error::{Failure, quote};
-use quorate_util::random;
-use quorate_net::tls::ca::{CertificateAuthority, Purpose};
 
 /// The prefix of the CA's subject name.
 const CA_NAME: &str = "Quorate development CA";

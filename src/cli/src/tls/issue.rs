@@ -1,10 +1,11 @@
 //! `quorate tls issue` and `quorate tls renew`: issue and renew certificates with an existing CA.
 
+use quorate_net::tls::ca::Purpose;
+use quorate_net::tls::certificate::{Certificate, date};
+
 use super::cert_dir::{TlsDir, read};
 use super::{IssueArgs, RenewArgs, failed, for_days, hosts};
 use crate::error::Failure;
-use quorate_net::tls::ca::Purpose;
-use quorate_net::tls::certificate::{Certificate, date};
 
 /// Issues a certificate. Returns the text for the user.
 pub(super) fn issue(args: &IssueArgs) -> Result<String, Failure> {

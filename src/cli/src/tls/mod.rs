@@ -12,10 +12,11 @@ mod tests;
 
 use std::path::{Path, PathBuf};
 
+use quorate_net::tls::ca::Validity;
+use quorate_util::clock::wall_ms;
+
 use crate::error::{Exit, Failure};
 use crate::output::Output;
-use quorate_util::clock::wall_ms;
-use quorate_net::tls::ca::Validity;
 
 /// How long certificates of nodes and clients are valid by default, in days.
 const DAYS: u32 = 365;
@@ -121,5 +122,6 @@ fn hosts(name: &str, given: &[String]) -> Vec<String> {
 }
 
 fn failed(error: impl std::fmt::Display) -> Failure {
-    Failure::new(Exit::Error, "The certificate could not be created", error.to_string()).hint("quorate tls --help")
+    Failure::new(Exit::Error, "The certificate could not be created", error.to_string())
+        .hint("quorate tls --help")
 }

@@ -1,13 +1,13 @@
 //! `quorate tls show`: prints what certificates contain.
 
+use quorate_net::tls::certificate::{Certificate, date};
+use quorate_util::clock::wall_ms;
 use serde_json::json;
 
 use super::ShowArgs;
 use super::cert_dir::read;
 use crate::error::{Exit, Failure};
 use crate::output::Format;
-use quorate_util::clock::wall_ms;
-use quorate_net::tls::certificate::{Certificate, date};
 
 /// Describes every certificate in the files.
 pub(super) fn run(args: &ShowArgs, format: Format) -> Result<String, Failure> {

@@ -3,8 +3,9 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use super::*;
 use quorate_net::tls::certificate::Certificate;
+
+use super::*;
 
 fn init(dir: &Path) -> Result<String, Failure> {
     let hosts = vec!["cache.example".to_owned(), "10.0.0.1".to_owned()];

@@ -10,12 +10,13 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 
 use super::*;
-use crate::{ResponseBody, PeerClient, PeerError};
+use crate::{PeerClient, PeerError, ResponseBody};
 
 const SECOND: u64 = 1_000_000_000;
 
 fn shared() -> NearShared {
-    let shared = NearShared::new(NearCacheOptions { max_age: Duration::from_secs(2), ..NearCacheOptions::default() });
+    let shared =
+        NearShared::new(NearCacheOptions { max_age: Duration::from_secs(2), ..NearCacheOptions::default() });
     shared.followed_from_ns.store(10 * SECOND, Release);
     shared
 }

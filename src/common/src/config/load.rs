@@ -6,8 +6,9 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use super::settings::{SETTINGS, Setting, Settings};
 use quorate_util::redact::redact_url;
+
+use super::settings::{SETTINGS, Setting, Settings};
 
 /// The reason why the settings could not be loaded. Every message names the flag, variable or key at fault.
 #[derive(Debug, thiserror::Error)]

@@ -3,20 +3,19 @@
 //! [`settings`] defines every setting once. [`load`] merges the sources. [`check`] rejects invalid
 //! configurations.
 
-pub mod validation;
 pub mod consistency;
 pub mod load;
-mod tls;
 pub mod settings;
+mod tls;
 pub mod units;
+pub mod validation;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+pub use consistency::{Consistency, ParseConsistencyError};
 use quorate_base::NodeId;
 use serde::{Deserialize, Serialize};
-
-pub use consistency::{Consistency, ParseConsistencyError};
 pub use tls::TlsFiles;
 
 /// The complete configuration of a node. Every field is also a flag of `serve`, a key of its file and an

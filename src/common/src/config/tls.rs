@@ -168,7 +168,11 @@ mod tests {
         );
         assert_eq!(errors_of(&Config { tls_client_auth: true, ..anonymous.clone() }), [""; 0]);
         assert_eq!(errors_of(&Config { allow_insecure: true, ..anonymous }), [""; 0]);
-        assert_eq!(errors_of(&open(Config { auth: false, ..with_auth() })).len(), 2, "both errors are reported");
+        assert_eq!(
+            errors_of(&open(Config { auth: false, ..with_auth() })).len(),
+            2,
+            "both errors are reported"
+        );
     }
 
     #[test]
@@ -186,7 +190,10 @@ mod tests {
     #[test]
     fn dependent_tls_flags_are_required() {
         assert_problem(Config { tls_key: None, ..secured() }, "--tls-cert and --tls-key must both be set");
-        assert_problem(Config { peer_tls_cert: Some("c".into()), ..secured() }, "--peer-tls-key must both be set");
+        assert_problem(
+            Config { peer_tls_cert: Some("c".into()), ..secured() },
+            "--peer-tls-key must both be set",
+        );
         assert_problem(Config { tls_ca: None, ..secured() }, "--tls-ca or --peer-tls-ca is missing");
         let no_cert = Config { tls_ca: Some("a".into()), ..Config::default() };
         assert_problem(no_cert, "need a certificate");

@@ -51,7 +51,12 @@ pub fn format_duration(ms: u64) -> String {
     format!("{}{name}", ms / unit_ms)
 }
 
-fn parse_quantity(text: &str, units: &[(&str, u64)], bare: Option<u64>, example: &str) -> Result<u64, String> {
+fn parse_quantity(
+    text: &str,
+    units: &[(&str, u64)],
+    bare: Option<u64>,
+    example: &str,
+) -> Result<u64, String> {
     let wrong = || format!("`{text}` is not {example}");
     let text = text.trim();
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();

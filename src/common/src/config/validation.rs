@@ -70,7 +70,11 @@ fn check_bootstrap(config: &Config, errors: &mut Vec<String>) {
     // `--groups` does not count the meta group.
     require(errors, config.groups < GROUPS_MAX, format!("--groups must be at most {}", GROUPS_MAX - 1));
     let replication = 1..=NODES_MAX;
-    require(errors, replication.contains(&config.replication), format!("--replication must be from 1 to {NODES_MAX}"));
+    require(
+        errors,
+        replication.contains(&config.replication),
+        format!("--replication must be from 1 to {NODES_MAX}"),
+    );
 }
 
 fn check_sizes(config: &Config, errors: &mut Vec<String>) {

@@ -7,14 +7,13 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+pub use key_events::KeyspaceEventFlags;
 use quorate_base::limits::TTL_MS_MAX;
 use quorate_state::map::{JITTER_PERCENT_MAX, TtlPolicy};
+use quorate_util::redact::has_credentials;
 use serde::{Deserialize, Serialize};
 
-pub use key_events::KeyspaceEventFlags;
-
 use crate::limits::{ABSENT_MS_DEFAULT, LOAD_TIMEOUT_DEFAULT, LOAD_TIMEOUT_MAX, LOADER_URL_BYTES_MAX};
-use quorate_util::redact::has_credentials;
 
 /// The eviction policy: which keys are evicted when memory or a quota is exhausted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -97,7 +96,10 @@ impl FromStr for EvictionPolicy {
     type Err = ParseEvictionPolicyError;
 
     fn from_str(text: &str) -> Result<Self, ParseEvictionPolicyError> {
-        Self::ALL.into_iter().find(|known| known.name().eq_ignore_ascii_case(text)).ok_or(ParseEvictionPolicyError)
+        Self::ALL
+            .into_iter()
+            .find(|known| known.name().eq_ignore_ascii_case(text))
+            .ok_or(ParseEvictionPolicyError)
     }
 }
 
@@ -191,7 +193,10 @@ pub struct NamespaceSettings {
 #[serde(deny_unknown_fields)]
 pub struct LoaderSettings {
     /// The origin's HTTP URL. `{key}` is replaced by the percent-encoded key.
-    #[cfg_attr(feature = "openapi", schema(pattern = r"^https?://[a-z0-9.:-]{1,60}/[a-z0-9/_-]{0,60}\{key\}$"))]
+    #[cfg_attr(
+        feature = "openapi",
+        schema(pattern = r"^https?://[a-z0-9.:-]{1,60}/[a-z0-9/_-]{0,60}\{key\}$")
+    )]
     pub url: String,
     /// The timeout for fetching a key, in ms. Default: 5 s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -247,13 +252,18 @@ impl LoaderSettings {
         let is_address =
             uri.is_some_and(|uri| uri.host().is_some() && matches!(uri.scheme_str(), Some("http" | "https")));
         if !is_address || !self.url.contains(Self::KEY) || self.url.len() > LOADER_URL_BYTES_MAX {
-            return Err(format!("invalid loader url: expected an HTTP or HTTPS URL such as http://origin/{}", Self::KEY));
+            return Err(format!(
+                "invalid loader url: expected an HTTP or HTTPS URL such as http://origin/{}",
+                Self::KEY
+            ));
         }
         let longest_ms = LOAD_TIMEOUT_MAX.as_millis() as u64;
         let limits =
             [(self.timeout_ms, longest_ms), (self.absent_ttl_ms, TTL_MS_MAX), (self.refresh_ms, TTL_MS_MAX)];
         match limits.iter().find(|(ms, max)| ms.is_some_and(|ms| !(1..=*max).contains(&ms))) {
-            Some((_, max)) => Err(format!("loader duration out of range: expected a value from 1 to {max} ms")),
+            Some((_, max)) => {
+                Err(format!("loader duration out of range: expected a value from 1 to {max} ms"))
+            }
             None => Ok(()),
         }
     }
@@ -340,8 +350,10 @@ mod tests {
         for bad in [r#"{"max_keys":0}"#, r#"{"ttl_jitter_percent":51}"#, r#"{"max_ttl_ms":99999999999999}"#] {
             assert!(of(bad).check().is_err(), "{bad}");
         }
-        let loader =
-            |url: &str| NamespaceSettings { loader: Some(LoaderSettings::with_url(url)), ..Default::default() };
+        let loader = |url: &str| NamespaceSettings {
+            loader: Some(LoaderSettings::with_url(url)),
+            ..Default::default()
+        };
         assert_eq!(loader("https://origin:1/a/{key}?b=c").check(), Ok(()));
         for bad in ["http://origin/", "ftp://origin/{key}", "/{key}", "http://o/ {key}"] {
             assert!(loader(bad).check().is_err(), "{bad}");

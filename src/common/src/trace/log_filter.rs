@@ -58,7 +58,9 @@ impl FilterControl {
     fn set(&self, filter: &str) -> Result<String, LogFilterError> {
         let filter = filter.trim();
         if !(1..=LOG_FILTER_BYTES_MAX).contains(&filter.len()) {
-            return Err(LogFilterError::Invalid(format!("a log filter must be 1 to {LOG_FILTER_BYTES_MAX} bytes long")));
+            return Err(LogFilterError::Invalid(format!(
+                "a log filter must be 1 to {LOG_FILTER_BYTES_MAX} bytes long"
+            )));
         }
         // The lock is held throughout, so that the stored text is always the filter in use.
         let mut current = self.filter.lock();

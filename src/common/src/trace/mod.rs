@@ -5,12 +5,15 @@
 //! are created.
 
 pub mod log_filter;
-mod request_stats;
 #[cfg(feature = "otlp")]
 mod otlp;
+mod request_stats;
 mod slow_log;
 mod span;
 
-pub use request_stats::{AccessKind, RequestStats, RequestContext, Protocol, RequestTimings, with_context, record, record_key, is_recording, protocol};
-pub use slow_log::{SlowLogEntry, SlowLog};
-pub use span::{TARGET, RequestTrace, enabled, is_valid_request_id, current_trace};
+pub use request_stats::{
+    AccessKind, Protocol, RequestContext, RequestStats, RequestTimings, is_recording, protocol, record,
+    record_key, with_context,
+};
+pub use slow_log::{SlowLog, SlowLogEntry};
+pub use span::{RequestTrace, TARGET, current_trace, enabled, is_valid_request_id};

@@ -123,7 +123,10 @@ tokio::task_local! {
 
 /// Runs `work` in the context of `request`. Returns its output, the recorded statistics, and the first key if
 /// it was captured.
-pub async fn with_context<F: Future>(request: RequestContext, work: F) -> (F::Output, RequestStats, Option<Vec<u8>>) {
+pub async fn with_context<F: Future>(
+    request: RequestContext,
+    work: F,
+) -> (F::Output, RequestStats, Option<Vec<u8>>) {
     let span = request.trace.as_ref().map_or_else(tracing::Span::none, |trace| trace.span().clone());
     let work: Instrumented<_> = async {
         let output = work.await;
@@ -188,7 +191,16 @@ mod tests {
         let (done, stats, key) = with_context(request, work).await;
         assert_eq!(done, (Some(Protocol::Resp), true));
         let times = RequestTimings { read_index: MS, ..RequestTimings::default() };
-        assert_eq!(stats, RequestStats { kind: Some(AccessKind::Write), keys: 3, key_bytes: 7, group: None, timings: times });
+        assert_eq!(
+            stats,
+            RequestStats {
+                kind: Some(AccessKind::Write),
+                keys: 3,
+                key_bytes: 7,
+                group: None,
+                timings: times
+            }
+        );
         assert_eq!((key, is_recording()), (None, false));
     }
 
@@ -199,7 +211,10 @@ mod tests {
                 record_key(b"first");
                 record_key(b"second");
             };
-            assert_eq!(with_context(RequestContext::new(Protocol::Http, None, keeps), work).await.2, expected);
+            assert_eq!(
+                with_context(RequestContext::new(Protocol::Http, None, keeps), work).await.2,
+                expected
+            );
         }
     }
 }

@@ -5,15 +5,16 @@
 //! retained entries is limited.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_base::GroupId;
+use quorate_util::clock::{boot_ms, wall_ms};
 use serde::Serialize;
 
-use super::request_stats::{RequestStats, Protocol, RequestTimings};
-use quorate_util::clock::{boot_ms, wall_ms};
+use super::request_stats::{Protocol, RequestStats, RequestTimings};
 use crate::limits::{SLOW_KEPT_DEFAULT, SLOW_KEPT_MAX, SLOW_KEY_BYTES_MAX, SLOW_LINES_PER_SECOND_MAX};
 
 /// A slow log entry. Times are in milliseconds; a time is omitted if the operation did not include that step.
@@ -249,7 +250,8 @@ mod tests {
 
     fn slow() -> SlowLogEntry {
         let times = RequestTimings { queued: Duration::from_micros(1500), ..RequestTimings::default() };
-        let stats = RequestStats { keys: 1, key_bytes: 5, group: Some(2), timings: times, ..RequestStats::default() };
+        let stats =
+            RequestStats { keys: 1, key_bytes: 5, group: Some(2), timings: times, ..RequestStats::default() };
         SlowLogEntry::new(Protocol::Http, "write", "a".into(), Duration::from_millis(120), &stats)
     }
 

@@ -9,14 +9,14 @@ use openraft::async_runtime::WatchReceiver as _;
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{Instant as _, ServerState};
 use quorate_base::NodeId;
-use raft_store::types::{LeaderId, TypeConfig, Vote};
 use raft_store::SharedMap;
+use raft_store::types::{LeaderId, TypeConfig, Vote};
 
-use crate::apply_observer::{AppliedState, Progress};
 use super::power_loss::Recovery;
+use crate::apply_observer::{AppliedState, Progress};
+use crate::limits::LEADERSHIP_POLL;
 use crate::quiesce::Quiescer;
 use crate::{GroupMetrics, Raft};
-use quorate_common::limits::LEADERSHIP_POLL;
 
 /// The error for a node that is not the leader. Contains the leader, if known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

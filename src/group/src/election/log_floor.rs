@@ -11,10 +11,10 @@
 //! if it still had its old log. It reaches the floor soon: its removal was committed after all its entries,
 //! or by a newer leader, and every later leader has that removal entry.
 
-use raft_store::types::LogId;
-use raft_store::recovery;
-use quorate_wal::EntryId;
 use quorate_base::{GroupId, NodeId};
+use quorate_wal::EntryId;
+use raft_store::recovery;
+use raft_store::types::LogId;
 use serde::{Deserialize, Serialize};
 
 use crate::GroupDeps;

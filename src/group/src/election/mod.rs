@@ -19,37 +19,38 @@
 //! Safety does not depend on the failure detector: any election is safe in Raft, and no vote is granted while
 //! a lease is promised ([`LeasePromises`]). If leases are in use, the new leader is elected when they expire.
 
+pub(crate) mod leadership;
 pub(crate) mod log_floor;
 pub(crate) mod power_loss;
-pub(crate) mod leadership;
 
-use futures_util::StreamExt as _;
-use openraft::async_runtime::WatchReceiver as _;
-
-use crate::apply_observer::Progress;
-use crate::read::lease::{VotePermit, LeasePromises};
-use crate::election::log_floor::LogFloor;
-use crate::election::power_loss::Recovery;
-use crate::quiesce::Quiescer;
-use crate::read::is_majority;
-use crate::{GroupMetrics, Raft, metrics_of};
-use crate::replication::wire;
-use quorate_common::limits::{FAILOVER_RETRY_MAX, FAILOVER_RETRY_MIN, FAILOVER_STAGGER, FAILOVER_TERMS_MAX};
-use quorate_net::transport::{Health, Lane, Transport};
-use futures_util::stream::FuturesUnordered;
-use openraft::RaftState;
-use openraft::errors::Fatal;
-use openraft::raft::{TransferLeaderRequest, VoteRequest};
-use parking_lot::{Mutex, MutexGuard};
-use quorate_base::codec::{DecodeError, Decoder, put_option, put_u64};
-use raft_store::types::{LeaderId, LogId, TypeConfig, Vote};
-use raft_store::messages;
-use quorate_base::{GroupId, NodeId};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use openraft::RaftState;
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::errors::Fatal;
+use openraft::raft::{TransferLeaderRequest, VoteRequest};
+use parking_lot::{Mutex, MutexGuard};
+use quorate_base::codec::{DecodeError, Decoder, put_option, put_u64};
+use quorate_base::{GroupId, NodeId};
+use quorate_net::transport::{Health, Lane, Transport};
+use raft_store::messages;
+use raft_store::types::{LeaderId, LogId, TypeConfig, Vote};
 use tokio::time::Instant;
+
+use crate::apply_observer::Progress;
+use crate::election::log_floor::LogFloor;
+use crate::election::power_loss::Recovery;
+use crate::limits::{FAILOVER_RETRY_MAX, FAILOVER_RETRY_MIN, FAILOVER_STAGGER, FAILOVER_TERMS_MAX};
+use crate::quiesce::Quiescer;
+use crate::read::is_majority;
+use crate::read::lease::{LeasePromises, VotePermit};
+use crate::replication::wire;
+use crate::{GroupMetrics, Raft, metrics_of};
 
 /// The pre-vote request that a voter sends to the others before it campaigns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -185,8 +186,13 @@ impl Election {
             .voter_ids()
             .filter(others)
             .map(|voter| {
-                let call =
-                    self.transport.call(voter, Lane::Control, wire::POLL, body.clone(), self.response_timeout);
+                let call = self.transport.call(
+                    voter,
+                    Lane::Control,
+                    wire::POLL,
+                    body.clone(),
+                    self.response_timeout,
+                );
                 async move { call.await.is_ok_and(|response| response[..] == YES).then_some(voter) }
             })
             .collect();
@@ -251,7 +257,9 @@ impl Election {
     /// Returns `None` otherwise, and also if this replica has granted another vote since, because openraft
     /// then has no lease.
     pub(crate) fn bypass_lease(&self) -> Option<VotePermit> {
-        self.lost_leader().filter(|lost_leader| lost_leader.vote.committed).and_then(|_| self.promises.permit_vote())
+        self.lost_leader()
+            .filter(|lost_leader| lost_leader.vote.committed)
+            .and_then(|_| self.promises.permit_vote())
     }
 }
 
@@ -271,7 +279,10 @@ impl OwnCampaigns {
     }
 
     /// Clears the leadership transfer flag of a vote request, unless a leader requested the campaign.
-    pub(crate) fn clear_transfer_flag(&self, mut request: VoteRequest<TypeConfig>) -> VoteRequest<TypeConfig> {
+    pub(crate) fn clear_transfer_flag(
+        &self,
+        mut request: VoteRequest<TypeConfig>,
+    ) -> VoteRequest<TypeConfig> {
         request.leadership_transfer &= request.vote.leader_id.term > self.0.load(Ordering::Acquire);
         request
     }
@@ -348,8 +359,9 @@ impl LastLeader {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use raft_store::types::Vote;
+
+    use super::*;
 
     #[test]
     fn only_leadership_transfer_overrides_leases() {
@@ -362,7 +374,11 @@ mod tests {
         assert!(is_transfer(&own_campaigns, 1));
         own_campaigns.record(7);
         own_campaigns.record(6);
-        assert!(!is_transfer(&own_campaigns, 6) && !is_transfer(&own_campaigns, 7) && is_transfer(&own_campaigns, 8));
+        assert!(
+            !is_transfer(&own_campaigns, 6)
+                && !is_transfer(&own_campaigns, 7)
+                && is_transfer(&own_campaigns, 8)
+        );
     }
 
     const NODE: NodeId = 2;
@@ -396,8 +412,7 @@ mod tests {
     #[test]
     fn campaign_timeout_doubles_each_term() {
         let leader = LeaderId { term: 4, node_id: 1 };
-        for (campaign, waits) in [(vote(5, NODE, false), 1), (vote(5, 3, false), 1), (vote(6, 3, false), 2)]
-        {
+        for (campaign, waits) in [(vote(5, NODE, false), 1), (vote(5, 3, false), 1), (vote(6, 3, false), 2)] {
             let (last_leader, at) = seen(&[vote(4, 1, true), campaign]);
             let lost_leader = LostLeader { leader, vote: campaign, retry_at: at + CAMPAIGN_TIMEOUT * waits };
             assert_eq!(last_leader.lost_leader(), Some(lost_leader));

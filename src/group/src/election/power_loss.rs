@@ -23,20 +23,20 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use openraft::raft::AppendEntriesRequest;
 use quorate_base::codec::{DecodeError, Decoder, put_option};
-use raft_store::types::{LogId, TypeConfig};
-use raft_store::messages;
-use quorate_wal::SharedLog;
 use quorate_base::{NodeId, mutant};
+use quorate_net::transport::{Lane, Responder};
+use quorate_wal::SharedLog;
+use raft_store::messages;
+use raft_store::types::{LogId, TypeConfig};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Election;
 use crate::election::leadership::Leadership;
+use crate::limits::{RECOVERY_POLL_INTERVAL, RECOVERY_POLL_TIMEOUT, RECOVERY_WAIT_MAX};
 use crate::read::is_majority;
-use crate::{Batch, Group, metrics_of};
 use crate::replication::wire;
-use quorate_common::limits::{RECOVERY_POLL_TIMEOUT, RECOVERY_POLL_INTERVAL, RECOVERY_WAIT_MAX};
-use quorate_net::transport::{Responder, Lane};
+use crate::{Batch, Group, metrics_of};
 
 /// How a replica participates in elections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -230,8 +230,7 @@ impl Election {
         loop {
             let metrics = metrics_of(&self.raft);
             let members = metrics.membership_config.membership();
-            let reports =
-                self.poll_voters(members.voter_ids().chain(metrics.current_leader).collect()).await;
+            let reports = self.poll_voters(members.voter_ids().chain(metrics.current_leader).collect()).await;
             // The leader's synced entry makes every earlier entry durable on a majority, so elections no
             // longer depend on what this replica acknowledged before the power loss.
             if reports.values().any(|report| report.has_synced) {
@@ -241,8 +240,8 @@ impl Election {
             majority_since =
                 is_majority_recovering(voters, &reports).then(|| majority_since.unwrap_or_else(Instant::now));
             let has_waited = majority_since.is_some_and(|since| since.elapsed() >= RECOVERY_WAIT_MAX);
-            if let Some(voting) =
-                decide_voting(self.node, voters, &reports, has_waited).filter(|_| !self.recovery.may_campaign())
+            if let Some(voting) = decide_voting(self.node, voters, &reports, has_waited)
+                .filter(|_| !self.recovery.may_campaign())
             {
                 self.recovery.voting.send_replace(voting);
             }
@@ -294,7 +293,9 @@ fn decide_voting(
     let majority_lost_entries = is_majority_recovering(voters, reports);
     // Keep abstaining if the intact voters can elect a leader alone, or if a silent voter may have a longer
     // log. Only a recovering majority stops waiting for silent voters.
-    if is_majority(&nodes_that(false, reports), voters) || !(all_responded || majority_lost_entries && has_waited) {
+    if is_majority(&nodes_that(false, reports), voters)
+        || !(all_responded || majority_lost_entries && has_waited)
+    {
         return None;
     }
     let longest = voters.iter().flatten().filter_map(|voter| reports.get(voter)?.last).max();
@@ -319,7 +320,12 @@ mod tests {
             is_recovering,
             last: Some(id(1, index)),
         };
-        decide_voting(1, &[(1..=count).collect()], &(1..).zip(responses.iter().map(report)).collect(), has_waited)
+        decide_voting(
+            1,
+            &[(1..=count).collect()],
+            &(1..).zip(responses.iter().map(report)).collect(),
+            has_waited,
+        )
     }
 
     fn longest(index: u64, is_own: bool, majority_lost_entries: bool) -> Option<Voting> {

@@ -121,7 +121,8 @@ impl FrequencyTable {
     /// Returns the access statistics of a key.
     pub(super) fn usage(&self, position: Position, now: u64) -> Option<Usage> {
         let (bucket, tag) = self.bucket(position);
-        let found = bucket.iter().map(|cell| cell.load(Ordering::Relaxed)).find(|bits| has_tag(*bits, tag))?;
+        let found =
+            bucket.iter().map(|cell| cell.load(Ordering::Relaxed)).find(|bits| has_tag(*bits, tag))?;
         let CellFields { state, reads, queued, used, .. } = CellFields::of(found);
         let changes = |then: u32| u64::from(since(then, self.time(now))) << self.unit_bits;
         Some(Usage { state, reads, queued_for: changes(queued), unused_for: changes(used) })

@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
-use quorate_state::command::Victim;
 use quorate_base::key::NamespaceId;
-use quorate_state::map::{Position, EvictionCandidate, TtlMap};
+use quorate_state::command::Victim;
+use quorate_state::map::{EvictionCandidate, Position, TtlMap};
 
-use quorate_common::limits::{EVICTED_PER_ENTRY_MAX, IDLE_SCAN_BATCH_MIN, READ_REPORT_KEYS_MAX, IDLE_SCAN_DIVISOR};
+use crate::limits::{EVICTED_PER_ENTRY_MAX, IDLE_SCAN_BATCH_MIN, IDLE_SCAN_DIVISOR, READ_REPORT_KEYS_MAX};
 
 /// Filters per idle timeout: the four completed quarters and the current one.
 const TABLES: usize = 5;
@@ -128,7 +128,9 @@ impl IdleReads {
     /// Records a local read of a key.
     pub(super) fn record(&self, namespace: NamespaceId, position: Position) {
         let is_new = self.add(namespace, position);
-        if is_new && let Some(report) = self.report.lock().entry(namespace).or_insert_with(|| Some(Vec::new())) {
+        if is_new
+            && let Some(report) = self.report.lock().entry(namespace).or_insert_with(|| Some(Vec::new()))
+        {
             report.push(position.to_number());
         }
     }

@@ -9,7 +9,7 @@ use quorate_state::command::{Command, Evict, PurgeInvalidations};
 use quorate_state::map::{Position, TtlMap};
 use tokio::time::Instant;
 
-use quorate_common::limits::{INVALIDATION_SCAN_BATCH, INVALIDATION_RETENTION};
+use crate::limits::{INVALIDATION_RETENTION, INVALIDATION_SCAN_BATCH};
 
 /// The garbage collection scan for invalidated entries in one group.
 #[derive(Debug, Default)]
@@ -110,8 +110,11 @@ mod tests {
     use std::time::Duration;
 
     use bytes::Bytes;
-    use quorate_state::command::{Condition, Content, Expiry, Invalidate, Invalidation, ImportInvalidations, CommandBatch, BatchBuilder, Set};
     use quorate_base::key::Key;
+    use quorate_state::command::{
+        BatchBuilder, CommandBatch, Condition, Content, Expiry, ImportInvalidations, Invalidate,
+        Invalidation, Set,
+    };
     use quorate_state::map::SlotSet;
 
     use super::*;
@@ -152,8 +155,11 @@ mod tests {
     fn invalidation_of_unmigrated_slots_is_scanned_once() {
         let mut map = TtlMap::owning_all();
         let all = vec![(Invalidation::Tag(0, Bytes::from_static(b"red")), map.version() + 1_000)];
-        map.apply(&packed(&[Command::ImportInvalidations(ImportInvalidations { slots: SlotSet::all(), invalidations: all })]))
-            .unwrap();
+        map.apply(&packed(&[Command::ImportInvalidations(ImportInvalidations {
+            slots: SlotSet::all(),
+            invalidations: all,
+        })]))
+        .unwrap();
         let (sweep, now) = (Sweep::default(), Instant::now());
         assert_eq!([sweep.step(&map, now), sweep.step(&map, now)], [SweepStep::Next, SweepStep::Idle]);
     }

@@ -4,10 +4,10 @@
 //! Within its quotas, a group pays one comparison per applied entry; access frequencies are tracked only once
 //! it gets close to them. This module also evicts idle keys and garbage-collects invalidated ones.
 
-mod policy;
 mod frequency;
 mod idle;
 mod invalidation_gc;
+mod policy;
 #[cfg(test)]
 mod tests;
 
@@ -15,23 +15,25 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use parking_lot::RwLock;
-use quorate_state::command::{Command, Evict, Victim};
-use quorate_base::key::NamespaceId;
-use quorate_state::map::{Position, EvictionCandidate, TtlMap};
-use quorate_base::slot::SLOTS;
-use tokio::time::Instant;
-
-use quorate_common::limits::{EVICTED_PER_ENTRY_MAX, EVICTION_BACKPRESSURE_DIVISOR, EVICTION_RUN, EVICTION_SAMPLE, EVICTION_SAMPLE_PER_KEY, FREQUENCY_TRACKING_DIVISOR, FREQUENCY_KEYS_MIN, LOCK_EXEMPTION_DIVISOR};
-use quorate_common::namespace::EvictionPolicy;
-use quorate_util::random;
-use policy::{Candidate, EvictionContext, choose};
+pub use frequency::FrequencyChunk;
 use frequency::FrequencyTable;
 use idle::IdleReads;
-use invalidation_gc::{Sweep, SweepStep};
-
-pub use frequency::FrequencyChunk;
 pub use idle::ReadReport;
+use invalidation_gc::{Sweep, SweepStep};
+use parking_lot::RwLock;
+use policy::{Candidate, EvictionContext, choose};
+use quorate_base::key::NamespaceId;
+use quorate_base::slot::SLOTS;
+use quorate_common::namespace::EvictionPolicy;
+use quorate_state::command::{Command, Evict, Victim};
+use quorate_state::map::{EvictionCandidate, Position, TtlMap};
+use quorate_util::random;
+use tokio::time::Instant;
+
+use crate::limits::{
+    EVICTED_PER_ENTRY_MAX, EVICTION_BACKPRESSURE_DIVISOR, EVICTION_RUN, EVICTION_SAMPLE,
+    EVICTION_SAMPLE_PER_KEY, FREQUENCY_KEYS_MIN, FREQUENCY_TRACKING_DIVISOR, LOCK_EXEMPTION_DIVISOR,
+};
 
 /// A group's quotas and eviction policies.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,7 +71,8 @@ impl GroupQuotas {
 
     /// Returns whether any policy allows eviction.
     fn allow_eviction(&self) -> bool {
-        self.eviction != EvictionPolicy::None || self.namespaces.values().any(|own| own.eviction != EvictionPolicy::None)
+        self.eviction != EvictionPolicy::None
+            || self.namespaces.values().any(|own| own.eviction != EvictionPolicy::None)
     }
 
     /// Returns whether the map is close to any of its quotas.
@@ -160,7 +163,8 @@ impl Evictor {
     pub(crate) fn has_sync_keys(&self, map: &TtlMap) -> bool {
         let quotas = self.quotas.read();
         let others = quotas.namespaces.iter().filter(|(_, own)| !own.is_sync);
-        others.map(|(namespace, _)| map.namespace_usage(*namespace).keys).sum::<u64>() < map.total_usage().keys
+        others.map(|(namespace, _)| map.namespace_usage(*namespace).keys).sum::<u64>()
+            < map.total_usage().keys
     }
 
     /// Sets the quotas.
@@ -188,7 +192,8 @@ impl Evictor {
         self.evicts.store(quotas.allow_eviction(), Ordering::Relaxed);
         self.is_near.store(is_near, Ordering::Relaxed);
         let excesses = quotas.excesses(map, self.bytes());
-        let is_far = |(_, excess): &(_, Excess)| excess.bytes > quotas.bytes_max / EVICTION_BACKPRESSURE_DIVISOR;
+        let is_far =
+            |(_, excess): &(_, Excess)| excess.bytes > quotas.bytes_max / EVICTION_BACKPRESSURE_DIVISOR;
         self.is_over.store(!excesses.is_empty(), Ordering::Relaxed);
         if excesses.is_empty() {
             self.is_stuck.store(false, Ordering::Relaxed);
@@ -275,7 +280,12 @@ impl Evictor {
 
     /// Merges a chunk from another replica and returns the merged chunk. If the tables differ in size, the
     /// leader's size wins.
-    pub(crate) fn merge_frequencies(&self, map: &TtlMap, chunk: &FrequencyChunk, leads: bool) -> Option<FrequencyChunk> {
+    pub(crate) fn merge_frequencies(
+        &self,
+        map: &TtlMap,
+        chunk: &FrequencyChunk,
+        leads: bool,
+    ) -> Option<FrequencyChunk> {
         let same_size = |frequency: &Arc<FrequencyTable>| frequency.keys() == chunk.keys;
         if !leads && !self.frequency.read().as_ref().is_some_and(same_size) {
             *self.frequency.write() = Some(Arc::new(FrequencyTable::for_keys(chunk.keys)));

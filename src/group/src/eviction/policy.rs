@@ -6,13 +6,13 @@
 
 use std::collections::VecDeque;
 
+use quorate_common::namespace::EvictionPolicy;
 use quorate_state::command::Victim;
 use quorate_state::map::EvictionCandidate;
 
 use super::Excess;
 use super::frequency::{FrequencyTable, QueueState, Usage};
-use quorate_common::limits::{EVICTED_PER_ENTRY_MAX, EVICTION_LOST_AFTER, SMALL_QUEUE_DIVISOR};
-use quorate_common::namespace::EvictionPolicy;
+use crate::limits::{EVICTED_PER_ENTRY_MAX, EVICTION_LOST_AFTER, SMALL_QUEUE_DIVISOR};
 
 /// A sampled key that may be evicted.
 #[derive(Debug, Clone, Copy)]

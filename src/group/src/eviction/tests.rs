@@ -1,8 +1,8 @@
 //! Eviction tests, which replay requests against a cache that is too small for all keys.
 
 use bytes::Bytes;
-use quorate_state::command::{Condition, Content, Delete, Expiry, BatchBuilder, Prepare, Set, Txn, TxnId};
 use quorate_base::key::Key;
+use quorate_state::command::{BatchBuilder, Condition, Content, Delete, Expiry, Prepare, Set, Txn, TxnId};
 use quorate_state::map::Lookup;
 
 use super::*;
@@ -25,7 +25,8 @@ struct Cache {
 impl Cache {
     fn new(eviction: EvictionPolicy, keys_max: u64) -> Self {
         let (map, evictor) = (TtlMap::owning_all(), Evictor::default());
-        let own = GroupNamespaceQuota { eviction, bytes_max: u64::MAX, keys_max, idle_ms: None, is_sync: true };
+        let own =
+            GroupNamespaceQuota { eviction, bytes_max: u64::MAX, keys_max, idle_ms: None, is_sync: true };
         let quotas = GroupQuotas { namespaces: BTreeMap::from([(0, own)]), ..GroupQuotas::default() };
         evictor.set_quotas(quotas, &map);
         Self { map, evictor, time_ms: 1 }
@@ -85,7 +86,8 @@ fn requests() -> Vec<u64> {
 fn s3_fifo_and_lfu_beat_lru_under_scans() {
     let requests = requests();
     let share = |eviction| Cache::new(eviction, 500).hits(&requests);
-    let (s3_fifo, lru, lfu) = (share(EvictionPolicy::S3Fifo), share(EvictionPolicy::Lru), share(EvictionPolicy::Lfu));
+    let (s3_fifo, lru, lfu) =
+        (share(EvictionPolicy::S3Fifo), share(EvictionPolicy::Lru), share(EvictionPolicy::Lfu));
     // Every fourth request can never be a hit.
     assert!(s3_fifo > lru + 1.0 && lfu > lru, "{s3_fifo} {lru} {lfu}");
 }

@@ -15,15 +15,15 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_state::command::{Command, Replies, Reply, decode_commands};
 use quorate_base::mutant;
+use quorate_common::namespace::ReplicationMode;
+use quorate_state::command::{Command, Replies, Reply, decode_commands};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::Batch;
 use crate::election::leadership::Leadership;
-use quorate_common::limits::{ASYNC_BYTES_MAX, ASYNC_LAG_MAX};
-use quorate_common::namespace::ReplicationMode;
+use crate::limits::{ASYNC_BYTES_MAX, ASYNC_LAG_MAX};
 
 /// The writes of one group that were acknowledged before they were applied.
 pub(crate) struct AsyncWrites {
@@ -104,7 +104,10 @@ impl AsyncWrites {
         };
         let leads =
             self.leadership.current().is_ok_and(|leader| self.leadership.applied.clock.leads(&leader));
-        if !leads || !self.leadership.has_stable_voters() || !commands.iter().all(Command::is_unconditional_set) {
+        if !leads
+            || !self.leadership.has_stable_voters()
+            || !commands.iter().all(Command::is_unconditional_set)
+        {
             return false;
         }
         let map = self.leadership.map.read();

@@ -14,7 +14,10 @@ use tokio::sync::Notify;
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout_at};
 
-use quorate_common::limits::{GROUP_COMMIT_YIELDS_MAX, GROUP_COMMIT_LINGER_MAX, GROUP_COMMIT_PROPOSALS_MIN, GROUP_COMMIT_RETURNING_PERCENT, GROUP_COMMIT_WAIT_MAX};
+use crate::limits::{
+    GROUP_COMMIT_LINGER_MAX, GROUP_COMMIT_PROPOSALS_MIN, GROUP_COMMIT_RETURNING_PERCENT,
+    GROUP_COMMIT_WAIT_MAX, GROUP_COMMIT_YIELDS_MAX,
+};
 
 /// The group commit state of one node.
 #[derive(Debug, Default)]
@@ -75,8 +78,9 @@ impl GroupCommit {
         let end = end.notified();
         let until = {
             let round = self.last.lock();
-            round.until
-                .filter(|until| round.size >= GROUP_COMMIT_PROPOSALS_MIN && condition(&round) && Instant::now() < *until)
+            round.until.filter(|until| {
+                round.size >= GROUP_COMMIT_PROPOSALS_MIN && condition(&round) && Instant::now() < *until
+            })
         };
         if let Some(until) = until {
             let _ = timeout_at(until, end).await;
@@ -144,7 +148,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn round_starts_when_most_clients_have_returned() {
         let group_commit = Arc::<GroupCommit>::default();
-        for (back, waits) in [(GROUP_COMMIT_RETURNING_PERCENT, false), (GROUP_COMMIT_RETURNING_PERCENT - 1, true)] {
+        for (back, waits) in
+            [(GROUP_COMMIT_RETURNING_PERCENT, false), (GROUP_COMMIT_RETURNING_PERCENT - 1, true)]
+        {
             let tickets = [group_commit.join(50), group_commit.join(50)];
             let clients = async {
                 drop(tickets);

@@ -14,28 +14,31 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use async_ack::{AsyncWrites, BacklogTicket};
 use bytes::Bytes;
+use group_commit::GroupCommit;
 use openraft::errors::ClientWriteError;
 use openraft::impls::OneshotResponder;
 use openraft::raft::ClientWriteResult;
 use parking_lot::Mutex;
 use quorate_base::NodeId;
 use quorate_base::codec::DecodeError;
-use quorate_state::command::{Command, CommandBatch, BatchBuilder, Replies, SkipVersions, encode_commands};
-use raft_store::types::{LeaderId, TypeConfig};
+use quorate_common::namespace::ReplicationMode;
+use quorate_common::trace;
+use quorate_common::trace::{RequestStats, TARGET};
+use quorate_net::limits::PROPOSAL_BYTES_MAX;
+use quorate_state::command::{BatchBuilder, Command, CommandBatch, Replies, SkipVersions, encode_commands};
+use quorate_util::clock::wall_ms;
 use quorate_wal::Numbers;
+use raft_store::types::{LeaderId, TypeConfig};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 use tracing::Span;
 
-use async_ack::{BacklogTicket, AsyncWrites};
 use crate::election::leadership::{Leadership, NotLeader};
-use group_commit::GroupCommit;
-use quorate_util::clock::wall_ms;
-use quorate_common::limits::*;
-use quorate_common::namespace::ReplicationMode;
-use quorate_common::trace;
-use quorate_common::trace::{RequestStats, TARGET};
+use crate::limits::{
+    GROUP_COMMIT_BYTES_MAX, PROPOSAL_BYTES_QUEUED_MAX, PROPOSALS_IN_FLIGHT_MAX, PROPOSALS_QUEUED_MAX,
+};
 
 /// The reason why a proposal failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

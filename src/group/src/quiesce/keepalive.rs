@@ -11,22 +11,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_u32, put_varint};
 use quorate_base::{GroupId, NodeId};
+use quorate_net::transport::{Lane, PeerState, Transport};
 
 use crate::Group;
+use crate::limits::keepalive_interval;
 use crate::replication::wire;
-use quorate_common::limits::keepalive_interval;
-use quorate_net::transport::{Lane, PeerState, Transport};
 
 /// The quiesced groups that a node leads, each with its term.
 type LedGroups = Vec<(GroupId, u64)>;
 
 /// Decides which groups may quiesce and sends keepalives for them. Never returns. `groups` returns the groups
 /// that are open on this node.
-pub async fn send_keepalives(
-    transport: Transport,
-    lease_ms: u64,
-    groups: impl Fn() -> Vec<Arc<Group>>,
-) {
+pub async fn send_keepalives(transport: Transport, lease_ms: u64, groups: impl Fn() -> Vec<Arc<Group>>) {
     let mut health = transport.watch_health();
     let mut alive = BTreeSet::new();
     loop {
@@ -59,7 +55,11 @@ fn alive_nodes(transport: &Transport) -> BTreeSet<NodeId> {
 }
 
 /// Returns the quiesced groups that this node leads, by the peer that needs the keepalive.
-fn quiesced_by_peer(groups: &[Arc<Group>], alive: &BTreeSet<NodeId>, is_unchanged: bool) -> BTreeMap<NodeId, LedGroups> {
+fn quiesced_by_peer(
+    groups: &[Arc<Group>],
+    alive: &BTreeSet<NodeId>,
+    is_unchanged: bool,
+) -> BTreeMap<NodeId, LedGroups> {
     let mut all: BTreeMap<NodeId, LedGroups> = BTreeMap::new();
     for group in groups {
         let Some(quiesced) = group.check_quiescence(alive, is_unchanged) else { continue };

@@ -129,7 +129,9 @@ impl Quiescer {
     pub(crate) fn announces_keepalives(&self, leadership: LeaderId) -> bool {
         self.is_settled()
             && match self.state.lock().phase() {
-                QuiescePhase::Announcing { leader, .. } | QuiescePhase::Leading { leader, .. } => *leader == leadership,
+                QuiescePhase::Announcing { leader, .. } | QuiescePhase::Leading { leader, .. } => {
+                    *leader == leadership
+                }
                 QuiescePhase::Awake | QuiescePhase::Following { .. } => false,
             }
     }
@@ -187,10 +189,17 @@ impl Group {
     /// Quiesces or wakes the group as needed. `alive` is the set of live nodes, and `is_unchanged` is whether
     /// it equals that of the last check. If this replica is a quiesced leader, returns the nodes that need
     /// keepalives until the next check.
-    pub(crate) fn check_quiescence(&self, alive: &BTreeSet<NodeId>, is_unchanged: bool) -> Option<QuiescedGroup> {
+    pub(crate) fn check_quiescence(
+        &self,
+        alive: &BTreeSet<NodeId>,
+        is_unchanged: bool,
+    ) -> Option<QuiescedGroup> {
         let leadership = self.leadership.current().ok();
-        let still_quiesced =
-            || leadership.and_then(|leader| self.leadership.quiescence.quiesced_leadership().filter(|led| led.term == leader.term));
+        let still_quiesced = || {
+            leadership.and_then(|leader| {
+                self.leadership.quiescence.quiesced_leadership().filter(|led| led.term == leader.term)
+            })
+        };
         if is_unchanged && let Some(quiesced) = still_quiesced() {
             return Some(quiesced);
         }

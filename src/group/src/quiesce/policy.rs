@@ -18,7 +18,7 @@ use quorate_base::NodeId;
 use raft_store::types::LeaderId;
 use tokio::time::Instant;
 
-use quorate_common::limits::KEEPALIVES_MISSED_MAX;
+use crate::limits::KEEPALIVES_MISSED_MAX;
 
 /// A replica's quiescence phase.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -90,7 +90,9 @@ impl QuiesceMachine {
     fn enter(&mut self, phase: QuiescePhase, now: Instant) {
         match (&self.phase, &phase) {
             (QuiescePhase::Leading { .. }, QuiescePhase::Leading { .. }) => {}
-            (QuiescePhase::Leading { .. }, _) => self.quiesced = self.quiesced.map(|(from, _)| (from, Some(now))),
+            (QuiescePhase::Leading { .. }, _) => {
+                self.quiesced = self.quiesced.map(|(from, _)| (from, Some(now)))
+            }
             (_, QuiescePhase::Leading { .. }) => self.quiesced = Some((now, None)),
             _ => {}
         }
@@ -199,7 +201,10 @@ mod tests {
         quiescence.record_informed(term(3), 2);
         quiescence.record_informed(term(3), 3);
         quiescence.check(quiet(at, &[2, 3]), false);
-        assert_eq!(*quiescence.phase(), QuiescePhase::Leading { leader: term(3), with: Arc::new([2, 3].into()) });
+        assert_eq!(
+            *quiescence.phase(),
+            QuiescePhase::Leading { leader: term(3), with: Arc::new([2, 3].into()) }
+        );
         (quiescence, at)
     }
 

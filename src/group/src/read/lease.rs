@@ -41,16 +41,16 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_base::mutant;
+use quorate_util::clock::suspended_ms;
 use raft_store::types::LeaderId;
 use tokio::time::Instant;
 
-use quorate_util::clock::suspended_ms;
 use crate::Raft;
 use crate::apply_observer::Progress;
+use crate::election::leadership::Leadership;
 use crate::election::log_floor::LogFloor;
 use crate::election::power_loss::Recovery;
-use crate::election::leadership::Leadership;
-use quorate_common::limits::{LEASE_DEMAND_DURATION, SUSPEND_TOLERANCE_MS};
+use crate::limits::{LEASE_DEMAND_DURATION, SUSPEND_TOLERANCE_MS};
 
 /// The vote hold-off: the period after a restart in which a voter grants no ordinary vote and starts no
 /// election.

@@ -20,21 +20,21 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use lease::{LeaderLease, SuspendDetector, read_age};
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::linearizable_read::LinearizerOption;
 use openraft::{RaftState, ServerState};
-use raft_store::types::{LeaderId, TypeConfig};
 use quorate_base::{NodeId, mutant};
+use quorate_common::trace;
+use quorate_common::trace::{RequestStats, TARGET};
+use quorate_util::clock::boot_ms;
+use raft_store::types::{LeaderId, TypeConfig};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use lease::{SuspendDetector, LeaderLease, read_age};
 use crate::election::leadership::NotLeader;
+use crate::limits::READS_QUEUED_MAX;
 use crate::{Group, Raft};
-use quorate_util::clock::boot_ms;
-use quorate_common::limits::READS_QUEUED_MAX;
-use quorate_common::trace;
-use quorate_common::trace::{RequestStats, TARGET};
 
 /// The reason why a round gave no read index. Nothing was read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -97,7 +97,9 @@ impl Group {
                 index
             }
         };
-        trace::record(|RequestStats { timings: times, .. }| times.read_index = times.read_index.max(requested_at.elapsed()));
+        trace::record(|RequestStats { timings: times, .. }| {
+            times.read_index = times.read_index.max(requested_at.elapsed())
+        });
         tracing::debug!(target: TARGET, index, lease, "round");
         if !mutant!(ReadBeforeApplied) {
             let established = self.leadership.established().await;
@@ -290,11 +292,13 @@ pub(crate) fn is_majority(nodes: &BTreeSet<NodeId>, voters: &[BTreeSet<NodeId>])
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use std::sync::Arc;
+
     use futures_util::poll;
     use parking_lot::Mutex;
-    use std::sync::Arc;
     use tokio::task::yield_now;
+
+    use super::*;
 
     /// The rounds that have started. The test completes each one manually.
     type StartedRounds = mpsc::UnboundedReceiver<oneshot::Sender<ReadIndexResult>>;

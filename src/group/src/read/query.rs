@@ -6,15 +6,17 @@ use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
-use quorate_state::command::Condition;
 use quorate_base::key::{Key, NamespaceId};
-use quorate_state::map::{Usage, FoundInPlace, KeyRef, Lookup, KeyPage, Position, SlotSpan, TtlMap, ValuePart, ScanRequest};
-
-use crate::Group;
-use crate::watch::{ChangesAfter, ChangesPage};
-use super::{LeadershipProof, ReadIndexError};
 use quorate_common::client_memory::wait_for_evictions;
-use quorate_common::limits::READ_RESPONSE_BYTES_MAX;
+use quorate_state::command::Condition;
+use quorate_state::map::{
+    FoundInPlace, KeyPage, KeyRef, Lookup, Position, ScanRequest, SlotSpan, TtlMap, Usage, ValuePart,
+};
+
+use super::{LeadershipProof, ReadIndexError};
+use crate::Group;
+use crate::limits::READ_RESPONSE_BYTES_MAX;
+use crate::watch::{ChangesAfter, ChangesPage};
 
 /// A read-only query to a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -125,7 +127,10 @@ impl Group {
         let deadline = match &result.output {
             QueryOutput::Keys(found) => found.iter().filter_map(deadline_of).min(),
             QueryOutput::Page(page) => page.deadline,
-            QueryOutput::Count(_) | QueryOutput::Compared(_) | QueryOutput::Changes(_) | QueryOutput::NotOwner => None,
+            QueryOutput::Count(_)
+            | QueryOutput::Compared(_)
+            | QueryOutput::Changes(_)
+            | QueryOutput::NotOwner => None,
         };
         if deadline.is_some_and(|deadline| deadline <= now_ms) {
             return ReadAttempt::NeedsTick;
@@ -142,22 +147,26 @@ impl Group {
     }
 
     fn execute_query(&self, map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>) -> QueryResult {
-        let output =
-            match query {
-                GroupQuery::Keys(keys) => Some(QueryOutput::Keys(look_up(map, keys))),
-                GroupQuery::Page(walk) => map.scan(walk).map(QueryOutput::Page),
-                GroupQuery::Count(slots) => map.count(slots).map(QueryOutput::Count),
-                GroupQuery::Compare(keys) => {
-                    let met = keys.iter().all(|(key, condition)| map.meets(key.borrow(), *condition));
-                    Some(QueryOutput::Compared(met))
-                }
-                // A replica that has dropped its map to install a snapshot has no applied index.
-                GroupQuery::Changes(request) => self.leadership.progress.index().map(|applied| {
-                    QueryOutput::Changes(self.leadership.applied.changes.page(map, applied, request))
-                }),
-            };
+        let output = match query {
+            GroupQuery::Keys(keys) => Some(QueryOutput::Keys(look_up(map, keys))),
+            GroupQuery::Page(walk) => map.scan(walk).map(QueryOutput::Page),
+            GroupQuery::Count(slots) => map.count(slots).map(QueryOutput::Count),
+            GroupQuery::Compare(keys) => {
+                let met = keys.iter().all(|(key, condition)| map.meets(key.borrow(), *condition));
+                Some(QueryOutput::Compared(met))
+            }
+            // A replica that has dropped its map to install a snapshot has no applied index.
+            GroupQuery::Changes(request) => self.leadership.progress.index().map(|applied| {
+                QueryOutput::Changes(self.leadership.applied.changes.page(map, applied, request))
+            }),
+        };
         let output = output.unwrap_or(QueryOutput::NotOwner);
-        QueryResult { time_ms: map.time_ms(), version: map.version(), last_txn_version: map.last_cross_group_commit(), output }
+        QueryResult {
+            time_ms: map.time_ms(),
+            version: map.version(),
+            last_txn_version: map.last_cross_group_commit(),
+            output,
+        }
     }
 
     /// Records the read in the load statistics and, for eviction, in the access frequencies.
@@ -169,7 +178,8 @@ impl Group {
             _ => 1,
         });
         let reads = self.leadership.applied.evictor.reads();
-        if let (true, GroupQuery::Keys(keys), QueryOutput::Keys(found)) = (reads.is_enabled(), query, output) {
+        if let (true, GroupQuery::Keys(keys), QueryOutput::Keys(found)) = (reads.is_enabled(), query, output)
+        {
             let there = keys.iter().zip(found).filter(|(_, found)| matches!(found, Lookup::Hit(_)));
             there.map(|((key, _), _)| key.borrow()).for_each(|key| {
                 reads.record(key.namespace(), Position::of(key), map.version());

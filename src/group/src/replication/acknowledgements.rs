@@ -59,7 +59,9 @@ impl LastRequest {
 type AppendResult = Rpc<(AppendEntriesResponse<TypeConfig>, RequestRange)>;
 
 /// Converts responses, given in request order, into the results that openraft receives.
-pub(crate) fn filter_responses<'s>(responses: impl Stream<Item = AppendResult> + Send + 's) -> AppendStream<'s> {
+pub(crate) fn filter_responses<'s>(
+    responses: impl Stream<Item = AppendResult> + Send + 's,
+) -> AppendStream<'s> {
     let results = responses.scan(false, |ended, response| {
         let item = (!*ended).then(|| {
             let (result, last_one) = result_of(response);
@@ -170,8 +172,10 @@ mod tests {
             AppendEntriesResponse::Success,
         ];
         let results = responses.into_iter().zip(ranges).map(Ok);
-        let passed_on: Vec<_> =
-            filter_responses(futures_util::stream::iter(results)).map(|one| one.unwrap().unwrap()).collect().await;
+        let passed_on: Vec<_> = filter_responses(futures_util::stream::iter(results))
+            .map(|one| one.unwrap().unwrap())
+            .collect()
+            .await;
         assert_eq!(passed_on, [Some(first), Some(at(3))]);
         assert!(passed_on.last() < Some(&Some(second)));
     }

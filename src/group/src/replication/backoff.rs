@@ -7,10 +7,10 @@
 //! Heartbeats and votes are never delayed.
 
 use quorate_base::NodeId;
+use quorate_net::transport::{PeerState, Transport};
 use tokio::time::timeout;
 
-use quorate_common::limits::{RECONNECT_BACKOFF, RECONNECT_BACKOFF_MAX};
-use quorate_net::transport::{PeerState, Transport};
+use crate::limits::{RECONNECT_BACKOFF, RECONNECT_BACKOFF_MAX};
 
 /// Waits until an unreachable node is back, but no longer than it has already been down, so the delays
 /// double.
@@ -35,17 +35,17 @@ mod tests {
     use std::sync::Arc;
     use std::time::Duration;
 
+    use quorate_net::transport::{CallOrigin, Handler, Net, Responder, TransportConfig};
     use tokio::time::Instant;
 
     use super::*;
-    use quorate_net::transport::{Responder, CallOrigin, Handler, Net, TransportConfig};
 
     const DOWN: NodeId = 2;
     const LONG: Duration = Duration::from_secs(15);
 
     async fn transport(node: NodeId) -> Transport {
         let listen = (Ipv4Addr::LOCALHOST, 0).into();
-        let heartbeat = quorate_common::limits::peer_heartbeat_interval(50);
+        let heartbeat = quorate_net::limits::peer_heartbeat_interval(50);
         Transport::bind(TransportConfig { node, listen, net: Net::Tcp, heartbeat }).await.unwrap()
     }
 

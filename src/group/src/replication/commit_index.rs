@@ -11,12 +11,12 @@
 
 use futures_util::{Stream, StreamExt as _, stream};
 use openraft::raft::AppendEntriesRequest;
-use raft_store::types::TypeConfig;
 use raft_store::messages::payload_bytes;
+use raft_store::types::TypeConfig;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-use quorate_common::limits::{COMMIT_DELAY_BYTES_MAX, COMMIT_DELAY_MAX};
+use crate::limits::{COMMIT_DELAY_BYTES_MAX, COMMIT_DELAY_MAX};
 
 type AppendRequest = AppendEntriesRequest<TypeConfig>;
 
@@ -56,8 +56,8 @@ mod tests {
     use std::time::Duration;
 
     use openraft::vote::RaftLeaderId as _;
-    use quorate_state::command::{Command, Condition, Delete, BatchBuilder};
     use quorate_base::key::Key;
+    use quorate_state::command::{BatchBuilder, Command, Condition, Delete};
     use raft_store::types::{LeaderId, LogId, Payload, RaftEntry, Vote};
 
     use super::*;

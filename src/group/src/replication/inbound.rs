@@ -12,21 +12,20 @@ use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest, V
 use parking_lot::Mutex;
 use quorate_base::NodeId;
 use quorate_base::codec::{DecodeError, Decoder};
-use raft_store::types::{LeaderId, LogId, Payload, RaftEntry, TypeConfig, Vote};
+use quorate_net::transport::{Responder, Service};
 use raft_store::messages;
+use raft_store::types::{LeaderId, LogId, Payload, RaftEntry, TypeConfig, Vote};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use crate::Raft;
 use super::append_order::Pipeline;
-use crate::election;
-use crate::election::{Election, Poll};
-use crate::read::lease::VoteHoldOff;
-use crate::quiesce::Quiescer;
-use crate::election::leadership::Leadership;
 use super::wire::{self, AppendFlags};
-use quorate_common::limits::APPENDS_QUEUED_MAX;
-use quorate_net::transport::{Responder, Service};
+use crate::election::leadership::Leadership;
+use crate::election::{Election, Poll};
+use crate::limits::APPENDS_QUEUED_MAX;
+use crate::quiesce::Quiescer;
+use crate::read::lease::VoteHoldOff;
+use crate::{Raft, election};
 
 type QueuedAppend = (AppendEntriesRequest<TypeConfig>, AppendFlags, Responder);
 
@@ -137,14 +136,16 @@ impl Inbound {
 
     fn vote(&self, mut request: VoteRequest<TypeConfig>, responder: Responder, pre: bool) {
         let raft = self.raft.clone();
-        let promised = self.vote_hold_off.is_active() || self.rejects_while_quiesced(request.vote.leader_id.node_id);
+        let promised =
+            self.vote_hold_off.is_active() || self.rejects_while_quiesced(request.vote.leader_id.node_id);
         if (promised && !request.leadership_transfer) || !self.election.may_vote_for(request.last_log_id) {
             responder.send(encode_vote(&refusal(&raft), false));
             return;
         }
         let permit = if pre || request.leadership_transfer { None } else { self.election.bypass_lease() };
         request.leadership_transfer |= permit.is_some();
-        let (quiescence, majority_lost_entries) = (self.quiescence.clone(), !pre && self.election.recovery.majority_lost_entries());
+        let (quiescence, majority_lost_entries) =
+            (self.quiescence.clone(), !pre && self.election.recovery.majority_lost_entries());
         tokio::spawn(async move {
             let _permit = permit;
             let response = if pre { raft.pre_vote(request).await } else { raft.vote(request).await };

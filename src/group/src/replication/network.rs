@@ -20,27 +20,29 @@ use openraft::storage::Snapshot;
 use openraft::{EmptyNode, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
 use quorate_base::codec::{DecodeError, Decoder, put_option, put_u64};
-use raft_store::types::{LeaderId, TypeConfig, Vote};
-use raft_store::messages;
+use quorate_base::{GroupId, NodeId};
+use quorate_net::transport::{CallError, Lane, Service, Transport};
 use quorate_snapshots::StoredSnapshot;
 use quorate_wal::Durations;
-use quorate_base::{GroupId, NodeId};
+use raft_store::messages;
+use raft_store::types::{LeaderId, TypeConfig, Vote};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
 
-use super::acknowledgements;
 use super::acknowledgements::{AppendStream, LastRequest};
 use super::backoff::until_back;
-use super::commit_index;
-use crate::election::OwnCampaigns;
-use crate::read::lease::LeaseDemand;
-use crate::election::power_loss::Recovery;
-use crate::quiesce::Quiescer;
-use crate::snapshot::outgoing::OutgoingSnapshot;
-use crate::snapshot::send::{SnapshotThrottle, SendError, SnapshotSender};
 use super::wire::{self, AppendFlags};
-use quorate_common::limits::{APPEND_BYTES_IN_FLIGHT_MAX, APPEND_TIMEOUT, APPENDS_IN_FLIGHT_MAX, RECONNECT_BACKOFF, SNAPSHOT_RETRY_PAUSE};
-use quorate_net::transport::{CallError, Lane, Service, Transport};
+use super::{acknowledgements, commit_index};
+use crate::election::OwnCampaigns;
+use crate::election::power_loss::Recovery;
+use crate::limits::{
+    APPEND_BYTES_IN_FLIGHT_MAX, APPEND_TIMEOUT, APPENDS_IN_FLIGHT_MAX, RECONNECT_BACKOFF,
+    SNAPSHOT_RETRY_PAUSE,
+};
+use crate::quiesce::Quiescer;
+use crate::read::lease::LeaseDemand;
+use crate::snapshot::outgoing::OutgoingSnapshot;
+use crate::snapshot::send::{SendError, SnapshotSender, SnapshotThrottle};
 
 pub(crate) type Rpc<T> = Result<T, RPCError<TypeConfig>>;
 type Pinned<'s, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 's>>;
@@ -173,8 +175,10 @@ impl GroupClient {
         // The flags are read after openraft has recorded the request's send time. Lease safety depends on
         // that order.
         let (leader, entries) = (request.vote.leader_id, !request.entries.is_empty());
-        let flags =
-            AppendFlags { lease: self.network.demand.requests_lease(), keepalive: self.announces_keepalives(&request) };
+        let flags = AppendFlags {
+            lease: self.network.demand.requests_lease(),
+            keepalive: self.announces_keepalives(&request),
+        };
         let body = wire::body(self.network.group, |out| {
             flags.put(out);
             messages::put_append(out, &request);

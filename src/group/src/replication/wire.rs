@@ -15,12 +15,11 @@ use std::io;
 
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_u32, put_u64};
+use quorate_base::{GroupId, NodeId};
+use quorate_net::transport::Service;
+use quorate_snapshots::StoredSnapshot;
 use raft_store::types::SnapshotMeta;
 use raft_store::{messages, snapshot_meta};
-use quorate_snapshots::StoredSnapshot;
-use quorate_base::{GroupId, NodeId};
-
-use quorate_net::transport::Service;
 
 /// Append entries.
 pub const APPEND: Service = 1;

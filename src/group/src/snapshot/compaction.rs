@@ -1,12 +1,12 @@
 //! Log compaction of one replica: takes snapshots and purges the entries that they cover.
 
 use openraft::metrics::WaitError;
-use raft_store::types::LogId;
 use quorate_wal::GroupStats;
+use raft_store::types::LogId;
 use tokio::time::Instant;
 
+use crate::limits::SNAPSHOT_REQUEST_INTERVAL;
 use crate::{ChangeError, Group, GroupMetrics};
-use quorate_common::limits::SNAPSHOT_REQUEST_INTERVAL;
 
 impl Group {
     /// Takes a snapshot now and returns its last index. The request is repeated because openraft ignores it

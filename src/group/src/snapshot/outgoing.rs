@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_base::NodeId;
-use raft_store::SnapshotPin;
 use quorate_snapshots::StoredSnapshot;
+use raft_store::SnapshotPin;
 use tokio::time::Instant;
 
-use quorate_common::limits::SNAPSHOT_RESUME_WITHIN;
+use crate::limits::SNAPSHOT_RESUME_WITHIN;
 
 #[derive(Debug)]
 struct PinnedSnapshot {
@@ -75,7 +75,8 @@ impl OutgoingSnapshot {
 
     /// Records that a chunk of `snapshot` was delivered.
     pub(crate) fn record_progress(&self, snapshot: &StoredSnapshot) {
-        if let Some(pinned) = self.state.lock().pinned.as_mut().filter(|pinned| pinned.snapshot.id() == snapshot.id())
+        if let Some(pinned) =
+            self.state.lock().pinned.as_mut().filter(|pinned| pinned.snapshot.id() == snapshot.id())
         {
             pinned.progressed_at = Instant::now();
         }
@@ -83,7 +84,8 @@ impl OutgoingSnapshot {
 
     /// Records that `target` has installed `snapshot`. From now on [`Self::release_if_caught_up`] tracks its progress.
     pub(crate) fn done(&self, target: NodeId, snapshot: &StoredSnapshot) {
-        if let Some(pinned) = self.state.lock().pinned.as_mut().filter(|pinned| pinned.snapshot.id() == snapshot.id())
+        if let Some(pinned) =
+            self.state.lock().pinned.as_mut().filter(|pinned| pinned.snapshot.id() == snapshot.id())
             && pinned.to.remove(&target)
         {
             pinned.behind.insert(target, pinned.last_index());
@@ -119,7 +121,9 @@ impl OutgoingSnapshot {
         let mut state = self.state.lock();
         state.purged_upto = state.purged_upto.max(purged.unwrap_or(0));
         let purged_upto = state.purged_upto;
-        self.release_if(&mut state.pinned, |pinned| pinned.is_stale(now) || purged_upto > pinned.last_index());
+        self.release_if(&mut state.pinned, |pinned| {
+            pinned.is_stale(now) || purged_upto > pinned.last_index()
+        });
         state.pinned.as_ref().map(PinnedSnapshot::last_index)
     }
 
@@ -132,7 +136,11 @@ impl OutgoingSnapshot {
         upto
     }
 
-    fn release_if(&self, pinned: &mut Option<PinnedSnapshot>, should_release: impl FnOnce(&mut PinnedSnapshot) -> bool) {
+    fn release_if(
+        &self,
+        pinned: &mut Option<PinnedSnapshot>,
+        should_release: impl FnOnce(&mut PinnedSnapshot) -> bool,
+    ) {
         if pinned.as_mut().is_some_and(should_release) {
             *pinned = None;
             self.pin.clear();
@@ -160,8 +168,8 @@ fn last_in(snapshot: &StoredSnapshot) -> u64 {
 #[cfg(test)]
 mod tests {
     use openraft::vote::RaftLeaderId as _;
-    use raft_store::types::{LeaderId, LogId, SnapshotMeta};
     use quorate_snapshots::SnapshotStore;
+    use raft_store::types::{LeaderId, LogId, SnapshotMeta};
     use tempfile::TempDir;
 
     use super::*;
@@ -172,7 +180,11 @@ mod tests {
         let store = SnapshotStore::open(dir.path()).unwrap();
         let snapshot = |index| {
             let last_log_id = Some(LogId { leader_id: LeaderId::new(1, 1), index });
-            store.begin(1).unwrap().finish(raft_store::stored_meta(&SnapshotMeta { last_log_id, ..SnapshotMeta::default() })).unwrap()
+            store
+                .begin(1)
+                .unwrap()
+                .finish(raft_store::stored_meta(&SnapshotMeta { last_log_id, ..SnapshotMeta::default() }))
+                .unwrap()
         };
         let pin = SnapshotPin::default();
         (dir, pin.clone(), OutgoingSnapshot::new(pin), [snapshot(10), snapshot(20)])

@@ -14,18 +14,18 @@ use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use openraft::storage::Snapshot;
 use quorate_base::codec::{DecodeError, Decoder, put_u32};
-use raft_store::types::Vote;
-use raft_store::messages;
-use quorate_snapshots::{SnapshotStore, SnapshotWriter, StoredSnapshot};
 use quorate_base::{GroupId, blocking};
+use quorate_net::transport::{Responder, Service};
+use quorate_snapshots::{SnapshotStore, SnapshotWriter, StoredSnapshot};
+use raft_store::messages;
+use raft_store::types::Vote;
 use tokio::sync::{Semaphore, mpsc};
 
 use super::repair::Repair;
+use crate::limits::{SNAPSHOT_MESSAGES_QUEUED_MAX, SNAPSHOT_RESUME_WITHIN};
 use crate::replication::wire;
 use crate::replication::wire::Offer;
 use crate::{Raft, metrics_of};
-use quorate_common::limits::{SNAPSHOT_MESSAGES_QUEUED_MAX, SNAPSHOT_RESUME_WITHIN};
-use quorate_net::transport::{Responder, Service};
 
 enum Message {
     Begin(Offer),
@@ -65,12 +65,7 @@ impl SnapshotReceiver {
 
     /// Handles one message. If that fails or the queue is full, there is no response, which ends the sender's
     /// attempt.
-    pub fn handle(
-        &self,
-        service: Service,
-        body: Bytes,
-        responder: Responder,
-    ) -> Result<(), DecodeError> {
+    pub fn handle(&self, service: Service, body: Bytes, responder: Responder) -> Result<(), DecodeError> {
         let message = wire::decode(body, |input| message(service, input))?;
         let _ = self.queue.try_send((message, responder));
         Ok(())
@@ -226,10 +221,13 @@ impl ReceiveWorker {
             self.stream.take().context("no snapshot stream is in progress")?;
         let meta = offer.meta.clone();
         let stored = match content {
-            StreamContent::Partial(writer) => blocking::run(move || writer.finish(raft_store::stored_meta(&meta))).await??,
+            StreamContent::Partial(writer) => {
+                blocking::run(move || writer.finish(raft_store::stored_meta(&meta))).await??
+            }
             StreamContent::Complete(stored) => stored,
         };
-        self.stream = Some(SnapshotStream { number, offer, content: StreamContent::Complete(stored.clone()) });
+        self.stream =
+            Some(SnapshotStream { number, offer, content: StreamContent::Complete(stored.clone()) });
         Ok(stored)
     }
 
@@ -260,7 +258,8 @@ async fn load_snapshot(raft: &Raft, sender: Vote, stored: &StoredSnapshot) -> an
         return Ok(());
     }
     let snapshot = stored.clone();
-    let started = raft.with_state_machine(|machine| Box::pin(async move { machine.begin_live_install(&snapshot) }));
+    let started =
+        raft.with_state_machine(|machine| Box::pin(async move { machine.begin_live_install(&snapshot) }));
     match started.await?? {
         Some(install) => Ok(blocking::run(move || install.finish()).await??),
         None => Ok(()),

@@ -30,21 +30,20 @@
 
 use anyhow::{Context as _, ensure};
 use quorate_base::codec::Decoder;
-use raft_store::recovery;
+use quorate_base::{GroupId, NodeId, blocking};
+use quorate_snapshots::{SnapshotError, SnapshotStore, StoredSnapshot};
+use quorate_state::snapshot::InvalidSnapshot;
+use quorate_wal::SharedLog;
 use raft_store::recovery::Gap;
 use raft_store::repair::KeyAddress;
 use raft_store::types::{LogId, SnapshotMeta, Vote};
-use raft_store::messages;
-use quorate_state::snapshot::InvalidSnapshot;
-use quorate_snapshots::{SnapshotError, SnapshotStore, StoredSnapshot};
-use quorate_wal::SharedLog;
-use quorate_base::{GroupId, NodeId, blocking};
+use raft_store::{messages, recovery};
 use tokio::time::Instant;
 
 use super::send::SnapshotSender;
+use crate::limits::SNAPSHOT_INSTALL_TIMEOUT;
 use crate::replication::wire::Offer;
 use crate::{Group, GroupDeps, ManualRepairs};
-use quorate_common::limits::SNAPSHOT_INSTALL_TIMEOUT;
 
 /// The error for a group whose log and vote are intact, but which cannot be opened without a peer's snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -147,7 +146,12 @@ impl Repair {
     /// damaged snapshot to free its space.
     pub(super) async fn accept(&self, offer: &Offer) -> anyhow::Result<()> {
         let NeedsSnapshot { group, at_least, damaged, invalid, .. } = self.need;
-        ensure!(offer.sender == self.from, "the snapshot was requested from node {}, not from node {}", self.from, offer.sender);
+        ensure!(
+            offer.sender == self.from,
+            "the snapshot was requested from node {}, not from node {}",
+            self.from,
+            offer.sender
+        );
         let covers = offer.meta.last_log_id.map(|last| last.index);
         ensure!(covers >= Some(at_least), "the snapshot offered ends at {covers:?}, before {at_least}");
         let snapshots = self.deps.snapshots.clone();

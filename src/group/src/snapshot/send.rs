@@ -12,18 +12,21 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
 use quorate_base::codec::{DecodeError, put_u32};
-use raft_store::types::Vote;
-use raft_store::messages;
-use quorate_snapshots::{SnapshotError, StoredSnapshot};
 use quorate_base::{GroupId, NodeId, blocking};
+use quorate_net::transport::{CallError, Lane, Service, Transport};
+use quorate_snapshots::{SnapshotError, StoredSnapshot};
+use raft_store::messages;
+use raft_store::types::Vote;
 use tokio::sync::{Mutex as AsyncMutex, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 use super::outgoing::OutgoingSnapshot;
+use crate::limits::{
+    SNAPSHOT_BYTES_IN_FLIGHT_MAX, SNAPSHOT_CHUNK_TIMEOUT, SNAPSHOT_CHUNKS_IN_FLIGHT_MAX,
+    SNAPSHOT_INSTALL_TIMEOUT,
+};
 use crate::replication::wire;
 use crate::replication::wire::Offer;
-use quorate_common::limits::*;
-use quorate_net::transport::{CallError, Lane, Service, Transport};
 
 /// Rate-limits a node's outgoing snapshots, so that they leave CPU, disk and network capacity for writes: a
 /// token bucket without burst, shared by all streams. It also limits their memory, since a node may send

@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use quorate_base::limits::{BATCH_COMMANDS_MAX, ENTRY_BUDGET_BYTES};
+use quorate_common::namespace::ReplicationMode;
 use quorate_state::command::{Command, Get, Reply};
-use quorate_base::limits::{ENTRY_BUDGET_BYTES, BATCH_COMMANDS_MAX};
 use tokio::task::JoinHandle;
 
-use crate::{Batch, Group, ProposeError};
 use super::harness::*;
 use super::helpers::*;
-use quorate_common::limits::{PROPOSALS_IN_FLIGHT_MAX, PROPOSALS_QUEUED_MAX};
-use quorate_common::namespace::ReplicationMode;
+use crate::limits::{PROPOSALS_IN_FLIGHT_MAX, PROPOSALS_QUEUED_MAX};
+use crate::{Batch, Group, ProposeError};
 
 /// A leader whose in-flight entries are stalled, so that all other proposals queue up.
 struct Busy {

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_state::command::{Expiry, Replies, Reply};
 use quorate_base::limits::EXPIRED_REMOVED_PER_ENTRY;
+use quorate_state::command::{Expiry, Replies, Reply};
 use quorate_state::map::{KeyRef, Lookup};
 use tokio::time::Instant;
 
-use crate::{Batch, QueryOutput, Group, QueryResult};
 use super::harness::*;
 use super::helpers::*;
-use quorate_common::limits::TICK_INTERVAL;
+use crate::limits::TICK_INTERVAL;
+use crate::{Batch, Group, QueryOutput, QueryResult};
 
 /// Long enough for an unexpected result to arrive.
 const WHILE: Duration = Duration::from_millis(250);

@@ -6,14 +6,13 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use quorate_base::NodeId;
 use quorate_base::codec::Decoder;
+use quorate_net::transport::{CallOrigin, Handler, Responder, Service};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
-use crate::Group;
-use crate::SnapshotReceiver;
-use crate::replication::wire;
 use super::harness::GROUP;
-use quorate_net::transport::{Responder, CallOrigin, Handler, Service};
+use crate::replication::wire;
+use crate::{Group, SnapshotReceiver};
 
 /// One message that reached a node, as its handler saw it.
 #[derive(Debug, Clone, Copy)]

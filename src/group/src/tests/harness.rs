@@ -9,22 +9,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::raft::VoteRequest;
+use quorate_base::{GroupId, NodeId};
+use quorate_net::transport::{Lane, Net, Transport, TransportConfig};
+use quorate_snapshots::SnapshotStore;
 use quorate_state::command::{Command, Replies};
 use quorate_state::map::Lookup;
-use raft_store::{SnapshotPreloads, messages};
-use raft_store::types::{LogId, Vote};
-use quorate_snapshots::SnapshotStore;
 use quorate_wal::{SharedLog, WalOptions};
-use quorate_base::{GroupId, NodeId};
+use raft_store::types::{LogId, Vote};
+use raft_store::{SnapshotPreloads, messages};
 use tempfile::TempDir;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::{QueryOutput, LogFloor, Group, GroupDeps, SnapshotThrottle, QueryResult, clear, stored_log_end, settings};
-use crate::replication::wire;
 use super::fault_injection::MessageFilter;
 use super::helpers::*;
-use quorate_net::transport::{Lane, Net, Transport, TransportConfig};
+use crate::replication::wire;
+use crate::{
+    Group, GroupDeps, LogFloor, QueryOutput, QueryResult, SnapshotThrottle, clear, settings, stored_log_end,
+};
 
 /// The group that owns every slot.
 pub(super) const GROUP: GroupId = 0;
@@ -273,10 +275,14 @@ impl TestGroup {
 impl Replica {
     async fn start(node: NodeId, dir: PathBuf, raft: Arc<openraft::Config>) -> Self {
         let listen = (Ipv4Addr::LOCALHOST, 0).into();
-        let transport =
-            Transport::bind(TransportConfig { node, listen, net: Net::Tcp, heartbeat: quorate_common::limits::peer_heartbeat_interval(50) })
-                .await
-                .unwrap();
+        let transport = Transport::bind(TransportConfig {
+            node,
+            listen,
+            net: Net::Tcp,
+            heartbeat: quorate_net::limits::peer_heartbeat_interval(50),
+        })
+        .await
+        .unwrap();
         let snapshots = SnapshotStore::open(dir.join("snapshots")).unwrap();
         let log = reopened(dir.join("log")).await;
         let throttle = Arc::new(SnapshotThrottle::new(u64::MAX));

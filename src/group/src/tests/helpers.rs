@@ -3,12 +3,14 @@
 use std::sync::mpsc;
 use std::time::Duration;
 
-use quorate_state::command::{Append, Command, Condition, Content, Expiry, Replies, Set};
 use quorate_base::key::{DEFAULT_NAMESPACE, Key};
+use quorate_state::command::{Append, Command, Condition, Content, Expiry, Replies, Set};
 use quorate_state::map::{Lookup, ValuePart};
 use tokio::time::Instant;
 
-use crate::{Batch, QueryOutput, Group, GroupQuery, LeadershipProof, ProposeError, ReadIndexError, QueryResult};
+use crate::{
+    Batch, Group, GroupQuery, LeadershipProof, ProposeError, QueryOutput, QueryResult, ReadIndexError,
+};
 
 /// Longer than anything here takes; reaching it is a failure.
 pub(super) const LONG: Duration = Duration::from_secs(15);

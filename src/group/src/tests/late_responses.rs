@@ -9,9 +9,9 @@ use futures_util::poll;
 use openraft::raft::linearizable_read::LinearizerOption;
 use quorate_base::NodeId;
 
-use crate::Group;
 use super::harness::*;
 use super::helpers::*;
+use crate::Group;
 
 /// Attempts per test, because the delayed appends may time out on a busy machine.
 const TRIES: usize = 5;
@@ -75,7 +75,10 @@ async fn late_responses_do_not_confirm_a_later_read() {
         // openraft handles messages in order, so the read has started when this returns.
         group.raft.with_raft_state(|_| ()).await.unwrap();
         let counts = deposed.deliver_responses().await;
-        assert!(poll!(&mut reading).is_pending(), "no follower has confirmed the leader since the read started");
+        assert!(
+            poll!(&mut reading).is_pending(),
+            "no follower has confirmed the leader since the read started"
+        );
         for lease in [true, false] {
             let result = read(&group, "key", lease).await;
             assert!(result.is_err(), "lease {lease}: {result:?}");

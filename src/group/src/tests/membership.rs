@@ -7,11 +7,11 @@ use openraft::{ChangeMembers, ServerState};
 use quorate_base::NodeId;
 use tokio::time::Instant;
 
-use crate::{ChangeError, ProposeError};
-use crate::replication::wire;
 use super::harness::*;
 use super::helpers::*;
-use quorate_common::limits::{CAUGHT_UP_LAG, VOTER_ACKED_WITHIN};
+use crate::limits::{CAUGHT_UP_LAG, VOTER_ACKED_WITHIN};
+use crate::replication::wire;
+use crate::{ChangeError, ProposeError};
 
 /// Long enough for many heartbeat round trips.
 const WHILE: std::time::Duration = std::time::Duration::from_millis(500);
@@ -39,8 +39,10 @@ async fn a_learner_becomes_a_voter_and_leaves_again() {
     let fourth = rig.at(FOURTH);
     let group = leader(&rig).await;
     soon(group.add_learner(FOURTH)).await.unwrap();
-    until("it holds what the voters do", || value(&fourth.read_stale(&one_key("key"))).as_deref() == Some("old"))
-        .await;
+    until("it holds what the voters do", || {
+        value(&fourth.read_stale(&one_key("key"))).as_deref() == Some("old")
+    })
+    .await;
     assert_eq!((group.summary().learners, group.voters()), (vec![FOURTH], BTreeSet::from(VOTERS)));
     assert_serves_nothing(&rig, FOURTH).await;
 
@@ -155,7 +157,8 @@ async fn removed_leader_steps_down_without_a_successor() {
     let old = rig.leader().await;
     let (group, others) = (rig.at(old), rig.others(&[old]));
     for &transferee in &others {
-        rig.filter(transferee).drop_if(|seen| [wire::TRANSFER, wire::PRE_VOTE, wire::VOTE].contains(&seen.service));
+        rig.filter(transferee)
+            .drop_if(|seen| [wire::TRANSFER, wire::PRE_VOTE, wire::VOTE].contains(&seen.service));
         // The last voter could elect itself.
         rig.at(transferee).raft.runtime_config().elect(false);
     }

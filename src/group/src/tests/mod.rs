@@ -4,19 +4,19 @@
 //! hold-offs and key expiry.
 
 mod batching;
-mod vote_hold_off;
+mod election;
 mod expiry;
 mod fault_injection;
+mod harness;
+mod helpers;
 mod late_responses;
 mod leases;
-mod removed_replicas;
 mod membership;
 mod proposals;
-mod reads;
 mod quiesce;
-mod harness;
+mod reads;
+mod removed_replicas;
 mod scan;
-mod snapshots;
-mod helpers;
 mod snapshot_streams;
-mod election;
+mod snapshots;
+mod vote_hold_off;

@@ -8,14 +8,14 @@ use openraft::impls::OneshotResponder;
 use openraft::raft::ClientWriteResult;
 use parking_lot::Mutex;
 use quorate_base::NodeId;
-use quorate_state::command::{CommandBatch, BatchBuilder};
+use quorate_state::command::{BatchBuilder, CommandBatch};
 use raft_store::types::{LeaderId, TypeConfig};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::{Group, ProposeError};
 use super::harness::*;
 use super::helpers::*;
+use crate::{Group, ProposeError};
 
 /// Proposals by the key each of them writes, and how they ended.
 type Outcomes = Arc<Mutex<Vec<(String, Result<(), ProposeError>)>>>;

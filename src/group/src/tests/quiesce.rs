@@ -6,17 +6,17 @@ use std::time::Duration;
 use openraft::raft::AppendEntriesRequest;
 use quorate_base::NodeId;
 use quorate_base::codec::{put_option, put_u64};
-use raft_store::types::{TypeConfig, Vote};
+use quorate_net::transport::Lane;
 use raft_store::messages;
+use raft_store::types::{TypeConfig, Vote};
 use tokio::time::Instant;
 
-use crate::LeadershipProof;
-use crate::replication::wire;
-use crate::replication::wire::AppendFlags;
 use super::harness::*;
 use super::helpers::*;
-use quorate_common::limits::{HEALTHY_WITHIN, VOTER_ACKED_WITHIN};
-use quorate_net::transport::Lane;
+use crate::LeadershipProof;
+use crate::limits::{HEALTHY_WITHIN, VOTER_ACKED_WITHIN};
+use crate::replication::wire;
+use crate::replication::wire::AppendFlags;
 
 /// Longer than an awake leader may be silent: a lease plus the longest election timeout.
 const WHILE: Duration = Duration::from_millis(900);
@@ -128,7 +128,9 @@ async fn leader_is_replaced_when_keepalives_stop() {
     // Its node is alive but no longer leads, as after a quick restart.
     rig.filter(old).drop_if(|_| true);
     let succeeded = || {
-        others.iter().for_each(|&node| drop(rig.at(node).check_quiescence(&others.iter().copied().collect(), false)));
+        others
+            .iter()
+            .for_each(|&node| drop(rig.at(node).check_quiescence(&others.iter().copied().collect(), false)));
         others.iter().any(|&node| rig.at(node).leads())
     };
     until("another one leads", succeeded).await;

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use quorate_base::NodeId;
+use quorate_util::clock::boot_ms;
 use tokio::time::Instant;
 
-use crate::{Follower, LeadershipProof, ReadIndexError, QueryResult};
-use crate::replication::wire;
 use super::harness::*;
 use super::helpers::*;
-use quorate_util::clock::boot_ms;
+use crate::replication::wire;
+use crate::{Follower, LeadershipProof, QueryResult, ReadIndexError};
 
 /// Long enough for an unexpected result to arrive.
 const WHILE: Duration = Duration::from_millis(250);
@@ -58,7 +58,12 @@ async fn follower_rejects_linearizable_reads() {
 }
 
 /// Executes a read forwarded by `node`, which follows the leader in `term`.
-async fn read_for(rig: &TestGroup, leader: NodeId, node: NodeId, term: u64) -> Result<QueryResult, ReadIndexError> {
+async fn read_for(
+    rig: &TestGroup,
+    leader: NodeId,
+    node: NodeId,
+    term: u64,
+) -> Result<QueryResult, ReadIndexError> {
     soon(rig.at(leader).read(&one_key("key"), LeadershipProof::Follower(Follower { node, term }))).await
 }
 
@@ -117,10 +122,13 @@ async fn a_read_waits_until_its_index_is_applied() {
         let leadership_proof = match proof {
             "lease" => LeadershipProof::Lease,
             "quorum" => LeadershipProof::Quorum,
-            _ => LeadershipProof::Follower(rig.at(rig.others(&[id])[0]).follows(id).await.expect("it follows")),
+            _ => {
+                LeadershipProof::Follower(rig.at(rig.others(&[id])[0]).follows(id).await.expect("it follows"))
+            }
         };
         let reader = leader.clone();
-        let mut reading = tokio::spawn(async move { soon(reader.read(&one_key("key"), leadership_proof)).await });
+        let mut reading =
+            tokio::spawn(async move { soon(reader.read(&one_key("key"), leadership_proof)).await });
         let early = tokio::time::timeout(WHILE, &mut reading).await;
         assert!(early.is_err(), "served before its index was applied: {early:?}");
         drop(paused);
@@ -179,5 +187,8 @@ async fn a_replica_is_caught_up_only_once_it_has_applied_the_index() {
     soon(replica.caught_up(index, started_ms)).await.unwrap();
     assert_eq!(value(&replica.read_stale(&one_key("key"))).as_deref(), Some("new"));
     let staleness_ms = replica.staleness().expect("a round has confirmed it").as_millis() as u64;
-    assert!(staleness_ms <= boot_ms() - started_ms + 1, "{staleness_ms} ms is more than has passed since the round began");
+    assert!(
+        staleness_ms <= boot_ms() - started_ms + 1,
+        "{staleness_ms} ms is more than has passed since the round began"
+    );
 }

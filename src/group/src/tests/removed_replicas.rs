@@ -7,10 +7,10 @@ use quorate_base::NodeId;
 use quorate_wal::EntryId;
 use tokio::time::Instant;
 
-use crate::LogFloor;
-use crate::replication::wire;
 use super::harness::*;
 use super::helpers::*;
+use crate::LogFloor;
+use crate::replication::wire;
 
 const FOURTH: NodeId = 4;
 const FIFTH: NodeId = 5;
@@ -129,7 +129,10 @@ async fn removal_must_be_committed_and_confirmed_by_the_leader() {
     let led_by = rig.leader_of(&VOTERS).await;
     let leader = rig.at(led_by);
     assert!(!soon(leader.excludes(FOURTH)).await.unwrap());
-    assert!(soon(rig.at(rig.others(&[led_by])[0]).excludes(FIFTH)).await.is_err(), "a follower cannot confirm a removal");
+    assert!(
+        soon(rig.at(rig.others(&[led_by])[0]).excludes(FIFTH)).await.is_err(),
+        "a follower cannot confirm a removal"
+    );
     soon(leader.remove_voter(FOURTH)).await.unwrap();
     assert!(soon(leader.excludes(FOURTH)).await.unwrap());
     rig.isolate(led_by);

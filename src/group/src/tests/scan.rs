@@ -2,20 +2,28 @@
 
 use std::time::Duration;
 
-use quorate_state::command::{Expiry, Reply, Written};
-use quorate_state::map::{Position, SlotSpan, ScanRequest};
 use quorate_base::slot::SLOTS;
+use quorate_state::command::{Expiry, Reply, Written};
+use quorate_state::map::{Position, ScanRequest, SlotSpan};
 use tokio::time::Instant;
 
-use crate::{QueryOutput, Group, GroupQuery, ReadIndexError, QueryResult};
 use super::harness::*;
 use super::helpers::*;
+use crate::{Group, GroupQuery, QueryOutput, QueryResult, ReadIndexError};
 
 const ALL: SlotSpan = (0, SLOTS - 1);
 
 fn page() -> GroupQuery {
     let (slots, from, bytes) = (vec![ALL], Position::default(), 1 << 20);
-    GroupQuery::Page(ScanRequest { namespace: 0, slots, from, prefix: Vec::new(), limit: 10, bytes, values: true })
+    GroupQuery::Page(ScanRequest {
+        namespace: 0,
+        slots,
+        from,
+        prefix: Vec::new(),
+        limit: 10,
+        bytes,
+        values: true,
+    })
 }
 
 async fn seek(group: &Group, query: &GroupQuery, lease: bool) -> Result<QueryResult, ReadIndexError> {

@@ -7,19 +7,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_base::NodeId;
 use quorate_base::codec::{Decoder, put_u32};
-use raft_store::types::Vote;
-use raft_store::messages;
+use quorate_net::transport::{CallError, Lane, Service};
 use quorate_snapshots::StoredSnapshot;
+use raft_store::messages;
+use raft_store::types::Vote;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+use super::harness::*;
+use super::helpers::*;
+use super::snapshots::{CHUNKS, assert_same_state, with_one_left_behind};
 use crate::replication::wire;
 use crate::replication::wire::Offer;
 use crate::{Destination, SnapshotReceiver};
-use super::harness::*;
-use super::snapshots::{CHUNKS, assert_same_state, with_one_left_behind};
-use super::helpers::*;
-use quorate_net::transport::{CallError, Lane, Service};
 
 /// Lets `handle_join` more chunks through to a node, and nothing of a snapshot after them; counts those let in.
 fn let_chunks_in(rig: &TestGroup, node: NodeId, let_in: usize, passed: &Arc<AtomicUsize>) {
@@ -286,7 +286,8 @@ async fn unreadable_snapshot_is_replaced_by_a_new_one() {
     let streams_started = move |rig: &TestGroup| rig.filter(behind).seen(wire::SNAPSHOT_BEGIN).len();
     rig.filter(behind).drop_if(|seen| seen.service == wire::SNAPSHOT_CHUNK);
     rig.heal();
-    until("the stream has begun", || leader.pinned_snapshot_index(0).is_some() && streams_started(&rig) > 0).await;
+    until("the stream has begun", || leader.pinned_snapshot_index(0).is_some() && streams_started(&rig) > 0)
+        .await;
     // The next attempt gets no response, so nothing is read while the snapshot is replaced.
     let before = streams_started(&rig);
     rig.filter(behind).drop_if(|seen| [wire::SNAPSHOT_BEGIN, wire::SNAPSHOT_CHUNK].contains(&seen.service));

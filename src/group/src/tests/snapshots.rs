@@ -9,10 +9,10 @@ use quorate_snapshots::{LastIncluded, SnapshotMetadata, SnapshotStore};
 use quorate_wal::{EntryId, SharedLog, WalOptions};
 use tokio::time::Instant;
 
-use crate::ChangeError;
-use crate::replication::wire;
 use super::harness::*;
 use super::helpers::*;
+use crate::ChangeError;
+use crate::replication::wire;
 
 /// Chunks that the snapshot takes at the least.
 pub(super) const CHUNKS: usize = 6;
@@ -138,7 +138,10 @@ async fn interrupted_stream_keeps_old_state_until_a_retry_succeeds() {
     let before = replica.view(true);
     rig.heal();
     let streams_started = || rig.filter(behind).seen(wire::SNAPSHOT_BEGIN).len();
-    until("a stream broke off and another began", || broken.load(Ordering::Relaxed) > 0 && streams_started() > 1).await;
+    until("a stream broke off and another began", || {
+        broken.load(Ordering::Relaxed) > 0 && streams_started() > 1
+    })
+    .await;
     let after = replica.view(true);
     assert_eq!(
         (after.applied, &after.digest, after.snapshot),
@@ -229,8 +232,10 @@ async fn an_installed_snapshot_survives_a_restart() {
     rig.isolate(behind);
     rig.restart(behind).await;
     let replica = rig.at(behind);
-    until("it holds the state again", || value(&replica.read_stale(&one_key("key"))).as_deref() == Some("new"))
-        .await;
+    until("it holds the state again", || {
+        value(&replica.read_stale(&one_key("key"))).as_deref() == Some("new")
+    })
+    .await;
     rig.heal();
     assert_same_state(&rig).await;
 }

@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use openraft::raft::{VoteRequest, VoteResponse};
 use quorate_base::NodeId;
-use raft_store::types::{TypeConfig, Vote};
+use quorate_net::transport::{Lane, Service};
 use raft_store::messages;
+use raft_store::types::{TypeConfig, Vote};
 use tokio::time::Instant;
 
-use crate::settings;
-use crate::replication::wire;
 use super::harness::*;
 use super::helpers::*;
-use quorate_net::transport::{Lane, Service};
+use crate::replication::wire;
+use crate::settings;
 
 /// Returns a vote request with a newer term than any node, and the longest log.
 async fn vote_request(rig: &TestGroup, candidate: NodeId, terms_ahead: u64) -> VoteRequest<TypeConfig> {
@@ -56,7 +56,10 @@ async fn a_restarted_voter_grants_no_vote_for_one_lease() {
         let refused = request_vote(&rig, voter, service, &vote_request(&rig, candidate, 1).await).await;
         assert!(!refused.vote_granted, "{refused:?}");
         let granted = soon(async {
-            while !request_vote(&rig, voter, service, &vote_request(&rig, candidate, 1).await).await.vote_granted {
+            while !request_vote(&rig, voter, service, &vote_request(&rig, candidate, 1).await)
+                .await
+                .vote_granted
+            {
                 pass(Duration::from_millis(5)).await;
             }
             Instant::now()

@@ -12,15 +12,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+use quorate_base::key::Key;
 use quorate_state::collection::CollectionKind;
 use quorate_state::command::Content;
-use quorate_base::key::Key;
 use quorate_state::map::{Lookup, TtlMap, ValuePart};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
 use crate::Group;
-use quorate_common::limits::WAKEUP_TIMEOUT;
+use crate::limits::WAKEUP_TIMEOUT;
 
 /// A waiter's position in the FIFO queue: its arrival time and a tie-breaking id.
 type QueuePosition = (Instant, u64);
@@ -121,7 +121,8 @@ impl BlockedKey {
         self.was_stream = collection.is_stream;
         let last = self.last_wakeup.filter(|(version, _)| *version == collection.version);
         if collection.is_stream {
-            let (_, changed) = *self.last_wakeup.insert(last.unwrap_or_else(|| (collection.version, Instant::now())));
+            let (_, changed) =
+                *self.last_wakeup.insert(last.unwrap_or_else(|| (collection.version, Instant::now())));
             let behind = self.clients.extract_if(.., |_, client| client.last_attempt < changed);
             behind.for_each(|(_, client)| client.wakeup.notify_one());
         } else if last.is_none_or(|(_, at)| at.elapsed() >= WAKEUP_TIMEOUT)
@@ -208,7 +209,9 @@ mod tests {
         let (mut blocked, last_attempt) = (BlockedKey::default(), Instant::now());
         let wakeups = numbers.map(|number| {
             let wakeup = Arc::new(Notify::new());
-            blocked.clients.insert((last_attempt, number), KeyWaiter { wakeup: wakeup.clone(), last_attempt });
+            blocked
+                .clients
+                .insert((last_attempt, number), KeyWaiter { wakeup: wakeup.clone(), last_attempt });
             wakeup
         });
         (blocked, wakeups)

@@ -1,13 +1,14 @@
 //! Keyspace events of this node's groups, queued for delivery to subscribers.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use parking_lot::Mutex;
 use quorate_base::GroupId;
 use quorate_state::map::KeyEvent;
 use tokio::sync::Notify;
 
-use quorate_common::limits::KEY_EVENTS_WAITING_MAX;
+use crate::limits::KEY_EVENTS_WAITING_MAX;
 
 /// Events of one group, in the order of its log.
 pub(crate) type GroupEvents = (GroupId, Vec<KeyEvent>);

@@ -9,15 +9,16 @@ pub(crate) mod keyspace_events;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
 use quorate_state::command::{Invalidation, SkipVersions};
-use quorate_state::map::{TtlMap, ChangeRecord, ChangeKind};
+use quorate_state::map::{ChangeKind, ChangeRecord, TtlMap};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
-use quorate_common::limits::{CHANGE_BUFFER_BYTES_MAX, CHANGES_PAGE_MAX};
+use crate::limits::{CHANGE_BUFFER_BYTES_MAX, CHANGES_PAGE_MAX};
 
 /// The position of a change in a group's log, or a position between two changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -219,8 +220,8 @@ fn bytes_of(change: &ChangeRecord) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use quorate_state::command::{Command, BatchBuilder};
     use quorate_base::key::Key;
+    use quorate_state::command::{BatchBuilder, Command};
 
     use super::*;
 
@@ -252,7 +253,11 @@ mod tests {
         let one = ChangesAfter { keys: WatchedKeys::One(b"\0\0key:1".into()), ..after(0, 0, b"") };
         assert_eq!(page(one), Some(vec![1]));
         let ahead = recent.page(&map, 2, &after(7, 3, b"")).unwrap();
-        assert_eq!((ahead.changes.len(), ahead.end), (0, ChangePosition { index: 7, item: 3 }), "this replica lags behind the position");
+        assert_eq!(
+            (ahead.changes.len(), ahead.end),
+            (0, ChangePosition { index: 7, item: 3 }),
+            "this replica lags behind the position"
+        );
     }
 
     #[test]
@@ -274,7 +279,8 @@ mod tests {
         recent.add(0, vec![]);
         packer.push(&Command::SkipVersions(SkipVersions));
         map.apply(&packer.finish(1, 1)).unwrap();
-        (1..=9).for_each(|index| recent.add(ChangePosition::index_of(index, map.version()), vec![put(index)]));
+        (1..=9)
+            .for_each(|index| recent.add(ChangePosition::index_of(index, map.version()), vec![put(index)]));
         assert_eq!(recent.page(&map, 9, &after(5, u32::MAX, b"")), None);
         let since = after(ChangePosition::index_of(8, map.version()), u32::MAX, b"");
         assert_eq!(versions(recent.page(&map, 9, &since)), Some(vec![9]));

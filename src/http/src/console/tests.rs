@@ -1,12 +1,12 @@
 //! Tests that the console's files are complete, consistent, and served with security headers.
 
-use axum::response::Response;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path as FilePath;
 
 use axum::body::Body;
 use axum::http::Request;
+use axum::response::Response;
 use tower::ServiceExt;
 
 use super::*;
@@ -114,7 +114,10 @@ fn scripts_import_existing_files_and_avoid_html_injection() {
             "http://",
         ] {
             // The SVG namespace URI is never fetched.
-            assert!(!text.replace("http://www.w3.org/2000/svg", "").contains(forbidden), "{name} has {forbidden}");
+            assert!(
+                !text.replace("http://www.w3.org/2000/svg", "").contains(forbidden),
+                "{name} has {forbidden}"
+            );
         }
     }
     for forbidden in ["style=", "onclick=", "javascript:", "//cdn"] {

@@ -1,26 +1,26 @@
 //! Backup and import endpoints, used by `quorate backup`, `import` and `export`. `POST /v1/backup` streams a
 //! consistent copy of all keys. `POST /v1/import/{ns}` stores entries from a backup or from another store.
 
-use crate::problem::ApiResult;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::IntoResponse;
 use futures_util::stream;
 use quorate_base::codec::{DecodeError, Decoder};
-use quorate_state::command::Content;
 use quorate_base::key::{DEFAULT_NAMESPACE, Key};
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_net::auth::Verb;
+use quorate_node::backup::repository::{BackupHead, BackupSchedule};
+use quorate_state::command::Content;
 use quorate_state::map::{CopiedKey, copied_keys};
 use serde::Serialize;
 
-use crate::response::json;
-use crate::query::Query;
-use crate::{AppState, body};
 use super::mirror;
-use quorate_net::auth::Verb;
-use quorate_node::backup::repository::{BackupHead, BackupSchedule};
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::limits::IMPORT_BODY_BYTES_MAX;
+use crate::limits::IMPORT_BODY_BYTES_MAX;
+use crate::problem::ApiResult;
+use crate::query::Query;
+use crate::response::json;
+use crate::{AppState, body};
 
 const OCTETS: HeaderValue = HeaderValue::from_static("application/octet-stream");
 
@@ -76,7 +76,8 @@ pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> Api
 
 /// Imports entries into a namespace.
 pub(crate) async fn import(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (name, query, deadline) = mirror::parse_namespace_request(&app, &request, Verb::Write, &["replace", "timeout"])?;
+    let (name, query, deadline) =
+        mirror::parse_namespace_request(&app, &request, Verb::Write, &["replace", "timeout"])?;
     let namespace = app.node.namespace(&name).unwrap_or(DEFAULT_NAMESPACE);
     let (replaces, values_max) = (query.flag("replace")?, app.node.config().value_max);
     let body = body::read(request.into_body(), IMPORT_BODY_BYTES_MAX, deadline).await?;
@@ -99,12 +100,19 @@ pub(crate) async fn import(State(app): State<AppState>, request: Request) -> Api
             return Ok(copied);
         }
         let key = Key::new(namespace, copied.key.user_key());
-        Ok(CopiedKey { key: key.map_err(|error| not_applied(ErrorKind::BadKey, error.to_string()))?, ..copied })
+        Ok(CopiedKey {
+            key: key.map_err(|error| not_applied(ErrorKind::BadKey, error.to_string()))?,
+            ..copied
+        })
     };
     let keys: Vec<CopiedKey> = keys.into_iter().map(into_namespace).collect::<Result<_>>()?;
     let result = app.node.import(keys, replaces, deadline).await?;
-    Ok(json(&ImportedView { written: result.written, kept: result.kept, value_bytes_max: values_max as u64 })?
-        .into_response())
+    Ok(json(&ImportedView {
+        written: result.written,
+        kept: result.kept,
+        value_bytes_max: values_max as u64,
+    })?
+    .into_response())
 }
 
 fn read_keys(mut input: Decoder) -> Result<Vec<CopiedKey>, DecodeError> {

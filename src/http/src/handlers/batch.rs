@@ -6,29 +6,27 @@
 //! replica may not have applied the previous run yet.) An invalid operation gets its own 400 and does not
 //! affect the others. A malformed body is rejected before anything executes.
 
-use crate::problem::ApiResult;
 use axum::extract::{Request, State};
 use axum::response::IntoResponse;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::yield_budget::YieldBudget;
+use quorate_net::auth::{Caller, Verb};
+use quorate_node::{Read, WriteOk};
 use quorate_state::command::{Command, Condition};
 use quorate_state::map::{Entry, ValuePart};
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 use tokio::time::Instant;
 
-use crate::response;
-use crate::response::{KeyResponse, Body, NamespacedKey, ResponseMeta, json};
-use crate::key_request::resolve_key;
 use crate::fields::OperationFields;
-use crate::problem::Problem;
-use crate::query::Query;
-use crate::value::decode_base64;
-use crate::{AppState, body, idempotency};
+use crate::key_request::resolve_key;
+use crate::limits::BATCH_OPERATIONS_MAX;
 use crate::middleware::auth;
-use quorate_net::auth::{Caller, Verb};
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::limits::BATCH_OPERATIONS_MAX;
-use quorate_node::{Read, WriteOk};
-use quorate_common::yield_budget::YieldBudget;
+use crate::problem::{ApiResult, Problem};
+use crate::query::Query;
+use crate::response::{Body, KeyResponse, NamespacedKey, ResponseMeta, json};
+use crate::value::decode_base64;
+use crate::{AppState, body, idempotency, response};
 
 /// The namespace of operations that do not specify one.
 const NAMESPACE_DEFAULT: &str = "default";
@@ -104,9 +102,15 @@ pub(crate) async fn batch(State(app): State<AppState>, request: Request) -> ApiR
 }
 
 /// Parses one operation and checks that the caller is authorised to execute it.
-pub(crate) fn parse(app: &AppState, caller: &Caller, query: &Query, text: &RawValue) -> Result<BatchOperation> {
+pub(crate) fn parse(
+    app: &AppState,
+    caller: &Caller,
+    query: &Query,
+    text: &RawValue,
+) -> Result<BatchOperation> {
     let fields = OperationFields::parse(text.get().as_bytes())?;
-    let target = resolve_key_fields(app, fields.ns.as_deref(), fields.key.as_deref(), fields.key_b64.as_deref())?;
+    let target =
+        resolve_key_fields(app, fields.ns.as_deref(), fields.key.as_deref(), fields.key_b64.as_deref())?;
     if fields.op.as_deref() == Some("get") {
         fields.allow_only(&["op", "ns", "key", "key_b64"])?;
         let (consistency, max_staleness) = query.freshness()?;
@@ -229,12 +233,20 @@ async fn execute_writes(
 }
 
 /// Returns the result of a successful read. `entry` is `None` if the key does not exist.
-pub(crate) fn read_item(target: &NamespacedKey, meta: ResponseMeta, entry: Option<&Entry>) -> Result<Box<RawValue>> {
+pub(crate) fn read_item(
+    target: &NamespacedKey,
+    meta: ResponseMeta,
+    entry: Option<&Entry>,
+) -> Result<Box<RawValue>> {
     item(meta, response::from_read(target, &meta, entry))
 }
 
 /// Returns the result of a write.
-pub(crate) fn write_item(target: &NamespacedKey, command: &Command, result: Result<WriteOk>) -> Result<Box<RawValue>> {
+pub(crate) fn write_item(
+    target: &NamespacedKey,
+    command: &Command,
+    result: Result<WriteOk>,
+) -> Result<Box<RawValue>> {
     match result {
         Ok(result) => item(ResponseMeta::from_write(&result), response::from_write(target, command, &result)),
         Err(error) => problem(&error),
@@ -253,6 +265,7 @@ fn problem(error: &Error) -> Result<Box<RawValue>> {
 }
 
 fn to_raw_json<T: Serialize>(result: &T) -> Result<Box<RawValue>> {
-    to_raw_value(result)
-        .map_err(|error| Error::unknown(ErrorKind::Internal, format!("failed to serialise a result: {error}")))
+    to_raw_value(result).map_err(|error| {
+        Error::unknown(ErrorKind::Internal, format!("failed to serialise a result: {error}"))
+    })
 }

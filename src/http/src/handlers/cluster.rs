@@ -1,18 +1,18 @@
 //! `/v1/cluster`: cluster status, bootstrap, membership and rebalancing.
 
-use crate::problem::ApiResult;
 use axum::Json;
 use axum::extract::{Request, State};
 use axum::response::IntoResponse;
 use quorate_base::NodeId;
+use quorate_common::api_types::{MemberSpec, NodeView};
+use quorate_common::error::Error;
+use quorate_util::outcome::Outcome;
 use serde::{Deserialize, Serialize};
 
-use crate::response::json;
 use super::operations::{self, AdminRequest};
+use crate::problem::ApiResult;
+use crate::response::json;
 use crate::{AppState, body};
-use quorate_common::error::{Error};
-use quorate_util::outcome::Outcome;
-use quorate_common::api_types::{MemberSpec, NodeView};
 
 /// The position of the node's id in `/v1/cluster/members/{node}`.
 const NODE_SEGMENT: usize = 3;
@@ -130,7 +130,14 @@ pub(crate) async fn add_member(State(app): State<AppState>, request: Request) ->
     let text = body::read_json(&parts.headers, body, app.body_bytes_max(), admin.deadline).await?;
     let MemberBody { id, http, peer, zone } = body::object(&text)?;
     let member = admin
-        .with_deadline(app.node.add_member(MemberSpec { id, http, peer, zone, resp: None, resp_cluster: None }))
+        .with_deadline(app.node.add_member(MemberSpec {
+            id,
+            http,
+            peer,
+            zone,
+            resp: None,
+            resp_cluster: None,
+        }))
         .await?;
     Ok(json(&member)?.into_response())
 }

@@ -1,19 +1,19 @@
 //! `/v1/cluster/groups` and `/v1/cluster/slots`: the groups, their slots, voters, learners, leaders and snapshots.
 
-use crate::problem::ApiResult;
 use axum::Json;
 use axum::extract::{Request, State};
 use axum::response::IntoResponse;
 use quorate_base::slot::Slot;
 use quorate_base::{GroupId, NodeId};
-use serde::{Deserialize, Serialize};
-
-use crate::response::json;
-use super::operations::{AdminRequest, group, member};
-use crate::{AppState, body};
+use quorate_common::api_types::GroupView;
 use quorate_common::error::Result;
 use quorate_node::GroupChange;
-use quorate_common::api_types::GroupView;
+use serde::{Deserialize, Serialize};
+
+use super::operations::{AdminRequest, group, member};
+use crate::problem::ApiResult;
+use crate::response::json;
+use crate::{AppState, body};
 
 /// The position of the node's id in `/v1/cluster/groups/{group}/voters/{node}`.
 const NODE_SEGMENT: usize = 5;

@@ -1,18 +1,18 @@
 //! Liveness (`/livez`) and readiness (`/readyz`) probes for load balancers and supervisors. Neither needs a
 //! quorum to respond.
 
-use crate::problem::{ApiError, ApiResult};
 use axum::extract::{Request, State};
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
-
-use crate::response::json;
-use crate::query::Query;
-use crate::{AppState, StartupState};
-use crate::middleware::auth;
+use quorate_common::api_types::{ReadyCheck, ReadyView};
 use quorate_common::error::{Error, ErrorKind};
 use quorate_util::outcome::Outcome;
-use quorate_common::api_types::{ReadyCheck, ReadyView};
+
+use crate::middleware::auth;
+use crate::problem::{ApiError, ApiResult};
+use crate::query::Query;
+use crate::response::json;
+use crate::{AppState, StartupState};
 
 /// `GET /livez`: succeeds as long as the runtime is responsive.
 pub(crate) async fn livez() -> impl IntoResponse {

@@ -1,20 +1,20 @@
 //! `POST /v1/invalidate`: invalidates all keys with a prefix or with one of a set of tags.
 
-use crate::problem::ApiResult;
 use axum::extract::{Request, State};
 use axum::response::IntoResponse;
 use bytes::Bytes;
-use quorate_state::command::{Invalidation, Tags};
 use quorate_base::limits::KEY_BYTES_MAX;
+use quorate_common::error::{Error, ErrorKind};
+use quorate_net::auth::Verb;
+use quorate_state::command::{Invalidation, Tags};
 use serde::{Deserialize, Serialize};
 
-use crate::response::json;
 use crate::fields::non_null;
-use crate::query::Query;
-use crate::{AppState, body};
 use crate::middleware::auth;
-use quorate_net::auth::Verb;
-use quorate_common::error::{Error, ErrorKind};
+use crate::problem::ApiResult;
+use crate::query::Query;
+use crate::response::json;
+use crate::{AppState, body};
 
 /// The body of the request.
 #[derive(Debug, Deserialize)]

@@ -1,15 +1,14 @@
 //! `/v1/kv/{ns}/{key}`: reading and writing entries as JSON. Also routes `/v1/kv/{ns}` to the key scan.
 
-use crate::problem::ApiResult;
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
 
-use crate::response;
-use crate::response::{ResponseMeta, hit_headers, json_with};
-use crate::key_request::{ReadOutcome, KeyRequest, read_key};
-use crate::fields::{WriteOperation, OperationFields};
-use crate::{AppState, body, etag, path};
 use super::scan;
+use crate::fields::{OperationFields, WriteOperation};
+use crate::key_request::{KeyRequest, ReadOutcome, read_key};
+use crate::problem::ApiResult;
+use crate::response::{ResponseMeta, hit_headers, json_with};
+use crate::{AppState, body, etag, path, response};
 
 /// `GET /v1/kv/{ns}`: returns a page of keys.
 pub(crate) async fn scan(State(app): State<AppState>, request: Request) -> ApiResult {

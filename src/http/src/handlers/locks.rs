@@ -1,6 +1,5 @@
 //! `/v1/locks/{ns}/{name}`: distributed locks with fencing tokens, and the header for fenced writes.
 
-use crate::problem::ApiResult;
 use std::time::Duration;
 
 use axum::extract::{Request, State};
@@ -9,17 +8,18 @@ use axum::http::{HeaderMap, HeaderName};
 use axum::response::IntoResponse;
 use quorate_base::key::{Key, NamespaceId};
 use quorate_base::limits::TTL_MS_MAX;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_node::limits::LOCK_OWNER_BYTES_MAX;
+use quorate_node::{Fence, LockAcquisition, LockInfo, LockResult, Node, lock_key};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::response::json;
 use super::operations::segment;
-use crate::query::Query;
-use crate::{AppState, body, path};
 use crate::middleware::auth;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::limits::LOCK_OWNER_BYTES_MAX;
-use quorate_node::{Fence, LockInfo, LockResult, Node, LockAcquisition, lock_key};
+use crate::problem::ApiResult;
+use crate::query::Query;
+use crate::response::json;
+use crate::{AppState, body, path};
 
 /// The header that makes a write conditional on holding a lock.
 const FENCE: HeaderName = HeaderName::from_static("x-quorate-fence");
@@ -131,7 +131,8 @@ pub(crate) async fn put(State(app): State<AppState>, request: Request) -> ApiRes
 pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, _) = request.into_parts();
     let lock_request = LockRequest::parse(&app.node, &parts, &["owner"])?;
-    let needed = || Error::not_applied(ErrorKind::BadRequest, "the owner parameter is required to release a lock");
+    let needed =
+        || Error::not_applied(ErrorKind::BadRequest, "the owner parameter is required to release a lock");
     let owner = lock_request.query.get("owner").filter(|owner| !owner.is_empty()).ok_or_else(needed)?;
     let released = app.node.release_lock(&lock_request.key, owner, lock_request.query.deadline()?).await?;
     Ok(json(&Released { released })?.into_response())
@@ -140,7 +141,8 @@ pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> Api
 /// Parses `X-Quorate-Fence: <name>=<fence>`, in which the lock name is percent-encoded.
 pub(crate) fn fence(headers: &HeaderMap, namespace: NamespaceId) -> Result<Option<Fence>> {
     let Some(value) = headers.get(FENCE) else { return Ok(None) };
-    let wrong = || Error::not_applied(ErrorKind::BadRequest, "X-Quorate-Fence must have the form <lock>=<fence>");
+    let wrong =
+        || Error::not_applied(ErrorKind::BadRequest, "X-Quorate-Fence must have the form <lock>=<fence>");
     let (name, number) = value.to_str().ok().and_then(|text| text.rsplit_once('=')).ok_or_else(wrong)?;
     let lock = lock_key(namespace, &path::decode(name).ok_or_else(wrong)?)?;
     Ok(Some(Fence { lock, number: number.parse().map_err(|_| wrong())? }))

@@ -1,18 +1,18 @@
 //! `/v1/log`: reads and changes this node's log filter at runtime. The filter is per node, and a restart
 //! resets it to the configured value.
 
-use crate::problem::ApiResult;
 use axum::extract::{Request, State};
 use axum::response::IntoResponse;
-use serde::{Deserialize, Serialize};
-
-use crate::response::json;
-use super::operations::AdminRequest;
-use crate::{AppState, body};
 use quorate_common::error::{Error, ErrorKind};
-use quorate_common::limits::LOG_FILTER_BODY_BYTES_MAX;
 use quorate_common::trace::log_filter;
 use quorate_common::trace::log_filter::LogFilterError;
+use serde::{Deserialize, Serialize};
+
+use super::operations::AdminRequest;
+use crate::limits::LOG_FILTER_BODY_BYTES_MAX;
+use crate::problem::ApiResult;
+use crate::response::json;
+use crate::{AppState, body};
 
 /// The filter in use; also the body of `PUT`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -45,7 +45,8 @@ pub(crate) async fn change(State(app): State<AppState>, request: Request) -> Api
     let LogView { filter } = body::object(&text)?;
     let before = log_filter::set(&filter).map_err(filter_error)?;
     tracing::warn!(node = app.node.id(), filter, before, "log filter changed");
-    Ok(json(&LogFilterChanged { filter: log_filter::filter().map_err(filter_error)?, before })?.into_response())
+    Ok(json(&LogFilterChanged { filter: log_filter::filter().map_err(filter_error)?, before })?
+        .into_response())
 }
 
 fn filter_error(error: LogFilterError) -> Error {

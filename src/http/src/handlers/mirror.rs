@@ -1,26 +1,26 @@
 //! `/v1/mirror/{ns}`: the endpoints that `quorate mirror` uses on both clusters. Key states are passed from
 //! one cluster to the other as opaque bytes.
 
-use crate::problem::ApiResult;
 use axum::extract::{Request, State};
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::IntoResponse;
 use bytes::Bytes;
 use quorate_base::key::DEFAULT_NAMESPACE;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_net::auth::Verb;
+use quorate_node::{KnownDeletion, MIRROR_CURSORS, MirroredState, decode_states, encode_states};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::response::json;
-use crate::fields::non_null;
 use super::operations::segment;
+use crate::fields::non_null;
+use crate::limits::BATCH_OPERATIONS_MAX;
+use crate::middleware::auth;
+use crate::problem::ApiResult;
 use crate::query::Query;
+use crate::response::json;
 use crate::value::decode_base64;
 use crate::{AppState, body, path};
-use crate::middleware::auth;
-use quorate_net::auth::Verb;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::limits::BATCH_OPERATIONS_MAX;
-use quorate_node::{KnownDeletion, MIRROR_CURSORS, MirroredState, decode_states, encode_states};
 
 /// The position of the namespace in the path.
 const NAMESPACE_SEGMENT: usize = 2;
@@ -126,7 +126,8 @@ pub(crate) fn parse_namespace_request(
 ) -> Result<(String, Query, Instant)> {
     let name =
         path::decode(segment(request.uri(), NAMESPACE_SEGMENT)).and_then(|name| String::from_utf8(name).ok());
-    let invalid_name = || Error::not_applied(ErrorKind::UnknownNamespace, "the name is not percent-encoded UTF-8");
+    let invalid_name =
+        || Error::not_applied(ErrorKind::UnknownNamespace, "the name is not percent-encoded UTF-8");
     let name = name.ok_or_else(invalid_name)?;
     let query = Query::parse(request.uri().query(), known)?;
     let deadline = query.deadline()?;

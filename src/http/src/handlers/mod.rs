@@ -3,7 +3,6 @@
 pub(crate) mod backup;
 pub(crate) mod batch;
 pub(crate) mod cluster;
-pub(crate) mod read_through;
 pub(crate) mod groups;
 pub(crate) mod health;
 pub(crate) mod invalidate;
@@ -15,6 +14,7 @@ pub(crate) mod mirror;
 pub(crate) mod namespaces;
 pub(crate) mod operations;
 pub(crate) mod raw;
+pub(crate) mod read_through;
 pub(crate) mod redis;
 mod scan;
 pub(crate) mod slow_log;

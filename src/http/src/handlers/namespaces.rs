@@ -1,16 +1,16 @@
 //! `/v1/namespaces`: namespace management, including quotas and usage.
 
-use crate::problem::ApiResult;
 use axum::extract::{Request, State};
 use axum::response::IntoResponse;
-use serde::Serialize;
-
-use crate::response::json;
-use super::operations::{AdminRequest, segment};
-use crate::{AppState, body, path};
+use quorate_common::api_types::NamespaceView;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::namespace::NamespaceSettings;
-use quorate_common::api_types::NamespaceView;
+use serde::Serialize;
+
+use super::operations::{AdminRequest, segment};
+use crate::problem::ApiResult;
+use crate::response::json;
+use crate::{AppState, body, path};
 
 /// The position of the name in `/v1/namespaces/{ns}`.
 const NAME_SEGMENT: usize = 2;
@@ -51,7 +51,8 @@ pub(crate) async fn put(State(app): State<AppState>, request: Request) -> ApiRes
     let admin = AdminRequest::parse(&parts.uri, &[])?;
     let text = body::read_json(&parts.headers, body, app.body_bytes_max(), admin.deadline).await?;
     let settings: NamespaceSettings = body::object(&text)?;
-    let changed = admin.with_deadline(app.node.change_namespace(&name, |own| *own = settings.clone())).await?;
+    let changed =
+        admin.with_deadline(app.node.change_namespace(&name, |own| *own = settings.clone())).await?;
     Ok(json(&changed)?.into_response())
 }
 

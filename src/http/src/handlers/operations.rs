@@ -1,22 +1,22 @@
 //! `/v1/operations` (long-running operations), and the parsing and timeout handling shared by all admin
 //! endpoints.
 
-use crate::problem::ApiResult;
 use std::future::Future;
 
 use axum::extract::{Request, State};
 use axum::http::{StatusCode, Uri, header};
 use axum::response::IntoResponse;
 use quorate_base::{GroupId, NodeId};
+use quorate_common::api_types::{Operation, OperationState};
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_node::Node;
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
 
-use crate::response::{ascii, json};
+use crate::problem::ApiResult;
 use crate::query::Query;
+use crate::response::{ascii, json};
 use crate::{AppState, path};
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_node::Node;
-use quorate_common::api_types::{Operation, OperationState};
 
 /// The position of the group's number in `/v1/cluster/groups/{group}`.
 const GROUP_SEGMENT: usize = 3;

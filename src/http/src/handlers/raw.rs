@@ -1,24 +1,24 @@
 //! `/v1/raw/{ns}/{key}`: an entry as bytes with their content type.
 
-use crate::problem::ApiResult;
 use axum::Json;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use quorate_common::config::consistency::Consistency;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_node::{FillLease, Read, ReadOk};
 use quorate_state::command::{Condition, Content, Expiry, Tags};
 use quorate_state::map::{Entry, ValuePart};
+use quorate_util::outcome::Outcome;
 
-use crate::response::{ascii, hit_headers, remaining_ms};
-use crate::key_request::{ReadOutcome, KeyRequest, read_key};
-use crate::fields::WriteOperation;
 use crate::collections::CollectionView;
+use crate::fields::WriteOperation;
+use crate::key_request::{KeyRequest, ReadOutcome, read_key};
+use crate::problem::ApiResult;
 use crate::query::Query;
+use crate::response::{ascii, hit_headers, remaining_ms};
 use crate::value::{HttpValue, content_type};
 use crate::{AppState, body, etag, ttl};
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_util::outcome::Outcome;
-use quorate_common::config::consistency::Consistency;
-use quorate_node::{FillLease, Read, ReadOk};
 
 /// The header that gives the type of a collection.
 const TYPE: HeaderName = HeaderName::from_static("x-quorate-type");

@@ -5,11 +5,11 @@
 use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderName};
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_node::{FillOptions, FillToken};
 use tokio::time::Instant;
 
 use crate::query::Query;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_node::{FillToken, FillOptions};
 
 /// The header that carries the fill token, both in the response that grants a lease and in the write that
 /// completes it.
@@ -22,7 +22,11 @@ pub(crate) fn parse_options(query: &Query) -> Result<Option<(FillOptions, Durati
     let refresh = query.duration("refresh")?.unwrap_or_default();
     let Some(within) = query.wait("fill")? else {
         let has_fill_options = query.get("wait").or(query.get("refresh")).is_some();
-        return if has_fill_options { Err(bad_request("wait and refresh require the fill parameter")) } else { Ok(None) };
+        return if has_fill_options {
+            Err(bad_request("wait and refresh require the fill parameter"))
+        } else {
+            Ok(None)
+        };
     };
     Ok(Some((FillOptions { lease_ttl: within, wait_until: Instant::now() + wait, refresh }, wait)))
 }

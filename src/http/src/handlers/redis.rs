@@ -1,19 +1,19 @@
 //! Redis commands over HTTP, compatible with the Upstash REST API: `POST /v1/redis`, `/v1/redis/pipeline` and
 //! `/v1/redis/multi-exec`. Each reply is `{"result": …}` or `{"error": …}`.
 
-use crate::problem::ApiResult;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, StatusCode};
 use bytes::Bytes;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_node::JsonCommands;
+use quorate_node::limits::RESP_QUEUED_COMMANDS_MAX;
 use serde_json::Value;
 
-use crate::response::json_with;
-use crate::query::Query;
-use crate::{AppState, body, idempotency};
 use crate::middleware::auth;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::limits::RESP_QUEUED_COMMANDS_MAX;
-use quorate_node::JsonCommands;
+use crate::problem::ApiResult;
+use crate::query::Query;
+use crate::response::json_with;
+use crate::{AppState, body, idempotency};
 
 /// The header that requests base64-encoded strings.
 const ENCODING: &str = "upstash-encoding";
@@ -61,7 +61,9 @@ fn commands(body: Value) -> Result<Vec<Vec<Bytes>>> {
         Value::Array(commands) if commands.len() <= RESP_QUEUED_COMMANDS_MAX => {
             commands.into_iter().map(parse_arguments).collect()
         }
-        Value::Array(_) => Err(bad_request(format!("too many commands: the limit is {RESP_QUEUED_COMMANDS_MAX}"))),
+        Value::Array(_) => {
+            Err(bad_request(format!("too many commands: the limit is {RESP_QUEUED_COMMANDS_MAX}")))
+        }
         _ => Err(bad_request("expected an array of commands")),
     }
 }

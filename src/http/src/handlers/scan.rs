@@ -3,22 +3,22 @@
 //! A cursor never expires and works on any node. A key that exists throughout the scan appears in exactly one
 //! page. Each page is read at the requested consistency level, but the pages do not form a snapshot.
 
-use crate::problem::ApiResult;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::IntoResponse;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64_URL;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_net::auth::Verb;
+use quorate_node::{Scan, Scope};
 use serde::Serialize;
 
-use crate::response::{EntryDetails, EntryRow, freshness_headers, json};
-use crate::query::Query;
 use crate::AppState;
+use crate::limits::{SCAN_LIMIT_DEFAULT, SCAN_LIMIT_MAX};
 use crate::middleware::auth;
-use quorate_net::auth::Verb;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::limits::{SCAN_LIMIT_DEFAULT, SCAN_LIMIT_MAX};
-use quorate_node::{Scan, Scope};
+use crate::problem::ApiResult;
+use crate::query::Query;
+use crate::response::{EntryDetails, EntryRow, freshness_headers, json};
 
 /// The first byte of a cursor: its format version.
 const CURSOR_FORMAT: u8 = 1;
@@ -47,7 +47,11 @@ pub(crate) async fn scan(app: &AppState, namespace: &str, parts: &Parts) -> ApiR
         consistency,
     };
     let prefix = query.get("prefix").unwrap_or_default();
-    auth::caller(&app.node, &parts.extensions)?.check_prefix(Verb::Read, scan.namespace, prefix.as_bytes())?;
+    auth::caller(&app.node, &parts.extensions)?.check_prefix(
+        Verb::Read,
+        scan.namespace,
+        prefix.as_bytes(),
+    )?;
     let page =
         app.node.scan_prefix(scan, prefix.as_bytes(), deadline).await.map_err(Error::without_outcome)?;
     let rows = page.found.iter().zip(&page.times_ms).map(|((key, entry), &time_ms)| EntryRow {

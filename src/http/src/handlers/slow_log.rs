@@ -1,14 +1,14 @@
 //! `/v1/slow`: this node's slow log.
 
-use crate::problem::ApiResult;
 use axum::extract::{Request, State};
 use axum::response::IntoResponse;
+use quorate_common::trace::SlowLogEntry;
 use serde::Serialize;
 
-use crate::AppState;
-use crate::response::json;
 use super::operations::AdminRequest;
-use quorate_common::trace::SlowLogEntry;
+use crate::AppState;
+use crate::problem::ApiResult;
+use crate::response::json;
 
 /// The slow log.
 #[derive(Debug, Serialize)]

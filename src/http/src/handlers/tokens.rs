@@ -1,20 +1,20 @@
 //! `/v1/tokens`: management of access tokens and their permissions.
 
-use crate::problem::ApiResult;
 use std::time::Duration;
 
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
+use quorate_common::api_types::TokenView;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_net::auth::Token;
+use quorate_node::TokenRequest;
 use serde::{Deserialize, Serialize};
 
-use crate::response::json;
 use super::operations::{AdminRequest, segment};
+use crate::problem::ApiResult;
+use crate::response::json;
 use crate::{AppState, body, path};
-use quorate_net::auth::Token;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_node::TokenRequest;
-use quorate_common::api_types::TokenView;
 
 /// The position of the id in `/v1/tokens/{id}`.
 const ID_SEGMENT: usize = 2;

@@ -4,25 +4,25 @@
 //! An invalid request is rejected as a whole. Each executed operation has its own status; if its own
 //! condition fails, the others still execute.
 
-use crate::problem::{ApiError, ApiResult};
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
-use quorate_state::command::{Branch, Command, Condition, Get, Reply};
 use quorate_base::key::Key;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_net::auth::Caller;
+use quorate_node::WriteOk;
+use quorate_state::command::{Branch, Command, Condition, Get, Reply};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use crate::response::{NamespacedKey, ResponseMeta, json, rejection_error};
 use super::batch::{self, BatchOperation};
 use crate::fields::non_null;
-use crate::query::Query;
-use crate::{AppState, body, idempotency};
+use crate::limits::BATCH_OPERATIONS_MAX;
 use crate::middleware::auth;
-use quorate_net::auth::Caller;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::limits::BATCH_OPERATIONS_MAX;
-use quorate_node::WriteOk;
+use crate::problem::{ApiError, ApiResult};
+use crate::query::Query;
+use crate::response::{NamespacedKey, ResponseMeta, json, rejection_error};
+use crate::{AppState, body, idempotency};
 
 /// The body of the request.
 #[derive(Deserialize)]
@@ -72,7 +72,8 @@ pub(crate) async fn txn(State(app): State<AppState>, request: Request) -> ApiRes
     let compared = txn.compare.iter().map(|one| one.condition(&app)).collect::<Result<_>>()?;
     let then = operations(&app, &caller, &query, &txn.then, txn.compare.len())?;
     let otherwise = operations(&app, &caller, &query, &txn.otherwise, txn.compare.len())?;
-    let commands = |operations: &[(NamespacedKey, Command)]| operations.iter().map(|(_, c)| c.clone()).collect();
+    let commands =
+        |operations: &[(NamespacedKey, Command)]| operations.iter().map(|(_, c)| c.clone()).collect();
     let command = Branch { compared, then: commands(&then), otherwise: commands(&otherwise) };
     let command = Command::Branch(command);
     caller.check_command(&command)?;
@@ -116,7 +117,8 @@ impl Comparison {
                 return Err(Error::not_applied(ErrorKind::BadRequest, detail));
             }
         };
-        let target = batch::resolve_key_fields(app, self.ns.as_deref(), self.key.as_deref(), self.key_b64.as_deref())?;
+        let target =
+            batch::resolve_key_fields(app, self.ns.as_deref(), self.key.as_deref(), self.key_b64.as_deref())?;
         Ok((target.key, condition))
     }
 }
@@ -133,10 +135,7 @@ fn respond(
             return Ok((meta.headers(), ApiError(rejection_error(&rejection, group))).into_response());
         }
         _ => {
-            return Err(Error::unknown(
-                ErrorKind::Internal,
-                "unexpected reply type for a transaction",
-            ).into());
+            return Err(Error::unknown(ErrorKind::Internal, "unexpected reply type for a transaction").into());
         }
     };
     let taken = if succeeded { then } else { otherwise };

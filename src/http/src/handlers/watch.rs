@@ -2,7 +2,6 @@
 //!
 //! Each event id is a cursor. A client can resume on any node by sending the last id in `Last-Event-ID`.
 
-use crate::problem::ApiResult;
 use std::io::Write;
 use std::time::Duration;
 
@@ -13,22 +12,24 @@ use axum::http::{HeaderName, HeaderValue, header};
 use axum::response::IntoResponse;
 use bytes::Bytes;
 use futures_util::stream;
-use quorate_state::command::Invalidation;
 use quorate_base::key::{Key, NamespaceId};
-use quorate_state::map::{RemovalCause, SlotSpan, ChangeRecord, ChangeKind};
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_net::auth::{Caller, Now, Verb};
+use quorate_node::limits::WATCH_PROGRESS_DEFAULT;
+use quorate_node::{DeliveredChange, Node, WatchCursor, WatchEvent, WatchSpec, Watcher};
+use quorate_state::command::Invalidation;
+use quorate_state::map::{ChangeKind, ChangeRecord, RemovalCause, SlotSpan};
+use quorate_util::clock;
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
 
-use crate::response::{EntryDetails, EntryRow};
 use super::operations::segment;
-use crate::query::Query;
-use crate::{AppState, path};
+use crate::limits::WATCH_ENDS_WITHIN;
 use crate::middleware::auth;
-use quorate_net::auth::{Caller, Now, Verb};
-use quorate_util::clock;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::limits::{WATCH_ENDS_WITHIN, WATCH_PROGRESS_DEFAULT};
-use quorate_node::{DeliveredChange, Node, WatchCursor, WatchEvent, WatchSpec, Watcher};
+use crate::problem::ApiResult;
+use crate::query::Query;
+use crate::response::{EntryDetails, EntryRow};
+use crate::{AppState, path};
 
 /// The header with which a client resumes a stream (HTML standard, "server-sent events").
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
@@ -168,9 +169,12 @@ impl WatchStream {
             let next_check = now + WATCH_ENDS_WITHIN;
             let until = self.ends.map_or(next_check, |ends| ends.min(next_check));
             let received_at = self.received_at;
-            let text = self.watcher.next_text(|out, event, cursor| write_event(out, event, cursor, received_at));
+            let text =
+                self.watcher.next_text(|out, event, cursor| write_event(out, event, cursor, received_at));
             if let Ok(text) = timeout_at(until, text).await {
-                return text.inspect_err(|error| tracing::error!(%error, "failed to serialise a change event")).ok();
+                return text
+                    .inspect_err(|error| tracing::error!(%error, "failed to serialise a change event"))
+                    .ok();
             }
         }
     }

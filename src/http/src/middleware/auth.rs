@@ -11,12 +11,12 @@ use axum::extract::{Request, State};
 use axum::http::{Extensions, HeaderMap, Method, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_net::auth::{Caller, Denied, GuardedProtocol, Now, Verb};
+use quorate_node::Node;
+use quorate_util::clock;
 
 use crate::AppState;
-use quorate_net::auth::{Caller, Denied, GuardedProtocol, Now, Verb};
-use quorate_util::clock;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_node::Node;
 
 /// The scheme of the `Authorization` header (RFC 6750).
 const BEARER: &str = "bearer";
@@ -130,7 +130,8 @@ fn authorize(node: &Node, request: &Request) -> Result<Option<Caller>, Denied> {
     let Some(credential) = credential(request.headers()) else {
         return if open { Ok(None) } else { Err(Denied::Missing) };
     };
-    let from = request.extensions().get::<RemoteAddr>().map_or(Ipv4Addr::UNSPECIFIED.into(), |remote| remote.0);
+    let from =
+        request.extensions().get::<RemoteAddr>().map_or(Ipv4Addr::UNSPECIFIED.into(), |remote| remote.0);
     let now = Now { wall_ms: clock::wall_ms(), boot_ms: clock::boot_ms() };
     let authenticator = node.authenticator();
     let authenticated = match access {
@@ -164,7 +165,9 @@ fn authorize(node: &Node, request: &Request) -> Result<Option<Caller>, Denied> {
 /// Returns the permission that a request requires. Unlisted endpoints require `admin`, so none is public by
 /// accident.
 fn required_access(path: &str, method: &Method) -> RouteAccess {
-    let known = |(pattern, methods, _): &&Endpoint| methods.contains(&method.as_str()) && matches_pattern(pattern, path);
+    let known = |(pattern, methods, _): &&Endpoint| {
+        methods.contains(&method.as_str()) && matches_pattern(pattern, path)
+    };
     ENDPOINTS.iter().find(known).map_or(RouteAccess::Admin, |(.., access)| *access)
 }
 

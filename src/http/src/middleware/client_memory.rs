@@ -10,11 +10,12 @@ use axum::body::Body;
 use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use parking_lot::Mutex;
+use quorate_common::client_memory::{ClientAccount, MemoryCharge};
+use quorate_common::limits::CLIENT_MEMORY_UNIT_BYTES;
+use quorate_net::tls::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use quorate_common::client_memory::{ClientAccount, MemoryCharge};
-use quorate_common::limits::{CLIENT_MEMORY_UNIT_BYTES, HTTP_HEAD_BYTES_MAX};
-use quorate_net::tls::Stream;
+use crate::limits::HTTP_HEAD_BYTES_MAX;
 
 /// Charges a request body as it arrives. The bytes stay charged until the returned guard is dropped, because the
 /// handler keeps them after it has dropped the body.

@@ -14,7 +14,6 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 use axum::extract::Request;
 use axum::http::{HeaderName, HeaderValue, header};
-
 use quorate_common::config::Config;
 use quorate_common::error::{Error, ErrorKind, Result};
 
@@ -23,7 +22,8 @@ const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 /// Error detail for a cross-site write.
 const CROSS_SITE: &str = "cross-site write requests from browsers are not allowed";
 /// Error detail for an unknown host.
-const MISDIRECTED: &str = "unknown hostname in the Host header: use an IP address, or add the name to --allowed-hosts";
+const MISDIRECTED: &str =
+    "unknown hostname in the Host header: use an IP address, or add the name to --allowed-hosts";
 /// Paths served for any hostname, so that a health probe that uses an unknown name does not consider the node
 /// dead.
 const PROBES: [&str; 2] = ["/livez", "/readyz"];
@@ -73,8 +73,11 @@ fn host(address: &str) -> &str {
 /// Rejects unknown hostnames and cross-site writes. `is_read` is true if the request changes nothing.
 pub(crate) fn check(request: &Request, is_read: bool, allowed: Option<&AllowedHosts>) -> Result<()> {
     let host_header = request.headers().get(header::HOST);
-    let has_name =
-        |allowed: &AllowedHosts| host_header.is_none_or(|host_header| host_header.to_str().is_ok_and(|host_header| allowed.allows(host_header)));
+    let has_name = |allowed: &AllowedHosts| {
+        host_header.is_none_or(|host_header| {
+            host_header.to_str().is_ok_and(|host_header| allowed.allows(host_header))
+        })
+    };
     if !allowed.is_none_or(has_name) && !PROBES.contains(&request.uri().path()) {
         return Err(Error::not_applied(ErrorKind::Misdirected, MISDIRECTED));
     }

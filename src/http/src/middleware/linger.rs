@@ -15,7 +15,7 @@ use http_body_util::BodyExt;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use tokio::runtime::Handle;
 
-use quorate_common::limits::{HTTP_LINGER_BYTES_MAX, HTTP_LINGER_TIMEOUT};
+use crate::limits::{HTTP_LINGER_BYTES_MAX, HTTP_LINGER_TIMEOUT};
 
 /// A body that reads and discards its remaining bytes when it is dropped.
 pub(crate) struct Linger {

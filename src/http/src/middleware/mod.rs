@@ -1,10 +1,10 @@
 //! Per-request instrumentation: assigns the request id, renders errors as problem details, and records traces
 //! and metrics.
 
-pub(crate) mod csrf;
 pub(crate) mod auth;
-pub(crate) mod linger;
 pub(crate) mod client_memory;
+pub(crate) mod csrf;
+pub(crate) mod linger;
 pub(crate) mod request_id;
 
 use std::sync::Arc;
@@ -14,16 +14,16 @@ use axum::Router;
 use axum::extract::Request;
 use axum::http::{HeaderName, HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
-use tower::ServiceExt as _;
-
 use csrf::AllowedHosts;
-use crate::handlers::metrics::{HttpMetrics, MeasuredOperation};
-use request_id::RequestId;
-use crate::problem;
 use quorate_common::error::Error;
-use quorate_node::{Node, CompletedRequest};
 use quorate_common::trace;
 use quorate_common::trace::{Protocol, RequestTrace};
+use quorate_node::{CompletedRequest, Node};
+use request_id::RequestId;
+use tower::ServiceExt as _;
+
+use crate::handlers::metrics::{HttpMetrics, MeasuredOperation};
+use crate::problem;
 
 /// The header that names the trace a request belongs to (W3C Trace Context).
 const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
@@ -54,8 +54,11 @@ impl InstrumentedRouter {
         let id = RequestId::from_headers(request.headers());
         let operation = MeasuredOperation::classify(request.method(), request.uri().path());
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
-        let recorder =
-            trace::RequestContext::new(Protocol::Http, start_trace(&request, operation, &id), self.logs_keys());
+        let recorder = trace::RequestContext::new(
+            Protocol::Http,
+            start_trace(&request, operation, &id),
+            self.logs_keys(),
+        );
         let checked = csrf::check(&request, is_read, self.allowed_hosts.as_ref());
         let handler = async {
             match checked {
@@ -75,7 +78,13 @@ impl InstrumentedRouter {
         let took = started.elapsed();
         self.metrics.record(operation, response.status(), took);
         if let Some(node) = &self.node {
-            let served = CompletedRequest { protocol: Protocol::Http, operation: operation.name(), elapsed: took, stats, key };
+            let served = CompletedRequest {
+                protocol: Protocol::Http,
+                operation: operation.name(),
+                elapsed: took,
+                stats,
+                key,
+            };
             node.request(served, || id.as_str().to_owned());
         }
         response

@@ -2,7 +2,6 @@
 //! is valid; otherwise one is generated.
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
-
 use quorate_common::trace::is_valid_request_id;
 
 /// The request id header, in both requests and responses.
@@ -32,8 +31,9 @@ impl RequestId {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use quorate_common::limits::REQUEST_ID_BYTES_MAX;
+
+    use super::*;
 
     fn of(given: &str) -> RequestId {
         let mut headers = HeaderMap::new();

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use quorate_common::error::ErrorKind;
+use quorate_node::version::VERSION;
 use serde_json::{Map, Value, json};
 use utoipa::ToSchema;
 
 use super::operation::OperationSpec;
 use super::{headers, parameters, paths, problems, schemas};
-use quorate_common::error::ErrorKind;
-use quorate_node::version::VERSION;
 
 /// The introduction of the OpenAPI document.
 const ABOUT: &str = "A strongly consistent, Raft-replicated, sharded cache.\n\nAny node accepts any request and forwards \

@@ -21,11 +21,17 @@ const fn sometimes(name: &'static str, kind: &'static str, text: &'static str) -
     HeaderSpec { name, text, always: false, kind }
 }
 
-const REQUEST_ID: HeaderSpec =
-    always("X-Request-Id", "string", "The request id: the client's if it is valid, otherwise a generated one");
+const REQUEST_ID: HeaderSpec = always(
+    "X-Request-Id",
+    "string",
+    "The request id: the client's if it is valid, otherwise a generated one",
+);
 pub(super) const GROUP: HeaderSpec = always("X-Quorate-Group", "integer", "The group that owns the key");
-pub(super) const TIME: HeaderSpec =
-    always("X-Quorate-Time-Ms", "integer", "Group time of the response, in milliseconds. Deadlines use this clock");
+pub(super) const TIME: HeaderSpec = always(
+    "X-Quorate-Time-Ms",
+    "integer",
+    "Group time of the response, in milliseconds. Deadlines use this clock",
+);
 pub(super) const CONSISTENCY: HeaderSpec =
     always("X-Quorate-Consistency", "string", "The consistency level used: linearizable, lease or local");
 pub(super) const STALENESS: HeaderSpec = sometimes(
@@ -35,8 +41,11 @@ pub(super) const STALENESS: HeaderSpec = sometimes(
      not been confirmed yet",
 );
 pub(super) const ETAG: HeaderSpec = always("ETag", "string", "The entry's version in double quotes");
-pub(super) const FILL: HeaderSpec =
-    sometimes("X-Quorate-Fill", "integer", "The fill token, if `fill=` was given and the client was granted the lease to fetch the key");
+pub(super) const FILL: HeaderSpec = sometimes(
+    "X-Quorate-Fill",
+    "integer",
+    "The fill token, if `fill=` was given and the client was granted the lease to fetch the key",
+);
 pub(super) const CURRENT_ETAG: HeaderSpec =
     sometimes("ETag", "string", "The key's current version in double quotes");
 pub(super) const CACHE_STATUS: HeaderSpec =

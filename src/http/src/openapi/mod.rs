@@ -3,16 +3,16 @@
 //! The binary embeds `docs/openapi.json`. This module's tests generate that file from the error table, the
 //! limits, and the schemas derived from the handlers' types, so the generator is test-only code. The router
 //! refuses to serve an undocumented path, a test checks that every documented path is served, and the
-//! contract test (`cluster-tests/contract`) checks responses against the document.
+//! contract test (`cluster-tests/compat/contract`) checks responses against the document.
 //!
 //! To document a new endpoint, add a `document.add(…)` call next to those of related endpoints.
 
 #[cfg(test)]
-mod operation;
-#[cfg(test)]
 mod document;
 #[cfg(test)]
 mod headers;
+#[cfg(test)]
+mod operation;
 #[cfg(test)]
 mod parameters;
 #[cfg(test)]

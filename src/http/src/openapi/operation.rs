@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use quorate_common::error::ErrorKind;
 use serde_json::{Map, Value, json};
 
 use super::document::Document;
 use super::headers::{self, HeaderSpec};
 use super::parameters::{self, Parameter};
 use super::problems;
-use quorate_common::error::ErrorKind;
 use crate::problem;
 
 /// The description of one method of one path.
@@ -30,7 +30,17 @@ impl OperationSpec {
     /// Creates an operation from its tag, its unique id and a short summary.
     pub(super) fn new(tag: &'static str, id: &'static str, summary: &'static str) -> Self {
         let (parameters, kinds, responses) = (Vec::new(), Vec::new(), BTreeMap::new());
-        Self { tag, id, summary, description: "", parameters, body: None, responses, kinds, requires_auth: true }
+        Self {
+            tag,
+            id,
+            summary,
+            description: "",
+            parameters,
+            body: None,
+            responses,
+            kinds,
+            requires_auth: true,
+        }
     }
 
     /// Adds a longer description.

@@ -1,9 +1,9 @@
 //! OpenAPI definitions of path, query and header parameters.
 
+use quorate_base::limits::KEY_BYTES_MAX;
 use serde_json::{Map, Value, json};
 
-use quorate_common::limits::SCAN_LIMIT_MAX;
-use quorate_base::limits::KEY_BYTES_MAX;
+use crate::limits::SCAN_LIMIT_MAX;
 
 /// A parameter of a request.
 #[derive(Debug)]
@@ -50,7 +50,8 @@ const PATH_PARAMETERS: [Parameter; 6] = [
     path("id", "The id of the operation or token", || json!({ "type": "string", "minLength": 1 })),
 ];
 
-pub(super) const TIMEOUT: Parameter = query("timeout", "Request timeout, at most 60s (default 5s)", wait_duration);
+pub(super) const TIMEOUT: Parameter =
+    query("timeout", "Request timeout, at most 60s (default 5s)", wait_duration);
 pub(super) const WAIT: Parameter = query(
     "wait",
     "How long to wait, at most 60s, for the operation to finish, the lock to be released, or another \
@@ -63,8 +64,11 @@ pub(super) const CONSISTENCY: Parameter = query(
      lease) or `local` (this node's replica, possibly stale)",
     || json!({ "enum": ["linearizable", "lease", "local"] }),
 );
-pub(super) const MAX_STALENESS: Parameter =
-    query("max_staleness", "With `consistency=local`: fail with `too-stale` if the data may be older than this", duration);
+pub(super) const MAX_STALENESS: Parameter = query(
+    "max_staleness",
+    "With `consistency=local`: fail with `too-stale` if the data may be older than this",
+    duration,
+);
 pub(super) const TTL: Parameter = query("ttl", "Time to live. Overrides `Cache-Control: max-age`", duration);
 pub(super) const KEEP_TAGS: Parameter =
     query("keep_tags", "Keep the tags of the replaced value; 412 without `If-Match: <version>`", flag);
@@ -86,13 +90,22 @@ pub(super) const ONE_KEY: Parameter = query(
     "Only this key. Overrides `prefix`",
     || json!({ "type": "string", "minLength": 1, "maxLength": KEY_BYTES_MAX }),
 );
-pub(super) const PROGRESS: Parameter =
-    query("progress", "Interval between `progress` events, which confirm that no change was missed: 100ms to 60s \
-         (default 10s)", wait_duration);
-pub(super) const AFTER: Parameter =
-    query("after", "Same as `Last-Event-ID`, for clients that cannot set that header", || json!({ "type": "string" }));
-pub(super) const STREAM_DURATION: Parameter =
-    query("for", "Close the stream after this duration, at most 60s. By default it stays open", wait_duration);
+pub(super) const PROGRESS: Parameter = query(
+    "progress",
+    "Interval between `progress` events, which confirm that no change was missed: 100ms to 60s \
+         (default 10s)",
+    wait_duration,
+);
+pub(super) const AFTER: Parameter = query(
+    "after",
+    "Same as `Last-Event-ID`, for clients that cannot set that header",
+    || json!({ "type": "string" }),
+);
+pub(super) const STREAM_DURATION: Parameter = query(
+    "for",
+    "Close the stream after this duration, at most 60s. By default it stays open",
+    wait_duration,
+);
 pub(super) const LAST_EVENT_ID: Parameter = header(
     "Last-Event-ID",
     "Resume after this event, which may have come from any node",
@@ -106,12 +119,15 @@ pub(super) const OWNER: Parameter = Parameter {
     is_required: true,
     ..query("owner", "The owner that releases the lock", || json!({ "type": "string", "minLength": 1 }))
 };
-pub(super) const FENCE: Parameter =
-    header("X-Quorate-Fence", "Write only if the lock is still held with this fencing token: `<lock>=<fence>`", || {
+pub(super) const FENCE: Parameter = header(
+    "X-Quorate-Fence",
+    "Write only if the lock is still held with this fencing token: `<lock>=<fence>`",
+    || {
         let forms =
             [json!({ "const": "nightly=17" }), json!({ "pattern": "^[A-Za-z0-9_.~-]{1,64}=[0-9]{1,19}$" })];
         json!({ "type": "string", "anyOf": forms })
-    });
+    },
+);
 pub(super) const FILL_LEASE: Parameter = query(
     "fill",
     "On a miss, request a fill lease of this duration to fetch the value from the origin. See the \
@@ -151,11 +167,14 @@ pub(super) const IF_MATCH: Parameter = header(
 );
 pub(super) const IF_ABSENT: Parameter =
     header("If-None-Match", "`*`: create only. Cannot be combined with If-Match", || json!({ "const": "*" }));
-pub(super) const IF_NONE_MATCH: Parameter =
-    header("If-None-Match", "ETags that the client has cached. The response is 304 if one of them matches", || {
+pub(super) const IF_NONE_MATCH: Parameter = header(
+    "If-None-Match",
+    "ETags that the client has cached. The response is 304 if one of them matches",
+    || {
         let tags = r#"^(W/)?"[!#-~]{1,20}"(, (W/)?"[!#-~]{1,20}"){0,7}$"#;
         json!({ "type": "string", "anyOf": [{ "const": "*" }, { "pattern": tags }] })
-    });
+    },
+);
 pub(super) const CACHE_CONTROL: Parameter = header(
     "Cache-Control",
     "`max-age=<seconds>` is the time to live; other directives are ignored",

@@ -1,10 +1,10 @@
 //! OpenAPI definitions of errors (RFC 9457 problems): one response per status and set of error kinds, and one
 //! example per kind.
 
+use quorate_common::error::{Error, ErrorKind};
 use serde_json::{Map, Value, json};
 
 use super::{headers, schemas};
-use quorate_common::error::{Error, ErrorKind};
 use crate::problem::{Problem, describe, type_of};
 
 /// The media type of problems.
@@ -26,7 +26,8 @@ pub(super) const BODY_ERRORS: &[ErrorKind] = &[ErrorKind::TooLarge, ErrorKind::M
 pub(super) const WRITE_ERRORS: &[ErrorKind] =
     &[ErrorKind::VersionMismatch, ErrorKind::QuotaExceeded, ErrorKind::DiskFull];
 /// Errors that a path with a namespace and a key can return.
-pub(super) const KEY_ERRORS: &[ErrorKind] = &[ErrorKind::BadKey, ErrorKind::UnknownNamespace, ErrorKind::NotFound];
+pub(super) const KEY_ERRORS: &[ErrorKind] =
+    &[ErrorKind::BadKey, ErrorKind::UnknownNamespace, ErrorKind::NotFound];
 /// Errors that the authentication and CSRF checks can return before the handler runs.
 pub(super) const AUTH_ERRORS: &[ErrorKind] =
     &[ErrorKind::Unauthenticated, ErrorKind::Forbidden, ErrorKind::Misdirected, ErrorKind::RateLimited];

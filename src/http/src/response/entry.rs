@@ -1,9 +1,9 @@
 //! The JSON representation of entries and keys, shared by single reads, batch operations and scans.
 
 use quorate_state::collection::Collection;
-use quorate_state::rdb::RdbValue;
 use quorate_state::command::{Content, Tags};
 use quorate_state::map::Entry;
+use quorate_state::rdb::RdbValue;
 use serde::{Serialize, Serializer};
 
 use super::remaining_ms;
@@ -116,8 +116,7 @@ pub fn write_exported(out: &mut Vec<u8>, key: &[u8], entry: &Entry) -> serde_jso
     let collection =
         if let Content::Collection(collection) = &entry.content { Some(collection) } else { None };
     let is_stream = matches!(collection, Some(Collection::Stream(_)));
-    let dumped =
-        collection.filter(|_| is_stream).map(|stream| RdbValue::Collection(stream.clone()).dump());
+    let dumped = collection.filter(|_| is_stream).map(|stream| RdbValue::Collection(stream.clone()).dump());
     let media = if let Content::Media(media) = entry.content.base() { Some(media) } else { None };
     let exported = ExportedKey {
         key,

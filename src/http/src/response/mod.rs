@@ -1,23 +1,22 @@
 //! Response bodies and metadata headers of key operations, shared by single requests and batch operations.
 
-use crate::problem::ApiResult;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use entry::{EntryBody, Name};
+pub(crate) use entry::{EntryDetails, EntryRow};
+pub use entry::{entry_json, write_exported};
 use quorate_base::GroupId;
-use quorate_state::command::{Command, Rejection, Reply, Written};
 use quorate_base::key::Key;
+use quorate_common::config::consistency::Consistency;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_node::{FillLease, ReadOk, WriteOk};
+use quorate_state::command::{Command, Rejection, Reply, Written};
 use quorate_state::map::Entry;
 use serde::{Serialize, Serializer};
 
 use crate::etag;
 use crate::handlers::read_through::FILL;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::config::consistency::Consistency;
-use quorate_node::{FillLease, ReadOk, WriteOk};
-use entry::{EntryBody, Name};
-
-pub(crate) use entry::{EntryDetails, EntryRow};
-pub use entry::{entry_json, write_exported};
+use crate::problem::ApiResult;
 
 const GROUP: HeaderName = HeaderName::from_static("x-quorate-group");
 const CONSISTENCY: HeaderName = HeaderName::from_static("x-quorate-consistency");
@@ -155,14 +154,23 @@ pub(crate) fn remaining_ms(deadline: Option<u64>, time_ms: u64) -> Option<u64> {
 }
 
 /// Builds the response to a read, or a `miss` error if there is no entry.
-pub(crate) fn from_read<'a>(target: &'a NamespacedKey, meta: &ResponseMeta, entry: Option<&'a Entry>) -> Result<KeyResponse<'a>> {
+pub(crate) fn from_read<'a>(
+    target: &'a NamespacedKey,
+    meta: &ResponseMeta,
+    entry: Option<&'a Entry>,
+) -> Result<KeyResponse<'a>> {
     let entry = entry.ok_or_else(|| miss(meta.group).without_outcome())?;
-    let body = Body::Entry(EntryBody { name: target.name(), details: EntryDetails::new(entry, meta.time_ms) });
+    let body =
+        Body::Entry(EntryBody { name: target.name(), details: EntryDetails::new(entry, meta.time_ms) });
     Ok(KeyResponse { status: StatusCode::OK, body })
 }
 
 /// Builds the response to a write, or the error that corresponds to its rejection.
-pub(crate) fn from_write<'a>(target: &'a NamespacedKey, command: &Command, write: &WriteOk) -> Result<KeyResponse<'a>> {
+pub(crate) fn from_write<'a>(
+    target: &'a NamespacedKey,
+    command: &Command,
+    write: &WriteOk,
+) -> Result<KeyResponse<'a>> {
     match &write.reply {
         Reply::Written(written) => Ok(from_written(target, command, written, write.time_ms)),
         Reply::Deleted { deleted, version } => {
@@ -185,7 +193,12 @@ pub(crate) fn from_write<'a>(target: &'a NamespacedKey, command: &Command, write
     }
 }
 
-fn from_written<'a>(target: &'a NamespacedKey, command: &Command, written: &Written, time_ms: u64) -> KeyResponse<'a> {
+fn from_written<'a>(
+    target: &'a NamespacedKey,
+    command: &Command,
+    written: &Written,
+    time_ms: u64,
+) -> KeyResponse<'a> {
     let (status, value, len) = match command {
         Command::Set(_) if written.created => (StatusCode::CREATED, None, None),
         Command::Incr(_) => (StatusCode::OK, written.value.as_deref().and_then(parse_integer), None),
@@ -278,11 +291,7 @@ pub(crate) fn ascii(text: String) -> HeaderValue {
 }
 
 /// Builds a JSON response with the given status and headers.
-pub(crate) fn json_with<T: Serialize>(
-    status: StatusCode,
-    mut headers: HeaderMap,
-    body: &T,
-) -> ApiResult {
+pub(crate) fn json_with<T: Serialize>(status: StatusCode, mut headers: HeaderMap, body: &T) -> ApiResult {
     headers.insert(header::CONTENT_TYPE, JSON);
     let mut response = Response::new(to_json(body)?.into());
     (*response.status_mut(), *response.headers_mut()) = (status, headers);
@@ -296,8 +305,9 @@ pub(crate) fn json<T: Serialize>(body: &T) -> Result<impl IntoResponse + use<T>>
 
 fn to_json<T: Serialize>(body: &T) -> Result<Vec<u8>> {
     let mut text = Vec::with_capacity(JSON_INITIAL_CAPACITY);
-    serde_json::to_writer(&mut text, body)
-        .map_err(|error| Error::unknown(ErrorKind::Internal, format!("failed to serialise the response: {error}")))?;
+    serde_json::to_writer(&mut text, body).map_err(|error| {
+        Error::unknown(ErrorKind::Internal, format!("failed to serialise the response: {error}"))
+    })?;
     Ok(text)
 }
 

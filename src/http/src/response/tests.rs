@@ -24,7 +24,15 @@ fn entry() -> Entry {
 
 fn read(entry: Option<Entry>) -> ReadOk {
     let (consistency, staleness_ms) = (Consistency::Local, Some(12));
-    ReadOk { group: 5, entry, version: 800, last_cross_group_commit: 0, time_ms: 11_000, consistency, staleness_ms }
+    ReadOk {
+        group: 5,
+        entry,
+        version: 800,
+        last_cross_group_commit: 0,
+        time_ms: 11_000,
+        consistency,
+        staleness_ms,
+    }
 }
 
 fn write(reply: Reply) -> WriteOk {
@@ -60,7 +68,10 @@ fn entry_is_serialised_as_documented() {
         "ns": "default", "key": "user:42", "value": {"name": "Ann"}, "version": 734,
         "created_ms": 10_000, "modified_ms": 10_500, "expires_in_ms": 29_120,
     });
-    assert_eq!(body(&from_read(&target, &ResponseMeta::from_read(&read), read.entry.as_ref()).unwrap()), expected);
+    assert_eq!(
+        body(&from_read(&target, &ResponseMeta::from_read(&read), read.entry.as_ref()).unwrap()),
+        expected
+    );
 }
 
 #[test]

@@ -8,15 +8,16 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::{Mutex, RwLock};
+use quorate_common::rate_limit::RateLimiter;
 
 use super::login_limiter::Limiter;
 use super::metrics::AuthMetrics;
 use super::{Denied, Digest, Grant, GuardedProtocol, Secret, Token, TokenRegistry, token};
-use quorate_common::limits::{TOKEN_BYTES_MAX, TOKENS_UNCONFIRMED_MAX};
-use quorate_common::rate_limit::RateLimiter;
+use crate::limits::{TOKEN_BYTES_MAX, TOKENS_UNCONFIRMED_MAX};
 
 /// Sentinel for "the registry has never been confirmed".
 const NEVER: u64 = u64::MAX;
@@ -83,7 +84,8 @@ impl Authenticator {
         }
         let rate = |token: &Token| Some((token.id.clone(), token.operations_per_second?));
         self.rates.set(registry.tokens().iter().filter_map(rate));
-        let grants = registry.tokens().iter().map(|token| (token.id.clone(), Arc::new(Grant::from_token(token))));
+        let grants =
+            registry.tokens().iter().map(|token| (token.id.clone(), Arc::new(Grant::from_token(token))));
         *known = KnownTokens { version, grants: grants.collect() };
     }
 
@@ -99,7 +101,8 @@ impl Authenticator {
     /// The reason why the token is not accepted, or `Denied::Limited` after too many failures of this
     /// address.
     pub fn authenticate(&self, credential: &[u8], from: IpAddr, now: Now) -> Result<Arc<Grant>, Denied> {
-        self.find(credential, now, self.is_confirmed(now)).map_err(|denied| self.limit_failures(denied, from, now))
+        self.find(credential, now, self.is_confirmed(now))
+            .map_err(|denied| self.limit_failures(denied, from, now))
     }
 
     /// Verifies a token for reading metrics. Any registry that was confirmed once is accepted, however old.
@@ -107,7 +110,12 @@ impl Authenticator {
     ///
     /// # Errors
     /// As for [`Self::authenticate`].
-    pub fn authenticate_for_metrics(&self, credential: &[u8], from: IpAddr, now: Now) -> Result<Arc<Grant>, Denied> {
+    pub fn authenticate_for_metrics(
+        &self,
+        credential: &[u8],
+        from: IpAddr,
+        now: Now,
+    ) -> Result<Arc<Grant>, Denied> {
         let confirmed_once = self.confirmed_boot_ms.load(Relaxed) != NEVER;
         self.find(credential, now, confirmed_once).map_err(|denied| self.limit_failures(denied, from, now))
     }
@@ -163,8 +171,9 @@ impl Authenticator {
     }
 
     fn find(&self, credential: &[u8], now: Now, is_confirmed: bool) -> Result<Arc<Grant>, Denied> {
-        let credential =
-            Some(credential).filter(|credential| credential.len() <= TOKEN_BYTES_MAX).ok_or(Denied::Invalid)?;
+        let credential = Some(credential)
+            .filter(|credential| credential.len() <= TOKEN_BYTES_MAX)
+            .ok_or(Denied::Invalid)?;
         if let Some(root) = self.root.as_ref().filter(|root| root.digest == Digest::of(credential)) {
             return Ok(root.clone());
         }

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use quorate_state::command::Command;
 use quorate_base::key::{Key, NamespaceId};
+use quorate_state::command::Command;
 
 use super::permissions::permits;
 use super::{Denied, Digest, Rule, Token, Verb};
@@ -127,7 +127,11 @@ impl Caller {
     /// `Denied::Forbidden`.
     pub fn check_any_channel(&self) -> Result<(), Denied> {
         let is_allowed = self.has_rule(|rule| rule.has_verb(Verb::Publish) || rule.has_verb(Verb::Subscribe));
-        if is_allowed { Ok(()) } else { Err(Denied::Forbidden("this token does not allow access to any channel")) }
+        if is_allowed {
+            Ok(())
+        } else {
+            Err(Denied::Forbidden("this token does not allow access to any channel"))
+        }
     }
 
     /// Returns whether the caller is unrestricted, or has a rule for which `allows` returns `true`.

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use quorate_common::limits::{AUTH_ADDRESSES_MAX, AUTH_FAILURE_WINDOW, AUTH_FAILURES_MAX};
+use crate::limits::{AUTH_ADDRESSES_MAX, AUTH_FAILURE_WINDOW, AUTH_FAILURES_MAX};
 
 /// The time for which a failure counts, in ms.
 const FAILURE_WINDOW_MS: u64 = AUTH_FAILURE_WINDOW.as_millis() as u64;
@@ -75,7 +75,11 @@ mod tests {
             assert_eq!(limiter.record_failure(ip(1), 5_000), None);
         }
         assert_eq!(limiter.record_failure(ip(1), 5_000), Some(FAILURE_WINDOW_MS));
-        assert_eq!(limiter.record_failure(ip(1), 5_400), Some(FAILURE_WINDOW_MS - 400), "rejected attempts must not extend the wait");
+        assert_eq!(
+            limiter.record_failure(ip(1), 5_400),
+            Some(FAILURE_WINDOW_MS - 400),
+            "rejected attempts must not extend the wait"
+        );
         assert_eq!(limiter.record_failure(ip(1), 5_000 + FAILURE_WINDOW_MS), None);
         assert_eq!(limiter.record_failure(ip(1), 5_000 + FAILURE_WINDOW_MS), Some(FAILURE_WINDOW_MS));
         assert_eq!(limiter.record_failure(ip(2), 5_000), None, "other addresses are unaffected");

@@ -1,7 +1,8 @@
 //! Authentication metrics: allowed and denied requests, by protocol and reason.
 
 use std::fmt::Write;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use super::Denied;
 

@@ -11,10 +11,9 @@
 //! A token's secret has 256 random bits, so an unsalted SHA-256 cannot be brute-forced. A slow password hash
 //! would only slow down every request.
 
-mod token_registry;
+mod authenticator;
 mod caller;
 mod error;
-mod authenticator;
 mod login_limiter;
 mod metrics;
 mod permissions;
@@ -24,12 +23,13 @@ mod secret;
 #[cfg(test)]
 mod tests;
 mod token;
+mod token_registry;
 
-pub use token_registry::{TokenRegistryError, TokenRegistry};
+pub use authenticator::{Authenticator, Now};
 pub use caller::{Caller, Grant};
 pub use error::Denied;
-pub use authenticator::{Authenticator, Now};
 pub use metrics::GuardedProtocol;
 pub use rule::{Rule, RuleError, Verb};
 pub use secret::{Digest, Secret};
 pub use token::{NewToken, Token};
+pub use token_registry::{TokenRegistry, TokenRegistryError};

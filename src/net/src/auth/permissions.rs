@@ -4,8 +4,8 @@
 //! value also requires the read permission (`INCR`, `SETBIT`, `GETSET`); the length of a value and the
 //! existence of a key may be revealed without it.
 
-use quorate_state::command::{Access, Command};
 use quorate_base::key::Key;
+use quorate_state::command::{Access, Command};
 
 use super::{Grant, Verb};
 

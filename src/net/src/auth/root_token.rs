@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use super::Secret;
-use quorate_common::limits::{ROOT_TOKEN_BYTES_MIN, TOKEN_BYTES_MAX};
+use crate::limits::{ROOT_TOKEN_BYTES_MIN, TOKEN_BYTES_MAX};
 
 /// The id of the root token, and the name of its user in the Redis protocol.
 pub(super) const USER: &str = "root";

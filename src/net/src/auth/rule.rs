@@ -10,7 +10,7 @@ use std::fmt;
 use quorate_base::key::NamespaceId;
 use serde::{Deserialize, Serialize};
 
-use quorate_common::limits::TOKEN_RULE_BYTES_MAX;
+use crate::limits::TOKEN_RULE_BYTES_MAX;
 
 /// The name that stands for every namespace, including future ones.
 const EVERY: &str = "*";

@@ -4,11 +4,14 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use quorate_state::command::{Append, Branch, Command, Condition, Content, Copy, Delete, Expiry, Flush, Get, Incr, Persist, Rename, Set, SetBit, Touch, Txn};
 use quorate_base::key::Key;
+use quorate_state::command::{
+    Append, Branch, Command, Condition, Content, Copy, Delete, Expiry, Flush, Get, Incr, Persist, Rename,
+    Set, SetBit, Touch, Txn,
+};
 
 use super::*;
-use quorate_common::limits::{AUTH_FAILURES_MAX, TOKENS_UNCONFIRMED_MAX};
+use crate::limits::{AUTH_FAILURES_MAX, TOKENS_UNCONFIRMED_MAX};
 
 fn number(name: &str) -> Option<u16> {
     ["default", "other"].iter().position(|known| *known == name).map(|at| at as u16)
@@ -192,14 +195,26 @@ fn authenticate(authenticator: &Authenticator, secret: &Secret, ms: u64) -> Resu
 
 #[test]
 fn tokens_are_valid_only_while_registry_is_confirmed() {
-    let (authenticator, (token, secret)) = (Authenticator::new(Some(&root())), token(1, &["admin".into()], None));
+    let (authenticator, (token, secret)) =
+        (Authenticator::new(Some(&root())), token(1, &["admin".into()], None));
     authenticator.update(5, &registry(std::slice::from_ref(&token)));
-    assert_eq!(authenticate(&authenticator, &secret, 10), Err(Denied::Unconfirmed), "the registry on disk may be stale");
-    assert_eq!(authenticate(&authenticator, &root(), 10), Ok("root".into()), "the root token needs no cluster");
+    assert_eq!(
+        authenticate(&authenticator, &secret, 10),
+        Err(Denied::Unconfirmed),
+        "the registry on disk may be stale"
+    );
+    assert_eq!(
+        authenticate(&authenticator, &root(), 10),
+        Ok("root".into()),
+        "the root token needs no cluster"
+    );
     authenticator.confirm(10);
     let authenticated = authenticator.authenticate(secret.expose().as_bytes(), FROM, at(10)).unwrap();
     let last = 10 + TOKENS_UNCONFIRMED_MAX.as_millis() as u64 - 1;
-    assert_eq!((authenticate(&authenticator, &secret, last), authenticator.recheck(&authenticated, at(last))), (Ok(token.id), Ok(())));
+    assert_eq!(
+        (authenticate(&authenticator, &secret, last), authenticator.recheck(&authenticated, at(last))),
+        (Ok(token.id), Ok(()))
+    );
     assert_eq!(authenticate(&authenticator, &secret, last + 1), Err(Denied::Unconfirmed));
     assert_eq!(authenticator.recheck(&authenticated, at(last + 1)), Err(Denied::Unconfirmed));
     authenticator.confirm(last);
@@ -209,9 +224,12 @@ fn tokens_are_valid_only_while_registry_is_confirmed() {
 /// The alert for a lost quorum needs the metrics of a node that has lost its quorum.
 #[test]
 fn metrics_are_readable_with_a_stale_registry() {
-    let (authenticator, (token, secret)) = (Authenticator::new(Some(&root())), token(1, &["metrics".into()], None));
+    let (authenticator, (token, secret)) =
+        (Authenticator::new(Some(&root())), token(1, &["metrics".into()], None));
     let authenticate = |secret: &Secret, ms| {
-        authenticator.authenticate_for_metrics(secret.expose().as_bytes(), FROM, at(ms)).map(|grant| grant.id.clone())
+        authenticator
+            .authenticate_for_metrics(secret.expose().as_bytes(), FROM, at(ms))
+            .map(|grant| grant.id.clone())
     };
     authenticator.update(5, &registry(std::slice::from_ref(&token)));
     assert_eq!(authenticate(&secret, 10), Err(Denied::Unconfirmed), "the registry on disk may be stale");
@@ -225,19 +243,25 @@ fn metrics_are_readable_with_a_stale_registry() {
 
 #[test]
 fn older_registry_does_not_restore_deleted_token() {
-    let (authenticator, (token, secret)) = (Authenticator::new(Some(&root())), token(1, &["admin".into()], None));
+    let (authenticator, (token, secret)) =
+        (Authenticator::new(Some(&root())), token(1, &["admin".into()], None));
     authenticator.confirm(0);
     authenticator.update(5, &registry(std::slice::from_ref(&token)));
     let authenticated = authenticator.authenticate(secret.expose().as_bytes(), FROM, at(1)).unwrap();
     authenticator.update(6, &registry(&[]));
     authenticator.update(5, &registry(&[token]));
     assert_eq!(authenticate(&authenticator, &secret, 1), Err(Denied::Invalid));
-    assert_eq!(authenticator.recheck(&authenticated, at(1)), Err(Denied::Invalid), "open connections are rejected too");
+    assert_eq!(
+        authenticator.recheck(&authenticated, at(1)),
+        Err(Denied::Invalid),
+        "open connections are rejected too"
+    );
 }
 
 #[test]
 fn token_needs_matching_id_and_secret_and_expires() {
-    let (authenticator, (one, secret)) = (Authenticator::new(Some(&root())), token(1, &["admin".into()], Some(1_000)));
+    let (authenticator, (one, secret)) =
+        (Authenticator::new(Some(&root())), token(1, &["admin".into()], Some(1_000)));
     let (two, _) = token(2, &["admin".into()], None);
     authenticator.confirm(0);
     authenticator.update(5, &registry(&[one.clone(), two]));
@@ -258,7 +282,10 @@ fn failure_limit_exempts_valid_tokens() {
     for _ in 0..AUTH_FAILURES_MAX {
         assert_eq!(authenticate(&authenticator, &Secret::new("guess"), 0), Err(Denied::Invalid));
     }
-    assert!(matches!(authenticate(&authenticator, &Secret::new("guess"), 0), Err(Denied::Limited { retry_after_ms: 1_000 })));
+    assert!(matches!(
+        authenticate(&authenticator, &Secret::new("guess"), 0),
+        Err(Denied::Limited { retry_after_ms: 1_000 })
+    ));
     assert_eq!(authenticate(&authenticator, &root(), 0), Ok("root".into()));
 }
 
@@ -273,7 +300,10 @@ fn rate_limit_throttles_only_its_token() {
     authenticator.spend(&slow, 30, 0);
     authenticator.spend(&other, 30, 0);
     assert_eq!(authenticator.check_rate(&slow, 0), Err(Denied::Throttled { retry_after_ms: 2_000 }));
-    assert_eq!((authenticator.check_rate(&slow, 2_000_000_000), authenticator.check_rate(&other, 0)), (Ok(()), Ok(())));
+    assert_eq!(
+        (authenticator.check_rate(&slow, 2_000_000_000), authenticator.check_rate(&other, 0)),
+        (Ok(()), Ok(()))
+    );
 }
 
 #[test]

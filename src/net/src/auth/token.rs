@@ -9,7 +9,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64_URL;
 use serde::{Deserialize, Serialize};
 
 use super::{Digest, Rule, Secret};
-use quorate_common::limits::TOKEN_SECRET_BYTES;
+use crate::limits::TOKEN_SECRET_BYTES;
 
 /// The start of every token. It lets scanners for leaked secrets recognize tokens.
 const TOKEN_PREFIX: &str = "qrt_";

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::Token;
-use quorate_common::limits::TOKENS_MAX;
+use crate::limits::TOKENS_MAX;
 
 /// All tokens, in creation order.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -81,21 +81,22 @@ impl Identity {
 mod tests {
     use std::sync::Arc;
 
+    use quorate_common::config::TlsFiles;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
     use tokio::time::Instant;
 
     use super::super::identity::Audience;
     use super::*;
-    use quorate_common::config::TlsFiles;
-    use quorate_common::limits::TLS_HANDSHAKE_TIMEOUT;
+    use crate::limits::TLS_HANDSHAKE_TIMEOUT;
     use crate::tls::ca::{CertificateAuthority, Purpose, Validity};
     use crate::tls::{ClientAcceptor, RESP_PLAINTEXT_ERROR};
 
     fn identity() -> Arc<Identity> {
         let dir = tempfile::tempdir().unwrap();
         let valid = Validity { not_before_s: 0, not_after_s: 4_000_000_000 };
-        let issued = CertificateAuthority::new("CA", valid).unwrap().issue("n", &[], Purpose::Node, valid).unwrap();
+        let issued =
+            CertificateAuthority::new("CA", valid).unwrap().issue("n", &[], Purpose::Node, valid).unwrap();
         let [cert, key] = ["cert", "key"].map(|name| dir.path().join(name));
         std::fs::write(&cert, issued.certificate).unwrap();
         std::fs::write(&key, issued.key).unwrap();
@@ -107,7 +108,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn stalled_handshake_times_out() {
         let identity = identity();
-        let acceptor = ClientAcceptor { tls: Some(identity.clone()), port: Port::Resp, plaintext_error: RESP_PLAINTEXT_ERROR };
+        let acceptor = ClientAcceptor {
+            tls: Some(identity.clone()),
+            port: Port::Resp,
+            plaintext_error: RESP_PLAINTEXT_ERROR,
+        };
         for prefix in [&b""[..], b"\x16\x03\x01\x02\x00"] {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();

@@ -2,12 +2,11 @@
 //!
 //! Pure, except for the random numbers in keys: the caller provides the time and handles the files.
 
+use quorate_util::random;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
     KeyPair, KeyUsagePurpose, SerialNumber,
 };
-
-use quorate_util::random;
 
 /// The time in which a certificate is valid, in s since 1970.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -150,11 +149,12 @@ fn named(name: &str, validity: Validity) -> CertificateParams {
 mod tests {
     use std::collections::BTreeSet;
 
-    use super::*;
-    use crate::tls::certificate::{Certificate, may_serve};
     use rustls::pki_types::CertificateDer;
     use rustls::pki_types::pem::PemObject;
     use x509_parser::prelude::{FromDer, X509Certificate};
+
+    use super::*;
+    use crate::tls::certificate::{Certificate, may_serve};
 
     const VALID: Validity = Validity { not_before_s: 0, not_after_s: 4_000_000_000 };
 

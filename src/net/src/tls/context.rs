@@ -3,10 +3,11 @@
 
 use std::sync::Arc;
 
-use super::metrics::TlsMetrics;
-use super::identity::Audience;
-use super::{Identity, TlsError};
 use quorate_common::config::Config;
+
+use super::identity::Audience;
+use super::metrics::TlsMetrics;
+use super::{Identity, TlsError};
 
 /// The certificates of one node. It is cheap to clone. The default has none.
 #[derive(Debug, Clone, Default)]

@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use quorate_common::config::TlsFiles;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
@@ -11,7 +12,6 @@ use tokio_rustls::TlsConnector;
 
 use super::files::{Contents, bytes, roots};
 use super::{TlsError, TlsStream, rustls_config};
-use quorate_common::config::TlsFiles;
 
 /// Opens TLS connections. It is cheap to clone.
 #[derive(Debug, Clone)]

@@ -5,13 +5,13 @@ use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
+use quorate_common::config::TlsFiles;
 use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::TlsError;
-use quorate_common::config::TlsFiles;
-use quorate_common::limits::TLS_FILE_BYTES_MAX;
+use crate::limits::TLS_FILE_BYTES_MAX;
 
 /// The content of an identity's files at the time they were read.
 #[derive(PartialEq, Eq)]

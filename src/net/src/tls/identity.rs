@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
+use quorate_common::config::TlsFiles;
+use quorate_util::clock::wall_ms;
 use rustls::ServerConfig;
 
 use super::certificate::Certificate;
 use super::dialer::Dialer;
-use super::metrics::{TlsMetrics, Reload};
 use super::files::Contents;
+use super::metrics::{Reload, TlsMetrics};
 use super::{TlsError, rustls_config};
-use quorate_util::clock::wall_ms;
-use quorate_common::config::TlsFiles;
 
 /// The other ends to which a certificate is shown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,7 +58,11 @@ impl Identity {
     ///
     /// # Errors
     /// A file cannot be read, or the files do not match.
-    pub(super) fn load(audience: Audience, files: TlsFiles, metrics: Arc<TlsMetrics>) -> Result<Self, TlsError> {
+    pub(super) fn load(
+        audience: Audience,
+        files: TlsFiles,
+        metrics: Arc<TlsMetrics>,
+    ) -> Result<Self, TlsError> {
         let current = CurrentIdentity::of(audience, &files, Contents::read(&files)?)?;
         if current.not_after_s <= now_s() {
             tracing::error!(certificate = %files.cert.display(), "the certificate has expired; handshakes will fail");
@@ -141,7 +145,9 @@ impl CurrentIdentity {
         };
         let roots = contents.roots(files)?;
         let (server, dialer) = match (audience, roots) {
-            (Audience::Clients, roots) => (rustls_config::for_clients(own()?, roots).map_err(unusable)?, None),
+            (Audience::Clients, roots) => {
+                (rustls_config::for_clients(own()?, roots).map_err(unusable)?, None)
+            }
             (Audience::Peers, None) => return Err(TlsError::NoCa(files.cert.clone())),
             (Audience::Peers, Some(roots)) => {
                 let dialling = rustls_config::for_dialling(Some(own()?), roots.clone()).map_err(unusable)?;

@@ -6,8 +6,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-use super::{Identity, AcceptError, Port, Stream};
-use quorate_common::limits::{TLS_HANDSHAKE_TIMEOUT, TLS_LINGER_BYTES_MAX, TLS_LINGER_TIMEOUT};
+use super::{AcceptError, Identity, Port, Stream};
+use crate::limits::{TLS_HANDSHAKE_TIMEOUT, TLS_LINGER_BYTES_MAX, TLS_LINGER_TIMEOUT};
 
 /// The response to a plaintext HTTP client on a TLS port.
 pub const HTTP_PLAINTEXT_ERROR: &[u8] =

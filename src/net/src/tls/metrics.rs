@@ -2,7 +2,8 @@
 
 use std::fmt::Write;
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use rustls::{AlertDescription, CertificateError, Error};
 

@@ -11,13 +11,13 @@
 mod acceptor;
 pub mod ca;
 pub mod certificate;
+mod context;
 mod dialer;
-mod metrics;
 mod files;
 mod identity;
-mod peer_verifier;
 mod listener;
-mod context;
+mod metrics;
+mod peer_verifier;
 mod rustls_config;
 mod stream;
 
@@ -26,12 +26,11 @@ use std::path::PathBuf;
 use tokio::net::TcpStream;
 
 pub(crate) use self::acceptor::AcceptError;
-pub use self::dialer::Dialer;
-pub use self::metrics::Port;
-pub use self::identity::Identity;
-pub use self::listener::ClientListener;
-pub use self::listener::{ClientAcceptor, HTTP_PLAINTEXT_ERROR, RESP_PLAINTEXT_ERROR};
 pub use self::context::Security;
+pub use self::dialer::Dialer;
+pub use self::identity::Identity;
+pub use self::listener::{ClientAcceptor, ClientListener, HTTP_PLAINTEXT_ERROR, RESP_PLAINTEXT_ERROR};
+pub use self::metrics::Port;
 pub use self::stream::Stream;
 
 /// A connection whose handshake is done.

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_util::clock::wall_ms;
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
@@ -13,7 +14,6 @@ use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, ConfigBuilder, RootCertStore, ServerConfig, WantsVerifier};
 
 use super::peer_verifier::PeerVerifier;
-use quorate_util::clock::wall_ms;
 
 /// A certificate with its intermediate ones, and its private key.
 pub(super) type CertAndKey = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
@@ -59,7 +59,10 @@ pub(super) fn for_peers(own: CertAndKey, roots: RootCertStore) -> Result<ServerC
     mutual(own, Arc::new(PeerVerifier::new(verifier(roots)?)))
 }
 
-fn mutual((chain, key): CertAndKey, verifier: Arc<dyn ClientCertVerifier>) -> Result<ServerConfig, rustls::Error> {
+fn mutual(
+    (chain, key): CertAndKey,
+    verifier: Arc<dyn ClientCertVerifier>,
+) -> Result<ServerConfig, rustls::Error> {
     let mut config = server()?.with_client_cert_verifier(verifier).with_single_cert(chain, key)?;
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
@@ -68,7 +71,10 @@ fn mutual((chain, key): CertAndKey, verifier: Arc<dyn ClientCertVerifier>) -> Re
 
 /// Returns the client configuration. The server's certificate must be signed by one of `roots` and be valid
 /// for the dialled name. `own` is presented if the server requests a certificate.
-pub(super) fn for_dialling(own: Option<CertAndKey>, roots: RootCertStore) -> Result<ClientConfig, rustls::Error> {
+pub(super) fn for_dialling(
+    own: Option<CertAndKey>,
+    roots: RootCertStore,
+) -> Result<ClientConfig, rustls::Error> {
     let builder = client()?.with_root_certificates(roots);
     let mut config = match own {
         Some((chain, key)) => builder.with_client_auth_cert(chain, key)?,

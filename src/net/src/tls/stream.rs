@@ -141,11 +141,11 @@ impl AsyncWrite for Stream {
 mod tests {
     use std::future::poll_fn;
 
+    use quorate_common::config::Config;
     use tokio::io::AsyncReadExt;
     use tokio::net::TcpListener;
 
     use super::*;
-    use quorate_common::config::Config;
     use crate::tls::ca::{CertificateAuthority, Purpose, Validity};
     use crate::tls::{Dialer, Port, Security};
 

@@ -18,7 +18,7 @@ use super::frame::{FrameError, FrameKind, PeerFrame, Split, split};
 use super::handshake::HandshakeError;
 use super::net::PeerStream;
 use super::options::{COPY_BYTES_MAX, READ_BUFFER_BYTES, SILENT_INTERVALS_MAX};
-use quorate_common::limits::FRAME_BYTES_MAX;
+use crate::limits::FRAME_BYTES_MAX;
 
 /// The reason why a connection ended.
 #[derive(Debug, thiserror::Error)]

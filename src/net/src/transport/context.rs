@@ -6,14 +6,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use quorate_base::NodeId;
+use quorate_common::tasks::TaskMonitor;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::net::Net;
-use super::stats::Counters;
 use super::options::Tuning;
-use quorate_common::tasks::TaskMonitor;
+use super::stats::Counters;
 
 /// The shared state of all tasks of a transport.
 #[derive(Debug)]

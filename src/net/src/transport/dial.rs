@@ -9,12 +9,12 @@ use tokio::io::AsyncWriteExt;
 use super::connection::{CloseReason, FrameReader};
 use super::context::TransportContext;
 use super::frame::{FrameKind, PeerFrame};
-use super::handshake::{Hello, HandshakeError, Welcome};
+use super::handshake::{HandshakeError, Hello, Welcome};
 use super::net::PeerStream;
-use super::pending::result_of;
 use super::options::HELLO_BYTES_MAX;
+use super::pending::result_of;
 use super::{CallError, Service};
-use quorate_common::limits::FRAME_BYTES_MAX;
+use crate::limits::FRAME_BYTES_MAX;
 
 /// A connection that is ready for calls.
 pub(super) struct Dialled {
@@ -68,7 +68,8 @@ pub(super) async fn dial(
             Ok(dialled)
         }
         Ok(Err(DialError::Ended(ended))) => {
-            let connection_refused = matches!(&ended, CloseReason::Io(io) if io.kind() == ErrorKind::ConnectionRefused);
+            let connection_refused =
+                matches!(&ended, CloseReason::Io(io) if io.kind() == ErrorKind::ConnectionRefused);
             Err(NoConnection { error: CallError::NotSent(format!("{addr}: {ended}")), connection_refused })
         }
         Ok(Err(refused)) => Err(CallError::Refused(format!("{addr}: {refused}")).into()),

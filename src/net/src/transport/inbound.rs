@@ -9,13 +9,13 @@ use quorate_base::NodeId;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{Notify, Semaphore};
 
-use super::responder::{Responder, Outbox};
-use super::connection::{ConnectionEnd, CloseReason, FrameReader, drive};
+use super::connection::{CloseReason, ConnectionEnd, FrameReader, drive};
 use super::frame::{FrameKind, PeerFrame};
-use super::handshake::{Hello, HandshakeError, Welcome, same_cluster};
+use super::handshake::{HandshakeError, Hello, Welcome, same_cluster};
 use super::net::{Listener, PeerStream};
-use super::shared::AcceptedPeer;
 use super::options::{BACKOFF_MAX, BACKOFF_MIN, HELLO_BYTES_MAX};
+use super::responder::{Outbox, Responder};
+use super::shared::AcceptedPeer;
 use super::{CallOrigin, Handler, TransportShared};
 use crate::tls::AcceptError;
 

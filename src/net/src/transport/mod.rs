@@ -12,30 +12,30 @@
 //! - Every queue is bounded.
 //! - Nodes of different clusters never exchange a call once both know their cluster.
 
-mod responder;
 mod connection;
 mod context;
-mod failure_detector;
 mod dial;
+mod failure_detector;
 mod frame;
-pub mod health;
 mod handshake;
+pub mod health;
 mod inbound;
 mod link;
+#[cfg(feature = "simulation")]
+pub mod memory_net;
 mod net;
+mod options;
 mod peers;
 mod pending;
 mod queue;
+mod responder;
+mod response_future;
 mod shared;
 #[cfg(feature = "simulation")]
 mod simulated;
 mod stats;
 #[cfg(test)]
 mod tests;
-mod options;
-mod response_future;
-#[cfg(feature = "simulation")]
-pub mod memory_net;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -43,21 +43,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_base::NodeId;
+use quorate_common::tasks::TaskMonitor;
 use tokio::sync::watch;
-
-pub use self::responder::Responder;
-pub use self::health::{Evidence, Health, PeerState};
-pub use self::net::Net;
-#[cfg(feature = "simulation")]
-pub use self::simulated::{SimulatedListener, SimulatedNet, SimulatedStream};
-pub use self::stats::{PeerStats, TransportStats};
 
 use self::frame::HEADER_BYTES;
 use self::handshake::{Hello, PROTOCOL_VERSION};
-use self::shared::TransportShared;
+pub use self::health::{Evidence, Health, PeerState};
+pub use self::net::Net;
 use self::options::Tuning;
-use quorate_common::limits::FRAME_BYTES_MAX;
-use quorate_common::tasks::TaskMonitor;
+pub use self::responder::Responder;
+use self::shared::TransportShared;
+#[cfg(feature = "simulation")]
+pub use self::simulated::{SimulatedListener, SimulatedNet, SimulatedStream};
+pub use self::stats::{PeerStats, TransportStats};
+use crate::limits::FRAME_BYTES_MAX;
 
 /// The connection of a pair of nodes that a message takes. There are two, so that heartbeats never wait for
 /// snapshots.

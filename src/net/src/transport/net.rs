@@ -13,7 +13,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 #[cfg(feature = "simulation")]
 use super::simulated::{SimulatedListener, SimulatedNet, SimulatedStream};
-use crate::tls::{Identity, AcceptError, Port, TlsStream};
+use crate::tls::{AcceptError, Identity, Port, TlsStream};
 
 /// A network.
 #[derive(Debug, Clone, Default)]
@@ -55,7 +55,11 @@ impl Net {
 
     /// Prepares an accepted connection for its first frame: with TLS, does the handshake. Takes at most
     /// `within`.
-    pub(super) async fn secure(&self, accepted: PeerStream, within: Duration) -> Result<PeerStream, AcceptError> {
+    pub(super) async fn secure(
+        &self,
+        accepted: PeerStream,
+        within: Duration,
+    ) -> Result<PeerStream, AcceptError> {
         match (self, accepted) {
             (Self::Tls(identity), PeerStream::Tcp(tcp)) => {
                 tcp.set_nodelay(true).map_err(AcceptError::Failed)?;

@@ -22,7 +22,12 @@ struct Peer {
 }
 
 impl Peer {
-    fn new(context: &Arc<TransportContext>, detector: Arc<FailureDetector>, node: NodeId, addr: &str) -> Self {
+    fn new(
+        context: &Arc<TransportContext>,
+        detector: Arc<FailureDetector>,
+        node: NodeId,
+        addr: &str,
+    ) -> Self {
         let link = |lane| Arc::new(Link::new(Arc::clone(context), Arc::clone(&detector), node, addr, lane));
         Self { addr: addr.to_owned(), control: link(Lane::Control), bulk: link(Lane::Bulk), detector }
     }
@@ -48,7 +53,8 @@ impl Peers {
         if context.is_stopped() || old.is_some_and(|peer| peer.addr == addr) {
             return;
         }
-        let detector = old.map_or_else(|| Arc::new(FailureDetector::new()), |peer| Arc::clone(&peer.detector));
+        let detector =
+            old.map_or_else(|| Arc::new(FailureDetector::new()), |peer| Arc::clone(&peer.detector));
         if let Some(old) = peers.insert(node, Peer::new(context, detector, node, addr)) {
             old.close("the peer moved to another address");
         }

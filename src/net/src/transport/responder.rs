@@ -12,7 +12,7 @@ use super::connection::CloseReason;
 use super::frame::{FrameKind, PeerFrame};
 use super::pending::CallResult;
 use super::queue::SendQueue;
-use quorate_common::limits::{FRAME_BYTES_MAX, PEER_QUEUE_BYTES_MAX, PEER_QUEUE_MESSAGES_MAX};
+use crate::limits::{FRAME_BYTES_MAX, PEER_QUEUE_BYTES_MAX, PEER_QUEUE_MESSAGES_MAX};
 
 /// The handle for responding to one call, now or later, from any task. If it is dropped unused, the caller
 /// gets [`CallError::Lost`] at once.

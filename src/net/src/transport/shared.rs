@@ -1,24 +1,25 @@
 //! The state that all clones of a transport share.
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
+use std::{fmt, io};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_base::NodeId;
 use tokio::sync::oneshot;
 
-use super::responder::{Responder, Outbox};
 use super::context::TransportContext;
 use super::net::Listener;
-use super::peers::Peers;
 use super::options::Tuning;
-use super::{CallError, CallOrigin, Handler, Service, TransportConfig, TransportStats, failure_detector, inbound};
+use super::peers::Peers;
+use super::responder::{Outbox, Responder};
+use super::{
+    CallError, CallOrigin, Handler, Service, TransportConfig, TransportStats, failure_detector, inbound,
+};
 
 /// The complete state of one transport.
 pub(super) struct TransportShared {

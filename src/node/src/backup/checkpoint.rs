@@ -5,19 +5,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_base::GroupId;
-use quorate_state::backup::BackupPage;
-use quorate_base::blocking;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u32, put_u64, put_varint};
-use quorate_state::map::{Position, SlotSpan, TtlMap};
 use quorate_base::slot::Slot;
+use quorate_base::{GroupId, blocking};
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_group::HotKeys;
+use quorate_state::backup::BackupPage;
+use quorate_state::map::{Position, SlotSpan, TtlMap};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep_until};
 
 use crate::backup::repository::SavedSlots;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_group::HotKeys;
-use quorate_common::limits::{CONCURRENT_BACKUPS_MAX, CHECKPOINT_IDLE_TIMEOUT};
+use crate::limits::{CHECKPOINT_IDLE_TIMEOUT, CONCURRENT_BACKUPS_MAX};
 
 /// Identifies a checkpoint by backup id and group.
 pub(crate) type CheckpointId = (u64, GroupId);
@@ -62,19 +61,26 @@ impl Checkpoints {
         (map, hot): (TtlMap, Option<HotKeys>),
         base_versions: Vec<SavedSlots>,
     ) -> Result<()> {
-        let checkpoint = Arc::new(GroupCheckpoint { map, hot, base_versions, last_used: Mutex::new(Instant::now()) });
+        let checkpoint =
+            Arc::new(GroupCheckpoint { map, hot, base_versions, last_used: Mutex::new(Instant::now()) });
         let (checkpoints, weak) = (Arc::downgrade(self), Arc::downgrade(&checkpoint));
         {
             let mut checkpoints = self.0.lock();
-            let others = checkpoints.keys().filter(|(id, group)| *group == checkpoint_id.1 && *id != checkpoint_id.0).count();
+            let others = checkpoints
+                .keys()
+                .filter(|(id, group)| *group == checkpoint_id.1 && *id != checkpoint_id.0)
+                .count();
             if others >= CONCURRENT_BACKUPS_MAX {
-                let detail = format!("{CONCURRENT_BACKUPS_MAX} backups are already in progress; try again later");
+                let detail =
+                    format!("{CONCURRENT_BACKUPS_MAX} backups are already in progress; try again later");
                 return Err(Error::of_read(ErrorKind::OperationRunning, detail));
             }
             checkpoints.insert(checkpoint_id, checkpoint);
         }
         tokio::spawn(async move {
-            while let Some(until) = weak.upgrade().map(|checkpoint| *checkpoint.last_used.lock() + CHECKPOINT_IDLE_TIMEOUT) {
+            while let Some(until) =
+                weak.upgrade().map(|checkpoint| *checkpoint.last_used.lock() + CHECKPOINT_IDLE_TIMEOUT)
+            {
                 if until <= Instant::now() {
                     break;
                 }
@@ -101,7 +107,12 @@ impl Checkpoints {
         PageRequest { checkpoint, from, last }: PageRequest,
     ) -> Result<BackupPage> {
         let stored = self.0.lock().get(&checkpoint).cloned();
-        let gone = || Error::of_read(ErrorKind::Timeout, "the backup expired because it was not read in time; start it again");
+        let gone = || {
+            Error::of_read(
+                ErrorKind::Timeout,
+                "the backup expired because it was not read in time; start it again",
+            )
+        };
         let stored = stored.ok_or_else(gone)?;
         *stored.last_used.lock() = Instant::now();
         let page = move || {

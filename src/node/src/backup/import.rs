@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use quorate_base::GroupId;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_group::Batch;
 use quorate_state::command::{Command, Import, Rejection, Replies, Reply};
 use quorate_state::map::{CopiedKey, Position};
+use quorate_util::outcome::Outcome;
 use tokio::time::{Instant, sleep};
 
+use crate::limits::{IMPORT_CHUNK_BYTES, ROUTE_PAUSE};
 use crate::routing::Requests;
+use crate::routing::router::{moving, should_reroute};
 use crate::txn::contention_timeout;
-use crate::routing::router::{should_reroute, moving};
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_util::outcome::Outcome;
-use quorate_group::Batch;
-use quorate_common::limits::{IMPORT_CHUNK_BYTES, ROUTE_PAUSE};
 
 /// The result of an import. Entries that had already expired are not counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -7,9 +7,9 @@
 //!    guarantees consistency; the pause only makes it likely to pass.
 //! 3. **Read.** Pages are streamed in slot order, one group at a time.
 
-pub mod repository;
-pub(crate) mod import;
 mod checkpoint;
+pub(crate) mod import;
+pub mod repository;
 mod schedule;
 
 use std::collections::BTreeMap;
@@ -17,30 +17,32 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+pub(crate) use checkpoint::{CheckpointInfo, Checkpoints, page_request, put_page};
+use checkpoint::{PageRequest, page, put_page_request};
 use futures_util::future::{join_all, try_join_all};
-use quorate_state::backup::{BackupFrame, BackupPage, BackupWriter};
-use quorate_state::map::Position;
 use quorate_base::slot::{SLOTS, Slot};
 use quorate_base::{GroupId, NodeId};
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_group::replication::wire;
+use quorate_group::{LeadershipProof, ReadIndexError};
+use quorate_net::transport::{CallError, Lane};
+use quorate_state::backup::{BackupFrame, BackupPage, BackupWriter};
+use quorate_state::map::Position;
+use quorate_util::clock::wall_ms;
+use quorate_util::random;
 use serde::Serialize;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
+use crate::backup::repository::{BackupEnd, BackupHead, SavedNamespace, SavedSlots};
 use crate::cluster::Cluster;
+use crate::limits::{
+    ADMIN_RPC_TIMEOUT, BACKUP_PAGE_TIMEOUT, BACKUP_PAGES_AHEAD, BACKUP_THROTTLE_FACTOR, ROUTE_PAUSE,
+    TXNS_PAUSE_MAX, TXNS_PAUSE_MIN,
+};
 use crate::rpc;
 use crate::rpc::AdminRequest;
 use crate::storage::random_id;
-use crate::backup::repository::{BackupEnd, BackupHead, SavedNamespace, SavedSlots};
-use quorate_util::clock::wall_ms;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_group::{LeadershipProof, ReadIndexError};
-use quorate_group::replication::wire;
-use quorate_common::limits::{ADMIN_RPC_TIMEOUT, BACKUP_PAGE_TIMEOUT, BACKUP_PAGES_AHEAD, BACKUP_THROTTLE_FACTOR, ROUTE_PAUSE, TXNS_PAUSE_MAX, TXNS_PAUSE_MIN};
-use quorate_util::random;
-use quorate_net::transport::{CallError, Lane};
-
-pub(crate) use checkpoint::{CheckpointInfo, Checkpoints, put_page, page_request};
-use checkpoint::{PageRequest, page, put_page_request};
 
 /// The most log entries that an idle node writes while one page is read. More than this indicates client
 /// load.
@@ -131,22 +133,27 @@ impl Cluster {
 fn check_base(since: &BackupHead, cluster_id: &str) -> Result<()> {
     let refused = |detail: &str| Err(Error::of_read(ErrorKind::Conflict, detail));
     if since.versions.iter().any(|slots| slots.first.max(slots.last) >= SLOTS) {
-        return Err(Error::of_read(ErrorKind::BadRequest, format!("invalid base backup: slots must be between 0 and {}", SLOTS - 1)));
+        return Err(Error::of_read(
+            ErrorKind::BadRequest,
+            format!("invalid base backup: slots must be between 0 and {}", SLOTS - 1),
+        ));
     }
     if since.based_on.is_some() {
         return refused("the base of an incremental backup must be a full backup");
     }
     if since.cluster_id != cluster_id {
-        return refused(
-            "the base backup comes from another cluster; take a full backup",
-        );
+        return refused("the base backup comes from another cluster; take a full backup");
     }
     Ok(())
 }
 
 impl Cluster {
     /// Checkpoints all groups, retrying until no cross-group transaction is only partly included.
-    async fn checkpoint(self: &Arc<Self>, base_versions: &[SavedSlots], deadline: Instant) -> Result<ClusterCheckpoint> {
+    async fn checkpoint(
+        self: &Arc<Self>,
+        base_versions: &[SavedSlots],
+        deadline: Instant,
+    ) -> Result<ClusterCheckpoint> {
         let mut pause = TXNS_PAUSE_MIN;
         loop {
             self.pause_txns(pause).await;
@@ -168,19 +175,27 @@ impl Cluster {
     /// running them.
     async fn pause_txns(self: &Arc<Self>, pause: Duration) {
         let request = AdminRequest::PauseTxns { ms: pause.as_millis() as u64 };
-        let nodes: Vec<NodeId> = self.metadata().iter().flat_map(|metadata| metadata.nodes.keys().copied()).collect();
+        let nodes: Vec<NodeId> =
+            self.metadata().iter().flat_map(|metadata| metadata.nodes.keys().copied()).collect();
         let requests = nodes.into_iter().map(|node| self.call_node::<()>(node, &request, pause));
         drop(join_all(requests).await);
     }
 
-    async fn try_checkpoint(self: &Arc<Self>, base_versions: &[SavedSlots], deadline: Instant) -> Result<ClusterCheckpoint> {
+    async fn try_checkpoint(
+        self: &Arc<Self>,
+        base_versions: &[SavedSlots],
+        deadline: Instant,
+    ) -> Result<ClusterCheckpoint> {
         let metadata = self.requests.require_metadata().map_err(Error::without_outcome)?;
-        let mut checkpoint = ClusterCheckpoint { id: random::bits64(), cluster: self.clone(), groups: BTreeMap::new() };
+        let mut checkpoint =
+            ClusterCheckpoint { id: random::bits64(), cluster: self.clone(), groups: BTreeMap::new() };
         let requests = metadata.groups.keys().map(async |&group| {
-            let request = AdminRequest::Checkpoint { group, id: checkpoint.id, base_versions: base_versions.to_vec() };
+            let request =
+                AdminRequest::Checkpoint { group, id: checkpoint.id, base_versions: base_versions.to_vec() };
             Ok::<_, Error>((group, self.call_leader(group, &request, deadline).await?))
         });
-        checkpoint.groups = try_join_all(requests).await.map_err(Error::without_outcome)?.into_iter().collect();
+        checkpoint.groups =
+            try_join_all(requests).await.map_err(Error::without_outcome)?.into_iter().collect();
         Ok(checkpoint)
     }
 
@@ -283,7 +298,10 @@ impl Drop for ClusterCheckpoint {
         tokio::spawn(async move {
             let request = AdminRequest::ReleaseCheckpoint { id };
             // Best effort: unreleased checkpoints expire.
-            join_all(nodes.into_iter().map(|node| cluster.call_node::<()>(node, &request, ADMIN_RPC_TIMEOUT))).await;
+            join_all(
+                nodes.into_iter().map(|node| cluster.call_node::<()>(node, &request, ADMIN_RPC_TIMEOUT)),
+            )
+            .await;
         });
     }
 }
@@ -298,7 +316,8 @@ impl Cluster {
             return self.storage.checkpoints.page(request).await;
         }
         let body = wire::encode(|out| put_page_request(out, request));
-        let response = self.transport.call(node, Lane::Bulk, rpc::CHECKPOINT_PAGE, body, BACKUP_PAGE_TIMEOUT).await;
+        let response =
+            self.transport.call(node, Lane::Bulk, rpc::CHECKPOINT_PAGE, body, BACKUP_PAGE_TIMEOUT).await;
         let lost = |error: CallError| Error::of_read(ErrorKind::NoLeader, format!("node {node}: {error}"));
         let response = rpc::forwarded(response.map_err(lost)?, page);
         match response.map_err(|error| Error::of_read(ErrorKind::Internal, error.to_string()))? {

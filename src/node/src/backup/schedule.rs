@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_util::clock::wall_ms;
 use tokio::time::{Instant, sleep};
 
-use crate::backup::repository::{BackupStorage, BackupResult, BackupSchedule, SavedBackup, expired, save};
-use quorate_util::clock::wall_ms;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::limits::{BACKUP_CHECK_INTERVAL, BACKUP_RETRY_PAUSE, REQUEST_TIMEOUT_DEFAULT};
 use crate::Cluster;
-use crate::cluster::{MetadataChange, META_GROUP};
+use crate::backup::repository::{BackupResult, BackupSchedule, BackupStorage, SavedBackup, expired, save};
+use crate::cluster::{META_GROUP, MetadataChange};
+use crate::limits::{BACKUP_CHECK_INTERVAL, BACKUP_RETRY_PAUSE, REQUEST_TIMEOUT_DEFAULT};
 
 impl Cluster {
     /// Background task that takes each scheduled backup when it is due.
@@ -22,7 +22,9 @@ impl Cluster {
             if !self.storage.leads(META_GROUP) || self.is_draining() {
                 continue;
             }
-            let Some(schedule) = self.metadata().and_then(|metadata| metadata.backups.clone()) else { continue };
+            let Some(schedule) = self.metadata().and_then(|metadata| metadata.backups.clone()) else {
+                continue;
+            };
             if !schedule.is_due(wall_ms()) {
                 continue;
             }
@@ -48,17 +50,20 @@ impl Cluster {
         let all = destination.list().await.unwrap_or_default();
         let full =
             all.iter().rfind(|backup| backup.head.based_on.is_none() && backup.head.cluster_id == cluster_id);
-        let since =
-            full.filter(|full| wall_ms().saturating_sub(full.head.taken_ms) < schedule.full_every_ms);
-        let backup_stream = self
-            .backup(since.map(|full| full.head.clone()), Instant::now() + REQUEST_TIMEOUT_DEFAULT)
-            .await;
-        let backup_stream = backup_stream.map_err(|error| crate::backup::repository::BackupStorageError::Cluster(error.detail))?;
-        let frames = stream::unfold(backup_stream, |mut backup| async { Some((Ok(backup.next().await?), backup)) });
+        let since = full.filter(|full| wall_ms().saturating_sub(full.head.taken_ms) < schedule.full_every_ms);
+        let backup_stream =
+            self.backup(since.map(|full| full.head.clone()), Instant::now() + REQUEST_TIMEOUT_DEFAULT).await;
+        let backup_stream = backup_stream
+            .map_err(|error| crate::backup::repository::BackupStorageError::Cluster(error.detail))?;
+        let frames =
+            stream::unfold(backup_stream, |mut backup| async { Some((Ok(backup.next().await?), backup)) });
         let saved = save(&destination, Box::pin(frames)).await?;
-        for old in
-            expired(&destination.list().await?, &cluster_id, Duration::from_millis(schedule.keep_ms), wall_ms())
-        {
+        for old in expired(
+            &destination.list().await?,
+            &cluster_id,
+            Duration::from_millis(schedule.keep_ms),
+            wall_ms(),
+        ) {
             destination.remove(&old.name).await?;
         }
         Ok(saved)
@@ -87,8 +92,11 @@ impl Cluster {
             schedule.check().map_err(|reason| Error::not_applied(ErrorKind::InvalidValue, reason))?;
         }
         self.update_metadata(|metadata| {
-            let last = |destination: &str| metadata.backups.as_ref().filter(|current| current.location == destination)?.last_ms;
-            metadata.backups = schedule.clone().map(|new| BackupSchedule { last_ms: last(&new.location), ..new });
+            let last = |destination: &str| {
+                metadata.backups.as_ref().filter(|current| current.location == destination)?.last_ms
+            };
+            metadata.backups =
+                schedule.clone().map(|new| BackupSchedule { last_ms: last(&new.location), ..new });
             Ok(MetadataChange::Write(metadata.backups.clone()))
         })
         .await

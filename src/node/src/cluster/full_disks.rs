@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use quorate_base::{GroupId, NodeId};
+use quorate_common::api_types::NodeView;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_group::Group;
 use tokio::time::Instant;
 
 use super::{Cluster, META_GROUP};
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_group::Group;
-use quorate_common::limits::{LEADERSHIP_TRANSFER_TIMEOUT, PEER_DISKS_INTERVAL, VIEW_TIMEOUT};
+use crate::limits::{LEADERSHIP_TRANSFER_TIMEOUT, PEER_DISKS_INTERVAL, VIEW_TIMEOUT};
 use crate::rpc::AdminRequest;
-use quorate_common::api_types::NodeView;
 
 impl Cluster {
     /// Background task that polls the disk state and memory limit of the voters of groups led by this node.
@@ -23,7 +23,8 @@ impl Cluster {
             let mut voters: BTreeSet<NodeId> = led.flat_map(|group| group.voters()).collect();
             voters.remove(&self.id);
             let requests = voters.into_iter().map(async |node| {
-                let view: Result<NodeView> = self.call_node(node, &AdminRequest::Node, PEER_DISKS_INTERVAL).await;
+                let view: Result<NodeView> =
+                    self.call_node(node, &AdminRequest::Node, PEER_DISKS_INTERVAL).await;
                 view.ok()
             });
             let seen: Vec<NodeView> = join_all(requests).await.into_iter().flatten().collect();
@@ -60,8 +61,14 @@ impl Cluster {
         let Some(transferee) = group.best_transferee(nodes) else { return };
         self.storage.disk.count_attempt(group.id());
         match group.transfer_to(transferee, Instant::now() + LEADERSHIP_TRANSFER_TIMEOUT).await {
-            Ok(()) => tracing::info!(group = group.id(), transferee, "transferred leadership because the disk is full"),
-            Err(error) => tracing::info!(group = group.id(), transferee, %error, "leadership transfer failed"),
+            Ok(()) => tracing::info!(
+                group = group.id(),
+                transferee,
+                "transferred leadership because the disk is full"
+            ),
+            Err(error) => {
+                tracing::info!(group = group.id(), transferee, %error, "leadership transfer failed")
+            }
         }
     }
 

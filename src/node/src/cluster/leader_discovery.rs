@@ -9,7 +9,7 @@ use quorate_base::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::Cluster;
-use quorate_common::limits::LEADERS_INTERVAL;
+use crate::limits::LEADERS_INTERVAL;
 use crate::rpc::AdminRequest;
 
 /// A group that the responding node leads.
@@ -68,7 +68,8 @@ impl Cluster {
         self: &Arc<Self>,
         nodes: impl Iterator<Item = &NodeId>,
     ) -> BTreeMap<NodeId, Vec<LedGroup>> {
-        let requests = nodes.map(async |&node| (node, self.call_node(node, &AdminRequest::Led, LEADERS_INTERVAL).await.ok()));
+        let requests = nodes
+            .map(async |&node| (node, self.call_node(node, &AdminRequest::Led, LEADERS_INTERVAL).await.ok()));
         let responses = join_all(requests).await.into_iter();
         responses.filter_map(|(node, led)| Some((node, led?))).collect()
     }

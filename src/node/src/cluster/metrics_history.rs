@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-
-use quorate_util::clock::wall_ms;
-use quorate_common::error::Result;
-use quorate_common::limits::{HISTORY_PERIOD, HISTORY_PERIODS, VIEW_TIMEOUT};
-use crate::Cluster;
-use crate::rpc::AdminRequest;
 use quorate_common::api_types::{HistoryView, PeriodView};
+use quorate_common::error::Result;
+use quorate_util::clock::wall_ms;
+
+use crate::Cluster;
+use crate::limits::{HISTORY_PERIOD, HISTORY_PERIODS, VIEW_TIMEOUT};
+use crate::rpc::AdminRequest;
 
 const PERIOD_MS: u64 = HISTORY_PERIOD.as_millis() as u64;
 
@@ -53,8 +53,10 @@ impl Cluster {
     /// Returns the last hour of history, summed over all reachable nodes.
     pub(crate) async fn history(self: &Arc<Self>) -> Result<HistoryView> {
         let metadata = self.requests.require_metadata()?;
-        let requests =
-            metadata.nodes.keys().map(|&node| self.call_node::<Vec<PeriodView>>(node, &AdminRequest::History, VIEW_TIMEOUT));
+        let requests = metadata
+            .nodes
+            .keys()
+            .map(|&node| self.call_node::<Vec<PeriodView>>(node, &AdminRequest::History, VIEW_TIMEOUT));
         let nodes = join_all(requests).await.into_iter().flatten().collect();
         let latency_bounds_us = self.requests.operations.latency_bounds_us().to_vec();
         Ok(HistoryView { period_ms: PERIOD_MS, latency_bounds_us, periods: sum_periods(nodes) })

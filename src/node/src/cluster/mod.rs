@@ -1,10 +1,10 @@
 //! Cluster management: the cluster metadata (members, groups, slots) and the operations that change it.
 
-mod quotas;
 mod full_disks;
-mod metrics_history;
 pub(crate) mod leader_discovery;
+mod metrics_history;
 pub(crate) mod operations;
+mod quotas;
 mod reconcile;
 mod status;
 mod topology;
@@ -13,34 +13,33 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use metrics_history::History;
+#[cfg(test)]
+pub(crate) use operations::new_operation;
 use parking_lot::Mutex;
 use quorate_base::{GroupId, NodeId};
+use quorate_common::api_types::MemberSpec;
+use quorate_common::config::Config;
+use quorate_net::auth::Authenticator;
+use quorate_net::tls::Security;
+use quorate_net::transport::Transport;
 use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
+pub use topology::{PeerHealth, ServedSlots, Topology};
 
-use crate::routing::Requests;
-use crate::storage::{Storage, random_id};
-use quorate_net::auth::Authenticator;
-use quorate_common::config::Config;
-use crate::placement::Uptime;
-use quorate_net::tls::Security;
-use quorate_net::transport::Transport;
-use quorate_common::api_types::MemberSpec;
-use metrics_history::History;
-use crate::placement::load_stats::GroupLoads;
+pub(crate) use crate::membership::address_discovery::AddressReport;
 use crate::membership::address_discovery::DiscoveredAddresses;
-
 #[cfg(test)]
 pub(crate) use crate::metadata::Member;
-pub(crate) use crate::metadata::{ClusterMetadata, BootstrapPlan, META_GROUP};
 pub(crate) use crate::metadata::store::{MetadataChange, metadata_in};
-pub(crate) use crate::membership::address_discovery::AddressReport;
-#[cfg(test)]
-pub(crate) use operations::new_operation;
 pub use crate::metadata::tokens::TokenRequest;
 pub(crate) use crate::metadata::tokens::authenticator;
-pub use topology::{ServedSlots, PeerHealth, Topology};
+pub(crate) use crate::metadata::{BootstrapPlan, ClusterMetadata, META_GROUP};
+use crate::placement::Uptime;
+use crate::placement::load_stats::GroupLoads;
+use crate::routing::Requests;
+use crate::storage::{Storage, random_id};
 
 /// The cluster management state of this node.
 pub(crate) struct Cluster {

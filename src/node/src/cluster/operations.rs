@@ -4,25 +4,23 @@
 use std::collections::BTreeMap;
 
 use quorate_base::{GroupId, NodeId};
+use quorate_common::api_types::{Operation, OperationState};
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_util::clock::wall_ms;
 use tokio::time::Instant;
 
-use crate::metadata::{ClusterMetadata, SLOT_MIGRATION_KINDS};
-use crate::metadata::store::MetadataChange;
-use quorate_util::clock::wall_ms;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::limits::{OPERATION_ABANDONED, OPERATION_HEARTBEAT, OPERATION_POLL, OPERATOR_SILENT_MAX};
 use crate::Cluster;
+use crate::limits::{OPERATION_ABANDONED, OPERATION_HEARTBEAT, OPERATION_POLL, OPERATOR_SILENT_MAX};
+use crate::metadata::store::MetadataChange;
+use crate::metadata::{ClusterMetadata, SLOT_MIGRATION_KINDS};
 use crate::storage::random_id;
-use quorate_common::api_types::{Operation, OperationState};
 
 impl Cluster {
     /// Returns the current state of an operation.
     pub(crate) async fn operation(&self, id: &str) -> Result<Operation> {
         let (metadata, _) = self.read_metadata().await.map_err(Error::without_outcome)?;
         let found = metadata.operations.into_iter().find(|operation| operation.id == id);
-        found.ok_or_else(|| {
-            Error::of_read(ErrorKind::UnknownOperation, format!("operation {id} not found"))
-        })
+        found.ok_or_else(|| Error::of_read(ErrorKind::UnknownOperation, format!("operation {id} not found")))
     }
 
     /// Waits until an operation ends or the deadline passes. Returns the state of the operation at that time.
@@ -46,11 +44,7 @@ impl Cluster {
 
     /// Runs `work` while periodically refreshing the operation's record, so that it is not considered
     /// abandoned.
-    pub(crate) async fn with_heartbeat<T>(
-        &self,
-        operation: &Operation,
-        work: impl Future<Output = T>,
-    ) -> T {
+    pub(crate) async fn with_heartbeat<T>(&self, operation: &Operation, work: impl Future<Output = T>) -> T {
         tokio::select! {
             result = work => result,
             never = self.heartbeat(operation) => match never {},
@@ -88,7 +82,9 @@ impl Cluster {
             let found = metadata.operations.iter_mut().find(|operation| operation.id == id);
             let detail = || format!("operation {id} not found");
             let operation = found.ok_or_else(|| Error::not_applied(ErrorKind::UnknownOperation, detail()))?;
-            if operation.state != OperationState::Running || !SLOT_MIGRATION_KINDS.contains(&operation.kind.as_str()) {
+            if operation.state != OperationState::Running
+                || !SLOT_MIGRATION_KINDS.contains(&operation.kind.as_str())
+            {
                 let detail = "only a running slot migration can be cancelled";
                 return Err(Error::not_applied(ErrorKind::Conflict, detail));
             }
@@ -103,7 +99,11 @@ impl Cluster {
 
     /// Marks operations that are no longer being executed as failed. Every node checks its own; the meta
     /// leader also checks those of other nodes.
-    pub(crate) async fn fail_abandoned(&self, metadata: &ClusterMetadata, is_meta_leader: bool) -> Result<()> {
+    pub(crate) async fn fail_abandoned(
+        &self,
+        metadata: &ClusterMetadata,
+        is_meta_leader: bool,
+    ) -> Result<()> {
         let is_silent =
             |node| self.transport.last_contact(node).is_some_and(|for_| for_ > OPERATOR_SILENT_MAX);
         let is_over = |operation: &&Operation| match operation.by {
@@ -119,7 +119,11 @@ impl Cluster {
             return Ok(());
         }
         self.update_metadata(|metadata| {
-            Ok(if metadata.fail_abandoned(&abandoned) { MetadataChange::Write(()) } else { MetadataChange::Keep(()) })
+            Ok(if metadata.fail_abandoned(&abandoned) {
+                MetadataChange::Write(())
+            } else {
+                MetadataChange::Keep(())
+            })
         })
         .await
     }

@@ -11,13 +11,13 @@ use futures_util::future::join_all;
 use quorate_base::key::{DEFAULT_NAMESPACE, NamespaceId};
 use quorate_base::slot::SLOTS;
 use quorate_base::{GroupId, NodeId};
+use quorate_common::namespace::{NamespaceSettings, ReplicationMode};
+use quorate_group::{FrequencyChunk, Group, GroupNamespaceQuota, GroupQuotas};
 use tokio::time::timeout;
 
-use crate::metadata::ClusterMetadata;
-use quorate_group::{GroupQuotas, Group, FrequencyChunk, GroupNamespaceQuota};
-use quorate_common::limits::{RECONCILE_INTERVAL, log_memory_max};
-use quorate_common::namespace::{NamespaceSettings, ReplicationMode};
 use crate::Cluster;
+use crate::limits::{RECONCILE_INTERVAL, log_memory_max};
+use crate::metadata::ClusterMetadata;
 use crate::rpc::AdminRequest;
 
 /// One part in this many of a node's memory limit is reserved for everything other than maps and log.
@@ -97,12 +97,15 @@ impl Cluster {
     async fn exchange_frequencies(self: &Arc<Self>, groups: &[Arc<Group>], iteration: usize) {
         let followed: Vec<_> = groups.iter().filter(|group| !group.leads()).collect();
         let Some(group) = followed.get(iteration % followed.len().max(1)) else { return };
-        let (Some(chunk), Some(leader)) = (group.frequency_chunk(iteration / followed.len()), group.leader()) else {
+        let (Some(chunk), Some(leader)) = (group.frequency_chunk(iteration / followed.len()), group.leader())
+        else {
             return;
         };
         let request = AdminRequest::Frequencies { group: group.id(), chunk };
         // On failure, the chunk is sent again in a later iteration.
-        if let Ok(Some(merged)) = self.call_node::<Option<FrequencyChunk>>(leader, &request, RECONCILE_INTERVAL).await {
+        if let Ok(Some(merged)) =
+            self.call_node::<Option<FrequencyChunk>>(leader, &request, RECONCILE_INTERVAL).await
+        {
             group.merge_frequencies(&merged);
         }
     }
@@ -170,9 +173,10 @@ fn share(max: u64, part: u64, of: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use crate::metadata::tests::bootstrap;
-    use super::*;
     use quorate_common::namespace::EvictionPolicy;
+
+    use super::*;
+    use crate::metadata::tests::bootstrap;
 
     #[test]
     fn group_quota_is_its_share_of_the_smallest_node() {

@@ -5,22 +5,26 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quorate_state::command::{AssignSlots, Command, Condition, SetTtlPolicies};
-use quorate_base::key::DEFAULT_NAMESPACE;
-use quorate_state::map::SlotSet;
-use quorate_base::{NodeId, blocking};
 use quorate_alloc;
-
-use crate::metadata::{ClusterMetadata, META_GROUP};
-use crate::metadata::store::MetadataChange;
+use quorate_base::key::DEFAULT_NAMESPACE;
+use quorate_base::{NodeId, blocking};
 use quorate_common::error::Result;
+use quorate_group::limits::CAUGHT_UP_LAG;
 use quorate_group::{Batch, Group};
-use quorate_common::limits::*;
+use quorate_state::command::{AssignSlots, Command, Condition, SetTtlPolicies};
+use quorate_state::map::SlotSet;
+
 use crate::Cluster;
+use crate::limits::{
+    ADMIN_RPC_TIMEOUT, LEADERSHIP_TRANSFER_TIMEOUT, MEMORY_RELEASE_BYTES_MAX, MEMORY_RELEASE_BYTES_MIN,
+    MEMORY_RELEASE_DIVISOR, ORPHAN_CHECK_AFTER, RECONCILE_INTERVAL,
+};
+use crate::metadata::store::MetadataChange;
+use crate::metadata::{ClusterMetadata, META_GROUP};
+use crate::placement::{MetaGroup, NodeTrust, VoteChange};
 use crate::rpc::AdminRequest;
 use crate::start_progress::{StartPhase, StartProgress};
 use crate::storage::NodeIdentity;
-use crate::placement::{MetaGroup, NodeTrust, VoteChange};
 
 impl Cluster {
     /// Background task that reconciles whenever the metadata changes, and at least every
@@ -47,9 +51,12 @@ impl Cluster {
             self.storage.watch_replicas();
             quorate_alloc::free_cached_blocks();
             let used = self.storage.measure_memory();
-            let overhead = quorate_alloc::resident_bytes().map_or(0, |resident| resident.saturating_sub(used));
+            let overhead =
+                quorate_alloc::resident_bytes().map_or(0, |resident| resident.saturating_sub(used));
             overhead_min = overhead_min.min(overhead);
-            if overhead - overhead_min >= (used / MEMORY_RELEASE_DIVISOR).clamp(MEMORY_RELEASE_BYTES_MIN, MEMORY_RELEASE_BYTES_MAX) {
+            if overhead - overhead_min
+                >= (used / MEMORY_RELEASE_DIVISOR).clamp(MEMORY_RELEASE_BYTES_MIN, MEMORY_RELEASE_BYTES_MAX)
+            {
                 overhead_min = u64::MAX;
                 blocking::spawn(quorate_alloc::trim);
             }
@@ -131,8 +138,9 @@ impl Cluster {
     /// Drops the connections to removed nodes once they fall silent. Until then they can still learn of their
     /// removal.
     fn forget_removed(&self, metadata: &ClusterMetadata) {
-        let silent =
-            |node: &&NodeId| self.transport.last_contact(**node).is_some_and(|for_| for_ > ORPHAN_CHECK_AFTER);
+        let silent = |node: &&NodeId| {
+            self.transport.last_contact(**node).is_some_and(|for_| for_ > ORPHAN_CHECK_AFTER)
+        };
         metadata.removed.iter().filter(silent).for_each(|&node| self.transport.remove_peer(node));
     }
 
@@ -148,7 +156,8 @@ impl Cluster {
             let slots: SlotSet = ranges.flat_map(|range| range.first..=range.last).collect();
             let assign = Command::AssignSlots(AssignSlots { epoch: 1, slots });
             // Without a quorum the proposal would hang. It is idempotent, so the next round can repeat it.
-            let assigned = tokio::time::timeout(ADMIN_RPC_TIMEOUT, group.propose(Batch::new(&[assign]))).await;
+            let assigned =
+                tokio::time::timeout(ADMIN_RPC_TIMEOUT, group.propose(Batch::new(&[assign]))).await;
             tracing::debug!(group = group.id(), ?assigned, "slots assigned");
         }))
         .await;
@@ -172,7 +181,9 @@ impl Cluster {
     /// Writes this node's addresses to the metadata if they have changed. Also runs without a local copy of
     /// the metadata, because the meta leader would otherwise keep sending to the old address.
     async fn publish_own_address(&self, metadata: Option<&ClusterMetadata>) {
-        let current = |metadata: &ClusterMetadata| metadata.nodes.get(&self.id).is_none_or(|me| me.spec(self.id) == self.me);
+        let current = |metadata: &ClusterMetadata| {
+            metadata.nodes.get(&self.id).is_none_or(|me| me.spec(self.id) == self.me)
+        };
         if metadata.is_some_and(current) {
             return;
         }
@@ -239,7 +250,8 @@ impl Cluster {
         let close = |node: &NodeId| meta.lag_of(*node).is_some_and(|lag| lag <= CAUGHT_UP_LAG);
         let caught_up = learners.into_iter().filter(close).collect();
         let nodes = self.placed_nodes(metadata, |_| true);
-        self.change_meta_voters(meta, metadata, MetaGroup { nodes, leader: self.id, voters, caught_up }).await;
+        self.change_meta_voters(meta, metadata, MetaGroup { nodes, leader: self.id, voters, caught_up })
+            .await;
     }
 
     /// Makes the next change to the meta group's voters. While rebalancing is paused, only missing voters are
@@ -269,6 +281,7 @@ impl Cluster {
         };
         tracing::info!(node = gone, ?removed, "removed node taken out of the meta group");
         // Best effort: an unreachable node detects its removal later.
-        let _: Result<()> = self.call_node(gone, &AdminRequest::Retire { group: META_GROUP }, ADMIN_RPC_TIMEOUT).await;
+        let _: Result<()> =
+            self.call_node(gone, &AdminRequest::Retire { group: META_GROUP }, ADMIN_RPC_TIMEOUT).await;
     }
 }

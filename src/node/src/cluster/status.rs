@@ -4,17 +4,18 @@ use std::sync::Arc;
 
 use quorate_base::NodeId;
 use quorate_base::key::DEFAULT_NAMESPACE;
+use quorate_common::api_types::*;
+use quorate_common::error::{Error, Result};
+use quorate_common::namespace::EvictionPolicy;
+use quorate_group::Group;
+use quorate_group::limits::CAUGHT_UP_LAG;
+use quorate_net::transport::Health;
 use tokio::time::Instant;
 
-use crate::metadata::{ClusterMetadata, META_GROUP, Member};
-use quorate_common::error::{Error, Result};
-use quorate_group::Group;
-use quorate_common::limits::{CAUGHT_UP_LAG, VIEW_TIMEOUT};
-use quorate_common::namespace::EvictionPolicy;
 use crate::Cluster;
+use crate::limits::VIEW_TIMEOUT;
+use crate::metadata::{ClusterMetadata, META_GROUP, Member};
 use crate::rpc::AdminRequest;
-use quorate_net::transport::Health;
-use quorate_common::api_types::*;
 
 impl Cluster {
     /// Returns the entry of this node in the list of members.
@@ -45,7 +46,8 @@ impl Cluster {
 
     /// Returns whether the default namespace has eviction enabled.
     pub(crate) fn evicts(&self) -> bool {
-        self.metadata().is_some_and(|metadata| metadata.eviction_of(DEFAULT_NAMESPACE) != EvictionPolicy::None)
+        self.metadata()
+            .is_some_and(|metadata| metadata.eviction_of(DEFAULT_NAMESPACE) != EvictionPolicy::None)
     }
 
     /// Returns the disk usage of the log and snapshots. The snapshot size is cached, because the snapshot
@@ -63,11 +65,13 @@ impl Cluster {
 
     async fn view_of(self: &Arc<Self>, node: NodeId, member: &Member) -> NodeView {
         let down = || NodeView::from_member(member.spec(node), "down");
-        let view: NodeView = self.call_node(node, &AdminRequest::Node, VIEW_TIMEOUT).await.unwrap_or_else(|_| down());
+        let view: NodeView =
+            self.call_node(node, &AdminRequest::Node, VIEW_TIMEOUT).await.unwrap_or_else(|_| down());
         // Report the addresses in the metadata, which clients are redirected to. A node that moved may not
         // have published its new ones yet.
         let MemberSpec { http, peer, zone, .. } = member.spec(node);
-        let is_drained = self.metadata().is_some_and(|metadata| metadata.drained.contains(&node)) && view.state == "active";
+        let is_drained = self.metadata().is_some_and(|metadata| metadata.drained.contains(&node))
+            && view.state == "active";
         let state = if is_drained { "drained".to_owned() } else { view.state };
         NodeView { http, peer, zone, state, seen: self.transport.health(node).map(seen), ..view }
     }
@@ -94,12 +98,15 @@ impl Cluster {
     /// Returns a group as seen by its leader, falling back to the local replica and then to any other.
     pub(crate) async fn group_view(self: &Arc<Self>, group: u32, digest: bool) -> Result<GroupView> {
         let within = || Instant::now() + VIEW_TIMEOUT;
-        let led = self.call_leader::<GroupView>(group, &AdminRequest::LedGroup { group, digest }, within()).await;
+        let led =
+            self.call_leader::<GroupView>(group, &AdminRequest::LedGroup { group, digest }, within()).await;
         let mut view = match (led, self.storage.replicas.get(group)) {
             (Ok(view), _) => return Ok(view),
             (Err(_), Some(own)) => own.view(digest),
             (Err(_), None) => {
-                let any = self.call_leader::<GroupView>(group, &AdminRequest::Group { group, digest }, within()).await;
+                let any = self
+                    .call_leader::<GroupView>(group, &AdminRequest::Group { group, digest }, within())
+                    .await;
                 any.map_err(Error::without_outcome)?
             }
         };

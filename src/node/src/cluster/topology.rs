@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 
 use quorate_base::slot::Slot;
 use quorate_base::{GroupId, NodeId};
-
-use crate::metadata::ClusterMetadata;
-use quorate_util::clock;
-use quorate_common::error::{Error, Result};
-use crate::Cluster;
-use quorate_net::transport::PeerState;
 use quorate_common::api_types::MemberSpec;
+use quorate_common::error::{Error, Result};
+use quorate_net::transport::PeerState;
+use quorate_util::clock;
+
+use crate::Cluster;
+use crate::metadata::ClusterMetadata;
 
 /// The nodes of the cluster, and the slots that they serve.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,8 +61,11 @@ impl Cluster {
     /// Returns what this node knows about the cluster. Fails with `not-ready` outside a cluster.
     pub(crate) fn topology(&self) -> Result<Topology> {
         let metadata = self.requests.require_metadata().map_err(Error::without_outcome)?;
-        let groups: BTreeMap<GroupId, (Option<NodeId>, Vec<NodeId>)> =
-            metadata.groups.keys().map(|&group| (group, self.leader_and_replicas(&metadata, group))).collect();
+        let groups: BTreeMap<GroupId, (Option<NodeId>, Vec<NodeId>)> = metadata
+            .groups
+            .keys()
+            .map(|&group| (group, self.leader_and_replicas(&metadata, group)))
+            .collect();
         let range = |range: &quorate_common::api_types::SlotRange| {
             let (leader, replicas) = groups.get(&range.group).cloned().unwrap_or_default();
             let contact = leader.or_else(|| self.fallback_contact(&replicas));
@@ -90,7 +93,11 @@ impl Cluster {
 
     /// Returns a group's leader and its other voters, from the local replica if there is one, or else from
     /// the leader cache and the metadata.
-    fn leader_and_replicas(&self, metadata: &ClusterMetadata, group: GroupId) -> (Option<NodeId>, Vec<NodeId>) {
+    fn leader_and_replicas(
+        &self,
+        metadata: &ClusterMetadata,
+        group: GroupId,
+    ) -> (Option<NodeId>, Vec<NodeId>) {
         let own = self.storage.replicas.get(group).map(|replica| replica.summary());
         let leader = own.as_ref().and_then(|own| own.leader).or_else(|| self.requests.living_leader(group));
         if own.is_none() {

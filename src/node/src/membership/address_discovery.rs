@@ -13,15 +13,14 @@ use std::sync::Arc;
 
 use futures_util::future::{join, join_all};
 use quorate_base::NodeId;
+use quorate_util::random;
 use serde::{Deserialize, Serialize};
 
+use crate::limits::{ADDRESS_DISCOVERY_INTERVAL, ADDRESS_DISCOVERY_INTERVAL_MAX, PROBE_TIMEOUT};
 use crate::metadata::ClusterMetadata;
-use quorate_common::limits::{ADDRESS_DISCOVERY_INTERVAL, ADDRESS_DISCOVERY_INTERVAL_MAX, PROBE_TIMEOUT};
-use crate::Cluster;
-use crate::rpc;
 use crate::rpc::{AdminRequest, JsonResponse};
 use crate::storage::{Addresses, ClusterMembership};
-use quorate_util::random;
+use crate::{Cluster, rpc};
 
 /// The peer addresses known to one member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,7 +69,8 @@ impl Cluster {
         let unreached = self.storage.unreachable_peers();
         // A member may have moved again since it was discovered, and written its new address to the metadata.
         if let Some(metadata) = self.metadata() {
-            candidates.extend(unreached.keys().filter_map(|node| Some(metadata.nodes.get(node)?.peer.clone())));
+            candidates
+                .extend(unreached.keys().filter_map(|node| Some(metadata.nodes.get(node)?.peer.clone())));
         }
         candidates.extend(unreached.into_values());
         candidates.extend(self.config.seeds.iter().cloned());

@@ -12,19 +12,19 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use quorate_base::NodeId;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::limits::NODES_MAX;
+use quorate_group::Group;
 use tokio::time::Instant;
 
-use crate::rpc::admin::json_response;
-use crate::metadata::{BootstrapPlan, Member};
 use super::conflict;
+use crate::limits::{BOOTSTRAP_PROMISE, JOIN_TIMEOUT, META_TIMEOUT, PROBE_INTERVAL, PROBE_TIMEOUT};
 use crate::metadata::store::MetadataChange;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_group::Group;
-use quorate_common::limits::{BOOTSTRAP_PROMISE, JOIN_TIMEOUT, META_TIMEOUT, NODES_MAX, PROBE_INTERVAL, PROBE_TIMEOUT};
-use crate::Cluster;
-use crate::rpc;
+use crate::metadata::{BootstrapPlan, Member};
+use crate::rpc::admin::json_response;
 use crate::rpc::{Applicant, JoinResponse, JsonResponse, Objection, ProbeResponse};
 use crate::storage::{ClusterMembership, random_id};
+use crate::{Cluster, rpc};
 
 impl Cluster {
     /// Returns the description that this node sends in probes and join requests.
@@ -80,7 +80,10 @@ impl Cluster {
     }
 
     /// Bootstraps the cluster if enough nodes were discovered and this one has the lowest id.
-    async fn bootstrap_if_complete(self: &Arc<Self>, fresh: BTreeMap<NodeId, Applicant>) -> anyhow::Result<()> {
+    async fn bootstrap_if_complete(
+        self: &Arc<Self>,
+        fresh: BTreeMap<NodeId, Applicant>,
+    ) -> anyhow::Result<()> {
         let expected = self.config.bootstrap_expect;
         if fresh.len() < expected || fresh.keys().next() != Some(&self.id) {
             return Ok(());
@@ -101,7 +104,10 @@ impl Cluster {
         }
         // Request the promises in parallel, so that none is close to expiry when the last one arrives.
         let requests = others.iter().map(|other| async {
-            (other.spec.id, self.request_consent(&other.spec.peer, rpc::BOOTSTRAP_PREPARE, rpc::json(&self.id)).await)
+            (
+                other.spec.id,
+                self.request_consent(&other.spec.peer, rpc::BOOTSTRAP_PREPARE, rpc::json(&self.id)).await,
+            )
         });
         for (node, objection) in futures_util::future::join_all(requests).await {
             if let Some(objection) = objection {
@@ -121,7 +127,11 @@ impl Cluster {
             rebalances: self.config.rebalance,
             initial_members: nodes.into_iter().map(member).collect(),
         };
-        tracing::info!(cluster = plan.cluster_id, nodes = plan.initial_members.len(), "bootstrapping a cluster");
+        tracing::info!(
+            cluster = plan.cluster_id,
+            nodes = plan.initial_members.len(),
+            "bootstrapping a cluster"
+        );
         self.commit_bootstrap(plan).await?;
         Ok(true)
     }
@@ -233,7 +243,8 @@ impl Cluster {
         }
         let request = rpc::json(&self.applicant());
         let response = self.transport.call_addr(seed, rpc::JOIN, request, JOIN_TIMEOUT).await;
-        let result: Option<rpc::JsonResponse> = response.ok().and_then(|response| rpc::from_json(&response).ok());
+        let result: Option<rpc::JsonResponse> =
+            response.ok().and_then(|response| rpc::from_json(&response).ok());
         match result {
             Some(Ok(joined)) => {
                 let joined: JoinResponse =
@@ -309,11 +320,15 @@ impl Cluster {
     /// Handles a request to join or rejoin the cluster.
     pub(crate) async fn handle_join(self: Arc<Self>, applicant: Applicant) -> JsonResponse {
         let Some(cluster_id) = self.storage.cluster_id() else {
-            return Err(Error::not_applied(ErrorKind::NotReady, "this node does not belong to a cluster yet"));
+            return Err(Error::not_applied(
+                ErrorKind::NotReady,
+                "this node does not belong to a cluster yet",
+            ));
         };
         let metadata = self
             .update_metadata(|metadata| {
-                metadata.admit(&applicant.spec, Some(applicant.store.clone()))
+                metadata
+                    .admit(&applicant.spec, Some(applicant.store.clone()))
                     .map_err(|refusal| Error::not_applied(ErrorKind::Conflict, refusal.to_string()))?;
                 Ok(MetadataChange::Write(metadata.clone()))
             })

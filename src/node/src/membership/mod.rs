@@ -4,27 +4,30 @@
 //! in the cluster metadata, so any node can report its state. Changes are idempotent: a repeated request
 //! skips the completed steps.
 
-mod bootstrap;
 pub(crate) mod address_discovery;
+mod bootstrap;
 mod replica_gc;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use quorate_state::command::Condition;
 use quorate_base::{GroupId, NodeId};
+use quorate_common::api_types::{GroupView, MemberSpec, NodeView, Operation, OperationState};
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_group::limits::VOTER_ACKED_WITHIN;
+use quorate_group::{ChangeError, Group, LeadershipProof};
+use quorate_state::command::Condition;
+use quorate_util::outcome::Outcome;
 use tokio::time::Instant;
 
-use crate::metadata::{ClusterMetadata, META_GROUP};
+use crate::limits::{
+    ADMIN_RPC_TIMEOUT, CATCH_UP_TIMEOUT, LEADERSHIP_TRANSFER_TIMEOUT, META_REMOVAL_TIMEOUT, OPERATION_POLL,
+};
 use crate::metadata::store::MetadataChange;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_util::outcome::Outcome;
-use quorate_group::{ChangeError, Group, LeadershipProof};
-use quorate_common::limits::{ADMIN_RPC_TIMEOUT, CATCH_UP_TIMEOUT, LEADERSHIP_TRANSFER_TIMEOUT, META_REMOVAL_TIMEOUT, OPERATION_POLL, VOTER_ACKED_WITHIN};
+use crate::metadata::{ClusterMetadata, META_GROUP};
 use crate::rpc::AdminRequest;
 use crate::{Cluster, GroupChange};
-use quorate_common::api_types::{GroupView, MemberSpec, NodeView, Operation, OperationState};
 
 impl GroupChange {
     /// Returns the node that is added or removed.
@@ -68,13 +71,19 @@ impl Cluster {
             let detail = format!("no node {} in this cluster", change.node());
             return Err(Error::not_applied(ErrorKind::UnknownMember, detail));
         }
-        self.call_leader(group, &AdminRequest::Change { group, change, reason }, Instant::now() + ADMIN_RPC_TIMEOUT).await
+        self.call_leader(
+            group,
+            &AdminRequest::Change { group, change, reason },
+            Instant::now() + ADMIN_RPC_TIMEOUT,
+        )
+        .await
     }
 
     /// Reads the latest metadata before a change. A failure is reported as not applied.
     async fn metadata_for_update(&self) -> Result<ClusterMetadata> {
         let read = self.read_metadata().await;
-        read.map(|(metadata, _)| metadata).map_err(|error| Error { outcome: Some(Outcome::NotApplied), ..error })
+        read.map(|(metadata, _)| metadata)
+            .map_err(|error| Error { outcome: Some(Outcome::NotApplied), ..error })
     }
 
     /// Starts a membership change of a group that this node leads. Invalid changes are rejected immediately;
@@ -93,7 +102,10 @@ impl Cluster {
             replica.may_remove_voter(node).await.map_err(|error| change_error(group, error))?;
             if node == self.id {
                 // The next leader executes the removal. This error makes the caller retry there.
-                if replica.transfer_leadership(LEADERSHIP_TRANSFER_TIMEOUT, &self.nodes_with_free_space().await).await {
+                if replica
+                    .transfer_leadership(LEADERSHIP_TRANSFER_TIMEOUT, &self.nodes_with_free_space().await)
+                    .await
+                {
                     return Err(change_error(group, ChangeError::NotLeader(None)));
                 }
             }
@@ -131,9 +143,9 @@ impl Cluster {
     ) -> Result<(), ChangeError> {
         let node = change.node();
         let catch_up = async {
-            tokio::time::timeout(CATCH_UP_TIMEOUT, replica.add_learner(node))
-                .await
-                .unwrap_or_else(|_| Err(ChangeError::TimedOut(format!("node {node} did not catch up in time"))))
+            tokio::time::timeout(CATCH_UP_TIMEOUT, replica.add_learner(node)).await.unwrap_or_else(|_| {
+                Err(ChangeError::TimedOut(format!("node {node} did not catch up in time")))
+            })
         };
         match change {
             GroupChange::AddVoter(_) if replica.voters().contains(&node) => {}
@@ -148,7 +160,8 @@ impl Cluster {
         self.record_replica(replica.id(), change).await.map_err(|e| ChangeError::Unknown(e.to_string()))?;
         if !change.adds() {
             // Best effort: an unreachable node detects its removal later.
-            let _: Result<()> = self.call_node(node, &AdminRequest::Retire { group: replica.id() }, ADMIN_RPC_TIMEOUT).await;
+            let _: Result<()> =
+                self.call_node(node, &AdminRequest::Retire { group: replica.id() }, ADMIN_RPC_TIMEOUT).await;
         }
         Ok(())
     }
@@ -172,7 +185,8 @@ impl Cluster {
         join_all(halfway.map(async |group| {
             let Some(_changing) = self.changing.try_lock(group.id()) else { return };
             // Every node keeps a replica of the meta group.
-            let ended = tokio::time::timeout(ADMIN_RPC_TIMEOUT, group.leave_joint(group.id() == META_GROUP)).await;
+            let ended =
+                tokio::time::timeout(ADMIN_RPC_TIMEOUT, group.leave_joint(group.id() == META_GROUP)).await;
             tracing::info!(group = group.id(), ?ended, "completing an interrupted joint-consensus change");
         }))
         .await;
@@ -245,7 +259,11 @@ impl Cluster {
                 self.remove_from(group, node).await?;
             }
             let expel = |metadata: &mut ClusterMetadata| {
-                Ok(if metadata.remove_node(node) { MetadataChange::Write(true) } else { MetadataChange::Keep(false) })
+                Ok(if metadata.remove_node(node) {
+                    MetadataChange::Write(true)
+                } else {
+                    MetadataChange::Keep(false)
+                })
             };
             if self.update_metadata(expel).await? {
                 return self.await_out_of_meta(node).await;
@@ -267,7 +285,8 @@ impl Cluster {
             }
             tokio::time::sleep(OPERATION_POLL).await;
         }
-        let detail = format!("node {node} is still in the meta group; the meta leader will keep trying to remove it");
+        let detail =
+            format!("node {node} is still in the meta group; the meta leader will keep trying to remove it");
         Err(Error::unknown(ErrorKind::Timeout, detail).group(META_GROUP))
     }
 
@@ -286,7 +305,11 @@ impl Cluster {
     /// Returns a group's state as reported by its leader.
     pub(crate) async fn view_from_leader(self: &Arc<Self>, group: GroupId) -> Result<GroupView> {
         let view = self
-            .call_leader(group, &AdminRequest::LedGroup { group, digest: false }, Instant::now() + ADMIN_RPC_TIMEOUT)
+            .call_leader(
+                group,
+                &AdminRequest::LedGroup { group, digest: false },
+                Instant::now() + ADMIN_RPC_TIMEOUT,
+            )
             .await;
         view.map_err(|error| Error { outcome: Some(Outcome::NotApplied), ..error })
     }

@@ -15,14 +15,14 @@
 use std::sync::Arc;
 
 use quorate_base::GroupId;
+use quorate_common::api_types::GroupView;
+use quorate_group::Group;
 use tokio::time::Instant;
 
-use crate::metadata::META_GROUP;
-use quorate_group::Group;
-use quorate_common::limits::{ADMIN_RPC_TIMEOUT, ORPHAN_CHECK_AFTER};
 use crate::Cluster;
+use crate::limits::{ADMIN_RPC_TIMEOUT, ORPHAN_CHECK_AFTER};
+use crate::metadata::META_GROUP;
 use crate::rpc::AdminRequest;
-use quorate_common::api_types::GroupView;
 
 impl Cluster {
     /// Retires the replicas of groups that removed this node without notifying it, and resumes unfinished
@@ -56,15 +56,18 @@ impl Cluster {
     /// Returns a group's state as reported by its leader, if the leader is another node and is reachable.
     async fn remote_leader_view(self: &Arc<Self>, group: GroupId) -> Option<GroupView> {
         let request = AdminRequest::Group { group, digest: false };
-        let view: GroupView = self.call_leader(group, &request, Instant::now() + ADMIN_RPC_TIMEOUT).await.ok()?;
+        let view: GroupView =
+            self.call_leader(group, &request, Instant::now() + ADMIN_RPC_TIMEOUT).await.ok()?;
         let leader = view.summary.leader.filter(|&leader| leader != self.id)?;
         if view.seen_by == leader {
             return Some(view);
         }
         // The leader may have joined after this node left and be unknown here. Relay through the node that
         // responded.
-        let view: GroupView =
-            self.call_node(view.seen_by, &AdminRequest::GroupAtLeader { group }, ADMIN_RPC_TIMEOUT).await.ok()?;
+        let view: GroupView = self
+            .call_node(view.seen_by, &AdminRequest::GroupAtLeader { group }, ADMIN_RPC_TIMEOUT)
+            .await
+            .ok()?;
         (view.summary.leader == Some(view.seen_by)).then_some(view)
     }
 
@@ -84,7 +87,9 @@ impl Cluster {
         let save_floor = |floor| self.storage.identity.lock().set_floor(group, floor);
         match self.storage.replicas.retire(group, excluded, save_floor).await {
             Ok(true) => tracing::info!(group, "deleted the local replica"),
-            Ok(false) => tracing::info!(group, "replica stopped; its data is kept because the group may still need it"),
+            Ok(false) => {
+                tracing::info!(group, "replica stopped; its data is kept because the group may still need it")
+            }
             Err(error) => tracing::warn!(group, "failed to delete the replica's data: {error:#}"),
         }
     }

@@ -3,25 +3,25 @@
 //! This module contains only data and pure functions. The metadata is an ordinary key, so it uses the same
 //! log, snapshots and reads as any other. Keeping it in one key makes every change atomic.
 
-pub(crate) mod store;
 mod namespaces;
 mod scripts;
+pub(crate) mod store;
 pub(crate) mod tokens;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_state::command::AssignSlots;
 use quorate_base::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
 use quorate_base::limits::GROUPS_MAX;
-use quorate_state::map::{TtlPolicies, SlotSet};
 use quorate_base::{GroupId, NodeId};
+use quorate_common::api_types::{MemberSpec, Operation, OperationState, SlotRange};
+use quorate_common::namespace::{EvictionPolicy, NamespaceSettings, ReplicationMode};
+use quorate_state::command::AssignSlots;
+use quorate_state::map::{SlotSet, TtlPolicies};
 use serde::{Deserialize, Serialize};
 
 use crate::backup::repository::BackupSchedule;
-use quorate_common::limits::{META_VOTERS_MAX, OPERATIONS_KEPT_MAX};
-use quorate_common::namespace::{EvictionPolicy, NamespaceSettings, ReplicationMode};
+use crate::limits::{META_VOTERS_MAX, OPERATIONS_KEPT_MAX};
 use crate::ring::SlotTable;
-use quorate_common::api_types::{MemberSpec, Operation, OperationState, SlotRange};
 
 /// The kinds of operation that migrate slots. Only one may run at a time.
 pub(crate) const SLOT_MIGRATION_KINDS: [&str; 3] = ["move-slots", "add-groups", "remove-group"];
@@ -138,7 +138,8 @@ impl BootstrapPlan {
     pub(crate) fn initial_metadata(&self) -> ClusterMetadata {
         let placement = self.placement();
         let data = placement.iter().filter(|(group, _)| **group != META_GROUP);
-        let cache_defaults = NamespaceSettings { eviction: Some(EvictionPolicy::S3Fifo), ..Default::default() };
+        let cache_defaults =
+            NamespaceSettings { eviction: Some(EvictionPolicy::S3Fifo), ..Default::default() };
         let slots = SlotTable::default().balanced_among(&(1..=self.groups).collect());
         ClusterMetadata {
             cluster_id: self.cluster_id.clone(),
@@ -282,7 +283,12 @@ impl ClusterMetadata {
     /// Records a slot migration. `groups` and `epochs` are the source and the destination, and their slot
     /// epochs afterwards. Returns `false` and changes nothing if a newer epoch is already recorded for
     /// either.
-    pub(crate) fn record_migration(&mut self, groups: [GroupId; 2], epochs: [u64; 2], slots: &SlotSet) -> bool {
+    pub(crate) fn record_migration(
+        &mut self,
+        groups: [GroupId; 2],
+        epochs: [u64; 2],
+        slots: &SlotSet,
+    ) -> bool {
         let is_new =
             |(group, epoch): (GroupId, u64)| self.slot_epochs.get(&group).is_none_or(|known| *known <= epoch);
         let are_new = groups.into_iter().zip(epochs).all(is_new);
@@ -368,7 +374,8 @@ impl ClusterMetadata {
         for operation in self.operations.iter_mut().filter(|known| known.state == OperationState::Running) {
             operation.state = OperationState::Failed;
         }
-        let lost: Vec<GroupId> = self.groups.keys().copied().filter(|group| !local_groups.contains(group)).collect();
+        let lost: Vec<GroupId> =
+            self.groups.keys().copied().filter(|group| !local_groups.contains(group)).collect();
         for group in &lost {
             let slots = self.table().slots_of(*group);
             self.forget_group(*group);
@@ -425,8 +432,8 @@ impl ClusterMetadata {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use crate::cluster::operations::new_operation;
     use super::*;
+    use crate::cluster::operations::new_operation;
 
     pub(crate) fn bootstrap(nodes: u64, groups: u32) -> BootstrapPlan {
         let member = |id: u64| {
@@ -490,7 +497,10 @@ pub(super) mod tests {
     #[test]
     fn every_slot_has_a_group() {
         let metadata = bootstrap(3, 8).initial_metadata();
-        assert!((0..quorate_base::slot::SLOTS).all(|slot| metadata.group_of(slot).is_some_and(|group| group <= 8)));
+        assert!(
+            (0..quorate_base::slot::SLOTS)
+                .all(|slot| metadata.group_of(slot).is_some_and(|group| group <= 8))
+        );
     }
 
     #[test]

@@ -4,17 +4,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_base::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
+use quorate_common::api_types::NamespaceView;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::namespace::NamespaceSettings;
+use quorate_util::outcome::Outcome;
 use tokio::time::Instant;
 
 use super::ClusterMetadata;
 use super::store::MetadataChange;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_util::outcome::Outcome;
-use quorate_common::limits::{METADATA_APPLY_TIMEOUT, NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX};
-use quorate_common::namespace::NamespaceSettings;
+use crate::limits::{METADATA_APPLY_TIMEOUT, NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX};
 use crate::routing::KeyCount;
 use crate::{Cluster, Scope};
-use quorate_common::api_types::NamespaceView;
 
 impl Cluster {
     /// Returns the namespaces that have a name, settings or keys.
@@ -23,7 +23,10 @@ impl Cluster {
         let metadata = self.requests.require_metadata().map_err(Error::without_outcome)?;
         let ids = metadata.namespaces.values().chain(metadata.settings.keys()).chain(counts.keys());
         let ids: BTreeSet<NamespaceId> = ids.copied().collect();
-        Ok(ids.into_iter().map(|id| view(&metadata, id, counts.get(&id).copied().unwrap_or_default())).collect())
+        Ok(ids
+            .into_iter()
+            .map(|id| view(&metadata, id, counts.get(&id).copied().unwrap_or_default()))
+            .collect())
     }
 
     /// Updates a namespace's settings, creating it if the name is new. Returns the settings once they are in
@@ -81,8 +84,10 @@ fn create(metadata: &mut ClusterMetadata, name: &str) -> Result<NamespaceId> {
     }
     let id = NUMBERED_NAMESPACES + metadata.namespaces_made;
     if usize::from(metadata.namespaces_made) >= NAMESPACES_MAX {
-        let detail = format!("the limit of {NAMESPACES_MAX} namespaces has been reached; the ids of removed namespaces are \
-             not reused");
+        let detail = format!(
+            "the limit of {NAMESPACES_MAX} namespaces has been reached; the ids of removed namespaces are \
+             not reused"
+        );
         return Err(Error::not_applied(ErrorKind::Conflict, detail));
     }
     metadata.namespaces_made += 1;
@@ -113,9 +118,10 @@ fn view(metadata: &ClusterMetadata, id: NamespaceId, count: KeyCount) -> Namespa
 
 #[cfg(test)]
 mod tests {
+    use quorate_common::namespace::EvictionPolicy;
+
     use super::super::tests::bootstrap;
     use super::*;
-    use quorate_common::namespace::EvictionPolicy;
 
     #[test]
     fn ids_are_not_reused_and_invalid_names_are_rejected() {

@@ -4,13 +4,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_state::command::{Command, Condition, Content, Expiry, Flush, Reply, Set};
 use quorate_base::key::{Key, NamespaceId};
-
-use crate::cluster::META_GROUP;
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::limits::{SCRIPTS_LOADED_BYTES_MAX, SCRIPTS_LOADED_FOR};
+use quorate_state::command::{Command, Condition, Content, Expiry, Flush, Reply, Set};
+
 use crate::Cluster;
+use crate::cluster::META_GROUP;
+use crate::limits::{SCRIPTS_LOADED_BYTES_MAX, SCRIPTS_LOADED_FOR};
 
 /// The namespace of the scripts in the meta group. Clients cannot reach it.
 const SCRIPTS: NamespaceId = NamespaceId::MAX - 1;

@@ -2,22 +2,22 @@
 
 use std::sync::Arc;
 
-use quorate_state::command::{Command, Condition, Content, Expiry, Rejection, Reply, Set};
 use quorate_base::key::{Key, NamespaceId};
+use quorate_common::config::consistency::Consistency;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_group::{Batch, GroupQuery};
+use quorate_net::auth::TokenRegistry;
+use quorate_state::command::{Command, Condition, Content, Expiry, Rejection, Reply, Set};
 use quorate_state::map::{Entry, Lookup, TtlMap, ValuePart};
+use quorate_util::outcome::Outcome;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::{ClusterMetadata, META_GROUP};
-use quorate_net::auth::TokenRegistry;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_util::outcome::Outcome;
-use quorate_group::{Batch, GroupQuery};
-use quorate_common::limits::{META_CONFLICTS_MAX, META_POLL, META_TIMEOUT};
-use crate::rpc::GroupRead;
 use crate::Cluster;
-use quorate_common::config::consistency::Consistency;
+use crate::limits::{META_CONFLICTS_MAX, META_POLL, META_TIMEOUT};
+use crate::rpc::GroupRead;
 
 /// The namespace of internal keys, which clients cannot access.
 const SYSTEM: NamespaceId = NamespaceId::MAX;
@@ -96,7 +96,11 @@ impl Cluster {
     }
 
     /// Writes the metadata if `condition` is met, and returns whether it was.
-    pub(crate) async fn write_metadata(&self, metadata: &ClusterMetadata, condition: Condition) -> Result<bool> {
+    pub(crate) async fn write_metadata(
+        &self,
+        metadata: &ClusterMetadata,
+        condition: Condition,
+    ) -> Result<bool> {
         self.write_meta_entry(key(), to_json(metadata)?, condition).await
     }
 

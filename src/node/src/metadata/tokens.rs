@@ -8,15 +8,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use quorate_common::config::Config;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_net::auth::{
+    Authenticator, NewToken, Rule, Secret, Token, TokenRegistry, TokenRegistryError, root_token,
+};
+use quorate_net::limits::TOKEN_SECRET_BYTES;
+use quorate_util::{clock, random};
 use tokio::time::sleep;
 
 use super::store::to_json;
-use quorate_net::auth::{TokenRegistryError, Authenticator, NewToken, Rule, Secret, Token, TokenRegistry, root_token};
-use quorate_common::config::Config;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::limits::{META_CONFLICTS_MAX, TOKEN_NAME_BYTES_MAX, TOKEN_RULES_MAX, TOKEN_SECRET_BYTES, TOKENS_BYTES_MAX, TOKENS_CONFIRM_INTERVAL, TOKENS_RETRY};
 use crate::Cluster;
-use quorate_util::{clock, random};
+use crate::limits::{
+    META_CONFLICTS_MAX, TOKEN_NAME_BYTES_MAX, TOKEN_RULES_MAX, TOKENS_BYTES_MAX, TOKENS_CONFIRM_INTERVAL,
+    TOKENS_RETRY,
+};
 
 /// The properties of a token to create.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -88,9 +94,7 @@ impl Cluster {
             change(&mut registry)?;
             let json = to_json(&registry)?;
             if json.len() > TOKENS_BYTES_MAX {
-                return Err(conflict(
-                    "the token registry is too large; delete some tokens".into(),
-                ));
+                return Err(conflict("the token registry is too large; delete some tokens".into()));
             }
             if self.write_tokens(json, version).await? {
                 if let Err(error) = self.confirm_tokens_once().await {
@@ -106,8 +110,9 @@ impl Cluster {
         let TokenRequest { name, user, allow, expires_in, operations_per_second } = request;
         let user = user.unwrap_or_else(|| name.clone());
         if !is_name(&name) || !is_name(&user) {
-            let detail =
-                format!("a token's name and user must be 1 to {TOKEN_NAME_BYTES_MAX} letters, digits or -_.@");
+            let detail = format!(
+                "a token's name and user must be 1 to {TOKEN_NAME_BYTES_MAX} letters, digits or -_.@"
+            );
             return Err(invalid(detail));
         }
         if !(1..=TOKEN_RULES_MAX).contains(&allow.len()) {
@@ -190,6 +195,9 @@ mod tests {
         assert!(authenticator(&without).is_err());
         let missing = Config { root_token_file: Some("/nonexistent".into()), ..without };
         assert!(authenticator(&missing).is_err());
-        assert!(!authenticator(&Config { auth: false, ..missing }).unwrap().is_enabled(), "a token file alone does not enable authentication");
+        assert!(
+            !authenticator(&Config { auth: false, ..missing }).unwrap().is_enabled(),
+            "a token file alone does not enable authentication"
+        );
     }
 }

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use quorate_base::{GroupId, NodeId};
+use quorate_common::api_types::GroupView;
+use quorate_group::{AppendTimes, Group, ReplicaProgress, ReplicationStatus};
 use quorate_state::map::MapStats;
 use quorate_wal::Histogram;
-use quorate_base::{GroupId, NodeId};
 
 use super::{Exposition, Labelled};
-use quorate_group::{AppendTimes, Group, ReplicaProgress, ReplicationStatus};
-use quorate_common::api_types::GroupView;
 
 /// The number of buckets in a size histogram. Only every second bucket is exported: 1, 4, 16 … 16,384.
 const SIZE_BOUNDS: usize = 8;
@@ -50,7 +50,13 @@ fn states(groups: &[Arc<Group>], text: &mut Exposition) {
     let leads = groups.iter().map(|group| (group.id(), u8::from(group.leads())));
     text.each("quorate_group_leads", "gauge", "1 if this node leads the group.", "group", leads);
     let quiesced = groups.iter().map(|group| (group.id(), u8::from(group.is_quiesced())));
-    text.each("quorate_group_quiesced", "gauge", "1 while the group is idle and quiesced.", "group", quiesced);
+    text.each(
+        "quorate_group_quiesced",
+        "gauge",
+        "1 while the group is idle and quiesced.",
+        "group",
+        quiesced,
+    );
     text.each(
         "quorate_group_term",
         "gauge",
@@ -58,8 +64,20 @@ fn states(groups: &[Arc<Group>], text: &mut Exposition) {
         "group",
         of(&|view| view.summary.term.unwrap_or(0)),
     );
-    text.each("quorate_group_items", "gauge", "Keys stored in the group.", "group", of(&|view| view.items.unwrap_or(0)));
-    text.each("quorate_group_bytes", "gauge", "Bytes stored in the group.", "group", of(&|view| view.bytes.unwrap_or(0)));
+    text.each(
+        "quorate_group_items",
+        "gauge",
+        "Keys stored in the group.",
+        "group",
+        of(&|view| view.items.unwrap_or(0)),
+    );
+    text.each(
+        "quorate_group_bytes",
+        "gauge",
+        "Bytes stored in the group.",
+        "group",
+        of(&|view| view.bytes.unwrap_or(0)),
+    );
     let applied = of(&|view| view.applied.unwrap_or(0));
     text.each("quorate_group_applied_index", "gauge", "Last log index applied.", "group", applied);
     let committed = of(&|view| view.committed.unwrap_or(0));
@@ -85,7 +103,13 @@ fn expiry(groups: &[Arc<Group>], text: &mut Exposition) {
     let pending = of(|stats| stats.expired_pending);
     text.each("quorate_expired_pending", "gauge", "Expired keys not removed yet.", "group", pending);
     let bytes = of(|stats| stats.expired_pending_bytes);
-    text.each("quorate_expired_pending_bytes", "gauge", "Bytes used by expired keys that are not removed yet.", "group", bytes);
+    text.each(
+        "quorate_expired_pending_bytes",
+        "gauge",
+        "Bytes used by expired keys that are not removed yet.",
+        "group",
+        bytes,
+    );
     let total = of(|stats| stats.expired_total);
     text.each("quorate_expired_total", "counter", "Keys that expired.", "group", total);
     let total = of(|stats| stats.evicted_total);
@@ -97,8 +121,9 @@ fn expiry(groups: &[Arc<Group>], text: &mut Exposition) {
 fn replication(groups: &[Arc<Group>], text: &mut Exposition) {
     let led: Vec<(u32, ReplicationStatus)> =
         groups.iter().filter_map(|group| Some((group.id(), group.replication_status()?))).collect();
-    let of =
-        |value: fn(&ReplicationStatus) -> usize| led.iter().map(move |(group, standing)| (*group, value(standing)));
+    let of = |value: fn(&ReplicationStatus) -> usize| {
+        led.iter().map(move |(group, standing)| (*group, value(standing)))
+    };
     let voters = of(|standing| standing.voters);
     text.each("quorate_group_voters", "gauge", "Number of voters, reported by the leader.", "group", voters);
     let healthy = of(|standing| standing.healthy);

@@ -9,29 +9,39 @@ mod process;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+pub(crate) use groups::LeaderChanges;
+pub(crate) use operations::{Lookups, OperationMetrics};
 use quorate_base::NodeId;
+use quorate_common::tasks;
+use quorate_net::transport::{PeerState, Transport};
 use quorate_wal::Histogram;
 
 use crate::NodeInner;
-use quorate_common::tasks;
-use quorate_net::transport::{PeerState, Transport};
 use crate::version::VERSION;
-
-pub(crate) use groups::LeaderChanges;
-pub(crate) use operations::{Lookups, OperationMetrics};
 
 impl NodeInner {
     /// Returns the metrics of the node, its groups, log and transport as Prometheus text.
     pub(crate) fn metrics_text(&self) -> String {
         let mut text = Exposition::default();
         let built = [(VERSION, 1)];
-        text.each("quorate_build_info", "gauge", "Always 1; the label contains the version.", "version", built);
+        text.each(
+            "quorate_build_info",
+            "gauge",
+            "Always 1; the label contains the version.",
+            "version",
+            built,
+        );
         process::metrics(&mut text);
         self.requests.lookups.metrics(&mut text);
         self.requests.operations.metrics(&mut text);
         self.loaders.metrics(&mut text);
         let slow = self.slow_log.total();
-        text.one("quorate_slow_operations_total", "counter", "Operations that exceeded the slow log threshold.", slow);
+        text.one(
+            "quorate_slow_operations_total",
+            "counter",
+            "Operations that exceeded the slow log threshold.",
+            slow,
+        );
         text.one("quorate_panics_total", "counter", "Panics in this process.", tasks::panics());
         groups::metrics(&self.storage.replicas.all(), &mut text);
         self.storage.leader_changes.metrics(&mut text);
@@ -47,7 +57,12 @@ impl NodeInner {
         let help = "Delay between a heartbeat's scheduled and actual send time (event-loop lag).";
         text.histogram("quorate_event_loop_lag_seconds", help, &wire.event_loop_lag, 1e-9);
         let latest = wire.event_loop_lag.max() as f64 / 1e9;
-        text.one("quorate_event_loop_lag_seconds_max", "gauge", "Largest event-loop lag since the node started.", latest);
+        text.one(
+            "quorate_event_loop_lag_seconds_max",
+            "gauge",
+            "Largest event-loop lag since the node started.",
+            latest,
+        );
         let queued = wire.peers.iter().map(|peer| (peer.node, peer.queued_messages));
         let mut by_peer: BTreeMap<NodeId, usize> = BTreeMap::new();
         queued.for_each(|(node, queued)| *by_peer.entry(node).or_default() += queued);
@@ -59,7 +74,12 @@ impl NodeInner {
             "Memory used by the maps and the log, in bytes.",
             self.storage.memory_bytes(),
         );
-        text.one("quorate_memory_max_bytes", "gauge", "Memory limit of the node, in bytes.", self.cluster.config.memory_max);
+        text.one(
+            "quorate_memory_max_bytes",
+            "gauge",
+            "Memory limit of the node, in bytes.",
+            self.cluster.config.memory_max,
+        );
         let clients = &self.client_memory;
         text.one("quorate_client_memory_bytes", "gauge", "Bytes in client buffers.", clients.used());
         text.one(
@@ -97,13 +117,23 @@ impl NodeInner {
         let made = log.segments_prepared;
         text.one("quorate_log_segments_prepared_total", "counter", "Log segments preallocated.", made);
         let full = u8::from(self.storage.replicas.deps().log.full().is_some());
-        text.one("quorate_log_full", "gauge", "1 while there is no disk space for the next log segment.", full);
+        text.one(
+            "quorate_log_full",
+            "gauge",
+            "1 while there is no disk space for the next log segment.",
+            full,
+        );
         let longest = log.sync_ns_max as f64 / 1e9;
         text.one("quorate_log_sync_seconds_max", "gauge", "Duration of the longest log sync.", longest);
         text.histogram("quorate_log_sync_seconds", "Duration of log syncs.", &log.sync, 1e-9);
         let wait = "Time that a log operation is queued before it joins a batch.";
         text.histogram("quorate_log_wait_seconds", wait, &log.wait, 1e-9);
-        text.histogram("quorate_log_batch_operations", "Operations per log batch.", &log.batch_operations, 1.0);
+        text.histogram(
+            "quorate_log_batch_operations",
+            "Operations per log batch.",
+            &log.batch_operations,
+            1.0,
+        );
         text.histogram("quorate_log_batch_bytes", "Bytes per log batch.", &log.batch_bytes, 1.0);
     }
 
@@ -117,9 +147,19 @@ impl NodeInner {
             full,
         );
         let reserve = self.storage.disk.reserve_bytes;
-        text.one("quorate_disk_reserve_bytes", "gauge", "Free disk space below which client writes are rejected.", reserve);
+        text.one(
+            "quorate_disk_reserve_bytes",
+            "gauge",
+            "Free disk space below which client writes are rejected.",
+            reserve,
+        );
         if let Some(free) = disk.free_bytes {
-            text.one("quorate_disk_free_bytes", "gauge", "Free space on the data directory's file system.", free);
+            text.one(
+                "quorate_disk_free_bytes",
+                "gauge",
+                "Free space on the data directory's file system.",
+                free,
+            );
         }
     }
 }

@@ -4,19 +4,20 @@
 //! make it grow.
 
 use std::array;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use quorate_state::command::{Command, Encode, Reply};
-
-use super::Exposition;
-use quorate_util::outcome::Outcome;
-use quorate_common::error::Result;
+use quorate_common::api_types::PeriodView;
 use quorate_common::config::consistency::Consistency;
-use crate::{Read, ReadOk, WriteOk};
+use quorate_common::error::Result;
 use quorate_common::trace;
 use quorate_common::trace::{AccessKind, Protocol};
-use quorate_common::api_types::PeriodView;
+use quorate_state::command::{Command, Encode, Reply};
+use quorate_util::outcome::Outcome;
+
+use super::Exposition;
+use crate::{Read, ReadOk, WriteOk};
 
 /// The protocol labels. `none` is for internal requests.
 const PROTOCOLS: [&str; 3] = ["http", "resp", "none"];
@@ -95,13 +96,7 @@ impl OperationMetrics {
     }
 
     /// Counts reads for a protocol: `hits` found a value, and `misses` did not.
-    pub(crate) fn read_in_place(
-        &self,
-        protocol: Protocol,
-        consistency: Consistency,
-        hits: u64,
-        misses: u64,
-    ) {
+    pub(crate) fn read_in_place(&self, protocol: Protocol, consistency: Consistency, hits: u64, misses: u64) {
         let counts = &self.tables[protocol as usize].reads[consistency as usize];
         counts.iter().zip([hits, misses]).for_each(|(all, count)| {
             all.fetch_add(count, Relaxed);
@@ -179,7 +174,10 @@ impl OperationMetrics {
             let count = below + latency.buckets[BUCKETS_US.len()].load(Relaxed);
             super::Labelled { labels, buckets, count, sum: latency.total_us.load(Relaxed) as f64 / 1e6 }
         };
-        Protocol::ALL.into_iter().flat_map(|protocol| AccessKind::ALL.map(|kind| each(protocol, kind))).collect()
+        Protocol::ALL
+            .into_iter()
+            .flat_map(|protocol| AccessKind::ALL.map(|kind| each(protocol, kind)))
+            .collect()
     }
 }
 
@@ -247,23 +245,17 @@ impl Lookups {
     pub(super) fn metrics(&self, text: &mut Exposition) {
         let [hits, misses] = self.counts();
         let counts = [("hit", hits), ("miss", misses)];
-        text.each(
-            "quorate_reads_total",
-            "counter",
-            "Key lookups by this node's clients.",
-            "found",
-            counts,
-        );
+        text.each("quorate_reads_total", "counter", "Key lookups by this node's clients.", "found", counts);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use quorate_state::command::{Condition, Delete, Rejection};
     use quorate_base::key::{DEFAULT_NAMESPACE, Key};
+    use quorate_common::error::{Error, ErrorKind};
+    use quorate_state::command::{Condition, Delete, Rejection};
 
     use super::*;
-    use quorate_common::error::{Error, ErrorKind};
 
     fn delete() -> Command {
         let key = Key::new(DEFAULT_NAMESPACE, b"a").unwrap();

@@ -20,7 +20,12 @@ pub(super) fn metrics(text: &mut Exposition) {
         text.one("process_cpu_seconds_total", "counter", "User and system CPU time of the process.", seconds);
     }
     if let Some(bytes) = quorate_alloc::resident_bytes() {
-        text.one("process_resident_memory_bytes", "gauge", "Resident memory of the process, in bytes.", bytes);
+        text.one(
+            "process_resident_memory_bytes",
+            "gauge",
+            "Resident memory of the process, in bytes.",
+            bytes,
+        );
     }
     if let Ok(open) = fs::read_dir("/proc/self/fd") {
         text.one("process_open_fds", "gauge", "Open file descriptors.", open.count());

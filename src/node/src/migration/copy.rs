@@ -10,18 +10,23 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::future::try_join_all;
 use futures_util::stream::{self, FuturesUnordered};
-use quorate_state::command::{Command, CopySlots, ReleaseSlots, Rejection, Reply, AcquireSlots, TxnId};
-use quorate_state::map::{CopiedKey, Position, SlotSet};
 use quorate_base::{GroupId, blocking};
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_group::{Batch, Group, LeadershipProof, MigrationSource, ProposeError, ReleasedSlots};
+use quorate_state::command::{AcquireSlots, Command, CopySlots, Rejection, ReleaseSlots, Reply, TxnId};
+use quorate_state::map::{CopiedKey, Position, SlotSet};
+use quorate_util::outcome::Outcome;
+use quorate_util::random;
 use tokio::time::{Instant, sleep};
 
+use crate::limits::{
+    CLOCKS_COMPARED_MAX, CLOCKS_COMPARED_WITHIN, MIGRATION_CHUNK_BYTES, MIGRATION_CHUNKS_IN_FLIGHT,
+    MIGRATION_DIRTY_KEYS_MAX, MIGRATION_IDLE_CHUNK_BYTES, MIGRATION_IDLE_VALID_FOR, MIGRATION_ROUNDS_MAX,
+    MIGRATION_STEP_BYTES, MIGRATION_THROTTLE_FACTOR, REQUEST_TIMEOUT_DEFAULT, ROUTE_PAUSE,
+    migration_idle_step_bytes,
+};
 use crate::routing::Requests;
 use crate::txn::resolver::DecidedTxn;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_util::outcome::Outcome;
-use quorate_group::{Batch, MigrationSource, ReleasedSlots, Group, LeadershipProof, ProposeError};
-use quorate_common::limits::{CLOCKS_COMPARED_MAX, CLOCKS_COMPARED_WITHIN, REQUEST_TIMEOUT_DEFAULT, ROUTE_PAUSE, MIGRATION_STEP_BYTES, MIGRATION_DIRTY_KEYS_MAX, MIGRATION_IDLE_VALID_FOR, MIGRATION_CHUNK_BYTES, MIGRATION_IDLE_CHUNK_BYTES, MIGRATION_CHUNKS_IN_FLIGHT, MIGRATION_ROUNDS_MAX, MIGRATION_THROTTLE_FACTOR, migration_idle_step_bytes};
-use quorate_util::random;
 
 /// The result of a migration step: the slots that changed owner.
 #[derive(Debug)]
@@ -146,7 +151,12 @@ impl Requests {
         self.storage.replicas.deps().log.stats().operations
     }
 
-    async fn copy_and_cut_over(&self, followed: &MigrationSource, to: GroupId, id: TxnId) -> Result<MigratedSlots> {
+    async fn copy_and_cut_over(
+        &self,
+        followed: &MigrationSource,
+        to: GroupId,
+        id: TxnId,
+    ) -> Result<MigratedSlots> {
         let mut destination = Destination::begin(self, followed, to, id).await?;
         destination.time_ms = destination.copy_all(followed).await?;
         // Catch up on the keys changed meanwhile, so that few are left for the cut-over.
@@ -275,18 +285,29 @@ impl<'a> Destination<'a> {
         rest: UnreadKeys,
     ) -> Result<Option<(Vec<Batch>, UnreadKeys)>> {
         let Some(from) = rest else { return Ok(None) };
-        let bytes = if self.requests.is_disk_idle() { MIGRATION_IDLE_CHUNK_BYTES } else { MIGRATION_CHUNK_BYTES };
-        let (map, slots, id, ahead_ms) = (followed.frozen_view(), followed.slots().clone(), self.id, self.ahead_ms);
+        let bytes =
+            if self.requests.is_disk_idle() { MIGRATION_IDLE_CHUNK_BYTES } else { MIGRATION_CHUNK_BYTES };
+        let (map, slots, id, ahead_ms) =
+            (followed.frozen_view(), followed.slots().clone(), self.id, self.ahead_ms);
         let read = blocking::run(move || {
             let (keys, rest) = map.copy_chunk(&slots, from, bytes);
-            Some((split_into_chunks(keys, bytes, ahead_ms).into_iter().map(|keys| encoded(id, keys)).collect(), rest))
+            Some((
+                split_into_chunks(keys, bytes, ahead_ms).into_iter().map(|keys| encoded(id, keys)).collect(),
+                rest,
+            ))
         });
-        read.await
-            .map_err(|error| Error::not_applied(ErrorKind::Internal, format!("failed to read the slots: {error}")))
+        read.await.map_err(|error| {
+            Error::not_applied(ErrorKind::Internal, format!("failed to read the slots: {error}"))
+        })
     }
 
     /// Commits the migration at the destination, along with the last changed keys.
-    async fn commit(mut self, from: GroupId, given: ReleasedSlots, changed: Vec<CopiedKey>) -> Result<MigratedSlots> {
+    async fn commit(
+        mut self,
+        from: GroupId,
+        given: ReleasedSlots,
+        changed: Vec<CopiedKey>,
+    ) -> Result<MigratedSlots> {
         let started_ms = self.time_ms;
         let mut chunks = split_into_chunks(changed, MIGRATION_CHUNK_BYTES, self.ahead_ms);
         let keys = chunks.pop().unwrap_or_default();
@@ -299,8 +320,10 @@ impl<'a> Destination<'a> {
         let take = AcquireSlots { id, start_ms: started_ms, from, slots, version, removed, keys };
         match self.apply(Command::AcquireSlots(take)).await? {
             Reply::Reassigned(taken_in) => Ok(MigratedSlots { slots: taken, epochs: [epoch, taken_in] }),
-            _ => Err(Error::unknown(ErrorKind::Internal, "unexpected reply to a slot transfer")
-                .group(self.group)),
+            _ => {
+                Err(Error::unknown(ErrorKind::Internal, "unexpected reply to a slot transfer")
+                    .group(self.group))
+            }
         }
     }
 }

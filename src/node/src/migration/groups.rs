@@ -7,21 +7,21 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quorate_state::command::{AssignSlots, Command, Reply};
-use quorate_state::map::SlotSet;
 use quorate_base::{GroupId, NodeId};
-use tokio::time::{Instant, sleep};
-
-use crate::metadata::ClusterMetadata;
-use crate::membership::{conflict, unknown_group};
-use crate::metadata::store::MetadataChange;
+use quorate_common::api_types::{Operation, OperationState};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::Batch;
-use quorate_common::limits::{ADMIN_RPC_TIMEOUT, CATCH_UP_TIMEOUT, GROUPS_ADDED_MAX, OPERATION_POLL};
-use crate::{Cluster, GroupChange};
-use crate::placement::{NodeTrust, PlacedGroup, PlacedNode, Placement};
 use quorate_net::transport::PeerState;
-use quorate_common::api_types::{Operation, OperationState};
+use quorate_state::command::{AssignSlots, Command, Reply};
+use quorate_state::map::SlotSet;
+use tokio::time::{Instant, sleep};
+
+use crate::limits::{ADMIN_RPC_TIMEOUT, CATCH_UP_TIMEOUT, GROUPS_ADDED_MAX, OPERATION_POLL};
+use crate::membership::{conflict, unknown_group};
+use crate::metadata::ClusterMetadata;
+use crate::metadata::store::MetadataChange;
+use crate::placement::{NodeTrust, PlacedGroup, PlacedNode, Placement};
+use crate::{Cluster, GroupChange};
 
 impl Cluster {
     /// Starts adding groups and migrating a share of the slots to each.
@@ -42,7 +42,11 @@ impl Cluster {
                     }
                     cluster.add_group().await?;
                 }
-                cluster.migrate_until(&started, |metadata| metadata.table().balanced_among(&metadata.groups_with_slots())).await?;
+                cluster
+                    .migrate_until(&started, |metadata| {
+                        metadata.table().balanced_among(&metadata.groups_with_slots())
+                    })
+                    .await?;
                 cluster.all_have_slots().await
             };
             let result = cluster.with_heartbeat(&started, work).await;
@@ -158,7 +162,8 @@ impl Cluster {
         self.record_migration_start(&operation).await?;
         let (cluster, started) = (self.clone(), operation.clone());
         tokio::spawn(async move {
-            let result = cluster.with_heartbeat(&started, cluster.empty_and_close(&started, &metadata, group)).await;
+            let result =
+                cluster.with_heartbeat(&started, cluster.empty_and_close(&started, &metadata, group)).await;
             cluster.finish(started, result).await;
         });
         Ok(operation)
@@ -218,7 +223,9 @@ impl Cluster {
                 continue;
             }
             let save_floor = |floor| self.storage.identity.lock().set_floor(group, floor);
-            if let Err(error) = self.storage.replicas.retire(group, std::future::ready(true), save_floor).await {
+            if let Err(error) =
+                self.storage.replicas.retire(group, std::future::ready(true), save_floor).await
+            {
                 tracing::warn!(group, "failed to delete the replica of a removed group: {error:#}");
             }
         }

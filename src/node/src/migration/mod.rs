@@ -4,37 +4,33 @@
 //! The groups' logs decide slot ownership; the slot table is only a routing hint. The source's leader updates
 //! the table after each step. If it fails to, the destination's leader does.
 
-mod groups;
 pub(crate) mod copy;
+mod groups;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_base::GroupId;
-use quorate_state::map::{SlotSet, SlotSpan};
 use quorate_base::slot::SLOTS;
+use quorate_common::api_types::Operation;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_group::{Group, LeadershipProof};
+use quorate_state::map::{SlotSet, SlotSpan};
+use quorate_util::outcome::Outcome;
 use tokio::time::{Instant, sleep};
 
-use crate::metadata::ClusterMetadata;
-use crate::membership::unknown_group;
-use crate::metadata::store::MetadataChange;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_util::outcome::Outcome;
-use quorate_group::{Group, LeadershipProof};
-use quorate_common::limits::{ADMIN_RPC_TIMEOUT, MIGRATION_RETRY_PAUSE, MIGRATION_TIMEOUT};
 use crate::Cluster;
-use crate::rpc::AdminRequest;
-use crate::routing::MigratedSlots;
+use crate::limits::{ADMIN_RPC_TIMEOUT, MIGRATION_RETRY_PAUSE, MIGRATION_TIMEOUT};
+use crate::membership::unknown_group;
+use crate::metadata::ClusterMetadata;
+use crate::metadata::store::MetadataChange;
 use crate::ring::SlotTable;
-use quorate_common::api_types::Operation;
+use crate::routing::MigratedSlots;
+use crate::rpc::AdminRequest;
 
 impl Cluster {
     /// Starts migrating slots to a group.
-    pub(crate) async fn move_slots(
-        self: &Arc<Self>,
-        span: SlotSpan,
-        to: GroupId,
-    ) -> Result<Operation> {
+    pub(crate) async fn move_slots(self: &Arc<Self>, span: SlotSpan, to: GroupId) -> Result<Operation> {
         let (metadata, _) = self.read_metadata().await?;
         if !metadata.groups.contains_key(&to) {
             return Err(unknown_group(to));
@@ -119,13 +115,18 @@ impl Cluster {
         to: GroupId,
         spans: &[SlotSpan],
     ) -> Result<u32> {
-        let no_leader = || Error::not_applied(ErrorKind::NoLeader, format!("node {} is not the leader", self.id));
+        let no_leader =
+            || Error::not_applied(ErrorKind::NoLeader, format!("node {} is not the leader", self.id));
         let replica =
             self.storage.replicas.get(from).filter(|replica| replica.leads()).ok_or_else(no_leader)?;
         let Some(_guard) = self.migrating.try_lock(from) else {
-            return Err(Error::not_applied(ErrorKind::OperationRunning, "the group is already migrating slots"));
+            return Err(Error::not_applied(
+                ErrorKind::OperationRunning,
+                "the group is already migrating slots",
+            ));
         };
-        let requested: SlotSet = spans.iter().flat_map(|&(first, last)| first..=last.min(SLOTS - 1)).collect();
+        let requested: SlotSet =
+            spans.iter().flat_map(|&(first, last)| first..=last.min(SLOTS - 1)).collect();
         // Some slots may have moved already without the table showing it.
         let slots = requested.intersection(replica.map().read().owned().1);
         if slots.is_empty() {
@@ -151,8 +152,10 @@ impl Cluster {
             let known = metadata.slot_epochs.get(&group.id()).copied().unwrap_or(0);
             epoch > known || !owned.without(&table.slots_of(group.id())).is_empty()
         };
-        let led =
-            self.storage.data_groups().filter(|group| group.leads() && metadata.groups.contains_key(&group.id()));
+        let led = self
+            .storage
+            .data_groups()
+            .filter(|group| group.leads() && metadata.groups.contains_key(&group.id()));
         for group in led.filter(differs).collect::<Vec<_>>() {
             let recorded = tokio::time::timeout(ADMIN_RPC_TIMEOUT, self.record_slots(&group)).await;
             tracing::debug!(group = group.id(), ?recorded, "slots recorded");

@@ -2,9 +2,9 @@
 //! events.
 
 use proptest::prelude::*;
+use quorate_common::config::consistency::Consistency;
 
 use super::*;
-use quorate_common::config::consistency::Consistency;
 
 /// An event at one of the clusters.
 #[derive(Debug, Clone, Copy)]
@@ -180,8 +180,9 @@ fn value(cluster: &OneCluster) -> Option<Bytes> {
 
 #[test]
 fn deletion_at_the_origin_wins_despite_clock_skew() {
-    use Event::{Deliver, Delete, Receive, Put, Time};
-    let before = [(0, Put), (0, Time(1)), (0, Delete), (1, Put), (0, Receive), (0, Receive), (0, Deliver), (0, Put)];
+    use Event::{Delete, Deliver, Put, Receive, Time};
+    let before =
+        [(0, Put), (0, Time(1)), (0, Delete), (1, Put), (0, Receive), (0, Receive), (0, Deliver), (0, Put)];
     let after = [(1, Put), (1, Receive), (0, Put), (1, Delete), (0, Delete)];
     let [a, b] = mirror(before.into_iter().chain(after), 0);
     assert_eq!((value(&a), value(&b)), (None, None));

@@ -47,7 +47,8 @@ impl GroupLoads {
         let mut known = self.known.lock();
         let load = known.entry(group).or_default();
         if let Some(report) = report {
-            *load = GroupLoad { operations: report.operations.unwrap_or(load.operations), bytes: report.bytes };
+            *load =
+                GroupLoad { operations: report.operations.unwrap_or(load.operations), bytes: report.bytes };
         }
         *load
     }

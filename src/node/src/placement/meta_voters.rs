@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_base::NodeId;
 
 use super::{NodeTrust, PlacedNode};
-use quorate_common::limits::{META_VOTERS_MAX, META_VOTERS_TARGET};
+use crate::limits::{META_VOTERS_MAX, META_VOTERS_TARGET};
 
 /// With fewer zones, one of them has half of the votes whatever is done.
 const ZONES_MIN: usize = 3;
@@ -87,8 +87,9 @@ impl MetaGroup {
                 && self.is_stable(candidate)
                 && self.survives_a_zone(&[voters, &[candidate]].concat())
         };
-        let candidate =
-            self.best_candidate(voters).filter(|&candidate| voters.len() <= META_VOTERS_TARGET || is_enough(candidate));
+        let candidate = self
+            .best_candidate(voters)
+            .filter(|&candidate| voters.len() <= META_VOTERS_TARGET || is_enough(candidate));
         let crowded =
             voters.iter().max_by_key(|&&node| (self.voters_in_zone(node, voters), node != self.leader));
         candidate.map(VoteChange::Promote).or(crowded.copied().map(VoteChange::Demote))

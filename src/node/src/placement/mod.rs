@@ -15,8 +15,8 @@
 //! and leaderships, unless some groups are much larger or busier.
 
 pub(crate) mod load_stats;
-mod rebalance;
 mod meta_voters;
+mod rebalance;
 #[cfg(test)]
 mod tests;
 
@@ -26,7 +26,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_base::{GroupId, NodeId};
 
 pub(crate) use self::meta_voters::{MetaGroup, VoteChange};
-use quorate_common::limits::{BUSY_OPERATIONS, FLAP_WINDOW, LARGE_BYTES, LEADERS_MOVED_MAX, PLANNED_MOVES_MAX, SETTLED_AFTER, SETTLED_AFTER_MAX};
+use crate::limits::{
+    BUSY_OPERATIONS, FLAP_WINDOW, LARGE_BYTES, LEADERS_MOVED_MAX, PLANNED_MOVES_MAX, SETTLED_AFTER,
+    SETTLED_AFTER_MAX,
+};
 
 /// The weight of an empty group, which still costs a log and heartbeats. Moves that gain less are skipped,
 /// since sizes and loads fluctuate.
@@ -204,7 +207,11 @@ impl Placement {
         if working.len() >= self.replication {
             return None;
         }
-        let reason = format!("{} of the {} replicas are on nodes that are not lost or draining", working.len(), self.replication);
+        let reason = format!(
+            "{} of the {} replicas are on nodes that are not lost or draining",
+            working.len(),
+            self.replication
+        );
         Some((MoveKind::AddReplica, self.best_new(&group.voters, &working)?, reason))
     }
 
@@ -262,16 +269,20 @@ impl Placement {
         free.retain(|node| loads[node] + 2 * BASE_WEIGHT <= most);
         free.sort_by_key(|node| loads[node]);
         free.into_iter().find_map(|node| {
-            let healthy = self.groups.iter().filter(|(_, of)| self.is_fully_replicated(of) && !of.voters.contains(&node));
+            let healthy = self
+                .groups
+                .iter()
+                .filter(|(_, of)| self.is_fully_replicated(of) && !of.voters.contains(&node));
             let moves = healthy.flat_map(|(&group, of)| of.voters.iter().map(move |&from| (group, of, from)));
             let better = moves.filter(|(group, of, from)| {
                 let after = of.voters.iter().copied().filter(|voter| voter != from).chain([node]);
                 is_more_even(loads[from], loads[&node], weights[group])
                     && self.zones(after) >= self.zones(of.voters.iter().copied())
             });
-            let evenness = |group: &GroupId, from: &NodeId| evenness(loads[from], loads[&node], weights[group]);
-            let (group, _, from) =
-                better.max_by_key(|(group, _, from)| (loads[from], evenness(group, from), Reverse(*group)))?;
+            let evenness =
+                |group: &GroupId, from: &NodeId| evenness(loads[from], loads[&node], weights[group]);
+            let (group, _, from) = better
+                .max_by_key(|(group, _, from)| (loads[from], evenness(group, from), Reverse(*group)))?;
             let reason =
                 format!("node {from} holds {}, this node {}", shares(loads[&from]), shares(loads[&node]));
             Some(Move { kind: MoveKind::AddReplica, group, node, reason })

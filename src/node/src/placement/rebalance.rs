@@ -9,19 +9,23 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_base::{GroupId, NodeId};
+use quorate_common::api_types::{MoveView, Operation, OperationState, RebalanceView};
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_group::limits::CAUGHT_UP_LAG;
+use quorate_net::transport::PeerState;
+use quorate_util::clock::{boot_ms, wall_ms};
 use tokio::time::{Instant, sleep};
 
-use crate::metadata::{ClusterMetadata, META_GROUP, SLOT_MIGRATION_KINDS};
 use crate::cluster::leader_discovery::leader_of;
+use crate::limits::{
+    ADMIN_RPC_TIMEOUT, LEADERS_PAUSE, LEADERSHIP_TRANSFER_TIMEOUT, REBALANCE_IDLE_INTERVAL,
+    REBALANCE_INTERVAL, REBALANCE_PAUSE,
+};
 use crate::metadata::store::MetadataChange;
-use quorate_util::clock::{boot_ms, wall_ms};
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::limits::{ADMIN_RPC_TIMEOUT, CAUGHT_UP_LAG, LEADERSHIP_TRANSFER_TIMEOUT, LEADERS_PAUSE, REBALANCE_IDLE_INTERVAL, REBALANCE_INTERVAL, REBALANCE_PAUSE};
+use crate::metadata::{ClusterMetadata, META_GROUP, SLOT_MIGRATION_KINDS};
+use crate::placement::{Move, MoveKind, NodeTrust, PlacedGroup, PlacedNode, Placement, Uptime};
 use crate::rpc::AdminRequest;
 use crate::{Cluster, GroupChange};
-use crate::placement::{Move, MoveKind, NodeTrust, PlacedGroup, PlacedNode, Placement, Uptime};
-use quorate_net::transport::PeerState;
-use quorate_common::api_types::{MoveView, Operation, OperationState, RebalanceView};
 
 /// The reason shown for an automatic slot migration.
 const UNEVEN_SLOTS: &str = "some groups have far more slots than others";
@@ -42,7 +46,11 @@ impl Balanced {
         let is_balanced = placement.groups.values().all(|group| !group.is_stuck)
             && placement.replica_move().is_none()
             && placement.leader_moves().is_empty();
-        is_balanced.then(|| Self { since: Instant::now(), metadata: metadata.clone(), nodes: placement.nodes.clone() })
+        is_balanced.then(|| Self {
+            since: Instant::now(),
+            metadata: metadata.clone(),
+            nodes: placement.nodes.clone(),
+        })
     }
 
     /// Returns whether nothing has changed locally and the next poll is not due yet. `nodes` assumes that
@@ -66,7 +74,9 @@ impl Cluster {
             };
             self.update_uptimes(&metadata);
             let nodes = self.placed_nodes(&metadata, |_| true);
-            if !metadata.rebalances || balanced.as_ref().is_some_and(|balanced: &Balanced| balanced.is_current(&metadata, &nodes)) {
+            if !metadata.rebalances
+                || balanced.as_ref().is_some_and(|balanced: &Balanced| balanced.is_current(&metadata, &nodes))
+            {
                 continue;
             }
             let placement = self.placement(&metadata).await;
@@ -118,22 +128,33 @@ impl Cluster {
         let operation = Operation { reason, ..self.new_operation("move-slots", None, None) };
         // Pausing the rebalancer also stops this migration.
         self.start_migration(operation, |metadata| {
-            if metadata.rebalances { metadata.table().balanced_among(&metadata.groups_with_slots()) } else { metadata.table() }
+            if metadata.rebalances {
+                metadata.table().balanced_among(&metadata.groups_with_slots())
+            } else {
+                metadata.table()
+            }
         })
         .await
     }
 
     /// Returns the current placement, as reported by the reachable nodes.
     async fn placement(self: &Arc<Self>, metadata: &ClusterMetadata) -> Placement {
-        let (mut with_free_space, led) =
-            futures_util::future::join(self.nodes_with_free_space(), self.query_led_groups(metadata.nodes.keys())).await;
+        let (mut with_free_space, led) = futures_util::future::join(
+            self.nodes_with_free_space(),
+            self.query_led_groups(metadata.nodes.keys()),
+        )
+        .await;
         if !self.is_draining() && self.storage.disk.state().full.is_none() {
             with_free_space.insert(self.id);
         }
         let groups = metadata.groups.iter().map(|(&id, named)| {
-            let (leader, reported) = leader_of(id, &led).filter(|(_, reported)| !reported.lacks_quorum).unzip();
+            let (leader, reported) =
+                leader_of(id, &led).filter(|(_, reported)| !reported.lacks_quorum).unzip();
             // Prefer the leader's report: the metadata also lists learners and may be stale.
-            let voters = reported.map(|reported| &reported.voters).filter(|voters| !voters.is_empty()).unwrap_or(named);
+            let voters = reported
+                .map(|reported| &reported.voters)
+                .filter(|voters| !voters.is_empty())
+                .unwrap_or(named);
             let load = self.loads.learn(id, reported);
             (id, PlacedGroup { voters: voters.clone(), leader, load, is_stuck: leader.is_none() })
         });
@@ -151,7 +172,9 @@ impl Cluster {
         let trust = |node: NodeId| match uptimes.get(&node) {
             _ if metadata.drained.contains(&node) => NodeTrust::Lost,
             Some(uptime) if uptime.is_lost(now_ms, self.config.replace_after) => NodeTrust::Lost,
-            Some(uptime) if uptime.is_settled(now_ms) && has_free_space(node) && metadata.may_join_groups(node) => {
+            Some(uptime)
+                if uptime.is_settled(now_ms) && has_free_space(node) && metadata.may_join_groups(node) =>
+            {
                 NodeTrust::Stable
             }
             _ => NodeTrust::Suspect,
@@ -219,7 +242,11 @@ impl Cluster {
             .any(|replica| replica.node == to && replica.healthy && replica.lag <= CAUGHT_UP_LAG);
         if is_close {
             tracing::info!(group, node = to, reason = next.reason, "{}", next.kind.name());
-            let request = AdminRequest::Transfer { group, to, timeout_ms: LEADERSHIP_TRANSFER_TIMEOUT.as_millis() as u64 };
+            let request = AdminRequest::Transfer {
+                group,
+                to,
+                timeout_ms: LEADERSHIP_TRANSFER_TIMEOUT.as_millis() as u64,
+            };
             self.call_leader::<()>(group, &request, Instant::now() + ADMIN_RPC_TIMEOUT).await?;
         }
         Ok(is_close)
@@ -330,14 +357,15 @@ fn slot_moves(metadata: &ClusterMetadata) -> Vec<MoveView> {
 
 #[cfg(test)]
 mod tests {
-    use crate::metadata::tests::bootstrap;
-    use crate::cluster::operations::new_operation;
     use super::*;
+    use crate::cluster::operations::new_operation;
+    use crate::metadata::tests::bootstrap;
 
     /// Returns the group of the next move, given these operations and an empty node 4. `first_node` is the
     /// state of node 1.
     fn next_group(operations: &[Operation], first_node: NodeTrust) -> Option<GroupId> {
-        let metadata = ClusterMetadata { operations: operations.to_vec(), ..bootstrap(3, 3).initial_metadata() };
+        let metadata =
+            ClusterMetadata { operations: operations.to_vec(), ..bootstrap(3, 3).initial_metadata() };
         let node = |id| PlacedNode {
             zone: String::new(),
             trust: if id == 1 { first_node } else { NodeTrust::Stable },
@@ -370,7 +398,10 @@ mod tests {
         let even = placement([1, 2, 3].map(group));
         let balanced = Balanced::of(&metadata, &even).unwrap();
         assert!(balanced.is_current(&metadata, &even.nodes));
-        assert!(!balanced.is_current(&ClusterMetadata { drained: [3].into(), ..ClusterMetadata::clone(&metadata) }, &even.nodes));
+        assert!(!balanced.is_current(
+            &ClusterMetadata { drained: [3].into(), ..ClusterMetadata::clone(&metadata) },
+            &even.nodes
+        ));
         let mut nodes = even.nodes.clone();
         nodes.insert(2, PlacedNode { trust: NodeTrust::Suspect, ..node.clone() });
         assert!(!balanced.is_current(&metadata, &nodes));

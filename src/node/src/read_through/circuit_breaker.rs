@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use quorate_common::limits::{ORIGIN_FAILURES_MAX, ORIGIN_BACKOFF_MAX, ORIGIN_BACKOFF_MIN};
+use crate::limits::{ORIGIN_BACKOFF_MAX, ORIGIN_BACKOFF_MIN, ORIGIN_FAILURES_MAX};
 
 /// This node's circuit breaker for one origin.
 #[derive(Debug, Default)]
@@ -20,7 +20,9 @@ pub(super) struct Breaker {
 impl Breaker {
     /// Returns how long the circuit stays open, or `None` if requests are allowed.
     pub(super) fn open_for(&self, now: Instant) -> Option<Duration> {
-        self.open_until.and_then(|until| until.checked_duration_since(now)).filter(|remaining| !remaining.is_zero())
+        self.open_until
+            .and_then(|until| until.checked_duration_since(now))
+            .filter(|remaining| !remaining.is_zero())
     }
 
     /// Records a request's result. A failure after the circuit has closed again doubles the backoff. Failures

@@ -9,15 +9,15 @@
 
 use std::time::Duration;
 
-use quorate_state::command::{Command, Condition, Delete, Rejection, Reply, Set};
 use quorate_base::key::Key;
+use quorate_common::config::consistency::Consistency;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_state::command::{Command, Condition, Delete, Rejection, Reply, Set};
 use quorate_state::map::Entry;
 use tokio::time::Instant;
 
-use quorate_common::config::consistency::Consistency;
-use crate::{Fence, Node, Read, ReadOk, LockAcquisition, WriteOk};
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::limits::UNCACHEABLE_MS;
+use crate::limits::UNCACHEABLE_MS;
+use crate::{Fence, LockAcquisition, Node, Read, ReadOk, WriteOk};
 
 /// The owner of the fill lease while the key is known to be missing at the origin.
 const ABSENT: &str = "absent";
@@ -75,9 +75,12 @@ impl Node {
             }
             // Retry linearizably, so that a stale replica cannot miss the same value again.
             (read.consistency, read.max_staleness) = (Consistency::Linearizable, None);
-            let (free, current) = self.read_lock(&lease_key, deadline).await.map_err(Error::without_outcome)?;
+            let (free, current) =
+                self.read_lock(&lease_key, deadline).await.map_err(Error::without_outcome)?;
             let Some(current) = current else {
-                if let Some(token) = self.acquire_fill_lease(&read.key, [&found, &free], options, deadline).await? {
+                if let Some(token) =
+                    self.acquire_fill_lease(&read.key, [&found, &free], options, deadline).await?
+                {
                     return Ok((found, FillLease::Granted(token)));
                 }
                 continue;
@@ -101,7 +104,8 @@ impl Node {
         options: FillOptions,
         deadline: Instant,
     ) -> Result<Option<FillToken>> {
-        let (lease_key, owner, ttl_ms) = (key.fill_lease(), String::new(), options.lease_ttl.as_millis() as u64);
+        let (lease_key, owner, ttl_ms) =
+            (key.fill_lease(), String::new(), options.lease_ttl.as_millis() as u64);
         let lock = LockAcquisition { key: lease_key.clone(), owner, ttl_ms, wait_until: options.wait_until };
         let token = free.version + 1;
         let watched = vec![(key.clone(), before.unchanged()), (lease_key, free.unchanged())];
@@ -154,8 +158,7 @@ impl Node {
 
     /// Returns whether the origin recently forbade caching a key.
     pub(crate) async fn is_uncacheable(&self, key: &Key, deadline: Instant) -> Result<bool> {
-        let (_, lease) =
-            self.read_lock(&key.fill_lease(), deadline).await.map_err(Error::without_outcome)?;
+        let (_, lease) = self.read_lock(&key.fill_lease(), deadline).await.map_err(Error::without_outcome)?;
         Ok(lease.is_some_and(|lease| lease.owner == UNCACHEABLE))
     }
 
@@ -180,7 +183,12 @@ impl Node {
     }
 
     /// Releases a fill lease after a failed fetch.
-    pub(crate) async fn release_fill_lease(&self, key: &Key, token: FillToken, deadline: Instant) -> Result<WriteOk> {
+    pub(crate) async fn release_fill_lease(
+        &self,
+        key: &Key,
+        token: FillToken,
+        deadline: Instant,
+    ) -> Result<WriteOk> {
         let end = Command::Delete(Delete { key: key.fill_lease(), condition: Condition::None });
         self.write_with_fill_lease(vec![end], key, token, deadline).await
     }

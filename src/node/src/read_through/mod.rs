@@ -6,31 +6,32 @@
 //! ([`Breaker`]) protects a failing origin. Limits are per namespace, so a slow origin does not affect the
 //! others.
 
-pub(crate) mod lease;
 mod circuit_breaker;
+pub(crate) mod lease;
 mod origin;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use bytes::Bytes;
+use circuit_breaker::Breaker;
 use futures_util::future::join_all;
+use origin::{Fetcher, OriginResponse};
 use parking_lot::Mutex;
-use quorate_state::command::{Condition, Content, Set};
 use quorate_base::key::{Key, NamespaceId};
+use quorate_common::config::consistency::Consistency;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::namespace::LoaderSettings;
+use quorate_state::command::{Condition, Content, Set};
 use quorate_state::map::{Entry, ValuePart};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
+use crate::limits::{CONCURRENT_LOADS_MAX, LOAD_WRITE_WITHIN, READ_BATCH_BYTES_MAX};
 use crate::metrics::Exposition;
-use quorate_common::config::consistency::Consistency;
-use crate::{FillToken, FillLease, Node, Read, ReadOk, FillOptions};
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::limits::{LOAD_WRITE_WITHIN, CONCURRENT_LOADS_MAX, READ_BATCH_BYTES_MAX};
-use quorate_common::namespace::LoaderSettings;
-use circuit_breaker::Breaker;
-use origin::{Fetcher, OriginResponse};
+use crate::{FillLease, FillOptions, FillToken, Node, Read, ReadOk};
 
 /// The result of loading one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -101,8 +102,9 @@ impl Loaders {
 
     /// Writes the fetch counts and the circuit breaker states.
     pub(crate) fn metrics(&self, text: &mut Exposition) {
-        let counts =
-            ["found", "absent", "failed"].into_iter().zip(self.fetch_counts.iter().map(|count| count.load(Relaxed)));
+        let counts = ["found", "absent", "failed"]
+            .into_iter()
+            .zip(self.fetch_counts.iter().map(|count| count.load(Relaxed)));
         let help = "Fetches of missing keys from their origins.";
         text.each("quorate_loader_fetches_total", "counter", help, "result", counts);
         let now = Instant::now();
@@ -161,7 +163,8 @@ impl Node {
         let open_for = loader.breaker.lock().open_for(Instant::now());
         if let Some(open_for) = open_for {
             let is_there = self.read(read, deadline).await?.entry.is_some();
-            let refused = failed("the origin failed repeatedly and its circuit breaker is open").retry_after_ms(open_for.as_millis() as u64 + 1);
+            let refused = failed("the origin failed repeatedly and its circuit breaker is open")
+                .retry_after_ms(open_for.as_millis() as u64 + 1);
             return if is_there { Ok(LoadedKey::Unchanged) } else { Err(refused) };
         }
         let (lease_ttl, refresh) = (loader.settings.timeout() + LOAD_WRITE_WITHIN, loader.settings.refresh());
@@ -203,7 +206,8 @@ impl Node {
             let _permit = loader.permits.acquire().await.map_err(|error| error.to_string())?;
             fetcher.fetch(&loader.settings, key, self.config().value_max).await
         };
-        let fetched = timeout_at(until, fetched).await.unwrap_or_else(|_| Err("the origin timed out".to_owned()));
+        let fetched =
+            timeout_at(until, fetched).await.unwrap_or_else(|_| Err("the origin timed out".to_owned()));
         let result = match &fetched {
             Ok(response) if response.value.is_some() => 0,
             Ok(_) => 1,

@@ -6,14 +6,13 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderMap};
 use hyper::{Request, StatusCode};
-use quorate_state::command::{Content, Expiry};
 use quorate_base::key::Key;
 use quorate_base::limits::TTL_MS_MAX;
-use rustls::{ClientConfig, RootCertStore};
-
 use quorate_client::{HttpPeers, PeerClient, encode};
 use quorate_common::content_type::content_of;
 use quorate_common::namespace::LoaderSettings;
+use quorate_state::command::{Content, Expiry};
+use rustls::{ClientConfig, RootCertStore};
 
 /// The HTTP client for origins, initialised on first use.
 #[derive(Debug, Default)]

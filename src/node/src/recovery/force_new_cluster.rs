@@ -7,13 +7,13 @@
 use std::path::Path;
 
 use anyhow::{Context as _, bail};
+use quorate_base::{GroupId, NodeId};
 use raft_store::recovery;
 pub use raft_store::recovery::ReplicaEnd;
-use quorate_base::{GroupId, NodeId};
 
-use crate::storage::identity::{IdentityFile, random_id};
 use super::OfflineNode;
 use crate::cluster::{META_GROUP, metadata_in};
+use crate::storage::identity::{IdentityFile, random_id};
 
 /// The data of a stopped node.
 #[derive(Debug)]
@@ -32,7 +32,9 @@ impl Survivor {
         let disk = OfflineNode::open(data_dir).await?;
         let mut groups = Vec::new();
         for group in disk.groups() {
-            groups.extend(recovery::replica_end(&disk.log, &disk.snapshots, group).await?.map(|end| (group, end)));
+            groups.extend(
+                recovery::replica_end(&disk.log, &disk.snapshots, group).await?.map(|end| (group, end)),
+            );
         }
         if groups.iter().all(|(group, _)| *group == META_GROUP) {
             bail!(

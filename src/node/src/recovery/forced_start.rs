@@ -6,16 +6,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_base::GroupId;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_group::Batch;
 use quorate_state::command::{AssignSlots, Command, Reply, SkipVersions};
 use quorate_state::map::SlotSet;
 use tokio::time::timeout;
 
+use crate::Cluster;
+use crate::limits::ADMIN_RPC_TIMEOUT;
 use crate::metadata::ClusterMetadata;
 use crate::metadata::store::MetadataChange;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_group::Batch;
-use quorate_common::limits::ADMIN_RPC_TIMEOUT;
-use crate::Cluster;
 use crate::ring::SlotTable;
 
 impl Cluster {
@@ -23,11 +23,13 @@ impl Cluster {
     /// is pending.
     pub(crate) async fn finish_forced_recovery(&self, metadata: &ClusterMetadata) -> Result<()> {
         if let Some(cluster_id) = self.storage.cluster_id().filter(|id| *id != metadata.cluster_id) {
-            let local_groups: BTreeSet<GroupId> = self.storage.data_groups().map(|group| group.id()).collect();
+            let local_groups: BTreeSet<GroupId> =
+                self.storage.data_groups().map(|group| group.id()).collect();
             let leave = |metadata: &mut ClusterMetadata| {
                 let is_done = metadata.cluster_id == cluster_id;
-                let leave =
-                    |metadata: &mut ClusterMetadata| MetadataChange::Write(metadata.force_single_node(self.id, &cluster_id, &local_groups));
+                let leave = |metadata: &mut ClusterMetadata| {
+                    MetadataChange::Write(metadata.force_single_node(self.id, &cluster_id, &local_groups))
+                };
                 Ok(if is_done { MetadataChange::Keep(Vec::new()) } else { leave(metadata) })
             };
             let lost = self.update_metadata(leave).await?;
@@ -44,11 +46,14 @@ impl Cluster {
 
     /// Assigns every slot to exactly one group.
     async fn repair_slot_ownership(&self, metadata: &ClusterMetadata) -> Result<()> {
-        let not_ready = || Error::not_applied(ErrorKind::NotReady, "a group is not ready for slot assignment yet");
+        let not_ready =
+            || Error::not_applied(ErrorKind::NotReady, "a group is not ready for slot assignment yet");
         let groups: Vec<_> =
             self.storage.data_groups().filter(|group| metadata.groups.contains_key(&group.id())).collect();
         // Wait for in-flight transactions to resolve first, since some may transfer slots.
-        if groups.len() < metadata.groups.len() || groups.iter().any(|group| group.map().read().is_migrating()) {
+        if groups.len() < metadata.groups.len()
+            || groups.iter().any(|group| group.map().read().is_migrating())
+        {
             return Err(not_ready());
         }
         let owned = groups.iter().map(|group| (group.id(), group.map().read().owned().1.clone())).collect();
@@ -59,8 +64,9 @@ impl Cluster {
             let skip = (epoch == 1).then_some(Command::SkipVersions(SkipVersions));
             let assign = Command::AssignSlots(AssignSlots { epoch, slots });
             let commands: Vec<_> = skip.into_iter().chain([assign]).collect();
-            let assigned =
-                timeout(ADMIN_RPC_TIMEOUT, group.propose(Batch::new(&commands))).await.map_err(|_| not_ready())?;
+            let assigned = timeout(ADMIN_RPC_TIMEOUT, group.propose(Batch::new(&commands)))
+                .await
+                .map_err(|_| not_ready())?;
             if assigned.map_err(|_| not_ready())?.replies.iter().any(|reply| *reply != Reply::Done) {
                 return Err(not_ready());
             }

@@ -69,7 +69,8 @@ pub(crate) fn open_log(
 /// If the directory belongs to no node, is in use, or is unreadable for a reason other than corruption.
 pub fn examine(data_dir: &Path) -> anyhow::Result<Option<LostNode>> {
     let identity = IdentityFile::read(data_dir)?;
-    let identity = identity.with_context(|| format!("{} is not a node's data directory", data_dir.display()))?;
+    let identity =
+        identity.with_context(|| format!("{} is not a node's data directory", data_dir.display()))?;
     let Some(cluster) = identity.cluster else { return Ok(None) };
     match open_log(data_dir, true, |dir| SharedLog::open(dir, WalOptions::default())) {
         Ok(log) => log.close().map(|()| None).context("closing the log"),
@@ -104,7 +105,10 @@ fn is_unreadable(error: &io::Error) -> bool {
 /// If the directory has no valid name.
 pub fn set_aside_path(data_dir: &Path) -> anyhow::Result<PathBuf> {
     let data_dir = fs::canonicalize(data_dir)?;
-    let name = data_dir.file_name().and_then(|name| name.to_str()).context("the data directory has no UTF-8 name")?;
+    let name = data_dir
+        .file_name()
+        .and_then(|name| name.to_str())
+        .context("the data directory has no UTF-8 name")?;
     let free = (1..).map(|number| data_dir.with_file_name(format!("{name}.damaged-{number}")));
     free.into_iter().find(|path| !path.exists()).context("no name is free")
 }

@@ -1,26 +1,26 @@
 //! Inspects and repairs the data directory of a stopped node. `quorate_group::ManualRepairs` describes how the node applies the
 //! repairs when it starts.
 
-mod forced_start;
 pub mod force_new_cluster;
+mod forced_start;
 pub mod lost_wal;
 mod snapshot_repair;
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
+use lost_wal::open_log;
+use quorate_base::{GroupId, blocking};
+use quorate_group::{RemovedKey, SkippedCommand, inspect_snapshot};
+use quorate_snapshots::SnapshotStore;
 use quorate_state::command::Command;
 use quorate_state::map::TtlMap;
+use quorate_wal::{SharedLog, WalOptions};
 pub use raft_store::repair::{CommandAddress, KeyAddress};
 use raft_store::{GroupLog, recovery, replay_offline};
-use quorate_snapshots::SnapshotStore;
-use quorate_wal::{SharedLog, WalOptions};
-use quorate_base::{GroupId, blocking};
 
-use crate::storage::identity::{IdentityFile, NodeIdentity};
-use lost_wal::open_log;
-use quorate_group::{RemovedKey, SkippedCommand, inspect_snapshot};
 use crate::cluster::META_GROUP;
+use crate::storage::identity::{IdentityFile, NodeIdentity};
 
 /// The data directory of a stopped node. It is locked while this value exists.
 #[derive(Debug)]

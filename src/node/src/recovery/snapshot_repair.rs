@@ -9,15 +9,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_u64};
 use quorate_base::{GroupId, NodeId};
-
-use crate::storage::Storage;
 use quorate_common::error::{Error, ErrorKind};
-use quorate_group::{Destination, NeedsSnapshot, Repair, SnapshotReceiver};
 use quorate_group::replication::wire;
-use quorate_common::limits::{REPAIR_RETRY, REPAIR_TIMEOUT};
+use quorate_group::{Destination, NeedsSnapshot, Repair, SnapshotReceiver};
+use quorate_net::transport::{CallOrigin, Lane, Responder, Service};
+
+use crate::limits::{REPAIR_RETRY, REPAIR_TIMEOUT};
 use crate::rpc;
 use crate::rpc::{Declined, Forwarded};
-use quorate_net::transport::{Responder, CallOrigin, Lane, Service};
+use crate::storage::Storage;
 
 impl Storage {
     /// Background task that repairs damaged groups, whether found at startup or later.
@@ -82,7 +82,8 @@ impl Storage {
             SnapshotReceiver::spawn(need.group, deps.snapshots.clone(), Destination::Repair(repair));
         *self.repairing.lock() = Some((need.group, receiver));
         let body = wire::body(need.group, |out| put_u64(out, need.at_least));
-        let response = self.transport.call(node, Lane::Bulk, rpc::SNAPSHOT_REQUEST, body, REPAIR_TIMEOUT).await;
+        let response =
+            self.transport.call(node, Lane::Bulk, rpc::SNAPSHOT_REQUEST, body, REPAIR_TIMEOUT).await;
         *self.repairing.lock() = None;
         match rpc::forwarded(response?, Decoder::u64)? {
             Ok(last_index) => Ok(last_index),

@@ -10,14 +10,14 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
-use quorate_state::command::{Command, Growth, decode_commands};
 use quorate_base::{GroupId, NodeId};
-
-use super::Requests;
 use quorate_common::error::{Error, ErrorKind};
 use quorate_group::{Batch, Group};
-use quorate_common::limits::{MEMORY_REMEASURE_BYTES, MEMORY_RESERVE_DIVISOR, PEER_DISKS_INTERVAL};
+use quorate_state::command::{Command, Growth, decode_commands};
+
+use super::Requests;
 use crate::cluster::META_GROUP;
+use crate::limits::{MEMORY_REMEASURE_BYTES, MEMORY_RESERVE_DIVISOR, PEER_DISKS_INTERVAL};
 use crate::rpc::Declined;
 
 /// The peers whose disks were full when last polled, at most about two [`PEER_DISKS_INTERVAL`]s ago.
@@ -91,7 +91,8 @@ impl Requests {
             // The eviction policy is not known yet. Make the router retry shortly.
             return Err(Declined::NotLeader(None));
         }
-        let detail = format!("node {} has reached its memory limit of {} bytes", self.id, self.config.memory_max);
+        let detail =
+            format!("node {} has reached its memory limit of {} bytes", self.id, self.config.memory_max);
         Err(Declined::Error(Error::not_applied(ErrorKind::QuotaExceeded, detail).group(replica.id())))
     }
 

@@ -4,18 +4,18 @@
 
 use futures_util::future::join_all;
 use quorate_base::GroupId;
-use quorate_state::command::{Command, Flush, Invalidate, Invalidation, Rejection, Reply};
 use quorate_base::key::NamespaceId;
-use quorate_state::map::SlotSet;
 use quorate_base::slot::slot_of_prefix;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_group::Batch;
+use quorate_state::command::{Command, Flush, Invalidate, Invalidation, Rejection, Reply};
+use quorate_state::map::SlotSet;
+use quorate_util::outcome::Outcome;
 use tokio::time::{Instant, sleep};
 
 use super::keyspace::QueryRange;
 use super::router::moving;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_util::outcome::Outcome;
-use quorate_group::Batch;
-use quorate_common::limits::ROUTE_PAUSE;
+use crate::limits::ROUTE_PAUSE;
 use crate::{Requests, Scope};
 
 /// Builds the command that clears a set of slots in one group.
@@ -104,7 +104,8 @@ impl Requests {
                 Some(Reply::Rejected(Rejection::TooMany)) => ErrorKind::QueueFull,
                 _ => return Ok((group, Some(slots))),
             };
-            let detail = "too many pending invalidations, or keys are locked by transactions; try again later";
+            let detail =
+                "too many pending invalidations, or keys are locked by transactions; try again later";
             return Err(Error::not_applied(kind, detail).group(group));
         }
     }

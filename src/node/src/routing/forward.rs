@@ -12,22 +12,22 @@ use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
-use quorate_state::command::Replies;
 use quorate_base::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX};
 use quorate_base::{GroupId, NodeId};
+use quorate_common::trace;
+use quorate_common::trace::RequestTrace;
+use quorate_group::Batch;
+use quorate_net::transport::{CallError, Lane, Transport};
+use quorate_state::command::Replies;
+use quorate_util::outcome::Outcome;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
 use super::router::{left, millis_until};
-use quorate_util::outcome::Outcome;
-use quorate_group::Batch;
-use quorate_common::limits::{FORWARDED_DEADLINES_WITHIN, FORWARDED_QUEUED_MAX};
+use crate::limits::{FORWARDED_DEADLINES_WITHIN, FORWARDED_QUEUED_MAX};
 use crate::rpc;
 use crate::rpc::{Declined, Forwarded};
-use quorate_common::trace;
-use quorate_common::trace::RequestTrace;
-use quorate_net::transport::{CallError, Lane, Transport};
 
 /// The result of a write that was forwarded, or could not be sent.
 pub(crate) type ForwardResult = Result<Forwarded<Replies>, CallError>;
@@ -189,8 +189,8 @@ mod tests {
     use std::time::Duration;
 
     use bytes::Bytes;
-    use quorate_state::command::{Command, Condition, Delete, Finish, TxnId};
     use quorate_base::key::Key;
+    use quorate_state::command::{Command, Condition, Delete, Finish, TxnId};
 
     use super::*;
 

@@ -10,19 +10,19 @@ use quorate_base::GroupId;
 use quorate_base::codec::DecodeError;
 use quorate_base::key::{IDEMPOTENCY_RECORDS, Key, NamespaceId};
 use quorate_base::limits::{SCAN_BYTES_MAX, SCAN_KEYS_MAX};
-use quorate_state::map::{Usage, Entry, KeyPage, Position, SlotSpan, ScanRequest};
 use quorate_base::slot::{SLOTS, Slot, slot_of_prefix};
+use quorate_common::config::consistency::Consistency;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_group::{GroupQuery, QueryOutput};
+use quorate_state::map::{Entry, KeyPage, Position, ScanRequest, SlotSpan, Usage};
+use quorate_util::random;
 use tokio::time::Instant;
 
 use super::router::{millis_until, moving};
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_group::{QueryOutput, GroupQuery};
-use quorate_common::limits::{RANDOM_SAMPLE, SCAN_GROUPS_MAX, SCAN_ROUNDS_MAX, SCAN_WIDENING};
-use crate::cluster::ClusterMetadata;
-use crate::rpc::{GroupResponse, GroupRead};
-use quorate_common::config::consistency::Consistency;
 use crate::Requests;
-use quorate_util::random;
+use crate::cluster::ClusterMetadata;
+use crate::limits::{RANDOM_SAMPLE, SCAN_GROUPS_MAX, SCAN_ROUNDS_MAX, SCAN_WIDENING};
+use crate::rpc::{GroupRead, GroupResponse};
 
 /// The slots that a request about many keys covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -100,14 +100,12 @@ impl Requests {
     ///
     /// Slots are scanned in order, so only the groups that contribute to the page are queried. The first
     /// round covers the estimated number of slots for one page, and each further round covers more.
-    pub(crate) async fn scan(
-        &self,
-        scan: Scan,
-        prefix: &[u8],
-        deadline: Instant,
-    ) -> Result<ScanPage> {
+    pub(crate) async fn scan(&self, scan: Scan, prefix: &[u8], deadline: Instant) -> Result<ScanPage> {
         let from = Position::from_number(scan.cursor).ok_or_else(|| {
-            Error::of_read(ErrorKind::BadRequest, "invalid cursor: use 0 or the cursor returned with the previous page")
+            Error::of_read(
+                ErrorKind::BadRequest,
+                "invalid cursor: use 0 or the cursor returned with the previous page",
+            )
         })?;
         let scope = match (scan.scope, slot_of_prefix(prefix)) {
             // All keys with a prefix that contains a hash tag are in one slot.
@@ -164,7 +162,9 @@ impl Requests {
         let mut namespaces: BTreeMap<NamespaceId, Vec<(Usage, u64)>> = BTreeMap::new();
         for response in seen.into_iter().map(|seen| seen.reading) {
             let QueryOutput::Count(counts) = response.output else { continue };
-            for (namespace, count) in counts.into_iter().filter(|(namespace, _)| *namespace < IDEMPOTENCY_RECORDS) {
+            for (namespace, count) in
+                counts.into_iter().filter(|(namespace, _)| *namespace < IDEMPOTENCY_RECORDS)
+            {
                 namespaces.entry(namespace).or_default().push((count, response.time_ms));
             }
         }
@@ -251,7 +251,8 @@ impl Requests {
     pub(super) fn plan_query(&self, range: QueryRange) -> Result<QueryPlan> {
         let metadata = self.require_metadata().map_err(Error::without_outcome)?;
         let matters = range.scope == Scope::LedHere;
-        let led = metadata.groups.keys().copied().filter(|&group| matters && self.storage.leads(group)).collect();
+        let led =
+            metadata.groups.keys().copied().filter(|&group| matters && self.storage.leads(group)).collect();
         Ok(QueryPlan::of(&metadata, &range, &led))
     }
 }
@@ -307,8 +308,9 @@ impl PageBuilder {
         // the page.
         let ages: Option<Vec<u64>> = self.read_times.into_iter().map(|(_, age_ms)| age_ms).collect();
         let staleness_ms = ages.and_then(|ages| ages.into_iter().max());
-        let plain =
-            |(key, entry, time_ms): ScannedKey| Ok(((key, entry.map(Entry::decompressed).transpose()?), time_ms));
+        let plain = |(key, entry, time_ms): ScannedKey| {
+            Ok(((key, entry.map(Entry::decompressed).transpose()?), time_ms))
+        };
         let rows: Vec<_> = self.rows.into_iter().map(plain).collect::<Result<_, DecodeError>>()?;
         let (found, times_ms) = rows.into_iter().unzip();
         Ok(ScanPage { found, times_ms, next: next.map_or(0, Position::to_number), time_ms, staleness_ms })
@@ -336,13 +338,14 @@ impl QueryPlan {
             Scope::All | Scope::LedHere => (from, SLOTS - 1),
         };
         let (mut plan, mut count) = (Self::default(), 0);
-        for range in metadata.slots.iter().filter(|range| scope != Scope::LedHere || led.contains(&range.group)) {
+        for range in
+            metadata.slots.iter().filter(|range| scope != Scope::LedHere || led.contains(&range.group))
+        {
             let span = (range.first.max(first), range.last.min(last));
             if span.0 > span.1 {
                 continue;
             }
-            let is_one_too_many =
-                !plan.groups.contains_key(&range.group) && plan.groups.len() == groups_max;
+            let is_one_too_many = !plan.groups.contains_key(&range.group) && plan.groups.len() == groups_max;
             if count >= slots || is_one_too_many {
                 plan.end = Some(Position::start_of(span.0));
                 break;

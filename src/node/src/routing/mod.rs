@@ -3,45 +3,44 @@
 mod admission;
 mod flush;
 mod forward;
-mod read_fast_path;
 mod keyspace;
 mod leader_cache;
-mod stale_read;
 mod read;
+mod read_fast_path;
 pub(crate) mod router;
+mod stale_read;
 mod write;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use admission::FullPeers;
+use forward::Forwarder;
+pub use keyspace::{KeyCount, Scan, ScanPage, Scope};
+use leader_cache::LeaderCache;
 use parking_lot::Mutex;
 use quorate_base::key::NamespaceId;
 use quorate_base::slot::Slot;
 use quorate_base::{GroupId, NodeId};
+use quorate_common::config::Config;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::rate_limit::RateLimiter;
+use quorate_net::transport::Transport;
+use quorate_util::clock;
+use stale_read::MonotonicReads;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use crate::cluster::ClusterMetadata;
-use crate::metrics::{Lookups, OperationMetrics};
-use crate::storage::Storage;
-use quorate_util::clock;
-use quorate_common::config::Config;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::limits::ROUTE_PAUSE;
-use quorate_common::rate_limit::RateLimiter;
-use quorate_net::transport::Transport;
-use admission::FullPeers;
-use crate::txn::resolver::ResolverQueue;
-use forward::Forwarder;
-use leader_cache::LeaderCache;
-use stale_read::MonotonicReads;
-use crate::txn::consistent_read::KnownVersions;
-use crate::watch::WatchDispatcher;
-
-pub(crate) use crate::migration::copy::MigratedSlots;
 pub use crate::backup::import::ImportCounts;
-pub use keyspace::{KeyCount, Scan, ScanPage, Scope};
+use crate::cluster::ClusterMetadata;
+use crate::limits::ROUTE_PAUSE;
+use crate::metrics::{Lookups, OperationMetrics};
+pub(crate) use crate::migration::copy::MigratedSlots;
+use crate::storage::Storage;
+use crate::txn::consistent_read::KnownVersions;
+use crate::txn::resolver::ResolverQueue;
+use crate::watch::WatchDispatcher;
 pub use crate::watch::{DeliveredChange, GroupChanges, WatchCursor, WatchEvent, WatchSpec, Watcher};
 
 /// Receives the local copy of the cluster metadata, which is `None` until the first one arrives.
@@ -118,8 +117,7 @@ impl Requests {
         if let Some(wait_ms) =
             operations.clone().filter_map(|namespace| self.rates.wait_ms(&namespace, now_ns)).max()
         {
-            let detail =
-                format!("the namespace's rate limit is exceeded; try again in {wait_ms} ms");
+            let detail = format!("the namespace's rate limit is exceeded; try again in {wait_ms} ms");
             return Err(Error::not_applied(ErrorKind::RateLimited, detail).retry_after_ms(wait_ms));
         }
         operations.for_each(|namespace| self.rates.consume(&namespace, 1, now_ns));
@@ -150,7 +148,10 @@ impl Requests {
         self.metadata().ok_or_else(|| {
             let why = match self.storage.cluster_id() {
                 Some(_) => {
-                    format!("this node waits for a quorum of its cluster{}", self.storage.describe_unreachable())
+                    format!(
+                        "this node waits for a quorum of its cluster{}",
+                        self.storage.describe_unreachable()
+                    )
                 }
                 None => "this node is not part of a cluster yet".to_owned(),
             };

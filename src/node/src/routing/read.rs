@@ -7,19 +7,20 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate_base::GroupId;
 use quorate_base::key::Key;
+use quorate_common::client_memory::{current_client_buffer, wait_for_evictions};
+use quorate_common::config::consistency::Consistency;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::trace;
+use quorate_group::limits::READ_RESPONSE_BYTES_MAX;
+use quorate_group::{GroupQuery, QueryOutput};
 use quorate_state::map::{Lookup, ValuePart};
 use tokio::time::{Instant, timeout_at};
 
 use super::Requests;
-use super::router::{should_reroute, millis_until, moving, proof};
-use quorate_common::client_memory::{current_client_buffer, wait_for_evictions};
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_group::{QueryOutput, GroupQuery};
-use quorate_common::limits::{NO_LEADER_RETRY_AFTER_MS, READ_RESPONSE_BYTES_MAX, READ_ATTEMPT_MAX, READ_BATCH_BYTES_MAX};
-use crate::rpc::{GroupResponse, GroupRead};
-use quorate_common::config::consistency::Consistency;
+use super::router::{millis_until, moving, proof, should_reroute};
+use crate::limits::{NO_LEADER_RETRY_AFTER_MS, READ_ATTEMPT_MAX, READ_BATCH_BYTES_MAX};
+use crate::rpc::{GroupRead, GroupResponse};
 use crate::{Read, ReadOk};
-use quorate_common::trace;
 
 /// The results in request order. `None` means that the read must still be sent or retried.
 type ReadResults = Vec<Option<Result<ReadOk>>>;
@@ -118,7 +119,12 @@ impl Requests {
 
 /// Returns the size of the values in the results so far.
 fn result_bytes(results: &ReadResults) -> usize {
-    results.iter().flatten().flatten().filter_map(|read| Some(read.entry.as_ref()?.uncompressed_bytes())).sum()
+    results
+        .iter()
+        .flatten()
+        .flatten()
+        .filter_map(|read| Some(read.entry.as_ref()?.uncompressed_bytes()))
+        .sum()
 }
 
 /// Fails the reads without a result, because the others have reached `bytes_max`.

@@ -4,16 +4,16 @@ use std::sync::Arc;
 
 use quorate_base::GroupId;
 use quorate_base::key::NamespaceId;
-use quorate_state::map::KeyRef;
 use quorate_base::slot::Slot;
+use quorate_common::config::consistency::Consistency;
+use quorate_common::trace::Protocol;
+use quorate_group::{Group, LeadershipProof};
+use quorate_state::map::KeyRef;
 use tokio::time::{Instant, timeout_at};
 
 use super::Requests;
-use quorate_group::{Group, LeadershipProof};
-use quorate_common::limits::READ_ATTEMPT_MAX;
-use quorate_common::config::consistency::Consistency;
 use crate::Node;
-use quorate_common::trace::Protocol;
+use crate::limits::READ_ATTEMPT_MAX;
 
 /// A replica on this node that leads its group. It contains every write that was acknowledged before the
 /// replica was requested.

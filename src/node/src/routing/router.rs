@@ -5,24 +5,25 @@
 
 use std::time::Duration;
 
-use quorate_state::command::Replies;
 use quorate_base::{GroupId, NodeId, mutant};
+use quorate_common::config::consistency::Consistency;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::trace;
+use quorate_common::trace::TARGET;
+use quorate_group::{Batch, Follower, LeadershipProof, ProposeError, ReadIndexError};
+use quorate_net::limits::PROPOSAL_BYTES_MAX;
+use quorate_net::transport::{CallError, Lane};
+use quorate_state::command::Replies;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout_at};
 use tracing::Instrument as _;
 
 use super::Requests;
-use crate::txn::contention_timeout;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_group::{Batch, Follower, LeadershipProof, ProposeError, ReadIndexError};
-use quorate_common::limits::{NO_LEADER_RETRY_AFTER_MS, PROPOSAL_BYTES_MAX, READ_ATTEMPT_MAX, ROUTE_PAUSE};
-use quorate_common::config::consistency::Consistency;
 use crate::cluster::META_GROUP;
+use crate::limits::{NO_LEADER_RETRY_AFTER_MS, READ_ATTEMPT_MAX, ROUTE_PAUSE};
 use crate::rpc;
-use crate::rpc::{Declined, Forwarded, GroupResponse, GroupRead, ToRead};
-use quorate_common::trace;
-use quorate_common::trace::TARGET;
-use quorate_net::transport::{CallError, Lane};
+use crate::rpc::{Declined, Forwarded, GroupRead, GroupResponse, ToRead};
+use crate::txn::contention_timeout;
 
 /// The result of one attempt to execute a request.
 pub(crate) enum Attempt<T> {
@@ -50,7 +51,9 @@ impl Requests {
         trace::record(|stats| stats.group = Some(group));
         let attempt = |node| self.try_write(node, group, &batch, deadline);
         let replies = self.until_done(group, deadline, attempt).await?;
-        replies.decompressed().map_err(|error| Error::unknown(ErrorKind::Internal, error.to_string()).group(group))
+        replies
+            .decompressed()
+            .map_err(|error| Error::unknown(ErrorKind::Internal, error.to_string()).group(group))
     }
 
     /// Reads in one group: at its leader or, if the read is local, at any replica.
@@ -133,8 +136,10 @@ impl Requests {
     /// local replica still follows an unresponsive leader, because it will be the first to learn of the next
     /// one.
     fn target(&self, group: GroupId, tried: usize) -> Option<NodeId> {
-        let has_leader = || self.storage.replicas.get(group).is_some_and(|replica| replica.leader().is_some());
-        self.presumed_leader(group).or_else(|| if has_leader() { None } else { self.nth_replica(group, tried) })
+        let has_leader =
+            || self.storage.replicas.get(group).is_some_and(|replica| replica.leader().is_some());
+        self.presumed_leader(group)
+            .or_else(|| if has_leader() { None } else { self.nth_replica(group, tried) })
     }
 
     /// Returns another node that may hold the group or know its leader, a different one for each attempt.
@@ -342,12 +347,9 @@ fn queue_full(group: GroupId) -> Error {
 }
 
 fn no_leader(group: GroupId, last_seen: &str) -> Error {
-    Error::not_applied(
-        ErrorKind::NoLeader,
-        format!("group {group} has no reachable leader: {last_seen}"),
-    )
-    .group(group)
-    .retry_after_ms(NO_LEADER_RETRY_AFTER_MS)
+    Error::not_applied(ErrorKind::NoLeader, format!("group {group} has no reachable leader: {last_seen}"))
+        .group(group)
+        .retry_after_ms(NO_LEADER_RETRY_AFTER_MS)
 }
 
 /// Returns the error for commands that were proposed but timed out or lost their leader.

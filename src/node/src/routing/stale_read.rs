@@ -14,16 +14,16 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quorate_base::GroupId;
 use quorate_base::key::Key;
+use quorate_group::{Group, GroupQuery, QueryResult};
+use quorate_net::transport::{Lane, Transport};
+use quorate_util::clock::boot_ms;
 use tokio::time::{Instant, timeout_at};
 
 use super::Requests;
 use super::router::left;
-use quorate_util::clock::boot_ms;
-use quorate_group::{Group, GroupQuery, QueryResult};
-use quorate_common::limits::{FIRST_REFRESH_MAX, READ_ATTEMPT_MAX, STALE_REFRESH};
+use crate::limits::{FIRST_REFRESH_MAX, READ_ATTEMPT_MAX, STALE_REFRESH};
 use crate::rpc;
 use crate::rpc::GroupResponse;
-use quorate_net::transport::{Lane, Transport};
 
 /// A group's state at the time of a read. All states are prefixes of one log, so neither field ever
 /// decreases.

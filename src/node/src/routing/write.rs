@@ -5,20 +5,20 @@ use std::collections::BTreeSet;
 
 use futures_util::future::{join, join_all};
 use quorate_base::GroupId;
-use quorate_state::command::{CompressionThreshold, Encode, Rejection, Replies, Reply};
-use quorate_base::limits::{ENTRY_BUDGET_BYTES, BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX};
-use quorate_state::map::KeyRef;
+use quorate_base::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX, ENTRY_BUDGET_BYTES};
 use quorate_base::slot::Slot;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::namespace::ReplicationMode;
+use quorate_group::Batch;
+use quorate_state::command::{CompressionThreshold, Encode, Rejection, Replies, Reply};
+use quorate_state::map::KeyRef;
 use smallvec::smallvec;
 use tokio::time::Instant;
 
 use super::Requests;
+use super::router::{moving, should_reroute};
+use crate::limits::{CONCURRENT_TXNS_MAX, WRITE_BATCH_REPLY_BYTES_MAX};
 use crate::txn::contention_timeout;
-use super::router::{should_reroute, moving};
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_group::Batch;
-use quorate_common::limits::{CONCURRENT_TXNS_MAX, WRITE_BATCH_REPLY_BYTES_MAX};
-use quorate_common::namespace::ReplicationMode;
 use crate::{Few, WriteOk};
 
 /// The results in request order. `None` means that the write must still be sent or retried.
@@ -48,8 +48,10 @@ impl Requests {
         loop {
             let (mut groups, cross_group) = self.sort_writes(writes, &mut results);
             let crosses = !cross_group.is_empty();
-            let cross_group = cross_group.into_iter().filter_map(|index| Some((index, writes[index].command()?)));
-            let cross_group = cross_group.map(async |(index, write)| (index, self.write_cross_group(write, deadline).await));
+            let cross_group =
+                cross_group.into_iter().filter_map(|index| Some((index, writes[index].command()?)));
+            let cross_group = cross_group
+                .map(async |(index, write)| (index, self.write_cross_group(write, deadline).await));
             let last = groups.pop();
             let others =
                 groups.into_iter().map(|group| self.write_in_order(group, writes, weakest, deadline));
@@ -60,7 +62,8 @@ impl Requests {
                 }
                 last => {
                     let last = last.map(|group| self.write_in_order(group, writes, weakest, deadline));
-                    let (completed, crossed) = join(join_all(others.chain(last)), join_all(cross_group)).await;
+                    let (completed, crossed) =
+                        join(join_all(others.chain(last)), join_all(cross_group)).await;
                     (completed.into(), crossed)
                 }
             };
@@ -87,7 +90,8 @@ impl Requests {
     ) -> (Few<GroupWrites>, Vec<usize>) {
         let mut groups = Few::new();
         // The keys of single-group writes are collected only once a cross-group write appears.
-        let (mut cross_group, mut within, mut blocked) = (Vec::new(), None::<BTreeSet<KeyRef<'_>>>, BTreeSet::new());
+        let (mut cross_group, mut within, mut blocked) =
+            (Vec::new(), None::<BTreeSet<KeyRef<'_>>>, BTreeSet::new());
         for (index, write) in writes.iter().enumerate() {
             if results[index].is_some() {
                 continue;
@@ -108,7 +112,8 @@ impl Requests {
                 let indexes = groups.iter().flat_map(|of| &of.indexes);
                 let sent = || indexes.flat_map(|&index| writes[index].keys()).collect();
                 let within = within.get_or_insert_with(sent);
-                let waits = cross_group.len() >= CONCURRENT_TXNS_MAX || write.keys().any(|key| within.contains(&key));
+                let waits =
+                    cross_group.len() >= CONCURRENT_TXNS_MAX || write.keys().any(|key| within.contains(&key));
                 blocked.extend(write.keys());
                 cross_group.extend((!waits).then_some(index));
             }
@@ -139,7 +144,9 @@ impl Requests {
         deadline: Instant,
     ) -> GroupWrites {
         let keys = of.indexes.iter().flat_map(|&index| writes[index].keys());
-        let configured = self.metadata().and_then(|metadata| keys.map(|key| metadata.replication_of(key.namespace())).min());
+        let configured = self
+            .metadata()
+            .and_then(|metadata| keys.map(|key| metadata.replication_of(key.namespace())).min());
         let replication = configured.unwrap_or_default().min(weakest);
         let (mut sent, mut reply_bytes) = (0, 0);
         while sent < of.indexes.len() && reply_bytes < ENTRY_BUDGET_BYTES {
@@ -150,7 +157,8 @@ impl Requests {
             let is_removed = response.as_ref().is_err_and(|error| should_reroute(error, deadline));
             of.is_moving = is_removed || replies.iter().any(is_not_owned);
             // Later writes must not overtake one that has to be sent again.
-            let is_repeated = is_removed || replies.iter().any(|reply| is_not_owned(reply) || is_locked(reply));
+            let is_repeated =
+                is_removed || replies.iter().any(|reply| is_not_owned(reply) || is_locked(reply));
             reply_bytes += replies.iter().map(Reply::data_bytes).sum::<usize>();
             of.responses.push((count, response));
             sent += count;
@@ -255,8 +263,9 @@ fn result_of(result: WriteOk, deadline: Instant) -> Option<Result<WriteOk>> {
 mod tests {
     use std::time::Duration;
 
-    use super::*;
     use quorate_util::outcome::Outcome;
+
+    use super::*;
 
     /// Returns the result of a single write that got this response.
     fn result(response: Result<Reply>, deadline: Instant) -> Option<Result<WriteOk>> {

@@ -6,22 +6,21 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use quorate_base::{GroupId, NodeId};
+use quorate_common::api_types::GroupView;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_group::ChangeError;
+use quorate_net::transport::{CallError, Lane};
+use quorate_util::outcome::Outcome;
+use quorate_util::random;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
+use crate::limits::{ROUTE_PAUSE, TXNS_PAUSE_MAX};
 use crate::metadata::META_GROUP;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_util::outcome::Outcome;
-use quorate_group::ChangeError;
-use quorate_common::limits::{ROUTE_PAUSE, TXNS_PAUSE_MAX};
-use crate::Cluster;
-use crate::rpc;
-use crate::rpc::{AdminRequest, JsonResponse};
 use crate::rpc::server::deadline;
-use quorate_util::random;
-use quorate_net::transport::{CallError, Lane};
-use quorate_common::api_types::GroupView;
+use crate::rpc::{AdminRequest, JsonResponse};
+use crate::{Cluster, rpc};
 
 impl Cluster {
     /// Sends an admin request to a node and returns its response.
@@ -34,7 +33,8 @@ impl Cluster {
         let result: JsonResponse = if node == self.id {
             self.clone().handle_admin(request.clone()).await
         } else {
-            let call = self.transport.call(node, Lane::Control, rpc::ADMIN, rpc::json(request), timeout).await;
+            let call =
+                self.transport.call(node, Lane::Control, rpc::ADMIN, rpc::json(request), timeout).await;
             let response = call.map_err(|error| unreachable_node(node, &error))?;
             rpc::from_json(&response).map_err(|e| Error::unknown(ErrorKind::Internal, e.to_string()))?
         };
@@ -52,7 +52,9 @@ impl Cluster {
     ) -> Result<T> {
         loop {
             let response = match self.leader_or_any_replica(group) {
-                Some(node) => self.call_node(node, request, deadline.saturating_duration_since(Instant::now())).await,
+                Some(node) => {
+                    self.call_node(node, request, deadline.saturating_duration_since(Instant::now())).await
+                }
                 None => Err(Error::not_applied(ErrorKind::NoLeader, format!("group {group} has no leader"))),
             };
             match response {
@@ -103,7 +105,9 @@ impl Cluster {
                 self.storage.replica(group)?.record_remote_reads(news);
                 json_response(&())
             }
-            AdminRequest::Frequencies { group, chunk: part } => json_response(&self.storage.replica(group)?.merge_frequencies(&part)),
+            AdminRequest::Frequencies { group, chunk: part } => {
+                json_response(&self.storage.replica(group)?.merge_frequencies(&part))
+            }
             AdminRequest::AwaitElements { group, keys, waited_ms, tried_ms } => {
                 self.await_for_peer(group, keys, [waited_ms, tried_ms]).await;
                 json_response(&())
@@ -112,21 +116,29 @@ impl Cluster {
                 self.requests.pause_txns(Duration::from_millis(ms).min(TXNS_PAUSE_MAX));
                 json_response(&())
             }
-            AdminRequest::Checkpoint { group, id, base_versions: known } => json_response(&self.checkpoint_local(group, id, known).await?),
-            AdminRequest::SettledSince { group, version } => json_response(&self.is_settled_since(group, version).await?),
+            AdminRequest::Checkpoint { group, id, base_versions: known } => {
+                json_response(&self.checkpoint_local(group, id, known).await?)
+            }
+            AdminRequest::SettledSince { group, version } => {
+                json_response(&self.is_settled_since(group, version).await?)
+            }
             AdminRequest::ReleaseCheckpoint { id } => {
                 self.storage.checkpoints.release(id);
                 json_response(&())
             }
             AdminRequest::History => json_response(&self.own_history()),
             AdminRequest::Led => json_response(&self.led_groups()),
-            AdminRequest::Group { group, digest } => json_response(&self.storage.replica(group)?.view(digest)),
+            AdminRequest::Group { group, digest } => {
+                json_response(&self.storage.replica(group)?.view(digest))
+            }
             AdminRequest::GroupAtLeader { group } => json_response(&self.group_view(group, false).await?),
             AdminRequest::LedGroup { group, digest } => json_response(&self.leader_view(group, digest)?),
             AdminRequest::Change { group, change, reason } => {
                 json_response(&self.change_group_local(group, change, reason).await?)
             }
-            AdminRequest::MigrateSlots { group, to, slots } => json_response(&self.migrate_slots_local(group, to, &slots).await?),
+            AdminRequest::MigrateSlots { group, to, slots } => {
+                json_response(&self.migrate_slots_local(group, to, &slots).await?)
+            }
             AdminRequest::Rebalance => json_response(&self.rebalance_view().await?),
             AdminRequest::Transfer { group, to, timeout_ms } => {
                 self.check_transferee(group, to).await?;

@@ -1,27 +1,26 @@
 //! RPC messages between nodes, other than Raft's, and their encodings.
 
 pub(crate) mod admin;
-pub(crate) mod server;
 mod read;
+pub(crate) mod server;
 
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u32, put_u64};
-use quorate_state::map::SlotSpan;
 use quorate_base::{GroupId, NodeId};
+use quorate_common::api_types::MemberSpec;
+use quorate_common::error::Error;
+use quorate_common::namespace::ReplicationMode;
+use quorate_common::trace::RequestTrace;
+use quorate_group::replication::wire;
+use quorate_group::{Batch, FrequencyChunk, ReadReport};
+use quorate_net::transport::Service;
+use quorate_state::map::SlotSpan;
+pub(crate) use read::{GroupRead, GroupResponse, ToRead, put_read, put_response, read, response};
 use serde::{Deserialize, Serialize};
 
 use crate::GroupChange;
-use crate::cluster::AddressReport;
 use crate::backup::repository::SavedSlots;
-use quorate_common::error::Error;
-use quorate_group::{Batch, FrequencyChunk, ReadReport};
-use quorate_group::replication::wire;
-use quorate_common::namespace::ReplicationMode;
-use quorate_common::trace::RequestTrace;
-use quorate_net::transport::Service;
-use quorate_common::api_types::MemberSpec;
-
-pub(crate) use read::{GroupResponse, GroupRead, ToRead, response, put_response, put_read, read};
+use crate::cluster::AddressReport;
 
 /// A fresh node queries another node's identity and cluster membership. JSON.
 pub(crate) const PROBE: Service = 16;
@@ -178,7 +177,12 @@ pub(crate) fn traced<T>(
 }
 
 /// Encodes the request of `WRITE`.
-pub(crate) fn put_write(group: GroupId, timeout_ms: u64, batch: &Batch, trace: Option<&RequestTrace>) -> Bytes {
+pub(crate) fn put_write(
+    group: GroupId,
+    timeout_ms: u64,
+    batch: &Batch,
+    trace: Option<&RequestTrace>,
+) -> Bytes {
     forward(trace, |out| {
         put_u32(out, group);
         put_u64(out, timeout_ms);

@@ -5,14 +5,19 @@ use std::borrow::Borrow;
 use bytes::Bytes;
 use quorate_base::GroupId;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u32, put_u64, put_varint};
-use quorate_state::command::{condition, put_condition};
 use quorate_base::key::{Key, NamespaceId};
-use quorate_state::map::{Usage, KeyPage, Position, SlotSpan, ScanRequest, entry, lookup, part, put_entry, put_lookup, put_part, put_change_record, change_record};
 use quorate_base::slot::{SLOTS, Slot};
-
-use quorate_group::{ChangePosition, ChangesAfter, ChangesPage, QueryOutput, Follower, GroupQuery, PositionedChange, QueryResult, WatchedKeys};
 use quorate_common::config::consistency::Consistency;
 use quorate_common::trace::RequestTrace;
+use quorate_group::{
+    ChangePosition, ChangesAfter, ChangesPage, Follower, GroupQuery, PositionedChange, QueryOutput,
+    QueryResult, WatchedKeys,
+};
+use quorate_state::command::{condition, put_condition};
+use quorate_state::map::{
+    KeyPage, Position, ScanRequest, SlotSpan, Usage, change_record, entry, lookup, part, put_change_record,
+    put_entry, put_lookup, put_part,
+};
 
 /// A key to read, or a reference to one.
 pub(crate) trait ToRead: Borrow<Key> + Clone + Send + Sync {}
@@ -99,7 +104,10 @@ pub(crate) fn read(input: &mut Decoder) -> Result<GroupRead, DecodeError> {
     Ok(GroupRead { group, consistency, follower, timeout_ms, query })
 }
 
-pub(crate) fn put_response(out: &mut Vec<u8>, GroupResponse { reading: response, staleness_ms }: &GroupResponse) {
+pub(crate) fn put_response(
+    out: &mut Vec<u8>,
+    GroupResponse { reading: response, staleness_ms }: &GroupResponse,
+) {
     put_option(out, *staleness_ms, put_u64);
     put_u64(out, response.time_ms);
     put_u64(out, response.version);
@@ -145,7 +153,15 @@ pub(crate) fn response(input: &mut Decoder) -> Result<GroupResponse, DecodeError
         5 => QueryOutput::Changes(input.option(changes)?),
         other => return Err(DecodeError::Unknown { what: "response", value: other.into() }),
     };
-    Ok(GroupResponse { reading: QueryResult { time_ms, version, last_txn_version: last_cross_group_commit, output: findings }, staleness_ms })
+    Ok(GroupResponse {
+        reading: QueryResult {
+            time_ms,
+            version,
+            last_txn_version: last_cross_group_commit,
+            output: findings,
+        },
+        staleness_ms,
+    })
 }
 
 fn consistency(input: &mut Decoder) -> Result<Consistency, DecodeError> {

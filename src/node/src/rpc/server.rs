@@ -6,19 +6,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_base::GroupId;
 use quorate_base::codec::{DecodeError, Decoder, put_u64};
+use quorate_common::trace::RequestTrace;
+use quorate_group::replication::wire;
+use quorate_group::{NeedsSnapshot, ReadIndexError, receive_keepalive};
+use quorate_net::limits::REQUEST_TIMEOUT_MAX;
+use quorate_net::transport::{CallOrigin, Handler, Responder, Service};
 use tokio::time::Instant;
 use tracing::{Instrument as _, Span};
 
-use crate::NodeInner;
-use crate::backup::{put_page, page_request};
-use crate::cluster::Cluster;
-use crate::rpc;
 use super::{Applicant, Declined, Forwarded};
-use quorate_group::{NeedsSnapshot, ReadIndexError, receive_keepalive};
-use quorate_group::replication::wire;
-use quorate_common::limits::REQUEST_TIMEOUT_MAX;
-use quorate_common::trace::RequestTrace;
-use quorate_net::transport::{Responder, CallOrigin, Handler, Service};
+use crate::backup::{page_request, put_page};
+use crate::cluster::Cluster;
+use crate::{NodeInner, rpc};
 
 /// Passes the requests of peers to the node, as long as the node exists.
 pub(crate) struct PeerHandler(pub(crate) Weak<NodeInner>);
@@ -42,12 +41,18 @@ impl NodeInner {
     ) -> Result<(), DecodeError> {
         let cluster = &self.cluster;
         match service {
-            rpc::PROBE => responder.send(rpc::json(&cluster.handle_probe(&rpc::from_json::<Applicant>(&body)?))),
+            rpc::PROBE => {
+                responder.send(rpc::json(&cluster.handle_probe(&rpc::from_json::<Applicant>(&body)?)))
+            }
             rpc::BOOTSTRAP_PREPARE => responder.send(rpc::json(&cluster.promise_to(rpc::from_json(&body)?))),
-            rpc::BOOTSTRAP_COMMIT => self.serve_json(responder, rpc::from_json(&body)?, Cluster::handle_bootstrap),
+            rpc::BOOTSTRAP_COMMIT => {
+                self.serve_json(responder, rpc::from_json(&body)?, Cluster::handle_bootstrap)
+            }
             rpc::JOIN => self.serve_json(responder, rpc::from_json(&body)?, Cluster::handle_join),
             // Everything else is for members of this node's cluster only.
-            _ if !from.member => tracing::debug!(peer = from.node, service, "ignored a call from a non-member"),
+            _ if !from.member => {
+                tracing::debug!(peer = from.node, service, "ignored a call from a non-member")
+            }
             service if wire::is_raft(service) => self.serve_raft(service, body, responder)?,
             rpc::WRITE => self.serve_write(from, body, responder)?,
             rpc::READ => self.serve_read(from, body, responder)?,
@@ -65,9 +70,9 @@ impl NodeInner {
                 });
             }
             rpc::SCRIPT => self.serve_script(body, responder),
-            rpc::BROADCAST => {
-                responder.send(self.redis.lock().clone().map_or_else(Bytes::new, |redis| redis.handle_broadcast(body)))
-            }
+            rpc::BROADCAST => responder.send(
+                self.redis.lock().clone().map_or_else(Bytes::new, |redis| redis.handle_broadcast(body)),
+            ),
             rpc::ADMIN => self.serve_json(responder, rpc::from_json(&body)?, Cluster::handle_admin),
             other => return Err(DecodeError::Unknown { what: "service", value: other.into() }),
         }
@@ -112,8 +117,9 @@ impl NodeInner {
 
     fn is_cleared_member(&self, group: GroupId) -> bool {
         let metadata = self.requests.metadata();
-        let is_member = metadata
-            .is_some_and(|metadata| metadata.groups.get(&group).is_some_and(|nodes| nodes.contains(&self.storage.id)));
+        let is_member = metadata.is_some_and(|metadata| {
+            metadata.groups.get(&group).is_some_and(|nodes| nodes.contains(&self.storage.id))
+        });
         is_member && self.storage.replicas.has_left(group).unwrap_or(false)
     }
 

@@ -11,23 +11,24 @@
 //! while most voters' disks are full.
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::{fmt, io};
 
 use parking_lot::Mutex;
-use quorate_snapshots::SnapshotStore;
-use quorate_wal::SharedLog;
 use quorate_base::{GroupId, NodeId};
-
-use super::identity::IdentityFile;
 use quorate_common::config::Config;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::Group;
-use quorate_common::limits::*;
+use quorate_snapshots::SnapshotStore;
+use quorate_wal::SharedLog;
+
+use super::identity::IdentityFile;
 use crate::Storage;
+use crate::limits::{
+    DISK_CHECK_INTERVAL, DISK_FULL_TRANSFERS_MAX, DISK_RESERVE_SEGMENTS, DISK_RESUME_SEGMENTS,
+};
 use crate::rpc::Declined;
 
 /// Returns the bytes available to an unprivileged process on a directory's file system.
@@ -88,7 +89,9 @@ impl DiskMonitor {
         let store_full = log.full().or_else(|| snapshots.full());
         let full = store_full.or_else(|| self.short_of_space(free_bytes, state.full.is_some()));
         match (&state.full, &full) {
-            (None, Some(why)) => tracing::error!(why, "disk full: client writes are rejected, reads continue"),
+            (None, Some(why)) => {
+                tracing::error!(why, "disk full: client writes are rejected, reads continue")
+            }
             (Some(_), None) => tracing::info!(free_bytes, "disk no longer full: clients may write again"),
             _ => {}
         }

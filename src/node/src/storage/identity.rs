@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 use quorate_base::{GroupId, NodeId};
+use quorate_group::{LogFloor, ManualRepairs};
+use quorate_util::random;
 use serde::{Deserialize, Serialize};
 
-use quorate_group::{LogFloor, ManualRepairs};
 use crate::cluster::BootstrapPlan;
-use quorate_util::random;
 
 const FILE: &str = "node.json";
 /// Also raised when the commands in the log change their meaning, because replicas would replay them differently.

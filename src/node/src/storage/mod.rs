@@ -10,22 +10,21 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+pub(crate) use disk::{DiskMonitor, free_bytes};
+pub(crate) use identity::{ClusterMembership, IdentityFile, NodeIdentity, random_id};
 use parking_lot::Mutex;
 use quorate_base::{GroupId, NodeId};
+use quorate_common::config::Config;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_group::{Group, GroupDeps, SnapshotReceiver};
+use quorate_net::transport::Transport;
+pub(crate) use replicas::Replicas;
+use snapshots::Snapshots;
 use tokio::sync::{Notify, watch};
 
 use crate::backup::Checkpoints;
 use crate::cluster::META_GROUP;
 use crate::metrics::LeaderChanges;
-use quorate_common::config::Config;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_group::{Group, GroupDeps, SnapshotReceiver};
-use quorate_net::transport::Transport;
-use snapshots::Snapshots;
-
-pub(crate) use disk::{DiskMonitor, free_bytes};
-pub(crate) use identity::{ClusterMembership, IdentityFile, NodeIdentity, random_id};
-pub(crate) use replicas::Replicas;
 
 /// The addresses of nodes.
 pub(crate) type Addresses = BTreeMap<NodeId, String>;

@@ -6,13 +6,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::StreamExt as _;
 use parking_lot::{Mutex, RwLock};
-use raft_store::recovery;
 use quorate_base::{GroupId, NodeId, blocking};
+use quorate_group::{self, Group, GroupDeps, LogFloor, NeedsSnapshot};
+use raft_store::recovery;
 use tokio::sync::Notify;
 use tokio::time::Instant;
-
-use quorate_group;
-use quorate_group::{LogFloor, Group, GroupDeps, NeedsSnapshot};
 
 /// Opens, finds and closes groups.
 #[derive(Debug)]
@@ -172,7 +170,11 @@ impl Replicas {
     /// Writes a group's initial membership if the replica contains only a vote, because the candidate failed
     /// before sending anything else. openraft can initialise only replicas that have never voted. The vote is
     /// kept.
-    pub(crate) async fn force_initialize(&self, id: GroupId, voters: &BTreeSet<NodeId>) -> anyhow::Result<()> {
+    pub(crate) async fn force_initialize(
+        &self,
+        id: GroupId,
+        voters: &BTreeSet<NodeId>,
+    ) -> anyhow::Result<()> {
         let _changing = self.changing.lock().await;
         anyhow::ensure!(!self.is_stopping(), "the node is stopping");
         // A replica with a floor has had data before, and may return only when its group's leader adds it.

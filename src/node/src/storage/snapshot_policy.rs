@@ -21,7 +21,10 @@
 
 use std::time::Duration;
 
-use quorate_common::limits::{SNAPSHOT_CHANGES, SNAPSHOT_CHANGES_DIVISOR, SNAPSHOT_CHECK_INTERVAL, SNAPSHOT_GROUPS_FULL, SNAPSHOT_PINNED_LOG_FACTOR_MAX, SNAPSHOT_LOG_TIMES_MAX, SNAPSHOT_RETRY_MAX, SNAPSHOT_WORTH_DIVISOR};
+use crate::limits::{
+    SNAPSHOT_CHANGES, SNAPSHOT_CHANGES_DIVISOR, SNAPSHOT_CHECK_INTERVAL, SNAPSHOT_GROUPS_FULL,
+    SNAPSHOT_LOG_TIMES_MAX, SNAPSHOT_PINNED_LOG_FACTOR_MAX, SNAPSHOT_RETRY_MAX, SNAPSHOT_WORTH_DIVISOR,
+};
 
 /// Attempts to replace a damaged snapshot are spaced like retries after this many failures.
 const DAMAGED_PAUSED_AS_FAILED: u32 = 3;
@@ -159,7 +162,11 @@ mod tests {
             assert_eq!((after(changes - 1), after(changes)), (None, Some(1.0)), "{items} entries");
         }
         let sending = GroupStats { changes: u64::MAX, in_flight: true, ..stats(10, 0, 0) };
-        assert_eq!((POLICY.urgency(&sending), POLICY.exceeds_retention(&sending)), (None, false), "the log waits");
+        assert_eq!(
+            (POLICY.urgency(&sending), POLICY.exceeds_retention(&sending)),
+            (None, false),
+            "the log waits"
+        );
     }
 
     #[test]
@@ -188,14 +195,18 @@ mod tests {
         assert_eq!(POLICY.urgency(&sending(4000)), None);
         assert!(!POLICY.exceeds_retention(&sending(4000)));
         assert!(POLICY.exceeds_retention(&sending(4001)));
-        assert!(!POLICY.exceeds_retention(&GroupStats { grown_bytes: 4000, ..sending(4001) }), "a snapshot would be as large");
+        assert!(
+            !POLICY.exceeds_retention(&GroupStats { grown_bytes: 4000, ..sending(4001) }),
+            "a snapshot would be as large"
+        );
         assert!(!POLICY.exceeds_retention(&stats(4001, 0, 0)), "no follower is receiving a snapshot");
     }
 
     #[test]
     fn bulk_load_postpones_snapshots() {
-        let filling =
-            |bytes, grown_bytes| POLICY.urgency(&GroupStats { filling: true, grown_bytes, ..stats(bytes, 0, 0) });
+        let filling = |bytes, grown_bytes| {
+            POLICY.urgency(&GroupStats { filling: true, grown_bytes, ..stats(bytes, 0, 0) })
+        };
         assert_eq!((filling(3999, 0), filling(4000, 0)), (None, Some(1.0)));
         assert_eq!((filling(9999, 9000), filling(10_000, 9000)), (None, Some(1.0)));
         assert_eq!(POLICY.urgency(&GroupStats { grown_bytes: 9000, ..stats(1000, 0, 0) }), Some(1.0));

@@ -17,7 +17,7 @@
 //!   ones.) An idle node compacts only until a quarter of its log is live.
 //! - Snapshots take C(g) per group, and C(g) again for each group that is still sending an older snapshot,
 //!   for each that is receiving one, and for the one being written. An abandoned snapshot is removed within
-//!   [`SNAPSHOT_RESUME_WITHIN`](crate::limits::SNAPSHOT_RESUME_WITHIN), or at the next snapshot of any group.
+//!   [`SNAPSHOT_RESUME_WITHIN`](quorate_group::limits::SNAPSHOT_RESUME_WITHIN), or at the next snapshot of any group.
 //!   Between snapshots, the files total at most 3 x the current snapshots plus 32 MiB, and a reserve of 4
 //!   MiB.
 //!
@@ -31,12 +31,13 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_base::{GroupId, blocking};
+use quorate_group::limits::{SNAPSHOT_INSTALL_TIMEOUT, SNAPSHOT_REQUEST_INTERVAL};
+use quorate_group::{ChangeError, Group};
 use tokio::time::Instant;
 
-use super::snapshot_policy::{Policy, GroupStats};
-use quorate_group::{ChangeError, Group};
-use quorate_common::limits::{FILLING_BYTES_MIN, SNAPSHOT_REQUEST_INTERVAL, SNAPSHOT_CHECK_INTERVAL, SNAPSHOT_INSTALL_TIMEOUT, SNAPSHOT_STAGGER_STEPS};
+use super::snapshot_policy::{GroupStats, Policy};
 use crate::Storage;
+use crate::limits::{FILLING_BYTES_MIN, SNAPSHOT_CHECK_INTERVAL, SNAPSHOT_STAGGER_STEPS};
 use crate::metrics::Exposition;
 
 /// The last snapshot of one group.
@@ -208,7 +209,12 @@ impl Storage {
     /// Writes the metrics of the snapshots.
     pub(crate) fn snapshot_metrics(&self, text: &mut Exposition) {
         let disk_bytes = self.snapshots.disk_bytes();
-        text.one("quorate_snapshot_disk_bytes", "gauge", "Disk space used by all snapshots, in bytes.", disk_bytes);
+        text.one(
+            "quorate_snapshot_disk_bytes",
+            "gauge",
+            "Disk space used by all snapshots, in bytes.",
+            disk_bytes,
+        );
         let taken = self.snapshots.taken.lock().clone();
         let bytes = taken.keys().map(|&group| (group, self.snapshot_bytes(group)));
         text.each("quorate_group_snapshot_bytes", "gauge", "Bytes of the snapshot.", "group", bytes);

@@ -1,8 +1,8 @@
 //! Nodes that come back under other addresses.
 
 use quorate_base::NodeId;
-
 use quorate_common::config::consistency::Consistency;
+
 use super::fakes::SingleNode;
 use super::harness::*;
 
@@ -30,10 +30,9 @@ async fn assert_all_know_all(cluster: &TestCluster) {
     }
     let knows = |node: NodeId, other: NodeId| {
         let (parts, other) = (&cluster.at(node).inner, &cluster.at(other).inner);
-        let written = parts
-            .requests
-            .metadata()
-            .and_then(|metadata| metadata.nodes.get(&other.cluster.id).map(|member| member.spec(other.cluster.id)));
+        let written = parts.requests.metadata().and_then(|metadata| {
+            metadata.nodes.get(&other.cluster.id).map(|member| member.spec(other.cluster.id))
+        });
         let kept = parts.storage.identity.lock().identity.cluster.clone().unwrap().peers;
         written.as_ref() == Some(&other.cluster.me)
             && (node == other.cluster.id || kept.get(&other.cluster.id) == Some(&other.cluster.me.peer))

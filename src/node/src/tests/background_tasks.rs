@@ -7,14 +7,13 @@ use std::time::Duration;
 
 use quorate_base::NodeId;
 use quorate_base::simulation::TestRng;
-
-use crate::cluster::ClusterMetadata;
-use crate::cluster::MetadataChange;
-use quorate_group::probe::Role;
-use super::simulated::{Cluster, Simulated};
-use quorate_common::error::Result;
-use quorate_common::limits::RECONCILE_INTERVAL;
 use quorate_common::api_types::MemberSpec;
+use quorate_common::error::Result;
+use quorate_group::probe::Role;
+
+use super::simulated::{Cluster, Simulated};
+use crate::cluster::{ClusterMetadata, MetadataChange};
+use crate::limits::RECONCILE_INTERVAL;
 
 /// The simulated time over which attempts are counted.
 const WHILE: Duration = Duration::from_secs(20);

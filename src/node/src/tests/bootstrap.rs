@@ -3,15 +3,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-
-use crate::Node;
-use crate::rpc;
-use crate::rpc::{JsonResponse, ProbeResponse};
-use super::fakes::{SingleNode, any_local_addr};
-use super::harness::until;
 use quorate_common::config::Config;
 use quorate_common::error::{Error, ErrorKind};
-use quorate_net::transport::{Responder, CallOrigin, Handler, Net, Service, Transport, TransportConfig};
+use quorate_net::transport::{CallOrigin, Handler, Net, Responder, Service, Transport, TransportConfig};
+
+use super::fakes::{SingleNode, any_local_addr};
+use super::harness::until;
+use crate::rpc::{JsonResponse, ProbeResponse};
+use crate::{Node, rpc};
 
 /// A node that was removed without knowing it: it claims membership but cannot admit other nodes.
 struct Left;
@@ -29,8 +28,11 @@ impl Handler for Left {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn join_falls_back_to_another_seed() {
-    let (listen, net, heartbeat_interval) = (any_local_addr(), Net::Tcp, quorate_common::limits::peer_heartbeat_interval(50));
-    let left = Transport::bind(TransportConfig { node: 9, listen, net, heartbeat: heartbeat_interval }).await.unwrap();
+    let (listen, net, heartbeat_interval) =
+        (any_local_addr(), Net::Tcp, quorate_net::limits::peer_heartbeat_interval(50));
+    let left = Transport::bind(TransportConfig { node: 9, listen, net, heartbeat: heartbeat_interval })
+        .await
+        .unwrap();
     left.serve(Arc::new(Left));
     let single = SingleNode::start().await;
     let dir = tempfile::tempdir().unwrap();

@@ -6,14 +6,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-
+use quorate_common::api_types::MemberSpec;
 use quorate_common::config::consistency::Consistency;
-use crate::Node;
-use super::fakes::SingleNode;
-use super::harness::*;
 use quorate_common::error::ErrorKind;
 use quorate_util::outcome::Outcome;
-use quorate_common::api_types::MemberSpec;
+
+use super::fakes::SingleNode;
+use super::harness::*;
+use crate::Node;
 
 /// A fake free-space probe.
 type FakeProbe = fn(&Path) -> io::Result<u64>;
@@ -165,7 +165,10 @@ async fn all_disks_full_rejects_writes_without_transfers() {
     }
     for node in 1..=3 {
         assert_refused(cluster.at(node), set("key", "new")).await;
-        assert_eq!(read(cluster.at(node), "key", Consistency::Linearizable).await.unwrap(), Some("old".into()));
+        assert_eq!(
+            read(cluster.at(node), "key", Consistency::Linearizable).await.unwrap(),
+            Some("old".into())
+        );
     }
     assert_eq!(cluster.leader(group).await, led_by);
     for node in 1..=3 {
@@ -266,7 +269,10 @@ async fn removed_data_directory_stops_acknowledgements() {
     assert_eq!((refused.kind, refused.outcome), (ErrorKind::NotReady, Some(Outcome::NotApplied)));
     until("it leads nothing any more", || cluster.at(victim).inner.storage.replicas.all().is_empty()).await;
     let successor = cluster.leader(group).await;
-    assert_eq!(read(cluster.at(successor), "key", Consistency::Linearizable).await.unwrap(), Some("old".into()));
+    assert_eq!(
+        read(cluster.at(successor), "key", Consistency::Linearizable).await.unwrap(),
+        Some("old".into())
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

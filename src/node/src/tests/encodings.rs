@@ -5,17 +5,23 @@ use proptest::collection::{btree_map, vec};
 use proptest::option;
 use proptest::prelude::*;
 use quorate_base::codec::Decoder;
-use quorate_state::command::{Condition, Content, Rejection, Replies, Reply, Written, put_replies};
 use quorate_base::key::Key;
-use quorate_state::map::{Usage, IndexRange, Entry, Lookup, KeyPage, Position, RemovalCause, SlotSpan, ValuePart, ScanRequest, ChangeRecord, ChangeKind};
 use quorate_base::slot::SLOTS;
-
 use quorate_common::config::consistency::Consistency;
-use crate::rpc;
-use crate::rpc::{Declined, Forwarded, GroupResponse, GroupRead};
 use quorate_common::error::{Error, ErrorKind};
-use quorate_group::{Batch, ChangePosition, ChangesAfter, ChangesPage, QueryOutput, Follower, GroupQuery, PositionedChange, QueryResult, WatchedKeys};
 use quorate_common::trace::{Protocol, RequestTrace};
+use quorate_group::{
+    Batch, ChangePosition, ChangesAfter, ChangesPage, Follower, GroupQuery, PositionedChange, QueryOutput,
+    QueryResult, WatchedKeys,
+};
+use quorate_state::command::{Condition, Content, Rejection, Replies, Reply, Written, put_replies};
+use quorate_state::map::{
+    ChangeKind, ChangeRecord, Entry, IndexRange, KeyPage, Lookup, Position, RemovalCause, ScanRequest,
+    SlotSpan, Usage, ValuePart,
+};
+
+use crate::rpc;
+use crate::rpc::{Declined, Forwarded, GroupRead, GroupResponse};
 
 fn bytes() -> impl Strategy<Value = Bytes> {
     vec(any::<u8>(), 0..40).prop_map(Bytes::from)
@@ -90,9 +96,8 @@ fn changes() -> impl Strategy<Value = ChangesPage> {
         key().prop_map(|key| ChangeKind::Removed(key, RemovalCause::Evict)),
         any::<u32>().prop_map(ChangeKind::AcquiredSlots),
     ];
-    let change = (change_position(), what, any::<u64>()).prop_map(|(index, what, version)| PositionedChange {
-        position: index,
-        change: ChangeRecord { kind: what, version, time_ms: version },
+    let change = (change_position(), what, any::<u64>()).prop_map(|(index, what, version)| {
+        PositionedChange { position: index, change: ChangeRecord { kind: what, version, time_ms: version } }
     });
     (vec(change, 0..4), change_position(), any::<u64>()).prop_map(|(changes, end, version)| ChangesPage {
         changes,

@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_state::command::{Append, Command, Condition, Content, Expiry, Set};
 use quorate_base::key::{DEFAULT_NAMESPACE, Key};
 use quorate_base::{GroupId, NodeId};
+use quorate_common::config::Config;
+use quorate_net::transport::{CallOrigin, Handler, Net, Responder, Service, Transport, TransportConfig};
+use quorate_state::command::{Append, Command, Condition, Content, Expiry, Set};
 use tempfile::TempDir;
 use tokio::time::Instant;
 
 use crate::{Node, NodeInner};
-use quorate_common::config::Config;
-use quorate_net::transport::{Responder, CallOrigin, Handler, Net, Service, Transport, TransportConfig};
 
 /// A group without a local replica.
 pub(super) const REMOTE_GROUP: GroupId = 77;
@@ -100,7 +100,7 @@ impl FakePeer {
             node,
             listen: any_local_addr(),
             net: Net::Tcp,
-            heartbeat: quorate_common::limits::peer_heartbeat_interval(50),
+            heartbeat: quorate_net::limits::peer_heartbeat_interval(50),
         })
         .await
         .unwrap();

@@ -1,19 +1,20 @@
 //! Only one of many readers fetches a missing key, and late fills are rejected.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate_common::config::consistency::Consistency;
 use quorate_state::command::{Command, Condition, Content, Delete, Expiry, Invalidation, Reply, Set, Tags};
 use quorate_state::map::ValuePart;
 use tokio::time::{Instant, sleep};
 
-use quorate_common::config::consistency::Consistency;
-use crate::{FillLease, Node, Read, FillOptions};
 use super::fakes::{key, within};
 use super::harness::{LONG, TestCluster};
 use super::watch::rotate_slots_and_leaders;
+use crate::{FillLease, FillOptions, Node, Read};
 
 /// A slow origin.
 #[derive(Default)]
@@ -45,7 +46,8 @@ fn value(name: &str, value: u64, tags: &[&str]) -> Set {
 /// Reads a key through the cache. Returns `None` if the read fails.
 async fn get(node: &Node, name: &str, origin: &Origin, takes_ms: u64) -> Option<u64> {
     // A reader whose fill fails keeps the lease until it expires, so the others must wait longer than that.
-    let options = FillOptions { lease_ttl: LONG / 4, wait_until: Instant::now() + LONG, refresh: Duration::ZERO };
+    let options =
+        FillOptions { lease_ttl: LONG / 4, wait_until: Instant::now() + LONG, refresh: Duration::ZERO };
     let (found, lease) = node.read_or_fill(read(name), options, within(LONG)).await.ok()?;
     if let Some(entry) = found.entry {
         return std::str::from_utf8(&entry.value).unwrap().parse().ok();

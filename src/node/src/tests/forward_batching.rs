@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_group::Batch;
 use quorate_state::command::{Rejection, Replies, Reply, put_replies};
+use quorate_util::outcome::Outcome;
 
+use super::fakes::*;
 use crate::rpc;
 use crate::rpc::{Declined, Forwarded};
-use super::fakes::*;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_util::outcome::Outcome;
-use quorate_group::Batch;
 
 const SECOND: Duration = Duration::from_secs(1);
 const REFUSED: Reply = Reply::Rejected(Rejection::NotOwner);
@@ -31,8 +31,9 @@ async fn two_at_once(
     let single = SingleNode::start().await;
     let leader = FakePeer::start(2, rpc::WRITE, reply).await;
     single.introduce(2, &leader.addr());
-    let write =
-        |key| single.inner().requests.write_group(REMOTE_GROUP, Batch::new(&[append(key, "x")]), within(SECOND));
+    let write = |key| {
+        single.inner().requests.write_group(REMOTE_GROUP, Batch::new(&[append(key, "x")]), within(SECOND))
+    };
     let (one, other) = tokio::join!(write("one"), write("other"));
     ([one, other], leader.calls())
 }

@@ -5,18 +5,18 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quorate_base::{GroupId, NodeId};
+use quorate_common::config::Config;
+use quorate_common::config::consistency::Consistency;
+use quorate_common::error::Result;
 use quorate_state::command::{Command, Condition, Content, Delete, Expiry, Set};
 use quorate_state::map::ValuePart;
-use quorate_base::{GroupId, NodeId};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::time::Instant;
 
-use quorate_common::config::consistency::Consistency;
-use crate::{Node, Read, WriteOk};
 use super::fakes::{any_local_addr, key, within};
-use quorate_common::config::Config;
-use quorate_common::error::Result;
+use crate::{Node, Read, WriteOk};
 
 /// A timeout that only a failing test reaches.
 pub(super) const LONG: Duration = Duration::from_secs(30);
@@ -122,7 +122,8 @@ impl TestCluster {
     /// Starts another node in this zone, with the settings of the first one. Returns its id once it is ready.
     pub(super) async fn join(&mut self, zone: &str) -> NodeId {
         let id = self.nodes.len() as NodeId + 1;
-        let mut config = Config { id, peer: any_local_addr(), bootstrap_expect: 0, ..self.configs[0].clone() };
+        let mut config =
+            Config { id, peer: any_local_addr(), bootstrap_expect: 0, ..self.configs[0].clone() };
         config.data_dir.set_file_name(id.to_string());
         zone.clone_into(&mut config.zone);
         self.nodes.push(Some(Node::start(config.clone(), any_local_addr()).await.unwrap()));

@@ -1,16 +1,17 @@
 //! A retried idempotent write is executed once, whichever node receives it.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use futures_util::future::join;
+use quorate_common::error::{ErrorKind, Result};
 use quorate_state::command::{Command, Condition, Incr, Reply, Txn};
 
-use crate::{IdempotencyKey, WriteOk};
 use super::fakes::{key, within};
 use super::harness::{LONG, TestCluster};
 use super::watch::rotate_slots_and_leaders;
-use quorate_common::error::{ErrorKind, Result};
+use crate::{IdempotencyKey, WriteOk};
 
 fn incr(name: &str, by: i64) -> Command {
     Command::Incr(Incr { key: key(name), by, init: Some(0), condition: Condition::None })
@@ -65,7 +66,10 @@ async fn a_counter_counts_each_request_once() {
 async fn idempotency_key_covers_one_request_in_one_group() {
     let cluster = TestCluster::start().await;
     write_with_key(&cluster, 1, "a", incr("k", 1)).await.unwrap();
-    assert_eq!(write_with_key(&cluster, 2, "a", incr("k", 2)).await.unwrap_err().kind, ErrorKind::InvalidValue);
+    assert_eq!(
+        write_with_key(&cluster, 2, "a", incr("k", 2)).await.unwrap_err().kind,
+        ErrorKind::InvalidValue
+    );
     let both =
         |one, other| Command::Txn(Txn { watched: Vec::new(), commands: vec![incr(one, 1), incr(other, 1)] });
     let done = write_with_key(&cluster, 1, "b", both("{k}1", "{k}2")).await.unwrap();
@@ -75,5 +79,8 @@ async fn idempotency_key_covers_one_request_in_one_group() {
         .map(|n| (format!("k{n}"), format!("k{}", n + 1)))
         .find(|(one, other)| cluster.at(1).spans_groups(&[key(one), key(other)]))
         .unwrap();
-    assert_eq!(write_with_key(&cluster, 1, "c", both(&one, &other)).await.unwrap_err().kind, ErrorKind::BadRequest);
+    assert_eq!(
+        write_with_key(&cluster, 1, "c", both(&one, &other)).await.unwrap_err().kind,
+        ErrorKind::BadRequest
+    );
 }

@@ -4,17 +4,16 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_base::key::{DEFAULT_NAMESPACE, Key};
-use quorate_state::map::Position;
 use quorate_base::slot::slot_of;
-
-use quorate_state::command::{Command, Expiry, Set};
-
 use quorate_common::config::consistency::Consistency;
-use crate::{KeyCount, Node, Scan, ScanPage, Scope};
+use quorate_common::error::{ErrorKind, Result};
+use quorate_state::command::{Command, Expiry, Set};
+use quorate_state::map::Position;
+
 use super::fakes::{SingleNode, key, within};
 use super::harness;
 use super::harness::{TestCluster, delete, until};
-use quorate_common::error::{ErrorKind, Result};
+use crate::{KeyCount, Node, Scan, ScanPage, Scope};
 
 const PATIENCE: Duration = Duration::from_secs(10);
 
@@ -224,7 +223,10 @@ async fn leaders_of_remote_groups_are_discovered() {
         let all_led = || node.topology().unwrap().slots.iter().all(|range| range.leader.is_some());
         until("every group has a leader", all_led).await;
         for range in node.topology().unwrap().slots {
-            assert!(cluster.at(range.leader.unwrap()).leads(range.group), "the reported leader does not lead");
+            assert!(
+                cluster.at(range.leader.unwrap()).leads(range.group),
+                "the reported leader does not lead"
+            );
         }
     }
 }

@@ -5,17 +5,17 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_state::command::{Append, Command, Condition, Content, Reply};
 use quorate_base::key::Key;
+use quorate_common::config::consistency::Consistency;
+use quorate_common::error::ErrorKind;
+use quorate_state::command::{Append, Command, Condition, Content, Reply};
 use quorate_state::map::ValuePart;
 use tokio::time::{Instant, sleep};
 
-use quorate_common::config::consistency::Consistency;
-use crate::{Fence, LockResult, Node, Read, LockAcquisition, lock_key};
 use super::fakes::{key, within};
 use super::harness::{LONG, TestCluster};
 use super::watch::rotate_slots_and_leaders;
-use quorate_common::error::ErrorKind;
+use crate::{Fence, LockAcquisition, LockResult, Node, Read, lock_key};
 
 /// The lock's TTL.
 const TTL_MS: u64 = 20;
@@ -53,12 +53,15 @@ impl Work {
             // On a busy machine no write completes within the short TTL. These rounds release the lock themselves.
             let ttl_ms = if round % 6 == 2 { LONG_TTL_MS } else { TTL_MS };
             let request = lock_request(&self.lock, &owner, ttl_ms);
-            let Ok(LockResult::Acquired(acquired)) = node.acquire_lock(&request, within(LONG)).await else { continue };
+            let Ok(LockResult::Acquired(acquired)) = node.acquire_lock(&request, within(LONG)).await else {
+                continue;
+            };
             if round % 3 == 0 {
                 sleep(Duration::from_millis(2 * TTL_MS)).await;
             }
             let fence = Fence { lock: self.lock.clone(), number: acquired.fence };
-            let written = node.write_fenced(vec![append(&self.log, acquired.fence)], &fence, within(LONG)).await;
+            let written =
+                node.write_fenced(vec![append(&self.log, acquired.fence)], &fence, within(LONG)).await;
             match written {
                 Ok(done) if matches!(done.reply, Reply::Written(_)) => &self.made,
                 _ => &self.late,

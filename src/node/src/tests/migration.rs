@@ -5,22 +5,22 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorate_base::GroupId;
-use quorate_state::command::{Command, Condition, Content, Expiry, Incr, Reply, Set};
 use quorate_base::key::Key;
-use quorate_state::map::ValuePart;
 use quorate_base::slot::SLOTS;
+use quorate_common::api_types::{Operation, OperationState};
+use quorate_common::config::consistency::Consistency;
+use quorate_common::error::Result;
+use quorate_net::transport::PeerState;
+use quorate_state::command::{Command, Condition, Content, Expiry, Incr, Reply, Set};
+use quorate_state::map::ValuePart;
 use tokio::time::Instant;
 
-use crate::cluster::new_operation;
-use quorate_common::config::consistency::Consistency;
-use crate::{GroupChange, Node, Read, ReadOk, Scope};
 use super::fakes::{key, within};
 use super::harness;
 use super::harness::{LONG, TestCluster, until};
-use quorate_common::error::Result;
-use quorate_common::limits::OPERATION_POLL;
-use quorate_net::transport::PeerState;
-use quorate_common::api_types::{Operation, OperationState};
+use crate::cluster::new_operation;
+use crate::limits::OPERATION_POLL;
+use crate::{GroupChange, Node, Read, ReadOk, Scope};
 
 const COUNTERS: usize = 40;
 /// How much earlier a migrated key may expire, in ms.

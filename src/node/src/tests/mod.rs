@@ -1,36 +1,36 @@
 //! Tests with real in-process nodes and scripted fake peers.
 
-mod txn;
+mod address_discovery;
+#[cfg(feature = "simulation")]
+mod background_tasks;
 mod backup;
+mod bootstrap;
 mod disk;
 mod encodings;
 mod fakes;
 mod fill_lease;
-mod rebalance;
-mod bootstrap;
-mod keyspace;
-mod replica_gc;
-mod read_through;
-mod stale_read;
-mod locks;
-mod multi_group;
-mod address_discovery;
+mod forward_batching;
+mod harness;
 mod idempotency;
-mod set_fast_path;
+mod keyspace;
+mod locks;
+mod migration;
+mod multi_group;
+mod quiesce;
+mod read_through;
+mod rebalance;
 mod reopened;
 mod repair;
-mod quiesce;
+mod replica_gc;
 mod routing;
+mod set_fast_path;
 #[cfg(feature = "simulation")]
 mod simulated;
-mod migration;
 mod snapshots;
 mod soak;
-mod tasks;
-mod harness;
-mod forward_batching;
-#[cfg(feature = "simulation")]
-mod background_tasks;
-mod watch;
 mod stale_leader_hint;
+mod stale_read;
+mod tasks;
+mod txn;
+mod watch;
 mod zones;

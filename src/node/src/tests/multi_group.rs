@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quorate_common::config::consistency::Consistency;
 use quorate_state::command::Reply;
 use quorate_state::map::ValuePart;
 
-use quorate_common::config::consistency::Consistency;
-use crate::Read;
 use super::fakes::*;
+use crate::Read;
 
 const KEYS: usize = 30;
 const ROUNDS: usize = 3;
@@ -24,8 +24,10 @@ async fn results_are_in_request_order_and_writes_in_key_order() {
     let groups: BTreeSet<_> = (0..KEYS).map(|n| single.node.group_of(&key(&name(n))).unwrap()).collect();
     assert!(groups.len() > 1, "all keys fell into one group");
     let requests = || (0..ROUNDS).flat_map(|round| (0..KEYS).map(move |number| (round, number)));
-    let commands = requests().map(|(round, number)| append(&name(number), &format!("{round}{}", name(number))));
-    let written = single.node.write_many(&commands.collect::<Vec<_>>(), within(Duration::from_secs(10))).await;
+    let commands =
+        requests().map(|(round, number)| append(&name(number), &format!("{round}{}", name(number))));
+    let written =
+        single.node.write_many(&commands.collect::<Vec<_>>(), within(Duration::from_secs(10))).await;
     for ((round, number), written) in requests().zip(written) {
         let Ok(Reply::Written(written)) = written.map(|ok| ok.reply) else { panic!("{round}/{number}") };
         assert_eq!(written.len as usize, (round + 1) * (1 + name(number).len()), "{round}/{number}");

@@ -1,13 +1,13 @@
 //! Idle groups quiesce automatically on real nodes.
 
 use quorate_base::{GroupId, NodeId};
-
+use quorate_common::api_types::GroupView;
 use quorate_common::config::consistency::Consistency;
-use crate::rpc::AdminRequest;
+use quorate_group::Batch;
+
 use super::fakes::within;
 use super::harness::*;
-use quorate_group::Batch;
-use quorate_common::api_types::GroupView;
+use crate::rpc::AdminRequest;
 
 const ALL: [NodeId; 3] = [1, 2, 3];
 
@@ -63,7 +63,8 @@ async fn groups_quiesce_with_a_node_down_and_catch_it_up() {
     await_quiesced(&cluster, &ALL, &groups).await;
     for &group in &groups {
         let request = AdminRequest::LedGroup { group, digest: false };
-        let view: GroupView = cluster.at(3).inner.cluster.call_leader(group, &request, within(LONG)).await.unwrap();
+        let view: GroupView =
+            cluster.at(3).inner.cluster.call_leader(group, &request, within(LONG)).await.unwrap();
         assert!(view.replicas.iter().all(|replica| replica.healthy && replica.lag == 0), "{view:?}");
     }
 }

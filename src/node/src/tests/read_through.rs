@@ -1,21 +1,22 @@
 //! Read-through loading from an HTTP origin.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_base::key::Key;
+use quorate_common::error::{ErrorKind, Result};
+use quorate_common::namespace::{LoaderSettings, NamespaceSettings};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 
-use crate::{LoadedKey, Node};
 use super::fakes::{any_local_addr, within};
 use super::harness::{LONG, TestCluster, until};
-use quorate_common::error::{ErrorKind, Result};
-use quorate_common::limits::ORIGIN_FAILURES_MAX;
-use quorate_common::namespace::{LoaderSettings, NamespaceSettings};
+use crate::limits::ORIGIN_FAILURES_MAX;
+use crate::{LoadedKey, Node};
 
 /// An HTTP server with a fixed behaviour for each path. It counts requests.
 #[derive(Default)]
@@ -26,7 +27,8 @@ struct Origin {
 
 impl Origin {
     async fn start() -> (Arc<Self>, LoaderSettings) {
-        let (origin, listener) = (Arc::new(Self::default()), TcpListener::bind(any_local_addr()).await.unwrap());
+        let (origin, listener) =
+            (Arc::new(Self::default()), TcpListener::bind(any_local_addr()).await.unwrap());
         let url = format!("http://{}/{{key}}", listener.local_addr().unwrap());
         let served = origin.clone();
         tokio::spawn(async move {

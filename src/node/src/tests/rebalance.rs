@@ -6,13 +6,13 @@ use std::task::{Context, Poll};
 
 use quorate_base::slot::SLOTS;
 use quorate_base::{GroupId, NodeId};
+use quorate_common::api_types::OperationState;
+use quorate_common::config::Config;
 use tokio::time::Instant;
 
-use crate::cluster::{ClusterMetadata, MetadataChange, META_GROUP, new_operation};
-use crate::{GroupChange, Node};
 use super::harness::{LONG, TestCluster, until};
-use quorate_common::config::Config;
-use quorate_common::api_types::OperationState;
+use crate::cluster::{ClusterMetadata, META_GROUP, MetadataChange, new_operation};
+use crate::{GroupChange, Node};
 
 fn heals(config: &mut Config) {
     (config.rebalance, config.replace_after) = (true, 2_000);
@@ -132,5 +132,6 @@ async fn cancelled_migration_suspends_slot_rebalancing() {
     let plan = node.rebalancing().await.unwrap().next;
     assert!(plan.last().unwrap().reason.contains("cancelled"), "{plan:?}");
     node.pause_rebalancing(false).await.unwrap();
-    until("slots have spread", || metadata(node).table().slots_of(1).len() <= usize::from(SLOTS / 3 + 1)).await;
+    until("slots have spread", || metadata(node).table().slots_of(1).len() <= usize::from(SLOTS / 3 + 1))
+        .await;
 }

@@ -4,13 +4,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use quorate_base::{GroupId, NodeId};
-
-use crate::cluster::META_GROUP;
 use quorate_common::config::consistency::Consistency;
-use crate::Node;
+use quorate_common::error::ErrorKind;
+
 use super::fakes::{key, within};
 use super::harness::*;
-use quorate_common::error::ErrorKind;
+use crate::Node;
+use crate::cluster::META_GROUP;
 
 /// Large enough that a snapshot's chunks take most of the store's files.
 const VALUE_BYTES: usize = 64 << 10;
@@ -45,8 +45,15 @@ async fn with_snapshots() -> (TestCluster, GroupId) {
 
 /// Takes a snapshot of a group on every node, and purges the log behind it.
 async fn take_snapshots(cluster: &TestCluster, group: GroupId) {
-    let applied =
-        cluster.at(cluster.leader(group).await).inner.storage.replicas.get(group).unwrap().view(false).applied;
+    let applied = cluster
+        .at(cluster.leader(group).await)
+        .inner
+        .storage
+        .replicas
+        .get(group)
+        .unwrap()
+        .view(false)
+        .applied;
     for node in 1..=3 {
         let replica = cluster.at(node).inner.storage.replicas.get(group).unwrap();
         until("it has applied everything", || replica.view(false).applied >= applied).await;
@@ -187,8 +194,10 @@ async fn installed_snapshot_is_not_set_aside_again() {
         cluster.restart(node).await;
     }
     let host = || &cluster.at(2).inner.storage.replicas;
-    until("the snapshot was installed", || host().repair_of(group).is_some_and(|tried| tried.contains("stopping")))
-        .await;
+    until("the snapshot was installed", || {
+        host().repair_of(group).is_some_and(|tried| tried.contains("stopping"))
+    })
+    .await;
     let adopted = host().deps().snapshots.current(group).map(|snapshot| snapshot.id());
     assert!(adopted.is_some());
     for node in [1, 3] {

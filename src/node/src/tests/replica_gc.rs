@@ -1,13 +1,13 @@
 //! A node that leaves a group deletes everything but its vote, and can rejoin later.
 
 use quorate_base::{GroupId, NodeId};
-
-use crate::storage::IdentityFile;
+use quorate_common::api_types::OperationState;
 use quorate_common::config::consistency::Consistency;
-use crate::{GroupChange, Node};
+
 use super::fakes::{key, within};
 use super::harness::*;
-use quorate_common::api_types::OperationState;
+use crate::storage::IdentityFile;
+use crate::{GroupChange, Node};
 
 /// Changes a group's members, and waits until that is done.
 async fn change(node: &Node, group: GroupId, change: GroupChange) {
@@ -54,8 +54,10 @@ async fn removed_replica_is_deleted_and_can_rejoin() {
 
     let leader = cluster.leader(group).await;
     change(cluster.at(leader), group, GroupChange::AddVoter(gone)).await;
-    until("it holds what the others hold", || digest(&cluster, gone, group) == digest(&cluster, leader, group))
-        .await;
+    until("it holds what the others hold", || {
+        digest(&cluster, gone, group) == digest(&cluster, leader, group)
+    })
+    .await;
     cluster.stop(gone).await;
     cluster.restart(gone).await;
     cluster.ready(gone).await;

@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_common::config::consistency::Consistency;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_group::{Batch, GroupQuery, QueryOutput, QueryResult};
+use quorate_net::limits::PROPOSAL_BYTES_MAX;
 use quorate_state::command::{Command, Replies, Reply, Txn, put_replies};
 use quorate_state::map::{Lookup, ValuePart};
-
-use quorate_common::config::consistency::Consistency;
-use crate::rpc;
-use crate::rpc::{Declined, Forwarded, GroupResponse, GroupRead};
-use super::fakes::*;
-use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_util::outcome::Outcome;
-use quorate_group::{Batch, QueryOutput, GroupQuery, QueryResult};
-use quorate_common::limits::PROPOSAL_BYTES_MAX;
+
+use super::fakes::*;
+use crate::rpc;
+use crate::rpc::{Declined, Forwarded, GroupRead, GroupResponse};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -88,8 +88,12 @@ async fn oversized_write_is_rejected_without_being_sent() {
     single.introduce(2, &leader.addr());
     let half = set("key", "v".repeat(PROPOSAL_BYTES_MAX / 2));
     let txn = Command::Txn(Txn { watched: vec![], commands: vec![half.clone(), half] });
-    let error =
-        single.inner().requests.write_group(REMOTE_GROUP, Batch::new(&[txn]), within(SECOND)).await.unwrap_err();
+    let error = single
+        .inner()
+        .requests
+        .write_group(REMOTE_GROUP, Batch::new(&[txn]), within(SECOND))
+        .await
+        .unwrap_err();
     assert_eq!((error.kind, error.outcome), (ErrorKind::TooLarge, Some(Outcome::NotApplied)));
     assert_eq!(leader.calls(), 0);
 }
@@ -121,7 +125,12 @@ fn one_key() -> GroupQuery {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn read_with_lost_response_is_retried() {
     let single = SingleNode::start().await;
-    let reading = QueryResult { time_ms: 9, version: 1, last_txn_version: 0, output: QueryOutput::Keys(vec![Lookup::Miss]) };
+    let reading = QueryResult {
+        time_ms: 9,
+        version: 1,
+        last_txn_version: 0,
+        output: QueryOutput::Keys(vec![Lookup::Miss]),
+    };
     let found = GroupResponse { reading, staleness_ms: None };
     let response = rpc::put_forwarded(&Ok(found.clone()), rpc::put_response);
     let leader = FakePeer::start(2, rpc::READ, move |call| (call > 1).then(|| response.clone())).await;

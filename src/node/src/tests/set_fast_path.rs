@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_state::command::{AssignSlots, Command, SimpleSet};
 use quorate_base::key::DEFAULT_NAMESPACE;
+use quorate_group::{Batch, Group, GroupQuery};
+use quorate_state::command::{AssignSlots, Command, SimpleSet};
 use quorate_state::map::{KeyRef, Lookup, SlotSet, ValuePart};
 
 use super::fakes::*;
-use quorate_group::{Batch, Group, GroupQuery};
 
 const KEYS: usize = 30;
 

@@ -10,23 +10,23 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_base::NodeId;
 use quorate_base::simulation::{TestRng, World, enter};
-use quorate_wal::testing::FaultyDisk;
+use quorate_common::config::Config;
+use quorate_common::config::consistency::Consistency;
+use quorate_common::error::Result;
+use quorate_group::probe::Role;
+use quorate_net::transport::memory_net::MemoryNet;
 use quorate_snapshots::faulty::FaultySnapshots;
 use quorate_snapshots::{SnapshotMetadata, SnapshotStore};
+use quorate_wal::testing::FaultyDisk;
 use quorate_wal::{LogSteps, SharedLog};
 use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::Instant;
 
+use super::harness::{read, set, write};
 use crate::cluster::META_GROUP;
 use crate::simulation::{Parts, wal_options};
-use quorate_group::probe::Role;
-use quorate_common::config::consistency::Consistency;
 use crate::{Node, WriteOk};
-use super::harness::{read, set, write};
-use quorate_common::config::Config;
-use quorate_common::error::Result;
-use quorate_net::transport::memory_net::MemoryNet;
 
 /// How long each node runs before the next one.
 const TIME_SLICE: Duration = Duration::from_millis(1);

@@ -5,11 +5,11 @@
 use std::time::Duration;
 
 use quorate_base::GroupId;
-use quorate_state::command::Command;
 use quorate_base::limits::{SNAPSHOT_DISK_FACTOR_MAX, SNAPSHOT_DISK_SLACK_BYTES, SNAPSHOT_VOLUME_BYTES};
+use quorate_state::command::Command;
 
-use crate::storage::snapshot_policy::Policy;
 use super::fakes::*;
+use crate::storage::snapshot_policy::Policy;
 
 /// Values that are written over and over.
 const KEYS: u64 = 400;

@@ -1,15 +1,15 @@
 //! Membership changes and requests reach the real leader despite a stale leader cache.
 
 use quorate_base::{GroupId, NodeId};
-
-use crate::cluster::META_GROUP;
-use crate::rpc::{AdminRequest, GroupRead};
+use quorate_common::api_types::{GroupView, OperationState};
 use quorate_common::config::consistency::Consistency;
-use crate::GroupChange;
+use quorate_group::{Batch, GroupQuery};
+
 use super::fakes::within;
 use super::harness::*;
-use quorate_group::{Batch, GroupQuery};
-use quorate_common::api_types::{GroupView, OperationState};
+use crate::GroupChange;
+use crate::cluster::META_GROUP;
+use crate::rpc::{AdminRequest, GroupRead};
 
 /// Only the leader knows which voters are healthy.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

@@ -2,19 +2,22 @@
 
 use std::time::Duration;
 
+use quorate_common::config::consistency::Consistency;
+use quorate_group::{GroupQuery, QueryOutput, QueryResult};
 use quorate_state::map::{Lookup, ValuePart};
 
-use quorate_common::config::consistency::Consistency;
-use crate::rpc;
-use crate::rpc::{GroupResponse, GroupRead};
 use super::fakes::*;
-use quorate_group::{QueryOutput, GroupQuery, QueryResult};
+use crate::rpc;
+use crate::rpc::{GroupRead, GroupResponse};
 
 const SECOND: Duration = Duration::from_secs(1);
 
 fn state(version: u64) -> GroupResponse {
     let findings = QueryOutput::Keys(vec![Lookup::Miss]);
-    GroupResponse { reading: QueryResult { time_ms: 9, version, last_txn_version: 0, output: findings }, staleness_ms: None }
+    GroupResponse {
+        reading: QueryResult { time_ms: 9, version, last_txn_version: 0, output: findings },
+        staleness_ms: None,
+    }
 }
 
 /// Reads a key of a remote group, continually restoring the cached leader.

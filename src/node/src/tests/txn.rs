@@ -3,17 +3,19 @@
 use std::time::Duration;
 
 use quorate_base::GroupId;
-use quorate_state::command::{Branch, Command, Condition, Decide, Get, Incr, Prepare, Rejection, Rename, Reply, Txn, TxnId};
 use quorate_base::key::Key;
+use quorate_common::config::consistency::Consistency;
+use quorate_group::Batch;
+use quorate_state::command::{
+    Branch, Command, Condition, Decide, Get, Incr, Prepare, Rejection, Rename, Reply, Txn, TxnId,
+};
 use quorate_state::map::ValuePart;
 
-use quorate_common::config::consistency::Consistency;
-use crate::{Node, Read};
 use super::fakes::{SingleNode, key, within};
 use super::harness;
 use super::harness::{LONG, TestCluster};
-use quorate_group::Batch;
-use quorate_common::limits::TXN_OVERDUE;
+use crate::limits::TXN_OVERDUE;
+use crate::{Node, Read};
 
 /// One key of each group, in ascending order of the groups.
 fn one_of_each_group(node: &Node) -> Vec<Key> {
@@ -69,7 +71,8 @@ async fn transaction_commits_in_all_groups_or_none() {
     // Replies come in the order of the commands.
     let get = |key: &Key| Command::Get(Get::full(key.clone()));
     let mixed = vec![get(&keys[2]), set(&keys[0], "zero"), get(&keys[0]), get(&keys[1])];
-    let Reply::Many(replies) = harness::write(node, Command::Txn(txn(&[], mixed))).await.unwrap().reply else {
+    let Reply::Many(replies) = harness::write(node, Command::Txn(txn(&[], mixed))).await.unwrap().reply
+    else {
         panic!("the transaction did not commit")
     };
     let found = |reply: &Reply| match reply {
@@ -143,7 +146,8 @@ async fn transfers_between_groups_keep_the_sum() {
     let mut reads = 0;
     while !movers.iter().all(|mover| mover.is_finished()) || reads == 0 {
         let balances = values(cluster.at(reads % 3 + 1), &accounts).await;
-        let sum: i64 = balances.iter().map(|balances| balances.as_ref().unwrap().parse::<i64>().unwrap()).sum();
+        let sum: i64 =
+            balances.iter().map(|balances| balances.as_ref().unwrap().parse::<i64>().unwrap()).sum();
         assert_eq!(sum, 100 * ACCOUNTS as i64, "{balances:?}");
         reads += 1;
     }

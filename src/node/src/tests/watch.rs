@@ -6,17 +6,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use quorate_base::slot::SLOTS;
+use quorate_common::api_types::{Operation, OperationState};
+use quorate_common::config::consistency::Consistency;
+use quorate_common::error::Result;
 use quorate_state::command::{Command, Condition, Delete};
 use quorate_state::map::ChangeKind;
-use quorate_base::slot::SLOTS;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::{Node, Scan, Scope, WatchCursor, WatchEvent, WatchSpec};
 use super::fakes::{key, within};
 use super::harness::{LONG, TestCluster, set, write};
-use quorate_common::error::Result;
-use quorate_common::config::consistency::Consistency;
-use quorate_common::api_types::{Operation, OperationState};
+use crate::{Node, Scan, Scope, WatchCursor, WatchEvent, WatchSpec};
 
 const KEYS: usize = 60;
 
@@ -95,7 +95,9 @@ async fn watch_around(nodes: Vec<Node>, done: Arc<AtomicBool>) -> Copy {
 /// Writes a line with the cursor for each event, behind the key and the version if a key was put.
 fn line(out: &mut Vec<u8>, event: &WatchEvent, cursor: &WatchCursor) -> Result<(), Infallible> {
     let put = match event {
-        WatchEvent::Changed(delivered) if matches!(delivered.change().kind, ChangeKind::Put(_)) => delivered.change().key(),
+        WatchEvent::Changed(delivered) if matches!(delivered.change().kind, ChangeKind::Put(_)) => {
+            delivered.change().key()
+        }
         WatchEvent::Reset => panic!("nothing is forgotten here"),
         WatchEvent::Progress(_) => {
             out.extend(b"progress");

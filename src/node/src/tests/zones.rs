@@ -1,8 +1,8 @@
 //! Replicas spread across zones, so that the cluster survives the loss of any zone.
 
 use quorate_base::NodeId;
-
 use quorate_common::config::consistency::Consistency;
+
 use super::harness::{TestCluster, read, set, until, write};
 
 const ZONES: [&str; 5] = ["a", "a", "b", "b", "c"];

@@ -8,19 +8,19 @@ use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use quorate_state::command::{Command, Condition, Get, Reply, Txn};
 use quorate_base::key::Key;
 use quorate_base::limits::{REPLY_BYTES_MAX, TXN_COMMANDS_MAX};
 use quorate_base::{GroupId, mutant};
+use quorate_common::config::consistency::Consistency;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_group::{GroupQuery, QueryOutput};
+use quorate_state::command::{Command, Condition, Get, Reply, Txn};
 use tokio::time::Instant;
 
+use crate::limits::CONSISTENT_READ_ATTEMPTS_MAX;
 use crate::routing::Requests;
 use crate::routing::router::millis_until;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_group::{QueryOutput, GroupQuery};
-use quorate_common::limits::CONSISTENT_READ_ATTEMPTS_MAX;
 use crate::rpc::GroupRead;
-use quorate_common::config::consistency::Consistency;
 use crate::{Read, ReadOk, WriteOk};
 
 /// The highest version seen in a response from each group. Has at most `GROUPS_MAX` entries.
@@ -53,11 +53,7 @@ fn is_snapshot(before: &BTreeMap<GroupId, u64>, found: &[&ReadOk]) -> bool {
 
 impl Requests {
     /// Reads keys as of a single point in time. This guarantee does not apply to `local` reads.
-    pub(crate) async fn read_consistent(
-        &self,
-        reads: &[Read],
-        deadline: Instant,
-    ) -> Vec<Result<ReadOk>> {
+    pub(crate) async fn read_consistent(&self, reads: &[Read], deadline: Instant) -> Vec<Result<ReadOk>> {
         for _ in 0..CONSISTENT_READ_ATTEMPTS_MAX {
             let before = self.versions.0.lock().clone();
             let results = self.read_many(reads, deadline).await;
@@ -100,11 +96,7 @@ impl Requests {
     }
 
     /// Reads heavily contended keys in a transaction, which locks them briefly.
-    pub(crate) async fn read_by_transaction(
-        &self,
-        reads: &[Read],
-        deadline: Instant,
-    ) -> Vec<Result<ReadOk>> {
+    pub(crate) async fn read_by_transaction(&self, reads: &[Read], deadline: Instant) -> Vec<Result<ReadOk>> {
         let commands = reads
             .iter()
             .map(|read| Command::Get(Get { key: read.key.clone(), part: read.part.clone() }))
@@ -119,7 +111,15 @@ impl Requests {
             let Reply::Found(found) = reply else { return None };
             let entry = found.map(|entry| *entry);
             let (consistency, version) = (read.consistency, entry.as_ref().map_or(0, |entry| entry.version));
-            Some(Ok(ReadOk { group, entry, version, last_cross_group_commit: 0, time_ms, consistency, staleness_ms: None }))
+            Some(Ok(ReadOk {
+                group,
+                entry,
+                version,
+                last_cross_group_commit: 0,
+                time_ms,
+                consistency,
+                staleness_ms: None,
+            }))
         };
         let found: Option<Vec<_>> = reads.iter().zip(replies).map(of).collect();
         found.unwrap_or_else(|| too_large(reads))
@@ -158,7 +158,15 @@ mod tests {
             modified_ms,
         });
         let consistency = Consistency::Linearizable;
-        ReadOk { group, entry, version, last_cross_group_commit: 0, time_ms: 9, consistency, staleness_ms: None }
+        ReadOk {
+            group,
+            entry,
+            version,
+            last_cross_group_commit: 0,
+            time_ms: 9,
+            consistency,
+            staleness_ms: None,
+        }
     }
 
     #[test]

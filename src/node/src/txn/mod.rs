@@ -9,32 +9,34 @@
 //! A transaction reported as `not_applied` never commits. If the coordinator fails midway, the participants
 //! resolve the transaction themselves.
 
-pub(crate) mod resolver;
 pub(crate) mod consistent_read;
+pub(crate) mod resolver;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_state::command::{Branch, Command, Condition, Decide, Encode, MoveElement, Prepare, Rejection, Replies, Reply, Txn, TxnId};
 use quorate_base::key::Key;
 use quorate_base::limits::REPLY_BYTES_MAX;
-use quorate_state::map::{DryRun, ValuePart};
 use quorate_base::{GroupId, mutant};
+use quorate_common::config::consistency::Consistency;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::namespace::ReplicationMode;
+use quorate_group::{Batch, GroupQuery};
+use quorate_state::command::{
+    Branch, Command, Condition, Decide, Encode, MoveElement, Prepare, Rejection, Replies, Reply, Txn, TxnId,
+};
+use quorate_state::map::{DryRun, ValuePart};
+use quorate_util::outcome::Outcome;
+use quorate_util::random;
+use resolver::DecidedTxn;
 use tokio::time::{Instant, sleep_until};
 
+use crate::limits::ROUTE_PAUSE;
 use crate::routing::Requests;
-use resolver::DecidedTxn;
-use crate::routing::router::{should_reroute, millis_until, moving};
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_util::outcome::Outcome;
-use quorate_group::{Batch, GroupQuery};
-use quorate_common::limits::ROUTE_PAUSE;
-use quorate_common::namespace::ReplicationMode;
+use crate::routing::router::{millis_until, moving, should_reroute};
 use crate::rpc::GroupRead;
-use quorate_common::config::consistency::Consistency;
 use crate::{Read, ReadOk, WriteOk};
-use quorate_util::random;
 
 /// One group's share of a transaction: the conditions and commands on its keys.
 #[derive(Debug, Clone, Default)]
@@ -211,7 +213,8 @@ impl Requests {
             }
         };
         let participants = shares.keys().copied().collect();
-        let decide = Command::Decide(Decide { id, start_ms: started_ms, participants, in_order, txn: last.txn() });
+        let decide =
+            Command::Decide(Decide { id, start_ms: started_ms, participants, in_order, txn: last.txn() });
         // The commit point. Until this entry is applied, the participants only have write intents, so
         // aborting is safe.
         match self.apply_step(decider, decide, deadline).await {
@@ -275,7 +278,8 @@ impl Requests {
         deadline: Instant,
     ) -> Result<Replies, (Attempt, Option<u64>)> {
         let written = self.write_group(group, Batch::new(&[command]), deadline).await;
-        let Replies { time_ms, mut replies } = written.map_err(|error| (Attempt::Finished(Err(error)), None))?;
+        let Replies { time_ms, mut replies } =
+            written.map_err(|error| (Attempt::Finished(Err(error)), None))?;
         let attempt = match replies.pop() {
             Some(Reply::Many(replies)) => return Ok(Replies { time_ms, replies }),
             Some(Reply::Rejected(Rejection::Locked | Rejection::Aborted)) => Attempt::Retry,
@@ -348,7 +352,11 @@ impl Requests {
     }
 
     /// Reads keys into a scratch map. Also returns the conditions that the keys are unchanged.
-    async fn load_scratch(&self, keys: Vec<&Key>, deadline: Instant) -> Result<(DryRun, Vec<(Key, Condition)>)> {
+    async fn load_scratch(
+        &self,
+        keys: Vec<&Key>,
+        deadline: Instant,
+    ) -> Result<(DryRun, Vec<(Key, Condition)>)> {
         let (consistency, max_staleness, part) = (Consistency::Linearizable, None, ValuePart::Full);
         let mut keys: Vec<Key> = keys.into_iter().cloned().collect();
         keys.sort_unstable();

@@ -9,15 +9,15 @@ use std::sync::Arc;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
+use quorate_base::{GroupId, mutant};
+use quorate_group::{Batch, Group};
 use quorate_state::command::{Command, Finish, Forget, Reply, Resolve, TxnId};
 use quorate_state::map::OverdueTxn;
-use quorate_base::{GroupId, mutant};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, interval};
 
+use crate::limits::{REQUEST_TIMEOUT_DEFAULT, TXN_DECISIONS_QUEUED_MAX, TXN_OVERDUE, TXN_OVERDUE_INTERVAL};
 use crate::routing::Requests;
-use quorate_group::{Batch, Group};
-use quorate_common::limits::{REQUEST_TIMEOUT_DEFAULT, TXN_OVERDUE, TXN_OVERDUE_INTERVAL, TXN_DECISIONS_QUEUED_MAX};
 
 /// A transaction whose decision is known.
 #[derive(Debug, Clone)]
@@ -89,7 +89,9 @@ impl Requests {
         let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
         // A removed group has no locks left.
         let metadata = self.metadata();
-        groups.retain(|group, _| !metadata.as_ref().is_some_and(|metadata| metadata.removed_groups.contains(group)));
+        groups.retain(|group, _| {
+            !metadata.as_ref().is_some_and(|metadata| metadata.removed_groups.contains(group))
+        });
         let deliver = async |(group, commands): (GroupId, Vec<Command>)| {
             self.write_group(group, Batch::new(&commands), deadline).await.is_err().then_some(group)
         };
@@ -127,7 +129,9 @@ impl Requests {
             OverdueTxn::Committed(id, groups) => {
                 Some(DecidedTxn { id, commits: true, groups, decider: Some(group) })
             }
-            OverdueTxn::AbandonedCopy(id) => Some(DecidedTxn { id, commits: false, groups: vec![group], decider: None }),
+            OverdueTxn::AbandonedCopy(id) => {
+                Some(DecidedTxn { id, commits: false, groups: vec![group], decider: None })
+            }
         }));
         let decided: Vec<DecidedTxn> = decided.await.into_iter().flatten().collect();
         tracing::debug!(group, count = decided.len(), "resolving overdue transactions");

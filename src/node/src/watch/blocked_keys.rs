@@ -7,11 +7,11 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, select_all};
 use quorate_base::GroupId;
 use quorate_base::key::Key;
+use quorate_group::WaitingTime;
 use tokio::time::{Instant, sleep, timeout};
 
-use quorate_group::WaitingTime;
-use quorate_common::limits::{REMOTE_BLOCK_MAX, ROUTE_PAUSE};
 use crate::Cluster;
+use crate::limits::{REMOTE_BLOCK_MAX, ROUTE_PAUSE};
 use crate::rpc::AdminRequest;
 
 impl Cluster {
@@ -56,8 +56,11 @@ impl Cluster {
         let now = Instant::now();
         let [since, tried] = ago_ms.map(|ms| now.checked_sub(Duration::from_millis(ms)).unwrap_or(now));
         if let Some(replica) = self.storage.replicas.get(group) {
-            let _ = timeout(REMOTE_BLOCK_MAX, replica.await_elements(&keys, WaitingTime { since, last_attempt: tried }))
-                .await;
+            let _ = timeout(
+                REMOTE_BLOCK_MAX,
+                replica.await_elements(&keys, WaitingTime { since, last_attempt: tried }),
+            )
+            .await;
         }
     }
 }

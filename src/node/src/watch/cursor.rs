@@ -9,10 +9,9 @@ use base64::display::Base64Display;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64_URL;
 use quorate_base::GroupId;
 use quorate_base::codec::{DecodeError, Decoder, put_u32, put_varint};
-use sha2::{Digest, Sha256};
-
 use quorate_common::error::{Error, ErrorKind};
 use quorate_group::ChangePosition;
+use sha2::{Digest, Sha256};
 
 /// The format version, which is the first byte of a cursor.
 const FORMAT: u8 = 1;
@@ -110,7 +109,10 @@ impl FromStr for WatchCursor {
         let cursor =
             BASE64_URL.decode(text).ok().and_then(|bytes| Self::read(&mut Decoder::new(bytes.into())).ok());
         cursor.ok_or_else(|| {
-            Error::of_read(ErrorKind::BadRequest, "invalid Last-Event-ID: expected the id of an event from an earlier watch")
+            Error::of_read(
+                ErrorKind::BadRequest,
+                "invalid Last-Event-ID: expected the id of an event from an earlier watch",
+            )
         })
     }
 }

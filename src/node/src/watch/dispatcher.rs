@@ -10,15 +10,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_base::mutant;
+use quorate_common::config::consistency::Consistency;
+use quorate_common::error::Result;
+use quorate_group::WatchedKeys;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::WatchCursor;
 use super::merger::{ChangeMerger, SourcedChange};
-use quorate_common::error::Result;
-use quorate_group::WatchedKeys;
-use quorate_common::limits::{REQUEST_TIMEOUT_DEFAULT, ROUTE_PAUSE, WATCH_CONFIRMED_EVERY, WATCH_CONFIRMED_WITHIN, WATCHER_QUEUE_MAX};
-use quorate_common::config::consistency::Consistency;
+use crate::limits::{
+    REQUEST_TIMEOUT_DEFAULT, ROUTE_PAUSE, WATCH_CONFIRMED_EVERY, WATCH_CONFIRMED_WITHIN, WATCHER_QUEUE_MAX,
+};
 use crate::routing::Requests;
 
 /// The minimum pause between polls. Changes made meanwhile are batched.
@@ -141,7 +143,10 @@ impl DispatcherState {
         };
         let Some(key) = sourced.change.key().map(|key| key.as_bytes()) else {
             let wants = |inboxes: &[Weak<Inbox>]| {
-                inboxes.iter().find_map(Weak::upgrade).is_some_and(|inbox| inbox.keys.include(&sourced.change))
+                inboxes
+                    .iter()
+                    .find_map(Weak::upgrade)
+                    .is_some_and(|inbox| inbox.keys.include(&sourced.change))
             };
             self.one.iter().filter(|(_, some)| wants(some)).for_each(|some| add(false, some));
             self.prefixes.iter().filter(|(_, some)| wants(some)).for_each(|some| add(true, some));
@@ -215,7 +220,9 @@ impl WatchDispatcher {
         for some in changes.chunks(BATCH_CHANGES_MAX) {
             let mut sorted = Sorted::new();
             for sourced in some {
-                if mutant!(DropWatchEvents) && sourced.change.key().is_some_and(|key| key.slot().is_multiple_of(2)) {
+                if mutant!(DropWatchEvents)
+                    && sourced.change.key().is_some_and(|key| key.slot().is_multiple_of(2))
+                {
                     continue;
                 }
                 state.sort(sourced, &mut sorted);
@@ -296,8 +303,7 @@ impl Requests {
             // A slow poll indicates high load, so leave more time to writers.
             let pause = (started.elapsed() * WATCH_PAUSE_FACTOR).clamp(WATCH_PAUSE, WATCH_PAUSE_MAX);
             if is_quiet {
-                let has_all =
-                    merger.cursor.groups().all(|group| self.storage.replicas.get(group).is_some());
+                let has_all = merger.cursor.groups().all(|group| self.storage.replicas.get(group).is_some());
                 let wait = if has_all { confirmed_every } else { WATCH_POLL };
                 let _ = timeout(wait, self.storage.replicas.deps().changes.changed()).await;
             }

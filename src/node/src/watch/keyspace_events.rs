@@ -9,10 +9,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_base::key::{NUMBERED_NAMESPACES, NamespaceId};
+use quorate_common::namespace::KeyspaceEventFlags;
 use quorate_state::map::KeyEvent;
 
 use crate::cluster::ClusterMetadata;
-use quorate_common::namespace::KeyspaceEventFlags;
 use crate::{ChannelMessage, Cluster, RedisCommands};
 
 impl Cluster {
@@ -78,12 +78,11 @@ impl ClusterMetadata {
 #[cfg(test)]
 mod tests {
     use quorate_base::key::Key;
+    use quorate_common::namespace::NamespaceSettings;
     use quorate_state::map::EventClass;
 
-    use crate::metadata::tests::bootstrap;
-    use quorate_common::namespace::NamespaceSettings;
-
     use super::*;
+    use crate::metadata::tests::bootstrap;
 
     #[test]
     fn event_classes_fall_back_to_the_default_namespace() {
@@ -108,6 +107,9 @@ mod tests {
                 (text(format!("__keyevent@{number}__:del")), Bytes::from("k")),
             ]
         };
-        assert_eq!([0, 3, 4].map(|number| metadata.messages_about(&event(number))), [both(0), vec![], both(4)]);
+        assert_eq!(
+            [0, 3, 4].map(|number| metadata.messages_about(&event(number))),
+            [both(0), vec![], both(4)]
+        );
     }
 }

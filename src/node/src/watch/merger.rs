@@ -8,16 +8,18 @@ use std::collections::{BTreeMap, VecDeque};
 
 use futures_util::future::try_join_all;
 use quorate_base::GroupId;
-use quorate_state::map::{ChangeRecord, ChangeKind};
+use quorate_common::config::consistency::Consistency;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_group::{
+    ChangePosition, ChangesAfter, ChangesPage, GroupQuery, PositionedChange, QueryOutput, WatchedKeys,
+};
+use quorate_state::map::{ChangeKind, ChangeRecord};
 use tokio::time::Instant;
 
 use super::WatchCursor;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_group::{ChangePosition, ChangesAfter, ChangesPage, QueryOutput, GroupQuery, PositionedChange, WatchedKeys};
-use quorate_common::config::consistency::Consistency;
-use crate::rpc::GroupRead;
 use crate::routing::Requests;
 use crate::routing::router::millis_until;
+use crate::rpc::GroupRead;
 
 /// A change, with its group and position.
 #[derive(Debug, Clone, PartialEq, Eq)]

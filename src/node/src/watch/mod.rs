@@ -6,32 +6,32 @@
 //!   fills.
 
 mod blocked_keys;
-mod keyspace_events;
 mod cursor;
-mod merger;
 mod dispatcher;
+mod keyspace_events;
+mod merger;
 
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_base::GroupId;
-use quorate_base::key::{Key, NamespaceId};
-use quorate_state::map::{Entry, ValuePart, ChangeRecord, ChangeKind};
-use tokio::time::{Instant, sleep, sleep_until};
-
-use crate::routing::Requests;
-use quorate_common::error::ErrorKind;
-use quorate_group::{ChangesAfter, PositionedChange, WatchedKeys};
-use quorate_common::limits::{CHANGES_PAGE_MAX, REQUEST_TIMEOUT_DEFAULT, ROUTE_PAUSE, WATCHER_ENTRIES_AT_ONCE};
-use quorate_common::config::consistency::Consistency;
-use crate::{Read, ReadOk};
-use merger::{ChangeMerger, SourcedChange, read_page};
-use dispatcher::{Inbox, BATCH_CHANGES_MAX, ChangeBatch};
-
 pub use cursor::WatchCursor;
 pub(crate) use dispatcher::WatchDispatcher;
+use dispatcher::{BATCH_CHANGES_MAX, ChangeBatch, Inbox};
+use merger::{ChangeMerger, SourcedChange, read_page};
+use quorate_base::GroupId;
+use quorate_base::key::{Key, NamespaceId};
+use quorate_common::config::consistency::Consistency;
+use quorate_common::error::ErrorKind;
+use quorate_group::limits::CHANGES_PAGE_MAX;
+use quorate_group::{ChangesAfter, PositionedChange, WatchedKeys};
+use quorate_state::map::{ChangeKind, ChangeRecord, Entry, ValuePart};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::limits::{REQUEST_TIMEOUT_DEFAULT, ROUTE_PAUSE, WATCHER_ENTRIES_AT_ONCE};
+use crate::routing::Requests;
+use crate::{Read, ReadOk};
 
 /// The keys to watch, and delivery options.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -152,8 +152,11 @@ impl Requests {
         let (after, keys) = (Some(cursor.position(group)), WatchedKeys::Prefix(Vec::new()));
         let request = ChangesAfter { after, keys, waits_for_txns: true };
         let page = read_page(self, group, request, Consistency::Linearizable, deadline).await.ok()??;
-        let sourced =
-            page.changes.into_iter().map(|PositionedChange { position, change }| SourcedChange { group, position, change });
+        let sourced = page.changes.into_iter().map(|PositionedChange { position, change }| SourcedChange {
+            group,
+            position,
+            change,
+        });
         let batch = Arc::new(ChangeBatch { changes: sourced.collect(), text: OnceLock::new() });
         let delivered = |index| DeliveredChange { batch: batch.clone(), index, entry: None, time_ms: 0 };
         let count = batch.changes.len();
@@ -300,7 +303,11 @@ impl Watcher {
 
     /// Reads the missing entries. Truncates the chunk if they exceed the size limit. Fails if a group has no
     /// leader.
-    async fn add_entries(&self, chunk: &mut Vec<DeliveredChange>, consistency: Consistency) -> Result<(), ()> {
+    async fn add_entries(
+        &self,
+        chunk: &mut Vec<DeliveredChange>,
+        consistency: Consistency,
+    ) -> Result<(), ()> {
         let is_missing = |delivered: &DeliveredChange| delivered.entry.is_none() && delivered.time_ms == 0;
         let key = |delivered: &DeliveredChange| match &delivered.change().kind {
             ChangeKind::Put(key) if is_missing(delivered) => Some(key.clone()),
@@ -390,7 +397,8 @@ impl Watcher {
     }
 
     async fn join(&mut self) {
-        let (inbox, start) = self.requests.dispatcher.join(self.keys.clone(), self.watch.progress_every).await;
+        let (inbox, start) =
+            self.requests.dispatcher.join(self.keys.clone(), self.watch.progress_every).await;
         let cursor = self.cursor.get_or_insert_with(|| start.clone());
         if !cursor.is_same_cluster(&start) {
             (*cursor, self.has_missed) = (start, true);

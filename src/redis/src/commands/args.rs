@@ -1,12 +1,12 @@
 //! Helpers shared by the planners: argument parsing, plan construction and Redis's error replies.
 
 use bytes::Bytes;
-use quorate_state::command::{Command, Content, Rejection, Reply};
 use quorate_base::key::Key;
+use quorate_common::Few;
+use quorate_state::command::{Command, Content, Rejection, Reply};
 use quorate_state::map::{Entry, ValuePart};
 
-use crate::plan::{Applied, Context, ReadResult, Plan, ReadReplyBuilder, WriteReplyBuilder};
-use quorate_common::Few;
+use crate::plan::{Applied, Context, Plan, ReadReplyBuilder, ReadResult, WriteReplyBuilder};
 use crate::protocol::Value;
 
 /// A plan, or the command's error reply.
@@ -124,8 +124,9 @@ pub(super) fn write_one(command: Command, to_reply: impl FnOnce(Reply) -> Value 
 
 /// Plans a read that counts how many of the keys exist.
 pub(super) fn count_found(keys: Few<Key>) -> Plan {
-    let builder =
-        ReadReplyBuilder::new(|_, found| Value::count(found.iter().filter(|found| found.entry.is_some()).count()));
+    let builder = ReadReplyBuilder::new(|_, found| {
+        Value::count(found.iter().filter(|found| found.entry.is_some()).count())
+    });
     Plan::Read { keys, part: ValuePart::Metadata, builder }
 }
 

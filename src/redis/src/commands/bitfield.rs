@@ -3,12 +3,14 @@
 
 use bytes::Bytes;
 
-use crate::plan::{Context, StepsPlan};
-use crate::protocol::Value;
-use super::args::{PlanResult, at_least, integer, is_keyword, key, parse_integer, read_value, syntax_error, too_long};
+use super::args::{
+    PlanResult, at_least, integer, is_keyword, key, parse_integer, read_value, syntax_error, too_long,
+};
 use super::bits::READ_BYTES_MAX;
 use super::edit::write_diff;
 use super::spec::{DataCommand, GROW, KeyPositions, READ_FAST, Spec};
+use crate::plan::{Context, StepsPlan};
+use crate::protocol::Value;
 
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[

@@ -7,10 +7,12 @@ use bytes::Bytes;
 use quorate_base::key::Key;
 use quorate_state::map::IndexRange;
 
+use super::args::{
+    PlanResult, at_least, exactly, integer, is_keyword, key, parse_integer, read_value, syntax_error,
+};
+use super::spec::{DataCommand, GROW, KeyPositions, READ, READ_FAST, Spec};
 use crate::plan::{Context, Plan, StepsPlan};
 use crate::protocol::Value;
-use super::args::{PlanResult, at_least, exactly, integer, is_keyword, key, parse_integer, read_value, syntax_error};
-use super::spec::{DataCommand, GROW, KeyPositions, READ, READ_FAST, Spec};
 
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[

@@ -1,16 +1,17 @@
 //! `DUMP` and `RESTORE`, using Redis's serialization format so that values can be moved to and from Redis.
 
 use bytes::Bytes;
-use quorate_state::rdb::RdbValue;
 use quorate_state::command::{Command, Condition, Content, Delete, Expiry, Rejection, Reply, Set};
 use quorate_state::map::{Entry, ValuePart};
+use quorate_state::rdb::RdbValue;
 
-use crate::plan::{Context, Plan};
-use crate::protocol::Value;
 use super::args::{
-    PlanResult, at_least, exactly, integer, is_keyword, key, fallback_reply, read_metadata, syntax_error, too_long, write_one,
+    PlanResult, at_least, exactly, fallback_reply, integer, is_keyword, key, read_metadata, syntax_error,
+    too_long, write_one,
 };
 use super::spec::{DataCommand, GROW, KeyPositions, READ, Spec};
+use crate::plan::{Context, Plan};
+use crate::protocol::Value;
 
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
@@ -20,8 +21,10 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         .planned_by(dump),
     Spec::new("generic", "restore", -4, GROW, KeyPositions::ONE)
         .docs("2.6.0", "O(N) for N bytes", "Create a key from the output of DUMP.")
-        .differs("Accepts payloads from Redis 2.8 to 7.4. IDLETIME and FREQ are validated but ignored. `Bad \
-             data format` is followed by the reason.")
+        .differs(
+            "Accepts payloads from Redis 2.8 to 7.4. IDLETIME and FREQ are validated but ignored. `Bad \
+             data format` is followed by the reason.",
+        )
         .planned_by(restore),
 ];
 

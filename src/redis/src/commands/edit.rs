@@ -3,15 +3,15 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use quorate_state::command::{Command, Condition, Content, Expiry, Reply, Set, SetBit, SetRange};
 use quorate_base::key::Key;
+use quorate_state::command::{Command, Condition, Content, Expiry, Reply, Set, SetBit, SetRange};
 
-use crate::plan::{Context, Plan, StepCall};
-use crate::protocol::Value;
-use super::args::{PlanResult, exactly, integer, key, fallback_reply, parse_integer, write_one};
+use super::args::{PlanResult, exactly, fallback_reply, integer, key, parse_integer, write_one};
 use super::bits::bit_offset;
 use super::spec::{DataCommand, GROW, GROW_FAST, KeyPositions, Spec};
 use super::txn::read_string_then;
+use crate::plan::{Context, Plan, StepCall};
+use crate::protocol::Value;
 
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use quorate_state::command::{Command, Expire, ExpireCondition, Rejection, Reply};
 
-use crate::plan::Context;
-use crate::protocol::Value;
-use super::args::{PlanResult, at_least, is_keyword, key, fallback_reply, write_one};
+use super::args::{PlanResult, at_least, fallback_reply, is_keyword, key, write_one};
 use super::spec::{DataCommand, KeyPositions, Spec, WRITE_FAST};
 use super::time::ExpiryFormat;
+use crate::plan::Context;
+use crate::protocol::Value;
 
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
@@ -19,13 +19,17 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         .planned_by(pexpire),
     Spec::new("generic", "expireat", -3, WRITE_FAST, KeyPositions::ONE)
         .docs("1.2.0", "O(1)", "Set a key's expiry as a Unix timestamp in seconds.")
-        .differs("The timestamp is converted to a TTL once, using the wall clock of the node that receives the \
-             command.")
+        .differs(
+            "The timestamp is converted to a TTL once, using the wall clock of the node that receives the \
+             command.",
+        )
         .planned_by(expireat),
     Spec::new("generic", "pexpireat", -3, WRITE_FAST, KeyPositions::ONE)
         .docs("2.6.0", "O(1)", "Set a key's expiry as a Unix timestamp in milliseconds.")
-        .differs("The timestamp is converted to a TTL once, using the wall clock of the node that receives the \
-             command.")
+        .differs(
+            "The timestamp is converted to a TTL once, using the wall clock of the node that receives the \
+             command.",
+        )
         .planned_by(pexpireat),
 ];
 

@@ -1,15 +1,15 @@
 //! `GETEX` and `GETDEL`: read a value and change its expiry or delete it.
 
 use bytes::Bytes;
-use quorate_state::command::{Command, Condition, Delete, Expire, ExpireCondition, Persist};
 use quorate_base::key::Key;
+use quorate_state::command::{Command, Condition, Delete, Expire, ExpireCondition, Persist};
 
-use crate::plan::{Context, Plan};
-use crate::protocol::Value;
 use super::args::{PlanResult, at_least, exactly, is_keyword, key, read_value, syntax_error};
 use super::spec::{DataCommand, KeyPositions, Spec, WRITE_FAST};
 use super::time::ExpiryOption;
 use super::txn::read_string_then;
+use crate::plan::{Context, Plan};
+use crate::protocol::Value;
 
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[

@@ -8,8 +8,8 @@
 
 use memchr::memmem;
 
+use crate::limits::{GLOB_SEARCHED_BYTES_MAX, GLOB_WILDCARDS_MAX};
 use crate::protocol::Value;
-use quorate_common::limits::{GLOB_SEARCHED_BYTES_MAX, GLOB_WILDCARDS_MAX};
 
 /// A glob pattern. `*` matches any bytes, `?` one byte, and `[a-z]` or `[^a]` one byte of a class. `\`
 /// escapes the next byte.
@@ -253,8 +253,12 @@ mod tests {
         match (tokens.split_first(), key.split_first()) {
             (None, _) => key.is_empty(),
             (Some((GlobToken::Star, rest)), None) => naive_match(rest, key),
-            (Some((GlobToken::Star, rest)), Some((_, key_rest))) => naive_match(rest, key) || naive_match(tokens, key_rest),
-            (Some((GlobToken::Byte(own), rest)), Some((byte, key_rest))) => own == byte && naive_match(rest, key_rest),
+            (Some((GlobToken::Star, rest)), Some((_, key_rest))) => {
+                naive_match(rest, key) || naive_match(tokens, key_rest)
+            }
+            (Some((GlobToken::Byte(own), rest)), Some((byte, key_rest))) => {
+                own == byte && naive_match(rest, key_rest)
+            }
             (Some((GlobToken::Class(class), rest)), Some((byte, key_rest))) => {
                 class.contains(*byte) && naive_match(rest, key_rest)
             }

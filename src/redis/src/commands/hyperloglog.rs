@@ -8,11 +8,11 @@ use bytes::Bytes;
 use quorate_state::command::Rejection;
 use quorate_state::map::ValuePart;
 
-use crate::plan::{Context, Plan, ReadReplyBuilder, StepsPlan};
-use crate::protocol::Value;
 use super::args::{PlanResult, at_least, is_collection, keys, rejected};
 use super::edit::write_diff;
 use super::spec::{DataCommand, GROW, GROW_FAST, KeyPositions, READ, Spec};
+use crate::plan::{Context, Plan, ReadReplyBuilder, StepsPlan};
+use crate::protocol::Value;
 
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[

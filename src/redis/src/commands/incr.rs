@@ -3,10 +3,12 @@
 use bytes::Bytes;
 use quorate_state::command::{Command, Condition, Incr, IncrFloat, Rejection, Reply};
 
+use super::args::{
+    PlanResult, exactly, fallback_reply, integer, key, parse_integer, unexpected_reply, write_one,
+};
+use super::spec::{DataCommand, GROW_FAST, KeyPositions, Spec};
 use crate::plan::Context;
 use crate::protocol::Value;
-use super::args::{PlanResult, exactly, integer, key, fallback_reply, parse_integer, unexpected_reply, write_one};
-use super::spec::{DataCommand, GROW_FAST, KeyPositions, Spec};
 
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
@@ -24,8 +26,10 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         .planned_by(decrby),
     Spec::new("string", "incrbyfloat", 3, GROW_FAST, KeyPositions::ONE)
         .docs("2.6.0", "O(N) for N digits", "Increment a decimal number.")
-        .differs("Uses exact decimal arithmetic, rounded once to 17 places. Numbers are limited to 5 KiB \
-             regardless of `value-max`. Hexadecimal is not accepted.")
+        .differs(
+            "Uses exact decimal arithmetic, rounded once to 17 places. Numbers are limited to 5 KiB \
+             regardless of `value-max`. Hexadecimal is not accepted.",
+        )
         .planned_by(incrbyfloat),
 ];
 

@@ -2,18 +2,18 @@
 //! any type.
 
 use bytes::Bytes;
-use quorate_state::command::{Command, Condition, Content, Copy, Delete, Rejection, Rename, Reply};
 use quorate_base::key::NamespaceId;
+use quorate_common::Few;
+use quorate_state::command::{Command, Condition, Content, Copy, Delete, Rejection, Rename, Reply};
 use quorate_state::map::Entry;
 
-use crate::plan::{Applied, Context, Plan, WriteReplyBuilder};
-use quorate_common::Few;
-use crate::protocol::Value;
 use super::args::{
-    PlanResult, at_least, count_found, exactly, is_keyword, key, keys, fallback_reply, read_metadata, small_integer, syntax_error,
-    write_one,
+    PlanResult, at_least, count_found, exactly, fallback_reply, is_keyword, key, keys, read_metadata,
+    small_integer, syntax_error, write_one,
 };
 use super::spec::{DataCommand, GROW, KeyPositions, READ_FAST, Spec, WRITE, WRITE_FAST};
+use crate::plan::{Applied, Context, Plan, WriteReplyBuilder};
+use crate::protocol::Value;
 
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[

@@ -6,11 +6,11 @@
 use bytes::Bytes;
 use quorate_base::key::Key;
 
-use crate::plan::{Context, KeyspaceOp, Plan, ScanPlan};
-use crate::protocol::Value;
 use super::args::{PlanResult, at_least, exactly, integer, is_keyword, syntax_error};
 use super::glob::Glob;
 use super::spec::{DataCommand, KeyPositions, READ, READ_FAST, Spec, WRITE};
+use crate::plan::{Context, KeyspaceOp, Plan, ScanPlan};
+use crate::protocol::Value;
 
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
@@ -33,7 +33,9 @@ fn scan(_: &Context, args: &[Bytes]) -> PlanResult {
         match arg {
             arg if is_keyword(arg, "count") => plan.limit = parse_count(value)?,
             arg if is_keyword(arg, "match") => plan.pattern = Some(Glob::new(value)).filter(|_| value != "*"),
-            arg if is_keyword(arg, "type") => plan.kind = Some(String::from_utf8_lossy(value).to_ascii_lowercase()),
+            arg if is_keyword(arg, "type") => {
+                plan.kind = Some(String::from_utf8_lossy(value).to_ascii_lowercase())
+            }
             _ => return Err(syntax_error()),
         }
         options = rest;

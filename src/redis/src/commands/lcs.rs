@@ -4,15 +4,19 @@
 use bytes::Bytes;
 use quorate_state::map::ValuePart;
 
+use super::args::{PlanResult, at_least, integer, is_collection, is_keyword, key, syntax_error};
+use super::spec::{DataCommand, KeyPositions, READ, Spec};
+use crate::limits::LCS_CELLS_MAX;
 use crate::plan::{Context, Plan, ReadReplyBuilder};
 use crate::protocol::Value;
-use super::args::{PlanResult, at_least, integer, is_keyword, is_collection, key, syntax_error};
-use super::spec::{DataCommand, KeyPositions, READ, Spec};
-use quorate_common::limits::LCS_CELLS_MAX;
 
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[Spec::new("string", "lcs", -3, READ, KeyPositions::TWO)
-    .docs("7.0.0", "O(N*M) for values of N and M bytes", "Find the longest common subsequence of two strings.")
+    .docs(
+        "7.0.0",
+        "O(N*M) for values of N and M bytes",
+        "Find the longest common subsequence of two strings.",
+    )
     .differs("N*M is limited to 4 Mi.")
     .planned_by(lcs)];
 

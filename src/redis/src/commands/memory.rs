@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 
+use super::args::{PlanResult, arity_error, at_least, integer, is_keyword, key, read_metadata, syntax_error};
+use super::spec::{DataCommand, KeyPositions, NO_FLAGS, READ, Spec};
 use crate::plan::{Context, Plan};
 use crate::protocol::Value;
-use super::args::{PlanResult, at_least, integer, is_keyword, key, read_metadata, syntax_error, arity_error};
-use super::spec::{DataCommand, KeyPositions, NO_FLAGS, READ, Spec};
 
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] =
@@ -17,7 +17,9 @@ pub(super) const COMMANDS: &[DataCommand] =
 const SUBCOMMANDS: [Spec; 2] = [
     Spec::new("server", "memory|usage", -3, READ, KeyPositions::SECOND)
         .docs("4.0.0", "O(1)", "Get the memory usage of a key, in bytes.")
-        .differs("Counts only the bytes of the key and value. See `GET /metrics` for the node's total memory."),
+        .differs(
+            "Counts only the bytes of the key and value. See `GET /metrics` for the node's total memory.",
+        ),
     Spec::new("server", "memory|help", 2, NO_FLAGS, KeyPositions::NONE).docs(
         "4.0.0",
         "O(1)",

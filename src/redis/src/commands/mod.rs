@@ -22,7 +22,6 @@ mod lcs;
 mod memory;
 mod mset;
 mod object;
-pub mod unsupported;
 pub mod set;
 pub mod spec;
 mod strings;
@@ -31,6 +30,7 @@ mod tests;
 mod time;
 mod ttl;
 mod txn;
+pub mod unsupported;
 
 use spec::DataCommand;
 

@@ -1,15 +1,15 @@
 //! `MSET` and `MSETNX`: set several keys atomically.
 
 use bytes::Bytes;
-use quorate_state::command::{Command, Condition, Content, Expiry, Rejection, Reply, Set};
 use quorate_base::key::Key;
 use quorate_base::limits::TXN_COMMANDS_MAX;
+use quorate_state::command::{Command, Condition, Content, Expiry, Rejection, Reply, Set};
 
-use crate::plan::Context;
-use crate::protocol::Value;
-use super::args::{PlanResult, key, fallback_reply, value, write_one, arity_error};
+use super::args::{PlanResult, arity_error, fallback_reply, key, value, write_one};
 use super::spec::{DataCommand, GROW, KeyPositions, Spec};
 use super::txn::transaction;
+use crate::plan::Context;
+use crate::protocol::Value;
 
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[

@@ -2,14 +2,14 @@
 //! reports the one that Redis would choose if the value were written in a single command.
 
 use bytes::Bytes;
-use quorate_state::command::Content;
 use quorate_base::key::Key;
+use quorate_state::command::Content;
 use quorate_state::map::{Entry, ValuePart};
 
+use super::args::{PlanResult, arity_error, at_least, is_keyword, key, parse_integer, read_metadata};
+use super::spec::{DataCommand, KeyPositions, NO_FLAGS, READ, Spec};
 use crate::plan::{Context, Plan};
 use crate::protocol::Value;
-use super::args::{PlanResult, at_least, is_keyword, key, parse_integer, read_metadata, arity_error};
-use super::spec::{DataCommand, KeyPositions, NO_FLAGS, READ, Spec};
 
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] =
@@ -21,7 +21,9 @@ pub(super) const COMMANDS: &[DataCommand] =
 const SUBCOMMANDS: [Spec; 5] = [
     Spec::new("generic", "object|encoding", 3, READ, KeyPositions::SECOND)
         .docs("2.2.3", "O(1)", "Get the encoding of a value.")
-        .differs("Reports the encoding that Redis would choose if the value were written in a single command."),
+        .differs(
+            "Reports the encoding that Redis would choose if the value were written in a single command.",
+        ),
     Spec::new("generic", "object|refcount", 3, READ, KeyPositions::SECOND)
         .docs("2.2.3", "O(1)", "Get the reference count of a value.")
         .differs("Always 1."),
@@ -67,7 +69,9 @@ fn object(context: &Context, args: &[Bytes]) -> PlanResult {
         arg if is_keyword(arg, "idletime") => {
             Ok(of_value(one_key("object|idletime")?, |_| not_tracked_error("idle time")))
         }
-        arg if is_keyword(arg, "freq") => Ok(of_value(one_key("object|freq")?, |_| not_tracked_error("access frequency"))),
+        arg if is_keyword(arg, "freq") => {
+            Ok(of_value(one_key("object|freq")?, |_| not_tracked_error("access frequency")))
+        }
         arg if is_keyword(arg, "help") && rest.is_empty() => Ok(Plan::Immediate(help())),
         arg if is_keyword(arg, "help") => Err(arity_error("object|help")),
         other => {

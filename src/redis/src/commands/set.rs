@@ -3,15 +3,17 @@
 //! An expiry time in the past deletes the key, because the value would expire immediately.
 
 use bytes::Bytes;
-use quorate_state::command::{Command, Condition, Content, Delete, Expiry, Rejection, Reply, Set};
 use quorate_base::key::Key;
+use quorate_state::command::{Command, Condition, Content, Delete, Expiry, Rejection, Reply, Set};
 
-use crate::plan::Context;
-use crate::protocol::Value;
-use super::args::{PlanResult, at_least, exactly, is_keyword, key, fallback_reply, syntax_error, value, write_one};
+use super::args::{
+    PlanResult, at_least, exactly, fallback_reply, is_keyword, key, syntax_error, value, write_one,
+};
 use super::spec::{DataCommand, GROW, GROW_FAST, KeyPositions, Spec};
 use super::time::{ExpiryFormat, ExpiryOption};
 use super::txn::read_string_then;
+use crate::plan::Context;
+use crate::protocol::Value;
 
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
@@ -104,7 +106,8 @@ pub fn set_reply(reply: Reply) -> Value {
 
 fn setnx(context: &Context, args: &[Bytes]) -> PlanResult {
     let [name, bytes] = exactly(args)?;
-    let command = write_command(key(context, name)?, value(context, bytes)?, Expiry::Default, Condition::Absent);
+    let command =
+        write_command(key(context, name)?, value(context, bytes)?, Expiry::Default, Condition::Absent);
     Ok(write_one(command, |reply| conditional_reply(reply, Value::Int(1), Value::Int(0))))
 }
 

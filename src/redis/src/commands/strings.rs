@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use quorate_state::map::{IndexRange, ValuePart};
 
-use crate::plan::{Context, ReadResult, Plan, ReadReplyBuilder};
-use crate::protocol::Value;
 use super::args::{PlanResult, exactly, integer, is_collection, key, keys, read_one, read_value};
 use super::spec::{DataCommand, KeyPositions, READ, READ_FAST, Spec};
+use crate::plan::{Context, Plan, ReadReplyBuilder, ReadResult};
+use crate::protocol::Value;
 
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[

@@ -5,9 +5,9 @@
 
 use bytes::Bytes;
 
+use super::args::{integer, is_keyword, syntax_error};
 use crate::plan::Context;
 use crate::protocol::Value;
-use super::args::{integer, is_keyword, syntax_error};
 
 /// The unit and origin of an expiry time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,7 +48,12 @@ impl ExpiryFormat {
     }
 
     /// Like [`Self::remaining_ms`], but rejects an amount below 1.
-    pub(super) fn positive_ttl_ms(self, context: &Context, amount: &[u8], command: &str) -> Result<u64, Value> {
+    pub(super) fn positive_ttl_ms(
+        self,
+        context: &Context,
+        amount: &[u8],
+        command: &str,
+    ) -> Result<u64, Value> {
         if integer(amount)? < 1 {
             return Err(invalid(command));
         }

@@ -4,11 +4,11 @@ use bytes::Bytes;
 use quorate_state::command::{Command, Condition, Persist};
 use quorate_state::map::{Entry, ValuePart};
 
-use crate::plan::Context;
-use crate::protocol::Value;
 use super::args::{PlanResult, exactly, key, read_metadata};
 use super::spec::{DataCommand, KeyPositions, READ_FAST, Spec, WRITE_FAST};
 use super::txn::read_then;
+use crate::plan::Context;
+use crate::protocol::Value;
 
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[

@@ -1,12 +1,12 @@
 //! Plans that combine several store commands into one atomic transaction.
 
-use quorate_state::command::{Command, Condition, Get, Rejection, Reply, Txn};
 use quorate_base::key::Key;
+use quorate_state::command::{Command, Condition, Get, Rejection, Reply, Txn};
 use quorate_state::map::{Entry, ValuePart};
 
+use super::args::{fallback_reply, is_collection, rejected, write_one};
 use crate::plan::Plan;
 use crate::protocol::Value;
-use super::args::{is_collection, fallback_reply, rejected, write_one};
 
 /// Plans an atomic read of a string key followed by `command`. `to_reply` receives the previous entry and the
 /// command's reply.

@@ -50,7 +50,11 @@ pub const UNSUPPORTED: &[UnsupportedFamily] = &[
         reason: "Every write is on the disks of a majority before it is acknowledged, and snapshots are taken \
              automatically.",
     },
-    UnsupportedFamily { name: "Modules", commands: &["module"], reason: "Nodes do not load native extensions." },
+    UnsupportedFamily {
+        name: "Modules",
+        commands: &["module"],
+        reason: "Nodes do not load native extensions.",
+    },
     UnsupportedFamily {
         name: "Operations",
         commands: &["latency", "lolwut", "monitor", "shutdown"],

@@ -2,6 +2,7 @@
 
 use quorate_net::auth::{Caller, Verb};
 use quorate_redis::commands::glob::Glob;
+
 use crate::pubsub::TopicKind;
 
 /// The prefixes of the channels on which the server sends keyspace notifications and invalidations.

@@ -9,18 +9,18 @@ mod permissions;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_state::map::KeyRef;
-
+use permissions::{MissingPermission, Permission};
+use quorate_net::auth::{Authenticator, Caller, Denied, Grant, GuardedProtocol, Now, Verb};
 use quorate_redis::commands::spec::Spec;
 use quorate_redis::errors;
 use quorate_redis::plan::{Context, KeyspaceOp, Plan};
+use quorate_redis::protocol::Value;
+use quorate_state::map::KeyRef;
+use quorate_util::clock;
+
+use crate::command_table::CommandKind;
 use crate::server::unknown_subcommand;
 use crate::session::Session;
-use crate::command_table::CommandKind;
-use quorate_redis::protocol::Value;
-use quorate_net::auth::{Caller, Denied, Authenticator, Grant, GuardedProtocol, Now, Verb};
-use quorate_util::clock;
-use permissions::{MissingPermission, Permission};
 
 /// The error for a client that has not authenticated.
 const NO_AUTH: &str = "NOAUTH Authentication required.";
@@ -40,7 +40,11 @@ pub(crate) fn now(wall_ms: u64) -> Now {
 
 /// Returns the connection's current identity. If its token was deleted or has expired, the connection is
 /// signed out.
-pub(crate) fn caller(authenticator: &Authenticator, session: &mut Session, context: &Context) -> Result<Caller, Denied> {
+pub(crate) fn caller(
+    authenticator: &Authenticator,
+    session: &mut Session,
+    context: &Context,
+) -> Result<Caller, Denied> {
     if !authenticator.is_enabled() {
         return Ok(Caller::Trusted);
     }

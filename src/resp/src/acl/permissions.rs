@@ -5,14 +5,14 @@
 
 use bytes::Bytes;
 use quorate_base::key::NamespaceId;
-
-use super::channels::{may_inspect, may_publish, may_subscribe};
 use quorate_net::auth::{Caller, Verb};
 use quorate_redis::commands::args::parse_integer;
 use quorate_redis::commands::spec::Spec;
+
+use super::channels::{may_inspect, may_publish, may_subscribe};
+use crate::command_table::CommandKind;
 use crate::pubsub::TopicKind;
 use crate::server::ServerCommand;
-use crate::command_table::CommandKind;
 
 /// The permission that a command needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,5 +1,6 @@
-use super::*;
 use quorate_redis::commands::spec::{KeyPositions, Spec};
+
+use super::*;
 use crate::command_table;
 
 fn keys(line: &str) -> Option<Vec<String>> {

@@ -4,9 +4,11 @@
 use std::cell::RefCell;
 
 use bytes::BytesMut;
-
-use quorate_common::limits::{RESP_POOLED_ARGUMENTS_MAX, RESP_POOLED_BUFFER_BYTES_MAX, RESP_POOLED_BUFFERS_MAX, RESP_POOLED_FRAMES_MAX};
 use quorate_redis::protocol::parse::Frame;
+
+use crate::limits::{
+    RESP_POOLED_ARGUMENTS_MAX, RESP_POOLED_BUFFER_BYTES_MAX, RESP_POOLED_BUFFERS_MAX, RESP_POOLED_FRAMES_MAX,
+};
 
 thread_local! {
     static BUFFERS: RefCell<Vec<BytesMut>> = const { RefCell::new(Vec::new()) };

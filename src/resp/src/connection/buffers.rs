@@ -1,7 +1,6 @@
 //! Keeps the memory of a connection's buffers close to what is charged for them.
 
 use bytes::BytesMut;
-
 use quorate_common::client_memory::MemoryCharge;
 
 /// A buffer is copied into a smaller allocation when its data has fallen to its peak size divided by this number.

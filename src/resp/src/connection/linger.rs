@@ -1,10 +1,10 @@
 //! Lingering close for connections whose client may still be sending.
 
+use quorate_net::tls::Stream;
 use tokio::io::AsyncReadExt;
 use tokio::time::timeout;
 
-use quorate_common::limits::{RESP_LINGER_BYTES_MAX, RESP_LINGER_TIMEOUT, RESP_READ_BYTES};
-use quorate_net::tls::Stream;
+use crate::limits::{RESP_LINGER_BYTES_MAX, RESP_LINGER_TIMEOUT, RESP_READ_BYTES};
 
 /// Reads and discards remaining input, up to a time and size limit. Closing a socket with unread input resets
 /// the connection, which can destroy the last reply.

@@ -10,10 +10,10 @@
 //! - An idle connection has no buffers.
 //! - All buffers count towards the node's client memory limit. An evicted connection closes immediately.
 
+mod buffer_pool;
 mod buffers;
 mod linger;
 mod receive;
-mod buffer_pool;
 mod streamed;
 
 use std::future::poll_fn;
@@ -25,23 +25,26 @@ use std::task::{Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
+use quorate_common::client_memory::MemoryCharge;
+use quorate_common::yield_budget::YieldBudget;
+use quorate_net::tls::Stream;
+use quorate_redis::protocol::Value;
+use quorate_redis::protocol::parse::{Frame, Limits, Parser, ProtocolError};
+use streamed::StreamedMessage;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
-use crate::RespShared;
 use crate::blocking::BlockedCommand;
 use crate::clients::RespClient;
-use crate::acl;
+use crate::limits::{
+    RESP_BATCH_BYTES_MAX, RESP_BATCH_COMMANDS_MAX, RESP_LINGER_TIMEOUT, RESP_OUTPUT_BYTES_MAX,
+    RESP_OUTPUT_PAUSE_BYTES, RESP_OUTPUT_PAUSE_TIMEOUT, RESP_POOLED_BUFFER_BYTES_MAX,
+    RESP_READ_AHEAD_BYTES_MAX, RESP_READ_BYTES, RESP_STALL_MAX, SUBSCRIBER_OUTPUT_BYTES_MAX, TRACKING_WITHIN,
+};
 use crate::pubsub::PushMessage;
-use quorate_redis::protocol::parse::{Frame, Limits, Parser, ProtocolError};
 use crate::session::{ARGUMENT_BYTES, ListenerKind, Session};
-use quorate_redis::protocol::Value;
-use quorate_common::client_memory::MemoryCharge;
-use quorate_common::limits::{RESP_READ_AHEAD_BYTES_MAX, RESP_BATCH_BYTES_MAX, RESP_BATCH_COMMANDS_MAX, RESP_LINGER_TIMEOUT, RESP_OUTPUT_BYTES_MAX, RESP_OUTPUT_PAUSE_BYTES, RESP_OUTPUT_PAUSE_TIMEOUT, RESP_READ_BYTES, RESP_POOLED_BUFFER_BYTES_MAX, RESP_STALL_MAX, SUBSCRIBER_OUTPUT_BYTES_MAX, TRACKING_WITHIN};
-use quorate_net::tls::Stream;
-use quorate_common::yield_budget::YieldBudget;
-use streamed::StreamedMessage;
+use crate::{RespShared, acl};
 
 /// The reason why a connection closes.
 #[derive(Debug)]
@@ -269,7 +272,8 @@ impl Connection {
             self.prepare_output();
         }
         while at < frames.len() {
-            at = crate::executor::execute_run(&self.shared, &mut self.session, frames, at, &mut self.output).await;
+            at = crate::executor::execute_run(&self.shared, &mut self.session, frames, at, &mut self.output)
+                .await;
             self.session.charge_state();
             self.send()?;
             if self.session.closing {
@@ -299,7 +303,10 @@ impl Connection {
     }
 
     /// If a command is blocked, waits until it should be retried. Input received meanwhile stays buffered.
-    async fn wait_if_blocked(&mut self, mut signals: Pin<&mut impl Future<Output = Signal>>) -> Result<(), CloseReason> {
+    async fn wait_if_blocked(
+        &mut self,
+        mut signals: Pin<&mut impl Future<Output = Signal>>,
+    ) -> Result<(), CloseReason> {
         let Some(mut blocked) = self.session.blocked.take() else { return Ok(()) };
         while let Some(message) = self.wait_for_retry(&mut blocked, signals.as_mut()).await? {
             self.push_message(message)?;
@@ -399,7 +406,8 @@ impl Connection {
         if self.stopping {
             return self.drain_input().await;
         }
-        let (unsent, output_len, read_ahead_max) = (self.has_unsent_output(), self.output.len(), self.read_ahead_max());
+        let (unsent, output_len, read_ahead_max) =
+            (self.has_unsent_output(), self.output.len(), self.read_ahead_max());
         let (stream, parser, input) = (&mut self.stream, &self.parser, &mut self.input);
         // Invalidations have a deadline, so they do not stay in the queue while a large reply is being sent.
         let takes_messages = self.session.tracking.is_some()
@@ -427,7 +435,9 @@ impl Connection {
             }
         });
         let ready: io::Result<Ready> = match self.stall_deadline {
-            Some(stall_deadline) => timeout_at(stall_deadline, ready).await.map_err(|_| CloseReason::Stalled)?,
+            Some(stall_deadline) => {
+                timeout_at(stall_deadline, ready).await.map_err(|_| CloseReason::Stalled)?
+            }
             None => ready.await,
         };
         match ready {

@@ -6,12 +6,12 @@ use std::pin::pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::BytesMut;
+use quorate_net::tls::Stream;
+use quorate_redis::protocol::parse::Parser;
 use tokio::io::AsyncReadExt;
 
 use super::buffer_pool;
-use quorate_common::limits::RESP_READ_BYTES;
-use quorate_redis::protocol::parse::Parser;
-use quorate_net::tls::Stream;
+use crate::limits::RESP_READ_BYTES;
 
 /// The minimum capacity reserved for an argument larger than one read, in bytes.
 pub(super) const LARGE_RESERVE_MIN: usize = 4 * RESP_READ_BYTES;

@@ -1,13 +1,12 @@
 //! Sends a large published message in chunks, so that its subscribers share one copy instead of buffering one each.
 
 use bytes::{BufMut, Bytes, BytesMut};
-
 use quorate_common::client_memory::MemoryCharge;
-use quorate_common::limits::SUBSCRIBER_OUTPUT_BYTES_MAX;
-use quorate_redis::protocol::encode;
+use quorate_redis::protocol::{Value, encode};
+
+use crate::limits::SUBSCRIBER_OUTPUT_BYTES_MAX;
 use crate::pubsub::PublishedMessage;
 use crate::session::Session;
-use quorate_redis::protocol::Value;
 
 /// A message whose beginning is in the reply buffer. Nothing else may be appended to that buffer until it is complete.
 #[derive(Debug)]

@@ -2,16 +2,16 @@
 
 use std::future::pending;
 
+use quorate_common::config::Config;
+use quorate_net::listener::testing::responses_at_shutdown;
+use quorate_node::Starting;
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::oneshot;
 
 use super::*;
-use quorate_net::listener::testing::responses_at_shutdown;
-use quorate_common::config::Config;
-use quorate_common::limits::RESP_READ_BYTES;
-use quorate_node::Starting;
 use crate::Resp;
+use crate::limits::RESP_READ_BYTES;
 
 /// Starts a listener. Returns the server, its address and a guard that stops it when dropped.
 async fn start_listener() -> (Resp, std::net::SocketAddr, oneshot::Sender<()>) {
@@ -20,7 +20,9 @@ async fn start_listener() -> (Resp, std::net::SocketAddr, oneshot::Sender<()>) {
     let addr = listener.local_addr().unwrap();
     let (stop, stopped) = oneshot::channel::<()>();
     let serving = resp.clone();
-    tokio::spawn(async move { serving.serve(listener, ListenerKind::Standalone, async { drop(stopped.await) }).await });
+    tokio::spawn(async move {
+        serving.serve(listener, ListenerKind::Standalone, async { drop(stopped.await) }).await
+    });
     (resp, addr, stop)
 }
 
@@ -52,7 +54,10 @@ async fn client_sending_one_byte_per_second_gets_reply() {
         client.write_all(&[*byte]).await.unwrap();
         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
     }
-    assert!(started_at.elapsed() > RESP_STALL_MAX, "the stall timeout must apply to reading replies, not to sending commands");
+    assert!(
+        started_at.elapsed() > RESP_STALL_MAX,
+        "the stall timeout must apply to reading replies, not to sending commands"
+    );
     let mut reply = [0; 9];
     client.read_exact(&mut reply).await.unwrap();
     assert_eq!(&reply, b"-LOADING ");
@@ -92,7 +97,8 @@ async fn connection() -> (Connection, TcpStream) {
     let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     let (stream, addr) = listener.accept().await.unwrap();
     let shared = Resp::new(Config::default(), Starting::new()).shared;
-    let session = Session::new(shared.standalone.register(addr, addr), ListenerKind::Standalone, &shared.config);
+    let session =
+        Session::new(shared.standalone.register(addr, addr), ListenerKind::Standalone, &shared.config);
     (Connection::new(Stream::Plain(stream), session, shared), client)
 }
 

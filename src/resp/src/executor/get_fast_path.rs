@@ -5,20 +5,19 @@
 //! declines.
 
 use bytes::BytesMut;
+use quorate_common::trace::{AccessKind, Protocol, RequestStats};
+use quorate_net::auth::{Caller, Denied, Verb};
+use quorate_node::Node;
+use quorate_redis::plan::Context;
+use quorate_redis::protocol::parse::Frame;
+use quorate_redis::protocol::{Value, encode};
 use quorate_state::map::KeyRef;
 use tokio::time::Instant;
 
 use super::joins_run;
-use quorate_net::auth::{Caller, Denied, Verb};
-use quorate_common::limits::RESP_IN_PLACE_BYTES_MAX;
-use quorate_node::Node;
-use quorate_redis::protocol::parse::Frame;
-use quorate_redis::plan::Context;
-use crate::session::{ReplyMode, Session};
-use quorate_redis::protocol::Value;
-use quorate_redis::protocol::encode;
 use crate::acl;
-use quorate_common::trace::{AccessKind, RequestStats, Protocol};
+use crate::limits::RESP_IN_PLACE_BYTES_MAX;
+use crate::session::{ReplyMode, Session};
 
 pub(super) const GET: &str = "get";
 
@@ -32,7 +31,8 @@ pub(super) async fn execute(
     out: &mut BytesMut,
 ) -> (usize, RequestStats) {
     let (mut count, mut stats) = (0, RequestStats::default());
-    let is_eligible = session.queue.is_none() && session.reply_mode == ReplyMode::On && !session.is_resp2_subscriber();
+    let is_eligible =
+        session.queue.is_none() && session.reply_mode == ReplyMode::On && !session.is_resp2_subscriber();
     if !is_eligible || node.has_rate(context.namespace) || node.has_loader(context.namespace) {
         return (count, stats);
     }
@@ -41,7 +41,8 @@ pub(super) async fn execute(
     if gets == 0 || joins_run(frames.get(gets), false) {
         return (count, stats);
     }
-    let (keys, started_at) = (frames[..gets].iter().filter_map(|frame| key_of(frame, context)), Instant::now());
+    let (keys, started_at) =
+        (frames[..gets].iter().filter_map(|frame| key_of(frame, context)), Instant::now());
     let slots = keys.clone().map(|key| key.slot());
     let Some(replica) = node.led_replica(slots, session.read_consistency()).await else {
         return (count, stats);

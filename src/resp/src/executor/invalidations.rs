@@ -6,13 +6,13 @@
 use bytes::BytesMut;
 use futures_util::future::join_all;
 use quorate_base::key::Key;
+use quorate_common::error::Result;
+use quorate_node::{Node, Read, ReadOk};
 use tokio::time::Instant;
 
 use super::Executor;
-use quorate_common::error::Result;
-use quorate_common::limits::TRACKING_WITHIN;
-use quorate_node::{Node, Read, ReadOk};
 use crate::RespShared;
+use crate::limits::TRACKING_WITHIN;
 use crate::pubsub::PushMessage;
 use crate::session::Session;
 

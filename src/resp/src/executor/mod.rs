@@ -5,47 +5,46 @@
 //! connection are never reordered. A command's plan decides which it is, because some commands can do either.
 
 mod get_fast_path;
+mod invalidations;
 mod read_through;
 mod scripts;
 mod set_fast_path;
-mod invalidations;
 
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use quorate_state::command::Command;
 use quorate_base::key::Key;
-use quorate_state::map::ValuePart;
-use tokio::time::Instant;
-
-use crate::RespShared;
-use crate::blocking::{AttemptOutcome, BlockedCommand, after_attempt};
-use quorate_redis::commands::collections::{dollar_id_positions, last_id};
-use quorate_redis::commands::spec::{DataCommand, Spec};
-use crate::reply::{read_reply, write_reply, unknown_command, hit_reply_limit};
-use quorate_redis::protocol::parse::Frame;
-use quorate_redis::plan::{Context, KeyspaceOp, Plan, ReadReplyBuilder, PopPlan, WriteReplyBuilder};
-use quorate_common::Few;
-use crate::scripting::commands as script;
-use crate::server;
-use crate::server::{Call, ServerCommand};
-use crate::session::{ListenerKind, ReplyMode, Session};
-use crate::command_table;
-use crate::command_table::{CommandEntry, CommandKind};
-use quorate_redis::protocol::Value;
-use quorate_redis::protocol::encode;
-use quorate_redis::errors;
-use crate::{acl, keyspace, redirect, transaction};
-use quorate_net::auth::{Caller, Denied};
 use quorate_common::error::Result;
-use quorate_common::limits::{REQUEST_TIMEOUT_DEFAULT, RESP_BATCH_COMMANDS_MAX, RESP_IN_PLACE_BYTES_MAX, RESP_RUN_WRITE_BYTES_MAX, RESP_SERVER_ARGUMENTS_MAX, RESP_POOLED_ARGUMENTS_MAX, RESP_BATCH_TXNS_MAX};
-use quorate_node::{LoadedKey, Node, Read, CompletedRequest};
-use quorate_util::random;
-use quorate_common::trace;
 use quorate_common::trace::{Protocol, RequestTrace};
 use quorate_common::yield_budget::YieldBudget;
+use quorate_common::{Few, trace};
+use quorate_net::auth::{Caller, Denied};
+use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
+use quorate_node::{CompletedRequest, LoadedKey, Node, Read};
+use quorate_redis::commands::collections::{dollar_id_positions, last_id};
+use quorate_redis::commands::spec::{DataCommand, Spec};
+use quorate_redis::errors;
+use quorate_redis::plan::{Context, KeyspaceOp, Plan, PopPlan, ReadReplyBuilder, WriteReplyBuilder};
+use quorate_redis::protocol::parse::Frame;
+use quorate_redis::protocol::{Value, encode};
+use quorate_state::command::Command;
+use quorate_state::map::ValuePart;
+use quorate_util::random;
+use tokio::time::Instant;
+
+use crate::blocking::{AttemptOutcome, BlockedCommand, after_attempt};
+use crate::command_table::{CommandEntry, CommandKind};
+use crate::limits::{
+    RESP_BATCH_COMMANDS_MAX, RESP_BATCH_TXNS_MAX, RESP_IN_PLACE_BYTES_MAX, RESP_POOLED_ARGUMENTS_MAX,
+    RESP_RUN_WRITE_BYTES_MAX, RESP_SERVER_ARGUMENTS_MAX,
+};
+use crate::reply::{hit_reply_limit, read_reply, unknown_command, write_reply};
+use crate::scripting::commands as script;
+use crate::server::{Call, ServerCommand};
+use crate::session::{ListenerKind, ReplyMode, Session};
+use crate::{RespShared, acl, command_table, keyspace, redirect, server, transaction};
 
 /// The remaining work for one command of a run.
 enum Step {
@@ -144,8 +143,16 @@ pub(crate) async fn execute_run(
         let traced = start_trace(&frames[at], client, first);
         let request = trace::RequestContext::new(Protocol::Resp, traced, shared.config.log_keys);
         let operation = UNKNOWN;
-        let mut executor =
-            Executor { shared, node, context, caller, session, started_at, operation, uncached: BTreeMap::new() };
+        let mut executor = Executor {
+            shared,
+            node,
+            context,
+            caller,
+            session,
+            started_at,
+            operation,
+            uncached: BTreeMap::new(),
+        };
         let (next, stats, key) = {
             // Pinned here, the future is not moved through all the layers around it.
             let work = pin!(executor.advance(frames, at, out));
@@ -174,7 +181,8 @@ pub(crate) async fn execute_run(
 
 /// Starts a trace for a run if tracing is enabled. The trace is named after the run's first command.
 fn start_trace(frame: &Frame, client: u64, command: u64) -> Option<Arc<RequestTrace>> {
-    trace::enabled().then(|| RequestTrace::begin(Protocol::Resp, name_of(frame), request_id(client, command), None))
+    trace::enabled()
+        .then(|| RequestTrace::begin(Protocol::Resp, name_of(frame), request_id(client, command), None))
 }
 
 /// Returns a request id made of the connection's id and the command's sequence number, both starting at 1.
@@ -217,7 +225,8 @@ impl Executor<'_> {
                 return at + 1;
             }
         };
-        let (mut run, commands, mut time_slice) = (CommandRun::default(), frames.len() - at, YieldBudget::start());
+        let (mut run, commands, mut time_slice) =
+            (CommandRun::default(), frames.len() - at, YieldBudget::start());
         let (mut txns, mut write_bytes) = (0, 0);
         for frame in &frames[at..] {
             // Planning a short RESTORE can take as long as decoding the largest value.
@@ -289,7 +298,9 @@ impl Executor<'_> {
         if matches!(self.caller, Err(Denied::Unconfirmed | Denied::Throttled { .. })) {
             self.session.on_transient_rejection(entry.map(|entry| entry.kind));
         }
-        if frame.len() > 1 && entry.is_some_and(|entry| matches!(entry.kind, CommandKind::Server(ServerCommand::Exec))) {
+        if frame.len() > 1
+            && entry.is_some_and(|entry| matches!(entry.kind, CommandKind::Server(ServerCommand::Exec)))
+        {
             return PreparedCommand::Step(
                 Step::Rejected(transaction::abort(self.session)),
                 Few::new(),
@@ -303,13 +314,19 @@ impl Executor<'_> {
     }
 
     /// Checks arity, connection state, permissions and routing, without parsing the arguments.
-    fn admit(&self, entry: Option<&'static CommandEntry>, frame: &Frame) -> Result<&'static CommandEntry, Value> {
+    fn admit(
+        &self,
+        entry: Option<&'static CommandEntry>,
+        frame: &Frame,
+    ) -> Result<&'static CommandEntry, Value> {
         let entry = entry.ok_or_else(|| unknown_command(frame))?;
         let called = match entry.spec.resolve(&frame[1..]) {
             Some(called) => called,
             // Outside a transaction, a server command reports an unknown subcommand itself and may explain
             // why it is unsupported.
-            None if self.session.queue.is_none() && matches!(entry.kind, CommandKind::Server(_)) => entry.spec,
+            None if self.session.queue.is_none() && matches!(entry.kind, CommandKind::Server(_)) => {
+                entry.spec
+            }
             None => return Err(server::unknown_subcommand(&entry.spec.name.to_ascii_uppercase(), &frame[1])),
         };
         if !called.accepts_arity(frame.len()) {
@@ -337,7 +354,11 @@ impl Executor<'_> {
         Ok(entry)
     }
 
-    fn plan_or_queue(&mut self, entry: &'static CommandEntry, frame: &Frame) -> Result<PreparedCommand, Value> {
+    fn plan_or_queue(
+        &mut self,
+        entry: &'static CommandEntry,
+        frame: &Frame,
+    ) -> Result<PreparedCommand, Value> {
         match entry.kind {
             CommandKind::Server(server) if self.session.queue.is_some() && !server.bypasses_queue() => {
                 if let Some(error) = server::transaction_rejection(server, &frame[1..]) {
@@ -559,7 +580,9 @@ impl Executor<'_> {
                     }
                     read_reply(&self.context, found.by_ref().take(count), shape)
                 }
-                Step::Write(count, _) if completed > 0 && written.as_slice()[..count].iter().all(hit_reply_limit) => {
+                Step::Write(count, _)
+                    if completed > 0 && written.as_slice()[..count].iter().all(hit_reply_limit) =>
+                {
                     written.by_ref().take(count).for_each(drop);
                     self.save_executed_replies(steps, written);
                     return completed;
@@ -615,7 +638,11 @@ pub(crate) fn joins_run(next: Option<&Frame>, writes: bool) -> bool {
 
 /// Appends `items` to `all`. The first append reserves one slot per command, which is what most commands
 /// need.
-fn add<T>(all: &mut Vec<T>, items: impl IntoIterator<Item = T, IntoIter: ExactSizeIterator>, commands: usize) {
+fn add<T>(
+    all: &mut Vec<T>,
+    items: impl IntoIterator<Item = T, IntoIter: ExactSizeIterator>,
+    commands: usize,
+) {
     let items = items.into_iter();
     if all.is_empty() && items.len() > 0 {
         all.reserve_exact(commands.max(items.len()));

@@ -2,16 +2,16 @@
 
 use bytes::{Bytes, BytesMut};
 use quorate_base::key::Key;
+use quorate_net::auth::Verb;
+use quorate_node::limits::CONCURRENT_LOADS_MAX;
+use quorate_node::{LoadedKey, Read, ReadOk};
+use quorate_redis::errors;
+use quorate_redis::protocol::Value;
+use quorate_redis::protocol::parse::Frame;
 
 use super::Executor;
-use quorate_net::auth::Verb;
-use quorate_common::limits::CONCURRENT_LOADS_MAX;
-use quorate_node::{LoadedKey, Read, ReadOk};
-use crate::pubsub::PushMessage;
-use quorate_redis::protocol::parse::Frame;
-use quorate_redis::protocol::Value;
-use quorate_redis::errors;
 use crate::acl;
+use crate::pubsub::PushMessage;
 
 impl Executor<'_> {
     /// Loads the keys that the leading reads of `frames` would miss. Returns how many commands can then be

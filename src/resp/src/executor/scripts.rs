@@ -4,15 +4,15 @@
 use bytes::BytesMut;
 use quorate_base::key::Key;
 use quorate_base::slot::Slot;
+use quorate_redis::protocol::parse::Frame;
 
 use super::Executor;
-use quorate_common::limits::SCRIPT_BATCH_MAX;
-use quorate_redis::protocol::parse::Frame;
+use crate::command_table;
+use crate::command_table::{CommandEntry, CommandKind};
+use crate::limits::SCRIPT_BATCH_MAX;
 use crate::scripting::commands as script;
 use crate::server::{Call, ServerCommand};
 use crate::session::ListenerKind;
-use crate::command_table;
-use crate::command_table::{CommandEntry, CommandKind};
 
 impl Executor<'_> {
     /// Executes the leading script calls of `frames`, the first of which is already admitted. Returns how
@@ -35,7 +35,10 @@ impl Executor<'_> {
 
     /// Returns the leading script calls that can be committed as one batch. On the cluster port they must
     /// share a slot.
-    fn script_batch<'f>(&self, frames: &'f [Frame]) -> Vec<(&'static CommandEntry, ServerCommand, &'f Frame)> {
+    fn script_batch<'f>(
+        &self,
+        frames: &'f [Frame],
+    ) -> Vec<(&'static CommandEntry, ServerCommand, &'f Frame)> {
         let slot = |frame: &Frame| self.first_slot(frame);
         let may_join = |(entry, frame): (&'static CommandEntry, &Frame)| {
             (self.session.listener_kind == ListenerKind::Standalone || slot(frame) == slot(&frames[0]))

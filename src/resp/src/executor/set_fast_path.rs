@@ -5,23 +5,22 @@
 //! declines.
 
 use bytes::BytesMut;
-use quorate_state::command::{Encode, SimpleSet, Reply};
+use quorate_common::error::Result;
+use quorate_common::namespace::ReplicationMode;
+use quorate_net::auth::Verb;
+use quorate_node::WriteOk;
+use quorate_redis::commands::set;
+use quorate_redis::errors;
+use quorate_redis::protocol::parse::Frame;
+use quorate_state::command::{Encode, Reply, SimpleSet};
 use quorate_state::map::KeyRef;
 
 use super::{Executor, Step, joins_run};
-use quorate_net::auth::Verb;
-use quorate_common::error::Result;
-use quorate_common::namespace::ReplicationMode;
-use quorate_node::WriteOk;
-use quorate_redis::commands::set;
-use crate::reply::{write_reply, hit_reply_limit};
-use quorate_redis::protocol::parse::Frame;
-use crate::session::ListenerKind;
-use crate::command_table;
 use crate::command_table::CommandEntry;
+use crate::reply::{hit_reply_limit, write_reply};
+use crate::session::ListenerKind;
 use crate::tracking::session::version_of;
-use quorate_redis::errors;
-use crate::{acl, redirect};
+use crate::{acl, command_table, redirect};
 
 const SET: &[u8] = b"set";
 
@@ -29,12 +28,13 @@ impl Executor<'_> {
     /// Executes the leading option-less `SET`s and returns their number. Executes none if they are followed
     /// by other writes that would share their run.
     pub(super) async fn execute_simple_sets(&mut self, frames: &[Frame], out: &mut BytesMut) -> usize {
-        let Some(entry) =
-            command_table::find(SET).filter(|_| self.session.queue.is_none() && !self.session.is_resp2_subscriber())
+        let Some(entry) = command_table::find(SET)
+            .filter(|_| self.session.queue.is_none() && !self.session.is_resp2_subscriber())
         else {
             return 0;
         };
-        let sets: Vec<SimpleSet<'_>> = frames.iter().map_while(|frame| self.simple_set(entry, frame)).collect();
+        let sets: Vec<SimpleSet<'_>> =
+            frames.iter().map_while(|frame| self.simple_set(entry, frame)).collect();
         if sets.is_empty() || joins_run(frames.get(sets.len()), true) {
             return 0;
         }
@@ -101,6 +101,7 @@ impl Executor<'_> {
         let key = KeyRef::new(self.context.namespace, key).ok()?;
         let is_served_here = self.session.listener_kind != ListenerKind::Cluster
             || redirect::check(self.shared, self.node, self.session, entry.spec, frame).is_ok();
-        (is_served_here && acl::is_key_allowed(&self.caller, Verb::Write, key)).then_some(SimpleSet { key, value })
+        (is_served_here && acl::is_key_allowed(&self.caller, Verb::Write, key))
+            .then_some(SimpleSet { key, value })
     }
 }

@@ -1,9 +1,9 @@
 //! The limits on time and reply size that a script shares with the rest of its transaction.
 
+use quorate_redis::protocol::Value;
 use quorate_state::budget::{ReplyBudget, ReplyTooLarge};
 
-use quorate_common::limits::SCRIPT_TIME_MAX;
-use quorate_redis::protocol::Value;
+use crate::limits::SCRIPT_TIME_MAX;
 
 /// The maximum length of a number in a reply, in bytes.
 const NUMBER_BYTES_MAX: usize = 24;

@@ -7,13 +7,13 @@
 
 use bytes::Bytes;
 use mlua::{Lua, Table, Value as LuaValue};
+use quorate_redis::protocol::Value;
+use quorate_redis::protocol::encode::{RespVersion, double};
 use quorate_state::budget::ReplyBudget;
 
 use super::budget::payload_bytes;
-use super::{format_significant, check_deadline};
-use quorate_common::limits::SCRIPT_DEPTH_MAX;
-use quorate_redis::protocol::encode::{RespVersion, double};
-use quorate_redis::protocol::Value;
+use super::{check_deadline, format_significant};
+use crate::limits::SCRIPT_DEPTH_MAX;
 
 /// The number of significant digits needed for a double to round-trip through text.
 const EXACT_DIGITS: usize = 17;
@@ -22,7 +22,9 @@ const EXACT_DIGITS: usize = 17;
 ///
 /// # Errors
 /// The error reply for missing, invalid or oversized arguments.
-pub(crate) fn command_args(values: impl Iterator<Item = mlua::Result<LuaValue>>) -> Result<Vec<Bytes>, Value> {
+pub(crate) fn command_args(
+    values: impl Iterator<Item = mlua::Result<LuaValue>>,
+) -> Result<Vec<Bytes>, Value> {
     let mut budget = ReplyBudget::default();
     let mut charge = |bytes| {
         budget.charge(bytes).map_err(|too_large| {

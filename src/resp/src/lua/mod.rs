@@ -1,27 +1,25 @@
 //! The Lua libraries available to scripts, as in Redis 7.0.
 
-pub(crate) mod budget;
-mod convert;
-pub(crate) mod vm;
 mod bits;
+pub(crate) mod budget;
 mod calls;
+mod convert;
 mod json;
 mod msgpack;
-mod struct_pack;
 mod patterns;
 mod redis;
 mod standard;
+mod struct_pack;
 #[cfg(test)]
 mod tests;
-
-use mlua::{Lua, Table};
-use tokio::time::Instant;
+pub(crate) mod vm;
 
 use budget::LimitExceeded;
-use vm::ScriptDeadline;
-
 pub(crate) use calls::caught_value;
 pub(crate) use json::format_significant;
+use mlua::{Lua, Table};
+use tokio::time::Instant;
+use vm::ScriptDeadline;
 
 /// Checks the script's time limit. Long-running Rust code must call this, because Lua's instruction hook does
 /// not fire meanwhile.

@@ -52,7 +52,8 @@ pub(super) fn install(lua: &Lua, string: &Table) -> mlua::Result<()> {
     string.set("gfind", gmatch)?;
     let call = lua.load(CALL).set_name("=gsub").eval()?;
     let index = lua.load(INDEX).set_name("=gsub").eval()?;
-    let callbacks = Callbacks { pcall: lua.globals().get("pcall")?, call, index, pending_bytes: Cell::new(0) };
+    let callbacks =
+        Callbacks { pcall: lua.globals().get("pcall")?, call, index, pending_bytes: Cell::new(0) };
     string.set("gsub", function(lua, move |call| gsub(call, &callbacks))?)
 }
 
@@ -110,7 +111,12 @@ fn is_literal(steps: &mut WorkCounter, pattern: &[u8]) -> mlua::Result<bool> {
     Ok(true)
 }
 
-fn find_literal(steps: &mut WorkCounter, text: &[u8], needle: &[u8], start: usize) -> mlua::Result<Option<usize>> {
+fn find_literal(
+    steps: &mut WorkCounter,
+    text: &[u8],
+    needle: &[u8],
+    start: usize,
+) -> mlua::Result<Option<usize>> {
     let Some(first) = needle.first() else { return Ok(Some(start)) };
     let mut at = start;
     while at + needle.len() <= text.len() {
@@ -344,7 +350,9 @@ impl<'a> Matcher<'a> {
     fn back_reference(&mut self, at: usize, digit: u8) -> mlua::Result<Option<usize>> {
         let capture = digit.checked_sub(b'1').and_then(|level| self.captures.get(usize::from(level)));
         match capture {
-            None | Some(Capture { extent: Extent::Open, .. }) => Err(self.call.error("invalid capture index")),
+            None | Some(Capture { extent: Extent::Open, .. }) => {
+                Err(self.call.error("invalid capture index"))
+            }
             Some(Capture { extent: Extent::Position, .. }) => Ok(None),
             Some(Capture { start, extent: Extent::EndsAt(end) }) => {
                 let captured = &self.text[*start..*end];
@@ -443,9 +451,16 @@ impl<'a> Matcher<'a> {
     }
 
     /// Writes the `gsub` replacement for a match.
-    fn replace(&self, full_match: Offsets, output: &mut LuaOutput, callbacks: &Callbacks) -> mlua::Result<()> {
+    fn replace(
+        &self,
+        full_match: Offsets,
+        output: &mut LuaOutput,
+        callbacks: &Callbacks,
+    ) -> mlua::Result<()> {
         let value = match self.call.value(3) {
-            Value::Table(table) if table.metatable().is_none() => table.raw_get(self.value(0, full_match)?)?,
+            Value::Table(table) if table.metatable().is_none() => {
+                table.raw_get(self.value(0, full_match)?)?
+            }
             table @ Value::Table(_) => {
                 let args = vec![table.clone(), self.value(0, full_match)?];
                 callbacks.call(self.call.lua, &callbacks.index, args, output.len())?

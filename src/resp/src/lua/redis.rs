@@ -1,11 +1,11 @@
 //! The `redis` library, except for `redis.call` and `redis.pcall`, which the sandbox adds.
 
 use mlua::{Lua, LuaString, MultiValue, Table, Value, Variadic};
-
-use crate::scripting::sha1_hex;
-use crate::scripting::overlay::Overlay;
-use quorate_common::limits::SCRIPT_LOG_BYTES_MAX;
 use quorate_redis::protocol::encode::RespVersion;
+
+use crate::limits::SCRIPT_LOG_BYTES_MAX;
+use crate::scripting::overlay::Overlay;
+use crate::scripting::sha1_hex;
 use crate::server::connection::REDIS_VERSION;
 
 /// [`REDIS_VERSION`] as a number with one byte per component.

@@ -1,6 +1,6 @@
 -- Builds the environment in which scripts run, and calls them in it.
 --
--- Each run has tables of its own, so that no script can leave anything behind for the next one. Nothing here gives
+-- Each run gets fresh tables, so that no script can leave state behind for the next one. Nothing here gives
 -- access to files, clocks or other scripts. `host` has the functions that Rust provides.
 local host = ...
 
@@ -12,29 +12,29 @@ local create, resume = coroutine.create, coroutine.resume
 local byte, match, sub, modf = string.byte, string.match, string.sub, math.modf
 local check_time = host.check_time
 
--- A script whose time is over must not go on by catching the error.
-local function unless_over(...)
+-- A script that has exceeded its time limit must not be able to continue by catching the error.
+local function check_deadline(...)
   check_time()
   return ...
 end
 
--- Errors of functions that are not written in Lua are objects. Scripts expect text, as they get from Redis.
+-- Errors from Rust functions are objects, but scripts expect strings, as in Redis.
 local function caught(succeeded, ...)
   if succeeded then return succeeded, ... end
   local raised = host.raised((...))
   return false, type(raised) == "table" and rawget(raised, "err") or raised
 end
 
-local function assert_that(holds, ...)
-  if not holds then error((...) == nil and "assertion failed!" or (...), 0) end
-  return holds, ...
+local function assert_that(condition, ...)
+  if not condition then error((...) == nil and "assertion failed!" or (...), 0) end
+  return condition, ...
 end
 
 -- The arguments are passed in a table, because Rust cannot reference thousands of Lua values at once.
 local function call(...)
-  local answer, failed = host.call({ ... }, select("#", ...))
-  if failed then error(answer, 0) end
-  return answer
+  local reply, failed = host.call({ ... }, select("#", ...))
+  if failed then error(reply, 0) end
+  return reply
 end
 
 local function try(...)
@@ -53,7 +53,7 @@ for name, value in pairs(coroutine) do libraries.coroutine[name] = value end
 -- Each coroutine counts its own instructions, so many short ones would never check the time.
 local function checked_resume(...)
   check_time()
-  return unless_over(resume(...))
+  return check_deadline(resume(...))
 end
 
 local function results_or_error(succeeded, ...)
@@ -70,24 +70,24 @@ function libraries.coroutine.wrap(body)
   return function(...) return results_or_error(checked_resume(thread, ...)) end
 end
 
--- What scripts get for the metatable of a table that they cannot change.
+-- The metatable that scripts see for a read-only table.
 local readonly = {}
-local REFUSED = "Attempt to modify a readonly table"
+local READONLY_ERROR = "Attempt to modify a readonly table"
 
-local function refuse()
-  error(REFUSED, 2)
+local function reject_write()
+  error(READONLY_ERROR, 2)
 end
 
--- Lets tables show what `hidden` has, and not change it.
+-- Returns a metatable that exposes `hidden` read-only.
 local function sealed(hidden)
-  return { __index = hidden, __newindex = refuse, __metatable = readonly }
+  return { __index = hidden, __newindex = reject_write, __metatable = readonly }
 end
 
 setmetatable(readonly, sealed({}))
 getmetatable("").__metatable = readonly
 
--- Some functions of Lua run for hours, or end the process, if their arguments are chosen for that. No instruction is
--- counted meanwhile, so they are kept from it here.
+-- With crafted arguments, some Lua library functions run for hours or crash the process. The instruction hook does not run inside
+-- them, so these wrappers reject such arguments.
 local insert, remove, rep, sort = table.insert, table.remove, string.rep, table.sort
 local foreach, foreachi = table.foreach, table.foreachi
 
@@ -107,7 +107,7 @@ local function shift(list, first, last, step)
 end
 
 function libraries.table.insert(list, ...)
-  if getmetatable(list) == readonly then error(REFUSED, 2) end
+  if getmetatable(list) == readonly then error(READONLY_ERROR, 2) end
   local position, value = ...
   position = select("#", ...) == 2 and type(list) == "table" and tonumber(position)
   if not position then return insert(list, ...) end
@@ -162,7 +162,7 @@ local function bounded_unpack(list, first, last)
     if from > to then return end
     if not (to - from < host.results_max) then error("too many results to unpack", 2) end
   end
-  -- Each argument takes a place of the stack that a result could have.
+  -- Each argument uses a stack slot that a result could otherwise use.
   if not first and not last then return unpack(list) end
   return unpack(list, first, last)
 end
@@ -170,13 +170,13 @@ end
 local shared = {
   _VERSION = _VERSION, assert = assert_that, collectgarbage = memory, error = error,
   gcinfo = function() return memory("count") end, getmetatable = getmetatable, ipairs = ipairs, next = next,
-  pairs = pairs, pcall = function(...) return unless_over(caught(pcall(...))) end, rawequal = rawequal, rawget = rawget,
+  pairs = pairs, pcall = function(...) return check_deadline(caught(pcall(...))) end, rawequal = rawequal, rawget = rawget,
   select = select, tonumber = tonumber, tostring = tostring, type = type, unpack = bounded_unpack,
 }
 
 local function handled(handle, succeeded, ...)
   if succeeded then return true, ... end
-  local is_handled, result = unless_over(pcall(handle, host.raised((...))))
+  local is_handled, result = check_deadline(pcall(handle, host.raised((...))))
   if not is_handled then result = "error in error handling" end
   return false, result
 end
@@ -184,17 +184,17 @@ end
 -- Lua's `xpcall` runs the handler with hooks disabled if the time limit raised the error, so nothing could stop the
 -- handler. Here it runs after the stack is unwound. Without the `debug` library a script sees no difference.
 function shared.xpcall(run, handle)
-  return handled(handle, unless_over(pcall(run)))
+  return handled(handle, check_deadline(pcall(run)))
 end
 
 function shared.setmetatable(target, metatable)
-  if getmetatable(target) == readonly then error(REFUSED, 2) end
+  if getmetatable(target) == readonly then error(READONLY_ERROR, 2) end
   local changed = setmetatable(target, metatable)
   return changed
 end
 
 function shared.rawset(target, key, value)
-  if getmetatable(target) == readonly then error(REFUSED, 2) end
+  if getmetatable(target) == readonly then error(READONLY_ERROR, 2) end
   return rawset(target, key, value)
 end
 
@@ -206,7 +206,7 @@ setmetatable(shared, {
 })
 local globals = { __index = shared }
 
--- The environment of the script that runs.
+-- The environment of the running script.
 local env
 
 -- The bytes that the compiler gets at a time. Compiling can take quadratic time, and the time limit is checked only
@@ -222,13 +222,13 @@ local function compile(text, name)
     done = done + PIECE_BYTES
     return sub(text, done - PIECE_BYTES + 1, done)
   end
-  -- Lua frees the name while it reads the text, unless somebody holds it up to its first zero (CVE-2025-49844).
-  return unless_over(load(next_piece, (match(name, "^%Z*"))))
+  -- Lua frees the name while reading the text, unless the name up to its first NUL stays referenced (CVE-2025-49844).
+  return check_deadline(load(next_piece, (match(name, "^%Z*"))))
 end
 
 function shared.loadstring(text, name)
-  local chunk, why = compile(text, name or text)
-  return chunk and setfenv(chunk, env), why
+  local chunk, message = compile(text, name or text)
+  return chunk and setfenv(chunk, env), message
 end
 
 function shared.load(next_part, name)

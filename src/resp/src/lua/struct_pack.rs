@@ -185,7 +185,8 @@ impl FormatItem {
                 let text = call.bytes(at)?;
                 let size = if self.size == 0 { text.len() } else { self.size };
                 // Redis reports the index of the next argument.
-                output.add(text.get(..size).ok_or_else(|| call.argument_error(at + 1, "string too short"))?)?;
+                output
+                    .add(text.get(..size).ok_or_else(|| call.argument_error(at + 1, "string too short"))?)?;
             }
             b'x' => return output.add(&[0]).map(|()| false),
             b' ' | b'<' | b'>' | b'!' => return Ok(false),

@@ -4,7 +4,7 @@
 
 use mlua::{Function, Lua, LuaString, Table};
 
-use super::{bits, calls, json, msgpack, struct_pack, patterns};
+use super::{bits, calls, json, msgpack, patterns, struct_pack};
 
 /// Lua code that formats the result of an expression.
 const SHOW: &str = include_str!("tests/transcripts/show.lua");
@@ -24,8 +24,9 @@ fn new_vm() -> mlua::Result<Lua> {
           return false, raised((...))
         end
         return function(...) return pass(pcall(...)) end";
-    let pcall: Function =
-        lua.load(pcall).call((globals.get::<Function>("pcall")?, lua.create_function(calls::caught_value)?))?;
+    let pcall: Function = lua
+        .load(pcall)
+        .call((globals.get::<Function>("pcall")?, lua.create_function(calls::caught_value)?))?;
     globals.set("pcall", pcall)?;
     Ok(lua)
 }
@@ -51,7 +52,13 @@ fn replay(transcript: &str) {
         }
     }
     assert!(lines.len() > 100, "only {} lines", lines.len());
-    assert!(mismatches.is_empty(), "{} of {} differ:\n{}", mismatches.len(), lines.len() / 2, mismatches.join("\n"));
+    assert!(
+        mismatches.is_empty(),
+        "{} of {} differ:\n{}",
+        mismatches.len(),
+        lines.len() / 2,
+        mismatches.join("\n")
+    );
 }
 
 #[test]

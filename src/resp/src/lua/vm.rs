@@ -8,16 +8,16 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use mlua::{Function, HookTriggers, Lua, LuaOptions, LuaString, RegistryKey, StdLib, Table, VmState};
+use quorate_redis::protocol::Value;
 use quorate_state::budget::{ReplyBudget, ReplyTooLarge};
 use tokio::time::Instant;
 
 use super::budget::LimitExceeded;
+use super::convert;
+use crate::limits::{SCRIPT_MEMORY_BYTES_MAX, SCRIPT_SPARE_BYTES_MAX, SCRIPT_TIME_MAX, SCRIPTS_COMPILED_MAX};
+use crate::lua;
 use crate::scripting::overlay::Overlay;
 use crate::scripting::{Script, ScriptCall};
-use super::convert;
-use crate::lua;
-use quorate_common::limits::{SCRIPT_MEMORY_BYTES_MAX, SCRIPT_SPARE_BYTES_MAX, SCRIPT_TIME_MAX, SCRIPTS_COMPILED_MAX};
-use quorate_redis::protocol::Value;
 
 /// The part of the sandbox that is written in Lua.
 const SANDBOX: &str = include_str!("sandbox.lua");

@@ -7,16 +7,17 @@ pub(crate) mod totals;
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-
-use crate::command_table;
 use quorate_redis::protocol::Value;
 use quorate_util::clock::boot_ms;
-use quorate_common::limits::{RESP_ERROR_CODE_BYTES_MAX, RESP_ERROR_CODES_MAX, RESP_WARNING_INTERVAL};
 use totals::Totals;
+
+use crate::command_table;
+use crate::limits::{RESP_ERROR_CODE_BYTES_MAX, RESP_ERROR_CODES_MAX, RESP_WARNING_INTERVAL};
 
 /// The upper bounds of the latency buckets, in microseconds.
 const BUCKETS_US: [u64; 11] =

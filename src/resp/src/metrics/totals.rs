@@ -2,10 +2,12 @@
 //! reset, because Prometheus requires them to be monotonic.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use quorate_node::Node;
 
 use super::{CommandCounters, RespMetrics};
-use quorate_node::Node;
 use crate::command_table;
 
 /// The values of all counters at one moment.
@@ -84,7 +86,8 @@ impl RespMetrics {
         let errors = self.errors.lock().clone();
         let rows = self.rows.iter().map(CommandStats::of).enumerate();
         let processed = rows.clone().map(|(_, calls)| calls.calls).sum();
-        let named = rows.filter(|(row, calls)| *row < command_table::rows() && *calls != CommandStats::default());
+        let named =
+            rows.filter(|(row, calls)| *row < command_table::rows() && *calls != CommandStats::default());
         let count = |counter: &AtomicU64| counter.load(Relaxed);
         let [hits, misses] = node.hits_and_misses();
         let stats = BTreeMap::from([
@@ -100,6 +103,10 @@ impl RespMetrics {
             ("keyspace_misses", misses),
             ("total_error_replies", errors.values().sum()),
         ]);
-        Totals { stats, commands: named.map(|(row, calls)| (command_table::name_of(row), calls)).collect(), errors }
+        Totals {
+            stats,
+            commands: named.map(|(row, calls)| (command_table::name_of(row), calls)).collect(),
+            errors,
+        }
     }
 }

@@ -3,24 +3,23 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::time::{Instant, timeout_at};
-
-use super::scheduler::{JobStep, ScriptJob, StepWork, timed_out};
-use super::overlay::Actor;
-use super::{Script, ScriptCall, forward, sha1_hex};
 use quorate_net::auth::{Caller, Denied};
-use quorate_common::limits::REQUEST_TIMEOUT_DEFAULT;
+use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
 use quorate_redis::commands::args::{is_keyword, parse_integer};
 use quorate_redis::commands::spec::DataCommand;
-use quorate_redis::protocol::parse::Frame;
-use quorate_redis::plan::Context;
-use crate::server::{Call, ServerCommand, help, unknown_subcommand, subcommand_arity_error};
-use crate::session::{ListenerKind, Watched};
-use crate::command_table;
-use crate::command_table::CommandKind;
-use quorate_redis::protocol::Value;
 use quorate_redis::errors;
-use crate::acl;
+use quorate_redis::plan::Context;
+use quorate_redis::protocol::Value;
+use quorate_redis::protocol::parse::Frame;
+use tokio::time::{Instant, timeout_at};
+
+use super::overlay::Actor;
+use super::scheduler::{JobStep, ScriptJob, StepWork, timed_out};
+use super::{Script, ScriptCall, forward, sha1_hex};
+use crate::command_table::CommandKind;
+use crate::server::{Call, ServerCommand, help, subcommand_arity_error, unknown_subcommand};
+use crate::session::{ListenerKind, Watched};
+use crate::{acl, command_table};
 
 const HELP: &[&str] = &[
     "EXISTS <sha1> [<sha1> ...]",
@@ -35,13 +34,17 @@ const HELP: &[&str] = &[
 
 /// Returns whether a command runs a script.
 pub(crate) fn is_eval(server: ServerCommand) -> bool {
-    matches!(server, ServerCommand::Eval | ServerCommand::EvalRo | ServerCommand::Evalsha | ServerCommand::EvalshaRo)
+    matches!(
+        server,
+        ServerCommand::Eval | ServerCommand::EvalRo | ServerCommand::Evalsha | ServerCommand::EvalshaRo
+    )
 }
 
 /// Executes a batch of `EVAL script numkeys [key ...] [argument ...]` calls and variants, usually in one
 /// commit. Returns the replies of a prefix of the calls, at least one. The remaining calls were not executed.
 pub(crate) async fn eval_batch(call: &mut Call<'_>, requests: &[(ServerCommand, &[Bytes])]) -> Vec<Value> {
-    let (mut rejections, mut scripts) = (Vec::with_capacity(requests.len()), Vec::with_capacity(requests.len()));
+    let (mut rejections, mut scripts) =
+        (Vec::with_capacity(requests.len()), Vec::with_capacity(requests.len()));
     for &(server, arguments) in requests {
         match script_call(call, server, arguments).await {
             Ok(script) => {
@@ -61,7 +64,8 @@ async fn run(call: &mut Call<'_>, work: Vec<StepWork>) -> Vec<Value> {
     if work.is_empty() {
         return Vec::new();
     }
-    let (context, caller) = (call.context, acl::caller(call.node.authenticator(), call.session, &call.context));
+    let (context, caller) =
+        (call.context, acl::caller(call.node.authenticator(), call.session, &call.context));
     let steps: Vec<_> = work.into_iter().map(|work| JobStep { context, work }).collect();
     if call.session.listener_kind == ListenerKind::Standalone {
         let protocol = call.session.protocol;
@@ -121,7 +125,11 @@ async fn script_step(call: &Call<'_>, server: ServerCommand, arguments: &[Bytes]
     }
 }
 
-async fn script_call(call: &Call<'_>, server: ServerCommand, arguments: &[Bytes]) -> Result<ScriptCall, Value> {
+async fn script_call(
+    call: &Call<'_>,
+    server: ServerCommand,
+    arguments: &[Bytes],
+) -> Result<ScriptCall, Value> {
     let [script, count, rest @ ..] = arguments else { return Err(Value::err("syntax error")) };
     let count = parse_integer(count).ok_or_else(|| Value::err("value is not an integer or out of range"))?;
     let count = usize::try_from(count).map_err(|_| Value::err("Number of keys can't be negative"))?;
@@ -133,7 +141,8 @@ async fn script_call(call: &Call<'_>, server: ServerCommand, arguments: &[Bytes]
         _ => script_by_sha(call, script).await?,
     };
     let (keys, arguments) = (rest[..count].to_vec(), rest[count..].to_vec());
-    let is_read_only = script.is_read_only || matches!(server, ServerCommand::EvalRo | ServerCommand::EvalshaRo);
+    let is_read_only =
+        script.is_read_only || matches!(server, ServerCommand::EvalRo | ServerCommand::EvalshaRo);
     Ok(ScriptCall { script, keys, arguments, is_read_only })
 }
 
@@ -176,8 +185,14 @@ pub(crate) async fn script(call: &Call<'_>) -> Value {
         [arg, text] if is_keyword(arg, "load") => load(call, text).await,
         [arg, shas @ ..] if is_keyword(arg, "exists") && !shas.is_empty() => exist(call, shas).await,
         [arg] if is_keyword(arg, "flush") => flush(call).await,
-        [arg, mode] if is_keyword(arg, "flush") && (is_keyword(mode, "async") || is_keyword(mode, "sync")) => flush(call).await,
-        [arg, ..] if is_keyword(arg, "flush") => Err(Value::err("SCRIPT FLUSH only support SYNC|ASYNC option")),
+        [arg, mode]
+            if is_keyword(arg, "flush") && (is_keyword(mode, "async") || is_keyword(mode, "sync")) =>
+        {
+            flush(call).await
+        }
+        [arg, ..] if is_keyword(arg, "flush") => {
+            Err(Value::err("SCRIPT FLUSH only support SYNC|ASYNC option"))
+        }
         [arg] if is_keyword(arg, "kill") => {
             Err(Value::Error("NOTBUSY No scripts in execution right now.".to_owned()))
         }

@@ -5,16 +5,16 @@
 
 use std::sync::Arc;
 
+use quorate_redis::protocol::Value;
 use quorate_state::budget::ReplyBudget;
 use tokio::time::Instant;
 
-use crate::lua::budget::{LimitExceeded, charge_reply};
+use super::overlay::{Actor, Overlay};
 use super::scheduler::{JobReplies, JobStep, ScriptJob, StepWork, timed_out};
+use crate::limits::{SCRIPT_BATCH_REPLY_BYTES_MAX, SCRIPT_TIME_MAX};
+use crate::lua::budget::{LimitExceeded, charge_reply};
 use crate::lua::vm;
 use crate::lua::vm::ScriptFailure;
-use super::overlay::{Actor, Overlay};
-use quorate_common::limits::{SCRIPT_BATCH_REPLY_BYTES_MAX, SCRIPT_TIME_MAX};
-use quorate_redis::protocol::Value;
 
 /// Executes jobs in order, each seeing the changes of the earlier ones. Returns the replies of each job.
 ///
@@ -65,7 +65,8 @@ fn within_limits(
     mut overlay: Overlay,
     budget: &mut ReplyBudget,
 ) -> (Overlay, Result<Vec<Value>, LimitExceeded>) {
-    let is_single_data_command = !job.is_transaction && matches!(steps, [JobStep { work: StepWork::Data(..), .. }]);
+    let is_single_data_command =
+        !job.is_transaction && matches!(steps, [JobStep { work: StepWork::Data(..), .. }]);
     overlay.limit_time((!is_single_data_command).then_some(SCRIPT_TIME_MAX));
     let start = overlay.savepoint();
     let mut replies = Vec::with_capacity(steps.len());

@@ -7,25 +7,23 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
 use quorate_base::key::NUMBERED_NAMESPACES;
+use quorate_net::auth::{Caller, Denied};
+use quorate_node::Node;
+use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
+use quorate_redis::errors;
+use quorate_redis::plan::Context;
+use quorate_redis::protocol::encode::RespVersion;
+use quorate_redis::protocol::{Value, encode};
+use quorate_util::clock;
+use quorate_util::outcome::Outcome;
 use tokio::time::{Duration, Instant};
 
 use super::commands::no_script;
-use super::scheduler::{JobStep, ScriptJob, StepWork};
 use super::overlay::Actor;
+use super::scheduler::{JobStep, ScriptJob, StepWork};
 use super::{Script, ScriptCall};
-use quorate_net::auth::{Caller, Denied};
-use quorate_util::clock;
-use quorate_util::outcome::Outcome;
-use quorate_common::limits::REQUEST_TIMEOUT_DEFAULT;
-use quorate_node::Node;
-use quorate_redis::protocol::encode;
-use quorate_redis::protocol::encode::RespVersion;
-use quorate_redis::plan::Context;
-use crate::command_table;
 use crate::command_table::CommandKind;
-use quorate_redis::protocol::Value;
-use crate::{RespShared, acl};
-use quorate_redis::errors;
+use crate::{RespShared, acl, command_table};
 
 /// Response tag: the receiver does not know the script or the token, and executed nothing.
 const NOT_EXECUTED: u8 = 0;
@@ -157,7 +155,9 @@ fn forwarded_steps(steps: &[JobStep], with_texts: bool) -> Option<Vec<ForwardedS
 /// Executes scripts forwarded by another node, and returns the encoded response.
 pub(crate) async fn serve(shared: Arc<RespShared>, message: Bytes) -> Bytes {
     let not_executed = || Bytes::from_static(&[NOT_EXECUTED]);
-    let (Some(node), Ok(request)) = (shared.node(), ForwardRequest::decode(message)) else { return not_executed() };
+    let (Some(node), Ok(request)) = (shared.node(), ForwardRequest::decode(message)) else {
+        return not_executed();
+    };
     let Some(caller) = caller(node, request.grant.as_deref()) else { return not_executed() };
     let context = Context {
         namespace: request.namespace,
@@ -169,12 +169,14 @@ pub(crate) async fn serve(shared: Arc<RespShared>, message: Bytes) -> Bytes {
     let mut steps = Vec::with_capacity(request.steps.len());
     for step in request.steps {
         let work = match step {
-            ForwardedStep::Command(name, arguments) => match command_table::find(&name).map(|entry| entry.kind) {
-                Some(CommandKind::Data(command)) if command.spec.accepts_arity(1 + arguments.len()) => {
-                    StepWork::Data(command, arguments)
+            ForwardedStep::Command(name, arguments) => {
+                match command_table::find(&name).map(|entry| entry.kind) {
+                    Some(CommandKind::Data(command)) if command.spec.accepts_arity(1 + arguments.len()) => {
+                        StepWork::Data(command, arguments)
+                    }
+                    _ => return not_executed(),
                 }
-                _ => return not_executed(),
-            },
+            }
             ForwardedStep::Script(call) => match call.script(&shared) {
                 Ok(script) => {
                     let ForwardedScript { keys, arguments, is_read_only, .. } = call;

@@ -11,21 +11,20 @@
 
 pub(crate) mod commands;
 mod execute;
-mod scheduler;
 mod forward;
-mod thread_pool;
 pub(crate) mod overlay;
+mod scheduler;
+mod thread_pool;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
+pub(crate) use forward::serve;
+use quorate_redis::protocol::Value;
+pub(crate) use scheduler::ScriptScheduler;
 use sha1::{Digest, Sha1};
 
-use quorate_redis::protocol::Value;
-use quorate_common::limits::SCRIPT_BYTES_MAX;
-
-pub(crate) use scheduler::ScriptScheduler;
-pub(crate) use forward::serve;
+use crate::limits::SCRIPT_BYTES_MAX;
 
 /// The flag of a script that only reads.
 const NO_WRITES: &str = "no-writes";
@@ -63,7 +62,9 @@ impl Script {
     /// The error reply for an oversized script or an invalid shebang.
     pub(crate) fn parse(text: &[u8]) -> Result<Self, Value> {
         if text.len() > SCRIPT_BYTES_MAX {
-            return Err(Value::err(format_args!("script exceeds the size limit of {SCRIPT_BYTES_MAX} bytes")));
+            return Err(Value::err(format_args!(
+                "script exceeds the size limit of {SCRIPT_BYTES_MAX} bytes"
+            )));
         }
         let (sha, mut is_read_only) = (sha1_hex(text), false);
         // Copied, because the argument shares the buffer it was read into.

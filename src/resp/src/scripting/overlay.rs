@@ -7,36 +7,32 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
+use quorate_base::key::Key;
+use quorate_base::slot::Slot;
+use quorate_common::Few;
+use quorate_common::config::Consistency;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_net::auth::{Caller, Denied};
+use quorate_node::{ChannelMessage, Node, Read};
+use quorate_redis::commands::collections::script_rejection;
+use quorate_redis::commands::spec::{DataCommand, Spec};
+use quorate_redis::plan::{Applied, Context, Plan, PopPlan, ReadResult};
+use quorate_redis::protocol::Value;
+use quorate_redis::protocol::encode::RespVersion;
+use quorate_redis::{commands, errors};
 use quorate_state::budget::ReplyBudget;
 use quorate_state::command::{Access, Command, Condition, Rejection, Reply, Txn};
-use quorate_base::key::Key;
-use quorate_state::map::{Entry, DryRun, ValuePart};
-use quorate_base::slot::Slot;
+use quorate_state::map::{DryRun, Entry, ValuePart};
+use quorate_util::{clock, random};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-use crate::lua::budget::LimitExceeded;
 use super::scheduler::panicked;
-use quorate_net::auth::{Caller, Denied};
-use quorate_util::clock;
-use quorate_common::config::Consistency;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::limits::{SCRIPT_DATA_BYTES_MAX, SCRIPT_KEYS_MAX, SCRIPT_WRITE_BYTES_MAX};
-use quorate_node::{ChannelMessage, Node, Read};
-use quorate_util::random;
-use quorate_redis::commands;
-use quorate_redis::commands::collections::script_rejection;
-use quorate_redis::commands::spec::{DataCommand, Spec};
-use quorate_redis::protocol::encode::RespVersion;
-use quorate_redis::plan::{Applied, Context, ReadResult, Plan, PopPlan};
-use quorate_common::Few;
-use crate::server;
-use crate::server::{ServerCommand, connection};
-use crate::command_table;
 use crate::command_table::{CommandEntry, CommandKind};
-use quorate_redis::protocol::Value;
-use quorate_redis::errors;
-use crate::acl;
+use crate::limits::{SCRIPT_DATA_BYTES_MAX, SCRIPT_KEYS_MAX, SCRIPT_WRITE_BYTES_MAX};
+use crate::lua::budget::LimitExceeded;
+use crate::server::{ServerCommand, connection};
+use crate::{acl, command_table, server};
 
 /// The error for a write by a read-only script.
 const READ_ONLY: &str = "Write commands are not allowed from read-only scripts.";
@@ -177,7 +173,8 @@ impl Overlay {
         if keys.is_empty() {
             return Ok(());
         }
-        if self.read_set.len() + keys.len() > SCRIPT_KEYS_MAX || self.scratch.bytes() > SCRIPT_DATA_BYTES_MAX {
+        if self.read_set.len() + keys.len() > SCRIPT_KEYS_MAX || self.scratch.bytes() > SCRIPT_DATA_BYTES_MAX
+        {
             return Err(Value::err("the script accesses too many keys or too much data for one transaction"));
         }
         let (consistency, max_staleness, part) = (self.consistency, None, ValuePart::Full);
@@ -300,7 +297,9 @@ impl Overlay {
             return Err(refusal);
         }
         // A read-only script may be executed twice after a lost response, so it must not publish either.
-        if self.is_read_only && (entry.spec.writes() || matches!(entry.kind, CommandKind::Server(ServerCommand::Publish))) {
+        if self.is_read_only
+            && (entry.spec.writes() || matches!(entry.kind, CommandKind::Server(ServerCommand::Publish)))
+        {
             return Err(Value::err(READ_ONLY));
         }
         Ok(entry)
@@ -382,7 +381,8 @@ impl Overlay {
 
     /// Executes one step of a multi-step command.
     fn step(&mut self, name: &str, arguments: &[bytes::Bytes]) -> Result<Value, Value> {
-        let command = commands::find_step(name).ok_or_else(|| Value::err("internal error: unknown command step"))?;
+        let command =
+            commands::find_step(name).ok_or_else(|| Value::err("internal error: unknown command step"))?;
         match self.run(command, arguments)? {
             failed @ Value::Error(_) => Err(failed),
             reply => Ok(reply),
@@ -418,8 +418,9 @@ impl Overlay {
         let watched: Vec<_> = self.read_set.iter().chain(watched).cloned().collect();
         if commands.is_empty() {
             // A single read that is not stale is already a consistent snapshot, so it needs no validation.
-            let is_consistent =
-                self.consistency != Consistency::Local && self.read_requests == 1 && watched.len() == self.read_set.len();
+            let is_consistent = self.consistency != Consistency::Local
+                && self.read_requests == 1
+                && watched.len() == self.read_set.len();
             return if watched.is_empty() || is_consistent {
                 Ok(true)
             } else {
@@ -431,7 +432,9 @@ impl Overlay {
             Reply::Many(_) => Ok(true),
             Reply::Rejected(Rejection::VersionMismatch { .. }) => Ok(false),
             Reply::Rejected(rejection) => Err(Error::not_applied(ErrorKind::TooLarge, rejection.to_string())),
-            _ => Err(Error::unknown(ErrorKind::Internal, "unexpected reply type for the script's transaction")),
+            _ => {
+                Err(Error::unknown(ErrorKind::Internal, "unexpected reply type for the script's transaction"))
+            }
         }
     }
 }

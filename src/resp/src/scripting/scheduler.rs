@@ -8,25 +8,28 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
-use quorate_state::command::Condition;
 use quorate_base::key::Key;
-use tokio::sync::oneshot;
-use tokio::time::Instant;
-
-use super::thread_pool::{WorkerPool, WorkerError};
-use super::overlay::{Actor, Overlay};
-use super::{Script, ScriptCall, execute};
-use crate::lua::vm;
 use quorate_common::config::Consistency;
 use quorate_common::error::{Error, ErrorKind};
-use quorate_util::outcome::Outcome;
-use quorate_common::limits::{REQUEST_TIMEOUT_DEFAULT, SCRIPT_BATCH_REPLY_BYTES_MAX, SCRIPTS_KNOWN_BYTES_MAX, SCRIPT_BATCH_MAX, SCRIPTS_WAITING_MAX};
 use quorate_node::Node;
+use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
 use quorate_redis::commands::spec::DataCommand;
 use quorate_redis::errors;
 use quorate_redis::plan::Context;
-use crate::command_table;
 use quorate_redis::protocol::Value;
+use quorate_state::command::Condition;
+use quorate_util::outcome::Outcome;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::overlay::{Actor, Overlay};
+use super::thread_pool::{WorkerError, WorkerPool};
+use super::{Script, ScriptCall, execute};
+use crate::command_table;
+use crate::limits::{
+    SCRIPT_BATCH_MAX, SCRIPT_BATCH_REPLY_BYTES_MAX, SCRIPTS_KNOWN_BYTES_MAX, SCRIPTS_WAITING_MAX,
+};
+use crate::lua::vm;
 
 /// One command of a job.
 #[derive(Clone)]
@@ -256,7 +259,11 @@ impl ScriptScheduler {
     }
 
     /// Executes and commits the jobs, retrying after each conflict until the deadline.
-    async fn execute_with_retries(&self, node: &Node, jobs: &[Arc<ScriptJob>]) -> Result<Vec<JobReplies>, BatchFailure> {
+    async fn execute_with_retries(
+        &self,
+        node: &Node,
+        jobs: &[Arc<ScriptJob>],
+    ) -> Result<Vec<JobReplies>, BatchFailure> {
         // The first attempt uses stale reads, which are usually current. This is safe because the commit
         // validates every version that was read.
         let mut consistency = Consistency::Local;
@@ -308,7 +315,10 @@ impl From<Error> for BatchFailure {
 }
 
 fn conflict_timeout() -> Error {
-    Error::not_applied(ErrorKind::Timeout, "timed out retrying the script: other clients kept changing its keys")
+    Error::not_applied(
+        ErrorKind::Timeout,
+        "timed out retrying the script: other clients kept changing its keys",
+    )
 }
 
 /// Returns the reply to a request that was still waiting or executing at its deadline.

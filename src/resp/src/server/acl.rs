@@ -2,10 +2,10 @@
 //! which `quorate token` manages.
 
 use bytes::Bytes;
-
-use super::{Call, command, help, unknown_subcommand, subcommand_arity_error};
-use crate::command_info;
 use quorate_redis::protocol::Value;
+
+use super::{Call, command, help, subcommand_arity_error, unknown_subcommand};
+use crate::command_info;
 
 const HELP: &[&str] = &[
     "CAT [<category>]",

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_redis::protocol::Value;
 
 use super::client_args::{is_keyword, number};
 use super::{Call, unknown_subcommand};
-use quorate_common::limits::RESP_DEBUG_SLEEP_MAX;
-use quorate_redis::protocol::Value;
+use crate::limits::RESP_DEBUG_SLEEP_MAX;
 
 /// `TIME`: seconds and microseconds of the wall clock.
 pub(crate) fn time(now_ms: u64) -> Value {
@@ -62,7 +62,11 @@ pub(super) async fn debug(call: &Call<'_>) -> Value {
 pub(super) fn function(call: &Call<'_>) -> Value {
     match call.arguments {
         [arg] if is_keyword(arg, "flush") => Value::OK,
-        [arg, mode] if is_keyword(arg, "flush") && (is_keyword(mode, "async") || is_keyword(mode, "sync")) => Value::OK,
+        [arg, mode]
+            if is_keyword(arg, "flush") && (is_keyword(mode, "async") || is_keyword(mode, "sync")) =>
+        {
+            Value::OK
+        }
         [arg, ..] if is_keyword(arg, "flush") => Value::err("FUNCTION FLUSH only supports SYNC|ASYNC option"),
         [arg, ..] if is_keyword(arg, "list") => Value::Array(Vec::new()),
         [arg, ..] => unknown_subcommand("FUNCTION", arg),

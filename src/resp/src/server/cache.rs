@@ -4,27 +4,29 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_state::command::{Command, Condition, Content, Expiry, Invalidation, Rejection, Reply, Set, Tags};
 use quorate_base::key::Key;
 use quorate_base::limits::{KEY_BYTES_MAX, TTL_MS_MAX};
+use quorate_common::Few;
+use quorate_common::config::consistency::Consistency;
+use quorate_common::error::{ErrorKind, Result};
+use quorate_net::auth::Verb;
+use quorate_net::limits::REQUEST_TIMEOUT_MAX;
+use quorate_node::limits::{IDEMPOTENCY_KEY_BYTES_MAX, REQUEST_TIMEOUT_DEFAULT};
+use quorate_node::{FillLease, FillOptions, FillToken, IdempotencyKey, Read, WriteOk};
+use quorate_redis::commands::args::too_long;
+use quorate_redis::errors;
+use quorate_redis::plan::{Applied, Plan};
+use quorate_redis::protocol::Value;
+use quorate_state::command::{
+    Command, Condition, Content, Expiry, Invalidation, Rejection, Reply, Set, Tags,
+};
 use quorate_state::map::ValuePart;
 use tokio::time::Instant;
 
 use super::Call;
 use super::client_args::{is_keyword, millis, number};
-use quorate_net::auth::Verb;
-use quorate_common::error::{ErrorKind, Result};
-use quorate_common::limits::{IDEMPOTENCY_KEY_BYTES_MAX, REQUEST_TIMEOUT_DEFAULT, REQUEST_TIMEOUT_MAX};
-use quorate_common::config::consistency::Consistency;
-use quorate_node::{FillToken, FillLease, Read, IdempotencyKey, FillOptions, WriteOk};
-use quorate_redis::commands::args::too_long;
-use quorate_redis::plan::{Applied, Plan};
-use quorate_common::Few;
-use crate::command_table;
 use crate::command_table::CommandKind;
-use quorate_redis::protocol::Value;
-use quorate_redis::errors;
-use crate::acl;
+use crate::{acl, command_table};
 
 const DURATION_MS_MAX: u64 = REQUEST_TIMEOUT_MAX.as_millis() as u64;
 
@@ -64,7 +66,8 @@ impl CacheOptions {
     fn parse(mut args: &[Bytes], known: KnownOptions) -> Result<Self, Value> {
         let mut options = Self::default();
         while let [name, value, rest @ ..] = args {
-            let (_, option) = known.iter().find(|(known, _)| is_keyword(name, known)).ok_or_else(syntax_error)?;
+            let (_, option) =
+                known.iter().find(|(known, _)| is_keyword(name, known)).ok_or_else(syntax_error)?;
             args = rest;
             let ms = |min, max| millis(value, min, max).ok_or_else(out_of_range);
             let is_repeated = match option {
@@ -114,7 +117,9 @@ async fn read(call: &mut Call<'_>, key: &Bytes, options: &[Bytes]) -> Result<Val
     let found = match fill_ms.map(Duration::from_millis) {
         Some(within) => {
             let refresh = Duration::from_millis(refresh_ms.unwrap_or(0));
-            call.node.read_or_fill(read, FillOptions { lease_ttl: within, wait_until, refresh }, deadline).await
+            call.node
+                .read_or_fill(read, FillOptions { lease_ttl: within, wait_until, refresh }, deadline)
+                .await
         }
         None => call.node.read(read, deadline).await.map(|found| (found, FillLease::Busy)),
     };
@@ -202,12 +207,15 @@ pub(super) async fn once(call: &mut Call<'_>) -> Value {
 
 async fn write_once(call: &mut Call<'_>, name: &Bytes, args: &[Bytes]) -> Result<Value, Value> {
     if name.is_empty() || name.len() > IDEMPOTENCY_KEY_BYTES_MAX {
-        return Err(Value::err(format_args!("the idempotency key must have 1 to {IDEMPOTENCY_KEY_BYTES_MAX} bytes")));
+        return Err(Value::err(format_args!(
+            "the idempotency key must have 1 to {IDEMPOTENCY_KEY_BYTES_MAX} bytes"
+        )));
     }
     let [command_name, arguments @ ..] = args else { return Err(syntax_error()) };
-    let unsupported =
-        || Value::err("CACHE.ONCE takes a simple write command, such as INCR or LPUSH");
-    let entry = command_table::find(command_name).filter(|entry| entry.spec.accepts_arity(args.len())).ok_or_else(unsupported)?;
+    let unsupported = || Value::err("CACHE.ONCE takes a simple write command, such as INCR or LPUSH");
+    let entry = command_table::find(command_name)
+        .filter(|entry| entry.spec.accepts_arity(args.len()))
+        .ok_or_else(unsupported)?;
     let CommandKind::Data(command) = entry.kind else { return Err(unsupported()) };
     let caller = acl::caller(call.node.authenticator(), call.session, &call.context);
     let plan = command.plan(&call.context, arguments)?;

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-
-use super::client_args::{is_keyword, is_name_too_long, is_valid_name, parse_name, number, too_long};
-use super::{Call, help, unknown_subcommand, tracking, subcommand_arity_error};
 use quorate_common::config::ParseConsistencyError;
+use quorate_redis::protocol::Value;
+
+use super::client_args::{is_keyword, is_name_too_long, is_valid_name, number, parse_name, too_long};
+use super::{Call, help, subcommand_arity_error, tracking, unknown_subcommand};
 use crate::clients::RespClient;
 use crate::session::ReplyMode;
-use quorate_redis::protocol::Value;
 
 const HELP: &[&str] = &[
     "CONSISTENCY [linearizable|lease|local]",
@@ -84,7 +84,9 @@ pub(super) async fn run(call: &mut Call<'_>) -> Option<Value> {
         (b"kill", filter @ [_, ..]) => kill(call, filter),
         (b"unblock", [id]) => unblock(call, id, Value::NullArray),
         (b"unblock", [id, mode]) if is_keyword(mode, "timeout") => unblock(call, id, Value::NullArray),
-        (b"unblock", [id, mode]) if is_keyword(mode, "error") => unblock(call, id, Value::Error(UNBLOCKED.to_owned())),
+        (b"unblock", [id, mode]) if is_keyword(mode, "error") => {
+            unblock(call, id, Value::Error(UNBLOCKED.to_owned()))
+        }
         (b"unblock", [_, _]) => Value::err("CLIENT UNBLOCK reason should be TIMEOUT or ERROR"),
         (b"help", []) => help("CLIENT", HELP),
         (b"pause", _) => {
@@ -188,7 +190,9 @@ impl ClientType {
         match arg {
             arg if is_keyword(arg, "normal") => Ok(Self::Normal),
             arg if is_keyword(arg, "pubsub") => Ok(Self::Subscriber),
-            arg if ["master", "replica", "slave"].iter().any(|name| is_keyword(arg, name)) => Ok(Self::Server),
+            arg if ["master", "replica", "slave"].iter().any(|name| is_keyword(arg, name)) => {
+                Ok(Self::Server)
+            }
             arg => {
                 let arg = crate::reply::quoted(arg);
                 Err(Value::err(format_args!("Unknown client type '{arg}'")))
@@ -219,10 +223,7 @@ struct KillFilter {
 fn kill(call: &mut Call<'_>, args: &[Bytes]) -> Value {
     let old_form = args.len() == 1;
     let filter = if old_form {
-        Ok(KillFilter {
-            addr: Some(crate::reply::quoted(&args[0]).into_owned()),
-            ..KillFilter::default()
-        })
+        Ok(KillFilter { addr: Some(crate::reply::quoted(&args[0]).into_owned()), ..KillFilter::default() })
     } else {
         parse_kill_filter(args)
     };

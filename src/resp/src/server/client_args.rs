@@ -1,9 +1,9 @@
 //! Argument parsing for connection and server commands.
 
 use bytes::Bytes;
-
-use quorate_common::limits::RESP_NAME_BYTES_MAX;
 use quorate_redis::protocol::Value;
+
+use crate::limits::RESP_NAME_BYTES_MAX;
 
 /// The error for an invalid name.
 const BAD_NAME: &str = "Client names cannot contain spaces, newlines or special characters.";

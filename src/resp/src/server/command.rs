@@ -1,15 +1,14 @@
 //! `COMMAND`: introspection, based on the command table and Redis's command metadata.
 
 use bytes::Bytes;
-
-use super::client_args::is_keyword;
-use super::{Call, help, unknown_subcommand, subcommand_arity_error};
 use quorate_redis::commands::glob::Glob;
 use quorate_redis::commands::spec::Spec;
-use crate::command_info;
-use crate::command_info::{BeginSearch, FindKeys, KeySpec};
-use crate::command_table;
 use quorate_redis::protocol::Value;
+
+use super::client_args::is_keyword;
+use super::{Call, help, subcommand_arity_error, unknown_subcommand};
+use crate::command_info::{BeginSearch, FindKeys, KeySpec};
+use crate::{command_info, command_table};
 
 const HELP: &[&str] = &[
     "(no subcommand)",
@@ -36,9 +35,9 @@ pub(super) fn run(call: &Call<'_>) -> Value {
     match (name.as_slice(), arguments) {
         (b"count", []) => Value::count(command_table::rows()),
         (b"info", []) => every(),
-        (b"info", names) => {
-            Value::Array(names.iter().map(|name| command_table::spec_by_name(name).map_or(Value::Null, details)).collect())
-        }
+        (b"info", names) => Value::Array(
+            names.iter().map(|name| command_table::spec_by_name(name).map_or(Value::Null, details)).collect(),
+        ),
         (b"docs", []) => Value::Map(command_table::all().iter().map(|entry| docs(entry.spec)).collect()),
         (b"docs", names) => {
             Value::Map(names.iter().filter_map(|name| command_table::spec_by_name(name)).map(docs).collect())
@@ -49,7 +48,9 @@ pub(super) fn run(call: &Call<'_>) -> Value {
             keys(arguments, |key, flags| Value::Array(vec![key, simple_string_set(&flags)]))
         }
         (b"help", []) => help("COMMAND", HELP),
-        (b"count" | b"getkeys" | b"getkeysandflags" | b"help", _) => subcommand_arity_error("command", subcommand),
+        (b"count" | b"getkeys" | b"getkeysandflags" | b"help", _) => {
+            subcommand_arity_error("command", subcommand)
+        }
         _ => unknown_subcommand("COMMAND", subcommand),
     }
 }

@@ -7,16 +7,17 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-
-use super::client_args::{is_keyword, number};
-use super::{Call, help, unknown_subcommand, subcommand_arity_error};
-use quorate_common::limits::{RESP_KEEPALIVE, SLOW_KEPT_MAX, TRACKED_KEYS_CEILING};
+use quorate_common::limits::SLOW_KEPT_MAX;
 use quorate_common::namespace::{EvictionPolicy, KeyspaceEventFlags};
 use quorate_redis::commands::glob::Glob;
 use quorate_redis::errors;
+use quorate_redis::protocol::Value;
+
+use super::client_args::{is_keyword, number};
+use super::{Call, help, subcommand_arity_error, unknown_subcommand};
+use crate::limits::{RESP_KEEPALIVE, TRACKED_KEYS_CEILING};
 use crate::reply::quoted;
 use crate::session::ListenerKind;
-use quorate_redis::protocol::Value;
 
 const HELP: &[&str] = &[
     "GET <pattern> [<pattern> ...]",
@@ -52,7 +53,9 @@ pub(super) async fn run(call: &Call<'_>) -> Value {
         }
         (b"rewrite", []) => Value::err("The server is running without a config file"),
         (b"help", []) => help("CONFIG", HELP),
-        (b"get" | b"set" | b"resetstat" | b"rewrite" | b"help", _) => subcommand_arity_error("config", subcommand),
+        (b"get" | b"set" | b"resetstat" | b"rewrite" | b"help", _) => {
+            subcommand_arity_error("config", subcommand)
+        }
         _ => unknown_subcommand("CONFIG", subcommand),
     }
 }
@@ -182,23 +185,30 @@ fn parse_changes(table: &SettingTable, pairs: &[Bytes]) -> Result<Vec<SettingCha
             SLOWER_THAN => changes.push(SettingChange::SlowerThan(
                 u64::try_from(parse_in_range(name, value, -1, i64::MAX)?).ok().map(Duration::from_micros),
             )),
-            SLOWLOG_MAX_LEN => {
-                changes.push(SettingChange::SlowlogMaxLen(parse_in_range(name, value, 0, SLOW_KEPT_MAX as i64)? as usize))
-            }
+            SLOWLOG_MAX_LEN => changes.push(SettingChange::SlowlogMaxLen(parse_in_range(
+                name,
+                value,
+                0,
+                SLOW_KEPT_MAX as i64,
+            )? as usize)),
             TRACKED_MAX => {
                 let keys_max = parse_in_range(name, value, 1, TRACKED_KEYS_CEILING as i64)? as usize;
                 changes.push(SettingChange::TrackedMax(keys_max));
             }
             MAX_BYTES => {
-                let max = parse_memory(value).ok_or_else(|| set_error(name, "argument must be a memory value"))?;
+                let max =
+                    parse_memory(value).ok_or_else(|| set_error(name, "argument must be a memory value"))?;
                 changes.push(SettingChange::MaxBytes(Some(max).filter(|max| *max > 0)));
             }
             POLICY => {
-                let known = EvictionPolicy::ALL.into_iter().find(|policy| is_keyword(value, policy_name(Some(*policy))));
+                let known = EvictionPolicy::ALL
+                    .into_iter()
+                    .find(|policy| is_keyword(value, policy_name(Some(*policy))));
                 changes.push(SettingChange::Policy(known.ok_or_else(|| set_error(name, NO_POLICY))?));
             }
             EVENTS => {
-                let letters = String::from_utf8_lossy(value).parse().map_err(|error| set_error(name, error))?;
+                let letters =
+                    String::from_utf8_lossy(value).parse().map_err(|error| set_error(name, error))?;
                 changes.push(SettingChange::Events(letters));
             }
             _ if is_keyword(value, current) => {}

@@ -4,17 +4,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_base::key::NamespaceId;
-
-use super::client_args::{self, is_keyword, number};
-use super::{Call, cluster};
 use quorate_net::auth;
 use quorate_net::auth::{Denied, Grant};
 use quorate_redis::commands::args::small_integer;
-use quorate_redis::protocol::encode::RespVersion;
-use crate::acl;
 use quorate_redis::plan::Context;
-use crate::session::{ListenerKind, USER_DEFAULT};
 use quorate_redis::protocol::Value;
+use quorate_redis::protocol::encode::RespVersion;
+
+use super::client_args::{self, is_keyword, number};
+use super::{Call, cluster};
+use crate::acl;
+use crate::session::{ListenerKind, USER_DEFAULT};
 
 /// The Redis version that this server is compatible with.
 pub(crate) const REDIS_VERSION: &str = "7.0.15";
@@ -121,8 +121,10 @@ fn sign_in(call: &mut Call<'_>, user: Option<&Bytes>, token: &[u8]) -> Result<()
             None => Err(Value::err(NO_PASSWORD)),
         };
     }
-    let result = authenticator.authenticate(token, call.session.client.addr.ip(), acl::now(call.context.wall_ms));
-    let user_matches = |grant: &Arc<Grant>| is_default || user.is_some_and(|user| user == grant.user.as_bytes());
+    let result =
+        authenticator.authenticate(token, call.session.client.addr.ip(), acl::now(call.context.wall_ms));
+    let user_matches =
+        |grant: &Arc<Grant>| is_default || user.is_some_and(|user| user == grant.user.as_bytes());
     let result = result.and_then(|grant| if user_matches(&grant) { Ok(grant) } else { Err(Denied::Invalid) });
     authenticator.count(auth::GuardedProtocol::Resp, result.as_ref().err());
     call.session.sign_in(result.map_err(|denied| acl::denied_reply(&denied))?);

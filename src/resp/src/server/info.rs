@@ -4,18 +4,18 @@
 use std::fmt::{Display, Write};
 
 use quorate_base::key::NamespaceId;
+use quorate_net::auth::Verb;
+use quorate_node::KeyCount;
+use quorate_node::limits::VIEW_TIMEOUT;
+use quorate_redis::protocol::Value;
 use tokio::time::Instant;
 
 use super::client_args::is_keyword;
 use super::connection::REDIS_VERSION;
 use super::{Call, cluster, config};
-use quorate_net::auth::Verb;
-use quorate_common::limits::VIEW_TIMEOUT;
-use quorate_node::KeyCount;
 use crate::keyspace;
 use crate::metrics::totals::Totals;
 use crate::session::ListenerKind;
-use quorate_redis::protocol::Value;
 
 /// The `name:value` lines of a section.
 type InfoLines = Vec<String>;
@@ -67,9 +67,9 @@ pub(super) async fn run(call: &Call<'_>) -> Value {
 }
 
 fn may_see_metrics(call: &Call<'_>) -> bool {
-    call.session
-        .client
-        .is_allowed(|caller| caller.check_cluster(Verb::Metrics).is_ok() || caller.check_cluster(Verb::Admin).is_ok())
+    call.session.client.is_allowed(|caller| {
+        caller.check_cluster(Verb::Metrics).is_ok() || caller.check_cluster(Verb::Admin).is_ok()
+    })
 }
 
 fn line(name: &str, value: impl Display) -> String {
@@ -178,7 +178,8 @@ async fn keys(call: &Call<'_>) -> InfoLines {
         format!("db{number}:keys={keys},expires={expiring},avg_ttl={ttl_ms}")
     };
     let is_visible = |number: NamespaceId| {
-        let may_read = call.session.client.is_allowed(|caller| caller.check_prefix(Verb::Read, number, b"").is_ok());
+        let may_read =
+            call.session.client.is_allowed(|caller| caller.check_prefix(Verb::Read, number, b"").is_ok());
         number < call.context.databases && (may_read || may_see_metrics(call))
     };
     match call.node.count(scope, Instant::now() + VIEW_TIMEOUT).await {

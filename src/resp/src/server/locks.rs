@@ -5,15 +5,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_base::key::Key;
 use quorate_base::limits::TTL_MS_MAX;
+use quorate_net::auth::Verb;
+use quorate_net::limits::REQUEST_TIMEOUT_MAX;
+use quorate_node::limits::{LOCK_OWNER_BYTES_MAX, REQUEST_TIMEOUT_DEFAULT};
+use quorate_node::{LockAcquisition, LockResult, lock_key};
+use quorate_redis::errors;
+use quorate_redis::protocol::Value;
 use tokio::time::Instant;
 
 use super::Call;
 use super::client_args::{is_keyword, millis};
-use quorate_net::auth::Verb;
-use quorate_common::limits::{LOCK_OWNER_BYTES_MAX, REQUEST_TIMEOUT_DEFAULT, REQUEST_TIMEOUT_MAX};
-use quorate_node::{LockResult, LockAcquisition, lock_key};
-use quorate_redis::protocol::Value;
-use quorate_redis::errors;
 use crate::acl;
 
 /// `LOCK.ACQUIRE name owner ms [WAIT ms]`: returns the fencing token, or null if another owner has the lock.

@@ -16,19 +16,17 @@ mod slowlog;
 mod subcommands;
 mod tracking;
 
+pub(crate) use admin::time;
 use bytes::Bytes;
-
-use crate::RespShared;
+use quorate_node::Node;
 use quorate_redis::commands::spec::{KeyPositions, NO_FLAGS, Spec};
-use crate::pubsub::TopicKind;
 use quorate_redis::plan::Context;
+use quorate_redis::protocol::Value;
+
+use crate::pubsub::TopicKind;
 use crate::scripting::commands;
 use crate::session::Session;
-use crate::transaction;
-use quorate_redis::protocol::Value;
-use quorate_node::Node;
-
-pub(crate) use admin::time;
+use crate::{RespShared, transaction};
 
 /// A command about a connection or the server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -144,10 +142,15 @@ impl ServerCommand {
 /// Returns the error for a command that is not allowed in `MULTI`. `EXEC` returns exactly one reply per
 /// command, so a queued command must not disable replies, have several, or wait.
 pub(crate) fn transaction_rejection(server: ServerCommand, arguments: &[Bytes]) -> Option<Value> {
-    let is_client_reply =
-        server == ServerCommand::Client && arguments.first().is_some_and(|arg| arg.eq_ignore_ascii_case(b"reply"));
-    let may_wait =
-        matches!(server, ServerCommand::CacheGet | ServerCommand::CacheSet | ServerCommand::LockAcquire | ServerCommand::LockRelease);
+    let is_client_reply = server == ServerCommand::Client
+        && arguments.first().is_some_and(|arg| arg.eq_ignore_ascii_case(b"reply"));
+    let may_wait = matches!(
+        server,
+        ServerCommand::CacheGet
+            | ServerCommand::CacheSet
+            | ServerCommand::LockAcquire
+            | ServerCommand::LockRelease
+    );
     (is_client_reply || may_wait || server.changes_subscriptions())
         .then(|| Value::err("Command not allowed inside a transaction"))
 }
@@ -246,9 +249,10 @@ const fn shard_pubsub_spec(name: &'static str, arity: i32, summary: &'static str
 
 const fn eval_spec(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
     let spec = Spec::new("scripting", name, -3, NO_FLAGS, KeyPositions::NUMKEYS_SECOND);
-    spec.docs(since, "Depends on the script", summary)
-        .differs("A script that raises an error changes nothing. It may access any key in any group, but not \
-             run keyspace commands such as SCAN.")
+    spec.docs(since, "Depends on the script", summary).differs(
+        "A script that raises an error changes nothing. It may access any key in any group, but not \
+             run keyspace commands such as SCAN.",
+    )
 }
 
 /// Every command about connections and the server, with its description.

@@ -7,18 +7,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_varint};
 use quorate_base::key::Key;
+use quorate_common::yield_budget::YieldBudget;
+use quorate_node::{ChannelMessage, KeyEventMessage, Node};
+use quorate_redis::commands::glob::Glob;
+use quorate_redis::protocol::Value;
 
 use super::client_args::is_keyword;
-use super::{Call, help, unknown_subcommand, subcommand_arity_error};
-use quorate_common::limits::SUBSCRIPTIONS_MAX;
-use quorate_node::{ChannelMessage, KeyEventMessage, Node};
+use super::{Call, help, subcommand_arity_error, unknown_subcommand};
 use crate::RespShared;
-use quorate_redis::commands::glob::Glob;
 use crate::acl::channels::may_inspect;
+use crate::limits::SUBSCRIPTIONS_MAX;
 use crate::pubsub::{Broker, Subscriptions, TopicKind};
 use crate::session::ListenerKind;
-use quorate_redis::protocol::Value;
-use quorate_common::yield_budget::YieldBudget;
 
 const HELP: &[&str] = &[
     "CHANNELS [<pattern>]",
@@ -115,7 +115,8 @@ pub(crate) async fn publish_everywhere(
         local_count += broker.publish(is_shard, channel, text) as u64;
     }
     let responses = node.broadcast(body.into()).await;
-    local_count + responses.into_iter().filter_map(|response| Decoder::new(response).varint().ok()).sum::<u64>()
+    local_count
+        + responses.into_iter().filter_map(|response| Decoder::new(response).varint().ok()).sum::<u64>()
 }
 
 /// Sends keyspace notifications to all nodes. Each node checks its subscribers' permission for the keys.
@@ -171,12 +172,16 @@ pub(super) async fn pubsub(call: &Call<'_>) -> Value {
     };
     match (subcommand, arguments) {
         (arg, [] | [_]) if is_keyword(arg, "channels") => channels(call, TopicKind::Channel, arguments).await,
-        (arg, [] | [_]) if is_keyword(arg, "shardchannels") => channels(call, TopicKind::Shard, arguments).await,
+        (arg, [] | [_]) if is_keyword(arg, "shardchannels") => {
+            channels(call, TopicKind::Shard, arguments).await
+        }
         (arg, names) if is_keyword(arg, "numsub") => counts(call, TopicKind::Channel, names).await,
         (arg, names) if is_keyword(arg, "shardnumsub") => counts(call, TopicKind::Shard, names).await,
         (arg, []) if is_keyword(arg, "numpat") => Value::count(topics(call, TopicKind::Pattern).await.len()),
         (arg, []) if is_keyword(arg, "help") => help("PUBSUB", HELP),
-        (arg, _) if ["channels", "shardchannels", "numpat", "help"].iter().any(|name| is_keyword(arg, name)) => {
+        (arg, _)
+            if ["channels", "shardchannels", "numpat", "help"].iter().any(|name| is_keyword(arg, name)) =>
+        {
             subcommand_arity_error("pubsub", arg)
         }
         (arg, _) => unknown_subcommand("PUBSUB", arg),

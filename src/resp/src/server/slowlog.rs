@@ -1,11 +1,11 @@
 //! `SLOWLOG`: slow RESP and HTTP operations. `GET /v1/slow` has more detail.
 
 use bytes::Bytes;
+use quorate_common::trace::SlowLogEntry;
+use quorate_redis::protocol::Value;
 
 use super::client_args::number;
-use super::{Call, help, unknown_subcommand, subcommand_arity_error};
-use quorate_redis::protocol::Value;
-use quorate_common::trace::SlowLogEntry;
+use super::{Call, help, subcommand_arity_error, unknown_subcommand};
 
 /// The number of entries that `SLOWLOG GET` returns by default, as in Redis.
 const GET_DEFAULT: usize = 10;

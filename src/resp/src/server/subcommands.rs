@@ -1,7 +1,8 @@
 //! The specs of the subcommands of connection and server commands.
 
-use super::server_spec;
 use quorate_redis::commands::spec::Spec;
+
+use super::server_spec;
 
 const HELP: &str = "List the subcommands.";
 
@@ -14,11 +15,29 @@ pub(super) const ACL: &[Spec] = &[
 
 /// The subcommands of `CLIENT`.
 pub(super) const CLIENT: &[Spec] = &[
-    server_spec("connection", "client|consistency", -2, "7.0.0", "Get or set this connection's read consistency.")
-        .differs("Not in Redis. The levels are linearizable, lease and local."),
-    server_spec("connection", "client|caching", 3, "6.0.0", "Enable or disable tracking of the keys of the next command."),
+    server_spec(
+        "connection",
+        "client|consistency",
+        -2,
+        "7.0.0",
+        "Get or set this connection's read consistency.",
+    )
+    .differs("Not in Redis. The levels are linearizable, lease and local."),
+    server_spec(
+        "connection",
+        "client|caching",
+        3,
+        "6.0.0",
+        "Enable or disable tracking of the keys of the next command.",
+    ),
     server_spec("connection", "client|getname", 2, "2.6.9", "Get the name of this connection."),
-    server_spec("connection", "client|getredir", 2, "6.0.0", "Get the id of the client that receives this connection's invalidations."),
+    server_spec(
+        "connection",
+        "client|getredir",
+        2,
+        "6.0.0",
+        "Get the id of the client that receives this connection's invalidations.",
+    ),
     server_spec("connection", "client|help", 2, "5.0.0", HELP),
     server_spec("connection", "client|id", 2, "5.0.0", "Get the id of this connection."),
     server_spec("connection", "client|info", 2, "6.2.0", "Get information about this connection."),
@@ -26,19 +45,45 @@ pub(super) const CLIENT: &[Spec] = &[
     server_spec("connection", "client|list", -2, "2.4.0", "List the connections to this node."),
     server_spec("connection", "client|no-evict", 3, "7.0.0", "Exempt this connection from client eviction.")
         .differs("Accepted without effect: no client is exempt."),
-    server_spec("connection", "client|no-touch", 3, "7.2.0", "Stop this connection's commands from updating key access times.")
-        .differs("Accesses are never recorded."),
-    server_spec("connection", "client|reply", 3, "3.2.0", "Control whether this connection receives replies.")
-        .differs("Not allowed in MULTI."),
+    server_spec(
+        "connection",
+        "client|no-touch",
+        3,
+        "7.2.0",
+        "Stop this connection's commands from updating key access times.",
+    )
+    .differs("Accesses are never recorded."),
+    server_spec(
+        "connection",
+        "client|reply",
+        3,
+        "3.2.0",
+        "Control whether this connection receives replies.",
+    )
+    .differs("Not allowed in MULTI."),
     server_spec("connection", "client|setinfo", 4, "7.2.0", "Set the name or version of the client library."),
     server_spec("connection", "client|setname", 3, "2.6.9", "Set the name of this connection."),
-    server_spec("connection", "client|tracking", -3, "6.0.0", "Enable or disable invalidation messages for client-side caching.")
-        .differs("An invalidation arrives within a second of the write, or the connection is closed. The \
+    server_spec(
+        "connection",
+        "client|tracking",
+        -3,
+        "6.0.0",
+        "Enable or disable invalidation messages for client-side caching.",
+    )
+    .differs(
+        "An invalidation arrives within a second of the write, or the connection is closed. The \
              invalidation for a connection's own write comes before the reply, not after it. For a script, \
              its declared keys are tracked. The REDIRECT target must be subscribed. With NOLOOP, a client \
-             still receives invalidations for its own changes to elements of collections."),
+             still receives invalidations for its own changes to elements of collections.",
+    ),
     server_spec("connection", "client|trackinginfo", 2, "6.2.0", "Get this connection's tracking settings."),
-    server_spec("connection", "client|unblock", -3, "5.0.0", "Unblock a client that is blocked on this node."),
+    server_spec(
+        "connection",
+        "client|unblock",
+        -3,
+        "5.0.0",
+        "Unblock a client that is blocked on this node.",
+    ),
     server_spec("connection", "client|unpause", 2, "6.2.0", "Resume paused clients.")
         .differs("Has no effect: clients are never paused."),
 ];
@@ -55,7 +100,13 @@ pub(super) const CLUSTER: &[Spec] = &[
         "A node that leads any slots appears only as a master. Any other node appears as the replica of \
          one master whose slots it stores.",
     ),
-    server_spec("cluster", "cluster|replicas", 3, "5.0.0", "List the replicas of a node, in the format of NODES."),
+    server_spec(
+        "cluster",
+        "cluster|replicas",
+        3,
+        "5.0.0",
+        "List the replicas of a node, in the format of NODES.",
+    ),
     server_spec("cluster", "cluster|shards", 2, "7.0.0", "List every group with its nodes.")
         .differs("Roles as in NODES; no replication offsets."),
     server_spec("cluster", "cluster|slaves", 3, "3.0.0", "The old name of REPLICAS."),
@@ -117,7 +168,13 @@ pub(super) const PUBSUB: &[Spec] = &[
     server_spec("pubsub", "pubsub|help", 2, "6.2.0", HELP),
     server_spec("pubsub", "pubsub|numpat", 2, "2.8.0", "Count the patterns that have subscribers."),
     server_spec("pubsub", "pubsub|numsub", -2, "2.8.0", "Count the subscribers of channels."),
-    server_spec("pubsub", "pubsub|shardchannels", -2, "7.0.0", "List the shard channels that have subscribers."),
+    server_spec(
+        "pubsub",
+        "pubsub|shardchannels",
+        -2,
+        "7.0.0",
+        "List the shard channels that have subscribers.",
+    ),
     server_spec("pubsub", "pubsub|shardnumsub", -2, "7.0.0", "Count the subscribers of shard channels."),
 ];
 

@@ -3,17 +3,17 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
+use quorate_redis::protocol::Value;
 use tokio::time::timeout;
 
 use super::Call;
 use super::client_args::{is_keyword, number};
-use quorate_common::limits::REQUEST_TIMEOUT_DEFAULT;
 use crate::clients::RespClient;
 use crate::pubsub::Subscriptions;
 use crate::session::ARGUMENT_BYTES;
 use crate::tracking::TrackingClient;
 use crate::tracking::session::{Tracking, TrackingMode};
-use quorate_redis::protocol::Value;
 
 /// The options of `CLIENT TRACKING ON`.
 #[derive(Debug, Default)]
@@ -200,7 +200,11 @@ pub(super) fn info(call: &Call<'_>) -> Value {
         flags.extend(tracking.caching.map(|caching| if caching { "caching-yes" } else { "caching-no" }));
         flags.extend(tracking.no_loop.then_some("noloop"));
         let is_open = |redirect: &Arc<RespClient>| {
-            call.shared.clients(call.session.listener_kind).all().iter().any(|client| Arc::ptr_eq(client, redirect))
+            call.shared
+                .clients(call.session.listener_kind)
+                .all()
+                .iter()
+                .any(|client| Arc::ptr_eq(client, redirect))
         };
         flags.extend(
             tracking.redirect.as_ref().filter(|redirect| !is_open(redirect)).map(|_| "broken_redirect"),

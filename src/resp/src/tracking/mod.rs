@@ -23,18 +23,21 @@ use parking_lot::Mutex;
 use quorate_base::GroupId;
 use quorate_base::key::NamespaceId;
 use quorate_base::limits::KEY_BYTES_MAX;
-use quorate_state::map::{RemovalCause, SlotSet, ChangeRecord, ChangeKind};
 use quorate_base::slot::slot_of;
+use quorate_common::client_memory::ClientMemory;
+use quorate_net::auth::Verb;
+use quorate_node::{DeliveredChange, Node, WatchCursor, WatchEvent, WatchSpec, Watcher};
+use quorate_state::map::{ChangeKind, ChangeRecord, RemovalCause, SlotSet};
+use table::{CachedKeyState, CachingClients, TrackedKeys};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use crate::clients::RespClient;
+use crate::limits::{
+    TRACKED_KEYS_MAX, TRACKING_CHECK_INTERVAL, TRACKING_CONFIRMED_EVERY, TRACKING_MEMORY_DIVISOR,
+    TRACKING_WITHIN,
+};
 use crate::pubsub::{Mailbox, PushMessage};
-use quorate_net::auth::Verb;
-use quorate_common::client_memory::ClientMemory;
-use quorate_common::limits::{TRACKED_KEYS_MAX, TRACKING_CONFIRMED_EVERY, TRACKING_CHECK_INTERVAL, TRACKING_MEMORY_DIVISOR, TRACKING_WITHIN};
-use quorate_node::{DeliveredChange, Node, WatchCursor, WatchEvent, WatchSpec, Watcher};
-use table::{CachingClients, CachedKeyState, TrackedKeys};
 
 /// How a command of a tracking client uses a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,7 +70,9 @@ impl TrackingClient {
     /// Returns whether the client may read any key of a namespace. `None` stands for all namespaces.
     fn may_read_in(&self, namespace: Option<NamespaceId>) -> bool {
         let Some(namespace) = namespace else { return true };
-        self.mailbox.client.is_allowed(|caller| caller.has_rule(|rule| rule.covers_some(Verb::Read, namespace)))
+        self.mailbox
+            .client
+            .is_allowed(|caller| caller.has_rule(|rule| rule.covers_some(Verb::Read, namespace)))
     }
 }
 
@@ -168,7 +173,9 @@ impl Tracker {
             // In broadcast mode the client may have any version.
             (TrackedAccess::Read, None) => is_broadcast.then_some(0),
         };
-        state.keys.update(key, |clients| clients.set(client_id, CachedKeyState::InFlight { newest: 0, cached }));
+        state
+            .keys
+            .update(key, |clients| clients.set(client_id, CachedKeyState::InFlight { newest: 0, cached }));
         state.evict_excess(Some(key));
         true
     }
@@ -178,10 +185,16 @@ impl Tracker {
     pub(crate) fn finish_access(&self, client_id: u64, key: &[u8], as_of: u64) -> bool {
         let mut state = self.state.lock();
         // The key was evicted from the table, so later changes would go unnoticed.
-        let Some(CachedKeyState::InFlight { newest, cached }) = state.keys.get(key, client_id) else { return true };
+        let Some(CachedKeyState::InFlight { newest, cached }) = state.keys.get(key, client_id) else {
+            return true;
+        };
         let oldest = cached.map_or(as_of, |cached| cached.min(as_of));
         state.keys.update(key, |clients| {
-            if newest > as_of { clients.remove(client_id) } else { clients.set(client_id, CachedKeyState::AsOf(oldest)) }
+            if newest > as_of {
+                clients.remove(client_id)
+            } else {
+                clients.set(client_id, CachedKeyState::AsOf(oldest))
+            }
         });
         newest > as_of
     }
@@ -297,7 +310,9 @@ impl TrackerState {
     fn evict_excess(&mut self, except: Option<&[u8]>) {
         let bytes_max = self.memory.limit() / TRACKING_MEMORY_DIVISOR;
         while self.keys.count() > self.keys_max || self.keys.bytes() > bytes_max {
-            let Some(key) = self.keys.next_after(except).filter(|key| Some(&key[..]) != except) else { return };
+            let Some(key) = self.keys.next_after(except).filter(|key| Some(&key[..]) != except) else {
+                return;
+            };
             self.keys.update(&key, |clients| {
                 clients.invalidate(
                     u64::MAX,
@@ -310,7 +325,12 @@ impl TrackerState {
     }
 
     /// Invalidates a changed key for the clients that cache it or have a matching broadcast prefix.
-    fn apply_change(&mut self, change: &ChangeRecord, position: LogPosition, invalidated: &mut InvalidatedKeys) {
+    fn apply_change(
+        &mut self,
+        change: &ChangeRecord,
+        position: LogPosition,
+        invalidated: &mut InvalidatedKeys,
+    ) {
         let changed = match &change.kind {
             ChangeKind::Put(key) | ChangeKind::Removed(key, _) => key,
             ChangeKind::Flushed(namespace, slots) => return self.flush(*namespace, slots, change.version),
@@ -344,7 +364,9 @@ impl TrackerState {
             }
         }
         self.keys.update(&key, |clients| {
-            clients.invalidate(version, may_read, |client_id| notify(&self.clients, client_id, vec![key.clone()]));
+            clients.invalidate(version, may_read, |client_id| {
+                notify(&self.clients, client_id, vec![key.clone()])
+            });
         });
     }
 
@@ -352,7 +374,8 @@ impl TrackerState {
     /// mode. Clients that may read nothing in `namespace` are not affected.
     fn flush(&mut self, namespace: Option<NamespaceId>, slots: &SlotSet, version: u64) {
         let mut notified: BTreeSet<u64> = BTreeSet::new();
-        let may_read = |client_id| self.clients.get(&client_id).is_none_or(|client| client.may_read_in(namespace));
+        let may_read =
+            |client_id| self.clients.get(&client_id).is_none_or(|client| client.may_read_in(namespace));
         self.keys.update_all(|key, clients| {
             if slots.contains(slot_of(key)) {
                 clients.invalidate(version, may_read, |client_id| {
@@ -431,8 +454,12 @@ mod tests {
         /// Applies changes and returns the keys of each resulting invalidation. `*` means all keys.
         fn invalidations(&mut self, changes: &[(ChangeRecord, LogPosition)]) -> Vec<String> {
             let (mut state, mut invalidated) = (self.0.state.lock(), InvalidatedKeys::new());
-            changes.iter().for_each(|(change, position)| state.apply_change(change, *position, &mut invalidated));
-            invalidated.into_iter().for_each(|((_, client_id, _), keys)| notify(&state.clients, client_id, keys));
+            changes
+                .iter()
+                .for_each(|(change, position)| state.apply_change(change, *position, &mut invalidated));
+            invalidated
+                .into_iter()
+                .for_each(|((_, client_id, _), keys)| notify(&state.clients, client_id, keys));
             drop(state);
             let mut received = Vec::new();
             while let Some(message) = poll_fn(|cx| self.1.poll(cx)).now_or_never() {
@@ -519,7 +546,11 @@ mod tests {
         let memory = client.0.state.lock().memory.clone();
         memory.set_limit(1 << 20);
         for key in 0..1000 {
-            client.0.begin_access(client.1.mailbox().id, format!("{key:1000}").as_bytes(), TrackedAccess::Read);
+            client.0.begin_access(
+                client.1.mailbox().id,
+                format!("{key:1000}").as_bytes(),
+                TrackedAccess::Read,
+            );
         }
         assert!((200_000..=1 << 18).contains(&memory.used()), "{}", memory.used());
     }

@@ -5,20 +5,20 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_base::GroupId;
-use quorate_state::command::Reply;
 use quorate_base::key::{DEFAULT_NAMESPACE, Key};
-
-use crate::clients::RespClient;
+use quorate_node::Node;
+use quorate_redis::protocol::Value;
 use quorate_redis::protocol::encode::RespVersion;
-use crate::pubsub::Broker;
 use quorate_redis::protocol::parse::Frame;
-use crate::scripting::commands as script;
-use crate::server::ServerCommand;
+use quorate_state::command::Reply;
+
+use super::{TrackedAccess, Tracker};
+use crate::clients::RespClient;
 use crate::command_table;
 use crate::command_table::{CommandEntry, CommandKind};
-use super::{TrackedAccess, Tracker};
-use quorate_redis::protocol::Value;
-use quorate_node::Node;
+use crate::pubsub::Broker;
+use crate::scripting::commands as script;
+use crate::server::ServerCommand;
 
 /// The channel on which redirected invalidations are delivered.
 pub(crate) const INVALIDATIONS: &str = "__redis__:invalidate";
@@ -95,11 +95,14 @@ impl Tracking {
         let (commands, count) = match (queued, first.map(|entry| entry.kind)) {
             (Some(queued), Some(CommandKind::Server(ServerCommand::Exec))) => (queued, 1),
             (Some(_), _) => return frames.len(),
-            (None, None | Some(CommandKind::Server(ServerCommand::Client | ServerCommand::Multi))) => return 1,
+            (None, None | Some(CommandKind::Server(ServerCommand::Client | ServerCommand::Multi))) => {
+                return 1;
+            }
             // `CLIENT CACHING` applies to one command.
             (None, _) if self.caching.is_some() => (&frames[..1], 1),
             (None, _) => {
-                let joins = |frame: &&Frame| first.zip(command_table::find(&frame[0])).is_some_and(share_a_run);
+                let joins =
+                    |frame: &&Frame| first.zip(command_table::find(&frame[0])).is_some_and(share_a_run);
                 let count = 1 + frames[1..].iter().take_while(joins).count();
                 (&frames[..count], count)
             }
@@ -113,7 +116,10 @@ impl Tracking {
         };
         self.caching = None;
         let commands = commands.iter().filter_map(|frame| {
-            Some((command_table::find(&frame[0]).filter(|entry| entry.spec.accepts_arity(frame.len()))?, frame))
+            Some((
+                command_table::find(&frame[0]).filter(|entry| entry.spec.accepts_arity(frame.len()))?,
+                frame,
+            ))
         });
         for (entry, frame) in commands.clone() {
             self.record_keys(entry, frame, tracks_reads);
@@ -143,7 +149,9 @@ impl Tracking {
     fn record_writes(&mut self, entry: &CommandEntry, frame: &Frame) {
         let names_its_keys = match entry.kind {
             CommandKind::Data(_) if entry.spec.writes() => entry.spec.keys.first != 0,
-            CommandKind::Server(ServerCommand::CacheAbsent | ServerCommand::CacheOnce | ServerCommand::CacheSet) => true,
+            CommandKind::Server(
+                ServerCommand::CacheAbsent | ServerCommand::CacheOnce | ServerCommand::CacheSet,
+            ) => true,
             CommandKind::Server(
                 ServerCommand::CacheInvalidate
                 | ServerCommand::Eval
@@ -182,7 +190,10 @@ impl Tracking {
     }
 
     /// Records the versions in store replies, each paired with its key.
-    pub(crate) fn record_versions<'a>(&mut self, replies: impl Iterator<Item = (Option<&'a Key>, &'a Reply)>) {
+    pub(crate) fn record_versions<'a>(
+        &mut self,
+        replies: impl Iterator<Item = (Option<&'a Key>, &'a Reply)>,
+    ) {
         for (key, reply) in replies {
             if let Some(key) = key {
                 // Otherwise the version of a later write would count for a read that found nothing.
@@ -195,8 +206,8 @@ impl Tracking {
     pub(crate) fn take_stale_keys(&mut self) -> Vec<Bytes> {
         let in_flight = std::mem::take(&mut self.in_flight).into_iter();
         // A reply without a version is treated as older than any change.
-        let stale =
-            in_flight.filter(|(key, version)| self.tracker.finish_access(self.client_id, key, version.unwrap_or(0)));
+        let stale = in_flight
+            .filter(|(key, version)| self.tracker.finish_access(self.client_id, key, version.unwrap_or(0)));
         stale.map(|(key, _)| key).collect()
     }
 
@@ -227,7 +238,9 @@ impl Tracking {
 fn share_a_run((first, next): (&CommandEntry, &CommandEntry)) -> bool {
     match (first.kind, next.kind) {
         (CommandKind::Data(_), CommandKind::Data(_)) => first.spec.writes() == next.spec.writes(),
-        (CommandKind::Server(first), CommandKind::Server(next)) => script::is_eval(first) && script::is_eval(next),
+        (CommandKind::Server(first), CommandKind::Server(next)) => {
+            script::is_eval(first) && script::is_eval(next)
+        }
         _ => false,
     }
 }

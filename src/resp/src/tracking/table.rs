@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 
 use bytes::Bytes;
-use smallvec::SmallVec;
-
 use quorate_common::client_memory::MemoryCharge;
+use smallvec::SmallVec;
 
 /// The memory of a key in the table besides its name and its clients, in bytes.
 const KEY_BYTES: usize = 96;

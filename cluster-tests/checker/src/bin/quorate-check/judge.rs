@@ -8,17 +8,16 @@ use std::time::Instant;
 
 use anyhow::Context;
 use quorate_checker::clock_bounds::Tolerances;
+use quorate_checker::edn::Subject;
+use quorate_checker::history::Operation;
 use quorate_checker::minimal::minimal;
 use quorate_checker::model::Model;
 use quorate_checker::register::Register;
-use quorate_checker::unique_set::UniqueSet;
-use quorate_checker::{Verdict, Violation, check_linearizable, check_with_tolerances, explain};
-use quorate_checker::edn;
-use quorate_checker::edn::Subject;
-use quorate_checker::history;
-use quorate_checker::history::Operation;
-use quorate_checker::corpus;
 use quorate_checker::timeline::{Drawing, page};
+use quorate_checker::unique_set::UniqueSet;
+use quorate_checker::{
+    Verdict, Violation, check_linearizable, check_with_tolerances, corpus, edn, explain, history,
+};
 
 use crate::{Arguments, CheckStatus};
 
@@ -32,7 +31,9 @@ pub(crate) fn check_file(arguments: &Arguments, file: &Path) -> anyhow::Result<C
     let read_s = started.elapsed().as_secs_f64();
     let (verdict, checked_s) = match arguments.model {
         Subject::Set if is_edn(file) => check_with_model(arguments, file, &UniqueSet, &history)?,
-        Subject::Counter if is_edn(file) => check_with_model(arguments, file, &Register::with_initial("0"), &history)?,
+        Subject::Counter if is_edn(file) => {
+            check_with_model(arguments, file, &Register::with_initial("0"), &history)?
+        }
         _ => check_with_model(arguments, file, &Register::default(), &history)?,
     };
     report(file, &history, &verdict)?;
@@ -82,7 +83,11 @@ where
     let tolerances = if arguments.clocks { Tolerances::DOCUMENTED } else { Tolerances::NONE };
     let is_quorate_history = !is_edn(file) || arguments.model == Subject::Register;
     let started = Instant::now();
-    let verdict = if is_quorate_history { check_with_tolerances(history, &tolerances) } else { check_linearizable(model, history) };
+    let verdict = if is_quorate_history {
+        check_with_tolerances(history, &tolerances)
+    } else {
+        check_linearizable(model, history)
+    };
     let checked_s = started.elapsed().as_secs_f64();
     let failed = !verdict.violations.is_empty();
     if failed && (arguments.minimal.is_some() || arguments.html.is_some()) {

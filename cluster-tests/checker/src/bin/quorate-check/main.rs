@@ -12,9 +12,9 @@ use std::time::Instant;
 
 use anyhow::Context;
 use clap::Parser;
-use quorate_checker::generate::{Mix, HistoryOptions, generate};
-use quorate_checker::edn::Subject;
 use quorate_checker::corpus;
+use quorate_checker::edn::Subject;
+use quorate_checker::generate::{HistoryOptions, Mix, generate};
 
 /// Checks histories for consistency violations and prints a verdict for each key.
 #[derive(Debug, Parser)]

@@ -88,5 +88,8 @@ fn checker_agrees_with_brute_force() {
         assert_eq!(verdict.is_ok(), expected, "seed {seed}: {verdict}{}", lines.join("\n"));
         verdicts[usize::from(expected)] += 1;
     }
-    assert!(verdicts.iter().all(|count| count * 10 > HISTORIES), "too few valid or too few invalid histories: {verdicts:?}");
+    assert!(
+        verdicts.iter().all(|count| count * 10 > HISTORIES),
+        "too few valid or too few invalid histories: {verdicts:?}"
+    );
 }

@@ -143,7 +143,8 @@ fn unknown_transactions_count_as_committed_once_observed() {
 #[test]
 fn generated_histories_are_accepted() {
     for seed in 0..3000 {
-        let shape = TxnHistoryOptions { transactions: 2 + seed as usize % 60, lists: 3, clients: 5, lost: 0.2, seed };
+        let shape =
+            TxnHistoryOptions { transactions: 2 + seed as usize % 60, lists: 3, clients: 5, lost: 0.2, seed };
         let verdict = check(&generate(&shape));
         assert!(verdict.is_ok(), "seed {seed}: {verdict}");
     }

@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::check_linearizable;
-use crate::unique_set::UniqueSet;
 use crate::edn::{self, Subject, parse_balances, parse_transactions};
+use crate::unique_set::UniqueSet;
 
 fn read(file: &str) -> String {
     std::fs::read_to_string(format!("{}/../data/transactions/{file}", env!("CARGO_MANIFEST_DIR"))).unwrap()

@@ -3,12 +3,12 @@
 
 use std::net::SocketAddr;
 
+use quorate_checker::history::Outcome;
 use tokio::time::Instant;
 
 use super::wire::Reply;
-use super::{SendError, RespClient};
+use super::{RespClient, SendError};
 use crate::client::OPERATION_TIMEOUT;
-use quorate_checker::history::Outcome;
 
 /// Appends to each key, or reads it if its argument is empty.
 const SCRIPT: &str = "local lists = {} for at, key in ipairs(KEYS) do \
@@ -55,7 +55,9 @@ impl RespClient {
     /// an effect.
     async fn send_all(&mut self, node: SocketAddr, commands: &[Vec<String>]) -> Result<Reply, SendError> {
         let deadline = Instant::now() + OPERATION_TIMEOUT;
-        let Some((last, before)) = commands.split_last() else { return Err(SendError::NotSent("nothing".into())) };
+        let Some((last, before)) = commands.split_last() else {
+            return Err(SendError::NotSent("nothing".into()));
+        };
         for command in before {
             self.send(node, command, deadline).await.map_err(|lost| match lost {
                 SendError::NotSent(why) | SendError::NoReply(why) => SendError::NotSent(why),

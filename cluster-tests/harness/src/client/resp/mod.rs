@@ -12,12 +12,12 @@ mod wire;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 
+use quorate_checker::history::{Consistency, Expect, Expires, Input, Outcome, Output, Seen};
 use tokio::time::{Instant, timeout_at};
 
 pub use self::lists::{ListOperation, TxnMethod};
-use self::wire::{Reply, Connection};
-use super::{OperationResult, OPERATION_TIMEOUT};
-use quorate_checker::history::{Consistency, Expect, Expires, Input, Outcome, Output, Seen};
+use self::wire::{Connection, Reply};
+use super::{OPERATION_TIMEOUT, OperationResult};
 
 /// Maximum number of redirections per operation. Leaders rarely move.
 const REDIRECTS_MAX: usize = 5;
@@ -128,7 +128,15 @@ fn classify(input: &Input, reply: Result<Reply, SendError>) -> OperationResult {
             (None, other) => (certain(true), None, format!("unexpected reply: {other:?}")),
         },
     };
-    OperationResult { outcome, output, time_ms: None, age_ms: None, expires: Expires::Unreported, group: None, error }
+    OperationResult {
+        outcome,
+        output,
+        time_ms: None,
+        age_ms: None,
+        expires: Expires::Unreported,
+        group: None,
+        error,
+    }
 }
 
 /// The operation's output, if the reply is a definite result.

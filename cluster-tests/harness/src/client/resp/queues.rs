@@ -3,12 +3,12 @@
 
 use std::net::SocketAddr;
 
+use quorate_checker::history::Outcome;
 use tokio::time::Instant;
 
 use super::wire::Reply;
-use super::{SendError, RespClient};
+use super::{RespClient, SendError};
 use crate::client::OPERATION_TIMEOUT;
-use quorate_checker::history::Outcome;
 
 /// How long a consumer waits for a number, in seconds.
 const POP_TIMEOUT_SECONDS: &str = "0.5";
@@ -32,8 +32,9 @@ impl RespClient {
         let args = ["SMEMBERS", set].map(str::to_owned);
         match self.send(node, &args, Instant::now() + OPERATION_TIMEOUT).await {
             Ok(Reply::Array(elements)) => {
-                let number =
-                    |element: &Reply| if let Reply::Bulk(number) = element { number.parse().ok() } else { None };
+                let number = |element: &Reply| {
+                    if let Reply::Bulk(number) = element { number.parse().ok() } else { None }
+                };
                 elements.iter().map(|element| number(element).ok_or(Outcome::Unknown)).collect()
             }
             result => Err(failure_outcome(&result)),

@@ -3,10 +3,11 @@
 
 use std::collections::HashSet;
 
-use super::{Script, Step};
 use quorate_checker::history::{Input, Operation, Output};
-use crate::workload::random::Sampler;
+
+use super::{Script, Step};
 use crate::workload::kind::Kind;
+use crate::workload::random::Sampler;
 
 /// The number of lists in use at a time.
 const KEYS: u64 = 6;

@@ -3,10 +3,11 @@
 
 use std::collections::{HashMap, HashSet};
 
-use super::{Script, Step};
 use quorate_checker::history::{Consistency, Expect, Input, Operation, Output};
-use crate::workload::random::Sampler;
+
+use super::{Script, Step};
 use crate::workload::kind::Kind;
+use crate::workload::random::Sampler;
 
 /// The number of keys in use at a time. Each also has a counter variant.
 const KEYS: u64 = 24;

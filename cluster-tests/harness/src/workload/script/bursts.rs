@@ -3,10 +3,11 @@
 
 use std::time::Duration;
 
-use super::{Script, Step};
 use quorate_checker::history::Input;
-use crate::workload::random::Sampler;
+
+use super::{Script, Step};
 use crate::workload::kind::Kind;
+use crate::workload::random::Sampler;
 
 /// The number of keys in use at a time.
 const KEYS: u64 = 12;

@@ -1,10 +1,11 @@
 //! The compare-and-set workload: clients read a few hot keys and replace the version they read. At most one
 //! write per version may succeed.
 
-use super::{LastSeen, Script, Step};
 use quorate_checker::history::{Expect, Input, Operation};
-use crate::workload::random::Sampler;
+
+use super::{LastSeen, Script, Step};
 use crate::workload::kind::Kind;
+use crate::workload::random::Sampler;
 
 /// The number of keys in use at a time.
 const KEYS: u64 = 3;

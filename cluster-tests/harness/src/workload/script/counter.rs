@@ -1,10 +1,11 @@
 //! The counter workload: clients increment and decrement a few counters. A lost or duplicated increment shows
 //! in every later value.
 
-use super::{Script, Step};
 use quorate_checker::history::Input;
-use crate::workload::random::Sampler;
+
+use super::{Script, Step};
 use crate::workload::kind::Kind;
+use crate::workload::random::Sampler;
 
 /// The number of counters in use at a time.
 const KEYS: u64 = 4;

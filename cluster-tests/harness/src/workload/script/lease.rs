@@ -1,10 +1,11 @@
 //! The lease workload: locks are acquired if absent with a TTL, then renewed or released by version, or left
 //! to expire. The version is the fencing token. At any group time a lock has at most one holder.
 
-use super::{Script, Step};
 use quorate_checker::history::{Expect, Input, Operation, Output};
-use crate::workload::random::Sampler;
+
+use super::{Script, Step};
 use crate::workload::kind::Kind;
+use crate::workload::random::Sampler;
 
 /// The number of locks in use at a time. It is small, for high contention.
 const KEYS: u64 = 3;

@@ -15,10 +15,11 @@ mod ttl;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::random::Sampler;
-use super::kind::Kind;
-use super::shared::Shared;
 use quorate_checker::history::{Input, Operation};
+
+use super::kind::Kind;
+use super::random::Sampler;
+use super::shared::Shared;
 
 /// What a client does next.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,7 +1,8 @@
 //! The register workload: half reads and half writes, some of which are conditional or deletes.
 
-use super::{LastSeen, Script, Step};
 use quorate_checker::history::{Expect, Input, Operation};
+
+use super::{LastSeen, Script, Step};
 use crate::workload::random::Sampler;
 
 /// The register script.

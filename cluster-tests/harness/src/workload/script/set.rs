@@ -4,8 +4,9 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::{Script, Step};
 use quorate_checker::history::{Consistency, Expect, Input};
+
+use super::{Script, Step};
 use crate::workload::random::Sampler;
 use crate::workload::shared::Shared;
 

@@ -2,8 +2,9 @@
 
 use std::collections::HashSet;
 
-use super::*;
 use quorate_checker::history::{Consistency, Expect, Expires, Outcome, Output};
+
+use super::*;
 use crate::workload::Workload;
 
 const MS: u64 = 1_000_000;

@@ -3,10 +3,11 @@
 
 use std::time::Duration;
 
-use super::{LastSeen, Script, Step};
 use quorate_checker::history::{Consistency, Expect, Expires, Input, Operation, Outcome, Output};
-use crate::workload::random::Sampler;
+
+use super::{LastSeen, Script, Step};
 use crate::workload::kind::Kind;
+use crate::workload::random::Sampler;
 
 /// Nanoseconds in a millisecond.
 const NS_PER_MS: u64 = 1_000_000;
@@ -50,9 +51,13 @@ impl Script for Ttl {
         self.deadlines.retain(|deadline| deadline.until > now);
         let soonest = self.deadlines.iter().min_by_key(|deadline| deadline.at);
         match soonest.map(|deadline| (deadline, deadline.at.saturating_sub(NEAR_NS))) {
-            Some((Deadline { key, at, .. }, _)) if *at <= now => Step::One(key.clone(), after_deadline(sampler)),
+            Some((Deadline { key, at, .. }, _)) if *at <= now => {
+                Step::One(key.clone(), after_deadline(sampler))
+            }
             Some((_, near)) if near <= now && sampler.percent(50) => Step::Wait(POLL_PAUSE),
-            Some((Deadline { key, .. }, near)) if near <= now => Step::One(key.clone(), before_deadline(sampler)),
+            Some((Deadline { key, .. }, near)) if near <= now => {
+                Step::One(key.clone(), before_deadline(sampler))
+            }
             Some((_, near)) if near - now < WAIT_NS_MAX => Step::Wait(Duration::from_nanos(near - now)),
             _ if self.deadlines.len() < DEADLINES_MAX => self.random_step(sampler),
             _ if sampler.percent(80) => Step::Wait(POLL_PAUSE),

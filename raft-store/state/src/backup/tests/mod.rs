@@ -2,13 +2,13 @@ mod round_trip;
 
 use bytes::Bytes;
 use proptest::prelude::*;
+use quorate_base::key::{IDEMPOTENCY_RECORDS, Key};
+use quorate_base::slot::{SLOTS, Slot};
 
 use super::*;
 use crate::command::arbitrary::{cases, commands, packed};
 use crate::command::{Command, Finish, Import, TxnId};
-use quorate_base::key::{IDEMPOTENCY_RECORDS, Key};
 use crate::map::{CopiedKey, Lookup, Position, TtlMap};
-use quorate_base::slot::{SLOTS, Slot};
 
 /// Returns all records of a map, as an incremental backup on top of the versions up to `known`.
 fn all(map: &TtlMap, known: impl Fn(Slot) -> u64 + Copy) -> Vec<BackupRecord> {

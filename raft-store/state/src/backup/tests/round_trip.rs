@@ -2,16 +2,16 @@
 //! imports of mutated payloads, and the edge values of stream IDs and counters.
 
 use proptest::sample::{Index, select};
+use quorate_base::codec::Decoder;
+use quorate_base::limits::{IMPORTED_VERSION_MAX, SNAPSHOT_CHUNK_BYTES_MAX, TXN_PREPARED_BYTES_MAX};
 
 use super::*;
-use quorate_base::codec::Decoder;
-use crate::rdb::RdbValue;
 use crate::collection::{CollectionCall, CollectionCommand};
 use crate::command::{
     Condition, Content, Expiry, Invalidate, Invalidation, OnCollection, Prepare, Rejection, Reply, Set, Txn,
 };
-use quorate_base::limits::{IMPORTED_VERSION_MAX, SNAPSHOT_CHUNK_BYTES_MAX, TXN_PREPARED_BYTES_MAX};
 use crate::map::{Entry, SlotSet, copied, put_copied};
+use crate::rdb::RdbValue;
 use crate::snapshot::{ChunkWriter, read_all};
 
 const WALL_MS: u64 = 1_000_000;

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 
-use crate::collection::CollectionReply;
-use crate::collection::arguments::{exactly, integer, is_keyword, redis_error, syntax_error, arity_error};
-use crate::collection::call::{CollectionCommand, CommandResult, Handler};
 use super::{EntryStream, StreamEntry, StreamId};
 use crate::budget::ReplyBudget;
+use crate::collection::CollectionReply;
+use crate::collection::arguments::{arity_error, exactly, integer, is_keyword, redis_error, syntax_error};
+use crate::collection::call::{CollectionCommand, CommandResult, Handler};
 use crate::command::Rejection;
 
 /// The command table. `xread` is the single-stream step of `XREAD`, and `xlast` returns the last generated
@@ -107,7 +107,9 @@ impl NewId {
     /// Returns the ID of the new entry, which must be greater than `last`.
     fn after(self, last: StreamId, now_ms: u64) -> Result<StreamId, Rejection> {
         let Some(next) = last.next() else {
-            return Err(state_error("ERR The stream has exhausted the last possible ID, unable to add more items"));
+            return Err(state_error(
+                "ERR The stream has exhausted the last possible ID, unable to add more items",
+            ));
         };
         let id = match self {
             Self::Now => next.max(StreamId { ms: now_ms, seq: 0 }),
@@ -147,7 +149,9 @@ impl TrimOptions {
         let mut options = Self::default();
         loop {
             rest = match rest {
-                [by, after @ ..] if !after.is_empty() && (is_keyword(by, "maxlen") || is_keyword(by, "minid")) => {
+                [by, after @ ..]
+                    if !after.is_empty() && (is_keyword(by, "maxlen") || is_keyword(by, "minid")) =>
+                {
                     options.parse_threshold(by, after)?
                 }
                 [option, count, after @ ..] if is_keyword(option, "limit") => {
@@ -342,7 +346,9 @@ fn range(
     let mut count = usize::MAX;
     for option in options.chunks(2) {
         match option {
-            [option, number] if is_keyword(option, "count") => count = usize::try_from(integer(number)?).unwrap_or(0),
+            [option, number] if is_keyword(option, "count") => {
+                count = usize::try_from(integer(number)?).unwrap_or(0)
+            }
             _ => return Err(syntax_error()),
         }
     }

@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use super::entries::{
+    ID_REPLY_BYTES, entry_reply, id, id_reply, parse_count, parse_id_range, state_error, take_time,
+};
+use super::{ConsumerGroup, EntryStream, PendingEntry, StreamId};
+use crate::budget::ReplyBudget;
 use crate::collection::CollectionReply;
 use crate::collection::arguments::{exactly, integer, is_keyword, redis_error, syntax_error};
 use crate::collection::call::{CollectionCommand, CommandResult, Handler};
-use super::{ConsumerGroup, EntryStream, PendingEntry, StreamId};
-use super::entries::{ID_REPLY_BYTES, parse_count, parse_id_range, entry_reply, id, id_reply, take_time, state_error};
-use crate::budget::ReplyBudget;
 use crate::command::Rejection;
 
 /// The command table. `xreadgroup` is the single-stream step of `XREADGROUP`.
@@ -83,9 +85,9 @@ fn xgroup(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) ->
             };
             Ok(CollectionReply::Done)
         }
-        [consumer] if is_keyword(subcommand, "createconsumer") => {
-            Ok(CollectionReply::flag(!group.consumers.contains(consumer) && group.touch_consumer(consumer, now_ms)))
-        }
+        [consumer] if is_keyword(subcommand, "createconsumer") => Ok(CollectionReply::flag(
+            !group.consumers.contains(consumer) && group.touch_consumer(consumer, now_ms),
+        )),
         [consumer] if is_keyword(subcommand, "delconsumer") => {
             let pending: Vec<_> =
                 group.pending_from(StreamId::ZERO).filter(|entry| entry.consumer == *consumer).collect();
@@ -201,7 +203,11 @@ fn redeliver(
         replies.push(entry_reply(found, budget)?);
         // Each pending entry stores the name of its consumer.
         budget.charge(consumer.len())?;
-        delivered.push(PendingEntry { delivered_ms: now_ms, delivery_count: entry.delivery_count.saturating_add(1), ..entry });
+        delivered.push(PendingEntry {
+            delivered_ms: now_ms,
+            delivery_count: entry.delivery_count.saturating_add(1),
+            ..entry
+        });
     }
     let group = stream.group_mut(name).ok_or_else(|| state_error(NO_GROUP))?;
     group.touch_consumer(consumer, now_ms);
@@ -253,7 +259,8 @@ impl ClaimOptions {
                     after
                 }
                 [option, delivery_count, after @ ..] if is_keyword(option, "retrycount") => {
-                    let delivery_count = integer_or(delivery_count, "Invalid RETRYCOUNT option argument for XCLAIM")?;
+                    let delivery_count =
+                        integer_or(delivery_count, "Invalid RETRYCOUNT option argument for XCLAIM")?;
                     options.delivery_count = u64::try_from(delivery_count).ok();
                     after
                 }
@@ -263,7 +270,9 @@ impl ClaimOptions {
                 }
                 [option, ..] => {
                     let option = String::from_utf8_lossy(&option[..option.len().min(QUOTED_BYTES_MAX)]);
-                    return Err(Rejection::InvalidArgument(format!("Unrecognized XCLAIM option '{option}'").into()));
+                    return Err(Rejection::InvalidArgument(
+                        format!("Unrecognized XCLAIM option '{option}'").into(),
+                    ));
                 }
             };
         }
@@ -314,11 +323,17 @@ fn claim(
         None if options.is_forced => 1,
         None => return Ok(None),
     };
-    let delivery_count = options.delivery_count.unwrap_or(before.saturating_add(u64::from(!options.only_ids)));
+    let delivery_count =
+        options.delivery_count.unwrap_or(before.saturating_add(u64::from(!options.only_ids)));
     let delivered_ms = options.delivered_ms.unwrap_or(now_ms);
     // Each pending entry stores the name of its consumer.
     budget.charge(consumer.len())?;
-    group.insert(&PendingEntry { id, delivered_ms, delivery_count, consumer: Bytes::copy_from_slice(consumer) });
+    group.insert(&PendingEntry {
+        id,
+        delivered_ms,
+        delivery_count,
+        consumer: Bytes::copy_from_slice(consumer),
+    });
     group.touch_consumer(consumer, now_ms);
     Ok(Some(if options.only_ids { id_reply(id) } else { entry_reply(found, budget)? }))
 }
@@ -360,8 +375,7 @@ fn xautoclaim(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyB
         claimed.extend(claim(stream, name, consumer, entry.id, (now_ms, idle_ms), &options, budget)?);
     }
     if next == StreamId::ZERO
-        && let Some(last) =
-            scanned.last().filter(|_| scanned.len() == count.saturating_mul(PENDING_SCANNED))
+        && let Some(last) = scanned.last().filter(|_| scanned.len() == count.saturating_mul(PENDING_SCANNED))
     {
         let group = stream.group(name).ok_or_else(|| state_error(NO_GROUP))?;
         next = last.id.next().and_then(|next| group.pending_from(next).next()).map_or(next, |entry| entry.id);
@@ -380,7 +394,9 @@ fn xpending(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget)
     let (idle_ms, rest) = match rest {
         [] => return pending_summary(stream.group(name).ok_or_else(|| state_error(NO_GROUP))?, budget),
         _ if !(3..=6).contains(&rest.len()) => return Err(syntax_error()),
-        [option, idle, rest @ ..] if is_keyword(option, "idle") => (u64::try_from(integer(idle)?).unwrap_or(0), rest),
+        [option, idle, rest @ ..] if is_keyword(option, "idle") => {
+            (u64::try_from(integer(idle)?).unwrap_or(0), rest)
+        }
         rest => (0, rest),
     };
     let [start, end, count, rest @ ..] = rest else { return Err(syntax_error()) };
@@ -394,7 +410,8 @@ fn xpending(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget)
     let mut replies = Vec::new();
     for entry in entries {
         budget.charge(PENDING_REPLY_BYTES + entry.consumer.len())?;
-        let [idle, delivery_count] = [idle(&entry), entry.delivery_count].map(|number| CollectionReply::count(number as usize));
+        let [idle, delivery_count] =
+            [idle(&entry), entry.delivery_count].map(|number| CollectionReply::count(number as usize));
         replies.push(CollectionReply::List(vec![
             id_reply(entry.id),
             CollectionReply::Bytes(entry.consumer),

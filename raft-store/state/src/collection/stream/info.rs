@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 
+use super::entries::{entry_replies, entry_reply, id_reply, parse_count, state_error, take_time};
+use super::groups::{NO_GROUP, PENDING_REPLY_BYTES, subcommand_syntax};
+use super::{ConsumerGroup, EntryStream, StreamId};
+use crate::budget::ReplyBudget;
 use crate::collection::arguments::{integer, is_keyword, syntax_error};
 use crate::collection::call::{CollectionCommand, CommandResult, Handler};
-use super::{ConsumerGroup, EntryStream, StreamId};
-use super::entries::{parse_count, entry_replies, entry_reply, id_reply, take_time, state_error};
-use super::groups::{NO_GROUP, PENDING_REPLY_BYTES, subcommand_syntax};
 use crate::collection::{CollectionReply, NameAndValue};
-use crate::budget::ReplyBudget;
 use crate::command::Rejection;
 
 /// The `XINFO` command table.
@@ -29,9 +29,19 @@ fn xinfo(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) ->
     }
     Ok(match arguments {
         [subcommand] if is_keyword(subcommand, "stream") => fields(stream_info(stream, budget)?),
-        [subcommand, full] if is_keyword(subcommand, "stream") && is_keyword(full, "full") => full_stream_info(stream, INFO_ENTRIES, budget)?,
-        [subcommand, full, option, count] if is_keyword(subcommand, "stream") && is_keyword(full, "full") && is_keyword(option, "count") => {
-            full_stream_info(stream, if integer(count)? < 0 { INFO_ENTRIES } else { parse_count(count)? }, budget)?
+        [subcommand, full] if is_keyword(subcommand, "stream") && is_keyword(full, "full") => {
+            full_stream_info(stream, INFO_ENTRIES, budget)?
+        }
+        [subcommand, full, option, count]
+            if is_keyword(subcommand, "stream")
+                && is_keyword(full, "full")
+                && is_keyword(option, "count") =>
+        {
+            full_stream_info(
+                stream,
+                if integer(count)? < 0 { INFO_ENTRIES } else { parse_count(count)? },
+                budget,
+            )?
         }
         [subcommand] if is_keyword(subcommand, "groups") => {
             for group in &stream.groups {
@@ -109,7 +119,11 @@ fn lag(stream: &EntryStream, group: &ConsumerGroup) -> usize {
 /// entry was deleted.
 fn entries_read(stream: &EntryStream, group: &ConsumerGroup) -> CollectionReply {
     let read = stream.entries_added.saturating_sub(lag(stream, group) as u64);
-    if read > 0 && stream.max_deleted_id <= group.last_delivered { number(read) } else { CollectionReply::Null }
+    if read > 0 && stream.max_deleted_id <= group.last_delivered {
+        number(read)
+    } else {
+        CollectionReply::Null
+    }
 }
 
 fn consumers(group: &ConsumerGroup, now_ms: u64, budget: &mut ReplyBudget) -> CommandResult {
@@ -145,7 +159,9 @@ fn full_stream_info(stream: &EntryStream, count: usize, budget: &mut ReplyBudget
         for entry in group.pending_from(StreamId::ZERO).take(count) {
             budget.charge(PENDING_REPLY_BYTES + entry.consumer.len())?;
             let (id, consumer) = (id_reply(entry.id), CollectionReply::Bytes(entry.consumer));
-            pending.push(list([id, consumer, number(entry.delivered_ms), number(entry.delivery_count)].into_iter()));
+            pending.push(list(
+                [id, consumer, number(entry.delivered_ms), number(entry.delivery_count)].into_iter(),
+            ));
         }
         let consumers =
             sorted_consumers(group).map(|(name, seen)| full_consumer_info(group, name, seen, count, budget));
@@ -176,7 +192,9 @@ fn full_consumer_info(
     let mut pending = Vec::new();
     for entry in group.pending_from(StreamId::ZERO).filter(|entry| entry.consumer == name).take(count) {
         budget.charge(PENDING_REPLY_BYTES)?;
-        pending.push(list([id_reply(entry.id), number(entry.delivered_ms), number(entry.delivery_count)].into_iter()));
+        pending.push(list(
+            [id_reply(entry.id), number(entry.delivered_ms), number(entry.delivery_count)].into_iter(),
+        ));
     }
     Ok(fields(vec![
         ("name", CollectionReply::copy(name, budget)?),

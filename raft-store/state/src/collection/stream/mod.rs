@@ -7,10 +7,10 @@ pub(super) mod info;
 use std::fmt;
 
 use bytes::Bytes;
+use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_varint};
 
 use super::dict::Dict;
 use super::paged_list::PagedList;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_varint};
 
 pub(crate) const ID_BYTES: usize = 2 * size_of::<u64>();
 
@@ -156,7 +156,8 @@ impl EntryStream {
         fields.encode(&mut item);
         self.entries.insert(self.entries.len(), &item);
         // RESTORE can set the counter to any value.
-        (self.last_id, self.entries_added, self.is_absent) = (id, self.entries_added.saturating_add(1), false);
+        (self.last_id, self.entries_added, self.is_absent) =
+            (id, self.entries_added.saturating_add(1), false);
     }
 
     /// Returns the index of the first entry with this id or a larger one.
@@ -236,14 +237,26 @@ impl EntryStream {
             // A shared name would keep the whole input buffer in memory.
             let (name, last) = (Bytes::copy_from_slice(&input.bytes()?), id(input)?);
             let consumers = Dict { is_hashed: input.bool()?, ..Dict::default() };
-            groups.push(ConsumerGroup { name, last_delivered: last, pending: PagedList::default(), consumers });
+            groups.push(ConsumerGroup {
+                name,
+                last_delivered: last,
+                pending: PagedList::default(),
+                consumers,
+            });
         }
         let entries = PagedList::decode(input)?;
         for group in &mut groups {
             group.pending = PagedList::decode(input)?;
             group.consumers.items = PagedList::decode(input)?;
         }
-        Ok(Self { entries, last_id: last, max_deleted_id: deleted, entries_added: added, groups, is_absent: false })
+        Ok(Self {
+            entries,
+            last_id: last,
+            max_deleted_id: deleted,
+            entries_added: added,
+            groups,
+            is_absent: false,
+        })
     }
 }
 

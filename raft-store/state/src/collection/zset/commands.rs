@@ -4,10 +4,13 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use crate::collection::arguments::{Sampler, count_and_option, double, exactly, integer, is_keyword, parse_score_bound, positive, parse_index_range, redis_error, syntax_error};
+use crate::budget::ReplyBudget;
+use crate::collection::arguments::{
+    Sampler, count_and_option, double, exactly, integer, is_keyword, parse_index_range, parse_score_bound,
+    positive, redis_error, syntax_error,
+};
 use crate::collection::call::{CollectionCommand, CommandResult, Handler};
 use crate::collection::{CollectionReply, SortedSet};
-use crate::budget::ReplyBudget;
 use crate::command::Rejection;
 
 /// The sorted set command table.
@@ -327,7 +330,12 @@ struct RangeQuery {
 
 impl RangeQuery {
     /// Parses the options after the range. Only `ZRANGE` accepts `BYSCORE`, `BYLEX` and `REV`.
-    fn parse(mut options: &[Bytes], by: RangeBy, is_reversed: bool, is_zrange: bool) -> Result<Self, Rejection> {
+    fn parse(
+        mut options: &[Bytes],
+        by: RangeBy,
+        is_reversed: bool,
+        is_zrange: bool,
+    ) -> Result<Self, Rejection> {
         let mut query = Self { by, is_reversed, with_scores: false, limit: None };
         loop {
             options = match options {
@@ -340,11 +348,15 @@ impl RangeQuery {
                     query.limit = Some((integer(offset)?, integer(count)?));
                     rest
                 }
-                [option, rest @ ..] if is_zrange && query.by == RangeBy::Rank && is_keyword(option, "byscore") => {
+                [option, rest @ ..]
+                    if is_zrange && query.by == RangeBy::Rank && is_keyword(option, "byscore") =>
+                {
                     query.by = RangeBy::Score;
                     rest
                 }
-                [option, rest @ ..] if is_zrange && query.by == RangeBy::Rank && is_keyword(option, "bylex") => {
+                [option, rest @ ..]
+                    if is_zrange && query.by == RangeBy::Rank && is_keyword(option, "bylex") =>
+                {
                     query.by = RangeBy::Lex;
                     rest
                 }
@@ -368,7 +380,8 @@ impl RangeQuery {
     }
 
     fn execute(&self, set: &SortedSet, first: &[u8], last: &[u8], budget: &mut ReplyBudget) -> CommandResult {
-        let (min, max) = if self.is_reversed && self.by != RangeBy::Rank { (last, first) } else { (first, last) };
+        let (min, max) =
+            if self.is_reversed && self.by != RangeBy::Rank { (last, first) } else { (first, last) };
         let mut range = self.by.range(set, min, max)?;
         if self.by == RangeBy::Rank && self.is_reversed {
             range = set.len() - range.end..set.len() - range.start;
@@ -454,7 +467,11 @@ fn zscan(set: &SortedSet, arguments: &[Bytes], budget: &mut ReplyBudget) -> Comm
                 members.extend(render(member)?);
             }
             // Still validate the arguments.
-            crate::collection::hash::scan(&crate::collection::Dict::default(), arguments, |_| Ok(Vec::new()))?;
+            crate::collection::hash::scan(
+                &crate::collection::Dict::default(),
+                arguments,
+                |_| Ok(Vec::new()),
+            )?;
             Ok(CollectionReply::List(vec![
                 CollectionReply::Bytes("0".into()),
                 CollectionReply::List(members),

@@ -1,10 +1,11 @@
 //! The byte budgets of a command, a transaction and a log entry.
 
+use quorate_base::limits::{ENTRY_BUDGET_BYTES, REPLY_BYTES_MAX};
+
 use super::*;
 use crate::budget::ReplyBudget;
 use crate::collection::{CollectionCall, CollectionCommand};
-use quorate_base::limits::{ENTRY_BUDGET_BYTES, REPLY_BYTES_MAX};
-use crate::map::{TtlPolicies, DryRun};
+use crate::map::{DryRun, TtlPolicies};
 
 const MIB: usize = 1 << 20;
 const OVER_BUDGET: Reply = Reply::Rejected(Rejection::OverBudget);
@@ -126,7 +127,12 @@ fn prepared_collections_count_towards_the_snapshot_header_limit() {
         let push =
             Command::OnCollection(OnCollection { key: numbered(number), call: call("rpush", &[&element]) });
         let txn = Txn { watched: vec![], commands: vec![push] };
-        fixture.run(Command::Prepare(Prepare { id: TxnId(number as u128), coordinator: 2, in_order: true, txn }))
+        fixture.run(Command::Prepare(Prepare {
+            id: TxnId(number as u128),
+            coordinator: 2,
+            in_order: true,
+            txn,
+        }))
     };
     assert!(matches!(prepare(1), Reply::Many(_)));
     assert_eq!(prepare(2), Reply::Rejected(Rejection::Locked));

@@ -1,7 +1,8 @@
 //! Two-phase commit tests, from the perspective of one group.
 
-use super::*;
 use quorate_base::limits::{TXN_ABORT_RECORD_TTL_MS, TXN_DECIDED_WITHIN_MS};
+
+use super::*;
 use crate::map::SlotSet;
 
 const ID: TxnId = TxnId(7);
@@ -48,7 +49,11 @@ fn prepared_writes_are_invisible_and_locked_until_finish() {
     assert_eq!(fixture.run(get(other())), Reply::Found(None), "a key with only a read lock stays readable");
     fixture.run(finish(true));
     let after = fixture.entry();
-    assert_eq!((&after.value[..], after.version), (&b"6"[..], written.version), "the commit matches the reply to prepare");
+    assert_eq!(
+        (&after.value[..], after.version),
+        (&b"6"[..], written.version),
+        "the commit matches the reply to prepare"
+    );
     assert_eq!(fixture.run(finish(false)), Reply::Done);
     assert_eq!(fixture.entry(), after, "a second finish is a no-op");
     assert!(!fixture.0.has_txns());
@@ -100,7 +105,10 @@ fn flush_removes_locked_keys_on_unlock() {
             Command::Incr(Incr { key: other(), by: 1, init: Some(0), condition: Condition::None }),
         ]));
         fixture.run(Command::Flush(Flush::all_slots(Some(0))));
-        assert!(fixture.0.undecided_since(&k(), 0).is_some(), "readers must wait for a flushed key that is locked");
+        assert!(
+            fixture.0.undecided_since(&k(), 0).is_some(),
+            "readers must wait for a flushed key that is locked"
+        );
         fixture.run(finish(commits));
         assert_eq!((fixture.0.get(&k()), fixture.0.get(&other())), (Lookup::Miss, Lookup::Miss));
     }

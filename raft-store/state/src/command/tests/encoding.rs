@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use proptest::prelude::*;
+use quorate_base::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX};
 
 use super::*;
-use quorate_base::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX};
 use crate::map::{Entry, lookup, put_lookup};
 
 #[test]

@@ -1,7 +1,8 @@
 //! Tests of the atomic if-then-else command.
 
-use super::*;
 use quorate_base::limits::TXN_COMMANDS_MAX;
+
+use super::*;
 use crate::map::SlotSet;
 
 fn branch(compared: Vec<(Key, Condition)>, then: Vec<Command>, otherwise: Vec<Command>) -> Command {

@@ -1,17 +1,17 @@
 //! Example-based tests of each command's effect on a map.
 
-mod cross_group_txn;
-mod if_then_else;
 mod budget;
+mod cross_group_txn;
 mod encoding;
-mod ttl_policy;
+mod if_then_else;
 mod redis;
+mod ttl_policy;
 mod txn;
 
 use bytes::Bytes;
+use quorate_base::limits::VALUE_BYTES_CEILING;
 
 use super::*;
-use quorate_base::limits::VALUE_BYTES_CEILING;
 use crate::map::{Entry, Lookup, TtlMap};
 
 /// A map that applies each command in its own log entry, advancing time by 10 ms.
@@ -123,7 +123,10 @@ fn expired_key_is_absent_for_every_command() {
     fixture.run(short_lived());
     assert!(fixture.written(set_full("6", Content::Json, Expiry::AfterMs(10), Condition::Absent)).created);
     let recreated = fixture.written(incr(1, Some(100)));
-    assert_eq!((recreated.created, recreated.value.as_deref(), recreated.deadline), (true, Some(&b"101"[..]), None));
+    assert_eq!(
+        (recreated.created, recreated.value.as_deref(), recreated.deadline),
+        (true, Some(&b"101"[..]), None)
+    );
     fixture.run(short_lived());
     assert_eq!(fixture.run(delete(Condition::None)), Reply::Deleted { deleted: false, version: 5 });
 }

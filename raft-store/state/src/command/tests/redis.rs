@@ -63,7 +63,11 @@ fn expire_conditions_treat_no_deadline_as_latest() {
     fixture.run(set("v"));
     let before = fixture.entry();
     assert_eq!(fixture.rejected(expire(500, WithDeadline)), Rejection::ConditionNotMet);
-    assert_eq!(fixture.rejected(expire(500, Later)), Rejection::ConditionNotMet, "nothing is later than never");
+    assert_eq!(
+        fixture.rejected(expire(500, Later)),
+        Rejection::ConditionNotMet,
+        "nothing is later than never"
+    );
     assert_eq!(fixture.rejected(expire(u64::MAX, Later)), Rejection::ConditionNotMet);
     let deadline = fixture.deadline_in(500);
     assert_eq!(fixture.written(expire(500, Sooner)).deadline, deadline);
@@ -78,7 +82,11 @@ fn expire_conditions_treat_no_deadline_as_latest() {
     fixture.run(persist(Condition::None));
     let deadline = fixture.deadline_in(100);
     assert_eq!(fixture.written(expire(100, WithoutDeadline)).deadline, deadline);
-    assert_eq!(fixture.rejected(expire(90, Later)), Rejection::ConditionNotMet, "an equal deadline is not later");
+    assert_eq!(
+        fixture.rejected(expire(90, Later)),
+        Rejection::ConditionNotMet,
+        "an equal deadline is not later"
+    );
     assert_eq!(fixture.rejected(expire(80, Sooner)), Rejection::ConditionNotMet, "nor sooner");
     assert_eq!(fixture.entry().deadline, deadline);
 }

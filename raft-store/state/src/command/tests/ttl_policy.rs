@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::map::{TtlPolicy, DryRun, ValuePart};
+use crate::map::{DryRun, TtlPolicy, ValuePart};
 
 /// Returns a map with this TTL policy for namespace 0.
 fn with_policy(default_ms: Option<u64>, max_ms: Option<u64>, jitter_percent: u8) -> Fixture {
@@ -40,7 +40,11 @@ fn default_ttl_applies_to_every_creating_command() {
         assert_eq!(with_policy(Some(500), None, 0).ttl_ms_after(command.clone()), Some(500), "{command:?}");
     }
     let mut fixture = with_policy(Some(500), None, 0);
-    assert_eq!(fixture.ttl_ms_after(set_for(Expiry::Never)), None, "an explicit Never overrides the default TTL");
+    assert_eq!(
+        fixture.ttl_ms_after(set_for(Expiry::Never)),
+        None,
+        "an explicit Never overrides the default TTL"
+    );
     assert_eq!(fixture.ttl_ms_after(incr(1, None)), None, "an existing key keeps its deadline");
     assert_eq!(fixture.ttl_ms_after(set_for(Expiry::JitteredMs(900))), Some(900));
     assert_eq!(fixture.ttl_ms_after(persist(Condition::None)), None);
@@ -74,8 +78,9 @@ fn max_ttl_caps_every_command() {
 #[test]
 fn jitter_applies_only_to_unconditional_sets() {
     let mut fixture = with_policy(Some(1_000), None, 50);
-    let mut sample_ttls =
-        |command: &Command| -> Vec<u64> { (0..40).filter_map(|_| fixture.ttl_ms_after(command.clone())).collect() };
+    let mut sample_ttls = |command: &Command| -> Vec<u64> {
+        (0..40).filter_map(|_| fixture.ttl_ms_after(command.clone())).collect()
+    };
     for expiry in [Expiry::Default, Expiry::JitteredMs(1_000)] {
         let left_ms = sample_ttls(&set_for(expiry));
         assert!(left_ms.iter().all(|left| (500..=1_000).contains(left)), "{left_ms:?}");

@@ -1,7 +1,8 @@
 //! Single-group transaction tests: watched keys guard all commands, which then succeed or fail individually.
 
-use super::*;
 use quorate_base::limits::{TXN_COMMANDS_MAX, VALUE_BYTES_CEILING};
+
+use super::*;
 use crate::map::SlotSet;
 
 /// `None`: the key is absent.
@@ -30,7 +31,8 @@ fn commands_see_earlier_writes() {
     let mut fixture = Fixture::new();
     fixture.run(set("5"));
     let old = fixture.entry();
-    let replies = many(&mut fixture, vec![], vec![get(), incr(1, None), get(), delete(Condition::None), get()]);
+    let replies =
+        many(&mut fixture, vec![], vec![get(), incr(1, None), get(), delete(Condition::None), get()]);
     let version = |reply: &Reply| match reply {
         Reply::Found(found) => found.as_ref().map(|entry| (entry.version, entry.value.clone())),
         other => panic!("not a read: {other:?}"),

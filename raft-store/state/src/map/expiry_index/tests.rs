@@ -16,7 +16,8 @@ enum Step {
 fn steps() -> impl Strategy<Value = Vec<Step>> {
     let any_item = || {
         let deadline = prop_oneof![9 => 0..40u64, 1 => Just(DEADLINE_MS_MAX)];
-        (deadline, prop_oneof![0..3u16, Just(SLOTS - 1)], 0..3u32).prop_map(|(d, s, h)| ExpiryItem::new(d, s, h))
+        (deadline, prop_oneof![0..3u16, Just(SLOTS - 1)], 0..3u32)
+            .prop_map(|(d, s, h)| ExpiryItem::new(d, s, h))
     };
     let step = prop_oneof![
         12 => any_item().prop_map(Step::Insert),

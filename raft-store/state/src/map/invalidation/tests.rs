@@ -107,7 +107,10 @@ fn invalidation_migrates_with_its_slots() {
     let slots: SlotSet = [key("a").slot()].into_iter().collect();
     // Each slot has only the history of its own group.
     let all = old.invalidated_in(&slots);
-    assert_eq!(all, [ImportInvalidations { slots: slots.clone(), invalidations: vec![(tag("red"), old.version())] }]);
+    assert_eq!(
+        all,
+        [ImportInvalidations { slots: slots.clone(), invalidations: vec![(tag("red"), old.version())] }]
+    );
     all.into_iter().for_each(|one| drop(apply(&mut new, Command::ImportInvalidations(one))));
     assert!(new.has_invalidated());
 }

@@ -4,9 +4,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::map::{KeyLocation, SlotSet, TtlMap};
 use quorate_base::key::Key;
 use quorate_base::limits::DIRTY_KEYS_MAX;
+
+use crate::map::{KeyLocation, SlotSet, TtlMap};
 
 /// The keys of the migrating slots that changed since they were last taken.
 #[derive(Debug)]

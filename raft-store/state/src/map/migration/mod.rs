@@ -16,28 +16,28 @@
 //! Keys keep their versions, and the destination's counter continues above the source's, so versions that
 //! clients remember stay valid. Deadlines are converted to the destination's group time before they are sent.
 
-use quorate_base::mutant;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
+use quorate_base::key::Key;
+use quorate_base::limits::{
+    BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX, STAGED_SLOTS_TTL_MS, VALUE_BYTES_CEILING,
+};
+use quorate_base::slot::{SLOTS, Slot};
+use quorate_base::{GroupId, mutant};
 
 use super::builder::BulkLoad;
 use super::frozen::FrozenMap;
 use super::txn::PreparedTxn;
 use super::{
-    KeyLocation, ExpiryItem, Entry, FoundRecord, Position, SlotTable, SlotSet, Stamp, TtlMap, ChangeKind, entry, hash_of,
-    put_entry,
+    ChangeKind, Entry, ExpiryItem, FoundRecord, KeyLocation, Position, SlotSet, SlotTable, Stamp, TtlMap,
+    entry, hash_of, put_entry, put_slot_set, slot_set,
 };
-use super::{put_slot_set, slot_set};
-use quorate_base::GroupId;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
 use crate::command::{
-    AssignSlots, CopySlots, DEADLINE_MS_MAX, Rejection, AcquireSlots, TxnId, put_txn_id, txn_id,
+    AcquireSlots, AssignSlots, CopySlots, DEADLINE_MS_MAX, Rejection, TxnId, put_txn_id, txn_id,
 };
-use quorate_base::key::Key;
-use quorate_base::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX, STAGED_SLOTS_TTL_MS, VALUE_BYTES_CEILING};
-use quorate_base::slot::{SLOTS, Slot};
 
 /// The estimated overhead of an entry in a command, excluding its key and value.
 const ENTRY_EXTRA_BYTES: usize = 48;
@@ -364,8 +364,9 @@ impl TtlMap {
         } else if expiring > 0 && expiring as usize > self.expiry_index.len() / EXPIRY_REBUILD_DIVISOR {
             self.expiry_index.retain(|item| !slots.contains(item.slot()));
         } else if expiring > 0 {
-            let items =
-                tables.iter().flat_map(|(slot, table)| table.iter().filter_map(|found| found.expiry_item(*slot)));
+            let items = tables
+                .iter()
+                .flat_map(|(slot, table)| table.iter().filter_map(|found| found.expiry_item(*slot)));
             items.for_each(|item: ExpiryItem| self.expiry_index.remove(item));
         }
         self.dropped.extend(tables.into_iter().map(|(_, table)| table));

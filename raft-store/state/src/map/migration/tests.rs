@@ -97,7 +97,11 @@ fn migration_preserves_keys_versions_and_deadlines() {
     assert_eq!(apply(&mut from, 120, delete("kept")), Reply::Rejected(Rejection::NotOwner));
     let commit = acquire(&mut from);
     assert_eq!(apply(&mut to, 120 + AHEAD_MS, commit.clone()), Reply::Reassigned(2));
-    assert_eq!(apply(&mut to, 120 + AHEAD_MS, commit), Reply::Rejected(Rejection::Aborted), "a migration commits at most once");
+    assert_eq!(
+        apply(&mut to, 120 + AHEAD_MS, commit),
+        Reply::Rejected(Rejection::Aborted),
+        "a migration commits at most once"
+    );
     apply(&mut from, 130, Command::Finish(Finish { id: ID, commits: true }));
     assert_eq!((from.stats().items, from.next_deadline(), from.has_txns()), (0, None, false));
 

@@ -2,12 +2,12 @@
 //! are tested against vectors, maps and Redis.
 
 use bytes::Bytes;
+use quorate_base::key::Key;
 
 use super::Model;
 use crate::budget::ReplyBudget;
 use crate::collection::CollectionKind;
 use crate::command::{Command, Condition, Content, MoveElement, OnCollection, Rejection, Reply};
-use quorate_base::key::Key;
 use crate::map::Entry;
 
 pub(super) fn is_collection(entry: &Entry) -> bool {
@@ -31,7 +31,9 @@ impl Model {
         if has_element && to.is_some_and(|to| !is_of(&to, c.push.0.kind())) {
             return Err(Rejection::WrongType);
         }
-        let Command::OnCollection(take) = c.pop_command() else { unreachable!("the pop is a collection command") };
+        let Command::OnCollection(take) = c.pop_command() else {
+            unreachable!("the pop is a collection command")
+        };
         let taken = self.on_collection(&take)?;
         if let Some((_, Command::OnCollection(give))) = c.push_command(&taken) {
             self.on_collection(&give)?;

@@ -1,9 +1,10 @@
 //! Invalidations and idempotent requests in the reference model.
 
-use super::*;
 use quorate_base::codec::Decoder;
 use quorate_base::key::FILL_LEASES;
 use quorate_base::limits::IDEMPOTENCY_TTL_MS;
+
+use super::*;
 
 impl Model {
     pub(super) fn invalidate(&mut self, c: &Invalidate) -> Result<Reply, Rejection> {
@@ -64,13 +65,18 @@ impl Model {
             let mut stored = Decoder::new(known.value.clone());
             let request = u128::from(stored.u64().unwrap()) << 64 | u128::from(stored.u64().unwrap());
             let result = reply(&mut stored).unwrap().shifted(known.modified_ms as i64);
-            return if request == c.request_digest { Ok(result) } else { Err(Rejection::IdempotencyKeyReused) };
+            return if request == c.request_digest {
+                Ok(result)
+            } else {
+                Err(Rejection::IdempotencyKeyReused)
+            };
         }
         let result = self.command(&Command::Branch(c.branch.clone()))?;
         let Reply::Branched { replies, .. } = &result else { panic!("{result:?}") };
         if replies.iter().any(|reply| !matches!(reply, Reply::Rejected(_))) {
             let mut value =
-                [((c.request_digest >> 64) as u64).to_le_bytes(), (c.request_digest as u64).to_le_bytes()].concat();
+                [((c.request_digest >> 64) as u64).to_le_bytes(), (c.request_digest as u64).to_le_bytes()]
+                    .concat();
             put_reply(&mut value, &result.clone().shifted(-(self.time_ms as i64)));
             let (created_ms, deadline) = (self.time_ms, Some(self.after(IDEMPOTENCY_TTL_MS)));
             let (value, content, modified_ms) = (value.into(), Content::Octets, created_ms);

@@ -16,9 +16,9 @@ impl Model {
         if c.start.is_some() {
             let released: Vec<_> = self.prepared.values().filter_map(|txn| txn.slots.as_ref()).collect();
             if self.epoch == 0
-                || slots
-                    .iter()
-                    .any(|slot| released.iter().any(|released| released.contains(slot)) || self.owned.contains(slot))
+                || slots.iter().any(|slot| {
+                    released.iter().any(|released| released.contains(slot)) || self.owned.contains(slot)
+                })
             {
                 return Err(Rejection::Aborted);
             }

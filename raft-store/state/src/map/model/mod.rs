@@ -4,18 +4,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use quorate_base::key::Key;
 
 use super::cost::*;
 use super::record::INLINE_VALUE_BYTES_MAX;
-use super::{Entry, TtlPolicies, Lookup, MapStats, Position, SlotSet, ValuePart, hash_of};
+use super::{Entry, Lookup, MapStats, Position, SlotSet, TtlPolicies, ValuePart, hash_of};
 use crate::command::*;
-use quorate_base::key::Key;
 
 mod collections;
 mod import;
 mod invalidation;
-mod redis;
 mod migration;
+mod redis;
 mod txn;
 
 use collections::{is_collection, is_of};
@@ -104,7 +104,8 @@ impl Model {
         let slots: BTreeSet<u16> = self.entries.keys().map(Key::slot).collect();
         let bytes = self.entries.iter().map(|(key, entry)| bytes_of(key, entry)).sum::<u64>()
             + slots.len() as u64 * SLOT_OVERHEAD_BYTES;
-        let expired = self.entries.iter().filter(|(key, entry)| self.is_expired(entry) && !self.is_locked(key));
+        let expired =
+            self.entries.iter().filter(|(key, entry)| self.is_expired(entry) && !self.is_locked(key));
         let expired_pending = expired.count() as u64;
         MapStats {
             items,
@@ -254,13 +255,21 @@ impl Model {
         let entry = self.visible(key).cloned();
         let current = entry.as_ref().map(|entry| entry.version);
         match (condition, current) {
-            (Condition::StringOrAbsent, _) if entry.as_ref().is_some_and(is_collection) => Err(Rejection::WrongType),
+            (Condition::StringOrAbsent, _) if entry.as_ref().is_some_and(is_collection) => {
+                Err(Rejection::WrongType)
+            }
             (Condition::HasCapacity(kind, _), Some(_))
                 if !entry.as_ref().is_some_and(|entry| is_of(entry, kind)) =>
             {
                 Err(Rejection::WrongType)
             }
-            (Condition::None | Condition::StringOrAbsent | Condition::HasCapacity(..) | Condition::TagsSince(_), _)
+            (
+                Condition::None
+                | Condition::StringOrAbsent
+                | Condition::HasCapacity(..)
+                | Condition::TagsSince(_),
+                _,
+            )
             | (Condition::Absent, None)
             | (Condition::Present, Some(_)) => Ok(entry),
             (Condition::Version(expected), Some(version)) if expected == version => Ok(entry),
@@ -305,7 +314,9 @@ impl Model {
         let deadline = match (c.expiry, &old) {
             (Expiry::Never, _) => None,
             (Expiry::AfterMs(ms), _) => Some(self.after(ms)),
-            (Expiry::JitteredMs(ms), _) if matches!(c.condition, Condition::None | Condition::TagsSince(_)) => {
+            (Expiry::JitteredMs(ms), _)
+                if matches!(c.condition, Condition::None | Condition::TagsSince(_)) =>
+            {
                 Some(self.jittered_deadline(&c.key, ms))
             }
             (Expiry::JitteredMs(ms), _) => Some(self.after(ms)),

@@ -24,7 +24,10 @@ impl Model {
         let allowed = match (c.only, old.deadline) {
             (ExpireCondition::Always, _) => true,
             (ExpireCondition::WithoutDeadline | ExpireCondition::Sooner, None) => true,
-            (ExpireCondition::WithDeadline | ExpireCondition::Later | ExpireCondition::SoonerThanExisting, None) => false,
+            (
+                ExpireCondition::WithDeadline | ExpireCondition::Later | ExpireCondition::SoonerThanExisting,
+                None,
+            ) => false,
             (ExpireCondition::WithoutDeadline, Some(_)) => false,
             (ExpireCondition::WithDeadline, Some(_)) => true,
             (ExpireCondition::Later, Some(old)) => new > old,
@@ -149,7 +152,8 @@ impl Model {
         // If a slot is left empty, the map does not look for its newest key. It records the group's version
         // before the flush, because no key was newer.
         let left: BTreeSet<u16> = self.entries.keys().map(Key::slot).collect();
-        let emptied = removed.iter().map(Key::slot).filter(|slot| !left.contains(slot) && !self.has_locks_in(*slot));
+        let emptied =
+            removed.iter().map(Key::slot).filter(|slot| !left.contains(slot) && !self.has_locks_in(*slot));
         emptied.collect::<Vec<_>>().into_iter().for_each(|slot| self.record_tombstone(slot, self.version));
         self.version += u64::from(!all.is_empty());
         Ok(Reply::Done)

@@ -1,7 +1,8 @@
 //! Cross-group transactions in the reference model.
 
-use super::*;
 use quorate_base::limits::{TXN_ABORT_RECORD_TTL_MS, TXN_DECIDED_WITHIN_MS};
+
+use super::*;
 
 /// A prepared transaction: its keys, and the new entries of those that change.
 #[derive(Debug, Clone, Default)]
@@ -108,7 +109,8 @@ impl Model {
             return Ok(Reply::Decided(decision.is_none()));
         }
         let now_ms = self.time_ms;
-        self.decided.retain(|_, aborted| aborted.is_none_or(|since| now_ms - since <= TXN_ABORT_RECORD_TTL_MS));
+        self.decided
+            .retain(|_, aborted| aborted.is_none_or(|since| now_ms - since <= TXN_ABORT_RECORD_TTL_MS));
         self.decided.insert(c.id, Some(now_ms));
         Ok(Reply::Decided(false))
     }

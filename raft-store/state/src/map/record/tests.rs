@@ -1,11 +1,11 @@
 //! Tests that the record encoding is stable, reversible and canonical.
 
 use proptest::prelude::*;
+use quorate_base::key::Key;
 
 use super::*;
 use crate::collection::CollectionKind;
 use crate::command::arbitrary::{self, cases};
-use quorate_base::key::Key;
 
 fn key() -> Key {
     Key::new(3, b"k{tag}").unwrap()

@@ -1,9 +1,9 @@
 use bytes::Bytes;
 use proptest::prelude::*;
+use quorate_base::key::Key;
 
 use crate::command::arbitrary::{cases, commands, key, packed};
-use crate::command::{Command, Condition, Content, Expiry, CommandBatch, Set};
-use quorate_base::key::Key;
+use crate::command::{Command, CommandBatch, Condition, Content, Expiry, Set};
 use crate::map::{ReplayEntry, TtlMap};
 use crate::snapshot::ChunkWriter;
 

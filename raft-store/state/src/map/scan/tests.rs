@@ -14,7 +14,15 @@ use crate::map::{Lookup, SlotSet};
 const ALL: SlotSpan = (0, SLOTS - 1);
 
 fn request(from: Position, limit: usize) -> ScanRequest {
-    ScanRequest { namespace: 0, slots: vec![ALL], from, prefix: Vec::new(), limit, bytes: usize::MAX, values: true }
+    ScanRequest {
+        namespace: 0,
+        slots: vec![ALL],
+        from,
+        prefix: Vec::new(),
+        limit,
+        bytes: usize::MAX,
+        values: true,
+    }
 }
 
 fn set(namespace: NamespaceId, name: &str, value: Bytes, expiry: Expiry) -> Command {

@@ -12,18 +12,18 @@
 //!                                                   what fits into one of them
 //! ```
 
+mod cursor;
 mod node;
 #[cfg(test)]
 mod tests;
-mod cursor;
 
 use std::sync::Arc;
 
-use node::TableNode;
 use cursor::remaining_leaves;
+use node::TableNode;
 
 use super::hash::{KeyHash, KeyRef};
-use super::leaf::{NewEntry, FoundRecord, EntrySummary, Leaf};
+use super::leaf::{EntrySummary, FoundRecord, Leaf, NewEntry};
 use super::usage::UsageByNamespace;
 
 /// The most children of a branch. A write after a freeze copies up to this many addresses at each level.

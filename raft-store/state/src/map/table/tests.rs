@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use proptest::prelude::*;
+use quorate_base::key::Key;
 
 use super::super::hash::hash_of;
 use super::super::record::{RecordValue, Stamp, put_head};
@@ -11,7 +12,6 @@ use super::super::{Record, cost};
 use super::*;
 use crate::command::Content;
 use crate::command::arbitrary::cases;
-use quorate_base::key::Key;
 
 fn key(number: u16) -> Key {
     Key::new(number % 2, &number.to_be_bytes()).unwrap()

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::{Decision, GroupTxns, LockedKey, PreparedTxn};
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u32, put_u64, put_varint};
-use crate::command::{DEADLINE_MS_MAX, put_txn_id, txn_id};
 use quorate_base::key::{Key, NamespaceId};
+use quorate_base::slot::Slot;
+
+use super::{Decision, GroupTxns, LockedKey, PreparedTxn};
+use crate::command::{DEADLINE_MS_MAX, put_txn_id, txn_id};
 use crate::map::migration::{incoming, put_incoming};
 use crate::map::{Entry, MapHeader, entry, put_entry, put_slot_set, slot_set};
-use quorate_base::slot::Slot;
 
 /// The flags of a locked key.
 const IS_PRESENT: u8 = 1;

@@ -19,23 +19,26 @@
 //! coordinator group records an abort, so a late `decide` is rejected. The abort record is kept for
 //! [`TXN_ABORT_RECORD_TTL_MS`]; a `decide` older than [`TXN_DECIDED_WITHIN_MS`] is rejected anyway.
 
-pub(super) mod scratch;
 mod codec;
+pub(super) mod scratch;
 
-use quorate_base::mutant;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use quorate_base::key::{Key, NamespaceId};
+use quorate_base::limits::{
+    TXN_ABORT_RECORD_TTL_MS, TXN_DECIDED_WITHIN_MS, TXN_PREPARED_BYTES_MAX, TXN_PREPARED_SLACK_BYTES,
+    TXNS_DECIDED_MAX,
+};
+use quorate_base::slot::Slot;
+use quorate_base::{GroupId, mutant};
+
 pub(crate) use self::codec::{put_txns, txns};
 use super::expiry_index::ExpiryItem;
-use super::migration::IncomingSlots;
 use super::hash::KeyHash;
-use super::{KeyLocation, Entry, EventClass, KeyRef, RecordValue, SlotSet, Stamp, TtlMap};
-use quorate_base::GroupId;
+use super::migration::IncomingSlots;
+use super::{Entry, EventClass, KeyLocation, KeyRef, RecordValue, SlotSet, Stamp, TtlMap};
 use crate::command::{Access, Command, Condition, Rejection, Txn, TxnId};
-use quorate_base::key::{Key, NamespaceId};
-use quorate_base::limits::{TXN_ABORT_RECORD_TTL_MS, TXN_DECIDED_WITHIN_MS, TXN_PREPARED_BYTES_MAX, TXN_PREPARED_SLACK_BYTES, TXNS_DECIDED_MAX};
-use quorate_base::slot::Slot;
 
 /// A locked key and its lock holders.
 type LockEntry = (Key, Vec<LockHolder>);
@@ -119,7 +122,8 @@ impl PreparedTxn {
     /// Returns about how many bytes the transaction takes in memory and in a snapshot.
     fn bytes(&self) -> usize {
         const KEY_EXTRA_BYTES: usize = 64;
-        let value = |locked: &LockedKey| locked.change.iter().flatten().map(Entry::stored_bytes).sum::<usize>();
+        let value =
+            |locked: &LockedKey| locked.change.iter().flatten().map(Entry::stored_bytes).sum::<usize>();
         self.keys.iter().map(|locked| KEY_EXTRA_BYTES + locked.key.as_bytes().len() + value(locked)).sum()
     }
 
@@ -140,8 +144,10 @@ impl GroupTxns {
         let mut newly_locked = Vec::new();
         for LockedKey { key, is_present, change, .. } in &txn.keys {
             let is_hidden = change.is_some() && !mutant!(SeePrepared) || txn.has_flushed(key);
-            let holder =
-                LockHolder { id, lock: KeyLock { is_hidden, is_present: *is_present, since_ms: txn.since_ms } };
+            let holder = LockHolder {
+                id,
+                lock: KeyLock { is_hidden, is_present: *is_present, since_ms: txn.since_ms },
+            };
             let location = KeyLocation::of(key);
             let bucket = self.locks.entry((location.slot, location.hash)).or_default();
             match bucket.iter_mut().find(|(locked, _)| locked == key) {
@@ -219,7 +225,12 @@ impl TtlMap {
             let version = |entry: &Option<Entry>| entry.as_ref().map(|entry| entry.version);
             let change = (version(&after) != version(&before)).then_some(after);
             let is_lock = change.is_some() && scratch.is_lock(KeyLocation::of(key));
-            LockedKey { key: key.detached(), is_present: self.visible(KeyLocation::of(key)).is_some(), change, is_lock }
+            LockedKey {
+                key: key.detached(),
+                is_present: self.visible(KeyLocation::of(key)).is_some(),
+                change,
+                is_lock,
+            }
         };
         // Keys that are only read are locked too. Otherwise they could change before the commit, and the
         // transaction would not be serializable.
@@ -269,11 +280,15 @@ impl TtlMap {
         }
         // Locked keys were taken out of the expiry index. They may expire again now.
         for key in &unlocked {
-            let (at, deadline) = (KeyLocation::of(key), self.stored(KeyLocation::of(key)).and_then(|entry| entry.deadline));
-            deadline.into_iter().for_each(|deadline| self.expiry_index.insert(ExpiryItem::new(deadline, at.slot, at.hash)));
+            let (at, deadline) =
+                (KeyLocation::of(key), self.stored(KeyLocation::of(key)).and_then(|entry| entry.deadline));
+            deadline
+                .into_iter()
+                .for_each(|deadline| self.expiry_index.insert(ExpiryItem::new(deadline, at.slot, at.hash)));
         }
         let flushed: Vec<&Key> = unlocked.iter().filter(|key| txn.has_flushed(key)).collect();
-        let changes = txn.keys.into_iter().filter_map(|locked| Some((locked.key, locked.change?, locked.is_lock)));
+        let changes =
+            txn.keys.into_iter().filter_map(|locked| Some((locked.key, locked.change?, locked.is_lock)));
         let mut changes = changes.filter(|_| commits).peekable();
         if changes.peek().is_some() {
             // A local read may have seen the old entries at a group version above the versions reserved for
@@ -434,7 +449,8 @@ impl TtlMap {
     /// when that was prepared. This is the case if the transaction writes the key or keeps it from expiring.
     pub fn undecided_since(&self, key: &Key, now_ms: u64) -> Option<u64> {
         let lock = self.key_lock(KeyLocation::of(key))?;
-        let passed_deadline = || self.stored(KeyLocation::of(key))?.deadline.filter(|deadline| *deadline <= now_ms);
+        let passed_deadline =
+            || self.stored(KeyLocation::of(key))?.deadline.filter(|deadline| *deadline <= now_ms);
         (lock.is_hidden || lock.is_present && passed_deadline().is_some()).then_some(lock.since_ms)
     }
 

@@ -3,13 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::map::frozen::FrozenMap;
-use crate::map::{KeyLocation, Entry, TtlPolicies, TtlPolicy, Lookup, RecordValue, Slots, Stamp, TtlMap, ValuePart};
+use quorate_base::key::Key;
+
 use crate::budget::ReplyBudget;
 use crate::command::{
     Access, Command, Condition, DEADLINE_MS_MAX, Delete, Expiry, Persist, Reply, Set, Touch,
 };
-use quorate_base::key::Key;
+use crate::map::frozen::FrozenMap;
+use crate::map::{
+    Entry, KeyLocation, Lookup, RecordValue, Slots, Stamp, TtlMap, TtlPolicies, TtlPolicy, ValuePart,
+};
 
 impl TtlMap {
     /// Returns a scratch map with the same header but only the entries of these keys. Their transaction locks

@@ -2,10 +2,11 @@
 //!
 //! The map records them only when they are enabled. They are not replicated state.
 
-use crate::map::{KeyLocation, TtlMap};
+use quorate_base::key::Key;
+
 use crate::collection::{CollectionCall, CollectionKind};
 use crate::command::{Command, Content, Expiry, Set, SetRange};
-use quorate_base::key::Key;
+use crate::map::{KeyLocation, TtlMap};
 
 /// A keyspace event.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -81,14 +82,20 @@ impl TtlMap {
         let generic = EventClass::Generic;
         match command {
             Command::Set(set) => self.emit_set_events(set),
-            Command::Append(append) => self.emit_event(KeyLocation::of(&append.key), EventClass::String, "append"),
+            Command::Append(append) => {
+                self.emit_event(KeyLocation::of(&append.key), EventClass::String, "append")
+            }
             Command::SetRange(range) if range.offset == SetRange::AT_END => {
                 self.emit_event(KeyLocation::of(&range.key), EventClass::String, "append");
             }
-            Command::SetRange(range) => self.emit_event(KeyLocation::of(&range.key), EventClass::String, "setrange"),
+            Command::SetRange(range) => {
+                self.emit_event(KeyLocation::of(&range.key), EventClass::String, "setrange")
+            }
             Command::SetBit(bit) => self.emit_event(KeyLocation::of(&bit.key), EventClass::String, "setbit"),
             Command::Incr(incr) => self.emit_event(KeyLocation::of(&incr.key), EventClass::String, "incrby"),
-            Command::IncrFloat(incr) => self.emit_event(KeyLocation::of(&incr.key), EventClass::String, "incrbyfloat"),
+            Command::IncrFloat(incr) => {
+                self.emit_event(KeyLocation::of(&incr.key), EventClass::String, "incrbyfloat")
+            }
             Command::Delete(delete) => self.emit_event(KeyLocation::of(&delete.key), generic, "del"),
             Command::Expire(expire) => self.emit_event_or_del(&expire.key, generic, "expire"),
             Command::Touch(touch) => self.emit_event_or_del(&touch.key, generic, "expire"),

@@ -7,12 +7,12 @@
 pub(super) mod keyspace_events;
 
 use bytes::BytesMut;
-
-use super::{KeyLocation, KeyRef, SlotSet, TtlMap, put_slot_set, slot_set};
 use quorate_base::GroupId;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u32, put_u64};
-use crate::command::{Invalidation, invalidation, put_invalidation};
 use quorate_base::key::{Key, NAMESPACE_BYTES, NamespaceId};
+
+use super::{KeyLocation, KeyRef, SlotSet, TtlMap, put_slot_set, slot_set};
+use crate::command::{Invalidation, invalidation, put_invalidation};
 
 /// The size of a buffer that the keys of several changes share.
 const KEY_BUFFER_BYTES: usize = 16 << 10;
@@ -117,7 +117,12 @@ impl TtlMap {
         }
     }
 
-    fn record_key_change(&mut self, at: KeyLocation<'_>, version: u64, make_kind: impl FnOnce(Key) -> ChangeKind) {
+    fn record_key_change(
+        &mut self,
+        at: KeyLocation<'_>,
+        version: u64,
+        make_kind: impl FnOnce(Key) -> ChangeKind,
+    ) {
         let (owned, time_ms) = (&self.state.header.owned, self.state.header.time_ms);
         if let Some(feed) = self.change_feed.as_mut().filter(|_| owned.contains(at.slot)) {
             let kind = make_kind(feed.copy_key(at.key));
@@ -239,6 +244,9 @@ mod tests {
         let evicted = apply(&mut map, 14, &[Command::Evict(Evict { victims: vec![victim] })]);
         assert!(evicted.len() == 1 && evicted[0].starts_with("evict "), "{evicted:?}");
         assert_eq!(apply(&mut map, 15, &[Command::Flush(Flush::all_slots(Some(0)))]), ["flush Some(0)  v7"]);
-        assert!(apply(&mut map, 16, &[Command::Flush(Flush::all_slots(None))]).is_empty(), "nothing was there");
+        assert!(
+            apply(&mut map, 16, &[Command::Flush(Flush::all_slots(None))]).is_empty(),
+            "nothing was there"
+        );
     }
 }

@@ -1,7 +1,8 @@
 //! Small payloads that describe huge values.
 
-use super::*;
 use quorate_base::limits::VALUE_BYTES_CEILING;
+
+use super::*;
 
 fn read(value_type: u8, payload: Vec<u8>) -> Result<usize, DecodeError> {
     assert!(payload.len() < 2 << 20, "{} bytes", payload.len());

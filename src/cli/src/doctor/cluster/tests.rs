@@ -1,7 +1,8 @@
 //! Tests of the cluster checks. Each breaks a healthy cluster in one way.
 
-use super::*;
 use quorate_common::api_types::{GroupSummary, HealthView, MemberSpec, ReplicaView};
+
+use super::*;
 
 fn node(id: u64) -> NodeView {
     let http = format!("127.0.0.1:707{}", id - 1);
@@ -105,7 +106,11 @@ fn each_problem_is_detected() {
     assert!(problems_after(evicting(97)).is_empty());
     assert_only(&problems_after(|c, _| c.nodes[2].repairing = vec![4]), "repair", "[4]");
     assert_only(&problems_after(|c, _| c.nodes[2].version = "0.2.0".into()), "versions", "0.1.0 and 0.2.0");
-    assert_only(&problems_after(|c, _| c.nodes[2].clock_ms = Some(1_001_002)), "clocks", "1001 ms ahead of node 1");
+    assert_only(
+        &problems_after(|c, _| c.nodes[2].clock_ms = Some(1_001_002)),
+        "clocks",
+        "1001 ms ahead of node 1",
+    );
 }
 
 #[test]

@@ -52,7 +52,10 @@ fn errors_name_their_source() {
     };
     assert!(message("grups = 3", &[], &[]).contains("unknown key `grups`; valid keys: id, "));
     assert!(message("groups = -1", &[], &[]).starts_with("groups in "));
-    assert!(message("groups = true", &[], &[]).ends_with("expected a string, an integer or an array, found a boolean"));
+    assert!(
+        message("groups = true", &[], &[])
+            .ends_with("expected a string, an integer or an array, found a boolean")
+    );
     assert!(message("groups =", &[], &[]).contains("is not TOML"));
     assert!(message("", &[("QUORATE_HTTP", "here")], &[]).starts_with("QUORATE_HTTP: `here`"));
     assert!(message("", &[], &[("log-segment", "big")]).starts_with("--log-segment: `big`"));

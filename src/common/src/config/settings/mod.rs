@@ -7,10 +7,13 @@ mod process;
 mod read;
 mod security;
 
+pub use process::{LogFormat, Settings};
+use read::{
+    address, address_or_none, assign, host_port, list, narrow_size, number, text, whole_seconds, yes_no,
+};
+
 use super::consistency::ParseConsistencyError;
 use super::units::{duration_ms, size};
-pub use process::{LogFormat, Settings};
-use read::{address, address_or_none, narrow_size, host_port, list, number, assign, text, whole_seconds, yes_no};
 
 /// One setting.
 #[derive(Debug, Clone, Copy)]
@@ -118,7 +121,9 @@ pub const SETTINGS: &[Setting] = &[
         value: "linearizable|lease|local",
         default: Some("linearizable"),
         help: "Default read consistency of Redis connections",
-        apply: |s, t| assign(&mut s.node.resp_consistency, t.parse().map_err(|e: ParseConsistencyError| e.to_string())),
+        apply: |s, t| {
+            assign(&mut s.node.resp_consistency, t.parse().map_err(|e: ParseConsistencyError| e.to_string()))
+        },
     },
     Setting {
         name: "resp-connections",

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::Setting;
-use super::read::{host_names, assign, text, yes_no};
+use super::read::{assign, host_names, text, yes_no};
 
 const fn file(
     name: &'static str,

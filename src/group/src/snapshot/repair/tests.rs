@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::vote::RaftLeaderId as _;
-use raft_store::types::LeaderId;
+use quorate_net::transport::{Net, Transport, TransportConfig};
 use quorate_wal::{LogEntry, WalOptions};
+use raft_store::types::LeaderId;
 use tempfile::TempDir;
 use tokio::sync::Semaphore;
 
 use super::*;
 use crate::{SnapshotThrottle, settings};
-use quorate_net::transport::{Net, Transport, TransportConfig};
 
 const GROUP: GroupId = 3;
 const NODE: u64 = 1;
@@ -39,7 +39,7 @@ impl Disk {
                 node: NODE,
                 listen,
                 net: Net::Tcp,
-                heartbeat: quorate_common::limits::peer_heartbeat_interval(50),
+                heartbeat: quorate_net::limits::peer_heartbeat_interval(50),
             })
             .await
             .unwrap(),
@@ -81,7 +81,10 @@ impl Disk {
         let repair = Repair { deps: self.deps.clone(), need: self.need(), from: PEER };
         let offer = Offer { sender: PEER, sequence: 1, chunks: 1, bytes: 7, meta: meta.clone() };
         repair.accept(&offer).await?;
-        assert!(repair.accept(&Offer { sender: PEER + 1, ..offer }).await.is_err(), "the offer of another node must be rejected");
+        assert!(
+            repair.accept(&Offer { sender: PEER + 1, ..offer }).await.is_err(),
+            "the offer of another node must be rejected"
+        );
         let mut writer = self.deps.snapshots.begin(GROUP)?;
         writer.put(b"a chunk")?;
         repair.adopt(writer.finish(raft_store::stored_meta(&meta))?, &meta).await.map(drop)

@@ -18,7 +18,8 @@ fn routes() -> Vec<(String, Vec<&'static str>)> {
         ("patch(", &["PATCH"]),
         ("delete(", &["DELETE"]),
     ];
-    let mut body = body_of_routes(include_str!("../../lib.rs")) + &body_of_routes(include_str!("../../console.rs"));
+    let mut body =
+        body_of_routes(include_str!("../../lib.rs")) + &body_of_routes(include_str!("../../console.rs"));
     // Inline the handlers that several routes share.
     while let Some((before, (name, handlers, after))) = body.split_once("let ").map(|(before, rest)| {
         let (name, rest) = rest.split_once(" = || ").unwrap();

@@ -1,12 +1,14 @@
 //! OpenAPI operations for `/v1/backup` and `/v1/import`.
 
+use quorate_common::error::ErrorKind::{
+    BadKey, Conflict, DiskFull, InvalidValue, Miss, OperationRunning, QuotaExceeded, UnknownNamespace,
+};
+use quorate_node::backup::repository::{BackupHead, BackupSchedule};
 use serde_json::{Value, json};
 
-use quorate_node::backup::repository::{BackupHead, BackupSchedule};
-use quorate_common::error::ErrorKind::{BadKey, Conflict, DiskFull, InvalidValue, Miss, OperationRunning, QuotaExceeded, UnknownNamespace};
 use crate::handlers::backup::ImportedView;
-use crate::openapi::operation::OperationSpec;
 use crate::openapi::document::Document;
+use crate::openapi::operation::OperationSpec;
 use crate::openapi::parameters::{REPLACE, TIMEOUT};
 use crate::openapi::problems::{BODY_ERRORS, COMMON_ERRORS};
 
@@ -16,8 +18,10 @@ const TAG: &str = "backup";
 pub(super) fn add(document: &mut Document) {
     let (head, imported) = (document.schema::<BackupHead>(), document.schema::<ImportedView>());
     let backup = base_operation("backUp", "Stream a point-in-time backup of all keys")
-        .description("If the request body is the header of a full backup, the response is an incremental backup \
-             relative to it.")
+        .description(
+            "If the request body is the header of a full backup, the response is an incremental backup \
+             relative to it.",
+        )
         .optional_body(json!({ "application/json": { "schema": head } }))
         .response(200, "The backup", &[], bytes())
         .errors(&[Conflict, OperationRunning])

@@ -1,16 +1,18 @@
 //! OpenAPI operations for `/v1/cluster`, its members, and `/v1/operations`.
 
+use quorate_common::api_types::{ClusterView, HistoryView, NodeView, Operation, RebalanceView};
+use quorate_common::error::ErrorKind::{
+    Conflict, InvalidValue, OperationRunning, UnknownMember, UnknownOperation, WouldLoseQuorum,
+};
 use serde_json::{Value, json};
 
-use quorate_common::error::ErrorKind::{Conflict, InvalidValue, OperationRunning, UnknownMember, UnknownOperation, WouldLoseQuorum};
-use crate::handlers::cluster::{DrainBody, InitResponse, InitBody, MemberBody, Members, PauseBody};
-use crate::openapi::operation::OperationSpec;
+use crate::handlers::cluster::{DrainBody, InitBody, InitResponse, MemberBody, Members, PauseBody};
+use crate::handlers::operations::Operations;
 use crate::openapi::document::Document;
 use crate::openapi::headers::LOCATION;
+use crate::openapi::operation::OperationSpec;
 use crate::openapi::parameters::{TIMEOUT, WAIT};
 use crate::openapi::problems::{ADMIN_ERRORS, BODY_ERRORS};
-use crate::handlers::operations::Operations;
-use quorate_common::api_types::{ClusterView, HistoryView, NodeView, Operation, RebalanceView};
 
 const TAG: &str = "cluster";
 
@@ -58,21 +60,13 @@ fn init(document: &mut Document) {
 
 fn rebalancing(document: &mut Document) {
     let (view, body) = (document.schema::<RebalanceView>(), document.schema::<PauseBody>());
-    let show = admin(TAG, "showRebalancing", "Show the automatic rebalancing of replicas and leaders").json_response(
-        200,
-        "The planned moves and their reasons",
-        &[],
-        view,
-    );
-    let pause = admin(
-        TAG,
-        "pauseRebalancing",
-        "Pause or resume automatic rebalancing",
-    )
-    .json_body(body.clone(), json!({ "paused": true }))
-    .json_response(200, "The new setting", &[], body)
-    .errors(BODY_ERRORS)
-    .errors(&[OperationRunning]);
+    let show = admin(TAG, "showRebalancing", "Show the automatic rebalancing of replicas and leaders")
+        .json_response(200, "The planned moves and their reasons", &[], view);
+    let pause = admin(TAG, "pauseRebalancing", "Pause or resume automatic rebalancing")
+        .json_body(body.clone(), json!({ "paused": true }))
+        .json_response(200, "The new setting", &[], body)
+        .errors(BODY_ERRORS)
+        .errors(&[OperationRunning]);
     document.add("get", "/v1/cluster/rebalance", show);
     document.add("put", "/v1/cluster/rebalance", pause);
 }

@@ -1,14 +1,22 @@
 //! OpenAPI operations for single entries, as JSON (`/v1/kv/{ns}/{key}`) and as raw bytes
 //! (`/v1/raw/{ns}/{key}`).
 
+use quorate_common::error::ErrorKind::{
+    InvalidValue, MediaType, Miss, NotANumber, QueueFull, TooLarge, TooStale,
+};
 use serde_json::{Value, json};
 
-use quorate_common::error::ErrorKind::{InvalidValue, MediaType, Miss, NotANumber, QueueFull, TooLarge, TooStale};
-use crate::openapi::operation::OperationSpec;
 use crate::openapi::document::Document;
-use crate::openapi::headers::{AGE, CACHE_CONTROL as CACHED, CACHE_STATUS, CONSISTENCY as CONSISTENT, HeaderSpec, ETAG, FILL, GROUP, LOCATION, NOSNIFF, STALENESS, TIME, TYPE};
-use crate::openapi::parameters::{CACHE_CONTROL, CONSISTENCY, FENCE, FILL_TOKEN, FILL_LEASE, IDEMPOTENCY_KEY, IF_ABSENT, IF_MATCH, IF_NONE_MATCH, KEEP_TAGS, MAX_STALENESS, REFRESH, ROUTE, TIMEOUT, TTL, WAIT};
-use crate::openapi::problems::{BODY_ERRORS, WRITE_ERRORS, COMMON_ERRORS, KEY_ERRORS};
+use crate::openapi::headers::{
+    AGE, CACHE_CONTROL as CACHED, CACHE_STATUS, CONSISTENCY as CONSISTENT, ETAG, FILL, GROUP, HeaderSpec,
+    LOCATION, NOSNIFF, STALENESS, TIME, TYPE,
+};
+use crate::openapi::operation::OperationSpec;
+use crate::openapi::parameters::{
+    CACHE_CONTROL, CONSISTENCY, FENCE, FILL_LEASE, FILL_TOKEN, IDEMPOTENCY_KEY, IF_ABSENT, IF_MATCH,
+    IF_NONE_MATCH, KEEP_TAGS, MAX_STALENESS, REFRESH, ROUTE, TIMEOUT, TTL, WAIT,
+};
+use crate::openapi::problems::{BODY_ERRORS, COMMON_ERRORS, KEY_ERRORS, WRITE_ERRORS};
 use crate::openapi::schemas::reference;
 
 const TAG: &str = "entries";
@@ -76,8 +84,10 @@ fn set(id: &'static str, summary: &'static str) -> OperationSpec {
 fn set_entry() -> OperationSpec {
     set("setEntry", "Set an entry")
         .json_body(reference("SetBody"), set_example())
-        .description("With `absent`, the key is deleted and recorded as missing at the origin (negative caching), \
-             which is reported to reads with `fill`.")
+        .description(
+            "With `absent`, the key is deleted and recorded as missing at the origin (negative caching), \
+             which is reported to reads with `fill`.",
+        )
         .response(204, "The key was recorded as absent", GROUP_HEADERS, Value::Null)
 }
 
@@ -114,7 +124,9 @@ fn put_raw() -> OperationSpec {
     set("setBytes", "Set an entry to bytes with their content type")
         .params(&[&TTL, &KEEP_TAGS, &CACHE_CONTROL])
         .optional_body(json!({ "application/octet-stream": bytes }))
-        .description("Any Content-Type is accepted and stored. Content-Encoding is not supported. A request without \
-             a body stores an empty value.")
+        .description(
+            "Any Content-Type is accepted and stored. Content-Encoding is not supported. A request without \
+             a body stores an empty value.",
+        )
         .errors(&[MediaType, TooLarge])
 }

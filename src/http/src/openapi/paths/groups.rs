@@ -1,15 +1,19 @@
 //! OpenAPI operations for `/v1/cluster/groups` and `/v1/cluster/slots`.
 
+use quorate_common::api_types::GroupView;
+use quorate_common::error::ErrorKind::{
+    Conflict, DiskFull, InvalidValue, OperationRunning, UnknownGroup, UnknownMember,
+};
 use serde_json::json;
 
 use super::cluster::{admin, long_running};
-use quorate_common::error::ErrorKind::{Conflict, DiskFull, InvalidValue, OperationRunning, UnknownGroup, UnknownMember};
-use crate::handlers::groups::{AddGroupsBody, Groups, LeaderTransferred, MoveSlotsBody, NodeBody, SnapshotTaken};
-use crate::openapi::operation::OperationSpec;
+use crate::handlers::groups::{
+    AddGroupsBody, Groups, LeaderTransferred, MoveSlotsBody, NodeBody, SnapshotTaken,
+};
 use crate::openapi::document::Document;
+use crate::openapi::operation::OperationSpec;
 use crate::openapi::parameters::{DIGEST, LOCAL};
 use crate::openapi::problems::BODY_ERRORS;
-use quorate_common::api_types::GroupView;
 
 const TAG: &str = "groups";
 
@@ -53,8 +57,10 @@ fn slots(document: &mut Document) {
     let remove = long_running(document, remove);
     document.add("delete", "/v1/cluster/groups/{group}", remove);
     let moves = admin(TAG, "moveSlots", "Migrate slots and their keys to a group")
-        .description("The keys stay available during the migration. Unless rebalancing is paused, slots move again \
-             if their distribution is too uneven.")
+        .description(
+            "The keys stay available during the migration. Unless rebalancing is paused, slots move again \
+             if their distribution is too uneven.",
+        )
         .json_body(span, json!({ "first": 0, "last": 99, "to": 2 }))
         .errors(BODY_ERRORS)
         .errors(&[InvalidValue, UnknownGroup]);

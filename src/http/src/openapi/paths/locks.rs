@@ -1,11 +1,13 @@
 //! OpenAPI operations for `/v1/locks/{ns}/{name}`.
 
+use quorate_common::error::ErrorKind::{
+    BadKey, DiskFull, InvalidValue, Locked, Miss, QuotaExceeded, UnknownNamespace,
+};
 use serde_json::json;
 
-use quorate_common::error::ErrorKind::{BadKey, DiskFull, InvalidValue, Locked, Miss, QuotaExceeded, UnknownNamespace};
 use crate::handlers::locks::{LockBody, LockView, Released};
-use crate::openapi::operation::OperationSpec;
 use crate::openapi::document::Document;
+use crate::openapi::operation::OperationSpec;
 use crate::openapi::parameters::{OWNER, TIMEOUT, WAIT};
 use crate::openapi::problems::{BODY_ERRORS, COMMON_ERRORS};
 
@@ -14,13 +16,16 @@ const LOCK: &str = "/v1/locks/{ns}/{name}";
 /// Describes this path.
 pub(super) fn add(document: &mut Document) {
     let (taken, view) = (document.schema::<LockBody>(), document.schema::<LockView>());
-    let get =
-        lock("getLock", "Show a lock and its owner").json_response(200, "The lock", &[], view.clone()).errors(&[Miss]);
+    let get = lock("getLock", "Show a lock and its owner")
+        .json_response(200, "The lock", &[], view.clone())
+        .errors(&[Miss]);
     document.add("head", LOCK, get.clone().head("headLock", "Check whether a lock is held"));
     document.add("get", LOCK, get);
     let put = lock("takeLock", "Acquire or renew a lock")
-        .description("The fencing token is greater than those of all previous owners. A write with \
-             `X-Quorate-Fence` succeeds only while the lock is held with that token.")
+        .description(
+            "The fencing token is greater than those of all previous owners. A write with \
+             `X-Quorate-Fence` succeeds only while the lock is held with that token.",
+        )
         .params(&[&WAIT])
         .json_body(taken, json!({ "owner": "worker-1", "ttl_ms": 10_000 }))
         .json_response(200, "The lock was acquired or renewed", &[], view)

@@ -1,11 +1,13 @@
 //! OpenAPI operations for `/v1/mirror`.
 
+use quorate_common::error::ErrorKind::{
+    BadKey, Conflict, DiskFull, InvalidValue, OperationRunning, QuotaExceeded, UnknownNamespace,
+};
 use serde_json::{Value, json};
 
-use quorate_common::error::ErrorKind::{BadKey, Conflict, DiskFull, InvalidValue, OperationRunning, QuotaExceeded, UnknownNamespace};
 use crate::handlers::mirror::{MergedView, MirrorView};
-use crate::openapi::operation::OperationSpec;
 use crate::openapi::document::Document;
+use crate::openapi::operation::OperationSpec;
 use crate::openapi::parameters::{GONE, ORIGIN, TIMEOUT};
 use crate::openapi::problems::{BODY_ERRORS, COMMON_ERRORS};
 use crate::openapi::schemas::reference;
@@ -15,7 +17,8 @@ const TAG: &str = "mirror";
 /// Describes these paths.
 pub(super) fn add(document: &mut Document) {
     let (cluster, merged) = (document.schema::<MirrorView>(), document.schema::<MergedView>());
-    let show = base_operation("showMirrored", "Show the cluster id").json_response(200, "The cluster", &[], cluster);
+    let show =
+        base_operation("showMirrored", "Show the cluster id").json_response(200, "The cluster", &[], cluster);
     document.add("get", "/v1/mirror/{ns}", show);
     let merge = base_operation("mergeStates", "Merge key states from another cluster")
         .description("A state is applied only if it is newer than the local one.")
@@ -26,8 +29,10 @@ pub(super) fn add(document: &mut Document) {
         .errors(BODY_ERRORS);
     document.add("post", "/v1/mirror/{ns}", merge);
     let read = base_operation("readStates", "Read the states of keys, for another cluster")
-        .description("`X-Quorate-Keys` is the number of requested keys that the response covers. The others \
-             exceeded the response size limit.")
+        .description(
+            "`X-Quorate-Keys` is the number of requested keys that the response covers. The others \
+             exceeded the response size limit.",
+        )
         .params(&[&GONE])
         .json_body(reference("MirroredKeys"), json!({ "keys": [{ "key_b64": "dXNlcjo0Mg==" }] }))
         .response(200, "The states", &[], states())

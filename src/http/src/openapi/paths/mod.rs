@@ -6,10 +6,10 @@ mod entries;
 mod groups;
 mod locks;
 mod mirror;
+mod multi_key;
 mod namespaces;
 mod node;
 mod redis;
-mod multi_key;
 mod tokens;
 
 use super::document::Document;

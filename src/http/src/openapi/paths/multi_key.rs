@@ -1,13 +1,18 @@
 //! OpenAPI operations on multiple keys: scan, watch, invalidation, batches and transactions.
 
+use quorate_common::error::ErrorKind::{
+    BadKey, DiskFull, InvalidValue, QueueFull, QuotaExceeded, UnknownNamespace,
+};
 use serde_json::{Value, json};
 
-use quorate_common::error::ErrorKind::{BadKey, DiskFull, InvalidValue, QueueFull, QuotaExceeded, UnknownNamespace};
 use crate::handlers::invalidate::InvalidatedBody;
-use crate::openapi::operation::OperationSpec;
 use crate::openapi::document::Document;
 use crate::openapi::headers::{CONSISTENCY as CONSISTENT, GROUP, STALENESS, TIME};
-use crate::openapi::parameters::{AFTER, CONSISTENCY, CURSOR, STREAM_DURATION, IDEMPOTENCY_KEY, LAST_EVENT_ID, LIMIT, MAX_STALENESS, ONE_KEY, PREFIX, PROGRESS, TIMEOUT, VALUES};
+use crate::openapi::operation::OperationSpec;
+use crate::openapi::parameters::{
+    AFTER, CONSISTENCY, CURSOR, IDEMPOTENCY_KEY, LAST_EVENT_ID, LIMIT, MAX_STALENESS, ONE_KEY, PREFIX,
+    PROGRESS, STREAM_DURATION, TIMEOUT, VALUES,
+};
 use crate::openapi::problems::{BODY_ERRORS, COMMON_ERRORS};
 use crate::openapi::schemas::reference;
 
@@ -58,8 +63,10 @@ fn event() -> Value {
 
 fn invalidate(done: Value) -> OperationSpec {
     OperationSpec::new(TAG, "invalidate", "Invalidate all keys with a tag or a prefix")
-        .description("The time taken does not depend on the number of keys. Once the response is sent, no read \
-             returns an invalidated value.")
+        .description(
+            "The time taken does not depend on the number of keys. Once the response is sent, no read \
+             returns an invalidated value.",
+        )
         .params(&[&TIMEOUT])
         .json_body(reference("InvalidateBody"), json!({ "tags": ["team:7"] }))
         .json_response(200, "The keys were invalidated", &[], done)
@@ -72,7 +79,9 @@ fn batch() -> OperationSpec {
     let results = json!({ "type": "array", "items": reference("Result") });
     let schema = json!({ "type": "object", "required": ["results"], "properties": { "results": results } });
     OperationSpec::new(TAG, "batch", "Execute independent operations on any keys, in order")
-        .description("At most 1,000 operations. Each has its own status, and a failure does not affect the others.")
+        .description(
+            "At most 1,000 operations. Each has its own status, and a failure does not affect the others.",
+        )
         .params(&[&TIMEOUT, &CONSISTENCY, &MAX_STALENESS])
         .json_body(reference("BatchBody"), batch_example())
         .json_response(200, "One result for each operation", &[], schema)
@@ -90,8 +99,10 @@ fn batch_example() -> Value {
 
 fn txn() -> OperationSpec {
     OperationSpec::new(TAG, "txn", "Compare keys, then execute either the `then` or the `else` operations")
-        .description("The transaction is atomic, even across groups. With an Idempotency-Key, all keys must be in \
-             one group.")
+        .description(
+            "The transaction is atomic, even across groups. With an Idempotency-Key, all keys must be in \
+             one group.",
+        )
         .params(&[&TIMEOUT, &IDEMPOTENCY_KEY])
         .json_body(reference("TxnBody"), txn_example())
         .json_response(

@@ -1,14 +1,14 @@
 //! OpenAPI operations for `/v1/namespaces`.
 
+use quorate_common::api_types::NamespaceView;
+use quorate_common::error::ErrorKind::{Conflict, InvalidValue, OperationRunning, UnknownNamespace};
+use quorate_common::namespace::NamespaceSettings;
 use serde_json::json;
 
 use super::cluster::admin;
-use quorate_common::error::ErrorKind::{Conflict, InvalidValue, OperationRunning, UnknownNamespace};
 use crate::handlers::namespaces::{NamespaceDeleted, Namespaces};
 use crate::openapi::document::Document;
 use crate::openapi::problems::BODY_ERRORS;
-use quorate_common::namespace::NamespaceSettings;
-use quorate_common::api_types::NamespaceView;
 
 const TAG: &str = "namespaces";
 
@@ -25,8 +25,10 @@ pub(super) fn add(document: &mut Document) {
     document.add("get", "/v1/namespaces/{ns}", show);
     let settings = document.schema::<NamespaceSettings>();
     let put = admin(TAG, "putNamespace", "Create a namespace or replace its settings")
-        .description("Replaces all settings, and creates the namespace if it does not exist. A lowered quota takes \
-             effect within seconds.")
+        .description(
+            "Replaces all settings, and creates the namespace if it does not exist. A lowered quota takes \
+             effect within seconds.",
+        )
         .json_body(settings.clone(), json!({ "eviction": "s3-fifo", "max_keys": 100_000 }))
         .json_response(200, "The settings", &[], settings)
         .errors(BODY_ERRORS)

@@ -1,16 +1,16 @@
 //! OpenAPI operations for `/livez`, `/readyz`, `/metrics`, `/v1/log`, `/v1/slow` and `/v1/openapi.json`.
 
+use quorate_common::api_types::ReadyView;
+use quorate_common::error::ErrorKind::{BadRequest, InvalidValue, NotReady};
 use serde_json::{Value, json};
 
 use super::cluster::admin;
-use quorate_common::error::ErrorKind::{BadRequest, InvalidValue, NotReady};
 use crate::handlers::log_filter::{LogFilterChanged, LogView};
-use crate::openapi::operation::OperationSpec;
+use crate::handlers::slow_log::SlowView;
 use crate::openapi::document::Document;
+use crate::openapi::operation::OperationSpec;
 use crate::openapi::parameters::VERBOSE;
 use crate::openapi::problems::BODY_ERRORS;
-use crate::handlers::slow_log::SlowView;
-use quorate_common::api_types::ReadyView;
 
 const TAG: &str = "node";
 
@@ -25,8 +25,10 @@ pub(super) fn add(document: &mut Document) {
     document.add("get", "/livez", live.public());
     let view = document.schema::<ReadyView>();
     let ready = OperationSpec::new(TAG, "ready", "Readiness probe")
-        .description("The node is ready if each of its groups has a leader, its replicas have caught up, and its \
-             disk is writable.")
+        .description(
+            "The node is ready if each of its groups has a leader, its replicas have caught up, and its \
+             disk is writable.",
+        )
         .params(&[&VERBOSE])
         .response(200, "It does", &[], checks(text("The node is ready"), &view))
         .response(503, "The node is not ready", &[], checks(json!({}), &view))
@@ -50,7 +52,12 @@ pub(super) fn add(document: &mut Document) {
 fn log(document: &mut Document) {
     let (view, changed, slow) =
         (document.schema::<LogView>(), document.schema::<LogFilterChanged>(), document.schema::<SlowView>());
-    let show = admin(TAG, "showLog", "Show this node's log filter").json_response(200, "The filter", &[], view.clone());
+    let show = admin(TAG, "showLog", "Show this node's log filter").json_response(
+        200,
+        "The filter",
+        &[],
+        view.clone(),
+    );
     let change = admin(TAG, "changeLog", "Change this node's log filter until it restarts")
         .json_body(view, json!({ "filter": "quorate::request=debug,info" }))
         .json_response(200, "The new and the previous filter", &[], changed)

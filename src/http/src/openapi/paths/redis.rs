@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use crate::openapi::operation::OperationSpec;
 use crate::openapi::document::Document;
+use crate::openapi::operation::OperationSpec;
 use crate::openapi::parameters::TIMEOUT;
 use crate::openapi::problems::{BODY_ERRORS, COMMON_ERRORS};
 

@@ -1,21 +1,25 @@
 //! OpenAPI operations for `/v1/tokens`.
 
+use quorate_common::api_types::TokenView;
+use quorate_common::error::ErrorKind::{Conflict, InvalidValue, OperationRunning, UnknownToken};
 use serde_json::json;
 
 use super::cluster::admin;
-use quorate_common::error::ErrorKind::{Conflict, InvalidValue, OperationRunning, UnknownToken};
+use crate::handlers::tokens::{TokenBody, TokenCreated, TokenDeleted, Tokens};
 use crate::openapi::document::Document;
 use crate::openapi::problems::BODY_ERRORS;
-use crate::handlers::tokens::{TokenBody, TokenCreated, TokenDeleted, Tokens};
-use quorate_common::api_types::TokenView;
 
 const TAG: &str = "tokens";
 
 /// Describes these paths.
 pub(super) fn add(document: &mut Document) {
     let (all, one) = (document.schema::<Tokens>(), document.schema::<TokenView>());
-    let list =
-        admin(TAG, "listTokens", "List the tokens, without their secrets").json_response(200, "The tokens", &[], all);
+    let list = admin(TAG, "listTokens", "List the tokens, without their secrets").json_response(
+        200,
+        "The tokens",
+        &[],
+        all,
+    );
     let (body, created) = (document.schema::<TokenBody>(), document.schema::<TokenCreated<'static>>());
     let create = admin(TAG, "createToken", "Create a token")
         .description("The token's secret is returned only in this response.")
@@ -26,8 +30,9 @@ pub(super) fn add(document: &mut Document) {
         .errors(&[InvalidValue, Conflict, OperationRunning]);
     document.add("get", "/v1/tokens", list);
     document.add("post", "/v1/tokens", create);
-    let show =
-        admin(TAG, "showToken", "Show a token").json_response(200, "The token", &[], one).errors(&[UnknownToken]);
+    let show = admin(TAG, "showToken", "Show a token")
+        .json_response(200, "The token", &[], one)
+        .errors(&[UnknownToken]);
     let deleted = document.schema::<TokenDeleted>();
     let delete = admin(TAG, "deleteToken", "Delete a token, revoking its access")
         .json_response(200, "The token was deleted", &[], deleted)

@@ -1,13 +1,13 @@
 //! Hand-written JSON schemas that cannot be derived from a type: entries, whose keys and values have two
 //! encodings, and writes, whose fields depend on `op`.
 
-mod responses;
 mod requests;
+mod responses;
 
 use quorate_base::limits::{KEY_BYTES_MAX, TTL_MS_MAX};
 use serde_json::{Value, json};
 
-use quorate_common::limits::BATCH_OPERATIONS_MAX;
+use crate::limits::BATCH_OPERATIONS_MAX;
 
 /// Matches canonical, padded base64.
 const BASE64: &str = "^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/][AQgw]==|[A-Za-z0-9+/]{2}[AEIMQUYcgkosw048]=)?$";

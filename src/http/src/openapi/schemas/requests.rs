@@ -96,8 +96,7 @@ fn edits() -> [Edit; 4] {
 
 fn key_operation() -> Value {
     let version = json!({ "if_version": count("The version the key must have") });
-    let absent =
-        json!({ "if_absent": { "type": "boolean", "description": "Create only. Cannot be combined with if_version" } });
+    let absent = json!({ "if_absent": { "type": "boolean", "description": "Create only. Cannot be combined with if_version" } });
     let set = fields(&[content(), ttl_field(), tags(), version.clone(), absent]);
     let mut set = Edit { pairs: &[ONE_VALUE], ..Edit::new("set", set) }.as_batch_operation();
     set["not"] = json!({ "required": ["if_version", "if_absent"] });
@@ -110,8 +109,7 @@ fn key_operation() -> Value {
 }
 
 fn invalidation() -> Value {
-    let prefix =
-        json!({ "type": "string", "description": "The key prefix. An empty prefix matches the whole namespace" });
+    let prefix = json!({ "type": "string", "description": "The key prefix. An empty prefix matches the whole namespace" });
     let mut body = closed(&[], fields(&[namespace(), tags(), json!({ "prefix": prefix })]), &[]);
     let tagged = json!({ "required": ["tags"], "properties": { "tags": { "minItems": 1 } } });
     body["anyOf"] = json!([tagged, { "required": ["prefix"] }]);

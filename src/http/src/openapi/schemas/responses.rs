@@ -2,7 +2,9 @@
 
 use serde_json::{Value, json};
 
-use super::{ONE_KEY, ONE_VALUE, array, content, count, fields, remaining_ttl, name, namespace, object, reference};
+use super::{
+    ONE_KEY, ONE_VALUE, array, content, count, fields, name, namespace, object, reference, remaining_ttl,
+};
 
 /// The schemas, by their names.
 pub(super) fn all() -> [(&'static str, Value); 7] {

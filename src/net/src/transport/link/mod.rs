@@ -17,22 +17,22 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_base::NodeId;
+use state::{LinkPhase, LinkState};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::connection::{CloseReason, drive};
 use super::context::{TransportContext, stopped};
-use super::failure_detector::FailureDetector;
 use super::dial::{Dialled, NoConnection, dial};
+use super::failure_detector::FailureDetector;
 use super::frame::{FrameKind, PeerFrame};
 use super::handshake::{Hello, PROTOCOL_VERSION};
-use super::pending::result_of;
-use super::stats::PeerStats;
 use super::options::{BACKOFF_MAX, BACKOFF_MIN};
+use super::pending::result_of;
 use super::response_future::WaitingCall;
+use super::stats::PeerStats;
 use super::{CallError, Lane, Service};
-use quorate_common::limits::PEER_QUEUE_MESSAGES_MAX;
-use state::{LinkPhase, LinkState};
+use crate::limits::PEER_QUEUE_MESSAGES_MAX;
 
 /// One lane to one peer.
 #[derive(Debug)]

@@ -8,7 +8,7 @@ use super::super::CallError;
 use super::super::frame::{FrameKind, PeerFrame};
 use super::super::pending::Pending;
 use super::super::queue::SendQueue;
-use quorate_common::limits::{PEER_QUEUE_BYTES_MAX, PEER_QUEUE_MESSAGES_MAX};
+use crate::limits::{PEER_QUEUE_BYTES_MAX, PEER_QUEUE_MESSAGES_MAX};
 
 /// The phase of a link.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use tokio::net::TcpListener;
 use super::super::frame::FrameKind;
 use super::super::{CallError, Lane, TransportStats};
 use super::harness::*;
-use quorate_common::limits::{FRAME_BYTES_MAX, PEER_QUEUE_BYTES_MAX};
+use crate::limits::{FRAME_BYTES_MAX, PEER_QUEUE_BYTES_MAX};
 
 #[tokio::test]
 async fn calls_succeed_on_both_lanes_and_to_self() {
@@ -96,10 +96,11 @@ async fn call_is_lost_when_dropped_or_timed_out() {
 #[tokio::test]
 async fn oversized_call_and_response_are_rejected_by_their_sender() {
     let huge = || Bytes::from(vec![0; FRAME_BYTES_MAX]);
-    let (one, _two) = pair(std::sync::Arc::new(FnHandler(move |_, _, _, responder: super::super::Responder| {
-        responder.send(huge());
-    })))
-    .await;
+    let (one, _two) =
+        pair(std::sync::Arc::new(FnHandler(move |_, _, _, responder: super::super::Responder| {
+            responder.send(huge());
+        })))
+        .await;
     let sent = one.call(2, Lane::Bulk, 0, Bytes::from(vec![0; FRAME_BYTES_MAX]), LONG).await;
     assert!(matches!(sent, Err(CallError::NotSent(_))));
     let result = call(&one, 2, "give me too much").await;

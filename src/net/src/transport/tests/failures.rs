@@ -9,9 +9,9 @@ use tokio::net::TcpListener;
 
 use super::super::frame::{FrameKind, PeerFrame};
 use super::super::options::Tuning;
-use super::super::{Responder, CallError, Lane, Net, Transport, TransportConfig};
+use super::super::{CallError, Lane, Net, Responder, Transport, TransportConfig};
 use super::harness::*;
-use quorate_common::limits::PEER_QUEUE_BYTES_MAX;
+use crate::limits::PEER_QUEUE_BYTES_MAX;
 
 async fn listener_for(one: &Transport) -> TcpListener {
     let listener = TcpListener::bind(any_port()).await.unwrap();
@@ -179,7 +179,7 @@ async fn shutdown_fails_calls_and_frees_the_port() {
         node: 3,
         listen: two.local_addr(),
         net: Net::Tcp,
-        heartbeat: quorate_common::limits::peer_heartbeat_interval(50),
+        heartbeat: crate::limits::peer_heartbeat_interval(50),
     })
     .await;
     assert!(taken.unwrap_err().to_string().contains(&two.local_addr().to_string()));

@@ -12,8 +12,10 @@ use super::super::connection::FrameReader;
 use super::super::frame::{FrameKind, PeerFrame};
 use super::super::handshake::{Hello, PROTOCOL_VERSION, Welcome};
 use super::super::options::Tuning;
-use super::super::{Responder, CallError, CallOrigin, Handler, Lane, Net, Service, Transport, TransportConfig};
-use quorate_common::limits::FRAME_BYTES_MAX;
+use super::super::{
+    CallError, CallOrigin, Handler, Lane, Net, Responder, Service, Transport, TransportConfig,
+};
+use crate::limits::FRAME_BYTES_MAX;
 
 /// Longer than anything here takes; reaching it is a failure.
 pub(super) const LONG: Duration = Duration::from_secs(8);
@@ -41,7 +43,9 @@ pub(super) fn echo() -> Arc<dyn Handler> {
 
 /// Responds with whether the caller is a member.
 pub(super) fn membership() -> Arc<dyn Handler> {
-    Arc::new(FnHandler(|from: CallOrigin, _, _, responder: Responder| responder.send(Bytes::from(from.member.to_string()))))
+    Arc::new(FnHandler(|from: CallOrigin, _, _, responder: Responder| {
+        responder.send(Bytes::from(from.member.to_string()))
+    }))
 }
 
 /// The calls that a handler received, with their responders.
@@ -72,7 +76,7 @@ pub(super) async fn start_on(
     tuning: Tuning,
     handler: Arc<dyn Handler>,
 ) -> Transport {
-    let config = TransportConfig { node, listen, net, heartbeat: quorate_common::limits::peer_heartbeat_interval(50) };
+    let config = TransportConfig { node, listen, net, heartbeat: crate::limits::peer_heartbeat_interval(50) };
     let transport = Transport::bind_with(config, tuning).await.unwrap();
     transport.serve(handler);
     transport

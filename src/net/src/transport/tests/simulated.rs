@@ -13,9 +13,13 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 async fn bind(node: u64, network: &MemoryNet) -> std::io::Result<Transport> {
     let listen = SocketAddr::from(([10, 0, 0, node as u8], 4200));
-    let transport =
-        Transport::bind(TransportConfig { node, listen, net: network.net(), heartbeat: quorate_common::limits::peer_heartbeat_interval(50) })
-            .await?;
+    let transport = Transport::bind(TransportConfig {
+        node,
+        listen,
+        net: network.net(),
+        heartbeat: crate::limits::peer_heartbeat_interval(50),
+    })
+    .await?;
     transport.serve(echo());
     Ok(transport)
 }

@@ -4,6 +4,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_common::config::Config;
+use quorate_util::clock::wall_ms;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -12,8 +14,6 @@ use super::super::frame::{FrameKind, PeerFrame};
 use super::super::options::Tuning;
 use super::super::{CallError, Lane, Net, Transport};
 use super::harness::*;
-use quorate_util::clock::wall_ms;
-use quorate_common::config::Config;
 use crate::tls::ca::{CertificateAuthority, Purpose, Validity};
 use crate::tls::{Dialer, Security};
 
@@ -154,7 +154,10 @@ async fn peer_without_a_certificate_gets_no_response() {
 async fn plaintext_peer_gets_a_refusal() {
     let (one, two) = pair_on(Net::Tcp, TestCa::new().node()).await;
     let refused = call(&one, 2, "x").await;
-    assert!(matches!(&refused, Err(CallError::Refused(reason)) if reason.contains("speak TLS")), "{refused:?}");
+    assert!(
+        matches!(&refused, Err(CallError::Refused(reason)) if reason.contains("speak TLS")),
+        "{refused:?}"
+    );
     assert_eq!(two.stats().frames_in, 0);
 }
 

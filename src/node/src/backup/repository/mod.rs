@@ -3,27 +3,26 @@
 //! A node produces the backup stream. The CLI, or a node that executes the backup schedule, writes it to a
 //! [`BackupStorage`].
 
-#[cfg(feature = "s3")]
-mod s3;
 mod local;
 mod reader;
+#[cfg(feature = "s3")]
+mod s3;
 mod storage;
-mod writer;
 #[cfg(test)]
 mod tests;
+mod writer;
 
 use std::collections::BTreeMap;
 
 use quorate_base::key::NamespaceId;
 use quorate_base::slot::Slot;
-use serde::{Deserialize, Serialize};
-
-use quorate_common::limits::{BACKUP_EVERY_MIN, BACKUP_TIME_MAX};
 use quorate_common::namespace::NamespaceSettings;
-
 pub use reader::{BackupKeys, OpenBackup};
+use serde::{Deserialize, Serialize};
 pub use storage::{BackupStorage, StoredBackup};
 pub use writer::{SavedBackup, expired, save};
+
+use crate::limits::{BACKUP_EVERY_MIN, BACKUP_TIME_MAX};
 
 /// Why a backup cannot be written or read.
 #[derive(Debug, thiserror::Error)]
@@ -143,10 +142,7 @@ impl BackupSchedule {
         let storage = BackupStorage::new(&self.location).map_err(|error| error.to_string())?;
         // Any node may take the backup, and each has its own working directory.
         if matches!(&storage, BackupStorage::Dir(path) if !path.is_absolute()) {
-            return Err(format!(
-                "the backup directory must be an absolute path, got {}",
-                self.location
-            ));
+            return Err(format!("the backup directory must be an absolute path, got {}", self.location));
         }
         Ok(())
     }

@@ -4,12 +4,12 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use quorate_base::slot::{SLOTS, Slot};
 use quorate_state::backup::{BackupFrame, BackupKey, BackupReader, BackupRecord, Unchanged, records};
 use quorate_state::map::Entry;
-use quorate_base::slot::{SLOTS, Slot};
 
 use super::storage::StorageReader;
-use super::{BackupEnd, BackupStorageError, BackupHead, BackupStorage, BackupResult, StoredBackup};
+use super::{BackupEnd, BackupHead, BackupResult, BackupStorage, BackupStorageError, StoredBackup};
 
 /// One backup file that is open for reading.
 pub struct OpenBackup {

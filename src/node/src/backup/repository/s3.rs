@@ -7,7 +7,7 @@ use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, WriteMultipart};
 
-use super::{BackupStorageError, BackupResult};
+use super::{BackupResult, BackupStorageError};
 
 /// The maximum number of parts of a multipart upload in flight.
 const PARTS_IN_FLIGHT: usize = 4;

@@ -4,13 +4,12 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use quorate_state::backup::{BackupFrame, BackupReader};
+use quorate_util::redact::{has_credentials, redact_url};
 
+use super::local::{DirReader, DirWriter};
 #[cfg(feature = "s3")]
 use super::s3::{Bucket, BucketReader, BucketWriter};
-use super::local;
-use super::local::{DirReader, DirWriter};
-use super::{BackupStorageError, BackupHead, BackupResult};
-use quorate_util::redact::{has_credentials, redact_url};
+use super::{BackupHead, BackupResult, BackupStorageError, local};
 
 /// The file extension of backups.
 const EXTENSION: &str = ".quorate";
@@ -89,7 +88,9 @@ impl BackupStorage {
         for (name, bytes) in files.into_iter().filter(|(name, _)| name.ends_with(EXTENSION)) {
             match self.head(&name).await {
                 Ok(head) => backups.push(StoredBackup { name, bytes, head }),
-                Err(BackupStorageError::Damaged { name, reason }) => tracing::warn!(name, reason, "skipping a file that is not a valid backup"),
+                Err(BackupStorageError::Damaged { name, reason }) => {
+                    tracing::warn!(name, reason, "skipping a file that is not a valid backup")
+                }
                 Err(error) => return Err(error),
             }
         }

@@ -3,15 +3,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream;
-use quorate_state::backup::{BackupFrame, BackupKey, BackupPage, BackupWriter};
-use quorate_state::command::{Command, Condition, Content, Delete, Expiry, BatchBuilder, Set};
 use quorate_base::key::Key;
-use quorate_state::map::{Position, TtlMap};
 use quorate_base::slot::SLOTS;
+use quorate_common::error::{Error, ErrorKind};
+use quorate_state::backup::{BackupFrame, BackupKey, BackupPage, BackupWriter};
+use quorate_state::command::{BatchBuilder, Command, Condition, Content, Delete, Expiry, Set};
+use quorate_state::map::{Position, TtlMap};
 use tempfile::TempDir;
 
 use super::*;
-use quorate_common::error::{Error, ErrorKind};
 
 /// A cluster of one group, and its backups.
 struct Source {

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
+use quorate_common::error::Error;
 use quorate_state::backup::{BackupFrame, BackupReader};
 
 use super::storage::StorageWriter;
-use super::{BackupEnd, BackupStorageError, BackupHead, BackupStorage, BackupResult, StoredBackup};
-use quorate_common::error::Error;
+use super::{BackupEnd, BackupHead, BackupResult, BackupStorage, BackupStorageError, StoredBackup};
 
 /// A backup that was written.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use proptest::collection::btree_set;
 use proptest::prelude::*;
-use quorate_state::command::{AssignSlots, Command, Condition, Content, Expiry, BatchBuilder, Set};
-use quorate_state::map::{SlotSet, TtlMap, ScanRequest};
 use quorate_base::slot::Slot;
+use quorate_state::command::{AssignSlots, BatchBuilder, Command, Condition, Content, Expiry, Set};
+use quorate_state::map::{ScanRequest, SlotSet, TtlMap};
 
 use super::*;
 use crate::cluster::{BootstrapPlan, Member};
@@ -61,7 +61,8 @@ fn page(
     assert!((1..=groups_max).contains(&plan.groups.len()));
     let of_group = |(group, slots): (&GroupId, &Vec<SlotSpan>)| {
         let slots = slots.clone();
-        let walk = ScanRequest { namespace: 0, slots, from, prefix: vec![], limit, bytes: 1 << 20, values: false };
+        let walk =
+            ScanRequest { namespace: 0, slots, from, prefix: vec![], limit, bytes: 1 << 20, values: false };
         (maps[group].scan(&walk).expect("the table is up to date"), maps[group].time_ms())
     };
     merged(plan.groups.iter().map(of_group).collect(), plan.end, limit)

@@ -1,9 +1,9 @@
 //! Tests for read results and retries.
 
 use quorate_base::key::DEFAULT_NAMESPACE;
+use quorate_group::QueryResult;
 
 use super::*;
-use quorate_group::QueryResult;
 
 fn read_within(staleness: Option<u64>) -> Read {
     let key = Key::new(DEFAULT_NAMESPACE, b"key").expect("a short key");
@@ -12,7 +12,8 @@ fn read_within(staleness: Option<u64>) -> Read {
 }
 
 fn response_with(found: Lookup) -> Result<GroupResponse> {
-    let reading = QueryResult { time_ms: 9, version: 1, last_txn_version: 0, output: QueryOutput::Keys(vec![found]) };
+    let reading =
+        QueryResult { time_ms: 9, version: 1, last_txn_version: 0, output: QueryOutput::Keys(vec![found]) };
     Ok(GroupResponse { reading, staleness_ms: Some(100) })
 }
 
@@ -39,9 +40,11 @@ fn a_local_read_is_refused_past_the_staleness_allowed() {
 #[test]
 fn unknown_staleness_fails_any_staleness_limit() {
     let later = Instant::now() + Duration::from_secs(60);
-    let mut unconfirmed = response_with(Lookup::Miss).map(|range| GroupResponse { staleness_ms: None, ..range });
-    let mut result =
-        |allowed| take_result(1, &read_within(allowed), &mut unconfirmed, 0, later).expect("the read is not retried");
+    let mut unconfirmed =
+        response_with(Lookup::Miss).map(|range| GroupResponse { staleness_ms: None, ..range });
+    let mut result = |allowed| {
+        take_result(1, &read_within(allowed), &mut unconfirmed, 0, later).expect("the read is not retried")
+    };
     assert_eq!(result(None).map(|ok| ok.staleness_ms), Ok(None));
     assert_eq!(result(Some(u64::MAX)).unwrap_err().kind, ErrorKind::TooStale);
 }

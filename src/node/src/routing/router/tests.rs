@@ -1,11 +1,11 @@
 //! Tests for the mapping of proposal errors to client errors.
 
 use quorate_base::codec::DecodeError;
+use quorate_common::error::ErrorKind;
+use quorate_group::ProposeError;
+use quorate_util::outcome::Outcome;
 
 use super::*;
-use quorate_common::error::ErrorKind;
-use quorate_util::outcome::Outcome;
-use quorate_group::ProposeError;
 
 fn error_of(error: ProposeError, deadline: Instant) -> Error {
     match declined(7, deadline, error) {

@@ -6,11 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_state::collection::parse_double;
 
-use crate::plan::{Context, Planner};
-use crate::protocol::Value;
 use super::super::args::{PlanResult, syntax_error};
 use super::super::spec::{DataCommand, KeyPositions, Spec};
 use super::{move_element, streams};
+use crate::plan::{Context, Planner};
+use crate::protocol::Value;
 
 /// The command flag that marks blocking commands.
 const BLOCKING: &str = "blocking";
@@ -20,10 +20,18 @@ const ALL_BUT_LAST: KeyPositions = KeyPositions { first: 1, last: -2, step: 1 };
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("list", "blpop", -3, FLAGS, ALL_BUT_LAST)
-        .docs("2.0.0", "O(N) for N lists", "Pop the first element of the first non-empty list, blocking until one is available.")
+        .docs(
+            "2.0.0",
+            "O(N) for N lists",
+            "Pop the first element of the first non-empty list, blocking until one is available.",
+        )
         .planned_by(|context, args| pop(context, args, "lpop")),
     Spec::new("list", "brpop", -3, FLAGS, ALL_BUT_LAST)
-        .docs("2.0.0", "O(N) for N lists", "Pop the last element of the first non-empty list, blocking until one is available.")
+        .docs(
+            "2.0.0",
+            "O(N) for N lists",
+            "Pop the last element of the first non-empty list, blocking until one is available.",
+        )
         .planned_by(|context, args| pop(context, args, "rpop")),
     Spec::new("sorted-set", "bzpopmin", -3, FLAGS, ALL_BUT_LAST)
         .docs(
@@ -45,7 +53,11 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         .docs("6.2.0", "O(1)", "Move an element from one list to another, blocking until one is available.")
         .planned_by(|context, args| with_timeout_last(context, args, move_element::lmove)),
     Spec::new("list", "brpoplpush", 4, FLAGS, KeyPositions::TWO)
-        .docs("2.2.0", "O(1)", "Move the last element of a list to the head of another, blocking until one is available.")
+        .docs(
+            "2.2.0",
+            "O(1)",
+            "Move the last element of a list to the head of another, blocking until one is available.",
+        )
         .planned_by(|context, args| with_timeout_last(context, args, move_element::rpoplpush)),
     Spec::new("list", "blmpop", -5, FLAGS, KeyPositions::NUMKEYS_SECOND)
         .docs(

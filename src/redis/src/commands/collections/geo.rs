@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use quorate_state::collection::GeoPosition;
 
-use crate::plan::{Context, Plan, StepsPlan};
 use super::super::args::{PlanResult, at_least, is_keyword, rejected, syntax_error};
 use super::super::spec::{DataCommand, GROW, KeyPositions, READ, Spec};
 use super::zset_ops::replace;
 use super::{collection_command, plan, strings};
+use crate::plan::{Context, Plan, StepsPlan};
 
 const SEARCH: &str = "O(N + log M) for N members in and near the area, and M in the index";
 
@@ -16,7 +16,13 @@ pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("geo", "geoadd", -5, GROW, KeyPositions::ONE)
         .docs("3.2.0", "O(log N) for each member", "Add or update members of a geospatial index.")
         .planned_by(geoadd),
-    collection_command("geo", "geodist", -4, READ, ["3.2.0", "O(1)", "Get the distance between two members."]),
+    collection_command(
+        "geo",
+        "geodist",
+        -4,
+        READ,
+        ["3.2.0", "O(1)", "Get the distance between two members."],
+    ),
     collection_command(
         "geo",
         "geohash",
@@ -31,7 +37,13 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         READ,
         ["3.2.0", "O(1) for each member", "Get the longitude and latitude of members."],
     ),
-    collection_command("geo", "geosearch", -7, READ, ["6.2.0", SEARCH, "Find members inside a circle or a box."]),
+    collection_command(
+        "geo",
+        "geosearch",
+        -7,
+        READ,
+        ["6.2.0", SEARCH, "Find members inside a circle or a box."],
+    ),
     Spec::new("geo", "geosearchstore", -8, GROW, KeyPositions::TWO)
         .docs("6.2.0", SEARCH, "Store the members inside a circle or a box in another sorted set.")
         .planned_by(geosearchstore),
@@ -92,7 +104,10 @@ fn georadius(context: &Context, name: &'static str, args: &[Bytes]) -> PlanResul
 
 fn geosearchstore(_: &Context, args: &[Bytes]) -> PlanResult {
     let ([target, source], options) = at_least(args)?;
-    Ok(search_and_store(target.clone(), [&[source.clone(), Bytes::from_static(b"geosearchstore")], options].concat()))
+    Ok(search_and_store(
+        target.clone(),
+        [&[source.clone(), Bytes::from_static(b"geosearchstore")], options].concat(),
+    ))
 }
 
 /// Plans a search whose result replaces `target`.

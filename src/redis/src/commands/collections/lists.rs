@@ -5,8 +5,20 @@ use super::collection_command;
 
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
-    collection_command("list", "lpush", -3, GROW_FAST, ["1.0.0", "O(1) for each element", "Prepend elements to a list."]),
-    collection_command("list", "rpush", -3, GROW_FAST, ["1.0.0", "O(1) for each element", "Append elements to a list."]),
+    collection_command(
+        "list",
+        "lpush",
+        -3,
+        GROW_FAST,
+        ["1.0.0", "O(1) for each element", "Prepend elements to a list."],
+    ),
+    collection_command(
+        "list",
+        "rpush",
+        -3,
+        GROW_FAST,
+        ["1.0.0", "O(1) for each element", "Append elements to a list."],
+    ),
     collection_command(
         "list",
         "lpushx",
@@ -21,8 +33,20 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         GROW_FAST,
         ["2.2.0", "O(1) for each element", "Append elements to a list if it exists."],
     ),
-    collection_command("list", "lpop", -2, WRITE_FAST, ["1.0.0", "O(N) for N elements", "Pop elements from the head of a list."]),
-    collection_command("list", "rpop", -2, WRITE_FAST, ["1.0.0", "O(N) for N elements", "Pop elements from the tail of a list."]),
+    collection_command(
+        "list",
+        "lpop",
+        -2,
+        WRITE_FAST,
+        ["1.0.0", "O(N) for N elements", "Pop elements from the head of a list."],
+    ),
+    collection_command(
+        "list",
+        "rpop",
+        -2,
+        WRITE_FAST,
+        ["1.0.0", "O(N) for N elements", "Pop elements from the tail of a list."],
+    ),
     collection_command("list", "lset", 4, GROW, ["1.0.0", "O(log N)", "Set the list element at an index."]),
     collection_command(
         "list",
@@ -47,7 +71,19 @@ pub(super) const COMMANDS: &[DataCommand] = &[
     ),
     collection_command("list", "llen", 2, READ_FAST, ["1.0.0", "O(1)", "Get the length of a list."]),
     collection_command("list", "lindex", 3, READ, ["1.0.0", "O(log N)", "Get the list element at an index."]),
-    collection_command("list", "lrange", 4, READ, ["1.0.0", "O(N) for N returned elements", "Get a range of list elements."]),
-    collection_command("list", "lpos", -3, READ, ["6.0.6", "O(N) for N elements", "Find the indexes of matching list elements."])
-        .differs("RANK -9223372036854775808 is an error, as in Redis 7.2."),
+    collection_command(
+        "list",
+        "lrange",
+        4,
+        READ,
+        ["1.0.0", "O(N) for N returned elements", "Get a range of list elements."],
+    ),
+    collection_command(
+        "list",
+        "lpos",
+        -3,
+        READ,
+        ["6.0.6", "O(N) for N elements", "Find the indexes of matching list elements."],
+    )
+    .differs("RANK -9223372036854775808 is an error, as in Redis 7.2."),
 ];

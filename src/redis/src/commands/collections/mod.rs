@@ -4,33 +4,32 @@
 //! log, so most are only described here. Commands on several collections are composed of them.
 
 mod blocking;
+mod geo;
 mod hashes;
 mod lists;
 mod move_element;
-mod geo;
 mod scan;
+mod set_ops;
 mod sets;
 mod sort;
 mod sorted_sets;
-mod zset_ops;
 mod streams;
-mod set_ops;
+mod zset_ops;
 
+pub use blocking::{block_timeout, script_rejection};
 use bytes::Bytes;
+use quorate_base::key::Key;
+use quorate_common::Few;
 use quorate_state::budget::ReplyBudget;
 use quorate_state::collection::{Collection, CollectionCall, CollectionCommand, CollectionReply};
 use quorate_state::command::{Command, Content, OnCollection, Rejection, Reply};
-use quorate_base::key::Key;
 use quorate_state::map::{Entry, ValuePart};
-
-pub use blocking::{script_rejection, block_timeout};
 pub use streams::dollar_id_positions;
 
-use crate::plan::{Context, ReadResult, Plan, ReadReplyBuilder};
-use quorate_common::Few;
-use crate::protocol::Value;
-use super::args::{PlanResult, at_least, key, fallback_reply, rejected, unexpected_reply, value, write_one};
+use super::args::{PlanResult, at_least, fallback_reply, key, rejected, unexpected_reply, value, write_one};
 use super::spec::{DataCommand, KeyPositions, Spec};
+use crate::plan::{Context, Plan, ReadReplyBuilder, ReadResult};
+use crate::protocol::Value;
 
 /// The commands of each file.
 pub(super) const FAMILIES: &[&[DataCommand]] = &[
@@ -52,7 +51,8 @@ pub(super) const FAMILIES: &[&[DataCommand]] = &[
 const RANDOM_COMMANDS: [&str; 4] = ["spop", "srandmember", "hrandfield", "zrandmember"];
 
 /// Commands that need the wall-clock time.
-const TIMED_COMMANDS: [&str; 7] = ["xadd", "xgroup", "xreadgroup", "xclaim", "xautoclaim", "xpending", "xinfo"];
+const TIMED_COMMANDS: [&str; 7] =
+    ["xadd", "xgroup", "xreadgroup", "xclaim", "xautoclaim", "xpending", "xinfo"];
 
 /// Describes a command whose first argument is the key of a collection.
 const fn collection_command(
@@ -99,7 +99,9 @@ pub(super) fn plan(name: &str, context: &Context, args: &[Bytes]) -> PlanResult 
 /// Converts the store's reply to a collection write.
 fn write_reply(reply: Reply) -> Value {
     match reply {
-        Reply::Collection(encoded) => CollectionReply::decode(encoded).map_or_else(|_| unexpected_reply(), to_value),
+        Reply::Collection(encoded) => {
+            CollectionReply::decode(encoded).map_or_else(|_| unexpected_reply(), to_value)
+        }
         reply => fallback_reply(reply),
     }
 }
@@ -116,12 +118,13 @@ fn plan_read(
     to_value: impl FnOnce(CollectionReply) -> Value + Send + 'static,
 ) -> Plan {
     let part = ValuePart::Call(call.clone());
-    let builder = ReadReplyBuilder::new(move |_, mut found| match found.pop().and_then(|found| found.entry) {
-        Some(entry) => CollectionReply::decode(entry.value).map_or_else(|_| unexpected_reply(), to_value),
-        None => call
-            .execute_read(None, &mut ReplyBudget::default())
-            .map_or_else(|rejection| rejected(&rejection), to_value),
-    });
+    let builder =
+        ReadReplyBuilder::new(move |_, mut found| match found.pop().and_then(|found| found.entry) {
+            Some(entry) => CollectionReply::decode(entry.value).map_or_else(|_| unexpected_reply(), to_value),
+            None => call
+                .execute_read(None, &mut ReplyBudget::default())
+                .map_or_else(|rejection| rejected(&rejection), to_value),
+        });
     Plan::Read { keys: Few::from([key]), part, builder }
 }
 

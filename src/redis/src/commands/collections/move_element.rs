@@ -1,15 +1,17 @@
 //! Commands that move an element between collections, or pop from the first non-empty of several keys.
 
 use bytes::Bytes;
-use quorate_state::collection::CollectionCommand;
-use quorate_state::command::{Command, PushCommand, MoveElement};
-
-use crate::plan::{Context, Plan, StepsPlan, PopPlan, WriteReplyBuilder};
 use quorate_common::Few;
-use crate::protocol::Value;
-use super::super::args::{PlanResult, at_least, exactly, is_keyword, key, parse_integer, syntax_error, unexpected_reply};
+use quorate_state::collection::CollectionCommand;
+use quorate_state::command::{Command, MoveElement, PushCommand};
+
+use super::super::args::{
+    PlanResult, at_least, exactly, is_keyword, key, parse_integer, syntax_error, unexpected_reply,
+};
 use super::super::spec::{DataCommand, GROW, GROW_FAST, KeyPositions, Spec, WRITE};
-use super::{write_reply, call, plan};
+use super::{call, plan, write_reply};
+use crate::plan::{Context, Plan, PopPlan, StepsPlan, WriteReplyBuilder};
+use crate::protocol::Value;
 
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
@@ -20,11 +22,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         .docs("1.2.0", "O(1)", "Move the last element of a list to the head of another.")
         .planned_by(rpoplpush),
     Spec::new("list", "lmpop", -4, WRITE, KeyPositions::NUMKEYS_FIRST)
-        .docs(
-            "7.0.0",
-            "O(N + M) for N lists and M elements",
-            "Pop elements from the first non-empty list.",
-        )
+        .docs("7.0.0", "O(N + M) for N lists and M elements", "Pop elements from the first non-empty list.")
         .planned_by(lmpop),
     Spec::new("sorted-set", "zmpop", -4, WRITE, KeyPositions::NUMKEYS_FIRST)
         .docs(
@@ -62,8 +60,9 @@ fn plan_move(context: &Context, [source, target]: [&Bytes; 2], pop: &str, push: 
     let (from, to) = (key(context, source)?, key(context, target)?);
     let push_command = CollectionCommand::find(push.as_bytes()).ok_or_else(unexpected_reply)?;
     let moved = MoveElement { from, pop: call(pop, Vec::new())?, to, push: PushCommand(push_command) };
-    let builder =
-        WriteReplyBuilder::new(|_, mut applied| applied.pop().map_or_else(unexpected_reply, |one| write_reply(one.reply)));
+    let builder = WriteReplyBuilder::new(|_, mut applied| {
+        applied.pop().map_or_else(unexpected_reply, |one| write_reply(one.reply))
+    });
     Ok(Plan::Pop(Few::from([PopPlan { command: Command::MoveElement(moved), builder }]), Value::Null))
 }
 
@@ -97,7 +96,9 @@ pub(super) fn split_numkeys(args: &[Bytes]) -> Result<(&[Bytes], &[Bytes]), Valu
 fn count_option(options: &[Bytes]) -> Result<Bytes, Value> {
     match options {
         [] => Ok(Bytes::from_static(b"1")),
-        [name, count, ..] if is_keyword(name, "count") && parse_integer(count).is_none_or(|count| count < 1) => {
+        [name, count, ..]
+            if is_keyword(name, "count") && parse_integer(count).is_none_or(|count| count < 1) =>
+        {
             Err(Value::err("count should be greater than 0"))
         }
         [name, count] if is_keyword(name, "count") => Ok(count.clone()),
@@ -117,7 +118,8 @@ pub(super) fn pop_first_non_empty(
         let planned = plan(pop, context, &[std::slice::from_ref(key), options].concat())?;
         let Plan::Write { commands, builder } = planned else { return Err(unexpected_reply()) };
         let (key, command) = (key.clone(), commands.into_iter().next().ok_or_else(unexpected_reply)?);
-        let builder = WriteReplyBuilder::new(move |context, applied| to_reply(key, builder.build(context, applied)));
+        let builder =
+            WriteReplyBuilder::new(move |context, applied| to_reply(key, builder.build(context, applied)));
         Ok(PopPlan { command, builder })
     };
     Ok(Plan::Pop(keys.iter().map(take).collect::<Result<_, _>>()?, Value::NullArray))

@@ -2,15 +2,15 @@
 
 use bytes::Bytes;
 
-use crate::protocol::encode::double;
-use crate::plan::Context;
-use crate::protocol::Value;
 use super::super::args::{PlanResult, at_least, is_keyword, key, read_metadata, syntax_error};
 use super::super::glob::Glob;
 use super::super::keys::type_of;
 use super::super::keyspace::{SCAN_COUNT_DEFAULT, parse_count, parse_cursor};
 use super::super::spec::{DataCommand, KeyPositions, READ, Spec};
-use super::{plan_read, call, to_value, wrong_type};
+use super::{call, plan_read, to_value, wrong_type};
+use crate::plan::Context;
+use crate::protocol::Value;
+use crate::protocol::encode::double;
 
 const COMPLEXITY: &str = "O(1) per call, O(N) for all N elements";
 
@@ -57,7 +57,9 @@ fn scan(name: &str, step: usize, context: &Context, args: &[Bytes]) -> PlanResul
         }
     };
     let call = call(name, vec![cursor.to_string().into(), count.to_string().into()])?;
-    Ok(plan_read(key, call, move |reply| scores_as_strings(matching(to_value(reply), step, pattern.as_ref()))))
+    Ok(plan_read(key, call, move |reply| {
+        scores_as_strings(matching(to_value(reply), step, pattern.as_ref()))
+    }))
 }
 
 /// Parses `[MATCH pattern] [COUNT count]`.

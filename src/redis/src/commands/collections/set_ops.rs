@@ -7,12 +7,12 @@ use quorate_state::budget::ReplyBudget;
 use quorate_state::collection::{Collection, Dict};
 use quorate_state::map::ValuePart;
 
-use crate::plan::{Context, Plan, ReadReplyBuilder, StepsPlan};
-use crate::protocol::Value;
 use super::super::args::{PlanResult, at_least, is_keyword, keys, parse_integer, syntax_error};
 use super::super::spec::{DataCommand, GROW, KeyPositions, READ, Spec};
 use super::move_element::split_numkeys;
 use super::{collection_of, strings, wrong_type};
+use crate::plan::{Context, Plan, ReadReplyBuilder, StepsPlan};
+use crate::protocol::Value;
 
 const COMPLEXITY: &str = "O(N) for N members of all sets";
 

@@ -3,15 +3,15 @@
 use std::cmp::Ordering;
 
 use bytes::Bytes;
+use quorate_base::limits::KEY_BYTES_MAX;
 use quorate_state::budget::ReplyBudget;
 use quorate_state::collection::parse_double;
-use quorate_base::limits::KEY_BYTES_MAX;
 
-use crate::plan::{StepCall, StepsPlan};
-use crate::protocol::Value;
 use super::super::args::{PlanResult, at_least, integer, is_keyword, syntax_error};
 use super::super::spec::{DataCommand, GROW, KeyPositions, READ, Spec};
 use super::{strings, wrong_type};
+use crate::plan::{StepCall, StepsPlan};
+use crate::protocol::Value;
 
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
@@ -23,7 +23,11 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         )
         .planned_by(|_, args| sort(args, true)),
     Spec::new("generic", "sort_ro", -2, READ, KeyPositions::ONE)
-        .docs("7.0.0", "O(N log N) for N elements", "Sort the elements of a list, set or sorted set (read-only).")
+        .docs(
+            "7.0.0",
+            "O(N log N) for N elements",
+            "Sort the elements of a list, set or sorted set (read-only).",
+        )
         .planned_by(|_, args| sort(args, false)),
 ];
 
@@ -104,9 +108,9 @@ fn sort(args: &[Bytes], may_store: bool) -> PlanResult {
         }
         let results: Vec<Option<Bytes>> = match columns.is_empty() {
             true => elements.into_iter().map(Some).collect(),
-            false => {
-                (0..elements.len()).flat_map(|at| columns.iter().map(move |column| column[at].clone())).collect()
-            }
+            false => (0..elements.len())
+                .flat_map(|at| columns.iter().map(move |column| column[at].clone()))
+                .collect(),
         };
         let Some(target) = options.target else {
             return Ok(Value::Array(results.into_iter().map(Value::bulk_or_null).collect()));
@@ -115,7 +119,10 @@ fn sort(args: &[Bytes], may_store: bool) -> PlanResult {
         if results.is_empty() {
             return Ok(Value::Int(0));
         }
-        call("rpush", [target].into_iter().chain(results.into_iter().map(Option::unwrap_or_default)).collect())
+        call(
+            "rpush",
+            [target].into_iter().chain(results.into_iter().map(Option::unwrap_or_default)).collect(),
+        )
     }))
 }
 
@@ -147,7 +154,11 @@ fn parse_weight(text: &[u8]) -> Option<f64> {
     }
 }
 
-fn sort_elements(call: &mut StepCall<'_>, elements: Vec<Bytes>, options: &SortOptions) -> Result<Vec<Bytes>, Value> {
+fn sort_elements(
+    call: &mut StepCall<'_>,
+    elements: Vec<Bytes>,
+    options: &SortOptions,
+) -> Result<Vec<Bytes>, Value> {
     let weights = match &options.by {
         Some(pattern) => lookup_pattern(call, pattern, &elements)?,
         None => elements.iter().cloned().map(Some).collect(),
@@ -176,7 +187,11 @@ fn sort_elements(call: &mut StepCall<'_>, elements: Vec<Bytes>, options: &SortOp
 
 /// Resolves a `BY` or `GET` pattern for each element: `#` is the element itself, `*` is replaced by the
 /// element, and `->` selects a hash field.
-fn lookup_pattern(call: &mut StepCall<'_>, pattern: &Bytes, elements: &[Bytes]) -> Result<Vec<Option<Bytes>>, Value> {
+fn lookup_pattern(
+    call: &mut StepCall<'_>,
+    pattern: &Bytes,
+    elements: &[Bytes],
+) -> Result<Vec<Option<Bytes>>, Value> {
     if pattern == "#" {
         return Ok(elements.iter().cloned().map(Some).collect());
     }

@@ -5,19 +5,33 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_state::collection::NO_GROUP;
 
-use crate::plan::{Context, Plan, ReadReplyBuilder, StepCall, StepsPlan, WriteReplyBuilder};
-use crate::protocol::Value;
-use super::super::args::{PlanResult, at_least, integer, is_keyword, parse_integer, syntax_error, arity_error};
+use super::super::args::{
+    PlanResult, arity_error, at_least, integer, is_keyword, parse_integer, syntax_error,
+};
 use super::super::spec::{
     DataCommand, GROW, GROW_FAST, KeyPositions, READ, READ_FAST, Spec, WRITE, WRITE_FAST,
 };
 use super::{collection_command, plan};
+use crate::plan::{Context, Plan, ReadReplyBuilder, StepCall, StepsPlan, WriteReplyBuilder};
+use crate::protocol::Value;
 
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
-    collection_command("stream", "xadd", -5, GROW_FAST, ["5.0.0", "O(1), and O(N) to trim N entries", "Append an entry to a stream."])
-        .differs("`~` trims exactly."),
-    collection_command("stream", "xlen", 2, READ_FAST, ["5.0.0", "O(1)", "Get the number of entries in a stream."]),
+    collection_command(
+        "stream",
+        "xadd",
+        -5,
+        GROW_FAST,
+        ["5.0.0", "O(1), and O(N) to trim N entries", "Append an entry to a stream."],
+    )
+    .differs("`~` trims exactly."),
+    collection_command(
+        "stream",
+        "xlen",
+        2,
+        READ_FAST,
+        ["5.0.0", "O(1)", "Get the number of entries in a stream."],
+    ),
     collection_command(
         "stream",
         "xrange",
@@ -32,16 +46,44 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         READ,
         ["5.0.0", "O(N) for N returned entries", "Get the entries in a range of ids, in reverse order."],
     ),
-    collection_command("stream", "xdel", -3, WRITE_FAST, ["5.0.0", "O(1) for each entry", "Delete entries from a stream."]),
-    collection_command("stream", "xtrim", -4, WRITE, ["5.0.0", "O(N) for N entries", "Trim a stream by deleting its oldest entries."])
-        .differs("`~` trims exactly."),
-    collection_command("stream", "xsetid", -3, GROW_FAST, ["5.0.0", "O(1)", "Set the last generated id of a stream."]),
-    collection_command("stream", "xack", -4, WRITE_FAST, ["5.0.0", "O(1) for each entry", "Acknowledge entries on behalf of a consumer group."]),
+    collection_command(
+        "stream",
+        "xdel",
+        -3,
+        WRITE_FAST,
+        ["5.0.0", "O(1) for each entry", "Delete entries from a stream."],
+    ),
+    collection_command(
+        "stream",
+        "xtrim",
+        -4,
+        WRITE,
+        ["5.0.0", "O(N) for N entries", "Trim a stream by deleting its oldest entries."],
+    )
+    .differs("`~` trims exactly."),
+    collection_command(
+        "stream",
+        "xsetid",
+        -3,
+        GROW_FAST,
+        ["5.0.0", "O(1)", "Set the last generated id of a stream."],
+    ),
+    collection_command(
+        "stream",
+        "xack",
+        -4,
+        WRITE_FAST,
+        ["5.0.0", "O(1) for each entry", "Acknowledge entries on behalf of a consumer group."],
+    ),
     Spec::new("stream", "xclaim", -6, WRITE_FAST, KeyPositions::ONE)
         .docs("5.0.0", "O(log N)", "Claim pending entries from another consumer.")
         .planned_by(|context, args| on_group("xclaim", context, args)),
     Spec::new("stream", "xautoclaim", -6, WRITE_FAST, KeyPositions::ONE)
-        .docs("6.2.0", "O(1) for a small COUNT", "Claim pending entries that have been idle for a minimum time.")
+        .docs(
+            "6.2.0",
+            "O(1) for a small COUNT",
+            "Claim pending entries that have been idle for a minimum time.",
+        )
         .planned_by(|context, args| on_group("xautoclaim", context, args)),
     Spec::new("stream", "xpending", -3, READ, KeyPositions::ONE)
         .docs("5.0.0", "O(N) for N pending entries", "List entries that were delivered but not acknowledged.")
@@ -53,8 +95,10 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         .planned_by(|context, args| subcommand(context, args, "xgroup", &GROUP_SUBCOMMANDS, &GROUP_HELP)),
     Spec::new("stream", "xinfo", -2, READ, KeyPositions::NONE)
         .docs("5.0.0", "O(1)", "Inspect a stream, its consumer groups and their consumers.")
-        .differs("The radix tree fields describe the pages that store the entries. `entries-read` and `lag` are \
-             computed from the stream, so `lag` is always known and exact.")
+        .differs(
+            "The radix tree fields describe the pages that store the entries. `entries-read` and `lag` are \
+             computed from the stream, so `lag` is always known and exact.",
+        )
         .with_subcommands(&INFO_SUBCOMMANDS)
         .planned_by(|context, args| subcommand(context, args, "xinfo", &INFO_SUBCOMMANDS, &INFO_HELP)),
     Spec::new("stream", "xread", -4, &["readonly", "blocking"], KeyPositions::STREAMS)
@@ -94,14 +138,22 @@ const GROUP_SUBCOMMANDS: [Spec; 6] = [
     subcommand_spec("xgroup|destroy", 4, WRITE, "Delete a consumer group."),
     subcommand_spec("xgroup|createconsumer", 5, GROW, "Create a consumer."),
     subcommand_spec("xgroup|delconsumer", 5, WRITE, "Delete a consumer and its pending entries."),
-    Spec::new("stream", "xgroup|help", 2, &[], KeyPositions::NONE).docs("5.0.0", "O(1)", "List the subcommands."),
+    Spec::new("stream", "xgroup|help", 2, &[], KeyPositions::NONE).docs(
+        "5.0.0",
+        "O(1)",
+        "List the subcommands.",
+    ),
 ];
 
 const INFO_SUBCOMMANDS: [Spec; 4] = [
     subcommand_spec("xinfo|stream", -3, READ, "Get information about a stream."),
     subcommand_spec("xinfo|groups", 3, READ, "List the consumer groups of a stream."),
     subcommand_spec("xinfo|consumers", 4, READ, "List the consumers of a group."),
-    Spec::new("stream", "xinfo|help", 2, &[], KeyPositions::NONE).docs("5.0.0", "O(1)", "List the subcommands."),
+    Spec::new("stream", "xinfo|help", 2, &[], KeyPositions::NONE).docs(
+        "5.0.0",
+        "O(1)",
+        "List the subcommands.",
+    ),
 ];
 
 const GROUP_HELP: [&str; 11] = [
@@ -171,11 +223,13 @@ fn no_key_or_group(key: &[u8], group: &[u8]) -> String {
 fn with_group_error(plan: Plan, message: impl FnOnce() -> String + Send + 'static) -> Plan {
     match plan {
         Plan::Read { keys, part: element, builder } => {
-            let builder = ReadReplyBuilder::new(|context, found| group_error(builder.build(context, found), message));
+            let builder =
+                ReadReplyBuilder::new(|context, found| group_error(builder.build(context, found), message));
             Plan::Read { keys, part: element, builder }
         }
         Plan::Write { commands, builder } => {
-            let builder = WriteReplyBuilder::new(|context, done| group_error(builder.build(context, done), message));
+            let builder =
+                WriteReplyBuilder::new(|context, done| group_error(builder.build(context, done), message));
             Plan::Write { commands, builder }
         }
         plan => plan,
@@ -247,7 +301,9 @@ impl StreamArguments {
                     self.group = Some([group.clone(), consumer.clone()]);
                     after
                 }
-                [arg, ..] if is_keyword(arg, "noack") && !is_xreadgroup => return Err(only_in_xreadgroup("NOACK")),
+                [arg, ..] if is_keyword(arg, "noack") && !is_xreadgroup => {
+                    return Err(only_in_xreadgroup("NOACK"));
+                }
                 [arg, after @ ..] if is_keyword(arg, "noack") => {
                     self.no_ack = true;
                     after
@@ -284,7 +340,8 @@ pub fn dollar_id_positions(frame: &[Bytes]) -> Vec<(usize, usize)> {
 }
 
 fn plan_xread(args: &[Bytes], is_xreadgroup: bool) -> PlanResult {
-    let StreamArguments { group, count, no_ack, streams, .. } = StreamArguments::from_args(args, is_xreadgroup)?;
+    let StreamArguments { group, count, no_ack, streams, .. } =
+        StreamArguments::from_args(args, is_xreadgroup)?;
     if is_xreadgroup && group.is_none() {
         return Err(Value::err("Missing GROUP option for XREADGROUP"));
     }

@@ -7,14 +7,14 @@ use quorate_state::budget::ReplyBudget;
 use quorate_state::collection::{Collection, Dict, parse_double};
 use quorate_state::map::ValuePart;
 
-use crate::protocol::encode::double;
-use crate::plan::{Context, Plan, ReadReplyBuilder, StepCall, StepsPlan};
-use crate::protocol::Value;
 use super::super::args::{PlanResult, at_least, integer, is_keyword, keys, syntax_error};
 use super::super::spec::{DataCommand, GROW, KeyPositions, READ, Spec};
 use super::move_element::split_numkeys;
 use super::set_ops::{SetOperation, parse_limit};
 use super::{collection_of, strings, wrong_type};
+use crate::plan::{Context, Plan, ReadReplyBuilder, StepCall, StepsPlan};
+use crate::protocol::Value;
+use crate::protocol::encode::double;
 
 const COMPLEXITY: &str = "O(N log N) for N members of all sets";
 

@@ -1,7 +1,7 @@
 //! Formats replies as `redis-cli --no-raw` prints them.
 
-use crate::protocol::encode::double;
 use crate::protocol::Value;
+use crate::protocol::encode::double;
 
 pub(super) fn format_reply(value: &Value) -> String {
     format_indented(value, "")

@@ -1,11 +1,11 @@
 //! Tests of replies that differ from Redis or depend on time.
 
-use quorate_state::command::Content;
 use quorate_base::limits::KEY_BYTES_MAX;
+use quorate_state::command::Content;
 
 use super::WALL_MS;
-use super::server::Server;
 use super::cli_format::format_reply;
+use super::server::Server;
 
 /// Runs command lines and checks their replies.
 fn assert_replies(server: &mut Server, exchanges: &[(&str, &str)]) {
@@ -26,7 +26,10 @@ fn ttl_reports_remaining_time() {
     server.advance_ms(10_498);
     assert_replies(&mut server, &[("TTL k", "(integer) 0"), ("PTTL k", "(integer) 1"), ("GET k", "\"v\"")]);
     server.advance_ms(1);
-    assert_replies(&mut server, &[("TTL k", "(integer) -2"), ("GET k", "(nil)"), ("EXISTS k", "(integer) 0")]);
+    assert_replies(
+        &mut server,
+        &[("TTL k", "(integer) -2"), ("GET k", "(nil)"), ("EXISTS k", "(integer) 0")],
+    );
 }
 
 #[test]

@@ -3,11 +3,11 @@
 //! Recorded `redis-cli --no-raw` sessions with Redis 7.0.15 are replayed, and every reply must match.
 //! Deliberate differences from Redis and the shape of plans have hand-written tests.
 
-mod plans;
-mod differences;
-mod server;
 mod cli_format;
+mod differences;
 mod errors;
+mod plans;
+mod server;
 mod transcripts;
 
 use crate::plan::Context;

@@ -2,18 +2,18 @@
 //! writes.
 
 use bytes::Bytes;
+use quorate_base::key::Key;
 use quorate_state::collection::CollectionCommand;
 use quorate_state::command::{Command, Growth, Rejection, Reply};
-use quorate_base::key::Key;
 use quorate_state::map::{IndexRange, ValuePart};
 
-use crate::plan::{Applied, KeyspaceOp, Plan};
-use crate::protocol::Value;
 use super::super::glob::Glob;
-use super::super::keyspace::{random_key_reply, matching, scan_reply};
+use super::super::keyspace::{matching, random_key_reply, scan_reply};
 use super::super::{commands, find};
 use super::CONTEXT;
 use super::server::split_args;
+use crate::plan::{Applied, KeyspaceOp, Plan};
+use crate::protocol::Value;
 
 fn plan(line: &str) -> Plan {
     let args = split_args(line);

@@ -1,17 +1,17 @@
 //! A test server that executes plans on one group's map as a node would, with one log entry per command.
 
 use bytes::Bytes;
-use quorate_state::command::{Command, Condition, Content, Expiry, BatchBuilder, Replies, Set};
 use quorate_base::key::Key;
+use quorate_common::Few;
+use quorate_state::command::{BatchBuilder, Command, Condition, Content, Expiry, Replies, Set};
 use quorate_state::map::{Entry, Lookup, TtlMap, ValuePart};
 
-use crate::plan::{Applied, Context, ReadResult, Plan, PopPlan};
-use quorate_common::Few;
-use crate::protocol::Value;
 use super::super::args::arity_error;
 use super::super::spec::DataCommand;
 use super::super::{find, find_step};
 use super::{CONTEXT, TIME_MS};
+use crate::plan::{Applied, Context, Plan, PopPlan, ReadResult};
+use crate::protocol::Value;
 
 pub(super) struct Server {
     map: TtlMap,

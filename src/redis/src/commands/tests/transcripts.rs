@@ -1,7 +1,7 @@
 //! Replays recorded Redis sessions and checks that every reply matches.
 
-use super::server::Server;
 use super::cli_format::format_reply;
+use super::server::Server;
 
 /// Replays a transcript on an empty map. A line that starts with `> ` is a command, and the following lines
 /// are its reply.

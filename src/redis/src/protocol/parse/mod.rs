@@ -9,12 +9,15 @@
 //! The rules and error texts are those of Redis 7 (`processMultibulkBuffer` and `processInlineBuffer` in
 //! `networking.c`).
 
-mod inline;
 mod fast_path;
+mod inline;
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use quorate_common::limits::{RESP_ANNOUNCED_ARGUMENTS_MAX, RESP_ANNOUNCED_BULK_BYTES_MAX, RESP_ARGUMENTS_MAX, RESP_LINE_BYTES_MAX, RESP_UNAUTHENTICATED_ARGUMENTS_MAX, RESP_UNAUTHENTICATED_BULK_BYTES_MAX, resp_command_bytes_max};
+use crate::limits::{
+    RESP_ANNOUNCED_ARGUMENTS_MAX, RESP_ANNOUNCED_BULK_BYTES_MAX, RESP_ARGUMENTS_MAX, RESP_LINE_BYTES_MAX,
+    RESP_UNAUTHENTICATED_ARGUMENTS_MAX, RESP_UNAUTHENTICATED_BULK_BYTES_MAX, resp_command_bytes_max,
+};
 
 /// Arguments up to this length, in bytes, are copied out of the buffer while their command is incomplete.
 /// Otherwise each of them could keep another buffer alive.
@@ -207,7 +210,9 @@ impl Parser {
 
     /// Returns the number of arguments that the parser stores for an incomplete command, and their total bytes.
     pub fn stored_arguments(&self) -> (usize, usize) {
-        let Some(partial) = self.partial.as_ref().filter(|partial| partial.too_long.is_none()) else { return (0, 0) };
+        let Some(partial) = self.partial.as_ref().filter(|partial| partial.too_long.is_none()) else {
+            return (0, 0);
+        };
         (partial.arguments.len(), partial.bytes.saturating_sub(partial.next.unwrap_or(0)))
     }
 

@@ -79,9 +79,8 @@ impl JsonDecoder<'_> {
                     open.push((table, key));
                     self.innermost(&mut open, token)?
                 }
-                (JsonToken::Punctuation(b']'), Value::Integer(_)) | (JsonToken::Punctuation(b'}'), Value::String(_)) => {
-                    Value::Table(table)
-                }
+                (JsonToken::Punctuation(b']'), Value::Integer(_))
+                | (JsonToken::Punctuation(b'}'), Value::String(_)) => Value::Table(table),
                 (token, Value::Integer(_)) => return Err(self.unexpected("comma or array end", &token)),
                 (token, _) => return Err(self.unexpected("comma or object end", &token)),
             };
@@ -99,7 +98,8 @@ impl JsonDecoder<'_> {
             };
             let depth = open.len() + 1;
             if depth > DEPTH_MAX.min(self.settings.decode_depth as usize) {
-                let reason = format!("Found too many nested data structures ({depth}) at character {}", self.at);
+                let reason =
+                    format!("Found too many nested data structures ({depth}) at character {}", self.at);
                 return Err(self.call.error(reason));
             }
             let table = self.call.lua.create_table()?;

@@ -234,7 +234,11 @@ impl Encoder<'_> {
         if sparse_ratio == 0 || length <= sparse_safe || length <= items.wrapping_mul(sparse_ratio) {
             return Ok(length);
         }
-        if sparse_convert == 1 { Ok(0) } else { Err(self.serialise_error("table", "excessively sparse array")) }
+        if sparse_convert == 1 {
+            Ok(0)
+        } else {
+            Err(self.serialise_error("table", "excessively sparse array"))
+        }
     }
 
     /// Writes the next item of a table, or closes it.
@@ -273,7 +277,9 @@ impl Encoder<'_> {
                 self.value(key)?;
                 self.output.add(b"\"")?;
             }
-            other => return Err(self.serialise_error(type_name(other), "table key must be a number or string")),
+            other => {
+                return Err(self.serialise_error(type_name(other), "table key must be a number or string"));
+            }
         }
         self.output.add(b":")
     }

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_redis::protocol::encode::RespVersion;
 
 use super::*;
-use quorate_redis::protocol::encode::RespVersion;
 
 /// A limit that no test reaches, even on a busy machine.
 const LONG: Duration = Duration::from_secs(120);

@@ -3,11 +3,12 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::*;
 use quorate_common::config::Config;
+use quorate_common::tasks;
 use quorate_redis::commands::spec::{KeyPositions, Spec};
 use quorate_redis::plan::Plan;
-use quorate_common::tasks;
+
+use super::*;
 
 static PANIC: DataCommand = Spec::new("generic", "panic", 2, &[], KeyPositions::ONE).planned_by(plan_panic);
 
@@ -47,7 +48,8 @@ async fn worker_panic_fails_one_request_and_is_counted() {
     };
     tokio::time::timeout(Duration::from_secs(60), ready).await.unwrap();
 
-    let (scripts, incr) = (Arc::new(ScriptScheduler::default()), quorate_redis::commands::find(b"incr").unwrap());
+    let (scripts, incr) =
+        (Arc::new(ScriptScheduler::default()), quorate_redis::commands::find(b"incr").unwrap());
     let (panics_before, rounds) = (tasks::panics(), quorate_base::blocking::cores() as i64 + 1);
     // There are more panics than threads. The last two jobs wait for the first, so they usually share a batch.
     for round in 1..=rounds {

@@ -5,17 +5,17 @@ mod report;
 use bytes::Bytes;
 use quorate_base::limits::SCAN_KEYS_MAX;
 use quorate_base::slot::{SLOTS, Slot, slot_of};
+use quorate_common::config::Consistency;
+use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
+use quorate_node::{Scan, Scope};
+use quorate_redis::errors;
+use quorate_redis::protocol::Value;
+use report::ClusterReport;
 use tokio::time::Instant;
 
 use super::client_args::number;
-use super::{Call, help, unknown_subcommand, subcommand_arity_error};
-use quorate_common::config::Consistency;
-use quorate_common::limits::REQUEST_TIMEOUT_DEFAULT;
-use quorate_node::{Scan, Scope};
-use quorate_redis::errors;
+use super::{Call, help, subcommand_arity_error, unknown_subcommand};
 use crate::session::ListenerKind;
-use quorate_redis::protocol::Value;
-use report::ClusterReport;
 
 const HELP: &[&str] = &[
     "COUNTKEYSINSLOT <slot>",
@@ -91,7 +91,9 @@ pub(super) async fn run(call: &Call<'_>) -> Value {
         )
         | (b"addslots" | b"delslots" | b"addslotsrange" | b"delslotsrange" | b"flushslots", _) => {
             let subcommand = crate::reply::quoted(subcommand);
-            Value::err(format_args!("CLUSTER {subcommand} is not supported: use the `quorate` CLI to change the cluster"))
+            Value::err(format_args!(
+                "CLUSTER {subcommand} is not supported: use the `quorate` CLI to change the cluster"
+            ))
         }
         _ => unknown_subcommand("CLUSTER", subcommand),
     }

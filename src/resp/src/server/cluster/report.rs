@@ -10,9 +10,8 @@ use std::fmt::Write;
 
 use quorate_base::NodeId;
 use quorate_base::slot::SLOTS;
-
 use quorate_net::transport::health::PeerState;
-use quorate_node::{ServedSlots, PeerHealth, Topology};
+use quorate_node::{PeerHealth, ServedSlots, Topology};
 use quorate_redis::protocol::Value;
 
 /// The current topology, as reported to Redis Cluster clients.
@@ -140,7 +139,9 @@ impl ClusterReport<'_> {
             Some(&PeerHealth { state: PeerState::Alive, contact_ms }) => ("", contact_ms, "connected"),
             Some(&PeerHealth { state: PeerState::Down, contact_ms }) => (",fail", contact_ms, "disconnected"),
             Some(&PeerHealth { state: PeerState::Suspect, contact_ms: 0 }) => ("", 0, "disconnected"),
-            Some(&PeerHealth { state: PeerState::Suspect, contact_ms }) => (",fail?", contact_ms, "disconnected"),
+            Some(&PeerHealth { state: PeerState::Suspect, contact_ms }) => {
+                (",fail?", contact_ms, "disconnected")
+            }
         };
         let master = master.map_or_else(|| "-".to_owned(), |master| self.id(master));
         let epoch = self.topology.epoch;

@@ -1,5 +1,6 @@
-use super::*;
 use quorate_common::api_types::MemberSpec;
+
+use super::*;
 
 /// Three nodes: node 1 leads slot 1, node 2 leads slot 2, and node 3 replicates both and has the given state.
 fn topology(third: PeerState) -> Topology {

@@ -1,0 +1,62 @@
+"""Removes and re-adds voters, learners and members, validating each response. Usage: changes.py URL-OF-OPENAPI-JSON"""
+
+import sys
+
+import requests
+import schemathesis
+
+URL = sys.argv[1]
+BASE = URL.removesuffix("/v1/openapi.json")
+# The group, and the node that leaves and rejoins it. Requests go to a different node.
+GROUP, NODE = "/v1/cluster/groups/2", 3
+# Request timeout. The server's own timeout is shorter.
+TIMEOUT_SECONDS = 60
+
+schema = schemathesis.openapi.from_url(URL)
+
+
+def call(method, path, *, status, at=None, **request):
+    """Sends a request, validates the response against the schema of the path template `at`, and returns its body."""
+    response = requests.request(method, BASE + path, timeout=TIMEOUT_SECONDS, **request)
+    assert response.status_code == status, (method, path, response.status_code, response.text)
+    schema[at or path][method].validate_response(response)
+    return response.json()
+
+
+def group(call_name, method, *, status, node=None, wait=True, body=None):
+    """A change of the group; with a node in the path when one is given."""
+    path = f"{GROUP}/{call_name}" + (f"/{node}" if node else "")
+    at = f"/v1/cluster/groups/{{group}}/{call_name}" + ("/{node}" if node else "")
+    return call(method, path, at=at, status=status, json=body, params={"wait": "30s"} if wait else None)
+
+
+def voters():
+    view = call("GET", GROUP, at="/v1/cluster/groups/{group}", status=200)
+    return sorted(view["voters"]), view["learners"]
+
+
+# The random requests may have left rebalancing on, and it would re-add a missing voter automatically.
+call("PUT", "/v1/cluster/rebalance", status=200, json={"paused": True})
+assert voters() == ([1, 2, 3], []), voters()
+group("leader", "PUT", status=200, wait=False, body={"node": 1})
+group("voters", "DELETE", status=200, node=NODE)
+assert voters() == ([1, 2], []), voters()
+group("learners", "POST", status=200, body={"node": NODE})
+assert voters() == ([1, 2], [NODE]), voters()
+group("learners", "DELETE", status=200, node=NODE)
+operation = group("voters", "POST", status=202, wait=False, body={"node": NODE})
+call("GET", f"/v1/operations/{operation['id']}", at="/v1/operations/{id}", status=200)
+while call("GET", f"/v1/operations/{operation['id']}", at="/v1/operations/{id}", status=200)["state"] == "running":
+    pass
+assert voters() == ([1, 2, NODE], []), voters()
+group("leader", "PUT", status=200, wait=False, body={"node": NODE})
+group("snapshot", "POST", status=200, wait=False)
+
+# A member that is admitted and never starts; it leaves for good.
+newcomer = {"id": 4, "http": "127.0.0.1:1", "peer": "127.0.0.1:2", "zone": "b"}
+call("POST", "/v1/cluster/members", status=200, json=newcomer)
+assert 4 in [node["id"] for node in call("GET", "/v1/cluster/members", status=200)["members"]]
+call("DELETE", "/v1/cluster/members/4", at="/v1/cluster/members/{node}", status=200, params={"wait": "30s"})
+call("POST", "/v1/cluster/members", status=409, json=newcomer)
+call("PUT", "/v1/cluster/rebalance", status=200, json={"paused": False})
+print("voters, learners, leader, snapshot and members: changed and back, every response matches the schema")

@@ -1,0 +1,106 @@
+"""Adjusts generated requests to meet constraints that OpenAPI cannot express, and to keep the test cluster usable."""
+
+import pathlib
+
+import schemathesis
+
+# The ids of the test cluster's nodes (and of its groups), and an id that does not exist.
+NODES, UNKNOWN_ID = {1, 2, 3}, 4_000_000_000
+REMOVALS = {
+    "/v1/cluster/members/{node}",
+    "/v1/cluster/groups/{group}/voters/{node}",
+    "/v1/cluster/groups/{group}/learners/{node}",
+}
+
+
+@schemathesis.hook
+def before_call(context, case, kwargs):
+    ensure_violation(case)
+    fix_dependent_parameters(case)
+    protect_cluster(case)
+    stringify_headers(case)
+    case.body = floats_to_integers(case.body)
+
+
+def ensure_violation(case):
+    """Adding groups needs no body, but Schemathesis sometimes counts that as invalid. Make such a request really invalid."""
+    if (case.method, case.operation.path) != ("POST", "/v1/cluster/groups") or case.meta is None:
+        return
+    names_no_violation = (case.meta.phase.data.description or "").lower() == "positive test case"
+    if case.meta.generation.mode.is_negative and names_no_violation and not isinstance(case.body, dict):
+        case.body, case.media_type = {"count": "some"}, "application/json"
+
+
+def fix_dependent_parameters(case):
+    """Resolves parameters that exclude or require each other. The server's own tests cover those combinations."""
+    case.query = query = case.query or {}
+    headers = case.headers or {}
+    if query.get("consistency") != "local":
+        query.pop("max_staleness", None)
+    if "If-Match" in headers:
+        headers.pop("If-None-Match", None)
+    if isinstance(case.body, dict) and "absent" in case.body:
+        [headers.pop(name, None) for name in ("If-Match", "If-None-Match", "X-Quorate-Fence", "Idempotency-Key")]
+    if "Idempotency-Key" in headers:
+        headers.pop("X-Quorate-Fence", None)
+        if case.operation.path == "/v1/txn":
+            headers.pop("Idempotency-Key")  # The keys may be in several groups.
+    if {"If-Match", "If-None-Match", "X-Quorate-Fence", "Idempotency-Key"} & set(headers):
+        headers.pop("X-Quorate-Fill", None)
+    if "fill" not in query and case.operation.path.startswith(("/v1/kv/", "/v1/raw/")):
+        query.pop("wait", None)
+        query.pop("refresh", None)
+    if case.operation.path == "/v1/watch/{ns}":
+        # A watch would otherwise stream indefinitely, and a cursor must come from the server.
+        query["for"] = "100ms"
+        query.pop("after", None)
+        headers.pop("Last-Event-ID", None)
+
+
+def stringify_headers(case):
+    """Converts header values to strings, including those taken from an earlier response."""
+    for name, value in list((case.headers or {}).items()):
+        if not isinstance(value, (str, bytes)):
+            case.headers[name] = str(value)
+
+
+def protect_cluster(case):
+    """Prevents requests from removing the cluster's nodes. changes.py covers removal in a controlled way."""
+    path = case.operation.path
+    if case.method == "DELETE" and path in REMOVALS and as_number(case.path_parameters.get("node")) in NODES:
+        case.path_parameters["node"] = UNKNOWN_ID
+    # Likewise keep the existing groups, and add at most one per request.
+    if case.method == "DELETE" and path == "/v1/cluster/groups/{group}":
+        if as_number(case.path_parameters.get("group")) in NODES:
+            case.path_parameters["group"] = UNKNOWN_ID
+    if case.method == "POST" and path == "/v1/cluster/groups" and isinstance(case.body, dict):
+        if (as_number(case.body.get("count")) or 0) > 1:
+            case.body["count"] = 1
+    # A generated loader would point at an origin that does not exist.
+    if path == "/v1/namespaces/{ns}" and isinstance(case.body, dict):
+        case.body.pop("loader", None)
+    # Keep backups in the temporary directory.
+    if path == "/v1/backup/schedule" and isinstance(case.body, dict) and isinstance(case.body.get("location"), str):
+        case.body["location"] = str(pathlib.Path.cwd() / "backups")
+    # Nodes that do not exist would count as members that are down.
+    if case.method == "POST" and path == "/v1/cluster/members" and isinstance(case.body, dict):
+        if as_number(case.body.get("id")) not in NODES | {None, 0}:
+            case.body["id"] = 1
+
+
+def floats_to_integers(value):
+    """Converts 4.0 to 4. JSON Schema accepts both as integers, but ids and versions lose precision as floats."""
+    if isinstance(value, float) and value.is_integer():
+        return int(value)
+    if isinstance(value, list):
+        return [floats_to_integers(item) for item in value]
+    if isinstance(value, dict):
+        return {name: item if name == "value" else floats_to_integers(item) for name, item in value.items()}
+    return value
+
+
+def as_number(value):
+    try:
+        return int(value)
+    except (TypeError, ValueError, OverflowError):
+        return None

@@ -1,0 +1,377 @@
+"""The known differences from Redis 7.0. Any other difference fails the test.
+
+Each one quotes its entry in docs/redis-commands.md, and `check_documented` fails if the entry is gone. Its function gets an
+`Exchange` whose replies differ, and returns the two replies without that difference, or None if it does not apply.
+"""
+
+import re
+import time
+from collections import Counter
+from dataclasses import dataclass
+from decimal import Decimal
+from typing import Callable
+
+from resp import is_error, is_null
+
+EQUAL = (None, None)
+KEY_LENGTH_ERROR = r"-ERR (a key must not be empty|key of \d+ bytes exceeds the limit)"
+# The reply to the transaction of `Generator.watch` if it is not aborted.
+WATCH_COMMITTED = ["*", "+OK", ":1"]
+KNOWN = []
+
+
+@dataclass
+class KnownDifference:
+    row: str
+    quote: str
+    commands: set
+    # Whether the servers may have different data afterwards, so that the rest of the case cannot be compared.
+    ends_case: bool
+    remove: Callable
+
+
+def known(row, quote, commands="", ends_case=False):
+    def register(function):
+        KNOWN.append(KnownDifference(row, quote, set(commands.split()), ends_case, function))
+        return function
+
+    return register
+
+
+# With one entry per node, Redis's approximate trimming is exact too, so `~` can be compared.
+REDIS_SETTINGS = [("`XTRIM`", "`~` trims exactly", "stream-node-max-entries", "1")]
+
+
+def check_documented(text):
+    """Returns an error message for each known difference that the document does not list."""
+    rows = {line.split("|")[1].strip(): line for line in text.splitlines() if line.startswith("| ")}
+    entries = [(entry.row, entry.quote) for entry in KNOWN] + [setting[:2] for setting in REDIS_SETTINGS]
+    return [f"row {row} does not say: {quote}" for row, quote in entries if quote not in rows.get(row, "")]
+
+
+def both(exchange, function):
+    return function(exchange.redis), function(exchange.quorate)
+
+
+def are_aggregates(exchange):
+    return isinstance(exchange.redis, list) and isinstance(exchange.quorate, list)
+
+
+def leaves(reply):
+    return [leaf for item in reply[1:] for leaf in leaves(item)] if isinstance(reply, list) else [reply]
+
+
+def merge(redis, quorate, is_equivalent, path=()):
+    """Returns Quorate's reply with Redis's value wherever `is_equivalent(redis, quorate, path)` accepts the two.
+
+    The path has one item for each enclosing aggregate: the index, and the element before it, which in a map is the name.
+    """
+    if isinstance(redis, list) and isinstance(quorate, list) and len(redis) == len(quorate):
+        items = [merge(redis[at], quorate[at], is_equivalent, (*path, (at - 1, redis[at - 1]))) for at in range(1, len(redis))]
+        return [quorate[0], *items]
+    return redis if redis != quorate and is_equivalent(redis, quorate, path) else quorate
+
+
+def merged(exchange, is_equivalent):
+    return exchange.redis, merge(exchange.redis, exchange.quorate, is_equivalent)
+
+
+def to_float(reply):
+    """Returns the number in a bulk string or a RESP3 double, or None."""
+    try:
+        return float(reply if isinstance(reply, bytes) else reply.removeprefix(","))
+    except (ValueError, AttributeError):
+        return None
+
+
+def to_integer(reply):
+    return int(reply[1:]) if isinstance(reply, str) and reply.startswith(":") else None
+
+
+def text_of(reply):
+    return reply.decode("latin-1") if isinstance(reply, bytes) else reply[1:]
+
+
+def are_close_times(redis, quorate, tolerance):
+    redis, quorate = to_integer(redis), to_integer(quorate)
+    if redis is None or quorate is None or min(redis, quorate) < 0:
+        return False
+    # Scripts round integers to doubles.
+    return abs(redis - quorate) <= tolerance + redis / 2**52
+
+
+def sort_key(group):
+    return (group[0] != b"", repr(group))
+
+
+def sort_elements(reply, stride=1):
+    if not isinstance(reply, list):
+        return reply
+    groups = sorted((reply[at : at + stride] for at in range(1, len(reply), stride)), key=sort_key)
+    return [reply[0]] + [item for group in groups for item in group]
+
+
+@known("Keys", "1 to 1,024 bytes", ends_case=True)
+def key_length(exchange):
+    has_invalid_key = any(not 1 <= len(argument) <= 1024 for argument in exchange.command)
+    is_length_error = is_error(exchange.quorate) and re.match(KEY_LENGTH_ERROR, exchange.quorate)
+    if has_invalid_key and is_length_error:
+        return EQUAL
+
+
+@known("Error messages", "tail call")
+def line_of_tail_call(exchange):
+    is_tail_call = exchange.in_script or any(argument.startswith(b"local v = redis.call") for argument in exchange.command)
+    if is_tail_call and is_error(exchange.redis) and is_error(exchange.quorate) and "@user_script" not in exchange.quorate:
+        return exchange.redis.removesuffix(", on @user_script:1."), exchange.quorate
+
+
+@known("Error messages", "invalid UTF-8")
+def invalid_utf8_in_errors(exchange):
+    if is_error(exchange.redis):
+        return exchange.redis.encode("latin-1").decode(errors="replace").encode().decode("latin-1"), exchange.quorate
+
+
+@known("Error messages", "NUL byte")
+def nul_in_errors(exchange):
+    if is_error(exchange.redis) and is_error(exchange.quorate) and "\0" in exchange.quorate:
+        return exchange.redis, re.sub("\0[^']*", "", exchange.quorate)
+
+
+@known("Order", "unspecified", "SMEMBERS SINTER SUNION SDIFF HKEYS HVALS HGETALL KEYS SCAN SSCAN HSCAN ZSCAN")
+def unordered_elements(exchange):
+    if not are_aggregates(exchange):
+        return None
+    stride = 2 if exchange.name in ("HGETALL", "HSCAN", "ZSCAN") else 1
+    if exchange.name.endswith("SCAN"):
+        return both(exchange, lambda page: [*page[:2], sort_elements(page[2], stride)])
+    return both(exchange, lambda reply: sort_elements(reply, stride))
+
+
+@known("Order", "`SORT`", "SORT SORT_RO")
+def unordered_sort(exchange):
+    patterns = [pattern for option, pattern in zip(exchange.upper, exchange.command[1:]) if option == b"BY"]
+    is_unsorted_set = any(b"*" not in pattern for pattern in patterns) and exchange.previous.redis == "+set"
+    has_ties = b"ALPHA" in exchange.upper and any(b"*" in pattern for pattern in patterns)
+    if are_aggregates(exchange) and (has_ties or is_unsorted_set and not exchange.in_script):
+        return both(exchange, len if b"LIMIT" in exchange.upper else sort_elements)
+
+
+@known("Order", "maps that pass through a script", "XINFO")
+def unordered_lua_maps(exchange):
+    def sort_maps(reply):
+        if not isinstance(reply, list):
+            return reply
+        items = [sort_maps(item) for item in reply[1:]]
+        if b"name" in items[::2] or b"last-generated-id" in items[::2]:
+            # Lua drops a field whose value is null, and `group_counters` does not compare these two.
+            fields = [field for field in zip(items[::2], items[1::2]) if field[0] not in (b"entries-read", b"lag")]
+            items = [item for field in sorted(fields) for item in field]
+        return [reply[0], *items]
+
+    return both(exchange, sort_maps) if exchange.in_script else None
+
+
+GEO_SEARCHES = "GEOSEARCH GEORADIUS GEORADIUS_RO GEORADIUSBYMEMBER GEORADIUSBYMEMBER_RO"
+
+
+@known("Order", "geo search", GEO_SEARCHES)
+def unordered_places(exchange):
+    if not are_aggregates(exchange):
+        return None
+    if b"ANY" in exchange.upper:
+        return both(exchange, len)
+    if not {b"ASC", b"DESC", b"COUNT"}.intersection(exchange.upper):
+        return both(exchange, sort_elements)
+
+
+@known("Order", "random", "SPOP SRANDMEMBER HRANDFIELD ZRANDMEMBER RANDOMKEY")
+def random_elements(exchange):
+    """Quorate must pick as many elements as Redis, from the listing that the previous command returned."""
+    listing, picked = leaves(exchange.previous.quorate), leaves(exchange.quorate)
+    if exchange.name in ("HRANDFIELD", "ZRANDMEMBER"):
+        if len(exchange.command) == 4:
+            listing, picked = list(zip(listing[::2], listing[1::2])), list(zip(picked[::2], picked[1::2]))
+        else:
+            listing = listing[::2]
+    may_repeat = any(count.startswith(b"-") for count in exchange.command[2:3])
+    if set(picked) <= set(listing) and (may_repeat or max(Counter(picked).values(), default=1) == 1):
+        return merged(exchange, lambda redis, quorate, _: type(redis) is type(quorate) is not list and not is_null(redis))
+
+
+SCORE_COMMANDS = """ZADD ZINCRBY ZSCORE ZMSCORE ZRANGE ZREVRANGE ZRANGEBYSCORE ZREVRANGEBYSCORE ZPOPMIN ZPOPMAX ZMPOP BZPOPMIN
+    BZPOPMAX BZMPOP ZUNION ZINTER ZDIFF ZSCAN"""
+
+
+@known("Floating-point replies", "shortest", SCORE_COMMANDS)
+def shortest_scores(exchange):
+    def is_same_double(redis, quorate, _):
+        value = to_float(quorate)
+        if value is None or type(redis) is not type(quorate):
+            return False
+        # ZSCAN of a small sorted set prints all digits of an integer.
+        return text_of(redis) == f"{value:.17g}" or exchange.name == "ZSCAN" and text_of(redis) == f"{value:.0f}"
+
+    return merged(exchange, is_same_double)
+
+
+@known("Floating-point replies", "`-0` is stored as `0`", SCORE_COMMANDS)
+def negative_zero(exchange):
+    return merged(exchange, lambda redis, quorate, _: (redis, quorate) in ((b"-0", b"0"), (",-0", ",0")))
+
+
+@known("Floating-point replies", "coordinates", "GEOPOS " + GEO_SEARCHES)
+def shortest_coordinates(exchange):
+    def is_same_double(redis, quorate, _):
+        value = to_float(quorate)
+        if value is None or type(redis) is not type(quorate):
+            return False
+        return text_of(redis) in (f"{value:.17f}".rstrip("0"), f"{value:.17g}") or to_float(redis) == float(f"{value:.17f}")
+
+    return merged(exchange, is_same_double)
+
+
+@known("Floating-point arguments", "Hexadecimal", ends_case=True)
+def hexadecimal_floats(exchange):
+    if {b"0x10", b"(0x10"}.intersection(exchange.command) and is_error(exchange.quorate) and "float" in exchange.quorate:
+        return EQUAL
+
+
+@known("`INCRBYFLOAT`", "exact decimal arithmetic", "INCRBYFLOAT", ends_case=True)
+@known("`HINCRBYFLOAT`", "exact decimal arithmetic", "HINCRBYFLOAT", ends_case=True)
+def exact_decimals(exchange):
+    if None in both(exchange, to_float):
+        return None
+    # Redis computes with long doubles, which can exceed the range of a Python float.
+    redis, quorate = both(exchange, lambda reply: Decimal(text_of(reply)))
+    if abs(redis - quorate) <= Decimal("1e-15") * max(1, abs(redis)):
+        return EQUAL
+
+
+@known("`LPOS`", "as in Redis 7.2", "LPOS")
+def smallest_rank(exchange):
+    if b"%d" % -(2**63) in exchange.command and is_error(exchange.quorate) and "value must between" in exchange.quorate:
+        return EQUAL
+
+
+@known("`PFCOUNT`", "read-only scripts may call it", "PFCOUNT")
+def read_only_pfcount(exchange):
+    if is_error(exchange.redis) and exchange.redis.startswith("-ERR Write commands are not allowed from read-only scripts"):
+        return EQUAL
+
+
+@known("`RESTORE`", "followed by the reason", "RESTORE")
+def reason_for_bad_payload(exchange):
+    if is_error(exchange.quorate):
+        return exchange.redis, re.sub(r"^(-ERR Bad data format): .*?(?= script: |$)", r"\1", exchange.quorate)
+
+
+@known("`LCS`", "limited to 4 Mi", "LCS")
+def lcs_limit(exchange):
+    if is_error(exchange.quorate) and "transient memory for LCS" in exchange.quorate and not is_error(exchange.redis):
+        return EQUAL
+
+
+@known("Time", "own clock", "TTL PTTL EXPIRETIME PEXPIRETIME")
+def expiry_times(exchange):
+    tolerance = exchange.elapsed_ms if exchange.name.startswith("P") else exchange.elapsed_ms // 1000 + 1
+    return merged(exchange, lambda redis, quorate, _: are_close_times(redis, quorate, tolerance))
+
+
+@known("Time", "year 10889", "TTL PTTL EXPIRETIME PEXPIRETIME")
+def latest_expiry(exchange):
+    unit_ms = 1 if exchange.name.startswith("P") else 1000
+    now_ms = time.time() * 1000 if exchange.name.endswith("TTL") else 0
+    latest, quorate = (2**48 - now_ms) / unit_ms, to_integer(exchange.quorate)
+    redis = to_integer(exchange.redis)
+    # Lua converts the largest integers to the smallest one.
+    is_later = redis is not None and (redis > latest or redis == -(2**63))
+    if is_later and quorate is not None and abs(quorate - latest) <= exchange.elapsed_ms / unit_ms + 1:
+        return EQUAL
+
+
+@known("Time", "idle", "XPENDING XINFO")
+def delivery_times(exchange):
+    def is_time(redis, quorate, path):
+        if not path or not are_close_times(redis, quorate, exchange.elapsed_ms):
+            return False
+        index, name = path[-1]
+        if exchange.name == "XPENDING":
+            return len(path) == 2 and index == 2
+        if len(path) >= 3 and path[-3][1] == b"pending":
+            # A pending entry of a group names its consumer before the time; one of a consumer does not.
+            return index == (1 if any(name == b"consumers" for _, name in path) else 2)
+        return name in (b"idle", b"seen-time")
+
+    return merged(exchange, is_time)
+
+
+@known("`XINFO`", "radix tree", "XINFO")
+def radix_tree(exchange):
+    return merged(exchange, lambda _, __, path: path and path[-1][1] in (b"radix-tree-keys", b"radix-tree-nodes"))
+
+
+@known("`XINFO`", "`entries-read` and `lag` are computed from the stream", "XINFO")
+def group_counters(exchange):
+    return merged(exchange, lambda _, __, path: path and path[-1][1] in (b"entries-read", b"lag"))
+
+
+@known("`OBJECT ENCODING`", "written in a single command", "OBJECT")
+def encodings(exchange):
+    same_type = [{b"int", b"embstr", b"raw"}, {b"listpack", b"hashtable"}, {b"intset", b"hashtable"}, {b"listpack", b"skiplist"}]
+    if any({exchange.redis, exchange.quorate} <= names for names in same_type):
+        return EQUAL
+
+
+@known("`OBJECT REFCOUNT`", "Always 1", "OBJECT")
+def shared_integers(exchange):
+    # Redis also counts the references of a queued or running command to its argument.
+    if exchange.upper[1:2] == [b"REFCOUNT"] and (to_integer(exchange.redis) or 0) > 1 and exchange.quorate == ":1":
+        return EQUAL
+
+
+@known("`DUMP`", "simplest encoding of each type", "DUMP")
+def dump_payloads(exchange):
+    if isinstance(exchange.redis, bytes) and isinstance(exchange.quorate, bytes):
+        return EQUAL
+
+
+def since_watch(exchange):
+    """Returns the names of the commands since WATCH, and whether Quorate's value of the watched key has changed since."""
+    names, dumps = set(), []
+    while (exchange := exchange.previous) and exchange.name != "WATCH":
+        names.add(exchange.name)
+        if exchange.name == "DUMP":
+            dumps.append(exchange.quorate)
+    return names, dumps[:1] != dumps[-1:]
+
+
+@known("`PERSIST`", "counts as a change for WATCH", "EXEC")
+@known("`GETEX`", "counts as a change for WATCH", "EXEC")
+def watched_persist(exchange):
+    names, _ = since_watch(exchange)
+    if is_null(exchange.quorate) and exchange.redis == WATCH_COMMITTED and names & {"PERSIST", "GETEX"}:
+        return EQUAL
+
+
+@known("`WATCH`", "consumer groups", "EXEC")
+def watched_stream_metadata(exchange):
+    names, _ = since_watch(exchange)
+    is_metadata = names & {"XGROUP", "XREADGROUP", "XACK", "XCLAIM", "XAUTOCLAIM", "XSETID"}
+    if is_null(exchange.quorate) and exchange.redis == WATCH_COMMITTED and is_metadata:
+        return EQUAL
+
+
+@known("`WATCH`", "leaves the key as it was", "EXEC")
+def watched_no_op(exchange):
+    names, has_changed = since_watch(exchange)
+    may_do_nothing = names & {"LTRIM"}
+    if is_null(exchange.redis) and exchange.quorate == WATCH_COMMITTED and may_do_nothing and not has_changed:
+        return EQUAL
+
+
+@known("Patterns", "`**` matches the empty string", "SSCAN HSCAN ZSCAN")
+def stars_match_empty(exchange):
+    if b"**" in exchange.command and are_aggregates(exchange) and exchange.quorate[2][1:2] == [b""]:
+        rest = exchange.quorate[2][2 if exchange.name == "SSCAN" else 3 :]
+        return exchange.redis, [*exchange.quorate[:2], ["*", *rest]]

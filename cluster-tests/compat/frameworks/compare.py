@@ -1,0 +1,81 @@
+"""Compares the test outcomes that `outcomes.py` recorded on Redis and on Quorate.
+
+    compare.py DIR SUITE…    prints a table, and exits with 1 on any problem
+
+A rule in expected-failures.tsv or skipped.tsv that no longer matches any test is a problem too. Rules for all suites are only
+checked if `*` is among the arguments, which states that every suite was run.
+"""
+
+import json
+import re
+import sys
+from pathlib import Path
+from typing import NamedTuple
+
+
+class Rule(NamedTuple):
+    """A line of skipped.tsv or expected-failures.tsv."""
+
+    suite: str
+    pattern: str
+    reason: str
+
+    def matches(self, suite, text):
+        return self.suite in (suite, "*") and re.search(self.pattern, text, re.MULTILINE) is not None
+
+
+def read_rules(file):
+    text = (Path(__file__).parent / file).read_text()
+    return [Rule(*line.split("\t")) for line in text.splitlines() if line and not line.startswith("#")]
+
+
+EXPECTED_FAILURES, SKIPPED = read_rules("expected-failures.tsv"), read_rules("skipped.tsv")
+
+
+class Suite:
+    """The outcomes of a suite's tests, and the rules that matched them."""
+
+    def __init__(self, directory, name):
+        self.name, self.lines, self.expected_failures, self.failed = name, set(), 0, {}
+        redis, quorate = (self.read(Path(directory) / server / f"{name}.outcomes") for server in ("redis", "quorate"))
+        for test in redis:
+            self.lines |= {line for line in SKIPPED if line.matches(name, test)}
+        self.passed = [test for test, record in redis.items() if record["outcome"] == "passed"]
+        for test in self.passed:
+            self.check(test, quorate.get(test, {"outcome": "not run", "failure": ""}))
+
+    @staticmethod
+    def read(file):
+        records = map(json.loads, file.read_text().splitlines()) if file.exists() else []
+        return {record["name"]: record for record in records}
+
+    def check(self, test, record):
+        if record["outcome"] == "passed":
+            return
+        if lines := {line for line in EXPECTED_FAILURES if line.matches(self.name, f"{test}\n{record['failure']}")}:
+            self.expected_failures += 1
+            self.lines |= lines
+        else:
+            end = "".join(f"\n    {line}" for line in record["failure"].splitlines()[-5:])
+            self.failed[test] = f"{self.name}: passed on Redis, {record['outcome']} on Quorate: {test}{end}"
+
+    def row(self):
+        passed = len(self.passed)
+        return f"{self.name:<14}{passed:>17}{passed - self.expected_failures - len(self.failed):>19}{self.expected_failures:>9}"
+
+
+def main(directory, *names):
+    suites = [Suite(directory, name) for name in names if name != "*"]
+    problems = [problem for suite in suites for problem in suite.failed.values()]
+    problems += [f"{suite.name}: no test passed on Redis" for suite in suites if not suite.passed]
+    needed = {line for suite in suites for line in suite.lines}
+    for line in EXPECTED_FAILURES + SKIPPED:
+        if line.suite in names and line not in needed:
+            problems.append(f"this line is no longer needed: {' | '.join(line)}")
+    print(*problems, "", f"{'suite':<14}{'passed on Redis':>17}{'passed on Quorate':>19}{'xfail':>9}", sep="\n")
+    print(*(suite.row() for suite in suites), sep="\n")
+    return 1 if problems else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(*sys.argv[1:]))

@@ -1,0 +1,107 @@
+"""Drills for failed nodes, stalled nodes and flapping leaders."""
+
+import contextlib
+import signal
+import subprocess
+import threading
+import time
+
+from drills import Fault, drill
+from polling import Failure, until
+
+# Slightly longer than nodes accept cached tokens without a quorum (`TOKENS_UNCONFIRMED_MAX`), in seconds.
+TOKENS_TRUSTED = 65
+# Maximum log lines per second while other nodes are down, so that the log stays readable.
+LOGGED_MAX = 30
+TRANSFERS = 6
+WATCHED = 3
+# How long a node is paused, and then runs, in seconds. A pause above 150 ms would cost it its leaderships.
+STOPPED, RUNNING = 0.11, 1
+
+
+@drill("QuorateNodeDown", "QuorateOneLossFromNoQuorum", "QuorateReplicationSlow")
+def one_node_down(cluster, prometheus):
+    """One of three is killed and started again."""
+    lost = cluster.node(2)
+    lost.kill()
+    yield Fault("`kill -9` of a node", {
+        "QuorateNodeDown": {"instance": lost.instance}, "QuorateReplicationSlow": {"peer": str(lost.number)}})
+    cluster.wait_for_output([f"{lost.number}     {lost.instance}  -     down"], "status")
+    cluster.wait_for_output([f"node {lost.number} ({lost.instance}) does not answer"], "doctor")
+    cluster.wait_for_output(["2 of 3 voters are healthy; one more failure stops the group", f"bring back the nodes [{lost.number}]"], "doctor")
+    lost.start()
+    cluster.await_ready()
+    yield {
+        "QuorateNodeDown": "`status` says `down`; started",
+        "QuorateOneLossFromNoQuorum": "`doctor` names group and voter; started",
+        "QuorateReplicationSlow": "the `peer` of the alert is down; started",
+    }
+    until("doctor finds nothing", lambda: cluster.run("doctor").returncode == 0)
+
+
+@drill("QuorateGroupWithoutLeader")
+def two_nodes_down(cluster, prometheus):
+    """Two of three are killed; the alert must outlast the time for which tokens are trusted."""
+    survivor, *lost = cluster.nodes
+    for node in lost:
+        node.kill()
+    started, lines_before = time.monotonic(), survivor.read_log().count("\n")
+    yield Fault("`kill -9` of two nodes")
+    cluster.wait_for_output(["1      -"], "group", "show", 1, token=cluster.root_token)
+    cluster.wait_for_output([f"{node.instance}  -     down" for node in lost], "status", token=cluster.root_token)
+    time.sleep(max(0.0, started + TOKENS_TRUSTED - time.monotonic()))
+    if not prometheus.firing("QuorateGroupWithoutLeader"):
+        raise Failure("the alert stopped firing although no group has a leader")
+    lines = (survivor.read_log().count("\n") - lines_before) / (time.monotonic() - started)
+    if lines > LOGGED_MAX:
+        raise Failure(f"the surviving node logs {lines:.0f} lines a second")
+    for node in lost:
+        node.start()
+    cluster.await_ready()
+    yield {"QuorateGroupWithoutLeader": "`group show`, `status`: a majority is `down`; both started"}
+
+
+@drill("QuorateLeaderFlapping")
+def leader_flapping(cluster, prometheus):
+    """The leadership of a group is transferred repeatedly."""
+    def moved(target):
+        return cluster.run("group", "transfer", 1, target).returncode == 0
+    for iteration in range(TRANSFERS):
+        until("the leadership transfer succeeds", lambda: moved(1 + iteration % 2))
+    yield Fault(f"{TRANSFERS} times `group transfer`", {"QuorateLeaderFlapping": {"group": "1"}})
+    try:
+        cluster.run("status", "--watch", within=["timeout", str(WATCHED)])
+    except subprocess.TimeoutExpired as error:
+        raise Failure("`status --watch` does not end with SIGTERM") from error
+    yield {"QuorateLeaderFlapping": "`status --watch` shows a stable term; waited"}
+
+
+@contextlib.contextmanager
+def stalling(node):
+    """Repeatedly pauses the node with SIGSTOP while the context is active."""
+    stopped = threading.Event()
+
+    def stop():
+        while not stopped.wait(RUNNING):
+            node.process.send_signal(signal.SIGSTOP)
+            time.sleep(STOPPED)
+            node.process.send_signal(signal.SIGCONT)
+
+    thread = threading.Thread(target=stop, daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        stopped.set()
+        thread.join()
+
+
+@drill("QuorateStandsStill")
+def starved_node(cluster, prometheus):
+    """A node is periodically starved of CPU."""
+    starved = cluster.node(2)
+    with stalling(starved):
+        yield Fault(f"a node is stopped for {STOPPED * 1000:.0f} ms each second", {
+            "QuorateStandsStill": {"instance": starved.instance}})
+        until("the leadership transfer succeeds", lambda: cluster.run("group", "transfer", 1, 3).returncode == 0)
+    yield {"QuorateStandsStill": "`group transfer`; CPU starvation ended"}

@@ -1,0 +1,34 @@
+//! Limits, timeouts and intervals of the command line.
+
+use std::time::Duration;
+
+/// How long an OTLP collector may take to respond, and how long shutdown waits for the last spans to be sent.
+pub const OTLP_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum size of an OTLP collector's response that is read, in bytes.
+pub const OTLP_RESPONSE_BYTES_MAX: usize = 64 << 10;
+/// The part of the shutdown timeout that is reserved for the node itself, after clients are drained: it
+/// transfers its leaderships, stops its groups and closes its log. At most half of the timeout.
+pub const NODE_STOP_RESERVE: Duration = Duration::from_secs(4);
+/// How long a process that ends still waits for blocked work, for example on a disk that hangs.
+pub const BLOCKED_WORK_TIMEOUT: Duration = Duration::from_millis(500);
+/// How often the files of certificates and keys are checked for changes.
+pub const TLS_FILES_INTERVAL: Duration = Duration::from_secs(5);
+/// The number of keys that an import fetches from a running Redis in one pipeline.
+pub const IMPORT_FETCH_KEYS: usize = 500;
+/// Maximum number of invalid, conflicting or differing keys that an import prints. The others are only
+/// counted.
+pub const IMPORT_REPORTED_KEYS_MAX: usize = 20;
+/// How long an import waits for more of the replication stream when it knows that it is behind.
+pub const IMPORT_STREAM_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often a cut-over tries to get close to the source before it stops the writes there regardless.
+pub const IMPORT_CATCH_UP_ROUNDS_MAX: usize = 20;
+/// The number of keys of each namespace whose values a cut-over compares.
+pub const IMPORT_SAMPLE_KEYS: usize = 1000;
+/// The largest difference between two TTLs that a cut-over accepts.
+pub const IMPORT_TTL_TOLERANCE: Duration = Duration::from_secs(5);
+/// The largest chunk of an import's ledger, in bytes.
+pub const IMPORT_LEDGER_CHUNK_BYTES: usize = 256 << 10;
+/// Loading one chunk of a ledger takes about as long as loading this many key ids.
+pub const IMPORT_LEDGER_CHUNK_COST: usize = 1024;
+/// A ledger is compacted when its log costs twice as much as its live keys would, plus this many key ids.
+pub const IMPORT_LEDGER_SLACK: usize = 256 << 10;

@@ -1,0 +1,175 @@
+//! Limits, timeouts and intervals of a Raft group.
+
+use std::time::Duration;
+
+use quorate_net::limits::{FRAME_BYTES_MAX, REQUEST_TIMEOUT_MAX};
+
+/// Maximum number of commands that wait for a group's batcher. Further ones get `queue-full`.
+pub const PROPOSALS_QUEUED_MAX: usize = 16_384;
+/// Maximum bytes of commands that wait for a group's batcher. Further ones get `queue-full`.
+pub const PROPOSAL_BYTES_QUEUED_MAX: usize = 256 << 20;
+/// Maximum number of entries that one group has in flight in Raft.
+pub const PROPOSALS_IN_FLIGHT_MAX: usize = 2;
+/// Maximum number of keys that one entry evicts. Removing them takes some milliseconds.
+pub const EVICTED_PER_ENTRY_MAX: usize = 2048;
+/// Minimum number of keys sampled to select eviction victims.
+pub const EVICTION_SAMPLE: usize = 64;
+/// Additional keys sampled for each key to evict.
+pub const EVICTION_SAMPLE_PER_KEY: usize = 8;
+/// Number of adjacent keys sampled from each random position.
+pub const EVICTION_RUN: usize = 16;
+/// Number of changes after which a selected victim that still exists counts as a lost eviction. Evictions in
+/// flight span at most [`PROPOSALS_IN_FLIGHT_MAX`] entries.
+pub const EVICTION_LOST_AFTER: u64 =
+    (PROPOSALS_IN_FLIGHT_MAX * quorate_base::limits::BATCH_COMMANDS_MAX) as u64;
+/// Writes wait for eviction when a group exceeds its quota by more than the quota divided by this number.
+pub const EVICTION_BACKPRESSURE_DIVISOR: u64 = 64;
+/// Maximum number of keys examined in one step of the scan for invalidated keys. Other work waits for at most
+/// one step.
+pub const INVALIDATION_SCAN_BATCH: usize = 512;
+/// How long an invalidation is retained after all keys that it covers are removed. It exceeds the longest
+/// fill lease by more than the possible clock skew.
+pub const INVALIDATION_RETENTION: Duration = Duration::from_secs(2 * REQUEST_TIMEOUT_MAX.as_secs());
+/// Minimum number of keys examined in one step of the scan for idle keys.
+pub const IDLE_SCAN_BATCH_MIN: usize = 2048;
+/// Every `RECONCILE_INTERVAL`, the scan for idle keys examines a group's key count divided by this number.
+pub const IDLE_SCAN_DIVISOR: usize = 256;
+/// Maximum number of keys in a follower's read report to its leader. With more, all keys count as read.
+pub const READ_REPORT_KEYS_MAX: usize = 65_536;
+/// Maximum number of keyspace events queued on a node for subscribers. Further ones are dropped.
+pub const KEY_EVENTS_WAITING_MAX: usize = 100_000;
+/// How long a woken blocked client has to pop an element before the next waiter is woken.
+pub const WAKEUP_TIMEOUT: Duration = Duration::from_secs(1);
+/// An access frequency table sized for at most this many keys is never shrunk.
+pub const FREQUENCY_KEYS_MIN: usize = 4096;
+/// A group tracks access frequencies while its free capacity is less than its quota divided by this number.
+pub const FREQUENCY_TRACKING_DIVISOR: u64 = 4;
+/// S3-FIFO evicts from the small queue first while it has more than the key count divided by this number.
+pub const SMALL_QUEUE_DIVISOR: usize = 10;
+/// Keys that are probably locks are exempt from eviction while they use at most the total bytes divided by
+/// this number.
+pub const LOCK_EXEMPTION_DIVISOR: u64 = 10;
+/// Maximum number of scheduler yields for which an entry waits while commands keep arriving.
+pub const GROUP_COMMIT_YIELDS_MAX: usize = 4;
+/// With at least this many proposals in flight on a node, new ones wait for the next group commit.
+pub const GROUP_COMMIT_PROPOSALS_MIN: usize = 8;
+/// Maximum time for which one group commit round delays the next.
+pub const GROUP_COMMIT_WAIT_MAX: Duration = Duration::from_millis(5);
+/// The percentage of a group commit round's clients that the next round waits for.
+pub const GROUP_COMMIT_RETURNING_PERCENT: usize = 80;
+/// How long a group commit round waits for returning clients. Timer granularity adds up to a millisecond.
+pub const GROUP_COMMIT_LINGER_MAX: Duration = Duration::from_micros(500);
+/// A group with this many queued bytes skips the group commit wait, since they justify an entry of their own.
+pub const GROUP_COMMIT_BYTES_MAX: usize = 256 << 10;
+/// Maximum number of reads that wait for the next read-index round of a group. Further ones get `queue-full`.
+pub const READS_QUEUED_MAX: usize = 65_536;
+/// Maximum number of one group's append requests in flight to one peer.
+pub const APPENDS_IN_FLIGHT_MAX: usize = 32;
+/// Maximum bytes of entries in flight to one follower, over all groups. A larger request is sent alone.
+pub const APPEND_BYTES_IN_FLIGHT_MAX: usize = 8 << 20;
+/// Maximum time after an append request for which a new commit index is delayed, to be piggybacked on further
+/// entries.
+pub const COMMIT_DELAY_MAX: Duration = Duration::from_millis(5);
+/// Maximum bytes of entries in one append request for which the commit index may wait. A follower applies
+/// this much in about a tenth of a millisecond.
+pub const COMMIT_DELAY_BYTES_MAX: usize = 16 << 10;
+/// Returns the interval at which a node checks which groups may quiesce, and sends keepalives for the
+/// quiesced groups that it leads. It is less than half of the lease, which is given in ms.
+pub const fn keepalive_interval(lease_ms: u64) -> Duration {
+    Duration::from_millis((lease_ms * 2).div_ceil(5))
+}
+/// Maximum number of consecutive checks without a keepalive before a quiesced follower wakes. Checks are
+/// counted instead of time, so that a process pause counts as one. The number can be large because the
+/// failure detector notices dead nodes, and waking groups on a busy machine would only add load.
+pub const KEEPALIVES_MISSED_MAX: u32 = 10;
+/// How long an append may take, including the follower's fsync. After that the connection is no longer
+/// trusted.
+pub const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
+/// Pause before a group tries to reach an unreachable peer again. While the peer is down, the pause doubles
+/// up to [`RECONNECT_BACKOFF_MAX`].
+pub const RECONNECT_BACKOFF: Duration = Duration::from_millis(50);
+/// Longest pause before a group tries to reach an unreachable peer again. The pause ends early if the peer is
+/// back.
+pub const RECONNECT_BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// Maximum number of snapshot chunks in flight to one follower.
+pub const SNAPSHOT_CHUNKS_IN_FLIGHT_MAX: usize = 4;
+/// Maximum bytes of snapshot chunks that a node has in flight, over all followers and groups. A larger chunk
+/// is sent alone.
+pub const SNAPSHOT_BYTES_IN_FLIGHT_MAX: usize = 4 << 20;
+/// How long one chunk of a snapshot may take.
+pub const SNAPSHOT_CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a receiver keeps an unfinished snapshot after its last chunk, and the sender keeps the snapshot
+/// itself.
+pub const SNAPSHOT_RESUME_WITHIN: Duration = Duration::from_secs(60);
+/// Pause before a snapshot is offered again after an attempt in which no chunk arrived.
+pub const SNAPSHOT_RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// How long a follower may take to install a snapshot it has received.
+pub const SNAPSHOT_INSTALL_TIMEOUT: Duration = Duration::from_secs(120);
+/// Maximum number of append requests that wait to enter the Raft instance of one group.
+pub const APPENDS_QUEUED_MAX: usize = 1024;
+/// How often a new leader checks whether it still leads, while it waits for its first entry to be applied.
+pub const LEADERSHIP_POLL: Duration = Duration::from_millis(50);
+/// Longest pause between two ticks of a group that holds deadlines. An expiry is noticed at most this late.
+pub const TICK_INTERVAL: Duration = Duration::from_secs(1);
+/// Shortest pause between two ticks of a group. It applies while expired keys are left to remove.
+pub const TICK_PAUSE_MIN: Duration = Duration::from_millis(1);
+/// Pause after a tick that could not be proposed.
+pub const TICK_RETRY: Duration = Duration::from_millis(50);
+/// Maximum number of snapshot messages of one group that wait to be written.
+pub const SNAPSHOT_MESSAGES_QUEUED_MAX: usize = 2 * SNAPSHOT_CHUNKS_IN_FLIGHT_MAX;
+/// A leader counts as alive if a message from it arrived within this time. If this node is the leader, a
+/// quorum must have responded within this time.
+pub const HEALTHY_WITHIN: Duration = Duration::from_secs(2);
+/// A voter counts as healthy if it acknowledged a heartbeat within this time.
+pub const VOTER_ACKED_WITHIN: Duration = Duration::from_millis(500);
+/// How often a leader checks whether a leadership transfer has completed.
+pub const TRANSFER_POLL: Duration = Duration::from_millis(5);
+/// How often a snapshot is requested again while a caller waits for it.
+pub const SNAPSHOT_REQUEST_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum number of committed entries that a replica may still have to apply, or a learner to receive, and
+/// count as caught up.
+pub const CAUGHT_UP_LAG: u64 = 100;
+/// Measured suspends shorter than this, in ms, are ignored: they may be the time between two clock readings.
+/// The value is far below the margin of the lease.
+pub const SUSPEND_TOLERANCE_MS: u64 = 20;
+/// How long after the last lease read a leader keeps requesting leases. During that time, failover must wait
+/// for the lease to expire.
+pub const LEASE_DEMAND_DURATION: Duration = Duration::from_secs(2);
+/// Delay between the fast failover polls of successive voters.
+pub const FAILOVER_STAGGER: Duration = Duration::from_millis(2);
+/// Initial delay before a voter repeats its failover poll. It doubles up to [`FAILOVER_RETRY_MAX`].
+pub const FAILOVER_RETRY_MIN: Duration = Duration::from_millis(3);
+/// Maximum delay before a voter repeats its failover poll.
+pub const FAILOVER_RETRY_MAX: Duration = Duration::from_millis(100);
+/// Returns the timeout of the first campaign after a leader failure, after which voters poll again. It
+/// depends on the minimum election timeout, given in ms, and doubles with each further term.
+pub const fn first_campaign_timeout(election_min_ms: u64) -> Duration {
+    Duration::from_millis(election_min_ms.div_ceil(4))
+}
+/// Maximum number of leaderless terms in which fast failover runs. After that only openraft's timers start
+/// elections; otherwise a cluster that is too slow for an election would start more and more of them.
+pub const FAILOVER_TERMS_MAX: u64 = 3;
+/// Maximum bytes of values in one response between nodes, because a response is encoded and decoded without
+/// yielding. The rest is requested again.
+pub const READ_RESPONSE_BYTES_MAX: usize = 2 << 20;
+
+const _: () = assert!(READ_RESPONSE_BYTES_MAX <= FRAME_BYTES_MAX);
+/// How often the progress of a new learner is checked.
+pub const LEARNER_POLL: Duration = Duration::from_millis(20);
+/// How long a new learner may be unresponsive before adding it fails.
+pub const LEARNER_SILENT_MAX: Duration = Duration::from_secs(15);
+/// A leader acknowledges writes asynchronously only while everything that it accepted this long ago is
+/// committed.
+pub const ASYNC_LAG_MAX: Duration = Duration::from_millis(100);
+/// Maximum bytes of a group's writes that are acknowledged but not committed.
+pub const ASYNC_BYTES_MAX: u64 = 128 << 10;
+/// How long a majority that lost power waits for the other voters, which may have the lost entries.
+pub const RECOVERY_WAIT_MAX: Duration = Duration::from_secs(10);
+/// Interval at which a replica that lost power polls the voters.
+pub const RECOVERY_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a recovering replica waits for a voter's response.
+pub const RECOVERY_POLL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Total size of the change buffers of all groups on a node, in bytes.
+pub const CHANGE_BUFFER_BYTES_MAX: usize = 8 << 20;
+/// Maximum number of changes in one page.
+pub const CHANGES_PAGE_MAX: usize = 1024;

@@ -1,0 +1,36 @@
+//! Limits, timeouts and intervals of the HTTP API.
+
+use std::time::Duration;
+use quorate_common::limits::LOG_FILTER_BYTES_MAX;
+
+/// Returns the largest HTTP body, in bytes. It holds a value of the largest size as a JSON string in which
+/// every byte is escaped (`\\u0001`), and the JSON around it.
+pub const fn body_bytes_max(value_bytes_max: usize) -> usize {
+    value_bytes_max * 6 + (64 << 10)
+}
+/// Maximum number of operations in one `POST /v1/batch`.
+pub const BATCH_OPERATIONS_MAX: usize = 1000;
+/// Maximum number of HTTP connections that one node serves at once.
+pub const HTTP_CONNECTIONS_MAX: usize = 16_384;
+/// How long an HTTP client may take to send the head of a request, or stay idle between two requests.
+pub const HTTP_HEAD_TIMEOUT: Duration = Duration::from_secs(30);
+/// Longest head of an HTTP request, in bytes.
+pub const HTTP_HEAD_BYTES_MAX: usize = 64 << 10;
+/// How long requests in flight may take to finish when the HTTP listener stops.
+pub const HTTP_STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum bytes of a refused body that are read and discarded, so that the client receives the reason for
+/// the refusal.
+pub const HTTP_LINGER_BYTES_MAX: usize = 64 << 20;
+/// How long it may take to read and discard a refused body.
+pub const HTTP_LINGER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Longest body of `PUT /v1/log`, in bytes: the longest filter as a JSON string in which every byte is
+/// escaped.
+pub const LOG_FILTER_BODY_BYTES_MAX: usize = LOG_FILTER_BYTES_MAX * 6 + 1024;
+/// Keys in one page of `GET /v1/kv/{ns}` unless the client says otherwise.
+pub const SCAN_LIMIT_DEFAULT: usize = 100;
+/// Maximum number of keys that a client may request in one page.
+pub const SCAN_LIMIT_MAX: usize = 1000;
+/// How long a watch stream may continue after its node starts to shut down, or its token becomes invalid.
+pub const WATCH_ENDS_WITHIN: Duration = Duration::from_secs(5);
+/// Maximum size of an import request body, in bytes. A collection of the maximum size fits.
+pub const IMPORT_BODY_BYTES_MAX: usize = quorate_base::limits::VALUE_BYTES_CEILING + (2 << 20);

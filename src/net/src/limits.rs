@@ -1,0 +1,59 @@
+//! Limits, timeouts and intervals of the peer transport, TLS and authentication.
+
+use std::time::Duration;
+
+/// Maximum timeout that a client may request.
+pub const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(60);
+/// Largest frame between peers, in bytes.
+pub const FRAME_BYTES_MAX: usize = 80 << 20;
+/// Maximum bytes queued for one peer on one lane. Further messages are refused and not sent.
+pub const PEER_QUEUE_BYTES_MAX: usize = 128 << 20;
+/// Maximum number of messages queued for one peer on one lane.
+pub const PEER_QUEUE_MESSAGES_MAX: usize = 65_536;
+/// How long a client may take to complete a TLS handshake.
+pub const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Largest file of certificates or keys, in bytes.
+pub const TLS_FILE_BYTES_MAX: u64 = 1 << 20;
+/// Maximum bytes that a client which speaks plain text to a TLS port may still send after the refusal. They
+/// are discarded.
+pub const TLS_LINGER_BYTES_MAX: usize = 1 << 20;
+/// How long a client which speaks plain text to a TLS port may still send after the refusal.
+pub const TLS_LINGER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Returns the interval of node-to-node heartbeats: half of the Raft heartbeat interval, which is given in
+/// ms.
+pub const fn peer_heartbeat_interval(heartbeat_ms: u64) -> Duration {
+    let interval_ms = heartbeat_ms / 2;
+    Duration::from_millis(if interval_ms == 0 { 1 } else { interval_ms })
+}
+/// Maximum bytes of commands in one proposal: a value of the largest size, and the data around it.
+pub const PROPOSAL_BYTES_MAX: usize = quorate_base::limits::VALUE_BYTES_CEILING + (1 << 20);
+
+// A proposal may share its entry with other proposals, and its message with other entries. All that must
+// still fit into one frame.
+const _: () = assert!(PROPOSAL_BYTES_MAX + 4 * quorate_base::limits::BATCH_BYTES_TARGET <= FRAME_BYTES_MAX);
+
+// The replies to one entry must fit into one frame too.
+const _: () = assert!(
+    quorate_base::limits::ENTRY_BUDGET_BYTES + quorate_base::limits::REPLY_BYTES_MAX < FRAME_BYTES_MAX
+);
+
+const _: () = assert!(quorate_base::limits::SNAPSHOT_CHUNK_BYTES_MAX + (1 << 20) <= FRAME_BYTES_MAX);
+/// Maximum number of tokens of one cluster.
+pub const TOKENS_MAX: usize = 1024;
+/// Longest text of a rule, in bytes. Its prefix is no longer than a key.
+pub const TOKEN_RULE_BYTES_MAX: usize = quorate_base::limits::KEY_BYTES_MAX + 256;
+/// Number of random bytes in the secret of a token.
+pub const TOKEN_SECRET_BYTES: usize = 32;
+/// Shortest root token, in bytes. In hexadecimal digits it has 128 bits.
+pub const ROOT_TOKEN_BYTES_MIN: usize = 32;
+/// Longest token that is checked, in bytes.
+pub const TOKEN_BYTES_MAX: usize = 512;
+/// How long a node that cannot reach the meta group keeps accepting the tokens it knows. Under any failure, a
+/// deleted token is accepted for at most this long.
+pub const TOKENS_UNCONFIRMED_MAX: Duration = Duration::from_secs(60);
+/// Maximum burst of failed authentication attempts from one address.
+pub const AUTH_FAILURES_MAX: u64 = 20;
+/// Time after which one failed authentication attempt stops counting.
+pub const AUTH_FAILURE_WINDOW: Duration = Duration::from_secs(1);
+/// Maximum number of addresses whose failed authentication attempts are tracked.
+pub const AUTH_ADDRESSES_MAX: usize = 4096;

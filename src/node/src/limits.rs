@@ -1,0 +1,320 @@
+//! Limits, timeouts and intervals of a node.
+
+use std::time::Duration;
+
+use quorate_common::limits::CLIENT_MEMORY_BYTES_MIN;
+
+/// How long a request may take unless the client says otherwise.
+pub const REQUEST_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
+/// How long a settings change waits to take effect on the node that made it.
+pub const METADATA_APPLY_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum number of named namespaces created over the lifetime of a cluster.
+pub const NAMESPACES_MAX: usize = 10_000;
+/// Longest name of a namespace, in bytes.
+pub const NAMESPACE_NAME_BYTES_MAX: usize = 64;
+/// How long readers fetch a key concurrently after its origin has forbidden caching it, in ms.
+pub const UNCACHEABLE_MS: u64 = 1000;
+/// How long a fetched value may take to be written.
+pub const LOAD_WRITE_WITHIN: Duration = Duration::from_secs(5);
+/// Maximum number of concurrent read-through fetches per namespace on one node. Further ones wait.
+pub const CONCURRENT_LOADS_MAX: usize = 64;
+/// Number of consecutive failures after which an origin's circuit breaker opens.
+pub const ORIGIN_FAILURES_MAX: u32 = 5;
+/// Initial time for which an origin's circuit breaker stays open. It doubles with each further failure.
+pub const ORIGIN_BACKOFF_MIN: Duration = Duration::from_millis(500);
+/// Maximum time for which an origin's circuit breaker stays open.
+pub const ORIGIN_BACKOFF_MAX: Duration = Duration::from_secs(30);
+/// Maximum length of an idempotency key, in bytes.
+pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
+/// How long a node waits for its peers to accept a published message.
+pub const BROADCAST_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a remote leader keeps a blocked client before the client's node repeats the request.
+pub const REMOTE_BLOCK_MAX: Duration = Duration::from_secs(5);
+/// Maximum number of commands of one transaction that wait for `EXEC`.
+pub const RESP_QUEUED_COMMANDS_MAX: usize = 10_000;
+/// Maximum number of admin operations in the cluster's history.
+pub const OPERATIONS_KEPT_MAX: usize = 64;
+/// Maximum number of forwarded writes queued for one peer. Each waits for one scheduler yield, so that
+/// several can be batched.
+pub const FORWARDED_QUEUED_MAX: usize = 4096;
+/// Largest difference between the deadlines of forwarded writes that share one message. The message ends at
+/// the earliest of these deadlines.
+pub const FORWARDED_DEADLINES_WITHIN: Duration = Duration::from_millis(20);
+/// Maximum number of voters of the meta group. Further nodes are its learners.
+pub const META_VOTERS_MAX: usize = 5;
+/// How often a node queries its peers for the groups that they lead, while clients use that for routing.
+pub const LEADERS_INTERVAL: Duration = Duration::from_millis(500);
+/// Pause before a request looks for its group's leader again.
+pub const ROUTE_PAUSE: Duration = Duration::from_millis(10);
+/// Time after which a group's leader resolves an unfinished cross-group transaction. If a coordinator dies,
+/// keys stay locked only slightly longer than this.
+pub const TXN_OVERDUE: Duration = Duration::from_millis(750);
+/// How often a group's leader checks for overdue cross-group transactions.
+pub const TXN_OVERDUE_INTERVAL: Duration = Duration::from_millis(250);
+/// Maximum number of commit or abort decisions queued for participants. Further transactions are left for the
+/// groups' leaders to resolve.
+pub const TXN_DECISIONS_QUEUED_MAX: usize = 4096;
+/// Maximum number of one request's cross-group transactions that run concurrently. Their keys are disjoint.
+pub const CONCURRENT_TXNS_MAX: usize = 64;
+/// Maximum attempts of a consistent multi-key read that conflicts with cross-group transactions. After that,
+/// the keys are read in a transaction.
+pub const CONSISTENT_READ_ATTEMPTS_MAX: usize = 3;
+/// Longest single attempt of a read. The read is tried again until its own deadline.
+pub const READ_ATTEMPT_MAX: Duration = Duration::from_secs(1);
+/// Maximum rounds of group queries for one scan page. The keys may be anywhere, and few may match the prefix.
+pub const SCAN_ROUNDS_MAX: usize = 32;
+/// Factor by which the number of slots searched for a page of a scan grows, if the previous ones did not fill
+/// it.
+pub const SCAN_WIDENING: usize = 4;
+/// Maximum number of groups queried in parallel for one scan page. With more, the page covers only some of
+/// the slots.
+pub const SCAN_GROUPS_MAX: usize = 64;
+/// Number of keys after a random position from which a random key is sampled.
+pub const RANDOM_SAMPLE: usize = 16;
+/// Staleness above which a stale read triggers a background refresh of the replica's staleness.
+pub const STALE_REFRESH: Duration = Duration::from_millis(100);
+/// Time after which a client should try again after `no-leader` or `queue-full`, in ms.
+pub const NO_LEADER_RETRY_AFTER_MS: u64 = 150;
+/// Timeout for reading or writing the cluster metadata.
+pub const META_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of retries of a cluster metadata update after conflicts.
+pub const META_CONFLICTS_MAX: usize = 20;
+/// Initial interval at which a node queries its peers for the addresses of unreachable members.
+pub const ADDRESS_DISCOVERY_INTERVAL: Duration = Duration::from_millis(500);
+/// Maximum interval at which a node queries its peers for the addresses of unreachable members.
+pub const ADDRESS_DISCOVERY_INTERVAL_MAX: Duration = Duration::from_secs(5);
+/// How often a new node probes its seeds for a cluster to join or bootstrap.
+pub const PROBE_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a seed may take to admit a node to the cluster.
+pub const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a seed may take to respond.
+pub const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a new node that agreed to bootstrap a cluster with one node refuses to do so with others.
+pub const BOOTSTRAP_PROMISE: Duration = Duration::from_secs(5);
+/// Timeout of administrative RPCs between nodes.
+pub const ADMIN_RPC_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a new replica may take to catch up.
+pub const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
+/// Timeout of a leadership transfer.
+pub const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often the record of a running operation is refreshed.
+pub const OPERATION_HEARTBEAT: Duration = Duration::from_secs(10);
+/// Time without a refresh after which a running operation counts as abandoned.
+pub const OPERATION_ABANDONED: Duration = Duration::from_secs(60);
+/// How long a node may be silent before the operations that it coordinates count as abandoned.
+pub const OPERATOR_SILENT_MAX: Duration = Duration::from_secs(5);
+/// The length of a period in the history that nodes keep for charts.
+pub const HISTORY_PERIOD: Duration = Duration::from_secs(10);
+/// The number of these periods that a node remembers: an hour.
+pub const HISTORY_PERIODS: usize = 360;
+/// How often a node compares the actual state of the cluster with the intended one.
+pub const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a leaderless replica waits before it checks whether it is still a member of its group.
+pub const ORPHAN_CHECK_AFTER: Duration = Duration::from_secs(10);
+/// Number of voters that the meta group gets if it has fewer and there are enough nodes.
+pub const META_VOTERS_TARGET: usize = 3;
+/// Maximum memory for the newest entries of all groups' logs, in bytes. [`LOG_MEMORY_DIVISOR`] may lower it.
+pub const LOG_MEMORY_BYTES_MAX: u64 = 64 << 20;
+/// The newest entries of all groups' logs take at most `memory-max` divided by this number.
+pub const LOG_MEMORY_DIVISOR: u64 = 16;
+/// Returns the most bytes that the newest entries of all groups' logs take on a node with this `memory-max`.
+pub fn log_memory_max(memory_max: u64) -> u64 {
+    LOG_MEMORY_BYTES_MAX.min(memory_max / LOG_MEMORY_DIVISOR)
+}
+/// Minimum amount of freed memory that a node releases to the OS, in bytes. It is measured as the growth of
+/// the process's memory beyond its maps and log.
+pub const MEMORY_RELEASE_BYTES_MIN: u64 = 8 << 20;
+/// A node releases freed memory to the OS once it reaches the memory in use divided by this number, clamped
+/// to `MEMORY_RELEASE_BYTES_MIN` and `MEMORY_RELEASE_BYTES_MAX`.
+pub const MEMORY_RELEASE_DIVISOR: u64 = 8;
+/// Freed memory, in bytes, that a node returns to the system in any case. Allocations wait meanwhile, for
+/// some milliseconds with this amount.
+pub const MEMORY_RELEASE_BYTES_MAX: u64 = 64 << 20;
+/// Maximum log that a group with a large snapshot collects before the next one, as a multiple of
+/// `snapshot-log`.
+pub const SNAPSHOT_LOG_TIMES_MAX: u64 = 4;
+/// Maximum number of groups of a node that may each have a whole `snapshot-log`. If there are more, they
+/// share what this many would have.
+pub const SNAPSHOT_GROUPS_FULL: usize = 32;
+/// Number of changes after which a group takes a snapshot, however little log they take.
+/// [`SNAPSHOT_CHANGES_DIVISOR`] raises it for large groups.
+pub const SNAPSHOT_CHANGES: u64 = 500_000;
+/// A group may have as many changes before a snapshot as it holds entries, divided by this number, if that is
+/// more than [`SNAPSHOT_CHANGES`].
+pub const SNAPSHOT_CHANGES_DIVISOR: u64 = 4;
+/// Maximum log that is kept for a follower while it receives a snapshot, as a multiple of the log that makes
+/// the next snapshot due.
+pub const SNAPSHOT_PINNED_LOG_FACTOR_MAX: u64 = 4;
+/// A node is being filled while its maps grow by this many bytes in a [`SNAPSHOT_CHECK_INTERVAL`].
+pub const FILLING_BYTES_MIN: u64 = 8 << 20;
+/// A snapshot is not replaced for its age alone while the new log is smaller than the snapshot divided by
+/// this number.
+pub const SNAPSHOT_WORTH_DIVISOR: u64 = 64;
+/// Longest pause before a failed snapshot is tried again.
+pub const SNAPSHOT_RETRY_MAX: Duration = Duration::from_secs(60);
+/// The groups of a starting node are staggered over this many fractions of `snapshot-interval`, so that their
+/// snapshots are not all due at once.
+pub const SNAPSHOT_STAGGER_STEPS: u32 = 16;
+/// Delay before a node repeats its request for a peer's snapshot.
+pub const REPAIR_RETRY: Duration = Duration::from_millis(500);
+/// Longest time a peer may take to send a snapshot for a repair. It gives up much earlier if no chunk arrives.
+pub const REPAIR_TIMEOUT: Duration = Duration::from_secs(3600);
+/// How often a starting node logs its progress.
+pub const START_REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a node checks its disk: whether the log still works, and how much space is free.
+pub const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// How often a leader queries the other voters for full disks, which is also the timeout of that query.
+pub const PEER_DISKS_INTERVAL: Duration = Duration::from_millis(500);
+/// Free space, in segments of the log, below which writes of clients are refused. Raft's own entries,
+/// snapshots and purges still need this space.
+pub const DISK_RESERVE_SEGMENTS: u64 = 2;
+/// Free space, in segments of the log, from which a full disk no longer counts as full.
+pub const DISK_RESUME_SEGMENTS: u64 = 3;
+/// Maximum consecutive attempts to transfer one group's leadership away from a node with a full disk.
+pub const DISK_FULL_TRANSFERS_MAX: u32 = 5;
+/// How often a node checks for which groups a snapshot is due.
+pub const SNAPSHOT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a node waits for its peers' responses when it builds a view of the cluster.
+pub const VIEW_TIMEOUT: Duration = Duration::from_millis(500);
+/// How often an operation is checked while a client waits for it.
+pub const OPERATION_POLL: Duration = Duration::from_millis(50);
+/// Maximum bytes of values that one batch of reads returns. Its further reads get `too-large`.
+pub const READ_BATCH_BYTES_MAX: usize = 64 << 20;
+/// When the replies to a batch of writes contain this many bytes, its remaining writes are not proposed. They get
+/// `too-large`; a Redis connection sends the replies so far and then resumes.
+pub const WRITE_BATCH_REPLY_BYTES_MAX: usize = 32 << 20;
+/// A full node accepts commands that only add metadata, such as `XREADGROUP`, until it exceeds its memory limit by one
+/// part in this many.
+pub const MEMORY_RESERVE_DIVISOR: u64 = 16;
+/// A leader measures the node's memory again as soon as one of its groups has grown by this many bytes.
+pub const MEMORY_REMEASURE_BYTES: u64 = 1 << 20;
+/// Longest time for which a local read waits for the first confirmation of its replica.
+pub const FIRST_REFRESH_MAX: Duration = Duration::from_millis(200);
+/// How often a node that holds no replica of the meta group yet checks for one.
+pub const META_POLL: Duration = Duration::from_millis(20);
+/// How long the removal of a node waits until the leader of the meta group has removed it from that group.
+pub const META_REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum total size of all stored tokens, in bytes.
+pub const TOKENS_BYTES_MAX: usize = 1 << 20;
+/// Maximum number of rules of one token.
+pub const TOKEN_RULES_MAX: usize = 32;
+/// Longest name of a token or of its user, in bytes.
+pub const TOKEN_NAME_BYTES_MAX: usize = 64;
+/// How often a node confirms with the meta group that its token registry is current. While the meta group is
+/// available, a deleted token is accepted for at most this long.
+pub const TOKENS_CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
+/// Delay before a node without a token registry requests it again.
+pub const TOKENS_RETRY: Duration = Duration::from_millis(100);
+/// The longest name of a lock's owner, in bytes.
+pub const LOCK_OWNER_BYTES_MAX: usize = 256;
+/// How long the tombstone of a key deleted by a mirrored cluster is retained.
+pub const MIRROR_TOMBSTONE_TTL: Duration = Duration::from_secs(24 * 3600);
+/// Maximum attempts to read or merge mirrored keys that are modified concurrently.
+pub const MIRROR_TRIES_MAX: usize = 20;
+/// The default of `client-memory-max` is `memory-max` divided by this number.
+const CLIENT_MEMORY_DIVISOR: u64 = 8;
+/// The default of `client-memory-max` is large enough for this many values of the maximum size.
+const CLIENT_MEMORY_VALUES_MIN: u64 = 4;
+/// Returns the default limit for all client buffers of a node, in bytes.
+pub fn client_memory_default(memory_max: u64, value_bytes_max: usize) -> u64 {
+    let for_values = CLIENT_MEMORY_VALUES_MIN * value_bytes_max as u64;
+    (memory_max / CLIENT_MEMORY_DIVISOR).max(CLIENT_MEMORY_BYTES_MIN).max(for_values)
+}
+/// Maximum number of changes queued for a watcher. With more, it re-reads them from the change buffer.
+pub const WATCHER_QUEUE_MAX: usize = 4096;
+/// Maximum number of entries that are read for a watcher at once.
+pub const WATCHER_ENTRIES_AT_ONCE: usize = 16;
+/// How often a node confirms that its watchers have received every change.
+pub const WATCH_CONFIRMED_EVERY: Duration = Duration::from_secs(1);
+/// Timeout of that confirmation, during which watchers receive no new changes.
+pub const WATCH_CONFIRMED_WITHIN: Duration = Duration::from_millis(250);
+/// Default interval of progress notifications to an idle watcher.
+pub const WATCH_PROGRESS_DEFAULT: Duration = Duration::from_secs(10);
+/// How often the leader of the meta group looks for replicas and leaderships that should move.
+pub const REBALANCE_INTERVAL: Duration = Duration::from_secs(1);
+/// The rebalancing interval while nothing needs to move, and neither the cluster metadata nor any node's
+/// health has changed.
+pub const REBALANCE_IDLE_INTERVAL: Duration = Duration::from_secs(5);
+/// How long leader balancing pauses after a failed leadership transfer. On a busy machine a transfer may time
+/// out, and its group is unavailable meanwhile.
+pub const LEADERS_PAUSE: Duration = Duration::from_secs(5);
+/// How long the replicas of a group stay after the move of one has failed.
+pub const REBALANCE_PAUSE: Duration = Duration::from_secs(30);
+/// Groups with fewer operations than this in a [`HISTORY_PERIOD`](super::HISTORY_PERIOD), on average, count as equally busy.
+pub const BUSY_OPERATIONS: u64 = 10_000;
+/// Groups with fewer bytes than this, on average, count as equally large.
+pub const LARGE_BYTES: u64 = 256 << 20;
+/// Maximum number of moves of replicas that a plan shows.
+pub const PLANNED_MOVES_MAX: usize = 64;
+/// Maximum number of leaderships that move at once.
+pub const LEADERS_MOVED_MAX: usize = 32;
+/// How long a node must have been up before it gets replicas and leaderships. Each further failure within
+/// [`FLAP_WINDOW`] quadruples this.
+pub const SETTLED_AFTER: Duration = Duration::from_secs(4);
+/// Maximum time that a flapping node must be up before it gets replicas and leaderships.
+pub const SETTLED_AFTER_MAX: Duration = Duration::from_secs(300);
+/// How long a node failure counts towards flap detection.
+pub const FLAP_WINDOW: Duration = Duration::from_secs(600);
+/// Maximum number of groups that one request adds.
+pub const GROUPS_ADDED_MAX: u32 = 64;
+/// Bytes migrated in one step, or one slot if that is larger. The destination must store them before it may
+/// evict them.
+pub const MIGRATION_STEP_BYTES: u64 = 8 << 20;
+/// Returns the bytes migrated in one step while there are no client writes, for a node with this
+/// `memory-max`. Each step costs about ten sequential entries.
+pub fn migration_idle_step_bytes(memory_max: u64) -> u64 {
+    (memory_max / 16)
+        .clamp(MIGRATION_STEP_BYTES, quorate_base::limits::FREED_FOR_REUSE_BYTES - MIGRATION_STEP_BYTES)
+}
+/// Approximate bytes of keys that one log entry copies to the destination group.
+pub const MIGRATION_CHUNK_BYTES: usize = 512 << 10;
+/// The migration chunk size while there are no client writes. Such a chunk fills an entry, so it is not
+/// copied again to share one.
+pub const MIGRATION_IDLE_CHUNK_BYTES: usize = quorate_base::limits::BATCH_BYTES_TARGET / 4 * 5;
+/// Number of migration chunks in flight.
+pub const MIGRATION_CHUNKS_IN_FLIGHT: usize = 5;
+/// Maximum attempts to measure the clock offset between two groups before a slot migration.
+pub const CLOCKS_COMPARED_MAX: usize = 5;
+/// A clock offset measurement that takes at most this long is accurate enough.
+pub const CLOCKS_COMPARED_WITHIN: Duration = Duration::from_millis(10);
+/// How long an observation of no client writes stays valid. A migration that starts later starts throttled.
+pub const MIGRATION_IDLE_VALID_FOR: Duration = Duration::from_secs(1);
+/// Under write load, a migration pauses for this multiple of the time that a chunk took.
+pub const MIGRATION_THROTTLE_FACTOR: u32 = 6;
+/// Maximum number of dirty keys at which the source group stops writes for the cut-over.
+pub const MIGRATION_DIRTY_KEYS_MAX: usize = 64;
+/// Maximum rounds of copying dirty keys before the cut-over, however many remain.
+pub const MIGRATION_ROUNDS_MAX: usize = 8;
+/// Timeout of one migration step, and how long a slot migration retries before it fails.
+pub const MIGRATION_TIMEOUT: Duration = Duration::from_secs(60);
+/// Delay before a failed migration step is retried.
+pub const MIGRATION_RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Maximum number of backups that a node serves concurrently.
+pub const CONCURRENT_BACKUPS_MAX: usize = 4;
+/// How long a node keeps a backup checkpoint that is no longer being read.
+pub const CHECKPOINT_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long another node may take for a page of a backup.
+pub const BACKUP_PAGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Number of backup pages that are read ahead of the client.
+pub const BACKUP_PAGES_AHEAD: usize = 4;
+/// Shortest time between two scheduled backups.
+pub const BACKUP_EVERY_MIN: Duration = Duration::from_secs(10);
+/// Longest time between two scheduled backups, and for which they are kept.
+pub const BACKUP_TIME_MAX: Duration = Duration::from_secs(100 * 366 * 86_400);
+/// How often it is checked whether a scheduled backup is due.
+pub const BACKUP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Pause after a scheduled backup that failed.
+pub const BACKUP_RETRY_PAUSE: Duration = Duration::from_secs(60);
+/// Under write load, a backup pauses for this multiple of the time that it worked.
+pub const BACKUP_THROTTLE_FACTOR: u32 = 3;
+/// How long new cross-group transactions are paused so that a backup can take a consistent checkpoint. It
+/// doubles with each failed attempt.
+pub const TXNS_PAUSE_MIN: Duration = Duration::from_millis(25);
+/// Maximum pause of cross-group transactions for a backup checkpoint.
+pub const TXNS_PAUSE_MAX: Duration = Duration::from_millis(500);
+/// Approximate bytes of imported data per log entry.
+pub const IMPORT_CHUNK_BYTES: usize = 512 << 10;
+/// Maximum bytes of the scripts that a cluster keeps for its clients.
+pub const SCRIPTS_LOADED_BYTES_MAX: u64 = 32 << 20;
+/// How long a cluster keeps a script after it was last loaded.
+pub const SCRIPTS_LOADED_FOR: Duration = Duration::from_secs(30 * 24 * 3600);

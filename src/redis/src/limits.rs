@@ -1,0 +1,32 @@
+//! Limits, timeouts and intervals of the Redis protocol parser and the commands.
+
+/// Largest table that `LCS` makes, in cells of 4 bytes. Filling it takes about 10 ms.
+pub const LCS_CELLS_MAX: usize = 4 << 20;
+/// Maximum number of arguments of one command of the Redis protocol.
+pub const RESP_ARGUMENTS_MAX: usize = 1 << 20;
+/// Longest line of the Redis protocol: an inline command, or a length, in bytes.
+pub const RESP_LINE_BYTES_MAX: usize = 64 << 10;
+/// Maximum number of arguments in a command from an unauthenticated client.
+pub const RESP_UNAUTHENTICATED_ARGUMENTS_MAX: usize = 10;
+/// Maximum length of an argument from an unauthenticated client, in bytes.
+pub const RESP_UNAUTHENTICATED_BULK_BYTES_MAX: usize = 16 << 10;
+/// Maximum number of arguments that a client of the Redis protocol may announce, as in Redis. If there are
+/// more than `RESP_ARGUMENTS_MAX`, they are discarded as they arrive, and the command is refused.
+pub const RESP_ANNOUNCED_ARGUMENTS_MAX: usize = i32::MAX as usize;
+/// Longest argument that a client of the Redis protocol may announce, in bytes, as in Redis
+/// (`proto-max-bulk-len`). An argument longer than a value may be is discarded as it arrives, and the command
+/// is refused.
+pub const RESP_ANNOUNCED_BULK_BYTES_MAX: usize = 512 << 20;
+/// Returns the most bytes of one command of the Redis protocol, if values have up to `value_bytes_max`.
+pub const fn resp_command_bytes_max(value_bytes_max: usize) -> usize {
+    2 * value_bytes_max + (64 << 20)
+}
+/// Maximum bytes of intermediate results of a composite command such as `SORT` or `ZRANGESTORE`, which may
+/// read a collection twice.
+pub const RESP_STEP_REPLIES_BYTES_MAX: usize = 2 * quorate_base::limits::REPLY_BYTES_MAX;
+/// Maximum number of wildcards (`*`, `?` and `[…]`) in a glob pattern. No pattern that can match a key has
+/// more.
+pub const GLOB_WILDCARDS_MAX: usize = 4 * quorate_base::limits::KEY_BYTES_MAX;
+/// Maximum bytes that the piece of a glob pattern between two `*` may match if it has `?` or `[…]`. Searching
+/// for such a piece takes up to this many steps for each byte of the string.
+pub const GLOB_SEARCHED_BYTES_MAX: usize = quorate_base::limits::KEY_BYTES_MAX;

@@ -1,0 +1,123 @@
+//! Limits, timeouts and intervals of the Redis protocol server.
+
+use std::time::Duration;
+
+use quorate_net::limits::FRAME_BYTES_MAX;
+
+/// Shortest time between two warnings that a client spoke another protocol on a port of the Redis protocol.
+pub const RESP_WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// Maximum number of one connection's commands that are executed as a batch: as many as fit into one entry.
+pub const RESP_BATCH_COMMANDS_MAX: usize = quorate_base::limits::BATCH_COMMANDS_MAX;
+/// Maximum number of one connection's multi-key writes in a batch. They may wait for each other, and share a
+/// deadline.
+pub const RESP_BATCH_TXNS_MAX: usize = 16;
+/// A batch of pipelined writes ends at this many bytes of values. `RESTORE` can make them far larger than the requests.
+pub const RESP_RUN_WRITE_BYTES_MAX: usize = 8 << 20;
+/// Maximum size of one connection's command batch, in bytes. A larger command is executed alone.
+pub const RESP_BATCH_BYTES_MAX: usize = 4 << 20;
+/// Bytes read from a connection at once.
+pub const RESP_READ_BYTES: usize = 16 << 10;
+/// Maximum read-ahead on a connection before its commands are executed, in bytes. Slightly less than one
+/// entry.
+pub const RESP_READ_AHEAD_BYTES_MAX: usize = quorate_base::limits::BATCH_BYTES_TARGET - RESP_READ_BYTES;
+/// Bytes of values after which a batch of `GET`s releases the map's lock, so that writes can proceed.
+pub const RESP_IN_PLACE_BYTES_MAX: usize = 256 << 10;
+/// Maximum number of unused buffers that a thread keeps, for its connections to share.
+pub const RESP_POOLED_BUFFERS_MAX: usize = 128;
+/// Largest unused buffer that a thread keeps, in bytes.
+pub const RESP_POOLED_BUFFER_BYTES_MAX: usize = 32 << 10;
+/// Maximum number of unused argument lists that a thread keeps, for its connections to share.
+pub const RESP_POOLED_FRAMES_MAX: usize = 1024;
+/// Largest capacity, in arguments, of an unused argument list that a thread keeps.
+pub const RESP_POOLED_ARGUMENTS_MAX: usize = 16;
+/// Maximum number of bytes that a client may still send after the last reply on its connection. They are
+/// discarded.
+pub const RESP_LINGER_BYTES_MAX: usize = 16 << 20;
+/// How long a client may still send after the last reply on its connection.
+pub const RESP_LINGER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long commands in flight may take to finish when a RESP listener stops.
+pub const RESP_STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum bytes of matching keys that `KEYS` returns. With more, it is refused.
+pub const RESP_KEYS_BYTES_MAX: usize = 64 << 20;
+/// Longest `DEBUG SLEEP`.
+pub const RESP_DEBUG_SLEEP_MAX: Duration = Duration::from_secs(60);
+/// Time without data on a connection after which the system checks whether the client is still there.
+pub const RESP_KEEPALIVE: Duration = Duration::from_secs(300);
+/// Maximum bytes of the commands of one transaction that wait for `EXEC`.
+pub const RESP_QUEUED_BYTES_MAX: usize = 64 << 20;
+/// Maximum number of arguments of a server command whose cost for each argument is high, such as `COMMAND
+/// DOCS` or `CONFIG GET`.
+pub const RESP_SERVER_ARGUMENTS_MAX: usize = 1024;
+/// Longest name of a connection or of its library, in bytes.
+pub const RESP_NAME_BYTES_MAX: usize = 256;
+/// Maximum number of keys that one connection may watch.
+pub const RESP_WATCHED_MAX: usize = 10_000;
+/// Longest time for which a listener reuses what it knows about slots and leaders.
+pub const RESP_TOPOLOGY_TTL: Duration = Duration::from_millis(20);
+
+const _: () = assert!(SCRIPT_BATCH_REPLY_BYTES_MAX + quorate_base::limits::REPLY_BYTES_MAX < FRAME_BYTES_MAX);
+/// The table of tracked keys uses at most `client-memory-max` divided by this number.
+pub const TRACKING_MEMORY_DIVISOR: usize = 4;
+/// With this many bytes of unsent replies, a connection reads no more commands.
+pub const RESP_OUTPUT_BYTES_MAX: usize = 64 << 20;
+/// How long a client with unsent replies may read nothing before it is disconnected.
+pub const RESP_STALL_MAX: Duration = Duration::from_secs(30);
+/// With this many bytes of unsent replies, a pipeline pauses until the client has read some of them.
+pub const RESP_OUTPUT_PAUSE_BYTES: usize = 1 << 20;
+/// How long a pipeline pauses for a client that reads nothing. Many clients send a whole pipeline before they read
+/// the first reply, so a pause without a timeout would deadlock.
+pub const RESP_OUTPUT_PAUSE_TIMEOUT: Duration = Duration::from_millis(200);
+/// With this many unsent bytes, further messages stay in a subscriber's queue, where all subscribers share one copy.
+pub const SUBSCRIBER_OUTPUT_BYTES_MAX: usize = 64 << 10;
+/// Maximum number of channels and patterns to which one connection subscribes.
+pub const SUBSCRIPTIONS_MAX: usize = 1 << 20;
+/// Maximum number of messages queued for one subscriber. With more, it is disconnected.
+pub const SUBSCRIBER_MESSAGES_MAX: usize = 1 << 17;
+/// Maximum bytes of messages queued for one subscriber: the default of Redis.
+pub const SUBSCRIBER_BYTES_MAX: usize = 32 << 20;
+/// Time after a write within which a tracking client receives the invalidation or is disconnected.
+pub const TRACKING_WITHIN: Duration = Duration::from_secs(1);
+/// How often a node confirms that its tracking clients have received every invalidation.
+pub const TRACKING_CONFIRMED_EVERY: Duration = Duration::from_millis(250);
+/// How often a node checks for tracking clients whose invalidations are overdue.
+pub const TRACKING_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Default maximum number of keys in a node's tracking table (see `CONFIG SET`). Beyond it, keys are
+/// invalidated to free entries.
+pub const TRACKED_KEYS_MAX: usize = 250_000;
+/// Maximum configurable size of the tracking table, in keys.
+pub const TRACKED_KEYS_CEILING: usize = 1_000_000;
+/// Longest script, in bytes.
+pub const SCRIPT_BYTES_MAX: usize = 1 << 20;
+/// Maximum bytes of the scripts that a node remembers because it has run them.
+pub const SCRIPTS_KNOWN_BYTES_MAX: usize = 16 << 20;
+/// Maximum number of scripts that a thread keeps compiled.
+pub const SCRIPTS_COMPILED_MAX: usize = 256;
+/// Maximum number of scripts that wait for the same key on one node.
+pub const SCRIPTS_WAITING_MAX: usize = 10_000;
+/// Maximum number of scripts with the same first key that commit as one batch.
+pub const SCRIPT_BATCH_MAX: usize = 64;
+/// How long a script may take to compile, run and convert its result. All commands of a transaction with scripts
+/// share this time.
+pub const SCRIPT_TIME_MAX: Duration = Duration::from_secs(3);
+/// Maximum memory that Lua may take on one thread, in bytes.
+pub const SCRIPT_MEMORY_BYTES_MAX: usize = 128 << 20;
+/// Memory that Lua may keep on a thread between two scripts, in bytes.
+pub const SCRIPT_SPARE_BYTES_MAX: usize = 4 << 20;
+/// Maximum levels of tables in tables, and of calls in calls of the libraries.
+pub const SCRIPT_DEPTH_MAX: usize = 100;
+/// Maximum number of keys that a batch of scripts may read or write.
+pub const SCRIPT_KEYS_MAX: usize = quorate_base::limits::TXN_COMMANDS_MAX;
+/// Maximum bytes of keys and values that a batch of scripts may read or write.
+pub const SCRIPT_DATA_BYTES_MAX: u64 = 64 << 20;
+/// Maximum bytes of writes and messages that a script or a transaction buffers until its commit. It fits one
+/// value of the largest size.
+pub const SCRIPT_WRITE_BYTES_MAX: usize = quorate_base::limits::REPLY_BYTES_MAX;
+/// Bytes of replies after which no further script joins a batch.
+pub const SCRIPT_BATCH_REPLY_BYTES_MAX: usize = 8 << 20;
+/// Longest line of `redis.log`, in bytes. The rest is truncated.
+pub const SCRIPT_LOG_BYTES_MAX: usize = 4 << 10;
+/// Maximum number of error codes that `INFO errorstats` lists. Scripts can invent codes; further ones are
+/// counted as `ERR`.
+pub const RESP_ERROR_CODES_MAX: usize = 128;
+/// Longest error code that `INFO errorstats` lists, in bytes. Longer ones are counted as `ERR`.
+pub const RESP_ERROR_CODE_BYTES_MAX: usize = 32;
