@@ -23,14 +23,6 @@ use crate::load::arguments::LoadArguments;
 use crate::ratios::RatioArguments;
 use crate::store::StoreCommand;
 
-#[cfg(all(feature = "jemalloc", not(feature = "mimalloc")))]
-#[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
-
-#[cfg(feature = "mimalloc")]
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 /// Benchmarks a running server, or Quorate's storage layer.
 #[derive(Debug, Parser)]
 #[command(version)]

@@ -125,7 +125,7 @@ groups:
       - alert: QuorateMemoryHigh
         expr: >-
           quorate_memory_bytes / quorate_memory_max_bytes > 0.98
-          or (quorate_memory_bytes / quorate_memory_max_bytes > 0.8 unless on (instance) quorate_evicts == 1)
+          or (quorate_memory_bytes / quorate_memory_max_bytes > 0.8 unless on (instance) quorate_eviction_enabled == 1)
         for: 5m
         labels: {severity: ticket}
         annotations:

@@ -379,7 +379,7 @@ tests:
         values: '95x20'
       - series: 'quorate_memory_max_bytes{instance="c:7070"}'
         values: '100x20'
-      - series: 'quorate_evicts{instance="c:7070"}'
+      - series: 'quorate_eviction_enabled{instance="c:7070"}'
         values: '1x20'
     alert_rule_test:
       - eval_time: 3m

@@ -1,6 +1,18 @@
-//! The openraft adapters: the type configuration, and one group's log store and state machine.
+//! The adapters between openraft and Quorate's storage: the log store and the state machine of one Raft
+//! group.
 //!
-//! openraft's API is not stable yet, so only this module and the server's group layer depend on it.
+//! To open a replica, first call [`recovery::reconcile`], which makes its log and snapshot consistent after a
+//! crash. Then pass these to openraft, with the type configuration in [`types`]:
+//!
+//! - [`GroupLog`] stores the group's entries and vote in the shared write-ahead log (`quorate-wal`).
+//! - [`GroupStateMachine`] applies committed entries to the group's map (`quorate-state`), reports them to an
+//!   [`ApplyObserver`], and keeps snapshots in the snapshot store (`quorate-snapshots`).
+//!
+//! [`messages`] encodes Raft's messages, and [`repair`] identifies a command or key that an operator must
+//! remove.
+//!
+//! This crate opens no socket and never reads a clock. openraft's API is not stable yet, so the storage
+//! crates do not depend on it.
 
 #![forbid(unsafe_code)]
 

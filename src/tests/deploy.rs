@@ -70,6 +70,27 @@ async fn exported_metrics_match_the_documentation() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn every_metric_family_is_declared_once_with_help() {
+    let cluster = Cluster::single().await;
+    let reply = cluster.client(0).get("/metrics").await;
+    let mut lines = std::str::from_utf8(&reply.body).unwrap().lines().peekable();
+    let mut names = BTreeSet::new();
+    while let Some(line) = lines.next() {
+        let header = line.strip_prefix("# HELP ").and_then(|rest| rest.split_once(' '));
+        let (name, help) = header.unwrap_or_else(|| panic!("expected a HELP line: {line}"));
+        assert!(help.ends_with('.'), "the help of {name} is not a sentence: {help}");
+        assert!(names.insert(name), "{name} is declared twice");
+        assert!(lines.next().unwrap().starts_with(&format!("# TYPE {name} ")), "{name} has no type");
+        while let Some(sample) = lines.next_if(|line| !line.starts_with('#')) {
+            let sample_name = sample.split(['{', ' ']).next().unwrap();
+            assert_eq!(family(sample_name), name, "{sample} is not in its family");
+        }
+    }
+    assert_eq!(names.len(), documented(METRICS).len());
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn reads_are_counted_as_hits_and_misses() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);

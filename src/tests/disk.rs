@@ -1,4 +1,4 @@
-//! Startup with a damaged or incomplete data directory.
+//! Startup with a corrupt or incomplete data directory.
 
 use quorate_common::config::Config;
 use quorate_node::Node;
@@ -13,7 +13,7 @@ async fn member_with_a_missing_log_does_not_start() {
     let config = Config { data_dir: dir.path().to_owned(), bootstrap_expect: 1, ..fresh_config(1) };
     let http = config.http;
     let node = Node::start(config.clone(), http).await.unwrap();
-    eventually("the node is ready", async || node.ready().ready.then_some(())).await;
+    eventually("the node is ready", async || node.status().ready().ready.then_some(())).await;
     node.shutdown().await;
     drop(node);
     let log = dir.path().join("log");
@@ -24,19 +24,19 @@ async fn member_with_a_missing_log_does_not_start() {
     assert!(!log.exists(), "no new log may be created");
     std::fs::rename(&aside, &log).unwrap();
     let node = Node::start(config, http).await.unwrap();
-    eventually("the node is ready again", async || node.ready().ready.then_some(())).await;
+    eventually("the node is ready again", async || node.status().ready().ready.then_some(())).await;
     node.shutdown().await;
 }
 
 /// Starts a node, lets it write a few log batches, and stops it.
 async fn stopped_member(config: &Config) {
     let node = Node::start(config.clone(), config.http).await.unwrap();
-    eventually("the node is ready", async || node.ready().ready.then_some(())).await;
+    eventually("the node is ready", async || node.status().ready().ready.then_some(())).await;
     node.shutdown().await;
 }
 
 /// Corrupts the first batch of the only log segment. Valid batches follow it.
-fn damage_log(dir: &std::path::Path) {
+fn corrupt_log(dir: &std::path::Path) {
     let segments = std::fs::read_dir(dir.join("log")).unwrap().map(|file| file.unwrap().path());
     let oldest =
         segments.filter(|path| path.extension().is_some_and(|ending| ending == "wal")).min().unwrap();
@@ -47,15 +47,15 @@ fn damage_log(dir: &std::path::Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn damaged_log_prevents_startup_and_can_be_set_aside() {
+async fn corrupt_log_prevents_startup_and_can_be_set_aside() {
     let parent = tempfile::tempdir().unwrap();
     let dir = parent.path().join("data");
     let config = Config { data_dir: dir.clone(), bootstrap_expect: 1, ..fresh_config(1) };
     stopped_member(&config).await;
     assert_eq!(examine(&dir).unwrap(), None, "nothing is wrong yet");
-    damage_log(&dir);
+    corrupt_log(&dir);
     let refused = format!("{:#}", Node::start(config.clone(), config.http).await.unwrap_err());
-    assert!(refused.contains(".wal is damaged at byte ") && refused.contains("under its id"), "{refused}");
+    assert!(refused.contains(".wal is corrupt at byte ") && refused.contains("under its id"), "{refused}");
     let lost = examine(&dir).unwrap().expect("the log is lost");
     assert_eq!(lost.node, 1);
     assert!(refused.contains(&lost.lost.why), "{refused}: {lost:?}");

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use clap::{Args, ValueEnum};
+use quorate_common::config::units::{ParseError, strict_duration};
 use serde::{Deserialize, Serialize};
 
 use super::mix::{Distribution, Mix, Ycsb};
@@ -205,13 +206,9 @@ impl FromStr for Label {
     }
 }
 
-/// A duration with its unit: `500ms`, `10s`, `2m`.
-pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    let units = [("ms", 1), ("s", 1000), ("m", 60_000)];
-    let parse = |(unit, ms): (&str, u64)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(ms);
-    let ms = units.into_iter().find_map(parse);
-    ms.map(Duration::from_millis)
-        .ok_or_else(|| "expected an integer and a unit, such as 500ms, 10s or 2m".into())
+/// Parses a duration such as `500ms`. Like the other numeric arguments, it may start with a plus sign.
+pub(crate) fn duration(text: &str) -> Result<Duration, ParseError> {
+    strict_duration(text.strip_prefix('+').unwrap_or(text))
 }
 
 fn ratio(text: &str) -> Result<f64, &'static str> {

@@ -3,7 +3,9 @@
 
 use std::io::Write;
 
-use super::plot::{Axis, Line, Scale, escape, plot};
+use quorate_svg::escape;
+
+use super::plot::{Axis, Line, Scale, plot};
 use super::summary::{Report, Run};
 use super::text;
 
@@ -11,14 +13,14 @@ use super::text;
 const STYLE: &str = "
 body{font:15px system-ui,sans-serif;max-width:60rem;margin:2rem auto;padding:0 1rem;color:#222;background:#fff}
 pre{overflow-x:auto;background:#8881;padding:1rem}svg{width:100%}svg line{stroke:#8884}svg text{font-size:12px;fill:#777}
-polyline{fill:none;stroke-width:2}.legend{font-size:13px;margin:0 0 1rem 4rem}
+path{fill:none;stroke-width:2}.legend{font-size:13px;margin:0 0 1rem 4rem}
 .legend i{display:inline-block;width:.8em;height:.8em;margin:0 .4em 0 1em}
-polyline.c0{stroke:#2b6cb0}circle.c0{fill:#2b6cb0}i.c0{background:#2b6cb0}
-polyline.c1{stroke:#dd6b20}circle.c1{fill:#dd6b20}i.c1{background:#dd6b20}
-polyline.c2{stroke:#c53030}circle.c2{fill:#c53030}i.c2{background:#c53030}
-polyline.c3{stroke:#2f855a}circle.c3{fill:#2f855a}i.c3{background:#2f855a}
-polyline.c4{stroke:#6b46c1}circle.c4{fill:#6b46c1}i.c4{background:#6b46c1}
-polyline.c5{stroke:#718096}circle.c5{fill:#718096}i.c5{background:#718096}
+path.c0{stroke:#2b6cb0}circle.c0{fill:#2b6cb0}i.c0{background:#2b6cb0}
+path.c1{stroke:#dd6b20}circle.c1{fill:#dd6b20}i.c1{background:#dd6b20}
+path.c2{stroke:#c53030}circle.c2{fill:#c53030}i.c2{background:#c53030}
+path.c3{stroke:#2f855a}circle.c3{fill:#2f855a}i.c3{background:#2f855a}
+path.c4{stroke:#6b46c1}circle.c4{fill:#6b46c1}i.c4{background:#6b46c1}
+path.c5{stroke:#718096}circle.c5{fill:#718096}i.c5{background:#718096}
 @media(prefers-color-scheme:dark){body{color:#ddd;background:#181818}}";
 
 /// A named latency statistic and its accessor.

@@ -1,6 +1,6 @@
 //! Line plots as inline SVG.
 
-use std::fmt::Write;
+use quorate_svg::{Svg, escape, tick_step};
 
 /// The plot's size and margins in SVG units. It is scaled to the page width.
 const WIDTH: f64 = 900.0;
@@ -44,39 +44,24 @@ pub(super) fn plot(x: Axis, y: Axis, lines: &[Line]) -> String {
     let y_range = Range::of(y.scale, points().map(|point| point.1));
     let at_x = |value| LEFT + (WIDTH - LEFT - RIGHT) * x_range.share(value);
     let at_y = |value| HEIGHT - BELOW - (HEIGHT - ABOVE - BELOW) * y_range.share(value);
-    let mut svg = format!(r#"<svg viewBox="0 0 {WIDTH} {HEIGHT}" role="img">"#);
+    let mut svg = Svg::new(WIDTH, HEIGHT);
     for tick in x_range.ticks() {
-        svg += &grid_line(at_x(tick), ABOVE, at_x(tick), HEIGHT - BELOW);
-        svg += &text(at_x(tick), HEIGHT - BELOW + 16.0, "middle", &short(tick));
+        svg.x_tick(at_x(tick), ABOVE, HEIGHT - BELOW, &short(tick));
     }
     for tick in y_range.ticks() {
-        svg += &grid_line(LEFT, at_y(tick), WIDTH - RIGHT, at_y(tick));
-        svg += &text(LEFT - 6.0, at_y(tick) + 4.0, "end", &short(tick));
+        svg.y_tick(at_y(tick), LEFT, WIDTH - RIGHT, &short(tick));
     }
-    svg += &text((LEFT + WIDTH) / 2.0, HEIGHT - 8.0, "middle", x.title);
-    svg += &text(LEFT + 6.0, ABOVE + 12.0, "start", y.title);
+    svg.text("label", ((LEFT + WIDTH) / 2.0, HEIGHT - 8.0), "middle", x.title);
+    svg.text("label", (LEFT + 6.0, ABOVE + 12.0), "start", y.title);
     for (number, line) in lines.iter().enumerate() {
-        svg += &line_svg(line, number % COLOURS, at_x, at_y);
+        let class = format!("c{}", number % COLOURS);
+        svg.path(&class, line.points.iter().map(|&(x, y)| Some((at_x(x), at_y(y)))));
+        for &(x, y) in &line.points {
+            let tooltip = format!("{}: {} at {}", line.name, short(y), short(x));
+            svg.with_tooltip(&tooltip, |svg| svg.dot(&class, (at_x(x), at_y(y))));
+        }
     }
-    svg + "</svg>" + &legend(lines)
-}
-
-fn line_svg(line: &Line, colour: usize, at_x: impl Fn(f64) -> f64, at_y: impl Fn(f64) -> f64) -> String {
-    let coordinates: Vec<String> =
-        line.points.iter().map(|(x, y)| format!("{:.1},{:.1}", at_x(*x), at_y(*y))).collect();
-    let mut svg = format!(r#"<polyline class="c{colour}" points="{}"/>"#, coordinates.join(" "));
-    for (x, y) in &line.points {
-        let name = escape(&line.name);
-        let _ = write!(
-            svg,
-            r#"<circle class="c{colour}" cx="{:.1}" cy="{:.1}" r="2.5"><title>{name}: {} at {}</title></circle>"#,
-            at_x(*x),
-            at_y(*y),
-            short(*y),
-            short(*x)
-        );
-    }
-    svg
+    svg.inline(&format!("{} against {}", y.title, x.title)) + &legend(lines)
 }
 
 fn legend(lines: &[Line]) -> String {
@@ -84,14 +69,6 @@ fn legend(lines: &[Line]) -> String {
         format!(r#"<i class="c{}"></i>{} "#, number % COLOURS, escape(&line.name))
     };
     format!("<p class=\"legend\">{}</p>", lines.iter().enumerate().map(item).collect::<String>())
-}
-
-fn grid_line(x1: f64, y1: f64, x2: f64, y2: f64) -> String {
-    format!(r#"<line x1="{x1:.1}" y1="{y1:.1}" x2="{x2:.1}" y2="{y2:.1}"/>"#)
-}
-
-fn text(x: f64, y: f64, anchor: &str, text: &str) -> String {
-    format!(r#"<text x="{x:.1}" y="{y:.1}" text-anchor="{anchor}">{}</text>"#, escape(text))
 }
 
 /// The value range of an axis.
@@ -128,10 +105,7 @@ impl Range {
         if self.scale == Scale::Log {
             return (self.low as i32..=self.high as i32).map(|power| 10_f64.powi(power)).collect();
         }
-        let decade = 10_f64.powf((self.high / TICKS).log10().floor());
-        let step =
-            [1.0, 2.0, 5.0, 10.0].map(|digit| digit * decade).into_iter().find(|s| self.high / s <= TICKS);
-        let step = step.unwrap_or(self.high);
+        let step = tick_step(self.high / TICKS);
         (0..=(self.high / step) as u64).map(|number| number as f64 * step).collect()
     }
 }
@@ -148,11 +122,6 @@ fn short(value: f64) -> String {
 fn trimmed(value: f64) -> String {
     let text = format!("{value:.2}");
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
-}
-
-/// Escapes text for HTML.
-pub(super) fn escape(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
 #[cfg(test)]
@@ -178,7 +147,7 @@ mod tests {
         let axis = |title| Axis { title, scale: Scale::Linear };
         let line = Line { name: "<p99>".into(), points: vec![(0.0, 1.0), (1.0, 2.0)] };
         let svg = plot(axis("s"), axis("µs"), &[line.clone(), line]);
-        assert_eq!(svg.matches("<polyline").count(), 2);
+        assert_eq!(svg.matches("<path").count(), 2);
         assert!(svg.contains("&lt;p99&gt;") && !svg.contains("<p99>"));
         assert!(!svg.contains("NaN") && !svg.contains("inf"));
     }

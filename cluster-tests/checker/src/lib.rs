@@ -3,6 +3,12 @@
 //! Linearizability is a local property (Herlihy and Wing, 1990), so keys are checked independently and in
 //! parallel. The cheap checks in [`order`] classify anomalies by kind; the linearizability search finds the
 //! ones they miss. Local (stale) reads have weaker guarantees and are checked only by [`order`].
+//!
+//! Record client operations in the format of [`history`] and pass them to [`check`]. The [`Verdict`] lists
+//! each [`Violation`]; [`timeline`] renders a failing history as HTML, and [`edn`] converts histories for
+//! Jepsen and Knossos. [`transactions`] checks multi-key histories.
+//!
+//! The checker does not know how a history was produced, so the harness and the simulator share it.
 
 #[cfg(test)]
 mod brute_force;

@@ -7,7 +7,8 @@
 # Values of 4 MB must be allowed.
 #
 # REDIS_SOURCE is an unpacked Redis 7.0 source tree; without it Debian's source package is fetched. Needs tclsh 8.5
-# or newer. both.sh starts a node and runs this on both of its ports.
+# or newer. both.sh starts a node and runs this on both of its ports. REDIS_UNITS selects some test files, such as
+# "type/string expire".
 #
 # Skipped tests:
 #   --ignore-encoding          each type has one representation; OBJECT ENCODING reports what Redis would choose
@@ -22,8 +23,9 @@ set -euo pipefail
 host=${1:?host} port=${2:?port} mode=${3:-plain}
 here=$(cd "$(dirname "$0")" && pwd)
 units=(type/{string,incr,hash,list,set,zset,stream,stream-cgroups} bitops bitfield hyperloglog geo dump sort pubsub expire keyspace scan protocol multi scripting tracking)
+[[ -z ${REDIS_UNITS:-} ]] || read -ra units <<<"$REDIS_UNITS"
 tags="-needs:debug -needs:repl -needs:config-maxmemory -needs:pfdebug"
-# How long a test may be silent, in seconds. Redis's own limit is 20 minutes.
+# Timeout for a test that prints nothing, in seconds. Redis's own limit is 20 minutes.
 readonly QUIET_MAX=120
 
 work=$(mktemp -d)
@@ -48,13 +50,13 @@ sed -i 's/^foreach is_eval {0 1}/foreach is_eval {1}/' "$work/suite/tests/unit/s
 (cd "$work/suite" && ./runtest "${options[@]}" --skipfile "$work/skip") | sed 's/\x1b\[[0-9;]*m//g' | tee "$work/log" >&2 || true
 
 count() { grep -c "^\[$1\]" "$work/log" || true; }
-echo "$mode: $(count ok) ok, $(count err) failed, $(count exception) broken off, $(count skip) skipped, $(count ignore) not applicable"
+echo "$mode: $(count ok) ok, $(count err) failed, $(count exception) aborted, $(count skip) skipped, $(count ignore) not applicable"
 
 status=0
 grep -q 'All tests passed without errors' "$work/log" || status=1
 grep -q '^\[ok\]' "$work/log" || status=1
 # Report entries of the skip file that no longer match a test.
 while read -r name; do
-    grep -qF "[skip]: $name" "$work/log" || [[ $mode == cluster ]] || { echo "no such test: $name"; status=1; }
+    grep -qF "[skip]: $name" "$work/log" || [[ $mode == cluster || -n ${REDIS_UNITS:-} ]] || { echo "no such test: $name"; status=1; }
 done <"$work/skip"
 exit $status

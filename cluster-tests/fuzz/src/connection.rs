@@ -4,8 +4,8 @@ use bytes::BytesMut;
 use quorate_redis::protocol::encode;
 use quorate_redis::protocol::encode::RespVersion;
 use quorate_redis::protocol::parse::{Limits, Parser};
+use quorate_test_resp::Value;
 
-use crate::answers;
 use crate::server::{Server, VALUE_BYTES_MAX};
 
 /// Maximum number of commands executed per input.
@@ -24,8 +24,11 @@ pub fn check(bytes: &[u8]) {
         for protocol in [RespVersion::Resp2, RespVersion::Resp3] {
             let mut out = BytesMut::new();
             encode::put(&mut out, &reply, protocol);
-            let remainder = answers::read(&out);
-            assert_eq!(remainder, Some(&b""[..]), "{frame:?} got the reply {}", out.escape_ascii());
+            let is_one_reply = match Value::read(&out) {
+                Ok(Some((Value::Push(_), _)) | None) | Err(_) => false,
+                Ok(Some((_, used))) => used == out.len(),
+            };
+            assert!(is_one_reply, "{frame:?} got the reply {}", out.escape_ascii());
         }
     }
 }

@@ -24,7 +24,6 @@
 //!   -malloc_limit_mb=64 -dict=cluster-tests/fuzz/resp.dict target/corpus cluster-tests/fuzz/seeds
 //! ```
 
-pub mod answers;
 pub mod connection;
 pub mod mutate;
 pub mod pipeline;

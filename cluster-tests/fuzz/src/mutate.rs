@@ -3,7 +3,8 @@
 //!
 //! An input depends only on its number, so it can be replayed.
 
-use crate::pipeline::put;
+use quorate_test_resp::push_command;
+
 use crate::seeds::{ARGUMENTS, PIECES, PIPELINES};
 
 /// Maximum number of arguments beyond those that a command requires.
@@ -35,7 +36,7 @@ impl Mutator {
             match self.below(4) {
                 0 => bytes.extend(self.pipeline_slice()),
                 1 => bytes.extend(self.pick(PIECES)),
-                2 => put(&mut bytes, &self.arguments()),
+                2 => push_command(&self.arguments(), &mut bytes),
                 _ => bytes.extend(self.arguments().join(&b' ').into_iter().chain(*b"\r\n")),
             }
         }
@@ -49,7 +50,7 @@ impl Mutator {
     pub fn connection(&mut self) -> Vec<u8> {
         let mut bytes = Vec::new();
         for _ in 0..=2 * self.below(PARTS_MAX) {
-            put(&mut bytes, &self.command());
+            push_command(&self.command(), &mut bytes);
         }
         if self.below(8) == 0 {
             self.mutate(&mut bytes);

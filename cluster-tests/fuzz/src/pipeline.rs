@@ -2,6 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use quorate_redis::protocol::parse::{Frame, Limits, Parser, ProtocolError};
+use quorate_test_resp::push_command;
 
 /// Parser limits, small enough that inputs of a few hundred bytes reach all of them.
 pub const LIMITS: Limits = Limits {
@@ -97,19 +98,10 @@ fn assert_round_trip(frames: &[Frame]) {
     let fits = |frame: &&Frame| frame.len() <= LIMITS.arguments;
     let frames: Vec<Frame> = frames.iter().filter(fits).cloned().collect();
     let mut bytes = Vec::new();
-    frames.iter().for_each(|frame| put(&mut bytes, frame));
-    assert_eq!(parse([&bytes[..]]), (frames, None), "{}", bytes.escape_ascii());
-}
-
-/// Appends a command, encoded as an array of bulk strings.
-pub fn put(out: &mut Vec<u8>, frame: &[impl AsRef<[u8]>]) {
-    out.extend(format!("*{}\r\n", frame.len()).into_bytes());
-    for argument in frame {
-        let argument = argument.as_ref();
-        out.extend(format!("${}\r\n", argument.len()).into_bytes());
-        out.extend(argument);
-        out.extend(b"\r\n");
+    for frame in &frames {
+        push_command(frame, &mut bytes);
     }
+    assert_eq!(parse([&bytes[..]]), (frames, None), "{}", bytes.escape_ascii());
 }
 
 #[cfg(test)]

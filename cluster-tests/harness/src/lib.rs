@@ -1,9 +1,8 @@
 //! Jepsen-style tests for Quorate: run real nodes, inject faults, record what clients observe, and check it.
 //!
-//! - [`history`]: client operations and their results, as JSON lines;
-//! - [`edn`]: histories in the EDN format of Jepsen and Knossos;
-//! - [`checker`]: pure functions from a history to a [`checker::Verdict`];
-//! - [`timeline`]: an HTML visualisation of a failing history;
+//! A test starts a [`cluster`], runs a [`workload`] while it injects faults, and passes the recorded history
+//! to `quorate-checker`.
+//!
 //! - [`disk`]: disk fault injection for real processes (lost and torn writes, I/O errors, disk full);
 //! - [`cluster`]: local `quorate` processes and the faults injected into them;
 //! - [`netns`]: a network namespace per node, for network fault injection;
@@ -15,7 +14,7 @@
 //!   faults;
 //! - [`report`]: human-readable fault timelines and run summaries.
 //!
-//! The checker does not depend on the harness, so the simulator can use it too.
+//! The nodes are separate processes, which the harness observes from outside, as clients and operators do.
 
 pub mod admin;
 pub mod binary;

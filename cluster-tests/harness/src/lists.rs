@@ -1,5 +1,5 @@
 //! A Redis protocol workload of list transactions across all groups, mixing scripts, `MULTI`, `MGET` and
-//! single commands. [`crate::checker::transactions`] checks the history.
+//! single commands. [`quorate_checker::transactions`] checks the history.
 
 use std::net::SocketAddr;
 use std::path::Path;

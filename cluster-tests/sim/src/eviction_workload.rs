@@ -103,7 +103,7 @@ impl EvictionWorkload {
 }
 
 async fn change(node: &Node, settings: &NamespaceSettings) {
-    let change = node.change_namespace("7", |own| *own = settings.clone());
+    let change = node.namespaces().change("7", |own| *own = settings.clone());
     // The result is irrelevant.
     let _ = tokio::time::timeout(REQUEST_TIMEOUT, change).await;
 }

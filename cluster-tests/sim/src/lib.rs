@@ -1,6 +1,9 @@
 //! Deterministic simulation of whole clusters in one thread from one seed, as in FoundationDB and
 //! TigerBeetle.
 //!
+//! [`run`] simulates one cluster from a seed and [`Options`], and returns an [`Outcome`] with any
+//! [`Violation`]s. [`sweep`] runs many seeds.
+//!
 //! **Real**: the node, with its groups, openraft, routing, bootstrap, membership, snapshots and expiry; the
 //! transport, with its frames, links and queues; the log, the maps and the snapshot store, with their formats
 //! and recovery.

@@ -102,14 +102,14 @@ fn start_migration(cluster: &Cluster, number: u64, slot: Slot, to: GroupId) -> o
     if let Some(machine) = cluster.machines.get(&number) {
         machine.spawn(move |node| async move {
             let started = loop {
-                match node.move_slots((slot, slot), to).await {
+                match node.migration().move_slots((slot, slot), to).await {
                     Ok(started) => break started,
                     Err(_) => cancel_operations(&node).await,
                 }
             };
             // A transaction that a fault left unresolved blocks its slots for a few more seconds.
             let until = Instant::now() + Duration::from_nanos(WITHIN_NS);
-            let ended = node.await_operation(&started.id, until).await;
+            let ended = node.operations().wait(&started.id, until).await;
             let _ = sender.send(ended.is_ok_and(|ended| ended.state == OperationState::Done));
         });
     }

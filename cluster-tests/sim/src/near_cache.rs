@@ -1,4 +1,4 @@
-//! A simulated application with a near cache (`quorate::client::NearCache`) next to each node. Its reads are
+//! A simulated application with a near cache (`quorate_client::NearCache`) next to each node. Its reads are
 //! checked as local reads: none may be older than its reported age.
 
 use std::sync::{Arc, OnceLock};

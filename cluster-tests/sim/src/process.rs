@@ -60,7 +60,7 @@ impl Process {
     /// The node's readiness report, once it has started. The machine's `World` must be entered.
     pub(crate) fn ready(&self) -> Option<ReadyView> {
         let _inside = self.runtime.enter();
-        Some(self.node()?.ready())
+        Some(self.node()?.status().ready())
     }
 
     /// The node's write-ahead log.

@@ -62,7 +62,11 @@ pub(crate) fn configure(run: &mut Run) -> Result<(), Violation> {
     run.until("every node can serve", WITHIN_NS, Cluster::all_ready)?;
     let (sender, mut receiver) = oneshot::channel();
     run.cluster.machines[&1].spawn(move |node| async move {
-        while node.change_namespace(&namespace.to_string(), |own| own.replication = Some(kind)).await.is_err()
+        while node
+            .namespaces()
+            .change(&namespace.to_string(), |own| own.replication = Some(kind))
+            .await
+            .is_err()
         {
             tokio::time::sleep(REQUEST_TIMEOUT).await;
         }

@@ -1,5 +1,9 @@
 //! Memory allocator tuning: returns freed memory to the operating system and limits fragmentation.
 //!
+//! The binary installs [`Allocator`] as its global allocator, and a node calls [`configure_malloc`] at
+//! startup. Call [`trim`] after freeing much memory. This is the only product crate with `unsafe` code, and
+//! it knows nothing of what the memory holds.
+//!
 //! glibc retains free memory that lies below a block still in use. After a flush freed 150 MB, none of it was
 //! released, and under eviction with mixed key sizes a 256 MiB node grew to 590 MiB. glibc releases free
 //! pages only on request (`malloc_trim`), which blocks other allocations for about 0.14 ms per MiB, so large

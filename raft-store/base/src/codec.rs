@@ -1,10 +1,13 @@
 //! Binary encoding primitives for everything that is persisted or sent over the network.
 //!
 //! Fixed-width integers are little-endian, lengths and counts are LEB128 varints, and an option begins with a
-//! flag byte. Decoding never panics, never allocates more than the input holds, and never copies: byte
-//! strings share the input's buffer.
+//! flag byte. Decoding never panics or trusts a length, and byte strings share the input's buffer.
+//!
+//! Small values derive their encoding instead: see [`put_value`] and `docs/decisions/codecs.md`.
 
 use bytes::{Buf, Bytes};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 /// An error from decoding bytes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -31,6 +34,14 @@ pub enum DecodeError {
     /// A value that would be larger than this limit, in bytes, once it is decoded.
     #[error("the decoded value exceeds the limit of {0} bytes; split it into smaller values")]
     TooLarge(usize),
+    /// A value with a derived encoding is truncated or invalid.
+    #[error("malformed {what}: {cause}")]
+    Malformed {
+        /// The name of the value's type.
+        what: &'static str,
+        /// The error that postcard reported.
+        cause: postcard::Error,
+    },
     /// Bytes left over at the end.
     #[error("{0} trailing bytes after the end of the value")]
     Trailing(usize),
@@ -72,6 +83,28 @@ pub fn put_option<T>(out: &mut Vec<u8>, value: Option<T>, put: impl FnOnce(&mut 
     out.push(u8::from(value.is_some()));
     if let Some(value) = value {
         put(out, value);
+    }
+}
+
+/// Appends a value in the postcard format. The order of its fields and variants is part of that format.
+pub fn put_value<T: Serialize + ?Sized>(out: &mut Vec<u8>, value: &T) {
+    // Postcard fails only for a full buffer or a sequence of unknown length.
+    *out = postcard::to_extend(value, std::mem::take(out)).expect("plain data serialises");
+}
+
+/// Encodes a `Bytes` field of a derived type: `#[serde(with = "byte_string")]`. Decoding copies the bytes.
+pub mod byte_string {
+    use bytes::Bytes;
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    /// Writes the bytes with a length prefix.
+    pub fn serialize<S: Serializer>(bytes: &Bytes, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(bytes)
+    }
+
+    /// Reads the bytes into an allocation of their own.
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
+        <&[u8]>::deserialize(deserializer).map(Bytes::copy_from_slice)
     }
 }
 
@@ -173,6 +206,15 @@ impl Decoder {
         if self.bool()? { read(self).map(Some) } else { Ok(None) }
     }
 
+    /// Reads a value encoded by [`put_value`]. `T` must not be recursive, because nothing limits the depth.
+    pub fn value<T: DeserializeOwned>(&mut self) -> Result<T, DecodeError> {
+        let (value, rest) = postcard::take_from_bytes(&self.rest)
+            .map_err(|cause| DecodeError::Malformed { what: std::any::type_name::<T>(), cause })?;
+        let len = self.rest.len() - rest.len();
+        self.rest.advance(len);
+        Ok(value)
+    }
+
     fn ensure_remaining(&self, need: usize) -> Result<(), DecodeError> {
         let have = self.rest.len();
         if have < need { Err(DecodeError::UnexpectedEnd { need, have }) } else { Ok(()) }
@@ -202,6 +244,20 @@ mod tests {
     fn count_larger_than_input_is_rejected() {
         let mut out = Vec::new();
         put_varint(&mut out, 1 << 40);
-        assert!(Decoder::new(out.into()).count().is_err());
+        let input = Decoder::new(out.into());
+        assert!(input.clone().count().is_err());
+        assert!(input.clone().value::<Vec<u64>>().is_err());
+    }
+
+    #[test]
+    fn derived_value_is_read_between_other_fields() {
+        let mut out = vec![7];
+        put_value(&mut out, &(300_u64, Some(true)));
+        out.push(8);
+        assert_eq!(out, b"\x07\xac\x02\x01\x01\x08");
+        let mut input = Decoder::new(out.into());
+        assert_eq!(input.u8(), Ok(7));
+        assert_eq!(input.value(), Ok((300_u64, Some(true))));
+        assert_eq!(input.u8(), Ok(8));
     }
 }

@@ -1,7 +1,10 @@
 //! Stored keys: a two-byte namespace ID followed by the user's key.
 
 use bytes::Bytes;
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::codec::byte_string;
 use crate::limits::KEY_BYTES_MAX;
 use crate::slot::{Slot, slot_of, tag_of};
 
@@ -21,6 +24,7 @@ pub const FILL_LEASES: NamespaceId = 1 << 15;
 /// this value up are reserved for the server.
 pub const IDEMPOTENCY_RECORDS: NamespaceId = 1 << 14;
 
+/// The length of the namespace ID with which a stored key begins.
 pub const NAMESPACE_BYTES: usize = size_of::<NamespaceId>();
 
 /// The reason why a key is invalid.
@@ -111,6 +115,18 @@ pub fn check_user_key(user_key: &[u8]) -> Result<(), KeyError> {
         0 => Err(KeyError::Empty),
         1..=KEY_BYTES_MAX => Ok(()),
         len => Err(KeyError::TooLong(len)),
+    }
+}
+
+impl Serialize for Key {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(&self.0)
+    }
+}
+
+impl<'de> Deserialize<'de> for Key {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Self::from_stored(byte_string::deserialize(deserializer)?).map_err(D::Error::custom)
     }
 }
 

@@ -1,14 +1,17 @@
-//! Quorate's storage layer: the state that one Raft group replicates, and the code that persists it.
+//! The basic types that the storage crates and the server share.
 //!
-//! It has two separate halves:
-//! - The **pure core** ([`command`], [`map`], [`snapshot`]): the commands, the TTL map, group time and the
-//!   snapshot codec. It has no clock, randomness or I/O, so the same log produces the same bytes on every
-//!   replica.
-//! - **Persistence** ([`wal`], [`snapshot_store`]), and the thin adapters that connect both halves to
-//!   openraft ([`raft`]).
+//! - [`key::Key`] is a key with its namespace, and [`slot`] maps keys to the hash slots that groups own.
+//! - [`codec`] has the building blocks of the binary formats, and [`limits`] the limits that those formats
+//!   impose.
+//! - [`blocking::run`] runs blocking work. Call it instead of `spawn_blocking`, so that the simulator can run
+//!   the work inline.
+//! - [`mutants`] selects seeded bugs, which show that the tests can fail.
 //!
-//! This crate opens no socket and never reads a clock (`clippy.toml` enforces it). The `simulation` module,
-//! compiled only for tests and the feature of that name, lets a simulator replace the operating system.
+//! With the feature `simulation`, the module of that name lets a simulator replace the clocks and random
+//! numbers, and `power_loss` models the loss of unsynced writes.
+//!
+//! This crate knows nothing of commands, Raft or the network, and never reads a clock (`clippy.toml` enforces
+//! it).
 
 #![forbid(unsafe_code)]
 

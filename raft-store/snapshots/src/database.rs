@@ -37,8 +37,7 @@ use crate::directory::SPAWN_LOCK;
 /// large.
 const LEAF_FANOUT: usize = 4;
 /// The zstd level with which sled compresses leaves, which cannot be turned off. It is a fast level, because
-/// chunks are already compressed. The example `compression` compares the levels: what a slower one saves is
-/// lost again because slots have fixed sizes.
+/// chunks are already compressed. A slower level saves no disk space, because slots have fixed sizes.
 const ZSTD_LEVEL: i32 = -7;
 /// The slot utilisation that sled maintains in each file by relocating leaves. 0 disables relocation.
 const FILL_RATIO: f32 = 0.0;
@@ -74,7 +73,7 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
 }
 
 /// Returns whether `error` indicates corrupt data.
-pub(crate) fn is_damage(error: &io::Error) -> bool {
+pub(crate) fn is_corruption(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
 }
 

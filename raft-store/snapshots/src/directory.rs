@@ -6,7 +6,7 @@
 //! snapshots/volume-3.1       a database
 //! snapshots/volume-3.2       hard links to its files, after it was abandoned with its locks
 //! snapshots/volume-4.1.tmp   an unfinished database, which becomes valid when renamed
-//! snapshots/volume-2.damaged a corrupt database, kept for inspection
+//! snapshots/volume-2.corrupt a corrupt database, kept for inspection
 //! ```
 //!
 //! The hard links are safe because an abandoned database writes to no existing file. Its metadata compaction
@@ -34,7 +34,7 @@ pub(crate) static SPAWN_LOCK: Mutex<()> = Mutex::new(());
 
 const PREFIX: &str = "volume-";
 const UNFINISHED: &str = ".tmp";
-const DAMAGED: &str = ".damaged";
+const CORRUPT: &str = ".corrupt";
 /// The files of a sled database. The cookie contains its settings: a two-byte version, other fields, and a
 /// four-byte checksum.
 const COOKIE: &str = "durability_cookie";
@@ -60,7 +60,7 @@ pub(crate) struct SnapshotDir {
     /// The generation suffix of each volume's directory, incremented each time the volume is hard-linked.
     links: Mutex<BTreeMap<u64, u32>>,
     /// The volumes quarantined by earlier runs. They are removed when this run quarantines one.
-    damaged_before: Mutex<Vec<PathBuf>>,
+    corrupt_before: Mutex<Vec<PathBuf>>,
     _lock: File,
 }
 
@@ -78,9 +78,9 @@ impl SnapshotDir {
         // restore the old name for a directory that is partly deleted below.
         sync(root).map_err(context)?;
         let links = Mutex::new(scan_volumes(root).map_err(context)?);
-        let damaged = entries(root).map_err(context)?.into_iter().filter(|(_, name)| name.ends_with(DAMAGED));
-        let damaged_before = Mutex::new(damaged.map(|(path, _)| path).collect());
-        Ok(Self { root: root.to_owned(), links, damaged_before, _lock: lock })
+        let corrupt = entries(root).map_err(context)?.into_iter().filter(|(_, name)| name.ends_with(CORRUPT));
+        let corrupt_before = Mutex::new(corrupt.map(|(path, _)| path).collect());
+        Ok(Self { root: root.to_owned(), links, corrupt_before, _lock: lock })
     }
 
     fn path(&self, volume: u64) -> PathBuf {
@@ -184,9 +184,9 @@ impl VolumeBackend for SnapshotDir {
     }
 
     fn quarantine(&self, volume: u64) -> Result<String> {
-        let destination = self.root.join(format!("{PREFIX}{volume}{DAMAGED}"));
+        let destination = self.root.join(format!("{PREFIX}{volume}{CORRUPT}"));
         let move_there = || {
-            for path in std::mem::take(&mut *self.damaged_before.lock()) {
+            for path in std::mem::take(&mut *self.corrupt_before.lock()) {
                 fs::remove_dir_all(path)?;
             }
             fs::rename(self.path(volume), &destination)?;
@@ -257,7 +257,7 @@ fn scan_volumes(root: &Path) -> io::Result<BTreeMap<u64, u32>> {
         let highest = volumes.entry(volume).or_default();
         *highest = links.max(*highest);
     }
-    for (path, name) in all.iter().filter(|(_, name)| name.starts_with(PREFIX) && !name.ends_with(DAMAGED)) {
+    for (path, name) in all.iter().filter(|(_, name)| name.starts_with(PREFIX) && !name.ends_with(CORRUPT)) {
         if numbers(name).is_none_or(|(volume, links)| volumes.get(&volume) != Some(&links)) {
             fs::remove_dir_all(path)?;
         }

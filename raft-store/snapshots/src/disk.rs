@@ -136,7 +136,7 @@ impl SnapshotDisk {
         let error = SnapshotError::failed(format!("{action} in {}", self.backend.name()), error);
         match &error {
             SnapshotError::Full(reason) => self.free_space.record_disk_full(self.backend.free(), reason),
-            error if wrote && !error.is_damage() => drop(self.closed.set(error.to_string())),
+            error if wrote && !error.is_corruption() => drop(self.closed.set(error.to_string())),
             _ => {}
         }
         error

@@ -8,7 +8,7 @@ use quorate_base::codec::DecodeError;
 use quorate_state::snapshot::InvalidSnapshot;
 
 use crate::SnapshotId;
-use crate::database::{is_damage, is_full};
+use crate::database::{is_corruption, is_full};
 
 /// The reason why a snapshot could not be stored or read.
 #[derive(Debug, thiserror::Error)]
@@ -38,7 +38,7 @@ pub enum SnapshotError {
     /// The snapshot was lost because its database has failed. It may be written again.
     #[error("{0} was lost: the database it was written to has failed")]
     Lost(SnapshotId),
-    /// A stored chunk is missing, damaged or not the requested one.
+    /// A stored chunk is missing, corrupt or not the requested one.
     #[error("chunk {chunk} of {id} is corrupt: {reason}")]
     CorruptChunk {
         /// The snapshot.
@@ -48,7 +48,7 @@ pub enum SnapshotError {
         /// What is wrong with the chunk.
         reason: CorruptReason,
     },
-    /// The record of a group's current snapshot is damaged.
+    /// The record of a group's current snapshot is corrupt.
     #[error("the snapshot record at key {key:?} is corrupt: {reason}")]
     CorruptRecord {
         /// The key of the record in the database.
@@ -134,12 +134,12 @@ impl SnapshotError {
 
     /// Returns whether the stored data is corrupt, as opposed to written by a newer version. The snapshot
     /// must then be replaced.
-    pub fn is_damage(&self) -> bool {
+    pub fn is_corruption(&self) -> bool {
         match self {
             Self::CorruptChunk { reason, .. } | Self::CorruptRecord { reason, .. } => {
                 !matches!(reason, CorruptReason::Version(_))
             }
-            Self::Failed { error, .. } => is_damage(error),
+            Self::Failed { error, .. } => is_corruption(error),
             _ => false,
         }
     }

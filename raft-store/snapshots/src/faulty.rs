@@ -44,7 +44,7 @@ pub(crate) struct MemoryDiskState {
     /// The number of flushes before one fails, and how it fails.
     pub(crate) flush_fault: Option<(u32, FlushFault)>,
     /// The keys whose values cannot be read.
-    pub(crate) damaged: BTreeSet<Key>,
+    pub(crate) corrupt: BTreeSet<Key>,
     /// The number of times that a database was opened.
     pub(crate) opened: u32,
     /// The writes since the last flush, in order.
@@ -67,10 +67,10 @@ impl FaultySnapshots {
     /// The copy is unaffected by existing handles, and has no pending faults and no capacity limit.
     pub fn crashed(&self) -> Self {
         let disk = self.0.lock();
-        let (durable, damaged) = (disk.durable.clone(), disk.damaged.clone());
+        let (durable, corrupt) = (disk.durable.clone(), disk.corrupt.clone());
         Self(Arc::new(Mutex::new(MemoryDiskState {
             durable,
-            damaged,
+            corrupt,
             volumes: disk.volumes.clone(),
             ..MemoryDiskState::default()
         })))
@@ -93,13 +93,13 @@ impl FaultySnapshots {
         self.0.lock().flush_fault = Some((nth, fault));
     }
 
-    /// Damages the `nth` stored value, modulo their number, so that reading it fails. Returns `false` if
-    /// nothing is stored, or if the value is damaged already.
-    pub fn damage(&self, nth: u64) -> bool {
+    /// Corrupts the `nth` stored value, modulo their number, so that reading it fails. Returns `false` if
+    /// nothing is stored, or if the value is corrupt already.
+    pub fn corrupt(&self, nth: u64) -> bool {
         let mut disk = self.0.lock();
         let count = disk.durable.len().max(1);
         let key = disk.durable.keys().nth((nth % count as u64) as usize).cloned();
-        key.is_some_and(|key| disk.damaged.insert(key))
+        key.is_some_and(|key| disk.corrupt.insert(key))
     }
 
     /// Returns the bytes of all flushed values.
@@ -227,7 +227,7 @@ impl Database for OpenDatabase {
     fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
         self.check()?;
         let (disk, key) = (self.disk.lock(), (self.volume, key.to_vec()));
-        if disk.damaged.contains(&key) {
+        if disk.corrupt.contains(&key) {
             return self.fail(io::ErrorKind::InvalidData);
         }
         let pending =
@@ -251,9 +251,9 @@ impl Database for OpenDatabase {
         let mut disk = self.disk.lock();
         let power_lost = !disk.power.operate();
         let key = (self.volume, key.to_vec());
-        let corrupt = disk.damaged.contains(&key).then_some(io::ErrorKind::InvalidData);
+        let corruption = disk.corrupt.contains(&key).then_some(io::ErrorKind::InvalidData);
         let fault =
-            countdown(&mut disk.write_fault).or(power_lost.then_some(io::ErrorKind::Other)).or(corrupt);
+            countdown(&mut disk.write_fault).or(power_lost.then_some(io::ErrorKind::Other)).or(corruption);
         if let Some(kind) = fault {
             return self.fail(kind);
         }

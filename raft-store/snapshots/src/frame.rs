@@ -14,7 +14,7 @@ use quorate_base::codec::{Decoder, put_u32, put_u64};
 use quorate_base::limits::SNAPSHOT_CHUNK_BYTES_MAX;
 
 use crate::error::{CorruptReason, SnapshotError};
-use crate::meta::SnapshotMetadata;
+use crate::snapshot::SnapshotMetadata;
 use crate::{SnapshotId, SnapshotRecord};
 
 type FrameResult<T> = Result<T, CorruptReason>;

@@ -16,6 +16,8 @@
 //! disk space, one is compacted by copying its current snapshots to another. No database lives long, so any
 //! problem in one is temporary.
 //!
+//! Chunks are opaque bytes: the store knows neither their format nor openraft.
+//!
 //! Calls block on disk I/O. Dropping a handle or writer does not: its data is removed by a later call or at
 //! the next startup.
 
@@ -29,7 +31,6 @@ mod error;
 #[cfg(any(test, feature = "simulation"))]
 pub mod faulty;
 mod frame;
-mod meta;
 mod snapshot;
 mod space;
 #[cfg(test)]
@@ -46,11 +47,10 @@ use directory::SnapshotDir;
 use disk::{SnapshotDisk, VolumeBackend};
 pub use error::{CorruptReason, SnapshotError};
 use frame::StoreChange;
-pub use meta::{LastIncluded, SnapshotMetadata};
 use parking_lot::Mutex;
 use quorate_base::GroupId;
 use quorate_base::limits::SNAPSHOT_VOLUMES_OPEN;
-pub use snapshot::{SnapshotWriter, StoredSnapshot};
+pub use snapshot::{LastIncluded, SnapshotMetadata, SnapshotWriter, StoredSnapshot};
 use volume::Volume;
 
 type Result<T> = std::result::Result<T, SnapshotError>;
@@ -110,7 +110,7 @@ struct StoreState {
     common: Option<Arc<Volume>>,
     current: BTreeMap<GroupId, CurrentSnapshot>,
     /// The snapshots known to be corrupt. They stay here until their group has a newer one.
-    damaged: BTreeSet<SnapshotId>,
+    corrupt: BTreeSet<SnapshotId>,
 }
 
 impl fmt::Debug for SnapshotStore {
@@ -145,7 +145,7 @@ impl SnapshotStore {
                     changes.into_iter().for_each(|change| state.recover_change(number, change));
                     state.volumes.insert(number, Arc::new(volume));
                 }
-                Err(error) if error.is_damage() => {
+                Err(error) if error.is_corruption() => {
                     let moved_to = disk.backend.quarantine(number)?;
                     tracing::error!(%error, moved_to, "quarantined a corrupt snapshot volume; state that is not in the log will be \
                          fetched from peers");
@@ -220,11 +220,11 @@ impl SnapshotStore {
 
     /// Returns whether `group` needs a new snapshot because its current one is corrupt, or was removed for
     /// that reason. This holds until another snapshot becomes current.
-    pub fn is_damaged(&self, group: GroupId) -> bool {
+    pub fn is_corrupt(&self, group: GroupId) -> bool {
         let state = self.0.state.lock();
         let current = state.current.get(&group).and_then(|current| current.record.as_ref());
         let of_group = |id: &SnapshotId| id.group == group && current.is_none_or(|current| current.id == *id);
-        state.damaged.iter().any(of_group)
+        state.corrupt.iter().any(of_group)
     }
 
     /// Returns the groups that have a current snapshot, in order.
@@ -234,7 +234,7 @@ impl SnapshotStore {
         with_one.map(|(&group, _)| group).collect()
     }
 
-    /// Reads the whole current snapshot of `group`, if it has one, and fails if it is damaged.
+    /// Reads the whole current snapshot of `group`, if it has one, and fails if it is corrupt.
     pub fn check(&self, group: GroupId) -> Result<()> {
         let Some(snapshot) = self.current(group) else { return Ok(()) };
         (0..snapshot.chunks()).try_for_each(|index| snapshot.read_chunk(index).map(drop))
@@ -281,6 +281,7 @@ impl SnapshotStore {
         self.fail_flushes(1, kind);
     }
 
+    /// Makes the next `count` flushes fail with an error of this kind.
     #[cfg(any(test, feature = "simulation"))]
     pub fn fail_flushes(&self, count: u32, kind: std::io::ErrorKind) {
         *self.0.disk.injected.lock() = (count, kind);
@@ -337,7 +338,7 @@ impl StoreShared {
                 return Ok(false);
             }
         }
-        if state.damaged.contains(&id) {
+        if state.corrupt.contains(&id) {
             return Err(SnapshotError::Lost(id));
         }
         drop(state);
@@ -362,7 +363,7 @@ impl StoreShared {
             .current
             .insert(group, CurrentSnapshot { order, volume: volume.number(), record: record.cloned() });
         if record.is_some() {
-            state.damaged.retain(|id| id.group != group);
+            state.corrupt.retain(|id| id.group != group);
         }
         Ok(())
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_base::GroupId;
+use quorate_base::codec::{DecodeError, Decoder, put_option, put_u64};
 use quorate_base::key::Key;
 use quorate_base::limits::{
     SNAPSHOT_CHUNK_BYTES_MAX, SNAPSHOT_PIECE_BYTES, SNAPSHOT_READ_BUFFER_BYTES_MIN,
@@ -14,7 +15,6 @@ use quorate_base::limits::{
 use quorate_state::snapshot::SnapshotValidator;
 
 use crate::frame::StoreFrame;
-use crate::meta::SnapshotMetadata;
 use crate::volume::Volume;
 use crate::{CorruptReason, Result, SnapshotError, SnapshotId, SnapshotRecord, SnapshotStore, frame};
 
@@ -196,9 +196,9 @@ impl StoredSnapshot {
         Ok(validator.finish()?)
     }
 
-    /// Records that the snapshot must be replaced; see [`SnapshotStore::is_damaged`].
-    pub fn mark_damaged(&self) {
-        self.store.0.state.lock().damaged.insert(self.id());
+    /// Records that the snapshot must be replaced; see [`SnapshotStore::is_corrupt`].
+    pub fn mark_corrupt(&self) {
+        self.store.0.state.lock().corrupt.insert(self.id());
     }
 
     /// Signals that the caller has finished reading for now. Closes the volume if no other handle uses it,
@@ -212,12 +212,12 @@ impl StoredSnapshot {
         }
     }
 
-    /// Reads and checks one chunk. Records the snapshot as damaged if the chunk is.
+    /// Reads and checks one chunk. Records the snapshot as corrupt if the chunk is.
     fn read(&self, index: u32) -> Result<(Bytes, StoreFrame)> {
         let read = self.try_read(index);
         read.inspect_err(|error| {
-            if error.is_damage() {
-                self.mark_damaged();
+            if error.is_corruption() {
+                self.mark_corrupt();
             }
         })
     }
@@ -252,5 +252,45 @@ impl StoredSnapshot {
 
     fn corrupt(&self, chunk: u32, reason: CorruptReason) -> SnapshotError {
         SnapshotError::CorruptChunk { id: self.id(), chunk, reason }
+    }
+}
+
+/// The position of an entry in a group's log: the term and node of its leader, then its index. Positions are
+/// ordered by these fields, as in Raft.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LastIncluded {
+    /// The term of the leader.
+    pub term: u64,
+    /// The node id of the leader.
+    pub node: u64,
+    /// The index in the group's log.
+    pub index: u64,
+}
+
+/// A snapshot's metadata: the last log entry that it includes, and opaque data of its owner.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct SnapshotMetadata {
+    /// The last entry that is covered; `None` if the snapshot covers no entry.
+    pub last: Option<LastIncluded>,
+    /// The owner's data. The store does not interpret it.
+    pub extra: Bytes,
+}
+
+impl SnapshotMetadata {
+    pub(crate) fn put(&self, out: &mut Vec<u8>) {
+        put_option(out, self.last.as_ref(), |out, last| {
+            put_u64(out, last.term);
+            put_u64(out, last.node);
+            put_u64(out, last.index);
+        });
+        out.extend_from_slice(&self.extra);
+    }
+
+    /// Reads all the remaining bytes of `input`.
+    pub(crate) fn read(input: &mut Decoder) -> std::result::Result<Self, DecodeError> {
+        let last = input.option(|input| {
+            Ok(LastIncluded { term: input.u64()?, node: input.u64()?, index: input.u64()? })
+        })?;
+        Ok(Self { last, extra: input.take(input.remaining())? })
     }
 }

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 use quorate_base::limits::SNAPSHOT_VOLUME_BYTES;
 
-use crate::database::{Database, is_damage};
+use crate::database::{Database, is_corruption};
 use crate::disk::SnapshotDisk;
 use crate::frame::StoreChange;
 use crate::{Result, SnapshotError, SnapshotId, frame};
@@ -81,7 +81,7 @@ impl Volume {
         for (key, value) in &pairs {
             match StoreChange::decode(key, value) {
                 Ok(change) => changes.push(change),
-                Err(error) if error.is_damage() => {
+                Err(error) if error.is_corruption() => {
                     tracing::error!(%error, "skipping a corrupt snapshot record; the snapshot is lost")
                 }
                 Err(error) => return Err(error),
@@ -151,7 +151,7 @@ impl Volume {
             state.failed = true;
             // Corruption affects only this volume. A full disk can make one volume after another fail, so
             // those failures are counted.
-            if !is_damage(&error) {
+            if !is_corruption(&error) {
                 self.disk.record_abandoned();
             }
             self.disk.failed(action, true, error)

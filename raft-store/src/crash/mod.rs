@@ -10,8 +10,8 @@
 //! purges and snapshots are compared with what was acknowledged and what was still pending. Every state that
 //! a state machine exposes is compared with its group's reference history.
 //!
-//! [`GroupLog`]: crate::raft::GroupLog
-//! [`GroupStateMachine`]: crate::raft::GroupStateMachine
+//! [`GroupLog`]: crate::GroupLog
+//! [`GroupStateMachine`]: crate::GroupStateMachine
 
 mod durable_state;
 mod history;

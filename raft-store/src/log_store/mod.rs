@@ -1,6 +1,6 @@
 //! openraft's log storage for one group, backed by the node's shared WAL.
 //!
-//! This module only converts types. [`crate::wal`] implements the contract: appended entries are readable on
+//! This module only converts types. [`quorate_wal`] implements the contract: appended entries are readable on
 //! return, and are acknowledged in order after the sync, unless that is deferred. Uncached entries are read
 //! on a blocking thread. Long reads are split into batches of [`READ_BYTES_MAX`].
 

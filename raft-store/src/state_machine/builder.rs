@@ -1,8 +1,10 @@
 //! The snapshot builder: writes a group's snapshot from a frozen map, while the live map continues to change.
 
+use std::sync::Arc;
 use std::{fmt, io};
 
 use openraft::storage::RaftSnapshotBuilder;
+use parking_lot::Mutex;
 use quorate_base::GroupId;
 use quorate_snapshots::{SnapshotError, SnapshotStore, StoredSnapshot};
 use quorate_state::map::FrozenMap;
@@ -10,7 +12,7 @@ use quorate_state::snapshot::InvalidSnapshot;
 use tokio::sync::watch;
 
 use super::install::write;
-use super::{CommitGuard, GroupSnapshot, SnapshotMeta, TypeConfig, blocking, to_group_snapshot};
+use super::{GroupSnapshot, SnapshotMeta, TypeConfig, blocking, to_group_snapshot};
 
 /// A builder with a view of the state at one log id, and the store for its snapshot.
 pub struct GroupSnapshotBuilder {
@@ -55,7 +57,7 @@ impl RaftSnapshotBuilder<TypeConfig> for GroupSnapshotBuilder {
         let (commit_guard, forced, rejected) =
             (self.commit_guard.clone(), self.forced, self.rejected.clone());
         let stored = blocking(move || match build(group, &snapshots, &commit_guard, frozen, &meta) {
-            Err(error) if (error.is_retryable() || error.is_damage()) && !forced => {
+            Err(error) if (error.is_retryable() || error.is_corruption()) && !forced => {
                 postpone(group, &snapshots, &error)
             }
             // openraft sees no new snapshot, so the log after the current one is not purged.
@@ -99,4 +101,43 @@ fn build(
         tracing::debug!(snapshot = %stored.id(), "a newer snapshot was committed meanwhile");
     }
     Ok(stored)
+}
+
+/// Permits snapshot commits until it is permanently closed. Clones share its state.
+///
+/// The guard prevents a closed instance of a group from changing the group's snapshots.
+///
+/// openraft's snapshot build and install tasks outlive its shutdown, as do the threads they wait for. A
+/// closed instance's snapshot is valid, but it could reappear after the group's snapshot was removed, or
+/// replace the one that the next instance considers current.
+#[derive(Clone, Default)]
+pub struct CommitGuard(Arc<Mutex<bool>>);
+
+impl fmt::Debug for CommitGuard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("CommitGuard").finish_non_exhaustive()
+    }
+}
+
+impl CommitGuard {
+    /// Closes the guard. Once this returns, no snapshot of the instance can become current. Waits for a
+    /// commit in progress, which blocks on the disk.
+    pub fn close(&self) {
+        *self.0.lock() = true;
+    }
+
+    /// Returns whether the guard was closed. Waits like [`Self::close`].
+    pub fn is_closed(&self) -> bool {
+        *self.0.lock()
+    }
+
+    /// Runs `commit` unless the guard is closed, and keeps it from closing meanwhile.
+    pub(super) fn run_if_open<T>(
+        &self,
+        group: GroupId,
+        commit: impl FnOnce() -> Result<T, SnapshotError>,
+    ) -> Result<T, SnapshotError> {
+        let closed = self.0.lock();
+        if *closed { Err(SnapshotError::GroupClosed(group)) } else { commit() }
+    }
 }

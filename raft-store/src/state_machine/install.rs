@@ -45,10 +45,11 @@ pub(super) async fn commit(
             Ok(true) => break,
             Ok(false) => return Err(io::Error::other("the group already has a newer snapshot")),
             Err(error)
-                if (error.is_retryable() || error.is_damage()) && attempt < SNAPSHOT_INSTALL_TRIES_MAX =>
+                if (error.is_retryable() || error.is_corruption())
+                    && attempt < SNAPSHOT_INSTALL_TRIES_MAX =>
             {
                 tracing::warn!(group, %error, "the received snapshot is not stored yet; trying again");
-                lost |= error.is_damage() || matches!(error, SnapshotError::Lost(_));
+                lost |= error.is_corruption() || matches!(error, SnapshotError::Lost(_));
                 TypeConfig::sleep(RETRY_DELAY).await;
             }
             Err(error) => return Err(error.into()),

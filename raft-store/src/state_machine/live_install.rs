@@ -16,7 +16,7 @@ use quorate_state::map::TtlMap;
 use tokio::sync::oneshot;
 
 use super::install::load;
-use super::{GroupStateMachine, META_GROUP, free, meta};
+use super::{GroupStateMachine, META_GROUP, free, snapshot_meta};
 use crate::types::*;
 
 /// The number of threads that read a snapshot while the node serves clients, which need the other cores.
@@ -61,7 +61,7 @@ impl GroupStateMachine {
     /// # Errors
     /// If the snapshot's metadata is invalid.
     pub fn begin_live_install(&mut self, snapshot: &StoredSnapshot) -> io::Result<Option<LiveInstall>> {
-        let meta = meta::snapshot_meta(snapshot)?;
+        let meta = snapshot_meta(snapshot)?;
         let after =
             self.pending_install.as_ref().map_or_else(|| self.last_applied(), |pending| pending.after);
         if self.group == META_GROUP || meta.last_log_id <= after {

@@ -14,14 +14,11 @@
 //!   waits.
 
 mod builder;
-mod commit_guard;
 mod install;
 mod live_install;
-mod meta;
 mod panics;
-mod pin;
-mod preload;
 mod restore;
+mod snapshot;
 #[cfg(test)]
 mod tests;
 
@@ -30,18 +27,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::{fmt, io};
 
-pub use builder::GroupSnapshotBuilder;
-pub use commit_guard::CommitGuard;
+pub use builder::{CommitGuard, GroupSnapshotBuilder};
 use futures_util::{Stream, TryStreamExt as _};
 pub use live_install::LiveInstall;
 use live_install::PendingInstall;
-pub use meta::{snapshot_meta, stored_meta};
 use openraft::OptionalSend;
 use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use panics::catch_apply_panic;
 use parking_lot::RwLock;
-pub use pin::SnapshotPin;
-pub use preload::SnapshotPreloads;
 use quorate_alloc;
 use quorate_base::key::Key;
 use quorate_base::limits::{
@@ -52,7 +45,8 @@ use quorate_snapshots::{SnapshotStore, StoredSnapshot};
 use quorate_state::command::{CommandBatch, Replies};
 use quorate_state::map::{ChangeRecord, Dropped, KeyEvent, TtlMap};
 use quorate_state::snapshot::InvalidSnapshot;
-pub use restore::replay_offline;
+pub use restore::{SnapshotPreloads, replay_offline};
+pub use snapshot::{SnapshotPin, snapshot_meta, stored_meta};
 use tokio::sync::watch;
 
 use crate::types::*;
@@ -200,16 +194,16 @@ impl GroupStateMachine {
     fn apply_packed(&self, log_id: LogId, packed: &CommandBatch) -> io::Result<Replies> {
         let mut map = self.map.write();
         mutant!(ApplyTwice => if self.just_restored.swap(false, Relaxed) { drop(map.apply(packed)) });
-        map.enable_events(self.observer.wants_events());
-        map.enable_change_feed(self.observer.wants_changes());
+        map.events().enable(self.observer.wants_events());
+        map.change_feed().enable(self.observer.wants_changes());
         let moved_slots = map.is_migrating();
         let replies = catch_apply_panic(self.group, |tracker| {
             map.apply_observed(packed, |command| tracker.record(log_id, command))
         })?;
-        let (dropped, events) = (map.take_dropped(), map.take_events());
+        let (dropped, events) = (map.take_dropped(), map.events().take());
         if replies.is_ok() {
             // Publish under the lock, so that a reader of the map sees matching changes and log id.
-            self.observer.on_changes(&log_id, map.version(), map.take_change_records());
+            self.observer.on_changes(&log_id, map.version(), map.change_feed().take());
             self.publish(log_id, &map);
         }
         drop(map);
@@ -256,7 +250,7 @@ impl GroupStateMachine {
 
     /// Replaces the state with a snapshot's contents, using all cores.
     async fn load(&mut self, snapshot: StoredSnapshot, exempt: Vec<Key>) -> io::Result<()> {
-        let meta = meta::snapshot_meta(&snapshot)?;
+        let meta = snapshot_meta(&snapshot)?;
         let map = blocking(move || install::load(&snapshot, install::readers(), &exempt)).await?;
         let old = self.replace(map, &meta);
         // Freeing millions of entries takes a while, so no task waits for it.
@@ -334,7 +328,7 @@ impl RaftStateMachine<TypeConfig> for GroupStateMachine {
                 "cannot install the snapshot {meta}: it is older than the applied state"
             )));
         }
-        let stored_meta = meta::snapshot_meta(&snapshot)?;
+        let stored_meta = snapshot_meta(&snapshot)?;
         if *meta != stored_meta {
             return Err(self
                 .corrupt(format_args!("snapshot metadata mismatch: expected {meta}, found {stored_meta}")));
@@ -373,7 +367,7 @@ fn free(mut dropped: Dropped) {
 
 /// Converts a stored snapshot to openraft's type.
 fn to_group_snapshot(snapshot: StoredSnapshot) -> io::Result<GroupSnapshot> {
-    Ok(Snapshot { meta: meta::snapshot_meta(&snapshot)?, snapshot })
+    Ok(Snapshot { meta: snapshot_meta(&snapshot)?, snapshot })
 }
 
 /// Runs slow or disk-bound work on a blocking thread.

@@ -1,19 +1,25 @@
 //! State machine restore at startup, from the snapshot and the committed log. openraft continues from there.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::pin::pin;
+use std::sync::Arc;
 
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use openraft::storage::{RaftLogStorage as _, RaftStateMachine as _, Snapshot};
+use parking_lot::Mutex;
 use quorate_base::GroupId;
-use quorate_base::blocking::free;
+use quorate_base::blocking::{cores, free};
 use quorate_base::key::Key;
 use quorate_base::limits::REPLAY_BATCH_BYTES;
-use quorate_snapshots::SnapshotStore;
+use quorate_snapshots::{SnapshotId, SnapshotStore, StoredSnapshot};
 use quorate_state::command::Command;
 use quorate_state::map::{ReplayEntry, TtlMap};
+use tokio::sync::Semaphore;
+use tokio::task::JoinHandle;
 
-use super::{GroupStateMachine, SnapshotPreloads, blocking, catch_apply_panic, initial_map, install};
+use super::install::{load, readers};
+use super::{GroupStateMachine, blocking, catch_apply_panic, initial_map, install};
 use crate::GroupLog;
 use crate::repair::CommandAddress;
 use crate::types::*;
@@ -63,7 +69,7 @@ impl GroupStateMachine {
                     self.load(snapshot.clone(), exempt.to_vec()).await?;
                     if !exempt.is_empty() {
                         // Peers cannot load this snapshot, so it is replaced as soon as the keys are removed.
-                        snapshot.mark_damaged();
+                        snapshot.mark_corrupt();
                     }
                 }
             }
@@ -149,5 +155,50 @@ impl DecodedBatch {
             batch.last = Some(log_id);
         }
         Ok(batch)
+    }
+}
+
+/// A map, and the id of the snapshot it was built from.
+pub(super) type Loaded = (SnapshotId, TtlMap);
+
+/// The maps being preloaded from the groups' current snapshots, until the groups take them.
+///
+/// Preloading builds the maps of all groups at startup, in parallel with WAL recovery, which uses
+/// only one core.
+#[derive(Debug, Default)]
+pub struct SnapshotPreloads(Mutex<BTreeMap<GroupId, JoinHandle<Option<Loaded>>>>);
+
+impl SnapshotPreloads {
+    /// Begins to build the map of every group's current snapshot, as many at a time as there are cores. Needs
+    /// tokio's runtime.
+    pub fn begin(store: &SnapshotStore) -> Self {
+        let permits = Arc::new(Semaphore::new(cores()));
+        let current = store.groups().into_iter().filter_map(|group| Some((group, store.current(group)?)));
+        let begin = |(group, snapshot): (GroupId, StoredSnapshot)| {
+            let permits = permits.clone();
+            let loading = tokio::spawn(async move {
+                let _permit = permits.acquire().await;
+                let loading = quorate_base::blocking::run(move || {
+                    let loaded = load(&snapshot, readers(), &[]);
+                    snapshot.close_if_unused();
+                    Some((snapshot.id(), loaded.ok()?))
+                });
+                loading.await.ok()?
+            });
+            (group, loading)
+        };
+        Self(Mutex::new(current.map(begin).collect()))
+    }
+
+    /// Waits for the map of `group` and returns it. Returns `None` if it was already taken, if there is none,
+    /// or if loading failed. In the last case the caller gets the error when it loads the snapshot itself.
+    pub(super) async fn take(&self, group: GroupId) -> Option<Loaded> {
+        let loading = self.0.lock().remove(&group)?;
+        loading.await.ok()?
+    }
+
+    /// Frees the maps that were not taken: those of groups that stay closed.
+    pub fn clear(&self) {
+        self.0.lock().clear();
     }
 }

@@ -1,4 +1,14 @@
-//! TODO
+//! The replicated state machine of one Raft group: a map of keys with TTLs, and the commands that change it.
+//!
+//! A replica passes each committed batch of [`command::Command`]s to [`map::TtlMap::apply`], which returns a
+//! [`command::Reply`] for each. Reads use [`map::TtlMap::get`]. [`map::TtlMap::freeze`] returns a cheap
+//! copy-on-write view, which [`snapshot`] encodes while the map keeps changing.
+//!
+//! [`collection`] implements the Redis collection types, [`budget`] limits the size of replies, [`backup`] is
+//! the format of backups, and [`rdb`] is Redis's dump format.
+//!
+//! This crate has no clock, randomness or I/O, and knows nothing of Raft. Time is data in the log, so the
+//! same log produces the same state on every replica.
 
 #![forbid(unsafe_code)]
 

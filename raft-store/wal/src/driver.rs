@@ -6,14 +6,13 @@ use std::sync::Arc;
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::Semaphore;
 
-use crate::completion::Completions;
 use crate::disk::Disk;
 use crate::error::{LogFailure, WalError};
 use crate::options::{IDLE_BEFORE_SEAL, WalOptions};
 use crate::preallocate::{Preallocator, SegmentSource};
 use crate::recover::Recovered;
 use crate::segment::SegmentPool;
-use crate::state::WalState;
+use crate::state::{Completions, WalState};
 use crate::writer::Writer;
 
 /// The state that the handles and the threads of a log share.

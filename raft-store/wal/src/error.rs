@@ -34,11 +34,11 @@ pub enum WalError {
         supported: u32,
     },
     /// Corruption that a crash cannot explain.
-    #[error("{file} is damaged at byte {offset}: {what}")]
+    #[error("{file} is corrupt at byte {offset}: {what}")]
     Corrupt {
         /// The segment file.
         file: String,
-        /// The offset of the damage in the file, in bytes.
+        /// The offset of the corruption in the file, in bytes.
         offset: u64,
         /// A description of the corruption, with the affected groups if their records are still readable.
         what: Cow<'static, str>,

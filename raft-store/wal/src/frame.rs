@@ -227,11 +227,11 @@ mod tests {
     fn every_bit_flip_is_detected() {
         let bytes = batch(SEGMENT_ID, 9, b"hello");
         for bit in 0..(BATCH_HEADER_BYTES + 5) * 8 {
-            let mut damaged = bytes.clone();
-            damaged[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(parse(SEGMENT_ID, &damaged), None, "bit {bit}");
+            let mut corrupt = bytes.clone();
+            corrupt[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(parse(SEGMENT_ID, &corrupt), None, "bit {bit}");
             assert_eq!(
-                batch_header(SEGMENT_ID, &damaged, 0).is_some(),
+                batch_header(SEGMENT_ID, &corrupt, 0).is_some(),
                 bit >= BATCH_HEADER_BYTES * 8,
                 "bit {bit}"
             );

@@ -4,6 +4,10 @@
 //! queued operations as one batch, calls `fdatasync` once (group commit), and then runs the callbacks. The
 //! WAL is independent of openraft: an entry is an id, a kind and a payload, and a vote is opaque bytes.
 //!
+//! Open the log once with [`SharedLog::open`]. [`SharedLog::append`] queues a group's entries with a callback
+//! ([`OnDurable`]), [`SharedLog::read`] reads them back, and [`SharedLog::purge`] releases those that a
+//! snapshot covers.
+//!
 //! Assumptions: [`Disk`] implements `sync_data` correctly, and no other process writes to the directory
 //! (enforced by a lock file).
 //!
@@ -31,15 +35,12 @@
 mod active_segment;
 mod background;
 mod compaction;
-mod completion;
 mod deferred_sync;
 mod disk;
 mod driver;
 mod entries;
 mod error;
-mod fields;
 mod frame;
-mod histogram;
 mod index;
 mod log;
 #[cfg(any(test, feature = "simulation"))]
@@ -55,7 +56,6 @@ mod segment_usage;
 mod space;
 mod state;
 mod stats;
-mod term_runs;
 mod view;
 mod writer;
 
@@ -66,11 +66,10 @@ mod tests;
 
 pub use disk::{Disk, DiskFile, FsDisk};
 pub use error::WalError;
-pub use histogram::{Durations, Histogram, Numbers, Sizes};
 pub use log::SharedLog;
 #[cfg(any(test, feature = "simulation"))]
 pub use manual_driver::LogSteps;
 pub use options::{APPEND_BYTES_MAX, WalOptions};
 pub use record::{EntryId, LogEntry};
 pub use state::OnDurable;
-pub use stats::{GroupStats, WalStats};
+pub use stats::{GroupStats, WalHistograms, WalStats};

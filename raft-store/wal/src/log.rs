@@ -22,7 +22,7 @@ use crate::read::{EntryLocation, load_all};
 use crate::record::{EntryId, LogEntry};
 use crate::recover::{Recovered, recover};
 use crate::state::{Callback, LogChange, LogOperation, OnDurable, WalState, closed};
-use crate::stats::{GroupStats, WalStats};
+use crate::stats::{GroupStats, WalHistograms, WalStats};
 
 /// A node's write-ahead log. Clones share the log, and dropping the last one closes it.
 #[derive(Clone)]
@@ -61,7 +61,7 @@ async fn yield_to_ready_tasks() {
 impl SharedLog {
     /// Opens the log in `dir`, or creates a new one there.
     ///
-    /// Fails if another process has the log open, if a file cannot be read, or if the log is damaged in a way
+    /// Fails if another process has the log open, if a file cannot be read, or if the log is corrupt in a way
     /// that a crash cannot explain; see [`WalError`].
     pub fn open(dir: &Path, options: WalOptions) -> Result<Self, WalError> {
         Self::open_with(dir, options, &|_, _| ())
@@ -300,6 +300,11 @@ impl SharedLog {
             index_bytes: memory.index.bytes(),
             ..memory.stats
         }
+    }
+
+    /// Returns the histograms of the whole log.
+    pub fn histograms(&self) -> WalHistograms {
+        self.memory().histograms.clone()
     }
 
     /// Returns an error if the log has failed and accepts no more writes. The log never recovers from that;

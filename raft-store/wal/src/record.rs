@@ -11,7 +11,6 @@ use quorate_base::GroupId;
 use quorate_base::codec::{DecodeError, put_u32, put_u64};
 
 use crate::deferred_sync::Boot;
-use crate::fields::FieldReader;
 use crate::frame;
 
 const ENTRY: u8 = 1;
@@ -222,11 +221,11 @@ pub(crate) fn starts_with_checkpoint(records: &[u8]) -> bool {
     records.first() == Some(&CHECKPOINT)
 }
 
-/// Returns the groups of the undamaged entries at the start of a damaged batch, sorted and without
+/// Returns the groups of the intact entries at the start of a corrupt batch, sorted and without
 /// duplicates. Used for messages only.
 pub(crate) fn groups_in(records: &[u8]) -> Vec<GroupId> {
     let mut groups = std::collections::BTreeSet::new();
-    // Reading stops with an error at the damage, which is expected here.
+    // Reading stops with an error at the corruption, which is expected here.
     let _ = for_each_effect(0, 0, records, |effect| {
         if let Effect::Entry { group, id, at } = effect {
             let start = at.offset as usize;
@@ -237,7 +236,7 @@ pub(crate) fn groups_in(records: &[u8]) -> Vec<GroupId> {
     groups.into_iter().collect()
 }
 
-/// Reads an entry's record back. Checks that it is undamaged and that it is the expected entry.
+/// Reads an entry's record back. Checks that it is intact and that it is the expected entry.
 pub(crate) fn read_entry(record: &Bytes, group: GroupId, id: EntryId) -> Result<LogEntry, DecodeError> {
     let mut input = FieldReader(record);
     if input.u8()? != ENTRY {
@@ -258,6 +257,57 @@ pub(crate) fn read_entry(record: &Bytes, group: GroupId, id: EntryId) -> Result<
 
 fn unknown_kind(kind: u8) -> DecodeError {
     DecodeError::Unknown { what: "log record", value: kind.into() }
+}
+
+/// The fields of an entry's record.
+pub(crate) struct EntryFields<'a> {
+    pub(crate) crc: u32,
+    pub(crate) group: GroupId,
+    pub(crate) id: EntryId,
+    pub(crate) kind: u8,
+    pub(crate) payload: &'a [u8],
+}
+
+/// A reader for the fields of a record, one after the other.
+pub(crate) struct FieldReader<'a>(pub(super) &'a [u8]);
+
+impl<'a> FieldReader<'a> {
+    pub(crate) fn take(&mut self, need: usize) -> Result<&'a [u8], DecodeError> {
+        let (taken, rest) =
+            self.0.split_at_checked(need).ok_or(DecodeError::UnexpectedEnd { need, have: self.0.len() })?;
+        self.0 = rest;
+        Ok(taken)
+    }
+
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
+        let (taken, rest) =
+            self.0.split_first_chunk().ok_or(DecodeError::UnexpectedEnd { need: N, have: self.0.len() })?;
+        self.0 = rest;
+        Ok(*taken)
+    }
+
+    pub(crate) fn u8(&mut self) -> Result<u8, DecodeError> {
+        Ok(self.array::<1>()?[0])
+    }
+
+    pub(crate) fn u32(&mut self) -> Result<u32, DecodeError> {
+        Ok(u32::from_le_bytes(self.array()?))
+    }
+
+    pub(crate) fn u64(&mut self) -> Result<u64, DecodeError> {
+        Ok(u64::from_le_bytes(self.array()?))
+    }
+
+    pub(crate) fn id(&mut self) -> Result<EntryId, DecodeError> {
+        Ok(EntryId { term: self.u64()?, node: self.u64()?, index: self.u64()? })
+    }
+
+    /// Reads an entry's record after its first byte, the kind of the record.
+    pub(crate) fn entry(&mut self) -> Result<EntryFields<'a>, DecodeError> {
+        let (crc, group, id, kind) = (self.u32()?, self.u32()?, self.id()?, self.u8()?);
+        let len = self.u32()? as usize;
+        Ok(EntryFields { crc, group, id, kind, payload: self.take(len)? })
+    }
 }
 
 #[cfg(test)]
@@ -298,9 +348,9 @@ mod tests {
         assert_eq!(read_entry(&record.clone().into(), 1, ID).unwrap().payload, &b"payload"[..]);
         assert!(read_entry(&record.clone().into(), 2, ID).is_err());
         for bit in 0..record.len() * 8 {
-            let mut damaged = record.clone();
-            damaged[bit / 8] ^= 1 << (bit % 8);
-            assert!(read_entry(&damaged.into(), 1, ID).is_err(), "bit {bit}");
+            let mut corrupt = record.clone();
+            corrupt[bit / 8] ^= 1 << (bit % 8);
+            assert!(read_entry(&corrupt.into(), 1, ID).is_err(), "bit {bit}");
         }
     }
 }

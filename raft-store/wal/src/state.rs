@@ -21,7 +21,7 @@ use crate::read::EntryLocation;
 use crate::record::{Effect, EntryId, LogEntry, LogPosition, RECORD_BYTES_MAX};
 use crate::segment::Retired;
 use crate::space::StalledQueue;
-use crate::stats::WalStats;
+use crate::stats::{WalHistograms, WalStats};
 use crate::view::{CacheLimits, Cached, View};
 
 /// A callback that is called once: when an operation is durable, or when it has failed. It runs on the
@@ -141,6 +141,7 @@ pub(crate) struct WalState {
     pub(crate) files: BTreeMap<u64, Arc<dyn DiskFile>>,
     pub(crate) queue: VecDeque<LogOperation>,
     pub(crate) stats: WalStats,
+    pub(crate) histograms: WalHistograms,
     /// The first failure. It is never reset.
     pub(crate) failure: Option<LogFailure>,
     /// Whether the log is closing. It accepts no new operations, but still writes those that wait.
@@ -332,5 +333,30 @@ impl WalState {
             self.failure = Some(LogFailure::new(error));
         }
         self.take_all()
+    }
+}
+
+/// The results of a flush's operations. Their callbacks run after all locks are released.
+#[derive(Default)]
+pub(crate) struct Completions {
+    /// The bytes that the operations were charged in the queue.
+    pub(crate) charged: usize,
+    done: Vec<Callback>,
+    failure: Option<LogFailure>,
+}
+
+impl Completions {
+    /// Creates the results of `operations`. They are durable unless there was a `failure`.
+    pub(crate) fn new(operations: VecDeque<LogOperation>, failure: Option<LogFailure>) -> Self {
+        let charged = operations.iter().map(|operation| operation.charged).sum();
+        let done = operations.into_iter().map(|operation| operation.done).collect();
+        Self { charged, done, failure }
+    }
+
+    /// Calls all callbacks, in the order of the operations.
+    pub(crate) fn complete(self) {
+        for done in self.done {
+            done.complete(self.failure.as_ref().map_or(Ok(()), |failure| Err(failure.to_io())));
+        }
     }
 }

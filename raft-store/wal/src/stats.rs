@@ -1,6 +1,8 @@
 //! WAL statistics, for metrics and for snapshot and purge policies.
 
-use crate::histogram::{Durations, Numbers, Sizes};
+use prometheus::{Histogram, HistogramOpts};
+
+use crate::state::WalState;
 
 /// One group's usage of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -39,22 +41,48 @@ pub struct WalStats {
     pub written_bytes: u64,
     /// The bytes of entries that compaction copied to free old segments.
     pub relocated_bytes: u64,
+    /// The number of syncs.
+    pub syncs: u64,
     /// The total time of all syncs, in ns.
     pub sync_ns: u64,
     /// The time of the longest sync, in ns.
     pub sync_ns_max: u64,
-    /// The distribution of sync times, in ns.
-    pub sync: Durations,
-    /// The distribution of the time that operations waited in the queue before their batch was started, in
-    /// ns.
-    pub wait: Durations,
-    /// The distribution of the number of operations in a batch.
-    pub batch_operations: Numbers,
-    /// The distribution of the size of batches, in bytes.
-    pub batch_bytes: Sizes,
 }
 
-/// The measurements of one batch, for [`WalStats::count_batch`].
+/// Handles to the histograms of the log. They are separate from [`WalStats`], which every write copies.
+#[derive(Debug, Clone)]
+pub struct WalHistograms {
+    /// The duration of syncs, in seconds.
+    pub sync: Histogram,
+    /// The time that operations waited in the queue before their batch was started, in seconds.
+    pub wait: Histogram,
+    /// The number of operations in a batch.
+    pub batch_operations: Histogram,
+    /// The size of batches, in bytes.
+    pub batch_bytes: Histogram,
+}
+
+impl Default for WalHistograms {
+    fn default() -> Self {
+        // The last bound is 8.6 s.
+        let first_seconds = 16_384.0 * 1e-9;
+        Self {
+            sync: doubling_histogram(first_seconds),
+            wait: doubling_histogram(first_seconds),
+            batch_operations: doubling_histogram(1.0),
+            batch_bytes: doubling_histogram(256.0),
+        }
+    }
+}
+
+/// Returns a histogram with 20 bounds that double from `first` on. The node names it when it is scraped.
+fn doubling_histogram(first: f64) -> Histogram {
+    let bounds = (0..20).map(|power| first * f64::from(1 << power)).collect();
+    let options = HistogramOpts::new("unnamed", "unnamed").buckets(bounds);
+    Histogram::with_opts(options).expect("bucket bounds are ascending")
+}
+
+/// The measurements of one batch, for [`WalState::count_batch`].
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct BatchStats {
     pub(crate) operations: usize,
@@ -69,23 +97,52 @@ impl WalStats {
     pub fn memory_bytes(&self) -> u64 {
         self.cached_bytes + self.index_bytes
     }
+}
 
+impl WalState {
     /// Counts a batch.
     pub(crate) fn count_batch(&mut self, batch: BatchStats) {
         let BatchStats { operations, bytes, relocated, sync_ns } = batch;
-        self.batches += 1;
-        self.operations += operations as u64;
-        self.written_bytes += bytes as u64;
-        self.relocated_bytes += relocated as u64;
-        sync_ns.into_iter().for_each(|sync_ns| self.count_sync(sync_ns));
-        self.batch_operations.record(operations as u64);
-        self.batch_bytes.record(bytes as u64);
+        self.stats.batches += 1;
+        self.stats.operations += operations as u64;
+        self.stats.written_bytes += bytes as u64;
+        self.stats.relocated_bytes += relocated as u64;
+        if let Some(sync_ns) = sync_ns {
+            self.count_sync(sync_ns);
+        }
+        self.histograms.batch_operations.observe(operations as f64);
+        self.histograms.batch_bytes.observe(bytes as f64);
     }
 
     /// Records a sync and its duration.
     pub(crate) fn count_sync(&mut self, sync_ns: u64) {
-        self.sync_ns += sync_ns;
-        self.sync_ns_max = self.sync_ns_max.max(sync_ns);
-        self.sync.record(sync_ns);
+        self.stats.syncs += 1;
+        self.stats.sync_ns += sync_ns;
+        self.stats.sync_ns_max = self.stats.sync_ns_max.max(sync_ns);
+        self.histograms.sync.observe(sync_ns as f64 * 1e-9);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prometheus::core::Metric;
+
+    use super::*;
+
+    #[test]
+    fn batch_size_is_counted_in_the_smallest_matching_bucket() {
+        let mut state = WalState::default();
+        for bytes in [0, 1, 256, 257, 512, 513, 128 << 20, (128 << 20) + 1] {
+            state.count_batch(BatchStats { operations: 1, bytes, relocated: 0, sync_ns: None });
+        }
+        let metric = state.histograms.batch_bytes.metric();
+        let sizes = metric.get_histogram();
+        let buckets = sizes.get_bucket().iter();
+        let all: Vec<_> =
+            buckets.map(|bucket| (bucket.upper_bound() as u64, bucket.cumulative_count())).collect();
+        assert_eq!(all[..4], [(256, 3), (512, 5), (1024, 6), (2048, 6)]);
+        assert_eq!(all.last(), Some(&(128 << 20, 7)));
+        assert_eq!(sizes.get_sample_count(), 8);
+        assert_eq!(sizes.get_sample_sum() as u64, state.stats.written_bytes);
     }
 }

@@ -15,7 +15,6 @@ use quorate_base::{GroupId, mutant};
 
 use crate::active_segment::ActiveSegment;
 use crate::compaction::{Cursor, Relocation};
-use crate::completion::Completions;
 use crate::disk::Disk;
 use crate::error::io_context;
 use crate::frame::{ALIGN, BATCH_HEADER_BYTES, HEADER_BYTES, SegmentId, segment_name};
@@ -25,7 +24,7 @@ use crate::read::EntryLocation;
 use crate::record::{Effect, LogBatch, LogEntry, RECORD_BYTES_MAX};
 use crate::recover::Recovered;
 use crate::segment::ZeroFill;
-use crate::state::{LogChange, LogOperation, WalState};
+use crate::state::{Completions, LogChange, LogOperation, WalState};
 use crate::stats::BatchStats;
 use crate::{compaction, frame, space};
 
@@ -140,7 +139,7 @@ impl Writer {
             let synced = self.sync_active_segment();
             let sync_ns = synced
                 .map_err(io_context(format!("syncing {}", segment_name(self.active.segment_id.segment))))?;
-            memory.lock().stats.count_sync(sync_ns);
+            memory.lock().count_sync(sync_ns);
         }
         Ok(())
     }
@@ -206,9 +205,9 @@ impl Writer {
         self.sealed = false;
         let mut memory = memory.lock();
         for operation in operations {
-            memory.stats.wait.record(start_ns.saturating_sub(operation.enqueued_ns));
+            memory.histograms.wait.observe(start_ns.saturating_sub(operation.enqueued_ns) as f64 * 1e-9);
         }
-        memory.stats.count_batch(BatchStats { operations: operations.len(), bytes, relocated, sync_ns });
+        memory.count_batch(BatchStats { operations: operations.len(), bytes, relocated, sync_ns });
         let retired = memory.apply_batch(upto, effects, self.active.segment_id.segment);
         let evicted = memory.evict(self.options.cache_limits());
         drop(memory);
@@ -276,7 +275,7 @@ impl Writer {
         let (effects, bytes, sync_ns) = self.commit(batch, false)?;
         let mut memory = memory.lock();
         effects.into_iter().for_each(|effect| memory.index.apply(effect));
-        memory.stats.count_batch(BatchStats { operations: 0, bytes, relocated: 0, sync_ns });
+        memory.count_batch(BatchStats { operations: 0, bytes, relocated: 0, sync_ns });
         let evicted = memory.evict(self.options.cache_limits());
         drop(memory);
         drop(evicted);

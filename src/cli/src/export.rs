@@ -1,7 +1,5 @@
 //! `quorate export`: writes a point-in-time copy of a namespace's keys, for use by other tools.
 
-use std::io::Write;
-
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::Method;
@@ -10,6 +8,7 @@ use quorate_client::ApiRequest;
 use quorate_common::error::Error;
 use quorate_http::write_exported;
 use quorate_node::backup::repository::BackupHead;
+use quorate_redis::protocol::encode;
 use quorate_state::backup::{BackupFrame, BackupKey, BackupReader, BackupRecord, records};
 use quorate_state::collection::Collection;
 use quorate_state::command::Content;
@@ -113,23 +112,14 @@ fn put_command(out: &mut Vec<u8>, key: &[u8], entry: Entry) {
         Content::Collection(collection) => dump_of(collection),
         _ => {
             let until = deadline.iter().flat_map(|deadline| [&b"PXAT"[..], deadline.as_bytes()]);
-            return put_resp_array(out, [b"SET", key, &entry.value].into_iter().chain(until).collect());
+            let arguments: Vec<&[u8]> = [b"SET", key, &entry.value].into_iter().chain(until).collect();
+            return encode::command(out, &arguments);
         }
     };
     let deadline = deadline.unwrap_or_else(|| "0".to_owned());
-    put_resp_array(out, vec![b"RESTORE", key, deadline.as_bytes(), &dumped, b"REPLACE", b"ABSTTL"]);
+    encode::command(out, &[b"RESTORE".as_slice(), key, deadline.as_bytes(), &dumped, b"REPLACE", b"ABSTTL"]);
 }
 
 fn dump_of(collection: Collection) -> Bytes {
     RdbValue::Collection(collection).dump().into()
-}
-
-fn put_resp_array(out: &mut Vec<u8>, arguments: Vec<&[u8]>) {
-    // Writing to memory does not fail.
-    let _ = write!(out, "*{}\r\n", arguments.len());
-    for argument in arguments {
-        let _ = write!(out, "${}\r\n", argument.len());
-        out.extend_from_slice(argument);
-        out.extend_from_slice(b"\r\n");
-    }
 }

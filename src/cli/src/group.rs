@@ -7,11 +7,10 @@ use quorate_node::limits::GROUPS_ADDED_MAX;
 use serde_json::json;
 
 use crate::client::CliRequest;
-use crate::confirm::{confirm, needs_confirmation};
 use crate::error::{Failure, Subject};
 use crate::operation;
 use crate::operation::OperationStart;
-use crate::output::Format;
+use crate::output::{Format, confirm, needs_confirmation};
 use crate::session::ApiSession;
 use crate::status::{or_unknown, summary};
 use crate::table::{Table, format_bytes, format_optional, ids};

@@ -1,51 +1,44 @@
-//! The command-line interface. It converts arguments to settings or requests, and responses to text and exit
-//! codes.
+//! The command-line interface of the `quorate` binary. It converts arguments to settings or requests, and
+//! responses to text and exit codes.
 //!
-//! Each command has its own module. Commands reach a cluster only through the HTTP API. `serve` starts a node
-//! in this process, and `demo` starts processes that run `serve`. Only data goes to stdout; messages for the
-//! user go to stderr.
+//! The binary only calls [`main`]. To add a command, add a variant to `Subcommands`, and a function that
+//! takes its arguments and, if it needs a cluster, an `ApiSession`. It returns a `Failure` to select the
+//! error message and the exit code. Only data goes to stdout; messages for the user go to stderr.
+//!
+//! Commands reach a running cluster only through the HTTP API, and contain no cluster logic. `serve` starts a
+//! node in this process, and `demo` starts processes that run `serve`.
 
 #![forbid(unsafe_code)]
 
+mod about;
 mod backup;
 mod capacity;
 mod client;
-mod completion;
 mod config;
-mod confirm;
-mod del;
 mod demo;
 mod doctor;
 mod error;
 mod export;
-mod flags;
-mod get;
 mod group;
 mod import;
-mod incr;
 mod kv;
 pub mod limits;
 mod log;
 mod member;
 mod mirror;
 mod namespace;
-mod openapi;
 mod operation;
 mod output;
+mod process;
 mod rebalance;
 mod repair;
 mod scan;
 mod serve;
 mod session;
-mod set;
-mod signals;
 mod status;
 mod table;
 mod tls;
 mod token;
-mod touch;
-mod ttl;
-mod version;
 mod watch;
 
 use std::ffi::OsString;
@@ -60,7 +53,7 @@ use session::{ApiSession, GlobalArgs};
 
 /// A strongly consistent, sharded cache: Raft-replicated TTL maps over HTTP JSON.
 #[derive(Debug, Parser)]
-#[command(name = "quorate", version = quorate_node::version::LONG_VERSION, max_term_width = 110)]
+#[command(name = "quorate", version = quorate_node::LONG_VERSION, max_term_width = 110)]
 struct Cli {
     #[command(flatten)]
     global: GlobalArgs,
@@ -75,13 +68,13 @@ enum Subcommands {
     /// Start a local cluster for experiments
     Demo(demo::DemoArgs),
     /// Print a key's value
-    Get(get::GetArgs),
+    Get(kv::GetArgs),
     /// Set a key
-    Set(set::SetArgs),
+    Set(kv::SetArgs),
     /// Delete a key
-    Del(del::DelArgs),
+    Del(kv::DelArgs),
     /// Increment a key's integer value
-    Incr(incr::IncrArgs),
+    Incr(kv::IncrArgs),
     /// List keys
     Scan(scan::ScanArgs),
     /// Print changes to keys until interrupted
@@ -96,9 +89,9 @@ enum Subcommands {
     /// Import keys from a Redis dump, a running Redis, another cluster, or JSON lines
     Import(import::ImportArgs),
     /// Print a key's remaining TTL
-    Ttl(ttl::TtlArgs),
+    Ttl(kv::TtlArgs),
     /// Set a key's TTL
-    Touch(touch::TouchArgs),
+    Touch(kv::TouchArgs),
     /// Show the cluster: nodes, groups, health
     Status(status::StatusArgs),
     /// List, add, drain and remove nodes
@@ -137,9 +130,9 @@ enum Subcommands {
     #[command(subcommand)]
     Tls(tls::TlsCommand),
     /// Print the completion script for a shell
-    Completion(completion::CompletionArgs),
+    Completion(about::CompletionArgs),
     /// Print the manual page, or write one for each command
-    Man(completion::ManArgs),
+    Man(about::ManArgs),
     /// Print the description of the HTTP API (OpenAPI 3.1)
     Openapi,
     /// Print version and commit
@@ -186,25 +179,25 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Subcommands::Demo(args) => block_on(demo::run(args, output)),
         Subcommands::Plan(args) => capacity::run(&args, output),
         Subcommands::Repair(args) => repair::run(&args, output),
-        Subcommands::Openapi => openapi::run(output),
-        Subcommands::Version => version::run(output),
+        Subcommands::Openapi => about::openapi(output),
+        Subcommands::Version => about::version(output),
         Subcommands::Config(command) => config::run(&command, output),
         Subcommands::Tls(command) => tls::run(&command, output),
-        Subcommands::Completion(args) => completion::completion(&args, Cli::command(), &mut output),
-        Subcommands::Man(args) => completion::man(&args, Cli::command(), &mut output),
+        Subcommands::Completion(args) => about::completion(&args, Cli::command(), &mut output),
+        Subcommands::Man(args) => about::man(&args, Cli::command(), &mut output),
         Subcommands::Doctor(args) => run_with_session("doctor", cli.global, |s| doctor::run(s, args)),
-        Subcommands::Get(args) => run_with_session("get", cli.global, |s| get::run(s, args)),
-        Subcommands::Set(args) => run_with_session("set", cli.global, |s| set::run(s, args)),
-        Subcommands::Del(args) => run_with_session("del", cli.global, |s| del::run(s, args)),
-        Subcommands::Incr(args) => run_with_session("incr", cli.global, |s| incr::run(s, args)),
+        Subcommands::Get(args) => run_with_session("get", cli.global, |s| kv::get(s, args)),
+        Subcommands::Set(args) => run_with_session("set", cli.global, |s| kv::set(s, args)),
+        Subcommands::Del(args) => run_with_session("del", cli.global, |s| kv::del(s, args)),
+        Subcommands::Incr(args) => run_with_session("incr", cli.global, |s| kv::incr(s, args)),
         Subcommands::Scan(args) => run_with_session("scan", cli.global, |s| scan::run(s, args)),
         Subcommands::Watch(args) => run_with_session("watch", cli.global, |s| watch::run(s, args)),
         Subcommands::Mirror(args) => run_with_session("mirror", cli.global, |s| mirror::run(s, args)),
         Subcommands::Backup(command) => run_with_session("backup", cli.global, |s| backup::run(s, command)),
         Subcommands::Export(args) => run_with_session("export", cli.global, |s| export::run(s, args)),
         Subcommands::Import(args) => run_with_session("import", cli.global, |s| import::run(s, args)),
-        Subcommands::Ttl(args) => run_with_session("ttl", cli.global, |s| ttl::run(s, args)),
-        Subcommands::Touch(args) => run_with_session("touch", cli.global, |s| touch::run(s, args)),
+        Subcommands::Ttl(args) => run_with_session("ttl", cli.global, |s| kv::ttl(s, args)),
+        Subcommands::Touch(args) => run_with_session("touch", cli.global, |s| kv::touch(s, args)),
         Subcommands::Status(args) => run_with_session("status", cli.global, |s| status::run(s, args)),
         Subcommands::Member(command) => run_with_session("member", cli.global, |s| member::run(s, command)),
         Subcommands::Group(command) => run_with_session("group", cli.global, |s| group::run(s, command)),

@@ -10,10 +10,9 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use crate::client::{CliRequest, CliResponse};
-use crate::confirm::{confirm, needs_confirmation};
 use crate::error::{Exit, Failure, Subject};
 use crate::operation::OperationStart;
-use crate::output::Format;
+use crate::output::{Format, confirm, needs_confirmation};
 use crate::session::ApiSession;
 use crate::{operation, status};
 

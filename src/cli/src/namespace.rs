@@ -10,9 +10,8 @@ use quorate_common::namespace::{
 use quorate_util::redact::redact_url;
 
 use crate::client::CliRequest;
-use crate::confirm::{confirm, needs_confirmation};
 use crate::error::{Failure, Subject};
-use crate::output::Format;
+use crate::output::{Format, confirm, needs_confirmation};
 use crate::session::ApiSession;
 use crate::table::{Table, format_bytes};
 

@@ -1,12 +1,13 @@
-//! Command output: data goes to stdout, everything else to stderr. A closed stdout pipe is not an error.
+//! Command output and confirmation prompts. Data goes to stdout, everything else to stderr. A closed stdout
+//! pipe is not an error.
 
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, BufRead, IsTerminal, Write};
 
 use clap::ValueEnum;
 use quorate_util::outcome::Outcome;
 use quorate_util::redact::redact_urls_in;
 
-use crate::error::Failure;
+use crate::error::{Exit, Failure};
 
 /// How results are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
@@ -105,6 +106,32 @@ fn format_failure(failure: &Failure) -> String {
         text += &format!("next: {hint}\n");
     }
     text
+}
+
+/// Returns whether to prompt for confirmation. `--yes` skips the prompt.
+///
+/// # Errors
+/// Fails with exit code 2 if a prompt is needed but there is no terminal.
+pub(crate) fn needs_confirmation(yes: bool) -> Result<bool, Failure> {
+    if yes || (on_terminal() && std::io::stdin().is_terminal()) {
+        return Ok(!yes);
+    }
+    let detail = "without a terminal this command needs --yes";
+    Err(Failure::usage("Not confirmed", detail).hint("the same command with --yes"))
+}
+
+/// Shows the plan, and returns only if the user agrees.
+///
+/// # Errors
+/// Fails with exit code 1 if the user declines.
+pub(crate) fn confirm(plan: &str) -> Result<(), Failure> {
+    stderr(&format!("{plan}\nContinue? [y/N] "));
+    let mut input = String::new();
+    std::io::stdin().lock().read_line(&mut input)?;
+    if matches!(input.trim().to_ascii_lowercase().as_str(), "y" | "yes") {
+        return Ok(());
+    }
+    Err(Failure::new(Exit::Error, "Not confirmed", "nothing was changed"))
 }
 
 #[cfg(test)]

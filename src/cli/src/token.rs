@@ -14,9 +14,8 @@ use quorate_net::limits::TOKEN_BYTES_MAX;
 use quorate_util::clock;
 
 use crate::client::{CliRequest, CliResponse};
-use crate::confirm::{confirm, needs_confirmation};
 use crate::error::{Exit, Failure, Subject};
-use crate::output::{Format, progress_message};
+use crate::output::{Format, confirm, needs_confirmation, progress_message};
 use crate::session::ApiSession;
 use crate::table::Table;
 

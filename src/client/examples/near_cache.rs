@@ -1,7 +1,7 @@
 //! An example of client-side caching with invalidation. With `quorate demo` running:
 //!
 //! ```text
-//! cargo run --release --example near-cache
+//! cargo run --release -p quorate-client --example near_cache
 //! ```
 
 #![allow(clippy::print_stdout, reason = "an example prints its results")]

@@ -1,10 +1,10 @@
-//! The Rust client library. With `default-features = false`, the package contains only this client, without
-//! the server's dependencies.
+//! The Rust client library for Quorate. It uses only the HTTP API, and depends on none of the server's code
+//! for storage or consensus. Start with [`Client`]:
 //!
 //! ```no_run
-//! # async fn example() -> Result<(), quorate::client::ClientError> {
+//! # async fn example() -> Result<(), quorate_client::ClientError> {
 //! use std::time::Duration;
-//! use quorate::client::{Client, Put};
+//! use quorate_client::{Client, Put};
 //!
 //! let client = Client::connect(["127.0.0.1:7070", "127.0.0.1:7071"])?;
 //! client.put("user:42", Put::new("Ann").expires_in(Duration::from_secs(600))).await?;
@@ -20,14 +20,14 @@
 //!
 //! | Feature | Start at |
 //! |---|---|
-//! | Reading and writing keys | `Client`, `Put` |
-//! | Routing and retries | `Router`, `ApiRequest` |
-//! | Custom transports | `PeerClient` |
-//! | Watching keys | `ChangeStream` |
-//! | Read-through | `Client::get_or_load` |
-//! | Distributed locks | `Client::acquire_lock` |
-//! | Client-side caching with bounded staleness | `NearCache` |
-//! | Mirroring to another cluster | `Mirror` |
+//! | Reading and writing keys | [`Client`], [`Put`] |
+//! | Routing and retries | [`Router`], [`ApiRequest`] |
+//! | Custom transports | [`PeerClient`] |
+//! | Watching keys | [`ChangeStream`] |
+//! | Read-through | [`Client::get_or_load`] |
+//! | Distributed locks | [`Client::acquire_lock`] |
+//! | Client-side caching with bounded staleness | [`NearCache`] |
+//! | Mirroring to another cluster | [`Mirror`] |
 
 #![forbid(unsafe_code)]
 

@@ -43,7 +43,7 @@ pub struct MirrorStats {
     /// Key states that the destination applied.
     pub applied: AtomicU64,
     /// Key states that the destination skipped because it had newer ones.
-    pub older: AtomicU64,
+    pub stale: AtomicU64,
     /// Full copies started.
     pub copies: AtomicU64,
     /// All changes up to this boot clock time, in ns, have been mirrored. 0 until a full copy is complete.
@@ -80,8 +80,8 @@ struct MirroredCluster {
 /// The result of merging a batch of key states.
 #[derive(Deserialize)]
 struct Merged {
-    taken: u64,
-    older: u64,
+    applied: u64,
+    stale: u64,
 }
 
 /// A page of keys.
@@ -247,8 +247,8 @@ impl Mirror {
             let count =
                 states.headers.get(KEYS).and_then(|count| count.to_str().ok()?.parse().ok()).unwrap_or(0);
             let merged = retry_temporary(|| self.merge(states.body.clone())).await?;
-            self.stats.applied.fetch_add(merged.taken, Relaxed);
-            self.stats.older.fetch_add(merged.older, Relaxed);
+            self.stats.applied.fetch_add(merged.applied, Relaxed);
+            self.stats.stale.fetch_add(merged.stale, Relaxed);
             // The remaining keys did not fit into the response.
             keys = keys.into_iter().skip(count).collect();
         }

@@ -99,6 +99,7 @@ pub enum RemovalCause {
 /// A server-sent event whose data has not been parsed yet.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct RawEvent {
+    /// The event type, from the `event` field.
     pub name: String,
     pub(crate) id: String,
     /// JSON.

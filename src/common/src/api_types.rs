@@ -1,7 +1,12 @@
-//! The JSON types of the cluster and admin API, shared by the server and its clients.
+//! The data formats of the HTTP API that the server shares with its clients: the JSON types of the cluster and
+//! admin endpoints, and the mapping from media types to stored content types.
 
+use bytes::Bytes;
+use quorate_base::limits::CONTENT_TYPE_BYTES_MAX;
 use quorate_base::{GroupId, NodeId};
+use quorate_state::command::Content;
 use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 
 use crate::error::Error;
 use crate::namespace::{EvictionPolicy, NamespaceSettings};
@@ -98,28 +103,21 @@ pub struct NodeView {
     /// The node's memory limit, in bytes.
     pub memory_bytes_max: Option<u64>,
     /// Whether keys of the default namespace are evicted near the memory limit.
-    #[serde(default)]
     pub evicts: bool,
     /// Disk space used by the node's log and snapshots, in bytes.
     pub disk_bytes: Option<u64>,
     /// Free space on the file system of the data directory, in bytes; `None` if unknown.
-    #[serde(default)]
     pub disk_free_bytes: Option<u64>,
-    /// Groups whose replica on this node has a damaged snapshot and is waiting for one from a peer.
-    #[serde(default)]
+    /// Groups whose replica on this node has a corrupt snapshot and is waiting for one from a peer.
     pub repairing: Vec<GroupId>,
     /// While the node rejects client writes because its disk is full: the reason.
-    #[serde(default)]
     pub disk_full: Option<String>,
     /// The node's wall clock when it responded, as Unix time in ms. Only used to show clock skew between
     /// nodes.
-    #[serde(default)]
     pub clock_ms: Option<u64>,
     /// The earliest expiry of the node's TLS certificates, as Unix time in ms; `None` if it has none.
-    #[serde(default)]
     pub certificate_expires_ms: Option<u64>,
     /// The node's liveness as observed by the responding node; `None` for the responding node itself.
-    #[serde(default)]
     pub seen: Option<LivenessView>,
 }
 
@@ -290,7 +288,6 @@ pub struct Operation {
     /// The node concerned.
     pub node: Option<NodeId>,
     /// The node that executes the operation.
-    #[serde(default)]
     pub by: Option<NodeId>,
     /// The operation's state.
     pub state: OperationState,
@@ -320,10 +317,8 @@ pub struct RebalanceView {
     /// slot migrations.
     pub next: Vec<MoveView>,
     /// The nodes that are not in the plan yet, because they have been up for too short a time.
-    #[serde(default)]
     pub settling: Vec<NodeId>,
     /// The groups that are not in the plan, because they have no leader with a quorum.
-    #[serde(default)]
     pub leaderless: Vec<GroupId>,
 }
 
@@ -404,4 +399,51 @@ pub struct TokenView {
     /// The token's rate limit in operations per second, per node; absent if unlimited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub operations_per_second: Option<u64>,
+}
+
+/// Why a value cannot be stored with its media type.
+#[derive(Debug, thiserror::Error)]
+pub enum ContentTypeError {
+    /// The media type is malformed or too long.
+    #[error(
+        "invalid Content-Type: expected type/subtype in at most {CONTENT_TYPE_BYTES_MAX} ASCII characters"
+    )]
+    Type,
+    /// The media type is JSON, but the value is not valid JSON.
+    #[error("the body is not JSON: {0}")]
+    Json(serde_json::Error),
+}
+
+/// Returns the content type for a value sent with this `Content-Type`. The value's bytes are stored
+/// unchanged.
+pub fn content_of(content_type: Option<&[u8]>, bytes: &Bytes) -> Result<Content, ContentTypeError> {
+    let Some(content_type) = content_type else { return Ok(Content::Octets) };
+    let media_type = std::str::from_utf8(content_type).map_err(|_| ContentTypeError::Type)?.trim();
+    match normalize_media_type(media_type).as_str() {
+        "application/octet-stream" | "application/x-www-form-urlencoded" => Ok(Content::Octets),
+        "application/json" => json_content(bytes),
+        "text/plain" | "text/plain;charset=utf-8" if std::str::from_utf8(bytes).is_ok() => Ok(Content::Text),
+        _ => media_content(media_type),
+    }
+}
+
+/// Returns a media type in lower case, without blanks and quotes, for comparisons.
+pub fn normalize_media_type(media_type: &str) -> String {
+    media_type.chars().filter(|c| !matches!(c, ' ' | '\t' | '"')).collect::<String>().to_ascii_lowercase()
+}
+
+fn json_content(bytes: &Bytes) -> Result<Content, ContentTypeError> {
+    let raw: &RawValue = serde_json::from_slice(bytes).map_err(ContentTypeError::Json)?;
+    match raw.get().starts_with('"') {
+        true => Ok(Content::Media(Bytes::from_static(b"application/json"))),
+        false => Ok(Content::Json),
+    }
+}
+
+fn media_content(name: &str) -> Result<Content, ContentTypeError> {
+    let printable = name.bytes().all(|byte| (b' '..=b'~').contains(&byte));
+    if name.len() > CONTENT_TYPE_BYTES_MAX || !printable || !name.contains('/') {
+        return Err(ContentTypeError::Type);
+    }
+    Ok(Content::Media(Bytes::copy_from_slice(name.as_bytes())))
 }

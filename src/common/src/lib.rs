@@ -1,18 +1,36 @@
-//! TODO
+//! The types and services that the server's crates share: errors, configuration, namespaces and
+//! observability.
+//!
+//! | Module | Provides |
+//! |---|---|
+//! | [`error`] | [`error::Error`], which every failed request returns, with its kind and outcome |
+//! | [`config`] | [`config::Config`], and its loading from flags, environment and file |
+//! | [`namespace`] | Namespace settings |
+//! | [`api_types`] | The JSON types of the admin API |
+//! | [`metrics`] | Metrics in the Prometheus text format |
+//! | [`trace`] | Request tracing, the slow log and the log filter |
+//! | [`client_memory`], [`rate_limit`] | Limits on the memory and the request rate of clients |
+//! | [`tasks`] | Supervision of long-lived tasks, and cooperative yielding |
+//!
+//! Create an error with [`error::Error::not_applied`] only if the request certainly had no effect, because
+//! clients then retry it. Otherwise use [`error::Error::unknown`]. To add a setting, add a field to
+//! [`config::Config`] and a row to [`config::settings::SETTINGS`], which defines its flag, its environment
+//! variable and its key in the file.
+//!
+//! This crate knows nothing of Raft, the network or the client protocols.
 
 #![forbid(unsafe_code)]
 
 pub mod api_types;
 pub mod client_memory;
 pub mod config;
-pub mod content_type;
 pub mod error;
 pub mod limits;
+pub mod metrics;
 pub mod namespace;
 pub mod rate_limit;
 pub mod tasks;
 pub mod trace;
-pub mod yield_budget;
 
 /// A list that stores a single item without allocating.
 pub type Few<T> = smallvec::SmallVec<[T; 1]>;

@@ -1,4 +1,4 @@
-//! Supervision of long-lived tasks, and the count of panics.
+//! Supervision of long-lived tasks, the count of panics, and cooperative yielding.
 //!
 //! A panic in a task that serves one request fails only that request. A panic in an essential task leaves the node
 //! without one of its functions, so the node reports that it is not ready until it is restarted.
@@ -10,6 +10,10 @@ use std::sync::{Arc, Once};
 
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
+use tokio::task::yield_now;
+use tokio::time::Instant;
+
+use crate::limits::TIME_SLICE_MAX;
 
 static PANICS: AtomicU64 = AtomicU64::new(0);
 
@@ -64,5 +68,45 @@ impl TaskMonitor {
     /// Returns the names of the tasks that have died.
     pub fn dead(&self) -> Vec<&'static str> {
         self.dead.lock().iter().copied().collect()
+    }
+}
+
+/// Tracks how long a task has run without yielding. A node has few threads, so a task that does not yield
+/// delays heartbeats.
+#[derive(Debug)]
+pub struct YieldBudget {
+    started: Instant,
+}
+
+impl YieldBudget {
+    /// Starts a new time slice.
+    pub fn start() -> Self {
+        Self { started: Instant::now() }
+    }
+
+    /// Yields to other tasks if the time slice has lasted [`TIME_SLICE_MAX`]. Call this between units of work.
+    pub async fn yield_if_exhausted(&mut self) {
+        if self.started.elapsed() >= TIME_SLICE_MAX {
+            yield_now().await;
+            *self = Self::start();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::thread::sleep;
+
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn yields_only_when_budget_is_exhausted() {
+        let mut budget = YieldBudget::start();
+        sleep(TIME_SLICE_MAX);
+        assert!(budget.yield_if_exhausted().now_or_never().is_none(), "an exhausted budget did not yield");
+        let mut budget = YieldBudget { started: Instant::now() + 1000 * TIME_SLICE_MAX };
+        assert!(budget.yield_if_exhausted().now_or_never().is_some(), "a fresh budget yielded");
     }
 }

@@ -10,9 +10,9 @@ use raft_store::types::{LeaderId, LogId};
 use tokio::sync::{Notify, watch};
 
 use crate::GroupDeps;
-use crate::election::log_floor::LogFloor;
 use crate::eviction::Evictor;
 use crate::group_time::GroupClock;
+use crate::membership::LogFloor;
 use crate::watch::blocked_keys::BlockedKeys;
 use crate::watch::keyspace_events::KeyEventFeed;
 use crate::watch::{ChangeBuffer, ChangePosition};
@@ -100,7 +100,7 @@ impl ApplyObserver for AppliedState {
     fn applied(&self, log_id: &LogId, map: &TtlMap) {
         self.clock.observe_entry(&log_id.leader_id, map.time_ms());
         self.version.store(map.version(), Ordering::Release);
-        self.has_locked_keys.store(map.has_locked_keys(), Ordering::Release);
+        self.has_locked_keys.store(map.txns().has_locked_keys(), Ordering::Release);
         self.evictor.check_quotas(map);
         self.blocked_keys.on_applied();
         self.update_deadline(map);

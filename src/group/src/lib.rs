@@ -1,7 +1,24 @@
-//! This node's replica of one Raft group: the only layer that calls openraft.
+//! This node's replica of one Raft group, built on openraft. It adds batching, leases, fast failover,
+//! quiescence, snapshot transfer, expiry and eviction.
+//!
+//! The node creates one [`GroupDeps`] with the resources that all groups share, and opens a [`Group`] for
+//! each of its replicas:
+//!
+//! ```text
+//! Group::open       recovers the replica from its snapshot and log
+//! Group::propose    replicates a Batch of commands and returns their replies
+//! Group::read       executes a GroupQuery on up-to-date state
+//! Group::handle     processes a Raft message from a peer
+//! Group::tick       advances group time, which expires keys
+//! Group::shutdown   stops the replica
+//! ```
 //!
 //! Writes are batched into log entries, linearizable reads share read-index rounds, and the leader's clock
 //! advances group time. Results reflect only what openraft has committed and this replica has applied.
+//!
+//! A group knows nothing of other groups or of the client protocols, and does not forward writes to its
+//! leader. Routing, replica placement and the coordination of cross-group transactions belong to
+//! `quorate-node`.
 
 #![forbid(unsafe_code)]
 
@@ -35,10 +52,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use election::leadership::Leadership;
-pub use election::log_floor::{LogFloor, clear, stored_log_end};
 pub use eviction::{FrequencyChunk, GroupNamespaceQuota, GroupQuotas, HotKeys, ReadReport};
 pub use manual_repair::{ManualRepairs, RemovedKey, SkippedCommand};
-pub use membership::ChangeError;
+pub use membership::{ChangeError, LogFloor, clear, stored_log_end};
 pub use migration::{MigrationSource, ReleasedSlots};
 pub use open::settings;
 use openraft::async_runtime::WatchReceiver as _;
@@ -84,15 +100,20 @@ pub(crate) type GroupMetrics = openraft::RaftMetrics<TypeConfig>;
 /// The node-wide resources that all groups share.
 #[derive(Clone)]
 pub struct GroupDeps {
+    /// This node's id.
     pub node: NodeId,
+    /// The connections to the peers.
     pub transport: Transport,
+    /// The write-ahead log.
     pub log: SharedLog,
+    /// The snapshot store.
     pub snapshots: SnapshotStore,
     /// The groups' maps, which are built from their snapshots while the node starts.
     pub loads: Arc<SnapshotPreloads>,
     /// Limits snapshot installation to one replica at a time, because the old map stays in memory until the
     /// new one is complete.
     pub install_permit: Arc<Semaphore>,
+    /// openraft's settings.
     pub raft: Arc<openraft::Config>,
     /// The rate limit for all snapshots that this node sends.
     pub snapshot_throttle: Arc<SnapshotThrottle>,
@@ -221,7 +242,7 @@ impl Group {
             let next = self.leadership.progress.index().map_or(0, |index| index + 1);
             let is_free = {
                 let map = self.map.read();
-                !commands.iter().filter(may_wait).any(|command| map.is_blocked_by_lock(command))
+                !commands.iter().filter(may_wait).any(|command| map.txns().is_blocked_by_lock(command))
             };
             if is_free || !self.leadership.progress.reached(next).await {
                 return;
@@ -400,7 +421,7 @@ impl Group {
 
     /// Returns the number of reads and writes that this replica has executed since it was opened.
     pub fn operations(&self) -> u64 {
-        self.lookups.load(Ordering::Relaxed) + self.entry_sizes().sum()
+        self.lookups.load(Ordering::Relaxed) + self.entry_sizes().get_sample_sum() as u64
     }
 
     /// Returns the size of the map and of the access statistics, in bytes.

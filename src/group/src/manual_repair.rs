@@ -19,7 +19,9 @@ use crate::propose::{Batch, Batcher};
 /// The repairs of one node. They are stored in its identity file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ManualRepairs {
+    /// The commands in the log that are not applied.
     pub skipped_commands: Vec<SkippedCommand>,
+    /// The keys that are deleted if their values are invalid.
     pub removed_keys: Vec<RemovedKey>,
 }
 
@@ -30,6 +32,7 @@ pub struct SkippedCommand(#[serde(with = "as_text")] pub CommandAddress);
 /// A key that is deleted if its value is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemovedKey {
+    /// Identifies the key.
     #[serde(with = "as_text")]
     pub address: KeyAddress,
     /// The replica's last log index at the time of the repair. Any later snapshot was validated, so it completes the repair.
@@ -37,10 +40,12 @@ pub struct RemovedKey {
 }
 
 impl ManualRepairs {
+    /// Returns whether there are no repairs.
     pub fn is_empty(&self) -> bool {
         self.skipped_commands.is_empty() && self.removed_keys.is_empty()
     }
 
+    /// Returns the addresses of the skipped commands.
     pub fn commands_to_skip(&self) -> Vec<CommandAddress> {
         self.skipped_commands.iter().map(|skipped| skipped.0).collect()
     }

@@ -34,16 +34,18 @@ impl MigrationSource {
     /// Starts tracking the first of these slots, up to a total size of `bytes`.
     pub fn begin(replica: &Arc<Group>, slots: &SlotSet, bytes: u64) -> Self {
         let mut map = replica.map.write();
-        let slots = map.first_slots(slots, bytes);
-        map.track_dirty_keys(Some(slots.clone()));
+        let slots = map.migration_source().first_slots(slots, bytes);
+        map.dirty_keys().track(Some(slots.clone()));
         drop(map);
         Self { replica: replica.clone(), slots }
     }
 
+    /// Returns the slots that are being migrated.
     pub fn slots(&self) -> &SlotSet {
         &self.slots
     }
 
+    /// Returns the replica from which the keys are copied.
     pub fn replica(&self) -> &Arc<Group> {
         &self.replica
     }
@@ -56,22 +58,23 @@ impl MigrationSource {
     /// Returns the current state of the keys that changed since the last call. Returns `None` if the dirty
     /// set was lost, in which case the copy must restart.
     pub fn take_dirty_keys(&self) -> Option<Vec<CopiedKey>> {
-        let changed = self.replica.map.write().take_dirty_keys()?;
+        let changed = self.replica.map.write().dirty_keys().take()?;
         mutant!(ForgetChanged => return Some(Vec::new()));
-        Some(self.replica.map.read().copy_keys(changed))
+        Some(self.replica.map.read().migration_source().copy_keys(changed))
     }
 
     /// Returns the slots that this transaction releases. The replica must have applied it.
     pub fn released_by(&self, id: TxnId) -> Option<ReleasedSlots> {
         let map = self.replica.map.read();
-        let slots = map.released_slots(id)?;
-        let (removed, invalidated) = (map.tombstone_versions(&slots), map.invalidated_in(&slots));
+        let slots = map.txns().released_slots(id)?;
+        let (removed, invalidated) =
+            (map.migration_source().tombstone_versions(&slots), map.invalidations().in_slots(&slots));
         Some(ReleasedSlots { slots, epoch: map.owned().0, version: map.version(), removed, invalidated })
     }
 }
 
 impl Drop for MigrationSource {
     fn drop(&mut self) {
-        self.replica.map.write().track_dirty_keys(None);
+        self.replica.map.write().dirty_keys().track(None);
     }
 }

@@ -1,4 +1,4 @@
-//! Mutants (`raft_store::mutants`) of the group layer that need code of their own.
+//! Mutants (`quorate_base::mutants`) of the group layer that need code of their own.
 
 use openraft::Instant as _;
 use quorate_base::mutant;

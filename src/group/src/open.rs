@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use crate::apply_observer::{AppliedState, Progress};
 use crate::election::leadership::Leadership;
 use crate::election::power_loss::Recovery;
-use crate::election::{Election, LastLeader, OwnCampaigns, log_floor};
+use crate::election::{Election, LastLeader, OwnCampaigns};
 use crate::limits::{SNAPSHOT_INSTALL_TIMEOUT, first_campaign_timeout};
 use crate::manual_repair::remove_keys;
 use crate::propose::Batcher;
@@ -38,7 +38,7 @@ impl Group {
     /// `closed_since`, and has promised no lease since then.
     ///
     /// The error is a [`NeedsSnapshot`] if the log and the vote are intact, but the snapshot is missing,
-    /// damaged or invalid.
+    /// corrupt or invalid.
     pub async fn open(
         id: GroupId,
         deps: &GroupDeps,
@@ -70,7 +70,7 @@ impl Group {
         if let Some(from) = recovery::reconcile(&deps.log, &deps.snapshots, id).await? {
             tracing::info!(group = id, from, "entries that contradict the snapshot are dropped from the log");
         }
-        let floor = match log_floor::stored_log_end(id, deps)? {
+        let floor = match crate::stored_log_end(id, deps)? {
             log_end if log_end >= floor => None,
             _ => floor,
         };

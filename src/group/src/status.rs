@@ -7,7 +7,7 @@ use openraft::async_runtime::WatchReceiver as _;
 use openraft::{Instant as _, ServerState};
 use quorate_base::NodeId;
 use quorate_common::api_types::{GroupSummary, GroupView, ReplicaView};
-use quorate_wal::Numbers;
+use quorate_common::metrics::Histogram;
 
 use crate::election::leadership::led_by;
 use crate::limits::{HEALTHY_WITHIN, VOTER_ACKED_WITHIN};
@@ -69,7 +69,7 @@ impl Group {
     }
 
     /// Returns the numbers of commands in the entries that this replica proposed.
-    pub fn entry_sizes(&self) -> Numbers {
+    pub fn entry_sizes(&self) -> &Histogram {
         self.batcher.sizes()
     }
 

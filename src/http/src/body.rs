@@ -5,10 +5,12 @@ use axum::http::{HeaderMap, header};
 use bytes::Bytes;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::Body as _;
-use quorate_common::content_type;
+use quorate_common::api_types;
 use quorate_common::error::{Error, ErrorKind, Result};
 use serde::Deserialize;
 use tokio::time::{Instant, timeout_at};
+
+use crate::problem::bad_request;
 
 /// Maximum number of characters of a serde error to quote in a response.
 const DETAIL_CHARS_MAX: usize = 200;
@@ -51,7 +53,7 @@ pub(crate) fn object<'a, T: Deserialize<'a>>(text: &'a [u8]) -> Result<T> {
 /// Rejects content types other than JSON. A missing type and the default type of `curl -d` count as JSON.
 fn expect_json(headers: &HeaderMap) -> Result<()> {
     let Some(content_type) = headers.get(header::CONTENT_TYPE) else { return Ok(()) };
-    let normal = content_type.to_str().map(content_type::normalize_media_type).unwrap_or_default();
+    let normal = content_type.to_str().map(api_types::normalize_media_type).unwrap_or_default();
     let essence = normal.split(';').next().unwrap_or_default();
     match essence {
         "application/json" | "text/json" | "application/x-www-form-urlencoded" => Ok(()),
@@ -70,10 +72,6 @@ fn truncated_message(error: &serde_json::Error) -> String {
 
 fn too_large(bytes_max: usize) -> Error {
     Error::not_applied(ErrorKind::TooLarge, format!("request body too large: the limit is {bytes_max} bytes"))
-}
-
-fn bad_request(detail: impl Into<String>) -> Error {
-    Error::not_applied(ErrorKind::BadRequest, detail)
 }
 
 #[cfg(test)]

@@ -1,8 +1,10 @@
 //! Key versions as strong ETags, and conditional requests (RFC 9110 sections 8.8.3 and 13).
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::error::{Error, Result};
 use quorate_state::command::Condition;
+
+use crate::problem::bad_request;
 
 /// A version that never matches, because versions start at 1.
 const NO_VERSION: u64 = 0;
@@ -141,12 +143,10 @@ fn malformed(name: &HeaderName) -> Error {
     bad_request(format!("{name} must be * or a list of double-quoted entity tags"))
 }
 
-fn bad_request(detail: impl Into<String>) -> Error {
-    Error::not_applied(ErrorKind::BadRequest, detail)
-}
-
 #[cfg(test)]
 mod tests {
+    use quorate_common::error::ErrorKind;
+
     use super::*;
 
     fn headers(pairs: &[(HeaderName, &'static str)]) -> HeaderMap {

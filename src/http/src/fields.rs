@@ -11,6 +11,7 @@ use quorate_state::command::{
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
+use crate::problem::bad_request;
 use crate::value::HttpValue;
 use crate::{body, ttl};
 
@@ -220,10 +221,6 @@ fn integer(name: &str, field: Option<&RawValue>) -> Result<Option<i64>> {
             )
         }),
     }
-}
-
-fn bad_request(detail: impl Into<String>) -> Error {
-    Error::not_applied(ErrorKind::BadRequest, detail)
 }
 
 #[cfg(test)]

@@ -13,12 +13,12 @@ use quorate_state::map::ValuePart;
 use tokio::time::Instant;
 
 use crate::fields::WriteOperation;
-use crate::handlers::{locks, read_through};
+use crate::handlers::locks;
 use crate::middleware::auth;
-use crate::problem::ApiResult;
+use crate::problem::{ApiResult, bad_request};
 use crate::query::Query;
 use crate::response::{NamespacedKey, ResponseMeta};
-use crate::{AppState, etag, idempotency, path, response};
+use crate::{AppState, etag, path, request_options, response};
 
 /// The header that requests a redirect to the leader instead of forwarding.
 const ROUTE: HeaderName = HeaderName::from_static("x-quorate-route");
@@ -63,8 +63,10 @@ impl KeyRequest {
         caller.check_key(auth::verb(&parts.method), &target.key)?;
         let fence = locks::fence(&parts.headers, target.key.namespace())?;
         fence.iter().try_for_each(|fence| caller.check_key(Verb::Read, &fence.lock))?;
-        let (fill, idempotency_key) =
-            (read_through::token(&parts.headers)?, idempotency::parse_key(&parts.headers, &caller)?);
+        let (fill, idempotency_key) = (
+            request_options::parse_fill_token(&parts.headers)?,
+            request_options::parse_idempotency_key(&parts.headers, &caller)?,
+        );
         Ok(Self { target, query, deadline, caller, fence, fill, idempotency_key })
     }
 
@@ -140,7 +142,7 @@ pub(crate) async fn read_key(app: &AppState, parts: &Parts) -> Result<ReadOutcom
     }
     let mut read =
         Read { key: request.target.key.clone(), consistency, max_staleness, part: ValuePart::Full };
-    let fill_request = read_through::parse_options(&request.query)?;
+    let fill_request = request_options::parse_fill_options(&request.query)?;
     let mut loaded = LoadedKey::Unchanged;
     if fill_request.is_none() && app.node.has_loader(request.target.key.namespace()) {
         let mut results = app.node.load(std::slice::from_ref(&request.target.key), request.deadline).await;
@@ -176,8 +178,4 @@ pub(crate) fn resolve_key(node: &Node, namespace: String, user_key: &[u8]) -> Re
     let key = Key::new(number, user_key)
         .map_err(|error| Error::not_applied(ErrorKind::BadKey, error.to_string()))?;
     Ok(NamespacedKey { namespace, key })
-}
-
-fn bad_request(detail: &str) -> Error {
-    Error::not_applied(ErrorKind::BadRequest, detail)
 }

@@ -1,20 +1,24 @@
-//! The HTTP JSON API. Handlers parse requests, call [`crate::node::Node`] and encode responses. They contain
-//! no cache logic and never refer to openraft.
+//! The HTTP JSON API and the web console.
+//!
+//! Pass a listener and a [`quorate_node::Starting`] to [`serve`]. The server reports the startup progress
+//! until the node has started, and then serves the whole API. [`openapi()`] returns the OpenAPI document, and
+//! [`ENDPOINTS`] lists the permission that each endpoint requires.
 //!
 //! Every request gets a response in the documented format (errors are RFC 9457 problem details), nothing
-//! panics, and bodies, headers and connections have named limits. A request that is rejected here never
+//! panics, and bodies, headers and connections have named [`limits`]. A request that is rejected here never
 //! reached the node, so its outcome is `not_applied`.
+//!
+//! Handlers parse requests, call the [`quorate_node::Node`] and encode responses. They contain no cache logic
+//! and know nothing of Raft.
 
 #![forbid(unsafe_code)]
 
 mod body;
 mod collections;
 mod console;
-mod duration;
 mod etag;
 mod fields;
 mod handlers;
-mod idempotency;
 mod key_request;
 pub mod limits;
 mod listener;
@@ -23,8 +27,8 @@ mod openapi;
 mod path;
 mod problem;
 mod query;
+mod request_options;
 mod response;
-mod routes;
 #[cfg(feature = "simulation")]
 mod simulation;
 mod ttl;
@@ -34,14 +38,13 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::middleware::from_fn_with_state;
-use axum::routing::{delete, get, post, put};
+use axum::routing::{MethodRouter, delete, get, post, put};
 pub use listener::{serve, serve_with_grace_period};
 pub use middleware::auth::{ENDPOINTS, Endpoint, RouteAccess};
 pub use openapi::openapi;
 use quorate_common::error::{Error, ErrorKind};
 use quorate_node::{Node, Starting};
 pub use response::{entry_json, write_exported};
-use routes::Routes;
 pub use value::json_value;
 
 #[cfg(feature = "simulation")]
@@ -149,8 +152,8 @@ fn routes() -> Router<AppState> {
         .route("/v1/cluster/groups/{group}/snapshot", post(handlers::groups::snapshot))
         .route("/v1/operations", get(handlers::operations::list))
         .route("/v1/operations/{id}", get(handlers::operations::show).delete(handlers::operations::cancel))
-        .route("/v1/slow", get(handlers::slow_log::show))
-        .route("/v1/log", get(handlers::log_filter::show).put(handlers::log_filter::change))
+        .route("/v1/slow", get(handlers::logs::show_slow))
+        .route("/v1/log", get(handlers::logs::show_filter).put(handlers::logs::change_filter))
         .route("/livez", get(handlers::health::livez))
         .route("/readyz", get(handlers::health::readyz))
         .route("/metrics", get(handlers::metrics::show))
@@ -180,4 +183,25 @@ async fn unknown_path() -> ApiError {
 async fn unknown_method() -> ApiError {
     Error::not_applied(ErrorKind::MethodNotAllowed, "method not allowed for this path; see the Allow header")
         .into()
+}
+
+/// A router that accepts only documented paths. The check is a debug assertion, so in tests a node with an
+/// undocumented path fails to start.
+#[derive(Debug, Default)]
+struct Routes(Router<AppState>);
+
+impl Routes {
+    /// Adds a path.
+    ///
+    /// # Panics
+    /// Panics if the path is not described, in builds with debug assertions.
+    fn route(self, path: &'static str, on: MethodRouter<AppState>) -> Self {
+        debug_assert!(openapi::describes(path), "{path} is not described in openapi/paths");
+        Self(self.0.route(path, on))
+    }
+
+    /// Returns the finished router.
+    fn router(self) -> Router<AppState> {
+        self.0
+    }
 }

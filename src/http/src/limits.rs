@@ -1,7 +1,7 @@
 //! Limits, timeouts and intervals of the HTTP API.
 
-use std::time::Duration;
 use quorate_common::limits::LOG_FILTER_BYTES_MAX;
+use std::time::Duration;
 
 /// Returns the largest HTTP body, in bytes. It holds a value of the largest size as a JSON string in which
 /// every byte is escaped (`\\u0001`), and the JSON around it.

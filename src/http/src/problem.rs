@@ -10,12 +10,17 @@ use quorate_util::outcome::Outcome;
 use serde::Serialize;
 
 use crate::etag;
-use crate::middleware::request_id::RequestId;
+use crate::middleware::RequestId;
 
 /// The prefix of every problem's `type` URI.
 const TYPE_PREFIX: &str = "https://quorate.dev/problems/";
 /// The value of `Retry-After` if the error has none, in seconds.
 const RETRY_AFTER_DEFAULT_S: u64 = 1;
+
+/// Returns the error for a malformed request, which is rejected before it has any effect.
+pub(crate) fn bad_request(detail: impl Into<String>) -> Error {
+    Error::not_applied(ErrorKind::BadRequest, detail)
+}
 
 /// An error response (RFC 9457 problem details).
 #[derive(Debug, Serialize)]

@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use quorate_common::config::consistency::Consistency;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::config::units::strict_duration;
+use quorate_common::error::Result;
 use quorate_net::limits::REQUEST_TIMEOUT_MAX;
 use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
 use tokio::time::Instant;
 
-use crate::{duration, path};
+use crate::path;
+use crate::problem::bad_request;
 
 /// The decoded query of a request.
 #[derive(Debug, Default)]
@@ -48,7 +50,7 @@ impl Query {
 
     /// Returns a duration, which must have a unit.
     pub(crate) fn duration(&self, name: &str) -> Result<Option<Duration>> {
-        let parse = |text| duration::parse(text).map_err(|error| bad_request(format!("{name}: {error}")));
+        let parse = |text| strict_duration(text).map_err(|error| bad_request(format!("{name}: {error}")));
         self.get(name).map(parse).transpose()
     }
 
@@ -95,12 +97,10 @@ fn decode(text: &str) -> Result<String> {
     decoded.ok_or_else(|| bad_request("the query is not valid percent-encoded UTF-8"))
 }
 
-fn bad_request(detail: impl Into<String>) -> Error {
-    Error::not_applied(ErrorKind::BadRequest, detail)
-}
-
 #[cfg(test)]
 mod tests {
+    use quorate_common::error::ErrorKind;
+
     use super::*;
 
     const KNOWN: [&str; 5] = ["consistency", "max_staleness", "timeout", "local", "ttl"];

@@ -11,12 +11,12 @@
 
 use axum::http::{HeaderMap, header};
 use quorate_base::limits::TTL_MS_MAX;
+use quorate_common::config::units::{ParseErrorKind, strict_duration};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_state::command::Expiry;
 use serde_json::value::RawValue;
 
-use crate::duration;
-use crate::duration::DurationError;
+use crate::problem::bad_request;
 
 /// Parses the `ttl_ms` field of a body. The argument is `None` if the field was omitted.
 pub(crate) fn from_json(ttl_ms: Option<&RawValue>) -> Result<Expiry> {
@@ -30,17 +30,17 @@ pub(crate) fn from_json(ttl_ms: Option<&RawValue>) -> Result<Expiry> {
 /// Parses the `ttl_ms` of `touch`, which must be present and not `null` (`persist` removes a TTL).
 pub(crate) fn required(ttl_ms: Option<&RawValue>) -> Result<u64> {
     match ttl_ms {
-        None => Err(Error::not_applied(ErrorKind::BadRequest, "ttl_ms is required")),
+        None => Err(bad_request("ttl_ms is required")),
         Some(number) => checked(number.get().parse().ok()),
     }
 }
 
 /// Parses the `?ttl=` parameter.
 pub(crate) fn from_query(text: &str) -> Result<Expiry> {
-    let ms = match duration::parse(text) {
+    let ms = match strict_duration(text) {
         Ok(duration) => u64::try_from(duration.as_millis()).ok(),
-        Err(DurationError::OutOfRange) => None,
-        Err(error) => return Err(Error::not_applied(ErrorKind::BadRequest, format!("ttl: {error}"))),
+        Err(error) if error.kind == ParseErrorKind::OutOfRange => None,
+        Err(error) => return Err(bad_request(format!("ttl: {error}"))),
     };
     checked(ms).map(Expiry::JitteredMs)
 }

@@ -14,7 +14,7 @@ use axum::http::HeaderValue;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
-use quorate_common::content_type::{ContentTypeError, content_of};
+use quorate_common::api_types::{ContentTypeError, content_of};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_state::command::Content;
 use serde::Serialize;

@@ -5,39 +5,32 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use quorate_base::key::{Key, NamespaceId};
 use quorate_base::{GroupId, NodeId};
-use quorate_common::api_types::{
-    ClusterView, GroupView, HistoryView, MemberSpec, NamespaceView, NodeView, Operation, ReadyView,
-    RebalanceView,
-};
 use quorate_common::config::Config;
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::namespace::{KeyspaceEventFlags, NamespaceSettings, ReplicationMode};
+use quorate_common::namespace::ReplicationMode;
 use quorate_common::tasks::TaskMonitor;
 use quorate_common::trace;
 use quorate_common::trace::{AccessKind, Protocol, RequestStats, SlowLog, SlowLogEntry};
 use quorate_group::WaitingTime;
-use quorate_net::auth::{Authenticator, Secret, Token};
+use quorate_net::auth::Authenticator;
 use quorate_net::limits::REQUEST_TIMEOUT_MAX;
 use quorate_state::command::{Command, Condition, Encode, Invalidation};
-use quorate_state::map::{CopiedKey, KeyRef, SlotSpan, TtlPolicies};
+use quorate_state::map::{CopiedKey, KeyRef};
 use tokio::time::Instant;
 
-use crate::backup::repository::{BackupHead, BackupSchedule};
-use crate::cluster::META_GROUP;
-use crate::limits::ADMIN_RPC_TIMEOUT;
 use crate::rpc::AdminRequest;
 use crate::{
-    BackupStream, GroupChange, ImportCounts, KeyCount, Node, Read, ReadOk, Scan, ScanPage, Scope, StopError,
-    TokenRequest, Topology, WatchCursor, WatchSpec, Watcher, WriteOk,
+    Backups, Bootstrap, ImportCounts, KeyCount, Membership, MetricsHistory, Migration, Namespaces, Node,
+    Operations, Read, ReadOk, Rebalancer, Scan, ScanPage, Scope, Scripts, Status, StopError, Tokens,
+    WatchCursor, WatchSpec, Watcher, WriteOk,
 };
 
 impl Node {
     /// Makes readiness checks fail from now on, in preparation for shutdown.
     pub fn drain(&self) {
-        self.inner.cluster.drain();
+        self.inner.storage.drain();
     }
 
     /// Transfers all leaderships, stops every group and flushes the log. The node serves no requests
@@ -75,12 +68,12 @@ impl Node {
 
     /// Returns the configuration of this node.
     pub fn config(&self) -> &Config {
-        &self.inner.cluster.config
+        &self.inner.storage.config
     }
 
     /// Returns the scheme of the node's HTTP API: `http` or `https`.
     pub fn http_scheme(&self) -> &'static str {
-        if self.inner.cluster.security.clients().is_some() { "https" } else { "http" }
+        if self.inner.security.clients().is_some() { "https" } else { "http" }
     }
 
     /// Resolves a namespace name to its id. Fails with `unknown-namespace`, or with `not-ready` if the node
@@ -175,7 +168,11 @@ impl Node {
     /// Waits until one of the keys probably has an element to pop. The client has been blocked since `since`
     /// and last tried at `tried`. Wakeups can be spurious, so the caller must retry in a loop.
     pub async fn await_elements(&self, keys: &[Key], since: Instant, tried: Instant) {
-        self.inner.cluster.await_elements(keys, WaitingTime { since, last_attempt: tried }).await;
+        self.inner
+            .cluster
+            .blocked_keys
+            .await_elements(keys, WaitingTime { since, last_attempt: tried })
+            .await;
     }
 
     /// Returns whether the keys belong to more than one group according to the local slot table.
@@ -205,21 +202,6 @@ impl Node {
         self.inner.requests.are_unchanged(watched, deadline).await.map_err(Error::without_outcome)
     }
 
-    /// Returns the source of a Lua script that was loaded on any node.
-    pub async fn script(&self, sha: &str) -> Result<Option<Bytes>> {
-        self.inner.cluster.script(sha).await
-    }
-
-    /// Stores a script so that every node can run it.
-    pub async fn load_script(&self, sha: &str, code: Bytes) -> Result<()> {
-        self.inner.cluster.load_script(sha, code).await
-    }
-
-    /// Deletes all loaded scripts.
-    pub async fn flush_scripts(&self) -> Result<()> {
-        self.inner.cluster.flush_scripts().await
-    }
-
     /// Returns the next page of a scan of a namespace's keys. Fails with `bad-request` if the cursor is
     /// invalid.
     pub async fn scan(&self, scan: Scan, deadline: Instant) -> Result<ScanPage> {
@@ -242,7 +224,7 @@ impl Node {
 
     /// Returns whether the node is preparing to shut down.
     pub fn is_draining(&self) -> bool {
-        self.inner.cluster.is_draining()
+        self.inner.storage.is_draining()
     }
 
     /// Returns the number of keys in each namespace that has any. Expired keys count until they are removed,
@@ -278,43 +260,6 @@ impl Node {
         self.inner.requests.invalidate(all, deadline).await
     }
 
-    /// Returns the namespaces that have a name, settings or keys.
-    pub async fn namespaces(&self, deadline: Instant) -> Result<Vec<NamespaceView>> {
-        self.inner.cluster.namespaces(deadline).await
-    }
-
-    /// Updates and returns the settings of a namespace, creating the namespace if the name is new.
-    pub async fn change_namespace(
-        &self,
-        name: &str,
-        change: impl Fn(&mut NamespaceSettings),
-    ) -> Result<NamespaceSettings> {
-        self.inner.cluster.change_namespace(name, change).await
-    }
-
-    /// Removes a namespace and all its keys. Fails with `invalid-value` for the default one.
-    pub async fn remove_namespace(&self, name: &str, deadline: Instant) -> Result<()> {
-        self.inner.cluster.remove_namespace(name, deadline).await
-    }
-
-    /// Returns the effective settings of a namespace, from the local copy of the cluster metadata.
-    pub fn settings_of(&self, namespace: NamespaceId) -> NamespaceSettings {
-        let Some(metadata) = self.inner.requests.metadata() else { return NamespaceSettings::default() };
-        let own = metadata.settings.get(&namespace).cloned().unwrap_or_default();
-        NamespaceSettings { eviction: Some(metadata.eviction_of(namespace)), ..own }
-    }
-
-    /// Returns the keyspace event classes enabled for a namespace, from the local copy of the cluster
-    /// metadata.
-    pub fn key_events_of(&self, namespace: NamespaceId) -> KeyspaceEventFlags {
-        self.inner.requests.metadata().map(|metadata| metadata.key_events_of(namespace)).unwrap_or_default()
-    }
-
-    /// Returns the TTL policy of each namespace, from the local copy of the cluster metadata.
-    pub fn ttl_policies(&self) -> TtlPolicies {
-        self.inner.requests.metadata().map(|metadata| metadata.ttl_policies()).unwrap_or_default()
-    }
-
     /// Returns a random key of a namespace, or `None` if there is none.
     pub async fn random_key(
         &self,
@@ -324,11 +269,6 @@ impl Node {
     ) -> Result<Option<Key>> {
         trace_request(AccessKind::Scan, 0, None);
         self.inner.requests.random_key(namespace, scope, deadline).await
-    }
-
-    /// Returns the locally known nodes, slots and leaders, without contacting other nodes.
-    pub fn topology(&self) -> Result<Topology> {
-        self.inner.cluster.topology()
     }
 
     /// Returns the group time now, in ms, as this node estimates it, or 0 if it has no replica of the group.
@@ -341,146 +281,12 @@ impl Node {
         self.inner.storage.leads(group)
     }
 
-    /// Bootstraps a cluster from this node and the fresh nodes at the given peer addresses. Returns `false`
-    /// if this node already belongs to a cluster.
-    pub async fn init(&self, peers: Vec<String>) -> Result<bool> {
-        self.inner.cluster.init(peers).await
-    }
-
-    /// Returns the cluster status as seen from this node, querying the other nodes for their local state.
-    pub async fn cluster(&self) -> Result<ClusterView> {
-        self.inner.cluster.cluster_view().await
-    }
-
-    /// Returns the last hour of metrics history from all nodes.
-    pub async fn history(&self) -> Result<HistoryView> {
-        self.inner.cluster.history().await
-    }
-
-    /// Returns the state of every node.
-    pub async fn members(&self) -> Result<Vec<NodeView>> {
-        self.inner.cluster.members().await
-    }
-
-    /// Adds a node with the given id and addresses to the cluster. The node need not be running yet.
-    pub async fn add_member(&self, member: MemberSpec) -> Result<NodeView> {
-        self.inner.cluster.add_member(member).await
-    }
-
-    /// Removes a node from every group, and then from the cluster.
-    pub async fn remove_member(&self, node: NodeId) -> Result<Operation> {
-        self.inner.cluster.remove_member(node).await
-    }
-
-    /// Returns the state of every group, as its leader sees it.
-    pub async fn groups(&self) -> Result<Vec<GroupView>> {
-        self.inner.cluster.group_views().await
-    }
-
-    /// Returns the state of one group as its leader sees it or, with `local`, as this node's own replica
-    /// does.
-    pub async fn group(&self, group: GroupId, local: bool, digest: bool) -> Result<GroupView> {
-        self.inner.cluster.check_group(group).map_err(Error::without_outcome)?;
-        if local {
-            return Ok(self.inner.storage.replica(group).map_err(Error::without_outcome)?.view(digest));
-        }
-        self.inner.cluster.group_view(group, digest).await
-    }
-
-    /// Starts a membership change, which the group's leader executes in the background.
-    pub async fn change_group(&self, group: GroupId, change: GroupChange) -> Result<Operation> {
-        self.inner.cluster.change_group(group, change, None).await
-    }
-
-    /// Starts adding groups and migrating a share of the slots to each.
-    pub async fn add_groups(&self, count: u32) -> Result<Operation> {
-        self.inner.cluster.add_groups(count).await
-    }
-
-    /// Starts removing a group. Its slots migrate to the remaining groups.
-    pub async fn remove_group(&self, group: GroupId) -> Result<Operation> {
-        self.inner.cluster.remove_group(group).await
-    }
-
-    /// Starts migrating an inclusive range of slots to a group.
-    pub async fn move_slots(&self, slots: SlotSpan, to: GroupId) -> Result<Operation> {
-        self.inner.cluster.move_slots(slots, to).await
-    }
-
-    /// Cancels a slot migration after its current step.
-    pub async fn cancel_operation(&self, id: &str) -> Result<Operation> {
-        self.inner.cluster.cancel(id).await
-    }
-
-    /// Marks a node as drained, so that all its replicas move away, or clears the mark. Returns before any
-    /// replica has moved.
-    pub async fn drain_member(&self, node: NodeId, drained: bool) -> Result<()> {
-        self.inner.cluster.drain_member(node, drained).await
-    }
-
-    /// Returns whether automatic rebalancing is enabled, and the next planned moves.
-    pub async fn rebalancing(&self) -> Result<RebalanceView> {
-        let response = self.inner.cluster.call_leader(
-            META_GROUP,
-            &AdminRequest::Rebalance,
-            Instant::now() + ADMIN_RPC_TIMEOUT,
-        );
-        response.await.map_err(Error::without_outcome)
-    }
-
-    /// Starts a point-in-time backup of all keys. If `since` is the header of a full backup, the new backup
-    /// is incremental.
-    pub async fn backup(&self, since: Option<BackupHead>, deadline: Instant) -> Result<BackupStream> {
-        self.inner.cluster.backup(since, deadline).await
-    }
-
-    /// Returns the backup schedule, from the local copy of the cluster metadata.
-    pub fn backup_schedule(&self) -> Option<BackupSchedule> {
-        self.inner.requests.metadata()?.backups.clone()
-    }
-
-    /// Sets or clears the backup schedule. Returns the schedule, including the time of the last backup.
-    pub async fn schedule_backups(&self, schedule: Option<BackupSchedule>) -> Result<Option<BackupSchedule>> {
-        self.inner.cluster.schedule_backups(schedule).await
-    }
-
-    /// Pauses or resumes automatic rebalancing of replicas and leaders.
-    pub async fn pause_rebalancing(&self, paused: bool) -> Result<()> {
-        self.inner.cluster.pause_rebalancing(paused).await
-    }
-
-    /// Moves a group's leadership to one of its voters and waits until that voter leads.
-    pub async fn transfer_leader(&self, group: GroupId, to: NodeId, deadline: Instant) -> Result<()> {
-        self.inner.cluster.check_group(group)?;
-        let timeout_ms = deadline.saturating_duration_since(Instant::now()).as_millis() as u64;
-        self.inner
-            .cluster
-            .call_leader(group, &AdminRequest::Transfer { group, to, timeout_ms }, deadline)
-            .await
-    }
-
     /// Takes a snapshot of a group at its leader. Returns the last log index that the snapshot covers.
     pub async fn snapshot(&self, group: GroupId, deadline: Instant) -> Result<Option<u64>> {
-        self.inner.cluster.check_group(group)?;
+        self.inner.cluster.metadata.check_group(group)?;
         let timeout_ms = deadline.saturating_duration_since(Instant::now()).as_millis() as u64;
         let request = AdminRequest::Snapshot { group, timeout_ms };
-        self.inner.cluster.call_leader(group, &request, deadline).await
-    }
-
-    /// Returns the recorded admin operations, newest first.
-    pub async fn operations(&self) -> Result<Vec<Operation>> {
-        let (metadata, _) = self.inner.cluster.read_metadata().await.map_err(Error::without_outcome)?;
-        Ok(metadata.operations)
-    }
-
-    /// Returns one operation.
-    pub async fn operation(&self, id: &str) -> Result<Operation> {
-        self.inner.cluster.operation(id).await
-    }
-
-    /// Waits until an operation ends or the deadline passes. Returns the state of the operation at that time.
-    pub async fn await_operation(&self, id: &str, deadline: Instant) -> Result<Operation> {
-        self.inner.cluster.await_operation(id, deadline).await
+        self.inner.cluster.admin.call_leader(group, &request, deadline).await
     }
 
     /// Returns the random cluster id, or `None` if the node has not joined a cluster.
@@ -521,24 +327,7 @@ impl Node {
     /// Returns the authenticator. Adapters must authorise each request with it before calling any other
     /// method.
     pub fn authenticator(&self) -> &Arc<Authenticator> {
-        &self.inner.cluster.authenticator
-    }
-
-    /// Creates a token. The returned secret cannot be read again later.
-    pub async fn create_token(&self, request: TokenRequest) -> Result<(Token, Secret)> {
-        self.inner.cluster.create_token(request).await
-    }
-
-    /// Returns every token.
-    pub async fn tokens(&self) -> Result<Vec<Token>> {
-        let (registry, _) = self.inner.cluster.read_tokens().await.map_err(Error::without_outcome)?;
-        Ok(registry.tokens().to_vec())
-    }
-
-    /// Revokes a token. This node rejects it immediately. Other nodes reject it within
-    /// `TOKENS_CONFIRM_INTERVAL` plus a round trip, or within `TOKENS_UNCONFIRMED_MAX` if partitioned.
-    pub async fn delete_token(&self, id: &str) -> Result<()> {
-        self.inner.cluster.delete_token(id).await
+        &self.inner.authenticator
     }
 
     /// Registers a source of metrics. `collect` is called on every scrape and returns Prometheus text.
@@ -548,12 +337,7 @@ impl Node {
 
     /// Returns the monitor of the background tasks that readiness depends on.
     pub fn task_monitor(&self) -> &TaskMonitor {
-        self.inner.cluster.transport.task_monitor()
-    }
-
-    /// Returns whether this node can serve, with the result of each check.
-    pub fn ready(&self) -> ReadyView {
-        self.inner.cluster.ready()
+        self.inner.storage.transport.task_monitor()
     }
 
     /// Returns the metrics of the node, its groups, log and transport in Prometheus text format.
@@ -561,9 +345,66 @@ impl Node {
         let sources = self.inner.metrics_sources.lock();
         sources
             .iter()
-            .fold(self.inner.metrics_text() + &self.inner.cluster.authenticator.metrics(), |text, collect| {
+            .fold(self.inner.metrics_text() + &self.inner.authenticator.metrics(), |text, collect| {
                 text + &collect()
             })
+    }
+}
+
+impl Node {
+    /// Returns the reports on the state of this node and of the cluster.
+    pub fn status(&self) -> &Status {
+        &self.inner.cluster.status
+    }
+
+    /// Returns the namespaces and their settings.
+    pub fn namespaces(&self) -> &Namespaces {
+        &self.inner.cluster.namespaces
+    }
+
+    /// Returns the access tokens.
+    pub fn tokens(&self) -> &Tokens {
+        &self.inner.cluster.tokens
+    }
+
+    /// Returns the Lua script cache.
+    pub fn scripts(&self) -> &Scripts {
+        &self.inner.cluster.scripts
+    }
+
+    /// Returns the part that forms a new cluster.
+    pub fn bootstrap(&self) -> &Arc<Bootstrap> {
+        &self.inner.cluster.bootstrap
+    }
+
+    /// Returns the part that changes members, replicas and leaders.
+    pub fn membership(&self) -> &Arc<Membership> {
+        &self.inner.cluster.membership
+    }
+
+    /// Returns the part that migrates slots, and adds and removes groups.
+    pub fn migration(&self) -> &Arc<Migration> {
+        &self.inner.cluster.migration
+    }
+
+    /// Returns the automatic rebalancer.
+    pub fn rebalancer(&self) -> &Rebalancer {
+        &self.inner.cluster.rebalancer
+    }
+
+    /// Returns the records of admin operations.
+    pub fn operations(&self) -> &Operations {
+        &self.inner.cluster.operations
+    }
+
+    /// Returns the part that takes and schedules backups.
+    pub fn backups(&self) -> &Arc<Backups> {
+        &self.inner.cluster.backups
+    }
+
+    /// Returns the metrics history.
+    pub fn history(&self) -> &MetricsHistory {
+        &self.inner.cluster.history
     }
 }
 

@@ -1,7 +1,7 @@
 //! Idempotent writes: a client may retry a request with the same idempotency key, and it is executed only
 //! once.
 //!
-//! The reply is stored next to the key, in the same log entry as the change ([`raft_store::command::Idempotent`]).
+//! The reply is stored next to the key, in the same log entry as the change ([`quorate_state::command::Idempotent`]).
 //! So a retry may go to any node, even while the first attempt is still in flight.
 
 use quorate_base::key::Key;

@@ -7,10 +7,20 @@
 //! | `requests` | Routing of reads and writes to the group leader | `storage` |
 //! | `cluster` | Cluster metadata (members, groups, slots, tokens) and changes to it | `storage`, `requests` |
 //!
+//! Reads and writes are methods of [`Node`]. Cluster management is divided into parts that the node hands
+//! out, as in `node.namespaces().list(deadline)`.
+//!
 //! Guarantees:
 //! - Every request completes by its deadline.
 //! - A write is retried on another node only if it was certainly not proposed.
 //! - Every error states whether the request was certainly not applied or may have been.
+//!
+//! [`Node::start`] starts a node from its configuration. Use [`Starting`] instead to report progress while
+//! the stores are opened. Any node accepts any key: [`Node::read`] and [`Node::write`] route the request to
+//! the group that owns the key's slot. [`Node::shutdown`] stops the node.
+//!
+//! The node parses neither HTTP nor RESP. It leaves consensus within a group to `quorate-group`, and the
+//! semantics of commands to `quorate-state`.
 
 #![forbid(unsafe_code)]
 
@@ -25,7 +35,7 @@ mod metadata;
 mod metrics;
 mod migration;
 mod mirror;
-pub mod placement;
+mod placement;
 mod read_through;
 pub mod recovery;
 mod redis;
@@ -42,26 +52,36 @@ pub mod storage;
 mod tests;
 mod txn;
 pub mod types;
-pub mod version;
 mod watch;
 
 use std::fmt;
 use std::sync::Arc;
 
 pub use api::CompletedRequest;
-pub use backup::BackupStream;
+pub use backup::{BackupStream, Backups};
 use cluster::Cluster;
-pub use cluster::{PeerHealth, ServedSlots, TokenRequest, Topology};
+pub use cluster::metrics_history::MetricsHistory;
+pub use cluster::operations::Operations;
+pub use cluster::status::{PeerHealth, ServedSlots, Status, Topology};
 pub use idempotency::IdempotencyKey;
 pub use locks::{Fence, LockAcquisition, LockInfo, LockResult, lock_key};
+pub use membership::Membership;
+pub use membership::bootstrap::Bootstrap;
+pub use metadata::namespaces::Namespaces;
+pub use metadata::scripts::Scripts;
+pub use metadata::tokens::{TokenRequest, Tokens};
+pub use migration::Migration;
 pub use mirror::{
     CURSORS as MIRROR_CURSORS, KnownDeletion, MergeCounts, MirroredState, StateRank, decode_states,
     encode_states,
 };
 use parking_lot::Mutex;
+pub use placement::rebalance::Rebalancer;
 use quorate_common::client_memory::ClientMemory;
 pub use quorate_common::config::consistency::Consistency;
 use quorate_common::trace::SlowLog;
+use quorate_net::auth::Authenticator;
+use quorate_net::tls::Security;
 pub use quorate_net::transport::PeerState;
 pub use read_through::LoadedKey;
 use read_through::Loaders;
@@ -75,7 +95,17 @@ pub use routing::{
 pub use start_progress::Starting;
 pub use stop::StopError;
 use storage::Storage;
+use tokio::task::AbortHandle;
 pub use types::{Few, GroupChange, Read, ReadOk, WriteOk};
+
+/// The package version.
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// The abbreviated hash of the commit from which this binary was built. Empty if unknown.
+pub const COMMIT: &str = env!("QUORATE_BUILD_COMMIT");
+
+/// The version and commit for display: `0.1.0 (11b0583c8a2e)`, or the version alone.
+pub const LONG_VERSION: &str = env!("QUORATE_BUILD_VERSION");
 
 /// A handle to a cluster node. Clones are cheap and refer to the same node.
 #[derive(Clone)]
@@ -94,6 +124,11 @@ struct NodeInner {
     storage: Arc<Storage>,
     requests: Arc<Requests>,
     cluster: Arc<Cluster>,
+    authenticator: Arc<Authenticator>,
+    /// This node's certificates.
+    security: Security,
+    /// The background tasks, which are aborted when the node stops.
+    tasks: Arc<Mutex<Vec<AbortHandle>>>,
     /// Read-through loaders, which fetch missing keys from the origin.
     loaders: Loaders,
     /// Tracks the buffer memory of HTTP and RESP clients.

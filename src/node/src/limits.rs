@@ -240,7 +240,7 @@ pub const REBALANCE_IDLE_INTERVAL: Duration = Duration::from_secs(5);
 pub const LEADERS_PAUSE: Duration = Duration::from_secs(5);
 /// How long the replicas of a group stay after the move of one has failed.
 pub const REBALANCE_PAUSE: Duration = Duration::from_secs(30);
-/// Groups with fewer operations than this in a [`HISTORY_PERIOD`](super::HISTORY_PERIOD), on average, count as equally busy.
+/// Groups with fewer operations than this in a [`HISTORY_PERIOD`], on average, count as equally busy.
 pub const BUSY_OPERATIONS: u64 = 10_000;
 /// Groups with fewer bytes than this, on average, count as equally large.
 pub const LARGE_BYTES: u64 = 256 << 20;

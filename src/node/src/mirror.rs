@@ -70,9 +70,9 @@ pub struct KnownDeletion {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct MergeCounts {
     /// States that were applied.
-    pub taken: usize,
+    pub applied: usize,
     /// States that were ignored because the local state is newer.
-    pub older: usize,
+    pub stale: usize,
 }
 
 /// Records the rank of a state that came from another cluster.
@@ -265,16 +265,16 @@ impl Node {
                     MergeStep::Take(stamp) => (Some(&state), stamp),
                     MergeStep::Stamp(stamp) => (None, stamp),
                     MergeStep::Ignore => {
-                        counts.older += 1;
+                        counts.stale += 1;
                         continue;
                     }
                 };
-                let is_taken = change.is_some();
+                let is_applied = change.is_some();
                 commands.push(command((own, stamps), &key, &found, (change, stamp))?);
-                tried.push((is_taken, (key, state)));
+                tried.push((is_applied, (key, state)));
             }
             states = Vec::new();
-            for (result, (is_taken, tried)) in
+            for (result, (is_applied, tried)) in
                 self.write_many(&commands, deadline).await.into_iter().zip(tried)
             {
                 match result?.reply {
@@ -282,8 +282,8 @@ impl Node {
                         if let Some(Reply::Rejected(rejection)) = replies.first() {
                             return Err(Error::not_applied(ErrorKind::InvalidValue, rejection.to_string()));
                         }
-                        counts.taken += usize::from(is_taken);
-                        counts.older += usize::from(!is_taken);
+                        counts.applied += usize::from(is_applied);
+                        counts.stale += usize::from(!is_applied);
                     }
                     // The key changed concurrently; retry.
                     _ => states.push(tried),
@@ -301,7 +301,7 @@ impl Node {
         if let Ok(id) = self.namespace(name) {
             return Ok(id);
         }
-        self.change_namespace(name, |_| {}).await?;
+        self.namespaces().change(name, |_| {}).await?;
         self.namespace(name)
     }
 

@@ -93,9 +93,9 @@ impl Node {
     /// reachable.
     pub async fn broadcast(&self, message: Bytes) -> Vec<Bytes> {
         let Some(metadata) = self.inner.requests.metadata() else { return Vec::new() };
-        let others = metadata.nodes.keys().copied().filter(|node| *node != self.inner.cluster.id);
+        let others = metadata.nodes.keys().copied().filter(|node| *node != self.inner.storage.id);
         let calls = others.filter(|node| !self.inner.requests.is_unresponsive(*node)).map(|node| {
-            let call = self.inner.cluster.transport.call(
+            let call = self.inner.storage.transport.call(
                 node,
                 Lane::Control,
                 rpc::BROADCAST,
@@ -114,7 +114,7 @@ impl Node {
     pub async fn send_script(&self, node: NodeId, message: Bytes, deadline: Instant) -> Result<Bytes> {
         let within = deadline.saturating_duration_since(Instant::now());
         let response =
-            self.inner.cluster.transport.call(node, Lane::Control, rpc::SCRIPT, message, within).await;
+            self.inner.storage.transport.call(node, Lane::Control, rpc::SCRIPT, message, within).await;
         response.map_err(|error| {
             let detail = format!("node {node}: {error}");
             match error {

@@ -24,14 +24,17 @@ use quorate_wal::{SharedLog, WalOptions};
 use raft_store::SnapshotPreloads;
 use tokio::sync::{Semaphore, oneshot, watch};
 
-use crate::cluster::{Cluster, ClusterDeps, authenticator};
+use crate::cluster::{Cluster, ClusterDeps};
 use crate::limits::{client_memory_default, log_memory_max};
+use crate::metadata::tokens::authenticator;
 use crate::read_through::Loaders;
 use crate::recovery::lost_wal::open_log;
 use crate::routing::Requests;
 use crate::rpc::server::PeerHandler;
 use crate::start_progress::{StartPhase, StartProgress};
+use crate::stop::leave_groups;
 use crate::storage::{DiskMonitor, IdentityFile, Storage, free_bytes};
+use crate::watch::keyspace_events::publish_keyspace_events;
 use crate::{Node, NodeInner};
 
 /// The resources that a node needs to start, besides its configuration.
@@ -111,20 +114,30 @@ impl Node {
         let (stored_identity, slow_log) = (identity.identity.clone(), SlowLog::new(config.slow_log));
         let config = Arc::new(config);
         let storage = Arc::new(Storage::new(config.clone(), deps, identity, disk));
-        let requests = Arc::new(Requests::new(config.clone(), storage.clone(), metadata.subscribe()));
-        let deps = ClusterDeps { me, authenticator, security, metadata };
-        let cluster = Arc::new(Cluster::new(config, storage.clone(), requests.clone(), deps));
+        let requests = Arc::new(Requests::new(config, storage.clone(), metadata.subscribe()));
+        let tasks = Arc::new(Mutex::default());
+        let deps = ClusterDeps {
+            me,
+            authenticator: authenticator.clone(),
+            security: security.clone(),
+            metadata,
+            tasks: tasks.clone(),
+        };
+        let cluster = Cluster::new(storage.clone(), requests.clone(), deps);
         let inner = Arc::new(NodeInner {
             loaders: Loaders::default(),
             storage,
             requests,
             cluster,
+            authenticator,
+            security,
+            tasks,
             client_memory,
             slow_log,
             metrics_sources: Mutex::default(),
             redis: Arc::default(),
         });
-        inner.cluster.clone().recover(stored_identity, progress).await?;
+        inner.cluster.bootstrap.clone().recover(stored_identity, progress).await?;
         transport.serve(Arc::new(PeerHandler(Arc::downgrade(&inner))));
         inner.run();
         Ok(Self { inner })
@@ -135,41 +148,44 @@ impl NodeInner {
     /// Spawns the node's background tasks, which run until it stops.
     fn run(&self) {
         let (storage, cluster) = (&self.storage, &self.cluster);
-        let mut tasks = cluster.tasks.lock();
-        let monitor = cluster.transport.task_monitor();
+        let mut tasks = self.tasks.lock();
+        let monitor = storage.transport.task_monitor();
         let mut run = |name, task: BoxFuture<'static, ()>| {
             tasks.push(tokio::spawn(monitor.essential(name, task)).abort_handle());
         };
-        let failing = (storage.clone(), cluster.clone());
+        let failing = storage.clone();
+        let admin = cluster.admin.clone();
         run(
             "disk monitor",
             Box::pin(async move {
-                failing.0.watch_disk().await;
-                failing.1.leave_groups().await;
+                failing.clone().watch_disk().await;
+                leave_groups(&failing, &admin).await;
             }),
         );
         run("snapshots", Box::pin(storage.clone().take_snapshots()));
         run("replica repair", Box::pin(storage.clone().repair_groups()));
         run("transaction recovery", Box::pin(self.requests.clone().resolve_txns()));
         run("watch notifications", Box::pin(self.requests.clone().dispatch_changes()));
-        run("cluster metadata", Box::pin(cluster.clone().watch_metadata()));
-        run("replica reconciliation", Box::pin(cluster.clone().reconcile()));
-        run("rebalancing", Box::pin(cluster.clone().rebalance()));
-        run("scheduled backups", Box::pin(cluster.clone().run_backup_schedule()));
-        run("peer discovery", Box::pin(cluster.clone().discover_addresses()));
-        run("leader discovery", Box::pin(cluster.clone().discover_leaders()));
-        let (groups, lease_ms) = (storage.clone(), cluster.config.election_max);
-        let transport = cluster.transport.clone();
+        let tokens = cluster.tokens.clone();
+        let learn_tokens = move |found| tokens.learn_tokens(found);
+        run("cluster metadata", Box::pin(cluster.metadata.clone().follow(learn_tokens)));
+        run("replica reconciliation", Box::pin(cluster.reconciler.clone().run()));
+        run("rebalancing", Box::pin(cluster.rebalancer.clone().run()));
+        run("scheduled backups", Box::pin(cluster.backups.clone().run_backup_schedule()));
+        run("peer discovery", Box::pin(cluster.addresses.clone().run()));
+        run("leader discovery", Box::pin(cluster.leaders.clone().run()));
+        let (groups, lease_ms) = (storage.clone(), storage.config.election_max);
+        let transport = storage.transport.clone();
         run("keepalives", Box::pin(send_keepalives(transport, lease_ms, move || groups.replicas.all())));
-        run("peer disk monitor", Box::pin(cluster.clone().watch_peer_disks()));
-        run("node monitor", Box::pin(cluster.clone().monitor_local()));
-        run("metrics history", Box::pin(cluster.clone().record_history()));
-        run("memory limits", Box::pin(cluster.clone().enforce_quotas()));
-        run("tag invalidation", Box::pin(cluster.clone().remove_invalidated()));
-        run("keyspace events", Box::pin(cluster.clone().publish_keyspace_events(self.redis.clone())));
-        run("cluster join", Box::pin(cluster.clone().bootstrap_or_join()));
-        if cluster.authenticator.is_enabled() {
-            run("token refresh", Box::pin(cluster.clone().confirm_tokens()));
+        run("peer disk monitor", Box::pin(cluster.monitor.clone().watch_peer_disks()));
+        run("node monitor", Box::pin(cluster.monitor.clone().watch_local()));
+        run("metrics history", Box::pin(cluster.history.clone().run()));
+        run("memory limits", Box::pin(cluster.quotas.clone().enforce()));
+        run("tag invalidation", Box::pin(cluster.quotas.clone().remove_invalidated()));
+        run("keyspace events", Box::pin(publish_keyspace_events(self.requests.clone(), self.redis.clone())));
+        run("cluster join", Box::pin(cluster.bootstrap.clone().bootstrap_or_join()));
+        if self.authenticator.is_enabled() {
+            run("token refresh", Box::pin(cluster.tokens.clone().confirm_tokens()));
         }
     }
 }

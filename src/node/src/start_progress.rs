@@ -159,7 +159,7 @@ impl Starting {
     /// shows the progress.
     pub fn ready(&self) -> ReadyView {
         if let Some(node) = self.node() {
-            return node.ready();
+            return node.status().ready();
         }
         let detail = self.progress.phase().to_string();
         ReadyView { ready: false, checks: vec![ReadyCheck { name: "start".into(), ok: false, detail }] }

@@ -2,7 +2,6 @@
 //! log.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use futures_util::future::join_all;
 use quorate_base::blocking;
@@ -10,8 +9,9 @@ use quorate_net::limits::REQUEST_TIMEOUT_MAX;
 use tokio::time::{Instant, timeout_at};
 
 use crate::NodeInner;
-use crate::cluster::Cluster;
 use crate::limits::LEADERSHIP_TRANSFER_TIMEOUT;
+use crate::rpc::admin::AdminClient;
+use crate::storage::Storage;
 
 /// Why a shutdown did not complete cleanly. All acknowledged writes are on disk regardless.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -30,40 +30,37 @@ pub enum StopError {
     Log(String),
 }
 
-impl Cluster {
-    /// Transfers every leadership that another node can accept, and stops every replica.
-    pub(crate) async fn leave_groups(self: &Arc<Self>) {
-        if let Err(error) = self.leave_groups_by(Instant::now() + REQUEST_TIMEOUT_MAX).await {
-            tracing::warn!(%error, "some groups did not stop in time");
-        }
+/// Transfers every leadership that another node can accept, and stops every replica.
+pub(crate) async fn leave_groups(storage: &Storage, admin: &AdminClient) {
+    if let Err(error) = leave_groups_by(storage, admin, Instant::now() + REQUEST_TIMEOUT_MAX).await {
+        tracing::warn!(%error, "some groups did not stop in time");
     }
+}
 
-    async fn leave_groups_by(self: &Arc<Self>, deadline: Instant) -> Result<(), StopError> {
-        let replicas = &self.storage.replicas;
-        let groups = replicas.all();
-        let leads = groups.iter().any(|group| group.leads());
-        let transferees = if leads { self.nodes_with_free_space().await } else { BTreeSet::new() };
-        let transfers =
-            groups.iter().map(|group| group.transfer_leadership(LEADERSHIP_TRANSFER_TIMEOUT, &transferees));
-        // Transfer all groups in parallel, with a timeout so that they cannot stall the shutdown.
-        let transfer_deadline = deadline.min(Instant::now() + 2 * LEADERSHIP_TRANSFER_TIMEOUT);
-        let _ = timeout_at(transfer_deadline, join_all(transfers)).await;
-        let closed = timeout_at(deadline, replicas.close_all()).await;
-        closed.map_err(|_| StopError::Groups(groups.len()))
-    }
+async fn leave_groups_by(storage: &Storage, admin: &AdminClient, deadline: Instant) -> Result<(), StopError> {
+    let replicas = &storage.replicas;
+    let groups = replicas.all();
+    let leads = groups.iter().any(|group| group.leads());
+    let transferees = if leads { admin.nodes_with_free_space().await } else { BTreeSet::new() };
+    let transfers =
+        groups.iter().map(|group| group.transfer_leadership(LEADERSHIP_TRANSFER_TIMEOUT, &transferees));
+    // Transfer all groups in parallel, with a timeout so that they cannot stall the shutdown.
+    let transfer_deadline = deadline.min(Instant::now() + 2 * LEADERSHIP_TRANSFER_TIMEOUT);
+    let _ = timeout_at(transfer_deadline, join_all(transfers)).await;
+    let closed = timeout_at(deadline, replicas.close_all()).await;
+    closed.map_err(|_| StopError::Groups(groups.len()))
 }
 
 impl NodeInner {
     /// Shuts the node down gracefully, waiting at most until `deadline`.
     pub(crate) async fn stop_by(&self, deadline: Instant) -> Result<(), StopError> {
-        let cluster = &self.cluster;
-        cluster.drain();
-        cluster.tasks.lock().drain(..).for_each(|task| task.abort());
+        self.storage.drain();
+        self.tasks.lock().drain(..).for_each(|task| task.abort());
         // Break the reference cycle between the node and its adapters.
         self.metrics_sources.lock().clear();
         *self.redis.lock() = None;
-        cluster.leave_groups_by(deadline).await?;
-        timeout_at(deadline, cluster.transport.shutdown()).await.map_err(|_| StopError::Connections)?;
+        leave_groups_by(&self.storage, &self.cluster.admin, deadline).await?;
+        timeout_at(deadline, self.storage.transport.shutdown()).await.map_err(|_| StopError::Connections)?;
         let log = self.storage.replicas.deps().log.clone();
         let closed = timeout_at(deadline, blocking::run(move || log.close())).await;
         match closed.map_err(|_| StopError::LogLate)? {

@@ -1,4 +1,6 @@
-//! Limits, timeouts and intervals of the Redis protocol parser and the commands.
+//! Limits of the Redis protocol parser, the commands and the Lua VM.
+
+use std::time::Duration;
 
 /// Largest table that `LCS` makes, in cells of 4 bytes. Filling it takes about 10 ms.
 pub const LCS_CELLS_MAX: usize = 4 << 20;
@@ -30,3 +32,18 @@ pub const GLOB_WILDCARDS_MAX: usize = 4 * quorate_base::limits::KEY_BYTES_MAX;
 /// Maximum bytes that the piece of a glob pattern between two `*` may match if it has `?` or `[…]`. Searching
 /// for such a piece takes up to this many steps for each byte of the string.
 pub const GLOB_SEARCHED_BYTES_MAX: usize = quorate_base::limits::KEY_BYTES_MAX;
+/// Longest script, in bytes.
+pub const SCRIPT_BYTES_MAX: usize = 1 << 20;
+/// Maximum number of scripts that a thread keeps compiled.
+pub const SCRIPTS_COMPILED_MAX: usize = 256;
+/// How long a script may take to compile, run and convert its result. All commands of a transaction with scripts
+/// share this time.
+pub const SCRIPT_TIME_MAX: Duration = Duration::from_secs(3);
+/// Maximum memory that Lua may take on one thread, in bytes.
+pub const SCRIPT_MEMORY_BYTES_MAX: usize = 128 << 20;
+/// Memory that Lua may keep on a thread between two scripts, in bytes.
+pub const SCRIPT_SPARE_BYTES_MAX: usize = 4 << 20;
+/// Maximum levels of tables in tables, and of calls in calls of the libraries.
+pub const SCRIPT_DEPTH_MAX: usize = 100;
+/// Longest line of `redis.log`, in bytes. The rest is truncated.
+pub const SCRIPT_LOG_BYTES_MAX: usize = 4 << 10;

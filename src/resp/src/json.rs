@@ -14,7 +14,6 @@ use quorate_redis::protocol::Value;
 use quorate_redis::protocol::parse::Frame;
 use serde_json::{Value as Json, json};
 
-use crate::command_table::CommandKind;
 use crate::connection::Registration;
 use crate::limits::RESP_OUTPUT_BYTES_MAX;
 use crate::server::{pubsub, transaction_rejection};
@@ -83,10 +82,7 @@ async fn execute_json(shared: Arc<RespShared>, request: JsonCommands) -> Vec<Jso
 /// Returns the error for a command whose replies could not be parsed back, or `None` if it is allowed.
 fn rejection(frame: &Frame) -> Option<Value> {
     let Some(name) = frame.first() else { return Some(Value::err("empty command")) };
-    match command_table::find(name)?.kind {
-        CommandKind::Server(server) => transaction_rejection(server, &frame[1..]),
-        CommandKind::Data(_) => None,
-    }
+    transaction_rejection(command_table::find(name)?.spec, &frame[1..])
 }
 
 /// Executes commands and returns their encoded replies. Returns `None` if the client was evicted.
@@ -98,14 +94,17 @@ async fn execute(shared: Arc<RespShared>, caller: Caller, commands: &[Frame]) ->
     if let Caller::Granted(grant) = caller {
         session.sign_in(grant);
     }
-    let (mut out, mut at) = (BytesMut::new(), 0);
+    let mut out = BytesMut::new();
+    let mut at = 0;
     while at < commands.len() && out.len() < RESP_OUTPUT_BYTES_MAX {
         at = executor::execute_run(&shared, &mut session, commands, at, &mut out).await;
         if session.client.account.is_evicted() {
             return None;
         }
         // Blocking commands do not block over HTTP.
-        session.blocked.iter_mut().for_each(|blocked| blocked.finish_with(Value::NullArray));
+        if let Some(blocked) = &mut session.blocked {
+            blocked.finish_with(Value::NullArray);
+        }
     }
     for _ in at..commands.len() {
         session.write_reply(

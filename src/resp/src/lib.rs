@@ -1,7 +1,12 @@
 //! The Redis protocol (RESP) server: parses requests, calls the node and writes replies. It contains no
 //! cluster logic and does not depend on openraft.
 //!
-//! All decisions are made by [`crate::node::Node`]. Guarantees:
+//! Create one [`Resp`] for a node, and call [`Resp::serve`] for each Redis port; [`ListenerKind`] selects the
+//! standalone or the Redis Cluster behaviour. `quorate-redis` plans the data commands, and this crate
+//! executes the plans on the [`quorate_node::Node`]. It also implements the commands that depend on the
+//! connection or the server: transactions, pub/sub, client tracking, Lua scripts and introspection.
+//!
+//! Guarantees:
 //!
 //! - Replies are sent in request order and match those of Redis 7.0.
 //! - No client input causes a panic or lets a connection exceed its limits.
@@ -23,7 +28,6 @@ mod json;
 mod keyspace;
 pub mod limits;
 mod listener;
-mod lua;
 mod metrics;
 mod pubsub;
 mod redirect;

@@ -72,7 +72,9 @@ impl Resp {
                 stream = accept(&listener, PROTOCOL) => admit(stream, &mut connections),
             }
         }
-        close(listener).into_iter().for_each(|stream| admit(stream, &mut connections));
+        for stream in close(listener) {
+            admit(stream, &mut connections);
+        }
         stopping.send_replace(true);
         finish(connections, grace_period, PROTOCOL).await;
         Ok(())

@@ -10,18 +10,21 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
 use quorate_base::key::Key;
 use quorate_common::client_memory::{ClientAccount, ClientMemory, MemoryCharge};
 use quorate_net::auth::Verb;
 use quorate_redis::commands::glob::Glob;
-use quorate_redis::protocol::Value;
+use quorate_redis::protocol::{Value, encode};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::clients::RespClient;
-use crate::limits::{SUBSCRIBER_BYTES_MAX, SUBSCRIBER_MESSAGES_MAX, SUBSCRIPTIONS_MAX};
+use crate::limits::{
+    SUBSCRIBER_BYTES_MAX, SUBSCRIBER_MESSAGES_MAX, SUBSCRIBER_OUTPUT_BYTES_MAX, SUBSCRIPTIONS_MAX,
+};
+use crate::session::Session;
 use crate::tracking::session::INVALIDATIONS;
 
 /// The memory overhead of a subscription, in bytes: its entries in the connection's set and in the broker.
@@ -120,7 +123,8 @@ pub(crate) struct Mailbox {
 impl Mailbox {
     /// Queues a message, or closes the connection if its queue is full.
     pub(crate) fn put(&self, message: PushMessage) {
-        let (bytes, account) = (message.bytes(), &self.client.account);
+        let bytes = message.bytes();
+        let account = &self.client.account;
         let queued_bytes = self.bytes.fetch_add(bytes, Relaxed) + bytes;
         self.stalled_since.lock().get_or_insert_with(Instant::now);
         if queued_bytes > SUBSCRIBER_BYTES_MAX || account.is_evicted() {
@@ -195,7 +199,8 @@ impl Broker {
         let direct = topics.get_key_value(&(kind, channel.clone()));
         let patterns = topics.range((TopicKind::Pattern, Bytes::new())..(TopicKind::Shard, Bytes::new()));
         let matching = patterns.filter(|((_, pattern), _)| !is_shard && Glob::new(pattern).matches(channel));
-        let (mut count, mut payload) = (0, None);
+        let mut count = 0;
+        let mut payload = None;
         for (topic, mailboxes) in direct.into_iter().chain(matching) {
             for mailbox in mailboxes.iter().filter(|mailbox| is_allowed(mailbox)) {
                 let payload = payload.get_or_insert_with(|| self.payload(channel, text)).clone();
@@ -250,7 +255,9 @@ impl Subscriptions {
     pub(crate) fn new(broker: &Arc<Broker>, client: &Arc<RespClient>) -> Self {
         let (sender, messages) = mpsc::channel(SUBSCRIBER_MESSAGES_MAX);
         let id = broker.next_id.fetch_add(1, Relaxed);
-        let (bytes, stalled_since, client) = (AtomicUsize::new(0), Mutex::default(), client.clone());
+        let bytes = AtomicUsize::new(0);
+        let stalled_since = Mutex::default();
+        let client = client.clone();
         let mailbox = Mailbox { id, messages: sender, bytes, stalled_since, client };
         Self {
             broker: broker.clone(),
@@ -355,6 +362,48 @@ impl Drop for Subscriptions {
             self.broker.unsubscribe(topic, self.mailbox.id);
             self.client_counter(topic.0).fetch_sub(1, Relaxed);
         }
+    }
+}
+
+/// A large message that is sent in chunks, so that its subscribers share one copy instead of buffering one each.
+/// Nothing else may be appended to the reply buffer until the message is complete.
+#[derive(Debug)]
+pub(crate) struct StreamedMessage {
+    remaining: Bytes,
+    /// Keeps the shared copy charged to the node.
+    _message: PublishedMessage,
+    _charge: MemoryCharge,
+}
+
+impl StreamedMessage {
+    /// Writes everything that precedes the text of a message.
+    pub(crate) fn begin(message: PublishedMessage, session: &Session, out: &mut BytesMut) -> Self {
+        let mut elements = message.elements();
+        let protocol = session.protocol;
+        encode::push(out, elements.len(), protocol);
+        let remaining = elements.pop().map(Value::into_bytes).unwrap_or_default();
+        for element in &elements {
+            encode::put(out, element, protocol);
+        }
+        encode::bulk_length(out, remaining.len());
+        let _charge = session.client.account.charge(0, remaining.len());
+        Self { remaining, _message: message, _charge }
+    }
+
+    /// Writes the next chunk. Returns the message unless it is complete.
+    pub(crate) fn write_chunk(mut self, out: &mut BytesMut) -> Option<Self> {
+        if self.remaining.len() <= SUBSCRIBER_OUTPUT_BYTES_MAX {
+            self.write_remaining(out);
+            return None;
+        }
+        out.put_slice(&self.remaining.split_to(SUBSCRIBER_OUTPUT_BYTES_MAX));
+        Some(self)
+    }
+
+    /// Completes the message.
+    pub(crate) fn write_remaining(self, out: &mut BytesMut) {
+        out.put_slice(&self.remaining);
+        out.put_slice(b"\r\n");
     }
 }
 

@@ -32,7 +32,7 @@ impl TopologyCache {
         {
             return Ok(topology.clone());
         }
-        let topology = Arc::new(node.topology()?);
+        let topology = Arc::new(node.status().topology()?);
         *cached = Some((Instant::now(), topology.clone()));
         Ok(topology)
     }

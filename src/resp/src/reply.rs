@@ -52,7 +52,8 @@ fn partition<P, T>(
     results: impl ExactSizeIterator<Item = Result<P>>,
     convert: impl Fn(P) -> T,
 ) -> (Few<T>, Vec<Error>) {
-    let (mut done, mut failed) = (Few::with_capacity(results.len()), Vec::new());
+    let mut done = Few::with_capacity(results.len());
+    let mut failed = Vec::new();
     for result in results {
         match result {
             Ok(ok) => done.push(convert(ok)),

@@ -11,6 +11,7 @@ use quorate_common::client_memory::MemoryCharge;
 use quorate_common::config::{Config, Consistency};
 use quorate_net::auth::{Caller, Grant};
 use quorate_node::limits::RESP_QUEUED_COMMANDS_MAX;
+use quorate_redis::commands::spec::Property;
 use quorate_redis::plan::Context;
 use quorate_redis::protocol::encode::RespVersion;
 use quorate_redis::protocol::parse::Frame;
@@ -18,10 +19,10 @@ use quorate_redis::protocol::{Value, encode};
 use quorate_state::command::Condition;
 use quorate_util::{clock, random};
 
-use crate::acl::channels::may_subscribe;
+use crate::acl::may_subscribe;
 use crate::blocking::BlockedCommand;
 use crate::clients::RespClient;
-use crate::command_table::CommandKind;
+use crate::command_table::CommandEntry;
 use crate::limits::{RESP_BATCH_COMMANDS_MAX, RESP_QUEUED_BYTES_MAX};
 use crate::pubsub::{Broker, PushMessage, Subscriptions};
 use crate::tracking::session::{Tracking, invalidation};
@@ -184,7 +185,8 @@ impl Session {
             ListenerKind::Standalone => NUMBERED_NAMESPACES,
             ListenerKind::Cluster => 1,
         };
-        let (wall_ms, seed) = (clock::wall_ms(), random::bits64());
+        let wall_ms = clock::wall_ms();
+        let seed = random::bits64();
         Context { namespace, databases, value_bytes_max, wall_ms, seed }
     }
 
@@ -294,8 +296,8 @@ impl Session {
 
     /// Handles a command that was rejected for a transient reason. If later commands depend on it, closes the
     /// connection: otherwise they might run outside their transaction or in the wrong database.
-    pub(crate) fn on_transient_rejection(&mut self, kind: Option<CommandKind>) {
-        self.closing |= matches!(kind, Some(CommandKind::Server(server)) if server.changes_connection());
+    pub(crate) fn on_transient_rejection(&mut self, entry: Option<&CommandEntry>) {
+        self.closing |= entry.is_some_and(|entry| entry.spec.has(Property::Stateful));
     }
 
     /// Publishes the number of queued commands, which `CLIENT LIST` shows.

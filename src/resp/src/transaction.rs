@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use quorate_base::key::Key;
 use quorate_common::config::Consistency;
-use quorate_common::yield_budget::YieldBudget;
+use quorate_common::tasks::YieldBudget;
 use quorate_net::limits::PROPOSAL_BYTES_MAX;
 use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
 use quorate_node::{Read, ReadOk};
@@ -43,7 +43,7 @@ enum QueuedReply<'a> {
     /// A write. For each store command of its plan: `None` for one reply, or the number of replies of a
     /// nested transaction.
     Write(Vec<Option<usize>>, WriteReplyBuilder),
-    /// A multi-step command, which makes the whole transaction run like a script.
+    /// A script or multi-step command, which makes the whole transaction run like a script.
     Steps,
     /// A server command, which is executed after the transaction.
     Server(ServerCommand, &'a [Bytes]),
@@ -91,7 +91,8 @@ async fn record_watched_versions(call: &mut Call<'_>) -> Result<(), Value> {
         return Err(Value::err("too many keys are watched"));
     }
     let consistency = Consistency::Linearizable;
-    let (max_staleness, part) = (None, ValuePart::Metadata);
+    let max_staleness = None;
+    let part = ValuePart::Metadata;
     let reads = keys
         .iter()
         .map(|key| Read { key: key.clone(), consistency, max_staleness, part: part.clone() })
@@ -121,15 +122,11 @@ pub(crate) async fn exec(call: &mut Call<'_>) -> Value {
         Ok(planned) => planned,
         Err(error) => return error,
     };
-    let has_scripts = pending.iter().any(|queued_reply| match queued_reply {
-        QueuedReply::Steps => true,
-        QueuedReply::Server(server, _) => script::is_eval(*server),
-        _ => false,
-    });
+    let has_scripts = pending.iter().any(|reply| matches!(reply, QueuedReply::Steps));
     let applied = if has_scripts {
         script::transaction(call, &queued, watched).await.map(|replies| {
             for (slot, reply) in pending.iter_mut().zip(replies) {
-                if !matches!(slot, QueuedReply::Server(server, _) if !script::is_eval(*server)) {
+                if !matches!(slot, QueuedReply::Server(..)) {
                     *slot = QueuedReply::Ready(reply);
                 }
             }
@@ -165,8 +162,10 @@ fn in_context(mut context: Context, frames: &[Frame]) -> Vec<(Context, &Frame)> 
 async fn plan_all<'a>(
     queued: &[(Context, &'a Frame)],
 ) -> Result<(Vec<QueuedReply<'a>>, Vec<Command>), Value> {
-    let (mut pending, mut commands, mut bytes, mut time_slice) =
-        (Vec::new(), Vec::new(), 0, YieldBudget::start());
+    let mut pending = Vec::new();
+    let mut commands = Vec::new();
+    let mut bytes = 0;
+    let mut time_slice = YieldBudget::start();
     for (context, frame) in queued {
         let planned = commands.len();
         pending.push(plan_one(context, frame, &mut commands));
@@ -186,6 +185,7 @@ async fn plan_all<'a>(
 fn plan_one<'a>(context: &Context, frame: &'a [Bytes], commands: &mut Vec<Command>) -> QueuedReply<'a> {
     let command = match command_table::find(&frame[0]).map(|entry| entry.kind) {
         Some(CommandKind::Data(command)) => command,
+        Some(CommandKind::Server(ServerCommand::Eval(_))) => return QueuedReply::Steps,
         Some(CommandKind::Server(server)) => return QueuedReply::Server(server, &frame[1..]),
         None => return QueuedReply::Ready(Value::Error(ABORTED.to_owned())),
     };
@@ -234,7 +234,8 @@ async fn apply(call: &mut Call<'_>, txn: Txn) -> Result<(Vec<Reply>, u64), Value
     }
     let is_tracking = call.session.tracking.is_some();
     let first_key = |command: &Command| command.keys().next().cloned();
-    let tracked: Vec<Option<Key>> = txn.commands.iter().filter(|_| is_tracking).map(first_key).collect();
+    let tracked: Vec<Option<Key>> =
+        if is_tracking { txn.commands.iter().map(first_key).collect() } else { Vec::new() };
     let txn = Command::Txn(txn);
     if call.session.listener_kind == ListenerKind::Cluster {
         let slots: BTreeSet<_> = txn.keys().map(Key::slot).collect();
@@ -267,7 +268,8 @@ async fn build_replies(
 ) -> Value {
     let (replies, time_ms) = applied;
     let mut replies = replies.into_iter();
-    let (mut values, mut reply_bytes) = (Vec::with_capacity(pending.len()), 0);
+    let mut values = Vec::with_capacity(pending.len());
+    let mut reply_bytes = 0;
     for (row, queued_reply) in pending {
         let command_reply = match queued_reply {
             QueuedReply::Ready(value) => value,

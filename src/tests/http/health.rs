@@ -99,7 +99,7 @@ async fn starting_node_reports_progress_and_rejects_requests() {
     let config = Config { data_dir: dir.path().to_owned(), bootstrap_expect: 1, ..fresh_config(1) };
     let http = config.http;
     let node = starting.start(config, http).await.unwrap();
-    eventually("the node is ready", async || node.ready().ready.then_some(())).await;
+    eventually("the node is ready", async || node.status().ready().ready.then_some(())).await;
     client.put("/v1/kv/default/a", r#"{"value":1}"#).await.json(201);
     stop.send(()).unwrap();
     served.await.unwrap().unwrap();

@@ -1,5 +1,7 @@
 //! Features that job queues rely on: pipelined scripts, moving elements between lists, and keyspace events.
 
+use quorate_test_resp::push_command;
+
 use crate::support::{Cluster, Redis, eventually, request};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -78,7 +80,7 @@ async fn keyspace_events_reach_subscribers_on_any_node() {
     let mut listener = Redis::connect(cluster.servers[2].resp).await;
     listener.call("PSUBSCRIBE __key*__:*").await;
     for server in &cluster.servers {
-        let knows = async || server.node.key_events_of(2).is_enabled().then_some(());
+        let knows = async || server.node.namespaces().key_events_of(2).is_enabled().then_some(());
         eventually("the node has the keyspace event setting", knows).await;
     }
     writer.call("SELECT 2").await;
@@ -99,11 +101,8 @@ async fn restore_sets_the_value_and_ttl() {
     let args: &[&[u8]] = &[b"RESTORE", b"z", b"60000", dump, b"REPLACE"];
     let busy = "-BUSYKEY Target key name already exists.";
     for (reply, args) in [("+OK", &args[..4]), (busy, &args[..4]), ("+OK", args)] {
-        let mut sent = format!("*{}\r\n", args.len()).into_bytes();
-        for arg in args {
-            sent.extend(format!("${}\r\n", arg.len()).into_bytes());
-            sent.extend([arg, &b"\r\n"[..]].concat());
-        }
+        let mut sent = Vec::new();
+        push_command(args, &mut sent);
         redis.send(&sent).await;
         assert_eq!(redis.read_reply().await, reply);
     }

@@ -27,7 +27,7 @@ async fn three_nodes_form_a_cluster_over_mutual_tls() {
             assert!(metric(&dialer, server.http, &name).await >= 2, "{name}");
         }
     }
-    let members = cluster.servers[0].node.members().await.unwrap();
+    let members = cluster.servers[0].node.status().members().await.unwrap();
     assert!(members.iter().all(|node| node.certificate_expires_ms.is_some()), "{members:?}");
     cluster.stop().await;
 }
@@ -41,14 +41,14 @@ async fn assert_join_rejected(
     let cluster = Cluster::single_with(|config| certs.configure(config, "node")).await;
     let first = &cluster.servers[0];
     let mut config = fresh_config(2);
-    config.seeds = vec![first.node.members().await.unwrap()[0].peer.clone()];
+    config.seeds = vec![first.node.status().members().await.unwrap()[0].peer.clone()];
     joins_as(&mut config);
     let joiner = Server::start(config).await.unwrap();
     let name = format!("quorate_tls_handshakes_failed_total{{listener=\"peer\",reason=\"{reason}\"}}");
     let dialer = certs.dialer();
     eventually(&name, async || (metric(&dialer, first.http, &name).await >= 2).then_some(())).await;
-    assert_eq!(first.node.members().await.unwrap().len(), 1);
-    assert!(!joiner.node.ready().ready);
+    assert_eq!(first.node.status().members().await.unwrap().len(), 1);
+    assert!(!joiner.node.status().ready().ready);
     joiner.stop().await;
     cluster.stop().await;
 }
@@ -74,7 +74,7 @@ async fn node_with_an_expired_certificate_is_rejected() {
 #[tokio::test(flavor = "multi_thread")]
 async fn node_with_a_client_certificate_is_rejected() {
     let certs = Certs::new();
-    assert_join_rejected(&certs, |config| certs.configure(config, "client"), "unfit").await;
+    assert_join_rejected(&certs, |config| certs.configure(config, "client"), "invalid-certificate").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -171,10 +171,10 @@ impl NodeBatch {
 
 #[cfg(test)]
 mod tests {
+    use quorate_test_resp::Value;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
-    use super::super::value::Value;
     use super::*;
 
     /// Starts a fake node that owns every slot except that of key 1, which it redirects to `other`.

@@ -2,13 +2,13 @@
 
 pub(crate) mod cluster;
 mod slots;
-pub(crate) mod value;
 
 use anyhow::{Context, bail};
+use quorate_test_resp::{Value, push_bulk, push_command, push_length};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use value::{Value, command};
 
+use super::http::find;
 use super::stream::{Protocol, StreamConnection};
 use super::target::{Endpoint, Endpoints};
 use super::{Driver, Reply, Request};
@@ -64,7 +64,7 @@ impl Resp {
 /// Sends one command on an idle connection. An error reply is returned as an error.
 pub(crate) async fn call(stream: &mut TcpStream, args: &[&[u8]]) -> anyhow::Result<Value> {
     let mut out = Vec::new();
-    command(args, &mut out);
+    push_command(args, &mut out);
     stream.write_all(&out).await?;
     let mut input = Vec::new();
     while input.len() <= SETUP_REPLY_BYTES_MAX {
@@ -87,17 +87,17 @@ impl Protocol for Resp {
             Request::Get(number) | Request::Scan(number, _) => (&b"*2\r\n$3\r\nGET\r\n"[..], number, None),
         };
         out.extend_from_slice(head);
-        value::push_length(b'$', self.shape.key_len(number), out);
+        push_length(b'$', self.shape.key_len(number), out);
         self.shape.push_key(number, out);
         out.extend_from_slice(b"\r\n");
         if let Some(value) = value {
-            value::push_bulk(value, out);
+            push_bulk(value, out);
         }
     }
 
     fn decode(&self, request: Request, input: &[u8]) -> anyhow::Result<Option<(Reply, usize)>> {
         // Decode the most common replies without copying.
-        if let Some(timed_reply) = value::decode_fast(input) {
+        if let Some(timed_reply) = decode_fast(input) {
             return Ok(Some(timed_reply));
         }
         let Some((value, used)) = Value::read(input)? else { return Ok(None) };
@@ -110,6 +110,19 @@ impl Protocol for Resp {
         };
         Ok(Some((reply, used)))
     }
+}
+
+/// The fast path for `+OK` and complete bulk strings, which are nearly all replies. Returns `None` for
+/// anything else.
+fn decode_fast(input: &[u8]) -> Option<(Reply, usize)> {
+    if input.starts_with(b"+OK\r\n") {
+        return Some((Reply::Done, 5));
+    }
+    let digits = input.strip_prefix(b"$")?;
+    let line = find(&digits[..digits.len().min(12)], b"\r\n")?;
+    let length: usize = std::str::from_utf8(&digits[..line]).ok()?.parse().ok()?;
+    let end = line + 3 + length;
+    (input.get(end..end + 2)? == b"\r\n").then_some((Reply::Done, end + 2))
 }
 
 #[cfg(test)]
@@ -125,8 +138,8 @@ mod tests {
         let (resp, mut out, mut expected) = (resp(), Vec::new(), Vec::new());
         resp.encode(Request::Get(7), &mut out);
         resp.encode(Request::Set(12_345), &mut out);
-        command(&[b"GET", b"0007"], &mut expected);
-        command(&[b"SET", b"12345", resp.shape.value(12_345)], &mut expected);
+        push_command(&["GET", "0007"], &mut expected);
+        push_command(&[b"SET".as_slice(), b"12345", resp.shape.value(12_345)], &mut expected);
         assert_eq!(out, expected);
     }
 
@@ -155,6 +168,16 @@ mod tests {
             (Request::Get(1), b"HTTP\r\n"),
         ] {
             assert!(resp().decode(request, input).is_err());
+        }
+    }
+
+    #[test]
+    fn fast_path_agrees_with_the_full_parser() {
+        for input in [&b"+OK\r\n"[..], b"$3\r\nabc\r\n", b"$0\r\n\r\n+OK\r\n"] {
+            assert_eq!(decode_fast(input).unwrap().1, Value::read(input).unwrap().unwrap().1);
+        }
+        for input in [&b"$-1\r\n"[..], b"+QUEUED\r\n", b"-ERR\r\n", b"$3\r\nab", b"$3\r\nabcde", b""] {
+            assert_eq!(decode_fast(input), None);
         }
     }
 }

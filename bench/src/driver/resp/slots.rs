@@ -2,8 +2,7 @@
 
 use anyhow::{bail, ensure};
 use quorate_base::slot::SLOTS;
-
-use super::value::Value;
+use quorate_test_resp::Value;
 
 /// Which node has each slot.
 #[derive(Debug, Clone, PartialEq, Eq)]

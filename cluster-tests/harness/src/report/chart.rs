@@ -1,9 +1,8 @@
 //! SVG charts of throughput, latency and faults on a shared time axis.
 
-use std::fmt::Write;
+use quorate_svg::{Svg, tick_step};
 
 use super::band::{Band, lanes};
-use super::page::escape;
 use super::series::{Latency, Point};
 
 /// The width of a chart in SVG units. It is scaled to the page width.
@@ -56,35 +55,22 @@ impl Axis {
         width * self.end_s / (WIDTH - LEFT - RIGHT)
     }
 
-    /// Renders the ticks, with vertical grid lines of `height`.
-    fn ticks(&self, height: f64) -> String {
+    /// Draws the ticks, with vertical grid lines of `height`.
+    fn draw_ticks(&self, svg: &mut Svg, height: f64) {
         let fits = |step: &&f64| self.end_s / **step <= TICKS_MAX;
         let step = TICKS_S.iter().find(fits).copied().unwrap_or(self.end_s / TICKS_MAX);
-        let mut out = String::new();
         for tick in 0..=(self.end_s / step) as u64 {
-            let (t_s, x) = (tick as f64 * step, self.x(tick as f64 * step));
-            let _ = write!(
-                out,
-                r#"<line class="grid" x1="{x:.1}" x2="{x:.1}" y1="{ABOVE}" y2="{height:.1}"/><text x="{x:.1}" y="{:.1}" text-anchor="middle">{t_s:.0} s</text>"#,
-                height + 15.0
-            );
+            let t_s = tick as f64 * step;
+            svg.x_tick(self.x(t_s), ABOVE, height, &format!("{t_s:.0} s"));
         }
-        out
     }
 
-    /// Renders the faults as shaded areas of `height`.
-    fn shadows(&self, bands: &[Band], height: f64) -> String {
-        let mut out = String::new();
+    /// Draws the faults as shaded areas.
+    fn draw_shadows(&self, svg: &mut Svg, bands: &[Band]) {
         for band in bands {
             let (x, width) = self.extent(band);
-            let _ = write!(
-                out,
-                r#"<rect class="shadow" x="{x:.1}" y="{ABOVE}" width="{width:.1}" height="{:.1}"><title>{}</title></rect>"#,
-                height - ABOVE,
-                escape(&tooltip(band))
-            );
+            svg.with_tooltip(&tooltip(band), |svg| svg.rect("shadow", (x, ABOVE), width, HEIGHT - ABOVE));
         }
-        out
     }
 
     /// Where a band begins and how wide it is.
@@ -101,72 +87,49 @@ fn tooltip(band: &Band) -> String {
     }
 }
 
-fn drawing(height: f64, title: &str, inside: &str) -> String {
-    let total_height = height + BELOW;
-    format!(
-        r#"<svg viewBox="0 0 {WIDTH} {total_height:.0}" role="img" aria-label="{}">{inside}</svg>"#,
-        escape(title)
-    )
-}
-
 /// Renders the labelled faults, with overlapping ones in separate lanes.
 pub fn faults(axis: &Axis, bands: &[Band]) -> String {
     let lanes = lanes(bands, axis.s_of_width(LABEL_WIDTH));
     let height = ABOVE + LANE * (lanes.iter().max().map_or(1, |most| most + 1)) as f64;
-    let mut inside = axis.ticks(height);
+    let mut svg = Svg::new(WIDTH, height + BELOW);
+    axis.draw_ticks(&mut svg, height);
     for (band, lane) in bands.iter().zip(lanes) {
         let (x, width) = axis.extent(band);
         let y = ABOVE + LANE * lane as f64;
         // Labels near the right edge extend to the left.
         let (at, anchor) = if x + LABEL_WIDTH > WIDTH { (x - 3.0, "end") } else { (x + 4.0, "start") };
-        let _ = write!(
-            inside,
-            r#"<g><rect class="fault" x="{x:.1}" y="{:.1}" width="{width:.1}" height="{:.1}"/><text class="label" x="{at:.1}" y="{:.1}" text-anchor="{anchor}">{}</text><title>{}</title></g>"#,
-            y + 1.0,
-            LANE - 2.0,
-            y + 12.0,
-            escape(&band.label()),
-            escape(&tooltip(band))
-        );
+        svg.with_tooltip(&tooltip(band), |svg| {
+            svg.rect("fault", (x, y + 1.0), width, LANE - 2.0);
+            svg.text("label", (at, y + 12.0), anchor, &band.label());
+        });
     }
-    drawing(height, "Faults over time", &inside)
+    svg.inline("Faults over time")
 }
 
 /// Renders operations per second as bars stacked by outcome.
 pub fn throughput(axis: &Axis, points: &[Point], bands: &[Band]) -> String {
     let most = points.iter().map(|p| p.ok + p.fail + p.unknown).fold(1.0, f64::max);
     let y = |rate: f64| HEIGHT - (HEIGHT - ABOVE) * rate / most;
-    let mut inside = axis.ticks(HEIGHT);
-    let step = round_step(most / LEVELS);
+    let mut svg = Svg::new(WIDTH, HEIGHT + BELOW);
+    axis.draw_ticks(&mut svg, HEIGHT);
+    let step = tick_step(most / LEVELS);
     for number in 1..=(most / step) as u64 {
-        inside += &level(y(number as f64 * step), &format!("{}", number as f64 * step));
+        let rate = number as f64 * step;
+        svg.y_tick(y(rate), LEFT, WIDTH - RIGHT, &rate.to_string());
     }
     for point in points {
         let mut below = 0.0;
         let (x, width) = (axis.x(point.t_s as f64), axis.x(axis.point_s) - LEFT);
         for (class, rate) in [("ok", point.ok), ("fail", point.fail), ("unknown", point.unknown)] {
             if rate > 0.0 {
-                let (top, height) = (y(below + rate), y(below) - y(below + rate));
-                let _ = write!(
-                    inside,
-                    r#"<rect class="{class}" x="{x:.2}" y="{top:.2}" width="{width:.2}" height="{height:.2}"/>"#
-                );
+                let top = y(below + rate);
+                svg.rect(class, (x, top), width, y(below) - top);
             }
             below += rate;
         }
     }
-    inside += &axis.shadows(bands, HEIGHT);
-    drawing(HEIGHT, "Operations per second by outcome", &inside)
-}
-
-/// The next larger 1, 2 or 5 times a power of ten.
-fn round_step(least: f64) -> f64 {
-    let decade = 10f64.powf(least.log10().floor());
-    [1.0, 2.0, 5.0]
-        .map(|digit| digit * decade)
-        .into_iter()
-        .find(|step| *step >= least)
-        .unwrap_or(10.0 * decade)
+    axis.draw_shadows(&mut svg, bands);
+    svg.inline("Operations per second by outcome")
 }
 
 /// Renders the median, 99th percentile and maximum latency of successful operations, on a logarithmic scale.
@@ -177,37 +140,22 @@ pub fn latency(axis: &Axis, points: &[Point], bands: &[Band]) -> String {
         let share = (ms.max(LATENCY_MS_MIN) / LATENCY_MS_MIN).log10() / decades;
         HEIGHT - (HEIGHT - ABOVE) * share
     };
-    let mut inside = axis.shadows(bands, HEIGHT) + &axis.ticks(HEIGHT);
+    let mut svg = Svg::new(WIDTH, HEIGHT + BELOW);
+    axis.draw_shadows(&mut svg, bands);
+    axis.draw_ticks(&mut svg, HEIGHT);
     for decade in 0..=decades as i32 {
         let ms = LATENCY_MS_MIN * 10f64.powi(decade);
-        inside += &level(y(ms), &format!("{ms} ms"));
+        svg.y_tick(y(ms), LEFT, WIDTH - RIGHT, &format!("{ms} ms"));
     }
     type Of = fn(&Latency) -> f64;
     let lines: [(&str, Of); 3] = [("max", |l| l.max_ms), ("p99", |l| l.p99_ms), ("p50", |l| l.p50_ms)];
     for (class, of) in lines {
-        let mut path = String::new();
-        let mut pen_up = true;
-        for point in points {
-            // A bucket without a successful operation leaves a gap in the line.
-            let Some(latency) = &point.latency else {
-                pen_up = true;
-                continue;
-            };
-            let x = axis.x(point.t_s as f64 + axis.point_s / 2.0);
-            let _ = write!(path, "{}{x:.1},{:.1}", if pen_up { 'M' } else { 'L' }, y(of(latency)));
-            pen_up = false;
-        }
-        let _ = write!(inside, r#"<path class="line {class}" d="{path}"/>"#);
+        // A bucket without a successful operation leaves a gap in the line.
+        let position = |point: &Point| {
+            let latency = point.latency?;
+            Some((axis.x(point.t_s as f64 + axis.point_s / 2.0), y(of(&latency))))
+        };
+        svg.path(&format!("line {class}"), points.iter().map(position));
     }
-    drawing(HEIGHT, "Latency over time", &inside)
-}
-
-/// Renders a horizontal grid line with its label.
-fn level(y: f64, label: &str) -> String {
-    format!(
-        r#"<line class="grid" x1="{LEFT}" x2="{:.1}" y1="{y:.1}" y2="{y:.1}"/><text x="{:.1}" y="{:.1}" text-anchor="end">{label}</text>"#,
-        WIDTH - RIGHT,
-        LEFT - 4.0,
-        y + 4.0
-    )
+    svg.inline("Latency over time")
 }

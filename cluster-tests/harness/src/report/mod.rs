@@ -1,6 +1,6 @@
 //! Test run reports, as HTML and as JSON: the workload, the injected faults, and the verdict.
 //!
-//! A run's directory contains `history.jsonl` ([`crate::history`]) and, optionally, `faults.jsonl`
+//! A run's directory contains `history.jsonl` ([`quorate_checker::history`]) and, optionally, `faults.jsonl`
 //! ([`FaultEvent`]s on the history's clock) and `run.json` ([`Run`]). The only I/O is reading and writing
 //! that directory.
 

@@ -2,6 +2,8 @@
 
 use std::fmt::Write;
 
+use quorate_svg::escape;
+
 use super::Report;
 use super::chart::{self, Axis};
 use super::summary::Row;
@@ -14,11 +16,6 @@ const VIOLATIONS_MAX: usize = 50;
 /// The hint on how to minimise and visualise a violation.
 const TIMELINE_HINT: &str = "<p>To minimise the history and draw a timeline: <code>cargo run -p cluster-tests --bin quorate-check -- history.jsonl \
     --minimal minimal.jsonl --html timeline.html</code></p>";
-
-/// Escapes text for HTML.
-pub(super) fn escape(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
-}
 
 /// Renders the report as HTML.
 pub(super) fn html(report: &Report) -> String {

@@ -1,7 +1,7 @@
 //! Disk fault scenarios: one fault on one or all disks, each with an expected outcome. 16 clients write
 //! throughout; at the end their history is checked and the replicas are compared.
 
-mod damage;
+mod corruption;
 mod disk_full;
 mod failing;
 mod votes;
@@ -91,9 +91,9 @@ impl Scenario {
             Self::ReadOnly => failing::read_only(cluster, setup).await,
             Self::SlowSync => failing::slow_sync(cluster, setup).await,
             Self::VoteKept => votes::survive_power_loss(cluster, setup).await,
-            Self::TornTail => damage::torn_tail(cluster, setup).await,
-            Self::LogFlip => damage::log_flip(cluster, setup).await,
-            Self::SnapshotFlip => damage::snapshot_flip(cluster, setup).await,
+            Self::TornTail => corruption::torn_tail(cluster, setup).await,
+            Self::LogFlip => corruption::log_flip(cluster, setup).await,
+            Self::SnapshotFlip => corruption::snapshot_flip(cluster, setup).await,
             Self::FullOne => disk_full::one(cluster, setup).await,
             Self::FullAll => disk_full::all(cluster).await,
         }

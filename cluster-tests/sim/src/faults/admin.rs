@@ -34,9 +34,9 @@ impl Nemesis {
         machine.spawn(move |node| async move {
             let deadline = Instant::now() + ADMIN_TIMEOUT;
             match fault {
-                Fault::Transfer => drop(node.transfer_leader(group, other, deadline).await),
+                Fault::Transfer => drop(node.membership().transfer_leader(group, other, deadline).await),
                 Fault::Snapshot => drop(node.snapshot(group, deadline).await),
-                _ => drop(node.change_group(data_group, change).await),
+                _ => drop(node.membership().change_group(data_group, change).await),
             }
         });
     }
@@ -49,9 +49,9 @@ impl Nemesis {
         cluster.trace.event(format!("slots {slots:?} to group {to}"));
         let Some(machine) = cluster.machines.get(&number) else { return };
         machine.spawn(move |node| async move {
-            if node.move_slots(slots, to).await.is_err() {
+            if node.migration().move_slots(slots, to).await.is_err() {
                 cancel_operations(&node).await;
-                let _ = node.move_slots(slots, to).await;
+                let _ = node.migration().move_slots(slots, to).await;
             }
         });
     }
@@ -79,14 +79,14 @@ impl Nemesis {
 
 /// Once the new node has joined, removes the old one and adds the new one as a voter.
 async fn replace_member(node: Node, old: u64, new: u64, groups: u32) {
-    while !node.members().await.is_ok_and(|members| members.iter().any(|member| member.id == new)) {
+    while !node.status().members().await.is_ok_and(|members| members.iter().any(|member| member.id == new)) {
         tokio::time::sleep(ADMIN_TIMEOUT / 10).await;
     }
-    while node.remove_member(old).await.is_err() {
+    while node.membership().remove_member(old).await.is_err() {
         tokio::time::sleep(ADMIN_TIMEOUT / 10).await;
     }
     for group in 1..=groups {
-        while node.change_group(group, GroupChange::AddVoter(new)).await.is_err() {
+        while node.membership().change_group(group, GroupChange::AddVoter(new)).await.is_err() {
             tokio::time::sleep(ADMIN_TIMEOUT / 10).await;
         }
     }
@@ -94,10 +94,10 @@ async fn replace_member(node: Node, old: u64, new: u64, groups: u32) {
 
 /// Cancels running operations such as slot migrations, whose coordinating node may be gone.
 pub(crate) async fn cancel_operations(node: &Node) {
-    for operation in node.operations().await.unwrap_or_default() {
+    for operation in node.operations().list().await.unwrap_or_default() {
         if operation.state == OperationState::Running {
             // The operation may have finished in the meantime.
-            let _ = node.cancel_operation(&operation.id).await;
+            let _ = node.operations().cancel(&operation.id).await;
         }
     }
     // Give the nodes that execute the operations simulated time to notice the cancellation.

@@ -1,6 +1,6 @@
 //! Fault injection and healing in the simulator.
 //!
-//! The [`Plan`] sets the kinds and rate of faults. This module samples each fault's time, target and
+//! The `Plan` sets the kinds and rate of faults. This module samples each fault's time, target and
 //! duration, injects it, and undoes it. Faults may overlap.
 
 mod admin;

@@ -51,7 +51,7 @@ impl Nemesis {
         };
         machine.spawn(move |node| async move {
             // The result is irrelevant.
-            let _ = node.transfer_leader(1, transferee, Instant::now() + TRANSFER_TIMEOUT).await;
+            let _ = node.membership().transfer_leader(1, transferee, Instant::now() + TRANSFER_TIMEOUT).await;
         });
         let late_ns = self.random.random_range(LATE_NS.0..=LATE_NS.1);
         let links = others.into_iter().map(|other| (other, leader)).collect();

@@ -1,7 +1,7 @@
 //! Mutation testing: the simulator must catch each seeded bug (mutant) within a given number of seeds. This
 //! shows what a passing simulation is worth.
 //!
-//! The bugs are defined in `raft_store::mutants`. As a control, the unmodified code runs for as many seeds
+//! The bugs are defined in `quorate_base::mutants`. As a control, the unmodified code runs for as many seeds
 //! and must show no violation.
 
 mod cases;

@@ -1,7 +1,7 @@
 //! Simulated clients that run transactions over lists in several groups.
 //!
 //! They share nodes and faults with the other clients, but have their own keys and their own history, which
-//! [`crate::checker::transactions`] checks.
+//! [`quorate_checker::transactions`] checks.
 
 mod client;
 mod lists;

@@ -4,15 +4,15 @@ use quorate_base::limits::SNAPSHOT_PIECE_BYTES;
 
 use super::*;
 
-/// Returns a current snapshot of one chunk whose frame is stored in pieces of `piece_bytes`. `kept` selects
+/// Returns a current snapshot of one chunk whose frame is stored in pieces. `kept` selects
 /// which pieces exist.
-fn stored_as(chunk: &[u8], piece_bytes: usize, kept: impl Fn(u32) -> bool) -> StoredSnapshot {
+fn stored_as(chunk: &[u8], kept: impl Fn(u32) -> bool) -> StoredSnapshot {
     let faulty = FaultySnapshots::default();
     let snapshot = write_current(&TestBackend::Memory(faulty.clone()).open(), 1, 10, &[chunk]);
     let (volume, sealed) = (snapshot.volume.as_ref().unwrap().number(), snapshot.read_raw(0).unwrap());
     let durable = &mut faulty.0.lock().durable;
     durable.retain(|(_, key), _| key.starts_with(frame::CHANGES));
-    for (piece, bytes) in (0..).zip(sealed.chunks(piece_bytes)).filter(|(piece, _)| kept(*piece)) {
+    for (piece, bytes) in (0..).zip(sealed.chunks(SNAPSHOT_PIECE_BYTES)).filter(|(piece, _)| kept(*piece)) {
         durable.insert((volume, frame::piece_key(snapshot.id(), 0, piece)), sealed.slice_ref(bytes));
     }
     snapshot
@@ -27,22 +27,20 @@ fn chunk_of_frame(frame_bytes: usize) -> Vec<u8> {
 }
 
 #[test]
-fn chunk_is_readable_from_pieces_and_from_a_legacy_single_value() {
+fn chunk_is_readable_from_pieces() {
     for frame_bytes in [SNAPSHOT_PIECE_BYTES, SNAPSHOT_PIECE_BYTES + 1, 3 * SNAPSHOT_PIECE_BYTES] {
         let chunk = chunk_of_frame(frame_bytes);
-        for piece_bytes in [SNAPSHOT_PIECE_BYTES, usize::MAX] {
-            assert_eq!(chunks(&stored_as(&chunk, piece_bytes, |_| true)), [&chunk[..]]);
-        }
+        assert_eq!(chunks(&stored_as(&chunk, |_| true)), [&chunk[..]]);
     }
 }
 
 #[test]
-fn a_missing_piece_is_damage() {
+fn a_missing_piece_is_corruption() {
     let chunk = chunk_of_frame(3 * SNAPSHOT_PIECE_BYTES);
     for missing in 0..3 {
-        let snapshot = stored_as(&chunk, SNAPSHOT_PIECE_BYTES, |piece| piece != missing);
-        assert!(snapshot.read_chunk(0).unwrap_err().is_damage());
-        assert!(snapshot.read_raw(0).is_err() && snapshot.store.is_damaged(1));
+        let snapshot = stored_as(&chunk, |piece| piece != missing);
+        assert!(snapshot.read_chunk(0).unwrap_err().is_corruption());
+        assert!(snapshot.read_raw(0).is_err() && snapshot.store.is_corrupt(1));
     }
 }
 

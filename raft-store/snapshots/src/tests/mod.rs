@@ -2,7 +2,7 @@
 //! open. Most tests run twice: on a real directory and on the in-memory faulty disk.
 
 mod commit;
-mod damage;
+mod corruption;
 mod disk_full;
 mod frames;
 mod large_chunks;

@@ -39,11 +39,11 @@ fn simulated_disk_injects_faults_and_keeps_flushed_data() {
 #[test]
 fn corruption_is_detected_on_read() {
     let disk = FaultySnapshots::default();
-    assert!(!disk.damage(0), "nothing is stored");
+    assert!(!disk.corrupt(0), "nothing is stored");
     let store = SnapshotStore::open_simulated(&disk).unwrap();
     write_current(&store, 1, 10, &[b"ten"]);
-    let damaged = (0..100).filter(|&nth| disk.damage(nth)).count();
-    assert!(damaged > 1, "both the chunk and its record are corrupted");
-    assert!(current(&store, 1).read_chunk(0).unwrap_err().is_damage());
+    let corrupt = (0..100).filter(|&nth| disk.corrupt(nth)).count();
+    assert!(corrupt > 1, "both the chunk and its record are corrupted");
+    assert!(current(&store, 1).read_chunk(0).unwrap_err().is_corruption());
     assert_eq!(SnapshotStore::open_simulated(&disk.crashed()).unwrap().groups(), []);
 }

@@ -1,5 +1,5 @@
 mod closed;
-mod damage;
+mod corruption;
 mod disk_full;
 mod live_install;
 mod lost;

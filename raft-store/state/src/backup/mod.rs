@@ -10,11 +10,164 @@
 //!
 //! An incremental backup contains only the keys that changed since a full backup. For the other keys it
 //! stores just the version, which identifies the entry because versions are never reused within a slot.
+//!
+//! Backup framing. Each frame has a sequence number and a checksum, so a reader detects changed, missing and
+//! duplicated bytes.
+//!
+//! ```text
+//! backup   "QBAK"  version u8  frame…
+//! frame    kind u8  number u32  length u32  crc32 u32 (of all other fields)  body
+//! ```
 
-mod frame;
+use bytes::{Buf, Bytes, BytesMut};
+use quorate_base::codec::{Decoder, put_u32};
+use quorate_base::limits::BACKUP_PAGE_BYTES_MAX;
+
 mod page;
 #[cfg(test)]
 mod tests;
 
-pub use frame::{BackupError, BackupFrame, BackupReader, BackupWriter};
 pub use page::{BackupKey, BackupPage, BackupRecord, Unchanged, records};
+
+const MAGIC: &[u8] = b"QBAK\x01";
+const HEADER_BYTES: usize = 1 + 3 * size_of::<u32>();
+
+/// One frame of a backup.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum BackupFrame {
+    /// The first frame.
+    Head(Bytes),
+    /// Compressed records, for [`records`].
+    Page(Bytes),
+    /// The last frame of a complete backup.
+    End(Bytes),
+    /// The last frame of a backup that failed.
+    Failure(Bytes),
+}
+
+/// The reason why a backup cannot be read.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum BackupError {
+    /// The data is not a backup, or has a newer format version.
+    #[error("not a Quorate backup, or written by a newer version")]
+    Magic,
+    /// The data is corrupt. Contains the offset of the affected frame.
+    #[error("the backup is damaged after byte {0}")]
+    Damaged(u64),
+    /// The backup is truncated.
+    #[error("the backup ends too early, after {0} bytes")]
+    Short(u64),
+}
+
+/// Writes the frames of one backup.
+#[derive(Debug, Default)]
+pub struct BackupWriter {
+    number: u32,
+}
+
+impl BackupWriter {
+    /// Returns the bytes of the next frame. The body of a page is already compressed, by [`BackupPage`].
+    pub fn frame(&mut self, frame: &BackupFrame) -> Bytes {
+        let (kind, body) = match frame {
+            BackupFrame::Head(body) => (0, body),
+            BackupFrame::Page(body) => (1, body),
+            BackupFrame::End(body) => (2, body),
+            BackupFrame::Failure(body) => (3, body),
+        };
+        let mut out = Vec::with_capacity(MAGIC.len() + HEADER_BYTES + body.len());
+        if self.number == 0 {
+            out.extend_from_slice(MAGIC);
+        }
+        let start = out.len();
+        out.push(kind);
+        put_u32(&mut out, self.number);
+        put_u32(&mut out, body.len() as u32);
+        let checksum = checksum(&out[start..], body);
+        put_u32(&mut out, checksum);
+        out.extend_from_slice(body);
+        self.number += 1;
+        out.into()
+    }
+}
+
+fn checksum(header: &[u8], body: &[u8]) -> u32 {
+    let mut crc = crc32fast::Hasher::new();
+    crc.update(header);
+    crc.update(body);
+    crc.finalize()
+}
+
+/// Reads the frames of one backup from pieces of any size.
+#[derive(Debug, Default)]
+pub struct BackupReader {
+    buffer: BytesMut,
+    number: u32,
+    /// The bytes before the buffer.
+    offset: u64,
+    has_ended: bool,
+}
+
+impl BackupReader {
+    /// Adds the next bytes of the backup.
+    pub fn push(&mut self, bytes: &[u8]) {
+        self.buffer.extend_from_slice(bytes);
+    }
+
+    /// If the data is corrupt.
+    pub fn next_frame(&mut self) -> Result<Option<BackupFrame>, BackupError> {
+        if self.number == 0 && self.offset == 0 {
+            let len = self.buffer.len().min(MAGIC.len());
+            if self.buffer[..len] != MAGIC[..len] {
+                return Err(BackupError::Magic);
+            }
+            if len < MAGIC.len() {
+                return Ok(None);
+            }
+            self.skip(len);
+        }
+        let damaged = BackupError::Damaged(self.offset);
+        if self.has_ended && !self.buffer.is_empty() {
+            return Err(damaged);
+        }
+        if self.buffer.len() < HEADER_BYTES {
+            return Ok(None);
+        }
+        let mut header = Decoder::new(Bytes::copy_from_slice(&self.buffer[..HEADER_BYTES]));
+        let fields = (header.u8(), header.u32(), header.u32(), header.u32());
+        let (Ok(kind), Ok(number), Ok(len), Ok(sum)) = fields else { return Err(damaged) };
+        if number != self.number || kind > 3 || len as usize > BACKUP_PAGE_BYTES_MAX {
+            return Err(damaged);
+        }
+        if self.buffer.len() < HEADER_BYTES + len as usize {
+            return Ok(None);
+        }
+        let body = &self.buffer[HEADER_BYTES..HEADER_BYTES + len as usize];
+        if sum != checksum(&self.buffer[..HEADER_BYTES - size_of::<u32>()], body) {
+            return Err(damaged);
+        }
+        let body = Bytes::copy_from_slice(body);
+        self.skip(HEADER_BYTES + len as usize);
+        self.number += 1;
+        self.has_ended = kind >= 2;
+        Ok(Some(match kind {
+            0 => BackupFrame::Head(body),
+            1 => BackupFrame::Page(body),
+            2 => BackupFrame::End(body),
+            _ => BackupFrame::Failure(body),
+        }))
+    }
+
+    /// Checks that nothing is missing, once all bytes were added and all frames returned.
+    ///
+    /// # Errors
+    /// If the last frame is missing.
+    pub fn finish(&self) -> Result<(), BackupError> {
+        let is_complete = self.has_ended && self.buffer.is_empty();
+        if is_complete { Ok(()) } else { Err(BackupError::Short(self.offset + self.buffer.len() as u64)) }
+    }
+
+    fn skip(&mut self, len: usize) {
+        self.buffer.advance(len);
+        self.offset += len as u64;
+    }
+}

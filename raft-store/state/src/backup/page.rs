@@ -56,7 +56,7 @@ impl BackupPage {
         let (mut unchanged, mut keys, mut scratch) = (Vec::new(), 0, BytesMut::new());
         let ahead_ms = map.wall_ms().wrapping_sub(map.time_ms()) as i64;
         let (mut before, mut next) = (from, None);
-        for (position, entry) in map.client_entries(from, last) {
+        for (position, entry) in map.view().client_entries(from, last) {
             // Never split keys with the same position across pages.
             if records.len() >= BACKUP_PAGE_BYTES && position != before {
                 next = Some(position);

@@ -27,6 +27,24 @@ pub struct CollectionCommand {
     /// The lower-case name. It is persisted in the Raft log.
     pub name: &'static str,
     handler: Handler,
+    /// The argument that the planner must append to the client's.
+    pub implicit_argument: Option<ImplicitArgument>,
+    /// How the command may increase memory use, if it is a write.
+    growth: Growth,
+    /// Returns whether Redis reports `WRONGTYPE` for these arguments before an argument error that it also reports
+    /// for a missing key.
+    checks_type_first: fn(&[Bytes]) -> bool,
+    /// Whether the command validates everything before it modifies a stream. Other stream commands may fail midway.
+    validates_first: bool,
+}
+
+/// An input that is not deterministic, and is therefore logged as a command's last argument: a little-endian `u64`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ImplicitArgument {
+    /// The seed for picking random elements.
+    Seed,
+    /// The wall-clock time in milliseconds.
+    WallClock,
 }
 
 /// The read-only or mutating function that implements a command. It receives the arguments after the key.
@@ -57,33 +75,42 @@ const FAMILIES: [&[CollectionCommand]; 8] = [
     info::COMMANDS,
 ];
 
-/// Write commands that never need more memory. They are allowed when memory is full, so that a queue that
-/// fills it can be drained.
-const NON_GROWING: [&str; 16] = [
-    "hdel",
-    "lpop",
-    "lrem",
-    "ltrim",
-    "rpop",
-    "spop",
-    "srem",
-    "xack",
-    "xdel",
-    "xtrim",
-    "zpopmax",
-    "zpopmin",
-    "zrem",
-    "zremrangebylex",
-    "zremrangebyrank",
-    "zremrangebyscore",
-];
-
-/// The commands with which consumers drain a stream. They add pending entries, so they do need memory.
-const CONSUMING: [&str; 3] = ["xautoclaim", "xclaim", "xreadgroup"];
-
 impl CollectionCommand {
     pub(super) const fn new(name: &'static str, handler: Handler) -> Self {
-        Self { name, handler }
+        Self {
+            name,
+            handler,
+            implicit_argument: None,
+            growth: Growth::Data,
+            checks_type_first: |_| false,
+            validates_first: false,
+        }
+    }
+
+    /// Marks a write that is allowed when memory is full, so that a queue that fills it can be drained.
+    pub(super) const fn non_growing(self) -> Self {
+        Self { growth: Growth::None, ..self }
+    }
+
+    /// Marks a command with which consumers drain a stream. It adds pending entries, so it does need memory.
+    pub(super) const fn consuming(self) -> Self {
+        Self { growth: Growth::Metadata, ..self }
+    }
+
+    pub(super) const fn with_seed(self) -> Self {
+        Self { implicit_argument: Some(ImplicitArgument::Seed), ..self }
+    }
+
+    pub(super) const fn with_wall_clock(self) -> Self {
+        Self { implicit_argument: Some(ImplicitArgument::WallClock), ..self }
+    }
+
+    pub(super) const fn checks_type_first(self, checks_type_first: fn(&[Bytes]) -> bool) -> Self {
+        Self { checks_type_first, ..self }
+    }
+
+    pub(super) const fn validates_first(self) -> Self {
+        Self { validates_first: true, ..self }
     }
 
     /// Looks up a command by its lower-case name.
@@ -104,13 +131,7 @@ impl CollectionCommand {
 
     /// Returns how the command may increase memory use.
     pub fn growth(&self) -> Growth {
-        if !self.is_write() || NON_GROWING.contains(&self.name) {
-            Growth::None
-        } else if CONSUMING.contains(&self.name) {
-            Growth::Metadata
-        } else {
-            Growth::Data
-        }
+        if self.is_write() { self.growth } else { Growth::None }
     }
 
     /// Returns whether the command may modify the collection.
@@ -146,21 +167,12 @@ impl CollectionCall {
     /// If the arguments are invalid for every collection.
     pub fn new(command: &'static CollectionCommand, arguments: Vec<Bytes>) -> Result<Self, Rejection> {
         let call = Self { command, arguments };
-        if call.checks_type_first() {
+        if (command.checks_type_first)(&call.arguments) {
             return Ok(call);
         }
         match call.execute(&mut command.kind().empty(), &mut ReplyBudget::default()) {
             Ok(_) | Err(Rejection::Missing | Rejection::InvalidState(_)) => Ok(call),
             Err(error) => Err(error),
-        }
-    }
-
-    /// Returns whether Redis reports `WRONGTYPE` before an argument error that it also reports for a missing key.
-    fn checks_type_first(&self) -> bool {
-        match self.command.name {
-            "geosearch" | "geoquery" | "xread" => true,
-            "xgroup" => groups::has_valid_options(&self.arguments),
-            _ => false,
         }
     }
 
@@ -232,7 +244,7 @@ impl CollectionCall {
         // A sorted set stores each member twice.
         let growth_max =
             2 * (self.bytes() + self.arguments.len() * ELEMENT_OVERHEAD_BYTES_MAX) + GROWTH_EXTRA_BYTES_MAX;
-        collection.kind() == CollectionKind::Stream && self.command.name != "xadd"
+        collection.kind() == CollectionKind::Stream && !self.command.validates_first
             || collection.encoded_len() + growth_max > VALUE_BYTES_CEILING
     }
 

@@ -13,7 +13,7 @@ pub(super) const COMMANDS: &[CollectionCommand] = &[
     CollectionCommand::new("hset", Handler::WriteHash(hset)),
     CollectionCommand::new("hmset", Handler::WriteHash(hmset)),
     CollectionCommand::new("hsetnx", Handler::WriteHash(hsetnx)),
-    CollectionCommand::new("hdel", Handler::WriteHash(hdel)),
+    CollectionCommand::new("hdel", Handler::WriteHash(hdel)).non_growing(),
     CollectionCommand::new("hincrby", Handler::WriteHash(hincrby)),
     CollectionCommand::new("hincrbyfloat", Handler::WriteHash(hincrbyfloat)),
     CollectionCommand::new("hget", Handler::ReadHash(hget)),
@@ -24,7 +24,7 @@ pub(super) const COMMANDS: &[CollectionCommand] = &[
     CollectionCommand::new("hlen", Handler::ReadHash(hlen)),
     CollectionCommand::new("hstrlen", Handler::ReadHash(hstrlen)),
     CollectionCommand::new("hexists", Handler::ReadHash(hexists)),
-    CollectionCommand::new("hrandfield", Handler::ReadHash(hrandfield)),
+    CollectionCommand::new("hrandfield", Handler::ReadHash(hrandfield)).with_seed(),
     CollectionCommand::new("hscan", Handler::ReadHash(hscan)),
 ];
 

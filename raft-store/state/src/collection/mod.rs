@@ -23,13 +23,14 @@ mod zset;
 
 pub use arguments::double as parse_double;
 use bytes::Bytes;
-pub use call::{CollectionCall, CollectionCommand};
+pub use call::{CollectionCall, CollectionCommand, ImplicitArgument};
 pub use dict::{Dict, NameAndValue};
 pub use geo::GeoPosition;
 pub use paged_list::PagedList;
 use quorate_base::codec::{DecodeError, Decoder};
 use quorate_base::limits::VALUE_BYTES_CEILING;
 pub use reply::CollectionReply;
+use serde::{Deserialize, Serialize};
 pub use stream::groups::NO_GROUP;
 pub use stream::{EntryStream, StreamId};
 pub use zset::{Scored, SortedSet};
@@ -58,7 +59,7 @@ pub(crate) struct CollectionFingerprint {
 }
 
 /// The type of a collection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CollectionKind {
     /// See [`Collection::Hash`].
     Hash,
@@ -93,13 +94,6 @@ impl CollectionKind {
             Self::SortedSet => "zset",
             Self::Stream => "stream",
         }
-    }
-
-    /// Decodes a type from its discriminant (`kind as u8`).
-    pub(crate) fn from_discriminant(number: u8) -> Result<Self, DecodeError> {
-        let all = [Self::Hash, Self::List, Self::Set, Self::SortedSet, Self::Stream];
-        let unknown = || DecodeError::Unknown { what: "collection type", value: number.into() };
-        all.get(usize::from(number)).copied().ok_or_else(unknown)
     }
 
     /// Returns an empty collection of this type.

@@ -3,7 +3,7 @@
 //! Items are packed into pages of about 1 KiB, and pages are grouped into runs. Clones share both, so
 //! modifying a shared list copies only one page and the page pointers of one run, however long the list is.
 //! Two levels suffice because a collection is at most
-//! [`VALUE_BYTES_CEILING`](crate::limits::VALUE_BYTES_CEILING) bytes.
+//! [`VALUE_BYTES_CEILING`](quorate_base::limits::VALUE_BYTES_CEILING) bytes.
 //!
 //! ```text
 //! List  ── run ── page    (length varint, item), …     no page and no run is empty

@@ -1,10 +1,10 @@
 //! Replies of collection commands, and their binary encoding.
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_u64, put_varint};
+use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_u64, put_value, put_varint};
 
 use crate::budget::ReplyBudget;
-use crate::command::{Rejection, put_rejection, rejection};
+use crate::command::Rejection;
 
 /// A reply, or an element of an aggregate reply.
 #[derive(Debug, Clone, PartialEq)]
@@ -99,7 +99,7 @@ impl CollectionReply {
             Self::Pairs(pairs) => put_pairs(out, 9, pairs),
             Self::Rejected(rejection) => {
                 out.push(10);
-                put_rejection(out, rejection);
+                put_value(out, rejection);
             }
         }
     }
@@ -116,7 +116,7 @@ impl CollectionReply {
             7 => Self::Set(all(input, Self::read)?),
             8 => Self::Map(all(input, pair)?),
             9 => Self::Pairs(all(input, pair)?),
-            10 => Self::Rejected(rejection(input)?),
+            10 => Self::Rejected(input.value()?),
             value => {
                 return Err(DecodeError::Unknown { what: "collection reply tag", value: value.into() });
             }

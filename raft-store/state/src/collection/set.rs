@@ -11,13 +11,13 @@ use crate::command::parse_integer;
 /// The set command table.
 pub(super) const COMMANDS: &[CollectionCommand] = &[
     CollectionCommand::new("sadd", Handler::WriteSet(sadd)),
-    CollectionCommand::new("srem", Handler::WriteSet(srem)),
-    CollectionCommand::new("spop", Handler::WriteSet(spop)),
+    CollectionCommand::new("srem", Handler::WriteSet(srem)).non_growing(),
+    CollectionCommand::new("spop", Handler::WriteSet(spop)).with_seed().non_growing(),
     CollectionCommand::new("scard", Handler::ReadSet(scard)),
     CollectionCommand::new("sismember", Handler::ReadSet(sismember)),
     CollectionCommand::new("smismember", Handler::ReadSet(smismember)),
     CollectionCommand::new("smembers", Handler::ReadSet(smembers)),
-    CollectionCommand::new("srandmember", Handler::ReadSet(srandmember)),
+    CollectionCommand::new("srandmember", Handler::ReadSet(srandmember)).with_seed(),
     CollectionCommand::new("sscan", Handler::ReadSet(sscan)),
 ];
 

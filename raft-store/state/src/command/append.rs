@@ -1,14 +1,14 @@
 //! `append`: appends bytes to a value, creating the key if it does not exist.
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_varint};
+use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
 use quorate_base::key::Key;
 use quorate_base::limits::VALUE_BYTES_CEILING;
 
 use super::edit::uncompressed_value;
 use super::{
-    Access, CommandKind, Condition, Content, Expiry, Growth, Rejection, Reply, content, key, put_content,
-    put_key,
+    Access, CommandCodec, CommandKind, Condition, Content, Expiry, Growth, Rejection, Reply, content,
+    put_content,
 };
 use crate::map::{Change, FoundRecord, KeyLocation, RecordValue, TtlMap};
 
@@ -73,27 +73,26 @@ impl CommandKind for Append {
         let change = Change {
             content: &content,
             value: RecordValue::Owned([&before[..], &self.suffix].concat().into()),
-            deadline: map.deadline(at, Expiry::Keep, current.map(|found| found.record.stamp)),
+            deadline: map.keyspace.deadline(at, Expiry::Keep, current.map(|found| found.record.stamp)),
             created: current.is_none(),
             created_ms: current.map_or(map.time_ms(), |found| found.record.stamp.created_ms),
             modified_ms: map.time_ms(),
             is_lock: false,
         };
-        map.budget().charge_growth(decompressed)?;
+        map.budget.charge_growth(decompressed)?;
         map.write(at, change).map(Reply::Written)
     }
+}
 
+impl CommandCodec for Append {
     fn put(&self, out: &mut Vec<u8>) {
-        put_key(out, &self.key);
+        put_value(out, &(&self.key, self.condition, self.len_max));
         put_content(out, &self.content);
-        self.condition.put(out);
-        put_varint(out, self.len_max);
         put_bytes(out, &self.suffix);
     }
 
     fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
-        let (key, content, condition) = (key(input)?, content(input)?, Condition::read(input)?);
-        let len_max = input.varint()?;
-        Ok(Self { key, suffix: input.bytes()?, content, len_max, condition })
+        let (key, condition, len_max) = input.value()?;
+        Ok(Self { key, condition, len_max, content: content(input)?, suffix: input.bytes()? })
     }
 }

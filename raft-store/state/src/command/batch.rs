@@ -12,7 +12,7 @@ use quorate_base::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX, DETACHED_BYTE
 use super::Command;
 
 /// The version of the batch layout. Readers reject any other.
-const FORMAT: u8 = 1;
+const FORMAT: u8 = 2;
 /// A flag in the version byte: replicas may acknowledge the entry before they sync it.
 const DEFERS_SYNC: u8 = 0x80;
 const TIME_OFFSET: usize = 1;

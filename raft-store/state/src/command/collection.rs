@@ -4,7 +4,9 @@
 use quorate_base::codec::{DecodeError, Decoder};
 use quorate_base::key::Key;
 
-use super::{Access, CommandKind, Condition, Content, Expiry, Growth, Rejection, Reply, key, put_key};
+use super::{
+    Access, CommandCodec, CommandKind, Condition, Content, Expiry, Growth, Rejection, Reply, key, put_key,
+};
 use crate::collection::CollectionCall;
 use crate::map::{Change, KeyLocation, RecordValue, TtlMap};
 
@@ -43,8 +45,8 @@ impl CommandKind for OnCollection {
             None => self.call.command.kind().empty(),
         };
         let is_large = found.is_some_and(|found| found.record.is_large());
-        let mut budget = map.budget().clone();
-        let outcome = match is_large.then(|| map.large_collection(at)).flatten() {
+        let mut budget = map.budget.clone();
+        let outcome = match is_large.then(|| map.keyspace.large_collection(at)).flatten() {
             // Modify in place: modifying a clone would copy hundreds of page pointers.
             Some(stored) => {
                 drop(after);
@@ -54,16 +56,18 @@ impl CommandKind for OnCollection {
             }
             None => self.call.apply(&mut after, &mut budget),
         };
-        *map.budget() = budget;
+        map.budget = budget;
         let (reply, is_changed) = outcome?;
         if after.is_empty() {
-            stamp.iter().for_each(|_| map.delete(at));
+            if stamp.is_some() {
+                map.keyspace.delete(at);
+            }
         } else if is_changed {
             let now_ms = map.time_ms();
             let change = Change {
                 content: &Content::Collection(after),
                 value: RecordValue::NONE,
-                deadline: map.deadline(at, Expiry::Keep, stamp),
+                deadline: map.keyspace.deadline(at, Expiry::Keep, stamp),
                 created: stamp.is_none(),
                 created_ms: stamp.map_or(now_ms, |stamp| stamp.created_ms),
                 modified_ms: now_ms,
@@ -73,7 +77,9 @@ impl CommandKind for OnCollection {
         }
         Ok(Reply::Collection(reply.encode()))
     }
+}
 
+impl CommandCodec for OnCollection {
     fn put(&self, out: &mut Vec<u8>) {
         put_key(out, &self.key);
         self.call.encode(out);

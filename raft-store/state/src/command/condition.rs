@@ -1,12 +1,12 @@
 //! Preconditions of commands, such as compare-and-set. They are evaluated at apply time, never earlier.
 
-use quorate_base::codec::{DecodeError, Decoder, put_u32, put_u64};
+use serde::{Deserialize, Serialize};
 
 use super::Rejection;
 use crate::collection::CollectionKind;
 
 /// The precondition of a command, evaluated when the command is applied.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum Condition {
     /// There is no condition.
     #[default]
@@ -47,55 +47,6 @@ impl Condition {
         };
         if is_met { Ok(()) } else { Err(Rejection::VersionMismatch { current }) }
     }
-
-    pub(super) fn put(self, out: &mut Vec<u8>) {
-        match self {
-            Self::None => out.push(0),
-            Self::Absent => out.push(1),
-            Self::Present => out.push(2),
-            Self::Version(version) => {
-                out.push(3);
-                put_u64(out, version);
-            }
-            Self::AbsentSince(version) => {
-                out.push(4);
-                put_u64(out, version);
-            }
-            Self::StringOrAbsent => out.push(5),
-            Self::HasCapacity(kind, bytes) => {
-                out.extend([6, kind as u8]);
-                put_u32(out, bytes);
-            }
-            Self::TagsSince(version) => {
-                out.push(7);
-                put_u64(out, version);
-            }
-        }
-    }
-
-    pub(super) fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
-        match input.u8()? {
-            0 => Ok(Self::None),
-            1 => Ok(Self::Absent),
-            2 => Ok(Self::Present),
-            3 => Ok(Self::Version(input.u64()?)),
-            4 => Ok(Self::AbsentSince(input.u64()?)),
-            5 => Ok(Self::StringOrAbsent),
-            6 => Ok(Self::HasCapacity(CollectionKind::from_discriminant(input.u8()?)?, input.u32()?)),
-            7 => Ok(Self::TagsSince(input.u64()?)),
-            value => Err(DecodeError::Unknown { what: "condition", value: value.into() }),
-        }
-    }
-}
-
-/// Appends a condition.
-pub fn put_condition(out: &mut Vec<u8>, condition: Condition) {
-    condition.put(out);
-}
-
-/// Reads a condition.
-pub fn condition(input: &mut Decoder) -> Result<Condition, DecodeError> {
-    Condition::read(input)
 }
 
 #[cfg(test)]

@@ -1,13 +1,13 @@
-//! `delete`: removes a key. A missing key is not an error.
+//! The commands that remove keys: `delete` and `flush` for clients, and `evict` to free memory.
 
-use quorate_base::codec::{DecodeError, Decoder};
-use quorate_base::key::Key;
+use quorate_base::key::{FILL_LEASES, Key, NamespaceId};
+use serde::{Deserialize, Serialize};
 
-use super::{Access, CommandKind, Condition, Rejection, Reply, key, put_key};
-use crate::map::{KeyLocation, TtlMap};
+use super::{Access, CommandKind, Condition, Rejection, Reply};
+use crate::map::{KeyLocation, Position, SlotSet, TtlMap, flush, revoke_fill_lease};
 
-/// Remove a key.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// Remove a key. A missing key is not an error.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Delete {
     /// The key.
     pub key: Key,
@@ -27,19 +27,75 @@ impl CommandKind for Delete {
         let at = KeyLocation::of(&self.key);
         let deleted = map.admit(at, self.condition)?.is_some();
         if deleted {
-            map.delete(at);
+            map.keyspace.delete(at);
         } else {
-            map.revoke_fill_lease(at);
+            revoke_fill_lease(&mut map.keyspace, at);
         }
         Ok(Reply::Deleted { deleted, version: map.version() })
     }
+}
 
-    fn put(&self, out: &mut Vec<u8>) {
-        put_key(out, &self.key);
-        self.condition.put(out);
+/// An entry chosen for eviction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Victim {
+    /// The position of its key.
+    pub position: Position,
+    /// The entry's version, which is unique within the group.
+    pub version: u64,
+}
+
+/// Evict entries. The reply is [`Reply::Done`]. An entry is skipped if it has changed since it was chosen, or
+/// if a transaction has locked its key. The leader chooses the victims, so all replicas evict the same keys.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Evict {
+    /// The entries.
+    pub victims: Vec<Victim>,
+}
+
+impl CommandKind for Evict {
+    const TAG: u8 = 24;
+    const NAME: &str = "evict";
+    const KEYED: bool = false;
+
+    fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        self.victims.iter().for_each(|victim| map.evict(*victim));
+        Ok(Reply::Done)
     }
+}
 
-    fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
-        Ok(Self { key: key(input)?, condition: Condition::read(input)? })
+/// Remove every key of a namespace from some slots. The reply is [`Reply::Done`]. The version grows if there were any
+/// keys.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Flush {
+    /// The namespace, or `None` for all of them.
+    pub namespace: Option<NamespaceId>,
+    /// The slots. An empty set means all slots that the group owns. If it does not own one of them, nothing
+    /// is removed.
+    pub slots: SlotSet,
+}
+
+impl Flush {
+    /// Returns the command for all slots of a group.
+    pub fn all_slots(namespace: Option<NamespaceId>) -> Self {
+        Self { namespace, slots: SlotSet::none() }
+    }
+}
+
+impl CommandKind for Flush {
+    const TAG: u8 = 33;
+    const NAME: &str = "flush";
+    const KEYED: bool = false;
+
+    fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        if !self.slots.without(map.owned().1).is_empty() {
+            return Err(Rejection::NotOwner);
+        }
+        let own = map.owned().1.clone();
+        let slots = if self.slots.is_empty() { &own } else { &self.slots };
+        flush(self.namespace, slots, &mut map.keyspace, &mut map.txns);
+        if let Some(namespace) = self.namespace {
+            flush(Some(namespace | FILL_LEASES), slots, &mut map.keyspace, &mut map.txns);
+        }
+        Ok(Reply::Done)
     }
 }

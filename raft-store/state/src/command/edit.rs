@@ -55,7 +55,7 @@ impl ValueEdit {
         at: KeyLocation<'_>,
         supplied_len: usize,
     ) -> Result<Written, Rejection> {
-        map.budget().charge_growth(self.bytes.len().saturating_sub(self.stored_len + supplied_len))?;
+        map.budget.charge_growth(self.bytes.len().saturating_sub(self.stored_len + supplied_len))?;
         let content = self.content.map_base(|base| match base {
             Content::Text if std::str::from_utf8(&self.bytes).is_err() => Content::Octets,
             Content::Json => Content::Octets,
@@ -65,7 +65,7 @@ impl ValueEdit {
         let change = Change {
             content: &content,
             value: RecordValue::Owned(self.bytes.into()),
-            deadline: map.deadline(at, Expiry::Keep, self.current),
+            deadline: map.keyspace.deadline(at, Expiry::Keep, self.current),
             created: self.current.is_none(),
             created_ms: self.current.map_or(now_ms, |stamp| stamp.created_ms),
             modified_ms: now_ms,

@@ -2,7 +2,7 @@
 //! client's request.
 
 use bytes::Bytes;
-use quorate_base::codec::{put_bytes, put_varint};
+use quorate_base::codec::{put_bytes, put_value, put_varint};
 use quorate_base::key::NAMESPACE_BYTES;
 
 use super::{
@@ -88,8 +88,7 @@ impl Encode for SimpleSet<'_> {
         out.extend_from_slice(&namespace.to_be_bytes());
         out.extend_from_slice(user_key);
         put_content(out, &Content::Octets);
-        Expiry::Default.put(out);
-        Condition::None.put(out);
+        put_value(out, &(Expiry::Default, Condition::None));
         put_bytes(out, self.value);
     }
 

@@ -1,15 +1,18 @@
-//! `expire`: conditionally sets the TTL of an existing key, like Redis's `PEXPIRE`. The value, creation time
-//! and modification time are preserved. The version increases.
+//! The commands that change TTLs: `expire` (like Redis's `PEXPIRE`), `touch` and `persist` for one key, and
+//! `set-ttl-policies` for namespaces.
+//!
+//! Changing a key's deadline preserves its value, creation time and modification time. The version always
+//! increases, so that one ETag never refers to two different deadlines.
 
-use quorate_base::codec::{DecodeError, Decoder, put_varint};
 use quorate_base::key::Key;
+use serde::{Deserialize, Serialize};
 
-use super::{Access, CommandKind, Condition, Expiry, Rejection, Reply, key, put_key};
-use crate::map::{KeyLocation, TtlMap};
+use super::{Access, CommandKind, Condition, Expiry, Rejection, Reply};
+use crate::map::{KeyLocation, TtlMap, TtlPolicies};
 
 /// Give an existing key a new deadline. The reply is [`Reply::Written`], or [`Reply::Deleted`] if the key
 /// expires at once. The command may be rejected with [`Rejection::Missing`] or [`Rejection::ConditionNotMet`].
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Expire {
     /// The key.
     pub key: Key,
@@ -35,26 +38,16 @@ impl CommandKind for Expire {
             return Err(Rejection::ConditionNotMet);
         }
         if self.ttl_ms == 0 {
-            map.delete(at);
+            map.keyspace.delete(at);
             return Ok(Reply::Deleted { deleted: true, version: map.version() });
         }
         map.set_deadline(at, current, deadline).map(Reply::Written)
-    }
-
-    fn put(&self, out: &mut Vec<u8>) {
-        put_key(out, &self.key);
-        put_varint(out, self.ttl_ms);
-        out.push(self.only as u8);
-    }
-
-    fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
-        Ok(Self { key: key(input)?, ttl_ms: input.varint()?, only: ExpireCondition::read(input)? })
     }
 }
 
 /// The condition under which a new deadline replaces the current one. A key without a deadline counts as
 /// expiring later than any other.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum ExpireCondition {
     /// The deadline is always replaced.
     #[default]
@@ -83,16 +76,74 @@ impl ExpireCondition {
             Self::SoonerThanExisting => current.is_some() && never(new) < never(current),
         }
     }
+}
 
-    fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
-        Ok(match input.u8()? {
-            0 => Self::Always,
-            1 => Self::WithoutDeadline,
-            2 => Self::WithDeadline,
-            3 => Self::Later,
-            4 => Self::Sooner,
-            5 => Self::SoonerThanExisting,
-            value => return Err(DecodeError::Unknown { what: "expire condition", value: value.into() }),
-        })
+/// Remove the deadline of an existing key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Persist {
+    /// The key.
+    pub key: Key,
+    /// The precondition.
+    pub condition: Condition,
+}
+
+impl CommandKind for Persist {
+    const TAG: u8 = 4;
+    const NAME: &str = "persist";
+
+    fn keys(&self) -> [Option<(&Key, Access)>; 2] {
+        [Some((&self.key, Access::Writes)), None]
+    }
+
+    fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        let at = KeyLocation::of(&self.key);
+        let current = map.admit(at, self.condition)?.ok_or(Rejection::Missing)?.to_entry();
+        map.set_deadline(at, current, None).map(Reply::Written)
+    }
+}
+
+/// Set a new TTL on an existing key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Touch {
+    /// The key.
+    pub key: Key,
+    /// The time to live from now on, in milliseconds of group time.
+    pub ttl_ms: u64,
+    /// The precondition.
+    pub condition: Condition,
+}
+
+impl CommandKind for Touch {
+    const TAG: u8 = 3;
+    const NAME: &str = "touch";
+
+    fn keys(&self) -> [Option<(&Key, Access)>; 2] {
+        [Some((&self.key, Access::Writes)), None]
+    }
+
+    fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        let at = KeyLocation::of(&self.key);
+        let current = map.admit(at, self.condition)?.ok_or(Rejection::Missing)?.to_entry();
+        let deadline = Expiry::AfterMs(self.ttl_ms).deadline(map.time_ms(), current.deadline);
+        map.set_deadline(at, current, deadline).map(Reply::Written)
+    }
+}
+
+/// Replace the TTL policies of all namespaces. Existing keys keep their deadlines until they are next
+/// written.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetTtlPolicies {
+    /// The policies of the namespaces that have one.
+    pub policies: TtlPolicies,
+}
+
+impl CommandKind for SetTtlPolicies {
+    const TAG: u8 = 25;
+    const NAME: &str = "set-ttl-policies";
+    const KEYED: bool = false;
+
+    fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        map.keyspace.set_ttl_policies(self.policies.clone());
+        Ok(Reply::Done)
     }
 }

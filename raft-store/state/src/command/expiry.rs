@@ -1,9 +1,9 @@
 //! The expiry option of a write. Deadlines derive from group time, never from a local clock.
 
-use quorate_base::codec::{DecodeError, Decoder, put_varint};
+use serde::{Deserialize, Serialize};
 
 /// The deadline of a written key. It is capped by the namespace's maximum TTL ([`crate::map::TtlPolicy`]).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum Expiry {
     /// The namespace's default TTL, if it has one.
     #[default]
@@ -35,33 +35,6 @@ impl Expiry {
             Self::Default | Self::Never => None,
             Self::AfterMs(ms) | Self::JitteredMs(ms) => Some(now_ms.saturating_add(ms).min(DEADLINE_MS_MAX)),
             Self::Keep => current,
-        }
-    }
-
-    pub(super) fn put(self, out: &mut Vec<u8>) {
-        match self {
-            Self::Never => out.push(0),
-            Self::AfterMs(ms) => {
-                out.push(1);
-                put_varint(out, ms);
-            }
-            Self::Keep => out.push(2),
-            Self::Default => out.push(3),
-            Self::JitteredMs(ms) => {
-                out.push(4);
-                put_varint(out, ms);
-            }
-        }
-    }
-
-    pub(super) fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
-        match input.u8()? {
-            0 => Ok(Self::Never),
-            1 => Ok(Self::AfterMs(input.varint()?)),
-            2 => Ok(Self::Keep),
-            3 => Ok(Self::Default),
-            4 => Ok(Self::JitteredMs(input.varint()?)),
-            value => Err(DecodeError::Unknown { what: "expiry", value: value.into() }),
         }
     }
 }

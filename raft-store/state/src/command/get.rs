@@ -4,7 +4,7 @@ use quorate_base::codec::{DecodeError, Decoder};
 use quorate_base::key::Key;
 use quorate_base::limits::BATCH_BYTES_TARGET;
 
-use super::{Access, CommandKind, Condition, Rejection, Reply, key, put_key};
+use super::{Access, CommandCodec, CommandKind, Condition, Rejection, Reply, key, put_key};
 use crate::map::{KeyLocation, TtlMap, ValuePart, part, put_part};
 
 /// Return the entry of a key ([`Reply::Found`]). Nothing changes.
@@ -37,19 +37,21 @@ impl CommandKind for Get {
     }
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        let mut budget = map.budget().clone();
+        let mut budget = map.budget.clone();
         let Some(found) = map.admit(KeyLocation::of(&self.key), Condition::None)? else {
             return Ok(Reply::Found(None));
         };
         let entry = found.to_part(&self.part, &mut budget);
-        *map.budget() = budget;
+        map.budget = budget;
         // A collection command has charged its reply element by element.
         if matches!(self.part, ValuePart::Full | ValuePart::Range(_)) {
-            map.budget().charge(entry.uncompressed_bytes())?;
+            map.budget.charge(entry.uncompressed_bytes())?;
         }
         Ok(Reply::Found(Some(Box::new(entry))))
     }
+}
 
+impl CommandCodec for Get {
     fn put(&self, out: &mut Vec<u8>) {
         put_key(out, &self.key);
         put_part(out, &self.part);

@@ -1,12 +1,12 @@
 //! `idempotent`: idempotent writes. The reply is stored under the idempotency key and replayed when the
 //! client retries.
 
-use quorate_base::codec::{DecodeError, Decoder, put_u64};
+use quorate_base::codec::{DecodeError, Decoder, put_u64, put_value};
 use quorate_base::key::Key;
 use quorate_base::limits::{IDEMPOTENCY_BYTES_MIN, IDEMPOTENCY_SHARE_DIVISOR, IDEMPOTENCY_TTL_MS};
 use quorate_base::mutant;
 
-use super::{Branch, CommandKind, Condition, Content, Rejection, Reply, key, put_key, put_reply, reply};
+use super::{Branch, CommandCodec, CommandKind, Condition, Content, Rejection, Reply, put_reply, reply};
 use crate::map::{Change, FoundRecord, KeyLocation, RecordValue, TtlMap};
 
 /// Execute a branch at most once per idempotency key. The reply is that of [`Branch`]; a retry gets the
@@ -69,10 +69,12 @@ impl CommandKind for Idempotent {
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
         if let Some(found) = map.admit(KeyLocation::of(&self.reply_key), Condition::None)? {
             let (stored_len, reply) = (found.uncompressed_len() as usize, self.stored_reply(&found)?);
-            map.budget().charge(stored_len)?;
+            map.budget.charge(stored_len)?;
             return Ok(reply);
         }
-        if map.idempotency_bytes() > IDEMPOTENCY_BYTES_MIN.max(map.bytes() / IDEMPOTENCY_SHARE_DIVISOR) {
+        if map.keyspace.idempotency_bytes()
+            > IDEMPOTENCY_BYTES_MIN.max(map.bytes() / IDEMPOTENCY_SHARE_DIVISOR)
+        {
             return Err(Rejection::TooMany);
         }
         let result = self.branch.apply(map)?;
@@ -84,18 +86,17 @@ impl CommandKind for Idempotent {
         }
         Ok(result)
     }
+}
 
+impl CommandCodec for Idempotent {
     fn put(&self, out: &mut Vec<u8>) {
-        put_key(out, &self.reply_key);
-        put_u64(out, (self.request_digest >> 64) as u64);
-        put_u64(out, self.request_digest as u64);
+        put_value(out, &(&self.reply_key, self.request_digest));
         self.branch.put(out);
     }
 
     fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
-        let reply_key = key(input)?;
-        let request = u128::from(input.u64()?) << 64 | u128::from(input.u64()?);
-        Ok(Self { reply_key, request_digest: request, branch: Branch::read(input)? })
+        let (reply_key, request_digest) = input.value()?;
+        Ok(Self { reply_key, request_digest, branch: Branch::read(input)? })
     }
 }
 

@@ -1,11 +1,11 @@
 //! `branch`: an atomic if-then-else. It compares keys and applies one of two command lists, like etcd's
 //! `Txn`.
 
-use quorate_base::codec::{DecodeError, Decoder, put_varint};
+use quorate_base::codec::{DecodeError, Decoder, put_value};
 use quorate_base::key::Key;
 use quorate_base::limits::TXN_COMMANDS_MAX;
 
-use super::{Command, CommandKind, Condition, Rejection, Reply, key, put_key};
+use super::{Command, CommandCodec, CommandKind, Condition, Rejection, Reply};
 use crate::map::{KeyLocation, TtlMap};
 
 /// Apply one of two command lists within a group. The reply is [`Reply::Branched`]: which branch was taken,
@@ -56,25 +56,20 @@ impl CommandKind for Branch {
         let chosen = if succeeded { &self.then } else { &self.otherwise };
         Ok(Reply::Branched { succeeded, replies: map.apply_nested(chosen) })
     }
+}
 
+impl CommandCodec for Branch {
     fn put(&self, out: &mut Vec<u8>) {
-        put_varint(out, self.compared.len() as u64);
-        for (key, condition) in &self.compared {
-            put_key(out, key);
-            condition.put(out);
-        }
-        for branch in [&self.then, &self.otherwise] {
-            put_varint(out, branch.len() as u64);
-            branch.iter().for_each(|command| command.put(out));
-        }
+        put_value(out, &self.compared);
+        Command::put_nested(out, &self.then);
+        Command::put_nested(out, &self.otherwise);
     }
 
     fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
-        let compared = |input: &mut Decoder| Ok((key(input)?, Condition::read(input)?));
-        let compared = (0..input.count()?).map(|_| compared(input)).collect::<Result<_, _>>()?;
-        let branch = |input: &mut Decoder| -> Result<Vec<Command>, DecodeError> {
-            (0..input.count()?).map(|_| Command::read_keyed(input)).collect()
-        };
-        Ok(Self { compared, then: branch(input)?, otherwise: branch(input)? })
+        Ok(Self {
+            compared: input.value()?,
+            then: Command::read_nested(input)?,
+            otherwise: Command::read_nested(input)?,
+        })
     }
 }

@@ -1,17 +1,20 @@
+//! The commands that add to an integer or to a decimal number.
+//!
 //! `incr`: increments a signed 64-bit integer stored as decimal text, like Redis's `INCRBY`.
 
-use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_option, put_u64};
-use quorate_base::key::Key;
+use std::borrow::Cow;
 
-use super::{
-    Access, CommandKind, Condition, Content, Expiry, Growth, Rejection, Reply, Written, key, put_key,
-};
+use bytes::Bytes;
+use quorate_base::codec::byte_string;
+use quorate_base::key::Key;
+use serde::{Deserialize, Serialize};
+
+use super::{Access, CommandKind, Condition, Content, Expiry, Growth, Rejection, Reply, Written, decimal};
 use crate::map::{Change, FoundRecord, KeyLocation, RecordValue, TtlMap};
 
 /// Increment an integer. The content type and deadline are preserved. A new key is JSON and gets the deadline
 /// of [`Expiry::Default`].
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Incr {
     /// The key.
     pub key: Key,
@@ -52,7 +55,7 @@ impl CommandKind for Incr {
         let change = Change {
             content: &current.map_or(Content::Json, |found| found.record.uncompressed_content()),
             value: RecordValue::Borrowed(&text),
-            deadline: map.deadline(at, Expiry::Keep, current.map(|found| found.record.stamp)),
+            deadline: map.keyspace.deadline(at, Expiry::Keep, current.map(|found| found.record.stamp)),
             created: current.is_none(),
             created_ms: current.map_or(map.time_ms(), |found| found.record.stamp.created_ms),
             modified_ms: map.time_ms(),
@@ -60,19 +63,6 @@ impl CommandKind for Incr {
         };
         let written = map.write(at, change)?;
         Ok(Reply::Written(Written { value: Some(text), ..written }))
-    }
-
-    fn put(&self, out: &mut Vec<u8>) {
-        put_key(out, &self.key);
-        put_u64(out, self.by.cast_unsigned());
-        put_option(out, self.init, |out, init| put_u64(out, init.cast_unsigned()));
-        self.condition.put(out);
-    }
-
-    fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
-        let (key, by) = (key(input)?, input.u64()?.cast_signed());
-        let init = input.option(|input| input.u64().map(u64::cast_signed))?;
-        Ok(Self { key, by, init, condition: Condition::read(input)? })
     }
 }
 
@@ -82,6 +72,56 @@ pub(crate) fn parse_integer(text: &[u8]) -> Option<i64> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
     let canonical = text == b"0" || matches!(digits.first(), Some(b'1'..=b'9'));
     canonical.then(|| std::str::from_utf8(text).ok()?.parse().ok()).flatten()
+}
+
+/// Add to a decimal number. An absent key counts as zero. The content and the deadline stay; a new key is
+/// JSON and gets the deadline of [`Expiry::Default`]. The reply is [`Reply::Written`] with the sum as text, or the command is rejected
+/// with [`Rejection::NotAFloat`] or [`Rejection::Overflow`].
+///
+/// `incr_float`: increments a decimal number, like Redis's `INCRBYFLOAT`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IncrFloat {
+    /// The key.
+    pub key: Key,
+    /// The number to add, as decimal text. It is checked when the command is applied.
+    #[serde(with = "byte_string")]
+    pub by: Bytes,
+}
+
+impl CommandKind for IncrFloat {
+    const TAG: u8 = 13;
+    const NAME: &str = "incr_float";
+
+    fn growth(&self) -> Growth {
+        Growth::Data
+    }
+
+    fn keys(&self) -> [Option<(&Key, Access)>; 2] {
+        [Some((&self.key, Access::Both)), None]
+    }
+
+    fn bytes(&self) -> usize {
+        self.by.len()
+    }
+
+    fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        let at = KeyLocation::of(&self.key);
+        let current = map.admit_string(at, Condition::None)?;
+        let start = current.as_ref().map_or(Ok(Cow::Borrowed(&b"0"[..])), FoundRecord::uncompressed)?;
+        let text = Bytes::from(decimal::sum(&start, &self.by)?);
+        let (stamp, now_ms) = (current.map(|found| found.record.stamp), map.time_ms());
+        let change = Change {
+            content: &current.map_or(Content::Json, |found| found.record.uncompressed_content()),
+            value: RecordValue::Borrowed(&text),
+            deadline: map.keyspace.deadline(at, Expiry::Keep, stamp),
+            created: stamp.is_none(),
+            created_ms: stamp.map_or(now_ms, |stamp| stamp.created_ms),
+            modified_ms: now_ms,
+            is_lock: false,
+        };
+        let written = map.write(at, change)?;
+        Ok(Reply::Written(Written { value: Some(text), ..written }))
+    }
 }
 
 #[cfg(test)]

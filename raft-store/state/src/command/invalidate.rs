@@ -1,19 +1,20 @@
 //! `invalidate`: invalidates all keys with a prefix or a tag in one step, however many there are.
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_varint};
+use quorate_base::codec::byte_string;
 use quorate_base::key::NamespaceId;
+use serde::{Deserialize, Serialize};
 
 use super::{CommandKind, Rejection, Reply};
-use crate::map::{SlotSet, TtlMap, put_slot_set, slot_set};
+use crate::map::{SlotSet, TtlMap};
 
 /// Selects the keys to invalidate in a namespace.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Invalidation {
     /// The keys with this prefix.
-    Prefix(NamespaceId, Bytes),
+    Prefix(NamespaceId, #[serde(with = "byte_string")] Bytes),
     /// The values with this tag.
-    Tag(NamespaceId, Bytes),
+    Tag(NamespaceId, #[serde(with = "byte_string")] Bytes),
 }
 
 impl Invalidation {
@@ -36,7 +37,7 @@ impl Invalidation {
 /// - The group does not own one of the slots ([`Rejection::NotOwner`]).
 /// - A cross-group transaction has locked a matching key ([`Rejection::Locked`]).
 /// - The group has too many pending invalidations ([`Rejection::TooMany`]).
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Invalidate {
     /// The slots.
     pub slots: SlotSet,
@@ -50,24 +51,12 @@ impl CommandKind for Invalidate {
     const KEYED: bool = false;
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        map.invalidate(self).map(|()| Reply::Done)
-    }
-
-    fn put(&self, out: &mut Vec<u8>) {
-        put_slot_set(out, &self.slots);
-        put_varint(out, self.invalidations.len() as u64);
-        self.invalidations.iter().for_each(|invalidation| put_invalidation(out, invalidation));
-    }
-
-    fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
-        let slots = slot_set(input)?;
-        let invalidations = (0..input.count()?).map(|_| invalidation(input)).collect::<Result<_, _>>()?;
-        Ok(Self { slots, invalidations })
+        map.invalidations.invalidate(self, &mut map.keyspace, &map.txns).map(|()| Reply::Done)
     }
 }
 
 /// Import the source group's invalidations for migrating slots. The reply is [`Reply::Done`].
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportInvalidations {
     /// The slots.
     pub slots: SlotSet,
@@ -81,46 +70,15 @@ impl CommandKind for ImportInvalidations {
     const KEYED: bool = false;
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        map.import_invalidations(self);
+        map.invalidations.import(self);
         Ok(Reply::Done)
     }
-
-    fn put(&self, out: &mut Vec<u8>) {
-        put_import_invalidations(out, self);
-    }
-
-    fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
-        import_invalidations(input)
-    }
-}
-
-/// Encodes the invalidations of a set of slots. Snapshots use the same format.
-pub(crate) fn put_import_invalidations(
-    out: &mut Vec<u8>,
-    ImportInvalidations { slots, invalidations }: &ImportInvalidations,
-) {
-    put_slot_set(out, slots);
-    put_varint(out, invalidations.len() as u64);
-    for (invalidation, version) in invalidations {
-        put_invalidation(out, invalidation);
-        put_varint(out, *version);
-    }
-}
-
-/// Reads what [`put_import_invalidations`] wrote.
-pub(crate) fn import_invalidations(input: &mut Decoder) -> Result<ImportInvalidations, DecodeError> {
-    let slots = slot_set(input)?;
-    let read_pair = |input: &mut Decoder| Ok((invalidation(input)?, input.varint()?));
-    Ok(ImportInvalidations {
-        slots,
-        invalidations: (0..input.count()?).map(|_| read_pair(input)).collect::<Result<_, _>>()?,
-    })
 }
 
 /// Purge the invalidations up to a version, after a scan found that they no longer cover any key. This is a
 /// no-op if slots migrated since the scan, because they may have brought such keys. The reply is
 /// [`Reply::Done`].
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PurgeInvalidations {
     /// The version of the newest invalidation to purge.
     pub version: u64,
@@ -134,34 +92,10 @@ impl CommandKind for PurgeInvalidations {
     const KEYED: bool = false;
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        map.purge_invalidations(self);
+        // Slots that migrated since the scan may have brought keys that these invalidations still cover.
+        if self.epoch == map.owned().0 && !map.is_migrating() {
+            map.invalidations.purge(self.version);
+        }
         Ok(Reply::Done)
-    }
-
-    fn put(&self, out: &mut Vec<u8>) {
-        put_varint(out, self.version);
-        put_varint(out, self.epoch);
-    }
-
-    fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
-        Ok(Self { version: input.varint()?, epoch: input.varint()? })
-    }
-}
-
-/// Encodes an invalidation.
-pub fn put_invalidation(out: &mut Vec<u8>, invalidation: &Invalidation) {
-    out.push(u8::from(matches!(invalidation, Invalidation::Tag(..))));
-    put_varint(out, invalidation.namespace().into());
-    put_bytes(out, invalidation.name());
-}
-
-/// Reads what [`put_invalidation`] wrote.
-pub fn invalidation(input: &mut Decoder) -> Result<Invalidation, DecodeError> {
-    let kind = input.u8()?;
-    let namespace = input.varint()?.try_into().map_err(|_| DecodeError::Invalid("namespace"))?;
-    match kind {
-        0 => Ok(Invalidation::Prefix(namespace, input.bytes()?)),
-        1 => Ok(Invalidation::Tag(namespace, input.bytes()?)),
-        value => Err(DecodeError::Unknown { what: "invalidation", value: value.into() }),
     }
 }

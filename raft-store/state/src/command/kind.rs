@@ -1,8 +1,10 @@
 //! The trait that every command implements, and the macro that generates the `Command` enum and its dispatch.
 
-use quorate_base::codec::{DecodeError, Decoder};
+use quorate_base::codec::{DecodeError, Decoder, put_value, put_varint};
 use quorate_base::key::Key;
 use quorate_base::limits::TXN_COMMANDS_MAX;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use super::{Command, Condition, Decide, Idempotent, Prepare, Rejection, Reply};
 use crate::map::{KeyLocation, TtlMap};
@@ -31,7 +33,7 @@ pub enum Growth {
 }
 
 /// A kind of command.
-pub(super) trait CommandKind: Sized {
+pub(super) trait CommandKind: CommandCodec {
     /// The first byte of an encoded command of this kind. Tags are persisted in logs and must never be
     /// reused.
     const TAG: u8;
@@ -62,12 +64,26 @@ pub(super) trait CommandKind: Sized {
     fn apply_at(&self, _at: Option<KeyLocation<'_>>, map: &mut TtlMap) -> Result<Reply, Rejection> {
         self.apply(map)
     }
+}
 
+/// The encoding of a command's fields. Most commands derive it. It is written by hand for those that carry
+/// values, which must share the log entry's buffer, and for those that nest commands, to limit the depth.
+pub(super) trait CommandCodec: Sized {
     /// Appends the command's fields.
     fn put(&self, out: &mut Vec<u8>);
 
     /// Reads what [`Self::put`] wrote.
     fn read(input: &mut Decoder) -> Result<Self, DecodeError>;
+}
+
+impl<T: Serialize + DeserializeOwned> CommandCodec for T {
+    fn put(&self, out: &mut Vec<u8>) {
+        put_value(out, self);
+    }
+
+    fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
+        input.value()
+    }
 }
 
 /// Generates the enum [`Command`] from a table of kinds, with the methods that work for every kind.
@@ -139,9 +155,8 @@ macro_rules! commands {
 
             fn read_any(input: &mut Decoder, keyed: bool) -> Result<Self, DecodeError> {
                 match input.u8()? {
-                    Flush::OLD_TAG if !keyed => Flush::read_old(input).map(Self::Flush),
                     $(tag if tag == <$kind as CommandKind>::TAG && (<$kind as CommandKind>::KEYED || !keyed) => {
-                        <$kind as CommandKind>::read(input).map(Self::$kind)
+                        <$kind as CommandCodec>::read(input).map(Self::$kind)
                     })*
                     other => Err(DecodeError::Unknown { what: "command", value: other.into() }),
                 }
@@ -156,9 +171,18 @@ impl Command {
         Self::read_any(input, false)
     }
 
-    /// Reads a command that may be part of a transaction or a branch.
-    pub(super) fn read_keyed(input: &mut Decoder) -> Result<Self, DecodeError> {
-        Self::read_any(input, true)
+    /// Appends the commands of a transaction or a branch.
+    pub(super) fn put_nested(out: &mut Vec<u8>, commands: &[Self]) {
+        put_varint(out, commands.len() as u64);
+        for command in commands {
+            command.put(out);
+        }
+    }
+
+    /// Reads the commands of a transaction or a branch. Only keyed commands are accepted. They nest no others,
+    /// so malformed input cannot overflow the stack.
+    pub(super) fn read_nested(input: &mut Decoder) -> Result<Vec<Self>, DecodeError> {
+        (0..input.count()?).map(|_| Self::read_any(input, true)).collect()
     }
 
     /// Returns the conditions that the command checks before it does anything, each with its key.

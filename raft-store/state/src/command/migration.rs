@@ -1,13 +1,16 @@
 //! The commands of slot migration: `copy-slots` stages keys in the destination group, `release-slots` makes the
 //! source stop serving the slots, and `acquire-slots` commits the change of ownership.
+//!
+//! Two commands do the same without a source group: `assign` sets the owned slots, and `import` stores keys from
+//! a backup or another store.
 
 use quorate_base::GroupId;
-use quorate_base::codec::{DecodeError, Decoder, put_option, put_u32, put_u64, put_varint};
+use quorate_base::codec::{DecodeError, Decoder, put_value};
 use quorate_base::slot::{SLOTS, Slot};
+use serde::{Deserialize, Serialize};
 
-use super::txn_prepare::{put_txn_id, txn_id};
-use super::{CommandKind, Growth, Rejection, Reply, TxnId};
-use crate::map::{CopiedKey, SlotSet, TtlMap, copied_keys, put_copied_keys, put_slot_set, slot_set};
+use super::{CommandCodec, CommandKind, Growth, Rejection, Reply, TxnId};
+use crate::map::{CopiedKey, SlotSet, TtlMap, copied_keys, put_copied_keys, release_slots};
 
 /// Stage keys of slots that the source group still owns. They are invisible until [`AcquireSlots`]. The command
 /// is rejected with [`Rejection::Aborted`] if another copy has started since.
@@ -35,23 +38,25 @@ impl CommandKind for CopySlots {
     }
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        map.copy_slots(self).map(|()| Reply::Done)
+        map.incoming.copy_slots(self, &mut map.keyspace, &map.txns).map(|()| Reply::Done)
     }
+}
 
+impl CommandCodec for CopySlots {
     fn put(&self, out: &mut Vec<u8>) {
-        put_txn_id(out, self.id);
-        put_option(out, self.start.as_ref(), put_slot_set);
+        put_value(out, &(self.id, &self.start));
         put_copied_keys(out, &self.keys);
     }
 
     fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
-        Ok(Self { id: txn_id(input)?, start: input.option(slot_set)?, keys: copied_keys(input)? })
+        let (id, start) = input.value()?;
+        Ok(Self { id, start, keys: copied_keys(input)? })
     }
 }
 
 /// Stop serving slots until the migration is decided. The reply is [`Reply::Reassigned`]. Slots with a locked
 /// key are excluded; if none remain, the command is rejected with [`Rejection::Locked`].
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReleaseSlots {
     /// The transaction ID.
     pub id: TxnId,
@@ -67,17 +72,8 @@ impl CommandKind for ReleaseSlots {
     const KEYED: bool = false;
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        map.release_slots(self.id, self.coordinator, &self.slots).map(Reply::Reassigned)
-    }
-
-    fn put(&self, out: &mut Vec<u8>) {
-        put_txn_id(out, self.id);
-        put_u32(out, self.coordinator);
-        put_slot_set(out, &self.slots);
-    }
-
-    fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
-        Ok(Self { id: txn_id(input)?, coordinator: input.u32()?, slots: slot_set(input)? })
+        release_slots(self.id, self.coordinator, &self.slots, &mut map.keyspace, &mut map.txns)
+            .map(Reply::Reassigned)
     }
 }
 
@@ -115,31 +111,103 @@ impl CommandKind for AcquireSlots {
     }
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        map.acquire_slots(self).map(Reply::Reassigned)
+        map.incoming.acquire_slots(self, &mut map.keyspace, &mut map.txns).map(Reply::Reassigned)
     }
+}
 
+impl CommandCodec for AcquireSlots {
     fn put(&self, out: &mut Vec<u8>) {
-        put_txn_id(out, self.id);
-        put_u64(out, self.start_ms);
-        put_u32(out, self.from);
-        put_slot_set(out, &self.slots);
-        put_u64(out, self.version);
-        put_varint(out, self.removed.len() as u64);
-        for (slot, version) in &self.removed {
-            put_varint(out, (*slot).into());
-            put_varint(out, *version);
-        }
+        put_value(out, &(self.id, self.start_ms, self.from, &self.slots, self.version, &self.removed));
         put_copied_keys(out, &self.keys);
     }
 
     fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
-        let (id, start_ms, from) = (txn_id(input)?, input.u64()?, input.u32()?);
-        let (slots, version) = (slot_set(input)?, input.u64()?);
-        let removed = |input: &mut Decoder| {
-            let slot = Slot::try_from(input.varint()?).ok().filter(|slot| *slot < SLOTS);
-            Ok((slot.ok_or(DecodeError::Invalid("slot"))?, input.varint()?))
-        };
-        let removed = (0..input.count()?).map(|_| removed(input)).collect::<Result<_, _>>()?;
+        let (id, start_ms, from, slots, version) = input.value()?;
+        let removed: Vec<(Slot, u64)> = input.value()?;
+        if removed.iter().any(|&(slot, _)| slot >= SLOTS) {
+            return Err(DecodeError::Invalid("slot"));
+        }
         Ok(Self { id, start_ms, from, slots, version, removed, keys: copied_keys(input)? })
+    }
+}
+
+/// Make the group own exactly these slots, if `epoch` is newer than that of the last assignment.
+///
+/// Used for a group's initial slots, for its removal, and for recovery after a majority of the nodes was
+/// lost. Otherwise slots move by slot migration ([`ReleaseSlots`]). The entries of
+/// unassigned slots are dropped. A stale assignment is a no-op, so the command is safe to retry. It is
+/// rejected with [`Rejection::Locked`] while a transaction has locked a key in a slot to be dropped, or while a
+/// slot migration involves the group.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AssignSlots {
+    /// The epoch of the assignment: 1 for the first one, or [`AssignSlots::LAST`]. A new map has epoch 0.
+    pub epoch: u64,
+    /// The slots that the group owns from now on.
+    pub slots: SlotSet,
+}
+
+impl AssignSlots {
+    /// The final epoch, of a group that is being removed. Such a group never gets slots again.
+    pub const LAST: u64 = u64::MAX;
+}
+
+impl CommandKind for AssignSlots {
+    const TAG: u8 = 7;
+    const NAME: &str = "assign";
+    const KEYED: bool = false;
+
+    fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        let (epoch, owned) = map.owned();
+        if self.epoch > epoch {
+            let lost: SlotSet = owned.iter().filter(|&slot| !self.slots.contains(slot)).collect();
+            let is_needed = self.epoch == Self::LAST && (map.txns.is_needed_by_others() || !lost.is_empty());
+            if map.txns.has_locks_in_any(&lost) || map.is_migrating() || is_needed {
+                return Err(Rejection::Locked);
+            }
+            map.keyspace.assign(self.epoch, &self.slots, &lost);
+        }
+        Ok(Reply::Done)
+    }
+}
+
+/// Import entries. The reply is [`Reply::Imported`]. All times are Unix milliseconds, converted to group time
+/// using the wall clock in the log. Expired entries are skipped.
+///
+/// Each entry gets a new version, higher than its original one, so a client that remembers a version from
+/// before the backup sees that the key has changed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Import {
+    /// Whether existing keys are overwritten.
+    pub replaces: bool,
+    /// The keys. When overwriting, a key without an entry is deleted.
+    pub keys: Vec<CopiedKey>,
+}
+
+impl CommandKind for Import {
+    const TAG: u8 = 38;
+    const NAME: &str = "import";
+    const KEYED: bool = false;
+
+    fn growth(&self) -> Growth {
+        if self.keys.is_empty() { Growth::None } else { Growth::Data }
+    }
+
+    fn bytes(&self) -> usize {
+        self.keys.iter().map(CopiedKey::bytes).sum()
+    }
+
+    fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        map.import(self)
+    }
+}
+
+impl CommandCodec for Import {
+    fn put(&self, out: &mut Vec<u8>) {
+        out.push(u8::from(self.replaces));
+        put_copied_keys(out, &self.keys);
+    }
+
+    fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
+        Ok(Self { replaces: input.bool()?, keys: copied_keys(input)? })
     }
 }

@@ -7,7 +7,10 @@ use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes};
 use quorate_base::key::Key;
 
-use super::{Access, Command, CommandKind, Condition, Growth, OnCollection, Rejection, Reply, key, put_key};
+use super::{
+    Access, Command, CommandCodec, CommandKind, Condition, Growth, OnCollection, Rejection, Reply, key,
+    put_key,
+};
 use crate::collection::{CollectionCall, CollectionCommand, CollectionReply};
 use crate::map::{KeyLocation, TtlMap};
 
@@ -87,7 +90,9 @@ impl CommandKind for MoveElement {
         self.execute(&mut map.scratch_copy(&BTreeSet::from([&self.from, &self.to])))?;
         self.execute(map)
     }
+}
 
+impl CommandCodec for MoveElement {
     fn put(&self, out: &mut Vec<u8>) {
         put_key(out, &self.from);
         self.pop.encode(out);

@@ -4,8 +4,9 @@ use std::borrow::Cow;
 use std::fmt;
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
+use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_value, put_varint};
 use quorate_base::limits::REPLY_BYTES_MAX;
+use serde::{Deserialize, Serialize};
 
 use super::Content;
 use crate::budget::ReplyTooLarge;
@@ -75,7 +76,7 @@ pub struct Written {
 }
 
 /// The reason why a command was rejected. A rejected command changed nothing and will not take effect later.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum Rejection {
     /// The command requires the key to exist.
     #[error("no such key")]
@@ -108,6 +109,13 @@ pub enum Rejection {
     /// The value, or the number to add to it, is not a decimal number.
     #[error("the value is not a decimal number")]
     NotAFloat,
+    /// A cross-group transaction has locked a key, or earlier commands used up the budget of the log entry. The node that
+    /// proposed the command retries it.
+    #[error("the key is locked by a cross-group transaction")]
+    Locked,
+    /// The cross-group transaction was aborted before it could commit.
+    #[error("the transaction was aborted")]
+    Aborted,
     /// The key holds a value of another type.
     #[error("Operation against a key holding the wrong kind of value")]
     WrongType,
@@ -118,13 +126,6 @@ pub enum Rejection {
     /// such as `NOGROUP`.
     #[error("{0}")]
     InvalidState(Cow<'static, str>),
-    /// A cross-group transaction has locked a key, or earlier commands used up the budget of the log entry. The node that
-    /// proposed the command retries it.
-    #[error("the key is locked by a cross-group transaction")]
-    Locked,
-    /// The cross-group transaction was aborted before it could commit.
-    #[error("the transaction was aborted")]
-    Aborted,
     /// The group has reached its limit of idempotency keys, invalidations or transaction records. Old ones
     /// are purged soon.
     #[error("too many idempotency keys, invalidations or transaction records are stored; retry later")]
@@ -261,7 +262,7 @@ pub fn put_reply(out: &mut Vec<u8>, reply: &Reply) {
         Reply::Done => out.push(2),
         Reply::Rejected(rejection) => {
             out.push(3);
-            put_rejection(out, rejection);
+            put_value(out, rejection);
         }
         Reply::Many(replies) => {
             out.push(MANY);
@@ -322,7 +323,7 @@ fn single(tag: u8, input: &mut Decoder) -> Result<Reply, DecodeError> {
         0 => Reply::Written(written(input)?),
         1 => Reply::Deleted { deleted: input.bool()?, version: input.u64()? },
         2 => Reply::Done,
-        3 => Reply::Rejected(rejection(input)?),
+        3 => Reply::Rejected(input.value()?),
         5 => Reply::Found(input.option(entry)?.map(Box::new)),
         6 => Reply::Bit(input.bool()?),
         7 => Reply::Length(input.varint()?),
@@ -349,61 +350,5 @@ fn written(input: &mut Decoder) -> Result<Written, DecodeError> {
         deadline: input.option(Decoder::u64)?,
         value: input.option(Decoder::bytes)?,
         len: input.varint()?,
-    })
-}
-
-/// Appends a rejection.
-pub fn put_rejection(out: &mut Vec<u8>, rejection: &Rejection) {
-    match rejection {
-        Rejection::Missing => out.push(0),
-        Rejection::VersionMismatch { current } => {
-            out.push(1);
-            put_option(out, *current, put_u64);
-        }
-        Rejection::NotANumber => out.push(2),
-        Rejection::Overflow => out.push(3),
-        Rejection::WrongContent => out.push(4),
-        Rejection::TooLarge => out.push(5),
-        Rejection::NotOwner => out.push(6),
-        Rejection::ConditionNotMet => out.push(7),
-        Rejection::NotAFloat => out.push(8),
-        Rejection::Locked => out.push(9),
-        Rejection::Aborted => out.push(10),
-        Rejection::WrongType => out.push(11),
-        Rejection::InvalidArgument(message) => {
-            out.push(12);
-            put_bytes(out, message.as_bytes());
-        }
-        Rejection::InvalidState(message) => {
-            out.push(13);
-            put_bytes(out, message.as_bytes());
-        }
-        Rejection::TooMany => out.push(14),
-        Rejection::IdempotencyKeyReused => out.push(15),
-        Rejection::OverBudget => out.push(16),
-    }
-}
-
-/// Reads a rejection.
-pub fn rejection(input: &mut Decoder) -> Result<Rejection, DecodeError> {
-    Ok(match input.u8()? {
-        0 => Rejection::Missing,
-        1 => Rejection::VersionMismatch { current: input.option(Decoder::u64)? },
-        2 => Rejection::NotANumber,
-        3 => Rejection::Overflow,
-        4 => Rejection::WrongContent,
-        5 => Rejection::TooLarge,
-        6 => Rejection::NotOwner,
-        7 => Rejection::ConditionNotMet,
-        8 => Rejection::NotAFloat,
-        9 => Rejection::Locked,
-        10 => Rejection::Aborted,
-        11 => Rejection::WrongType,
-        12 => Rejection::InvalidArgument(String::from_utf8_lossy(&input.bytes()?).into_owned().into()),
-        13 => Rejection::InvalidState(String::from_utf8_lossy(&input.bytes()?).into_owned().into()),
-        14 => Rejection::TooMany,
-        15 => Rejection::IdempotencyKeyReused,
-        16 => Rejection::OverBudget,
-        value => return Err(DecodeError::Unknown { what: "rejection", value: value.into() }),
     })
 }

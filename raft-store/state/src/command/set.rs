@@ -1,13 +1,13 @@
 //! `set`: writes a value, optionally with a precondition.
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes};
+use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
 use quorate_base::key::Key;
 use quorate_base::limits::VALUE_BYTES_CEILING;
 
 use super::{
-    Access, CommandKind, Condition, Content, Expiry, Growth, Rejection, Reply, content, key, put_content,
-    put_key,
+    Access, CommandCodec, CommandKind, Condition, Content, Expiry, Growth, Rejection, Reply, content, key,
+    put_content, put_key,
 };
 use crate::map::{Change, KeyLocation, RecordValue, Stamp, TtlMap};
 
@@ -73,24 +73,26 @@ impl CommandKind for Set {
     fn apply_at(&self, at: Option<KeyLocation<'_>>, map: &mut TtlMap) -> Result<Reply, Rejection> {
         let at = at.unwrap_or_else(|| KeyLocation::of(&self.key));
         let current = map.admit(at, self.condition)?.map(|found| found.record.stamp);
-        map.check_tags(at, &self.content, self.condition)?;
+        map.invalidations.check_tags(at, &self.content, self.condition)?;
         let allows_jitter = matches!(self.condition, Condition::None | Condition::TagsSince(_));
         let expiry = if allows_jitter { self.expiry } else { self.expiry.without_jitter() };
-        let deadline = map.deadline(at, expiry, current);
+        let deadline = map.keyspace.deadline(at, expiry, current);
         map.write(at, self.change(current, deadline, map.time_ms())).map(Reply::Written)
     }
+}
 
+impl CommandCodec for Set {
     fn put(&self, out: &mut Vec<u8>) {
         put_key(out, &self.key);
         put_content(out, &self.content);
-        self.expiry.put(out);
-        self.condition.put(out);
+        put_value(out, &(self.expiry, self.condition));
         put_bytes(out, &self.value);
     }
 
     fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
-        let (key, content) = (key(input)?, content(input)?);
-        let (expiry, condition) = (Expiry::read(input)?, Condition::read(input)?);
+        let key = key(input)?;
+        let content = content(input)?;
+        let (expiry, condition) = input.value()?;
         Ok(Self { key, value: input.bytes()?, content, expiry, condition })
     }
 }

@@ -1,7 +1,7 @@
 //! `skip-versions`: advances the version counter past all versions that lost log entries may have assigned.
 
-use quorate_base::codec::{DecodeError, Decoder};
 use quorate_base::mutant;
+use serde::{Deserialize, Serialize};
 
 use super::{CommandKind, Rejection, Reply};
 use crate::map::TtlMap;
@@ -15,7 +15,7 @@ const LOST_MAX: u64 = 1 << 32;
 /// Skip versions after a majority of the group lost entries, through a power loss or permanently. Clients may
 /// have seen the versions of those entries, so they must never be reused for other values. The reply is
 /// [`Reply::Done`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SkipVersions;
 
 impl SkipVersions {
@@ -37,14 +37,8 @@ impl CommandKind for SkipVersions {
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
         mutant!(ReuseVersions => return Ok(Reply::Done));
-        map.skip_to_version(Self::after(map.version()));
+        map.keyspace.skip_to_version(Self::after(map.version()));
         Ok(Reply::Done)
-    }
-
-    fn put(&self, _out: &mut Vec<u8>) {}
-
-    fn read(_input: &mut Decoder) -> Result<Self, DecodeError> {
-        Ok(Self)
     }
 }
 

@@ -3,11 +3,11 @@
 //! If a watch fails, nothing runs. There is no rollback: a rejected command neither stops nor undoes the
 //! others. The commands share one [`crate::budget::ReplyBudget`].
 
-use quorate_base::codec::{DecodeError, Decoder, put_varint};
+use quorate_base::codec::{DecodeError, Decoder, put_value};
 use quorate_base::key::Key;
 use quorate_base::limits::TXN_COMMANDS_MAX;
 
-use super::{Command, CommandKind, Condition, Rejection, Reply, key, put_key};
+use super::{Command, CommandCodec, CommandKind, Condition, Rejection, Reply};
 use crate::map::{KeyLocation, TtlMap};
 
 /// Commands of one group, applied atomically. The reply is [`Reply::Many`], with one reply per command, in
@@ -49,21 +49,15 @@ impl CommandKind for Txn {
             .try_for_each(|(key, condition)| map.admit(KeyLocation::of(key), *condition).map(drop))?;
         Ok(Reply::Many(map.apply_nested(&self.commands)))
     }
+}
 
+impl CommandCodec for Txn {
     fn put(&self, out: &mut Vec<u8>) {
-        put_varint(out, self.watched.len() as u64);
-        for (key, condition) in &self.watched {
-            put_key(out, key);
-            condition.put(out);
-        }
-        put_varint(out, self.commands.len() as u64);
-        self.commands.iter().for_each(|command| command.put(out));
+        put_value(out, &self.watched);
+        Command::put_nested(out, &self.commands);
     }
 
     fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
-        let watched = |input: &mut Decoder| Ok((key(input)?, Condition::read(input)?));
-        let watched = (0..input.count()?).map(|_| watched(input)).collect::<Result<_, _>>()?;
-        let commands = (0..input.count()?).map(|_| Command::read_keyed(input)).collect::<Result<_, _>>()?;
-        Ok(Self { watched, commands })
+        Ok(Self { watched: input.value()?, commands: Command::read_nested(input)? })
     }
 }

@@ -1,10 +1,10 @@
 //! The coordinator group's steps of two-phase commit: `decide`, `resolve` and `forget`.
 
 use quorate_base::GroupId;
-use quorate_base::codec::{DecodeError, Decoder, put_u32, put_u64, put_varint};
+use quorate_base::codec::{DecodeError, Decoder, put_value};
+use serde::{Deserialize, Serialize};
 
-use super::txn_prepare::{put_txn_id, txn_id};
-use super::{CommandKind, Rejection, Reply, Txn, TxnId};
+use super::{CommandCodec, CommandKind, Rejection, Reply, Txn, TxnId};
 use crate::map::TtlMap;
 
 /// Commit a cross-group transaction whose other participants are prepared. This group's commands and the
@@ -31,33 +31,30 @@ impl CommandKind for Decide {
     const KEYED: bool = false;
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        map.check_can_commit(self.id, self.start_ms)?;
+        map.txns.check_can_commit(self.id, self.start_ms, map.time_ms())?;
         let reply = self.txn.apply(map)?;
         // This is the commit point. The record is written in the same log entry as the commands, so both take
         // effect or neither does.
-        map.record_commit(self.id, &self.participants);
+        map.txns.record_commit(self.id, &self.participants, &map.keyspace);
         Ok(reply)
     }
+}
 
+impl CommandCodec for Decide {
     fn put(&self, out: &mut Vec<u8>) {
-        put_txn_id(out, self.id);
-        put_u64(out, self.start_ms);
-        put_varint(out, self.participants.len() as u64);
-        self.participants.iter().for_each(|&group| put_u32(out, group));
-        out.push(u8::from(self.in_order));
+        put_value(out, &(self.id, self.start_ms, &self.participants, self.in_order));
         self.txn.put(out);
     }
 
     fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
-        let (id, start_ms) = (txn_id(input)?, input.u64()?);
-        let participants = (0..input.count()?).map(|_| input.u32()).collect::<Result<_, _>>()?;
-        Ok(Self { id, start_ms, participants, in_order: input.bool()?, txn: Txn::read(input)? })
+        let (id, start_ms, participants, in_order) = input.value()?;
+        Ok(Self { id, start_ms, participants, in_order, txn: Txn::read(input)? })
     }
 }
 
 /// Query whether a transaction committed. The reply is [`Reply::Decided`]. An undecided transaction is
 /// aborted, so a later [`Decide`] is rejected.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resolve {
     /// The transaction ID.
     pub id: TxnId,
@@ -69,20 +66,12 @@ impl CommandKind for Resolve {
     const KEYED: bool = false;
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        map.resolve(self.id).map(Reply::Decided)
-    }
-
-    fn put(&self, out: &mut Vec<u8>) {
-        put_txn_id(out, self.id);
-    }
-
-    fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
-        Ok(Self { id: txn_id(input)? })
+        map.txns.resolve(self.id, map.time_ms()).map(Reply::Decided)
     }
 }
 
 /// Delete the commit records of transactions that all participants have finished.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Forget {
     /// The transaction IDs.
     pub ids: Vec<TxnId>,
@@ -94,16 +83,7 @@ impl CommandKind for Forget {
     const KEYED: bool = false;
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        map.forget_decisions(&self.ids);
+        map.txns.forget_decisions(&self.ids);
         Ok(Reply::Done)
-    }
-
-    fn put(&self, out: &mut Vec<u8>) {
-        put_varint(out, self.ids.len() as u64);
-        self.ids.iter().for_each(|&id| put_txn_id(out, id));
-    }
-
-    fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
-        Ok(Self { ids: (0..input.count()?).map(|_| txn_id(input)).collect::<Result<_, _>>()? })
     }
 }

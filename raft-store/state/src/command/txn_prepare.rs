@@ -1,16 +1,17 @@
 //! A participant's steps of two-phase commit: `prepare` and `finish`.
 
 use quorate_base::GroupId;
-use quorate_base::codec::{DecodeError, Decoder, put_u32, put_u64};
+use quorate_base::codec::{DecodeError, Decoder, put_u64, put_value};
+use serde::{Deserialize, Serialize};
 
-use super::{CommandKind, Rejection, Reply, Txn};
+use super::{CommandCodec, CommandKind, Rejection, Reply, Txn};
 use crate::map::TtlMap;
 
 /// The random ID of a cross-group transaction. Each attempt gets a new one.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct TxnId(pub u128);
 
-/// Encodes a transaction ID.
+/// Appends an id in the fixed-width layout of snapshots.
 pub(crate) fn put_txn_id(out: &mut Vec<u8>, TxnId(id): TxnId) {
     put_u64(out, (id >> u64::BITS) as u64);
     put_u64(out, id as u64);
@@ -46,31 +47,34 @@ impl CommandKind for Prepare {
         // result valid until then.
         let mut scratch = map.scratch_copy(&self.txn.all_keys().collect());
         let reply = self.txn.apply(&mut scratch)?;
-        *map.budget() = scratch.budget().clone();
-        map.prepare_txn(self.id, self.coordinator, &self.txn, &scratch)?;
+        map.budget = scratch.budget.clone();
+        map.txns.prepare(
+            self.id,
+            self.coordinator,
+            &self.txn,
+            &scratch.keyspace,
+            &mut map.keyspace,
+            &map.invalidations,
+        )?;
         Ok(reply)
     }
+}
 
+impl CommandCodec for Prepare {
     fn put(&self, out: &mut Vec<u8>) {
-        put_txn_id(out, self.id);
-        put_u32(out, self.coordinator);
-        out.push(u8::from(self.in_order));
+        put_value(out, &(self.id, self.coordinator, self.in_order));
         self.txn.put(out);
     }
 
     fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
-        Ok(Self {
-            id: txn_id(input)?,
-            coordinator: input.u32()?,
-            in_order: input.bool()?,
-            txn: Txn::read(input)?,
-        })
+        let (id, coordinator, in_order) = input.value()?;
+        Ok(Self { id, coordinator, in_order, txn: Txn::read(input)? })
     }
 }
 
 /// Commit or abort a prepared transaction, and unlock its keys. An unknown ID is a no-op, so the command is
 /// safe to retry.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finish {
     /// The transaction ID.
     pub id: TxnId,
@@ -86,14 +90,5 @@ impl CommandKind for Finish {
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
         map.finish_txn(self.id, self.commits);
         Ok(Reply::Done)
-    }
-
-    fn put(&self, out: &mut Vec<u8>) {
-        put_txn_id(out, self.id);
-        out.push(u8::from(self.commits));
-    }
-
-    fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
-        Ok(Self { id: txn_id(input)?, commits: input.bool()? })
     }
 }

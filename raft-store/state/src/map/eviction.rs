@@ -4,7 +4,7 @@ use quorate_base::key::{IDEMPOTENCY_RECORDS, NamespaceId};
 use quorate_base::mutant;
 use quorate_base::slot::{SLOTS, Slot};
 
-use super::{EventClass, FoundRecord, KeyLocation, Position, RemovalCause, TtlMap, hash_of};
+use super::{EventClass, FoundRecord, KeyLocation, KeyView, Position, TtlMap, hash_of};
 use crate::command::Victim;
 
 /// An entry that could be evicted, with the attributes that eviction policies use.
@@ -32,39 +32,38 @@ impl TtlMap {
     /// group no longer owns its slot.
     pub(crate) fn evict(&mut self, Victim { position, version }: Victim) {
         let Position { slot, hash } = position;
-        if !self.state.header.owned.contains(slot) {
+        if !self.keyspace.owns(slot) {
             return;
         }
-        let bucket = self.state.slots.table(slot).into_iter().flat_map(|table| table.iter_from(hash));
+        let bucket = self.keyspace.slots().table(slot).into_iter().flat_map(|table| table.iter_from(hash));
         let mut bucket = bucket.take_while(|found| hash_of(found.record.key) == hash);
         let found = bucket.find(|found| found.record.stamp.version == version || mutant!(EvictChanged));
-        let found = found.map(|found| (found.record.key.to_key(), self.is_invalidated(&found)));
+        let found = found.map(|found| (found.record.key.to_key(), self.invalidations.is_invalidated(&found)));
         drop(bucket);
         if let Some((key, is_invalidated)) = found
-            && self.key_lock(KeyLocation::of(&key)).is_none()
+            && self.txns.key_lock(KeyLocation::of(&key)).is_none()
         {
-            self.remove(KeyLocation::of(&key));
             if is_invalidated {
                 // The entry was already invisible, so this only frees memory and is not an eviction.
-                return self.record_removal(KeyLocation::of(&key), RemovalCause::Delete);
+                return self.keyspace.remove_unlocked(KeyLocation::of(&key));
             }
-            self.state.header.evicted_total += 1;
-            self.record_removal(KeyLocation::of(&key), RemovalCause::Evict);
-            self.emit_event(KeyLocation::of(&key), EventClass::Evicted, "evicted");
+            self.keyspace.evict(KeyLocation::of(&key));
+            self.events.emit(KeyLocation::of(&key), EventClass::Evicted, "evicted");
         }
     }
+}
 
+impl<'a> KeyView<'a> {
     /// Iterates over eviction candidates, starting at `from` and wrapping around to the first slot.
     /// `namespace` restricts them to one namespace. Locked keys are skipped.
     pub fn eviction_candidates(
-        &self,
+        self,
         from: Position,
         namespace: Option<NamespaceId>,
-    ) -> impl Iterator<Item = EvictionCandidate> + '_ {
-        let slots =
-            (from.slot..SLOTS).chain(0..from.slot).filter(|slot| self.state.header.owned.contains(*slot));
+    ) -> impl Iterator<Item = EvictionCandidate> + 'a {
+        let slots = (from.slot..SLOTS).chain(0..from.slot).filter(move |slot| self.keyspace.owns(*slot));
         let is_selected = move |other: NamespaceId| namespace.is_none_or(|namespace| namespace == other);
-        let tables = slots.filter_map(|slot| Some((slot, self.state.slots.table(slot)?)));
+        let tables = slots.filter_map(move |slot| Some((slot, self.keyspace.slots().table(slot)?)));
         let tables = tables
             .filter(move |(_, table)| namespace.is_none_or(|namespace| table.usage().of(namespace).keys > 0));
         tables
@@ -75,7 +74,9 @@ impl TtlMap {
             .filter(move |(_, found)| is_selected(found.record.key.namespace))
             // Idempotency records must last for their full TTL. They have their own size limit.
             .filter(|(_, found)| found.record.key.namespace & IDEMPOTENCY_RECORDS == 0)
-            .filter(|(_, found)| !self.has_locked_keys() || self.key_lock(found.record.key.into()).is_none())
+            .filter(move |(_, found)| {
+                !self.txns.has_locked_keys() || self.txns.key_lock(found.record.key.into()).is_none()
+            })
             .map(|(slot, found)| candidate(slot, &found))
     }
 }
@@ -86,7 +87,7 @@ fn candidate(slot: Slot, found: &FoundRecord<'_>) -> EvictionCandidate {
     EvictionCandidate {
         victim: Victim { position, version: record.stamp.version },
         namespace: record.key.namespace,
-        bytes: super::cost::of(&record),
+        bytes: super::usage::entry_cost(&record),
         deadline: record.stamp.deadline,
         is_lock: record.stamp.is_lock,
         is_queue: record.is_collection && record.stamp.deadline.is_none(),
@@ -116,7 +117,7 @@ mod tests {
         let all: Vec<_> = keys.iter().map(|key| set(key, Expiry::Never, Condition::None)).collect();
         map.apply(&packed(1, 0, &all)).unwrap();
         let victims: Vec<_> =
-            map.eviction_candidates(Position::default(), None).map(|found| found.victim).collect();
+            map.view().eviction_candidates(Position::default(), None).map(|found| found.victim).collect();
         assert_eq!(victims.len(), 3);
         let evict = Command::Evict(Evict { victims });
         map.apply(&packed(2, 0, &[all[1].clone(), evict])).unwrap();
@@ -132,11 +133,11 @@ mod tests {
         let lock = |key: &Key| set(key, Expiry::AfterMs(50), Condition::Absent);
         map.apply(&packed(1, 0, &keys.iter().map(lock).collect::<Vec<_>>())).unwrap();
         let from = Position::start_of(9_000);
-        let found: Vec<_> = map.eviction_candidates(from, Some(1)).collect();
+        let found: Vec<_> = map.view().eviction_candidates(from, Some(1)).collect();
         assert!(found.len() == 25 && found.iter().all(|one| one.namespace == 1 && one.is_lock));
         assert!(found[0].victim.position >= from && found[24].victim.position < from);
         let again = set(&keys[1], Expiry::AfterMs(50), Condition::None);
         map.apply(&packed(2, 0, &[again])).unwrap();
-        assert_eq!(map.eviction_candidates(from, Some(1)).filter(|one| one.is_lock).count(), 24);
+        assert_eq!(map.view().eviction_candidates(from, Some(1)).filter(|one| one.is_lock).count(), 24);
     }
 }

@@ -21,55 +21,55 @@ use quorate_base::limits::{
 };
 
 use super::expiry_index::ExpiryItem;
-use super::prefetch::PREFETCH_BATCH;
-use super::{EventClass, KeyLocation, KeyRef, Record, RemovalCause, TtlMap, hash_of};
+use super::lookup::PREFETCH_BATCH;
+use super::{EventClass, KeyEvents, KeyLocation, KeyRef, Keyspace, Record, Transactions, hash_of};
 
-impl TtlMap {
-    /// Removes expired entries after `commands` commands were applied.
-    pub(super) fn remove_expired(&mut self, commands: usize) {
-        let pending = self.expiry_index.count_expired(self.time_ms());
-        if pending > 0 {
-            let expired = self.expiry_index.take_expired(self.time_ms(), expiry_budget(pending, commands));
-            self.state.header.expired_total += expired.len() as u64;
-            expired.chunks(PREFETCH_BATCH).for_each(|chunk| self.remove_expired_chunk(chunk));
+/// Removes expired entries after `commands` commands were applied.
+pub(super) fn remove_expired(
+    commands: usize,
+    keyspace: &mut Keyspace,
+    txns: &Transactions,
+    events: &mut KeyEvents,
+) {
+    let pending = keyspace.expiry_index().count_expired(keyspace.time_ms());
+    if pending == 0 {
+        return;
+    }
+    // The leaf of an entry can be found without its key.
+    let locate =
+        |item: &ExpiryItem| Some(KeyLocation { slot: item.slot(), hash: item.hash(), key: KeyRef::FIRST });
+    for chunk in keyspace.take_expired(expiry_budget(pending, commands)).chunks(PREFETCH_BATCH) {
+        keyspace.slots().prefetch(&chunk.iter().map(locate).collect::<Vec<_>>());
+        for item in chunk {
+            remove_expired_item(*item, keyspace, txns, events);
         }
     }
+}
 
-    /// Removes the entries for up to [`PREFETCH_BATCH`] items taken from the expiry index.
-    fn remove_expired_chunk(&mut self, chunk: &[ExpiryItem]) {
-        // The leaf of an entry can be found without its key.
-        let locate = |item: &ExpiryItem| {
-            Some(KeyLocation { slot: item.slot(), hash: item.hash(), key: KeyRef::FIRST })
-        };
-        self.state.slots.prefetch(&chunk.iter().map(locate).collect::<Vec<_>>());
-        chunk.iter().for_each(|item| self.remove_expired_item(*item));
-    }
-
-    /// Removes the entry of an item that was taken out of the expiry index.
-    fn remove_expired_item(&mut self, item: ExpiryItem) {
-        let (slot, hash) = (item.slot(), item.hash());
-        let key = self.state.slots.table(slot).and_then(|table| {
-            let is_unlocked =
-                |key: &KeyRef<'_>| self.key_lock(KeyLocation { slot, hash, key: *key }).is_none();
-            table.key_expiring_at(hash, item.deadline_ms()).filter(is_unlocked).or_else(|| {
-                // A locked key has the same hash and deadline, so look for the unlocked one.
-                let same = table.iter_from(hash).map(|found| found.record);
-                let mut same = same.take_while(|record| hash_of(record.key) == hash);
-                let has_same_deadline =
-                    |record: &Record<'_>| record.stamp.deadline == Some(item.deadline_ms());
-                same.find(|record| has_same_deadline(record) && is_unlocked(&record.key))
-                    .map(|record| record.key)
-            })
-        });
-        let KeyRef { namespace, user_key } = key.expect("every item in the expiry index has an entry");
-        let user_key = &user_key.to_vec()[..];
-        let key = KeyRef { namespace, user_key };
-        self.mark_dirty(KeyLocation { slot, hash, key });
-        self.state.slots.remove(slot, hash, key);
-        self.record_removal(KeyLocation { slot, hash, key }, RemovalCause::Expire);
-        if self.state.header.owned.contains(slot) {
-            self.emit_event(KeyLocation { slot, hash, key }, EventClass::Expired, "expired");
-        }
+/// Removes the entry of an item that was taken out of the expiry index.
+fn remove_expired_item(
+    item: ExpiryItem,
+    keyspace: &mut Keyspace,
+    txns: &Transactions,
+    events: &mut KeyEvents,
+) {
+    let (slot, hash) = (item.slot(), item.hash());
+    let key = keyspace.slots().table(slot).and_then(|table| {
+        let is_unlocked = |key: &KeyRef<'_>| txns.key_lock(KeyLocation { slot, hash, key: *key }).is_none();
+        table.key_expiring_at(hash, item.deadline_ms()).filter(is_unlocked).or_else(|| {
+            // A locked key has the same hash and deadline, so look for the unlocked one.
+            let same = table.iter_from(hash).map(|found| found.record);
+            let mut same = same.take_while(|record| hash_of(record.key) == hash);
+            let has_same_deadline = |record: &Record<'_>| record.stamp.deadline == Some(item.deadline_ms());
+            same.find(|record| has_same_deadline(record) && is_unlocked(&record.key)).map(|record| record.key)
+        })
+    });
+    let KeyRef { namespace, user_key } = key.expect("every item in the expiry index has an entry");
+    let user_key = &user_key.to_vec()[..];
+    let key = KeyRef { namespace, user_key };
+    keyspace.remove_expired(KeyLocation { slot, hash, key });
+    if keyspace.owns(slot) {
+        events.emit(KeyLocation { slot, hash, key }, EventClass::Expired, "expired");
     }
 }
 

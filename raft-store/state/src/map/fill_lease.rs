@@ -8,20 +8,20 @@
 use quorate_base::key::FILL_LEASES;
 use quorate_base::mutant;
 
-use super::{KeyLocation, KeyRef, TtlMap};
+use super::{KeyLocation, KeyRef, Keyspace};
 
-impl TtlMap {
-    /// Revokes a key's fill lease, if there is one.
-    pub(crate) fn revoke_fill_lease(&mut self, at: KeyLocation<'_>) {
-        let has_leases = self.state.slots.usage().has_from(FILL_LEASES) && !mutant!(KeepFillLease);
-        if !has_leases || at.key.namespace >= FILL_LEASES {
-            return;
-        }
-        self.remove_unlocked(KeyLocation::from(KeyRef {
-            namespace: at.key.namespace | FILL_LEASES,
-            ..at.key
-        }));
+/// Returns whether any key has a fill lease.
+pub(super) fn has_fill_leases(keyspace: &Keyspace) -> bool {
+    keyspace.slots().usage().has_from(FILL_LEASES)
+}
+
+/// Revokes a key's fill lease, if there is one.
+pub(crate) fn revoke_fill_lease(keyspace: &mut Keyspace, at: KeyLocation<'_>) {
+    if !has_fill_leases(keyspace) || mutant!(KeepFillLease) || at.key.namespace >= FILL_LEASES {
+        return;
     }
+    let lease = KeyRef { namespace: at.key.namespace | FILL_LEASES, ..at.key };
+    keyspace.remove_unlocked(lease.into());
 }
 
 #[cfg(test)]
@@ -29,12 +29,12 @@ mod tests {
     use bytes::Bytes;
     use quorate_base::key::Key;
 
-    use super::*;
     use crate::command::arbitrary::packed;
     use crate::command::{
         Command, Condition, Content, Delete, Expiry, Finish, Flush, Incr, Prepare, Reply, Set, Txn, TxnId,
     };
     use crate::map::Lookup;
+    use crate::map::TtlMap;
 
     fn set(key: &Key) -> Command {
         let (value, content, expiry) = (Bytes::from_static(b"v"), Content::Octets, Expiry::AfterMs(100));

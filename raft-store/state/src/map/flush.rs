@@ -1,46 +1,48 @@
 //! Flushing one namespace or all of them.
 //!
 //! If a slot contains nothing else, its table is detached and freed outside the map's lock
-//! ([`TtlMap::take_dropped`]), so flushing millions of keys takes one step per slot. Entries are removed
+//! ([`TtlMap::take_dropped`](super::TtlMap::take_dropped)), so flushing millions of keys takes one step per slot. Entries are removed
 //! individually only in slots that several namespaces share.
 
 use quorate_base::key::NamespaceId;
 use quorate_base::slot::Slot;
 
-use super::{ChangeKind, KeyLocation, KeyRef, SlotSet, TtlMap, UsageByNamespace};
+use super::{ChangeKind, KeyLocation, KeyRef, Keyspace, SlotSet, Transactions, UsageByNamespace};
 
-impl TtlMap {
-    /// Removes all entries of a namespace (or of all namespaces) from these slots, including expired ones.
-    /// The version increases if there were any, so that no earlier watch or ETag can match again.
-    pub(crate) fn flush(&mut self, namespace: Option<NamespaceId>, slots: &SlotSet) {
-        self.flush_locked(namespace, slots);
-        let usages = self.state.slots.tables().map(|(slot, table)| (slot, table.usage()));
-        let keys =
-            |usage: &UsageByNamespace| namespace.map_or(usage.all(), |namespace| usage.of(namespace)).keys;
-        let (exclusive, shared): (Vec<_>, Vec<_>) = usages
-            .filter(|(slot, usage)| slots.contains(*slot) && keys(usage) > 0)
-            .map(|(slot, usage)| (slot, keys(usage) == usage.all().keys && !self.has_locks_in(slot)))
-            .partition(|(_, exclusive)| *exclusive);
-        if exclusive.is_empty() && shared.is_empty() {
-            return;
-        }
-        let newest = self.version();
-        self.next_version();
-        let shared: Vec<Slot> = shared.into_iter().map(|(slot, _)| slot).collect();
-        self.drop_slots(&exclusive.into_iter().map(|(slot, _)| slot).collect::<SlotSet>(), newest);
-        shared.into_iter().for_each(|slot| self.flush_shared(slot, namespace));
-        self.record_bulk_change(ChangeKind::Flushed(namespace, slots.clone()), self.version());
+/// Removes all entries of a namespace (or of all namespaces) from these slots, including expired ones.
+/// The version increases if there were any, so that no earlier watch or ETag can match again.
+pub(crate) fn flush(
+    namespace: Option<NamespaceId>,
+    slots: &SlotSet,
+    keyspace: &mut Keyspace,
+    txns: &mut Transactions,
+) {
+    txns.flush_locked(namespace, slots);
+    let usages = keyspace.slots().tables().map(|(slot, table)| (slot, table.usage()));
+    let keys = |usage: &UsageByNamespace| namespace.map_or(usage.all(), |namespace| usage.of(namespace)).keys;
+    let (exclusive, shared): (Vec<_>, Vec<_>) = usages
+        .filter(|(slot, usage)| slots.contains(*slot) && keys(usage) > 0)
+        .map(|(slot, usage)| (slot, keys(usage) == usage.all().keys && !txns.has_locks_in(slot)))
+        .partition(|(_, exclusive)| *exclusive);
+    if exclusive.is_empty() && shared.is_empty() {
+        return;
     }
+    let newest = keyspace.version();
+    keyspace.next_version();
+    let shared: Vec<Slot> = shared.into_iter().map(|(slot, _)| slot).collect();
+    keyspace.drop_slots(&exclusive.into_iter().map(|(slot, _)| slot).collect::<SlotSet>(), newest);
+    shared.into_iter().for_each(|slot| flush_shared(slot, namespace, keyspace, txns));
+    keyspace.record_bulk_change(ChangeKind::Flushed(namespace, slots.clone()), keyspace.version());
+}
 
-    /// Removes a namespace's entries from a slot, except locked keys.
-    fn flush_shared(&mut self, slot: Slot, namespace: Option<NamespaceId>) {
-        let entries = self.state.slots.table(slot).into_iter().flat_map(|table| table.iter());
-        let keys = entries.map(|found| found.record.key);
-        let flushed = keys.filter(|key| namespace.is_none_or(|namespace| namespace == key.namespace));
-        let unlocked = flushed.filter(|key| self.key_lock(KeyLocation::from(*key)).is_none());
-        for key in unlocked.map(KeyRef::to_key).collect::<Vec<_>>() {
-            self.remove(KeyLocation::of(&key));
-        }
+/// Removes a namespace's entries from a slot, except locked keys.
+fn flush_shared(slot: Slot, namespace: Option<NamespaceId>, keyspace: &mut Keyspace, txns: &Transactions) {
+    let entries = keyspace.slots().table(slot).into_iter().flat_map(|table| table.iter());
+    let keys = entries.map(|found| found.record.key);
+    let flushed = keys.filter(|key| namespace.is_none_or(|namespace| namespace == key.namespace));
+    let unlocked = flushed.filter(|key| txns.key_lock(KeyLocation::from(*key)).is_none());
+    for key in unlocked.map(KeyRef::to_key).collect::<Vec<_>>() {
+        keyspace.remove(KeyLocation::of(&key));
     }
 }
 
@@ -49,10 +51,10 @@ mod tests {
     use bytes::Bytes;
     use quorate_base::key::Key;
 
-    use super::*;
     use crate::command::arbitrary::packed;
     use crate::command::{Command, Condition, Content, Expiry, Flush, Reply, Set};
     use crate::map::Lookup;
+    use crate::map::TtlMap;
     use crate::snapshot::ChunkWriter;
 
     const KEYS: u64 = 600;
@@ -108,11 +110,10 @@ mod tests {
         let mut map = filled((0..KEYS).filter(|number| !number.is_multiple_of(3)));
         let frozen = map.freeze();
         let before: Vec<Vec<u8>> = ChunkWriter::new(map.freeze()).collect();
-        let slots = map.state.slots.tables().count();
+        let slots = map.keyspace.slots().tables().count();
         apply(&mut map, 1_000, &flush(0));
         assert_eq!((map.stats().items, map.stats().bytes, map.next_deadline()), (0, 0, None));
-        assert_eq!(map.dropped.len(), slots, "nothing is freed under the map's lock");
-        assert!(map.take_dropped().is_some());
+        assert_eq!(map.take_dropped().unwrap().tables(), slots, "nothing is freed under the map's lock");
         assert!(ChunkWriter::new(frozen).eq(before), "a snapshot in progress is unaffected");
         apply(&mut map, 1_000, &[set(1)]);
         assert!(matches!(map.get(&key(1)), Lookup::Hit(entry) if entry.version == map.version()));

@@ -9,6 +9,7 @@
 use bytes::BytesMut;
 use quorate_base::key::{Key, KeyError, NamespaceId, check_user_key};
 use quorate_base::slot::{Slot, slot_of};
+use siphasher::sip::SipHasher13;
 
 /// The hash of a key, which determines its position in its slot. Keys with equal hashes are ordered by key.
 pub(crate) type KeyHash = u32;
@@ -101,40 +102,7 @@ pub(crate) fn hash_of(key: KeyRef<'_>) -> KeyHash {
 }
 
 fn siphash13(key: u64, bytes: &[u8]) -> u64 {
-    let mut state =
-        [0x736f_6d65_7073_6575, 0x646f_7261_6e64_6f6d, 0x6c79_6765_6e65_7261, 0x7465_6462_7974_6573];
-    state[0] ^= key;
-    state[2] ^= key;
-    let (words, rest) = bytes.as_chunks::<8>();
-    for word in words {
-        absorb(&mut state, u64::from_le_bytes(*word));
-    }
-    let mut last = [0; 8];
-    last[..rest.len()].copy_from_slice(rest);
-    last[7] = bytes.len() as u8;
-    absorb(&mut state, u64::from_le_bytes(last));
-    state[2] ^= 0xff;
-    (0..3).for_each(|_| round(&mut state));
-    state[0] ^ state[1] ^ state[2] ^ state[3]
-}
-
-fn absorb(state: &mut [u64; 4], word: u64) {
-    state[3] ^= word;
-    round(state);
-    state[0] ^= word;
-}
-
-fn round([a, b, c, d]: &mut [u64; 4]) {
-    *a = a.wrapping_add(*b);
-    *c = c.wrapping_add(*d);
-    *b = b.rotate_left(13) ^ *a;
-    *d = d.rotate_left(16) ^ *c;
-    *a = a.rotate_left(32);
-    *c = c.wrapping_add(*b);
-    *a = a.wrapping_add(*d);
-    *b = b.rotate_left(17) ^ *c;
-    *d = d.rotate_left(21) ^ *a;
-    *c = c.rotate_left(32);
+    SipHasher13::new_with_keys(key, 0).hash(bytes)
 }
 
 #[cfg(test)]

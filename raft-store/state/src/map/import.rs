@@ -3,9 +3,9 @@
 use quorate_base::limits::IMPORTED_VERSION_MAX;
 use quorate_base::mutant;
 
-use super::builder::BulkLoad;
-use super::prefetch::PREFETCH_BATCH;
-use super::{CopiedKey, Entry, EventClass, KeyLocation, Stamp, TtlMap};
+use super::keyspace::BulkLoad;
+use super::lookup::PREFETCH_BATCH;
+use super::{CopiedKey, Entry, EventClass, KeyLocation, Stamp, TtlMap, revoke_fill_lease};
 use crate::command::{DEADLINE_MS_MAX, Import, Rejection, Reply};
 
 impl TtlMap {
@@ -15,13 +15,13 @@ impl TtlMap {
             keys.iter().map(|copied| KeyLocation::of(&copied.key)).collect();
         let newest = self.check_import(keys, &locations)?;
         if !mutant!(VersionsGoBack) {
-            self.state.header.version = newest;
+            self.keyspace.raise_version(newest);
         }
         let (mut load, mut written, mut skipped) = (BulkLoad::new(&locations), 0, 0);
         for (keys, locations) in keys.chunks(PREFETCH_BATCH).zip(locations.chunks(PREFETCH_BATCH)) {
-            self.state.slots.prefetch(&locations.iter().copied().map(Some).collect::<Vec<_>>());
+            self.keyspace.slots().prefetch(&locations.iter().copied().map(Some).collect::<Vec<_>>());
             for (copied, &at) in keys.iter().zip(locations) {
-                let exists = self.visible(at).is_some();
+                let exists = self.view().visible(at).is_some();
                 if exists && !replaces {
                     skipped += 1;
                 } else {
@@ -29,20 +29,20 @@ impl TtlMap {
                 }
             }
         }
-        load.finish(self);
+        load.finish(&mut self.keyspace);
         Ok(Reply::Imported { written, skipped })
     }
 
     /// Checks that these entries can be stored. Returns the highest of their versions and the group's
     /// version.
     fn check_import(&self, keys: &[CopiedKey], locations: &[KeyLocation<'_>]) -> Result<u64, Rejection> {
-        let mut newest = self.version();
+        let mut newest = self.keyspace.version();
         for (copied, at) in keys.iter().zip(locations) {
             let version = copied.entry.as_ref().map_or(0, |entry| entry.version);
-            if !self.state.header.owned.contains(at.slot) {
+            if !self.keyspace.owns(at.slot) {
                 return Err(Rejection::NotOwner);
             }
-            if self.key_lock(*at).is_some() {
+            if self.txns.key_lock(*at).is_some() {
                 return Err(Rejection::Locked);
             }
             if !copied.is_valid() {
@@ -65,32 +65,32 @@ impl TtlMap {
         if let Some(entry) = &copied.entry
             && let Some(stamp) = self.stamp_imported(at, entry, copied.is_lock)
         {
-            self.revoke_fill_lease(at);
+            revoke_fill_lease(&mut self.keyspace, at);
             if !exists {
-                self.emit_event(at, EventClass::New, "new");
+                self.events.emit(at, EventClass::New, "new");
             }
-            load.put(self, at, &stamp, entry, !exists);
+            load.put(&mut self.keyspace, at, &stamp, entry, !exists);
             return true;
         }
         if exists {
-            self.delete(at);
+            self.keyspace.delete(at);
         }
         exists && copied.entry.is_none()
     }
 
     /// Assigns an entry its version and converts its times to group time. Returns `None` if it has expired.
     fn stamp_imported(&mut self, at: KeyLocation<'_>, entry: &Entry, is_lock: bool) -> Option<Stamp> {
-        let now_ms = self.time_ms();
-        let ahead_ms = now_ms.wrapping_sub(self.wall_ms()) as i64;
+        let now_ms = self.keyspace.time_ms();
+        let ahead_ms = now_ms.wrapping_sub(self.keyspace.wall_ms()) as i64;
         let to_group_time = |time_ms: u64| time_ms.saturating_add_signed(ahead_ms);
         let deadline = entry.deadline.map(|deadline| to_group_time(deadline).min(DEADLINE_MS_MAX));
         if deadline.is_some_and(|deadline| deadline <= now_ms) {
             return None;
         }
         let (deadline, modified_ms) =
-            (self.cap_deadline(at, deadline), to_group_time(entry.modified_ms).min(now_ms));
+            (self.keyspace.cap_deadline(at, deadline), to_group_time(entry.modified_ms).min(now_ms));
         let (created_ms, is_lock) =
             (to_group_time(entry.created_ms).min(modified_ms), is_lock && deadline.is_some());
-        Some(Stamp { version: self.next_version(), deadline, created_ms, modified_ms, is_lock })
+        Some(Stamp { version: self.keyspace.next_version(), deadline, created_ms, modified_ms, is_lock })
     }
 }

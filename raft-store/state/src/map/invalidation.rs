@@ -2,7 +2,7 @@
 //!
 //! An invalidation takes constant time: it only records the group's current version. All older entries that
 //! it covers become invisible, like expired ones. The leader then removes them incrementally
-//! ([`TtlMap::invalidated_keys`]) and finally purges the invalidation.
+//! ([`KeyView::invalidated_keys`]) and finally purges the invalidation.
 //!
 //! Versions of different groups are not comparable, but a migrating slot keeps its versions, and the
 //! destination continues above them. Each invalidation is therefore scoped to the slots that the group owned
@@ -12,21 +12,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_varint};
+use quorate_base::codec::{DecodeError, Decoder, put_value, put_varint};
 use quorate_base::key::{FILL_LEASES, Key, NamespaceId};
 use quorate_base::limits::{INVALIDATIONS_BYTES_MAX, INVALIDATIONS_MAX};
 use quorate_base::mutant;
 use quorate_base::slot::Slot;
 
-use super::{ChangeKind, FoundRecord, KeyLocation, KeyRef, Position, SlotSet, TtlMap, hash_of};
+use super::{
+    ChangeKind, FoundRecord, KeyLocation, KeyRef, KeyView, Keyspace, Position, SlotSet, Transactions,
+    hash_of, put_slot_set, slot_set,
+};
 use crate::command::{
-    Condition, Content, ImportInvalidations, Invalidate, Invalidation, PurgeInvalidations, Rejection, Tags,
-    Victim, import_invalidations, put_import_invalidations,
+    Condition, Content, ImportInvalidations, Invalidate, Invalidation, Rejection, Tags, Victim,
 };
 
 /// The invalidations that have not been purged yet.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct InvalidationTable(Option<Arc<Vec<SlotInvalidations>>>);
+pub struct InvalidationTable(Option<Arc<Vec<SlotInvalidations>>>);
 
 /// The invalidations that apply to a set of slots.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -97,7 +99,8 @@ impl InvalidationTable {
         self.0.as_ref().map_or(&[], |all| &all[..])
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    /// Returns whether all invalidations have been purged.
+    pub fn is_empty(&self) -> bool {
         self.0.is_none()
     }
 
@@ -132,7 +135,8 @@ impl InvalidationTable {
         record.stamp.version < self.latest_version(slot, record.key, record.tags())
     }
 
-    fn purge(&mut self, version: u64) {
+    /// Purges the invalidations up to a version.
+    pub(crate) fn purge(&mut self, version: u64) {
         let left: Vec<_> = self.all().iter().map(|scope| (&scope.slots, scope.iter())).collect();
         let mut others = Self::default();
         for (slots, all) in left {
@@ -142,76 +146,58 @@ impl InvalidationTable {
     }
 }
 
-impl TtlMap {
+impl InvalidationTable {
     /// Makes all entries that these invalidations cover invisible.
     pub(crate) fn invalidate(
         &mut self,
         Invalidate { slots, invalidations: all }: &Invalidate,
+        keyspace: &mut Keyspace,
+        txns: &Transactions,
     ) -> Result<(), Rejection> {
-        if !slots.without(&self.state.header.owned).is_empty() {
+        if !slots.without(keyspace.owned()).is_empty() {
             return Err(Rejection::NotOwner);
         }
-        if all.iter().any(|one| self.covers_locked_key(one)) {
+        if all.iter().any(|one| covers_locked_key(one, keyspace, txns)) {
             return Err(Rejection::Locked);
         }
-        let known: usize = self.state.header.invalidated.all().iter().map(SlotInvalidations::len).sum();
-        let namespaces =
-            self.state.header.invalidated.all().iter().flat_map(|scope| scope.namespaces.values());
+        let known: usize = self.all().iter().map(SlotInvalidations::len).sum();
+        let namespaces = self.all().iter().flat_map(|scope| scope.namespaces.values());
         let known_bytes: usize = namespaces.map(|names| names.bytes).sum();
         let new_bytes: usize = all.iter().map(|one| one.name().len()).sum();
         if known + all.len() > INVALIDATIONS_MAX || known_bytes + new_bytes > INVALIDATIONS_BYTES_MAX {
             return Err(Rejection::TooMany);
         }
-        let version = self.next_version();
+        let version = keyspace.next_version();
         let recorded: Vec<_> = all.iter().map(|one| (one.clone(), version)).collect();
         if !mutant!(ForgetInvalidation) {
-            self.state.header.invalidated.add(slots, &recorded);
+            self.add(slots, &recorded);
         }
         for one in all {
-            self.record_bulk_change(ChangeKind::Invalidated(one.clone(), slots.clone()), version);
+            keyspace.record_bulk_change(ChangeKind::Invalidated(one.clone(), slots.clone()), version);
         }
         Ok(())
     }
 
     /// Records the source group's invalidations for migrating slots.
-    pub(crate) fn import_invalidations(
-        &mut self,
-        ImportInvalidations { slots, invalidations: all }: &ImportInvalidations,
-    ) {
-        self.state.header.invalidated.add(slots, all);
-    }
-
-    /// Purges the invalidations up to a version, unless slots have migrated since the scan.
-    pub(crate) fn purge_invalidations(
-        &mut self,
-        &PurgeInvalidations { version, epoch }: &PurgeInvalidations,
-    ) {
-        if epoch == self.state.header.epoch && !self.is_migrating() {
-            self.state.header.invalidated.purge(version);
-        }
+    pub(crate) fn import(&mut self, ImportInvalidations { slots, invalidations: all }: &ImportInvalidations) {
+        self.add(slots, all);
     }
 
     /// Returns the invalidations that must migrate with these slots.
-    pub fn invalidated_in(&self, slots: &SlotSet) -> Vec<ImportInvalidations> {
-        let here = self.state.header.invalidated.all().iter().map(|scope| scope.within(slots));
+    pub fn in_slots(&self, slots: &SlotSet) -> Vec<ImportInvalidations> {
+        let here = self.all().iter().map(|scope| scope.within(slots));
         here.filter(|scope| !scope.slots.is_empty()).collect()
     }
 
-    /// Returns whether any invalidation has not been purged yet.
-    pub fn has_invalidated(&self) -> bool {
-        !self.state.header.invalidated.is_empty()
-    }
-
     /// Returns the version of the latest unpurged invalidation, or 0.
-    pub fn last_invalidated(&self) -> u64 {
-        let names = self.state.header.invalidated.all().iter().flat_map(|scope| scope.namespaces.values());
+    pub fn last_version(&self) -> u64 {
+        let names = self.all().iter().flat_map(|scope| scope.namespaces.values());
         names.flat_map(|names| names.prefixes.values().chain(names.tags.values())).copied().max().unwrap_or(0)
     }
 
     /// Returns whether an entry was invalidated.
     pub(super) fn is_invalidated(&self, found: &FoundRecord<'_>) -> bool {
-        let all = &self.state.header.invalidated;
-        !all.is_empty() && all.covers(found, KeyLocation::from(found.record.key).slot)
+        !self.is_empty() && self.covers(found, KeyLocation::from(found.record.key).slot)
     }
 
     /// Checks that none of these tags of a key was invalidated after a version.
@@ -222,31 +208,33 @@ impl TtlMap {
         condition: Condition,
     ) -> Result<(), Rejection> {
         let (Condition::TagsSince(since), Some(tags)) = (condition, content.tags()) else { return Ok(()) };
-        let last = self.state.header.invalidated.latest_version(at.slot, at.key, tags.iter());
+        let last = self.latest_version(at.slot, at.key, tags.iter());
         if last >= since && last > 0 { Err(Rejection::VersionMismatch { current: None }) } else { Ok(()) }
     }
+}
 
-    /// Returns whether the invalidation covers a locked key or its write intent.
-    fn covers_locked_key(&self, invalidation: &Invalidation) -> bool {
-        let has =
-            |tags: Option<&Tags>, tag: &[u8]| tags.is_some_and(|tags| tags.iter().any(|other| other == tag));
-        self.locked_keys().any(|(key, change): (&Key, _)| match invalidation {
-            _ if key.namespace() != invalidation.namespace() => false,
-            Invalidation::Prefix(_, prefix) => key.user_key().starts_with(prefix),
-            Invalidation::Tag(_, tag) => {
-                let stored = self.stored(KeyLocation::of(key));
-                has(change.and_then(|entry| entry.content.tags()), tag)
-                    || has(stored.as_ref().and_then(|entry| entry.content.tags()), tag)
-            }
-        })
-    }
+/// Returns whether the invalidation covers a locked key or its write intent.
+fn covers_locked_key(invalidation: &Invalidation, keyspace: &Keyspace, txns: &Transactions) -> bool {
+    let has =
+        |tags: Option<&Tags>, tag: &[u8]| tags.is_some_and(|tags| tags.iter().any(|other| other == tag));
+    txns.locked_keys().any(|(key, change): (&Key, _)| match invalidation {
+        _ if key.namespace() != invalidation.namespace() => false,
+        Invalidation::Prefix(_, prefix) => key.user_key().starts_with(prefix),
+        Invalidation::Tag(_, tag) => {
+            let stored = keyspace.stored(KeyLocation::of(key));
+            has(change.and_then(|entry| entry.content.tags()), tag)
+                || has(stored.as_ref().and_then(|entry| entry.content.tags()), tag)
+        }
+    })
+}
 
+impl KeyView<'_> {
     /// Scans the next `limit` entries and returns those that are invalidated, with the position to resume
     /// from if there are more.
     pub fn invalidated_keys(&self, from: Position, limit: usize) -> (Vec<Victim>, Option<Position>) {
         let (mut found, mut remaining) = (Vec::new(), limit);
-        let tables = self.state.slots.tables().filter(|(slot, _)| *slot >= from.slot);
-        for (slot, table) in tables.filter(|(slot, _)| self.state.header.owned.contains(*slot)) {
+        let tables = self.keyspace.slots().tables().filter(|(slot, _)| *slot >= from.slot);
+        for (slot, table) in tables.filter(|(slot, _)| self.keyspace.owns(*slot)) {
             let hash = if slot == from.slot { from.hash } else { 0 };
             let mut last = None;
             for entry in table.iter_from(hash) {
@@ -256,7 +244,7 @@ impl TtlMap {
                 }
                 remaining = remaining.saturating_sub(1);
                 last = Some(position);
-                if self.state.header.invalidated.covers(&entry, slot) {
+                if self.invalidations.covers(&entry, slot) {
                     found.push(Victim { position, version: entry.record.stamp.version });
                 }
             }
@@ -269,7 +257,8 @@ impl TtlMap {
 pub(crate) fn put_invalidated(out: &mut Vec<u8>, invalidated: &InvalidationTable) {
     put_varint(out, invalidated.all().len() as u64);
     for scope in invalidated.all() {
-        put_import_invalidations(out, &scope.within(&scope.slots));
+        put_slot_set(out, &scope.slots);
+        put_value(out, &scope.within(&scope.slots).invalidations);
     }
 }
 
@@ -277,7 +266,8 @@ pub(crate) fn put_invalidated(out: &mut Vec<u8>, invalidated: &InvalidationTable
 pub(crate) fn invalidated(input: &mut Decoder) -> Result<InvalidationTable, DecodeError> {
     let mut all = InvalidationTable::default();
     for _ in 0..input.count()? {
-        let ImportInvalidations { slots, invalidations } = import_invalidations(input)?;
+        let slots = slot_set(input)?;
+        let invalidations: Vec<(Invalidation, u64)> = input.value()?;
         all.add(&slots, &invalidations);
     }
     Ok(all)

@@ -16,7 +16,7 @@ use super::expiry_index::ExpiryItem;
 use super::hash::{KeyHash, KeyRef, hash_of};
 use super::page::{PAGE_BYTES_MAX, Piece, RecordPage};
 use super::record::{LargeValue, Record};
-use super::{Entry, ValuePart, cost};
+use super::{Entry, ValuePart, usage};
 use crate::budget::ReplyBudget;
 use crate::collection::{Collection, CollectionReply};
 use crate::command::{Content, Rejection, decompress, uncompressed_len};
@@ -284,7 +284,7 @@ impl Leaf {
         let (Ok(at) | Err(at)) = found;
         let old = found.is_ok().then(|| self.page.record(at));
         let (removed, had_large) =
-            (old.as_ref().map(cost::removed_entry), old.is_some_and(|old| old.is_large()));
+            (old.as_ref().map(usage::removed_entry), old.is_some_and(|old| old.is_large()));
         self.put_large(at, had_large, entry.large);
         let one = Piece::Single(entry.hash, entry.record);
         if removed.is_none() {
@@ -299,7 +299,7 @@ impl Leaf {
     pub(super) fn remove(&mut self, hash: KeyHash, key: KeyRef<'_>) -> Option<EntrySummary> {
         let at = self.page.find(hash, key).ok()?;
         let old = self.page.record(at);
-        let (removed, had_large) = (cost::removed_entry(&old), old.is_large());
+        let (removed, had_large) = (usage::removed_entry(&old), old.is_large());
         self.put_large(at, had_large, None);
         self.page = RecordPage::of(&[self.piece(0, at), self.piece(at + 1, self.count())]);
         Some(removed)

@@ -2,9 +2,8 @@
 
 use quorate_base::mutant;
 
-use super::frozen::FrozenMap;
 use super::record::{Record, RecordValue, Stamp, put_head};
-use super::{KeyRef, SlotsBuilder, hash_of};
+use super::{FrozenMap, KeyRef, SlotsBuilder, hash_of};
 
 impl FrozenMap {
     /// Returns the map that a snapshot holds instead of this one when one of these bugs is active.

@@ -13,10 +13,11 @@ use quorate_base::codec::DecodeError;
 use quorate_base::key::FILL_LEASES;
 use quorate_base::slot::Slot;
 
-use super::apply::store;
+use super::fill_lease::has_fill_leases;
 use super::hash::KeyHash;
-use super::prefetch::PREFETCH_BATCH;
-use super::{Change, KeyLocation, KeyRef, Slots, Stamp, TtlMap};
+use super::keyspace::{DeadlineChange, store};
+use super::lookup::PREFETCH_BATCH;
+use super::{Change, KeyLocation, KeyRef, Keyspace, Slots, Stamp, TtlMap};
 use crate::command::{Command, CommandBatch, Expiry, Set};
 
 /// The shortest run for which a second thread is worthwhile.
@@ -41,9 +42,6 @@ struct Write<'a> {
     now_ms: u64,
 }
 
-/// The location of an entry whose deadline changed, with the old and new deadlines.
-type DeadlineChange<'a> = (KeyLocation<'a>, Option<u64>, Option<u64>);
-
 impl TtlMap {
     /// Applies the log entries in order with the same result as [`Self::apply`], but returns no replies. Uses
     /// all cores.
@@ -60,17 +58,17 @@ impl TtlMap {
     ) {
         let (mut run, mut first_expiry) = (Vec::new(), self.first_expiry());
         for (index, decoded) in entries.iter().enumerate() {
-            let now_ms = self.time_ms().max(decoded.entry.time_ms());
+            let now_ms = self.keyspace.time_ms().max(decoded.entry.time_ms());
             first_expiry = first_expiry.min(now_ms.saturating_add(decoded.ttl_min_ms));
             if first_expiry > now_ms && self.can_parallelise(decoded) {
                 self.add_to_run(decoded, &mut run);
             } else {
-                self.apply_run(std::mem::take(&mut run));
+                apply_run(&mut self.keyspace, std::mem::take(&mut run));
                 self.apply_decoded(&decoded.entry, &decoded.commands, |command| observe(index, command));
                 first_expiry = self.first_expiry();
             }
         }
-        self.apply_run(run);
+        apply_run(&mut self.keyspace, run);
     }
 
     /// Returns the earliest group time at which a log entry would remove an expired key.
@@ -80,11 +78,15 @@ impl TtlMap {
 
     /// Returns whether a log entry consists only of sets that will succeed.
     fn can_parallelise(&self, decoded: &ReplayEntry) -> bool {
-        let has_leases = self.state.slots.usage().has_from(FILL_LEASES);
-        if self.has_locked_keys() || !self.ttl_policies().is_empty() || has_leases || self.has_invalidated() {
+        let has_leases = has_fill_leases(&self.keyspace);
+        if self.txns.has_locked_keys()
+            || !self.keyspace.ttl_policies().is_empty()
+            || has_leases
+            || !self.invalidations.is_empty()
+        {
             return false;
         }
-        let owned = &self.state.header.owned;
+        let owned = self.keyspace.owned();
         decoded
             .locations
             .as_ref()
@@ -93,31 +95,29 @@ impl TtlMap {
 
     /// Adds the sets of a log entry to a run, and updates the map's header as if they were already applied.
     fn add_to_run<'a>(&mut self, decoded: &'a ReplayEntry, run: &mut Vec<Write<'a>>) {
-        self.advance(decoded.entry.time_ms(), decoded.entry.wall_ms());
-        let now_ms = self.time_ms();
+        self.keyspace.advance(decoded.entry.time_ms(), decoded.entry.wall_ms());
+        let now_ms = self.keyspace.time_ms();
         for (command, &(slot, hash)) in decoded.commands.iter().zip(decoded.locations.iter().flatten()) {
             let Command::Set(set) = command else { continue };
             let at = KeyLocation { slot, hash, key: KeyRef::from(&set.key) };
-            run.push(Write { at, set, version: self.next_version(), now_ms });
+            run.push(Write { at, set, version: self.keyspace.next_version(), now_ms });
         }
     }
+}
 
-    fn apply_run(&mut self, run: Vec<Write<'_>>) {
-        let slots = &mut self.state.slots;
-        let threads = if run.len() < PARALLEL_WRITES_MIN { 1 } else { cores() };
+fn apply_run(keyspace: &mut Keyspace, run: Vec<Write<'_>>) {
+    let threads = if run.len() < PARALLEL_WRITES_MIN { 1 } else { cores() };
+    keyspace.write_slots(|slots| {
         let before = slots.totals().clone();
         let mut partitions: Vec<_> =
             slots.split(threads).into_iter().map(|shard| (shard, Vec::new())).collect();
-        run.into_iter()
-            .for_each(|write| partitions[Slots::partition_of(write.at.slot, threads)].1.push(write));
-        let (shards, deadline_changes): (Vec<_>, Vec<_>) =
-            parallel_map(partitions, apply_writes).into_iter().unzip();
+        for write in run {
+            partitions[Slots::partition_of(write.at.slot, threads)].1.push(write);
+        }
+        let (shards, deadline_changes) = parallel_map(partitions, apply_writes).into_iter().unzip();
         *slots = Slots::join(shards, &before);
         deadline_changes
-            .into_iter()
-            .flatten()
-            .for_each(|(at, before, after)| self.expiry_index.change(at, before, after));
-    }
+    });
 }
 
 impl ReplayEntry {

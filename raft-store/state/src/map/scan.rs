@@ -13,12 +13,23 @@ use std::collections::BTreeMap;
 use quorate_base::key::{IDEMPOTENCY_RECORDS, Key, NamespaceId};
 use quorate_base::limits::{SCAN_BYTES_MAX, SCAN_KEYS_MAX, SCAN_VISITED_MAX};
 use quorate_base::slot::{SLOTS, Slot};
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::leaf::FoundRecord;
-use super::{Entry, KeyHash, SlotTable, TtlMap, Usage, hash_of};
+use super::{Entry, KeyHash, KeyView, SlotTable, Usage, hash_of};
 
 /// A range of slots: the first and the last one.
 pub type SlotSpan = (Slot, Slot);
+
+/// Decodes spans, and rejects slots that are out of range: `#[serde(deserialize_with = "slot_spans")]`.
+pub fn slot_spans<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<SlotSpan>, D::Error> {
+    let spans = Vec::<SlotSpan>::deserialize(deserializer)?;
+    if spans.iter().any(|&(first, last)| first >= SLOTS || last >= SLOTS) {
+        return Err(D::Error::custom("slot out of range"));
+    }
+    Ok(spans)
+}
 
 /// A scan position: before the keys of `slot` with this hash, and after all keys with smaller hashes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -27,12 +38,26 @@ pub struct Position {
     pub(super) hash: KeyHash,
 }
 
+impl Serialize for Position {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_u64(self.to_number())
+    }
+}
+
+impl<'de> Deserialize<'de> for Position {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Self::from_number(u64::deserialize(deserializer)?)
+            .ok_or_else(|| D::Error::custom("slot out of range"))
+    }
+}
+
 /// The request for one page of a scan.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScanRequest {
     /// The namespace whose keys are returned.
     pub namespace: NamespaceId,
     /// The slots to scan, in order and without overlap. The group must own them all.
+    #[serde(deserialize_with = "slot_spans")]
     pub slots: Vec<SlotSpan>,
     /// The position to continue from. Everything before it is left out.
     pub from: Position,
@@ -102,7 +127,7 @@ impl Position {
     }
 }
 
-impl TtlMap {
+impl<'a> KeyView<'a> {
     /// Returns the next page of a scan, as of group time. Returns `None` if the group does not own all of its
     /// slots.
     pub fn scan(&self, request: &ScanRequest) -> Option<KeyPage> {
@@ -131,7 +156,7 @@ impl TtlMap {
             return None;
         }
         let (mut counts, slots) = (BTreeMap::new(), slots.iter().flat_map(|&(first, last)| first..=last));
-        for table in slots.filter_map(|slot| self.state.slots.table(slot)) {
+        for table in slots.filter_map(|slot| self.keyspace.slots().table(slot)) {
             for (namespace, count) in table.usage().iter() {
                 let all: &mut Usage = counts.entry(namespace).or_default();
                 *all = *all + count;
@@ -143,22 +168,22 @@ impl TtlMap {
     /// Iterates over the live client entries from a position through slot `last`, in order, with their
     /// positions. Slots that the group does not own are skipped.
     pub(crate) fn client_entries(
-        &self,
+        self,
         from: Position,
         last: Slot,
-    ) -> impl Iterator<Item = (Position, FoundRecord<'_>)> {
-        let is_clients = |found: &FoundRecord<'_>| {
+    ) -> impl Iterator<Item = (Position, FoundRecord<'a>)> {
+        let is_clients = move |found: &FoundRecord<'_>| {
             found.record.key.namespace < IDEMPOTENCY_RECORDS && self.is_alive(found)
         };
-        let slots = (from.slot..=last).filter(|slot| self.owned().1.contains(*slot));
-        let tables = slots.filter_map(|slot| Some((slot, self.state.slots.table(slot)?)));
+        let slots = (from.slot..=last).filter(move |slot| self.keyspace.owns(*slot));
+        let tables = slots.filter_map(move |slot| Some((slot, self.keyspace.slots().table(slot)?)));
         tables
             .flat_map(move |(slot, table)| entries_from(slot, table, from))
             .filter(move |(_, found)| is_clients(found))
     }
 
     fn owns(&self, slots: &[SlotSpan]) -> bool {
-        let (_, owned) = self.owned();
+        let owned = self.keyspace.owned();
         slots.iter().all(|&(first, last)| last < SLOTS && (first..=last).all(|slot| owned.contains(slot)))
     }
 
@@ -169,7 +194,7 @@ impl TtlMap {
         from: Position,
     ) -> impl Iterator<Item = (Position, FoundRecord<'_>)> {
         let slots = slots.iter().flat_map(move |&(first, last)| first.max(from.slot)..=last);
-        let tables = slots.filter_map(|slot| Some((slot, self.state.slots.table(slot)?)));
+        let tables = slots.filter_map(|slot| Some((slot, self.keyspace.slots().table(slot)?)));
         tables.flat_map(move |(slot, table)| entries_from(slot, table, from))
     }
 }

@@ -5,6 +5,8 @@ use std::sync::{Arc, LazyLock};
 use bytes::Buf;
 use quorate_base::codec::{DecodeError, Decoder};
 use quorate_base::slot::{SLOTS, Slot};
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::SlotSpan;
 
@@ -77,6 +79,26 @@ impl SlotSet {
             }
         }
         spans
+    }
+}
+
+/// Encodes the words of the bitmap without trailing zeros, so that the empty set takes one byte.
+impl Serialize for SlotSet {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let len = self.0.iter().rposition(|&word| word != 0).map_or(0, |last| last + 1);
+        self.0[..len].serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for SlotSet {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let words = Vec::<u64>::deserialize(deserializer)?;
+        if words.len() > WORDS {
+            return Err(D::Error::custom("slot out of range"));
+        }
+        let mut bitmap = [0; WORDS];
+        bitmap[..words.len()].copy_from_slice(&words);
+        Ok(Self(Arc::new(bitmap)))
     }
 }
 

@@ -9,12 +9,11 @@ use std::sync::Arc;
 
 use quorate_base::slot::{SLOTS, Slot};
 
-use super::cost::SLOT_OVERHEAD_BYTES;
 use super::hash::{KeyHash, KeyRef};
 use super::leaf::{EntrySummary, FoundRecord, NewEntry};
 use super::table::SlotTable;
 use super::tombstone_versions::TombstoneVersions;
-use super::usage::UsageByNamespace;
+use super::usage::{SLOT_OVERHEAD_BYTES, UsageByNamespace};
 
 pub(super) const PAGE_SLOTS: usize = 64;
 const PAGES: usize = SLOTS as usize / PAGE_SLOTS;

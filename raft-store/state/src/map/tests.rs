@@ -43,7 +43,7 @@ fn check_against(model: &Model, map: &TtlMap) -> Result<(), TestCaseError> {
     prop_assert_eq!(map.next_deadline(), model.next_deadline());
     for key in keys() {
         let removed = model.removed.get(&key.slot()).copied();
-        prop_assert_eq!(map.state.slots.tombstone_version(key.slot()), removed.unwrap_or(0));
+        prop_assert_eq!(map.keyspace.slots().tombstone_version(key.slot()), removed.unwrap_or(0));
         prop_assert_eq!(map.get(&key), model.get(&key));
     }
     Ok(())
@@ -154,7 +154,7 @@ fn equal_deadlines_expire_in_slot_hash_key_order() {
     while !keys.is_empty() {
         apply(&mut map, 200, &[]);
         keys.drain(..keys.len().min(expiry_budget(keys.len(), 0)));
-        let left = map.state.slots.tables().flat_map(|(_, table)| table.iter());
+        let left = map.keyspace.slots().tables().flat_map(|(_, table)| table.iter());
         assert!(left.map(|found| found.record.key).eq(keys.iter().map(KeyRef::from)));
     }
 }

@@ -3,17 +3,18 @@
 
 use std::collections::BTreeMap;
 
-use quorate_base::codec::{DecodeError, Decoder, put_option, put_varint};
 use quorate_base::key::NamespaceId;
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize};
 
-use super::{KeyLocation, Stamp, TtlMap};
+use super::{KeyLocation, Keyspace, Stamp};
 use crate::command::Expiry;
 
 /// The largest [`TtlPolicy::jitter_percent`].
 pub const JITTER_PERCENT_MAX: u8 = 50;
 
 /// The TTL policy of a namespace.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct TtlPolicy {
     /// The TTL of keys written without one, in ms. `None` means no default TTL.
     pub default_ms: Option<u64>,
@@ -21,7 +22,16 @@ pub struct TtlPolicy {
     pub max_ms: Option<u64>,
     /// The most that a TTL is randomly shortened, in percent, so that keys written at the same time do not
     /// all expire at once.
+    #[serde(deserialize_with = "jitter_percent")]
     pub jitter_percent: u8,
+}
+
+fn jitter_percent<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u8, D::Error> {
+    let percent = u8::deserialize(deserializer)?;
+    if percent > JITTER_PERCENT_MAX {
+        return Err(D::Error::custom("jitter out of range"));
+    }
+    Ok(percent)
 }
 
 /// The TTL policies of the namespaces that have one.
@@ -42,18 +52,7 @@ fn mixed(number: u64) -> u64 {
     number ^ number >> 31
 }
 
-impl TtlMap {
-    /// Returns the current TTL policies.
-    pub fn ttl_policies(&self) -> &TtlPolicies {
-        &self.state.header.ttl_policies
-    }
-
-    /// Replaces the TTL policies of all namespaces. Existing keys keep their deadlines until they are next
-    /// written.
-    pub(crate) fn set_ttl_policies(&mut self, ttl_policies: TtlPolicies) {
-        self.state.header.ttl_policies = ttl_policies;
-    }
-
+impl Keyspace {
     /// Returns the deadline that a key gets if it is written now. `current` is the stamp of its visible entry.
     pub(crate) fn deadline(
         &self,
@@ -62,7 +61,7 @@ impl TtlMap {
         current: Option<Stamp>,
     ) -> Option<u64> {
         let (now_ms, old) = (self.time_ms(), current.and_then(|stamp| stamp.deadline));
-        let Some(policy) = self.state.header.ttl_policies.get(&at.key.namespace) else {
+        let Some(policy) = self.ttl_policies().get(&at.key.namespace) else {
             return expiry.deadline(now_ms, old);
         };
         let ttl_ms = match expiry {
@@ -77,34 +76,10 @@ impl TtlMap {
 
     /// Caps a deadline at the maximum TTL of the key's namespace.
     pub(super) fn cap_deadline(&self, at: KeyLocation<'_>, deadline: Option<u64>) -> Option<u64> {
-        let max_ms = self.state.header.ttl_policies.get(&at.key.namespace).and_then(|policy| policy.max_ms);
+        let max_ms = self.ttl_policies().get(&at.key.namespace).and_then(|policy| policy.max_ms);
         let latest = max_ms.and_then(|ms| Expiry::AfterMs(ms).deadline(self.time_ms(), None));
         deadline.into_iter().chain(latest).min()
     }
-}
-
-/// Encodes TTL policies.
-pub(crate) fn put_ttl_policies(out: &mut Vec<u8>, ttl_policies: &TtlPolicies) {
-    put_varint(out, ttl_policies.len() as u64);
-    for (namespace, TtlPolicy { default_ms, max_ms, jitter_percent }) in ttl_policies {
-        put_varint(out, (*namespace).into());
-        [default_ms, max_ms].into_iter().for_each(|ms| put_option(out, *ms, put_varint));
-        out.push(*jitter_percent);
-    }
-}
-
-/// Reads what [`put_ttl_policies`] wrote.
-pub(crate) fn ttl_policies(input: &mut Decoder) -> Result<TtlPolicies, DecodeError> {
-    let one = |input: &mut Decoder| {
-        let namespace = input.varint()?.try_into().map_err(|_| DecodeError::Invalid("namespace"))?;
-        let (default_ms, max_ms) = (input.option(Decoder::varint)?, input.option(Decoder::varint)?);
-        let jitter_percent = input.u8()?;
-        if jitter_percent > JITTER_PERCENT_MAX {
-            return Err(DecodeError::Invalid("jitter"));
-        }
-        Ok((namespace, TtlPolicy { default_ms, max_ms, jitter_percent }))
-    };
-    (0..input.count()?).map(|_| one(input)).collect()
 }
 
 #[cfg(test)]

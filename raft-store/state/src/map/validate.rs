@@ -3,20 +3,23 @@
 
 use quorate_base::slot::{Slot, slot_of};
 
-use super::cost::{self, SLOT_OVERHEAD_BYTES};
 use super::expiry_index::ExpiryItem;
 use super::leaf::FoundRecord;
-use super::{SlotTable, TtlMap, UsageByNamespace, hash_of};
+use super::usage::{self, SLOT_OVERHEAD_BYTES};
+use super::{SlotTable, TtlMap, UsageByNamespace, hash_of, used_slots};
 
 impl TtlMap {
     /// Checks that the tables, expiry index, usage totals and header are consistent. Returns the first
     /// violation.
     pub fn validate(&self) -> Result<(), &'static str> {
         // Looking through all slots takes longer than everything else here, so it is done once.
-        let (tables, used): (Vec<_>, _) = (self.state.slots.tables().collect(), self.state.used_slots());
+        let (tables, used): (Vec<_>, _) = (
+            self.keyspace.slots().tables().collect(),
+            used_slots(self.keyspace.owned(), &self.txns, &self.incoming),
+        );
         tables.iter().try_for_each(|(slot, table)| self.validate_table(*slot, table))?;
-        self.expiry_index.validate()?;
-        let head = &self.state.header;
+        self.keyspace.expiry_index().validate()?;
+        let head = self.keyspace.header();
         let entries =
             || tables.iter().flat_map(|(slot, table)| table.iter().map(move |found| (*slot, found)));
         let stamps = || entries().map(|(_, found)| found.record.stamp);
@@ -24,18 +27,21 @@ impl TtlMap {
         let mut usage = UsageByNamespace::default();
         tables.iter().for_each(|(_, table)| usage.add_all(table.usage()));
         let mut expiry_items: Vec<ExpiryItem> = entries()
-            .filter(|(_, found)| self.key_lock(found.record.key.into()).is_none())
+            .filter(|(_, found)| self.txns.key_lock(found.record.key.into()).is_none())
             .filter_map(|(slot, found)| found.expiry_item(slot))
             .collect();
         expiry_items.sort_unstable();
         let rules = [
-            (entries().count() as u64 == self.state.slots.items(), "items are miscounted"),
-            (bytes == self.state.slots.bytes(), "bytes are miscounted"),
-            (usage == *self.state.slots.usage(), "a namespace is miscounted"),
+            (entries().count() as u64 == self.keyspace.slots().items(), "items are miscounted"),
+            (bytes == self.keyspace.slots().bytes(), "bytes are miscounted"),
+            (usage == *self.keyspace.slots().usage(), "a namespace is miscounted"),
             (stamps().all(|s| s.version <= head.version), "an entry is newer than the version counter"),
             (stamps().all(|s| s.modified_ms <= head.time_ms), "an entry is newer than group time"),
-            (self.expiry_index.len() == expiry_items.len(), "the expiry index has the wrong number of items"),
-            (self.expiry_index.iter().eq(expiry_items), "the expiry index has the wrong items"),
+            (
+                self.keyspace.expiry_index().len() == expiry_items.len(),
+                "the expiry index has the wrong number of items",
+            ),
+            (self.keyspace.expiry_index().iter().eq(expiry_items), "the expiry index has the wrong items"),
             (tables.iter().all(|(slot, _)| used.contains(*slot)), "an entry is in a slot of another group"),
         ];
         rules.iter().find(|(is_met, _)| !is_met).map_or(Ok(()), |(_, broken)| Err(broken))
@@ -46,7 +52,7 @@ impl TtlMap {
         let in_place = |found: FoundRecord<'_>| slot_of(found.record.key.user_key) == slot;
         let found = |found: FoundRecord<'_>| {
             let key = found.record.key;
-            self.state.slots.get(slot, hash_of(key), key).is_some_and(|again| again.record.key == key)
+            self.keyspace.slots().get(slot, hash_of(key), key).is_some_and(|again| again.record.key == key)
         };
         let rules = [
             (table.items() > 0, "an empty table was kept"),
@@ -60,6 +66,6 @@ impl TtlMap {
 
 fn usage_of(table: &SlotTable) -> UsageByNamespace {
     let mut usage = UsageByNamespace::default();
-    table.iter().for_each(|found| usage.add(found.record.key.namespace, cost::removed_entry(&found.record)));
+    table.iter().for_each(|found| usage.add(found.record.key.namespace, usage::removed_entry(&found.record)));
     usage
 }

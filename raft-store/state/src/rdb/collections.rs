@@ -3,10 +3,9 @@
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder};
 
-use super::budget::DecodeBudget;
-use super::form;
 use super::listpack::{PackedElements, PackedEncoding};
 use super::strings::{count, number, string};
+use super::{DecodeBudget, value_type};
 use crate::collection::arguments::double;
 use crate::collection::paged_list::PagedListBuilder;
 use crate::collection::{Collection, Dict, SortedSet};
@@ -20,46 +19,47 @@ pub(super) fn read(
     budget: &mut DecodeBudget,
 ) -> Result<Collection, DecodeError> {
     let encoding = match value_type {
-        form::HASH_ZIPMAP => PackedEncoding::Zipmap,
-        form::SET_INTSET => PackedEncoding::Intset,
-        form::HASH_ZIPLIST | form::SORTED_SET_ZIPLIST => PackedEncoding::Ziplist,
+        value_type::HASH_ZIPMAP => PackedEncoding::Zipmap,
+        value_type::SET_INTSET => PackedEncoding::Intset,
+        value_type::HASH_ZIPLIST | value_type::SORTED_SET_ZIPLIST => PackedEncoding::Ziplist,
         _ => PackedEncoding::Listpack,
     };
     let (mut dict, mut sorted) = (Dict::default(), SortedSet::default());
     match value_type {
-        form::LIST | form::LIST_ZIPLIST | form::LIST_OF_ZIPLISTS | form::LIST_OF_LISTPACKS => {
-            list(value_type, input, budget)
-        }
-        form::SET => {
+        value_type::LIST
+        | value_type::LIST_ZIPLIST
+        | value_type::LIST_OF_ZIPLISTS
+        | value_type::LIST_OF_LISTPACKS => list(value_type, input, budget),
+        value_type::SET => {
             for _ in 0..count(input)? {
                 add_name(&mut dict, &string(input, budget)?, b"", budget)?;
             }
             Ok(Collection::Set(dict))
         }
-        form::SET_INTSET | form::SET_LISTPACK => {
+        value_type::SET_INTSET | value_type::SET_LISTPACK => {
             let mut members = PackedElements::new(encoding, string(input, budget)?)?;
             while let Some(member) = members.next_element()? {
                 add_name(&mut dict, &member, b"", budget)?;
             }
             Ok(Collection::Set(dict))
         }
-        form::HASH => {
+        value_type::HASH => {
             for _ in 0..count(input)? {
                 add_name(&mut dict, &string(input, budget)?, &string(input, budget)?, budget)?;
             }
             Ok(Collection::Hash(dict))
         }
-        form::HASH_ZIPMAP | form::HASH_ZIPLIST | form::HASH_LISTPACK => {
+        value_type::HASH_ZIPMAP | value_type::HASH_ZIPLIST | value_type::HASH_LISTPACK => {
             let mut pairs = PackedElements::new(encoding, string(input, budget)?)?;
             while let Some(field) = pairs.next_element()? {
                 add_name(&mut dict, &field, &pairs.required_element()?, budget)?;
             }
             Ok(Collection::Hash(dict))
         }
-        form::SORTED_SET | form::SORTED_SET_TEXT => {
+        value_type::SORTED_SET | value_type::SORTED_SET_TEXT => {
             for _ in 0..count(input)? {
                 let member = string(input, budget)?;
-                let score = if value_type == form::SORTED_SET {
+                let score = if value_type == value_type::SORTED_SET {
                     f64::from_bits(input.u64()?)
                 } else {
                     text_score(input)?
@@ -68,7 +68,7 @@ pub(super) fn read(
             }
             Ok(Collection::SortedSet(sorted))
         }
-        form::SORTED_SET_ZIPLIST | form::SORTED_SET_LISTPACK => {
+        value_type::SORTED_SET_ZIPLIST | value_type::SORTED_SET_LISTPACK => {
             let mut pairs = PackedElements::new(encoding, string(input, budget)?)?;
             while let Some(member) = pairs.next_element()? {
                 let score = double(&pairs.required_element()?).ok_or(DecodeError::Invalid("score"))?;
@@ -76,17 +76,19 @@ pub(super) fn read(
             }
             Ok(Collection::SortedSet(sorted))
         }
-        value => Err(form::unknown(value)),
+        value => Err(value_type::unknown(value)),
     }
 }
 
 fn list(value_type: u8, input: &mut Decoder, budget: &mut DecodeBudget) -> Result<Collection, DecodeError> {
     let mut list = PagedListBuilder::default();
-    let nodes = if value_type == form::LIST_ZIPLIST { 1 } else { count(input)? };
+    let nodes = if value_type == value_type::LIST_ZIPLIST { 1 } else { count(input)? };
     for _ in 0..nodes {
         let encoding = match value_type {
-            form::LIST => None,
-            form::LIST_OF_LISTPACKS => (number(input)? != PLAIN_NODE).then_some(PackedEncoding::Listpack),
+            value_type::LIST => None,
+            value_type::LIST_OF_LISTPACKS => {
+                (number(input)? != PLAIN_NODE).then_some(PackedEncoding::Listpack)
+            }
             _ => Some(PackedEncoding::Ziplist),
         };
         let node = string(input, budget)?;

@@ -3,11 +3,10 @@
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder};
 
-use super::RdbValue;
-use super::budget::DecodeBudget;
 use super::collections::add_name;
 use super::listpack::{PackedElements, PackedEncoding};
 use super::strings::{count, number, string};
+use super::{DecodeBudget, RdbValue};
 use crate::collection::{Collection, Dict};
 
 /// Hash fields with their deadlines, in Unix milliseconds.

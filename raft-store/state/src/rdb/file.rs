@@ -6,9 +6,8 @@
 use bytes::{Buf, Bytes};
 use quorate_base::codec::{DecodeError, Decoder};
 
-use super::budget::DecodeBudget;
 use super::strings::{number, skip_string, string};
-use super::{FieldDeadlines, RdbValue, field_ttl, skip, update_checksum};
+use super::{DecodeBudget, FieldDeadlines, RdbValue, field_ttl, skip, update_checksum};
 
 /// A key in an RDB file.
 #[derive(Debug, Clone, PartialEq)]
@@ -74,7 +73,8 @@ const MAGIC_BYTES: usize = 9;
 /// The first version with a checksum at the end.
 const VERSION_WITH_CHECKSUM: u32 = 5;
 
-mod mark {
+/// The opcodes that introduce items other than keys.
+mod opcode {
     pub(super) const SLOT_INFO: u8 = 0xf4;
     pub(super) const FUNCTION: u8 = 0xf5;
     pub(super) const MODULE_AUX: u8 = 0xf7;
@@ -196,37 +196,37 @@ impl RdbReader {
         let mut deadline_ms = None;
         loop {
             let value_type = match input.u8()? {
-                mark::EXPIRE_TIME => {
+                opcode::EXPIRE_TIME => {
                     deadline_ms = Some(u64::from(input.u32()?) * 1000);
                     continue;
                 }
-                mark::EXPIRE_TIME_MS => {
+                opcode::EXPIRE_TIME_MS => {
                     deadline_ms = Some(input.u64()?);
                     continue;
                 }
-                mark::IDLE => {
+                opcode::IDLE => {
                     number(input)?;
                     continue;
                 }
-                mark::FREQUENCY => {
+                opcode::FREQUENCY => {
                     input.u8()?;
                     continue;
                 }
-                mark::SELECT_DB => {
+                opcode::SELECT_DB => {
                     let database = number(input)?.try_into();
                     self.database = database.map_err(|_| DecodeError::Invalid("database"))?;
                     return Ok(None);
                 }
-                mark::RESIZE_DB => return number(input).and_then(|_| number(input)).map(|_| None),
-                mark::SLOT_INFO => return (0..3).try_for_each(|_| number(input).map(drop)).map(|()| None),
-                mark::AUX => return skip_string(input).and_then(|()| skip_string(input)).map(|()| None),
-                mark::FUNCTION => {
+                opcode::RESIZE_DB => return number(input).and_then(|_| number(input)).map(|_| None),
+                opcode::SLOT_INFO => return (0..3).try_for_each(|_| number(input).map(drop)).map(|()| None),
+                opcode::AUX => return skip_string(input).and_then(|()| skip_string(input)).map(|()| None),
+                opcode::FUNCTION => {
                     return skip_string(input).map(|()| Some(RdbItem::Skipped("a library of functions")));
                 }
-                mark::MODULE_AUX => {
+                opcode::MODULE_AUX => {
                     return skip_module(input).map(|()| Some(RdbItem::Skipped("data of a module")));
                 }
-                mark::END => return self.verify_checksum(input).map(|()| Some(RdbItem::End)),
+                opcode::END => return self.verify_checksum(input).map(|()| Some(RdbItem::End)),
                 value_type => value_type,
             };
             let key = string(input, &mut DecodeBudget::default())?;
@@ -259,7 +259,7 @@ impl RdbReader {
         if self.version < VERSION_WITH_CHECKSUM {
             return Ok(());
         }
-        let (sum, written) = (update_checksum(self.checksum, &[mark::END]), input.u64()?);
+        let (sum, written) = (update_checksum(self.checksum, &[opcode::END]), input.u64()?);
         if written == 0 || written == sum { Ok(()) } else { Err(DecodeError::Invalid(CHECKSUM)) }
     }
 }

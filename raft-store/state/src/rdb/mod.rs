@@ -3,7 +3,6 @@
 //! [`RdbValue::load`] reads the encodings of Redis 2.8 to 7.4 and Valkey 8. [`RdbValue::dump`] writes
 //! the simplest encoding of each type, which Redis 5 and later can read (Redis 7 for streams).
 
-mod budget;
 mod collections;
 mod field_ttl;
 mod file;
@@ -12,15 +11,16 @@ mod skip;
 mod stream;
 mod strings;
 
-use budget::DecodeBudget;
 use bytes::Bytes;
-pub use field_ttl::FieldDeadlines;
-pub use file::{RdbFileError, RdbItem, RdbKey, RdbReader};
 use quorate_base::codec::{DecodeError, Decoder, put_u64};
+use quorate_base::limits::{DUMP_DECOMPRESSED_BYTES_MAX, VALUE_BYTES_CEILING};
 use strings::{put_length, put_string, string};
 use thiserror::Error;
 
 use crate::collection::Collection;
+
+pub use field_ttl::FieldDeadlines;
+pub use file::{RdbFileError, RdbItem, RdbKey, RdbReader};
 
 /// An RDB value, without its key and TTL.
 #[derive(Debug, Clone, PartialEq)]
@@ -54,7 +54,7 @@ const STREAM_VERSION: u16 = 10;
 const FOOTER_BYTES: usize = size_of::<u16>() + size_of::<u64>();
 
 /// RDB value type codes.
-mod form {
+mod value_type {
     pub(super) const STRING: u8 = 0;
     pub(super) const LIST: u8 = 1;
     pub(super) const SET: u8 = 2;
@@ -118,8 +118,8 @@ impl RdbValue {
     pub fn read(value_type: u8, input: &mut Decoder) -> Result<Self, DecodeError> {
         let budget = &mut DecodeBudget::default();
         let collection = match value_type {
-            form::STRING => return string(input, budget).map(Self::String),
-            form::STREAM | form::STREAM_2 | form::STREAM_3 => {
+            value_type::STRING => return string(input, budget).map(Self::String),
+            value_type::STREAM | value_type::STREAM_2 | value_type::STREAM_3 => {
                 Collection::Stream(Box::new(stream::read(value_type, input, budget)?))
             }
             _ => collections::read(value_type, input, budget)?,
@@ -134,21 +134,21 @@ impl RdbValue {
         let mut version = VERSION;
         match self {
             Self::String(value) => {
-                out.push(form::STRING);
+                out.push(value_type::STRING);
                 put_string(&mut out, value);
             }
             Self::Collection(Collection::List(items)) => {
-                put_all(&mut out, form::LIST, items.len(), items.iter())
+                put_all(&mut out, value_type::LIST, items.len(), items.iter())
             }
             Self::Collection(Collection::Set(members)) => {
-                put_all(&mut out, form::SET, members.len(), members.iter().map(|(member, _)| member));
+                put_all(&mut out, value_type::SET, members.len(), members.iter().map(|(member, _)| member));
             }
             Self::Collection(Collection::Hash(fields)) => {
                 let both = fields.iter().flat_map(|(name, value)| [name, value]);
-                put_all(&mut out, form::HASH, fields.len(), both);
+                put_all(&mut out, value_type::HASH, fields.len(), both);
             }
             Self::Collection(Collection::SortedSet(members)) => {
-                out.push(form::SORTED_SET);
+                out.push(value_type::SORTED_SET);
                 put_length(&mut out, members.len() as u64);
                 for (score, member) in members.iter() {
                     put_string(&mut out, member);
@@ -156,7 +156,7 @@ impl RdbValue {
                 }
             }
             Self::Collection(Collection::Stream(entries)) => {
-                out.push(form::STREAM_2);
+                out.push(value_type::STREAM_2);
                 stream::put(&mut out, entries);
                 version = STREAM_VERSION;
             }
@@ -197,6 +197,37 @@ fn update_checksum(sum: u64, bytes: &[u8]) -> u64 {
     let mut digest = CRC.digest_with_initial(sum.reverse_bits());
     digest.update(bytes);
     digest.finalize()
+}
+
+/// The bytes that decoding one value has used. Callers charge before they allocate.
+///
+/// Limits the memory and time needed to decode one RDB value. A small payload can describe a huge value:
+/// strings are compressed, stream entries share their field names, and pending entries share their consumer's
+/// name.
+#[derive(Debug, Default)]
+struct DecodeBudget {
+    decompressed: usize,
+    stored: usize,
+}
+
+impl DecodeBudget {
+    /// Charges a compressed string by its declared length.
+    fn decompress(&mut self, bytes: usize) -> Result<(), DecodeError> {
+        self.decompressed = self.decompressed.saturating_add(bytes);
+        if bytes > VALUE_BYTES_CEILING || self.decompressed > DUMP_DECOMPRESSED_BYTES_MAX {
+            return Err(DecodeError::TooLarge(VALUE_BYTES_CEILING));
+        }
+        Ok(())
+    }
+
+    /// Charges an element that the value stores, and one byte for its length. The exact size is checked at the end.
+    fn store(&mut self, bytes: usize) -> Result<(), DecodeError> {
+        self.stored = self.stored.saturating_add(bytes + 1);
+        if self.stored > VALUE_BYTES_CEILING {
+            return Err(DecodeError::TooLarge(VALUE_BYTES_CEILING));
+        }
+        Ok(())
+    }
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 use quorate_base::codec::{DecodeError, Decoder};
 
 use super::strings::{count, number, skip_string};
-use super::{field_ttl, form};
+use super::{field_ttl, value_type};
 use crate::collection::stream::ID_BYTES;
 
 type Skipped = Result<(), DecodeError>;
@@ -12,32 +12,32 @@ type Skipped = Result<(), DecodeError>;
 /// Advances `input` to the end of a value of the given RDB type.
 pub(super) fn value(value_type: u8, is_valkey: bool, input: &mut Decoder) -> Skipped {
     match value_type {
-        form::STRING
-        | form::HASH_ZIPMAP
-        | form::HASH_ZIPLIST
-        | form::HASH_LISTPACK
-        | form::LIST_ZIPLIST
-        | form::SET_INTSET
-        | form::SET_LISTPACK
-        | form::SORTED_SET_ZIPLIST
-        | form::SORTED_SET_LISTPACK => skip_string(input),
-        form::LIST | form::SET | form::LIST_OF_ZIPLISTS => each(input, skip_string),
-        form::HASH => each(input, pair),
-        form::SORTED_SET => each(input, |input| {
+        value_type::STRING
+        | value_type::HASH_ZIPMAP
+        | value_type::HASH_ZIPLIST
+        | value_type::HASH_LISTPACK
+        | value_type::LIST_ZIPLIST
+        | value_type::SET_INTSET
+        | value_type::SET_LISTPACK
+        | value_type::SORTED_SET_ZIPLIST
+        | value_type::SORTED_SET_LISTPACK => skip_string(input),
+        value_type::LIST | value_type::SET | value_type::LIST_OF_ZIPLISTS => each(input, skip_string),
+        value_type::HASH => each(input, pair),
+        value_type::SORTED_SET => each(input, |input| {
             skip_string(input)?;
             time_or_score(input)
         }),
-        form::SORTED_SET_TEXT => each(input, |input| {
+        value_type::SORTED_SET_TEXT => each(input, |input| {
             skip_string(input)?;
             // The three largest lengths stand for NaN and the infinities.
             let len = input.u8()?;
             input.take(if len < 253 { len.into() } else { 0 }).map(drop)
         }),
-        form::LIST_OF_LISTPACKS => each(input, |input| {
+        value_type::LIST_OF_LISTPACKS => each(input, |input| {
             number(input)?;
             skip_string(input)
         }),
-        form::STREAM | form::STREAM_2 | form::STREAM_3 => stream(value_type, input),
+        value_type::STREAM | value_type::STREAM_2 | value_type::STREAM_3 => stream(value_type, input),
         field_ttl::VALKEY_HASH if is_valkey => each(input, |input| {
             pair(input)?;
             time_or_score(input)
@@ -53,13 +53,13 @@ pub(super) fn value(value_type: u8, is_valkey: bool, input: &mut Decoder) -> Ski
             time_or_score(input)?;
             skip_string(input)
         }
-        value => Err(form::unknown(value)),
+        value => Err(value_type::unknown(value)),
     }
 }
 
 /// Follows the layout that `stream::read` decodes.
 fn stream(value_type: u8, input: &mut Decoder) -> Skipped {
-    let (stream_counters, group_counters) = if value_type == form::STREAM { (3, 2) } else { (8, 3) };
+    let (stream_counters, group_counters) = if value_type == value_type::STREAM { (3, 2) } else { (8, 3) };
     each(input, pair)?;
     numbers(input, stream_counters)?;
     each(input, |input| {
@@ -73,7 +73,7 @@ fn stream(value_type: u8, input: &mut Decoder) -> Skipped {
         each(input, |input| {
             skip_string(input)?;
             time_or_score(input)?;
-            if value_type == form::STREAM_3 {
+            if value_type == value_type::STREAM_3 {
                 time_or_score(input)?;
             }
             each(input, |input| input.take(ID_BYTES).map(drop))

@@ -6,10 +6,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_u64};
 
-use super::budget::DecodeBudget;
-use super::form;
 use super::listpack::{PackedElements, PackedEncoding};
 use super::strings::{count, number, put_length, put_string, string};
+use super::{DecodeBudget, value_type};
 use crate::collection::paged_list::PagedListBuilder;
 use crate::collection::stream::{ConsumerGroup, EntryStream, ID_BYTES, PendingEntry, StreamId};
 use crate::collection::validation::PENDING_HEAD_BYTES;
@@ -39,7 +38,7 @@ pub(super) fn read(
     number(input)?; // The length, which is derived from the entries.
     stream.last_id = id(input)?;
     stream.entries_added = stream.len() as u64;
-    if value_type != form::STREAM {
+    if value_type != value_type::STREAM {
         id(input)?; // The first ID, which is derived from the entries.
         stream.max_deleted_id = id(input)?;
         stream.entries_added = number(input)?;
@@ -113,7 +112,7 @@ fn read_group(
     budget.store(size_of::<ConsumerGroup>() + name.len())?;
     let name = Bytes::copy_from_slice(&name);
     let mut group = ConsumerGroup { name, last_delivered: id(input)?, ..ConsumerGroup::default() };
-    if value_type != form::STREAM {
+    if value_type != value_type::STREAM {
         number(input)?; // Entries read, which is derived from the last delivered ID.
     }
     let mut delivered = BTreeMap::new();
@@ -125,7 +124,7 @@ fn read_group(
     }
     for _ in 0..count(input)? {
         let (consumer, seen_ms) = (string(input, budget)?, input.u64()?);
-        if value_type == form::STREAM_3 {
+        if value_type == value_type::STREAM_3 {
             input.u64()?; // The consumer's active time.
         }
         budget.store(consumer.len() + size_of::<u64>())?;

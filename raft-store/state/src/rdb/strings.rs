@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder};
 
-use super::budget::DecodeBudget;
+use super::DecodeBudget;
 
 /// A decoded length prefix.
 enum Length {

@@ -1,31 +1,18 @@
 //! The snapshot header: the first chunk, which contains the entry count and all state except the entries.
 
-use std::sync::Arc;
-
-use quorate_base::codec::{DecodeError, Decoder, put_u64, put_varint};
+use quorate_base::codec::{DecodeError, Decoder, put_u64, put_value, put_varint};
 use quorate_base::slot::{SLOTS, Slot};
 
 use crate::map::{
-    FrozenMap, GroupTxns, MapHeader, SlotSet, invalidated, put_invalidated, put_slot_set, put_ttl_policies,
-    put_txns, slot_set, ttl_policies, txns,
+    FrozenMap, IncomingMigration, InvalidationTable, MapHeader, SlotSet, Transactions, invalidated,
+    put_invalidated, put_slot_set, put_txns, slot_set, txns, used_slots,
 };
 
 /// The name of the format version in a [`DecodeError::Unknown`].
 pub(super) const FORMAT_NAME: &str = "snapshot format";
 const MAGIC: &[u8; 4] = b"QMAP";
-/// The version of the chunks and of the records in them. A reader also accepts the versions since [`FORMAT_OLDEST`].
+/// The version of the chunks and of the records in them.
 const FORMAT: u8 = 8;
-/// The first version with invalidations and with tags in records. A map without invalidations is written in
-/// the previous version, so that the previous release can read it.
-const FORMAT_WITH_INVALIDATED: u8 = 8;
-/// The first version with slot migration state.
-const FORMAT_WITH_MOVING_SLOTS: u8 = 7;
-/// The first version with the eviction counter, lock flags and TTL policies.
-const FORMAT_WITH_NAMESPACES: u8 = 5;
-/// The first version with cross-group transactions.
-const FORMAT_WITH_TXNS: u8 = 4;
-/// The oldest version that is still read.
-const FORMAT_OLDEST: u8 = 3;
 
 /// Everything in a snapshot except the entries.
 #[derive(Debug)]
@@ -37,15 +24,19 @@ pub(super) struct Header {
     /// keys.
     pub(super) removed: Vec<(Slot, u64)>,
     /// The cross-group transactions in which the group participates.
-    pub(super) txns: Option<Arc<GroupTxns>>,
+    pub(super) txns: Transactions,
+    pub(super) incoming: IncomingMigration,
+    pub(super) invalidations: InvalidationTable,
     /// The slots that may have entries.
     pub(super) used: SlotSet,
 }
 
 /// Returns the header chunk of a map.
-pub(super) fn encode(FrozenMap { header: head, slots, txns }: &FrozenMap) -> Vec<u8> {
+pub(super) fn encode(
+    FrozenMap { header: head, slots, txns, incoming, invalidations }: &FrozenMap,
+) -> Vec<u8> {
     let mut out = MAGIC.to_vec();
-    out.push(if head.invalidated.is_empty() { FORMAT_WITH_INVALIDATED - 1 } else { FORMAT });
+    out.push(FORMAT);
     for number in [head.time_ms, head.wall_ms, head.version, head.expired_total, head.epoch, slots.items()] {
         put_u64(&mut out, number);
     }
@@ -55,12 +46,11 @@ pub(super) fn encode(FrozenMap { header: head, slots, txns }: &FrozenMap) -> Vec
         put_varint(&mut out, slot.into());
         put_varint(&mut out, version);
     }
-    put_txns(&mut out, txns.as_deref());
+    put_txns(&mut out, txns);
+    incoming.put(&mut out);
     put_varint(&mut out, head.evicted_total);
-    put_ttl_policies(&mut out, &head.ttl_policies);
-    if !head.invalidated.is_empty() {
-        put_invalidated(&mut out, &head.invalidated);
-    }
+    put_value(&mut out, &head.ttl_policies);
+    put_invalidated(&mut out, invalidations);
     out
 }
 
@@ -70,29 +60,22 @@ pub(super) fn decode(mut input: Decoder) -> Result<Header, DecodeError> {
         return Err(DecodeError::Invalid("snapshot magic"));
     }
     let format = input.u8()?;
-    if !(FORMAT_OLDEST..=FORMAT).contains(&format) {
+    if format != FORMAT {
         return Err(DecodeError::Unknown { what: FORMAT_NAME, value: format.into() });
     }
     let [time_ms, wall_ms, version, expired_total, epoch, items] = numbers(&mut input)?;
     let owned = slot_set(&mut input)?;
     let removed = removed(&mut input, version)?;
     let mut head = MapHeader { time_ms, wall_ms, version, expired_total, epoch, ..MapHeader::owning(owned) };
-    let txns = if format >= FORMAT_WITH_TXNS {
-        txns(&mut input, &head, format >= FORMAT_WITH_MOVING_SLOTS)?
-    } else {
-        None
-    };
-    if format >= FORMAT_WITH_NAMESPACES {
-        head.evicted_total = input.varint()?;
-        head.ttl_policies = ttl_policies(&mut input)?;
-    }
-    if format >= FORMAT_WITH_INVALIDATED {
-        head.invalidated = invalidated(&mut input)?;
-    }
+    let txns = txns(&mut input, &head)?;
+    let incoming = IncomingMigration::read(&mut input)?;
+    head.evicted_total = input.varint()?;
+    head.ttl_policies = input.value()?;
+    let invalidations = invalidated(&mut input)?;
     input.finish()?;
-    let moving = txns.iter().flat_map(|txns| txns.migrating_slots());
-    let used = moving.fold(head.owned.clone(), |all, slots| all.union(slots));
-    Ok(Header { head, items, removed, txns, used })
+
+    let used = used_slots(&head.owned, &txns, &incoming);
+    Ok(Header { head, items, removed, txns, incoming, invalidations, used })
 }
 
 /// Reads the versions of removed keys. `newest` is the version of the map.

@@ -90,7 +90,7 @@ fn split_into_tasks<E: From<DecodeError>>(
 
 /// Merges the readers' results into one map. Fails if the entry count differs from the header's.
 fn merge_into_map(header: Header, parts: Vec<(Slots, Vec<ExpiryItem>)>) -> Result<TtlMap, DecodeError> {
-    let Header { head, items, removed, txns, .. } = header;
+    let Header { head, items, removed, txns, incoming, invalidations, .. } = header;
     let mut parts = parts.into_iter();
     let (mut slots, mut deadlines) = parts.next().unwrap_or_default();
     for (more, more_deadlines) in parts {
@@ -101,5 +101,6 @@ fn merge_into_map(header: Header, parts: Vec<(Slots, Vec<ExpiryItem>)>) -> Resul
         return Err(DecodeError::Invalid("number of entries"));
     }
     removed.into_iter().for_each(|(slot, version)| slots.record_tombstone(slot, version));
-    Ok(TtlMap::from_parts(FrozenMap { header: head, slots, txns }, ExpiryIndex::from_items(deadlines)))
+    let state = FrozenMap { header: head, slots, txns, incoming, invalidations };
+    Ok(TtlMap::from_parts(state, ExpiryIndex::from_items(deadlines)))
 }

@@ -67,13 +67,13 @@ fn the_bytes_of_a_snapshot_are_fixed() {
     let copied = Command::Copy(Copy { from: Key::new(0, b"k").unwrap(), to: other(), replace: false });
     let deleted = Command::Delete(Delete { key: other(), condition: Condition::None });
     let mut map = map_of(&[set("k", vec![b'v'])]);
-    assert_eq!(chunks(&map), [[header(7, 1), vec![0; 6]].concat(), entry()]);
+    assert_eq!(chunks(&map), [[header(8, 1), vec![0; 7]].concat(), entry()]);
     map.apply(&packed(100, 7_000, &[copied, deleted])).unwrap();
     // One slot (7629) has a removed key with version 2.
-    assert_eq!(chunks(&map), [[header(7, 3), b"\x01\xcd\x3b\x02\0\0\0\0\0".to_vec()].concat(), entry()]);
+    assert_eq!(chunks(&map), [[header(8, 3), b"\x01\xcd\x3b\x02\0\0\0\0\0\0".to_vec()].concat(), entry()]);
 }
 
-/// Returns the header fields common to all formats, for a map with the one entry of `entry()`.
+/// Returns the first fields of a header, for a map with the one entry of `entry()`.
 fn header(format: u8, version: u64) -> Vec<u8> {
     let header = [
         &b"QMAP"[..],
@@ -102,17 +102,17 @@ fn entry() -> Vec<u8> {
 }
 
 #[test]
-fn older_formats_are_readable() {
-    for (format, rest) in [(3, 1), (4, 3), (6, 5)] {
-        let map = read(&[[header(format, 1), vec![0; rest]].concat(), entry()]).unwrap();
-        assert_eq!(map.digest(), map_of(&[set("k", vec![b'v'])]).digest());
+fn unknown_format_is_refused_by_name() {
+    for format in [7, 9] {
+        let refused = read(&[[header(format, 1), vec![0; 7]].concat(), entry()]).unwrap_err();
+        assert_eq!(refused, DecodeError::Unknown { what: "snapshot format", value: format.into() });
     }
 }
 
 #[test]
 fn invalid_removed_key_versions_are_rejected() {
     for removed in [&b"\x01\x05\x02"[..], b"\x01\x05\0", b"\x01\x80\x80\x01\x01", b"\x02\x05\x01\x05\x01"] {
-        let refused = read(&[[header(3, 1), removed.to_vec()].concat(), entry()]).unwrap_err();
+        let refused = read(&[[header(8, 1), removed.to_vec()].concat(), entry()]).unwrap_err();
         assert_eq!(refused, DecodeError::Invalid("versions of removed keys"), "{removed:?}");
     }
 }

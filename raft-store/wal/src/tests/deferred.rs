@@ -81,9 +81,9 @@ impl Machine {
 #[test]
 fn only_the_marker_is_synced_before_the_deadline() {
     let mut machine = Machine::with(10);
-    assert_eq!(machine.log.stats().sync.count(), 1);
+    assert_eq!(machine.log.stats().syncs, 1);
     machine.wait_for_sync();
-    assert_eq!(machine.log.stats().sync.count(), 2);
+    assert_eq!(machine.log.stats().syncs, 2);
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn batch_after_a_lost_one_is_never_recovered_later() {
 fn loss_flag_survives_restarts_and_segment_removal_until_cleared() {
     let mut machine = Machine::with(3).rebooted(&mut TestRng(1));
     (0..200).for_each(|_| machine.append(true));
-    assert!(machine.log.stats().sync.count() >= 200, "nothing is deferred meanwhile");
+    assert!(machine.log.stats().syncs >= 200, "nothing is deferred meanwhile");
     machine.log.clear(1).now_or_never();
     machine.steps.step();
     machine.steps.seal();
@@ -173,7 +173,7 @@ fn a_failed_sync_counts_as_lost_power() {
 }
 
 #[test]
-fn damage_before_the_last_sync_is_still_refused() {
+fn corruption_before_the_last_sync_is_still_refused() {
     let mut machine = Machine::with(5);
     machine.wait_for_sync();
     machine.append(true);

@@ -2,9 +2,9 @@
 //! directory.
 
 mod commits;
+mod corruption;
 mod crash;
 mod crash_model;
-mod damage;
 mod deferred;
 mod disk_full;
 mod fixture;

@@ -1,7 +1,7 @@
 //! `quorate demo`: a local cluster for experiments, with one process for each node.
 //!
 //! Each node runs `serve` of the same binary. No child process outlives the demo, however it ends
-//! ([`children`]). A node that dies is reported, and the user decides whether to restart it.
+//! ([`processes`]). A node that dies is reported, and the user decides whether to restart it.
 
 mod data_dir;
 mod plan;
@@ -24,7 +24,7 @@ use watch::StatusLine;
 use crate::client::{ApiClient, TlsFlags};
 use crate::error::Failure;
 use crate::output::{Output, progress_message};
-use crate::signals::Signals;
+use crate::process::Signals;
 use crate::tls;
 
 /// How long the nodes may take to become ready.

@@ -200,7 +200,7 @@ fn planned(nodes: &[NodeView], groups: &[GroupView]) -> Vec<Finding> {
 fn repair(nodes: &[NodeView]) -> Vec<Finding> {
     let repairing = nodes.iter().filter(|node| !node.repairing.is_empty()).map(|node| {
         let detail = format!(
-            "node {} waits for snapshots of the groups {:?}: its own were damaged",
+            "node {} waits for snapshots of the groups {:?}: its own were corrupt",
             node.id, node.repairing
         );
         Finding::problem(

@@ -26,7 +26,7 @@ use crate::limits::{
     IMPORT_TTL_TOLERANCE,
 };
 use crate::output::stderr;
-use crate::signals::Signals;
+use crate::process::Signals;
 
 /// A Redis that requires this many replicas refuses all writes.
 const REPLICAS_NEVER: &str = "1000000";

@@ -131,14 +131,14 @@ fn print_result(
         }
         return Ok(session.output.json(result.to_string().as_bytes())?);
     }
-    let SentCounts { written, kept, expired, skipped } = counts;
+    let SentCounts { written, existing, expired, skipped } = counts;
     let mut text = if is_dry_run {
         format!("dry run: {written} keys would be written")
     } else {
         format!("{written} keys written")
     };
     for (count, label) in
-        [(kept, "were there already"), (expired, "had expired"), (skipped, "skipped as invalid")]
+        [(existing, "were there already"), (expired, "had expired"), (skipped, "skipped as invalid")]
     {
         if count > 0 {
             text += &format!(", {count} {label}");
@@ -251,17 +251,17 @@ impl Importer<'_> {
         if !self.args.dry_run {
             return Ok(true);
         }
-        let mut kept = 0;
+        let mut existing = 0;
         if !self.args.replace {
             for (namespace, ids) in &survey.ids {
                 let mut scan = self.target.scan(namespace);
                 while let Some(keys) = scan.next_page().await? {
-                    kept += keys.iter().filter(|key| ids.contains(&key_id(key))).count() as u64;
+                    existing += keys.iter().filter(|key| ids.contains(&key_id(key))).count() as u64;
                 }
             }
         }
-        let written = survey.keys.saturating_sub(kept);
-        self.sender.count(SentCounts { written, kept, expired: survey.expired, skipped: 0 });
+        let written = survey.keys.saturating_sub(existing);
+        self.sender.count(SentCounts { written, existing, expired: survey.expired, skipped: 0 });
         Ok(false)
     }
 

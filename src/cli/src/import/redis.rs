@@ -6,6 +6,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use percent_encoding::percent_decode_str;
 use quorate_net::tls::Dialer;
+use quorate_redis::protocol::encode;
 use quorate_util::redact::{MASK, redact_url};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -148,12 +149,7 @@ impl RedisConnection {
     pub(super) async fn send(&mut self, commands: &[Vec<Bytes>]) -> io::Result<()> {
         let mut out = Vec::new();
         for arguments in commands {
-            out.extend(format!("*{}\r\n", arguments.len()).into_bytes());
-            for argument in arguments {
-                out.extend(format!("${}\r\n", argument.len()).into_bytes());
-                out.extend_from_slice(argument);
-                out.extend_from_slice(b"\r\n");
-            }
+            encode::command(&mut out, arguments);
         }
         self.stream.write_all(&out).await
     }

@@ -25,8 +25,8 @@ use super::validate::describe;
 use crate::error::{Exit, Failure, NAMESPACE_DEFAULT};
 use crate::limits::{IMPORT_FETCH_KEYS, IMPORT_REPORTED_KEYS_MAX, IMPORT_STREAM_TIMEOUT};
 use crate::output::{progress_message, stderr};
+use crate::process::Signals;
 use crate::session::ApiSession;
-use crate::signals::Signals;
 
 /// How often the offset is saved while following.
 const SAVE_EVERY: Duration = Duration::from_secs(1);
@@ -218,7 +218,7 @@ impl RunningImport<'_, '_> {
         if !self.conflicts.insert((namespace.to_owned(), key_id(key))) {
             return;
         }
-        self.importer.sender.count(SentCounts { kept: 1, ..SentCounts::default() });
+        self.importer.sender.count(SentCounts { existing: 1, ..SentCounts::default() });
         if self.conflicts.len() <= IMPORT_REPORTED_KEYS_MAX {
             let reason = format!("it already exists in namespace {namespace}; --replace overwrites it");
             stderr(&format!("not imported: {}\n", describe(key, &reason)));

@@ -38,7 +38,7 @@ pub(crate) struct SentCounts {
     /// Keys that were written or removed.
     pub(crate) written: u64,
     /// Keys that already existed and were not overwritten.
-    pub(crate) kept: u64,
+    pub(crate) existing: u64,
     /// Keys that had expired.
     #[serde(default)]
     pub(crate) expired: u64,
@@ -159,7 +159,7 @@ impl KeySender {
     /// Adds to the counts.
     pub(super) fn count(&mut self, more: SentCounts) {
         self.counts.written += more.written;
-        self.counts.kept += more.kept;
+        self.counts.existing += more.existing;
         self.counts.expired += more.expired;
     }
 
@@ -244,7 +244,7 @@ async fn send_batch(
     let (response, is_uncertain) = call_with_retries(&client, &request).await;
     let done = response.and_then(|response| response.parse::<SentCounts>());
     (
-        done.map(|done| SentCounts { expired: keys.saturating_sub(done.written + done.kept), ..done }),
+        done.map(|done| SentCounts { expired: keys.saturating_sub(done.written + done.existing), ..done }),
         is_uncertain,
     )
 }

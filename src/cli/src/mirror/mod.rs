@@ -8,6 +8,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::routing::get;
 use quorate_client::{Mirror, MirrorStats, parse_endpoint};
+use quorate_common::metrics::Scrape;
 use quorate_util::redact::redact_url;
 use tokio::net::TcpListener;
 use tokio::time::sleep;
@@ -96,21 +97,13 @@ async fn report_progress(stats: &MirrorStats) {
 
 /// Renders the statistics in the Prometheus text format.
 fn render_metrics(stats: &MirrorStats) -> String {
-    let (applied, older) = (stats.applied.load(Relaxed), stats.older.load(Relaxed));
+    let mut scrape = Scrape::default();
     // The lag is unknown until a full copy has completed.
     let lag = stats.lag().map_or(f64::INFINITY, |lag| lag.as_secs_f64());
-    let lag = if lag.is_finite() { lag.to_string() } else { "+Inf".to_owned() };
-    format!(
-        "# HELP quorate_mirror_lag_seconds How far the destination lags behind the source.\n\
-         # TYPE quorate_mirror_lag_seconds gauge\n\
-         quorate_mirror_lag_seconds {lag}\n\
-         # HELP quorate_mirror_states_total Key states sent to the destination, by result.\n\
-         # TYPE quorate_mirror_states_total counter\n\
-         quorate_mirror_states_total{{result=\"applied\"}} {applied}\n\
-         quorate_mirror_states_total{{result=\"older\"}} {older}\n\
-         # HELP quorate_mirror_copies_total Full copies started.\n\
-         # TYPE quorate_mirror_copies_total counter\n\
-         quorate_mirror_copies_total {}\n",
-        stats.copies.load(Relaxed)
-    )
+    scrape.gauge("quorate_mirror_lag_seconds", "How far the destination lags behind the source.").value(lag);
+    let states = [("applied", stats.applied.load(Relaxed)), ("stale", stats.stale.load(Relaxed))];
+    let help = "Key states sent to the destination, by result.";
+    scrape.counter("quorate_mirror_states_total", help).by("result", states);
+    scrape.counter("quorate_mirror_copies_total", "Full copies started.").value(stats.copies.load(Relaxed));
+    scrape.encode()
 }

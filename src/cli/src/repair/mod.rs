@@ -1,4 +1,4 @@
-//! `quorate repair`: offline recovery from a damaged log, from a command or key that crashes every replica,
+//! `quorate repair`: offline recovery from a corrupt log, from a command or key that crashes every replica,
 //! or from the loss of a majority of nodes. It works on the data directory of a stopped node.
 //!
 //! A node that has lost its log is replaced, never repaired, because it may have forgotten votes and
@@ -17,9 +17,8 @@ use quorate_util::clock::wall_ms;
 use raft_store::recovery::ReplicaEnd;
 use raft_store::repair::{CommandAddress, KeyAddress};
 
-use crate::confirm::{confirm, needs_confirmation};
 use crate::error::{Exit, Failure, quote};
-use crate::output::Output;
+use crate::output::{Output, confirm, needs_confirmation};
 use crate::table::Table;
 
 #[derive(Debug, Default, clap::Args)]
@@ -61,7 +60,7 @@ pub(crate) fn run(args: &RepairArgs, mut output: Output) -> Result<(), Failure> 
     }
     let Some(lost) = examine(&args.data_dir).map_err(failed)? else {
         output.line(
-            "The log is intact: start the node. A damaged snapshot is replaced automatically from the \
+            "The log is intact: start the node. A corrupt snapshot is replaced automatically from the \
              other nodes.",
         )?;
         return crate::block_on(report_snapshots(args, output));
@@ -176,12 +175,12 @@ mod tests {
     #[test]
     fn next_steps_name_lost_node_new_id_and_seeds() {
         let peers = BTreeMap::from([(1, "a:7170".to_owned()), (7, "c:7170".to_owned())]);
-        let lost = LostLog { dir: "data/log".into(), why: "3.wal is damaged at byte 512".into() };
+        let lost = LostLog { dir: "data/log".into(), why: "3.wal is corrupt at byte 512".into() };
         let lost = LostNode { node: 2, peers, lost };
         let args = RepairArgs { data_dir: "data".into(), ..RepairArgs::default() };
-        let steps = next_steps(&lost, &args, "data.damaged-1");
+        let steps = next_steps(&lost, &args, "data.corrupt-1");
         for expected in [
-            "3.wal is damaged at byte 512",
+            "3.wal is corrupt at byte 512",
             "member remove 2\n",
             "serve --id 8 --data-dir data --seeds a:7170,c:7170\n",
             "group add-voter GROUP 8\n",

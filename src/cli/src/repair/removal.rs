@@ -6,9 +6,8 @@ use quorate_state::command::Command;
 use raft_store::repair::{CommandAddress, KeyAddress};
 
 use super::{RepairArgs, failed};
-use crate::confirm::{confirm, needs_confirmation};
 use crate::error::Failure;
-use crate::output::Output;
+use crate::output::{Output, confirm, needs_confirmation};
 
 const NEXT_STEP: &str =
     "Run the same command on every other node with a replica of the group, then start the nodes.";

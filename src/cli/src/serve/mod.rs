@@ -1,15 +1,11 @@
 //! `quorate serve`: runs one node in this process, until a signal stops it.
 
-mod certificates;
 mod log;
 mod log_writer;
 #[cfg(feature = "otlp")]
 mod otlp;
-mod parent_death;
 mod resp;
-mod rlimit;
 mod shutdown;
-mod threads;
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -23,13 +19,16 @@ use quorate_node::recovery::lost_wal::LostLog;
 use resp::RespListeners;
 use shutdown::{ClientListeners, ShutdownBudget};
 use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
+use tokio::task::AbortHandle;
+use tokio::time::{MissedTickBehavior, interval};
 use tracing::{info, warn};
 
 use crate::config::Sources;
 use crate::error::{Exit, Failure, quote};
-use crate::limits::BLOCKED_WORK_TIMEOUT;
-use crate::signals::Signals;
+use crate::limits::{BLOCKED_WORK_TIMEOUT, TLS_FILES_INTERVAL};
+use crate::process::{self, Signals};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ServeArgs {
@@ -43,14 +42,14 @@ pub(crate) struct ServeArgs {
 /// Runs the node. Returns after a graceful shutdown.
 pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
     if let Some(parent) = args.die_with_parent {
-        parent_death::exit_with_parent(parent)?;
+        process::exit_with_parent(parent)?;
     }
     let (settings, _) = args.sources.settings()?;
     let security = crate::config::security(&settings)?;
     quorate_alloc::configure_malloc();
-    let runtime = threads::runtime(settings.threads)?;
+    let runtime = process::runtime(settings.threads)?;
     let exporter = log::start(&settings, runtime.handle())?;
-    rlimit::raise_open_file_limit(settings.node.resp_connections);
+    process::raise_open_file_limit(settings.node.resp_connections);
     let data_dir = settings.node.data_dir.clone();
     let budget = ShutdownBudget::within(Duration::from_millis(settings.drain_timeout));
     let main_future = async {
@@ -74,8 +73,7 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
 
 async fn serve(mut config: Config, security: Security, budget: ShutdownBudget) -> anyhow::Result<()> {
     let mut signals = Signals::new().context("cannot listen for signals")?;
-    let _watch =
-        certificates::CertificateWatcher::new(security.clone()).context("cannot listen for SIGHUP")?;
+    let _watch = CertificateWatcher::new(security.clone()).context("cannot listen for SIGHUP")?;
     let listener = bind(config.http).await?;
     let http = listener.local_addr()?;
     let resp = RespListeners::bind(&mut config).await?;
@@ -125,5 +123,46 @@ fn warn_exposed(config: &Config) {
             addresses,
             "open to other machines without a token: any client that can reach these ports has full access"
         );
+    }
+}
+
+/// Reloads changed certificate files, regularly and at SIGHUP, until it is dropped. Once it exists,
+/// SIGHUP does not end the process.
+struct CertificateWatcher(AbortHandle);
+
+impl CertificateWatcher {
+    /// Starts to watch the files. Without certificates it only handles the signal.
+    ///
+    /// # Errors
+    /// Fails if the signal cannot be handled.
+    fn new(security: Security) -> std::io::Result<Self> {
+        let mut hangup = signal(SignalKind::hangup())?;
+        let mut ticks = interval(TLS_FILES_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let watch = async move {
+            loop {
+                tokio::select! {
+                    _ = hangup.recv() => {}
+                    _ = ticks.tick() => {}
+                }
+                if security.is_enabled() {
+                    reload_certificates(security.clone()).await;
+                }
+            }
+        };
+        Ok(Self(tokio::spawn(watch).abort_handle()))
+    }
+}
+
+impl Drop for CertificateWatcher {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+async fn reload_certificates(security: Security) {
+    let reloaded = quorate_base::blocking::run(move || security.reload()).await;
+    if let Err(error) = reloaded {
+        warn!(%error, "cannot check the certificate files");
     }
 }

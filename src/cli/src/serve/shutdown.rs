@@ -17,7 +17,7 @@ use tracing::{error, info};
 use super::resp::RespServing;
 use crate::error::Exit;
 use crate::limits::NODE_STOP_RESERVE;
-use crate::signals::Signals;
+use crate::process::Signals;
 
 /// Divides the shutdown timeout between client requests and the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -4,7 +4,6 @@
 //! It only works on local files. It never overwrites a key, and keys are readable only by their owner.
 
 mod cert_dir;
-mod init;
 mod issue;
 mod show;
 #[cfg(test)]
@@ -91,7 +90,7 @@ pub(crate) struct ShowArgs {
 /// Runs a `quorate tls` command.
 pub(crate) fn run(command: &TlsCommand, mut output: Output) -> Result<(), Failure> {
     let text = match command {
-        TlsCommand::Init(args) => init::run(args)?,
+        TlsCommand::Init(args) => issue::init(args)?,
         TlsCommand::Issue(args) => issue::issue(args)?,
         TlsCommand::Renew(args) => issue::renew(args)?,
         TlsCommand::Show(args) => show::run(args, output.format)?,
@@ -102,7 +101,7 @@ pub(crate) fn run(command: &TlsCommand, mut output: Output) -> Result<(), Failur
 /// Creates a CA and node certificates for `quorate demo`.
 pub(crate) fn for_demo(dir: &Path, nodes: usize) -> Result<(), Failure> {
     let nodes = u16::try_from(nodes).unwrap_or(u16::MAX);
-    init::run(&InitArgs { dir: dir.to_owned(), nodes, hosts: Vec::new(), days: DAYS }).map(drop)
+    issue::init(&InitArgs { dir: dir.to_owned(), nodes, hosts: Vec::new(), days: DAYS }).map(drop)
 }
 
 /// Returns a validity that lasts this many days from now.

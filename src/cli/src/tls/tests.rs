@@ -9,7 +9,7 @@ use super::*;
 
 fn init(dir: &Path) -> Result<String, Failure> {
     let hosts = vec!["cache.example".to_owned(), "10.0.0.1".to_owned()];
-    init::run(&InitArgs { dir: dir.to_owned(), nodes: 2, hosts, days: 30 })
+    issue::init(&InitArgs { dir: dir.to_owned(), nodes: 2, hosts, days: 30 })
 }
 
 fn certificate(dir: &Path, name: &str) -> Certificate {

@@ -1,6 +1,6 @@
 //! Node configuration and its sources: flags, environment, file and defaults.
 //!
-//! [`settings`] defines every setting once. [`load`] merges the sources. [`check`] rejects invalid
+//! [`settings`] defines every setting once. [`load`] merges the sources. [`validation`] rejects invalid
 //! configurations.
 
 pub mod consistency;

@@ -1,31 +1,67 @@
-//! Parsing of sizes and durations such as `64MiB` and `50ms`. A bare number has the setting's default unit.
+//! Parsing of sizes and durations such as `64MiB` and `50ms`.
+//!
+//! [`strict_duration`] accepts only an integer that is directly followed by a lowercase unit. The functions for
+//! settings and flags also ignore case and whitespace, and a bare number has the setting's default unit.
 
 use std::time::Duration;
 
-/// Size units and their values in bytes, both binary and decimal.
-const SIZES: [(&str, u64); 9] = [
-    ("b", 1),
-    ("kib", 1 << 10),
-    ("mib", 1 << 20),
-    ("gib", 1 << 30),
-    ("tib", 1 << 40),
-    ("kb", 1_000),
-    ("mb", 1_000_000),
-    ("gb", 1_000_000_000),
-    ("tb", 1_000_000_000_000),
-];
+/// A kind of value that is written as an integer and a unit.
+struct Quantity {
+    name: &'static str,
+    /// The units and their factors.
+    units: &'static [(&'static str, u64)],
+    /// The expected form, for error messages.
+    expected: &'static str,
+}
 
-/// The units of duration and their milliseconds.
-const DURATIONS: [(&str, u64); 5] =
-    [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
+/// Sizes in bytes, with binary and decimal units.
+const SIZE: Quantity = Quantity {
+    name: "size",
+    units: &[
+        ("b", 1),
+        ("kib", 1 << 10),
+        ("mib", 1 << 20),
+        ("gib", 1 << 30),
+        ("tib", 1 << 40),
+        ("kb", 1_000),
+        ("mb", 1_000_000),
+        ("gb", 1_000_000_000),
+        ("tb", 1_000_000_000_000),
+    ],
+    expected: "a number of bytes, or an integer and a unit, such as 64MiB",
+};
+
+/// Durations in milliseconds.
+const DURATION: Quantity = Quantity {
+    name: "duration",
+    units: &[("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)],
+    expected: "an integer and a unit (ms, s, m, h or d), such as 30s",
+};
+
+/// Why a text is not a size or a duration.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ParseErrorKind {
+    /// The text is not a number followed by a known unit.
+    Malformed,
+    /// The number is negative, fractional or too large.
+    OutOfRange,
+}
+
+/// An invalid size or duration. The message names the value and the expected form.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct ParseError {
+    /// The cause, from which the HTTP API chooses a status code.
+    pub kind: ParseErrorKind,
+    message: String,
+}
 
 /// Parses a size such as `64MiB`, `4GiB`, `10MB` or `1048576`, and returns it in bytes.
 ///
 /// # Errors
 /// A message for the user if the text is not a size, or does not fit into 63 bits.
 pub fn size(text: &str) -> Result<u64, String> {
-    let example = "a size like 64MiB, 4GiB or a number of bytes";
-    parse_quantity(text, &SIZES, Some(1), example)
+    SIZE.parse_lenient(text, Some(1))
 }
 
 /// Parses a duration with a unit: `50ms`, `30s`, `10m`, `2h`, `1d`.
@@ -41,35 +77,73 @@ pub fn duration(text: &str) -> Result<Duration, String> {
 /// # Errors
 /// A message for the user if the text is not a duration.
 pub fn duration_ms(text: &str, bare_ms: Option<u64>) -> Result<u64, String> {
-    parse_quantity(text, &DURATIONS, bare_ms, "a duration like 50ms, 30s, 10m or 2h")
+    DURATION.parse_lenient(text, bare_ms)
+}
+
+/// Parses a duration without whitespace and with a lowercase unit, as in a query string.
+///
+/// # Errors
+/// If the text has another form, or the number is out of range.
+pub fn strict_duration(text: &str) -> Result<Duration, ParseError> {
+    let (number, unit) = split_unit(text);
+    let ms = scale(number, DURATION.factor(unit)).map_err(|kind| DURATION.error(text, kind))?;
+    Ok(Duration::from_millis(ms))
 }
 
 /// Formats a duration of `ms` milliseconds in the largest unit that represents it exactly.
 pub fn format_duration(ms: u64) -> String {
     let fits = |(_, unit_ms): &&(&str, u64)| ms.is_multiple_of(*unit_ms);
-    let (name, unit_ms) = DURATIONS.iter().rev().find(fits).unwrap_or(&DURATIONS[0]);
+    let (name, unit_ms) = DURATION.units.iter().rev().find(fits).unwrap_or(&DURATION.units[0]);
     format!("{}{name}", ms / unit_ms)
 }
 
-fn parse_quantity(
-    text: &str,
-    units: &[(&str, u64)],
-    bare: Option<u64>,
-    example: &str,
-) -> Result<u64, String> {
-    let wrong = || format!("`{text}` is not {example}");
-    let text = text.trim();
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, unit) = text.split_at(digits);
-    let number: u64 = number.parse().map_err(|_| wrong())?;
-    let unit = unit.trim_start().to_ascii_lowercase();
-    let factor = if unit.is_empty() {
-        bare
-    } else {
-        units.iter().find(|(name, _)| *name == unit).map(|&(_, factor)| factor)
-    };
-    let product = number.checked_mul(factor.ok_or_else(wrong)?);
-    product.filter(|&n| i64::try_from(n).is_ok()).ok_or_else(|| format!("`{text}` is too large"))
+impl Quantity {
+    fn parse_lenient(&self, text: &str, bare_factor: Option<u64>) -> Result<u64, String> {
+        let (number, unit) = split_unit(text.trim());
+        let factor = if unit.is_empty() { bare_factor } else { self.factor(&unit.to_ascii_lowercase()) };
+        let kind = match scale(number.trim_end(), factor) {
+            Ok(value) if i64::try_from(value).is_ok() => return Ok(value),
+            Ok(_) => ParseErrorKind::OutOfRange,
+            Err(kind) => kind,
+        };
+        Err(self.error(text, kind).message)
+    }
+
+    fn factor(&self, unit: &str) -> Option<u64> {
+        self.units.iter().find(|(name, _)| *name == unit).map(|&(_, factor)| factor)
+    }
+
+    fn error(&self, text: &str, kind: ParseErrorKind) -> ParseError {
+        let cause = match kind {
+            ParseErrorKind::Malformed => "",
+            ParseErrorKind::OutOfRange => "the number is negative, fractional or too large; ",
+        };
+        ParseError {
+            kind,
+            message: format!("invalid {} {text:?}: {cause}expected {}", self.name, self.expected),
+        }
+    }
+}
+
+fn split_unit(text: &str) -> (&str, &str) {
+    text.split_at(text.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(text.len()))
+}
+
+/// Multiplies a number by the factor of its unit, which is `None` if the unit is unknown.
+fn scale(number: &str, factor: Option<u64>) -> Result<u64, ParseErrorKind> {
+    let factor = factor.ok_or(ParseErrorKind::Malformed)?;
+    if !is_number(number) {
+        return Err(ParseErrorKind::Malformed);
+    }
+    let count: u64 = number.parse().map_err(|_| ParseErrorKind::OutOfRange)?;
+    count.checked_mul(factor).ok_or(ParseErrorKind::OutOfRange)
+}
+
+/// Returns whether the text is a decimal number: an optional minus sign, digits, and at most one point.
+fn is_number(text: &str) -> bool {
+    let digits = text.strip_prefix('-').unwrap_or(text);
+    let (integer, fraction) = digits.split_once('.').unwrap_or((digits, "0"));
+    [integer, fraction].iter().all(|part| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
 #[cfg(test)]
@@ -107,5 +181,56 @@ mod tests {
     fn bare_number_uses_default_unit() {
         assert_eq!(duration_ms("600", Some(1_000)), Ok(600_000));
         assert_eq!(duration_ms("600ms", Some(1_000)), Ok(600));
+    }
+
+    #[test]
+    fn settings_ignore_case_and_whitespace() {
+        assert_eq!(duration(" 30 S "), Ok(Duration::from_secs(30)));
+    }
+
+    #[test]
+    fn errors_name_the_value_and_the_expected_form() {
+        let expected =
+            "invalid duration \"soon\": expected an integer and a unit (ms, s, m, h or d), such as 30s";
+        assert_eq!(duration("soon").unwrap_err(), expected);
+        assert_eq!(strict_duration("soon").unwrap_err().to_string(), expected);
+    }
+
+    #[test]
+    fn strict_duration_accepts_every_unit() {
+        let cases = [
+            ("0ms", 0),
+            ("1500ms", 1_500),
+            ("30s", 30_000),
+            ("5m", 300_000),
+            ("2h", 7_200_000),
+            ("1d", 86_400_000),
+        ];
+        for (text, ms) in cases {
+            assert_eq!(strict_duration(text), Ok(Duration::from_millis(ms)), "{text}");
+        }
+    }
+
+    #[test]
+    fn strict_duration_rejects_other_forms_as_malformed() {
+        for text in [
+            "", "30", "s", "30 s", "30S", "30sec", "x30s", "1h30m", "+5s", "--5s", ".5s", "1.s", "30s ", "٣s",
+        ] {
+            assert_eq!(strict_duration(text).unwrap_err().kind, ParseErrorKind::Malformed, "{text}");
+        }
+    }
+
+    #[test]
+    fn negative_fractional_and_huge_numbers_are_out_of_range() {
+        for text in ["-5s", "1.5s", "99999999999999999999s", "18446744073709551615d"] {
+            assert_eq!(strict_duration(text).unwrap_err().kind, ParseErrorKind::OutOfRange, "{text}");
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn parse_never_panics(text in "\\PC{0,12}") {
+            let _ = strict_duration(&text);
+        }
     }
 }

@@ -20,7 +20,6 @@
 //! a lease is promised ([`LeasePromises`]). If leases are in use, the new leader is elected when they expire.
 
 pub(crate) mod leadership;
-pub(crate) mod log_floor;
 pub(crate) mod power_loss;
 
 use std::collections::BTreeSet;
@@ -43,9 +42,9 @@ use raft_store::types::{LeaderId, LogId, TypeConfig, Vote};
 use tokio::time::Instant;
 
 use crate::apply_observer::Progress;
-use crate::election::log_floor::LogFloor;
 use crate::election::power_loss::Recovery;
 use crate::limits::{FAILOVER_RETRY_MAX, FAILOVER_RETRY_MIN, FAILOVER_STAGGER, FAILOVER_TERMS_MAX};
+use crate::membership::LogFloor;
 use crate::quiesce::Quiescer;
 use crate::read::is_majority;
 use crate::read::lease::{LeasePromises, VotePermit};

@@ -117,7 +117,7 @@ impl IdleReads {
         namespaces.retain(|namespace, reads| idle_ms.get(namespace) == Some(&reads.idle_ms));
         for (&namespace, &idle_ms) in idle_ms {
             let reads = namespaces.entry(namespace).or_insert_with(|| NamespaceReads::new(idle_ms, now_ms));
-            reads.rotate(now_ms, map.namespace_usage(namespace).keys);
+            reads.rotate(now_ms, map.keyspace().namespace_usage(namespace).keys);
             if !leads {
                 reads.since_ms = now_ms;
             }
@@ -180,7 +180,7 @@ impl IdleReads {
         let (namespaces, mut next) = (self.namespaces.read(), self.next.lock());
         let mut victims = Vec::new();
         let mut left = IDLE_SCAN_BATCH_MIN.max(map.items() as usize / IDLE_SCAN_DIVISOR);
-        for one in map.eviction_candidates(*next, None) {
+        for one in map.view().eviction_candidates(*next, None) {
             if left == 0 || victims.len() == EVICTED_PER_ENTRY_MAX {
                 return victims;
             }

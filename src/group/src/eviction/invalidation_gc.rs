@@ -63,7 +63,7 @@ impl Sweep {
     /// Scans the next range of entries.
     pub(super) fn step(&self, map: &TtlMap, now: Instant) -> SweepStep {
         let mut state = self.0.lock();
-        if !map.has_invalidated() {
+        if map.invalidations().is_empty() {
             *state = SweepState::default();
             return SweepStep::Idle;
         }
@@ -74,17 +74,17 @@ impl Sweep {
             state.swept = 0;
             return SweepStep::Apply(Command::PurgeInvalidations(PurgeInvalidations { version, epoch }));
         }
-        if state.pass.is_none() && map.last_invalidated() <= state.swept {
+        if state.pass.is_none() && map.invalidations().last_version() <= state.swept {
             return SweepStep::Idle;
         }
         let begin = SweepStart { version: map.version(), epoch: map.owned().0, at: now };
         let pass = state.pass.get_or_insert_with(|| SweepPass {
             begin,
-            last_invalidated: map.last_invalidated(),
+            last_invalidated: map.invalidations().last_version(),
             from: Position::default(),
             has_found: false,
         });
-        let (victims, next) = map.invalidated_keys(pass.from, INVALIDATION_SCAN_BATCH);
+        let (victims, next) = map.view().invalidated_keys(pass.from, INVALIDATION_SCAN_BATCH);
         pass.has_found |= !victims.is_empty();
         match next {
             Some(next) => pass.from = next,
@@ -142,7 +142,7 @@ mod tests {
                 match sweep.step(&map, now) {
                     SweepStep::Apply(command) => drop(map.apply(&packed(&[command])).unwrap()),
                     SweepStep::Next => {}
-                    SweepStep::Idle => return (map.items(), map.has_invalidated()),
+                    SweepStep::Idle => return (map.items(), !map.invalidations().is_empty()),
                 }
             }
         };

@@ -49,8 +49,11 @@ pub struct GroupQuotas {
 /// A group's share of one namespace's quota.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GroupNamespaceQuota {
+    /// The namespace's eviction policy.
     pub eviction: EvictionPolicy,
+    /// The memory quota, in bytes.
     pub bytes_max: u64,
+    /// The maximum number of keys.
     pub keys_max: u64,
     /// The time after which an unused key is evicted, in ms.
     pub idle_ms: Option<u64>,
@@ -79,7 +82,7 @@ impl GroupQuotas {
     fn are_near(&self, map: &TtlMap) -> bool {
         let is_near = |used: u64, max: u64| used >= max - max / FREQUENCY_TRACKING_DIVISOR;
         let is_own_near = |(namespace, own): (&NamespaceId, &GroupNamespaceQuota)| {
-            let count = map.namespace_usage(*namespace);
+            let count = map.keyspace().namespace_usage(*namespace);
             is_near(count.keys, own.keys_max) || is_near(count.bytes, own.bytes_max)
         };
         is_near(map.bytes(), self.bytes_max) || self.namespaces.iter().any(is_own_near)
@@ -94,7 +97,7 @@ impl GroupQuotas {
         let total = Excess { bytes: (map.bytes() + overhead).saturating_sub(self.bytes_max), keys: 0 };
         let evictable = self.namespaces.iter().filter(|(_, own)| own.eviction != EvictionPolicy::None);
         let own = evictable.map(|(&namespace, own)| {
-            let count = map.namespace_usage(namespace);
+            let count = map.keyspace().namespace_usage(namespace);
             let bytes = count.bytes.saturating_sub(own.bytes_max);
             (Some(namespace), Excess { bytes, keys: count.keys.saturating_sub(own.keys_max) })
         });
@@ -163,8 +166,8 @@ impl Evictor {
     pub(crate) fn has_sync_keys(&self, map: &TtlMap) -> bool {
         let quotas = self.quotas.read();
         let others = quotas.namespaces.iter().filter(|(_, own)| !own.is_sync);
-        others.map(|(namespace, _)| map.namespace_usage(*namespace).keys).sum::<u64>()
-            < map.total_usage().keys
+        others.map(|(namespace, _)| map.keyspace().namespace_usage(*namespace).keys).sum::<u64>()
+            < map.keyspace().total_usage().keys
     }
 
     /// Sets the quotas.
@@ -360,7 +363,8 @@ fn victims_of(
     namespace: Option<NamespaceId>,
     mut excess: Excess,
 ) -> Vec<Victim> {
-    let count = namespace.map_or_else(|| map.total_usage(), |namespace| map.namespace_usage(namespace));
+    let count = namespace
+        .map_or_else(|| map.keyspace().total_usage(), |namespace| map.keyspace().namespace_usage(namespace));
     let exempts_locks = count.lock_bytes <= count.bytes / LOCK_EXEMPTION_DIVISOR;
     let now = EvictionContext { frequency, version: map.version(), keys: map.items(), exempts_locks };
     let victim_count = excess.estimated_keys(map.bytes() / map.items().max(1));
@@ -382,9 +386,10 @@ fn victims_of(
 
 /// Returns about this many random entries, or all if there are fewer.
 fn sample(map: &TtlMap, namespace: Option<NamespaceId>, sample_size: usize) -> Vec<EvictionCandidate> {
-    let count = namespace.map_or_else(|| map.total_usage(), |namespace| map.namespace_usage(namespace));
+    let count = namespace
+        .map_or_else(|| map.keyspace().total_usage(), |namespace| map.keyspace().namespace_usage(namespace));
     if count.keys as usize <= sample_size {
-        return map.eviction_candidates(Position::default(), namespace).collect();
+        return map.view().eviction_candidates(Position::default(), namespace).collect();
     }
     let (_, owned) = map.owned();
     if owned.is_empty() {
@@ -397,7 +402,7 @@ fn sample(map: &TtlMap, namespace: Option<NamespaceId>, sample_size: usize) -> V
         let from = Position::within((bits >> 32) as u16 % SLOTS, bits as u32);
         if owned.contains(from.slot()) {
             let before = found.len();
-            found.extend(map.eviction_candidates(from, namespace).take(EVICTION_RUN));
+            found.extend(map.view().eviction_candidates(from, namespace).take(EVICTION_RUN));
             if found.len() == before {
                 // Every key is locked by a transaction.
                 break;

@@ -111,7 +111,7 @@ impl AsyncWrites {
             return false;
         }
         let map = self.leadership.map.read();
-        !map.has_locked_keys()
+        !map.txns().has_locked_keys()
             && commands.iter().flat_map(Command::keys).all(|key| map.owned().1.contains(key.slot()))
     }
 

@@ -20,16 +20,15 @@ use group_commit::GroupCommit;
 use openraft::errors::ClientWriteError;
 use openraft::impls::OneshotResponder;
 use openraft::raft::ClientWriteResult;
-use parking_lot::Mutex;
 use quorate_base::NodeId;
 use quorate_base::codec::DecodeError;
+use quorate_common::metrics::{Histogram, histogram};
 use quorate_common::namespace::ReplicationMode;
 use quorate_common::trace;
 use quorate_common::trace::{RequestStats, TARGET};
 use quorate_net::limits::PROPOSAL_BYTES_MAX;
 use quorate_state::command::{BatchBuilder, Command, CommandBatch, Replies, SkipVersions, encode_commands};
 use quorate_util::clock::wall_ms;
-use quorate_wal::Numbers;
 use raft_store::types::{LeaderId, TypeConfig};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
@@ -64,7 +63,9 @@ pub enum ProposeError {
 /// Commands of one group, encoded as they will be stored in the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Batch {
+    /// The encoded commands.
     pub commands: Bytes,
+    /// The number of commands.
     pub count: u32,
     /// Whether this process encoded the commands. Commands from other nodes are validated before they are
     /// proposed.
@@ -103,6 +104,7 @@ impl Batch {
         }
     }
 
+    /// Encodes commands as a batch.
     pub fn new<C: Borrow<Command>>(commands: &[C]) -> Self {
         let is_txn_step = commands.iter().any(|command| command.borrow().is_txn_step());
         Self {
@@ -160,19 +162,26 @@ pub(crate) struct Batcher {
     queued: Arc<Queued>,
 }
 
+/// The upper bounds of the buckets for the number of commands in an entry.
+const ENTRY_COMMANDS_BUCKETS: [f64; 8] = [1.0, 4.0, 16.0, 64.0, 256.0, 1024.0, 4096.0, 16384.0];
+
 /// The size of the queue.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Queued {
     commands: AtomicUsize,
     bytes: AtomicUsize,
     /// The numbers of commands in the entries that were packed.
-    sizes: Mutex<Numbers>,
+    sizes: Histogram,
 }
 
 impl Batcher {
     pub(crate) fn spawn(leadership: Leadership, group_commit: Arc<GroupCommit>) -> Self {
         let (queue, proposals) = mpsc::channel(PROPOSALS_QUEUED_MAX);
-        let queued = Arc::new(Queued::default());
+        let queued = Arc::new(Queued {
+            commands: AtomicUsize::new(0),
+            bytes: AtomicUsize::new(0),
+            sizes: histogram(ENTRY_COMMANDS_BUCKETS),
+        });
         let async_writes = Arc::new(AsyncWrites::new(leadership.clone()));
         let worker = BatchWorker {
             ready_leader: None,
@@ -226,8 +235,8 @@ impl Batcher {
     }
 
     /// Returns the numbers of commands in the entries that this replica proposed, without ticks.
-    pub(crate) fn sizes(&self) -> Numbers {
-        *self.queued.sizes.lock()
+    pub(crate) fn sizes(&self) -> &Histogram {
+        &self.queued.sizes
     }
 
     /// Returns the number of waiting commands, for metrics.
@@ -340,7 +349,7 @@ impl BatchWorker {
     fn record_entry_size(&self, waiters: &Waiters) {
         let commands: usize = waiters.iter().map(|waiter| waiter.count).sum();
         if commands > 0 {
-            self.queued.sizes.lock().record(commands as u64);
+            self.queued.sizes.observe(commands as f64);
         }
         for Waiter { queued, span, .. } in waiters.iter().filter(|waiter| !waiter.span.is_none()) {
             let queued_us = queued.as_micros() as u64;

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_u32, put_varint};
+use quorate_base::codec::{DecodeError, Decoder, put_value};
 use quorate_base::{GroupId, NodeId};
 use quorate_net::transport::{Lane, PeerState, Transport};
 
@@ -43,10 +43,14 @@ pub fn receive_keepalive(
     body: Bytes,
     group: impl Fn(GroupId) -> Option<Arc<Group>>,
 ) -> Result<Bytes, DecodeError> {
-    let relies = |(id, term)| group(id).is_some_and(|replica| replica.keepalive(node, term));
-    let led = wire::decode(body, |input| all(input, |input| Ok((input.u32()?, input.varint()?))))?;
-    let refused = led.into_iter().filter(|&led| !relies(led));
-    Ok(wire::encode(|out| refused.for_each(|(group, _)| put_u32(out, group))))
+    let led: LedGroups = wire::decode(body, Decoder::value)?;
+    let mut refused = Vec::new();
+    for (id, term) in led {
+        if !group(id).is_some_and(|replica| replica.keepalive(node, term)) {
+            refused.push(id);
+        }
+    }
+    Ok(wire::encode(|out| put_value(out, &refused)))
 }
 
 fn alive_nodes(transport: &Transport) -> BTreeSet<NodeId> {
@@ -69,32 +73,15 @@ fn quiesced_by_peer(
 }
 
 async fn send(transport: Transport, node: NodeId, led: LedGroups, groups: Vec<Arc<Group>>, lease_ms: u64) {
-    let body = wire::encode(|out| {
-        for &(group, term) in &led {
-            put_u32(out, group);
-            put_varint(out, term);
-        }
-    });
+    let body = wire::encode(|out| put_value(out, &led));
     let call = transport.call(node, Lane::Control, wire::KEEPALIVE, body, keepalive_interval(lease_ms));
     // Errors need no handling: a node that did not receive the keepalive notices that it is missing.
     let Ok(response) = call.await else { return };
-    match wire::decode(response, |input| all(input, Decoder::u32)) {
+    match wire::decode(response, Decoder::value::<Vec<GroupId>>) {
         Ok(refused) => {
             let refused = |group: &&Arc<Group>| refused.contains(&group.id());
             groups.iter().filter(refused).for_each(|group| group.wake());
         }
         Err(error) => tracing::warn!(peer = node, %error, "malformed keepalive response"),
     }
-}
-
-/// Reads items up to the end of a message.
-fn all<T>(
-    input: &mut Decoder,
-    read: impl Fn(&mut Decoder) -> Result<T, DecodeError>,
-) -> Result<Vec<T>, DecodeError> {
-    let mut items = Vec::new();
-    while input.remaining() > 0 {
-        items.push(read(input)?);
-    }
-    Ok(items)
 }

@@ -48,9 +48,9 @@ use tokio::time::Instant;
 use crate::Raft;
 use crate::apply_observer::Progress;
 use crate::election::leadership::Leadership;
-use crate::election::log_floor::LogFloor;
 use crate::election::power_loss::Recovery;
 use crate::limits::{LEASE_DEMAND_DURATION, SUSPEND_TOLERANCE_MS};
+use crate::membership::LogFloor;
 
 /// The vote hold-off: the period after a restart in which a voter grants no ordinary vote and starts no
 /// election.

@@ -29,6 +29,7 @@ use quorate_common::trace;
 use quorate_common::trace::{RequestStats, TARGET};
 use quorate_util::clock::boot_ms;
 use raft_store::types::{LeaderId, TypeConfig};
+use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -228,9 +229,11 @@ fn refused(error: RaftError<TypeConfig, LinearizableReadError<TypeConfig>>) -> R
 }
 
 /// A voter, and the term in which it follows the leader that receives its request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Follower {
+    /// The voter's id.
     pub node: NodeId,
+    /// The voter's current term.
     pub term: u64,
 }
 

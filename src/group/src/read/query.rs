@@ -34,13 +34,16 @@ pub enum GroupQuery<K = Key> {
     Changes(ChangesAfter),
 }
 
-/// The result of a query, and the state it was read from: the group time in ms, the version of the last
-/// change, and the version of the last cross-group commit. All three are monotonic.
+/// The result of a query, and the state it was read from. The time and both versions are monotonic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QueryResult {
+    /// The group time, in ms.
     pub time_ms: u64,
+    /// The version of the last change.
     pub version: u64,
+    /// The version of the last cross-group commit.
     pub last_txn_version: u64,
+    /// The data that the query read.
     pub output: QueryOutput,
 }
 
@@ -149,8 +152,8 @@ impl Group {
     fn execute_query(&self, map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>) -> QueryResult {
         let output = match query {
             GroupQuery::Keys(keys) => Some(QueryOutput::Keys(look_up(map, keys))),
-            GroupQuery::Page(walk) => map.scan(walk).map(QueryOutput::Page),
-            GroupQuery::Count(slots) => map.count(slots).map(QueryOutput::Count),
+            GroupQuery::Page(walk) => map.view().scan(walk).map(QueryOutput::Page),
+            GroupQuery::Count(slots) => map.view().count(slots).map(QueryOutput::Count),
             GroupQuery::Compare(keys) => {
                 let met = keys.iter().all(|(key, condition)| map.meets(key.borrow(), *condition));
                 Some(QueryOutput::Compared(met))
@@ -164,7 +167,7 @@ impl Group {
         QueryResult {
             time_ms: map.time_ms(),
             version: map.version(),
-            last_txn_version: map.last_cross_group_commit(),
+            last_txn_version: map.txns().last_commit(),
             output,
         }
     }
@@ -202,15 +205,15 @@ impl Group {
 
 /// Returns since when (group time, ms) cross-group transactions have locked the keys that a query reads.
 fn undecided_since(map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, now_ms: u64) -> Option<u64> {
-    if !map.has_locked_keys() {
+    if !map.txns().has_locked_keys() {
         return None;
     }
-    let since = |key: &Key| map.undecided_since(key, now_ms);
+    let since = |key: &Key| map.view().undecided_since(key, now_ms);
     match query {
         GroupQuery::Keys(keys) => keys.iter().filter_map(|(key, _)| since(key.borrow())).min(),
         GroupQuery::Compare(keys) => keys.iter().filter_map(|(key, _)| since(key.borrow())).min(),
-        GroupQuery::Page(_) | GroupQuery::Count(_) => map.undecided_since_any(),
-        GroupQuery::Changes(request) => map.undecided_since_any().filter(|_| request.waits_for_txns),
+        GroupQuery::Page(_) | GroupQuery::Count(_) => map.txns().undecided_since_any(),
+        GroupQuery::Changes(request) => map.txns().undecided_since_any().filter(|_| request.waits_for_txns),
     }
 }
 
@@ -239,7 +242,7 @@ impl Group {
         let map = self.map.read();
         let (reads, mut count) = (self.leadership.applied.evictor.reads(), 0);
         let keys = keys.into_iter().inspect(|_| count += 1);
-        map.read_in_place(keys, |position, found| match found {
+        map.view().read_in_place(keys, |position, found| match found {
             // The key's deadline has passed, but only a tick can expire it.
             FoundInPlace::Hit(found) if found.deadline().is_some_and(|deadline| deadline <= now_ms) => false,
             FoundInPlace::Hit(found) => {

@@ -21,9 +21,9 @@ use openraft::{EmptyNode, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
 use quorate_base::codec::{DecodeError, Decoder, put_option, put_u64};
 use quorate_base::{GroupId, NodeId};
+use quorate_common::metrics::{Histogram, delay_histogram};
 use quorate_net::transport::{CallError, Lane, Service, Transport};
 use quorate_snapshots::StoredSnapshot;
-use quorate_wal::Durations;
 use raft_store::messages;
 use raft_store::types::{LeaderId, TypeConfig, Vote};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
@@ -62,7 +62,8 @@ struct FollowerAppends {
 
 impl Default for FollowerAppends {
     fn default() -> Self {
-        Self { counts: Mutex::default(), in_flight: Arc::new(Semaphore::new(APPEND_BYTES_IN_FLIGHT_MAX)) }
+        let counts = Mutex::new(PeerAppends { times: delay_histogram(), failed: 0 });
+        Self { counts, in_flight: Arc::new(Semaphore::new(APPEND_BYTES_IN_FLIGHT_MAX)) }
     }
 }
 
@@ -79,11 +80,11 @@ impl FollowerAppends {
 }
 
 /// The appends to one follower.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone)]
 pub struct PeerAppends {
-    /// Latencies of the appends that got a response. Empty appends are excluded, since they do not wait for
-    /// the disk.
-    pub times: Durations,
+    /// Latencies of the appends that got a response, in seconds. Empty appends are excluded, since they do not
+    /// wait for the disk.
+    pub times: Histogram,
     /// The number of appends without a usable response: not sent, lost, refused or malformed.
     pub failed: u64,
 }
@@ -95,7 +96,7 @@ impl AppendTimes {
 
     /// Returns the appends to every follower.
     pub fn all(&self) -> BTreeMap<NodeId, PeerAppends> {
-        self.0.lock().iter().map(|(node, appends)| (*node, *appends.counts.lock())).collect()
+        self.0.lock().iter().map(|(node, appends)| (*node, appends.counts.lock().clone())).collect()
     }
 }
 
@@ -104,7 +105,7 @@ impl PeerAppends {
     fn count(&mut self, entries: bool, responded: bool, took: Duration) {
         match (responded, entries) {
             (false, _) => self.failed += 1,
-            (true, true) => self.times.record(u64::try_from(took.as_nanos()).unwrap_or(u64::MAX)),
+            (true, true) => self.times.observe(took.as_secs_f64()),
             (true, false) => {}
         }
     }
@@ -342,7 +343,7 @@ mod tests {
         for (entries, responded) in [(true, true), (false, true), (true, false), (false, false)] {
             all.of(2).counts.lock().count(entries, responded, took);
         }
-        let counted = all.all()[&2];
-        assert_eq!((counted.times.count(), counted.times.max(), counted.failed), (1, 3_000_000, 2));
+        let PeerAppends { times, failed } = &all.all()[&2];
+        assert_eq!((times.get_sample_count(), times.get_sample_sum(), *failed), (1, 0.003, 2));
     }
 }

@@ -1,7 +1,121 @@
-//! Snapshots of a group: log compaction, transfer between nodes, and repair from a peer.
+//! Snapshots of a group. This file takes them and purges the log entries that they cover (log compaction). The
+//! submodules transfer them between nodes, and repair a replica from a peer.
 
-mod compaction;
 pub(crate) mod outgoing;
 pub(crate) mod receive;
 pub(crate) mod repair;
 pub(crate) mod send;
+
+use openraft::metrics::WaitError;
+use quorate_wal::GroupStats;
+use raft_store::types::LogId;
+use tokio::time::Instant;
+
+use crate::limits::SNAPSHOT_REQUEST_INTERVAL;
+use crate::{ChangeError, Group, GroupMetrics};
+
+impl Group {
+    /// Takes a snapshot now and returns its last index. The request is repeated because openraft ignores it
+    /// while another snapshot, which may not cover everything, is being built.
+    pub async fn snapshot(&self, deadline: Instant) -> Result<Option<u64>, ChangeError> {
+        let unknown = |error: &dyn std::fmt::Display| ChangeError::Unknown(error.to_string());
+        let version = self.leadership.applied.version();
+        let Some(applied) = self.leadership.progress.index() else { return Ok(None) };
+        let reached = |metrics: &GroupMetrics| index(metrics.snapshot) >= Some(applied);
+        let mut rejected = self.rejected_snapshots.clone();
+        rejected.mark_unchanged();
+        loop {
+            self.raft.trigger().snapshot().await.map_err(|error| unknown(&error))?;
+            let left = deadline.saturating_duration_since(Instant::now());
+            let wait = self.raft.wait(Some(left.min(SNAPSHOT_REQUEST_INTERVAL)));
+            let waited = tokio::select! {
+                biased;
+                waited = wait.metrics(reached, "a snapshot of everything applied") => waited,
+                Ok(()) = rejected.changed() => {
+                    let reason = rejected.borrow().as_ref().map(ToString::to_string).unwrap_or_default();
+                    let detail = format!("group {} would not load its snapshot: {reason}; delete or overwrite the key", self.id);
+                    return Err(unknown(&detail));
+                }
+            };
+            match waited {
+                Ok(metrics) => {
+                    self.leadership.applied.record_snapshot(version);
+                    return Ok(index(metrics.snapshot));
+                }
+                Err(WaitError::Timeout(..)) if left > SNAPSHOT_REQUEST_INTERVAL => {}
+                Err(WaitError::Timeout(..)) => {
+                    return Err(ChangeError::TimedOut(format!("group {} has no new snapshot yet", self.id)));
+                }
+                Err(error) => return Err(unknown(&error)),
+            }
+        }
+    }
+
+    /// Returns the last index of the snapshot that a follower is receiving or catching up from, if any. The
+    /// log after that index must be retained until the follower needs only the newest `keep_bytes` or so,
+    /// which are retained anyway.
+    pub fn pinned_snapshot_index(&self, keep_bytes: u64) -> Option<u64> {
+        let log = self.log.group_stats(self.id);
+        let leads = self.leadership.current().is_ok();
+        self.leadership.with_metrics(|metrics| {
+            let followers = metrics.replication.as_ref().filter(|_| leads);
+            let matched = |node| followers?.get(&node).map(|&matched| index(matched).unwrap_or(0));
+            self.outgoing.release_if_caught_up(kept_from(&log, keep_bytes).unwrap_or(0), matched);
+        });
+        // The log's first entry cannot be used here, because a log may be purged completely.
+        let purged = self.log.bounds(self.id).ok().and_then(|(purged, _)| purged);
+        self.outgoing.pinned_index(purged.map(|id| id.index), Instant::now())
+    }
+
+    /// Releases the pinned snapshot, so that the log after it can be purged.
+    pub fn release_pinned_snapshot(&self) {
+        self.outgoing.release();
+    }
+
+    /// Returns the bytes of log since the last purge, and how many of them the snapshot does not cover. The
+    /// second number is an estimate, as if all entries had the same size.
+    pub fn log_bytes_and_new(&self) -> [u64; 2] {
+        let log = self.log.group_stats(self.id);
+        let covered = self.leadership.with_metrics(|metrics| index(metrics.snapshot)).unwrap_or(0);
+        let applied = self.leadership.progress.index().unwrap_or(0);
+        let new = applied.saturating_sub(covered).min(log.entries);
+        let new_bytes = u128::from(log.bytes) * u128::from(new) / u128::from(log.entries.max(1));
+        [log.bytes, new_bytes as u64]
+    }
+
+    /// Returns about how many applied changes the snapshot does not cover. They are applied again at a start.
+    pub fn changes_since_snapshot(&self) -> u64 {
+        self.leadership.applied.changes_since_snapshot()
+    }
+
+    /// Returns the number of entries in the map.
+    pub fn items(&self) -> u64 {
+        self.map.read().stats().items
+    }
+
+    /// Purges the entries that the snapshot covers, but keeps about the newest `keep_bytes` of the log.
+    pub async fn purge_up_to_snapshot(&self, keep_bytes: u64) {
+        let log = self.log.group_stats(self.id);
+        let (Some(first), Some(kept_from)) = (log.first_index, kept_from(&log, keep_bytes)) else { return };
+        let Some(covered) = self.leadership.with_metrics(|metrics| index(metrics.snapshot)) else { return };
+        // A follower that is receiving a snapshot needs the log after that snapshot.
+        let sent = self.pinned_snapshot_index(keep_bytes).unwrap_or(covered);
+        let upto = kept_from.saturating_sub(1).min(covered).min(sent);
+        if upto > first
+            && let Err(error) = self.raft.trigger().purge_log(self.outgoing.reserve_purge(upto)).await
+        {
+            tracing::warn!(group = self.id, %error, "log not purged");
+        }
+    }
+}
+
+/// Returns the index at which about the newest `keep_bytes` of a log begin, as if all entries had the same
+/// size. Returns `None` if the log is empty.
+fn kept_from(log: &GroupStats, keep_bytes: u64) -> Option<u64> {
+    let entry_bytes = (log.bytes / log.entries.max(1)).max(1);
+    Some(log.last_index?.saturating_sub(keep_bytes / entry_bytes) + 1)
+}
+
+fn index(id: Option<LogId>) -> Option<u64> {
+    id.map(|id| id.index)
+}

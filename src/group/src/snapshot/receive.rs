@@ -5,7 +5,7 @@
 //! resumes if the sender offers the same snapshot again (an equal [`Offer`]). Each group keeps one stream. It
 //! is discarded without a trace when another snapshot is offered, a chunk fails validation, or the receiver
 //! stops. The replica loads the snapshot's state before openraft installs it
-//! ([`raft_store::raft::LiveInstall`]).
+//! ([`raft_store::LiveInstall`]).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -112,8 +112,13 @@ impl StreamContent {
 #[derive(Debug)]
 pub enum Destination {
     /// A running replica that is behind.
-    Replica { raft: Raft, install_permit: Arc<Semaphore> },
-    /// A closed replica whose own snapshot is damaged or gone.
+    Replica {
+        /// The replica's Raft instance.
+        raft: Raft,
+        /// Limits snapshot installation to one replica of the node at a time.
+        install_permit: Arc<Semaphore>,
+    },
+    /// A closed replica whose own snapshot is corrupt or gone.
     Repair(Repair),
 }
 

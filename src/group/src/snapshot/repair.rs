@@ -1,4 +1,4 @@
-//! Snapshot repair: replaces a damaged or missing snapshot with a peer's, provided that the log and the vote
+//! Snapshot repair: replaces a corrupt or missing snapshot with a peer's, provided that the log and the vote
 //! are intact.
 //!
 //! Until then the group stays closed on this node. It does not respond to Raft messages, so the others see
@@ -24,9 +24,9 @@
 //! copy of the data. So it is replaced only by a complete snapshot that has passed validation. If no peer has one, the group
 //! stays closed until an operator removes the invalid key.
 //!
-//! **Limits.** A damaged log is not repaired: acknowledged entries and votes may be lost, and a voter without
-//! them could elect a leader that lacks them. A snapshot in a newer format is not considered damaged. If
-//! every replica's snapshot is damaged, the group stays unavailable.
+//! **Limits.** A corrupt log is not repaired: acknowledged entries and votes may be lost, and a voter without
+//! them could elect a leader that lacks them. A snapshot in a newer format is not considered corrupt. If
+//! every replica's snapshot is corrupt, the group stays unavailable.
 
 use anyhow::{Context as _, ensure};
 use quorate_base::codec::Decoder;
@@ -49,11 +49,12 @@ use crate::{Group, GroupDeps, ManualRepairs};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("group {group}: {why}; a peer's snapshot of entry {at_least} or later is needed")]
 pub struct NeedsSnapshot {
+    /// The group that cannot be opened.
     pub group: GroupId,
     /// The index that the snapshot must cover at least.
     pub at_least: u64,
-    /// Whether there is a snapshot that is damaged. It stays until a peer has offered another one.
-    pub damaged: bool,
+    /// Whether there is a snapshot that is corrupt. It stays until a peer has offered another one.
+    pub corrupt: bool,
     /// Whether that snapshot is intact but does not load. It stays until a peer's snapshot has been received and validated.
     pub(crate) invalid: bool,
     pub(crate) why: String,
@@ -70,7 +71,7 @@ pub(crate) fn check_snapshot_covers_purge(
         None => format!("its log starts after entry {at_least} and there is no snapshot"),
         Some(covered) => format!("its log starts after entry {at_least} and the snapshot ends at {covered}"),
     };
-    Err(NeedsSnapshot { group, at_least, damaged: false, invalid: false, why }.into())
+    Err(NeedsSnapshot { group, at_least, corrupt: false, invalid: false, why }.into())
 }
 
 /// The reason why a group's current snapshot does not load.
@@ -94,7 +95,7 @@ pub fn inspect_snapshot(
     let (purged, last) = log.bounds(group)?;
     let purged = purged.map(|id| id.index);
     Ok(match snapshot.validate(&repairs.keys_to_remove(group, snapshots)) {
-        Err(error) if error.is_damage() => {
+        Err(error) if error.is_corruption() => {
             Some(SnapshotFault { at_least: purged, invalid: false, why: error.to_string() })
         }
         Err(SnapshotError::Invalid(invalid)) if !invalid.is_unknown_format() => {
@@ -114,7 +115,7 @@ pub fn inspect_snapshot(
     })
 }
 
-/// Finds out what to do about a group that could not be opened. Returns `Some` if its snapshot is damaged or invalid, so
+/// Finds out what to do about a group that could not be opened. Returns `Some` if its snapshot is corrupt or invalid, so
 /// that it needs a peer's. If the log was never purged, such a snapshot is set aside instead, because the
 /// log alone gives the whole state. Reads the whole snapshot, and blocks on the disk.
 pub(crate) fn diagnose(group: GroupId, deps: &GroupDeps) -> anyhow::Result<Option<NeedsSnapshot>> {
@@ -123,19 +124,21 @@ pub(crate) fn diagnose(group: GroupId, deps: &GroupDeps) -> anyhow::Result<Optio
     let Some(at_least) = at_least else {
         tracing::error!(
             group,
-            damage = why,
-            "snapshot damaged; it is set aside, since the log holds everything"
+            corruption = why,
+            "snapshot corrupt; it is set aside, since the log holds everything"
         );
         deps.snapshots.remove(group)?;
         return Ok(None);
     };
-    Ok(Some(NeedsSnapshot { group, at_least, damaged: true, invalid, why }))
+    Ok(Some(NeedsSnapshot { group, at_least, corrupt: true, invalid, why }))
 }
 
 /// The repair of one group by the snapshot of one peer.
 #[derive(Debug)]
 pub struct Repair {
+    /// The node's resources, including the stores to repair.
     pub deps: GroupDeps,
+    /// The group, and the index that the snapshot must cover.
     pub need: NeedsSnapshot,
     /// The node whose snapshot was requested. Others, such as the leader, may offer theirs at the same time.
     pub from: NodeId,
@@ -143,9 +146,9 @@ pub struct Repair {
 
 impl Repair {
     /// Rejects an offer from another node, or one that does not cover the required index. Otherwise removes a
-    /// damaged snapshot to free its space.
+    /// corrupt snapshot to free its space.
     pub(super) async fn accept(&self, offer: &Offer) -> anyhow::Result<()> {
-        let NeedsSnapshot { group, at_least, damaged, invalid, .. } = self.need;
+        let NeedsSnapshot { group, at_least, corrupt, invalid, .. } = self.need;
         ensure!(
             offer.sender == self.from,
             "the snapshot was requested from node {}, not from node {}",
@@ -155,7 +158,7 @@ impl Repair {
         let covers = offer.meta.last_log_id.map(|last| last.index);
         ensure!(covers >= Some(at_least), "the snapshot offered ends at {covers:?}, before {at_least}");
         let snapshots = self.deps.snapshots.clone();
-        if damaged && !invalid {
+        if corrupt && !invalid {
             blocking::run(move || snapshots.remove(group)).await??;
         }
         Ok(())

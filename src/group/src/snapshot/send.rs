@@ -180,7 +180,7 @@ impl Reader {
             blocking::run(move || snapshot.read_raw(index)).await.map_err(|error| unreadable(&error))?;
         let frame = read.map_err(|error: SnapshotError| {
             tracing::error!(%error, "a snapshot cannot be sent");
-            // The next attempt gets a newer snapshot, once there is one. The store knows which one is damaged.
+            // The next attempt gets a newer snapshot, once there is one. The store knows which one is corrupt.
             sender.outgoing.release();
             unreadable(&error)
         })?;

@@ -203,7 +203,7 @@ impl TestGroup {
     }
 
     /// Corrupts one byte in every kilobyte of a node's log files.
-    pub(super) fn damage_log(&self, node: NodeId) {
+    pub(super) fn corrupt_log(&self, node: NodeId) {
         for file in std::fs::read_dir(self.replicas[&node].dir.join("log")).unwrap() {
             let path = file.unwrap().path();
             let bytes = std::fs::read(&path).unwrap();

@@ -95,7 +95,7 @@ async fn leader_with_an_unreadable_log_is_replaced() {
     let (rig, behind, ahead) = with_one_away().await;
     let leader = rig.leader_of(&ahead).await;
     only_on_disk(&rig, leader).await;
-    rig.damage_log(leader);
+    rig.corrupt_log(leader);
     rig.heal();
     until("its replica has stopped", || rig.at(leader).metrics().running_state.is_err()).await;
     let others = rig.others(&[leader]);

@@ -15,15 +15,16 @@ use std::sync::atomic::Ordering::Relaxed;
 use parking_lot::Mutex;
 use quorate_state::command::{Invalidation, SkipVersions};
 use quorate_state::map::{ChangeKind, ChangeRecord, TtlMap};
+use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
 use crate::limits::{CHANGE_BUFFER_BYTES_MAX, CHANGES_PAGE_MAX};
 
 /// The position of a change in a group's log, or a position between two changes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct ChangePosition {
-    /// The index of the entry, as [`Self::index_of`] counts it.
+    /// The index of the entry, as `index_of` counts it.
     pub index: u64,
     /// The number of the change in the entry.
     pub item: u32,
@@ -47,9 +48,11 @@ impl ChangePosition {
 /// [`Key::as_bytes`].
 ///
 /// [`Key::as_bytes`]: quorate_base::key::Key::as_bytes
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WatchedKeys {
+    /// Exactly this key.
     One(Vec<u8>),
+    /// All keys that begin with these bytes.
     Prefix(Vec<u8>),
 }
 
@@ -79,10 +82,11 @@ impl WatchedKeys {
 }
 
 /// A request for the changes after a position.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangesAfter {
     /// The end of the previous page. If `None`, the result is an empty page at the current end.
     pub after: Option<ChangePosition>,
+    /// The keys whose changes are returned.
     pub keys: WatchedKeys,
     /// Whether a linearizable read waits for prepared cross-group transactions. Their clients get the reply before all
     /// participants have applied the writes.
@@ -90,16 +94,20 @@ pub struct ChangesAfter {
 }
 
 /// A change with its position.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PositionedChange {
+    /// The position in the group's sequence of changes.
     pub position: ChangePosition,
+    /// The change to one key.
     pub change: ChangeRecord,
 }
 
 /// The changes up to `end`.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangesPage {
+    /// The changes of the watched keys, oldest first.
     pub changes: Vec<PositionedChange>,
+    /// The position after which the next page starts.
     pub end: ChangePosition,
     /// The highest key version at `end`.
     pub version: u64,

@@ -31,7 +31,7 @@ pub(crate) struct ImportedView {
     /// Keys that were written or removed.
     written: u64,
     /// Keys that already existed and were left unchanged.
-    kept: u64,
+    existing: u64,
     /// The size limit for string values on this node, in bytes.
     value_bytes_max: u64,
 }
@@ -42,7 +42,7 @@ pub(crate) async fn backup(State(app): State<AppState>, request: Request) -> Api
     let deadline = Query::parse(parts.uri.query(), &["timeout"])?.deadline()?;
     let text = body::read_json(&parts.headers, body, app.body_bytes_max(), deadline).await?;
     let since: Option<BackupHead> = if text.is_empty() { None } else { Some(body::object(&text)?) };
-    let backup = app.node.backup(since, deadline).await?;
+    let backup = app.node.backups().start(since, deadline).await?;
     let body = Body::from_stream(stream::unfold(backup, |mut backup| async {
         Some((Ok::<_, Error>(backup.next().await?), backup))
     }));
@@ -52,7 +52,7 @@ pub(crate) async fn backup(State(app): State<AppState>, request: Request) -> Api
 /// Returns the backup schedule.
 pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
     Query::parse(request.uri().query(), &["timeout"])?.deadline()?;
-    let schedule = app.node.backup_schedule();
+    let schedule = app.node.backups().schedule();
     let none = || Error::of_read(ErrorKind::Miss, "no backups are scheduled");
     Ok(json(&schedule.ok_or_else(none)?)?.into_response())
 }
@@ -63,14 +63,14 @@ pub(crate) async fn set(State(app): State<AppState>, request: Request) -> ApiRes
     let deadline = Query::parse(parts.uri.query(), &["timeout"])?.deadline()?;
     let text = body::read_json(&parts.headers, body, app.body_bytes_max(), deadline).await?;
     let schedule: BackupSchedule = body::object(&text)?;
-    let schedule = app.node.schedule_backups(Some(schedule)).await?;
+    let schedule = app.node.backups().set_schedule(Some(schedule)).await?;
     Ok(json(&schedule)?.into_response())
 }
 
 /// Disables scheduled backups.
 pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> ApiResult {
     Query::parse(request.uri().query(), &["timeout"])?.deadline()?;
-    app.node.schedule_backups(None).await?;
+    app.node.backups().set_schedule(None).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
@@ -109,7 +109,7 @@ pub(crate) async fn import(State(app): State<AppState>, request: Request) -> Api
     let result = app.node.import(keys, replaces, deadline).await?;
     Ok(json(&ImportedView {
         written: result.written,
-        kept: result.kept,
+        existing: result.existing,
         value_bytes_max: values_max as u64,
     })?
     .into_response())

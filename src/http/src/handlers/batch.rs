@@ -9,7 +9,7 @@
 use axum::extract::{Request, State};
 use axum::response::IntoResponse;
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::yield_budget::YieldBudget;
+use quorate_common::tasks::YieldBudget;
 use quorate_net::auth::{Caller, Verb};
 use quorate_node::{Read, WriteOk};
 use quorate_state::command::{Command, Condition};
@@ -22,11 +22,11 @@ use crate::fields::OperationFields;
 use crate::key_request::resolve_key;
 use crate::limits::BATCH_OPERATIONS_MAX;
 use crate::middleware::auth;
-use crate::problem::{ApiResult, Problem};
+use crate::problem::{ApiResult, Problem, bad_request};
 use crate::query::Query;
 use crate::response::{Body, KeyResponse, NamespacedKey, ResponseMeta, json};
 use crate::value::decode_base64;
-use crate::{AppState, body, idempotency, response};
+use crate::{AppState, body, request_options, response};
 
 /// The namespace of operations that do not specify one.
 const NAMESPACE_DEFAULT: &str = "default";
@@ -85,7 +85,7 @@ pub(crate) async fn batch(State(app): State<AppState>, request: Request) -> ApiR
     let query = Query::parse(parts.uri.query(), &["timeout", "consistency", "max_staleness"])?;
     let deadline = query.deadline()?;
     query.freshness()?;
-    idempotency::reject_if_present(&parts.headers)?;
+    request_options::reject_idempotency_key(&parts.headers)?;
     let caller = auth::caller(&app.node, &parts.extensions)?;
     let text = body::read_json(&parts.headers, body, app.body_bytes_max(), deadline).await?;
     let batch: BatchBody<'_> = body::object(&text)?;
@@ -152,9 +152,7 @@ fn condition(fields: &OperationFields<'_>) -> Result<Condition> {
         (None, None | Some(false)) => Ok(Condition::None),
         (Some(version), None | Some(false)) => Ok(Condition::Version(version)),
         (None, Some(true)) => Ok(Condition::Absent),
-        (Some(_), Some(true)) => {
-            Err(Error::not_applied(ErrorKind::BadRequest, "if_version and if_absent are mutually exclusive"))
-        }
+        (Some(_), Some(true)) => Err(bad_request("if_version and if_absent are mutually exclusive")),
     }
 }
 

@@ -80,7 +80,7 @@ pub(crate) struct Members {
 /// `GET /v1/cluster`.
 pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
-    Ok(json(&admin.with_deadline(app.node.cluster()).await?)?.into_response())
+    Ok(json(&admin.with_deadline(app.node.status().cluster()).await?)?.into_response())
 }
 
 /// `POST /v1/cluster/init`. The body is optional.
@@ -89,8 +89,8 @@ pub(crate) async fn init(State(app): State<AppState>, request: Request) -> ApiRe
     let admin = AdminRequest::parse(&parts.uri, &[])?;
     let text = body::read_json(&parts.headers, body, app.body_bytes_max(), admin.deadline).await?;
     let InitBody { peers } = if text.is_empty() { InitBody::default() } else { body::object(&text)? };
-    let created = admin.with_deadline(app.node.init(peers)).await?;
-    let view = admin.with_deadline(app.node.cluster()).await;
+    let created = admin.with_deadline(app.node.bootstrap().init(peers)).await?;
+    let view = admin.with_deadline(app.node.status().cluster()).await;
     let cluster_id = view.map_err(|error| Error { outcome: Some(Outcome::Unknown), ..error })?.cluster_id;
     Ok(Json(InitResponse { created, cluster_id }).into_response())
 }
@@ -98,7 +98,7 @@ pub(crate) async fn init(State(app): State<AppState>, request: Request) -> ApiRe
 /// `GET /v1/cluster/rebalance`.
 pub(crate) async fn rebalancing(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
-    Ok(json(&admin.with_deadline(app.node.rebalancing()).await?)?.into_response())
+    Ok(json(&admin.with_deadline(app.node.rebalancer().status()).await?)?.into_response())
 }
 
 /// `PUT /v1/cluster/rebalance`.
@@ -107,20 +107,20 @@ pub(crate) async fn pause_rebalancing(State(app): State<AppState>, request: Requ
     let admin = AdminRequest::parse(&parts.uri, &[])?;
     let text = body::read_json(&parts.headers, body, app.body_bytes_max(), admin.deadline).await?;
     let PauseBody { paused } = body::object(&text)?;
-    admin.with_deadline(app.node.pause_rebalancing(paused)).await?;
+    admin.with_deadline(app.node.rebalancer().pause(paused)).await?;
     Ok(Json(PauseBody { paused }).into_response())
 }
 
 /// `GET /v1/cluster/history`.
 pub(crate) async fn history(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
-    Ok(json(&admin.with_deadline(app.node.history()).await?)?.into_response())
+    Ok(json(&admin.with_deadline(app.node.history().last_hour()).await?)?.into_response())
 }
 
 /// `GET /v1/cluster/members`.
 pub(crate) async fn members(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
-    Ok(json(&Members { members: admin.with_deadline(app.node.members()).await? })?.into_response())
+    Ok(json(&Members { members: admin.with_deadline(app.node.status().members()).await? })?.into_response())
 }
 
 /// `POST /v1/cluster/members`.
@@ -130,7 +130,7 @@ pub(crate) async fn add_member(State(app): State<AppState>, request: Request) ->
     let text = body::read_json(&parts.headers, body, app.body_bytes_max(), admin.deadline).await?;
     let MemberBody { id, http, peer, zone } = body::object(&text)?;
     let member = admin
-        .with_deadline(app.node.add_member(MemberSpec {
+        .with_deadline(app.node.membership().add_member(MemberSpec {
             id,
             http,
             peer,
@@ -149,7 +149,7 @@ pub(crate) async fn drain_member(State(app): State<AppState>, request: Request) 
     let node = operations::member(&parts.uri, NODE_SEGMENT)?;
     let text = body::read_json(&parts.headers, body, app.body_bytes_max(), admin.deadline).await?;
     let DrainBody { drained } = body::object(&text)?;
-    admin.with_deadline(app.node.drain_member(node, drained)).await?;
+    admin.with_deadline(app.node.rebalancer().drain_member(node, drained)).await?;
     Ok(Json(DrainBody { drained }).into_response())
 }
 
@@ -157,6 +157,6 @@ pub(crate) async fn drain_member(State(app): State<AppState>, request: Request) 
 pub(crate) async fn remove_member(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &["wait"])?;
     let node = operations::member(request.uri(), NODE_SEGMENT)?;
-    let operation = admin.with_deadline(app.node.remove_member(node)).await?;
+    let operation = admin.with_deadline(app.node.membership().remove_member(node)).await?;
     admin.operation_response(&app.node, operation).await
 }

@@ -84,7 +84,7 @@ pub(crate) struct SnapshotTaken {
 /// `GET /v1/cluster/groups`.
 pub(crate) async fn list(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
-    Ok(json(&Groups { groups: admin.with_deadline(app.node.groups()).await? })?.into_response())
+    Ok(json(&Groups { groups: admin.with_deadline(app.node.status().groups()).await? })?.into_response())
 }
 
 /// `POST /v1/cluster/groups`. The body is optional.
@@ -94,14 +94,14 @@ pub(crate) async fn add_groups(State(app): State<AppState>, request: Request) ->
     let text = body::read_json(&parts.headers, body, app.body_bytes_max(), admin.deadline).await?;
     let AddGroupsBody { count } =
         if text.is_empty() { AddGroupsBody { count: one() } } else { body::object(&text)? };
-    let operation = admin.with_deadline(app.node.add_groups(count)).await?;
+    let operation = admin.with_deadline(app.node.migration().add_groups(count)).await?;
     admin.operation_response(&app.node, operation).await
 }
 
 /// `DELETE /v1/cluster/groups/{group}`.
 pub(crate) async fn remove_group(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &["wait"])?;
-    let operation = admin.with_deadline(app.node.remove_group(group(request.uri())?)).await?;
+    let operation = admin.with_deadline(app.node.migration().remove_group(group(request.uri())?)).await?;
     admin.operation_response(&app.node, operation).await
 }
 
@@ -111,7 +111,7 @@ pub(crate) async fn move_slots(State(app): State<AppState>, request: Request) ->
     let admin = AdminRequest::parse(&parts.uri, &["wait"])?;
     let text = body::read_json(&parts.headers, body, app.body_bytes_max(), admin.deadline).await?;
     let MoveSlotsBody { first, last, to } = body::object(&text)?;
-    let operation = admin.with_deadline(app.node.move_slots((first, last), to)).await?;
+    let operation = admin.with_deadline(app.node.migration().move_slots((first, last), to)).await?;
     admin.operation_response(&app.node, operation).await
 }
 
@@ -120,7 +120,7 @@ pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiRe
     let admin = AdminRequest::parse(request.uri(), &["local", "digest"])?;
     let (local, digest) = (admin.query.flag("local")?, admin.query.flag("digest")?);
     let group = group(request.uri())?;
-    Ok(json(&admin.with_deadline(app.node.group(group, local, digest)).await?)?.into_response())
+    Ok(json(&admin.with_deadline(app.node.status().group(group, local, digest)).await?)?.into_response())
 }
 
 /// `POST …/voters`.
@@ -148,7 +148,7 @@ pub(crate) async fn transfer_leader(State(app): State<AppState>, request: Reques
     let admin = AdminRequest::parse(request.uri(), &[])?;
     let group = group(request.uri())?;
     let leader = node_from_body(&app, &admin, request).await?;
-    app.node.transfer_leader(group, leader, admin.deadline).await?;
+    app.node.membership().transfer_leader(group, leader, admin.deadline).await?;
     Ok(Json(LeaderTransferred { group, leader }).into_response())
 }
 
@@ -175,7 +175,7 @@ async fn remove(app: &AppState, request: Request, change: fn(NodeId) -> GroupCha
 }
 
 async fn start(app: &AppState, admin: &AdminRequest, group: GroupId, change: GroupChange) -> ApiResult {
-    let operation = admin.with_deadline(app.node.change_group(group, change)).await?;
+    let operation = admin.with_deadline(app.node.membership().change_group(group, change)).await?;
     admin.operation_response(&app.node, operation).await
 }
 

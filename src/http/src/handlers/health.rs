@@ -25,8 +25,8 @@ pub(crate) async fn readyz(State(app): State<AppState>, request: Request) -> Api
     let may_see = auth::authorize_health_details(&app.node, request.extensions());
     match (verbose, may_see) {
         (true, Err(error)) => Err(error.into()),
-        (false, Err(_)) => readiness(false, &without_details(app.node.ready())),
-        (_, Ok(())) => readiness(verbose, &app.node.ready()),
+        (false, Err(_)) => readiness(false, &without_details(app.node.status().ready())),
+        (_, Ok(())) => readiness(verbose, &app.node.status().ready()),
     }
 }
 

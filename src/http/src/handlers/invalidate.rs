@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::fields::non_null;
 use crate::middleware::auth;
-use crate::problem::ApiResult;
+use crate::problem::{ApiResult, bad_request};
 use crate::query::Query;
 use crate::response::json;
 use crate::{AppState, body};
@@ -53,7 +53,7 @@ pub(crate) async fn post(State(app): State<AppState>, request: Request) -> ApiRe
     let namespace = app.node.namespace(&ns)?;
     if tags.is_empty() && prefix.is_none() {
         let detail = "tags or prefix is required; an empty prefix matches the whole namespace";
-        return Err(Error::not_applied(ErrorKind::BadRequest, detail).into());
+        return Err(bad_request(detail).into());
     }
     if prefix.as_ref().is_some_and(|prefix| prefix.len() > KEY_BYTES_MAX) {
         return Err(invalid(format!("prefix too long: the limit is {KEY_BYTES_MAX} bytes")).into());

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::operations::segment;
 use crate::middleware::auth;
-use crate::problem::ApiResult;
+use crate::problem::{ApiResult, bad_request};
 use crate::query::Query;
 use crate::response::json;
 use crate::{AppState, body, path};
@@ -131,8 +131,7 @@ pub(crate) async fn put(State(app): State<AppState>, request: Request) -> ApiRes
 pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, _) = request.into_parts();
     let lock_request = LockRequest::parse(&app.node, &parts, &["owner"])?;
-    let needed =
-        || Error::not_applied(ErrorKind::BadRequest, "the owner parameter is required to release a lock");
+    let needed = || bad_request("the owner parameter is required to release a lock");
     let owner = lock_request.query.get("owner").filter(|owner| !owner.is_empty()).ok_or_else(needed)?;
     let released = app.node.release_lock(&lock_request.key, owner, lock_request.query.deadline()?).await?;
     Ok(json(&Released { released })?.into_response())
@@ -141,8 +140,7 @@ pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> Api
 /// Parses `X-Quorate-Fence: <name>=<fence>`, in which the lock name is percent-encoded.
 pub(crate) fn fence(headers: &HeaderMap, namespace: NamespaceId) -> Result<Option<Fence>> {
     let Some(value) = headers.get(FENCE) else { return Ok(None) };
-    let wrong =
-        || Error::not_applied(ErrorKind::BadRequest, "X-Quorate-Fence must have the form <lock>=<fence>");
+    let wrong = || bad_request("X-Quorate-Fence must have the form <lock>=<fence>");
     let (name, number) = value.to_str().ok().and_then(|text| text.rsplit_once('=')).ok_or_else(wrong)?;
     let lock = lock_key(namespace, &path::decode(name).ok_or_else(wrong)?)?;
     Ok(Some(Fence { lock, number: number.parse().map_err(|_| wrong())? }))

@@ -2,8 +2,6 @@
 //!
 //! Counting needs no lock: each operation has one row of atomics, and all rows exist from the start.
 
-use std::array;
-use std::fmt::Write;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -11,14 +9,12 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::http::{Method, StatusCode, header};
 use axum::response::IntoResponse;
+use quorate_common::metrics::{Histogram, Scrape, TEXT_FORMAT, request_histogram};
 
 use crate::AppState;
 
 /// The operations that are counted separately.
 const OPERATIONS: [&str; 8] = ["read", "write", "delete", "batch", "cluster", "health", "metrics", "other"];
-/// Upper bounds of the latency buckets, in microseconds.
-const BUCKETS_US: [u64; 11] =
-    [250, 500, 1_000, 2_500, 10_000, 50_000, 100_000, 200_000, 500_000, 1_000_000, 5_000_000];
 /// The number of status classes, 1xx to 5xx.
 const CLASSES: usize = 5;
 
@@ -49,87 +45,49 @@ impl MeasuredOperation {
     }
 }
 
-/// The counters of one operation.
-#[derive(Debug, Default)]
-struct OperationCounters {
-    classes: [AtomicU64; CLASSES],
-    /// Request counts per latency bucket (not cumulative). The last is the overflow bucket.
-    buckets: [AtomicU64; BUCKETS_US.len() + 1],
-    total_us: AtomicU64,
-}
-
-/// The metrics of the HTTP layer.
+/// The metrics of the HTTP layer, indexed like [`OPERATIONS`].
 #[derive(Debug)]
 pub(crate) struct HttpMetrics {
-    rows: [OperationCounters; OPERATIONS.len()],
+    requests: [[AtomicU64; CLASSES]; OPERATIONS.len()],
+    latency: [Histogram; OPERATIONS.len()],
 }
 
 impl Default for HttpMetrics {
     fn default() -> Self {
-        Self { rows: array::from_fn(|_| OperationCounters::default()) }
+        Self { requests: Default::default(), latency: OPERATIONS.map(|_| request_histogram()) }
     }
 }
 
 impl HttpMetrics {
     /// Counts one request.
     pub(crate) fn record(&self, operation: MeasuredOperation, status: StatusCode, took: Duration) {
-        let row = &self.rows[operation.0];
         let class = usize::from(status.as_u16() / 100).clamp(1, CLASSES) - 1;
-        let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        row.classes[class].fetch_add(1, Relaxed);
-        row.buckets[BUCKETS_US.partition_point(|bound| *bound < took_us)].fetch_add(1, Relaxed);
-        row.total_us.fetch_add(took_us, Relaxed);
+        self.requests[operation.0][class].fetch_add(1, Relaxed);
+        self.latency[operation.0].observe(took.as_secs_f64());
     }
 
     /// Returns all metrics as text.
     pub(crate) fn text(&self) -> String {
-        let mut text = String::from("# TYPE quorate_http_requests_total counter\n");
-        for (name, row) in OPERATIONS.iter().zip(&self.rows) {
-            for (class, count) in (1..).zip(&row.classes) {
-                let count = count.load(Relaxed);
-                line(
-                    &mut text,
-                    format_args!("requests_total{{operation=\"{name}\",class=\"{class}xx\"}} {count}"),
-                );
+        let mut scrape = Scrape::default();
+        let help = "HTTP requests, by operation and status class.";
+        let mut requests = scrape.counter("quorate_http_requests_total", help);
+        for (operation, row) in OPERATIONS.iter().zip(&self.requests) {
+            for (class, count) in (1..).zip(row) {
+                let class = format!("{class}xx");
+                requests.sample(&[("operation", operation), ("class", &class)], count.load(Relaxed));
             }
         }
-        text.push_str("# TYPE quorate_http_request_seconds histogram\n");
-        for (name, row) in OPERATIONS.iter().zip(&self.rows) {
-            row.histogram(name, &mut text);
-        }
-        text
+        let latency = OPERATIONS.iter().zip(&self.latency);
+        scrape.histogram("quorate_http_request_seconds", "HTTP request latency.").by("operation", latency);
+        scrape.encode()
     }
-}
-
-impl OperationCounters {
-    fn histogram(&self, name: &str, text: &mut String) {
-        let mut below = 0;
-        let bounds = BUCKETS_US.iter().map(|us| seconds(*us).to_string()).chain(["+Inf".to_owned()]);
-        for (bound, count) in bounds.zip(&self.buckets) {
-            below += count.load(Relaxed);
-            let labels = format_args!("operation=\"{name}\",le=\"{bound}\"");
-            line(text, format_args!("request_seconds_bucket{{{labels}}} {below}"));
-        }
-        let sum = seconds(self.total_us.load(Relaxed));
-        line(text, format_args!("request_seconds_sum{{operation=\"{name}\"}} {sum}"));
-        line(text, format_args!("request_seconds_count{{operation=\"{name}\"}} {below}"));
-    }
-}
-
-fn line(text: &mut String, rest: std::fmt::Arguments<'_>) {
-    // Writing to a string cannot fail.
-    let _ = writeln!(text, "quorate_http_{rest}");
-}
-
-fn seconds(us: u64) -> f64 {
-    us as f64 / 1e6
 }
 
 /// `GET /metrics`.
 pub(crate) async fn show(State(app): State<AppState>) -> impl IntoResponse {
     let mut text = app.node.metrics();
     text.push_str(&app.metrics.text());
-    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], text)
+    ([(header::CONTENT_TYPE, TEXT_FORMAT)], text)
 }
 
 #[cfg(test)]

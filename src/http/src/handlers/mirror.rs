@@ -62,9 +62,9 @@ pub(crate) struct MirrorView {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct MergedView {
     /// Number of states that were newer than the local ones, and were applied.
-    taken: usize,
+    applied: usize,
     /// Number of states that were not newer, and were ignored.
-    older: usize,
+    stale: usize,
 }
 
 /// `GET`: the cluster's id.
@@ -113,7 +113,7 @@ pub(crate) async fn merge(State(app): State<AppState>, request: Request) -> ApiR
     let from = query.get("from").unwrap_or_default().to_owned();
     let states = body::read(request.into_body(), app.body_bytes_max(), deadline).await?;
     let counts = app.node.merge(&namespace, &from.into(), decode_states(states)?, deadline).await?;
-    Ok(json(&MergedView { taken: counts.taken, older: counts.older })?.into_response())
+    Ok(json(&MergedView { applied: counts.applied, stale: counts.stale })?.into_response())
 }
 
 /// Parses the namespace, query and deadline of a request, and checks that the caller has permission `verb` on

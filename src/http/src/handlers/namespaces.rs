@@ -33,7 +33,7 @@ pub(crate) struct NamespaceDeleted {
 /// `GET /v1/namespaces`.
 pub(crate) async fn list(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
-    let namespaces = admin.with_deadline(app.node.namespaces(admin.deadline)).await?;
+    let namespaces = admin.with_deadline(app.node.namespaces().list(admin.deadline)).await?;
     Ok(json(&Namespaces { namespaces })?.into_response())
 }
 
@@ -52,19 +52,19 @@ pub(crate) async fn put(State(app): State<AppState>, request: Request) -> ApiRes
     let text = body::read_json(&parts.headers, body, app.body_bytes_max(), admin.deadline).await?;
     let settings: NamespaceSettings = body::object(&text)?;
     let changed =
-        admin.with_deadline(app.node.change_namespace(&name, |own| *own = settings.clone())).await?;
+        admin.with_deadline(app.node.namespaces().change(&name, |own| *own = settings.clone())).await?;
     Ok(json(&changed)?.into_response())
 }
 
 /// `DELETE /v1/namespaces/{ns}`: removes its keys too.
 pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> ApiResult {
     let (admin, name) = (AdminRequest::parse(request.uri(), &[])?, name(&request)?);
-    admin.with_deadline(app.node.remove_namespace(&name, admin.deadline)).await?;
+    admin.with_deadline(app.node.namespaces().remove(&name, admin.deadline)).await?;
     Ok(json(&NamespaceDeleted { deleted: true, name })?.into_response())
 }
 
 async fn find_namespace(app: &AppState, admin: &AdminRequest, name: &str) -> Result<NamespaceView> {
-    let all = admin.with_deadline(app.node.namespaces(admin.deadline)).await?;
+    let all = admin.with_deadline(app.node.namespaces().list(admin.deadline)).await?;
     let found = all.into_iter().find(|namespace| namespace.name == name);
     found.ok_or_else(|| Error::not_applied(ErrorKind::UnknownNamespace, "unknown namespace"))
 }

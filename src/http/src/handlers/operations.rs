@@ -61,7 +61,7 @@ impl AdminRequest {
         let operation = match self.query.wait("wait")? {
             // The operation has started even if waiting for it fails.
             Some(wait) => {
-                node.await_operation(&operation.id, Instant::now() + wait).await.unwrap_or(operation)
+                node.operations().wait(&operation.id, Instant::now() + wait).await.unwrap_or(operation)
             }
             None => operation,
         };
@@ -113,21 +113,22 @@ fn number<T: std::str::FromStr>(text: &str) -> Option<T> {
 /// `GET /v1/operations`.
 pub(crate) async fn list(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
-    Ok(json(&Operations { operations: admin.with_deadline(app.node.operations()).await? })?.into_response())
+    Ok(json(&Operations { operations: admin.with_deadline(app.node.operations().list()).await? })?
+        .into_response())
 }
 
 /// `GET /v1/operations/{id}`.
 pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
     let id = operation_id(request.uri()).map_err(Error::without_outcome)?;
-    Ok(json(&admin.with_deadline(app.node.operation(&id)).await?)?.into_response())
+    Ok(json(&admin.with_deadline(app.node.operations().get(&id)).await?)?.into_response())
 }
 
 /// `DELETE /v1/operations/{id}`.
 pub(crate) async fn cancel(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
     let id = operation_id(request.uri())?;
-    Ok(json(&admin.with_deadline(app.node.cancel_operation(&id)).await?)?.into_response())
+    Ok(json(&admin.with_deadline(app.node.operations().cancel(&id)).await?)?.into_response())
 }
 
 fn operation_id(uri: &Uri) -> Result<String> {

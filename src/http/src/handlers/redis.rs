@@ -10,10 +10,10 @@ use quorate_node::limits::RESP_QUEUED_COMMANDS_MAX;
 use serde_json::Value;
 
 use crate::middleware::auth;
-use crate::problem::ApiResult;
+use crate::problem::{ApiResult, bad_request};
 use crate::query::Query;
 use crate::response::json_with;
-use crate::{AppState, body, idempotency};
+use crate::{AppState, body, request_options};
 
 /// The header that requests base64-encoded strings.
 const ENCODING: &str = "upstash-encoding";
@@ -44,7 +44,7 @@ async fn execute(
 ) -> Result<Vec<Value>> {
     let (parts, body) = request.into_parts();
     let deadline = Query::parse(parts.uri.query(), &["timeout"])?.deadline()?;
-    idempotency::reject_if_present(&parts.headers)?;
+    request_options::reject_idempotency_key(&parts.headers)?;
     let caller = auth::caller(&app.node, &parts.extensions)?;
     let text = body::read_json(&parts.headers, body, app.body_bytes_max(), deadline).await?;
     let body = serde_json::from_slice(&text).map_err(|error| bad_request(format!("bad JSON: {error}")))?;
@@ -80,10 +80,6 @@ fn parse_arguments(command: Value) -> Result<Vec<Bytes>> {
         Value::Array(arguments) if !arguments.is_empty() => arguments.into_iter().map(argument).collect(),
         _ => Err(bad_request("a command must be a non-empty array, such as [\"GET\",\"key\"]")),
     }
-}
-
-fn bad_request(detail: impl Into<String>) -> Error {
-    Error::not_applied(ErrorKind::BadRequest, detail)
 }
 
 /// Builds the response. A top-level error determines the HTTP status.

@@ -8,7 +8,7 @@ use axum::http::request::Parts;
 use axum::response::IntoResponse;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64_URL;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::error::{Error, Result};
 use quorate_net::auth::Verb;
 use quorate_node::{Scan, Scope};
 use serde::Serialize;
@@ -16,7 +16,7 @@ use serde::Serialize;
 use crate::AppState;
 use crate::limits::{SCAN_LIMIT_DEFAULT, SCAN_LIMIT_MAX};
 use crate::middleware::auth;
-use crate::problem::ApiResult;
+use crate::problem::{ApiResult, bad_request};
 use crate::query::Query;
 use crate::response::{EntryDetails, EntryRow, freshness_headers, json};
 
@@ -88,12 +88,10 @@ fn decode_cursor(text: &str) -> Result<u64> {
     .ok_or_else(|| bad_request("invalid cursor: use the one returned with the previous page".to_owned()))
 }
 
-fn bad_request(detail: String) -> Error {
-    Error::not_applied(ErrorKind::BadRequest, detail)
-}
-
 #[cfg(test)]
 mod tests {
+    use quorate_common::error::ErrorKind;
+
     use super::*;
 
     #[test]

@@ -62,14 +62,14 @@ pub(crate) struct TokenDeleted {
 /// `GET /v1/tokens`.
 pub(crate) async fn list(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
-    let tokens = admin.with_deadline(app.node.tokens()).await?;
+    let tokens = admin.with_deadline(app.node.tokens().list()).await?;
     Ok(json(&Tokens { tokens: tokens.iter().map(view).collect() })?.into_response())
 }
 
 /// `GET /v1/tokens/{id}`.
 pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
     let (admin, id) = (AdminRequest::parse(request.uri(), &[])?, id(&request)?);
-    let tokens = admin.with_deadline(app.node.tokens()).await?;
+    let tokens = admin.with_deadline(app.node.tokens().list()).await?;
     let token = tokens.iter().find(|token| token.id == id).ok_or_else(unknown)?;
     Ok(json(&view(token))?.into_response())
 }
@@ -82,7 +82,7 @@ pub(crate) async fn create(State(app): State<AppState>, request: Request) -> Api
     let TokenBody { name, user, allow, expires_in_ms, operations_per_second } = body::object(&text)?;
     let expires_in = expires_in_ms.map(Duration::from_millis);
     let request = TokenRequest { name, user, allow, expires_in, operations_per_second };
-    let (token, secret) = admin.with_deadline(app.node.create_token(request)).await?;
+    let (token, secret) = admin.with_deadline(app.node.tokens().create(request)).await?;
     let created = TokenCreated { view: view(&token), token: secret.expose() };
     Ok((StatusCode::CREATED, json(&created)?).into_response())
 }
@@ -90,7 +90,7 @@ pub(crate) async fn create(State(app): State<AppState>, request: Request) -> Api
 /// `DELETE /v1/tokens/{id}`.
 pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> ApiResult {
     let (admin, id) = (AdminRequest::parse(request.uri(), &[])?, id(&request)?);
-    admin.with_deadline(app.node.delete_token(&id)).await?;
+    admin.with_deadline(app.node.tokens().delete(&id)).await?;
     Ok(json(&TokenDeleted { deleted: true, id })?.into_response())
 }
 

@@ -19,10 +19,10 @@ use super::batch::{self, BatchOperation};
 use crate::fields::non_null;
 use crate::limits::BATCH_OPERATIONS_MAX;
 use crate::middleware::auth;
-use crate::problem::{ApiError, ApiResult};
+use crate::problem::{ApiError, ApiResult, bad_request};
 use crate::query::Query;
 use crate::response::{NamespacedKey, ResponseMeta, json, rejection_error};
-use crate::{AppState, body, idempotency};
+use crate::{AppState, body, request_options};
 
 /// The body of the request.
 #[derive(Deserialize)]
@@ -77,7 +77,7 @@ pub(crate) async fn txn(State(app): State<AppState>, request: Request) -> ApiRes
     let command = Branch { compared, then: commands(&then), otherwise: commands(&otherwise) };
     let command = Command::Branch(command);
     caller.check_command(&command)?;
-    let result = match idempotency::parse_key(&parts.headers, &caller)? {
+    let result = match request_options::parse_idempotency_key(&parts.headers, &caller)? {
         Some(name) => app.node.write_idempotent(command, &name, deadline).await?,
         None => app.node.write(command, deadline).await?,
     };
@@ -114,7 +114,7 @@ impl Comparison {
             (None, Some(false)) => Condition::Absent,
             _ => {
                 let detail = "a comparison requires exactly one of version and present";
-                return Err(Error::not_applied(ErrorKind::BadRequest, detail));
+                return Err(bad_request(detail));
             }
         };
         let target =

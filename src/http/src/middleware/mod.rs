@@ -5,21 +5,19 @@ pub(crate) mod auth;
 pub(crate) mod client_memory;
 pub(crate) mod csrf;
 pub(crate) mod linger;
-pub(crate) mod request_id;
 
 use std::sync::Arc;
 use std::time::Instant;
 
 use axum::Router;
 use axum::extract::Request;
-use axum::http::{HeaderName, HeaderValue, Method, StatusCode};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use csrf::AllowedHosts;
 use quorate_common::error::Error;
 use quorate_common::trace;
-use quorate_common::trace::{Protocol, RequestTrace};
+use quorate_common::trace::{Protocol, RequestTrace, is_valid_request_id};
 use quorate_node::{CompletedRequest, Node};
-use request_id::RequestId;
 use tower::ServiceExt as _;
 
 use crate::handlers::metrics::{HttpMetrics, MeasuredOperation};
@@ -74,7 +72,7 @@ impl InstrumentedRouter {
             }
             problem::render(&mut response, &error, &id);
         }
-        response.headers_mut().insert(request_id::HEADER, id.header());
+        response.headers_mut().insert(REQUEST_ID, id.header());
         let took = started.elapsed();
         self.metrics.record(operation, response.status(), took);
         if let Some(node) = &self.node {
@@ -98,4 +96,58 @@ fn start_trace(request: &Request, operation: MeasuredOperation, id: &RequestId) 
     }
     let parent = request.headers().get(TRACEPARENT).map(HeaderValue::to_str).and_then(Result::ok);
     Some(RequestTrace::begin(Protocol::Http, operation.name(), id.as_str().to_owned(), parent))
+}
+
+/// The request id header, in both requests and responses.
+const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
+
+/// The id that correlates a request with its response and its log lines:
+/// 1 to `REQUEST_ID_BYTES_MAX` letters, digits and `-_.:/+=`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct RequestId(String);
+
+impl RequestId {
+    /// Returns the client's id if it is valid, or else a random one.
+    pub(crate) fn from_headers(headers: &HeaderMap) -> Self {
+        let given =
+            headers.get(REQUEST_ID).and_then(|id| id.to_str().ok()).filter(|id| is_valid_request_id(id));
+        Self(given.map_or_else(|| format!("{:016x}", quorate_util::random::bits64()), str::to_owned))
+    }
+
+    /// Returns the id as text.
+    pub(crate) fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    /// Returns the id as the value of a header.
+    pub(crate) fn header(&self) -> HeaderValue {
+        HeaderValue::from_str(&self.0).expect("a request id is a valid header value")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_common::limits::REQUEST_ID_BYTES_MAX;
+
+    use super::*;
+
+    fn of(given: &str) -> RequestId {
+        let mut headers = HeaderMap::new();
+        headers.insert(REQUEST_ID, HeaderValue::from_str(given).unwrap());
+        RequestId::from_headers(&headers)
+    }
+
+    #[test]
+    fn valid_id_is_kept() {
+        assert_eq!(of("trace-1.2:3").as_str(), "trace-1.2:3");
+    }
+
+    #[test]
+    fn invalid_id_is_replaced() {
+        for odd in ["", "a b", "\"x\"", &"x".repeat(REQUEST_ID_BYTES_MAX + 1)] {
+            let id = of(odd);
+            assert_ne!(id.as_str(), odd);
+            assert_eq!(id.as_str().len(), 16);
+        }
+    }
 }

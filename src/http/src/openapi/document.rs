@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_common::error::ErrorKind;
-use quorate_node::version::VERSION;
+use quorate_node::VERSION;
 use serde_json::{Map, Value, json};
 use utoipa::ToSchema;
 

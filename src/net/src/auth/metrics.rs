@@ -1,8 +1,9 @@
 //! Authentication metrics: allowed and denied requests, by protocol and reason.
 
-use std::fmt::Write;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+
+use quorate_common::metrics::Scrape;
 
 use super::Denied;
 
@@ -43,14 +44,14 @@ impl AuthMetrics {
 
     /// Returns the counters as Prometheus text.
     pub(super) fn text(&self) -> String {
-        let mut text = String::from("# TYPE quorate_auth_decisions_total counter\n");
+        let mut scrape = Scrape::default();
+        let help = "Authentication and authorization decisions, by protocol and result.";
+        let mut decisions = scrape.counter("quorate_auth_decisions_total", help);
         for (protocol, row) in PROTOCOLS.iter().zip(&self.0) {
             for (result, count) in RESULTS.iter().zip(row) {
-                let labels = format_args!("protocol=\"{protocol}\",result=\"{result}\"");
-                // Writing to a string cannot fail.
-                let _ = writeln!(text, "quorate_auth_decisions_total{{{labels}}} {}", count.load(Relaxed));
+                decisions.sample(&[("protocol", protocol), ("result", result)], count.load(Relaxed));
             }
         }
-        text
+        scrape.encode()
     }
 }

@@ -19,7 +19,9 @@ pub const RESP_PLAINTEXT_ERROR: &[u8] = b"-ERR this port speaks TLS (redis-cli -
 /// A listener for clients, with its certificate.
 #[derive(Debug)]
 pub struct ClientListener {
+    /// The listening socket.
     pub tcp: TcpListener,
+    /// The certificate and key, or `None` for unencrypted connections.
     pub tls: Option<Arc<Identity>>,
 }
 

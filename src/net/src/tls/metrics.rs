@@ -1,10 +1,10 @@
 //! TLS metrics in the Prometheus text format. All series exist from the start, so clients cannot add any.
 
-use std::fmt::Write;
 use std::io;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
+use quorate_common::metrics::Scrape;
 use rustls::{AlertDescription, CertificateError, Error};
 
 use super::identity::Audience;
@@ -12,8 +12,11 @@ use super::identity::Audience;
 /// Where a handshake took place: on a listener, or on an outbound connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Port {
+    /// The HTTP listener.
     Http,
+    /// A Redis listener.
     Resp,
+    /// The listener for peers.
     Peer,
     /// A connection from this node to a peer.
     Dial,
@@ -48,7 +51,7 @@ pub(super) enum Reason {
     /// The certificate is signed by an untrusted CA.
     Untrusted,
     /// The certificate is for another name or another purpose.
-    Unfit,
+    InvalidCertificate,
     /// The other end refused this one and sent a TLS alert.
     Refused,
     /// Any other violation of the TLS protocol.
@@ -62,7 +65,7 @@ const REASONS: [(Reason, &str); 9] = [
     (Reason::NoCertificate, "no-certificate"),
     (Reason::Expired, "expired"),
     (Reason::Untrusted, "untrusted"),
-    (Reason::Unfit, "unfit"),
+    (Reason::InvalidCertificate, "invalid-certificate"),
     (Reason::Refused, "refused"),
     (Reason::Protocol, "protocol"),
 ];
@@ -87,7 +90,7 @@ impl Reason {
                 Self::Expired
             }
             E::UnknownIssuer | E::BadSignature => Self::Untrusted,
-            _ => Self::Unfit,
+            _ => Self::InvalidCertificate,
         }
     }
 }
@@ -127,55 +130,33 @@ impl TlsMetrics {
     /// Returns all metrics as text, including the expiry time of each given certificate. Without certificates
     /// there are no samples.
     pub(super) fn text(&self, expiries: &[(Audience, i64)]) -> String {
-        let mut text = String::new();
-        head(&mut text, "certificate_expiry_timestamp_seconds", "gauge");
-        for (audience, at_s) in expiries {
-            let labels = format!("certificate=\"{}\"", audience.name());
-            line(
-                &mut text,
-                "certificate_expiry_timestamp_seconds",
-                &labels,
-                u64::try_from(*at_s).unwrap_or(0),
-            );
-        }
-        head(&mut text, "reloads_total", "counter");
+        let mut scrape = Scrape::default();
+        let times =
+            expiries.iter().map(|(audience, at_s)| (audience.name(), u64::try_from(*at_s).unwrap_or(0)));
+        let help = "Expiry time of the certificate in use, in seconds since the Unix epoch.";
+        scrape.gauge("quorate_tls_certificate_expiry_timestamp_seconds", help).by("certificate", times);
+
+        let mut reloads =
+            scrape.counter("quorate_tls_reloads_total", "Reloads of changed certificate files.");
         for (audience, _) in expiries {
             for (outcome, reload) in [("used", Reload::Used), ("refused", Reload::Refused)] {
-                let labels = format!("certificate=\"{}\",outcome=\"{outcome}\"", audience.name());
                 let count = self.reloads[*audience as usize][reload as usize].load(Relaxed);
-                line(&mut text, "reloads_total", &labels, count);
+                reloads.sample(&[("certificate", &audience.name()), ("outcome", &outcome)], count);
             }
         }
-        let ports = if expiries.is_empty() { &[][..] } else { &PORTS };
-        self.handshakes(ports, &mut text);
-        text
-    }
 
-    fn handshakes(&self, ports: &[Port], text: &mut String) {
-        head(text, "handshakes_total", "counter");
-        for port in ports {
-            let labels = format!("listener=\"{}\"", port.name());
-            line(text, "handshakes_total", &labels, self.done[*port as usize].load(Relaxed));
-        }
-        head(text, "handshakes_failed_total", "counter");
+        let ports = if expiries.is_empty() { &[][..] } else { &PORTS };
+        let done = ports.iter().map(|port| (port.name(), self.done[*port as usize].load(Relaxed)));
+        scrape.counter("quorate_tls_handshakes_total", "Successful TLS handshakes.").by("listener", done);
+        let mut failed = scrape.counter("quorate_tls_handshakes_failed_total", "Failed TLS handshakes.");
         for port in ports {
             for (reason, name) in REASONS {
-                let labels = format!("listener=\"{}\",reason=\"{name}\"", port.name());
                 let count = self.failed[*port as usize][reason as usize].load(Relaxed);
-                line(text, "handshakes_failed_total", &labels, count);
+                failed.sample(&[("listener", &port.name()), ("reason", &name)], count);
             }
         }
+        scrape.encode()
     }
-}
-
-fn head(text: &mut String, name: &str, kind: &str) {
-    // Writing to a string cannot fail.
-    let _ = writeln!(text, "# TYPE quorate_tls_{name} {kind}");
-}
-
-fn line(text: &mut String, name: &str, labels: &str, value: u64) {
-    // Writing to a string cannot fail.
-    let _ = writeln!(text, "quorate_tls_{name}{{{labels}}} {value}");
 }
 
 #[cfg(test)]
@@ -205,6 +186,8 @@ mod tests {
             "quorate_tls_handshakes_failed_total{listener=\"peer\",reason=\"expired\"} 1",
         ];
         assert_eq!(samples, expected);
-        assert!(metrics.text(&[]).lines().all(|line| line.starts_with("# TYPE ")));
+        assert!(
+            metrics.text(&[]).lines().all(|line| line.starts_with("# HELP ") || line.starts_with("# TYPE "))
+        );
     }
 }

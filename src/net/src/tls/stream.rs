@@ -13,7 +13,9 @@ use super::TlsStream;
 /// One connection.
 #[derive(Debug)]
 pub enum Stream {
+    /// An unencrypted connection.
     Plain(TcpStream),
+    /// A TLS connection.
     Tls(Box<TlsStream>),
 }
 

@@ -91,7 +91,7 @@ pub(super) async fn run_heartbeats(shared: Arc<TransportShared>) {
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         let due = interval.tick().await;
-        shared.context.counters.event_loop_lag.lock().record(due.elapsed().as_nanos() as u64);
+        shared.context.counters.event_loop_lag.lock().record(due.elapsed());
         shared.peers.send_heartbeats(&shared.context);
         shared.inbound.lock().values().for_each(|peer| peer.outbox.heartbeat());
     }

@@ -17,8 +17,8 @@ use super::Lane;
 
 const MAGIC: [u8; 8] = *b"quorate\0";
 /// The version of all peer messages, including the commands and snapshots in them. A node also accepts the
-/// adjacent versions, which allows rolling upgrades (`docs/decisions/versions.md`).
-pub(super) const PROTOCOL_VERSION: u16 = 18;
+/// adjacent versions, which allows rolling upgrades (`docs/decisions/rolling-upgrades.md`).
+pub(super) const PROTOCOL_VERSION: u16 = 20;
 /// The versions that this node understands.
 const SUPPORTED_VERSIONS: RangeInclusive<u16> = PROTOCOL_VERSION - 1..=PROTOCOL_VERSION + 1;
 
@@ -165,6 +165,13 @@ mod tests {
             wire[8..10].copy_from_slice(&u16::to_le_bytes(theirs));
             assert_eq!(Hello::from_bytes(wire.into()), expected);
         }
+    }
+
+    /// Version 18 has hand-written encodings of the messages that are now derived.
+    #[test]
+    fn protocol_version_18_is_refused() {
+        let old = Hello { version: 18, ..HELLO };
+        assert_eq!(Hello::from_bytes(old.to_bytes()), Err(HandshakeError::Version { theirs: 18 }));
     }
 
     #[test]

@@ -29,7 +29,6 @@ mod peers;
 mod pending;
 mod queue;
 mod responder;
-mod response_future;
 mod shared;
 #[cfg(feature = "simulation")]
 mod simulated;
@@ -55,7 +54,7 @@ pub use self::responder::Responder;
 use self::shared::TransportShared;
 #[cfg(feature = "simulation")]
 pub use self::simulated::{SimulatedListener, SimulatedNet, SimulatedStream};
-pub use self::stats::{PeerStats, TransportStats};
+pub use self::stats::{EventLoopLag, PeerStats, TransportStats};
 use crate::limits::FRAME_BYTES_MAX;
 
 /// The connection of a pair of nodes that a message takes. There are two, so that heartbeats never wait for

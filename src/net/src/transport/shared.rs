@@ -121,7 +121,7 @@ impl TransportShared {
             writes: counters.writes.get(),
             connects: counters.connects.get(),
             inbound: self.inbound.lock().len() as u64,
-            event_loop_lag: *counters.event_loop_lag.lock(),
+            event_loop_lag: counters.event_loop_lag.lock().clone(),
             peers: self.peers.stats(),
         }
     }

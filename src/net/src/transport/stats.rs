@@ -1,15 +1,16 @@
 //! The counters of the transport.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_base::NodeId;
-use quorate_wal::Durations;
+use quorate_common::metrics::{Histogram, delay_histogram};
 
 use super::Lane;
 
 /// The counters of a transport since it was bound, and its present state.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub struct TransportStats {
     /// Frames received, except heartbeats and handshakes.
     pub frames_in: u64,
@@ -25,10 +26,32 @@ pub struct TransportStats {
     pub connects: u64,
     /// Connections from peers that are open now.
     pub inbound: u64,
-    /// Event-loop lag: the delay of each heartbeat tick, in ns.
-    pub event_loop_lag: Durations,
+    /// The delay of the heartbeat ticks.
+    pub event_loop_lag: EventLoopLag,
     /// The state of each lane to each peer.
     pub peers: Vec<PeerStats>,
+}
+
+/// How long after their scheduled time the heartbeat ticks ran.
+#[derive(Debug, Clone)]
+pub struct EventLoopLag {
+    /// The delay of each tick, in seconds.
+    pub histogram: Histogram,
+    /// The largest delay.
+    pub max: Duration,
+}
+
+impl Default for EventLoopLag {
+    fn default() -> Self {
+        Self { histogram: delay_histogram(), max: Duration::ZERO }
+    }
+}
+
+impl EventLoopLag {
+    pub(super) fn record(&mut self, lag: Duration) {
+        self.histogram.observe(lag.as_secs_f64());
+        self.max = self.max.max(lag);
+    }
 }
 
 /// The present state of one lane to one peer.
@@ -57,7 +80,7 @@ pub(super) struct Counters {
     pub(super) bytes_out: Counter,
     pub(super) writes: Counter,
     pub(super) connects: Counter,
-    pub(super) event_loop_lag: Mutex<Durations>,
+    pub(super) event_loop_lag: Mutex<EventLoopLag>,
 }
 
 /// A number that only grows.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u32, put_u64, put_varint};
+use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
 use quorate_base::slot::Slot;
 use quorate_base::{GroupId, blocking};
 use quorate_common::error::{Error, ErrorKind, Result};
@@ -42,7 +42,7 @@ pub(crate) struct CheckpointInfo {
 }
 
 /// A request for one page of a checkpoint: its start position and the last slot to include.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PageRequest {
     pub(crate) checkpoint: CheckpointId,
     pub(crate) from: Position,
@@ -132,32 +132,14 @@ impl GroupCheckpoint {
     }
 }
 
-/// Encodes a page request.
-pub(crate) fn put_page_request(out: &mut Vec<u8>, request: PageRequest) {
-    put_u64(out, request.checkpoint.0);
-    put_u32(out, request.checkpoint.1);
-    put_u64(out, request.from.to_number());
-    put_varint(out, request.last.into());
-}
-
-/// Decodes a page request.
-pub(crate) fn page_request(input: &mut Decoder) -> Result<PageRequest, DecodeError> {
-    let checkpoint = (input.u64()?, input.u32()?);
-    let from = Position::from_number(input.u64()?).ok_or(DecodeError::Invalid("position"))?;
-    let last = input.varint()?.try_into().map_err(|_| DecodeError::Invalid("slot"))?;
-    Ok(PageRequest { checkpoint, from, last })
-}
-
 /// Encodes a page.
 pub(crate) fn put_page(out: &mut Vec<u8>, page: &BackupPage) {
-    put_option(out, page.next.map(Position::to_number), put_u64);
-    put_varint(out, page.keys);
+    put_value(out, &(page.next, page.keys));
     put_bytes(out, &page.records);
 }
 
 /// Decodes a page.
 pub(crate) fn page(input: &mut Decoder) -> Result<BackupPage, DecodeError> {
-    let next =
-        input.option(|input| Position::from_number(input.u64()?).ok_or(DecodeError::Invalid("position")))?;
-    Ok(BackupPage { next, keys: input.varint()?, records: input.bytes()? })
+    let (next, keys) = input.value()?;
+    Ok(BackupPage { next, keys, records: input.bytes()? })
 }

@@ -22,7 +22,7 @@ pub struct ImportCounts {
     /// Keys that were written or removed.
     pub written: u64,
     /// Existing keys that were left unchanged.
-    pub kept: u64,
+    pub existing: u64,
 }
 
 impl Requests {
@@ -44,9 +44,9 @@ impl Requests {
             });
             for (group, import, response) in join_all(writes).await {
                 match counts_of(group, response, deadline).map_err(partly_applied)? {
-                    Some(ImportCounts { written, kept }) => {
+                    Some(ImportCounts { written, existing }) => {
                         counts.written += written;
-                        counts.kept += kept;
+                        counts.existing += existing;
                     }
                     None => {
                         if let Command::Import(import) = import {
@@ -96,7 +96,9 @@ fn counts_of(group: GroupId, response: Result<Replies>, deadline: Instant) -> Re
         Err(error) => return Err(error),
     };
     let again = match reply {
-        Some(Reply::Imported { written, skipped: kept }) => return Ok(Some(ImportCounts { written, kept })),
+        Some(Reply::Imported { written, skipped: existing }) => {
+            return Ok(Some(ImportCounts { written, existing }));
+        }
         Some(Reply::Rejected(Rejection::NotOwner)) => moving(group, deadline),
         Some(Reply::Rejected(Rejection::Locked)) => (Instant::now() >= deadline).then(contention_timeout),
         Some(Reply::Rejected(rejection)) => {

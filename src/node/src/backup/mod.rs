@@ -17,9 +17,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-pub(crate) use checkpoint::{CheckpointInfo, Checkpoints, page_request, put_page};
-use checkpoint::{PageRequest, page, put_page_request};
+pub(crate) use checkpoint::{CheckpointInfo, Checkpoints, put_page};
+use checkpoint::{PageRequest, page};
 use futures_util::future::{join_all, try_join_all};
+use quorate_base::codec::put_value;
 use quorate_base::slot::{SLOTS, Slot};
 use quorate_base::{GroupId, NodeId};
 use quorate_common::error::{Error, ErrorKind, Result};
@@ -30,18 +31,21 @@ use quorate_state::backup::{BackupFrame, BackupPage, BackupWriter};
 use quorate_state::map::Position;
 use quorate_util::clock::wall_ms;
 use quorate_util::random;
-use serde::Serialize;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
 use crate::backup::repository::{BackupEnd, BackupHead, SavedNamespace, SavedSlots};
-use crate::cluster::Cluster;
+use crate::cluster::operations::Operations;
 use crate::limits::{
     ADMIN_RPC_TIMEOUT, BACKUP_PAGE_TIMEOUT, BACKUP_PAGES_AHEAD, BACKUP_THROTTLE_FACTOR, ROUTE_PAUSE,
     TXNS_PAUSE_MAX, TXNS_PAUSE_MIN,
 };
+use crate::metadata::store::MetadataStore;
+use crate::routing::Requests;
 use crate::rpc;
-use crate::rpc::AdminRequest;
+use crate::rpc::admin::AdminClient;
+use crate::rpc::{AdminRequest, json};
+use crate::storage::Storage;
 use crate::storage::random_id;
 
 /// The most log entries that an idle node writes while one page is read. More than this indicates client
@@ -51,7 +55,7 @@ const IDLE_ENTRIES_MAX: u64 = 2;
 /// A checkpoint of every group. Dropping it releases the checkpoints on all nodes.
 struct ClusterCheckpoint {
     id: u64,
-    cluster: Arc<Cluster>,
+    backups: Arc<Backups>,
     groups: BTreeMap<GroupId, CheckpointInfo>,
 }
 
@@ -90,12 +94,31 @@ impl BackupStream {
     }
 }
 
-impl Cluster {
+/// Takes backups, on request or on a schedule.
+pub struct Backups {
+    storage: Arc<Storage>,
+    requests: Arc<Requests>,
+    metadata: Arc<MetadataStore>,
+    admin: Arc<AdminClient>,
+    operations: Arc<Operations>,
+}
+
+impl Backups {
+    pub(crate) fn new(
+        storage: Arc<Storage>,
+        requests: Arc<Requests>,
+        metadata: Arc<MetadataStore>,
+        admin: Arc<AdminClient>,
+        operations: Arc<Operations>,
+    ) -> Self {
+        Self { storage, requests, metadata, admin, operations }
+    }
+
     /// Starts a backup, which is incremental if `since` is the header of a full backup.
     ///
     /// # Errors
     /// If a group has no leader, or the base backup comes from another cluster.
-    pub(crate) async fn backup(
+    pub async fn start(
         self: &Arc<Self>,
         since: Option<BackupHead>,
         deadline: Instant,
@@ -147,7 +170,7 @@ fn check_base(since: &BackupHead, cluster_id: &str) -> Result<()> {
     Ok(())
 }
 
-impl Cluster {
+impl Backups {
     /// Checkpoints all groups, retrying until no cross-group transaction is only partly included.
     async fn checkpoint(
         self: &Arc<Self>,
@@ -173,11 +196,11 @@ impl Cluster {
 
     /// Pauses new cross-group transactions on all nodes. Best effort: a node that misses the request keeps
     /// running them.
-    async fn pause_txns(self: &Arc<Self>, pause: Duration) {
+    async fn pause_txns(&self, pause: Duration) {
         let request = AdminRequest::PauseTxns { ms: pause.as_millis() as u64 };
         let nodes: Vec<NodeId> =
-            self.metadata().iter().flat_map(|metadata| metadata.nodes.keys().copied()).collect();
-        let requests = nodes.into_iter().map(|node| self.call_node::<()>(node, &request, pause));
+            self.metadata.get().iter().flat_map(|metadata| metadata.nodes.keys().copied()).collect();
+        let requests = nodes.into_iter().map(|node| self.admin.call_node::<()>(node, &request, pause));
         drop(join_all(requests).await);
     }
 
@@ -188,11 +211,11 @@ impl Cluster {
     ) -> Result<ClusterCheckpoint> {
         let metadata = self.requests.require_metadata().map_err(Error::without_outcome)?;
         let mut checkpoint =
-            ClusterCheckpoint { id: random::bits64(), cluster: self.clone(), groups: BTreeMap::new() };
+            ClusterCheckpoint { id: random::bits64(), backups: self.clone(), groups: BTreeMap::new() };
         let requests = metadata.groups.keys().map(async |&group| {
             let request =
                 AdminRequest::Checkpoint { group, id: checkpoint.id, base_versions: base_versions.to_vec() };
-            Ok::<_, Error>((group, self.call_leader(group, &request, deadline).await?))
+            Ok::<_, Error>((group, self.admin.call_leader(group, &request, deadline).await?))
         });
         checkpoint.groups =
             try_join_all(requests).await.map_err(Error::without_outcome)?.into_iter().collect();
@@ -212,10 +235,11 @@ impl Cluster {
         // The next incremental backup relies on these versions, so they must survive a power loss: force a
         // sync if syncs are deferred. Otherwise write nothing, so that a cluster with full disks can still be
         // backed up.
-        if self.metadata().is_none_or(|metadata| metadata.defers_syncs()) {
+        if self.metadata.get().is_none_or(|metadata| metadata.defers_syncs()) {
             replica.tick().await.map_err(|error| not_leader_error(group, error))?;
         }
-        let view = CheckpointInfo { node: self.id, slots: map.owned().1.spans(), version: map.version() };
+        let view =
+            CheckpointInfo { node: self.storage.id, slots: map.owned().1.spans(), version: map.version() };
         self.storage.checkpoints.insert((id, group), (map, replica.hot_keys()), base_versions)?;
         Ok(view)
     }
@@ -226,7 +250,7 @@ impl Cluster {
         let replica = self.storage.replica(group)?;
         replica.confirm(LeadershipProof::Quorum).await.map_err(|error| not_leader_error(group, error))?;
         let map = replica.map().read();
-        Ok(!map.has_prepared_txns() && map.last_cross_group_commit() <= version)
+        Ok(!map.txns().has_prepared_txns() && map.txns().last_commit() <= version)
     }
 }
 
@@ -261,7 +285,7 @@ impl ClusterCheckpoint {
         let deadline = Instant::now() + ADMIN_RPC_TIMEOUT;
         let requests = self.groups.iter().map(async |(&group, checkpoint)| {
             let request = AdminRequest::SettledSince { group, version: checkpoint.version };
-            self.cluster.call_leader::<bool>(group, &request, deadline).await
+            self.backups.admin.call_leader::<bool>(group, &request, deadline).await
         });
         let settled = try_join_all(requests).await.map_err(Error::without_outcome)?;
         Ok(next == SLOTS && settled.into_iter().all(|is_settled| is_settled))
@@ -275,14 +299,14 @@ impl ClusterCheckpoint {
             let mut from = Some(Position::start_of(first));
             while let Some(start) = from {
                 let request = PageRequest { checkpoint: (self.id, group_id), from: start, last };
-                let (started, before) = (Instant::now(), self.cluster.requests.entries_written());
-                let page = self.cluster.checkpoint_page(group.node, request).await;
+                let (started, before) = (Instant::now(), self.backups.requests.entries_written());
+                let page = self.backups.checkpoint_page(group.node, request).await;
                 from = page.as_ref().ok().and_then(|page| page.next);
                 if pages.send(page).await.is_err() {
                     return;
                 }
                 // Throttle the backup while clients are writing.
-                if self.cluster.requests.entries_written() > before + IDLE_ENTRIES_MAX {
+                if self.backups.requests.entries_written() > before + IDLE_ENTRIES_MAX {
                     sleep(started.elapsed() * BACKUP_THROTTLE_FACTOR).await;
                 }
             }
@@ -292,32 +316,34 @@ impl ClusterCheckpoint {
 
 impl Drop for ClusterCheckpoint {
     fn drop(&mut self) {
-        let (cluster, id) = (self.cluster.clone(), self.id);
+        let admin = self.backups.admin.clone();
+        let id = self.id;
         let nodes: std::collections::BTreeSet<NodeId> =
             self.groups.values().map(|group| group.node).collect();
         tokio::spawn(async move {
             let request = AdminRequest::ReleaseCheckpoint { id };
             // Best effort: unreleased checkpoints expire.
-            join_all(
-                nodes.into_iter().map(|node| cluster.call_node::<()>(node, &request, ADMIN_RPC_TIMEOUT)),
-            )
-            .await;
+            join_all(nodes.into_iter().map(|node| admin.call_node::<()>(node, &request, ADMIN_RPC_TIMEOUT)))
+                .await;
         });
     }
 }
 
-impl Cluster {
+impl Backups {
     /// Reads a page from the node that stores the checkpoint.
     async fn checkpoint_page(&self, node: NodeId, request: PageRequest) -> Result<BackupPage> {
-        if self.is_draining() {
+        if self.storage.is_draining() {
             return Err(Error::of_read(ErrorKind::NotReady, "the node is stopping"));
         }
-        if node == self.id {
+        if node == self.storage.id {
             return self.storage.checkpoints.page(request).await;
         }
-        let body = wire::encode(|out| put_page_request(out, request));
-        let response =
-            self.transport.call(node, Lane::Bulk, rpc::CHECKPOINT_PAGE, body, BACKUP_PAGE_TIMEOUT).await;
+        let body = wire::encode(|out| put_value(out, &request));
+        let response = self
+            .storage
+            .transport
+            .call(node, Lane::Bulk, rpc::CHECKPOINT_PAGE, body, BACKUP_PAGE_TIMEOUT)
+            .await;
         let lost = |error: CallError| Error::of_read(ErrorKind::NoLeader, format!("node {node}: {error}"));
         let response = rpc::forwarded(response.map_err(lost)?, page);
         match response.map_err(|error| Error::of_read(ErrorKind::Internal, error.to_string()))? {
@@ -326,8 +352,4 @@ impl Cluster {
             Err(rpc::Declined::NotLeader(_)) => Err(Error::of_read(ErrorKind::Internal, "no page")),
         }
     }
-}
-
-fn json(value: &impl Serialize) -> Bytes {
-    rpc::json(value)
 }

@@ -8,21 +8,22 @@ use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_util::clock::wall_ms;
 use tokio::time::{Instant, sleep};
 
-use crate::Cluster;
+use super::Backups;
 use crate::backup::repository::{BackupResult, BackupSchedule, BackupStorage, SavedBackup, expired, save};
-use crate::cluster::{META_GROUP, MetadataChange};
 use crate::limits::{BACKUP_CHECK_INTERVAL, BACKUP_RETRY_PAUSE, REQUEST_TIMEOUT_DEFAULT};
+use crate::metadata::META_GROUP;
+use crate::metadata::store::MetadataChange;
 
-impl Cluster {
+impl Backups {
     /// Background task that takes each scheduled backup when it is due.
     pub(crate) async fn run_backup_schedule(self: Arc<Self>) {
         let mut pause = BACKUP_CHECK_INTERVAL;
         loop {
             sleep(std::mem::replace(&mut pause, BACKUP_CHECK_INTERVAL)).await;
-            if !self.storage.leads(META_GROUP) || self.is_draining() {
+            if !self.storage.leads(META_GROUP) || self.storage.is_draining() {
                 continue;
             }
-            let Some(schedule) = self.metadata().and_then(|metadata| metadata.backups.clone()) else {
+            let Some(schedule) = self.metadata.get().and_then(|metadata| metadata.backups.clone()) else {
                 continue;
             };
             if !schedule.is_due(wall_ms()) {
@@ -35,8 +36,10 @@ impl Cluster {
                     self.record_backup(&schedule, started_ms).await;
                 }
                 Err(error) => {
-                    let operation = self.new_operation("backup", None, None);
-                    self.finish(operation, Err(Error::of_read(ErrorKind::Internal, error.to_string()))).await;
+                    let operation = self.operations.create("backup", None, None);
+                    self.operations
+                        .finish(operation, Err(Error::of_read(ErrorKind::Internal, error.to_string())))
+                        .await;
                     pause = BACKUP_RETRY_PAUSE;
                 }
             }
@@ -52,7 +55,7 @@ impl Cluster {
             all.iter().rfind(|backup| backup.head.based_on.is_none() && backup.head.cluster_id == cluster_id);
         let since = full.filter(|full| wall_ms().saturating_sub(full.head.taken_ms) < schedule.full_every_ms);
         let backup_stream =
-            self.backup(since.map(|full| full.head.clone()), Instant::now() + REQUEST_TIMEOUT_DEFAULT).await;
+            self.start(since.map(|full| full.head.clone()), Instant::now() + REQUEST_TIMEOUT_DEFAULT).await;
         let backup_stream = backup_stream
             .map_err(|error| crate::backup::repository::BackupStorageError::Cluster(error.detail))?;
         let frames =
@@ -71,7 +74,7 @@ impl Cluster {
 
     /// Records the start time of the last backup, unless the destination has changed since.
     async fn record_backup(&self, schedule: &BackupSchedule, started_ms: u64) {
-        let recorded = self.update_metadata(|metadata| match &mut metadata.backups {
+        let recorded = self.metadata.update(|metadata| match &mut metadata.backups {
             Some(current) if current.location == schedule.location => {
                 current.last_ms = Some(started_ms);
                 Ok(MetadataChange::Write(()))
@@ -84,21 +87,24 @@ impl Cluster {
     }
 
     /// Sets or clears the backup schedule.
-    pub(crate) async fn schedule_backups(
-        &self,
-        schedule: Option<BackupSchedule>,
-    ) -> Result<Option<BackupSchedule>> {
+    pub async fn set_schedule(&self, schedule: Option<BackupSchedule>) -> Result<Option<BackupSchedule>> {
         if let Some(schedule) = &schedule {
             schedule.check().map_err(|reason| Error::not_applied(ErrorKind::InvalidValue, reason))?;
         }
-        self.update_metadata(|metadata| {
-            let last = |destination: &str| {
-                metadata.backups.as_ref().filter(|current| current.location == destination)?.last_ms
-            };
-            metadata.backups =
-                schedule.clone().map(|new| BackupSchedule { last_ms: last(&new.location), ..new });
-            Ok(MetadataChange::Write(metadata.backups.clone()))
-        })
-        .await
+        self.metadata
+            .update(|metadata| {
+                let last = |destination: &str| {
+                    metadata.backups.as_ref().filter(|current| current.location == destination)?.last_ms
+                };
+                metadata.backups =
+                    schedule.clone().map(|new| BackupSchedule { last_ms: last(&new.location), ..new });
+                Ok(MetadataChange::Write(metadata.backups.clone()))
+            })
+            .await
+    }
+
+    /// Returns the backup schedule, from the local copy of the cluster metadata.
+    pub fn schedule(&self) -> Option<BackupSchedule> {
+        self.metadata.get()?.backups.clone()
     }
 }

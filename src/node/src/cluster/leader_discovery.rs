@@ -4,13 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use futures_util::future::join_all;
 use quorate_base::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 
-use super::Cluster;
 use crate::limits::LEADERS_INTERVAL;
-use crate::rpc::AdminRequest;
+use crate::metadata::store::MetadataStore;
+use crate::placement::load_stats::GroupLoads;
+use crate::routing::Requests;
+use crate::rpc::admin::AdminClient;
+use crate::storage::Storage;
 
 /// A group that the responding node leads.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,22 +21,36 @@ pub(crate) struct LedGroup {
     pub(crate) term: u64,
     /// The number of operations in the last history period, or `None` if the node has led for less than one
     /// period.
-    #[serde(default)]
     pub(crate) operations: Option<u64>,
     /// The size of the group's map in bytes.
-    #[serde(default)]
     pub(crate) bytes: u64,
-    /// The group's voters. Empty if the responding node runs an older version.
-    #[serde(default)]
+    /// The group's voters.
     pub(crate) voters: BTreeSet<NodeId>,
     /// Whether the leader has recently lost contact with a majority. It does not step down in that case.
-    #[serde(default)]
     pub(crate) lacks_quorum: bool,
 }
 
-impl Cluster {
+pub(crate) struct LeaderDiscovery {
+    storage: Arc<Storage>,
+    requests: Arc<Requests>,
+    metadata: Arc<MetadataStore>,
+    admin: Arc<AdminClient>,
+    loads: Arc<GroupLoads>,
+}
+
+impl LeaderDiscovery {
+    pub(super) fn new(
+        storage: Arc<Storage>,
+        requests: Arc<Requests>,
+        metadata: Arc<MetadataStore>,
+        admin: Arc<AdminClient>,
+        loads: Arc<GroupLoads>,
+    ) -> Self {
+        Self { storage, requests, metadata, admin, loads }
+    }
+
     /// Returns the groups that this node leads.
-    pub(crate) fn led_groups(&self) -> Vec<LedGroup> {
+    pub(super) fn led_groups(&self) -> Vec<LedGroup> {
         let leading = self.storage.replicas.all().into_iter().filter(|replica| replica.leads());
         let led = leading.filter_map(|replica| {
             let (term, _) = replica.leadership_seen()?;
@@ -48,7 +64,7 @@ impl Cluster {
 
     /// Background task that queries the other nodes for the groups they lead. Runs when the metadata changes
     /// or a client needs the information, at most once per [`LEADERS_INTERVAL`].
-    pub(crate) async fn discover_leaders(self: Arc<Self>) {
+    pub(crate) async fn run(self: Arc<Self>) {
         let mut changed = self.metadata.subscribe();
         loop {
             self.refresh_leaders().await;
@@ -63,21 +79,11 @@ impl Cluster {
         }
     }
 
-    /// Returns the groups led by each of these nodes, omitting nodes that do not respond in time.
-    pub(crate) async fn query_led_groups(
-        self: &Arc<Self>,
-        nodes: impl Iterator<Item = &NodeId>,
-    ) -> BTreeMap<NodeId, Vec<LedGroup>> {
-        let requests = nodes
-            .map(async |&node| (node, self.call_node(node, &AdminRequest::Led, LEADERS_INTERVAL).await.ok()));
-        let responses = join_all(requests).await.into_iter();
-        responses.filter_map(|(node, led)| Some((node, led?))).collect()
-    }
-
-    async fn refresh_leaders(self: &Arc<Self>) {
+    async fn refresh_leaders(&self) {
         let elsewhere = self.remote_groups();
-        let (Some(metadata), false) = (self.metadata(), elsewhere.is_empty()) else { return };
-        let responses = self.query_led_groups(metadata.nodes.keys().filter(|&&node| node != self.id)).await;
+        let (Some(metadata), false) = (self.metadata.get(), elsewhere.is_empty()) else { return };
+        let responses =
+            self.admin.query_led_groups(metadata.nodes.keys().filter(|&&node| node != self.storage.id)).await;
         for group in elsewhere {
             match leader_of(group, &responses) {
                 Some((leader, _)) => self.requests.cache_leader(group, Some(leader)),
@@ -96,7 +102,7 @@ impl Cluster {
 
     /// Returns the data groups without a local replica.
     fn remote_groups(&self) -> Vec<GroupId> {
-        let metadata = self.metadata();
+        let metadata = self.metadata.get();
         let groups = metadata.iter().flat_map(|metadata| metadata.groups.keys().copied());
         groups.filter(|&group| self.storage.replicas.get(group).is_none()).collect()
     }

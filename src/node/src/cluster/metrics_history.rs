@@ -11,19 +11,37 @@ use quorate_common::api_types::{HistoryView, PeriodView};
 use quorate_common::error::Result;
 use quorate_util::clock::wall_ms;
 
-use crate::Cluster;
 use crate::limits::{HISTORY_PERIOD, HISTORY_PERIODS, VIEW_TIMEOUT};
+use crate::placement::load_stats::GroupLoads;
+use crate::routing::Requests;
 use crate::rpc::AdminRequest;
+use crate::rpc::admin::AdminClient;
+use crate::storage::Storage;
 
 const PERIOD_MS: u64 = HISTORY_PERIOD.as_millis() as u64;
 
-/// This node's recent periods, oldest first.
-#[derive(Debug, Default)]
-pub(super) struct History(Mutex<VecDeque<PeriodView>>);
+/// The metrics of the last hour.
+pub struct MetricsHistory {
+    storage: Arc<Storage>,
+    requests: Arc<Requests>,
+    admin: Arc<AdminClient>,
+    loads: Arc<GroupLoads>,
+    /// This node's recent periods, oldest first.
+    periods: Mutex<VecDeque<PeriodView>>,
+}
 
-impl Cluster {
+impl MetricsHistory {
+    pub(super) fn new(
+        storage: Arc<Storage>,
+        requests: Arc<Requests>,
+        admin: Arc<AdminClient>,
+        loads: Arc<GroupLoads>,
+    ) -> Self {
+        Self { storage, requests, admin, loads, periods: Mutex::default() }
+    }
+
     /// Background task that records this node's metrics once per period.
-    pub(crate) async fn record_history(self: Arc<Self>) {
+    pub(crate) async fn run(self: Arc<Self>) {
         let mut before = self.sample();
         loop {
             // Align periods to the wall clock so that they end simultaneously on all nodes. Sleep at least
@@ -35,7 +53,7 @@ impl Cluster {
             let led = self.storage.data_groups().filter(|group| group.leads());
             self.loads.end_period(led.map(|group| (group.id(), group.operations())));
             let at_ms = (wall_ms() + PERIOD_MS / 2) / PERIOD_MS * PERIOD_MS;
-            let mut periods = self.history.0.lock();
+            let mut periods = self.periods.lock();
             periods.push_back(PeriodView { at_ms, ..since(&before, &now) });
             if periods.len() > HISTORY_PERIODS {
                 periods.pop_front();
@@ -46,17 +64,17 @@ impl Cluster {
     }
 
     /// Returns this node's recorded periods.
-    pub(crate) fn own_history(&self) -> Vec<PeriodView> {
-        self.history.0.lock().iter().cloned().collect()
+    pub(super) fn own_history(&self) -> Vec<PeriodView> {
+        self.periods.lock().iter().cloned().collect()
     }
 
     /// Returns the last hour of history, summed over all reachable nodes.
-    pub(crate) async fn history(self: &Arc<Self>) -> Result<HistoryView> {
+    pub async fn last_hour(&self) -> Result<HistoryView> {
         let metadata = self.requests.require_metadata()?;
         let requests = metadata
             .nodes
             .keys()
-            .map(|&node| self.call_node::<Vec<PeriodView>>(node, &AdminRequest::History, VIEW_TIMEOUT));
+            .map(|&node| self.admin.call_node::<Vec<PeriodView>>(node, &AdminRequest::History, VIEW_TIMEOUT));
         let nodes = join_all(requests).await.into_iter().flatten().collect();
         let latency_bounds_us = self.requests.operations.latency_bounds_us().to_vec();
         Ok(HistoryView { period_ms: PERIOD_MS, latency_bounds_us, periods: sum_periods(nodes) })

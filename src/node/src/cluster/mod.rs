@@ -1,89 +1,79 @@
-//! Cluster management: the cluster metadata (members, groups, slots) and the operations that change it.
+//! Cluster management, as a composition of parts that own their state. Each part uses only parts that are
+//! created before it in [`Cluster::new`]. The one way back is an admin request, which may address this node.
 
-mod full_disks;
 pub(crate) mod leader_discovery;
-mod metrics_history;
+pub(crate) mod metrics_history;
+mod monitor;
 pub(crate) mod operations;
 mod quotas;
 mod reconcile;
-mod status;
-mod topology;
+pub(crate) mod status;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
-use metrics_history::History;
-#[cfg(test)]
-pub(crate) use operations::new_operation;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::MemberSpec;
-use quorate_common::config::Config;
 use quorate_net::auth::Authenticator;
 use quorate_net::tls::Security;
-use quorate_net::transport::Transport;
 use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
-pub use topology::{PeerHealth, ServedSlots, Topology};
 
-pub(crate) use crate::membership::address_discovery::AddressReport;
-use crate::membership::address_discovery::DiscoveredAddresses;
-#[cfg(test)]
-pub(crate) use crate::metadata::Member;
-pub(crate) use crate::metadata::store::{MetadataChange, metadata_in};
-pub use crate::metadata::tokens::TokenRequest;
-pub(crate) use crate::metadata::tokens::authenticator;
-pub(crate) use crate::metadata::{BootstrapPlan, ClusterMetadata, META_GROUP};
-use crate::placement::Uptime;
+use self::leader_discovery::LeaderDiscovery;
+use self::metrics_history::MetricsHistory;
+use self::monitor::NodeMonitor;
+use self::operations::Operations;
+use self::quotas::Quotas;
+use self::reconcile::Reconciler;
+use self::status::Status;
+use crate::backup::Backups;
+use crate::limits::TXNS_PAUSE_MAX;
+use crate::membership::address_discovery::AddressDiscovery;
+use crate::membership::bootstrap::Bootstrap;
+use crate::membership::replica_gc::ReplicaGc;
+use crate::membership::{Membership, change_error};
+use crate::metadata::ClusterMetadata;
+use crate::metadata::namespaces::Namespaces;
+use crate::metadata::scripts::Scripts;
+use crate::metadata::store::MetadataStore;
+use crate::metadata::tokens::Tokens;
+use crate::migration::Migration;
 use crate::placement::load_stats::GroupLoads;
+use crate::placement::rebalance::Rebalancer;
 use crate::routing::Requests;
-use crate::storage::{Storage, random_id};
+use crate::rpc::admin::{AdminClient, AdminHandler, json_response};
+use crate::rpc::server::deadline;
+use crate::rpc::{AdminRequest, JsonResponse};
+use crate::storage::Storage;
+use crate::watch::blocked_keys::BlockedKeys;
 
-/// The cluster management state of this node.
+/// The parts that manage the cluster on this node.
 pub(crate) struct Cluster {
-    pub(crate) id: NodeId,
-    pub(crate) config: Arc<Config>,
-    pub(crate) me: MemberSpec,
-    /// Prefix of the ids of operations started by this process. Operations with another prefix are not
-    /// running here.
-    run_id: String,
-    pub(crate) transport: Transport,
-    pub(crate) storage: Arc<Storage>,
-    pub(crate) requests: Arc<Requests>,
-    /// The cluster metadata according to the local meta group replica.
-    pub(crate) metadata: watch::Sender<Option<Arc<ClusterMetadata>>>,
-    /// The new addresses of members whose address has changed.
-    pub(crate) moved: Mutex<DiscoveredAddresses>,
-    /// Groups for which this node is running a membership change.
-    pub(crate) changing: GroupLocks,
-    /// Groups from which this node is migrating slots.
-    pub(crate) migrating: GroupLocks,
-    /// When each leaderless local replica lost its leader.
-    leaderless: Mutex<BTreeMap<GroupId, Instant>>,
-    /// The node whose bootstrap this fresh node has promised to join, and when the promise expires.
-    pub(crate) promise: Mutex<Option<(NodeId, Instant)>>,
-    /// Locked while this node bootstraps or joins a cluster.
-    pub(crate) bootstrap_lock: tokio::sync::Mutex<()>,
-    /// Since when each node has been up or down, while this node leads the meta group.
-    pub(crate) uptimes: Mutex<BTreeMap<NodeId, Uptime>>,
-    /// The last refresh of each running operation, and the time at which this node saw it.
-    operations_seen: Mutex<BTreeMap<String, (u64, Instant)>>,
-    history: History,
-    pub(crate) loads: GroupLoads,
-    /// Authenticates and authorises client requests.
-    pub(crate) authenticator: Arc<Authenticator>,
-    /// This node's certificates.
-    pub(crate) security: Security,
-    pub(crate) reconcile_soon: Notify,
-    /// Whether the node is preparing to shut down.
-    draining: AtomicBool,
-    pub(crate) tasks: Mutex<Vec<AbortHandle>>,
+    storage: Arc<Storage>,
+    requests: Arc<Requests>,
+    pub(crate) metadata: Arc<MetadataStore>,
+    pub(crate) admin: Arc<AdminClient>,
+    pub(crate) tokens: Arc<Tokens>,
+    pub(crate) scripts: Arc<Scripts>,
+    pub(crate) namespaces: Arc<Namespaces>,
+    pub(crate) operations: Arc<Operations>,
+    pub(crate) membership: Arc<Membership>,
+    pub(crate) bootstrap: Arc<Bootstrap>,
+    pub(crate) addresses: Arc<AddressDiscovery>,
+    pub(crate) replica_gc: Arc<ReplicaGc>,
+    pub(crate) migration: Arc<Migration>,
+    pub(crate) rebalancer: Arc<Rebalancer>,
+    pub(crate) reconciler: Arc<Reconciler>,
+    pub(crate) leaders: Arc<LeaderDiscovery>,
+    pub(crate) monitor: Arc<NodeMonitor>,
+    pub(crate) history: Arc<MetricsHistory>,
+    pub(crate) quotas: Arc<Quotas>,
+    pub(crate) status: Arc<Status>,
+    pub(crate) backups: Arc<Backups>,
+    pub(crate) blocked_keys: Arc<BlockedKeys>,
 }
-
-/// Length of the operation id prefix that identifies the process that started the operation.
-const RUN_ID_CHARS: usize = 16;
 
 /// The dependencies of [`Cluster`] other than storage and request routing.
 pub(crate) struct ClusterDeps {
@@ -91,88 +81,202 @@ pub(crate) struct ClusterDeps {
     pub(crate) authenticator: Arc<Authenticator>,
     pub(crate) security: Security,
     pub(crate) metadata: watch::Sender<Option<Arc<ClusterMetadata>>>,
-}
-
-/// Per-group locks, for tasks that must not run concurrently on one group.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct GroupLocks(Arc<Mutex<BTreeSet<GroupId>>>);
-
-impl GroupLocks {
-    /// Locks a group until the guard is dropped. Returns `None` if it is already locked.
-    pub(crate) fn try_lock(&self, group: GroupId) -> Option<GroupLockGuard> {
-        let first = self.0.lock().insert(group);
-        first.then(|| GroupLockGuard { group, all: self.clone() })
-    }
-}
-
-pub(crate) struct GroupLockGuard {
-    group: GroupId,
-    all: GroupLocks,
-}
-
-impl Drop for GroupLockGuard {
-    fn drop(&mut self) {
-        self.all.0.lock().remove(&self.group);
-    }
+    pub(crate) tasks: Arc<Mutex<Vec<AbortHandle>>>,
 }
 
 impl Cluster {
-    pub(crate) fn new(
-        config: Arc<Config>,
-        storage: Arc<Storage>,
-        requests: Arc<Requests>,
-        deps: ClusterDeps,
-    ) -> Self {
-        let ClusterDeps { me, authenticator, security, metadata } = deps;
-        Self {
-            id: config.id,
-            config,
-            me,
-            run_id: random_id()[..RUN_ID_CHARS].to_owned(),
-            transport: storage.replicas.deps().transport.clone(),
-            storage,
-            requests,
-            metadata,
-            moved: Mutex::default(),
-            changing: GroupLocks::default(),
-            migrating: GroupLocks::default(),
-            leaderless: Mutex::default(),
-            promise: Mutex::default(),
-            bootstrap_lock: tokio::sync::Mutex::default(),
-            uptimes: Mutex::default(),
-            operations_seen: Mutex::default(),
-            history: History::default(),
-            loads: GroupLoads::default(),
-            authenticator,
-            security,
-            reconcile_soon: Notify::new(),
-            draining: AtomicBool::new(false),
-            tasks: Mutex::default(),
+    pub(crate) fn new(storage: Arc<Storage>, requests: Arc<Requests>, deps: ClusterDeps) -> Arc<Self> {
+        let ClusterDeps { me, authenticator, security, metadata: current, tasks } = deps;
+        let loads = Arc::new(GroupLoads::default());
+        let reconcile_soon = Arc::new(Notify::new());
+        Arc::new_cyclic(|this: &Weak<Self>| {
+            let metadata = Arc::new(MetadataStore::new(storage.clone(), requests.clone(), current));
+            let admin = Arc::new(AdminClient::new(storage.clone(), requests.clone(), this.clone()));
+            let tokens = Arc::new(Tokens::new(requests.clone(), metadata.clone(), authenticator.clone()));
+            let scripts = Arc::new(Scripts::new(storage.clone(), metadata.clone()));
+            let namespaces = Arc::new(Namespaces::new(requests.clone(), metadata.clone()));
+            let operations = Arc::new(Operations::new(storage.clone(), metadata.clone()));
+            let membership = Arc::new(Membership::new(
+                storage.clone(),
+                metadata.clone(),
+                admin.clone(),
+                operations.clone(),
+            ));
+            let bootstrap = Arc::new(Bootstrap::new(
+                storage.clone(),
+                metadata.clone(),
+                me.clone(),
+                reconcile_soon.clone(),
+                tasks.clone(),
+            ));
+            let addresses =
+                Arc::new(AddressDiscovery::new(storage.clone(), metadata.clone(), admin.clone(), me.clone()));
+            let replica_gc = Arc::new(ReplicaGc::new(storage.clone(), admin.clone()));
+            let migration = Arc::new(Migration::new(
+                storage.clone(),
+                requests.clone(),
+                metadata.clone(),
+                admin.clone(),
+                operations.clone(),
+                membership.clone(),
+            ));
+            let rebalancer = Arc::new(Rebalancer::new(
+                storage.clone(),
+                metadata.clone(),
+                admin.clone(),
+                operations.clone(),
+                membership.clone(),
+                migration.clone(),
+                loads.clone(),
+            ));
+            let reconciler = Arc::new(Reconciler {
+                storage: storage.clone(),
+                metadata: metadata.clone(),
+                admin: admin.clone(),
+                operations: operations.clone(),
+                membership: membership.clone(),
+                bootstrap: bootstrap.clone(),
+                addresses: addresses.clone(),
+                replica_gc: replica_gc.clone(),
+                migration: migration.clone(),
+                rebalancer: rebalancer.clone(),
+                reconcile_soon: reconcile_soon.clone(),
+            });
+            let leaders = Arc::new(LeaderDiscovery::new(
+                storage.clone(),
+                requests.clone(),
+                metadata.clone(),
+                admin.clone(),
+                loads.clone(),
+            ));
+            let monitor = Arc::new(NodeMonitor::new(storage.clone(), requests.clone(), admin.clone()));
+            let history = Arc::new(MetricsHistory::new(
+                storage.clone(),
+                requests.clone(),
+                admin.clone(),
+                loads.clone(),
+            ));
+            let quotas =
+                Arc::new(Quotas::new(storage.clone(), requests.clone(), metadata.clone(), admin.clone()));
+            let status = Arc::new(Status::new(
+                storage.clone(),
+                requests.clone(),
+                metadata.clone(),
+                admin.clone(),
+                me.clone(),
+                security.clone(),
+            ));
+            let backups = Arc::new(Backups::new(
+                storage.clone(),
+                requests.clone(),
+                metadata.clone(),
+                admin.clone(),
+                operations.clone(),
+            ));
+            let blocked_keys = Arc::new(BlockedKeys::new(storage.clone(), requests.clone(), admin.clone()));
+            Self {
+                storage,
+                requests,
+                metadata,
+                admin,
+                tokens,
+                scripts,
+                namespaces,
+                operations,
+                membership,
+                bootstrap,
+                addresses,
+                replica_gc,
+                migration,
+                rebalancer,
+                reconciler,
+                leaders,
+                monitor,
+                history,
+                quotas,
+                status,
+                backups,
+                blocked_keys,
+            }
+        })
+    }
+
+    /// Passes an admin request to the part that handles it.
+    async fn dispatch(self: Arc<Self>, request: AdminRequest) -> JsonResponse {
+        match request {
+            AdminRequest::Node => json_response(&self.status.own_view()),
+            AdminRequest::Addresses(sender) => json_response(&self.addresses.handle_address_query(&sender)),
+            AdminRequest::Reads { group, report: news } => {
+                self.storage.replica(group)?.record_remote_reads(news);
+                json_response(&())
+            }
+            AdminRequest::Frequencies { group, chunk: part } => {
+                json_response(&self.storage.replica(group)?.merge_frequencies(&part))
+            }
+            AdminRequest::AwaitElements { group, keys, waited_ms, tried_ms } => {
+                self.blocked_keys.await_for_peer(group, keys, [waited_ms, tried_ms]).await;
+                json_response(&())
+            }
+            AdminRequest::PauseTxns { ms } => {
+                self.requests.pause_txns(Duration::from_millis(ms).min(TXNS_PAUSE_MAX));
+                json_response(&())
+            }
+            AdminRequest::Checkpoint { group, id, base_versions: known } => {
+                json_response(&self.backups.checkpoint_local(group, id, known).await?)
+            }
+            AdminRequest::SettledSince { group, version } => {
+                json_response(&self.backups.is_settled_since(group, version).await?)
+            }
+            AdminRequest::ReleaseCheckpoint { id } => {
+                self.storage.checkpoints.release(id);
+                json_response(&())
+            }
+            AdminRequest::History => json_response(&self.history.own_history()),
+            AdminRequest::Led => json_response(&self.leaders.led_groups()),
+            AdminRequest::Group { group, digest } => {
+                json_response(&self.storage.replica(group)?.view(digest))
+            }
+            AdminRequest::GroupAtLeader { group } => {
+                json_response(&self.status.group_view(group, false).await?)
+            }
+            AdminRequest::LedGroup { group, digest } => {
+                json_response(&self.status.leader_view(group, digest)?)
+            }
+            AdminRequest::Change { group, change, reason } => {
+                json_response(&self.membership.change_group_local(group, change, reason).await?)
+            }
+            AdminRequest::MigrateSlots { group, to, slots } => {
+                json_response(&self.migration.migrate_slots_local(group, to, &slots).await?)
+            }
+            AdminRequest::Rebalance => json_response(&self.rebalancer.rebalance_view().await?),
+            AdminRequest::Transfer { group, to, timeout_ms } => {
+                self.monitor.check_transferee(group, to).await?;
+                let moved = self.storage.replica(group)?.transfer_to(to, deadline(timeout_ms)).await;
+                json_response(&moved.map_err(|error| change_error(group, error))?)
+            }
+            AdminRequest::Snapshot { group, timeout_ms } => {
+                let replica = self.storage.replica(group)?;
+                let (started, map_bytes) = (Instant::now(), replica.map().read().bytes());
+                let taken = replica.snapshot(deadline(timeout_ms)).await;
+                let last = taken.map_err(|error| change_error(group, error))?;
+                self.storage.snapshots.succeeded(group, started.elapsed(), map_bytes);
+                json_response(&last)
+            }
+            AdminRequest::RemoveMember { node } => json_response(&self.membership.remove_member(node).await?),
+            AdminRequest::Excludes { group, node } => {
+                let excludes = self.storage.replica(group)?.excludes(node).await;
+                json_response(&excludes.map_err(|error| change_error(group, error))?)
+            }
+            AdminRequest::Retire { group } => {
+                self.replica_gc.retire(group).await;
+                json_response(&())
+            }
         }
     }
+}
 
-    /// Returns the local copy of the cluster metadata, which may be slightly stale.
-    pub(crate) fn metadata(&self) -> Option<Arc<ClusterMetadata>> {
-        self.metadata.borrow().clone()
-    }
-
-    /// Records whether a replica is leaderless and, if so, returns since when.
-    pub(crate) fn leaderless_since(&self, group: GroupId, is_leaderless: bool) -> Option<Instant> {
-        let mut all = self.leaderless.lock();
-        if is_leaderless {
-            return Some(*all.entry(group).or_insert_with(Instant::now));
-        }
-        all.remove(&group);
-        None
-    }
-
-    /// Makes readiness checks fail from now on, so that load balancers stop routing to this node.
-    pub(crate) fn drain(&self) {
-        self.draining.store(true, Ordering::Release);
-    }
-
-    /// Returns whether the node is preparing to shut down.
-    pub(crate) fn is_draining(&self) -> bool {
-        self.draining.load(Ordering::Acquire)
+impl AdminHandler for Cluster {
+    fn handle_admin(self: Arc<Self>, request: AdminRequest) -> BoxFuture<'static, JsonResponse> {
+        Box::pin(self.dispatch(request))
     }
 }

@@ -2,31 +2,51 @@
 //! any node can report their state.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::{Operation, OperationState};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_util::clock::wall_ms;
 use tokio::time::Instant;
 
-use crate::Cluster;
 use crate::limits::{OPERATION_ABANDONED, OPERATION_HEARTBEAT, OPERATION_POLL, OPERATOR_SILENT_MAX};
 use crate::metadata::store::MetadataChange;
+use crate::metadata::store::MetadataStore;
 use crate::metadata::{ClusterMetadata, SLOT_MIGRATION_KINDS};
+use crate::storage::Storage;
 use crate::storage::random_id;
 
-impl Cluster {
+/// Length of the operation id prefix that identifies the process that started the operation.
+const RUN_ID_CHARS: usize = 16;
+
+/// The records of admin operations.
+pub struct Operations {
+    storage: Arc<Storage>,
+    metadata: Arc<MetadataStore>,
+    /// Prefix of the ids of operations started by this process.
+    run_id: String,
+    /// The last refresh of each running operation, and the time at which this node saw it.
+    seen: Mutex<BTreeMap<String, (u64, Instant)>>,
+}
+
+impl Operations {
+    pub(super) fn new(storage: Arc<Storage>, metadata: Arc<MetadataStore>) -> Self {
+        Self { storage, metadata, run_id: random_id()[..RUN_ID_CHARS].to_owned(), seen: Mutex::default() }
+    }
+
     /// Returns the current state of an operation.
-    pub(crate) async fn operation(&self, id: &str) -> Result<Operation> {
-        let (metadata, _) = self.read_metadata().await.map_err(Error::without_outcome)?;
+    pub async fn get(&self, id: &str) -> Result<Operation> {
+        let (metadata, _) = self.metadata.read().await.map_err(Error::without_outcome)?;
         let found = metadata.operations.into_iter().find(|operation| operation.id == id);
         found.ok_or_else(|| Error::of_read(ErrorKind::UnknownOperation, format!("operation {id} not found")))
     }
 
     /// Waits until an operation ends or the deadline passes. Returns the state of the operation at that time.
-    pub(crate) async fn await_operation(&self, id: &str, deadline: Instant) -> Result<Operation> {
+    pub async fn wait(&self, id: &str, deadline: Instant) -> Result<Operation> {
         loop {
-            let operation = self.operation(id).await?;
+            let operation = self.get(id).await?;
             if operation.state != OperationState::Running || Instant::now() >= deadline {
                 return Ok(operation);
             }
@@ -34,12 +54,27 @@ impl Cluster {
         }
     }
 
+    /// Runs the work of a recorded operation in the background, and records its result.
+    pub(crate) fn spawn(
+        self: &Arc<Self>,
+        operation: &Operation,
+        work: impl Future<Output = Result<()>> + Send + 'static,
+    ) {
+        let operations = self.clone();
+        let operation = operation.clone();
+        tokio::spawn(async move {
+            let result = operations.with_heartbeat(&operation, work).await;
+            operations.finish(operation, result).await;
+        });
+    }
+
     pub(crate) async fn record(&self, operation: Operation) -> Result<()> {
-        self.update_metadata(|metadata| {
-            metadata.record(operation.clone());
-            Ok(MetadataChange::Write(()))
-        })
-        .await
+        self.metadata
+            .update(|metadata| {
+                metadata.record(operation.clone());
+                Ok(MetadataChange::Write(()))
+            })
+            .await
     }
 
     /// Runs `work` while periodically refreshing the operation's record, so that it is not considered
@@ -63,38 +98,41 @@ impl Cluster {
     /// Refreshes an operation's heartbeat and optionally its progress text. Returns `false` if it is no
     /// longer running, for example because it was cancelled.
     pub(crate) async fn refresh(&self, id: &str, detail: Option<&str>) -> Result<bool> {
-        self.update_metadata(|metadata| {
-            if !metadata.is_running(id) {
-                return Ok(MetadataChange::Keep(false));
-            }
-            for operation in metadata.operations.iter_mut().filter(|operation| operation.id == id) {
-                operation.updated_ms = wall_ms();
-                detail.into_iter().for_each(|detail| detail.clone_into(&mut operation.detail));
-            }
-            Ok(MetadataChange::Write(true))
-        })
-        .await
+        self.metadata
+            .update(|metadata| {
+                if !metadata.is_running(id) {
+                    return Ok(MetadataChange::Keep(false));
+                }
+                for operation in metadata.operations.iter_mut().filter(|operation| operation.id == id) {
+                    operation.updated_ms = wall_ms();
+                    detail.into_iter().for_each(|detail| detail.clone_into(&mut operation.detail));
+                }
+                Ok(MetadataChange::Write(true))
+            })
+            .await
     }
 
     /// Cancels a slot migration, the only kind of operation that can stop between steps.
-    pub(crate) async fn cancel(&self, id: &str) -> Result<Operation> {
-        self.update_metadata(|metadata| {
-            let found = metadata.operations.iter_mut().find(|operation| operation.id == id);
-            let detail = || format!("operation {id} not found");
-            let operation = found.ok_or_else(|| Error::not_applied(ErrorKind::UnknownOperation, detail()))?;
-            if operation.state != OperationState::Running
-                || !SLOT_MIGRATION_KINDS.contains(&operation.kind.as_str())
-            {
-                let detail = "only a running slot migration can be cancelled";
-                return Err(Error::not_applied(ErrorKind::Conflict, detail));
-            }
-            operation.state = OperationState::Failed;
-            "cancelled".clone_into(&mut operation.detail);
-            let cancelled = operation.clone();
-            metadata.slots_stay = true;
-            Ok(MetadataChange::Write(cancelled))
-        })
-        .await
+    pub async fn cancel(&self, id: &str) -> Result<Operation> {
+        self.metadata
+            .update(|metadata| {
+                let found = metadata.operations.iter_mut().find(|operation| operation.id == id);
+                let detail = || format!("operation {id} not found");
+                let operation =
+                    found.ok_or_else(|| Error::not_applied(ErrorKind::UnknownOperation, detail()))?;
+                if operation.state != OperationState::Running
+                    || !SLOT_MIGRATION_KINDS.contains(&operation.kind.as_str())
+                {
+                    let detail = "only a running slot migration can be cancelled";
+                    return Err(Error::not_applied(ErrorKind::Conflict, detail));
+                }
+                operation.state = OperationState::Failed;
+                "cancelled".clone_into(&mut operation.detail);
+                let cancelled = operation.clone();
+                metadata.slot_migration_paused = true;
+                Ok(MetadataChange::Write(cancelled))
+            })
+            .await
     }
 
     /// Marks operations that are no longer being executed as failed. Every node checks its own; the meta
@@ -105,9 +143,9 @@ impl Cluster {
         is_meta_leader: bool,
     ) -> Result<()> {
         let is_silent =
-            |node| self.transport.last_contact(node).is_some_and(|for_| for_ > OPERATOR_SILENT_MAX);
+            |node| self.storage.transport.last_contact(node).is_some_and(|for_| for_ > OPERATOR_SILENT_MAX);
         let is_over = |operation: &&Operation| match operation.by {
-            Some(node) if node == self.id => !operation.id.starts_with(&self.run_id),
+            Some(node) if node == self.storage.id => !operation.id.starts_with(&self.run_id),
             node => is_meta_leader && node.is_some_and(is_silent),
         };
         let mut abandoned: Vec<String> =
@@ -118,20 +156,15 @@ impl Cluster {
         if abandoned.is_empty() {
             return Ok(());
         }
-        self.update_metadata(|metadata| {
-            Ok(if metadata.fail_abandoned(&abandoned) {
-                MetadataChange::Write(())
-            } else {
-                MetadataChange::Keep(())
-            })
-        })
-        .await
+        self.metadata
+            .update(|metadata| Ok(MetadataChange::write_if(metadata.fail_abandoned(&abandoned), ())))
+            .await
     }
 
     /// Returns the running operations that this node has seen unrefreshed for [`OPERATION_ABANDONED`]. Uses
     /// the local clock, because other nodes' wall clocks may be skewed.
     fn not_refreshed(&self, metadata: &ClusterMetadata) -> Vec<String> {
-        let mut seen = self.operations_seen.lock();
+        let mut seen = self.seen.lock();
         let mut now_running = BTreeMap::new();
         for Operation { id, updated_ms, .. } in metadata.running() {
             let known = seen.remove(id).filter(|(at, _)| at == updated_ms);
@@ -163,14 +196,15 @@ impl Cluster {
 
     /// Creates an operation run by this process. Its id is prefixed with the run id, because timestamps
     /// cannot reliably show whether an operation predates a restart.
-    pub(crate) fn new_operation(
-        &self,
-        kind: &str,
-        group: Option<GroupId>,
-        node: Option<NodeId>,
-    ) -> Operation {
-        let operation = new_operation(self.id, kind, group, node);
+    pub(crate) fn create(&self, kind: &str, group: Option<GroupId>, node: Option<NodeId>) -> Operation {
+        let operation = new_operation(self.storage.id, kind, group, node);
         Operation { id: format!("{}{}", self.run_id, &operation.id[self.run_id.len()..]), ..operation }
+    }
+
+    /// Returns the recorded admin operations, newest first.
+    pub async fn list(&self) -> Result<Vec<Operation>> {
+        let (metadata, _) = self.metadata.read().await.map_err(Error::without_outcome)?;
+        Ok(metadata.operations)
     }
 }
 

@@ -15,27 +15,48 @@ use quorate_common::namespace::{NamespaceSettings, ReplicationMode};
 use quorate_group::{FrequencyChunk, Group, GroupNamespaceQuota, GroupQuotas};
 use tokio::time::timeout;
 
-use crate::Cluster;
 use crate::limits::{RECONCILE_INTERVAL, log_memory_max};
 use crate::metadata::ClusterMetadata;
+use crate::metadata::store::MetadataStore;
+use crate::routing::Requests;
 use crate::rpc::AdminRequest;
+use crate::rpc::admin::AdminClient;
+use crate::storage::Storage;
 
 /// One part in this many of a node's memory limit is reserved for everything other than maps and log.
 const MEMORY_RESERVE_DIVISOR: u64 = 32;
 
-impl Cluster {
+pub(crate) struct Quotas {
+    storage: Arc<Storage>,
+    requests: Arc<Requests>,
+    metadata: Arc<MetadataStore>,
+    admin: Arc<AdminClient>,
+}
+
+impl Quotas {
+    pub(super) fn new(
+        storage: Arc<Storage>,
+        requests: Arc<Requests>,
+        metadata: Arc<MetadataStore>,
+        admin: Arc<AdminClient>,
+    ) -> Self {
+        Self { storage, requests, metadata, admin }
+    }
+
     /// Background task that keeps this node's groups within their quotas.
-    pub(crate) async fn enforce_quotas(self: Arc<Self>) {
-        let (mut changed, cluster) = (self.metadata.subscribe(), &self);
+    pub(crate) async fn enforce(self: Arc<Self>) {
+        let mut changed = self.metadata.subscribe();
+        let this = &*self;
         for iteration in 0.. {
-            let metadata = self.metadata();
+            let metadata = self.metadata.get();
             if let Some(metadata) = &metadata {
                 self.requests.rates.set(metadata.rates());
                 let has_loaders = metadata.settings.values().any(|settings| settings.loader.is_some());
                 self.requests.has_loaders.store(has_loaders, Ordering::Relaxed);
             }
             let others = self.requests.memory_max.lock().clone();
-            let memory_max = others.into_iter().chain([(self.id, self.config.memory_max)]).collect();
+            let memory_max =
+                others.into_iter().chain([(self.storage.id, self.storage.config.memory_max)]).collect();
             let shares = metadata.as_deref().map(|metadata| Shares::of(metadata, &memory_max));
             let groups: Vec<_> = self.storage.data_groups().collect();
             let enforcements = groups.iter().filter_map(|group| {
@@ -43,12 +64,12 @@ impl Cluster {
                 Some(async move {
                     // Under constant writes a group never finishes evicting, and must not block the others.
                     let _ = timeout(RECONCILE_INTERVAL, group.enforce_quotas(quotas)).await;
-                    cluster.report_reads(group).await;
+                    this.report_reads(group).await;
                 })
             });
             let round = async {
                 join_all(enforcements).await;
-                cluster.exchange_frequencies(&groups, iteration).await;
+                self.exchange_frequencies(&groups, iteration).await;
                 tokio::time::sleep(RECONCILE_INTERVAL).await;
             };
             tokio::select! {
@@ -57,9 +78,7 @@ impl Cluster {
             }
         }
     }
-}
 
-impl Cluster {
     /// Background task that frees the memory of invalidated keys.
     pub(crate) async fn remove_invalidated(self: Arc<Self>) {
         loop {
@@ -71,17 +90,18 @@ impl Cluster {
 
     /// On the leader, evicts idle keys. On a follower, reports local reads to the leader so that those keys
     /// do not count as idle.
-    async fn report_reads(self: &Arc<Self>, group: &Arc<Group>) {
+    async fn report_reads(&self, group: &Arc<Group>) {
         let report = group.evict_idle().await;
         if report.is_empty() {
             return;
         }
-        let (cluster, group) = (self.clone(), group.clone());
+        let admin = self.admin.clone();
+        let group = group.clone();
         // Spawned because a metadata change cancels the current round, which must not lose the report.
         tokio::spawn(async move {
             let request = AdminRequest::Reads { group: group.id(), report: report.clone() };
             let is_delivered = match group.leader() {
-                Some(leader) => cluster.call_node::<()>(leader, &request, RECONCILE_INTERVAL).await.is_ok(),
+                Some(leader) => admin.call_node::<()>(leader, &request, RECONCILE_INTERVAL).await.is_ok(),
                 None => false,
             };
             if !is_delivered {
@@ -89,12 +109,10 @@ impl Cluster {
             }
         });
     }
-}
 
-impl Cluster {
     /// Exchanges access frequencies with the leader of one group, so that a future leader knows which keys
     /// are hot. Successive iterations cycle through the groups and through the chunks of each group's data.
-    async fn exchange_frequencies(self: &Arc<Self>, groups: &[Arc<Group>], iteration: usize) {
+    async fn exchange_frequencies(&self, groups: &[Arc<Group>], iteration: usize) {
         let followed: Vec<_> = groups.iter().filter(|group| !group.leads()).collect();
         let Some(group) = followed.get(iteration % followed.len().max(1)) else { return };
         let (Some(chunk), Some(leader)) = (group.frequency_chunk(iteration / followed.len()), group.leader())
@@ -104,7 +122,7 @@ impl Cluster {
         let request = AdminRequest::Frequencies { group: group.id(), chunk };
         // On failure, the chunk is sent again in a later iteration.
         if let Ok(Some(merged)) =
-            self.call_node::<Option<FrequencyChunk>>(leader, &request, RECONCILE_INTERVAL).await
+            self.admin.call_node::<Option<FrequencyChunk>>(leader, &request, RECONCILE_INTERVAL).await
         {
             group.merge_frequencies(&merged);
         }

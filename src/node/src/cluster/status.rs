@@ -1,44 +1,77 @@
-//! Reports the state of this node and of the cluster.
+//! Reports the state of this node and of the cluster: members, groups, readiness and topology.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorate_base::GroupId;
 use quorate_base::NodeId;
 use quorate_base::key::DEFAULT_NAMESPACE;
+use quorate_base::slot::Slot;
 use quorate_common::api_types::*;
 use quorate_common::error::{Error, Result};
 use quorate_common::namespace::EvictionPolicy;
+use quorate_group::ChangeError;
 use quorate_group::Group;
 use quorate_group::limits::CAUGHT_UP_LAG;
+use quorate_net::tls::Security;
 use quorate_net::transport::Health;
+use quorate_net::transport::PeerState;
+use quorate_util::clock;
 use tokio::time::Instant;
 
-use crate::Cluster;
 use crate::limits::VIEW_TIMEOUT;
+use crate::membership::change_error;
+use crate::metadata::store::MetadataStore;
 use crate::metadata::{ClusterMetadata, META_GROUP, Member};
+use crate::routing::Requests;
 use crate::rpc::AdminRequest;
+use crate::rpc::admin::AdminClient;
+use crate::storage::Storage;
 
-impl Cluster {
+/// Reports the state of this node and of the cluster.
+pub struct Status {
+    storage: Arc<Storage>,
+    requests: Arc<Requests>,
+    metadata: Arc<MetadataStore>,
+    admin: Arc<AdminClient>,
+    /// This node's advertised addresses.
+    me: MemberSpec,
+    security: Security,
+}
+
+impl Status {
+    pub(super) fn new(
+        storage: Arc<Storage>,
+        requests: Arc<Requests>,
+        metadata: Arc<MetadataStore>,
+        admin: Arc<AdminClient>,
+        me: MemberSpec,
+        security: Security,
+    ) -> Self {
+        Self { storage, requests, metadata, admin, me, security }
+    }
+
     /// Returns the entry of this node in the list of members.
     pub(crate) fn own_view(&self) -> NodeView {
         let groups = self.storage.replicas.all();
         let disk = self.storage.disk.state();
         NodeView {
-            id: self.id,
+            id: self.storage.id,
             http: self.me.http.clone(),
             peer: self.me.peer.clone(),
             zone: self.me.zone.clone(),
-            state: if self.is_draining() { "stopping" } else { "active" }.into(),
-            version: crate::version::VERSION.into(),
+            state: if self.storage.is_draining() { "stopping" } else { "active" }.into(),
+            version: crate::VERSION.into(),
             leads: Some(groups.iter().filter(|group| group.leads()).count() as u32),
             replicas: Some(groups.len() as u32),
             memory_bytes: Some(self.storage.memory_bytes()),
-            memory_bytes_max: Some(self.config.memory_max),
+            memory_bytes_max: Some(self.storage.config.memory_max),
             evicts: self.evicts(),
             disk_bytes: Some(self.disk_bytes()),
             disk_free_bytes: disk.free_bytes,
             repairing: self.storage.replicas.repairs().into_iter().map(|need| need.group).collect(),
             disk_full: disk.full,
-            clock_ms: Some(quorate_util::clock::wall_ms()),
+            clock_ms: Some(clock::wall_ms()),
             certificate_expires_ms: self.security.expires_ms(),
             seen: None,
         }
@@ -46,7 +79,8 @@ impl Cluster {
 
     /// Returns whether the default namespace has eviction enabled.
     pub(crate) fn evicts(&self) -> bool {
-        self.metadata()
+        self.metadata
+            .get()
             .is_some_and(|metadata| metadata.eviction_of(DEFAULT_NAMESPACE) != EvictionPolicy::None)
     }
 
@@ -57,54 +91,56 @@ impl Cluster {
     }
 
     /// Returns the state of every node. Nodes that do not respond in time are reported as `down`.
-    pub(crate) async fn members(self: &Arc<Self>) -> Result<Vec<NodeView>> {
+    pub async fn members(&self) -> Result<Vec<NodeView>> {
         let metadata = self.requests.require_metadata()?;
         let views = metadata.nodes.iter().map(|(&node, member)| self.view_of(node, member));
         Ok(futures_util::future::join_all(views).await)
     }
 
-    async fn view_of(self: &Arc<Self>, node: NodeId, member: &Member) -> NodeView {
+    async fn view_of(&self, node: NodeId, member: &Member) -> NodeView {
         let down = || NodeView::from_member(member.spec(node), "down");
         let view: NodeView =
-            self.call_node(node, &AdminRequest::Node, VIEW_TIMEOUT).await.unwrap_or_else(|_| down());
+            self.admin.call_node(node, &AdminRequest::Node, VIEW_TIMEOUT).await.unwrap_or_else(|_| down());
         // Report the addresses in the metadata, which clients are redirected to. A node that moved may not
         // have published its new ones yet.
         let MemberSpec { http, peer, zone, .. } = member.spec(node);
-        let is_drained = self.metadata().is_some_and(|metadata| metadata.drained.contains(&node))
+        let is_drained = self.metadata.get().is_some_and(|metadata| metadata.drained.contains(&node))
             && view.state == "active";
         let state = if is_drained { "drained".to_owned() } else { view.state };
-        NodeView { http, peer, zone, state, seen: self.transport.health(node).map(seen), ..view }
+        NodeView { http, peer, zone, state, seen: self.storage.transport.health(node).map(seen), ..view }
     }
 
     /// Returns every group as seen by its leader, falling back to the local replica or the metadata.
-    pub(crate) async fn group_views(self: &Arc<Self>) -> Result<Vec<GroupView>> {
+    pub async fn groups(&self) -> Result<Vec<GroupView>> {
         let metadata = self.requests.require_metadata()?;
         let ids = [META_GROUP].into_iter().chain(metadata.groups.keys().copied());
         let views = ids.map(|group| self.group_view_or_hint(&metadata, group));
         Ok(futures_util::future::join_all(views).await)
     }
 
-    async fn group_view_or_hint(self: &Arc<Self>, metadata: &ClusterMetadata, group: u32) -> GroupView {
-        match self.group_view(group, false).await {
-            Ok(view) => view,
-            Err(_) => self
-                .storage
-                .replicas
-                .get(group)
-                .map_or_else(|| view_from_metadata(metadata, group, self.id), |own| own.view(false)),
+    async fn group_view_or_hint(&self, metadata: &ClusterMetadata, group: u32) -> GroupView {
+        if let Ok(view) = self.group_view(group, false).await {
+            return view;
+        }
+        match self.storage.replicas.get(group) {
+            Some(own) => own.view(false),
+            None => view_from_metadata(metadata, group, self.storage.id),
         }
     }
 
     /// Returns a group as seen by its leader, falling back to the local replica and then to any other.
-    pub(crate) async fn group_view(self: &Arc<Self>, group: u32, digest: bool) -> Result<GroupView> {
+    pub(crate) async fn group_view(&self, group: u32, digest: bool) -> Result<GroupView> {
         let within = || Instant::now() + VIEW_TIMEOUT;
-        let led =
-            self.call_leader::<GroupView>(group, &AdminRequest::LedGroup { group, digest }, within()).await;
+        let led = self
+            .admin
+            .call_leader::<GroupView>(group, &AdminRequest::LedGroup { group, digest }, within())
+            .await;
         let mut view = match (led, self.storage.replicas.get(group)) {
             (Ok(view), _) => return Ok(view),
             (Err(_), Some(own)) => own.view(digest),
             (Err(_), None) => {
                 let any = self
+                    .admin
                     .call_leader::<GroupView>(group, &AdminRequest::Group { group, digest }, within())
                     .await;
                 any.map_err(Error::without_outcome)?
@@ -115,22 +151,21 @@ impl Cluster {
     }
 
     /// Returns the state of the whole cluster.
-    pub(crate) async fn cluster_view(self: &Arc<Self>) -> Result<ClusterView> {
+    pub async fn cluster(&self) -> Result<ClusterView> {
         let metadata = self.requests.require_metadata()?;
-        let (nodes, groups) = futures_util::future::join(self.members(), self.group_views()).await;
+        let (nodes, groups) = futures_util::future::join(self.members(), self.groups()).await;
         let nodes = nodes?;
         let groups: Vec<GroupSummary> = groups?.into_iter().map(|view| view.summary).collect();
         let led = |group: &&GroupSummary| group.leader.is_some();
         let health = HealthView {
             nodes_up: nodes.iter().filter(|node| node.is_up()).count() as u32,
             groups_ok: groups.iter().filter(led).count() as u32,
-            slots_served: groups.iter().filter(led).map(|group| group.slots).sum::<u32>()
-                - groups
-                    .iter()
-                    .filter(led)
-                    .filter(|group| group.id == META_GROUP)
-                    .map(|g| g.slots)
-                    .sum::<u32>(),
+            slots_served: groups
+                .iter()
+                .filter(led)
+                .filter(|group| group.id != META_GROUP)
+                .map(|group| group.slots)
+                .sum(),
         };
         Ok(ClusterView {
             cluster_id: metadata.cluster_id.clone(),
@@ -143,7 +178,7 @@ impl Cluster {
     }
 
     /// Returns whether this node can serve, with the result of each check.
-    pub(crate) fn ready(&self) -> ReadyView {
+    pub fn ready(&self) -> ReadyView {
         let groups = self.storage.replicas.all();
         let behind = |test: &dyn Fn(&Group) -> bool| {
             let those: Vec<u32> =
@@ -157,7 +192,7 @@ impl Cluster {
         let (near, near_detail) = behind(&|group| group.caught_up_within(CAUGHT_UP_LAG));
         let (owning, owning_detail) =
             behind(&|group| group.id() == META_GROUP || group.map().read().owned().0 > 0);
-        let member = self.metadata().is_some();
+        let member = self.metadata.get().is_some();
         let member_detail = match (member, self.storage.cluster_id()) {
             (true, _) => "in a cluster",
             (false, Some(_)) => "waits for a quorum of its cluster",
@@ -183,8 +218,8 @@ impl Cluster {
             check("tasks", tasks.is_ok(), tasks.err().unwrap_or_else(|| "all running".to_owned())),
             check(
                 "drain",
-                !self.is_draining(),
-                if self.is_draining() { "the node is stopping" } else { "not stopping" }.into(),
+                !self.storage.is_draining(),
+                if self.storage.is_draining() { "the node is stopping" } else { "not stopping" }.into(),
             ),
         ];
         ReadyView { ready: checks.iter().all(|check| check.ok), checks }
@@ -193,7 +228,7 @@ impl Cluster {
     /// Fails with the names of the essential tasks that have died.
     fn tasks_check(&self, groups: &[Arc<Group>]) -> std::result::Result<(), String> {
         let mut dead: Vec<String> =
-            self.transport.task_monitor().dead().into_iter().map(String::from).collect();
+            self.storage.transport.task_monitor().dead().into_iter().map(String::from).collect();
         for group in groups {
             if let Some(task) = group.dead_task() {
                 dead.push(format!("{task} of group {}", group.id()));
@@ -210,6 +245,25 @@ impl Cluster {
     fn disk_check(&self) -> std::result::Result<(), String> {
         self.storage.replicas.deps().log.health().map_err(|error| error.to_string())?;
         self.storage.disk.state().full.map_or(Ok(()), |why| Err(format!("full, writes are refused: {why}")))
+    }
+
+    /// Returns the state of a group that this node leads.
+    pub(super) fn leader_view(&self, group: GroupId, digest: bool) -> Result<GroupView> {
+        let replica = self.storage.replica(group)?;
+        if !replica.leads() {
+            return Err(change_error(group, ChangeError::NotLeader(replica.leader())));
+        }
+        Ok(replica.view(digest))
+    }
+
+    /// Returns the state of one group as its leader sees it or, with `local`, as this node's own replica
+    /// does.
+    pub async fn group(&self, group: GroupId, local: bool, digest: bool) -> Result<GroupView> {
+        self.metadata.check_group(group).map_err(Error::without_outcome)?;
+        if local {
+            return Ok(self.storage.replica(group).map_err(Error::without_outcome)?.view(digest));
+        }
+        self.group_view(group, digest).await
     }
 }
 
@@ -240,5 +294,103 @@ fn view_from_metadata(metadata: &ClusterMetadata, group: u32, seen_by: NodeId) -
         items: None,
         bytes: None,
         digest: None,
+    }
+}
+
+/// The nodes of the cluster, and the slots that they serve.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Topology {
+    /// The epoch of the slot table.
+    pub epoch: u64,
+    /// The id of this node.
+    pub me: NodeId,
+    /// Every node of the cluster.
+    pub nodes: BTreeMap<NodeId, MemberSpec>,
+    /// Every slot that belongs to a group, in order.
+    pub slots: Vec<ServedSlots>,
+    /// The health of the other nodes, as this node sees it.
+    pub health: BTreeMap<NodeId, PeerHealth>,
+}
+
+/// The health of another node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PeerHealth {
+    /// The state of the node.
+    pub state: PeerState,
+    /// When this node last received anything from the peer, as Unix time in ms, or 0 if never.
+    pub contact_ms: u64,
+}
+
+/// A range of slots that belong to one group.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ServedSlots {
+    /// The first slot.
+    pub from: Slot,
+    /// The last slot, inclusive.
+    pub to: Slot,
+    /// The group of these slots.
+    pub group: GroupId,
+    /// The group's leader, if it is known and responsive.
+    pub leader: Option<NodeId>,
+    /// The node that clients should contact: the leader, or else a voter that appears alive and will queue
+    /// requests until there is a leader. `None` if there are no voters.
+    pub contact: Option<NodeId>,
+    /// The voters of the group except the leader.
+    pub replicas: Vec<NodeId>,
+}
+
+impl Status {
+    /// Returns which node leads which slots, for cluster-aware clients. It is built from local knowledge and may
+    /// be slightly stale; a node that no longer leads redirects the client. Fails with `not-ready` outside a cluster.
+    pub fn topology(&self) -> Result<Topology> {
+        let metadata = self.requests.require_metadata().map_err(Error::without_outcome)?;
+        let groups: BTreeMap<GroupId, (Option<NodeId>, Vec<NodeId>)> = metadata
+            .groups
+            .keys()
+            .map(|&group| (group, self.leader_and_replicas(&metadata, group)))
+            .collect();
+        let range = |range: &SlotRange| {
+            let (leader, replicas) = groups.get(&range.group).cloned().unwrap_or_default();
+            let contact = leader.or_else(|| self.fallback_contact(&replicas));
+            ServedSlots { from: range.first, to: range.last, group: range.group, leader, contact, replicas }
+        };
+        let slots = metadata.slots.iter().map(range).collect();
+        let nodes = metadata.nodes.iter().map(|(&id, member)| (id, member.spec(id))).collect();
+        let others = metadata.nodes.keys().filter(|&&node| node != self.storage.id);
+        let health = others.filter_map(|&node| Some((node, self.health_of(node)?))).collect();
+        Ok(Topology { epoch: metadata.epoch, me: self.storage.id, nodes, slots, health })
+    }
+
+    fn health_of(&self, node: NodeId) -> Option<PeerHealth> {
+        let ago = self.storage.transport.last_contact(node);
+        let contact_ms = ago.map_or(0, |ago| clock::wall_ms().saturating_sub(ago.as_millis() as u64));
+        Some(PeerHealth { state: self.storage.transport.health(node)?.state, contact_ms })
+    }
+
+    /// Returns the voter to contact while there is no leader: this node if it is a voter, or else one that
+    /// appears alive.
+    fn fallback_contact(&self, voters: &[NodeId]) -> Option<NodeId> {
+        let living = || voters.iter().find(|&&node| !self.requests.is_unresponsive(node));
+        voters.iter().find(|&&node| node == self.storage.id).or_else(living).or(voters.first()).copied()
+    }
+
+    /// Returns a group's leader and its other voters, from the local replica if there is one, or else from
+    /// the leader cache and the metadata.
+    fn leader_and_replicas(
+        &self,
+        metadata: &ClusterMetadata,
+        group: GroupId,
+    ) -> (Option<NodeId>, Vec<NodeId>) {
+        let own = self.storage.replicas.get(group).map(|replica| replica.summary());
+        let leader = own.as_ref().and_then(|own| own.leader).or_else(|| self.requests.living_leader(group));
+        if own.is_none() {
+            self.requests.request_leader_refresh();
+        }
+        let placed = || metadata.groups.get(&group).into_iter().flatten().copied().collect();
+        let voters: Vec<NodeId> =
+            own.map(|own| own.voters).filter(|voters| !voters.is_empty()).unwrap_or_else(placed);
+        let known = |node: &NodeId| metadata.nodes.contains_key(node);
+        let replicas = voters.into_iter().filter(|node| Some(*node) != leader && known(node)).collect();
+        (leader.filter(known), replicas)
     }
 }

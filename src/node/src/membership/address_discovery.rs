@@ -12,15 +12,22 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::future::{join, join_all};
+use parking_lot::Mutex;
 use quorate_base::NodeId;
+use quorate_common::api_types::MemberSpec;
 use quorate_util::random;
 use serde::{Deserialize, Serialize};
 
+use crate::limits::ORPHAN_CHECK_AFTER;
 use crate::limits::{ADDRESS_DISCOVERY_INTERVAL, ADDRESS_DISCOVERY_INTERVAL_MAX, PROBE_TIMEOUT};
 use crate::metadata::ClusterMetadata;
+use crate::metadata::store::MetadataChange;
+use crate::metadata::store::MetadataStore;
+use crate::rpc;
+use crate::rpc::admin::AdminClient;
 use crate::rpc::{AdminRequest, JsonResponse};
+use crate::storage::Storage;
 use crate::storage::{Addresses, ClusterMembership};
-use crate::{Cluster, rpc};
 
 /// The peer addresses known to one member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,9 +47,28 @@ pub(crate) struct DiscoveredAddresses {
     hints: BTreeSet<String>,
 }
 
-impl Cluster {
+/// Keeps the addresses of the members up to date.
+pub(crate) struct AddressDiscovery {
+    storage: Arc<Storage>,
+    metadata: Arc<MetadataStore>,
+    admin: Arc<AdminClient>,
+    /// This node's advertised addresses.
+    me: MemberSpec,
+    moved: Mutex<DiscoveredAddresses>,
+}
+
+impl AddressDiscovery {
+    pub(crate) fn new(
+        storage: Arc<Storage>,
+        metadata: Arc<MetadataStore>,
+        admin: Arc<AdminClient>,
+        me: MemberSpec,
+    ) -> Self {
+        Self { storage, metadata, admin, me, moved: Mutex::default() }
+    }
+
     /// Background task that runs address discovery while any member is unreachable.
-    pub(crate) async fn discover_addresses(self: Arc<Self>) {
+    pub(crate) async fn run(self: Arc<Self>) {
         let mut pause = ADDRESS_DISCOVERY_INTERVAL;
         loop {
             tokio::time::sleep(pause).await;
@@ -57,33 +83,38 @@ impl Cluster {
 
     fn address_report(&self) -> AddressReport {
         let mut nodes = self.storage.peers();
-        nodes.insert(self.id, self.me.peer.clone());
-        AddressReport { of: self.id, nodes }
+        nodes.insert(self.storage.id, self.me.peer.clone());
+        AddressReport { of: self.storage.id, nodes }
     }
 
-    async fn query_addresses(self: &Arc<Self>) {
+    async fn query_addresses(&self) {
         let request = AdminRequest::Addresses(self.address_report());
-        let reached: Vec<(NodeId, String)> =
-            self.storage.peers().into_iter().filter(|(node, _)| self.transport.reaches(*node)).collect();
+        let reached: Vec<(NodeId, String)> = self
+            .storage
+            .peers()
+            .into_iter()
+            .filter(|(node, _)| self.storage.transport.reaches(*node))
+            .collect();
         let mut candidates = std::mem::take(&mut self.moved.lock().hints);
         let unreached = self.storage.unreachable_peers();
         // A member may have moved again since it was discovered, and written its new address to the metadata.
-        if let Some(metadata) = self.metadata() {
+        if let Some(metadata) = self.metadata.get() {
             candidates
                 .extend(unreached.keys().filter_map(|node| Some(metadata.nodes.get(node)?.peer.clone())));
         }
         candidates.extend(unreached.into_values());
-        candidates.extend(self.config.seeds.iter().cloned());
+        candidates.extend(self.storage.config.seeds.iter().cloned());
         candidates.retain(|addr| *addr != self.me.peer && !reached.iter().any(|(_, known)| known == addr));
         let one = reached.get(random::below(reached.len())).map(|&(node, _)| node);
-        let one = async { self.call_node(one?, &request, PROBE_TIMEOUT).await.ok() };
+        let one = async { self.admin.call_node(one?, &request, PROBE_TIMEOUT).await.ok() };
         let there = join_all(candidates.iter().map(|addr| self.query_address(addr, &request)));
         let (one, there) = join(one, there).await;
         there.into_iter().chain([one]).flatten().for_each(|report| self.learn(&report));
     }
 
     async fn query_address(&self, addr: &str, request: &AdminRequest) -> Option<AddressReport> {
-        let response = self.transport.call_addr(addr, rpc::ADMIN, rpc::json(request), PROBE_TIMEOUT).await;
+        let response =
+            self.storage.transport.call_addr(addr, rpc::ADMIN, rpc::json(request), PROBE_TIMEOUT).await;
         let report: JsonResponse = rpc::from_json(&response.ok()?).ok()?;
         serde_json::from_value(report.ok()?).ok()
     }
@@ -118,7 +149,7 @@ impl Cluster {
 
     /// Adopts the addresses in the metadata, except where a newer one has been discovered.
     pub(crate) fn learn_addresses(&self, metadata: &ClusterMetadata) {
-        let others = metadata.nodes.iter().filter(|(node, _)| **node != self.id);
+        let others = metadata.nodes.iter().filter(|(node, _)| **node != self.storage.id);
         let mut others: Addresses = others.map(|(&node, member)| (node, member.peer.clone())).collect();
         let found = {
             let found = &mut self.moved.lock().found;
@@ -131,13 +162,42 @@ impl Cluster {
 
     /// Starts using these peer addresses and persists them.
     fn save_addresses(&self, others: Addresses) {
-        others.iter().for_each(|(&node, addr)| self.transport.set_peer(node, addr));
+        others.iter().for_each(|(&node, addr)| self.storage.transport.set_peer(node, addr));
         let mut file = self.storage.identity.lock();
         let Some(cluster) = file.identity.cluster.clone().filter(|cluster| cluster.peers != others) else {
             return;
         };
         if let Err(error) = file.set_cluster(ClusterMembership { peers: others, ..cluster }) {
             tracing::warn!("failed to save peer addresses: {error:#}");
+        }
+    }
+
+    /// Drops the connections to removed nodes once they fall silent. Until then they can still learn of their
+    /// removal.
+    pub(crate) fn forget_removed(&self, metadata: &ClusterMetadata) {
+        let silent = |node: &&NodeId| {
+            self.storage.transport.last_contact(**node).is_some_and(|for_| for_ > ORPHAN_CHECK_AFTER)
+        };
+        metadata.removed.iter().filter(silent).for_each(|&node| self.storage.transport.remove_peer(node));
+    }
+
+    /// Writes this node's addresses to the metadata if they have changed. Also runs without a local copy of
+    /// the metadata, because the meta leader would otherwise keep sending to the old address.
+    pub(crate) async fn publish_own_address(&self, metadata: Option<&ClusterMetadata>) {
+        let current = |metadata: &ClusterMetadata| {
+            metadata.nodes.get(&self.storage.id).is_none_or(|me| me.spec(self.storage.id) == self.me)
+        };
+        if metadata.is_some_and(current) {
+            return;
+        }
+        let written = self.metadata.update(|metadata| {
+            if current(metadata) || metadata.admit(&self.me, Some(self.storage.store_id())).is_err() {
+                return Ok(MetadataChange::Keep(()));
+            }
+            Ok(MetadataChange::Write(()))
+        });
+        if let Err(error) = written.await {
+            tracing::debug!(%error, "failed to publish this node's addresses; will retry");
         }
     }
 }

@@ -2,8 +2,8 @@
 //! new cluster with them or joins their existing one.
 //!
 //! Bootstrap has two phases, so that a node can never end up in two clusters. The node with the lowest id
-//! first requests a promise from every other node ([`peer::BOOTSTRAP_PREPARE`]). Only if all of them promise does it
-//! commit the bootstrap ([`peer::BOOTSTRAP_COMMIT`]). Each node persists the plan before doing anything else, so any
+//! first requests a promise from every other node (`BOOTSTRAP_PREPARE`). Only if all of them promise does it
+//! commit the bootstrap (`BOOTSTRAP_COMMIT`). Each node persists the plan before doing anything else, so any
 //! initial member can complete the bootstrap after a crash.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,39 +11,86 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use parking_lot::Mutex;
 use quorate_base::NodeId;
+use quorate_base::blocking;
+use quorate_base::key::DEFAULT_NAMESPACE;
+use quorate_common::api_types::MemberSpec;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::limits::NODES_MAX;
 use quorate_group::Group;
+use quorate_state::command::Condition;
+use tokio::sync::Notify;
+use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use super::conflict;
 use crate::limits::{BOOTSTRAP_PROMISE, JOIN_TIMEOUT, META_TIMEOUT, PROBE_INTERVAL, PROBE_TIMEOUT};
+use crate::metadata::META_GROUP;
 use crate::metadata::store::MetadataChange;
+use crate::metadata::store::MetadataStore;
 use crate::metadata::{BootstrapPlan, Member};
+use crate::rpc;
 use crate::rpc::admin::json_response;
 use crate::rpc::{Applicant, JoinResponse, JsonResponse, Objection, ProbeResponse};
+use crate::start_progress::StartPhase;
+use crate::start_progress::StartProgress;
+use crate::storage::NodeIdentity;
+use crate::storage::Storage;
 use crate::storage::{ClusterMembership, random_id};
-use crate::{Cluster, rpc};
 
-impl Cluster {
+/// Makes this node a member of a cluster, and admits other nodes.
+pub struct Bootstrap {
+    storage: Arc<Storage>,
+    metadata: Arc<MetadataStore>,
+    /// This node's advertised addresses.
+    me: MemberSpec,
+    /// Starts the next round of reconciliation early.
+    reconcile_soon: Arc<Notify>,
+    /// The tasks that are aborted when the node stops.
+    tasks: Arc<Mutex<Vec<AbortHandle>>>,
+    /// The node whose bootstrap this fresh node has promised to join, and when the promise expires.
+    promise: Mutex<Option<(NodeId, Instant)>>,
+    /// Locked while this node bootstraps or joins a cluster.
+    bootstrap_lock: tokio::sync::Mutex<()>,
+}
+
+impl Bootstrap {
+    pub(crate) fn new(
+        storage: Arc<Storage>,
+        metadata: Arc<MetadataStore>,
+        me: MemberSpec,
+        reconcile_soon: Arc<Notify>,
+        tasks: Arc<Mutex<Vec<AbortHandle>>>,
+    ) -> Self {
+        Self {
+            storage,
+            metadata,
+            me,
+            reconcile_soon,
+            tasks,
+            promise: Mutex::default(),
+            bootstrap_lock: tokio::sync::Mutex::default(),
+        }
+    }
+
     /// Returns the description that this node sends in probes and join requests.
     pub(crate) fn applicant(&self) -> Applicant {
         Applicant {
             spec: self.me.clone(),
             store: self.storage.store_id(),
-            bootstrap_expect: self.config.bootstrap_expect,
+            bootstrap_expect: self.storage.config.bootstrap_expect,
         }
     }
 
     /// Probes the seeds until this node has bootstrapped or joined a cluster. Errors are fatal.
-    pub(crate) async fn find_cluster(self: Arc<Self>) -> anyhow::Result<()> {
+    async fn find_cluster(self: Arc<Self>) -> anyhow::Result<()> {
         loop {
             if self.storage.cluster_id().is_some() {
                 return Ok(());
             }
-            let mut fresh = BTreeMap::from([(self.id, self.applicant())]);
-            for seed in self.config.seeds.iter().filter(|&seed| *seed != self.me.peer) {
+            let mut fresh = BTreeMap::from([(self.storage.id, self.applicant())]);
+            for seed in self.storage.config.seeds.iter().filter(|&seed| *seed != self.me.peer) {
                 match self.probe(seed).await {
                     Some(ProbeResponse::Member) => self.join(seed).await?,
                     Some(ProbeResponse::Refused(why)) => {
@@ -53,7 +100,7 @@ impl Cluster {
                     None => {}
                 }
             }
-            if self.config.bootstrap_expect > 0 {
+            if self.storage.config.bootstrap_expect > 0 {
                 self.bootstrap_if_complete(fresh).await?;
             }
             tokio::time::sleep(PROBE_INTERVAL).await;
@@ -62,12 +109,12 @@ impl Cluster {
 
     fn record_fresh(&self, fresh: &mut BTreeMap<NodeId, Applicant>, other: Applicant) -> anyhow::Result<()> {
         ensure!(
-            other.spec.id != self.id || other.store == self.storage.store_id(),
+            other.spec.id != self.storage.id || other.store == self.storage.store_id(),
             "another node was started with the same id {}, at {}",
-            self.id,
+            self.storage.id,
             other.spec.peer
         );
-        if other.bootstrap_expect == self.config.bootstrap_expect {
+        if other.bootstrap_expect == self.storage.config.bootstrap_expect {
             fresh.insert(other.spec.id, other);
         }
         Ok(())
@@ -75,7 +122,8 @@ impl Cluster {
 
     async fn probe(&self, seed: &str) -> Option<ProbeResponse> {
         let request = rpc::json(&self.applicant());
-        let response = self.transport.call_addr(seed, rpc::PROBE, request, PROBE_TIMEOUT).await.ok()?;
+        let response =
+            self.storage.transport.call_addr(seed, rpc::PROBE, request, PROBE_TIMEOUT).await.ok()?;
         rpc::from_json(&response).ok()
     }
 
@@ -84,8 +132,8 @@ impl Cluster {
         self: &Arc<Self>,
         fresh: BTreeMap<NodeId, Applicant>,
     ) -> anyhow::Result<()> {
-        let expected = self.config.bootstrap_expect;
-        if fresh.len() < expected || fresh.keys().next() != Some(&self.id) {
+        let expected = self.storage.config.bootstrap_expect;
+        if fresh.len() < expected || fresh.keys().next() != Some(&self.storage.id) {
             return Ok(());
         }
         self.bootstrap(fresh.into_values().take(expected).collect()).await.map(drop)
@@ -97,8 +145,8 @@ impl Cluster {
         ensure!(nodes.len() <= NODES_MAX, "a cluster has at most {NODES_MAX} nodes");
         let _entering = self.bootstrap_lock.lock().await;
         let requested_at = Instant::now();
-        let others: Vec<&Applicant> = nodes.iter().filter(|node| node.spec.id != self.id).collect();
-        if let Some(objection) = self.promise_to(self.id) {
+        let others: Vec<&Applicant> = nodes.iter().filter(|node| node.spec.id != self.storage.id).collect();
+        if let Some(objection) = self.promise_to(self.storage.id) {
             tracing::debug!(objection, "bootstrap postponed");
             return Ok(false);
         }
@@ -106,7 +154,8 @@ impl Cluster {
         let requests = others.iter().map(|other| async {
             (
                 other.spec.id,
-                self.request_consent(&other.spec.peer, rpc::BOOTSTRAP_PREPARE, rpc::json(&self.id)).await,
+                self.request_consent(&other.spec.peer, rpc::BOOTSTRAP_PREPARE, rpc::json(&self.storage.id))
+                    .await,
             )
         });
         for (node, objection) in futures_util::future::join_all(requests).await {
@@ -121,10 +170,14 @@ impl Cluster {
         }
         let plan = BootstrapPlan {
             cluster_id: random_id(),
-            coordinator: self.id,
-            groups: if self.config.groups == 0 { nodes.len() as u32 } else { self.config.groups },
-            replication: self.config.replication,
-            rebalances: self.config.rebalance,
+            coordinator: self.storage.id,
+            groups: if self.storage.config.groups == 0 {
+                nodes.len() as u32
+            } else {
+                self.storage.config.groups
+            },
+            replication: self.storage.config.replication,
+            rebalances: self.storage.config.rebalance,
             initial_members: nodes.into_iter().map(member).collect(),
         };
         tracing::info!(
@@ -137,7 +190,7 @@ impl Cluster {
     }
 
     async fn request_consent(&self, addr: &str, service: u8, request: bytes::Bytes) -> Objection {
-        match self.transport.call_addr(addr, service, request, PROBE_TIMEOUT).await {
+        match self.storage.transport.call_addr(addr, service, request, PROBE_TIMEOUT).await {
             Ok(response) => rpc::from_json(&response).unwrap_or_else(|error| Some(error.to_string())),
             Err(error) => Some(error.to_string()),
         }
@@ -147,12 +200,12 @@ impl Cluster {
     /// already belongs to a cluster or has promised another node.
     pub(crate) fn promise_to(&self, coordinator: NodeId) -> Objection {
         if let Some(cluster) = self.storage.cluster_id() {
-            return Some(format!("node {} belongs to cluster {cluster}", self.id));
+            return Some(format!("node {} belongs to cluster {cluster}", self.storage.id));
         }
         let mut promise = self.promise.lock();
         match *promise {
             Some((to, until)) if to != coordinator && Instant::now() < until => {
-                Some(format!("node {} has promised to bootstrap a cluster with node {to}", self.id))
+                Some(format!("node {} has promised to bootstrap a cluster with node {to}", self.storage.id))
             }
             _ => {
                 *promise = Some((coordinator, Instant::now() + BOOTSTRAP_PROMISE));
@@ -163,7 +216,7 @@ impl Cluster {
 
     /// Commits a bootstrap on this node: persists the plan, notifies the other initial members in the
     /// background, and opens the groups.
-    pub(crate) async fn commit_bootstrap(self: &Arc<Self>, plan: BootstrapPlan) -> anyhow::Result<()> {
+    async fn commit_bootstrap(self: &Arc<Self>, plan: BootstrapPlan) -> anyhow::Result<()> {
         let peers = plan.initial_members.iter().map(|(&id, member)| (id, member.peer.clone())).collect();
         let cluster_id = plan.cluster_id.clone();
         self.enter(ClusterMembership { cluster_id, bootstrap: Some(plan.clone()), peers })?;
@@ -172,10 +225,10 @@ impl Cluster {
     }
 
     /// Sends the bootstrap plan to the other initial members in the background.
-    pub(crate) fn announce_bootstrap(self: &Arc<Self>, plan: &BootstrapPlan) {
+    fn announce_bootstrap(self: &Arc<Self>, plan: &BootstrapPlan) {
         let known =
             self.storage.identity.lock().identity.cluster.as_ref().map(|cluster| cluster.peers.clone());
-        let others = plan.initial_members.iter().filter(|(node, _)| **node != self.id);
+        let others = plan.initial_members.iter().filter(|(node, _)| **node != self.storage.id);
         let tasks = others.map(|(node, member)| {
             let newer = known.as_ref().and_then(|peers| peers.get(node));
             let addr = newer.unwrap_or(&member.peer).clone();
@@ -192,7 +245,7 @@ impl Cluster {
                 None => return,
                 Some(objection) => tracing::debug!(node, objection, "bootstrap plan not accepted yet"),
             }
-            if self.metadata().is_some() {
+            if self.metadata.get().is_some() {
                 return;
             }
             tokio::time::sleep(PROBE_INTERVAL).await;
@@ -200,9 +253,9 @@ impl Cluster {
     }
 
     /// Opens and initialises the groups in which this node is an initial voter.
-    pub(crate) async fn open_initial_groups(self: &Arc<Self>, plan: &BootstrapPlan) -> anyhow::Result<()> {
+    async fn open_initial_groups(self: &Arc<Self>, plan: &BootstrapPlan) -> anyhow::Result<()> {
         for (group, replicas) in plan.placement() {
-            let Some(rank) = replicas.iter().position(|&node| node == self.id) else { continue };
+            let Some(rank) = replicas.iter().position(|&node| node == self.storage.id) else { continue };
             if self.storage.replicas.repair_of(group).is_some() || self.storage.replicas.has_left(group)? {
                 continue;
             }
@@ -219,7 +272,7 @@ impl Cluster {
     /// usually becomes leader. The others step in only if it never starts, or if it fails between requesting
     /// votes and replicating the membership.
     async fn initialize_group(&self, replica: &Group, rank: usize, voters: BTreeSet<NodeId>) {
-        let delay = Duration::from_millis(self.config.election_max * 4);
+        let delay = Duration::from_millis(self.storage.config.election_max * 4);
         tokio::time::sleep(delay * rank as u32).await;
         if replica.is_pristine().await
             && let Err(error) = replica.initialize(&voters).await
@@ -236,13 +289,13 @@ impl Cluster {
 
     /// Sends a join request to `seed`, a cluster member. This can fail if the seed is partitioned or was
     /// removed without knowing it, in which case the caller tries another seed.
-    async fn join(self: &Arc<Self>, seed: &str) -> anyhow::Result<()> {
+    async fn join(&self, seed: &str) -> anyhow::Result<()> {
         if self.storage.cluster_id().is_some() {
             // Meanwhile this node has joined through another seed or received a bootstrap plan.
             return Ok(());
         }
         let request = rpc::json(&self.applicant());
-        let response = self.transport.call_addr(seed, rpc::JOIN, request, JOIN_TIMEOUT).await;
+        let response = self.storage.transport.call_addr(seed, rpc::JOIN, request, JOIN_TIMEOUT).await;
         let result: Option<rpc::JsonResponse> =
             response.ok().and_then(|response| rpc::from_json(&response).ok());
         match result {
@@ -267,9 +320,9 @@ impl Cluster {
         let cluster_id =
             u128::from_str_radix(&membership.cluster_id, 16).context("cluster ids are hexadecimal")?;
         self.storage.identity.lock().set_cluster(membership.clone())?;
-        self.transport.set_cluster(cluster_id);
-        for (&node, addr) in membership.peers.iter().filter(|(node, _)| **node != self.id) {
-            self.transport.set_peer(node, addr);
+        self.storage.transport.set_cluster(cluster_id);
+        for (&node, addr) in membership.peers.iter().filter(|(node, _)| **node != self.storage.id) {
+            self.storage.transport.set_peer(node, addr);
         }
         Ok(())
     }
@@ -283,7 +336,7 @@ impl Cluster {
         let initial_member = self.storage.identity.lock().identity.cluster.as_ref().and_then(|cluster| {
             cluster.bootstrap.as_ref().and_then(|plan| plan.initial_members.get(&node).cloned())
         });
-        let refusal = match self.metadata() {
+        let refusal = match self.metadata.get() {
             Some(metadata) => metadata.admits(node, Some(store)).err(),
             None => initial_member
                 .filter(|initial_member| initial_member.store.as_deref() != Some(store))
@@ -298,13 +351,13 @@ impl Cluster {
     pub(crate) async fn handle_bootstrap(self: Arc<Self>, plan: BootstrapPlan) -> Objection {
         let own_disk = self.storage.store_id();
         let _entering = self.bootstrap_lock.lock().await;
-        if plan.initial_members.get(&self.id).is_none_or(|me| me.store.as_ref() != Some(&own_disk)) {
-            return Some(format!("node {} is not an initial member with this disk", self.id));
+        if plan.initial_members.get(&self.storage.id).is_none_or(|me| me.store.as_ref() != Some(&own_disk)) {
+            return Some(format!("node {} is not an initial member with this disk", self.storage.id));
         }
         let known = self.storage.identity.lock().identity.cluster.clone();
         match known {
             Some(known) if known.cluster_id != plan.cluster_id => {
-                return Some(format!("node {} belongs to cluster {}", self.id, known.cluster_id));
+                return Some(format!("node {} belongs to cluster {}", self.storage.id, known.cluster_id));
             }
             Some(known) if known.bootstrap.is_some() => return None,
             None => {
@@ -326,7 +379,8 @@ impl Cluster {
             ));
         };
         let metadata = self
-            .update_metadata(|metadata| {
+            .metadata
+            .update(|metadata| {
                 metadata
                     .admit(&applicant.spec, Some(applicant.store.clone()))
                     .map_err(|refusal| Error::not_applied(ErrorKind::Conflict, refusal.to_string()))?;
@@ -348,7 +402,9 @@ impl Cluster {
                 cluster.bootstrap.iter().for_each(|bootstrap| self.announce_bootstrap(bootstrap));
                 Ok(())
             }
-            None if self.config.seeds.is_empty() && self.config.bootstrap_expect != 1 => Ok(()),
+            None if self.storage.config.seeds.is_empty() && self.storage.config.bootstrap_expect != 1 => {
+                Ok(())
+            }
             None => self.clone().find_cluster().await,
         };
         if let Err(error) = result {
@@ -357,14 +413,14 @@ impl Cluster {
     }
 
     /// Bootstraps a cluster on an operator's request. Returns `false` if this node already belongs to one.
-    pub(crate) async fn init(self: &Arc<Self>, peers: Vec<String>) -> Result<bool> {
+    pub async fn init(self: &Arc<Self>, peers: Vec<String>) -> Result<bool> {
         if self.storage.cluster_id().is_some() {
             return Ok(false);
         }
-        let mut nodes = BTreeMap::from([(self.id, self.applicant())]);
+        let mut nodes = BTreeMap::from([(self.storage.id, self.applicant())]);
         for addr in peers.iter().filter(|addr| **addr != self.me.peer) {
             let request = rpc::json(&self.applicant());
-            let response = self.transport.call_addr(addr, rpc::PROBE, request, PROBE_TIMEOUT).await;
+            let response = self.storage.transport.call_addr(addr, rpc::PROBE, request, PROBE_TIMEOUT).await;
             let response = response.map_err(|e| conflict(format!("{addr} is unreachable: {e}")))?;
             match rpc::from_json(&response) {
                 Ok(ProbeResponse::Fresh(other)) => drop(nodes.insert(other.spec.id, other)),
@@ -386,6 +442,61 @@ impl Cluster {
         let mut metadata = self.metadata.subscribe();
         let first = tokio::time::timeout(META_TIMEOUT, metadata.wait_for(Option::is_some)).await;
         first.map(drop).map_err(|_| Error::unknown(ErrorKind::Timeout, "the cluster is still being formed"))
+    }
+
+    /// Opens every group on disk before the node accepts peer messages, so that each replica knows its
+    /// earlier votes and cannot contradict them.
+    pub(crate) async fn recover(
+        self: Arc<Self>,
+        identity: NodeIdentity,
+        progress: &StartProgress,
+    ) -> anyhow::Result<()> {
+        let Some(cluster) = identity.cluster else { return Ok(()) };
+        self.enter(cluster.clone())?;
+        let deps = self.storage.replicas.deps().clone();
+        let mut groups = deps.log.groups();
+        groups.extend(deps.snapshots.groups());
+        groups.push(META_GROUP);
+        groups.sort_unstable();
+        groups.dedup();
+        // Groups that this node has left have no state. They are opened on demand if a leader contacts them
+        // again.
+        let left: Vec<_> = groups
+            .iter()
+            .map(|&group| self.storage.replicas.has_left(group))
+            .collect::<anyhow::Result<_>>()?;
+        let mut left = left.into_iter();
+        groups.retain(|_| left.next() == Some(false));
+        let all = groups.len();
+        progress.at(StartPhase::Groups(0, all));
+        self.storage.replicas.open_all(groups, |opened| progress.at(StartPhase::Groups(opened, all))).await?;
+        // The groups have loaded their snapshots, so the store can close the files that it opened for this.
+        if let Err(error) = blocking::run(move || deps.snapshots.sweep()).await? {
+            tracing::warn!(%error, "old snapshots could not be removed");
+        }
+        if let Some(plan) = cluster.bootstrap {
+            self.open_initial_groups(&plan).await?;
+        }
+        Ok(())
+    }
+
+    /// On the meta leader, writes the metadata that follows from the bootstrap plan.
+    pub(crate) async fn write_first_metadata(&self) -> Result<()> {
+        let plan =
+            self.storage.identity.lock().identity.cluster.clone().and_then(|cluster| cluster.bootstrap);
+        let Some(plan) = plan else { return Ok(()) };
+        // Another node may have written the metadata while this replica lagged. The condition then makes this
+        // a no-op.
+        if self.metadata.write(&plan.initial_metadata(), Condition::Absent).await? {
+            let eviction = plan.initial_metadata().eviction_of(DEFAULT_NAMESPACE).name();
+            tracing::info!(
+                cluster = plan.cluster_id,
+                eviction,
+                "cluster bootstrapped; keys are evicted when memory is full (change the eviction policy \
+                 with `quorate namespace set`)"
+            );
+        }
+        Ok(())
     }
 }
 

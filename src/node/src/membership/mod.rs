@@ -5,29 +5,34 @@
 //! skips the completed steps.
 
 pub(crate) mod address_discovery;
-mod bootstrap;
-mod replica_gc;
+pub(crate) mod bootstrap;
+pub(crate) mod replica_gc;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::{GroupView, MemberSpec, NodeView, Operation, OperationState};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::limits::VOTER_ACKED_WITHIN;
 use quorate_group::{ChangeError, Group, LeadershipProof};
 use quorate_state::command::Condition;
-use quorate_util::outcome::Outcome;
 use tokio::time::Instant;
 
+use crate::GroupChange;
+use crate::cluster::operations::Operations;
 use crate::limits::{
     ADMIN_RPC_TIMEOUT, CATCH_UP_TIMEOUT, LEADERSHIP_TRANSFER_TIMEOUT, META_REMOVAL_TIMEOUT, OPERATION_POLL,
 };
 use crate::metadata::store::MetadataChange;
+use crate::metadata::store::MetadataStore;
+use crate::metadata::store::unknown_group;
 use crate::metadata::{ClusterMetadata, META_GROUP};
 use crate::rpc::AdminRequest;
-use crate::{Cluster, GroupChange};
+use crate::rpc::admin::AdminClient;
+use crate::storage::Storage;
 
 impl GroupChange {
     /// Returns the node that is added or removed.
@@ -54,16 +59,63 @@ impl GroupChange {
     }
 }
 
-impl Cluster {
-    /// Starts a membership change on the group's leader. `reason` is set for changes made by the rebalancer.
-    pub(crate) async fn change_group(
-        self: &Arc<Self>,
+/// Per-group locks, for tasks that must not run concurrently on one group.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct GroupLocks(Arc<Mutex<BTreeSet<GroupId>>>);
+
+impl GroupLocks {
+    /// Locks a group until the guard is dropped. Returns `None` if it is already locked.
+    pub(crate) fn try_lock(&self, group: GroupId) -> Option<GroupLockGuard> {
+        let first = self.0.lock().insert(group);
+        first.then(|| GroupLockGuard { group, all: self.clone() })
+    }
+}
+
+pub(crate) struct GroupLockGuard {
+    group: GroupId,
+    all: GroupLocks,
+}
+
+impl Drop for GroupLockGuard {
+    fn drop(&mut self) {
+        self.all.0.lock().remove(&self.group);
+    }
+}
+
+/// Changes the members of the cluster, and the replicas and leaders of groups.
+pub struct Membership {
+    storage: Arc<Storage>,
+    metadata: Arc<MetadataStore>,
+    admin: Arc<AdminClient>,
+    operations: Arc<Operations>,
+    /// Groups for which this node is running a membership change.
+    changing: GroupLocks,
+}
+
+impl Membership {
+    pub(crate) fn new(
+        storage: Arc<Storage>,
+        metadata: Arc<MetadataStore>,
+        admin: Arc<AdminClient>,
+        operations: Arc<Operations>,
+    ) -> Self {
+        Self { storage, metadata, admin, operations, changing: GroupLocks::default() }
+    }
+
+    /// Starts a membership change, which the group's leader executes in the background.
+    pub async fn change_group(&self, group: GroupId, change: GroupChange) -> Result<Operation> {
+        self.change_group_for(group, change, None).await
+    }
+
+    /// Like [`Self::change_group`]. `reason` is set for changes made by the rebalancer.
+    pub(crate) async fn change_group_for(
+        &self,
         group: GroupId,
         change: GroupChange,
         reason: Option<String>,
     ) -> Result<Operation> {
         // Read the latest metadata: the node may have just joined, and the local copy may lag.
-        let metadata = self.metadata_for_update().await?;
+        let metadata = self.metadata.read_for_update().await?;
         if !metadata.groups.contains_key(&group) && group != META_GROUP {
             return Err(unknown_group(group));
         }
@@ -71,19 +123,7 @@ impl Cluster {
             let detail = format!("no node {} in this cluster", change.node());
             return Err(Error::not_applied(ErrorKind::UnknownMember, detail));
         }
-        self.call_leader(
-            group,
-            &AdminRequest::Change { group, change, reason },
-            Instant::now() + ADMIN_RPC_TIMEOUT,
-        )
-        .await
-    }
-
-    /// Reads the latest metadata before a change. A failure is reported as not applied.
-    async fn metadata_for_update(&self) -> Result<ClusterMetadata> {
-        let read = self.read_metadata().await;
-        read.map(|(metadata, _)| metadata)
-            .map_err(|error| Error { outcome: Some(Outcome::NotApplied), ..error })
+        self.admin.query_leader(group, &AdminRequest::Change { group, change, reason }).await
     }
 
     /// Starts a membership change of a group that this node leads. Invalid changes are rejected immediately;
@@ -100,10 +140,13 @@ impl Cluster {
         }
         if let GroupChange::RemoveVoter(node) = change {
             replica.may_remove_voter(node).await.map_err(|error| change_error(group, error))?;
-            if node == self.id {
+            if node == self.storage.id {
                 // The next leader executes the removal. This error makes the caller retry there.
                 if replica
-                    .transfer_leadership(LEADERSHIP_TRANSFER_TIMEOUT, &self.nodes_with_free_space().await)
+                    .transfer_leadership(
+                        LEADERSHIP_TRANSFER_TIMEOUT,
+                        &self.admin.nodes_with_free_space().await,
+                    )
                     .await
                 {
                     return Err(change_error(group, ChangeError::NotLeader(None)));
@@ -117,30 +160,27 @@ impl Cluster {
             return Err(change_error(group, ChangeError::InProgress));
         };
         let operation =
-            Operation { reason, ..self.new_operation(change.name(), Some(group), Some(change.node())) };
-        self.update_metadata(|metadata| {
-            if change.adds() && !metadata.may_join_groups(change.node()) {
-                return Err(conflict(format!("node {} is leaving the cluster", change.node())));
-            }
-            metadata.record(operation.clone());
-            Ok(MetadataChange::Write(()))
-        })
-        .await?;
-        let (inner, started) = (self.clone(), operation.clone());
-        tokio::spawn(async move {
-            let result = inner.with_heartbeat(&started, inner.execute_change(&replica, change)).await;
+            Operation { reason, ..self.operations.create(change.name(), Some(group), Some(change.node())) };
+        self.metadata
+            .update(|metadata| {
+                if change.adds() && !metadata.may_join_groups(change.node()) {
+                    return Err(conflict(format!("node {} is leaving the cluster", change.node())));
+                }
+                metadata.record(operation.clone());
+                Ok(MetadataChange::Write(()))
+            })
+            .await?;
+        let membership = self.clone();
+        self.operations.spawn(&operation, async move {
+            let result = membership.execute_change(&replica, change).await;
             // Unlock first: a client that sees the operation finish may request the next change immediately.
             drop(lock);
-            inner.finish(started, result.map_err(|error| change_error(group, error))).await;
+            result.map_err(|error| change_error(group, error))
         });
         Ok(operation)
     }
 
-    async fn execute_change(
-        self: &Arc<Self>,
-        replica: &Arc<Group>,
-        change: GroupChange,
-    ) -> Result<(), ChangeError> {
+    async fn execute_change(&self, replica: &Arc<Group>, change: GroupChange) -> Result<(), ChangeError> {
         let node = change.node();
         let catch_up = async {
             tokio::time::timeout(CATCH_UP_TIMEOUT, replica.add_learner(node)).await.unwrap_or_else(|_| {
@@ -160,22 +200,28 @@ impl Cluster {
         self.record_replica(replica.id(), change).await.map_err(|e| ChangeError::Unknown(e.to_string()))?;
         if !change.adds() {
             // Best effort: an unreachable node detects its removal later.
-            let _: Result<()> =
-                self.call_node(node, &AdminRequest::Retire { group: replica.id() }, ADMIN_RPC_TIMEOUT).await;
+            let _: Result<()> = self
+                .admin
+                .call_node(node, &AdminRequest::Retire { group: replica.id() }, ADMIN_RPC_TIMEOUT)
+                .await;
         }
         Ok(())
     }
 
-    async fn record_replica(self: &Arc<Self>, group: GroupId, change: GroupChange) -> Result<()> {
-        self.update_metadata(|metadata| {
-            let Some(replicas) = metadata.groups.get_mut(&group) else { return Ok(MetadataChange::Keep(())) };
-            let changed = match change.adds() {
-                true => replicas.insert(change.node()),
-                false => replicas.remove(&change.node()),
-            };
-            Ok(if changed { MetadataChange::Write(()) } else { MetadataChange::Keep(()) })
-        })
-        .await
+    async fn record_replica(&self, group: GroupId, change: GroupChange) -> Result<()> {
+        self.metadata
+            .update(|metadata| {
+                let Some(replicas) = metadata.groups.get_mut(&group) else {
+                    return Ok(MetadataChange::Keep(()));
+                };
+                let changed = if change.adds() {
+                    replicas.insert(change.node())
+                } else {
+                    replicas.remove(&change.node())
+                };
+                Ok(MetadataChange::write_if(changed, ()))
+            })
+            .await
     }
 
     /// Completes interrupted joint-consensus changes in the groups that this node leads.
@@ -207,24 +253,27 @@ impl Cluster {
     async fn record_replicas(&self, group: &Arc<Group>) -> Result<()> {
         // Read the metadata before confirming leadership. The membership is then at least as new as the
         // metadata, so the compare-and-set cannot undo a later change.
-        let (mut metadata, version) = self.read_metadata().await?;
+        let (mut metadata, version) = self.metadata.read().await?;
         let confirmed = group.confirm(LeadershipProof::Quorum).await;
         confirmed.map_err(|error| Error::not_applied(ErrorKind::NoLeader, error.to_string()))?;
         if let Some(replicas) = corrected(&metadata, group) {
             metadata.groups.insert(group.id(), replicas);
-            self.write_metadata(&metadata, Condition::Version(version)).await?;
+            self.metadata.write(&metadata, Condition::Version(version)).await?;
         }
         Ok(())
     }
 
     /// Removes a node from every group and then from the cluster. This node coordinates the operation.
-    pub(crate) async fn remove_member(self: &Arc<Self>, node: NodeId) -> Result<Operation> {
-        let metadata = self.metadata_for_update().await?;
-        if node == self.id
+    pub async fn remove_member(self: &Arc<Self>, node: NodeId) -> Result<Operation> {
+        let metadata = self.metadata.read_for_update().await?;
+        if node == self.storage.id
             && let Some(&other) = metadata.nodes.keys().find(|&&other| other != node)
         {
             // This node will stop once it is removed, so it could not complete the operation.
-            return self.call_node(other, &AdminRequest::RemoveMember { node }, ADMIN_RPC_TIMEOUT).await;
+            return self
+                .admin
+                .call_node(other, &AdminRequest::RemoveMember { node }, ADMIN_RPC_TIMEOUT)
+                .await;
         }
         // A node that is already removed is accepted, so that a new request completes an interrupted removal.
         if !metadata.nodes.contains_key(&node) && !metadata.removed.contains(&node) {
@@ -240,32 +289,26 @@ impl Cluster {
         for group in metadata.groups.keys().copied().chain([META_GROUP]) {
             self.await_removable(group, node).await?;
         }
-        let operation = self.new_operation("remove-member", None, Some(node));
-        self.record(operation.clone()).await?;
-        let (inner, started) = (self.clone(), operation.clone());
-        tokio::spawn(async move {
-            let result = inner.with_heartbeat(&started, inner.remove_everywhere(node)).await;
-            inner.finish(started, result).await;
-        });
+        let operation = self.operations.create("remove-member", None, Some(node));
+        self.operations.record(operation.clone()).await?;
+        let membership = self.clone();
+        self.operations.spawn(&operation, async move { membership.remove_everywhere(node).await });
         Ok(operation)
     }
 
     /// Removes a node from the data groups and the metadata, then waits for the meta group's leader to remove
     /// it from the meta group during reconciliation.
-    async fn remove_everywhere(self: &Arc<Self>, node: NodeId) -> Result<()> {
+    async fn remove_everywhere(&self, node: NodeId) -> Result<()> {
         loop {
-            let groups: Vec<GroupId> = self.read_metadata().await?.0.groups.keys().copied().collect();
+            let groups: Vec<GroupId> = self.metadata.read().await?.0.groups.keys().copied().collect();
             for group in groups {
                 self.remove_from(group, node).await?;
             }
             let expel = |metadata: &mut ClusterMetadata| {
-                Ok(if metadata.remove_node(node) {
-                    MetadataChange::Write(true)
-                } else {
-                    MetadataChange::Keep(false)
-                })
+                let is_removed = metadata.remove_node(node);
+                Ok(MetadataChange::write_if(is_removed, is_removed))
             };
-            if self.update_metadata(expel).await? {
+            if self.metadata.update(expel).await? {
                 return self.await_out_of_meta(node).await;
             }
             // An addition that started earlier may put the node into a group that was already checked. It
@@ -274,10 +317,10 @@ impl Cluster {
         }
     }
 
-    async fn await_out_of_meta(self: &Arc<Self>, node: NodeId) -> Result<()> {
+    async fn await_out_of_meta(&self, node: NodeId) -> Result<()> {
         let deadline = Instant::now() + META_REMOVAL_TIMEOUT;
         while Instant::now() < deadline {
-            if let Ok(view) = self.view_from_leader(META_GROUP).await {
+            if let Ok(view) = self.admin.view_from_leader(META_GROUP).await {
                 let mut members = view.summary.voters.iter().chain(&view.summary.learners);
                 if !members.any(|&member| member == node) {
                     return Ok(());
@@ -292,32 +335,20 @@ impl Cluster {
 
     /// Waits until a node can be removed from a group without losing quorum. Retries for a while, because a
     /// new leader may not have contacted every voter yet.
-    async fn await_removable(self: &Arc<Self>, group: GroupId, node: NodeId) -> Result<()> {
+    async fn await_removable(&self, group: GroupId, node: NodeId) -> Result<()> {
         let until = Instant::now() + VOTER_ACKED_WITHIN;
         loop {
-            match check_removable(&self.view_from_leader(group).await?, node) {
+            match check_removable(&self.admin.view_from_leader(group).await?, node) {
                 Err(_) if Instant::now() < until => tokio::time::sleep(OPERATION_POLL).await,
                 result => return result,
             }
         }
     }
 
-    /// Returns a group's state as reported by its leader.
-    pub(crate) async fn view_from_leader(self: &Arc<Self>, group: GroupId) -> Result<GroupView> {
-        let view = self
-            .call_leader(
-                group,
-                &AdminRequest::LedGroup { group, digest: false },
-                Instant::now() + ADMIN_RPC_TIMEOUT,
-            )
-            .await;
-        view.map_err(|error| Error { outcome: Some(Outcome::NotApplied), ..error })
-    }
-
-    async fn remove_from(self: &Arc<Self>, group: GroupId, node: NodeId) -> Result<()> {
+    async fn remove_from(&self, group: GroupId, node: NodeId) -> Result<()> {
         let until = Instant::now() + CATCH_UP_TIMEOUT;
         let operation = loop {
-            let view = self.view_from_leader(group).await?;
+            let view = self.admin.view_from_leader(group).await?;
             let change = if view.summary.voters.contains(&node) {
                 GroupChange::RemoveVoter(node)
             } else if view.summary.learners.contains(&node) {
@@ -326,7 +357,7 @@ impl Cluster {
                 return Ok(());
             };
             let begin = AdminRequest::Change { group, change, reason: None };
-            match self.call_leader::<Operation>(group, &begin, Instant::now() + ADMIN_RPC_TIMEOUT).await {
+            match self.admin.query_leader::<Operation>(group, &begin).await {
                 // Another membership change may be in progress.
                 Err(error) if error.kind == ErrorKind::OperationRunning && Instant::now() < until => {
                     tokio::time::sleep(OPERATION_POLL).await;
@@ -334,7 +365,7 @@ impl Cluster {
                 started => break started?,
             }
         };
-        let finished = self.await_operation(&operation.id, Instant::now() + CATCH_UP_TIMEOUT).await?;
+        let finished = self.operations.wait(&operation.id, Instant::now() + CATCH_UP_TIMEOUT).await?;
         match (finished.state, finished.error) {
             (OperationState::Done, _) => Ok(()),
             (_, Some(error)) => Err(error.group(group)),
@@ -343,35 +374,42 @@ impl Cluster {
     }
 
     /// Registers a node before it starts.
-    pub(crate) async fn add_member(self: &Arc<Self>, spec: MemberSpec) -> Result<NodeView> {
+    pub async fn add_member(&self, spec: MemberSpec) -> Result<NodeView> {
         let spec_ok =
             spec.id > 0 && is_host_port(&spec.http) && is_host_port(&spec.peer) && spec.http != spec.peer;
         if !spec_ok {
             let detail = "a member needs an id of at least 1 and two different host:port addresses";
             return Err(Error::not_applied(ErrorKind::InvalidValue, detail));
         }
-        self.update_metadata(|metadata| {
-            let taken = metadata.nodes.iter().find(|(id, member)| {
-                let same =
-                    [&member.http, &member.peer].into_iter().any(|a| *a == spec.http || *a == spec.peer);
-                **id == spec.id || same
-            });
-            if let Some((id, _)) = taken {
-                return Err(conflict(format!(
-                    "node {id} is a member already, or has one of these addresses"
-                )));
-            }
-            metadata.admit(&spec, None).map_err(|refusal| conflict(refusal.to_string()))?;
-            Ok(MetadataChange::Write(()))
-        })
-        .await?;
+        self.metadata
+            .update(|metadata| {
+                let taken = metadata.nodes.iter().find(|(id, member)| {
+                    let same =
+                        [&member.http, &member.peer].into_iter().any(|a| *a == spec.http || *a == spec.peer);
+                    **id == spec.id || same
+                });
+                if let Some((id, _)) = taken {
+                    return Err(conflict(format!(
+                        "node {id} is a member already, or has one of these addresses"
+                    )));
+                }
+                metadata.admit(&spec, None).map_err(|refusal| conflict(refusal.to_string()))?;
+                Ok(MetadataChange::Write(()))
+            })
+            .await?;
         Ok(NodeView::from_member(spec, "admitted"))
     }
 
-    /// Fails if a group does not exist.
-    pub(crate) fn check_group(&self, group: quorate_base::GroupId) -> Result<()> {
-        let known = group == META_GROUP || self.requests.require_metadata()?.groups.contains_key(&group);
-        if known { Ok(()) } else { Err(unknown_group(group)) }
+    /// Moves a group's leadership to one of its voters and waits until that voter leads.
+    pub async fn transfer_leader(&self, group: GroupId, to: NodeId, deadline: Instant) -> Result<()> {
+        self.metadata.check_group(group)?;
+        let timeout_ms = deadline.saturating_duration_since(Instant::now()).as_millis() as u64;
+        self.admin.call_leader(group, &AdminRequest::Transfer { group, to, timeout_ms }, deadline).await
+    }
+
+    /// Excludes other membership changes of a group until the guard is dropped. Returns `None` if one is running.
+    pub(crate) fn try_lock(&self, group: GroupId) -> Option<GroupLockGuard> {
+        self.changing.try_lock(group)
     }
 }
 
@@ -403,14 +441,6 @@ fn check_removable(view: &GroupView, node: NodeId) -> Result<()> {
     let detail =
         format!("without node {node}, group {group} would have {rest} voters, {healthy} of them healthy");
     Err(Error::not_applied(ErrorKind::WouldLoseQuorum, detail).group(group))
-}
-
-pub(crate) fn unknown_group(group: GroupId) -> Error {
-    let detail = match group {
-        META_GROUP => "group 0 stores the cluster metadata: it cannot own slots or be removed".to_owned(),
-        _ => format!("no group {group} in this cluster"),
-    };
-    Error::not_applied(ErrorKind::UnknownGroup, detail)
 }
 
 /// Converts a group's membership error to a client error.

@@ -10,24 +10,40 @@
 //! Deletion has three steps, each durable before the next: record the end of the log ([`LogFloor`]), clear the
 //! log, remove the snapshot. A crash in between leaves a complete replica, a lagging one, or none.
 //!
-//! [`LogFloor`]: crate::group::LogFloor
+//! [`LogFloor`]: quorate_group::LogFloor
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_base::GroupId;
 use quorate_common::api_types::GroupView;
 use quorate_group::Group;
 use tokio::time::Instant;
 
-use crate::Cluster;
 use crate::limits::{ADMIN_RPC_TIMEOUT, ORPHAN_CHECK_AFTER};
+use crate::metadata::ClusterMetadata;
 use crate::metadata::META_GROUP;
 use crate::rpc::AdminRequest;
+use crate::rpc::admin::AdminClient;
+use crate::storage::Storage;
 
-impl Cluster {
+/// Deletes the local replicas that are no longer needed.
+pub(crate) struct ReplicaGc {
+    storage: Arc<Storage>,
+    admin: Arc<AdminClient>,
+    /// When each leaderless local replica lost its leader.
+    leaderless: Mutex<BTreeMap<GroupId, Instant>>,
+}
+
+impl ReplicaGc {
+    pub(crate) fn new(storage: Arc<Storage>, admin: Arc<AdminClient>) -> Self {
+        Self { storage, admin, leaderless: Mutex::default() }
+    }
+
     /// Retires the replicas of groups that removed this node without notifying it, and resumes unfinished
     /// deletions.
-    pub(crate) async fn retire_leftovers(self: &Arc<Self>) {
+    pub(crate) async fn retire_leftovers(&self) {
         let is_orphaned = |group: &Arc<Group>| group.leader().is_none() || group.is_member() == Some(false);
         for group in self.storage.replicas.all() {
             let since = self.leaderless_since(group.id(), is_orphaned(&group));
@@ -54,17 +70,17 @@ impl Cluster {
     }
 
     /// Returns a group's state as reported by its leader, if the leader is another node and is reachable.
-    async fn remote_leader_view(self: &Arc<Self>, group: GroupId) -> Option<GroupView> {
+    async fn remote_leader_view(&self, group: GroupId) -> Option<GroupView> {
         let request = AdminRequest::Group { group, digest: false };
-        let view: GroupView =
-            self.call_leader(group, &request, Instant::now() + ADMIN_RPC_TIMEOUT).await.ok()?;
-        let leader = view.summary.leader.filter(|&leader| leader != self.id)?;
+        let view: GroupView = self.admin.query_leader(group, &request).await.ok()?;
+        let leader = view.summary.leader.filter(|&leader| leader != self.storage.id)?;
         if view.seen_by == leader {
             return Some(view);
         }
         // The leader may have joined after this node left and be unknown here. Relay through the node that
         // responded.
         let view: GroupView = self
+            .admin
             .call_node(view.seen_by, &AdminRequest::GroupAtLeader { group }, ADMIN_RPC_TIMEOUT)
             .await
             .ok()?;
@@ -73,14 +89,14 @@ impl Cluster {
 
     /// Stops and deletes the local replica if the leader confirms that this node is not in the group. A node
     /// that is not in the meta group has been removed from the cluster, and stops.
-    pub(crate) async fn retire(self: &Arc<Self>, group: GroupId) {
+    pub(crate) async fn retire(&self, group: GroupId) {
         let Some(view) = self.remote_leader_view(group).await else { return };
         let mut members = view.summary.voters.iter().chain(&view.summary.learners);
-        if members.any(|&node| node == self.id) {
+        if members.any(|&node| node == self.storage.id) {
             return;
         }
         if group == META_GROUP {
-            self.storage.fail(format!("node {} was removed from its cluster", self.id));
+            self.storage.fail(format!("node {} was removed from its cluster", self.storage.id));
             return self.storage.replicas.close(group).await;
         }
         let excluded = self.is_excluded(group);
@@ -94,8 +110,33 @@ impl Cluster {
         }
     }
 
-    async fn is_excluded(self: &Arc<Self>, group: GroupId) -> bool {
-        let request = AdminRequest::Excludes { group, node: self.id };
-        self.call_leader(group, &request, Instant::now() + ADMIN_RPC_TIMEOUT).await.unwrap_or(false)
+    async fn is_excluded(&self, group: GroupId) -> bool {
+        let request = AdminRequest::Excludes { group, node: self.storage.id };
+        self.admin.query_leader(group, &request).await.unwrap_or(false)
+    }
+
+    /// Deletes this node's replicas of removed groups.
+    pub(crate) async fn retire_removed(&self, metadata: &ClusterMetadata) {
+        for &group in &metadata.removed_groups {
+            if self.storage.replicas.get(group).is_none() {
+                continue;
+            }
+            let save_floor = |floor| self.storage.identity.lock().set_floor(group, floor);
+            if let Err(error) =
+                self.storage.replicas.retire(group, std::future::ready(true), save_floor).await
+            {
+                tracing::warn!(group, "failed to delete the replica of a removed group: {error:#}");
+            }
+        }
+    }
+
+    /// Records whether a replica is leaderless and, if so, returns since when.
+    fn leaderless_since(&self, group: GroupId, is_leaderless: bool) -> Option<Instant> {
+        let mut all = self.leaderless.lock();
+        if is_leaderless {
+            return Some(*all.entry(group).or_insert_with(Instant::now));
+        }
+        all.remove(&group);
+        None
     }
 }

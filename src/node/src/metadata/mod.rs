@@ -3,8 +3,8 @@
 //! This module contains only data and pure functions. The metadata is an ordinary key, so it uses the same
 //! log, snapshots and reads as any other. Keeping it in one key makes every change atomic.
 
-mod namespaces;
-mod scripts;
+pub(crate) mod namespaces;
+pub(crate) mod scripts;
 pub(crate) mod store;
 pub(crate) mod tokens;
 
@@ -82,24 +82,20 @@ pub(crate) struct ClusterMetadata {
     /// Whether automatic slot migration is suspended because an operator cancelled the last one. Otherwise it
     /// would restart immediately.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) slots_stay: bool,
+    pub(crate) slot_migration_paused: bool,
     pub(crate) slots: Vec<SlotRange>,
     /// Each group's slot epoch when its slots were last recorded here. New groups have no entry.
-    #[serde(default)]
     pub(crate) slot_epochs: BTreeMap<GroupId, u64>,
     /// The ids of removed groups, which are never reused.
-    #[serde(default)]
     pub(crate) removed_groups: BTreeSet<GroupId>,
     /// Whether slot ownership must still be repaired after a forced recovery from quorum loss.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_lost_quorum: bool,
     pub(crate) namespaces: BTreeMap<String, NamespaceId>,
     /// The settings of the namespaces that have any.
-    #[serde(default)]
     pub(crate) settings: BTreeMap<NamespaceId, NamespaceSettings>,
     /// How many named namespaces have been created. Their ids are never reused.
-    #[serde(default)]
-    pub(crate) namespaces_made: u16,
+    pub(crate) namespaces_created: u16,
     /// The backup schedule.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) backups: Option<BackupSchedule>,
@@ -150,14 +146,14 @@ impl BootstrapPlan {
             groups: data.map(|(&group, nodes)| (group, nodes.iter().copied().collect())).collect(),
             replication: self.replication,
             rebalances: self.rebalances,
-            slots_stay: false,
+            slot_migration_paused: false,
             slots: slots.ranges().to_vec(),
             slot_epochs: (1..=self.groups).map(|group| (group, 1)).collect(),
             removed_groups: BTreeSet::new(),
             has_lost_quorum: false,
             namespaces: BTreeMap::from([("default".to_owned(), DEFAULT_NAMESPACE)]),
             settings: BTreeMap::from([(DEFAULT_NAMESPACE, cache_defaults)]),
-            namespaces_made: 0,
+            namespaces_created: 0,
             backups: None,
             operations: Vec::new(),
         }
@@ -352,7 +348,7 @@ impl ClusterMetadata {
         let is_free = !self.running().any(|known| SLOT_MIGRATION_KINDS.contains(&&*known.kind));
         if is_free {
             // A manually started migration lifts the suspension caused by an earlier cancellation.
-            self.slots_stay &= operation.reason.is_some();
+            self.slot_migration_paused &= operation.reason.is_some();
             self.record(operation.clone());
         }
         is_free

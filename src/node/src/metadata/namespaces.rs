@@ -6,19 +6,33 @@ use std::sync::Arc;
 use quorate_base::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
 use quorate_common::api_types::NamespaceView;
 use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::namespace::KeyspaceEventFlags;
 use quorate_common::namespace::NamespaceSettings;
+use quorate_state::map::TtlPolicies;
 use quorate_util::outcome::Outcome;
 use tokio::time::Instant;
 
 use super::ClusterMetadata;
 use super::store::MetadataChange;
+use crate::Scope;
 use crate::limits::{METADATA_APPLY_TIMEOUT, NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX};
+use crate::metadata::store::MetadataStore;
 use crate::routing::KeyCount;
-use crate::{Cluster, Scope};
+use crate::routing::Requests;
 
-impl Cluster {
+/// The namespaces and their settings.
+pub struct Namespaces {
+    requests: Arc<Requests>,
+    metadata: Arc<MetadataStore>,
+}
+
+impl Namespaces {
+    pub(crate) fn new(requests: Arc<Requests>, metadata: Arc<MetadataStore>) -> Self {
+        Self { requests, metadata }
+    }
+
     /// Returns the namespaces that have a name, settings or keys.
-    pub(crate) async fn namespaces(&self, deadline: Instant) -> Result<Vec<NamespaceView>> {
+    pub async fn list(&self, deadline: Instant) -> Result<Vec<NamespaceView>> {
         let counts = self.requests.count(Scope::All, deadline).await?;
         let metadata = self.requests.require_metadata().map_err(Error::without_outcome)?;
         let ids = metadata.namespaces.values().chain(metadata.settings.keys()).chain(counts.keys());
@@ -31,12 +45,12 @@ impl Cluster {
 
     /// Updates a namespace's settings, creating it if the name is new. Returns the settings once they are in
     /// effect on this node.
-    pub(crate) async fn change_namespace(
+    pub async fn change(
         &self,
         name: &str,
         change: impl Fn(&mut NamespaceSettings),
     ) -> Result<NamespaceSettings> {
-        let changed = self.update_metadata(|metadata| {
+        let changed = self.metadata.update(|metadata| {
             let id = metadata.namespace(name).map_or_else(|| create(metadata, name), Ok)?;
             let settings = metadata.settings.entry(id).or_default();
             change(settings);
@@ -54,13 +68,13 @@ impl Cluster {
     }
 
     /// Removes a namespace: its keys, its settings, and its name.
-    pub(crate) async fn remove_namespace(&self, name: &str, deadline: Instant) -> Result<()> {
+    pub async fn remove(&self, name: &str, deadline: Instant) -> Result<()> {
         let id = self.requests.require_metadata()?.namespace(name).ok_or_else(unknown)?;
         if id == DEFAULT_NAMESPACE {
             return Err(Error::not_applied(ErrorKind::InvalidValue, "the namespace `default` always exists"));
         }
         self.requests.flush(Some(id), Scope::All, deadline).await?;
-        let removed = self.update_metadata(|metadata| {
+        let removed = self.metadata.update(|metadata| {
             metadata.settings.remove(&id);
             metadata.namespaces.retain(|_, other| *other != id);
             Ok(MetadataChange::Write(()))
@@ -68,6 +82,24 @@ impl Cluster {
         removed.await.map_err(partly_applied)?;
         // Some keys may have been written before the name was gone.
         self.requests.flush(Some(id), Scope::All, deadline).await.map_err(partly_applied)
+    }
+
+    /// Returns the effective settings of a namespace, from the local copy of the cluster metadata.
+    pub fn settings_of(&self, namespace: NamespaceId) -> NamespaceSettings {
+        let Some(metadata) = self.metadata.get() else { return NamespaceSettings::default() };
+        let own = metadata.settings.get(&namespace).cloned().unwrap_or_default();
+        NamespaceSettings { eviction: Some(metadata.eviction_of(namespace)), ..own }
+    }
+
+    /// Returns the keyspace event classes enabled for a namespace, from the local copy of the cluster
+    /// metadata.
+    pub fn key_events_of(&self, namespace: NamespaceId) -> KeyspaceEventFlags {
+        self.metadata.get().map(|metadata| metadata.key_events_of(namespace)).unwrap_or_default()
+    }
+
+    /// Returns the TTL policy of each namespace, from the local copy of the cluster metadata.
+    pub fn ttl_policies(&self) -> TtlPolicies {
+        self.metadata.get().map(|metadata| metadata.ttl_policies()).unwrap_or_default()
     }
 }
 
@@ -82,15 +114,15 @@ fn create(metadata: &mut ClusterMetadata, name: &str) -> Result<NamespaceId> {
         );
         return Err(Error::not_applied(ErrorKind::InvalidValue, detail));
     }
-    let id = NUMBERED_NAMESPACES + metadata.namespaces_made;
-    if usize::from(metadata.namespaces_made) >= NAMESPACES_MAX {
+    let id = NUMBERED_NAMESPACES + metadata.namespaces_created;
+    if usize::from(metadata.namespaces_created) >= NAMESPACES_MAX {
         let detail = format!(
             "the limit of {NAMESPACES_MAX} namespaces has been reached; the ids of removed namespaces are \
              not reused"
         );
         return Err(Error::not_applied(ErrorKind::Conflict, detail));
     }
-    metadata.namespaces_made += 1;
+    metadata.namespaces_created += 1;
     metadata.namespaces.insert(name.to_owned(), id);
     Ok(id)
 }
@@ -136,7 +168,7 @@ mod tests {
                 "{bad}"
             );
         }
-        assert_eq!(metadata.namespaces_made, 2);
+        assert_eq!(metadata.namespaces_created, 2);
     }
 
     #[test]

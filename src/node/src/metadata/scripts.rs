@@ -1,6 +1,7 @@
 //! The Lua script cache. Scripts are stored in the meta group, so every node can run them even if the node
 //! that loaded them fails.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,9 +9,10 @@ use quorate_base::key::{Key, NamespaceId};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_state::command::{Command, Condition, Content, Expiry, Flush, Reply, Set};
 
-use crate::Cluster;
-use crate::cluster::META_GROUP;
 use crate::limits::{SCRIPTS_LOADED_BYTES_MAX, SCRIPTS_LOADED_FOR};
+use crate::metadata::META_GROUP;
+use crate::metadata::store::MetadataStore;
+use crate::storage::Storage;
 
 /// The namespace of the scripts in the meta group. Clients cannot reach it.
 const SCRIPTS: NamespaceId = NamespaceId::MAX - 1;
@@ -20,14 +22,24 @@ fn key(sha: &str) -> Result<Key> {
         .map_err(|error| Error::not_applied(ErrorKind::BadRequest, error.to_string()))
 }
 
-impl Cluster {
+/// The Lua scripts that clients have loaded.
+pub struct Scripts {
+    storage: Arc<Storage>,
+    metadata: Arc<MetadataStore>,
+}
+
+impl Scripts {
+    pub(crate) fn new(storage: Arc<Storage>, metadata: Arc<MetadataStore>) -> Self {
+        Self { storage, metadata }
+    }
+
     /// Returns a script that was loaded on any node.
-    pub(crate) async fn script(&self, sha: &str) -> Result<Option<Bytes>> {
-        Ok(self.read_meta_entry(key(sha)?).await?.map(|entry| entry.value))
+    pub async fn get(&self, sha: &str) -> Result<Option<Bytes>> {
+        Ok(self.metadata.read_entry(key(sha)?).await?.map(|entry| entry.value))
     }
 
     /// Stores a script for `SCRIPTS_LOADED_FOR`.
-    pub(crate) async fn load_script(&self, sha: &str, code: Bytes) -> Result<()> {
+    pub async fn load(&self, sha: &str, code: Bytes) -> Result<()> {
         let key = key(sha)?;
         let used = self.storage.replicas.get(META_GROUP).map_or(0, |meta| meta.map().read().stats().bytes);
         if used + code.len() as u64 > SCRIPTS_LOADED_BYTES_MAX {
@@ -36,12 +48,15 @@ impl Cluster {
         }
         let (content, condition) = (Content::Octets, Condition::None);
         let expiry = Expiry::AfterMs(Duration::as_millis(&SCRIPTS_LOADED_FOR) as u64);
-        self.write_meta(Command::Set(Set { key, value: code, content, expiry, condition })).await.map(drop)
+        self.metadata
+            .execute(Command::Set(Set { key, value: code, content, expiry, condition }))
+            .await
+            .map(drop)
     }
 
     /// Deletes all scripts.
-    pub(crate) async fn flush_scripts(&self) -> Result<()> {
-        match self.write_meta(Command::Flush(Flush::all_slots(Some(SCRIPTS)))).await? {
+    pub async fn flush(&self) -> Result<()> {
+        match self.metadata.execute(Command::Flush(Flush::all_slots(Some(SCRIPTS)))).await? {
             Reply::Rejected(rejection) => Err(Error::not_applied(ErrorKind::Internal, rejection.to_string())),
             _ => Ok(()),
         }

@@ -2,22 +2,25 @@
 
 use std::sync::Arc;
 
+use quorate_base::GroupId;
 use quorate_base::key::{Key, NamespaceId};
 use quorate_common::config::consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::{Batch, GroupQuery};
-use quorate_net::auth::TokenRegistry;
 use quorate_state::command::{Command, Condition, Content, Expiry, Rejection, Reply, Set};
 use quorate_state::map::{Entry, Lookup, TtlMap, ValuePart};
 use quorate_util::outcome::Outcome;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::{ClusterMetadata, META_GROUP};
-use crate::Cluster;
 use crate::limits::{META_CONFLICTS_MAX, META_POLL, META_TIMEOUT};
+use crate::routing::MetadataReceiver;
+use crate::routing::Requests;
 use crate::rpc::GroupRead;
+use crate::storage::Storage;
 
 /// The namespace of internal keys, which clients cannot access.
 const SYSTEM: NamespaceId = NamespaceId::MAX;
@@ -28,7 +31,7 @@ fn key() -> Key {
 
 /// Returns the key of the token registry. Tokens are stored apart from the metadata because they change
 /// independently and must not be displayed with it.
-fn tokens_key() -> Key {
+pub(super) fn tokens_key() -> Key {
     Key::new(SYSTEM, b"tokens").expect("the key has a valid length")
 }
 
@@ -40,23 +43,39 @@ pub(crate) enum MetadataChange<T> {
     Keep(T),
 }
 
-impl Cluster {
+impl<T> MetadataChange<T> {
+    pub(crate) fn write_if(is_changed: bool, value: T) -> Self {
+        if is_changed { Self::Write(value) } else { Self::Keep(value) }
+    }
+}
+
+/// The cluster metadata and the other keys of the meta group.
+pub(crate) struct MetadataStore {
+    storage: Arc<Storage>,
+    requests: Arc<Requests>,
+    /// The cluster metadata according to the local meta group replica.
+    current: watch::Sender<Option<Arc<ClusterMetadata>>>,
+}
+
+impl MetadataStore {
+    pub(crate) fn new(
+        storage: Arc<Storage>,
+        requests: Arc<Requests>,
+        current: watch::Sender<Option<Arc<ClusterMetadata>>>,
+    ) -> Self {
+        Self { storage, requests, current }
+    }
+
     /// Reads the current metadata and its version, linearizably.
-    pub(crate) async fn read_metadata(&self) -> Result<(ClusterMetadata, u64)> {
-        let entry = self.read_meta_entry(key()).await?;
+    pub(crate) async fn read(&self) -> Result<(ClusterMetadata, u64)> {
+        let entry = self.read_entry(key()).await?;
         let entry =
             entry.ok_or_else(|| Error::not_applied(ErrorKind::NotReady, "the cluster is being formed"))?;
         Ok((parse(&entry)?, entry.version))
     }
 
-    /// Returns the current tokens and the version of their entry, or 0 if there is no entry yet.
-    pub(crate) async fn read_tokens(&self) -> Result<(TokenRegistry, u64)> {
-        let entry = self.read_meta_entry(tokens_key()).await?;
-        entry.map_or_else(|| Ok(Default::default()), |entry| Ok((parse(&entry)?, entry.version)))
-    }
-
     /// Reads a key from the meta group, linearizably.
-    pub(crate) async fn read_meta_entry(&self, key: Key) -> Result<Option<Entry>> {
+    pub(super) async fn read_entry(&self, key: Key) -> Result<Option<Entry>> {
         let read = GroupRead {
             group: META_GROUP,
             consistency: Consistency::Linearizable,
@@ -72,20 +91,17 @@ impl Cluster {
     }
 
     /// Updates the metadata by compare-and-set, retrying from the latest version on conflict.
-    pub(crate) async fn update_metadata<T>(
+    pub(crate) async fn update<T>(
         &self,
         change: impl Fn(&mut ClusterMetadata) -> Result<MetadataChange<T>>,
     ) -> Result<T> {
         for _ in 0..META_CONFLICTS_MAX {
-            // Nothing has been written if the read fails.
-            let read = self.read_metadata().await;
-            let (mut metadata, version) =
-                read.map_err(|error| Error { outcome: Some(Outcome::NotApplied), ..error })?;
+            let (mut metadata, version) = self.read().await.map_err(nothing_written)?;
             let value = match change(&mut metadata)? {
                 MetadataChange::Keep(value) => return Ok(value),
                 MetadataChange::Write(value) => value,
             };
-            if self.write_metadata(&metadata, Condition::Version(version)).await? {
+            if self.write(&metadata, Condition::Version(version)).await? {
                 return Ok(value);
             }
         }
@@ -96,24 +112,15 @@ impl Cluster {
     }
 
     /// Writes the metadata if `condition` is met, and returns whether it was.
-    pub(crate) async fn write_metadata(
-        &self,
-        metadata: &ClusterMetadata,
-        condition: Condition,
-    ) -> Result<bool> {
-        self.write_meta_entry(key(), to_json(metadata)?, condition).await
+    pub(crate) async fn write(&self, metadata: &ClusterMetadata, condition: Condition) -> Result<bool> {
+        self.write_entry(key(), to_json(metadata)?, condition).await
     }
 
-    /// Writes the token registry if it is still at `version`, and returns whether it was.
-    pub(crate) async fn write_tokens(&self, json: Vec<u8>, version: u64) -> Result<bool> {
-        let condition = if version == 0 { Condition::Absent } else { Condition::Version(version) };
-        self.write_meta_entry(tokens_key(), json, condition).await
-    }
-
-    async fn write_meta_entry(&self, key: Key, json: Vec<u8>, condition: Condition) -> Result<bool> {
+    /// Stores a JSON document if `condition` is met, and returns whether it was.
+    pub(super) async fn write_entry(&self, key: Key, json: Vec<u8>, condition: Condition) -> Result<bool> {
         let (value, content, expiry) = (json.into(), Content::Json, Expiry::Never);
         let set = Set { key, value, content, expiry, condition };
-        match self.write_meta(Command::Set(set)).await? {
+        match self.execute(Command::Set(set)).await? {
             Reply::Written(_) => Ok(true),
             Reply::Rejected(Rejection::VersionMismatch { .. }) => Ok(false),
             other => Err(Error::unknown(ErrorKind::Internal, format!("unexpected reply {other:?}"))),
@@ -121,7 +128,7 @@ impl Cluster {
     }
 
     /// Executes one command in the meta group.
-    pub(crate) async fn write_meta(&self, command: Command) -> Result<Reply> {
+    pub(super) async fn execute(&self, command: Command) -> Result<Reply> {
         let batch = Batch::new(&[command]);
         let replies = self.requests.write_group(META_GROUP, batch, Instant::now() + META_TIMEOUT).await?;
         let reply = replies.replies.into_iter().next();
@@ -129,8 +136,8 @@ impl Cluster {
     }
 
     /// Background task that watches the local meta group replica and publishes each new version of the
-    /// metadata.
-    pub(crate) async fn watch_metadata(self: Arc<Self>) {
+    /// metadata. The stored token registry is passed to `on_tokens` whenever the replica changes.
+    pub(crate) async fn follow(self: Arc<Self>, on_tokens: impl Fn(Option<Lookup>)) {
         let mut seen = 0;
         loop {
             let Some(meta) = self.storage.replicas.get(META_GROUP) else {
@@ -139,7 +146,7 @@ impl Cluster {
             };
             let mut found = meta.read_stale(&query_keys([key(), tokens_key()])).into_lookups();
             let (metadata, tokens) = (found.next(), found.next());
-            self.learn_tokens(tokens);
+            on_tokens(tokens);
             if let Some(Lookup::Hit(entry)) = metadata
                 && entry.version != seen
             {
@@ -147,7 +154,7 @@ impl Cluster {
                 match parse::<ClusterMetadata>(&entry) {
                     Ok(metadata) => {
                         self.storage.replicas.deps().key_events.set_enabled(metadata.has_keyspace_events());
-                        self.metadata.send_replace(Some(Arc::new(metadata)));
+                        self.current.send_replace(Some(Arc::new(metadata)));
                     }
                     Err(error) => tracing::error!(%error, "failed to parse the cluster metadata"),
                 }
@@ -156,16 +163,25 @@ impl Cluster {
         }
     }
 
-    /// Passes the local replica's token registry to the authenticator.
-    fn learn_tokens(&self, found: Option<Lookup>) {
-        let Some(Lookup::Hit(entry)) = found else { return };
-        if !self.authenticator.is_enabled() || self.authenticator.has_version(entry.version) {
-            return;
-        }
-        match parse(&entry) {
-            Ok(registry) => self.authenticator.update(entry.version, &registry),
-            Err(error) => tracing::error!(%error, "failed to parse the token registry"),
-        }
+    /// Fails if a group does not exist.
+    pub(crate) fn check_group(&self, group: GroupId) -> Result<()> {
+        let known = group == META_GROUP || self.requests.require_metadata()?.groups.contains_key(&group);
+        if known { Ok(()) } else { Err(unknown_group(group)) }
+    }
+
+    /// Reads the latest metadata before a change. A failure is reported as not applied.
+    pub(crate) async fn read_for_update(&self) -> Result<ClusterMetadata> {
+        Ok(self.read().await.map_err(nothing_written)?.0)
+    }
+
+    /// Returns the local copy of the cluster metadata, which may be slightly stale.
+    pub(crate) fn get(&self) -> Option<Arc<ClusterMetadata>> {
+        self.current.borrow().clone()
+    }
+
+    /// Returns a receiver that sees each new version of the local copy.
+    pub(crate) fn subscribe(&self) -> MetadataReceiver {
+        self.current.subscribe()
     }
 }
 
@@ -175,11 +191,11 @@ pub(crate) fn metadata_in(map: &TtlMap) -> Result<Option<ClusterMetadata>> {
 }
 
 /// Encodes a value for the meta group as JSON.
-pub(crate) fn to_json<T: Serialize>(value: &T) -> Result<Vec<u8>> {
+pub(super) fn to_json<T: Serialize>(value: &T) -> Result<Vec<u8>> {
     serde_json::to_vec(value).map_err(|e| Error::not_applied(ErrorKind::Internal, e.to_string()))
 }
 
-fn parse<T: DeserializeOwned>(entry: &Entry) -> Result<T> {
+pub(super) fn parse<T: DeserializeOwned>(entry: &Entry) -> Result<T> {
     serde_json::from_slice(&entry.value).map_err(|error| {
         Error::not_applied(ErrorKind::Internal, format!("failed to parse the cluster metadata: {error}"))
     })
@@ -188,4 +204,17 @@ fn parse<T: DeserializeOwned>(entry: &Entry) -> Result<T> {
 /// Returns a query for the full values of these keys.
 fn query_keys<const N: usize>(keys: [Key; N]) -> GroupQuery {
     GroupQuery::Keys(keys.map(|key| (key, ValuePart::Full)).into())
+}
+
+pub(crate) fn unknown_group(group: GroupId) -> Error {
+    let detail = match group {
+        META_GROUP => "group 0 stores the cluster metadata: it cannot own slots or be removed".to_owned(),
+        _ => format!("no group {group} in this cluster"),
+    };
+    Error::not_applied(ErrorKind::UnknownGroup, detail)
+}
+
+/// Marks the error of a read as not applied: nothing is written before the read.
+pub(super) fn nothing_written(error: Error) -> Error {
+    Error { outcome: Some(Outcome::NotApplied), ..error }
 }

@@ -14,15 +14,18 @@ use quorate_net::auth::{
     Authenticator, NewToken, Rule, Secret, Token, TokenRegistry, TokenRegistryError, root_token,
 };
 use quorate_net::limits::TOKEN_SECRET_BYTES;
+use quorate_state::command::Condition;
+use quorate_state::map::Lookup;
 use quorate_util::{clock, random};
 use tokio::time::sleep;
 
-use super::store::to_json;
-use crate::Cluster;
+use super::store::{nothing_written, parse, to_json, tokens_key};
 use crate::limits::{
     META_CONFLICTS_MAX, TOKEN_NAME_BYTES_MAX, TOKEN_RULES_MAX, TOKENS_BYTES_MAX, TOKENS_CONFIRM_INTERVAL,
     TOKENS_RETRY,
 };
+use crate::metadata::store::MetadataStore;
+use crate::routing::Requests;
 
 /// The properties of a token to create.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,7 +53,22 @@ pub(crate) fn authenticator(config: &Config) -> anyhow::Result<Authenticator> {
     Ok(Authenticator::new(root.as_ref()))
 }
 
-impl Cluster {
+/// Creates, lists and revokes access tokens.
+pub struct Tokens {
+    requests: Arc<Requests>,
+    metadata: Arc<MetadataStore>,
+    authenticator: Arc<Authenticator>,
+}
+
+impl Tokens {
+    pub(crate) fn new(
+        requests: Arc<Requests>,
+        metadata: Arc<MetadataStore>,
+        authenticator: Arc<Authenticator>,
+    ) -> Self {
+        Self { requests, metadata, authenticator }
+    }
+
     /// Background task that periodically confirms the token registry with a linearizable read.
     pub(crate) async fn confirm_tokens(self: Arc<Self>) {
         let mut pause = TOKENS_RETRY;
@@ -71,16 +89,17 @@ impl Cluster {
         Ok(())
     }
 
-    /// Creates a token.
-    pub(crate) async fn create_token(&self, request: TokenRequest) -> Result<(Token, Secret)> {
+    /// Creates a token. The returned secret cannot be read again later.
+    pub async fn create(&self, request: TokenRequest) -> Result<(Token, Secret)> {
         let (token, secret) =
             self.validate(request)?.issue(random::bits64(), &secret_bytes(), clock::wall_ms());
         self.change_tokens(|registry| registry.add(token.clone()).map_err(refused)).await?;
         Ok((token, secret))
     }
 
-    /// Deletes a token.
-    pub(crate) async fn delete_token(&self, id: &str) -> Result<()> {
+    /// Revokes a token. This node rejects it immediately. Other nodes reject it within
+    /// `TOKENS_CONFIRM_INTERVAL` plus a round trip, or within `TOKENS_UNCONFIRMED_MAX` if partitioned.
+    pub async fn delete(&self, id: &str) -> Result<()> {
         let unknown = || Error::not_applied(ErrorKind::UnknownToken, "no token has this id");
         self.change_tokens(|registry| registry.remove(id).then_some(()).ok_or_else(unknown)).await
     }
@@ -128,6 +147,36 @@ impl Cluster {
         }
         Ok(NewToken { name, user, allow, expires_ms, operations_per_second })
     }
+
+    /// Returns the current tokens and the version of their entry, or 0 if there is no entry yet.
+    async fn read_tokens(&self) -> Result<(TokenRegistry, u64)> {
+        let entry = self.metadata.read_entry(tokens_key()).await?;
+        entry.map_or_else(|| Ok(Default::default()), |entry| Ok((parse(&entry)?, entry.version)))
+    }
+
+    /// Writes the token registry if it is still at `version`, and returns whether it was.
+    async fn write_tokens(&self, json: Vec<u8>, version: u64) -> Result<bool> {
+        let condition = if version == 0 { Condition::Absent } else { Condition::Version(version) };
+        self.metadata.write_entry(tokens_key(), json, condition).await
+    }
+
+    /// Passes the local replica's token registry to the authenticator.
+    pub(crate) fn learn_tokens(&self, found: Option<Lookup>) {
+        let Some(Lookup::Hit(entry)) = found else { return };
+        if !self.authenticator.is_enabled() || self.authenticator.has_version(entry.version) {
+            return;
+        }
+        match parse(&entry) {
+            Ok(registry) => self.authenticator.update(entry.version, &registry),
+            Err(error) => tracing::error!(%error, "failed to parse the token registry"),
+        }
+    }
+
+    /// Returns every token.
+    pub async fn list(&self) -> Result<Vec<Token>> {
+        let (registry, _) = self.read_tokens().await.map_err(Error::without_outcome)?;
+        Ok(registry.tokens().to_vec())
+    }
 }
 
 /// Returns the time at which a token that is created now expires, in ms since 1970.
@@ -162,11 +211,6 @@ fn conflict(detail: String) -> Error {
 
 fn refused(error: TokenRegistryError) -> Error {
     conflict(error.to_string())
-}
-
-/// Marks the error of a read as not applied: nothing is written before the read.
-fn nothing_written(error: Error) -> Error {
-    Error { outcome: Some(quorate_util::outcome::Outcome::NotApplied), ..error }
 }
 
 #[cfg(test)]

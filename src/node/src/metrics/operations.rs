@@ -4,6 +4,7 @@
 //! make it grow.
 
 use std::array;
+use std::fmt::Display;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -11,12 +12,14 @@ use std::time::Duration;
 use quorate_common::api_types::PeriodView;
 use quorate_common::config::consistency::Consistency;
 use quorate_common::error::Result;
+use quorate_common::metrics::{
+    Family, Histogram, REQUEST_BUCKETS_US, Scrape, bucket_counts, request_histogram,
+};
 use quorate_common::trace;
 use quorate_common::trace::{AccessKind, Protocol};
 use quorate_state::command::{Command, Encode, Reply};
 use quorate_util::outcome::Outcome;
 
-use super::Exposition;
 use crate::{Read, ReadOk, WriteOk};
 
 /// The protocol labels. `none` is for internal requests.
@@ -32,9 +35,6 @@ const SCANNED: [&str; 2] = ["done", "failed"];
 const WRITTEN: [&str; 4] = ["done", "rejected", "refused", "unknown"];
 /// The index of `done` in [`WRITTEN`].
 const DONE: usize = 0;
-/// Upper bounds of the latency buckets, in microseconds.
-const BUCKETS_US: [u64; 11] =
-    [250, 500, 1_000, 2_500, 10_000, 50_000, 100_000, 200_000, 500_000, 1_000_000, 5_000_000];
 
 type Counts<const N: usize> = [AtomicU64; N];
 
@@ -46,20 +46,11 @@ struct ProtocolTable {
     writes: [Counts<4>; Command::NAMES.len()],
 }
 
-/// The durations of the calls of one kind.
-#[derive(Debug, Default)]
-struct Latency {
-    /// The number of calls in each bucket. A call counts in the first bucket that it fits, or in the last one
-    /// if it fits none.
-    buckets: [AtomicU64; BUCKETS_US.len() + 1],
-    total_us: AtomicU64,
-}
-
 /// The counters and durations of all operations.
 #[derive(Debug)]
 pub(crate) struct OperationMetrics {
     tables: [ProtocolTable; PROTOCOLS.len()],
-    latency: [[Latency; AccessKind::ALL.len()]; Protocol::ALL.len()],
+    latency: [[Histogram; AccessKind::ALL.len()]; Protocol::ALL.len()],
 }
 
 impl Default for OperationMetrics {
@@ -69,7 +60,8 @@ impl Default for OperationMetrics {
             scans: Default::default(),
             writes: array::from_fn(|_| Default::default()),
         };
-        Self { tables: array::from_fn(table), latency: Default::default() }
+        let latency = Protocol::ALL.map(|_| AccessKind::ALL.map(|_| request_histogram()));
+        Self { tables: array::from_fn(table), latency }
     }
 }
 
@@ -124,60 +116,41 @@ impl OperationMetrics {
 
     /// Records the duration of a call by an adapter.
     pub(crate) fn record_latency(&self, protocol: Protocol, kind: AccessKind, elapsed: Duration) {
-        let latency = &self.latency[protocol as usize][kind as usize];
-        let elapsed_us = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
-        latency.buckets[BUCKETS_US.partition_point(|bound| *bound < elapsed_us)].fetch_add(1, Relaxed);
-        latency.total_us.fetch_add(elapsed_us, Relaxed);
+        self.latency[protocol as usize][kind as usize].observe(elapsed.as_secs_f64());
     }
 
     /// Returns the upper bounds of the latency buckets, in microseconds.
     pub(crate) fn latency_bounds_us(&self) -> &'static [u64] {
-        &BUCKETS_US
+        &REQUEST_BUCKETS_US
     }
 
     /// Returns the operations by protocol, those of them that failed, and the calls by their duration.
     pub(crate) fn sums(&self) -> PeriodView {
         let [http, resp] = Protocol::ALL.map(|protocol| self.tables[protocol as usize].sums());
-        let calls = self.latency.as_flattened().iter();
-        let elapsed = |index: usize| calls.clone().map(|calls| calls.buckets[index].load(Relaxed)).sum();
-        PeriodView {
-            http: http.0,
-            resp: resp.0,
-            failed: http.1 + resp.1,
-            latency: (0..=BUCKETS_US.len()).map(elapsed).collect(),
-            ..PeriodView::default()
-        }
-    }
-
-    /// Writes all metrics. Counters that are 0 are left out.
-    pub(super) fn metrics(&self, text: &mut Exposition) {
-        let rows = PROTOCOLS.iter().zip(&self.tables).flat_map(|(protocol, table)| table.rows(protocol));
-        let name = "quorate_operations_total";
-        text.labelled(name, "counter", "Operations requested by clients, counted per key.", rows);
-        text.histograms(
-            "quorate_operation_seconds",
-            "Duration of a call: an HTTP request, or a batch of pipelined commands.",
-            &self.latencies(),
-        );
-    }
-
-    fn latencies(&self) -> Vec<super::Labelled> {
-        let each = |protocol: Protocol, kind: AccessKind| {
-            let latency = &self.latency[protocol as usize][kind as usize];
-            let labels = format!("protocol=\"{}\",kind=\"{}\"", protocol.name(), kind.name());
-            let mut below = 0;
-            let mut buckets = Vec::with_capacity(BUCKETS_US.len());
-            for (bound, count) in BUCKETS_US.iter().zip(&latency.buckets) {
-                below += count.load(Relaxed);
-                buckets.push((*bound as f64 / 1e6, below));
+        let mut latency = vec![0; REQUEST_BUCKETS_US.len() + 1];
+        for histogram in self.latency.as_flattened() {
+            for (total, count) in latency.iter_mut().zip(bucket_counts(histogram)) {
+                *total += count;
             }
-            let count = below + latency.buckets[BUCKETS_US.len()].load(Relaxed);
-            super::Labelled { labels, buckets, count, sum: latency.total_us.load(Relaxed) as f64 / 1e6 }
-        };
-        Protocol::ALL
-            .into_iter()
-            .flat_map(|protocol| AccessKind::ALL.map(|kind| each(protocol, kind)))
-            .collect()
+        }
+        PeriodView { http: http.0, resp: resp.0, failed: http.1 + resp.1, latency, ..PeriodView::default() }
+    }
+
+    /// Reports all metrics. Counters that are 0 are left out.
+    pub(super) fn metrics(&self, scrape: &mut Scrape) {
+        let help = "Operations requested by clients, counted per key.";
+        let mut operations = scrape.counter("quorate_operations_total", help);
+        for (protocol, table) in PROTOCOLS.iter().zip(&self.tables) {
+            table.report(protocol, &mut operations);
+        }
+        let help = "Duration of a call: an HTTP request, or a batch of pipelined commands.";
+        let mut latency = scrape.histogram("quorate_operation_seconds", help);
+        for protocol in Protocol::ALL {
+            for kind in AccessKind::ALL {
+                let histogram = &self.latency[protocol as usize][kind as usize];
+                latency.sample(&[("protocol", &protocol.name()), ("kind", &kind.name())], histogram);
+            }
+        }
     }
 }
 
@@ -192,15 +165,19 @@ impl ProtocolTable {
         all.fold((0, 0), |(all, failed), (more, more_failed)| (all + more, failed + more_failed))
     }
 
-    fn rows(&self, protocol: &str) -> Vec<(String, u64)> {
-        let mut rows = Vec::new();
+    fn report(&self, protocol: &str, family: &mut Family<'_>) {
         let mut row = |operation: &str, consistency: &str, outcomes: &[&str], counts: &[AtomicU64]| {
             for (outcome, count) in outcomes.iter().zip(counts) {
                 let count = count.load(Relaxed);
-                let labels = format!(
-                    "protocol=\"{protocol}\",operation=\"{operation}\",consistency=\"{consistency}\",outcome=\"{outcome}\""
-                );
-                rows.extend((count > 0).then_some((labels, count)));
+                if count > 0 {
+                    let labels: [(&str, &dyn Display); _] = [
+                        ("protocol", &protocol),
+                        ("operation", &operation),
+                        ("consistency", &consistency),
+                        ("outcome", outcome),
+                    ];
+                    family.sample(&labels, count);
+                }
             }
         };
         for (at, consistency) in CONSISTENCIES.iter().enumerate() {
@@ -210,7 +187,6 @@ impl ProtocolTable {
         for (operation, counts) in Command::NAMES.iter().zip(&self.writes) {
             row(operation, CONSISTENCIES[0], &WRITTEN, counts);
         }
-        rows
     }
 }
 
@@ -241,11 +217,11 @@ impl Lookups {
         [&self.hits, &self.misses].map(|count| count.load(Relaxed))
     }
 
-    /// Writes both numbers.
-    pub(super) fn metrics(&self, text: &mut Exposition) {
+    /// Reports both numbers.
+    pub(super) fn metrics(&self, scrape: &mut Scrape) {
         let [hits, misses] = self.counts();
         let counts = [("hit", hits), ("miss", misses)];
-        text.each("quorate_reads_total", "counter", "Key lookups by this node's clients.", "found", counts);
+        scrape.counter("quorate_reads_total", "Key lookups by this node's clients.").by("found", counts);
     }
 }
 
@@ -263,9 +239,9 @@ mod tests {
     }
 
     fn text(operations: &OperationMetrics) -> String {
-        let mut text = Exposition::default();
-        operations.metrics(&mut text);
-        text.0
+        let mut scrape = Scrape::default();
+        operations.metrics(&mut scrape);
+        scrape.encode()
     }
 
     #[tokio::test]

@@ -4,34 +4,29 @@
 
 use std::fs;
 
-use quorate_alloc;
+use quorate_common::metrics::Scrape;
 use rustix::param::clock_ticks_per_second;
 use rustix::process::{Resource, getrlimit};
-
-use super::Exposition;
 
 /// The index of the time spent in user mode, among the fields of `/proc/self/stat` after the program's name.
 /// The time spent in the kernel is the next field. (In proc_pid_stat(5) they are fields 14 and 15, and the
 /// first field after the name is 3.)
 const USER_TICKS: usize = 11;
 
-pub(super) fn metrics(text: &mut Exposition) {
+pub(super) fn metrics(scrape: &mut Scrape) {
     if let Some(seconds) = cpu_seconds() {
-        text.one("process_cpu_seconds_total", "counter", "User and system CPU time of the process.", seconds);
+        scrape
+            .counter("process_cpu_seconds_total", "User and system CPU time of the process.")
+            .value(seconds);
     }
     if let Some(bytes) = quorate_alloc::resident_bytes() {
-        text.one(
-            "process_resident_memory_bytes",
-            "gauge",
-            "Resident memory of the process, in bytes.",
-            bytes,
-        );
+        scrape.gauge("process_resident_memory_bytes", "Resident memory of the process.").value(bytes);
     }
     if let Ok(open) = fs::read_dir("/proc/self/fd") {
-        text.one("process_open_fds", "gauge", "Open file descriptors.", open.count());
+        scrape.gauge("process_open_fds", "Open file descriptors.").value(open.count());
     }
     if let Some(limit) = getrlimit(Resource::Nofile).current {
-        text.one("process_max_fds", "gauge", "Limit on open file descriptors.", limit);
+        scrape.gauge("process_max_fds", "Limit on open file descriptors.").value(limit);
     }
 }
 
@@ -61,10 +56,11 @@ mod tests {
 
     #[test]
     fn process_metrics_are_exported() {
-        let mut text = Exposition::default();
-        metrics(&mut text);
+        let mut scrape = Scrape::default();
+        metrics(&mut scrape);
+        let text = scrape.encode();
         for name in ["process_cpu_seconds_total ", "process_resident_memory_bytes ", "process_open_fds "] {
-            assert!(text.0.contains(&format!("\n{name}")), "{name} is not in\n{}", text.0);
+            assert!(text.contains(&format!("\n{name}")), "{name} is not in\n{text}");
         }
     }
 }

@@ -118,7 +118,7 @@ impl<'a> CopyThrottle<'a> {
 impl Requests {
     /// Migrates as many of these slots as can be copied quickly. If the outcome is unknown, the groups
     /// resolve the ownership themselves.
-    pub(crate) async fn migrate_slots(
+    pub(super) async fn migrate_slots(
         &self,
         replica: &Arc<Group>,
         to: GroupId,
@@ -290,7 +290,7 @@ impl<'a> Destination<'a> {
         let (map, slots, id, ahead_ms) =
             (followed.frozen_view(), followed.slots().clone(), self.id, self.ahead_ms);
         let read = blocking::run(move || {
-            let (keys, rest) = map.copy_chunk(&slots, from, bytes);
+            let (keys, rest) = map.migration_source().copy_chunk(&slots, from, bytes);
             Some((
                 split_into_chunks(keys, bytes, ahead_ms).into_iter().map(|keys| encoded(id, keys)).collect(),
                 rest,

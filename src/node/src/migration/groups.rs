@@ -16,48 +16,47 @@ use quorate_state::command::{AssignSlots, Command, Reply};
 use quorate_state::map::SlotSet;
 use tokio::time::{Instant, sleep};
 
+use super::Migration;
+use crate::GroupChange;
 use crate::limits::{ADMIN_RPC_TIMEOUT, CATCH_UP_TIMEOUT, GROUPS_ADDED_MAX, OPERATION_POLL};
-use crate::membership::{conflict, unknown_group};
+use crate::membership::conflict;
 use crate::metadata::ClusterMetadata;
 use crate::metadata::store::MetadataChange;
+use crate::metadata::store::unknown_group;
 use crate::placement::{NodeTrust, PlacedGroup, PlacedNode, Placement};
-use crate::{Cluster, GroupChange};
 
-impl Cluster {
+impl Migration {
     /// Starts adding groups and migrating a share of the slots to each.
-    pub(crate) async fn add_groups(self: &Arc<Self>, count: u32) -> Result<Operation> {
+    pub async fn add_groups(self: &Arc<Self>, count: u32) -> Result<Operation> {
         if !(1..=GROUPS_ADDED_MAX).contains(&count) {
             let detail = format!("the number of groups to add must be between 1 and {GROUPS_ADDED_MAX}");
             return Err(Error::not_applied(ErrorKind::InvalidValue, detail));
         }
-        let operation = self.new_operation("add-groups", None, None);
+        let operation = self.operations.create("add-groups", None, None);
         self.record_migration_start(&operation).await?;
-        let (cluster, started) = (self.clone(), operation.clone());
-        tokio::spawn(async move {
-            let work = async {
-                for added in 0..count {
-                    let detail = format!("{added} of {count} groups created");
-                    if !cluster.refresh(&started.id, Some(&detail)).await? {
-                        return Err(conflict(format!("cancelled; {detail}")));
-                    }
-                    cluster.add_group().await?;
+        let migration = self.clone();
+        let started = operation.clone();
+        self.operations.spawn(&operation, async move {
+            for added in 0..count {
+                let detail = format!("{added} of {count} groups created");
+                if !migration.operations.refresh(&started.id, Some(&detail)).await? {
+                    return Err(conflict(format!("cancelled; {detail}")));
                 }
-                cluster
-                    .migrate_until(&started, |metadata| {
-                        metadata.table().balanced_among(&metadata.groups_with_slots())
-                    })
-                    .await?;
-                cluster.all_have_slots().await
-            };
-            let result = cluster.with_heartbeat(&started, work).await;
-            cluster.finish(started, result).await;
+                migration.add_group().await?;
+            }
+            migration
+                .migrate_until(&started, |metadata| {
+                    metadata.table().balanced_among(&metadata.groups_with_slots())
+                })
+                .await?;
+            migration.all_have_slots().await
         });
         Ok(operation)
     }
 
     /// Fails if a group is left without slots because too few nodes are up for all its replicas.
     async fn all_have_slots(&self) -> Result<()> {
-        let (metadata, _) = self.read_metadata().await?;
+        let (metadata, _) = self.metadata.read().await?;
         let with_slots = metadata.groups_with_slots();
         let empty = metadata.groups.keys().find(|group| !with_slots.contains(group));
         empty.map_or(Ok(()), |group| {
@@ -70,20 +69,21 @@ impl Cluster {
     }
 
     /// Adds a group without slots, and waits until it has all its replicas.
-    async fn add_group(self: &Arc<Self>) -> Result<()> {
-        let (metadata, _) = self.read_metadata().await?;
+    async fn add_group(&self) -> Result<()> {
+        let (metadata, _) = self.metadata.read().await?;
         let first = self.current_placement(&metadata).node_for_new_group();
         let first = first.ok_or_else(|| conflict("no node has capacity for another group".to_owned()))?;
         let group = self
-            .update_metadata(|metadata| match metadata.add_group(first) {
+            .metadata
+            .update(|metadata| match metadata.add_group(first) {
                 Some(group) => Ok(MetadataChange::Write(group)),
                 None => Err(conflict("the cluster already has the maximum number of groups".to_owned())),
             })
             .await?;
         let until = Instant::now() + CATCH_UP_TIMEOUT;
         loop {
-            let (metadata, _) = self.read_metadata().await?;
-            let is_led = self.view_from_leader(group).await.is_ok();
+            let (metadata, _) = self.metadata.read().await?;
+            let is_led = self.admin.view_from_leader(group).await.is_ok();
             match self.current_placement(&metadata).missing_replica(group).filter(|_| is_led) {
                 None if is_led => return Ok(()),
                 Some(node) => match self.await_change(group, GroupChange::AddVoter(node)).await {
@@ -102,13 +102,17 @@ impl Cluster {
     /// Returns the current replica placement, treating every reachable node as eligible for replicas.
     fn current_placement(&self, metadata: &ClusterMetadata) -> Placement {
         let is_alive = |node: NodeId| {
-            let health = self.transport.health(node);
-            node == self.id || health.is_some_and(|health| health.state == PeerState::Alive)
+            let health = self.storage.transport.health(node);
+            node == self.storage.id || health.is_some_and(|health| health.state == PeerState::Alive)
         };
-        let trust = |node: NodeId| match is_alive(node) && metadata.may_join_groups(node) {
-            _ if metadata.drained.contains(&node) => NodeTrust::Lost,
-            true => NodeTrust::Stable,
-            false => NodeTrust::Suspect,
+        let trust = |node: NodeId| {
+            if metadata.drained.contains(&node) {
+                NodeTrust::Lost
+            } else if is_alive(node) && metadata.may_join_groups(node) {
+                NodeTrust::Stable
+            } else {
+                NodeTrust::Suspect
+            }
         };
         let nodes = metadata.nodes.iter();
         let nodes = nodes.map(|(&id, node)| (id, PlacedNode { zone: node.zone.clone(), trust: trust(id) }));
@@ -118,9 +122,9 @@ impl Cluster {
         Placement { replication: metadata.replication, nodes: nodes.collect(), groups: groups.collect() }
     }
 
-    async fn await_change(self: &Arc<Self>, group: GroupId, change: GroupChange) -> Result<()> {
-        let started = self.change_group(group, change, None).await?;
-        let finished = self.await_operation(&started.id, Instant::now() + CATCH_UP_TIMEOUT).await?;
+    async fn await_change(&self, group: GroupId, change: GroupChange) -> Result<()> {
+        let started = self.membership.change_group(group, change).await?;
+        let finished = self.operations.wait(&started.id, Instant::now() + CATCH_UP_TIMEOUT).await?;
         match (finished.state, finished.error) {
             (OperationState::Done, _) => Ok(()),
             (_, error) => Err(error.unwrap_or_else(|| conflict(finished.detail))),
@@ -130,7 +134,7 @@ impl Cluster {
     /// Initialises newly added groups whose first voter is this node. A group that has ever owned slots is
     /// never initialised again.
     pub(crate) async fn initialize_new_groups(&self, metadata: &ClusterMetadata) {
-        let alone = BTreeSet::from([self.id]);
+        let alone = BTreeSet::from([self.storage.id]);
         let new = metadata.groups.iter().filter(|(group, _)| !metadata.slot_epochs.contains_key(group));
         for (&group, _) in new.filter(|(_, nodes)| **nodes == alone) {
             let initialized = async {
@@ -148,8 +152,8 @@ impl Cluster {
     }
 
     /// Starts removing a group. Its slots migrate to the remaining groups.
-    pub(crate) async fn remove_group(self: &Arc<Self>, group: GroupId) -> Result<Operation> {
-        let (metadata, _) = self.read_metadata().await?;
+    pub async fn remove_group(self: &Arc<Self>, group: GroupId) -> Result<Operation> {
+        let (metadata, _) = self.metadata.read().await?;
         if !metadata.groups.contains_key(&group) {
             return Err(unknown_group(group));
         }
@@ -158,19 +162,17 @@ impl Cluster {
                 conflict(format!("no other group could take the slots of group {group}")).group(group)
             );
         }
-        let operation = self.new_operation("remove-group", Some(group), None);
+        let operation = self.operations.create("remove-group", Some(group), None);
         self.record_migration_start(&operation).await?;
-        let (cluster, started) = (self.clone(), operation.clone());
-        tokio::spawn(async move {
-            let result =
-                cluster.with_heartbeat(&started, cluster.empty_and_close(&started, &metadata, group)).await;
-            cluster.finish(started, result).await;
-        });
+        let migration = self.clone();
+        let started = operation.clone();
+        self.operations
+            .spawn(&operation, async move { migration.empty_and_close(&started, &metadata, group).await });
         Ok(operation)
     }
 
     async fn empty_and_close(
-        self: &Arc<Self>,
+        &self,
         operation: &Operation,
         metadata: &ClusterMetadata,
         group: GroupId,
@@ -194,7 +196,7 @@ impl Cluster {
 
     /// Closes a group to new slots. Returns `false` if it still owns some, or stores a transaction decision
     /// that another group may need.
-    async fn close_group(self: &Arc<Self>, group: GroupId) -> Result<bool> {
+    async fn close_group(&self, group: GroupId) -> Result<bool> {
         let close = Command::AssignSlots(AssignSlots { epoch: AssignSlots::LAST, slots: SlotSet::none() });
         let deadline = Instant::now() + ADMIN_RPC_TIMEOUT;
         let response = self.requests.write_group(group, Batch::new(&[close]), deadline).await?;
@@ -202,32 +204,18 @@ impl Cluster {
     }
 
     async fn forget_group(&self, group: GroupId) -> Result<()> {
-        self.update_metadata(|metadata| {
-            metadata.forget_group(group);
-            Ok(MetadataChange::Write(()))
-        })
-        .await
+        self.metadata
+            .update(|metadata| {
+                metadata.forget_group(group);
+                Ok(MetadataChange::Write(()))
+            })
+            .await
     }
 
     /// Returns whether a new group lost its first voter before gaining a second. Such a group has never owned
     /// a slot, because only fully replicated groups receive any.
-    async fn failed_to_start(self: &Arc<Self>, metadata: &ClusterMetadata, group: GroupId) -> bool {
+    async fn failed_to_start(&self, metadata: &ClusterMetadata, group: GroupId) -> bool {
         let is_new = metadata.groups[&group].len() == 1 && !metadata.groups_with_slots().contains(&group);
-        is_new && self.view_from_leader(group).await.is_err()
-    }
-
-    /// Deletes this node's replicas of removed groups.
-    pub(crate) async fn retire_removed(&self, metadata: &ClusterMetadata) {
-        for &group in &metadata.removed_groups {
-            if self.storage.replicas.get(group).is_none() {
-                continue;
-            }
-            let save_floor = |floor| self.storage.identity.lock().set_floor(group, floor);
-            if let Err(error) =
-                self.storage.replicas.retire(group, std::future::ready(true), save_floor).await
-            {
-                tracing::warn!(group, "failed to delete the replica of a removed group: {error:#}");
-            }
-        }
+        is_new && self.admin.view_from_leader(group).await.is_err()
     }
 }

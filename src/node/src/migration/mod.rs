@@ -19,19 +19,48 @@ use quorate_state::map::{SlotSet, SlotSpan};
 use quorate_util::outcome::Outcome;
 use tokio::time::{Instant, sleep};
 
-use crate::Cluster;
+use crate::cluster::operations::Operations;
 use crate::limits::{ADMIN_RPC_TIMEOUT, MIGRATION_RETRY_PAUSE, MIGRATION_TIMEOUT};
-use crate::membership::unknown_group;
+use crate::membership::GroupLocks;
+use crate::membership::Membership;
 use crate::metadata::ClusterMetadata;
 use crate::metadata::store::MetadataChange;
+use crate::metadata::store::MetadataStore;
+use crate::metadata::store::unknown_group;
 use crate::ring::SlotTable;
 use crate::routing::MigratedSlots;
+use crate::routing::Requests;
 use crate::rpc::AdminRequest;
+use crate::rpc::admin::AdminClient;
+use crate::storage::Storage;
 
-impl Cluster {
+/// Migrates slots, and adds and removes groups.
+pub struct Migration {
+    storage: Arc<Storage>,
+    requests: Arc<Requests>,
+    metadata: Arc<MetadataStore>,
+    admin: Arc<AdminClient>,
+    operations: Arc<Operations>,
+    membership: Arc<Membership>,
+    /// Groups from which this node is migrating slots.
+    migrating: GroupLocks,
+}
+
+impl Migration {
+    pub(crate) fn new(
+        storage: Arc<Storage>,
+        requests: Arc<Requests>,
+        metadata: Arc<MetadataStore>,
+        admin: Arc<AdminClient>,
+        operations: Arc<Operations>,
+        membership: Arc<Membership>,
+    ) -> Self {
+        Self { storage, requests, metadata, admin, operations, membership, migrating: GroupLocks::default() }
+    }
+
     /// Starts migrating slots to a group.
-    pub(crate) async fn move_slots(self: &Arc<Self>, span: SlotSpan, to: GroupId) -> Result<Operation> {
-        let (metadata, _) = self.read_metadata().await?;
+    pub async fn move_slots(self: &Arc<Self>, span: SlotSpan, to: GroupId) -> Result<Operation> {
+        let (metadata, _) = self.metadata.read().await?;
         if !metadata.groups.contains_key(&to) {
             return Err(unknown_group(to));
         }
@@ -40,7 +69,7 @@ impl Cluster {
             return Err(Error::not_applied(ErrorKind::InvalidValue, detail));
         }
         let slots: SlotSet = (span.0..=span.1).collect();
-        let operation = self.new_operation("move-slots", Some(to), None);
+        let operation = self.operations.create("move-slots", Some(to), None);
         self.start_migration(operation, move |metadata| metadata.table().with(&slots, to)).await
     }
 
@@ -51,47 +80,46 @@ impl Cluster {
         target: impl Fn(&ClusterMetadata) -> SlotTable + Send + Sync + 'static,
     ) -> Result<Operation> {
         self.record_migration_start(&operation).await?;
-        let (cluster, started) = (self.clone(), operation.clone());
-        tokio::spawn(async move {
-            let result = cluster.with_heartbeat(&started, cluster.migrate_until(&started, target)).await;
-            cluster.finish(started, result).await;
-        });
+        let migration = self.clone();
+        let started = operation.clone();
+        self.operations.spawn(&operation, async move { migration.migrate_until(&started, target).await });
         Ok(operation)
     }
 
     /// Records a slot migration, or fails if one is already running.
-    pub(crate) async fn record_migration_start(&self, operation: &Operation) -> Result<()> {
-        self.update_metadata(|metadata| {
-            let detail = "a slot migration is already in progress; wait for it or cancel it";
-            let is_free = metadata.begin_migration(operation);
-            let running = || Error::not_applied(ErrorKind::OperationRunning, detail);
-            is_free.then_some(MetadataChange::Write(())).ok_or_else(running)
-        })
-        .await
+    async fn record_migration_start(&self, operation: &Operation) -> Result<()> {
+        self.metadata
+            .update(|metadata| {
+                let detail = "a slot migration is already in progress; wait for it or cancel it";
+                let is_free = metadata.begin_migration(operation);
+                let running = || Error::not_applied(ErrorKind::OperationRunning, detail);
+                is_free.then_some(MetadataChange::Write(())).ok_or_else(running)
+            })
+            .await
     }
 
     /// Migrates slots until the table matches `target` or the operation is cancelled.
-    pub(crate) async fn migrate_until(
-        self: &Arc<Self>,
+    async fn migrate_until(
+        &self,
         operation: &Operation,
         target: impl Fn(&ClusterMetadata) -> SlotTable,
     ) -> Result<()> {
         let started = Instant::now();
         let (mut moved, mut since) = (0, started);
         loop {
-            let (metadata, _) = self.read_metadata().await?;
+            let (metadata, _) = self.metadata.read().await?;
             let (table, target) = (metadata.table(), target(&metadata));
             let Some((from, to, slots)) = table.next_move(&target) else { return Ok(()) };
             let progress = progress(moved, table.distance(&target) as u32, started.elapsed());
             let detail = format!("{progress}; now from group {from} to group {to}");
-            if !self.refresh(&operation.id, Some(&detail)).await? {
+            if !self.operations.refresh(&operation.id, Some(&detail)).await? {
                 return Err(Error::not_applied(
                     ErrorKind::Conflict,
                     format!("cancelled; {moved} slots moved"),
                 ));
             }
             let request = AdminRequest::MigrateSlots { group: from, to, slots: slots.spans() };
-            match self.call_leader::<u32>(from, &request, Instant::now() + MIGRATION_TIMEOUT).await {
+            match self.admin.call_leader::<u32>(from, &request, Instant::now() + MIGRATION_TIMEOUT).await {
                 Ok(given) if given > 0 => (moved, since) = (moved + given, Instant::now()),
                 Err(error) if since.elapsed() > MIGRATION_TIMEOUT => return Err(error),
                 Ok(_) if since.elapsed() > MIGRATION_TIMEOUT => {
@@ -110,13 +138,13 @@ impl Cluster {
 
     /// Migrates some of these slots from a group that this node leads. Returns how many were moved.
     pub(crate) async fn migrate_slots_local(
-        self: &Arc<Self>,
+        &self,
         from: GroupId,
         to: GroupId,
         spans: &[SlotSpan],
     ) -> Result<u32> {
         let no_leader =
-            || Error::not_applied(ErrorKind::NoLeader, format!("node {} is not the leader", self.id));
+            || Error::not_applied(ErrorKind::NoLeader, format!("node {} is not the leader", self.storage.id));
         let replica =
             self.storage.replicas.get(from).filter(|replica| replica.leads()).ok_or_else(no_leader)?;
         let Some(_guard) = self.migrating.try_lock(from) else {
@@ -134,12 +162,13 @@ impl Cluster {
             return Ok(0);
         }
         let MigratedSlots { slots, epochs } = self.requests.migrate_slots(&replica, to, &slots).await?;
-        self.update_metadata(|metadata| {
-            let is_new = metadata.record_migration([from, to], epochs, &slots);
-            Ok(if is_new { MetadataChange::Write(()) } else { MetadataChange::Keep(()) })
-        })
-        .await
-        .map_err(|error| Error { outcome: Some(Outcome::Unknown), ..error })?;
+        self.metadata
+            .update(|metadata| {
+                let is_new = metadata.record_migration([from, to], epochs, &slots);
+                Ok(MetadataChange::write_if(is_new, ()))
+            })
+            .await
+            .map_err(|error| Error { outcome: Some(Outcome::Unknown), ..error })?;
         Ok(slots.len() as u32)
     }
 
@@ -166,7 +195,7 @@ impl Cluster {
     async fn record_slots(&self, group: &Arc<Group>) -> Result<()> {
         // Read the metadata before confirming leadership, so that the ownership is at least as new. Otherwise
         // a slot that has since moved could be recorded for the wrong group.
-        let (mut metadata, version) = self.read_metadata().await?;
+        let (mut metadata, version) = self.metadata.read().await?;
         let confirmed = group.confirm(LeadershipProof::Quorum).await;
         confirmed.map_err(|error| Error::not_applied(ErrorKind::NoLeader, error.to_string()))?;
         let (epoch, owned) = {
@@ -176,7 +205,7 @@ impl Cluster {
         };
         if epoch > 0 && metadata.record_owned_slots(group.id(), epoch, &owned) {
             let condition = quorate_state::command::Condition::Version(version);
-            self.write_metadata(&metadata, condition).await?;
+            self.metadata.write(&metadata, condition).await?;
         }
         Ok(())
     }

@@ -10,13 +10,13 @@
 //! Rules 3 and 4 only add a replica; rule 2 then removes the least needed one. Each such pair spreads a group
 //! over more zones or evens out the nodes, so the process terminates.
 //!
-//! Load is measured in hundredths of an empty group: [`BASE_WEIGHT`], plus as much again for a group of average
+//! Load is measured in hundredths of an empty group: `BASE_WEIGHT`, plus as much again for a group of average
 //! size, or for the leader of a group with average traffic. Nodes therefore have similar numbers of replicas
 //! and leaderships, unless some groups are much larger or busier.
 
 pub(crate) mod load_stats;
 mod meta_voters;
-mod rebalance;
+pub(crate) mod rebalance;
 #[cfg(test)]
 mod tests;
 
@@ -118,7 +118,7 @@ impl MoveKind {
 
 impl Placement {
     /// Returns the next change of replicas, or `None` if all is well or nothing can be done.
-    pub(crate) fn replica_move(&self) -> Option<Move> {
+    fn replica_move(&self) -> Option<Move> {
         self.repair().or_else(|| self.first(Self::use_another_zone)).or_else(|| self.even_out())
     }
 
@@ -291,7 +291,7 @@ impl Placement {
 
     /// Returns leadership transfers that balance the leader load over stable nodes, as far as their replicas
     /// allow. At most [`LEADERS_MOVED_MAX`] at a time.
-    pub(crate) fn leader_moves(&self) -> Vec<Move> {
+    fn leader_moves(&self) -> Vec<Move> {
         let mut leaders: BTreeMap<GroupId, NodeId> =
             self.groups.iter().filter_map(|(&id, group)| Some((id, group.leader?))).collect();
         let weights = self.weights(|load| load.operations, BUSY_OPERATIONS);
@@ -399,7 +399,7 @@ impl Uptime {
     }
 
     /// Returns whether the node has been down for at least `replace_after_ms`.
-    pub(crate) fn is_lost(&self, now_ms: u64, replace_after_ms: u64) -> bool {
+    fn is_lost(&self, now_ms: u64, replace_after_ms: u64) -> bool {
         !self.is_up && now_ms.saturating_sub(self.since_ms) >= replace_after_ms
     }
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::{MoveView, Operation, OperationState, RebalanceView};
 use quorate_common::error::{Error, ErrorKind, Result};
@@ -16,16 +17,22 @@ use quorate_net::transport::PeerState;
 use quorate_util::clock::{boot_ms, wall_ms};
 use tokio::time::{Instant, sleep};
 
+use crate::GroupChange;
 use crate::cluster::leader_discovery::leader_of;
+use crate::cluster::operations::Operations;
 use crate::limits::{
-    ADMIN_RPC_TIMEOUT, LEADERS_PAUSE, LEADERSHIP_TRANSFER_TIMEOUT, REBALANCE_IDLE_INTERVAL,
-    REBALANCE_INTERVAL, REBALANCE_PAUSE,
+    LEADERS_PAUSE, LEADERSHIP_TRANSFER_TIMEOUT, REBALANCE_IDLE_INTERVAL, REBALANCE_INTERVAL, REBALANCE_PAUSE,
 };
+use crate::membership::Membership;
 use crate::metadata::store::MetadataChange;
+use crate::metadata::store::MetadataStore;
 use crate::metadata::{ClusterMetadata, META_GROUP, SLOT_MIGRATION_KINDS};
+use crate::migration::Migration;
+use crate::placement::load_stats::GroupLoads;
 use crate::placement::{Move, MoveKind, NodeTrust, PlacedGroup, PlacedNode, Placement, Uptime};
 use crate::rpc::AdminRequest;
-use crate::{Cluster, GroupChange};
+use crate::rpc::admin::AdminClient;
+use crate::storage::Storage;
 
 /// The reason shown for an automatic slot migration.
 const UNEVEN_SLOTS: &str = "some groups have far more slots than others";
@@ -61,14 +68,39 @@ impl Balanced {
     }
 }
 
-impl Cluster {
+/// Balances replicas, slots and leaders over the nodes.
+pub struct Rebalancer {
+    storage: Arc<Storage>,
+    metadata: Arc<MetadataStore>,
+    admin: Arc<AdminClient>,
+    operations: Arc<Operations>,
+    membership: Arc<Membership>,
+    migration: Arc<Migration>,
+    loads: Arc<GroupLoads>,
+    /// Since when each node has been up or down, while this node leads the meta group.
+    uptimes: Mutex<BTreeMap<NodeId, Uptime>>,
+}
+
+impl Rebalancer {
+    pub(crate) fn new(
+        storage: Arc<Storage>,
+        metadata: Arc<MetadataStore>,
+        admin: Arc<AdminClient>,
+        operations: Arc<Operations>,
+        membership: Arc<Membership>,
+        migration: Arc<Migration>,
+        loads: Arc<GroupLoads>,
+    ) -> Self {
+        Self { storage, metadata, admin, operations, membership, migration, loads, uptimes: Mutex::default() }
+    }
+
     /// Background task that runs the rebalancer.
-    pub(crate) async fn rebalance(self: Arc<Self>) {
+    pub(crate) async fn run(self: Arc<Self>) {
         let (mut pause, mut balanced) = (REBALANCE_INTERVAL, None);
         loop {
             sleep(std::mem::replace(&mut pause, REBALANCE_INTERVAL)).await;
             let is_meta_leader = self.storage.replicas.get(META_GROUP).is_some_and(|meta| meta.leads());
-            let Some(metadata) = self.metadata().filter(|_| is_meta_leader) else {
+            let Some(metadata) = self.metadata.get().filter(|_| is_meta_leader) else {
                 self.uptimes.lock().clear();
                 continue;
             };
@@ -92,23 +124,23 @@ impl Cluster {
         let (mut uptimes, now_ms) = (self.uptimes.lock(), boot_ms());
         uptimes.retain(|node, _| metadata.nodes.contains_key(node));
         for &node in metadata.nodes.keys() {
-            let health = self.transport.health(node);
-            let is_up = node == self.id || health.is_some_and(|health| health.state == PeerState::Alive);
+            let health = self.storage.transport.health(node);
+            let is_up =
+                node == self.storage.id || health.is_some_and(|health| health.state == PeerState::Alive);
             uptimes.entry(node).or_insert_with(|| Uptime::new(is_up, now_ms)).record(is_up, now_ms);
         }
     }
 
     /// Moves one replica, or else slots, or else some leaders. Returns the delay before the next round.
-    async fn rebalance_once(
-        self: &Arc<Self>,
-        metadata: &ClusterMetadata,
-        mut placement: Placement,
-    ) -> Result<Duration> {
+    async fn rebalance_once(&self, metadata: &ClusterMetadata, mut placement: Placement) -> Result<Duration> {
         if let Some(next) = next_replica(metadata, &mut placement, wall_ms()) {
             let has_moved = self.move_replica(next, &placement).await;
             return Ok(if has_moved { Duration::ZERO } else { REBALANCE_INTERVAL });
         }
-        if metadata.running().next().is_none() && !metadata.slots_stay && !slot_moves(metadata).is_empty() {
+        if metadata.running().next().is_none()
+            && !metadata.slot_migration_paused
+            && !slot_moves(metadata).is_empty()
+        {
             return self.spread_slots().await.map(|_| REBALANCE_INTERVAL);
         }
         let moved = self.move_leaders(placement.leader_moves()).await;
@@ -122,30 +154,31 @@ impl Cluster {
     }
 
     /// Starts a migration that evens out the slots among the groups.
-    async fn spread_slots(self: &Arc<Self>) -> Result<Operation> {
+    async fn spread_slots(&self) -> Result<Operation> {
         tracing::info!(reason = UNEVEN_SLOTS, "move-slots");
         let reason = Some(UNEVEN_SLOTS.to_owned());
-        let operation = Operation { reason, ..self.new_operation("move-slots", None, None) };
+        let operation = Operation { reason, ..self.operations.create("move-slots", None, None) };
         // Pausing the rebalancer also stops this migration.
-        self.start_migration(operation, |metadata| {
-            if metadata.rebalances {
-                metadata.table().balanced_among(&metadata.groups_with_slots())
-            } else {
-                metadata.table()
-            }
-        })
-        .await
+        self.migration
+            .start_migration(operation, |metadata| {
+                if metadata.rebalances {
+                    metadata.table().balanced_among(&metadata.groups_with_slots())
+                } else {
+                    metadata.table()
+                }
+            })
+            .await
     }
 
     /// Returns the current placement, as reported by the reachable nodes.
-    async fn placement(self: &Arc<Self>, metadata: &ClusterMetadata) -> Placement {
+    async fn placement(&self, metadata: &ClusterMetadata) -> Placement {
         let (mut with_free_space, led) = futures_util::future::join(
-            self.nodes_with_free_space(),
-            self.query_led_groups(metadata.nodes.keys()),
+            self.admin.nodes_with_free_space(),
+            self.admin.query_led_groups(metadata.nodes.keys()),
         )
         .await;
-        if !self.is_draining() && self.storage.disk.state().full.is_none() {
-            with_free_space.insert(self.id);
+        if !self.storage.is_draining() && self.storage.disk.state().full.is_none() {
+            with_free_space.insert(self.storage.id);
         }
         let groups = metadata.groups.iter().map(|(&id, named)| {
             let (leader, reported) =
@@ -171,7 +204,7 @@ impl Cluster {
         let (uptimes, now_ms) = (self.uptimes.lock(), boot_ms());
         let trust = |node: NodeId| match uptimes.get(&node) {
             _ if metadata.drained.contains(&node) => NodeTrust::Lost,
-            Some(uptime) if uptime.is_lost(now_ms, self.config.replace_after) => NodeTrust::Lost,
+            Some(uptime) if uptime.is_lost(now_ms, self.storage.config.replace_after) => NodeTrust::Lost,
             Some(uptime)
                 if uptime.is_settled(now_ms) && has_free_space(node) && metadata.may_join_groups(node) =>
             {
@@ -185,37 +218,37 @@ impl Cluster {
 
     /// Starts a replica move and waits briefly. Returns whether it has finished; otherwise it continues in
     /// the background.
-    async fn move_replica(self: &Arc<Self>, next: Move, placement: &Placement) -> bool {
+    async fn move_replica(&self, next: Move, placement: &Placement) -> bool {
         let Move { kind, group, node, reason } = next;
         let is_added = kind == MoveKind::AddReplica;
         let change = if is_added { GroupChange::AddVoter(node) } else { GroupChange::RemoveVoter(node) };
         let started = async {
             // The placement may come from a deposed leader. Recheck the voters, so that a move is not applied
             // twice to different replicas.
-            let voters = self.view_from_leader(group).await?.summary.voters;
+            let voters = self.admin.view_from_leader(group).await?.summary.voters;
             if !placement.groups[&group].voters.iter().eq(&voters) {
                 return Ok(None);
             }
             tracing::info!(group, node, reason, "{}", kind.name());
-            self.change_group(group, change, Some(reason.clone())).await.map(Some)
+            self.membership.change_group_for(group, change, Some(reason.clone())).await.map(Some)
         };
         match started.await {
             Ok(Some(started)) => {
-                let known = self.await_operation(&started.id, Instant::now() + REBALANCE_INTERVAL).await;
+                let known = self.operations.wait(&started.id, Instant::now() + REBALANCE_INTERVAL).await;
                 return known.is_ok_and(|known| known.state == OperationState::Done);
             }
             Ok(None) => {}
             // The group is in the middle of an election or a membership change.
             Err(error) if matches!(error.kind, ErrorKind::NoLeader | ErrorKind::OperationRunning) => {}
             Err(error) => {
-                let refused = self.new_operation(change.name(), Some(group), Some(node));
-                self.finish(Operation { reason: Some(reason), ..refused }, Err(error)).await;
+                let refused = self.operations.create(change.name(), Some(group), Some(node));
+                self.operations.finish(Operation { reason: Some(reason), ..refused }, Err(error)).await;
             }
         }
         false
     }
 
-    async fn move_leaders(self: &Arc<Self>, moves: Vec<Move>) -> Result<()> {
+    async fn move_leaders(&self, moves: Vec<Move>) -> Result<()> {
         let Some(first) = moves.first() else { return Ok(()) };
         let reason = format!(
             "{}; groups: {:?}",
@@ -224,18 +257,18 @@ impl Cluster {
         );
         let moved = join_all(moves.iter().map(|next| self.move_leader(next))).await;
         if moved.contains(&Ok(true)) {
-            let mut operation = self.new_operation("spread-leaders", None, None);
+            let mut operation = self.operations.create("spread-leaders", None, None);
             operation.reason = Some(reason);
-            self.finish(operation, Ok(())).await;
+            self.operations.finish(operation, Ok(())).await;
         }
         moved.into_iter().find_map(Result::err).map_or(Ok(()), Err)
     }
 
     /// Transfers leadership if the transferee has nearly caught up, since a lagging one would stall the
     /// group. Returns whether it did.
-    async fn move_leader(self: &Arc<Self>, next: &Move) -> Result<bool> {
+    async fn move_leader(&self, next: &Move) -> Result<bool> {
         let (group, to) = (next.group, next.node);
-        let view = self.view_from_leader(group).await?;
+        let view = self.admin.view_from_leader(group).await?;
         let is_close = view
             .replicas
             .iter()
@@ -247,14 +280,14 @@ impl Cluster {
                 to,
                 timeout_ms: LEADERSHIP_TRANSFER_TIMEOUT.as_millis() as u64,
             };
-            self.call_leader::<()>(group, &request, Instant::now() + ADMIN_RPC_TIMEOUT).await?;
+            self.admin.query_leader::<()>(group, &request).await?;
         }
         Ok(is_close)
     }
 
     /// Returns whether rebalancing is enabled, and the next planned moves.
-    pub(crate) async fn rebalance_view(self: &Arc<Self>) -> Result<RebalanceView> {
-        let (metadata, _) = self.read_metadata().await.map_err(Error::without_outcome)?;
+    pub(crate) async fn rebalance_view(&self) -> Result<RebalanceView> {
+        let (metadata, _) = self.metadata.read().await.map_err(Error::without_outcome)?;
         let placement = self.placement(&metadata).await;
         let leaderless =
             placement.groups.iter().filter_map(|(&id, group)| group.is_stuck.then_some(id)).collect();
@@ -280,8 +313,8 @@ impl Cluster {
     }
 
     /// Marks a node as drained, or clears the mark.
-    pub(crate) async fn drain_member(&self, node: NodeId, drained: bool) -> Result<()> {
-        self.update_metadata(|metadata| {
+    pub async fn drain_member(&self, node: NodeId, drained: bool) -> Result<()> {
+        self.metadata.update(|metadata| {
             if !metadata.nodes.contains_key(&node) {
                 let detail = format!("no node {node} in this cluster");
                 return Err(Error::not_applied(ErrorKind::UnknownMember, detail));
@@ -300,19 +333,26 @@ impl Cluster {
                 return Err(Error::not_applied(ErrorKind::Conflict, detail));
             }
             let is_new = if drained { metadata.drained.insert(node) } else { metadata.drained.remove(&node) };
-            Ok(if is_new { MetadataChange::Write(()) } else { MetadataChange::Keep(()) })
+            Ok(MetadataChange::write_if(is_new, ()))
         })
         .await
     }
 
     /// Pauses or resumes automatic rebalancing.
-    pub(crate) async fn pause_rebalancing(&self, paused: bool) -> Result<()> {
-        self.update_metadata(|metadata| {
-            let is_new = metadata.rebalances == paused || metadata.slots_stay;
-            (metadata.rebalances, metadata.slots_stay) = (!paused, false);
-            Ok(if is_new { MetadataChange::Write(()) } else { MetadataChange::Keep(()) })
-        })
-        .await
+    pub async fn pause(&self, paused: bool) -> Result<()> {
+        self.metadata
+            .update(|metadata| {
+                let is_new = metadata.rebalances == paused || metadata.slot_migration_paused;
+                (metadata.rebalances, metadata.slot_migration_paused) = (!paused, false);
+                Ok(MetadataChange::write_if(is_new, ()))
+            })
+            .await
+    }
+
+    /// Returns whether automatic rebalancing is enabled, and the next planned moves.
+    pub async fn status(&self) -> Result<RebalanceView> {
+        let response = self.admin.query_leader(META_GROUP, &AdminRequest::Rebalance);
+        response.await.map_err(Error::without_outcome)
     }
 }
 
@@ -345,7 +385,7 @@ fn slot_moves(metadata: &ClusterMetadata) -> Vec<MoveView> {
     if !has_started && !table.is_uneven(&groups) {
         return Vec::new();
     }
-    let why = if metadata.slots_stay { CANCELLED_SLOTS } else { UNEVEN_SLOTS };
+    let why = if metadata.slot_migration_paused { CANCELLED_SLOTS } else { UNEVEN_SLOTS };
     let target = table.balanced_among(&groups);
     let gets = |group| {
         let count = target.slots_of(group).without(&table.slots_of(group)).len();

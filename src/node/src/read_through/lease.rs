@@ -1,7 +1,7 @@
 //! Fill leases, which prevent cache stampedes: one client fetches a missing key from the origin while the
 //! others wait for the result.
 //!
-//! A fill lease is a lock ([`super::locks`]) with a TTL, stored under the same key in an internal namespace.
+//! A fill lease is a lock ([`crate::locks`]) with a TTL, stored under the same key in an internal namespace.
 //! Any change to the key revokes the lease, so a value fetched before a write or delete can never overwrite
 //! it. Leases are replicated, so a new leader does not grant a second one.
 //!

@@ -23,6 +23,7 @@ use parking_lot::Mutex;
 use quorate_base::key::{Key, NamespaceId};
 use quorate_common::config::consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::metrics::Scrape;
 use quorate_common::namespace::LoaderSettings;
 use quorate_state::command::{Condition, Content, Set};
 use quorate_state::map::{Entry, ValuePart};
@@ -30,7 +31,6 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
 use crate::limits::{CONCURRENT_LOADS_MAX, LOAD_WRITE_WITHIN, READ_BATCH_BYTES_MAX};
-use crate::metrics::Exposition;
 use crate::{FillLease, FillOptions, FillToken, Node, Read, ReadOk};
 
 /// The result of loading one key.
@@ -100,19 +100,18 @@ impl Loaders {
         }
     }
 
-    /// Writes the fetch counts and the circuit breaker states.
-    pub(crate) fn metrics(&self, text: &mut Exposition) {
+    /// Reports the fetch counts and the circuit breaker states.
+    pub(crate) fn metrics(&self, scrape: &mut Scrape) {
         let counts = ["found", "absent", "failed"]
             .into_iter()
             .zip(self.fetch_counts.iter().map(|count| count.load(Relaxed)));
         let help = "Fetches of missing keys from their origins.";
-        text.each("quorate_loader_fetches_total", "counter", help, "result", counts);
+        scrape.counter("quorate_loader_fetches_total", help).by("result", counts);
         let now = Instant::now();
         let all = self.all.lock();
-        let open =
-            all.iter().map(|(id, loader)| (*id, u8::from(loader.breaker.lock().open_for(now).is_some())));
+        let open = all.iter().map(|(id, loader)| (*id, loader.breaker.lock().open_for(now).is_some()));
         let help = "1 while the circuit breaker for a namespace's origin is open.";
-        text.each("quorate_loader_circuit_open", "gauge", help, "namespace", open);
+        scrape.gauge("quorate_loader_circuit_open", help).by("namespace", open);
     }
 }
 

@@ -9,7 +9,7 @@ use hyper::{Request, StatusCode};
 use quorate_base::key::Key;
 use quorate_base::limits::TTL_MS_MAX;
 use quorate_client::{HttpPeers, PeerClient, encode};
-use quorate_common::content_type::content_of;
+use quorate_common::api_types::content_of;
 use quorate_common::namespace::LoaderSettings;
 use quorate_state::command::{Content, Expiry};
 use rustls::{ClientConfig, RootCertStore};

@@ -12,7 +12,8 @@ use raft_store::recovery;
 pub use raft_store::recovery::ReplicaEnd;
 
 use super::OfflineNode;
-use crate::cluster::{META_GROUP, metadata_in};
+use crate::metadata::META_GROUP;
+use crate::metadata::store::metadata_in;
 use crate::storage::identity::{IdentityFile, random_id};
 
 /// The data of a stopped node.

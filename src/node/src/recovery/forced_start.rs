@@ -12,71 +12,76 @@ use quorate_state::command::{AssignSlots, Command, Reply, SkipVersions};
 use quorate_state::map::SlotSet;
 use tokio::time::timeout;
 
-use crate::Cluster;
 use crate::limits::ADMIN_RPC_TIMEOUT;
 use crate::metadata::ClusterMetadata;
 use crate::metadata::store::MetadataChange;
+use crate::metadata::store::MetadataStore;
 use crate::ring::SlotTable;
+use crate::storage::Storage;
 
-impl Cluster {
-    /// Rewrites the metadata if it still describes the old cluster. Otherwise repairs slot ownership, if that
-    /// is pending.
-    pub(crate) async fn finish_forced_recovery(&self, metadata: &ClusterMetadata) -> Result<()> {
-        if let Some(cluster_id) = self.storage.cluster_id().filter(|id| *id != metadata.cluster_id) {
-            let local_groups: BTreeSet<GroupId> =
-                self.storage.data_groups().map(|group| group.id()).collect();
+/// Rewrites the metadata if it still describes the old cluster. Otherwise repairs slot ownership, if that
+/// is pending.
+pub(crate) async fn finish_forced_recovery(
+    storage: &Storage,
+    store: &MetadataStore,
+    metadata: &ClusterMetadata,
+) -> Result<()> {
+    if let Some(cluster_id) = storage.cluster_id().filter(|id| *id != metadata.cluster_id) {
+        let local_groups: BTreeSet<GroupId> = storage.data_groups().map(|group| group.id()).collect();
+        let leave = |metadata: &mut ClusterMetadata| {
+            let is_done = metadata.cluster_id == cluster_id;
             let leave = |metadata: &mut ClusterMetadata| {
-                let is_done = metadata.cluster_id == cluster_id;
-                let leave = |metadata: &mut ClusterMetadata| {
-                    MetadataChange::Write(metadata.force_single_node(self.id, &cluster_id, &local_groups))
-                };
-                Ok(if is_done { MetadataChange::Keep(Vec::new()) } else { leave(metadata) })
+                MetadataChange::Write(metadata.force_single_node(storage.id, &cluster_id, &local_groups))
             };
-            let lost = self.update_metadata(leave).await?;
-            tracing::warn!(
-                cluster = cluster_id,
-                ?lost,
-                "forced a new single-node cluster; the keys of the lost groups are gone"
-            );
-        } else if metadata.has_lost_quorum {
-            self.repair_slot_ownership(metadata).await?;
-        }
-        Ok(())
+            Ok(if is_done { MetadataChange::Keep(Vec::new()) } else { leave(metadata) })
+        };
+        let lost = store.update(leave).await?;
+        tracing::warn!(
+            cluster = cluster_id,
+            ?lost,
+            "forced a new single-node cluster; the keys of the lost groups are gone"
+        );
+    } else if metadata.has_lost_quorum {
+        repair_slot_ownership(storage, store, metadata).await?;
     }
+    Ok(())
+}
 
-    /// Assigns every slot to exactly one group.
-    async fn repair_slot_ownership(&self, metadata: &ClusterMetadata) -> Result<()> {
-        let not_ready =
-            || Error::not_applied(ErrorKind::NotReady, "a group is not ready for slot assignment yet");
-        let groups: Vec<_> =
-            self.storage.data_groups().filter(|group| metadata.groups.contains_key(&group.id())).collect();
-        // Wait for in-flight transactions to resolve first, since some may transfer slots.
-        if groups.len() < metadata.groups.len()
-            || groups.iter().any(|group| group.map().read().is_migrating())
-        {
+/// Assigns every slot to exactly one group.
+async fn repair_slot_ownership(
+    storage: &Storage,
+    store: &MetadataStore,
+    metadata: &ClusterMetadata,
+) -> Result<()> {
+    let not_ready =
+        || Error::not_applied(ErrorKind::NotReady, "a group is not ready for slot assignment yet");
+    let groups: Vec<_> =
+        storage.data_groups().filter(|group| metadata.groups.contains_key(&group.id())).collect();
+    // Wait for in-flight transactions to resolve first, since some may transfer slots.
+    if groups.len() < metadata.groups.len() || groups.iter().any(|group| group.map().read().is_migrating()) {
+        return Err(not_ready());
+    }
+    let owned = groups.iter().map(|group| (group.id(), group.map().read().owned().1.clone())).collect();
+    let settled = one_owner_each(&metadata.table(), &owned);
+    for group in &groups {
+        let (epoch, slots) = (group.map().read().owned().0 + 1, settled[&group.id()].clone());
+        // A new group replaces a lost one, whose versions clients may still remember.
+        let skip = (epoch == 1).then_some(Command::SkipVersions(SkipVersions));
+        let assign = Command::AssignSlots(AssignSlots { epoch, slots });
+        let commands: Vec<_> = skip.into_iter().chain([assign]).collect();
+        let assigned = timeout(ADMIN_RPC_TIMEOUT, group.propose(Batch::new(&commands)))
+            .await
+            .map_err(|_| not_ready())?;
+        if assigned.map_err(|_| not_ready())?.replies.iter().any(|reply| *reply != Reply::Done) {
             return Err(not_ready());
         }
-        let owned = groups.iter().map(|group| (group.id(), group.map().read().owned().1.clone())).collect();
-        let settled = one_owner_each(&metadata.table(), &owned);
-        for group in &groups {
-            let (epoch, slots) = (group.map().read().owned().0 + 1, settled[&group.id()].clone());
-            // A new group replaces a lost one, whose versions clients may still remember.
-            let skip = (epoch == 1).then_some(Command::SkipVersions(SkipVersions));
-            let assign = Command::AssignSlots(AssignSlots { epoch, slots });
-            let commands: Vec<_> = skip.into_iter().chain([assign]).collect();
-            let assigned = timeout(ADMIN_RPC_TIMEOUT, group.propose(Batch::new(&commands)))
-                .await
-                .map_err(|_| not_ready())?;
-            if assigned.map_err(|_| not_ready())?.replies.iter().any(|reply| *reply != Reply::Done) {
-                return Err(not_ready());
-            }
-        }
-        self.update_metadata(|metadata| {
+    }
+    store
+        .update(|metadata| {
             metadata.has_lost_quorum = false;
             Ok(MetadataChange::Write(()))
         })
         .await
-    }
 }
 
 /// Returns the slots that each group should own. A slot with exactly one owner stays there; the slot table

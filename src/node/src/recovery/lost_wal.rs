@@ -38,7 +38,7 @@ pub struct LostNode {
     pub node: NodeId,
     /// The last addresses known to this node at which the other nodes of the cluster listen for peers.
     pub peers: BTreeMap<NodeId, String>,
-    /// The damage to its log.
+    /// The corruption found in its log.
     pub lost: LostLog,
 }
 
@@ -99,7 +99,7 @@ fn is_unreadable(error: &io::Error) -> bool {
     error.raw_os_error().is_some_and(|code| lost.iter().any(|errno| errno.raw_os_error() == code))
 }
 
-/// Returns the path to which [`set_aside`] would move a data directory: the first unused `….damaged-N`.
+/// Returns the path to which [`set_aside`] would move a data directory: the first unused `….corrupt-N`.
 ///
 /// # Errors
 /// If the directory has no valid name.
@@ -109,7 +109,7 @@ pub fn set_aside_path(data_dir: &Path) -> anyhow::Result<PathBuf> {
         .file_name()
         .and_then(|name| name.to_str())
         .context("the data directory has no UTF-8 name")?;
-    let free = (1..).map(|number| data_dir.with_file_name(format!("{name}.damaged-{number}")));
+    let free = (1..).map(|number| data_dir.with_file_name(format!("{name}.corrupt-{number}")));
     free.into_iter().find(|path| !path.exists()).context("no name is free")
 }
 

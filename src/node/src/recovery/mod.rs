@@ -2,7 +2,7 @@
 //! repairs when it starts.
 
 pub mod force_new_cluster;
-mod forced_start;
+pub(crate) mod forced_start;
 pub mod lost_wal;
 mod snapshot_repair;
 
@@ -19,7 +19,7 @@ use quorate_wal::{SharedLog, WalOptions};
 pub use raft_store::repair::{CommandAddress, KeyAddress};
 use raft_store::{GroupLog, recovery, replay_offline};
 
-use crate::cluster::META_GROUP;
+use crate::metadata::META_GROUP;
 use crate::storage::identity::{IdentityFile, NodeIdentity};
 
 /// The data directory of a stopped node. It is locked while this value exists.
@@ -35,7 +35,7 @@ impl OfflineNode {
     /// Opens the directory.
     ///
     /// # Errors
-    /// If it belongs to no member of a cluster or is in use, or if its log is damaged.
+    /// If it belongs to no member of a cluster or is in use, or if its log is corrupt.
     pub async fn open(data_dir: &Path) -> anyhow::Result<Self> {
         let identity = IdentityFile::read(data_dir)?;
         let identity =

@@ -1,5 +1,5 @@
 //! Repairs replicas whose snapshot is corrupt or missing: requests one from each peer in sequence, and opens
-//! the group once one arrives. [`crate::group::NeedsSnapshot`] explains why this is safe.
+//! the group once one arrives. [`quorate_group::NeedsSnapshot`] explains why this is safe.
 //!
 //! The peer sends its snapshot just as a leader would. The leader is not involved, and sees this replica as
 //! down.
@@ -20,7 +20,7 @@ use crate::rpc::{Declined, Forwarded};
 use crate::storage::Storage;
 
 impl Storage {
-    /// Background task that repairs damaged groups, whether found at startup or later.
+    /// Background task that repairs corrupt groups, whether found at startup or later.
     pub(crate) async fn repair_groups(self: Arc<Self>) {
         loop {
             let needs = self.replicas.repairs();
@@ -71,7 +71,7 @@ impl Storage {
     fn has_adopted(&self, need: &NeedsSnapshot) -> bool {
         let current = self.replicas.deps().snapshots.current(need.group);
         let last_index = current.and_then(|snapshot| snapshot.metadata().last).map(|last| last.index);
-        !need.damaged && last_index >= Some(need.at_least)
+        !need.corrupt && last_index >= Some(need.at_least)
     }
 
     /// Requests and installs a node's snapshot. Returns its last log index.

@@ -16,8 +16,8 @@ use quorate_group::{Batch, Group};
 use quorate_state::command::{Command, Growth, decode_commands};
 
 use super::Requests;
-use crate::cluster::META_GROUP;
 use crate::limits::{MEMORY_REMEASURE_BYTES, MEMORY_RESERVE_DIVISOR, PEER_DISKS_INTERVAL};
+use crate::metadata::META_GROUP;
 use crate::rpc::Declined;
 
 /// The peers whose disks were full when last polled, at most about two [`PEER_DISKS_INTERVAL`]s ago.

@@ -20,8 +20,8 @@ use tokio::time::Instant;
 
 use super::router::{millis_until, moving};
 use crate::Requests;
-use crate::cluster::ClusterMetadata;
 use crate::limits::{RANDOM_SAMPLE, SCAN_GROUPS_MAX, SCAN_ROUNDS_MAX, SCAN_WIDENING};
+use crate::metadata::ClusterMetadata;
 use crate::rpc::{GroupRead, GroupResponse};
 
 /// The slots that a request about many keys covers.

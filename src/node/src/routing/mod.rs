@@ -33,8 +33,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 pub use crate::backup::import::ImportCounts;
-use crate::cluster::ClusterMetadata;
 use crate::limits::ROUTE_PAUSE;
+use crate::metadata::ClusterMetadata;
 use crate::metrics::{Lookups, OperationMetrics};
 pub(crate) use crate::migration::copy::MigratedSlots;
 use crate::storage::Storage;

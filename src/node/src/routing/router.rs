@@ -19,8 +19,8 @@ use tokio::time::{Instant, timeout_at};
 use tracing::Instrument as _;
 
 use super::Requests;
-use crate::cluster::META_GROUP;
 use crate::limits::{NO_LEADER_RETRY_AFTER_MS, READ_ATTEMPT_MAX, ROUTE_PAUSE};
+use crate::metadata::META_GROUP;
 use crate::rpc;
 use crate::rpc::{Declined, Forwarded, GroupRead, GroupResponse, ToRead};
 use crate::txn::contention_timeout;

@@ -1,14 +1,17 @@
-//! Admin RPCs: infrequent JSON requests to a specific node or to a group's leader.
+//! The client of admin RPCs: infrequent JSON requests to a specific node or to a group's leader.
 
+use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::Weak;
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use futures_util::future::join_all;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::GroupView;
+use quorate_common::api_types::NodeView;
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_group::ChangeError;
 use quorate_net::transport::{CallError, Lane};
 use quorate_util::outcome::Outcome;
 use quorate_util::random;
@@ -16,25 +19,51 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-use crate::limits::{ROUTE_PAUSE, TXNS_PAUSE_MAX};
+use crate::cluster::leader_discovery::LedGroup;
+use crate::limits::ADMIN_RPC_TIMEOUT;
+use crate::limits::LEADERS_INTERVAL;
+use crate::limits::ROUTE_PAUSE;
+use crate::limits::VIEW_TIMEOUT;
 use crate::metadata::META_GROUP;
-use crate::rpc::server::deadline;
+use crate::routing::Requests;
+use crate::rpc;
 use crate::rpc::{AdminRequest, JsonResponse};
-use crate::{Cluster, rpc};
+use crate::storage::Storage;
 
-impl Cluster {
+/// Executes the admin requests that are addressed to this node.
+pub(crate) trait AdminHandler: Send + Sync {
+    fn handle_admin(self: Arc<Self>, request: AdminRequest) -> BoxFuture<'static, JsonResponse>;
+}
+
+/// Sends admin requests to any node, including this one.
+pub(crate) struct AdminClient {
+    storage: Arc<Storage>,
+    requests: Arc<Requests>,
+    /// Weak, because the handler owns the parts that use this client.
+    local: Weak<dyn AdminHandler>,
+}
+
+impl AdminClient {
+    pub(crate) fn new(storage: Arc<Storage>, requests: Arc<Requests>, local: Weak<dyn AdminHandler>) -> Self {
+        Self { storage, requests, local }
+    }
+
     /// Sends an admin request to a node and returns its response.
     pub(crate) async fn call_node<T: DeserializeOwned>(
-        self: &Arc<Self>,
+        &self,
         node: NodeId,
         request: &AdminRequest,
         timeout: Duration,
     ) -> Result<T> {
-        let result: JsonResponse = if node == self.id {
-            self.clone().handle_admin(request.clone()).await
+        let result: JsonResponse = if node == self.storage.id {
+            let stopped = || Error::not_applied(ErrorKind::NotReady, "the node has stopped");
+            self.local.upgrade().ok_or_else(stopped)?.handle_admin(request.clone()).await
         } else {
-            let call =
-                self.transport.call(node, Lane::Control, rpc::ADMIN, rpc::json(request), timeout).await;
+            let call = self
+                .storage
+                .transport
+                .call(node, Lane::Control, rpc::ADMIN, rpc::json(request), timeout)
+                .await;
             let response = call.map_err(|error| unreachable_node(node, &error))?;
             rpc::from_json(&response).map_err(|e| Error::unknown(ErrorKind::Internal, e.to_string()))?
         };
@@ -45,7 +74,7 @@ impl Cluster {
     /// Sends an admin request to a group's leader, following leader hints until it gets a response or the
     /// deadline passes.
     pub(crate) async fn call_leader<T: DeserializeOwned>(
-        self: &Arc<Self>,
+        &self,
         group: GroupId,
         request: &AdminRequest,
         deadline: Instant,
@@ -67,6 +96,15 @@ impl Cluster {
         }
     }
 
+    /// Like [`Self::call_leader`], with a deadline of [`ADMIN_RPC_TIMEOUT`] from now.
+    pub(crate) async fn query_leader<T: DeserializeOwned>(
+        &self,
+        group: GroupId,
+        request: &AdminRequest,
+    ) -> Result<T> {
+        self.call_leader(group, request, Instant::now() + ADMIN_RPC_TIMEOUT).await
+    }
+
     fn leader_or_any_replica(&self, group: GroupId) -> Option<NodeId> {
         self.requests.presumed_leader(group).or_else(|| self.any_replica(group))
     }
@@ -77,7 +115,7 @@ impl Cluster {
     }
 
     fn any_replica(&self, group: GroupId) -> Option<NodeId> {
-        let replicas = match (self.metadata(), group) {
+        let replicas = match (self.requests.metadata(), group) {
             (Some(metadata), META_GROUP) => metadata.nodes.keys().copied().collect::<Vec<_>>(),
             (Some(metadata), _) => metadata.groups.get(&group)?.iter().copied().collect(),
             // A restarted node has no metadata until it learns the commit index from a leader. No leader
@@ -91,87 +129,32 @@ impl Cluster {
         replicas.get(random::below(replicas.len())).copied()
     }
 
-    /// Handles an admin request. The future is boxed because handlers may recurse by sending further
-    /// requests.
-    pub(crate) fn handle_admin(self: Arc<Self>, request: AdminRequest) -> BoxFuture<'static, JsonResponse> {
-        self.handle_admin_unboxed(request).boxed()
+    /// Returns a group's state as reported by its leader.
+    pub(crate) async fn view_from_leader(&self, group: GroupId) -> Result<GroupView> {
+        let view = self.query_leader(group, &AdminRequest::LedGroup { group, digest: false }).await;
+        view.map_err(|error| Error { outcome: Some(Outcome::NotApplied), ..error })
     }
 
-    async fn handle_admin_unboxed(self: Arc<Self>, request: AdminRequest) -> JsonResponse {
-        match request {
-            AdminRequest::Node => json_response(&self.own_view()),
-            AdminRequest::Addresses(sender) => json_response(&self.handle_address_query(&sender)),
-            AdminRequest::Reads { group, report: news } => {
-                self.storage.replica(group)?.record_remote_reads(news);
-                json_response(&())
-            }
-            AdminRequest::Frequencies { group, chunk: part } => {
-                json_response(&self.storage.replica(group)?.merge_frequencies(&part))
-            }
-            AdminRequest::AwaitElements { group, keys, waited_ms, tried_ms } => {
-                self.await_for_peer(group, keys, [waited_ms, tried_ms]).await;
-                json_response(&())
-            }
-            AdminRequest::PauseTxns { ms } => {
-                self.requests.pause_txns(Duration::from_millis(ms).min(TXNS_PAUSE_MAX));
-                json_response(&())
-            }
-            AdminRequest::Checkpoint { group, id, base_versions: known } => {
-                json_response(&self.checkpoint_local(group, id, known).await?)
-            }
-            AdminRequest::SettledSince { group, version } => {
-                json_response(&self.is_settled_since(group, version).await?)
-            }
-            AdminRequest::ReleaseCheckpoint { id } => {
-                self.storage.checkpoints.release(id);
-                json_response(&())
-            }
-            AdminRequest::History => json_response(&self.own_history()),
-            AdminRequest::Led => json_response(&self.led_groups()),
-            AdminRequest::Group { group, digest } => {
-                json_response(&self.storage.replica(group)?.view(digest))
-            }
-            AdminRequest::GroupAtLeader { group } => json_response(&self.group_view(group, false).await?),
-            AdminRequest::LedGroup { group, digest } => json_response(&self.leader_view(group, digest)?),
-            AdminRequest::Change { group, change, reason } => {
-                json_response(&self.change_group_local(group, change, reason).await?)
-            }
-            AdminRequest::MigrateSlots { group, to, slots } => {
-                json_response(&self.migrate_slots_local(group, to, &slots).await?)
-            }
-            AdminRequest::Rebalance => json_response(&self.rebalance_view().await?),
-            AdminRequest::Transfer { group, to, timeout_ms } => {
-                self.check_transferee(group, to).await?;
-                let moved = self.storage.replica(group)?.transfer_to(to, deadline(timeout_ms)).await;
-                json_response(&moved.map_err(|error| crate::membership::change_error(group, error))?)
-            }
-            AdminRequest::Snapshot { group, timeout_ms } => {
-                let replica = self.storage.replica(group)?;
-                let (started, map_bytes) = (Instant::now(), replica.map().read().bytes());
-                let taken = replica.snapshot(deadline(timeout_ms)).await;
-                let last = taken.map_err(|error| crate::membership::change_error(group, error))?;
-                self.storage.snapshots.succeeded(group, started.elapsed(), map_bytes);
-                json_response(&last)
-            }
-            AdminRequest::RemoveMember { node } => json_response(&self.remove_member(node).await?),
-            AdminRequest::Excludes { group, node } => {
-                let excludes = self.storage.replica(group)?.excludes(node).await;
-                json_response(&excludes.map_err(|error| crate::membership::change_error(group, error))?)
-            }
-            AdminRequest::Retire { group } => {
-                self.retire(group).await;
-                json_response(&())
-            }
-        }
+    /// Returns the other nodes that are reachable, are not shutting down and have free disk space.
+    pub(crate) async fn nodes_with_free_space(&self) -> BTreeSet<NodeId> {
+        let Some(metadata) = self.requests.metadata() else { return BTreeSet::new() };
+        let others = metadata.nodes.keys().copied().filter(|&node| node != self.storage.id);
+        let requests = others.map(async |node| {
+            let view: Result<NodeView> = self.call_node(node, &AdminRequest::Node, VIEW_TIMEOUT).await;
+            view.is_ok_and(|view| view.disk_full.is_none() && view.state == "active").then_some(node)
+        });
+        join_all(requests).await.into_iter().flatten().collect()
     }
 
-    /// Returns the state of a group that this node leads.
-    fn leader_view(&self, group: GroupId, digest: bool) -> Result<GroupView> {
-        let replica = self.storage.replica(group)?;
-        if !replica.leads() {
-            return Err(crate::membership::change_error(group, ChangeError::NotLeader(replica.leader())));
-        }
-        Ok(replica.view(digest))
+    /// Returns the groups led by each of these nodes, omitting nodes that do not respond in time.
+    pub(crate) async fn query_led_groups(
+        &self,
+        nodes: impl Iterator<Item = &NodeId>,
+    ) -> BTreeMap<NodeId, Vec<LedGroup>> {
+        let requests = nodes
+            .map(async |&node| (node, self.call_node(node, &AdminRequest::Led, LEADERS_INTERVAL).await.ok()));
+        let responses = join_all(requests).await.into_iter();
+        responses.filter_map(|(node, led)| Some((node, led?))).collect()
     }
 }
 

@@ -5,11 +5,10 @@ mod read;
 pub(crate) mod server;
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u32, put_u64};
+use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_value};
 use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::MemberSpec;
 use quorate_common::error::Error;
-use quorate_common::namespace::ReplicationMode;
 use quorate_common::trace::RequestTrace;
 use quorate_group::replication::wire;
 use quorate_group::{Batch, FrequencyChunk, ReadReport};
@@ -20,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::GroupChange;
 use crate::backup::repository::SavedSlots;
-use crate::cluster::AddressReport;
+use crate::membership::address_discovery::AddressReport;
 
 /// A fresh node queries another node's identity and cluster membership. JSON.
 pub(crate) const PROBE: Service = 16;
@@ -184,25 +183,14 @@ pub(crate) fn put_write(
     trace: Option<&RequestTrace>,
 ) -> Bytes {
     forward(trace, |out| {
-        put_u32(out, group);
-        put_u64(out, timeout_ms);
-        put_u32(out, batch.count);
+        put_value(out, &(group, timeout_ms, batch.count, batch.replication));
         put_bytes(out, &batch.commands);
-        // `sync` is encoded as no byte, for compatibility with the previous version.
-        if batch.replication != ReplicationMode::Sync {
-            out.push(u8::from(batch.replication == ReplicationMode::Async));
-        }
     })
 }
 
 pub(crate) fn write(input: &mut Decoder) -> Result<(GroupId, u64, Batch), DecodeError> {
-    let (group, timeout_ms, count) = (input.u32()?, input.u64()?, input.u32()?);
+    let (group, timeout_ms, count, replication) = input.value()?;
     let batch = Batch::received(input.bytes()?, count);
-    let replication = match input.remaining() {
-        0 => ReplicationMode::Sync,
-        _ if input.bool()? => ReplicationMode::Async,
-        _ => ReplicationMode::SemiSync,
-    };
     Ok((group, timeout_ms, batch.with_replication(replication)))
 }
 

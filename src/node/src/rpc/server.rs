@@ -1,6 +1,6 @@
 //! The peer RPC server, which dispatches each request to the component that handles it.
 
-use std::sync::{Arc, Weak};
+use std::sync::Weak;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,9 +14,9 @@ use quorate_net::transport::{CallOrigin, Handler, Responder, Service};
 use tokio::time::Instant;
 use tracing::{Instrument as _, Span};
 
+use super::admin::AdminHandler as _;
 use super::{Applicant, Declined, Forwarded};
-use crate::backup::{page_request, put_page};
-use crate::cluster::Cluster;
+use crate::backup::put_page;
 use crate::{NodeInner, rpc};
 
 /// Passes the requests of peers to the node, as long as the node exists.
@@ -41,14 +41,17 @@ impl NodeInner {
     ) -> Result<(), DecodeError> {
         let cluster = &self.cluster;
         match service {
-            rpc::PROBE => {
-                responder.send(rpc::json(&cluster.handle_probe(&rpc::from_json::<Applicant>(&body)?)))
+            rpc::PROBE => responder
+                .send(rpc::json(&cluster.bootstrap.handle_probe(&rpc::from_json::<Applicant>(&body)?))),
+            rpc::BOOTSTRAP_PREPARE => {
+                responder.send(rpc::json(&cluster.bootstrap.promise_to(rpc::from_json(&body)?)))
             }
-            rpc::BOOTSTRAP_PREPARE => responder.send(rpc::json(&cluster.promise_to(rpc::from_json(&body)?))),
             rpc::BOOTSTRAP_COMMIT => {
-                self.serve_json(responder, rpc::from_json(&body)?, Cluster::handle_bootstrap)
+                respond_json(responder, cluster.bootstrap.clone().handle_bootstrap(rpc::from_json(&body)?))
             }
-            rpc::JOIN => self.serve_json(responder, rpc::from_json(&body)?, Cluster::handle_join),
+            rpc::JOIN => {
+                respond_json(responder, cluster.bootstrap.clone().handle_join(rpc::from_json(&body)?))
+            }
             // Everything else is for members of this node's cluster only.
             _ if !from.member => {
                 tracing::debug!(peer = from.node, service, "ignored a call from a non-member")
@@ -63,7 +66,7 @@ impl NodeInner {
             }
             rpc::SNAPSHOT_REQUEST => self.storage.serve_snapshot_request(from, body, responder)?,
             rpc::CHECKPOINT_PAGE => {
-                let (request, storage) = (wire::decode(body, page_request)?, self.storage.clone());
+                let (request, storage) = (wire::decode(body, Decoder::value)?, self.storage.clone());
                 tokio::spawn(async move {
                     let page = storage.checkpoints.page(request).await.map_err(Declined::Error);
                     responder.send(rpc::put_forwarded(&page, put_page));
@@ -73,21 +76,10 @@ impl NodeInner {
             rpc::BROADCAST => responder.send(
                 self.redis.lock().clone().map_or_else(Bytes::new, |redis| redis.handle_broadcast(body)),
             ),
-            rpc::ADMIN => self.serve_json(responder, rpc::from_json(&body)?, Cluster::handle_admin),
+            rpc::ADMIN => respond_json(responder, cluster.clone().handle_admin(rpc::from_json(&body)?)),
             other => return Err(DecodeError::Unknown { what: "service", value: other.into() }),
         }
         Ok(())
-    }
-
-    /// Handles a JSON request in a background task.
-    fn serve_json<Q: Send + 'static, A: serde::Serialize + Send, F: Future<Output = A> + Send>(
-        &self,
-        responder: Responder,
-        request: Q,
-        handler: impl FnOnce(Arc<Cluster>, Q) -> F + Send + 'static,
-    ) {
-        let cluster = self.cluster.clone();
-        tokio::spawn(async move { responder.send(rpc::json(&handler(cluster, request).await)) });
     }
 
     fn serve_raft(&self, service: Service, body: Bytes, responder: Responder) -> Result<(), DecodeError> {
@@ -181,6 +173,17 @@ impl NodeInner {
             responder.send(rpc::put_forwarded(&index, |out, &index| put_u64(out, index)));
         });
     }
+}
+
+/// Computes a JSON response in a background task.
+fn respond_json<T: serde::Serialize>(
+    responder: Responder,
+    response: impl Future<Output = T> + Send + 'static,
+) {
+    tokio::spawn(async move {
+        let body = rpc::json(&response.await);
+        responder.send(body);
+    });
 }
 
 /// Returns the span under which a forwarded request is logged here, if the request is traced.

@@ -12,11 +12,11 @@ use quorate_group::{LogFloor, ManualRepairs};
 use quorate_util::random;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::BootstrapPlan;
+use crate::metadata::BootstrapPlan;
 
 const FILE: &str = "node.json";
 /// Also raised when the commands in the log change their meaning, because replicas would replay them differently.
-const FORMAT: u32 = 2;
+const FORMAT: u32 = 3;
 
 /// The content of the file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,7 +28,6 @@ pub(crate) struct NodeIdentity {
     /// The node's cluster, once it has joined one.
     pub(crate) cluster: Option<ClusterMembership>,
     /// For each group that this node has left, where its log ended when it was deleted.
-    #[serde(default)]
     pub(crate) floors: BTreeMap<GroupId, LogFloor>,
     /// The repairs that an operator has recorded.
     #[serde(default, skip_serializing_if = "ManualRepairs::is_empty")]

@@ -23,7 +23,7 @@ use snapshots::Snapshots;
 use tokio::sync::{Notify, watch};
 
 use crate::backup::Checkpoints;
-use crate::cluster::META_GROUP;
+use crate::metadata::META_GROUP;
 use crate::metrics::LeaderChanges;
 
 /// The addresses of nodes.
@@ -32,7 +32,7 @@ pub(crate) type Addresses = BTreeMap<NodeId, String>;
 /// This node's storage.
 pub(crate) struct Storage {
     pub(crate) id: NodeId,
-    config: Arc<Config>,
+    pub(crate) config: Arc<Config>,
     pub(crate) transport: Transport,
     pub(crate) replicas: Replicas,
     pub(crate) identity: Mutex<IdentityFile>,
@@ -53,6 +53,8 @@ pub(crate) struct Storage {
     pub(crate) repaired: Notify,
     /// The reason for the node's fatal failure, if there was one.
     pub(crate) failure: watch::Sender<Option<String>>,
+    /// Whether the node is preparing to shut down.
+    draining: AtomicBool,
 }
 
 impl Storage {
@@ -78,6 +80,7 @@ impl Storage {
             check_disk: Notify::new(),
             repaired: Notify::new(),
             failure: watch::Sender::new(None),
+            draining: AtomicBool::new(false),
         }
     }
 
@@ -139,6 +142,16 @@ impl Storage {
                 self.fail(format!("group {} stopped: {why}", group.id()));
             }
         }
+    }
+
+    /// Makes readiness checks fail from now on, so that load balancers stop routing to this node.
+    pub(crate) fn drain(&self) {
+        self.draining.store(true, Ordering::Release);
+    }
+
+    /// Returns whether the node is preparing to shut down.
+    pub(crate) fn is_draining(&self) -> bool {
+        self.draining.load(Ordering::Acquire)
     }
 
     /// Records a fatal failure. Only the first reason is kept.

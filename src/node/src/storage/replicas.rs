@@ -118,10 +118,10 @@ impl Replicas {
         true
     }
 
-    /// Records that a closed group has received an intact snapshot, which must not be set aside as damaged.
+    /// Records that a closed group has received an intact snapshot, which must not be set aside as corrupt.
     pub(crate) fn mark_adopted(&self, id: GroupId) {
         if let Some((need, _)) = self.repairs.lock().get_mut(&id) {
-            need.damaged = false;
+            need.corrupt = false;
         }
     }
 

@@ -26,8 +26,8 @@ use crate::limits::{
     SNAPSHOT_LOG_TIMES_MAX, SNAPSHOT_PINNED_LOG_FACTOR_MAX, SNAPSHOT_RETRY_MAX, SNAPSHOT_WORTH_DIVISOR,
 };
 
-/// Attempts to replace a damaged snapshot are spaced like retries after this many failures.
-const DAMAGED_PAUSED_AS_FAILED: u32 = 3;
+/// Attempts to replace a corrupt snapshot are spaced like retries after this many failures.
+const CORRUPT_PAUSED_AS_FAILED: u32 = 3;
 
 /// The rules for the snapshots of each group of a node.
 #[derive(Debug, Clone, Copy)]
@@ -64,8 +64,8 @@ pub(crate) struct GroupStats {
     pub(crate) in_flight: bool,
     /// Whether the node is being bulk-loaded.
     pub(crate) filling: bool,
-    /// Whether its snapshot is damaged on disk.
-    pub(crate) damaged: bool,
+    /// Whether its snapshot is corrupt on disk.
+    pub(crate) corrupt: bool,
 }
 
 impl Policy {
@@ -109,7 +109,7 @@ impl Policy {
         let paused = stats.failures > 0 && stats.waited < pause_after(stats.failures);
         // The map in memory is intact, and everything that needs the snapshot is blocked until it is
         // replaced.
-        if stats.damaged && !paused && stats.waited >= pause_after(DAMAGED_PAUSED_AS_FAILED) {
+        if stats.corrupt && !paused && stats.waited >= pause_after(CORRUPT_PAUSED_AS_FAILED) {
             return Some(f64::INFINITY);
         }
         if paused || stats.in_flight || stats.new_bytes == 0 {
@@ -213,11 +213,11 @@ mod tests {
     }
 
     #[test]
-    fn damaged_snapshot_is_replaced_without_new_log() {
-        let damaged = |waited| GroupStats { damaged: true, in_flight: true, ..stats(0, 6400, waited) };
-        assert_eq!(POLICY.urgency(&damaged(7)), None);
-        assert_eq!(POLICY.urgency(&damaged(8)), Some(f64::INFINITY));
-        assert_eq!(POLICY.urgency(&GroupStats { failures: 4, ..damaged(8) }), None);
+    fn corrupt_snapshot_is_replaced_without_new_log() {
+        let corrupt = |waited| GroupStats { corrupt: true, in_flight: true, ..stats(0, 6400, waited) };
+        assert_eq!(POLICY.urgency(&corrupt(7)), None);
+        assert_eq!(POLICY.urgency(&corrupt(8)), Some(f64::INFINITY));
+        assert_eq!(POLICY.urgency(&GroupStats { failures: 4, ..corrupt(8) }), None);
     }
 
     #[test]

@@ -31,6 +31,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_base::{GroupId, blocking};
+use quorate_common::metrics::Scrape;
 use quorate_group::limits::{SNAPSHOT_INSTALL_TIMEOUT, SNAPSHOT_REQUEST_INTERVAL};
 use quorate_group::{ChangeError, Group};
 use tokio::time::Instant;
@@ -38,7 +39,6 @@ use tokio::time::Instant;
 use super::snapshot_policy::{GroupStats, Policy};
 use crate::Storage;
 use crate::limits::{FILLING_BYTES_MIN, SNAPSHOT_CHECK_INTERVAL, SNAPSHOT_STAGGER_STEPS};
-use crate::metrics::Exposition;
 
 /// The last snapshot of one group.
 #[derive(Debug, Clone, Copy)]
@@ -115,8 +115,8 @@ impl Storage {
                 group.purge_up_to_snapshot(policy.retained_bytes()).await;
                 let stats = self.group_stats(group, &policy, filling);
                 let urgency = policy.urgency(&stats);
-                if stats.damaged && urgency.is_some() {
-                    tracing::error!(group = group.id(), "the snapshot is damaged on disk: another is taken");
+                if stats.corrupt && urgency.is_some() {
+                    tracing::error!(group = group.id(), "the snapshot is corrupt on disk: another is taken");
                 }
                 due.extend(urgency.map(|urgency| (urgency, group)));
             }
@@ -158,7 +158,7 @@ impl Storage {
             failures: taken.failures,
             in_flight: group.pinned_snapshot_index(policy.retained_bytes()).is_some(),
             filling,
-            damaged: self.replicas.deps().snapshots.is_damaged(group.id()),
+            corrupt: self.replicas.deps().snapshots.is_corrupt(group.id()),
         };
         if !policy.exceeds_retention(&stats) {
             return stats;
@@ -206,45 +206,26 @@ impl Storage {
         }
     }
 
-    /// Writes the metrics of the snapshots.
-    pub(crate) fn snapshot_metrics(&self, text: &mut Exposition) {
-        let disk_bytes = self.snapshots.disk_bytes();
-        text.one(
-            "quorate_snapshot_disk_bytes",
-            "gauge",
-            "Disk space used by all snapshots, in bytes.",
-            disk_bytes,
-        );
+    /// Reports the metrics of the snapshots.
+    pub(crate) fn snapshot_metrics(&self, scrape: &mut Scrape) {
+        let help = "Disk space used by all snapshots, in bytes.";
+        scrape.gauge("quorate_snapshot_disk_bytes", help).value(self.snapshots.disk_bytes());
         let taken = self.snapshots.taken.lock().clone();
         let bytes = taken.keys().map(|&group| (group, self.snapshot_bytes(group)));
-        text.each("quorate_group_snapshot_bytes", "gauge", "Bytes of the snapshot.", "group", bytes);
+        scrape.gauge("quorate_group_snapshot_bytes", "Size of the snapshot, in bytes.").by("group", bytes);
         let groups = self.replicas.all();
-        text.each(
-            "quorate_group_snapshot_changes_behind",
-            "gauge",
-            "Approximate number of changes since the snapshot, which a restart must replay.",
-            "group",
-            groups.iter().map(|group| (group.id(), group.changes_since_snapshot())),
-        );
-        let failures = taken.iter().map(|(&group, taken)| (group, taken.failures));
+        let changes = groups.iter().map(|group| (group.id(), group.changes_since_snapshot()));
+        let help = "Approximate number of changes since the snapshot, which a restart must replay.";
+        scrape.gauge("quorate_group_snapshot_changes_behind", help).by("group", changes);
+        let failures = taken.iter().map(|(group, taken)| (group, u64::from(taken.failures)));
         let help = "Consecutive failed snapshot attempts.";
-        text.each("quorate_group_snapshot_failures", "gauge", help, "group", failures);
-        let took = taken.iter().map(|(&group, taken)| (group, taken.took.as_secs_f64()));
-        text.each(
-            "quorate_group_snapshot_seconds",
-            "gauge",
-            "How long the last snapshot took; 0 before the first since the start.",
-            "group",
-            took,
-        );
-        let age = taken.iter().map(|(&group, taken)| (group, taken.at.elapsed().as_secs_f64()));
-        text.each(
-            "quorate_group_snapshot_age_seconds",
-            "gauge",
-            "Time since the last snapshot was taken or tried.",
-            "group",
-            age,
-        );
+        scrape.gauge("quorate_group_snapshot_failures", help).by("group", failures);
+        let durations = taken.iter().map(|(group, taken)| (group, taken.took));
+        let help = "Duration of the last snapshot; 0 if none was taken since the node started.";
+        scrape.gauge("quorate_group_snapshot_seconds", help).by("group", durations);
+        let ages = taken.iter().map(|(group, taken)| (group, taken.at.elapsed()));
+        let help = "Time since the last snapshot attempt.";
+        scrape.gauge("quorate_group_snapshot_age_seconds", help).by("group", ages);
     }
 }
 

@@ -13,7 +13,7 @@ use super::harness::LONG;
 
 /// Returns the values in a backup that is taken now.
 async fn values(single: &SingleNode) -> BTreeSet<Vec<u8>> {
-    let mut backup = single.node.backup(None, within(LONG)).await.unwrap();
+    let mut backup = single.node.backups().start(None, within(LONG)).await.unwrap();
     let (mut reader, mut values) = (BackupReader::default(), BTreeSet::new());
     while let Some(bytes) = backup.next().await {
         reader.push(&bytes);

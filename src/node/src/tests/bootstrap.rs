@@ -36,7 +36,7 @@ async fn join_falls_back_to_another_seed() {
     left.serve(Arc::new(Left));
     let single = SingleNode::start().await;
     let dir = tempfile::tempdir().unwrap();
-    let member = single.inner().cluster.transport.local_addr();
+    let member = single.inner().storage.transport.local_addr();
     let config = Config {
         id: 2,
         data_dir: dir.path().to_owned(),

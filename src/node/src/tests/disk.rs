@@ -33,7 +33,7 @@ async fn empty(node: &Node) {
 }
 
 fn disk_check(node: &Node) -> (bool, String) {
-    let ready = node.ready();
+    let ready = node.status().ready();
     let check = ready.checks.iter().find(|check| check.name == "disk").unwrap();
     (check.ok && ready.ready, check.detail.clone())
 }
@@ -67,7 +67,7 @@ async fn full_disk_rejects_writes_and_serves_reads() {
     let (ok, detail) = disk_check(node);
     assert!(!ok && detail.contains("full"), "{detail}");
     assert!(node.metrics().contains("\nquorate_disk_full 1\n"), "{}", node.metrics());
-    assert!(node.members().await.unwrap()[0].disk_full.is_some());
+    assert!(node.status().members().await.unwrap()[0].disk_full.is_some());
     // Metadata writes are still accepted.
     let member = MemberSpec {
         id: 9,
@@ -77,7 +77,7 @@ async fn full_disk_rejects_writes_and_serves_reads() {
         resp: None,
         resp_cluster: None,
     };
-    node.add_member(member).await.unwrap();
+    node.membership().add_member(member).await.unwrap();
     empty(node).await;
     write(node, set("key", "new")).await.unwrap();
     assert!(disk_check(node).0, "{:?}", disk_check(node));
@@ -115,7 +115,7 @@ async fn full_disk_transfers_leaderships_and_writes_continue() {
         assert!(found.is_ok(), "{consistency:?}: {found:?}");
     }
     let deadline = tokio::time::Instant::now() + Duration::from_secs(5);
-    let back = cluster.at(full).transfer_leader(group, full, deadline).await.unwrap_err();
+    let back = cluster.at(full).membership().transfer_leader(group, full, deadline).await.unwrap_err();
     assert_eq!((back.kind, back.outcome), (ErrorKind::DiskFull, Some(Outcome::NotApplied)), "{back}");
 }
 
@@ -148,7 +148,7 @@ async fn snapshot_disk_usage_reports_the_last_measurement() {
     let single = SingleNode::start().await;
     let reported = || {
         single.inner().storage.snapshots.measured(1 << 40);
-        single.inner().cluster.own_view().disk_bytes > Some(1 << 40)
+        single.inner().cluster.status.own_view().disk_bytes > Some(1 << 40)
     };
     // A real measurement may overwrite it.
     until("the measured size is reported", reported).await;
@@ -200,7 +200,7 @@ async fn majority_of_full_disks_rejects_writes_and_serves_reads() {
     fill(cluster.at(one)).await;
     until("its leader knows", || !parts.requests.others_have_free_space(&replica)).await;
     fill(cluster.at(leader)).await;
-    parts.cluster.transfer_leaders_if_disk_full().await;
+    parts.cluster.monitor.transfer_leaders_if_disk_full().await;
     assert!(replica.leads(), "the voter with free space could not write either");
     assert_read_only(&cluster).await;
     fill(cluster.at(other)).await;

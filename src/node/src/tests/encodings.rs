@@ -170,6 +170,25 @@ fn declined() -> impl Strategy<Value = Declined> {
     prop_oneof![option::of(any::<u64>()).prop_map(Declined::NotLeader), error.prop_map(Declined::Error)]
 }
 
+#[test]
+fn read_of_a_slot_out_of_range_is_rejected() {
+    let slots = vec![(0, SLOTS)];
+    let scan = ScanRequest {
+        namespace: 0,
+        slots: slots.clone(),
+        from: Position::default(),
+        prefix: Vec::new(),
+        limit: 1,
+        bytes: 1,
+        values: false,
+    };
+    for query in [GroupQuery::Page(scan), GroupQuery::Count(slots)] {
+        let read: GroupRead =
+            GroupRead { group: 1, consistency: Consistency::Local, follower: None, timeout_ms: 1, query };
+        assert!(rpc::traced(rpc::put_read(&read, None), rpc::read).is_err());
+    }
+}
+
 proptest! {
     #[test]
     fn forwarded_write_round_trips(group: u32, timeout_ms: u64, count: u32, commands in bytes()) {

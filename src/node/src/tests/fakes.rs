@@ -51,8 +51,8 @@ impl SingleNode {
         let node = Node::start(config, any_local_addr()).await.unwrap();
         let single = Self { node, _dir: dir };
         let deadline = Instant::now() + LONG;
-        while !single.node.ready().ready {
-            assert!(Instant::now() < deadline, "never ready: {:?}", single.node.ready());
+        while !single.node.status().ready().ready {
+            assert!(Instant::now() < deadline, "never ready: {:?}", single.node.status().ready());
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
         single
@@ -64,7 +64,7 @@ impl SingleNode {
 
     /// Registers a peer. The first one becomes the cached leader of [`REMOTE_GROUP`].
     pub(super) fn introduce(&self, node: NodeId, addr: &str) {
-        self.inner().cluster.transport.set_peer(node, addr);
+        self.inner().storage.transport.set_peer(node, addr);
         if self.inner().requests.known_leader(REMOTE_GROUP).is_none() {
             self.inner().requests.cache_leader(REMOTE_GROUP, Some(node));
         }

@@ -95,7 +95,7 @@ impl TestCluster {
     }
 
     pub(super) async fn ready(&self, node: NodeId) {
-        until("the node is ready", || self.at(node).ready().ready).await;
+        until("the node is ready", || self.at(node).status().ready().ready).await;
     }
 
     /// Stops a node gracefully.

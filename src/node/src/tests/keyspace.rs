@@ -187,16 +187,16 @@ async fn a_flush_drops_the_keys_of_its_scope() {
     assert_eq!(names(cluster.at(3), Scope::All, b"").await, left);
     node.flush(Some(DEFAULT_NAMESPACE), Scope::All, within(PATIENCE)).await.unwrap();
     assert_eq!(counted(cluster.at(1), Scope::All).await, Ok(0));
-    assert!(cluster.at(1).ready().ready, "a flush must not delete the cluster metadata");
+    assert!(cluster.at(1).status().ready().ready, "a flush must not delete the cluster metadata");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn the_topology_names_a_leader_for_every_slot() {
     let cluster = TestCluster::start().await;
     for node in (1..=3).map(|node| cluster.at(node)) {
-        let all_led = || node.topology().unwrap().slots.iter().all(|range| range.leader.is_some());
+        let all_led = || node.status().topology().unwrap().slots.iter().all(|range| range.leader.is_some());
         until("every group has a leader", all_led).await;
-        let topology = node.topology().unwrap();
+        let topology = node.status().topology().unwrap();
         assert_eq!((topology.me, topology.nodes.len()), (node.id(), 3));
         let mut next = 0;
         for range in &topology.slots {
@@ -215,14 +215,14 @@ async fn the_topology_names_a_leader_for_every_slot() {
 async fn leaders_of_remote_groups_are_discovered() {
     let cluster = TestCluster::with(|config| config.replication = 1).await;
     for node in (1..=3).map(|node| cluster.at(node)) {
-        let all = node.topology().unwrap().slots;
+        let all = node.status().topology().unwrap().slots;
         assert!(
             all.iter().any(|range| node.inner.storage.replicas.get(range.group).is_none()),
             "it does not hold all"
         );
-        let all_led = || node.topology().unwrap().slots.iter().all(|range| range.leader.is_some());
+        let all_led = || node.status().topology().unwrap().slots.iter().all(|range| range.leader.is_some());
         until("every group has a leader", all_led).await;
-        for range in node.topology().unwrap().slots {
+        for range in node.status().topology().unwrap().slots {
             assert!(
                 cluster.at(range.leader.unwrap()).leads(range.group),
                 "the reported leader does not lead"
@@ -239,6 +239,7 @@ async fn stale_cached_leader_is_corrected_without_requests() {
     let (&group, voters) = groups.iter().find(|(_, voters)| !voters.contains(&1)).unwrap();
     let wrong = (2..=3).find(|node| !voters.contains(node)).unwrap();
     node.inner.requests.cache_leader(group, Some(wrong));
-    let named = || node.topology().unwrap().slots.iter().find(|range| range.group == group).unwrap().leader;
+    let named =
+        || node.status().topology().unwrap().slots.iter().find(|range| range.group == group).unwrap().leader;
     until("the real leader is reported", || named().is_some_and(|leader| voters.contains(&leader))).await;
 }

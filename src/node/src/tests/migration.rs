@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::fakes::{key, within};
 use super::harness;
 use super::harness::{LONG, TestCluster, until};
-use crate::cluster::new_operation;
+use crate::cluster::operations::new_operation;
 use crate::limits::OPERATION_POLL;
 use crate::{GroupChange, Node, Read, ReadOk, Scope};
 
@@ -46,7 +46,7 @@ async fn value(node: &Node, key: Key) -> u64 {
 
 /// Waits for a started operation to succeed.
 async fn done(node: &Node, started: Result<Operation>) -> Operation {
-    let finished = node.await_operation(&started.unwrap().id, Instant::now() + LONG).await.unwrap();
+    let finished = node.operations().wait(&started.unwrap().id, Instant::now() + LONG).await.unwrap();
     assert_eq!(finished.state, OperationState::Done, "{finished:?}");
     finished
 }
@@ -86,11 +86,11 @@ async fn slots_migrate_under_concurrent_writes() {
         // Meanwhile the source group loses and regains a replica.
         let from = GroupId::from(round % 3 + 1);
         let other = cluster.leader(from).await % 3 + 1;
-        let moving = node.move_slots((first, first + third - 1), to).await;
+        let moving = node.migration().move_slots((first, first + third - 1), to).await;
         for change in
             [GroupChange::RemoveVoter(other), GroupChange::AddVoter(other)].into_iter().filter(|_| round < 3)
         {
-            done(node, node.change_group(from, change).await).await;
+            done(node, node.membership().change_group(from, change).await).await;
         }
         done(node, moving).await;
     }
@@ -117,7 +117,7 @@ async fn a_flush_while_slots_move_leaves_nothing_behind() {
                 if stop.load(Ordering::Relaxed) {
                     break;
                 }
-                done(&node, node.move_slots((0, SLOTS - 1), round + 1).await).await;
+                done(&node, node.migration().move_slots((0, SLOTS - 1), round + 1).await).await;
             }
         }
     });
@@ -153,7 +153,7 @@ async fn versions_and_ttls_survive_migration() {
     let was_absent = read(node, absent.clone(), Consistency::Linearizable).await.unwrap();
     let from = node.group_of(&brief).unwrap();
     let to = from % 3 + 1;
-    done(node, node.move_slots((brief.slot(), brief.slot()), to).await).await;
+    done(node, node.migration().move_slots((brief.slot(), brief.slot()), to).await).await;
     until("the table shows the new owner", || node.group_of(&brief).unwrap() == to).await;
     let after = read(node, brief.clone(), Consistency::Linearizable).await.unwrap();
     let (old, new) = (before.entry.clone().unwrap(), after.entry.unwrap());
@@ -179,15 +179,15 @@ async fn adding_and_removing_groups_redistributes_slots() {
     for number in 0..COUNTERS {
         harness::write(node, add(counter(number))).await.unwrap();
     }
-    done(node, node.add_groups(2).await).await;
+    done(node, node.migration().add_groups(2).await).await;
     let share = usize::from(SLOTS) / 5;
     until("each group has its share", || (1..=5).all(|group| slots_of(node, group) >= share)).await;
     for id in 1..=3 {
         cluster.ready(id).await;
     }
-    assert!(node.group(5, false, false).await.unwrap().summary.voters.len() == 3);
+    assert!(node.status().group(5, false, false).await.unwrap().summary.voters.len() == 3);
     for group in [1, 4] {
-        done(node, node.remove_group(group).await).await;
+        done(node, node.migration().remove_group(group).await).await;
     }
     for id in 1..=3 {
         let other = cluster.at(id);
@@ -207,7 +207,7 @@ async fn adding_and_removing_groups_redistributes_slots() {
     }
     node.flush(None, Scope::All, within(LONG)).await.unwrap();
     assert!(node.count(Scope::All, within(LONG)).await.unwrap().is_empty());
-    assert!(node.remove_group(1).await.is_err(), "a removed group's id is not reused");
+    assert!(node.migration().remove_group(1).await.is_err(), "a removed group's id is not reused");
 }
 
 /// A group with too few replicas gets no slots, and the operation reports failure.
@@ -217,12 +217,12 @@ async fn add_groups_fails_without_enough_replicas() {
     cluster.stop(3).await;
     let node = cluster.at(1);
     let is_down = || {
-        let health = node.inner.cluster.transport.health(3);
+        let health = node.inner.storage.transport.health(3);
         health.is_some_and(|health| health.state != PeerState::Alive)
     };
     until("the others know that node 3 is down", is_down).await;
-    let started = node.add_groups(1).await.unwrap();
-    let finished = node.await_operation(&started.id, Instant::now() + LONG).await.unwrap();
+    let started = node.migration().add_groups(1).await.unwrap();
+    let finished = node.operations().wait(&started.id, Instant::now() + LONG).await.unwrap();
     assert_eq!(finished.state, OperationState::Failed, "{finished:?}");
     assert!(finished.detail.contains("once another node is up") && slots_of(node, 4) == 0, "{finished:?}");
 }
@@ -234,9 +234,9 @@ async fn operation_fails_when_its_process_is_gone() {
     for by in 1..=3 {
         let before = new_operation(by, "move-slots", None, None);
         let node = cluster.at(by % 3 + 1);
-        node.inner.cluster.record(before.clone()).await.unwrap();
-        let finished = node.await_operation(&before.id, Instant::now() + LONG).await.unwrap();
+        node.inner.cluster.operations.record(before.clone()).await.unwrap();
+        let finished = node.operations().wait(&before.id, Instant::now() + LONG).await.unwrap();
         assert_eq!(finished.state, OperationState::Failed, "{finished:?}");
-        done(node, node.move_slots((0, 9), 1).await).await;
+        done(node, node.migration().move_slots((0, 9), 1).await).await;
     }
 }

@@ -64,7 +64,7 @@ async fn groups_quiesce_with_a_node_down_and_catch_it_up() {
     for &group in &groups {
         let request = AdminRequest::LedGroup { group, digest: false };
         let view: GroupView =
-            cluster.at(3).inner.cluster.call_leader(group, &request, within(LONG)).await.unwrap();
+            cluster.at(3).inner.cluster.admin.call_leader(group, &request, within(LONG)).await.unwrap();
         assert!(view.replicas.iter().all(|replica| replica.healthy && replica.lag == 0), "{view:?}");
     }
 }

@@ -79,7 +79,7 @@ async fn loading(settings: LoaderSettings) -> (TestCluster, u16) {
     let cluster = TestCluster::start().await;
     let loader = Some(settings);
     let namespace_settings = NamespaceSettings { loader, ..NamespaceSettings::default() };
-    cluster.at(1).change_namespace("loaded", |own| *own = namespace_settings.clone()).await.unwrap();
+    cluster.at(1).namespaces().change("loaded", |own| *own = namespace_settings.clone()).await.unwrap();
     let knows = |node: &Node| node.namespace("loaded").is_ok_and(|id| node.has_loader(id));
     until("all nodes know the loader", || (1..=3).all(|node| knows(cluster.at(node)))).await;
     let namespace = cluster.at(1).namespace("loaded").unwrap();

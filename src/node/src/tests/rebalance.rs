@@ -11,7 +11,9 @@ use quorate_common::config::Config;
 use tokio::time::Instant;
 
 use super::harness::{LONG, TestCluster, until};
-use crate::cluster::{ClusterMetadata, META_GROUP, MetadataChange, new_operation};
+use crate::cluster::operations::new_operation;
+use crate::metadata::store::MetadataChange;
+use crate::metadata::{ClusterMetadata, META_GROUP};
 use crate::{GroupChange, Node};
 
 fn heals(config: &mut Config) {
@@ -35,15 +37,15 @@ async fn dead_node_is_replaced_despite_a_learner_and_a_migration() {
     .await;
     let node = cluster.at(3).clone();
     assert_eq!((voters(&node, 1), voters(&node, 2)), (vec![1, 2, 3], vec![2, 3, 4]));
-    let started = node.change_group(1, GroupChange::AddLearner(4)).await.unwrap();
-    let finished = node.await_operation(&started.id, Instant::now() + LONG).await.unwrap();
+    let started = node.membership().change_group(1, GroupChange::AddLearner(4)).await.unwrap();
+    let finished = node.operations().wait(&started.id, Instant::now() + LONG).await.unwrap();
     assert_eq!(finished.state, OperationState::Done);
-    let moving = node.inner.cluster.new_operation("move-slots", None, None);
-    node.inner.cluster.record(moving.clone()).await.unwrap();
+    let moving = node.inner.cluster.operations.create("move-slots", None, None);
+    node.inner.cluster.operations.record(moving.clone()).await.unwrap();
     cluster.stop(2).await;
     let replaced =
         until("node 2 is replaced", || [1, 2].iter().all(|&group| voters(&node, group) == [1, 3, 4]));
-    node.inner.cluster.with_heartbeat(&moving, replaced).await;
+    node.inner.cluster.operations.with_heartbeat(&moving, replaced).await;
     assert!(metadata(&node).is_running(&moving.id));
 }
 
@@ -89,7 +91,7 @@ async fn wrong_replica_sets_in_the_metadata_are_corrected() {
         metadata.record(new_operation(1, "wrong", None, None));
         Ok(MetadataChange::Write(()))
     };
-    node.inner.cluster.update_metadata(wrong).await.unwrap();
+    node.inner.cluster.metadata.update(wrong).await.unwrap();
     until("the metadata is corrected", || {
         let metadata = metadata(node);
         !metadata.operations.is_empty() && metadata.groups.values().all(|nodes| nodes.iter().eq(&[1, 2, 3]))
@@ -113,25 +115,25 @@ async fn the_meta_group_spreads_over_zones_that_come_later() {
 async fn cancelled_migration_suspends_slot_rebalancing() {
     let cluster = TestCluster::start().await;
     let node = cluster.at(1);
-    let started = node.move_slots((0, SLOTS - 1), 1).await.unwrap();
-    node.await_operation(&started.id, Instant::now() + LONG).await.unwrap();
+    let started = node.migration().move_slots((0, SLOTS - 1), 1).await.unwrap();
+    node.operations().wait(&started.id, Instant::now() + LONG).await.unwrap();
     // This operation is never executed, so it cannot finish before it is cancelled.
-    let spread = node.inner.cluster.new_operation("move-slots", None, None);
+    let spread = node.inner.cluster.operations.create("move-slots", None, None);
     let begin = |metadata: &mut ClusterMetadata| {
         metadata.rebalances = true;
         Ok(MetadataChange::Write(metadata.begin_migration(&spread)))
     };
-    assert!(node.inner.cluster.update_metadata(begin).await.unwrap());
-    assert_eq!(node.cancel_operation(&spread.id).await.unwrap().detail, "cancelled");
+    assert!(node.inner.cluster.metadata.update(begin).await.unwrap());
+    assert_eq!(node.operations().cancel(&spread.id).await.unwrap().detail, "cancelled");
     // Leaders move only in a round that has skipped the slots.
     for group in 1..=3 {
-        node.transfer_leader(group, 1, Instant::now() + LONG).await.unwrap();
+        node.membership().transfer_leader(group, 1, Instant::now() + LONG).await.unwrap();
     }
     until("leaders have spread", || metadata(node).operations[0].kind == "spread-leaders").await;
     assert_eq!(metadata(node).table().slots_of(1).len(), usize::from(SLOTS));
-    let plan = node.rebalancing().await.unwrap().next;
+    let plan = node.rebalancer().status().await.unwrap().next;
     assert!(plan.last().unwrap().reason.contains("cancelled"), "{plan:?}");
-    node.pause_rebalancing(false).await.unwrap();
+    node.rebalancer().pause(false).await.unwrap();
     until("slots have spread", || metadata(node).table().slots_of(1).len() <= usize::from(SLOTS / 3 + 1))
         .await;
 }

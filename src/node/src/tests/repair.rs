@@ -1,4 +1,4 @@
-//! A damaged snapshot is detected, reported, never served, and replaced by a peer's.
+//! A corrupt snapshot is detected, reported, never served, and replaced by a peer's.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use quorate_common::error::ErrorKind;
 use super::fakes::{key, within};
 use super::harness::*;
 use crate::Node;
-use crate::cluster::META_GROUP;
+use crate::metadata::META_GROUP;
 
 /// Large enough that a snapshot's chunks take most of the store's files.
 const VALUE_BYTES: usize = 64 << 10;
@@ -72,18 +72,18 @@ fn files(dir: &Path) -> Vec<PathBuf> {
 }
 
 /// Flips bits all over those of the store's files that are larger than `bytes`.
-fn damage(cluster: &TestCluster, node: NodeId, bytes: u64) {
+fn corrupt(cluster: &TestCluster, node: NodeId, bytes: u64) {
     let large = files(&cluster.dir(node).join("snapshots"))
         .into_iter()
         .filter(|path| fs::metadata(path).unwrap().len() > bytes);
-    let mut damaged = 0;
+    let mut corrupt = 0;
     for path in large {
         let mut bytes = fs::read(&path).unwrap();
         bytes.iter_mut().skip(1000).step_by(4096).for_each(|byte| *byte ^= 0x55);
         fs::write(&path, bytes).unwrap();
-        damaged += 1;
+        corrupt += 1;
     }
-    assert!(damaged > 0, "there is nothing large to damage");
+    assert!(corrupt > 0, "there is nothing large to corrupt");
 }
 
 fn waits(node: &Node, group: GroupId) -> bool {
@@ -96,24 +96,24 @@ fn digest(node: &Node, group: GroupId) -> (Option<u64>, Option<String>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_damaged_store_is_replaced_by_peers_snapshots() {
+async fn a_corrupt_store_is_replaced_by_peers_snapshots() {
     repaired_after(ANY).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_damaged_chunk_is_replaced_by_a_peers_snapshot() {
+async fn a_corrupt_chunk_is_replaced_by_a_peers_snapshot() {
     repaired_after(OF_CHUNKS).await;
 }
 
-/// Damages node 2's files larger than `bytes`, and waits until it has what the others have.
+/// Corrupts node 2's files larger than `bytes`, and waits until it has what the others have.
 async fn repaired_after(bytes: u64) {
     let (mut cluster, group) = with_snapshots().await;
     for node in 1..=3 {
         cluster.stop(node).await;
     }
-    damage(&cluster, 2, bytes);
+    corrupt(&cluster, 2, bytes);
     cluster.restart(2).await;
-    assert!(waits(cluster.at(2), group), "the damage was not found");
+    assert!(waits(cluster.at(2), group), "the corruption was not found");
     for node in [1, 3] {
         cluster.restart(node).await;
     }
@@ -136,24 +136,24 @@ async fn repaired_after(bytes: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn nothing_is_served_when_every_replica_is_damaged() {
+async fn nothing_is_served_when_every_replica_is_corrupt() {
     let (mut cluster, group) = with_snapshots().await;
     for node in 1..=3 {
         cluster.stop(node).await;
     }
     for node in 1..=3 {
-        damage(&cluster, node, ANY);
+        corrupt(&cluster, node, ANY);
         cluster.restart(node).await;
     }
     for node in 1..=3 {
         assert!(waits(cluster.at(node), group), "node {node} opened a group without its state");
-        let check = cluster.at(node).ready();
+        let check = cluster.at(node).status().ready();
         let repair = check.checks.iter().find(|check| check.name == "repair").unwrap();
         assert!(
             !check.ready && !repair.ok && repair.detail.contains(&format!("group {group}")),
             "{repair:?}"
         );
-        let view = cluster.at(node).group(group, true, false).await;
+        let view = cluster.at(node).status().group(group, true, false).await;
         assert!(view.is_err_and(|error| error.kind != ErrorKind::UnknownGroup));
     }
     // Read concurrently, since each read retries until its deadline.
@@ -163,7 +163,7 @@ async fn nothing_is_served_when_every_replica_is_damaged() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_group_found_damaged_while_the_node_runs_is_repaired() {
+async fn a_group_found_corrupt_while_the_node_runs_is_repaired() {
     let (cluster, group) = with_snapshots().await;
     let led_by = cluster.leader(group).await;
     let node = cluster.at((1..=3).find(|&node| node != led_by).unwrap());
@@ -186,7 +186,7 @@ async fn installed_snapshot_is_not_set_aside_again() {
     for node in 1..=3 {
         cluster.stop(node).await;
     }
-    damage(&cluster, 2, OF_CHUNKS);
+    corrupt(&cluster, 2, OF_CHUNKS);
     cluster.restart(2).await;
     assert!(waits(cluster.at(2), group));
     cluster.at(2).inner.storage.replicas.set_stopping(true);

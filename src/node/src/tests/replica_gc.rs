@@ -11,8 +11,8 @@ use crate::{GroupChange, Node};
 
 /// Changes a group's members, and waits until that is done.
 async fn change(node: &Node, group: GroupId, change: GroupChange) {
-    let started = node.change_group(group, change).await.unwrap();
-    let finished = node.await_operation(&started.id, within(LONG)).await.unwrap();
+    let started = node.membership().change_group(group, change).await.unwrap();
+    let finished = node.operations().wait(&started.id, within(LONG)).await.unwrap();
     assert_eq!(finished.state, OperationState::Done, "{finished:?}");
 }
 

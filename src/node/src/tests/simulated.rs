@@ -24,7 +24,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::time::Instant;
 
 use super::harness::{read, set, write};
-use crate::cluster::META_GROUP;
+use crate::metadata::META_GROUP;
 use crate::simulation::{Parts, wal_options};
 use crate::{Node, WriteOk};
 
@@ -105,7 +105,7 @@ impl Simulated {
     fn is_ready(&self) -> bool {
         let _here = enter(self.world.clone());
         let _clock = self.runtime.enter();
-        self.node.ready().ready
+        self.node.status().ready().ready
     }
 
     /// Simulates a power loss and returns what is left on disk.
@@ -256,21 +256,21 @@ fn a_failed_snapshot_store_ends_the_node() {
     cluster.write(1, "without it").unwrap();
 }
 
-/// The damage is found when the snapshot is read, while the map in memory is intact.
+/// The corruption is found when the snapshot is read, while the map in memory is intact.
 #[test]
-fn snapshot_damaged_at_runtime_is_retaken() {
+fn snapshot_corrupt_at_runtime_is_retaken() {
     let mut cluster = Cluster::start(8);
     let taken = cluster.at(0, |node| async move {
         let replica = node.inner.storage.replicas.get(META_GROUP).unwrap();
         replica.snapshot(Instant::now() + TIME_SLICE * 10_000).await.unwrap();
         node.inner.storage.replicas.deps().snapshots.current(META_GROUP).unwrap()
     });
-    assert!((0..100).any(|nth| !cluster.nodes[0].snapshots.damage(nth)), "all that is stored is damaged");
-    assert!(taken.read_raw(0).unwrap_err().is_damage());
+    assert!((0..100).any(|nth| !cluster.nodes[0].snapshots.corrupt(nth)), "all that is stored is corrupt");
+    assert!(taken.read_raw(0).unwrap_err().is_corruption());
     cluster.until(|nodes| {
         let store = &nodes[0].node.inner.storage.replicas.deps().snapshots;
         let new = store.current(META_GROUP).filter(|new| new.id() > taken.id());
-        new.is_some_and(|new| new.metadata().last >= taken.metadata().last) && !store.is_damaged(META_GROUP)
+        new.is_some_and(|new| new.metadata().last >= taken.metadata().last) && !store.is_corrupt(META_GROUP)
     });
 }
 

@@ -8,7 +8,7 @@ use quorate_group::{Batch, GroupQuery};
 use super::fakes::within;
 use super::harness::*;
 use crate::GroupChange;
-use crate::cluster::META_GROUP;
+use crate::metadata::META_GROUP;
 use crate::rpc::{AdminRequest, GroupRead};
 
 /// Only the leader knows which voters are healthy.
@@ -25,6 +25,7 @@ async fn wrongly_cached_leader_redirects_to_the_real_one() {
         parts.requests.cache_leader(group, Some(wrong));
         let view: GroupView = parts
             .cluster
+            .admin
             .call_leader(group, &AdminRequest::LedGroup { group, digest: false }, within(LONG))
             .await
             .unwrap();
@@ -41,8 +42,8 @@ async fn node_removal_succeeds_despite_stale_leader_cache() {
     for group in cluster.at(client).inner.requests.metadata().unwrap().groups.keys().copied() {
         cluster.at(client).inner.requests.cache_leader(group, Some(wrong));
     }
-    let started = cluster.at(client).remove_member(gone).await.unwrap();
-    let finished = cluster.at(client).await_operation(&started.id, within(LONG)).await.unwrap();
+    let started = cluster.at(client).membership().remove_member(gone).await.unwrap();
+    let finished = cluster.at(client).operations().wait(&started.id, within(LONG)).await.unwrap();
     assert_eq!(finished.state, OperationState::Done, "{finished:?}");
 }
 
@@ -71,6 +72,7 @@ async fn requests_bypass_cached_leader_that_is_down() {
         let view: GroupView = node
             .inner
             .cluster
+            .admin
             .call_leader(group, &AdminRequest::LedGroup { group, digest: false }, within(LONG))
             .await
             .unwrap();
@@ -85,14 +87,15 @@ async fn status_finds_the_leader_when_the_cached_one_left_the_group() {
     let leader = cluster.leader(1).await;
     let gone = leader % 3 + 1;
     let node = cluster.at(gone % 3 + 1);
-    let started = node.change_group(1, GroupChange::RemoveVoter(gone)).await.unwrap();
-    assert_eq!(node.await_operation(&started.id, within(LONG)).await.unwrap().state, OperationState::Done);
+    let started = node.membership().change_group(1, GroupChange::RemoveVoter(gone)).await.unwrap();
+    assert_eq!(node.operations().wait(&started.id, within(LONG)).await.unwrap().state, OperationState::Done);
     until("its replica is gone", || cluster.at(gone).inner.storage.replicas.get(1).is_none()).await;
     for client in 1..=3 {
         let parts = &cluster.at(client).inner;
         parts.requests.cache_leader(1, Some(gone));
         // On a busy machine one query may time out, but the next continues from there.
-        let found = async { while parts.cluster.group_view(1, false).await.unwrap().seen_by != leader {} };
+        let found =
+            async { while parts.cluster.status.group_view(1, false).await.unwrap().seen_by != leader {} };
         tokio::time::timeout(LONG, found).await.unwrap_or_else(|_| panic!("node {client} finds no leader"));
     }
 }

@@ -5,7 +5,7 @@ use crate::Node;
 
 /// Returns the detail of the check `tasks` if that check fails.
 fn dead_tasks(node: &Node) -> Option<String> {
-    let view = node.ready();
+    let view = node.status().ready();
     let failed = view.checks.into_iter().find(|check| check.name == "tasks" && !check.ok)?;
     assert!(!view.ready);
     Some(failed.detail)

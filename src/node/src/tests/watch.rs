@@ -199,7 +199,7 @@ async fn watched_while<W: Future<Output = Copy> + Send + 'static>(
 
 /// Waits for the end of an operation.
 async fn await_done(node: &Node, started: Result<Operation>) {
-    let finished = node.await_operation(&started.unwrap().id, within(LONG)).await.unwrap();
+    let finished = node.operations().wait(&started.unwrap().id, within(LONG)).await.unwrap();
     assert_eq!(finished.state, OperationState::Done, "{finished:?}");
 }
 
@@ -208,7 +208,8 @@ pub(super) async fn rotate_slots_and_leaders(cluster: &TestCluster) {
     let third = SLOTS / 3;
     for round in 0..4u16 {
         let (first, to) = (round % 3 * third, u32::from((round + 1) % 3 + 1));
-        await_done(cluster.at(1), cluster.at(1).move_slots((first, first + third - 1), to).await).await;
+        await_done(cluster.at(1), cluster.at(1).migration().move_slots((first, first + third - 1), to).await)
+            .await;
         let group = u32::from(round % 3) + 1;
         let leader = cluster.leader(group).await;
         let replica = cluster.at(leader).inner.storage.replicas.get(group).unwrap();
@@ -240,8 +241,8 @@ async fn watcher_is_reset_if_a_removed_group_loses_changes() {
     let cluster = TestCluster::start().await;
     let node = cluster.at(1);
     let disturb = async {
-        await_done(node, node.add_groups(1).await).await;
-        await_done(node, node.remove_group(1).await).await;
+        await_done(node, node.migration().add_groups(1).await).await;
+        await_done(node, node.migration().remove_group(1).await).await;
     };
     let (copy, stored) = watched_while(&cluster, watch_around, disturb).await;
     assert_eq!(copy.values, stored, "after {} resets", copy.resets);

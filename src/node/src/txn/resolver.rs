@@ -159,6 +159,6 @@ impl Requests {
     /// Returns whether a local replica is the source of a slot migration with this transaction id.
     #[cfg(feature = "mutants")]
     fn gives_slots(&self, id: TxnId) -> bool {
-        self.storage.data_groups().any(|group| group.map().read().released_slots(id).is_some())
+        self.storage.data_groups().any(|group| group.map().read().txns().released_slots(id).is_some())
     }
 }

@@ -10,14 +10,26 @@ use quorate_base::key::Key;
 use quorate_group::WaitingTime;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::Cluster;
 use crate::limits::{REMOTE_BLOCK_MAX, ROUTE_PAUSE};
+use crate::routing::Requests;
 use crate::rpc::AdminRequest;
+use crate::rpc::admin::AdminClient;
+use crate::storage::Storage;
 
-impl Cluster {
+pub(crate) struct BlockedKeys {
+    storage: Arc<Storage>,
+    requests: Arc<Requests>,
+    admin: Arc<AdminClient>,
+}
+
+impl BlockedKeys {
+    pub(crate) fn new(storage: Arc<Storage>, requests: Arc<Requests>, admin: Arc<AdminClient>) -> Self {
+        Self { storage, requests, admin }
+    }
+
     /// Waits until one of the keys probably has an element to pop. May wake spuriously, for example on a
     /// leader change.
-    pub(crate) async fn await_elements(self: &Arc<Self>, keys: &[Key], time: WaitingTime) {
+    pub(crate) async fn await_elements(&self, keys: &[Key], time: WaitingTime) {
         let mut groups: Vec<(GroupId, Vec<Key>)> = Vec::new();
         for key in keys {
             let Ok(group) = self.requests.group_of(key.slot()) else { return sleep(ROUTE_PAUSE).await };
@@ -33,7 +45,7 @@ impl Cluster {
         }
     }
 
-    async fn await_in_group(self: &Arc<Self>, group: GroupId, keys: Vec<Key>, time: WaitingTime) {
+    async fn await_in_group(&self, group: GroupId, keys: Vec<Key>, time: WaitingTime) {
         if let Some(replica) = self.storage.replicas.get(group).filter(|replica| replica.leads()) {
             return replica.await_elements(&keys, time).await;
         }
@@ -42,7 +54,7 @@ impl Cluster {
         let request = AdminRequest::AwaitElements { group, keys, waited_ms, tried_ms };
         let within = REMOTE_BLOCK_MAX + Duration::from_secs(1);
         let is_delivered = match self.requests.presumed_leader(group) {
-            Some(leader) => self.call_node::<()>(leader, &request, within).await.is_ok(),
+            Some(leader) => self.admin.call_node::<()>(leader, &request, within).await.is_ok(),
             None => false,
         };
         if !is_delivered {

@@ -12,31 +12,30 @@ use quorate_base::key::{NUMBERED_NAMESPACES, NamespaceId};
 use quorate_common::namespace::KeyspaceEventFlags;
 use quorate_state::map::KeyEvent;
 
-use crate::cluster::ClusterMetadata;
-use crate::{ChannelMessage, Cluster, RedisCommands};
+use crate::metadata::ClusterMetadata;
+use crate::routing::Requests;
+use crate::{ChannelMessage, RedisCommands};
 
-impl Cluster {
-    /// Background task that publishes keyspace events.
-    pub(crate) async fn publish_keyspace_events(
-        self: Arc<Self>,
-        redis: Arc<Mutex<Option<Arc<dyn RedisCommands>>>>,
-    ) {
-        let feed = &self.storage.replicas.deps().key_events;
-        loop {
-            let events = feed.take().await;
-            let Some(metadata) = self.metadata() else { continue };
-            let is_led = |group| self.storage.replicas.get(group).is_some_and(|replica| replica.leads());
-            let led = events.into_iter().filter(|(group, _)| is_led(*group)).flat_map(|(_, events)| events);
-            let mut messages = Vec::new();
-            for event in led {
-                messages.extend(
-                    metadata.messages_about(&event).into_iter().map(|message| (event.key.clone(), message)),
-                );
-            }
-            let subscribers = redis.lock().clone().filter(|_| !messages.is_empty());
-            if let Some(subscribers) = subscribers {
-                subscribers.publish_key_events(messages).await;
-            }
+/// Background task that publishes keyspace events.
+pub(crate) async fn publish_keyspace_events(
+    requests: Arc<Requests>,
+    redis: Arc<Mutex<Option<Arc<dyn RedisCommands>>>>,
+) {
+    let feed = &requests.storage.replicas.deps().key_events;
+    loop {
+        let events = feed.take().await;
+        let Some(metadata) = requests.metadata() else { continue };
+        let is_led = |group| requests.storage.replicas.get(group).is_some_and(|replica| replica.leads());
+        let led = events.into_iter().filter(|(group, _)| is_led(*group)).flat_map(|(_, events)| events);
+        let mut messages = Vec::new();
+        for event in led {
+            messages.extend(
+                metadata.messages_about(&event).into_iter().map(|message| (event.key.clone(), message)),
+            );
+        }
+        let subscribers = redis.lock().clone().filter(|_| !messages.is_empty());
+        if let Some(subscribers) = subscribers {
+            subscribers.publish_key_events(messages).await;
         }
     }
 }

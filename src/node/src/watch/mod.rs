@@ -5,10 +5,10 @@
 //! - Each watcher first reads the changes that it missed, and then consumes the inbox that the dispatcher
 //!   fills.
 
-mod blocked_keys;
+pub(crate) mod blocked_keys;
 mod cursor;
 mod dispatcher;
-mod keyspace_events;
+pub(crate) mod keyspace_events;
 mod merger;
 
 use std::collections::VecDeque;

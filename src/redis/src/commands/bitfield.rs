@@ -7,7 +7,7 @@ use super::args::{
     PlanResult, at_least, integer, is_keyword, key, parse_integer, read_value, syntax_error, too_long,
 };
 use super::bits::READ_BYTES_MAX;
-use super::edit::write_diff;
+use super::partial_update::write_diff;
 use super::spec::{DataCommand, GROW, KeyPositions, READ_FAST, Spec};
 use crate::plan::{Context, StepsPlan};
 use crate::protocol::Value;
@@ -62,7 +62,8 @@ impl BitField {
     /// Writes the field. `value` must be long enough.
     fn put(self, value: &mut [u8], number: i128) {
         for bit_index in 0..self.bits {
-            let (at, mask) = ((self.offset + bit_index) / 8, 0x80 >> ((self.offset + bit_index) % 8));
+            let at = (self.offset + bit_index) / 8;
+            let mask = 0x80 >> ((self.offset + bit_index) % 8);
             let is_set = number >> (self.bits - 1 - bit_index) & 1 == 1;
             value[at] = if is_set { value[at] | mask } else { value[at] & !mask };
         }
@@ -120,7 +121,8 @@ enum FieldOp {
 
 impl FieldOp {
     fn parse_all(context: &Context, mut rest: &[Bytes]) -> Result<Vec<Self>, Value> {
-        let (mut steps, mut overflow) = (Vec::new(), Overflow::Wrap);
+        let mut steps = Vec::new();
+        let mut overflow = Overflow::Wrap;
         while let [arg, after @ ..] = rest {
             rest = match after {
                 [mode, after @ ..] if is_keyword(arg, "overflow") => {
@@ -132,11 +134,12 @@ impl FieldOp {
                     after
                 }
                 [kind, offset, number, after @ ..] if is_keyword(arg, "set") || is_keyword(arg, "incrby") => {
-                    let (field, number) =
-                        (BitField::parse(kind, offset, context.value_bytes_max)?, integer(number)?);
-                    steps.push(match is_keyword(arg, "set") {
-                        true => Self::Set(field, number, overflow),
-                        false => Self::Add(field, number, overflow),
+                    let field = BitField::parse(kind, offset, context.value_bytes_max)?;
+                    let number = integer(number)?;
+                    steps.push(if is_keyword(arg, "set") {
+                        Self::Set(field, number, overflow)
+                    } else {
+                        Self::Add(field, number, overflow)
                     });
                     after
                 }

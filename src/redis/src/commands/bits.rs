@@ -85,7 +85,8 @@ impl Unit {
 
 fn bitcount(context: &Context, args: &[Bytes]) -> PlanResult {
     let ([name], range) = at_least(args)?;
-    let (name, range) = (key(context, name)?, range.to_vec());
+    let name = key(context, name)?;
+    let range = range.to_vec();
     // For a missing key, Redis returns 0 without validating the range.
     Ok(read_value(name, Value::Int(0), move |value| count_in(&value, &range).unwrap_or_else(|error| error)))
 }
@@ -103,7 +104,8 @@ fn count_in(value: &[u8], range: &[Bytes]) -> Result<Value, Value> {
 
 /// Returns how many bits of a range are set. The range must not be empty.
 fn count_ones(value: &[u8], bits: Range<usize>) -> usize {
-    let (first, last) = (bits.start / 8, (bits.end - 1) / 8);
+    let first = bits.start / 8;
+    let last = (bits.end - 1) / 8;
     let all: usize = value[first..=last].iter().map(|byte| byte.count_ones() as usize).sum();
     let before = value[first] & !(0xff >> (bits.start % 8));
     let after = value[last] & (0x7f >> ((bits.end - 1) % 8));
@@ -117,7 +119,8 @@ fn bitpos(context: &Context, args: &[Bytes]) -> PlanResult {
         1 => true,
         _ => return Err(Value::err("The bit argument must be 1 or 0.")),
     };
-    let (name, range) = (key(context, name)?, range.to_vec());
+    let name = key(context, name)?;
+    let range = range.to_vec();
     // A missing key is treated as an infinite string of zeros.
     let absent = Value::Int(if bit { -1 } else { 0 });
     Ok(bitpos_plan(name, absent, bit, range))
@@ -134,7 +137,8 @@ fn position_in(value: &[u8], bit: bool, range: &[Bytes]) -> Result<Value, Value>
         [start, end] => (integer(start)?, Some(integer(end)?), Unit::Byte),
         [start, end, unit] => {
             // Redis reports an invalid unit before an invalid end.
-            let (start, unit) = (integer(start)?, Unit::parse(unit)?);
+            let start = integer(start)?;
+            let unit = Unit::parse(unit)?;
             (start, Some(integer(end)?), unit)
         }
         _ => return Err(syntax_error()),

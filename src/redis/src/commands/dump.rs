@@ -9,7 +9,7 @@ use super::args::{
     PlanResult, at_least, exactly, fallback_reply, integer, is_keyword, key, read_metadata, syntax_error,
     too_long, write_one,
 };
-use super::spec::{DataCommand, GROW, KeyPositions, READ, Spec};
+use super::spec::{DataCommand, GROW, KeyPositions, Property, READ, Spec};
 use crate::plan::{Context, Plan};
 use crate::protocol::Value;
 
@@ -20,6 +20,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         .differs("Uses the simplest encoding of each type, which Redis 5 can read. Streams need Redis 7.")
         .planned_by(dump),
     Spec::new("generic", "restore", -4, GROW, KeyPositions::ONE)
+        .with(&[Property::SlowToPlan])
         .docs("2.6.0", "O(N) for N bytes", "Create a key from the output of DUMP.")
         .differs(
             "Accepts payloads from Redis 2.8 to 7.4. IDLETIME and FREQ are validated but ignored. `Bad \
@@ -86,7 +87,8 @@ fn parse_in_range(text: &[u8], max: i64, error_message: &str) -> Result<u64, Val
 
 fn restore(context: &Context, args: &[Bytes]) -> PlanResult {
     let ([name, ttl, dump], options) = at_least(args)?;
-    let (key, options) = (key(context, name)?, RestoreOptions::parse(options)?);
+    let key = key(context, name)?;
+    let options = RestoreOptions::parse(options)?;
     let (ttl, content, value) = match parse_ttl_and_value(context, ttl, dump) {
         Ok(read) => read,
         // Redis reports an existing key before an invalid TTL or payload.

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use quorate_state::command::{Command, Expire, ExpireCondition, Rejection, Reply};
 
 use super::args::{PlanResult, at_least, fallback_reply, is_keyword, key, write_one};
+use super::expiry_time::ExpiryFormat;
 use super::spec::{DataCommand, KeyPositions, Spec, WRITE_FAST};
-use super::time::ExpiryFormat;
 use crate::plan::Context;
 use crate::protocol::Value;
 

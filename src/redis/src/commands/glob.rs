@@ -52,7 +52,9 @@ impl Glob {
     /// # Errors
     /// If the pattern exceeds a limit.
     pub fn try_new(mut pattern: &[u8]) -> Result<Self, Value> {
-        let (mut segments, mut segment, mut wildcards) = (Vec::new(), GlobSegment::default(), 0);
+        let mut segments = Vec::new();
+        let mut segment = GlobSegment::default();
+        let mut wildcards = 0;
         while let Some(token) = next_token(&mut pattern) {
             match token {
                 GlobToken::Byte(byte) => {
@@ -157,7 +159,10 @@ fn parse_class(rest: &mut &[u8]) -> ByteSet {
     while let Some(byte) = next_byte(rest) {
         match byte {
             b']' => break,
-            b'\\' if !rest.is_empty() => next_byte(rest).into_iter().for_each(|byte| bytes.add(byte, byte)),
+            b'\\' => {
+                let escaped = next_byte(rest).unwrap_or(byte);
+                bytes.add(escaped, escaped);
+            }
             from if rest.len() >= 2 && rest[0] == b'-' => {
                 bytes.add(from, rest[1]);
                 *rest = &rest[2..];
@@ -166,7 +171,7 @@ fn parse_class(rest: &mut &[u8]) -> ByteSet {
         }
     }
     if negated {
-        bytes.0.iter_mut().for_each(|word| *word = !*word);
+        bytes.0 = bytes.0.map(|word| !word);
     }
     bytes
 }
@@ -208,7 +213,7 @@ mod tests {
     #[test]
     fn patterns_match_as_in_redis() {
         let mut lines =
-            include_str!("tests/transcripts/patterns.txt").lines().filter(|line| !line.starts_with('#'));
+            include_str!("tests/transcripts/glob.txt").lines().filter(|line| !line.starts_with('#'));
         let keys: Vec<&str> = lines.next().unwrap().split(' ').collect();
         let mut patterns = 0;
         for line in lines {

@@ -9,7 +9,7 @@ use quorate_state::command::Rejection;
 use quorate_state::map::ValuePart;
 
 use super::args::{PlanResult, at_least, is_collection, keys, rejected};
-use super::edit::write_diff;
+use super::partial_update::write_diff;
 use super::spec::{DataCommand, GROW, GROW_FAST, KeyPositions, READ, Spec};
 use crate::plan::{Context, Plan, ReadReplyBuilder, StepsPlan};
 use crate::protocol::Value;
@@ -91,7 +91,9 @@ impl Registers {
 
     fn merge(&mut self, other: &Self) {
         self.is_dense |= other.is_dense;
-        self.values.iter_mut().zip(&other.values).for_each(|(one, other)| *one = (*one).max(*other));
+        for (one, other) in self.values.iter_mut().zip(&other.values) {
+            *one = (*one).max(*other);
+        }
     }
 
     fn encode(&self) -> Vec<u8> {
@@ -125,7 +127,8 @@ impl Registers {
 
 /// The correction term for saturated registers.
 fn tau(mut fraction: f64) -> f64 {
-    let (mut weight, mut sum) = (1.0, 1.0 - fraction);
+    let mut weight = 1.0;
+    let mut sum = 1.0 - fraction;
     loop {
         let before = sum;
         (fraction, weight) = (fraction.sqrt(), weight / 2.0);
@@ -138,7 +141,8 @@ fn tau(mut fraction: f64) -> f64 {
 
 /// The correction term for empty registers.
 fn sigma(mut fraction: f64) -> f64 {
-    let (mut weight, mut sum) = (1.0, fraction);
+    let mut weight = 1.0;
+    let mut sum = fraction;
     while fraction < 1.0 {
         let before = sum;
         fraction *= fraction;

@@ -55,7 +55,8 @@ fn decrby(context: &Context, args: &[Bytes]) -> PlanResult {
 }
 
 fn add(context: &Context, name: &[u8], by: i64) -> PlanResult {
-    let (key, condition) = (key(context, name)?, Condition::None);
+    let key = key(context, name)?;
+    let condition = Condition::None;
     let command = Command::Incr(Incr { key, by, init: Some(0), condition });
     Ok(write_one(command, |reply| match reply {
         Reply::Written(written) => {

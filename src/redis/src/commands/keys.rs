@@ -122,7 +122,8 @@ fn move_to(context: &Context, args: &[Bytes]) -> PlanResult {
 
 fn copy(context: &Context, args: &[Bytes]) -> PlanResult {
     let ([from, to], mut options) = at_least(args)?;
-    let (mut replace, mut target) = (false, *context);
+    let mut replace = false;
+    let mut target = *context;
     loop {
         options = match options {
             [] => break,

@@ -32,7 +32,7 @@ fn scan(_: &Context, args: &[Bytes]) -> PlanResult {
     while let [arg, value, rest @ ..] = options {
         match arg {
             arg if is_keyword(arg, "count") => plan.limit = parse_count(value)?,
-            arg if is_keyword(arg, "match") => plan.pattern = Some(Glob::new(value)).filter(|_| value != "*"),
+            arg if is_keyword(arg, "match") => plan.pattern = (value != "*").then(|| Glob::new(value)),
             arg if is_keyword(arg, "type") => {
                 plan.kind = Some(String::from_utf8_lossy(value).to_ascii_lowercase())
             }
@@ -61,7 +61,7 @@ pub(super) fn parse_count(arg: &[u8]) -> Result<usize, Value> {
     }
 }
 
-/// Builds the reply to [`Keyspace::Scan`]: the next cursor (0 at the end) and the keys that match.
+/// Builds the reply to [`KeyspaceOp::Scan`]: the next cursor (0 at the end) and the keys that match.
 pub fn scan_reply(pattern: Option<&Glob>, found: impl IntoIterator<Item = Key>, next: u64) -> Value {
     let cursor = Value::Bulk(next.to_string().into());
     Value::Array(vec![cursor, Value::Array(matching(pattern, found).collect())])
@@ -73,7 +73,7 @@ pub fn matching(pattern: Option<&Glob>, found: impl IntoIterator<Item = Key>) ->
     found.into_iter().filter(matches).map(|key| to_value(&key))
 }
 
-/// Builds the reply to [`Keyspace::Random`].
+/// Builds the reply to [`KeyspaceOp::Random`].
 pub fn random_key_reply(key: Option<&Key>) -> Value {
     key.map_or(Value::Null, to_value)
 }

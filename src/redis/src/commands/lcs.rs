@@ -130,7 +130,8 @@ impl<'a> LcsTable<'a> {
     /// Returns the matches from last to first. If there are several longest subsequences, picks the same one
     /// as Redis.
     fn runs(&self) -> Vec<LcsMatch> {
-        let (mut i, mut j) = (self.a.len(), self.b.len());
+        let mut i = self.a.len();
+        let mut j = self.b.len();
         let mut runs: Vec<LcsMatch> = Vec::new();
         while i > 0 && j > 0 {
             if self.a[i - 1] != self.b[j - 1] {

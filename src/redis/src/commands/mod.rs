@@ -1,4 +1,4 @@
-//! Planners for the Redis data commands: each converts arguments into a [`Plan`](super::plan::Plan), and the
+//! Planners for the Redis data commands: each converts arguments into a [`Plan`](crate::plan::Plan), and the
 //! plan's results into a reply.
 //!
 //! Planners are pure, like the store: they use no clock, socket or cluster state. Semantics, replies and
@@ -10,9 +10,9 @@ mod bitfield;
 mod bits;
 pub mod collections;
 mod dump;
-mod edit;
 mod expire;
-mod getex;
+mod expiry_time;
+mod get;
 pub mod glob;
 mod hyperloglog;
 mod incr;
@@ -22,12 +22,11 @@ mod lcs;
 mod memory;
 mod mset;
 mod object;
+mod partial_update;
 pub mod set;
 pub mod spec;
-mod strings;
 #[cfg(test)]
 mod tests;
-mod time;
 mod ttl;
 mod txn;
 pub mod unsupported;
@@ -36,12 +35,11 @@ use spec::DataCommand;
 
 /// The commands of each family.
 const FAMILIES: &[&[DataCommand]] = &[
-    strings::COMMANDS,
+    get::COMMANDS,
     set::COMMANDS,
-    getex::COMMANDS,
     mset::COMMANDS,
     incr::COMMANDS,
-    edit::COMMANDS,
+    partial_update::COMMANDS,
     bits::COMMANDS,
     bitfield::COMMANDS,
     hyperloglog::COMMANDS,

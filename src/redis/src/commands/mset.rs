@@ -6,7 +6,7 @@ use quorate_base::limits::TXN_COMMANDS_MAX;
 use quorate_state::command::{Command, Condition, Content, Expiry, Rejection, Reply, Set};
 
 use super::args::{PlanResult, arity_error, fallback_reply, key, value, write_one};
-use super::spec::{DataCommand, GROW, KeyPositions, Spec};
+use super::spec::{DataCommand, GROW, KeyPositions, Property, Spec};
 use super::txn::transaction;
 use crate::plan::Context;
 use crate::protocol::Value;
@@ -14,6 +14,7 @@ use crate::protocol::Value;
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("string", "mset", -3, GROW, KeyPositions::PAIRS)
+        .with(&[Property::AsyncAck])
         .docs("1.0.1", "O(N) for N keys", "Set several keys atomically.")
         .planned_by(mset),
     Spec::new("string", "msetnx", -3, GROW, KeyPositions::PAIRS)
@@ -46,7 +47,9 @@ fn pairs(context: &Context, args: &[Bytes], command: &str) -> Result<Vec<Command
 }
 
 fn set(key: Key, value: Bytes) -> Command {
-    let (content, expiry, condition) = (Content::Octets, Expiry::Default, Condition::None);
+    let content = Content::Octets;
+    let expiry = Expiry::Default;
+    let condition = Condition::None;
     Command::Set(Set { key, value, content, expiry, condition })
 }
 

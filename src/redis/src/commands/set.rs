@@ -9,8 +9,8 @@ use quorate_state::command::{Command, Condition, Content, Delete, Expiry, Reject
 use super::args::{
     PlanResult, at_least, exactly, fallback_reply, is_keyword, key, syntax_error, value, write_one,
 };
-use super::spec::{DataCommand, GROW, GROW_FAST, KeyPositions, Spec};
-use super::time::{ExpiryFormat, ExpiryOption};
+use super::expiry_time::{ExpiryFormat, ExpiryOption};
+use super::spec::{DataCommand, GROW, GROW_FAST, KeyPositions, Property, Spec};
 use super::txn::read_string_then;
 use crate::plan::Context;
 use crate::protocol::Value;
@@ -18,15 +18,18 @@ use crate::protocol::Value;
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("string", "set", -3, GROW, KeyPositions::ONE)
+        .with(&[Property::AsyncAck])
         .docs("1.0.0", "O(1)", "Set the value of a key, optionally with a condition and an expiry.")
         .planned_by(set),
     Spec::new("string", "setnx", 3, GROW_FAST, KeyPositions::ONE)
         .docs("1.0.0", "O(1)", "Set a key if it does not exist.")
         .planned_by(setnx),
     Spec::new("string", "setex", 4, GROW, KeyPositions::ONE)
+        .with(&[Property::AsyncAck])
         .docs("2.0.0", "O(1)", "Set a key with a time to live in seconds.")
         .planned_by(setex),
     Spec::new("string", "psetex", 4, GROW, KeyPositions::ONE)
+        .with(&[Property::AsyncAck])
         .docs("2.6.0", "O(1)", "Set a key with a time to live in milliseconds.")
         .planned_by(psetex),
     Spec::new("string", "getset", 3, GROW_FAST, KeyPositions::ONE)

@@ -1,5 +1,5 @@
-//! Command specs: name, arity, flags, key positions and documentation. They are the source of `COMMAND`,
-//! `COMMAND DOCS` and the command reference.
+//! Command specs: name, arity, flags, key positions, properties, permission and documentation. They are the rows
+//! of the command table, and the source of `COMMAND`, `COMMAND DOCS` and the command reference.
 
 use bytes::Bytes;
 
@@ -29,6 +29,69 @@ pub struct Spec {
     pub differs: Option<&'static str>,
     /// Its subcommands.
     pub subcommands: &'static [Spec],
+    /// How the server treats the command. Unlike `flags`, these are not reported to clients.
+    pub properties: &'static [Property],
+    /// The permission that it needs. Without one, a subcommand needs that of its command, and a command needs `admin`.
+    pub permission: Option<Permission>,
+}
+
+/// A way in which the server treats a command specially.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Property {
+    /// Is executed immediately inside `MULTI` instead of being queued.
+    BypassesQueue,
+    /// Is rejected inside `MULTI`. `EXEC` returns exactly one reply per command, so a queued command must not
+    /// disable replies, have several, or wait.
+    NoMulti,
+    /// Is allowed on a RESP2 connection that has subscriptions.
+    SubscriberMode,
+    /// Changes connection state that later commands depend on.
+    Stateful,
+    /// Is exempt from the limit on the arguments of server commands, because its cost is linear in their number.
+    UnlimitedArgs,
+    /// Is a server command that may change keys, all of which are among its arguments.
+    WritesNamedKeys,
+    /// Is a server command that may change any key.
+    WritesAnyKey,
+    /// May be acknowledged before it is applied, in a namespace with asynchronous replication.
+    AsyncAck,
+    /// Fetches missing keys from the origin, in a namespace with a loader.
+    ReadThrough,
+    /// Can take as long to plan as decoding the largest value, even if the request is short.
+    SlowToPlan,
+}
+
+/// The permission that a command needs, before the keys of its plan are checked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Permission {
+    /// None: clients authenticate or disconnect with this command.
+    Nothing,
+    /// Any token. The command affects only its own connection and reveals nothing about other clients.
+    Token,
+    /// `admin`.
+    Admin,
+    /// A rule for some key, or `admin`. The keys are checked once the arguments are parsed.
+    Data,
+    /// A rule for some key or channel.
+    Scripting,
+    /// The same, and `read` or `write` for each declared key. The commands of the script are checked as it runs.
+    ScriptKeys,
+    /// `read` for every argument.
+    ReadArguments,
+    /// `read` for some key. Invalidations are filtered key by key.
+    ReadSome,
+    /// `read` for the whole namespace.
+    ReadNamespace,
+    /// `publish` for the first argument.
+    Publish,
+    /// `subscribe` for every argument.
+    SubscribeChannels,
+    /// `subscribe` for every argument, which is a pattern.
+    SubscribePatterns,
+    /// A rule for some channel, or `admin`. The reply is filtered channel by channel.
+    ListChannels,
+    /// A rule for every argument after the subcommand, or `admin`.
+    CountSubscribers,
 }
 
 /// No flags.
@@ -100,8 +163,20 @@ impl Spec {
         flags: &'static [&'static str],
         keys: KeyPositions,
     ) -> Self {
-        let (since, complexity, summary) = ("", "", "");
-        Self { name, arity, flags, keys, group, since, summary, complexity, differs: None, subcommands: &[] }
+        Self {
+            name,
+            arity,
+            flags,
+            keys,
+            group,
+            since: "",
+            summary: "",
+            complexity: "",
+            differs: None,
+            subcommands: &[],
+            properties: &[],
+            permission: None,
+        }
     }
 
     /// Sets the Redis version that introduced the command, its complexity and its summary.
@@ -119,14 +194,24 @@ impl Spec {
         Self { subcommands, ..self }
     }
 
+    /// Sets the properties.
+    pub const fn with(self, properties: &'static [Property]) -> Self {
+        Self { properties, ..self }
+    }
+
+    /// Sets the permission that the command needs.
+    pub const fn needs(self, permission: Permission) -> Self {
+        Self { permission: Some(permission), ..self }
+    }
+
     /// Creates a data command from this spec and a planner.
     pub const fn planned_by(self, planner: Planner) -> DataCommand {
-        DataCommand { spec: self, planner: Some(planner) }
+        DataCommand { spec: self.needs(Permission::Data), planner: Some(planner) }
     }
 
     /// Creates a data command that the store's collection command of the same name implements.
     pub const fn on_collection(self) -> DataCommand {
-        DataCommand { spec: self, planner: None }
+        DataCommand { spec: self.needs(Permission::Data), planner: None }
     }
 
     /// Returns whether the command has this name, in upper or lower case.
@@ -157,6 +242,16 @@ impl Spec {
         }
     }
 
+    /// Returns whether the command has a property.
+    pub fn has(&self, property: Property) -> bool {
+        self.properties.contains(&property)
+    }
+
+    /// Returns whether the command, or the subcommand that `args` select, has a property.
+    pub fn call_has(&'static self, args: &[Bytes], property: Property) -> bool {
+        self.has(property) || self.resolve(args).is_some_and(|called| called.has(property))
+    }
+
     /// Returns whether the command may change data.
     pub fn writes(&self) -> bool {
         self.flags.contains(&"write")
@@ -173,11 +268,6 @@ pub struct DataCommand {
 }
 
 impl DataCommand {
-    /// Adds how the command differs from Redis.
-    pub const fn differs(self, difference: &'static str) -> Self {
-        Self { spec: self.spec.differs(difference), ..self }
-    }
-
     /// Converts the command's arguments into a plan.
     ///
     /// # Errors

@@ -46,7 +46,11 @@ pub fn put(out: &mut BytesMut, value: &Value, protocol: RespVersion) {
         (Value::Null | Value::NullArray, RespVersion::Resp3) => out.put_slice(b"_\r\n"),
         (Value::Set(values), RespVersion::Resp3) => aggregate(out, b'~', values, protocol),
         (Value::Push(values), RespVersion::Resp3) => aggregate(out, b'>', values, protocol),
-        (Value::Several(values), _) => values.iter().for_each(|value| put(out, value, protocol)),
+        (Value::Several(values), _) => {
+            for value in values {
+                put(out, value, protocol);
+            }
+        }
         (Value::Array(values) | Value::Set(values) | Value::Push(values), _) => {
             aggregate(out, b'*', values, protocol)
         }
@@ -70,8 +74,16 @@ pub fn put(out: &mut BytesMut, value: &Value, protocol: RespVersion) {
     }
 }
 
+/// Appends a command as a client sends it: an array of bulk strings.
+pub fn command(out: &mut impl BufMut, arguments: &[impl AsRef<[u8]>]) {
+    length(out, b'*', arguments.len());
+    for argument in arguments {
+        bulk(out, argument.as_ref());
+    }
+}
+
 /// Appends a line with a type byte and a number.
-fn header(out: &mut BytesMut, kind: u8, number: i64) {
+fn header(out: &mut impl BufMut, kind: u8, number: i64) {
     out.put_u8(kind);
     if number < 0 {
         out.put_u8(b'-');
@@ -89,7 +101,7 @@ fn header(out: &mut BytesMut, kind: u8, number: i64) {
     out.put_slice(b"\r\n");
 }
 
-fn length(out: &mut BytesMut, kind: u8, len: usize) {
+fn length(out: &mut impl BufMut, kind: u8, len: usize) {
     header(out, kind, i64::try_from(len).unwrap_or(i64::MAX));
 }
 
@@ -99,12 +111,16 @@ fn line(out: &mut BytesMut, kind: u8, text: &[u8]) {
     out.put_u8(kind);
     let start = out.len();
     out.put_slice(text);
-    out[start..].iter_mut().filter(|byte| matches!(byte, b'\r' | b'\n')).for_each(|byte| *byte = b' ');
+    for byte in &mut out[start..] {
+        if matches!(byte, b'\r' | b'\n') {
+            *byte = b' ';
+        }
+    }
     out.put_slice(b"\r\n");
 }
 
 /// Appends a bulk string, as [`put`] does.
-pub fn bulk(out: &mut BytesMut, bytes: &[u8]) {
+pub fn bulk(out: &mut impl BufMut, bytes: &[u8]) {
     length(out, b'$', bytes.len());
     out.put_slice(bytes);
     out.put_slice(b"\r\n");
@@ -134,7 +150,9 @@ pub fn bulk_length(out: &mut BytesMut, len: usize) {
 
 fn aggregate(out: &mut BytesMut, kind: u8, values: &[Value], protocol: RespVersion) {
     length(out, kind, values.len());
-    values.iter().for_each(|value| put(out, value, protocol));
+    for value in values {
+        put(out, value, protocol);
+    }
 }
 
 fn map(out: &mut BytesMut, pairs: &[(Value, Value)], protocol: RespVersion) {
@@ -148,6 +166,7 @@ fn map(out: &mut BytesMut, pairs: &[(Value, Value)], protocol: RespVersion) {
     }
 }
 
+/// Formats a floating-point number for a reply.
 pub fn double(number: f64) -> String {
     match number {
         number if number.is_nan() => "nan".to_owned(),

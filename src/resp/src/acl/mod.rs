@@ -3,22 +3,21 @@
 //! The token is revalidated before each batch of commands. If it was deleted or has expired, the connection
 //! loses its permissions and its open transaction. Error texts are those of Redis 7.0.
 
-pub(crate) mod channels;
 mod permissions;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use permissions::{MissingPermission, Permission};
+use permissions::MissingPermission;
+pub(crate) use permissions::{may_inspect, may_subscribe};
 use quorate_net::auth::{Authenticator, Caller, Denied, Grant, GuardedProtocol, Now, Verb};
-use quorate_redis::commands::spec::Spec;
+use quorate_redis::commands::spec::{Permission, Spec};
 use quorate_redis::errors;
 use quorate_redis::plan::{Context, KeyspaceOp, Plan};
 use quorate_redis::protocol::Value;
 use quorate_state::map::KeyRef;
 use quorate_util::clock;
 
-use crate::command_table::CommandKind;
 use crate::server::unknown_subcommand;
 use crate::session::Session;
 
@@ -65,14 +64,14 @@ pub(crate) fn caller(
 pub(crate) fn check_command(
     authenticator: &Authenticator,
     caller: &Result<Caller, Denied>,
-    (kind, spec): (CommandKind, &Spec),
+    spec: &'static Spec,
     context: &Context,
     arguments: &[Bytes],
 ) -> Result<(), Value> {
     if matches!(caller, Ok(Caller::Trusted)) {
         return Ok(());
     }
-    let permission = Permission::of(kind, spec, arguments);
+    let permission = permissions::required(spec, arguments);
     if permission == Permission::Nothing {
         return Ok(());
     }
@@ -80,7 +79,7 @@ pub(crate) fn check_command(
         authenticator.count(GuardedProtocol::Resp, Some(denied));
         denied_reply(denied)
     })?;
-    let decision = permission.check(caller, context.namespace, spec, arguments);
+    let decision = permissions::check(permission, caller, context.namespace, spec, arguments);
     authenticator.count(GuardedProtocol::Resp, decision.is_err().then_some(&Denied::Forbidden("")));
     decision.map_err(|missing| match missing {
         MissingPermission::Command => command_denied(spec, arguments),
@@ -112,7 +111,9 @@ pub(crate) fn charge_rate_limit(authenticator: &Authenticator, session: &Session
 /// Counts commands that were allowed without [`check_command`], in the same way as that function.
 pub(crate) fn count_allowed(authenticator: &Authenticator, caller: &Result<Caller, Denied>, commands: usize) {
     if !matches!(caller, Ok(Caller::Trusted)) {
-        (0..commands).for_each(|_| authenticator.count(GuardedProtocol::Resp, None));
+        for _ in 0..commands {
+            authenticator.count(GuardedProtocol::Resp, None);
+        }
     }
 }
 
@@ -172,13 +173,13 @@ pub(crate) fn denied_reply(denied: &Denied) -> Value {
 
 /// Returns the `NOPERM` error for a command, with its full name.
 fn command_denied(spec: &Spec, arguments: &[Bytes]) -> Value {
-    let name = match arguments.first().filter(|_| !spec.subcommands.is_empty()) {
-        None => spec.name,
-        Some(arg) => match spec.subcommand(arg) {
+    let name = match arguments.first() {
+        Some(arg) if !spec.subcommands.is_empty() => match spec.subcommand(arg) {
             Some(subcommand) => subcommand.name,
             // Client libraries probe for newer subcommands and expect this error.
             None => return unknown_subcommand(&spec.name.to_ascii_uppercase(), arg),
         },
+        _ => spec.name,
     };
     Value::Error(format!("NOPERM this user has no permissions to run the '{name}' command"))
 }

@@ -1,49 +1,16 @@
-//! The permission that each command needs, before the keys of its plan are checked.
+//! Checks a command's permission and its channels, before the keys of its plan are checked. Channel rules have the
+//! semantics of `&pattern` in Redis ACLs.
 //!
-//! Access is denied by default: a new server command does not compile until it is listed here, and a subcommand that
-//! is not listed needs `admin`.
+//! Access is denied by default: a command whose row in the command table names no permission needs `admin`.
 
 use bytes::Bytes;
 use quorate_base::key::NamespaceId;
 use quorate_net::auth::{Caller, Verb};
-use quorate_redis::commands::args::parse_integer;
-use quorate_redis::commands::spec::Spec;
+use quorate_redis::commands::args::{is_keyword, parse_integer};
+use quorate_redis::commands::glob::Glob;
+use quorate_redis::commands::spec::{Permission, Spec};
 
-use super::channels::{may_inspect, may_publish, may_subscribe};
-use crate::command_table::CommandKind;
 use crate::pubsub::TopicKind;
-use crate::server::ServerCommand;
-
-/// The permission that a command needs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Permission {
-    /// None: clients authenticate or disconnect with this command.
-    Nothing,
-    /// Any token. The command affects only its own connection and reveals nothing about other clients.
-    Token,
-    /// `admin`.
-    Admin,
-    /// A rule for some key, or `admin`. The keys are checked once the arguments are parsed.
-    Data,
-    /// A rule for some key or channel.
-    Scripting,
-    /// The same, and `read` or `write` for each declared key. The commands of the script are checked as it runs.
-    ScriptKeys,
-    /// `read` for every argument.
-    ReadArguments,
-    /// `read` for some key. Invalidations are filtered key by key.
-    ReadSome,
-    /// `read` for the whole namespace.
-    ReadNamespace,
-    /// `publish` for the first argument.
-    Publish,
-    /// `subscribe` for every argument.
-    Subscribe(TopicKind),
-    /// A rule for some channel, or `admin`. The reply is filtered channel by channel.
-    ListChannels,
-    /// A rule for every argument after the subcommand, or `admin`.
-    CountSubscribers,
-}
 
 /// What the caller lacks permission for. Each variant has its own Redis error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,130 +20,57 @@ pub(super) enum MissingPermission {
     Channel,
 }
 
-impl Permission {
-    /// Returns the permission that a command with these arguments needs.
-    pub(super) fn of(kind: CommandKind, spec: &Spec, arguments: &[Bytes]) -> Self {
-        let subcommand = arguments.first().filter(|_| !spec.subcommands.is_empty());
-        let subcommand = subcommand.map(|arg| arg.to_ascii_lowercase()).unwrap_or_default();
-        match kind {
-            _ if subcommand == b"help" => Self::Token,
-            CommandKind::Data(_) => Self::Data,
-            CommandKind::Server(server) => Self::of_server(server, &subcommand),
-        }
+/// Returns the permission that a command with these arguments needs.
+pub(super) fn required(spec: &'static Spec, arguments: &[Bytes]) -> Permission {
+    if !spec.subcommands.is_empty() && arguments.first().is_some_and(|arg| is_keyword(arg, "help")) {
+        return Permission::Token;
     }
+    let own = spec.resolve(arguments).and_then(|called| called.permission);
+    own.or(spec.permission).unwrap_or(Permission::Admin)
+}
 
-    fn of_server(server: ServerCommand, subcommand: &[u8]) -> Self {
-        match server {
-            ServerCommand::Auth | ServerCommand::Hello | ServerCommand::Quit | ServerCommand::Reset => Self::Nothing,
-            ServerCommand::Asking
-            | ServerCommand::Command
-            | ServerCommand::Discard
-            | ServerCommand::Echo
-            | ServerCommand::Exec
-            // `INFO` omits the sections that the token may not see.
-            | ServerCommand::Info
-            | ServerCommand::Multi
-            | ServerCommand::Ping
-            | ServerCommand::Punsubscribe
-            | ServerCommand::Readonly
-            | ServerCommand::Readwrite
-            | ServerCommand::Select
-            | ServerCommand::Sunsubscribe
-            | ServerCommand::Time
-            | ServerCommand::Unsubscribe
-            | ServerCommand::Unwatch
-            | ServerCommand::Wait => Self::Token,
-            ServerCommand::Debug | ServerCommand::Slowlog => Self::Admin,
-            ServerCommand::CacheAbsent
-            | ServerCommand::CacheGet
-            | ServerCommand::CacheInvalidate
-            | ServerCommand::CacheOnce
-            | ServerCommand::CacheSet
-            | ServerCommand::LockAcquire
-            | ServerCommand::LockRelease => Self::Data,
-            ServerCommand::Eval | ServerCommand::EvalRo | ServerCommand::Evalsha | ServerCommand::EvalshaRo => Self::ScriptKeys,
-            ServerCommand::Watch => Self::ReadArguments,
-            ServerCommand::Publish | ServerCommand::Spublish => Self::Publish,
-            ServerCommand::Subscribe => Self::Subscribe(TopicKind::Channel),
-            ServerCommand::Psubscribe => Self::Subscribe(TopicKind::Pattern),
-            ServerCommand::Ssubscribe => Self::Subscribe(TopicKind::Shard),
-            ServerCommand::Acl
-            | ServerCommand::Client
-            | ServerCommand::Cluster
-            | ServerCommand::Config
-            | ServerCommand::Function
-            | ServerCommand::Pubsub
-            | ServerCommand::Script => Self::of_subcommand(server, subcommand),
+/// Checks whether the caller has a permission for a command with these arguments.
+pub(super) fn check(
+    permission: Permission,
+    caller: &Caller,
+    namespace: NamespaceId,
+    spec: &Spec,
+    arguments: &[Bytes],
+) -> Result<(), MissingPermission> {
+    use MissingPermission::{Channel, Command, Key};
+    let require = |is_allowed: bool, missing| if is_allowed { Ok(()) } else { Err(missing) };
+    let is_admin = || caller.check_cluster(Verb::Admin).is_ok();
+    let may = |verb, prefix: &[u8]| caller.check_prefix(verb, namespace, prefix).is_ok();
+    let may_script = || caller.check_any_key().is_ok() || caller.check_any_channel().is_ok();
+    let may_list = || is_admin() || caller.check_any_channel().is_ok();
+    match permission {
+        Permission::Nothing | Permission::Token => Ok(()),
+        Permission::Admin => require(is_admin(), Command),
+        Permission::Data => require(
+            caller.check_any_key().is_ok() || is_admin(),
+            if spec.keys.first == 0 { Command } else { Key },
+        ),
+        Permission::Scripting => require(may_script(), Command),
+        Permission::ScriptKeys => {
+            require(may_script(), Command)?;
+            require(declared_keys(arguments).all(|key| may(Verb::Read, key) || may(Verb::Write, key)), Key)
         }
-    }
-
-    fn of_subcommand(server: ServerCommand, subcommand: &[u8]) -> Self {
-        match (server, subcommand) {
-            (ServerCommand::Acl, b"cat" | b"whoami")
-            | (
-                ServerCommand::Client,
-                b"caching" | b"consistency" | b"getname" | b"getredir" | b"id" | b"info" | b"no-evict"
-                | b"no-touch" | b"reply" | b"setinfo" | b"setname" | b"trackinginfo",
-            )
-            // Client libraries read the topology and settings when they connect.
-            | (
-                ServerCommand::Cluster,
-                b"info" | b"keyslot" | b"myid" | b"nodes" | b"replicas" | b"shards" | b"slaves" | b"slots",
-            )
-            | (ServerCommand::Config, b"get")
-            | (ServerCommand::Function, b"list") => Self::Token,
-            (ServerCommand::Client, b"tracking") => Self::ReadSome,
-            (ServerCommand::Cluster, b"countkeysinslot" | b"getkeysinslot") => Self::ReadNamespace,
-            (ServerCommand::Pubsub, b"channels" | b"shardchannels") => Self::ListChannels,
-            (ServerCommand::Pubsub, b"numsub" | b"shardnumsub") => Self::CountSubscribers,
-            (ServerCommand::Script, b"exists" | b"load") => Self::Scripting,
-            _ => Self::Admin,
+        Permission::ReadArguments => require(arguments.iter().all(|key| may(Verb::Read, key)), Key),
+        Permission::ReadSome => require(caller.has_rule(|rule| rule.has_verb(Verb::Read)), Command),
+        Permission::ReadNamespace => require(may(Verb::Read, b""), Command),
+        Permission::Publish => {
+            require(arguments.first().is_some_and(|name| may_publish(caller, name)), Channel)
         }
-    }
-
-    /// Checks whether the caller has this permission for a command with these arguments.
-    pub(super) fn check(
-        self,
-        caller: &Caller,
-        namespace: NamespaceId,
-        spec: &Spec,
-        arguments: &[Bytes],
-    ) -> Result<(), MissingPermission> {
-        use MissingPermission::{Channel, Command, Key};
-        let require = |is_allowed: bool, missing| if is_allowed { Ok(()) } else { Err(missing) };
-        let is_admin = || caller.check_cluster(Verb::Admin).is_ok();
-        let may = |verb, prefix: &[u8]| caller.check_prefix(verb, namespace, prefix).is_ok();
-        let may_script = || caller.check_any_key().is_ok() || caller.check_any_channel().is_ok();
-        let may_list = || is_admin() || caller.check_any_channel().is_ok();
-        match self {
-            Self::Nothing | Self::Token => Ok(()),
-            Self::Admin => require(is_admin(), Command),
-            Self::Data => require(
-                caller.check_any_key().is_ok() || is_admin(),
-                if spec.keys.first == 0 { Command } else { Key },
-            ),
-            Self::Scripting => require(may_script(), Command),
-            Self::ScriptKeys => {
-                require(may_script(), Command)?;
-                require(
-                    declared_keys(arguments).all(|key| may(Verb::Read, key) || may(Verb::Write, key)),
-                    Key,
-                )
-            }
-            Self::ReadArguments => require(arguments.iter().all(|key| may(Verb::Read, key)), Key),
-            Self::ReadSome => require(caller.has_rule(|rule| rule.has_verb(Verb::Read)), Command),
-            Self::ReadNamespace => require(may(Verb::Read, b""), Command),
-            Self::Publish => {
-                require(arguments.first().is_some_and(|name| may_publish(caller, name)), Channel)
-            }
-            Self::Subscribe(kind) => {
-                require(arguments.iter().all(|name| may_subscribe(caller, kind, name)), Channel)
-            }
-            Self::ListChannels => require(may_list(), Command),
-            Self::CountSubscribers => {
-                require(may_list(), Command)?;
-                require(arguments.iter().skip(1).all(|name| may_inspect(caller, name)), Channel)
-            }
+        Permission::SubscribePatterns => {
+            require(arguments.iter().all(|name| may_subscribe(caller, TopicKind::Pattern, name)), Channel)
+        }
+        Permission::SubscribeChannels => {
+            require(arguments.iter().all(|name| may_subscribe(caller, TopicKind::Channel, name)), Channel)
+        }
+        Permission::ListChannels => require(may_list(), Command),
+        Permission::CountSubscribers => {
+            require(may_list(), Command)?;
+            require(arguments.iter().skip(1).all(|name| may_inspect(caller, name)), Channel)
         }
     }
 }
@@ -185,4 +79,39 @@ impl Permission {
 fn declared_keys(arguments: &[Bytes]) -> impl Iterator<Item = &Bytes> {
     let count = arguments.get(1).and_then(|count| parse_integer(count));
     arguments.iter().skip(2).take(count.and_then(|count| usize::try_from(count).ok()).unwrap_or(0))
+}
+
+/// The prefixes of the channels on which the server sends keyspace notifications and invalidations.
+const SERVER_CHANNELS: [&[u8]; 3] = [b"__keyspace@", b"__keyevent@", b"__redis__:"];
+
+/// Returns whether the caller may publish to a channel. No rule allows the server's channels: subscribers trust them.
+fn may_publish(caller: &Caller, channel: &[u8]) -> bool {
+    caller.rules().is_none() || !is_server_channel(channel) && allows(caller, Verb::Publish, channel)
+}
+
+/// Returns whether the caller may subscribe to a channel or pattern. As in Redis, a pattern must equal that of a rule,
+/// unless a rule allows all channels.
+pub(crate) fn may_subscribe(caller: &Caller, kind: TopicKind, name: &[u8]) -> bool {
+    match kind {
+        TopicKind::Channel | TopicKind::Shard => allows(caller, Verb::Subscribe, name),
+        TopicKind::Pattern => caller.has_rule(|rule| {
+            rule.channels(Verb::Subscribe).is_some_and(|pattern| pattern == "*" || pattern.as_bytes() == name)
+        }),
+    }
+}
+
+/// Returns whether `PUBSUB` shows a channel to the caller. The names of the server's channels contain keys.
+pub(crate) fn may_inspect(caller: &Caller, channel: &[u8]) -> bool {
+    let is_usable = || allows(caller, Verb::Subscribe, channel) || allows(caller, Verb::Publish, channel);
+    caller.check_cluster(Verb::Admin).is_ok() || !is_server_channel(channel) && is_usable()
+}
+
+fn allows(caller: &Caller, verb: Verb, channel: &[u8]) -> bool {
+    caller.has_rule(|rule| {
+        rule.channels(verb).is_some_and(|pattern| Glob::new(pattern.as_bytes()).matches(channel))
+    })
+}
+
+fn is_server_channel(channel: &[u8]) -> bool {
+    SERVER_CHANNELS.iter().any(|prefix| channel.starts_with(prefix))
 }

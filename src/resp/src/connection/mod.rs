@@ -10,11 +10,8 @@
 //! - An idle connection has no buffers.
 //! - All buffers count towards the node's client memory limit. An evicted connection closes immediately.
 
-mod buffer_pool;
 mod buffers;
-mod linger;
 mod receive;
-mod streamed;
 
 use std::future::poll_fn;
 use std::io;
@@ -26,11 +23,10 @@ use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use quorate_common::client_memory::MemoryCharge;
-use quorate_common::yield_budget::YieldBudget;
+use quorate_common::tasks::YieldBudget;
 use quorate_net::tls::Stream;
 use quorate_redis::protocol::Value;
 use quorate_redis::protocol::parse::{Frame, Limits, Parser, ProtocolError};
-use streamed::StreamedMessage;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
@@ -42,7 +38,7 @@ use crate::limits::{
     RESP_OUTPUT_PAUSE_BYTES, RESP_OUTPUT_PAUSE_TIMEOUT, RESP_POOLED_BUFFER_BYTES_MAX,
     RESP_READ_AHEAD_BYTES_MAX, RESP_READ_BYTES, RESP_STALL_MAX, SUBSCRIBER_OUTPUT_BYTES_MAX, TRACKING_WITHIN,
 };
-use crate::pubsub::PushMessage;
+use crate::pubsub::{PushMessage, StreamedMessage};
 use crate::session::{ARGUMENT_BYTES, ListenerKind, Session};
 use crate::{RespShared, acl};
 
@@ -176,7 +172,7 @@ impl Connection {
             if let Err(reason) = self.execute(&frames, signals.as_mut()).await {
                 return reason;
             }
-            buffer_pool::release_frames(frames);
+            buffers::release_frames(frames);
             match protocol_error {
                 Some(error) if error.ends_connection() => return CloseReason::Malformed(error),
                 Some(error) => self.reject(error),
@@ -194,13 +190,14 @@ impl Connection {
 
     /// Parses the next batch of complete commands from the input, up to the batch limits.
     fn next_batch(&mut self) -> (Vec<Frame>, Option<ProtocolError>) {
-        let (mut frames, mut bytes) = (Vec::new(), 0);
+        let mut frames = Vec::new();
+        let mut bytes = 0;
         if self.output.len() >= RESP_OUTPUT_BYTES_MAX {
             return (frames, None);
         }
         let commands_max = self.apply_limits();
         while frames.len() < commands_max && bytes < RESP_BATCH_BYTES_MAX {
-            match self.parser.next_in(&mut self.input, buffer_pool::acquire_frame).and_then(reject_http) {
+            match self.parser.next_in(&mut self.input, buffers::acquire_frame).and_then(reject_http) {
                 Ok(Some(frame)) => {
                     bytes += frame.iter().map(|argument| argument.len()).sum::<usize>();
                     frames.push(frame);
@@ -242,9 +239,10 @@ impl Connection {
     /// permissions of its token.
     fn apply_limits(&mut self) -> usize {
         let needs_auth = self.needs_auth();
-        let limits = match needs_auth {
-            true => Limits::unauthenticated(),
-            false => Limits::for_values(self.shared.config.value_max),
+        let limits = if needs_auth {
+            Limits::unauthenticated()
+        } else {
+            Limits::for_values(self.shared.config.value_max)
         };
         self.parser.set_limits(limits);
         if needs_auth { 1 } else { RESP_BATCH_COMMANDS_MAX }
@@ -336,7 +334,8 @@ impl Connection {
             }
             Poll::Pending
         });
-        let (client, subscriptions) = (self.session.client.clone(), &mut self.session.subscriptions);
+        let client = self.session.client.clone();
+        let subscriptions = &mut self.session.subscriptions;
         let message = poll_fn(|cx| subscriptions.as_mut().map_or(Poll::Pending, |some| some.poll(cx)));
         let Some(node) = self.shared.node() else { return Err(CloseReason::ByServer) };
         tokio::select! {
@@ -406,8 +405,9 @@ impl Connection {
         if self.stopping {
             return self.drain_input().await;
         }
-        let (unsent, output_len, read_ahead_max) =
-            (self.has_unsent_output(), self.output.len(), self.read_ahead_max());
+        let unsent = self.has_unsent_output();
+        let output_len = self.output.len();
+        let read_ahead_max = self.read_ahead_max();
         let (stream, parser, input) = (&mut self.stream, &self.parser, &mut self.input);
         // Invalidations have a deadline, so they do not stay in the queue while a large reply is being sent.
         let takes_messages = self.session.tracking.is_some()
@@ -473,7 +473,7 @@ impl Connection {
 
     /// Makes `output` ready for the next reply or message.
     fn prepare_output(&mut self) {
-        buffer_pool::acquire(&mut self.output);
+        buffers::acquire(&mut self.output);
         if let Some(streamed) = self.streamed.take() {
             streamed.write_remaining(&mut self.output);
         }
@@ -501,7 +501,7 @@ impl Connection {
         let input = (&mut self.input, &mut self.input_charge);
         for (buffer, charge) in [input, (&mut self.output, &mut self.session.output_charge)] {
             if buffer.is_empty() {
-                buffer_pool::release(buffer);
+                buffers::release(buffer);
                 charge.set(0);
             } else {
                 buffers::shrink(buffer, charge, RESP_POOLED_BUFFER_BYTES_MAX);
@@ -540,7 +540,7 @@ impl Connection {
             CloseReason::ByServer | CloseReason::ByCommand => {}
         }
         self.finish().await?;
-        linger::linger(&mut self.stream).await;
+        receive::linger(&mut self.stream).await;
         Ok(())
     }
 

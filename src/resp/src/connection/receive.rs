@@ -1,4 +1,4 @@
-//! Reads client input from the socket.
+//! Reads client input from the socket, and discards what remains when the connection closes.
 
 use std::cell::RefCell;
 use std::io;
@@ -9,9 +9,10 @@ use bytes::BytesMut;
 use quorate_net::tls::Stream;
 use quorate_redis::protocol::parse::Parser;
 use tokio::io::AsyncReadExt;
+use tokio::time::timeout;
 
-use super::buffer_pool;
-use crate::limits::RESP_READ_BYTES;
+use super::buffers;
+use crate::limits::{RESP_LINGER_BYTES_MAX, RESP_LINGER_TIMEOUT, RESP_READ_BYTES};
 
 /// The minimum capacity reserved for an argument larger than one read, in bytes.
 pub(super) const LARGE_RESERVE_MIN: usize = 4 * RESP_READ_BYTES;
@@ -48,7 +49,7 @@ pub(super) fn poll_receive(
                 Poll::Pending | Poll::Ready(Err(_)) if total > 0 => break,
                 received => ready!(received)?,
             };
-            buffer_pool::acquire(input);
+            buffers::acquire(input);
             input.extend_from_slice(&scratch[..received]);
             total += received;
             if received < scratch.len() || input.len() >= bytes_max {
@@ -57,4 +58,21 @@ pub(super) fn poll_receive(
         }
         Poll::Ready(Ok(total))
     })
+}
+
+/// Reads and discards remaining input, up to a time and size limit. Closing a socket with unread input resets
+/// the connection, which can destroy the last reply.
+pub(super) async fn linger(stream: &mut Stream) {
+    let mut scratch = vec![0; RESP_READ_BYTES];
+    let discard = async {
+        let mut remaining = RESP_LINGER_BYTES_MAX;
+        while let Ok(read @ 1..) = stream.read(&mut scratch).await {
+            remaining = remaining.saturating_sub(read);
+            if remaining == 0 {
+                return;
+            }
+        }
+    };
+    // A disconnect and a timeout are handled alike.
+    let _ = timeout(RESP_LINGER_TIMEOUT, discard).await;
 }

@@ -30,7 +30,8 @@ pub(super) async fn execute(
     frames: &[Frame],
     out: &mut BytesMut,
 ) -> (usize, RequestStats) {
-    let (mut count, mut stats) = (0, RequestStats::default());
+    let mut count = 0;
+    let mut stats = RequestStats::default();
     let is_eligible =
         session.queue.is_none() && session.reply_mode == ReplyMode::On && !session.is_resp2_subscriber();
     if !is_eligible || node.has_rate(context.namespace) || node.has_loader(context.namespace) {
@@ -41,8 +42,8 @@ pub(super) async fn execute(
     if gets == 0 || joins_run(frames.get(gets), false) {
         return (count, stats);
     }
-    let (keys, started_at) =
-        (frames[..gets].iter().filter_map(|frame| key_of(frame, context)), Instant::now());
+    let keys = frames[..gets].iter().filter_map(|frame| key_of(frame, context));
+    let started_at = Instant::now();
     let slots = keys.clone().map(|key| key.slot());
     let Some(replica) = node.led_replica(slots, session.read_consistency()).await else {
         return (count, stats);

@@ -19,15 +19,19 @@ use crate::session::Session;
 impl Executor<'_> {
     /// Returns the keys that are about to be read, if the client tracks keys.
     pub(super) fn tracked_keys(&self, reads: &[Read]) -> Vec<Key> {
-        let reads = reads.iter().filter(|_| self.session.tracking.is_some());
-        reads.map(|read| read.key.clone()).collect()
+        if self.session.tracking.is_none() {
+            return Vec::new();
+        }
+        reads.iter().map(|read| read.key.clone()).collect()
     }
 
     /// Records the version at which each tracked key was returned to the client.
     pub(super) fn record_versions(&mut self, tracked: &[Key], found: &[Result<ReadOk>]) {
         let Some(tracking) = &mut self.session.tracking else { return };
         for (key, found) in tracked.iter().zip(found) {
-            found.iter().for_each(|found| tracking.record_version(key.user_key(), found.version));
+            if let Ok(found) = found {
+                tracking.record_version(key.user_key(), found.version);
+            }
         }
     }
 }

@@ -6,45 +6,44 @@
 
 mod get_fast_path;
 mod invalidations;
+mod prepare;
 mod read_through;
 mod scripts;
 mod set_fast_path;
+mod unbatched;
 
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use quorate_base::key::Key;
 use quorate_common::error::Result;
+use quorate_common::namespace::ReplicationMode;
+use quorate_common::tasks::YieldBudget;
 use quorate_common::trace::{Protocol, RequestTrace};
-use quorate_common::yield_budget::YieldBudget;
 use quorate_common::{Few, trace};
 use quorate_net::auth::{Caller, Denied};
 use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
-use quorate_node::{CompletedRequest, LoadedKey, Node, Read};
-use quorate_redis::commands::collections::{dollar_id_positions, last_id};
-use quorate_redis::commands::spec::{DataCommand, Spec};
+use quorate_node::{CompletedRequest, LoadedKey, Node, Read, WriteOk};
+use quorate_redis::commands::spec::{DataCommand, Property, Spec};
 use quorate_redis::errors;
-use quorate_redis::plan::{Context, KeyspaceOp, Plan, PopPlan, ReadReplyBuilder, WriteReplyBuilder};
+use quorate_redis::plan::{Context, KeyspaceOp, PopPlan, ReadReplyBuilder, WriteReplyBuilder};
 use quorate_redis::protocol::parse::Frame;
 use quorate_redis::protocol::{Value, encode};
-use quorate_state::command::Command;
+use quorate_state::command::{Command, Encode, Reply};
 use quorate_state::map::ValuePart;
-use quorate_util::random;
 use tokio::time::Instant;
 
-use crate::blocking::{AttemptOutcome, BlockedCommand, after_attempt};
-use crate::command_table::{CommandEntry, CommandKind};
+use crate::command_table::CommandKind;
 use crate::limits::{
     RESP_BATCH_COMMANDS_MAX, RESP_BATCH_TXNS_MAX, RESP_IN_PLACE_BYTES_MAX, RESP_POOLED_ARGUMENTS_MAX,
-    RESP_RUN_WRITE_BYTES_MAX, RESP_SERVER_ARGUMENTS_MAX,
+    RESP_RUN_WRITE_BYTES_MAX,
 };
-use crate::reply::{hit_reply_limit, read_reply, unknown_command, write_reply};
-use crate::scripting::commands as script;
-use crate::server::{Call, ServerCommand};
-use crate::session::{ListenerKind, ReplyMode, Session};
-use crate::{RespShared, acl, command_table, keyspace, redirect, server, transaction};
+use crate::reply::{hit_reply_limit, read_reply, write_reply};
+use crate::server::ServerCommand;
+use crate::session::{ReplyMode, Session};
+use crate::{RespShared, acl, command_table};
 
 /// The remaining work for one command of a run.
 enum Step {
@@ -99,10 +98,11 @@ pub(crate) async fn execute_run(
 ) -> usize {
     let started_at = Instant::now();
     let Some(node) = shared.node() else {
-        let (reply, entry) = (Value::Error(errors::LOADING.to_owned()), command_table::find(&frames[at][0]));
+        let reply = Value::Error(errors::LOADING.to_owned());
+        let entry = command_table::find(&frames[at][0]);
         shared.metrics.record_rejection(entry.map(|entry| entry.row), &reply);
         session.write_reply(&reply, out);
-        session.on_transient_rejection(entry.map(|entry| entry.kind));
+        session.on_transient_rejection(entry);
         shared.metrics.record_latency(1, None, started_at.elapsed());
         return at + 1;
     };
@@ -116,23 +116,26 @@ pub(crate) async fn execute_run(
         Some((executed, _)) => &frames[..at + (executed - session.commands) as usize],
         None => frames,
     };
-    let (first, client) = (session.commands + 1, session.client.id);
+    let first = session.commands + 1;
+    let client = session.client.id;
     let context = session.context();
     let caller = acl::caller(node.authenticator(), session, &context);
     let is_authenticated = caller.is_ok();
     if is_authenticated {
         session.write_queued_messages(&shared.broker, out);
     }
-    let (is_tracking, replies_at) = (session.tracking.is_some(), out.len());
+    let is_tracking = session.tracking.is_some();
+    let replies_at = out.len();
     let mut frames = &frames[..frames.len().min(at + session.run_commands_max)];
     if let Some(tracking) = &mut session.tracking {
         let queued = session.queue.as_ref().map(|queue| &queue.frames[..]);
         frames = &frames[..at + tracking.begin_run(&frames[at..], queued)];
     }
     let needs_slow_path = trace::enabled() || shared.config.log_keys || is_tracking;
-    let (gets, stats) = match needs_slow_path {
-        true => Default::default(),
-        false => get_fast_path::execute(node, session, (&caller, &context), &frames[at..], out).await,
+    let (gets, stats) = if needs_slow_path {
+        Default::default()
+    } else {
+        get_fast_path::execute(node, session, (&caller, &context), &frames[at..], out).await
     };
     let (next, stats, key, operation, row) = if gets > 0 {
         let row = command_table::find(get_fast_path::GET.as_bytes()).map(|entry| entry.row);
@@ -225,15 +228,16 @@ impl Executor<'_> {
                 return at + 1;
             }
         };
-        let (mut run, commands, mut time_slice) =
-            (CommandRun::default(), frames.len() - at, YieldBudget::start());
+        let mut run = CommandRun::default();
+        let commands = frames.len() - at;
+        let mut time_slice = YieldBudget::start();
         let (mut txns, mut write_bytes) = (0, 0);
         for frame in &frames[at..] {
-            // Planning a short RESTORE can take as long as decoding the largest value.
-            if frame.len() > RESP_POOLED_ARGUMENTS_MAX || frame[0].eq_ignore_ascii_case(b"restore") {
+            let entry = command_table::find(&frame[0]);
+            let has = |property| entry.is_some_and(|entry| entry.spec.has(property));
+            if frame.len() > RESP_POOLED_ARGUMENTS_MAX || has(Property::SlowToPlan) {
                 time_slice.yield_if_exhausted().await;
             }
-            let entry = command_table::find(&frame[0]);
             // Preparing a command updates counters, so skip it if the name alone shows that it cannot join
             // this run.
             if entry.is_some_and(|entry| run.excludes(entry.spec)) {
@@ -253,10 +257,7 @@ impl Executor<'_> {
                     add(&mut run.steps, [(row, step)], commands);
                     add(&mut run.reads, keys.into_iter().map(|(key, part)| self.read(key, part)), commands);
                     txns += writes.iter().filter(|write| write.keys().nth(1).is_some()).count();
-                    run.needs_replies |= !matches!(
-                        entry.map(|entry| entry.spec.name),
-                        Some("set" | "setex" | "psetex" | "mset")
-                    );
+                    run.needs_replies |= !has(Property::AsyncAck);
                     write_bytes += writes.iter().map(Command::bytes).sum::<usize>();
                     add(&mut run.writes, writes, commands);
                     if txns >= RESP_BATCH_TXNS_MAX || write_bytes >= RESP_RUN_WRITE_BYTES_MAX {
@@ -264,7 +265,7 @@ impl Executor<'_> {
                     }
                 }
                 _ if !run.steps.is_empty() => break,
-                PreparedCommand::Server(server) if script::is_eval(server) => {
+                PreparedCommand::Server(ServerCommand::Eval(_)) => {
                     self.session.client.record_command(row);
                     return at + self.run_scripts(&frames[at..], out).await;
                 }
@@ -287,149 +288,6 @@ impl Executor<'_> {
         at + self.finish(run, out).await
     }
 
-    /// Checks and plans a command. Changes nothing except the queue of a transaction.
-    fn prepare(&mut self, entry: Option<&'static CommandEntry>, frame: &Frame) -> PreparedCommand {
-        let admitted = self.admit(entry, frame);
-        let is_admitted = admitted.is_ok();
-        let reply = match admitted.and_then(|entry| self.plan_or_queue(entry, frame)) {
-            Ok(prepared) => return prepared,
-            Err(reply) => reply,
-        };
-        if matches!(self.caller, Err(Denied::Unconfirmed | Denied::Throttled { .. })) {
-            self.session.on_transient_rejection(entry.map(|entry| entry.kind));
-        }
-        if frame.len() > 1
-            && entry.is_some_and(|entry| matches!(entry.kind, CommandKind::Server(ServerCommand::Exec)))
-        {
-            return PreparedCommand::Step(
-                Step::Rejected(transaction::abort(self.session)),
-                Few::new(),
-                Few::new(),
-            );
-        }
-        let is_executed = is_admitted && self.session.queue.is_none();
-        self.session.mark_transaction_aborted();
-        let step = if is_executed { Step::Ready(reply) } else { Step::Rejected(reply) };
-        PreparedCommand::Step(step, Few::new(), Few::new())
-    }
-
-    /// Checks arity, connection state, permissions and routing, without parsing the arguments.
-    fn admit(
-        &self,
-        entry: Option<&'static CommandEntry>,
-        frame: &Frame,
-    ) -> Result<&'static CommandEntry, Value> {
-        let entry = entry.ok_or_else(|| unknown_command(frame))?;
-        let called = match entry.spec.resolve(&frame[1..]) {
-            Some(called) => called,
-            // Outside a transaction, a server command reports an unknown subcommand itself and may explain
-            // why it is unsupported.
-            None if self.session.queue.is_none() && matches!(entry.kind, CommandKind::Server(_)) => {
-                entry.spec
-            }
-            None => return Err(server::unknown_subcommand(&entry.spec.name.to_ascii_uppercase(), &frame[1])),
-        };
-        if !called.accepts_arity(frame.len()) {
-            let name = called.name;
-            return Err(Value::err(format_args!("wrong number of arguments for '{name}' command")));
-        }
-        if frame.len() > RESP_SERVER_ARGUMENTS_MAX
-            && matches!(entry.kind, CommandKind::Server(server) if server.has_argument_limit(&frame[1..]))
-        {
-            return Err(Value::err(format_args!("too many arguments for '{}' command", entry.spec.name)));
-        }
-        if self.session.is_resp2_subscriber()
-            && !matches!(entry.kind, CommandKind::Server(server) if server.is_allowed_while_subscribed())
-        {
-            return Err(Value::err(format_args!(
-                "Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
-                entry.spec.name
-            )));
-        }
-        let (authenticator, called) = (self.node.authenticator(), (entry.kind, entry.spec));
-        acl::check_command(authenticator, &self.caller, called, &self.queue_context(), &frame[1..])?;
-        if self.session.listener_kind == ListenerKind::Cluster {
-            redirect::check(self.shared, self.node, self.session, entry.spec, frame)?;
-        }
-        Ok(entry)
-    }
-
-    fn plan_or_queue(
-        &mut self,
-        entry: &'static CommandEntry,
-        frame: &Frame,
-    ) -> Result<PreparedCommand, Value> {
-        match entry.kind {
-            CommandKind::Server(server) if self.session.queue.is_some() && !server.bypasses_queue() => {
-                if let Some(error) = server::transaction_rejection(server, &frame[1..]) {
-                    return Err(error);
-                }
-                if let (ServerCommand::Select, Some(queue)) = (server, &mut self.session.queue) {
-                    queue.namespace =
-                        server::connection::parse_select(&self.context, &frame[1..]).ok().or(queue.namespace);
-                }
-                self.queue(frame)
-            }
-            CommandKind::Server(server) => Ok(PreparedCommand::Server(server)),
-            CommandKind::Data(command) if self.session.queue.is_some() => self.queue_data(command, frame),
-            CommandKind::Data(command) => self.plan(command, &frame[1..]),
-        }
-    }
-
-    fn queue(&mut self, frame: &Frame) -> Result<PreparedCommand, Value> {
-        if let Some(queue) = &mut self.session.queue {
-            queue.push(frame)?;
-        }
-        self.session.publish_queue_len();
-        Ok(PreparedCommand::Step(Step::Queued, Few::new(), Few::new()))
-    }
-
-    /// Returns the context of the next command, which a queued `SELECT` may have changed.
-    fn queue_context(&self) -> Context {
-        let selected = self.session.queue.as_ref().and_then(|queue| queue.namespace);
-        Context { namespace: selected.unwrap_or(self.context.namespace), ..self.context }
-    }
-
-    /// Queues a data command, unless it is not supported in transactions. As in Redis, other errors are
-    /// reported by `EXEC`.
-    fn queue_data(&mut self, command: &DataCommand, frame: &Frame) -> Result<PreparedCommand, Value> {
-        let name = command.spec.name.to_ascii_uppercase();
-        let context = self.queue_context();
-        let plan = command.plan(&context, &frame[1..]);
-        if let Ok(plan) = &plan {
-            acl::check_plan(self.node.authenticator(), &self.caller, &command.spec, &context, plan)?;
-        }
-        match plan {
-            Ok(Plan::Keyspace(_)) => Err(Value::err(format_args!(
-                "{name} is not supported within MULTI: it operates on the keys of all groups"
-            ))),
-            _ => self.queue(frame),
-        }
-    }
-
-    fn plan(&self, command: &'static DataCommand, arguments: &[Bytes]) -> Result<PreparedCommand, Value> {
-        let context = Context { seed: random::bits64(), ..self.context };
-        let plan = command.plan(&context, arguments)?;
-        acl::check_plan(self.node.authenticator(), &self.caller, &command.spec, &self.context, &plan)?;
-        Ok(match plan {
-            Plan::Immediate(value) => PreparedCommand::Step(Step::Ready(value), Few::new(), Few::new()),
-            Plan::Read { keys, part, builder } if self.node.spans_groups(&keys) => {
-                PreparedCommand::CrossGroupRead(keys, part, builder)
-            }
-            Plan::Read { keys, part, builder } => {
-                let step = Step::Read(keys.len(), builder);
-                let keys = keys.into_iter().map(|key| (key, part.clone()));
-                PreparedCommand::Step(step, keys.collect(), Few::new())
-            }
-            Plan::Write { commands, builder } => {
-                PreparedCommand::Step(Step::Write(commands.len(), builder), Few::new(), commands)
-            }
-            Plan::Keyspace(keyspace) => PreparedCommand::Keyspace(keyspace),
-            Plan::Pop(pops, empty_reply) => PreparedCommand::Pop(command, pops, empty_reply),
-            Plan::Steps(_) => PreparedCommand::Steps(command),
-        })
-    }
-
     /// Returns the deadline for requests to the groups.
     fn deadline(&self) -> Instant {
         self.started_at + REQUEST_TIMEOUT_DEFAULT
@@ -439,104 +297,12 @@ impl Executor<'_> {
         Read { key, consistency: self.session.read_consistency(), max_staleness: None, part }
     }
 
-    /// Replaces each `$` in a blocking `XREAD` with the stream's last id, so that an entry added between two
-    /// attempts is not missed.
-    async fn with_last_ids(&self, frame: &Frame) -> Result<Frame, Value> {
-        let mut frame = frame.clone();
-        for (key, id) in dollar_id_positions(&frame) {
-            let Plan::Read { keys, part, builder } = last_id(&self.context, &frame[key])? else { continue };
-            let reads = keys.into_iter().map(|key| self.read(key, part.clone())).collect();
-            let found = self.node.read_many(reads, self.deadline()).await;
-            match read_reply(&self.context, found.into_iter(), builder) {
-                Value::Bulk(last) => frame[id] = last,
-                error => return Err(error),
-            }
-        }
-        Ok(frame)
-    }
-
-    /// Pops from the first non-empty key. The keys are read first, so that a missing key costs no log entry.
-    async fn pop(&self, pops: Few<PopPlan>, empty_reply: Value) -> Value {
-        let keys = pops.iter().filter_map(|pop| pop.command.key());
-        let reads = keys.map(|key| self.read(key.clone(), ValuePart::Metadata)).collect();
-        let found = self.node.read_many(reads, self.deadline()).await;
-        for (PopPlan { command, builder }, found) in pops.into_iter().zip(found) {
-            match found {
-                Ok(found) if found.entry.is_none() => continue,
-                Ok(_) => {}
-                Err(error) => return errors::to_reply(&error),
-            }
-            let written = self.node.write(command, self.deadline()).await;
-            let reply = write_reply(&self.context, [written].into_iter(), builder);
-            if !reply.is_null() {
-                return reply;
-            }
-        }
-        empty_reply
-    }
-
-    /// Returns the reply of a possibly blocking command, or `None` if it blocks.
-    fn reply_or_block(
-        &mut self,
-        command: &DataCommand,
-        frame: Frame,
-        previous: Option<BlockedCommand>,
-        attempt: (Instant, Value),
-    ) -> Option<Value> {
-        match after_attempt(&command.spec, frame, self.context.namespace, previous, attempt) {
-            AttemptOutcome::Finished(reply) => Some(reply),
-            AttemptOutcome::Blocked(blocked) => {
-                self.session.blocked = Some(blocked);
-                None
-            }
-        }
-    }
-
-    async fn execute_alone(&mut self, prepared: PreparedCommand, frame: &Frame) -> Option<Value> {
-        let (shared, node, context) = (self.shared, self.node, self.context);
-        match prepared {
-            PreparedCommand::Server(server) => {
-                let mut call = Call { shared, node, context, session: self.session, arguments: &frame[1..] };
-                server::run(server, &mut call).await
-            }
-            PreparedCommand::Steps(command) => {
-                let (previous, attempted_at) = (self.session.blocked.take(), Instant::now());
-                let frame = match &previous {
-                    Some(blocked) => blocked.frame.clone(),
-                    None => match self.with_last_ids(frame).await {
-                        Ok(frame) => frame,
-                        Err(error) => return Some(error),
-                    },
-                };
-                let mut call = Call { shared, node, context, session: self.session, arguments: &frame[1..] };
-                let reply = script::execute_steps(&mut call, command, &frame).await;
-                self.reply_or_block(command, frame, previous, (attempted_at, reply))
-            }
-            PreparedCommand::Pop(command, takes, nothing) => {
-                let (previous, attempted_at) = (self.session.blocked.take(), Instant::now());
-                let reply = self.pop(takes, nothing).await;
-                self.reply_or_block(command, frame.clone(), previous, (attempted_at, reply))
-            }
-            PreparedCommand::Keyspace(keyspace) => {
-                Some(keyspace::run(node, &context, self.session, keyspace).await)
-            }
-            PreparedCommand::CrossGroupRead(keys, part, builder) => {
-                let reads: Vec<Read> = keys.into_iter().map(|key| self.read(key, part.clone())).collect();
-                let tracked = self.tracked_keys(&reads);
-                let uncached = self.uncached_for(&reads);
-                let mut found = node.read_consistent(reads, self.deadline()).await;
-                uncached.complete(&mut found);
-                self.record_versions(&tracked, &found);
-                Some(read_reply(&context, found.into_iter(), builder))
-            }
-            PreparedCommand::Step(..) => None,
-        }
-    }
-
     /// Sends a run's requests to the node and writes the replies. Returns the number of commands completed.
     /// Commands whose replies exceeded the batch's limit are left for the next run.
     async fn finish(&mut self, run: CommandRun, out: &mut BytesMut) -> usize {
-        let (reads, writes, deadline) = (run.reads, run.writes, self.deadline());
+        let reads = run.reads;
+        let writes = run.writes;
+        let deadline = self.deadline();
         let tracked = self.tracked_keys(&reads);
         let count = |(_, step): &(_, Step)| if let Step::Read(count, _) = step { Some(*count) } else { None };
         let first_command_reads = run.steps.iter().find_map(count);
@@ -557,7 +323,9 @@ impl Executor<'_> {
             );
         }
         let (mut found, mut written) = (found.into_iter(), written.into_iter());
-        let (mut first_read, commands, mut time_slice) = (true, run.steps.len(), YieldBudget::start());
+        let mut first_read = true;
+        let commands = run.steps.len();
+        let mut time_slice = YieldBudget::start();
         let elapsed = self.started_at.elapsed();
         let mut steps = run.steps.into_iter().enumerate();
         while let Some((completed, (row, step))) = steps.next() {
@@ -596,9 +364,40 @@ impl Executor<'_> {
         commands
     }
 
+    /// Submits writes. `ok_only` means that their replies are just `OK`. An asynchronous acknowledgement
+    /// carries no version, so it is used only then, and only if the client neither tracks keys nor uses
+    /// `WAIT`.
+    async fn write<W: Encode + Sync>(&mut self, writes: &[W], ok_only: bool) -> Vec<Result<WriteOk>> {
+        let allows_async_ack = ok_only && self.session.tracking.is_none() && !self.session.uses_wait;
+        let weakest = if allows_async_ack { ReplicationMode::Async } else { ReplicationMode::SemiSync };
+        let written = self.node.write_replicated(writes, weakest, self.deadline()).await;
+        self.session.has_async_write |=
+            allows_async_ack && written.iter().flatten().any(|ok| ok.reply == Reply::Done);
+        written
+    }
+
+    /// Saves the replies of those remaining `steps` that were already executed, so that they are not executed
+    /// again when the pipeline resumes. Each step is paired with its index in the batch.
+    fn save_executed_replies(
+        &mut self,
+        steps: impl Iterator<Item = (usize, (Option<usize>, Step))>,
+        mut written: std::vec::IntoIter<Result<WriteOk>>,
+    ) {
+        for (index, (row, step)) in steps {
+            let Step::Write(count, builder) = step else { continue };
+            let results: Vec<_> = written.by_ref().take(count).collect();
+            if !results.iter().all(hit_reply_limit) {
+                let reply = write_reply(&self.context, results.into_iter(), builder);
+                self.shared.metrics.record_call(row, &reply, self.started_at.elapsed());
+                self.session.executed_ahead.insert(self.session.commands + index as u64, reply);
+            }
+        }
+    }
+
     /// Writes a reply. A large array is encoded in time slices, so that other tasks can run.
     async fn send_reply(&mut self, reply: &Value, out: &mut BytesMut) {
-        let (protocol, bytes) = (self.session.protocol, reply.bytes());
+        let protocol = self.session.protocol;
+        let bytes = reply.bytes();
         if self.session.reply_mode == ReplyMode::On && !self.session.reserve_output(out.len() + bytes) {
             return;
         }

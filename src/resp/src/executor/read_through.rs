@@ -5,13 +5,14 @@ use quorate_base::key::Key;
 use quorate_net::auth::Verb;
 use quorate_node::limits::CONCURRENT_LOADS_MAX;
 use quorate_node::{LoadedKey, Read, ReadOk};
+use quorate_redis::commands::spec::Property;
 use quorate_redis::errors;
 use quorate_redis::protocol::Value;
 use quorate_redis::protocol::parse::Frame;
 
 use super::Executor;
-use crate::acl;
 use crate::pubsub::PushMessage;
+use crate::{acl, command_table};
 
 impl Executor<'_> {
     /// Loads the keys that the leading reads of `frames` would miss. Returns how many commands can then be
@@ -23,13 +24,13 @@ impl Executor<'_> {
         if !self.node.has_loader(self.context.namespace) || self.session.queue.is_some() {
             return Ok(frames.len());
         }
-        let others = frames.iter().take_while(|frame| !is_get(frame)).count();
+        let others = frames.iter().take_while(|frame| !reads_through(frame)).count();
         if others > 0 {
             return Ok(others);
         }
         let may_read = |key: &Key| acl::is_key_allowed(&self.caller, Verb::Read, key.into());
         let (mut keys, mut ends) = (Vec::new(), Vec::new());
-        for frame in frames.iter().take_while(|frame| is_get(frame)) {
+        for frame in frames.iter().take_while(|frame| reads_through(frame)) {
             let read = frame[1..].iter().filter_map(|key| Key::new(self.context.namespace, key).ok());
             keys.extend(read.filter(may_read));
             ends.push(keys.len());
@@ -89,6 +90,6 @@ impl UncachedValues {
     }
 }
 
-fn is_get(frame: &Frame) -> bool {
-    [&b"get"[..], b"mget"].iter().any(|name| frame[0].eq_ignore_ascii_case(name))
+fn reads_through(frame: &Frame) -> bool {
+    command_table::find(&frame[0]).is_some_and(|entry| entry.spec.has(Property::ReadThrough))
 }

@@ -11,7 +11,7 @@ use crate::command_table;
 use crate::command_table::{CommandEntry, CommandKind};
 use crate::limits::SCRIPT_BATCH_MAX;
 use crate::scripting::commands as script;
-use crate::server::{Call, ServerCommand};
+use crate::server::{Call, EvalVariant, ServerCommand};
 use crate::session::ListenerKind;
 
 impl Executor<'_> {
@@ -21,8 +21,8 @@ impl Executor<'_> {
         let calls = self.script_batch(frames);
         let (shared, node, context) = (self.shared, self.node, self.context);
         let mut call = Call { shared, node, context, session: self.session, arguments: &[] };
-        let requests: Vec<(ServerCommand, &[_])> =
-            calls.iter().map(|&(_, server, frame)| (server, &frame[1..])).collect();
+        let requests: Vec<(EvalVariant, &[_])> =
+            calls.iter().map(|&(_, variant, frame)| (variant, &frame[1..])).collect();
         let replies = script::eval_batch(&mut call, &requests).await;
         let executed = replies.len();
         let elapsed = self.started_at.elapsed();
@@ -35,10 +35,7 @@ impl Executor<'_> {
 
     /// Returns the leading script calls that can be committed as one batch. On the cluster port they must
     /// share a slot.
-    fn script_batch<'f>(
-        &self,
-        frames: &'f [Frame],
-    ) -> Vec<(&'static CommandEntry, ServerCommand, &'f Frame)> {
+    fn script_batch<'f>(&self, frames: &'f [Frame]) -> Vec<(&'static CommandEntry, EvalVariant, &'f Frame)> {
         let slot = |frame: &Frame| self.first_slot(frame);
         let may_join = |(entry, frame): (&'static CommandEntry, &Frame)| {
             (self.session.listener_kind == ListenerKind::Standalone || slot(frame) == slot(&frames[0]))
@@ -47,11 +44,11 @@ impl Executor<'_> {
         let mut calls = Vec::new();
         for frame in frames.iter().take(SCRIPT_BATCH_MAX) {
             let Some(entry) = command_table::find(&frame[0]) else { break };
-            let CommandKind::Server(server) = entry.kind else { break };
-            if !script::is_eval(server) || !calls.is_empty() && !may_join((entry, frame)) {
+            let CommandKind::Server(ServerCommand::Eval(variant)) = entry.kind else { break };
+            if !calls.is_empty() && !may_join((entry, frame)) {
                 break;
             }
-            calls.push((entry, server, frame));
+            calls.push((entry, variant, frame));
         }
         calls
     }
@@ -59,7 +56,9 @@ impl Executor<'_> {
     /// Returns the slot of a script call's first key.
     fn first_slot(&self, frame: &Frame) -> Option<Slot> {
         let [_, _, count, key, ..] = &frame[..] else { return None };
-        let key = Key::new(self.context.namespace, key).ok().filter(|_| count != "0")?;
-        Some(key.slot())
+        if count == "0" {
+            return None;
+        }
+        Some(Key::new(self.context.namespace, key).ok()?.slot())
     }
 }

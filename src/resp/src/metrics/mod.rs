@@ -6,22 +6,18 @@
 pub(crate) mod totals;
 
 use std::collections::BTreeMap;
-use std::fmt::Write;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorate_common::metrics::{Histogram, Scrape, request_histogram};
 use quorate_redis::protocol::Value;
 use quorate_util::clock::boot_ms;
 use totals::Totals;
 
 use crate::command_table;
 use crate::limits::{RESP_ERROR_CODE_BYTES_MAX, RESP_ERROR_CODES_MAX, RESP_WARNING_INTERVAL};
-
-/// The upper bounds of the latency buckets, in microseconds.
-const BUCKETS_US: [u64; 11] =
-    [250, 500, 1_000, 2_500, 10_000, 50_000, 100_000, 200_000, 500_000, 1_000_000, 5_000_000];
 
 /// The counters of one command.
 #[derive(Debug, Default)]
@@ -39,10 +35,8 @@ struct CommandCounters {
 pub(crate) struct RespMetrics {
     /// Counters indexed like the command table, plus a last entry for unknown commands.
     rows: Vec<CommandCounters>,
-    /// The latency histogram. Each command is counted with the latency of its batch. The last bucket is
-    /// `+Inf`.
-    buckets: [AtomicU64; BUCKETS_US.len() + 1],
-    total_us: AtomicU64,
+    /// Each command is counted with the latency of its batch.
+    latency: Histogram,
     /// Error counts by error code. Scripts can invent codes, so their number is limited.
     errors: Mutex<BTreeMap<String, u64>>,
     /// The values of the counters when `CONFIG RESETSTAT` was last called.
@@ -70,8 +64,7 @@ impl RespMetrics {
     pub(crate) fn new() -> Self {
         Self {
             rows: (0..=command_table::rows()).map(|_| CommandCounters::default()).collect(),
-            buckets: Default::default(),
-            total_us: AtomicU64::new(0),
+            latency: request_histogram(),
             errors: Mutex::default(),
             reset: Mutex::default(),
             open: AtomicU64::new(0),
@@ -121,12 +114,19 @@ impl RespMetrics {
     /// Records the latency of a batch of `commands`. Pass `row` if they are all the same command, to add the
     /// time to its total too.
     pub(crate) fn record_latency(&self, commands: u64, row: Option<usize>, elapsed: Duration) {
-        let elapsed_us = micros(elapsed);
-        let total_us = elapsed_us.saturating_mul(commands);
-        self.buckets[BUCKETS_US.partition_point(|bound| *bound < elapsed_us)].fetch_add(commands, Relaxed);
-        self.total_us.fetch_add(total_us, Relaxed);
+        let seconds = elapsed.as_secs_f64();
+        if commands == 1 {
+            self.latency.observe(seconds);
+        } else {
+            // A local histogram updates the shared atomics once for the whole batch.
+            let batch = self.latency.local();
+            for _ in 0..commands {
+                batch.observe(seconds);
+            }
+            batch.flush();
+        }
         if let Some(row) = row {
-            self.rows[row].total_us.fetch_add(total_us, Relaxed);
+            self.rows[row].total_us.fetch_add(micros(elapsed).saturating_mul(commands), Relaxed);
         }
     }
 
@@ -140,59 +140,37 @@ impl RespMetrics {
 
     /// Renders all metrics in Prometheus text format. Commands that were never called are omitted.
     pub(crate) fn text(&self) -> String {
-        let mut text = String::from("# TYPE quorate_resp_commands_total counter\n");
+        let mut scrape = Scrape::default();
+        let mut commands =
+            scrape.counter("quorate_resp_commands_total", "RESP commands, by name and outcome.");
         for (at, row) in self.rows.iter().enumerate() {
             let name = if at < command_table::rows() { command_table::name_of(at) } else { "unknown" };
             let errors = row.failed.load(Relaxed) + row.rejected.load(Relaxed);
             for (outcome, count) in [("ok", row.succeeded.load(Relaxed)), ("error", errors)] {
                 if count > 0 {
-                    let labels = format_args!("{{command=\"{name}\",outcome=\"{outcome}\"}}");
-                    line(&mut text, format_args!("commands_total{labels} {count}"));
+                    commands.sample(&[("command", &name), ("outcome", &outcome)], count);
                 }
             }
         }
-        self.histogram(&mut text);
-        self.connections(&mut text);
-        text
-    }
-
-    fn histogram(&self, text: &mut String) {
-        text.push_str("# TYPE quorate_resp_command_seconds histogram\n");
-        let mut cumulative = 0;
-        let bounds = BUCKETS_US.iter().map(|us| (*us as f64 / 1e6).to_string()).chain(["+Inf".to_owned()]);
-        for (bound, count) in bounds.zip(&self.buckets) {
-            cumulative += count.load(Relaxed);
-            line(text, format_args!("command_seconds_bucket{{le=\"{bound}\"}} {cumulative}"));
+        let help = "RESP command latency. A pipelined command has the latency of its batch.";
+        scrape.histogram("quorate_resp_command_seconds", help).value(&self.latency);
+        scrape.gauge("quorate_resp_connections", "Open RESP connections.").value(self.open.load(Relaxed));
+        for (name, help, count) in [
+            ("connections_accepted", "RESP connections accepted.", &self.accepted),
+            ("connections_refused", "RESP connections rejected by the connection limit.", &self.rejected),
+            ("connections_stalled", "RESP connections closed after a write timeout.", &self.stalled),
+            ("connections_malformed", "RESP connections closed after a protocol error.", &self.malformed),
+            ("bytes_in", "Bytes received from RESP clients.", &self.bytes_in),
+            ("bytes_out", "Bytes sent to RESP clients.", &self.bytes_out),
+        ] {
+            scrape.counter(&format!("quorate_resp_{name}_total"), help).value(count.load(Relaxed));
         }
-        line(text, format_args!("command_seconds_sum {}", self.total_us.load(Relaxed) as f64 / 1e6));
-        line(text, format_args!("command_seconds_count {cumulative}"));
-    }
-
-    fn connections(&self, text: &mut String) {
-        let metrics = [
-            ("connections", "gauge", &self.open),
-            ("connections_accepted_total", "counter", &self.accepted),
-            ("connections_refused_total", "counter", &self.rejected),
-            ("connections_stalled_total", "counter", &self.stalled),
-            ("connections_malformed_total", "counter", &self.malformed),
-            ("bytes_in_total", "counter", &self.bytes_in),
-            ("bytes_out_total", "counter", &self.bytes_out),
-        ];
-        for (name, kind, value) in metrics {
-            // Writing to a string cannot fail.
-            let _ = writeln!(text, "# TYPE quorate_resp_{name} {kind}");
-            line(text, format_args!("{name} {}", value.load(Relaxed)));
-        }
+        scrape.encode()
     }
 }
 
 fn micros(elapsed: Duration) -> u64 {
     u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX)
-}
-
-fn line(text: &mut String, rest: std::fmt::Arguments<'_>) {
-    // Writing to a string cannot fail.
-    let _ = writeln!(text, "quorate_resp_{rest}");
 }
 
 #[cfg(test)]

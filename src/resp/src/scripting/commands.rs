@@ -8,16 +8,17 @@ use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
 use quorate_redis::commands::args::{is_keyword, parse_integer};
 use quorate_redis::commands::spec::DataCommand;
 use quorate_redis::errors;
+use quorate_redis::lua::{Script, ScriptCall, sha1_hex};
 use quorate_redis::plan::Context;
 use quorate_redis::protocol::Value;
 use quorate_redis::protocol::parse::Frame;
 use tokio::time::{Instant, timeout_at};
 
+use super::forward;
 use super::overlay::Actor;
 use super::scheduler::{JobStep, ScriptJob, StepWork, timed_out};
-use super::{Script, ScriptCall, forward, sha1_hex};
 use crate::command_table::CommandKind;
-use crate::server::{Call, ServerCommand, help, subcommand_arity_error, unknown_subcommand};
+use crate::server::{Call, EvalVariant, ServerCommand, help, subcommand_error};
 use crate::session::{ListenerKind, Watched};
 use crate::{acl, command_table};
 
@@ -32,21 +33,13 @@ const HELP: &[&str] = &[
     "    Load a script for EVALSHA on all nodes.",
 ];
 
-/// Returns whether a command runs a script.
-pub(crate) fn is_eval(server: ServerCommand) -> bool {
-    matches!(
-        server,
-        ServerCommand::Eval | ServerCommand::EvalRo | ServerCommand::Evalsha | ServerCommand::EvalshaRo
-    )
-}
-
 /// Executes a batch of `EVAL script numkeys [key ...] [argument ...]` calls and variants, usually in one
 /// commit. Returns the replies of a prefix of the calls, at least one. The remaining calls were not executed.
-pub(crate) async fn eval_batch(call: &mut Call<'_>, requests: &[(ServerCommand, &[Bytes])]) -> Vec<Value> {
+pub(crate) async fn eval_batch(call: &mut Call<'_>, requests: &[(EvalVariant, &[Bytes])]) -> Vec<Value> {
     let (mut rejections, mut scripts) =
         (Vec::with_capacity(requests.len()), Vec::with_capacity(requests.len()));
-    for &(server, arguments) in requests {
-        match script_call(call, server, arguments).await {
+    for &(variant, arguments) in requests {
+        match script_call(call, variant, arguments).await {
             Ok(script) => {
                 scripts.push(StepWork::Script(script));
                 rejections.push(None);
@@ -64,8 +57,8 @@ async fn run(call: &mut Call<'_>, work: Vec<StepWork>) -> Vec<Value> {
     if work.is_empty() {
         return Vec::new();
     }
-    let (context, caller) =
-        (call.context, acl::caller(call.node.authenticator(), call.session, &call.context));
+    let context = call.context;
+    let caller = acl::caller(call.node.authenticator(), call.session, &call.context);
     let steps: Vec<_> = work.into_iter().map(|work| JobStep { context, work }).collect();
     if call.session.listener_kind == ListenerKind::Standalone {
         let protocol = call.session.protocol;
@@ -97,8 +90,10 @@ pub(crate) async fn transaction(
     let mut steps = Vec::with_capacity(queued.len());
     for &(context, frame) in queued {
         let work = match command_table::find(&frame[0]).map(|known| known.kind) {
-            Some(CommandKind::Server(server)) if is_eval(server) => {
-                timeout_at(deadline, script_step(call, server, &frame[1..])).await.map_err(|_| timed_out())?
+            Some(CommandKind::Server(ServerCommand::Eval(variant))) => {
+                timeout_at(deadline, script_step(call, variant, &frame[1..]))
+                    .await
+                    .map_err(|_| timed_out())?
             }
             Some(CommandKind::Data(command)) => StepWork::Data(command, frame[1..].to_vec()),
             _ => StepWork::Ready(Value::OK),
@@ -112,14 +107,14 @@ pub(crate) async fn transaction(
 
 fn job(call: &Call<'_>, caller: Result<Caller, Denied>, steps: Vec<JobStep>) -> ScriptJob {
     let slot = steps.iter().flat_map(JobStep::keys).map(|key| key.slot()).next();
-    let slot = slot.filter(|_| call.session.listener_kind == ListenerKind::Cluster);
+    let slot = if call.session.listener_kind == ListenerKind::Cluster { slot } else { None };
     let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
     ScriptJob { actor: Actor { caller, slot }, steps, watched: Vec::new(), is_transaction: false, deadline }
 }
 
 /// Converts a script call into a job step: the script, or its error reply.
-async fn script_step(call: &Call<'_>, server: ServerCommand, arguments: &[Bytes]) -> StepWork {
-    match script_call(call, server, arguments).await {
+async fn script_step(call: &Call<'_>, variant: EvalVariant, arguments: &[Bytes]) -> StepWork {
+    match script_call(call, variant, arguments).await {
         Ok(script) => StepWork::Script(script),
         Err(error) => StepWork::Ready(error),
     }
@@ -127,7 +122,7 @@ async fn script_step(call: &Call<'_>, server: ServerCommand, arguments: &[Bytes]
 
 async fn script_call(
     call: &Call<'_>,
-    server: ServerCommand,
+    variant: EvalVariant,
     arguments: &[Bytes],
 ) -> Result<ScriptCall, Value> {
     let [script, count, rest @ ..] = arguments else { return Err(Value::err("syntax error")) };
@@ -136,13 +131,10 @@ async fn script_call(
     if count > rest.len() {
         return Err(Value::err("Number of keys can't be greater than number of args"));
     }
-    let script = match server {
-        ServerCommand::Eval | ServerCommand::EvalRo => script_from_text(call, script)?,
-        _ => script_by_sha(call, script).await?,
-    };
+    let script =
+        if variant.by_sha { script_by_sha(call, script).await? } else { script_from_text(call, script)? };
     let (keys, arguments) = (rest[..count].to_vec(), rest[count..].to_vec());
-    let is_read_only =
-        script.is_read_only || matches!(server, ServerCommand::EvalRo | ServerCommand::EvalshaRo);
+    let is_read_only = script.is_read_only || variant.is_read_only;
     Ok(ScriptCall { script, keys, arguments, is_read_only })
 }
 
@@ -162,7 +154,7 @@ async fn script_by_sha(call: &Call<'_>, sha: &[u8]) -> Result<Arc<Script>, Value
     if let Some(known) = call.shared.scripts.cached(&sha) {
         return Ok(known);
     }
-    let text = call.node.script(&sha).await.map_err(|error| errors::to_reply(&error))?;
+    let text = call.node.scripts().get(&sha).await.map_err(|error| errors::to_reply(&error))?;
     let script = Arc::new(Script::parse(&text.ok_or_else(no_script)?)?);
     call.shared.scripts.add_to_cache(&script);
     Ok(script)
@@ -197,10 +189,7 @@ pub(crate) async fn script(call: &Call<'_>) -> Value {
             Err(Value::Error("NOTBUSY No scripts in execution right now.".to_owned()))
         }
         [arg] if is_keyword(arg, "help") => Ok(help("SCRIPT", HELP)),
-        [arg, ..] if ["exists", "help", "kill", "load"].iter().any(|name| is_keyword(arg, name)) => {
-            Err(subcommand_arity_error("script", arg))
-        }
-        [arg, ..] => Err(unknown_subcommand("SCRIPT", arg)),
+        [arg, ..] => Err(subcommand_error("SCRIPT", arg)),
         [] => Err(Value::err("syntax error")),
     };
     reply.unwrap_or_else(|error| error)
@@ -209,7 +198,7 @@ pub(crate) async fn script(call: &Call<'_>) -> Value {
 async fn load(call: &Call<'_>, text: &Bytes) -> Result<Value, Value> {
     let script = Arc::new(Script::parse(text)?);
     call.shared.scripts.check(call.node, script.clone()).await?;
-    let loaded = call.node.load_script(&script.sha, Bytes::copy_from_slice(text)).await;
+    let loaded = call.node.scripts().load(&script.sha, Bytes::copy_from_slice(text)).await;
     loaded.map_err(|error| errors::to_reply(&error))?;
     call.shared.scripts.add_to_cache(&script);
     Ok(Value::Bulk(script.sha.clone().into()))
@@ -221,7 +210,9 @@ async fn exist(call: &Call<'_>, shas: &[Bytes]) -> Result<Value, Value> {
         let is_loaded = match parse_sha(sha) {
             None => false,
             Some(sha) if call.shared.scripts.cached(&sha).is_some() => true,
-            Some(sha) => call.node.script(&sha).await.map_err(|error| errors::to_reply(&error))?.is_some(),
+            Some(sha) => {
+                call.node.scripts().get(&sha).await.map_err(|error| errors::to_reply(&error))?.is_some()
+            }
         };
         flags.push(Value::flag(is_loaded));
     }
@@ -229,7 +220,7 @@ async fn exist(call: &Call<'_>, shas: &[Bytes]) -> Result<Value, Value> {
 }
 
 async fn flush(call: &Call<'_>) -> Result<Value, Value> {
-    call.node.flush_scripts().await.map_err(|error| errors::to_reply(&error))?;
+    call.node.scripts().flush().await.map_err(|error| errors::to_reply(&error))?;
     call.shared.scripts.clear_cache();
     Ok(Value::OK)
 }

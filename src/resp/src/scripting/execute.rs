@@ -5,16 +5,15 @@
 
 use std::sync::Arc;
 
+use quorate_redis::limits::SCRIPT_TIME_MAX;
+use quorate_redis::lua::{self, LimitExceeded, ScriptFailure, charge_reply};
 use quorate_redis::protocol::Value;
 use quorate_state::budget::ReplyBudget;
 use tokio::time::Instant;
 
 use super::overlay::{Actor, Overlay};
 use super::scheduler::{JobReplies, JobStep, ScriptJob, StepWork, timed_out};
-use crate::limits::{SCRIPT_BATCH_REPLY_BYTES_MAX, SCRIPT_TIME_MAX};
-use crate::lua::budget::{LimitExceeded, charge_reply};
-use crate::lua::vm;
-use crate::lua::vm::ScriptFailure;
+use crate::limits::SCRIPT_BATCH_REPLY_BYTES_MAX;
 
 /// Executes jobs in order, each seeing the changes of the earlier ones. Returns the replies of each job.
 ///
@@ -109,7 +108,8 @@ fn execute(
         StepWork::Script(call) => {
             overlay.begin(actor, step.context, call.is_read_only);
             let start = overlay.savepoint();
-            let (mut overlay, result) = vm::run(call, overlay, budget.clone());
+            let time_limit = overlay.time_limit();
+            let (mut overlay, result) = lua::run(call, overlay, time_limit, budget.clone());
             let result = match result {
                 Ok(reply) => Ok(reply),
                 Err(ScriptFailure::Limit(limit)) => Err(limit),

@@ -11,6 +11,7 @@ use quorate_net::auth::{Caller, Denied};
 use quorate_node::Node;
 use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
 use quorate_redis::errors;
+use quorate_redis::lua::{Script, ScriptCall};
 use quorate_redis::plan::Context;
 use quorate_redis::protocol::encode::RespVersion;
 use quorate_redis::protocol::{Value, encode};
@@ -21,7 +22,6 @@ use tokio::time::{Duration, Instant};
 use super::commands::no_script;
 use super::overlay::Actor;
 use super::scheduler::{JobStep, ScriptJob, StepWork};
-use super::{Script, ScriptCall};
 use crate::command_table::CommandKind;
 use crate::{RespShared, acl, command_table};
 

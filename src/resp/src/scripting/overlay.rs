@@ -7,6 +7,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
+use bytes::Bytes;
 use quorate_base::key::Key;
 use quorate_base::slot::Slot;
 use quorate_common::Few;
@@ -16,9 +17,9 @@ use quorate_net::auth::{Caller, Denied};
 use quorate_node::{ChannelMessage, Node, Read};
 use quorate_redis::commands::collections::script_rejection;
 use quorate_redis::commands::spec::{DataCommand, Spec};
+use quorate_redis::lua::{LimitExceeded, ScriptHost};
 use quorate_redis::plan::{Applied, Context, Plan, PopPlan, ReadResult};
 use quorate_redis::protocol::Value;
-use quorate_redis::protocol::encode::RespVersion;
 use quorate_redis::{commands, errors};
 use quorate_state::budget::ReplyBudget;
 use quorate_state::command::{Access, Command, Condition, Rejection, Reply, Txn};
@@ -30,7 +31,6 @@ use tokio::time::Instant;
 use super::scheduler::panicked;
 use crate::command_table::{CommandEntry, CommandKind};
 use crate::limits::{SCRIPT_DATA_BYTES_MAX, SCRIPT_KEYS_MAX, SCRIPT_WRITE_BYTES_MAX};
-use crate::lua::budget::LimitExceeded;
 use crate::server::{ServerCommand, connection};
 use crate::{acl, command_table, server};
 
@@ -53,7 +53,7 @@ pub(super) struct Savepoint {
 }
 
 /// The read set and buffered writes of one attempt of a script or transaction.
-pub(crate) struct Overlay {
+pub(super) struct Overlay {
     node: Node,
     runtime: Handle,
     deadline: Instant,
@@ -74,8 +74,6 @@ pub(crate) struct Overlay {
     actor: Actor,
     context: Context,
     is_read_only: bool,
-    /// The RESP version whose conversion rules apply to the replies that the script sees.
-    pub(crate) protocol: RespVersion,
 }
 
 impl Overlay {
@@ -86,7 +84,7 @@ impl Overlay {
         consistency: Consistency,
         deadline: Instant,
     ) -> Self {
-        let scratch = DryRun::new(clock::wall_ms(), &node.ttl_policies());
+        let scratch = DryRun::new(clock::wall_ms(), &node.namespaces().ttl_policies());
         Self {
             node,
             scratch,
@@ -102,7 +100,6 @@ impl Overlay {
             actor,
             context,
             is_read_only: false,
-            protocol: RespVersion::default(),
         }
     }
 
@@ -111,7 +108,6 @@ impl Overlay {
         self.actor = actor.clone();
         self.context = Context { wall_ms: self.scratch.time_ms(), ..context };
         self.is_read_only = is_read_only;
-        self.protocol = RespVersion::default();
     }
 
     /// Returns the deadline of the request.
@@ -125,7 +121,7 @@ impl Overlay {
     }
 
     /// Returns when the current script or transaction must stop.
-    pub(crate) fn time_limit(&self) -> Instant {
+    pub(super) fn time_limit(&self) -> Instant {
         self.time_limit
     }
 
@@ -134,7 +130,7 @@ impl Overlay {
         if Instant::now() < self.time_limit { Ok(()) } else { Err(LimitExceeded::Time) }
     }
 
-    /// Returns a savepoint for [`Self::go_back`].
+    /// Returns a savepoint for [`Self::rollback`].
     pub(super) fn savepoint(&self) -> Savepoint {
         Savepoint { commands: self.scratch.savepoint(), messages: self.messages.len() }
     }
@@ -147,7 +143,9 @@ impl Overlay {
 
     /// Publishes the buffered messages.
     pub(super) async fn publish(self) {
-        if let (false, Some(redis)) = (self.messages.is_empty(), self.node.redis()) {
+        if !self.messages.is_empty()
+            && let Some(redis) = self.node.redis()
+        {
             redis.publish(self.messages).await;
         }
     }
@@ -177,7 +175,9 @@ impl Overlay {
         {
             return Err(Value::err("the script accesses too many keys or too much data for one transaction"));
         }
-        let (consistency, max_staleness, part) = (self.consistency, None, ValuePart::Full);
+        let consistency = self.consistency;
+        let max_staleness = None;
+        let part = ValuePart::Full;
         let reads =
             keys.iter().map(|key| Read { key: key.clone(), consistency, max_staleness, part: part.clone() });
         let found = self.node.read_consistent(reads.collect(), self.deadline).await;
@@ -195,15 +195,6 @@ impl Overlay {
             self.scratch.add(&key, found.entry, now_ms.min(before_ms).max(found.time_ms));
         }
         Ok(())
-    }
-
-    /// Executes a command for `redis.call`.
-    pub(crate) fn call(&mut self, args: &[bytes::Bytes]) -> Value {
-        // Lua would convert a panic into an error that the script can catch, and then commit half of a command.
-        match catch_unwind(AssertUnwindSafe(|| self.dispatch(args))) {
-            Ok(result) => result.unwrap_or_else(|error| error),
-            Err(_) => self.fail(panicked()),
-        }
     }
 
     /// Prevents the commit. Returns the reason.
@@ -242,7 +233,7 @@ impl Overlay {
     }
 
     /// Charges the arguments of a write, which are kept for the commit. Returns their bytes.
-    fn charge_arguments(&mut self, arguments: &[bytes::Bytes]) -> Result<usize, Value> {
+    fn charge_arguments(&mut self, arguments: &[Bytes]) -> Result<usize, Value> {
         let used_before = self.write_budget.used_bytes();
         for argument in arguments {
             self.charge_write(argument.len())?;
@@ -250,7 +241,7 @@ impl Overlay {
         Ok(self.write_budget.used_bytes() - used_before)
     }
 
-    fn dispatch(&mut self, args: &[bytes::Bytes]) -> Result<Value, Value> {
+    fn dispatch(&mut self, args: &[Bytes]) -> Result<Value, Value> {
         let entry = self.admit(args)?;
         match entry.kind {
             CommandKind::Data(command) => self.run(command, &args[1..]),
@@ -258,11 +249,10 @@ impl Overlay {
             CommandKind::Server(ServerCommand::Ping) => Ok(connection::ping(&args[1..])),
             CommandKind::Server(ServerCommand::Time) => Ok(server::time(self.context.wall_ms)),
             CommandKind::Server(ServerCommand::Publish) => {
-                let command = (entry.kind, entry.spec);
                 acl::check_command(
                     self.node.authenticator(),
                     &self.actor.caller,
-                    command,
+                    entry.spec,
                     &self.context,
                     &args[1..],
                 )?;
@@ -278,7 +268,7 @@ impl Overlay {
         }
     }
 
-    fn admit(&self, args: &[bytes::Bytes]) -> Result<&'static CommandEntry, Value> {
+    fn admit(&self, args: &[Bytes]) -> Result<&'static CommandEntry, Value> {
         let entry = command_table::find(&args[0]);
         let unknown = || Value::err("Unknown Redis command called from script");
         let entry = entry.ok_or_else(unknown)?;
@@ -305,19 +295,7 @@ impl Overlay {
         Ok(entry)
     }
 
-    /// Returns whether the client may call a command, or `None` if there is no such command.
-    pub(crate) fn may_call(&self, args: &[bytes::Bytes]) -> Option<bool> {
-        let entry = command_table::find(&args[0])?;
-        let authenticator = self.node.authenticator();
-        let command = (entry.kind, entry.spec);
-        let may = acl::check_command(authenticator, &self.actor.caller, command, &self.context, &args[1..]);
-        Some(match entry.kind {
-            CommandKind::Data(command) => may.is_ok() && self.plan(command, &args[1..]).is_ok(),
-            CommandKind::Server(_) => may.is_ok(),
-        })
-    }
-
-    fn plan(&self, command: &DataCommand, arguments: &[bytes::Bytes]) -> Result<Plan, Value> {
+    fn plan(&self, command: &DataCommand, arguments: &[Bytes]) -> Result<Plan, Value> {
         let context = Context { seed: random::bits64(), ..self.context };
         let plan = command.plan(&context, arguments)?;
         acl::check_plan(self.node.authenticator(), &self.actor.caller, &command.spec, &self.context, &plan)?;
@@ -328,7 +306,7 @@ impl Overlay {
     ///
     /// # Errors
     /// The error reply if the command was not executed.
-    pub(super) fn run(&mut self, command: &DataCommand, arguments: &[bytes::Bytes]) -> Result<Value, Value> {
+    pub(super) fn run(&mut self, command: &DataCommand, arguments: &[Bytes]) -> Result<Value, Value> {
         self.check_time().map_err(Value::err)?;
         let plan = self.plan(command, arguments)?;
         let time_ms = self.scratch.time_ms();
@@ -380,7 +358,7 @@ impl Overlay {
     }
 
     /// Executes one step of a multi-step command.
-    fn step(&mut self, name: &str, arguments: &[bytes::Bytes]) -> Result<Value, Value> {
+    fn step(&mut self, name: &str, arguments: &[Bytes]) -> Result<Value, Value> {
         let command =
             commands::find_step(name).ok_or_else(|| Value::err("internal error: unknown command step"))?;
         match self.run(command, arguments)? {
@@ -436,6 +414,27 @@ impl Overlay {
                 Err(Error::unknown(ErrorKind::Internal, "unexpected reply type for the script's transaction"))
             }
         }
+    }
+}
+
+impl ScriptHost for Overlay {
+    fn call(&mut self, args: &[Bytes]) -> Value {
+        // Lua would convert a panic into an error that the script can catch, and then commit half of a command.
+        match catch_unwind(AssertUnwindSafe(|| self.dispatch(args))) {
+            Ok(result) => result.unwrap_or_else(|error| error),
+            Err(_) => self.fail(panicked()),
+        }
+    }
+
+    fn may_call(&self, args: &[Bytes]) -> Option<bool> {
+        let entry = command_table::find(&args[0])?;
+        let authenticator = self.node.authenticator();
+        let may =
+            acl::check_command(authenticator, &self.actor.caller, entry.spec, &self.context, &args[1..]);
+        Some(match entry.kind {
+            CommandKind::Data(command) => may.is_ok() && self.plan(command, &args[1..]).is_ok(),
+            CommandKind::Server(_) => may.is_ok(),
+        })
     }
 }
 

@@ -15,6 +15,7 @@ use quorate_node::Node;
 use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
 use quorate_redis::commands::spec::DataCommand;
 use quorate_redis::errors;
+use quorate_redis::lua::{self, Script, ScriptCall};
 use quorate_redis::plan::Context;
 use quorate_redis::protocol::Value;
 use quorate_state::command::Condition;
@@ -22,14 +23,13 @@ use quorate_util::outcome::Outcome;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::execute;
 use super::overlay::{Actor, Overlay};
 use super::thread_pool::{WorkerError, WorkerPool};
-use super::{Script, ScriptCall, execute};
 use crate::command_table;
 use crate::limits::{
     SCRIPT_BATCH_MAX, SCRIPT_BATCH_REPLY_BYTES_MAX, SCRIPTS_KNOWN_BYTES_MAX, SCRIPTS_WAITING_MAX,
 };
-use crate::lua::vm;
 
 /// One command of a job.
 #[derive(Clone)]
@@ -122,7 +122,7 @@ impl ScriptScheduler {
     /// Checks on a worker thread that a script compiles.
     pub(super) async fn check(&self, node: &Node, script: Arc<Script>) -> Result<(), Value> {
         let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
-        self.on_worker(node, deadline, move || vm::check(&script)).await
+        self.on_worker(node, deadline, move || lua::check(&script)).await
     }
 
     /// Runs work that changes nothing in the cluster on a worker thread.
@@ -243,13 +243,17 @@ impl ScriptScheduler {
         let (jobs, clients): (Vec<_>, Vec<_>) = queued.into_iter().map(|one| (one.job, one.reply_tx)).unzip();
         let failed = match self.execute_with_retries(&node, &jobs).await {
             Ok(results) => {
-                clients.into_iter().zip(results).for_each(|(client, result)| drop(client.send(result)));
+                for (client, result) in clients.into_iter().zip(results) {
+                    let _ = client.send(result);
+                }
                 return;
             }
             Err(failed) => failed,
         };
         if failed.is_final || jobs.len() < 2 {
-            clients.into_iter().for_each(|client| drop(client.send(Err(failed.reply.clone()))));
+            for client in clients {
+                let _ = client.send(Err(failed.reply.clone()));
+            }
             return;
         }
         for (job, client) in jobs.into_iter().zip(clients) {

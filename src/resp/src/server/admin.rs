@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_redis::commands::args::is_keyword;
 use quorate_redis::protocol::Value;
 
-use super::client_args::{is_keyword, number};
-use super::{Call, unknown_subcommand};
+use super::{Call, number, unknown_subcommand};
 use crate::limits::RESP_DEBUG_SLEEP_MAX;
 
 /// `TIME`: seconds and microseconds of the wall clock.

@@ -13,7 +13,7 @@ use quorate_net::auth::Verb;
 use quorate_net::limits::REQUEST_TIMEOUT_MAX;
 use quorate_node::limits::{IDEMPOTENCY_KEY_BYTES_MAX, REQUEST_TIMEOUT_DEFAULT};
 use quorate_node::{FillLease, FillOptions, FillToken, IdempotencyKey, Read, WriteOk};
-use quorate_redis::commands::args::too_long;
+use quorate_redis::commands::args::{is_keyword, too_long};
 use quorate_redis::errors;
 use quorate_redis::plan::{Applied, Plan};
 use quorate_redis::protocol::Value;
@@ -23,8 +23,7 @@ use quorate_state::command::{
 use quorate_state::map::ValuePart;
 use tokio::time::Instant;
 
-use super::Call;
-use super::client_args::{is_keyword, millis, number};
+use super::{Call, millis, number};
 use crate::command_table::CommandKind;
 use crate::{acl, command_table};
 
@@ -110,7 +109,8 @@ async fn read(call: &mut Call<'_>, key: &Bytes, options: &[Bytes]) -> Result<Val
     // A fill lease makes other clients wait, so acquiring one needs write permission.
     let verbs: &[Verb] = if fill_ms.is_some() { &[Verb::Read, Verb::Write] } else { &[Verb::Read] };
     let key = authorized_key(call, key, verbs)?;
-    let (consistency, part) = (Consistency::Linearizable, ValuePart::Full);
+    let consistency = Consistency::Linearizable;
+    let part = ValuePart::Full;
     let read = Read { key, consistency, max_staleness: None, part };
     let wait_until = Instant::now() + Duration::from_millis(wait_ms.unwrap_or(0));
     let deadline = wait_until + REQUEST_TIMEOUT_DEFAULT;
@@ -166,7 +166,8 @@ pub(super) async fn absent(call: &mut Call<'_>) -> Value {
     let [key, options @ ..] = call.arguments else { return syntax_error() };
     let result = async {
         let CacheOptions { px_ms, token, .. } = CacheOptions::parse(options, ABSENT_OPTIONS)?;
-        let (ttl_ms, key) = (px_ms.ok_or_else(syntax_error)?, authorized_key(call, key, &[Verb::Write])?);
+        let ttl_ms = px_ms.ok_or_else(syntax_error)?;
+        let key = authorized_key(call, key, &[Verb::Write])?;
         let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
         Ok(write_reply(call.node.write_absent(&key, ttl_ms, token, deadline).await))
     };
@@ -221,9 +222,13 @@ async fn write_once(call: &mut Call<'_>, name: &Bytes, args: &[Bytes]) -> Result
     let plan = command.plan(&call.context, arguments)?;
     acl::check_plan(call.node.authenticator(), &caller, entry.spec, &call.context, &plan)?;
     let Plan::Write { mut commands, builder } = plan else { return Err(unsupported()) };
-    let command = commands.pop().filter(|_| commands.is_empty()).ok_or_else(unsupported)?;
+    if commands.len() != 1 {
+        return Err(unsupported());
+    }
+    let command = commands.remove(0);
     let caller = caller.map(|caller| caller.name().to_owned()).unwrap_or_default();
-    let (name, deadline) = (name.to_vec(), Instant::now() + REQUEST_TIMEOUT_DEFAULT);
+    let name = name.to_vec();
+    let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
     let done = call.node.write_idempotent(command, &IdempotencyKey { caller, name }, deadline).await;
     let WriteOk { reply, time_ms, .. } = done.map_err(|error| errors::to_reply(&error))?;
     Ok(builder.build(&call.context, Few::from([Applied { reply, time_ms }])))
@@ -241,9 +246,10 @@ fn write_reply(written: Result<WriteOk>) -> Value {
 fn authorized_key(call: &mut Call<'_>, key: &Bytes, verbs: &[Verb]) -> Result<Key, Value> {
     let key = Key::new(call.context.namespace, key).map_err(Value::err)?;
     let caller = acl::caller(call.node.authenticator(), call.session, &call.context);
-    match verbs.iter().all(|verb| acl::is_key_allowed(&caller, *verb, (&key).into())) {
-        true => Ok(key),
-        false => Err(Value::Error(acl::NO_KEY.to_owned())),
+    if verbs.iter().all(|verb| acl::is_key_allowed(&caller, *verb, (&key).into())) {
+        Ok(key)
+    } else {
+        Err(Value::Error(acl::NO_KEY.to_owned()))
     }
 }
 

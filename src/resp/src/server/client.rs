@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_common::config::ParseConsistencyError;
+use quorate_redis::commands::args::is_keyword;
 use quorate_redis::protocol::Value;
 
-use super::client_args::{is_keyword, is_name_too_long, is_valid_name, number, parse_name, too_long};
-use super::{Call, help, subcommand_arity_error, tracking, unknown_subcommand};
+use super::{Call, help, number, subcommand_error, tracking};
 use crate::clients::RespClient;
+use crate::limits::RESP_NAME_BYTES_MAX;
 use crate::session::ReplyMode;
 
 const HELP: &[&str] = &[
@@ -48,6 +49,8 @@ const HELP: &[&str] = &[
 
 /// The error that a blocked command gets from `CLIENT UNBLOCK … ERROR`.
 const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
+/// The error for an invalid name.
+const BAD_NAME: &str = "Client names cannot contain spaces, newlines or special characters.";
 
 /// `CLIENT UNBLOCK`: finishes another client's blocked command with `reply`.
 fn unblock(call: &Call<'_>, id: &Bytes, reply: Value) -> Value {
@@ -93,13 +96,7 @@ pub(super) async fn run(call: &mut Call<'_>) -> Option<Value> {
             let subcommand = crate::reply::quoted(subcommand);
             Value::err(format_args!("CLIENT {subcommand} is not supported"))
         }
-        (
-            b"reply" | b"id" | b"info" | b"getname" | b"setname" | b"setinfo" | b"consistency" | b"no-evict"
-            | b"no-touch" | b"unpause" | b"getredir" | b"tracking" | b"trackinginfo" | b"caching" | b"kill"
-            | b"unblock" | b"help",
-            _,
-        ) => subcommand_arity_error("client", subcommand),
-        _ => unknown_subcommand("CLIENT", subcommand),
+        _ => subcommand_error("CLIENT", subcommand),
     })
 }
 
@@ -285,4 +282,30 @@ fn kill_matching(call: &mut Call<'_>, filter: &KillFilter) -> i64 {
         killed += 1;
     }
     killed
+}
+
+/// Returns whether a client or library name is valid: printable ASCII without spaces.
+fn is_valid_name(name: &[u8]) -> bool {
+    name.iter().all(u8::is_ascii_graphic)
+}
+
+/// Returns whether a name is too long. Names have a limit because every connection keeps them and shows them
+/// to all clients.
+fn is_name_too_long(name: &[u8]) -> bool {
+    name.len() > RESP_NAME_BYTES_MAX
+}
+
+/// Validates a client name and returns a copy of it.
+pub(super) fn parse_name(name: &Bytes) -> Result<Bytes, Value> {
+    match name {
+        name if !is_valid_name(name) => Err(Value::err(BAD_NAME)),
+        name if is_name_too_long(name) => Err(too_long()),
+        // Copied, because the argument shares the buffer it was read into.
+        name => Ok(Bytes::copy_from_slice(name)),
+    }
+}
+
+/// Returns the error for a name that is too long.
+fn too_long() -> Value {
+    Value::err(format_args!("names are at most {RESP_NAME_BYTES_MAX} bytes long"))
 }

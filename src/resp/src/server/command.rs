@@ -1,12 +1,12 @@
-//! `COMMAND`: introspection, based on the command table and Redis's command metadata.
+//! `COMMAND` and `ACL`: introspection, based on the command table and Redis's command metadata.
 
 use bytes::Bytes;
+use quorate_redis::commands::args::is_keyword;
 use quorate_redis::commands::glob::Glob;
 use quorate_redis::commands::spec::Spec;
 use quorate_redis::protocol::Value;
 
-use super::client_args::is_keyword;
-use super::{Call, help, subcommand_arity_error, unknown_subcommand};
+use super::{Call, help, subcommand_error};
 use crate::command_info::{BeginSearch, FindKeys, KeySpec};
 use crate::{command_info, command_table};
 
@@ -48,10 +48,7 @@ pub(super) fn run(call: &Call<'_>) -> Value {
             keys(arguments, |key, flags| Value::Array(vec![key, simple_string_set(&flags)]))
         }
         (b"help", []) => help("COMMAND", HELP),
-        (b"count" | b"getkeys" | b"getkeysandflags" | b"help", _) => {
-            subcommand_arity_error("command", subcommand)
-        }
-        _ => unknown_subcommand("COMMAND", subcommand),
+        _ => subcommand_error("COMMAND", subcommand),
     }
 }
 
@@ -140,7 +137,7 @@ fn list(filter: &[Bytes]) -> Value {
 }
 
 /// Returns the supported commands in an ACL category, or `None` if the category is unknown.
-pub(super) fn in_category(category: &[u8]) -> Option<Vec<&'static str>> {
+fn in_category(category: &[u8]) -> Option<Vec<&'static str>> {
     let category = command_info::CATEGORIES.iter().find(|known| is_keyword(category, known))?;
     let names = command_table::all_specs().map(|spec| spec.name);
     let is_in = |name: &&str| {
@@ -174,4 +171,31 @@ fn key_flags(args: &[Bytes], flags: &[&'static str]) -> Vec<&'static str> {
         return vec!["OW", "update"];
     }
     flags.iter().copied().filter(|flag| *flag != "variable_flags").collect()
+}
+
+const ACL_HELP: &[&str] = &[
+    "CAT [<category>]",
+    "    List the command categories, or the commands in one.",
+    "WHOAMI",
+    "    Return the user of this connection's token.",
+];
+
+/// `ACL CAT|WHOAMI|HELP`. Users and permissions are defined by tokens, which `quorate token` manages.
+pub(super) fn acl(call: &Call<'_>) -> Value {
+    let Some((subcommand, arguments)) = call.arguments.split_first() else {
+        return Value::err("syntax error");
+    };
+    match (subcommand.to_ascii_lowercase().as_slice(), arguments) {
+        (b"whoami", []) => Value::Bulk(Bytes::from(call.session.user().to_owned())),
+        (b"cat", []) => Value::Array(command_info::CATEGORIES.map(Value::text).to_vec()),
+        (b"cat", [category]) => match in_category(category) {
+            Some(names) => Value::Array(names.into_iter().map(Value::text).collect()),
+            None => {
+                let category = crate::reply::quoted(category);
+                Value::err(format_args!("Unknown category '{category}'"))
+            }
+        },
+        (b"help", []) => help("ACL", ACL_HELP),
+        _ => subcommand_error("ACL", subcommand),
+    }
 }

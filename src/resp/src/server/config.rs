@@ -9,12 +9,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_common::limits::SLOW_KEPT_MAX;
 use quorate_common::namespace::{EvictionPolicy, KeyspaceEventFlags};
+use quorate_redis::commands::args::is_keyword;
 use quorate_redis::commands::glob::Glob;
 use quorate_redis::errors;
 use quorate_redis::protocol::Value;
 
-use super::client_args::{is_keyword, number};
-use super::{Call, help, subcommand_arity_error, unknown_subcommand};
+use super::{Call, help, number, subcommand_error};
 use crate::limits::{RESP_KEEPALIVE, TRACKED_KEYS_CEILING};
 use crate::reply::quoted;
 use crate::session::ListenerKind;
@@ -52,11 +52,9 @@ pub(super) async fn run(call: &Call<'_>) -> Value {
             Value::OK
         }
         (b"rewrite", []) => Value::err("The server is running without a config file"),
+        (b"rewrite", _) => Value::err("wrong number of arguments for 'config|rewrite' command"),
         (b"help", []) => help("CONFIG", HELP),
-        (b"get" | b"set" | b"resetstat" | b"rewrite" | b"help", _) => {
-            subcommand_arity_error("config", subcommand)
-        }
-        _ => unknown_subcommand("CONFIG", subcommand),
+        _ => subcommand_error("CONFIG", subcommand),
     }
 }
 
@@ -65,7 +63,8 @@ type SettingTable = Vec<(&'static str, String)>;
 
 /// Returns every setting that clients can read.
 fn table(call: &Call<'_>) -> SettingTable {
-    let (config, slow) = (&call.shared.config, call.node.slow_log());
+    let config = &call.shared.config;
+    let slow = call.node.slow_log();
     let (address, cluster) = match call.session.listener_kind {
         ListenerKind::Standalone => (config.resp, "no"),
         ListenerKind::Cluster => (config.resp_cluster, "yes"),
@@ -83,8 +82,8 @@ fn table(call: &Call<'_>) -> SettingTable {
         ("maxclients", config.resp_connections.to_string()),
         (MAX_BYTES, maxmemory(call).to_string()),
         ("maxmemory-clients", call.shared.starting.client_memory().limit().to_string()),
-        (POLICY, text(policy_name(call.node.settings_of(call.session.namespace).eviction))),
-        (EVENTS, call.node.key_events_of(call.session.namespace).to_string()),
+        (POLICY, text(policy_name(call.node.namespaces().settings_of(call.session.namespace).eviction))),
+        (EVENTS, call.node.namespaces().key_events_of(call.session.namespace).to_string()),
         ("port", call.session.client.local.port().to_string()),
         ("proto-max-bulk-len", config.value_max.to_string()),
         ("save", String::new()),
@@ -106,7 +105,7 @@ fn get(table: &SettingTable, patterns: &[Bytes]) -> Value {
 
 /// Returns the memory quota of the connection's namespace, or this node's memory limit if it has none.
 pub(super) fn maxmemory(call: &Call<'_>) -> u64 {
-    let own = call.node.settings_of(call.session.namespace).max_bytes;
+    let own = call.node.namespaces().settings_of(call.session.namespace).max_bytes;
     own.unwrap_or(call.shared.config.memory_max)
 }
 
@@ -144,7 +143,7 @@ async fn set(call: &Call<'_>, pairs: &[Bytes]) -> Result<(), Value> {
     let changes = parse_changes(&table(call), pairs)?;
     if changes.iter().any(SettingChange::is_cluster_wide) {
         let namespace = call.session.namespace.to_string();
-        let changed = call.node.change_namespace(&namespace, |settings| {
+        let changed = call.node.namespaces().change(&namespace, |settings| {
             for change in &changes {
                 match change {
                     SettingChange::MaxBytes(max) => settings.max_bytes = *max,

@@ -6,18 +6,15 @@ use bytes::Bytes;
 use quorate_base::key::NamespaceId;
 use quorate_net::auth;
 use quorate_net::auth::{Denied, Grant};
-use quorate_redis::commands::args::small_integer;
+use quorate_redis::commands::args::{is_keyword, small_integer};
 use quorate_redis::plan::Context;
 use quorate_redis::protocol::Value;
 use quorate_redis::protocol::encode::RespVersion;
 
-use super::client_args::{self, is_keyword, number};
-use super::{Call, cluster};
+use super::{Call, client, cluster, number};
 use crate::acl;
 use crate::session::{ListenerKind, USER_DEFAULT};
 
-/// The Redis version that this server is compatible with.
-pub(crate) const REDIS_VERSION: &str = "7.0.15";
 /// The version reported by `HELLO`. redis-py, Jedis and others disable client-side caching below this
 /// version, although servers have supported tracking since 6.0.
 const HELLO_VERSION: &str = "7.4.0";
@@ -179,7 +176,7 @@ fn parse_hello_options(arguments: &[Bytes]) -> Result<HelloOptions, Value> {
                 rest
             }
             [name, rest @ ..] if is_keyword(option, "setname") => {
-                hello.name = Some(client_args::parse_name(name)?);
+                hello.name = Some(client::parse_name(name)?);
                 rest
             }
             _ => {

@@ -7,11 +7,11 @@ use quorate_base::key::NamespaceId;
 use quorate_net::auth::Verb;
 use quorate_node::KeyCount;
 use quorate_node::limits::VIEW_TIMEOUT;
+use quorate_redis::REDIS_VERSION;
+use quorate_redis::commands::args::is_keyword;
 use quorate_redis::protocol::Value;
 use tokio::time::Instant;
 
-use super::client_args::is_keyword;
-use super::connection::REDIS_VERSION;
 use super::{Call, cluster, config};
 use crate::keyspace;
 use crate::metrics::totals::Totals;
@@ -52,7 +52,9 @@ pub(super) async fn run(call: &Call<'_>) -> Value {
         let gap = if text.is_empty() { "" } else { "\r\n" };
         // Writing to a string cannot fail.
         let _ = write!(text, "{gap}# {name}\r\n");
-        lines.iter().for_each(|line| text.extend([line.as_str(), "\r\n"]));
+        for line in &lines {
+            text.extend([line.as_str(), "\r\n"]);
+        }
     };
     let totals = call.shared.metrics.since_reset(call.node);
     for (name, _, lines) in SECTIONS.iter().filter(|(name, default, _)| is_requested(name, *default)) {
@@ -112,7 +114,10 @@ fn memory(call: &Call<'_>, _: &Totals) -> InfoLines {
     vec![
         line("used_memory", call.node.memory_bytes()),
         line("maxmemory", config::maxmemory(call)),
-        line("maxmemory_policy", config::policy_name(call.node.settings_of(call.session.namespace).eviction)),
+        line(
+            "maxmemory_policy",
+            config::policy_name(call.node.namespaces().settings_of(call.session.namespace).eviction),
+        ),
         line("mem_clients_normal", call.shared.starting.client_memory().used()),
         line("number_of_cached_scripts", call.shared.scripts.count()),
     ]
@@ -165,7 +170,7 @@ fn quorate(call: &Call<'_>, _: &Totals) -> InfoLines {
     vec![
         line("quorate_version", env!("CARGO_PKG_VERSION")),
         line("quorate_node", call.node.id()),
-        line("quorate_ready", u8::from(call.node.ready().ready)),
+        line("quorate_ready", u8::from(call.node.status().ready().ready)),
         line("quorate_consistency", call.session.consistency.name()),
     ]
 }

@@ -9,12 +9,12 @@ use quorate_net::auth::Verb;
 use quorate_net::limits::REQUEST_TIMEOUT_MAX;
 use quorate_node::limits::{LOCK_OWNER_BYTES_MAX, REQUEST_TIMEOUT_DEFAULT};
 use quorate_node::{LockAcquisition, LockResult, lock_key};
+use quorate_redis::commands::args::is_keyword;
 use quorate_redis::errors;
 use quorate_redis::protocol::Value;
 use tokio::time::Instant;
 
-use super::Call;
-use super::client_args::{is_keyword, millis};
+use super::{Call, millis};
 use crate::acl;
 
 /// `LOCK.ACQUIRE name owner ms [WAIT ms]`: returns the fencing token, or null if another owner has the lock.
@@ -62,6 +62,6 @@ fn lock_of(call: &mut Call<'_>, name: &[u8], owner: &Bytes) -> Result<(Key, Stri
         return Err(Value::Error(acl::NO_KEY.to_owned()));
     }
     let fits = !owner.is_empty() && owner.len() <= LOCK_OWNER_BYTES_MAX;
-    let owner = String::from_utf8(owner.to_vec()).ok().filter(|_| fits);
+    let owner = if fits { String::from_utf8(owner.to_vec()).ok() } else { None };
     Ok((key, owner.ok_or_else(|| Value::err("the lock owner must be a UTF-8 string of 1 to 256 bytes"))?))
 }

@@ -7,15 +7,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_varint};
 use quorate_base::key::Key;
-use quorate_common::yield_budget::YieldBudget;
+use quorate_common::tasks::YieldBudget;
 use quorate_node::{ChannelMessage, KeyEventMessage, Node};
+use quorate_redis::commands::args::is_keyword;
 use quorate_redis::commands::glob::Glob;
 use quorate_redis::protocol::Value;
 
-use super::client_args::is_keyword;
-use super::{Call, help, subcommand_arity_error, unknown_subcommand};
+use super::{Call, help, subcommand_error};
 use crate::RespShared;
-use crate::acl::channels::may_inspect;
+use crate::acl::may_inspect;
 use crate::limits::SUBSCRIPTIONS_MAX;
 use crate::pubsub::{Broker, Subscriptions, TopicKind};
 use crate::session::ListenerKind;
@@ -51,8 +51,10 @@ fn confirmation_names(kind: TopicKind) -> (&'static str, &'static str) {
 pub(super) async fn subscribe(call: &mut Call<'_>, kind: TopicKind) -> Value {
     let (broker, client) = (&call.shared.broker, &call.session.client);
     let subscriptions = call.session.subscriptions.get_or_insert_with(|| Subscriptions::new(broker, client));
-    let (mut replies, mut time_slice) = (Vec::with_capacity(call.arguments.len()), YieldBudget::start());
-    let (mut charge, bytes_before) = (client.account.buffer(), subscriptions.bytes());
+    let mut replies = Vec::with_capacity(call.arguments.len());
+    let mut time_slice = YieldBudget::start();
+    let mut charge = client.account.buffer();
+    let bytes_before = subscriptions.bytes();
     for name in call.arguments {
         replies.push(match subscriptions.add(kind, name) {
             Some(count) => confirmation(confirmation_names(kind).0, Some(name), count),
@@ -79,7 +81,8 @@ pub(super) async fn unsubscribe(call: &mut Call<'_>, kind: TopicKind) -> Value {
     if names.is_empty() {
         return confirmation(event, None, subscriptions.count(kind));
     }
-    let (mut confirmed, mut time_slice) = (Vec::with_capacity(names.len()), YieldBudget::start());
+    let mut confirmed = Vec::with_capacity(names.len());
+    let mut time_slice = YieldBudget::start();
     for name in &names {
         confirmed.push(confirmation(event, Some(name), subscriptions.remove(kind, name)));
         time_slice.yield_if_exhausted().await;
@@ -108,7 +111,8 @@ pub(crate) async fn publish_everywhere(
     is_shard: bool,
     messages: &[ChannelMessage],
 ) -> u64 {
-    let (mut body, mut local_count) = (vec![if is_shard { SPUBLISH } else { PUBLISH }], 0);
+    let mut body = vec![if is_shard { SPUBLISH } else { PUBLISH }];
+    let mut local_count = 0;
     for (channel, text) in messages {
         put_bytes(&mut body, channel);
         put_bytes(&mut body, text);
@@ -133,7 +137,8 @@ pub(crate) async fn publish_key_events(node: &Node, broker: &Broker, events: &[K
 
 /// Handles a pub/sub message broadcast by another node, and returns the response.
 pub(crate) fn handle_broadcast(shared: &RespShared, message: Bytes) -> Result<Bytes, DecodeError> {
-    let (mut input, mut out) = (Decoder::new(message), Vec::new());
+    let mut input = Decoder::new(message);
+    let mut out = Vec::new();
     match input.u8()? {
         tag @ (PUBLISH | SPUBLISH) => {
             let mut count = 0;
@@ -179,12 +184,7 @@ pub(super) async fn pubsub(call: &Call<'_>) -> Value {
         (arg, names) if is_keyword(arg, "shardnumsub") => counts(call, TopicKind::Shard, names).await,
         (arg, []) if is_keyword(arg, "numpat") => Value::count(topics(call, TopicKind::Pattern).await.len()),
         (arg, []) if is_keyword(arg, "help") => help("PUBSUB", HELP),
-        (arg, _)
-            if ["channels", "shardchannels", "numpat", "help"].iter().any(|name| is_keyword(arg, name)) =>
-        {
-            subcommand_arity_error("pubsub", arg)
-        }
-        (arg, _) => unknown_subcommand("PUBSUB", arg),
+        (arg, _) => subcommand_error("PUBSUB", arg),
     }
 }
 

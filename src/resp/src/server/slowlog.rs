@@ -4,8 +4,7 @@ use bytes::Bytes;
 use quorate_common::trace::SlowLogEntry;
 use quorate_redis::protocol::Value;
 
-use super::client_args::number;
-use super::{Call, help, subcommand_arity_error, unknown_subcommand};
+use super::{Call, help, number, subcommand_error};
 
 /// The number of entries that `SLOWLOG GET` returns by default, as in Redis.
 const GET_DEFAULT: usize = 10;
@@ -39,8 +38,7 @@ pub(super) fn run(call: &Call<'_>) -> Value {
             Value::OK
         }
         (b"help", []) => help("SLOWLOG", HELP),
-        (b"get" | b"len" | b"reset" | b"help", _) => subcommand_arity_error("slowlog", subcommand),
-        _ => unknown_subcommand("SLOWLOG", subcommand),
+        _ => subcommand_error("SLOWLOG", subcommand),
     }
 }
 

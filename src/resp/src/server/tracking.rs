@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
+use quorate_redis::commands::args::is_keyword;
 use quorate_redis::protocol::Value;
 use tokio::time::timeout;
 
-use super::Call;
-use super::client_args::{is_keyword, number};
+use super::{Call, number};
 use crate::clients::RespClient;
 use crate::pubsub::Subscriptions;
 use crate::session::ARGUMENT_BYTES;
@@ -58,7 +58,9 @@ pub(super) async fn track(call: &mut Call<'_>, on: &Bytes, options: &[Bytes]) ->
 
 /// Enables tracking for the connection.
 async fn enable(call: &mut Call<'_>, options: TrackingOptions) -> Value {
-    let (mode, shared, client) = (options.mode(), call.shared, &call.session.client);
+    let mode = options.mode();
+    let shared = call.shared;
+    let client = &call.session.client;
     let mut prefixes =
         call.session.tracking.as_ref().map(|previous| previous.prefixes.clone()).unwrap_or_default();
     if mode == TrackingMode::Broadcast && options.prefixes.is_empty() {
@@ -127,7 +129,8 @@ fn redirect_target(call: &Call<'_>, id: &Bytes) -> Result<Arc<RespClient>, Strin
 fn options_error(call: &Call<'_>, options: &TrackingOptions) -> Option<String> {
     use TrackingMode::{Broadcast, OptIn, OptOut};
     let previous = call.session.tracking.as_ref();
-    let (previous_mode, mode) = (previous.map(|previous| previous.mode), options.mode());
+    let previous_mode = previous.map(|previous| previous.mode);
+    let mode = options.mode();
     let error = if !options.broadcasts && !options.prefixes.is_empty() {
         "PREFIX option requires BCAST mode to be enabled"
     } else if previous_mode.is_some_and(|previous_mode| (previous_mode == Broadcast) != (mode == Broadcast)) {
@@ -188,7 +191,8 @@ pub(super) fn redirect(call: &Call<'_>) -> i64 {
 
 /// `CLIENT TRACKINGINFO`.
 pub(super) fn info(call: &Call<'_>) -> Value {
-    let (mut flags, mut prefixes) = (vec!["off"], Vec::new());
+    let mut flags = vec!["off"];
+    let mut prefixes = Vec::new();
     if let Some(tracking) = &call.session.tracking {
         flags = vec!["on"];
         flags.extend(match tracking.mode {

@@ -157,10 +157,11 @@ impl Tracker {
     /// Records that a client's command starts to access a key. Returns whether the caller must then call
     /// `finish_access`.
     pub(crate) fn begin_access(&self, client_id: u64, key: &[u8], access: TrackedAccess) -> bool {
-        let mut state = self.state.lock();
-        let Some(client) = state.clients.get(&client_id).filter(|_| key.len() <= KEY_BYTES_MAX) else {
+        if key.len() > KEY_BYTES_MAX {
             return false;
-        };
+        }
+        let mut state = self.state.lock();
+        let Some(client) = state.clients.get(&client_id) else { return false };
         let is_broadcast = client.prefixes.is_some();
         if is_broadcast && client.prefix_of(key).is_none() {
             return false;
@@ -302,7 +303,9 @@ impl TrackerState {
                 self.apply_change(delivered.change(), delivered.logged(), &mut invalidated);
             }
         }
-        invalidated.into_iter().for_each(|((_, client_id, _), keys)| notify(&self.clients, client_id, keys));
+        for ((_, client_id, _), keys) in invalidated {
+            notify(&self.clients, client_id, keys);
+        }
     }
 
     /// Evicts and invalidates keys other than `except` until the table is within its limits. The victim is
@@ -397,7 +400,9 @@ impl TrackerState {
         for client in self.clients.values() {
             if is_unsure || client.mailbox.stalled_for() > TRACKING_WITHIN {
                 client.mailbox.close();
-                client.redirect.iter().for_each(|redirect| redirect.close());
+                if let Some(redirect) = &client.redirect {
+                    redirect.close();
+                }
             }
         }
     }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use quorate_base::GroupId;
 use quorate_base::key::{DEFAULT_NAMESPACE, Key};
 use quorate_node::Node;
+use quorate_redis::commands::spec::Property;
 use quorate_redis::protocol::Value;
 use quorate_redis::protocol::encode::RespVersion;
 use quorate_redis::protocol::parse::Frame;
@@ -17,7 +18,6 @@ use crate::clients::RespClient;
 use crate::command_table;
 use crate::command_table::{CommandEntry, CommandKind};
 use crate::pubsub::Broker;
-use crate::scripting::commands as script;
 use crate::server::ServerCommand;
 
 /// The channel on which redirected invalidations are delivered.
@@ -125,14 +125,16 @@ impl Tracking {
             self.record_keys(entry, frame, tracks_reads);
         }
         if !self.no_loop {
-            commands.for_each(|(entry, frame)| self.record_writes(entry, frame));
+            for (entry, frame) in commands {
+                self.record_writes(entry, frame);
+            }
         }
         count
     }
 
     fn record_keys(&mut self, entry: &CommandEntry, frame: &Frame, tracks_reads: bool) {
         let access = match entry.kind {
-            CommandKind::Server(server) if !script::is_eval(server) => return,
+            CommandKind::Server(server) if !matches!(server, ServerCommand::Eval(_)) => return,
             _ if entry.spec.writes() && self.no_loop => TrackedAccess::SilentWrite,
             _ if !entry.spec.writes() && tracks_reads => TrackedAccess::Read,
             _ => return,
@@ -149,17 +151,9 @@ impl Tracking {
     fn record_writes(&mut self, entry: &CommandEntry, frame: &Frame) {
         let names_its_keys = match entry.kind {
             CommandKind::Data(_) if entry.spec.writes() => entry.spec.keys.first != 0,
-            CommandKind::Server(
-                ServerCommand::CacheAbsent | ServerCommand::CacheOnce | ServerCommand::CacheSet,
-            ) => true,
-            CommandKind::Server(
-                ServerCommand::CacheInvalidate
-                | ServerCommand::Eval
-                | ServerCommand::Evalsha
-                | ServerCommand::LockAcquire
-                | ServerCommand::LockRelease,
-            ) => false,
-            CommandKind::Data(_) | CommandKind::Server(_) => return,
+            _ if entry.spec.has(Property::WritesNamedKeys) => true,
+            _ if entry.spec.has(Property::WritesAnyKey) => false,
+            _ => return,
         };
         if !names_its_keys {
             self.written = WrittenKeys::Any;
@@ -238,9 +232,7 @@ impl Tracking {
 fn share_a_run((first, next): (&CommandEntry, &CommandEntry)) -> bool {
     match (first.kind, next.kind) {
         (CommandKind::Data(_), CommandKind::Data(_)) => first.spec.writes() == next.spec.writes(),
-        (CommandKind::Server(first), CommandKind::Server(next)) => {
-            script::is_eval(first) && script::is_eval(next)
-        }
+        (CommandKind::Server(ServerCommand::Eval(_)), CommandKind::Server(ServerCommand::Eval(_))) => true,
         _ => false,
     }
 }

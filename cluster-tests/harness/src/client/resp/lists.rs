@@ -4,9 +4,9 @@
 use std::net::SocketAddr;
 
 use quorate_checker::history::Outcome;
+use quorate_test_resp::Value;
 use tokio::time::Instant;
 
-use super::wire::Reply;
 use super::{RespClient, SendError};
 use crate::client::OPERATION_TIMEOUT;
 
@@ -44,8 +44,8 @@ impl RespClient {
         let lost = if changes { Outcome::Unknown } else { Outcome::Fail };
         match self.send_all(node, &commands(operations, method)).await {
             Err(SendError::NotSent(_)) => (Outcome::Fail, Vec::new()),
-            Ok(Reply::Error(text)) if !text.starts_with("UNKNOWN ") => (Outcome::Fail, Vec::new()),
-            Ok(Reply::Array(replies)) if replies.len() == operations.len() => lists(&replies, lost),
+            Ok(Value::Error(text)) if !text.starts_with("UNKNOWN ") => (Outcome::Fail, Vec::new()),
+            Ok(Value::Array(replies)) if replies.len() == operations.len() => lists(&replies, lost),
             Ok(reply) if method == TxnMethod::Single => lists(&[reply], lost),
             _ => (lost, Vec::new()),
         }
@@ -53,7 +53,7 @@ impl RespClient {
 
     /// Sends commands over one connection and returns the reply to the last one, which is the only one with
     /// an effect.
-    async fn send_all(&mut self, node: SocketAddr, commands: &[Vec<String>]) -> Result<Reply, SendError> {
+    async fn send_all(&mut self, node: SocketAddr, commands: &[Vec<String>]) -> Result<Value, SendError> {
         let deadline = Instant::now() + OPERATION_TIMEOUT;
         let Some((last, before)) = commands.split_last() else {
             return Err(SendError::NotSent("nothing".into()));
@@ -67,10 +67,12 @@ impl RespClient {
     }
 }
 
-fn lists(replies: &[Reply], lost: Outcome) -> (Outcome, Vec<Vec<u64>>) {
-    let list = |reply: &Reply| match reply {
-        Reply::Null | Reply::Int(_) => Some(Vec::new()),
-        Reply::Bulk(text) => text.split_terminator(',').map(|element| element.parse().ok()).collect(),
+fn lists(replies: &[Value], lost: Outcome) -> (Outcome, Vec<Vec<u64>>) {
+    let list = |reply: &Value| match reply {
+        Value::Null | Value::Integer(_) => Some(Vec::new()),
+        Value::Bulk(_) => {
+            reply.bulk_text()?.split_terminator(',').map(|element| element.parse().ok()).collect()
+        }
         _ => None,
     };
     let all: Option<Vec<_>> = replies.iter().map(list).collect();
@@ -105,10 +107,10 @@ mod tests {
 
     #[test]
     fn malformed_reply_makes_the_outcome_unknown() {
-        let bulk = |text: &str| Reply::Bulk(text.to_owned());
-        let read = lists(&[bulk("1,20,"), Reply::Null, Reply::Int(3)], Outcome::Unknown);
+        let bulk = |text: &str| Value::Bulk(text.into());
+        let read = lists(&[bulk("1,20,"), Value::Null, Value::Integer(3)], Outcome::Unknown);
         assert_eq!(read, (Outcome::Ok, vec![vec![1, 20], vec![], vec![]]));
-        for wrong in [bulk("1,x,"), Reply::Error("ERR".into())] {
+        for wrong in [bulk("1,x,"), Value::Error("ERR".into())] {
             assert_eq!(lists(&[wrong], Outcome::Unknown), (Outcome::Unknown, vec![]));
         }
     }

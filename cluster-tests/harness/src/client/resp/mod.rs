@@ -7,16 +7,15 @@
 
 mod lists;
 mod queues;
-mod wire;
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
 
 use quorate_checker::history::{Consistency, Expect, Expires, Input, Outcome, Output, Seen};
+use quorate_test_resp::{Connection, Value};
 use tokio::time::{Instant, timeout_at};
 
 pub use self::lists::{ListOperation, TxnMethod};
-use self::wire::{Connection, Reply};
 use super::{OPERATION_TIMEOUT, OperationResult};
 
 /// Maximum number of redirections per operation. Leaders rarely move.
@@ -68,7 +67,7 @@ impl RespClient {
     }
 
     /// Sends one command. The connection is dropped if it fails.
-    async fn send(&mut self, to: SocketAddr, args: &[String], deadline: Instant) -> Result<Reply, SendError> {
+    async fn send(&mut self, to: SocketAddr, args: &[String], deadline: Instant) -> Result<Value, SendError> {
         let mut connection = match self.connections.remove(&to) {
             Some(connection) => connection,
             None => {
@@ -111,12 +110,12 @@ fn command_args(key: &str, input: &Input) -> Option<Vec<String>> {
 }
 
 /// The target of a `MOVED` reply.
-fn moved(reply: &Result<Reply, SendError>) -> Option<SocketAddr> {
-    let Ok(Reply::Error(text)) = reply else { return None };
+fn moved(reply: &Result<Value, SendError>) -> Option<SocketAddr> {
+    let Ok(Value::Error(text)) = reply else { return None };
     text.strip_prefix("MOVED ")?.split(' ').nth(1)?.parse().ok()
 }
 
-fn classify(input: &Input, reply: Result<Reply, SendError>) -> OperationResult {
+fn classify(input: &Input, reply: Result<Value, SendError>) -> OperationResult {
     let is_read = matches!(input, Input::Get(_));
     let certain = |unknown: bool| if unknown && !is_read { Outcome::Unknown } else { Outcome::Fail };
     let (outcome, output, error) = match reply {
@@ -124,7 +123,7 @@ fn classify(input: &Input, reply: Result<Reply, SendError>) -> OperationResult {
         Err(SendError::NoReply(why)) => (certain(true), None, format!("sent, no reply: {why}")),
         Ok(reply) => match (output(input, &reply), reply) {
             (Some(output), _) => (Outcome::Ok, Some(output), String::new()),
-            (None, Reply::Error(text)) => (certain(text.starts_with("UNKNOWN ")), None, text),
+            (None, Value::Error(text)) => (certain(text.starts_with("UNKNOWN ")), None, text),
             (None, other) => (certain(true), None, format!("unexpected reply: {other:?}")),
         },
     };
@@ -140,22 +139,24 @@ fn classify(input: &Input, reply: Result<Reply, SendError>) -> OperationResult {
 }
 
 /// The operation's output, if the reply is a definite result.
-fn output(input: &Input, reply: &Reply) -> Option<Output> {
+fn output(input: &Input, reply: &Value) -> Option<Output> {
     let written = |value| Some(Output::Written { version: None, created: None, value });
     match (input, reply) {
-        (Input::Get(_), Reply::Null) => Some(Output::Read(None)),
-        (Input::Get(_), Reply::Bulk(value)) => {
-            Some(Output::Read(Some(Seen { value: value.clone(), version: None })))
+        (Input::Get(_), Value::Null) => Some(Output::Read(None)),
+        (Input::Get(_), Value::Bulk(_)) => {
+            Some(Output::Read(Some(Seen { value: reply.bulk_text()?.to_owned(), version: None })))
         }
-        (Input::Set { .. } | Input::Cas { .. }, Reply::Simple(ok)) if ok == "OK" => written(None),
-        (Input::Cas { .. }, Reply::Null) => Some(Output::Mismatch { current: None }),
-        (Input::Delete, Reply::Int(count)) => Some(Output::Deleted { deleted: *count == 1, version: None }),
-        (Input::Incr { .. }, Reply::Int(sum)) => written(Some(sum.to_string())),
-        (Input::Incr { .. }, Reply::Error(text)) if text.starts_with("ERR value is not an integer") => {
+        (Input::Set { .. } | Input::Cas { .. }, Value::Simple(ok)) if ok == "OK" => written(None),
+        (Input::Cas { .. }, Value::Null) => Some(Output::Mismatch { current: None }),
+        (Input::Delete, Value::Integer(count)) => {
+            Some(Output::Deleted { deleted: *count == 1, version: None })
+        }
+        (Input::Incr { .. }, Value::Integer(sum)) => written(Some(sum.to_string())),
+        (Input::Incr { .. }, Value::Error(text)) if text.starts_with("ERR value is not an integer") => {
             Some(Output::NotANumber)
         }
-        (Input::Append { .. }, Reply::Int(_)) | (Input::Touch { .. }, Reply::Int(1)) => written(None),
-        (Input::Touch { .. }, Reply::Int(0)) => Some(Output::Missing),
+        (Input::Append { .. }, Value::Integer(_)) | (Input::Touch { .. }, Value::Integer(1)) => written(None),
+        (Input::Touch { .. }, Value::Integer(0)) => Some(Output::Missing),
         _ => None,
     }
 }
@@ -168,8 +169,8 @@ mod tests {
         Input::Set { value: "v".into(), ttl_ms: None }
     }
 
-    fn error(text: &str) -> Result<Reply, SendError> {
-        Ok(Reply::Error(text.to_owned()))
+    fn error(text: &str) -> Result<Value, SendError> {
+        Ok(Value::Error(text.to_owned()))
     }
 
     #[test]
@@ -181,9 +182,9 @@ mod tests {
         assert_eq!(of(&set(), error("UNKNOWNCOMMAND x")), Outcome::Fail);
         assert_eq!(of(&set(), Err(SendError::NoReply("closed".into()))), Outcome::Unknown);
         assert_eq!(of(&set(), Err(SendError::NotSent("refused".into()))), Outcome::Fail);
-        assert_eq!(of(&set(), Ok(Reply::Int(1))), Outcome::Unknown, "a reply of the wrong type");
+        assert_eq!(of(&set(), Ok(Value::Integer(1))), Outcome::Unknown, "a reply of the wrong type");
         assert_eq!(of(&get, Err(SendError::NoReply("closed".into()))), Outcome::Fail);
-        assert_eq!(of(&set(), Ok(Reply::Simple("OK".into()))), Outcome::Ok);
+        assert_eq!(of(&set(), Ok(Value::Simple("OK".into()))), Outcome::Ok);
     }
 
     #[test]
@@ -191,11 +192,11 @@ mod tests {
         let absent = Input::Cas { expect: Expect::Absent, value: "v".into(), ttl_ms: Some(5) };
         let output = |input: &Input, reply| classify(input, Ok(reply)).output;
         assert_eq!(command_args("k", &absent).unwrap().join(" "), "SET k v PX 5 NX");
-        assert_eq!(output(&absent, Reply::Null), Some(Output::Mismatch { current: None }));
+        assert_eq!(output(&absent, Value::Null), Some(Output::Mismatch { current: None }));
         let deleted = Some(Output::Deleted { deleted: false, version: None });
-        assert_eq!(output(&Input::Delete, Reply::Int(0)), deleted);
+        assert_eq!(output(&Input::Delete, Value::Integer(0)), deleted);
         let sum = Some(Output::Written { version: None, created: None, value: Some("-3".into()) });
-        assert_eq!(output(&Input::Incr { by: 1 }, Reply::Int(-3)), sum);
+        assert_eq!(output(&Input::Incr { by: 1 }, Value::Integer(-3)), sum);
         let version = Input::Cas { expect: Expect::Version(3), value: "v".into(), ttl_ms: None };
         assert_eq!(command_args("k", &version), None);
     }

@@ -4,9 +4,9 @@
 use std::net::SocketAddr;
 
 use quorate_checker::history::Outcome;
+use quorate_test_resp::Value;
 use tokio::time::Instant;
 
-use super::wire::Reply;
 use super::{RespClient, SendError};
 use crate::client::OPERATION_TIMEOUT;
 
@@ -31,10 +31,8 @@ impl RespClient {
     pub async fn members(&mut self, node: SocketAddr, set: &str) -> Result<Vec<u64>, Outcome> {
         let args = ["SMEMBERS", set].map(str::to_owned);
         match self.send(node, &args, Instant::now() + OPERATION_TIMEOUT).await {
-            Ok(Reply::Array(elements)) => {
-                let number = |element: &Reply| {
-                    if let Reply::Bulk(number) = element { number.parse().ok() } else { None }
-                };
+            Ok(Value::Array(elements)) => {
+                let number = |element: &Value| element.bulk_text()?.parse().ok();
                 elements.iter().map(|element| number(element).ok_or(Outcome::Unknown)).collect()
             }
             result => Err(failure_outcome(&result)),
@@ -44,7 +42,7 @@ impl RespClient {
     async fn insert(&mut self, command: &str, node: SocketAddr, key: &str, number: u64) -> Outcome {
         let args = [command, key, &number.to_string()].map(str::to_owned);
         match self.send(node, &args, Instant::now() + OPERATION_TIMEOUT).await {
-            Ok(Reply::Int(_)) => Outcome::Ok,
+            Ok(Value::Integer(_)) => Outcome::Ok,
             result => failure_outcome(&result),
         }
     }
@@ -56,9 +54,11 @@ impl RespClient {
     pub async fn pop(&mut self, node: SocketAddr, queue: &str) -> Result<Option<u64>, Outcome> {
         let args = ["BRPOP", queue, POP_TIMEOUT_SECONDS].map(str::to_owned);
         match self.send(node, &args, Instant::now() + OPERATION_TIMEOUT).await {
-            Ok(Reply::Null) => Ok(None),
-            Ok(Reply::Array(elements)) => match &elements[..] {
-                [_, Reply::Bulk(number)] => number.parse().map(Some).map_err(|_| Outcome::Unknown),
+            Ok(Value::Null) => Ok(None),
+            Ok(Value::Array(elements)) => match &elements[..] {
+                [_, element] => {
+                    element.bulk_text().and_then(|text| text.parse().ok()).map(Some).ok_or(Outcome::Unknown)
+                }
                 _ => Err(Outcome::Unknown),
             },
             result => Err(failure_outcome(&result)),
@@ -66,10 +66,10 @@ impl RespClient {
     }
 }
 
-fn failure_outcome(result: &Result<Reply, SendError>) -> Outcome {
+fn failure_outcome(result: &Result<Value, SendError>) -> Outcome {
     match result {
         Err(SendError::NotSent(_)) => Outcome::Fail,
-        Ok(Reply::Error(text)) if !text.starts_with("UNKNOWN ") => Outcome::Fail,
+        Ok(Value::Error(text)) if !text.starts_with("UNKNOWN ") => Outcome::Fail,
         _ => Outcome::Unknown,
     }
 }

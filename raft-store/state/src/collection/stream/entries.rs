@@ -12,14 +12,14 @@ use crate::command::Rejection;
 /// The command table. `xread` is the single-stream step of `XREAD`, and `xlast` returns the last generated
 /// ID.
 pub(crate) const COMMANDS: &[CollectionCommand] = &[
-    CollectionCommand::new("xadd", Handler::WriteStream(xadd)),
-    CollectionCommand::new("xdel", Handler::WriteStream(xdel)),
-    CollectionCommand::new("xtrim", Handler::WriteStream(xtrim)),
+    CollectionCommand::new("xadd", Handler::WriteStream(xadd)).validates_first().with_wall_clock(),
+    CollectionCommand::new("xdel", Handler::WriteStream(xdel)).non_growing(),
+    CollectionCommand::new("xtrim", Handler::WriteStream(xtrim)).non_growing(),
     CollectionCommand::new("xsetid", Handler::WriteStream(xsetid)),
     CollectionCommand::new("xlen", Handler::ReadStream(xlen)),
     CollectionCommand::new("xrange", Handler::ReadStream(xrange)),
     CollectionCommand::new("xrevrange", Handler::ReadStream(xrevrange)),
-    CollectionCommand::new("xread", Handler::ReadStream(xread)),
+    CollectionCommand::new("xread", Handler::ReadStream(xread)).checks_type_first(|_| true),
     CollectionCommand::new("xlast", Handler::ReadStream(xlast)),
 ];
 

@@ -16,12 +16,14 @@ use crate::command::Rejection;
 
 /// The command table. `xreadgroup` is the single-stream step of `XREADGROUP`.
 pub(crate) const COMMANDS: &[CollectionCommand] = &[
-    CollectionCommand::new("xgroup", Handler::WriteStream(xgroup)),
-    CollectionCommand::new("xreadgroup", Handler::WriteStream(xreadgroup)),
-    CollectionCommand::new("xack", Handler::WriteStream(xack)),
-    CollectionCommand::new("xclaim", Handler::WriteStream(xclaim)),
-    CollectionCommand::new("xautoclaim", Handler::WriteStream(xautoclaim)),
-    CollectionCommand::new("xpending", Handler::ReadStream(xpending)),
+    CollectionCommand::new("xgroup", Handler::WriteStream(xgroup))
+        .checks_type_first(has_valid_options)
+        .with_wall_clock(),
+    CollectionCommand::new("xreadgroup", Handler::WriteStream(xreadgroup)).with_wall_clock().consuming(),
+    CollectionCommand::new("xack", Handler::WriteStream(xack)).non_growing(),
+    CollectionCommand::new("xclaim", Handler::WriteStream(xclaim)).with_wall_clock().consuming(),
+    CollectionCommand::new("xautoclaim", Handler::WriteStream(xautoclaim)).with_wall_clock().consuming(),
+    CollectionCommand::new("xpending", Handler::ReadStream(xpending)).with_wall_clock(),
 ];
 
 /// The error for a missing stream or group. Commands do not know their key, so the caller adds the names.
@@ -102,7 +104,7 @@ fn xgroup(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) ->
 }
 
 /// Returns whether the options of an `XGROUP` call are valid. Redis checks them before the key, and the ID after it.
-pub(crate) fn has_valid_options(arguments: &[Bytes]) -> bool {
+fn has_valid_options(arguments: &[Bytes]) -> bool {
     match take_time(arguments) {
         Ok((_, [subcommand, _group, _id, options @ ..])) => parse_mkstream(subcommand, options).is_ok(),
         _ => true,

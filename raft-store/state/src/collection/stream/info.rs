@@ -13,7 +13,7 @@ use crate::command::Rejection;
 
 /// The `XINFO` command table.
 pub(crate) const COMMANDS: &[CollectionCommand] =
-    &[CollectionCommand::new("xinfo", Handler::ReadStream(xinfo))];
+    &[CollectionCommand::new("xinfo", Handler::ReadStream(xinfo)).with_wall_clock()];
 
 /// The default `COUNT` of `XINFO STREAM FULL`.
 const INFO_ENTRIES: usize = 10;

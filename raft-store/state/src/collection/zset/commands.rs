@@ -17,12 +17,12 @@ use crate::command::Rejection;
 pub(crate) const COMMANDS: &[CollectionCommand] = &[
     CollectionCommand::new("zadd", Handler::WriteZset(zadd)),
     CollectionCommand::new("zincrby", Handler::WriteZset(zincrby)),
-    CollectionCommand::new("zrem", Handler::WriteZset(zrem)),
-    CollectionCommand::new("zremrangebyrank", Handler::WriteZset(zremrangebyrank)),
-    CollectionCommand::new("zremrangebyscore", Handler::WriteZset(zremrangebyscore)),
-    CollectionCommand::new("zremrangebylex", Handler::WriteZset(zremrangebylex)),
-    CollectionCommand::new("zpopmin", Handler::WriteZset(zpopmin)),
-    CollectionCommand::new("zpopmax", Handler::WriteZset(zpopmax)),
+    CollectionCommand::new("zrem", Handler::WriteZset(zrem)).non_growing(),
+    CollectionCommand::new("zremrangebyrank", Handler::WriteZset(zremrangebyrank)).non_growing(),
+    CollectionCommand::new("zremrangebyscore", Handler::WriteZset(zremrangebyscore)).non_growing(),
+    CollectionCommand::new("zremrangebylex", Handler::WriteZset(zremrangebylex)).non_growing(),
+    CollectionCommand::new("zpopmin", Handler::WriteZset(zpopmin)).non_growing(),
+    CollectionCommand::new("zpopmax", Handler::WriteZset(zpopmax)).non_growing(),
     CollectionCommand::new("zcard", Handler::ReadZset(zcard)),
     CollectionCommand::new("zscore", Handler::ReadZset(zscore)),
     CollectionCommand::new("zmscore", Handler::ReadZset(zmscore)),
@@ -36,7 +36,7 @@ pub(crate) const COMMANDS: &[CollectionCommand] = &[
     CollectionCommand::new("zrevrangebyscore", Handler::ReadZset(zrevrangebyscore)),
     CollectionCommand::new("zrangebylex", Handler::ReadZset(zrangebylex)),
     CollectionCommand::new("zrevrangebylex", Handler::ReadZset(zrevrangebylex)),
-    CollectionCommand::new("zrandmember", Handler::ReadZset(zrandmember)),
+    CollectionCommand::new("zrandmember", Handler::ReadZset(zrandmember)).with_seed(),
     CollectionCommand::new("zscan", Handler::ReadZset(zscan)),
 ];
 

@@ -41,7 +41,10 @@ fn prepared_writes_are_invisible_and_locked_until_finish() {
     let Reply::Written(written) = &replies[0] else { panic!("{replies:?}") };
     assert_eq!((written.value.as_deref(), &replies[1]), (Some(&b"6"[..]), &Reply::Found(None)));
     assert_eq!(fixture.entry(), before, "a local read finds the old value");
-    assert!(fixture.0.undecided_since(&k(), 0).is_some() && fixture.0.undecided_since(&other(), 0).is_none());
+    assert!(
+        fixture.0.view().undecided_since(&k(), 0).is_some()
+            && fixture.0.view().undecided_since(&other(), 0).is_none()
+    );
     let add = Command::Copy(Copy { from: k(), to: other(), replace: true });
     for blocked in [set("x"), get(k()), add, delete(Condition::None), prepare(vec![get(k())])] {
         assert_eq!(fixture.rejected(blocked), Rejection::Locked);
@@ -66,7 +69,7 @@ fn aborted_transaction_changes_nothing() {
     let before = fixture.entry();
     fixture.run(prepare(vec![set("new"), delete(Condition::None)]));
     fixture.run(finish(false));
-    assert_eq!((fixture.entry(), fixture.0.has_locked_keys()), (before, false));
+    assert_eq!((fixture.entry(), fixture.0.txns().has_locked_keys()), (before, false));
     assert!(matches!(fixture.run(set("next")), Reply::Written(_)));
 }
 
@@ -90,7 +93,7 @@ fn locked_key_expires_only_after_unlock() {
         fixture.run(get(other()));
     }
     assert_eq!((&fixture.entry().value[..], fixture.0.next_deadline()), (&b"brief"[..], None));
-    assert!(fixture.0.undecided_since(&k(), fixture.0.time_ms()).is_some(), "a reader waits");
+    assert!(fixture.0.view().undecided_since(&k(), fixture.0.time_ms()).is_some(), "a reader waits");
     fixture.run(finish(true));
     assert_eq!((fixture.0.get(&k()), fixture.0.stats().items), (Lookup::Miss, 0));
 }
@@ -106,7 +109,7 @@ fn flush_removes_locked_keys_on_unlock() {
         ]));
         fixture.run(Command::Flush(Flush::all_slots(Some(0))));
         assert!(
-            fixture.0.undecided_since(&k(), 0).is_some(),
+            fixture.0.view().undecided_since(&k(), 0).is_some(),
             "readers must wait for a flushed key that is locked"
         );
         fixture.run(finish(commits));
@@ -120,7 +123,7 @@ fn flush_spares_locked_keys_in_other_slots() {
     let mut fixture = Fixture::new();
     fixture.run(prepare(vec![set("new"), get(other())]));
     fixture.run(Command::Flush(Flush { namespace: None, slots: [other().slot()].into_iter().collect() }));
-    assert!(fixture.0.undecided_since(&other(), 0).is_some());
+    assert!(fixture.0.view().undecided_since(&other(), 0).is_some());
     fixture.run(finish(true));
     assert_eq!(&fixture.entry().value[..], b"new");
 }
@@ -174,7 +177,10 @@ fn acquire_lock() -> Command {
 }
 
 fn locks(map: &TtlMap) -> usize {
-    map.eviction_candidates(crate::map::Position::default(), None).filter(|resident| resident.is_lock).count()
+    map.view()
+        .eviction_candidates(crate::map::Position::default(), None)
+        .filter(|resident| resident.is_lock)
+        .count()
 }
 
 #[test]

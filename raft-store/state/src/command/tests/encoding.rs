@@ -2,10 +2,13 @@
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use quorate_base::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX};
+use quorate_base::codec::put_value;
+use quorate_base::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX, KEY_BYTES_MAX};
+use quorate_base::slot::SLOTS;
+use serde::Serialize;
 
 use super::*;
-use crate::map::{Entry, lookup, put_lookup};
+use crate::map::{Entry, JITTER_PERCENT_MAX, SlotSet, lookup, put_lookup};
 
 #[test]
 fn batch_is_full_by_count_or_bytes() {
@@ -23,8 +26,8 @@ fn batch_is_full_by_count_or_bytes() {
 fn batch_encoding_is_stable() {
     let entry = arbitrary::packed(2, 3, &[delete(Condition::Version(4))]);
     let expected: &[u8] = &[
-        1, 2, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, // header
-        2, 3, 0, 0, b'k', 3, 4, 0, 0, 0, 0, 0, 0, 0, // delete, key with its namespace, condition
+        2, 2, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, // header
+        2, 3, 0, 0, b'k', 3, 4, // delete, key with its namespace, condition
     ];
     assert_eq!(&entry.as_bytes()[..], expected);
     assert_eq!((entry.time_ms(), entry.wall_ms(), entry.len()), (2, 3, 1));
@@ -37,20 +40,20 @@ fn command_encoding_is_stable() {
     let cases: [(Command, &[u8]); 6] = [
         (
             set_full("v", media, Expiry::AfterMs(300), Condition::Absent),
-            b"\x01\x03\0\0k\x03\x03a/b\x01\xac\x02\x01\x01v",
+            b"\x01\x03\0\0k\x03\x03a/b\x02\xac\x02\x01\x01v",
         ),
-        (set("v"), b"\x01\x03\0\0k\0\0\0\x01v"),
+        (set("v"), b"\x01\x03\0\0k\0\x01\0\x01v"),
         (touch(5, Condition::Present), b"\x03\x03\0\0k\x05\x02"),
         (persist(Condition::None), b"\x04\x03\0\0k\0"),
-        (incr(-1, Some(2)), b"\x05\x03\0\0k\xff\xff\xff\xff\xff\xff\xff\xff\x01\x02\0\0\0\0\0\0\0\0"),
-        (append(b"ab", Content::Text), b"\x06\x03\0\0k\x02\0\x80\x80\x80\x80\x80\x20\x02ab"),
+        (incr(-1, Some(2)), b"\x05\x03\0\0k\x01\x01\x04\0"),
+        (append(b"ab", Content::Text), b"\x06\x03\0\0k\0\x80\x80\x80\x80\x80\x20\x02\x02ab"),
     ];
     for (command, bytes) in cases {
         assert_eq!(&encode_commands(std::slice::from_ref(&command))[..], bytes, "{command:?}");
     }
     let slots = [0u16, 9].into_iter().collect();
     let assign = encode_commands(&[Command::AssignSlots(AssignSlots { epoch: 6, slots })]);
-    assert_eq!((assign[0], assign[1], assign[9], assign[10], assign.len()), (7, 6, 1, 2, 1 + 8 + 2048));
+    assert_eq!(&assign[..], b"\x07\x06\x01\x81\x04");
 }
 
 #[test]
@@ -63,7 +66,7 @@ fn redis_command_encoding_is_stable() {
                 watched: vec![(k(), Condition::AbsentSince(5)), (j(), Condition::Version(2))],
                 commands: vec![Command::Get(Get::full(j())), delete(Condition::None)],
             }),
-            b"\x12\x02\x03\0\0k\x04\x05\0\0\0\0\0\0\0\x03\0\x07j\x03\x02\0\0\0\0\0\0\0\x02\x1c\x03\0\x07j\0\x02\x03\0\0k\0",
+            b"\x12\x02\x03\0\0k\x04\x05\x03\0\x07j\x03\x02\x02\x1c\x03\0\x07j\0\x02\x03\0\0k\0",
         ),
         (Command::Get(Get::full(k())), b"\x1c\x03\0\0k\0"),
         (expire(0, ExpireCondition::Always), b"\x0a\x03\0\0k\0\0"),
@@ -79,8 +82,8 @@ fn redis_command_encoding_is_stable() {
         (Command::IncrFloat(IncrFloat { key: k(), by: value() }), b"\x0d\x03\0\0k\x02ab"),
         (Command::Rename(Rename { from: k(), to: j(), if_absent: true }), b"\x0e\x03\0\0k\x03\0\x07j\x01"),
         (Command::Copy(Copy { from: k(), to: j(), replace: false }), b"\x0f\x03\0\0k\x03\0\x07j\0"),
-        (Command::Flush(Flush::all_slots(Some(300))), b"\x21\xac\x02\0"),
-        (Command::Flush(Flush::all_slots(None)), b"\x21\x80\x80\x04\0"),
+        (Command::Flush(Flush::all_slots(Some(300))), b"\x21\x01\xac\x02\0"),
+        (Command::Flush(Flush::all_slots(None)), b"\x21\0\0"),
     ];
     for (command, bytes) in cases {
         assert_eq!(&encode_commands(std::slice::from_ref(&command))[..], bytes, "{command:?}");
@@ -108,18 +111,18 @@ fn two_phase_commit_encoding_is_stable() {
     let cases: [(Command, &[u8]); 5] = [
         (
             Command::Prepare(Prepare { id, coordinator: 3, in_order: true, txn: txn() }),
-            b"\x13\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x03\0\0\0\x01\x01\x03\0\0k\x01\x01\x1c\x03\0\x07j\0",
+            b"\x13\x82\x80\x80\x80\x80\x80\x80\x80\x80\x02\x03\x01\x01\x03\0\0k\x01\x01\x1c\x03\0\x07j\0",
         ),
         (
             Command::Finish(Finish { id, commits: true }),
-            b"\x14\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x01",
+            b"\x14\x82\x80\x80\x80\x80\x80\x80\x80\x80\x02\x01",
         ),
         (
             Command::Decide(Decide { id, start_ms: 4, participants: vec![1, 5], in_order: false, txn: txn() }),
-            b"\x15\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\x02\x01\0\0\0\x05\0\0\0\0\x01\x03\0\0k\x01\x01\x1c\x03\0\x07j\0",
+            b"\x15\x82\x80\x80\x80\x80\x80\x80\x80\x80\x02\x04\x02\x01\x05\0\x01\x03\0\0k\x01\x01\x1c\x03\0\x07j\0",
         ),
-        (Command::Resolve(Resolve { id }), b"\x16\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0"),
-        (Command::Forget(Forget { ids: vec![id] }), b"\x17\x01\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0"),
+        (Command::Resolve(Resolve { id }), b"\x16\x82\x80\x80\x80\x80\x80\x80\x80\x80\x02"),
+        (Command::Forget(Forget { ids: vec![id] }), b"\x17\x01\x82\x80\x80\x80\x80\x80\x80\x80\x80\x02"),
     ];
     for (command, bytes) in cases {
         assert_eq!(&encode_commands(std::slice::from_ref(&command))[..], bytes, "{command:?}");
@@ -167,11 +170,35 @@ fn reply_encoding_is_stable() {
     }
 }
 
-/// Logs written before slot migration existed use another format.
+/// Returns whether a command with this tag and these fields is decoded.
+fn decodes(tag: u8, fields: impl Serialize) -> bool {
+    let mut out = vec![tag];
+    put_value(&mut out, &fields);
+    decode_commands(out.into(), 1).is_ok()
+}
+
 #[test]
-fn legacy_flush_is_decoded() {
-    let read = decode_commands(Bytes::from_static(b"\x10\xac\x02"), 1).unwrap();
-    assert_eq!(read, [Command::Flush(Flush::all_slots(Some(300)))]);
+fn derived_decoders_validate_their_fields() {
+    let key = |len: usize| decodes(Delete::TAG, (vec![0_u8; 2 + len], Condition::None));
+    assert!(key(1) && key(KEY_BYTES_MAX));
+    assert!(!key(0) && !key(KEY_BYTES_MAX + 1));
+
+    let slot_set = |words: u16| decodes(AssignSlots::TAG, (1_u64, vec![1_u64; words.into()]));
+    assert!(slot_set(SLOTS / 64) && !slot_set(SLOTS / 64 + 1));
+
+    let position = |slot: u16| decodes(Evict::TAG, vec![(u64::from(slot) << 32, 1_u64)]);
+    assert!(position(SLOTS - 1) && !position(SLOTS));
+
+    let removed = |slot: u16| {
+        let keys: Vec<Key> = Vec::new();
+        decodes(AcquireSlots::TAG, (TxnId(1), 1_u64, 1_u32, SlotSet::all(), 1_u64, vec![(slot, 1_u64)], keys))
+    };
+    assert!(removed(SLOTS - 1) && !removed(SLOTS));
+
+    let jitter = |percent: u8| decodes(SetTtlPolicies::TAG, vec![(0_u16, None::<u64>, None::<u64>, percent)]);
+    assert!(jitter(JITTER_PERCENT_MAX) && !jitter(JITTER_PERCENT_MAX + 1));
+
+    assert!(!decodes(Forget::TAG, u64::MAX), "the count exceeds the input");
 }
 
 /// This limits the recursion depth of decoding and applying to one level.
@@ -202,7 +229,7 @@ fn malformed_header_or_batch_is_rejected() {
         bytes[at] = to;
         CommandBatch::from_bytes(bytes.into())
     };
-    assert!(matches!(changed(0, 2), Err(DecodeError::Unknown { .. })));
+    assert!(matches!(changed(0, 1), Err(DecodeError::Unknown { .. })));
     assert_eq!(changed(17, 200), Err(DecodeError::Invalid("number of commands")));
     assert!(CommandBatch::from_bytes(good.as_bytes().slice(..20)).is_err());
 
@@ -254,6 +281,7 @@ proptest! {
         let _ = replies(&mut Decoder::new(bytes.clone()));
         let _ = lookup(&mut Decoder::new(bytes.clone()));
         let mut framed = vec![1; 17];
+        framed[0] = 2; // The format version.
         framed.extend_from_slice(&(count as u32).to_le_bytes());
         framed.extend_from_slice(&bytes);
         if let Ok(entry) = CommandBatch::from_bytes(framed.into()) {

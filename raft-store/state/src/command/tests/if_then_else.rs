@@ -74,7 +74,7 @@ fn group_must_own_every_key() {
 fn encoding_is_stable_and_rejects_nesting() {
     let command = branch(vec![(k(), Condition::Version(2))], vec![delete(Condition::None)], vec![]);
     let bytes = encode_commands(std::slice::from_ref(&command));
-    assert_eq!(&bytes[..], b"\x11\x01\x03\0\0k\x03\x02\0\0\0\0\0\0\0\x01\x02\x03\0\0k\0\0");
+    assert_eq!(&bytes[..], b"\x11\x01\x03\0\0k\x03\x02\x01\x02\x03\0\0k\0\0");
     assert_eq!(decode_commands(bytes, 1), Ok(vec![command.clone()]));
     for nested in
         [branch(vec![], vec![command.clone()], vec![]), branch(vec![], vec![], vec![command.clone()])]

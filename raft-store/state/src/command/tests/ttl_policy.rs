@@ -95,7 +95,7 @@ fn jitter_applies_only_to_unconditional_sets() {
 #[test]
 fn scratch_map_ttl_has_no_jitter_and_survives_commit() {
     let mut fixture = with_policy(Some(1_000), None, 50);
-    let mut scratch = DryRun::new(7, fixture.0.ttl_policies());
+    let mut scratch = DryRun::new(7, fixture.0.keyspace().ttl_policies());
     scratch.add(&k(), None, 0);
     scratch.run(&set_for(Expiry::Default));
     assert_eq!(scratch.entry(&k(), &ValuePart::Full).unwrap().deadline, Some(1_007));

@@ -1,7 +1,7 @@
 use super::*;
 use crate::command::arbitrary::packed;
 use crate::command::{Command, Delete, Evict, Expiry, PurgeInvalidations, Reply, Set, Txn};
-use crate::map::Lookup;
+use crate::map::{Lookup, TtlMap};
 
 fn key(name: &str) -> Key {
     Key::new(0, name.as_bytes()).unwrap()
@@ -64,16 +64,16 @@ fn invalidated_entries_are_collected_then_purged() {
     invalidate(&mut map, tag("fifth"));
     let (mut from, mut found) = (Some(Position::default()), 0);
     while let Some(position) = from {
-        let (victims, next) = map.invalidated_keys(position, 40);
+        let (victims, next) = map.view().invalidated_keys(position, 40);
         found += victims.len();
         from = next;
         apply(&mut map, Command::Evict(Evict { victims }));
     }
     assert_eq!((found, map.items(), map.stats().evicted_total), (100, 400, 0));
-    assert!(map.has_invalidated());
+    assert!(!map.invalidations().is_empty());
     let version = map.version();
     apply(&mut map, Command::PurgeInvalidations(PurgeInvalidations { version, epoch: 0 }));
-    assert!(!map.has_invalidated());
+    assert!(map.invalidations().is_empty());
 }
 
 #[test]
@@ -106,13 +106,13 @@ fn invalidation_migrates_with_its_slots() {
     invalidate(&mut old, tag("red"));
     let slots: SlotSet = [key("a").slot()].into_iter().collect();
     // Each slot has only the history of its own group.
-    let all = old.invalidated_in(&slots);
+    let all = old.invalidations().in_slots(&slots);
     assert_eq!(
         all,
         [ImportInvalidations { slots: slots.clone(), invalidations: vec![(tag("red"), old.version())] }]
     );
     all.into_iter().for_each(|one| drop(apply(&mut new, Command::ImportInvalidations(one))));
-    assert!(new.has_invalidated());
+    assert!(!new.invalidations().is_empty());
 }
 
 #[test]

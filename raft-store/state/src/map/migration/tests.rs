@@ -1,5 +1,7 @@
 //! Tests of migrating one slot between two groups.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use super::*;
@@ -7,7 +9,7 @@ use crate::command::arbitrary::packed;
 use crate::command::{
     AssignSlots, Command, Condition, Content, Delete, Expiry, Finish, ReleaseSlots, Reply, Resolve, Set,
 };
-use crate::map::Lookup;
+use crate::map::{Lookup, Position, TtlMap};
 
 const ID: TxnId = TxnId(5);
 /// How far the destination's clock is ahead, in ms.
@@ -48,10 +50,10 @@ fn start_migration() -> (TtlMap, TtlMap) {
     for name in ["changed", "deleted", "kept"] {
         apply(&mut from, 100, set(name, Expiry::AfterMs(500), Condition::Absent));
     }
-    from.track_dirty_keys(Some(slot()));
+    from.dirty_keys().track(Some(slot()));
     let copied = copied_by(&from, |from| {
-        let (first, next) = from.copy_chunk(&slot(), Position::default(), 1);
-        let (rest, end) = from.copy_chunk(&slot(), next.unwrap(), usize::MAX);
+        let (first, next) = from.migration_source().copy_chunk(&slot(), Position::default(), 1);
+        let (rest, end) = from.migration_source().copy_chunk(&slot(), next.unwrap(), usize::MAX);
         assert_eq!((first.len(), rest.len(), end), (1, 2, None));
         [first, rest].concat()
     });
@@ -71,10 +73,10 @@ fn release() -> Command {
 }
 
 fn acquire(from: &mut TtlMap) -> Command {
-    let changed = from.take_dirty_keys().unwrap();
-    let keys = copied_by(from, |from| from.copy_keys(changed.clone()));
-    let (version, removed) = (from.version(), from.tombstone_versions(&slot()));
-    let slots = from.released_slots(ID).unwrap();
+    let changed = from.dirty_keys().take().unwrap();
+    let keys = copied_by(from, |from| from.migration_source().copy_keys(changed.clone()));
+    let (version, removed) = (from.version(), from.migration_source().tombstone_versions(&slot()));
+    let slots = from.txns().released_slots(ID).unwrap();
     Command::AcquireSlots(AcquireSlots { id: ID, start_ms: AHEAD_MS, from: 1, slots, version, removed, keys })
 }
 
@@ -113,7 +115,8 @@ fn migration_preserves_keys_versions_and_deadlines() {
     };
     let after = ["changed", "deleted", "kept", "added"].map(|name| entry(&to, name));
     assert_eq!(after, before.map(|entry| entry.map(shifted)));
-    let locks = to.eviction_candidates(Position::default(), None).filter(|resident| resident.is_lock).count();
+    let locks =
+        to.view().eviction_candidates(Position::default(), None).filter(|resident| resident.is_lock).count();
     assert_eq!(locks, 1, "the lock flag is preserved");
     // An `AbsentSince` from the source is still valid, and a write gets a higher version.
     let condition = Condition::AbsentSince(watched);
@@ -168,7 +171,7 @@ fn newer_copy_aborts_older_copy() {
     let newer = Command::CopySlots(CopySlots { id: TxnId(6), start: begins.clone(), keys: Vec::new() });
     assert_eq!(apply(&mut to, AHEAD_MS, newer), Reply::Done);
     assert_eq!(to.stats().items, 0);
-    let keys = from.copy_keys([key("kept")]);
+    let keys = from.migration_source().copy_keys([key("kept")]);
     let late = Command::CopySlots(CopySlots { id: ID, start: None, keys });
     assert_eq!(apply(&mut to, AHEAD_MS, late), Reply::Rejected(Rejection::Aborted));
     assert_eq!(to.overdue(0), []);
@@ -182,12 +185,12 @@ fn newer_copy_aborts_older_copy() {
 #[test]
 fn dirty_keys_are_tracked_until_slot_is_flushed() {
     let (mut from, _) = start_migration();
-    assert_eq!(from.take_dirty_keys(), Some(BTreeSet::new()));
+    assert_eq!(from.dirty_keys().take(), Some(BTreeSet::new()));
     apply(&mut from, 110, delete("kept"));
     // One expires, which takes another log entry.
     apply(&mut from, 900, set("new", Expiry::Never, Condition::None));
     let changed = ["changed", "deleted", "kept", "new"].map(key);
-    assert_eq!(from.take_dirty_keys(), Some(BTreeSet::from(changed)));
+    assert_eq!(from.dirty_keys().take(), Some(BTreeSet::from(changed)));
     apply(&mut from, 900, Command::Flush(crate::command::Flush::all_slots(None)));
-    assert_eq!(from.take_dirty_keys(), None);
+    assert_eq!(from.dirty_keys().take(), None);
 }

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use quorate_base::key::Key;
 
-use super::cost::*;
 use super::record::INLINE_VALUE_BYTES_MAX;
+use super::usage::*;
 use super::{Entry, Lookup, MapStats, Position, SlotSet, TtlPolicies, ValuePart, hash_of};
 use crate::command::*;
 

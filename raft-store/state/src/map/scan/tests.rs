@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::command::arbitrary::{cases, commands, keys, packed};
 use crate::command::{AssignSlots, Command, Condition, Content, Expiry, Set};
-use crate::map::{Lookup, SlotSet};
+use crate::map::{Lookup, SlotSet, TtlMap};
 
 const ALL: SlotSpan = (0, SLOTS - 1);
 
@@ -40,7 +40,7 @@ fn filled(time_ms: u64, commands: &[Command]) -> TtlMap {
 fn scan_all(map: &TtlMap, mut request: ScanRequest) -> (Vec<Key>, usize) {
     let (mut seen, mut pages) = (Vec::new(), 0);
     loop {
-        let page = map.scan(&request).unwrap();
+        let page = map.view().scan(&request).unwrap();
         seen.extend(page.found.into_iter().map(|(key, _)| key));
         pages += 1;
         match page.next {
@@ -82,7 +82,7 @@ proptest! {
             let now = live(&map);
             stayed.retain(|key| now.contains(key));
             ever.extend(now.iter().cloned());
-            let page = map.scan(&request(position, limit)).unwrap();
+            let page = map.view().scan(&request(position, limit)).unwrap();
             for (key, entry) in &page.found {
                 let entry = entry.clone().map(Lookup::Hit);
                 prop_assert_eq!(entry, Some(map.get(key)), "a page reflects the map at the time of the scan");
@@ -129,7 +129,7 @@ fn set_all_keys() -> Vec<Command> {
 fn page_exceeds_limit_only_for_shared_position() {
     let map = filled(0, &set_all_keys());
     let mut request = request(Position::default(), 1);
-    while let Some(page) = map.scan(&request) {
+    while let Some(page) = map.view().scan(&request) {
         let positions: BTreeSet<Position> = page.found.iter().map(|(key, _)| Position::of(key)).collect();
         assert_eq!(positions.len(), 1, "the limit was one key: {page:?}");
         let Some(next) = page.next else { break };
@@ -151,10 +151,15 @@ fn scan_filters_by_prefix_namespace_and_slots() {
     assert_eq!(names(ScanRequest { namespace: 7, ..all.clone() }), ["abd"]);
     let slot = Key::new(0, b"abc").unwrap().slot();
     assert_eq!(names(ScanRequest { slots: vec![(slot, slot)], ..all.clone() }), ["abc"]);
-    let keys_only = map.scan(&ScanRequest { values: false, ..all }).unwrap();
+    let keys_only = map.view().scan(&ScanRequest { values: false, ..all }).unwrap();
     assert!(keys_only.found.iter().all(|(_, entry)| entry.is_none()));
     let counts = |slots| -> Vec<_> {
-        map.count(&[slots]).unwrap().into_iter().map(|(namespace, count)| (namespace, count.keys)).collect()
+        map.view()
+            .count(&[slots])
+            .unwrap()
+            .into_iter()
+            .map(|(namespace, count)| (namespace, count.keys))
+            .collect()
     };
     assert_eq!((counts(ALL), counts((slot, slot))), (vec![(0, 3), (7, 1)], vec![(0, 1)]));
 }
@@ -163,9 +168,9 @@ fn scan_filters_by_prefix_namespace_and_slots() {
 fn scan_skips_expired_keys_and_reports_earliest_deadline() {
     let with = |name, ms| set(0, name, Bytes::from_static(b"v"), Expiry::AfterMs(ms));
     let mut map = filled(100, &[with("a", 10), with("b", 20), with("c", 30)]);
-    assert_eq!(map.scan(&request(Position::default(), 9)).unwrap().deadline, Some(110));
+    assert_eq!(map.view().scan(&request(Position::default(), 9)).unwrap().deadline, Some(110));
     map.apply(&packed(110, 0, &[])).unwrap();
-    let page = map.scan(&request(Position::default(), 9)).unwrap();
+    let page = map.view().scan(&request(Position::default(), 9)).unwrap();
     assert_eq!((page.found.len(), page.deadline), (2, Some(120)));
 }
 
@@ -175,7 +180,7 @@ fn count_reports_expiring_keys_and_deadlines() {
     let expiring = [with("a", Expiry::AfterMs(10)), with("b", Expiry::AfterMs(30)), with("c", Expiry::Never)];
     let mut map = filled(100, &expiring);
     let count = |map: &TtlMap| {
-        let Usage { keys, bytes, expiring, deadlines_ms, .. } = map.count(&[ALL]).unwrap()[&0];
+        let Usage { keys, bytes, expiring, deadlines_ms, .. } = map.view().count(&[ALL]).unwrap()[&0];
         assert!(bytes > 0);
         (keys, expiring, deadlines_ms)
     };
@@ -190,10 +195,10 @@ fn scan_requires_owned_slots() {
     let slots: SlotSet = (0..100).collect();
     map.apply(&packed(0, 0, &[Command::AssignSlots(AssignSlots { epoch: 1, slots })])).unwrap();
     let of = |slots| ScanRequest { slots, ..request(Position::default(), 9) };
-    assert!(map.scan(&of(vec![(0, 49), (60, 99)])).is_some());
+    assert!(map.view().scan(&of(vec![(0, 49), (60, 99)])).is_some());
     for foreign in [vec![(0, 100)], vec![(0, 49), (16_000, SLOTS - 1)], vec![(99, SLOTS)]] {
-        assert_eq!(map.scan(&of(foreign.clone())), None);
-        assert_eq!(map.count(&foreign), None);
+        assert_eq!(map.view().scan(&of(foreign.clone())), None);
+        assert_eq!(map.view().count(&foreign), None);
     }
 }
 
@@ -214,7 +219,7 @@ fn page_bytes_are_limited_even_for_shared_position() {
     let mut request = request(Position::default(), 100);
     let mut seen = 0;
     loop {
-        let page = map.scan(&request).unwrap();
+        let page = map.view().scan(&request).unwrap();
         let positions: BTreeSet<Position> = page.found.iter().map(|(key, _)| Position::of(key)).collect();
         let values = page.found.iter().filter(|(_, entry)| entry.is_some()).count();
         assert_eq!((positions.len(), values), (1, 1), "one value fills more than half a page");

@@ -12,15 +12,13 @@
 //!                                                   what fits into one of them
 //! ```
 
-mod cursor;
 mod node;
 #[cfg(test)]
 mod tests;
 
 use std::sync::Arc;
 
-use cursor::remaining_leaves;
-use node::TableNode;
+use node::{TableNode, remaining_leaves};
 
 use super::hash::{KeyHash, KeyRef};
 use super::leaf::{EntrySummary, FoundRecord, Leaf, NewEntry};

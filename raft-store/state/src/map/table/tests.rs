@@ -8,7 +8,7 @@ use quorate_base::key::Key;
 
 use super::super::hash::hash_of;
 use super::super::record::{RecordValue, Stamp, put_head};
-use super::super::{Record, cost};
+use super::super::{Record, usage};
 use super::*;
 use crate::command::Content;
 use crate::command::arbitrary::cases;
@@ -24,7 +24,7 @@ fn put(table: &mut SlotTable, number: u16, version: u64, value_len: usize) -> Op
     let key = KeyRef::from(&key);
     let mut record = Vec::new();
     put_head(&mut record, &stamp, key, &Content::Octets, value_len);
-    let bytes = cost::of(&Record::from_validated(&record));
+    let bytes = usage::entry_cost(&Record::from_validated(&record));
     let large = RecordValue::Owned(Bytes::from(value.clone())).into_large();
     if large.is_none() {
         record.extend_from_slice(&value);

@@ -9,17 +9,16 @@ use quorate_base::slot::Slot;
 
 use super::{Decision, GroupTxns, LockedKey, PreparedTxn};
 use crate::command::{DEADLINE_MS_MAX, put_txn_id, txn_id};
-use crate::map::migration::{incoming, put_incoming};
-use crate::map::{Entry, MapHeader, entry, put_entry, put_slot_set, slot_set};
+use crate::map::{Entry, MapHeader, Transactions, entry, put_entry, put_slot_set, slot_set};
 
 /// The flags of a locked key.
 const IS_PRESENT: u8 = 1;
 const IS_LOCK: u8 = 2;
 
 /// Appends a group's transactions.
-pub(crate) fn put_txns(out: &mut Vec<u8>, txns: Option<&GroupTxns>) {
+pub(crate) fn put_txns(out: &mut Vec<u8>, txns: &Transactions) {
     let none = GroupTxns::default();
-    let GroupTxns { prepared, decided, incoming, .. } = txns.unwrap_or(&none);
+    let GroupTxns { prepared, decided, .. } = txns.shared.as_deref().unwrap_or(&none);
     put_varint(out, prepared.len() as u64);
     for (id, PreparedTxn { coordinator, since_ms, keys, flushed, slots }) in prepared {
         put_txn_id(out, *id);
@@ -51,47 +50,30 @@ pub(crate) fn put_txns(out: &mut Vec<u8>, txns: Option<&GroupTxns>) {
             groups.iter().for_each(|group| put_u32(out, *group));
         });
     }
-    put_option(out, incoming.as_ref(), put_incoming);
 }
 
-/// Decodes the flushes that happened while these keys were locked. Older snapshots store only the namespaces.
-fn flushed(
-    input: &mut Decoder,
-    keys: &[LockedKey],
-    has_slots: bool,
-) -> Result<BTreeSet<(NamespaceId, Slot)>, DecodeError> {
+/// Decodes the flushes that happened while these keys were locked.
+fn flushed(input: &mut Decoder) -> Result<BTreeSet<(NamespaceId, Slot)>, DecodeError> {
     let mut flushed = BTreeSet::new();
     for _ in 0..input.count()? {
         let namespace =
             NamespaceId::try_from(input.varint()?).map_err(|_| DecodeError::Invalid("namespace"))?;
-        if has_slots {
-            flushed.insert((
-                namespace,
-                Slot::try_from(input.varint()?).map_err(|_| DecodeError::Invalid("slot"))?,
-            ));
-        } else {
-            let in_namespace = keys.iter().filter(|locked| locked.key.namespace() == namespace);
-            flushed.extend(in_namespace.map(|locked| (namespace, locked.key.slot())));
-        }
+        let slot = Slot::try_from(input.varint()?).map_err(|_| DecodeError::Invalid("slot"))?;
+        flushed.insert((namespace, slot));
     }
     Ok(flushed)
 }
 
-/// Decodes a group's transactions and validates them against the map's header. `has_slots` is false for older
-/// snapshots, which predate slot migration.
-pub(crate) fn txns(
-    input: &mut Decoder,
-    head: &MapHeader,
-    has_slots: bool,
-) -> Result<Option<Arc<GroupTxns>>, DecodeError> {
+/// Decodes a group's transactions and validates them against the map's header.
+pub(crate) fn txns(input: &mut Decoder, head: &MapHeader) -> Result<Transactions, DecodeError> {
     let mut txns = GroupTxns::default();
     for _ in 0..input.count()? {
         let id = txn_id(input)?;
         let (coordinator, since_ms) = (input.u32()?, input.u64()?);
         let keys: Vec<LockedKey> =
             (0..input.count()?).map(|_| locked_key(input, head)).collect::<Result<_, _>>()?;
-        let flushed = flushed(input, &keys, has_slots)?;
-        let slots = if has_slots { input.option(slot_set)? } else { None };
+        let flushed = flushed(input)?;
+        let slots = input.option(slot_set)?;
         txns.lock(id, PreparedTxn { coordinator, since_ms, keys, flushed, slots });
     }
     for _ in 0..input.count()? {
@@ -103,8 +85,8 @@ pub(crate) fn txns(
         };
         txns.decided.insert(id, decision);
     }
-    txns.incoming = if has_slots { input.option(incoming)? } else { None };
-    Ok((!txns.is_empty()).then(|| Arc::new(txns)))
+
+    Ok(Transactions { shared: (!txns.is_empty()).then(|| Arc::new(txns)), last_commit: 0 })
 }
 
 fn locked_key(input: &mut Decoder, head: &MapHeader) -> Result<LockedKey, DecodeError> {

@@ -33,44 +33,45 @@ use quorate_base::limits::{
 use quorate_base::slot::Slot;
 use quorate_base::{GroupId, mutant};
 
-pub(crate) use self::codec::{put_txns, txns};
-use super::expiry_index::ExpiryItem;
 use super::hash::KeyHash;
-use super::migration::IncomingSlots;
-use super::{Entry, EventClass, KeyLocation, KeyRef, RecordValue, SlotSet, Stamp, TtlMap};
-use crate::command::{Access, Command, Condition, Rejection, Txn, TxnId};
+use super::{
+    Entry, EventClass, InvalidationTable, KeyEvents, KeyLocation, KeyRef, KeyView, Keyspace, SlotSet,
+    revoke_fill_lease,
+};
+use crate::command::{Access, Command, Rejection, Txn, TxnId};
+
+pub(crate) use self::codec::{put_txns, txns};
 
 /// A locked key and its lock holders.
 type LockEntry = (Key, Vec<LockHolder>);
 
 /// The state of all cross-group transactions that involve a group.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct GroupTxns {
-    pub(super) prepared: BTreeMap<TxnId, PreparedTxn>,
+struct GroupTxns {
+    prepared: BTreeMap<TxnId, PreparedTxn>,
     decided: BTreeMap<TxnId, Decision>,
-    /// The incoming slot migration, if any.
-    pub(super) incoming: Option<IncomingSlots>,
+
     /// The lock table, indexed by slot and key hash. It is derived from `prepared`.
     locks: BTreeMap<(Slot, KeyHash), Vec<LockEntry>>,
 }
 
 /// A transaction that is prepared here and decided by another group.
 #[derive(Debug, Clone)]
-pub(super) struct PreparedTxn {
-    pub(super) coordinator: GroupId,
+struct PreparedTxn {
+    coordinator: GroupId,
     /// The group time at which it was prepared, ms.
-    pub(super) since_ms: u64,
-    pub(super) keys: Vec<LockedKey>,
+    since_ms: u64,
+    keys: Vec<LockedKey>,
     /// The namespaces flushed since the prepare, by slot. A retried flush may omit slots that it already
     /// covered.
-    pub(super) flushed: BTreeSet<(NamespaceId, Slot)>,
+    flushed: BTreeSet<(NamespaceId, Slot)>,
     /// For a slot migration, the slots that the destination takes. Such a transaction has no keys.
-    pub(super) slots: Option<SlotSet>,
+    slots: Option<SlotSet>,
 }
 
 /// A key of a prepared transaction.
 #[derive(Debug, Clone)]
-pub(super) struct LockedKey {
+struct LockedKey {
     key: Key,
     /// Whether the key was present. If so, it does not expire while it is locked.
     is_present: bool,
@@ -140,7 +141,7 @@ impl PreparedTxn {
 
 impl GroupTxns {
     /// Adds a prepared transaction and locks its keys. Returns the keys that were not locked before.
-    pub(super) fn lock(&mut self, id: TxnId, txn: PreparedTxn) -> Vec<Key> {
+    fn lock(&mut self, id: TxnId, txn: PreparedTxn) -> Vec<Key> {
         let mut newly_locked = Vec::new();
         for LockedKey { key, is_present, change, .. } in &txn.keys {
             let is_hidden = change.is_some() && !mutant!(SeePrepared) || txn.has_flushed(key);
@@ -182,7 +183,7 @@ impl GroupTxns {
     }
 
     /// Returns a copy that contains only the locks on these keys.
-    pub(super) fn locks_on<'k>(&self, keys: impl Iterator<Item = &'k Key>) -> Self {
+    fn locks_on<'k>(&self, keys: impl Iterator<Item = &'k Key>) -> Self {
         let mut subset = Self::default();
         for key in keys {
             let (at, is_key) = (KeyLocation::of(key), |(locked, _): &&(Key, Vec<LockHolder>)| locked == key);
@@ -205,29 +206,43 @@ impl GroupTxns {
     }
 
     fn is_empty(&self) -> bool {
-        self.prepared.is_empty() && self.decided.is_empty() && self.incoming.is_none()
+        self.prepared.is_empty() && self.decided.is_empty()
     }
 }
 
+/// The cross-group transactions and outgoing slot migrations that involve a group: their locks, write intents
+/// and decisions.
+#[derive(Debug, Clone, Default)]
+pub struct Transactions {
+    /// Shared with frozen copies. It is `None` when empty, so that the usual key command checks only one pointer.
+    shared: Option<Arc<GroupTxns>>,
+    /// See [`Self::last_commit`]. Snapshots do not store it.
+    last_commit: u64,
+}
+
 /// The participant's side of two-phase commit.
-impl TtlMap {
+impl Transactions {
     /// Locks a transaction's keys until it is decided. `scratch` contains these keys as the transaction would
     /// leave them.
-    pub(crate) fn prepare_txn(
+    pub(crate) fn prepare(
         &mut self,
         id: TxnId,
         coordinator: GroupId,
         txn: &Txn,
-        scratch: &Self,
+        scratch: &Keyspace,
+        keyspace: &mut Keyspace,
+        invalidations: &InvalidationTable,
     ) -> Result<(), Rejection> {
+        let view = KeyView::new(keyspace, self, invalidations);
         let lock_key = |key: &Key| {
-            let (before, after) = (self.stored(KeyLocation::of(key)), scratch.stored(KeyLocation::of(key)));
+            let (before, after) =
+                (keyspace.stored(KeyLocation::of(key)), scratch.stored(KeyLocation::of(key)));
             let version = |entry: &Option<Entry>| entry.as_ref().map(|entry| entry.version);
             let change = (version(&after) != version(&before)).then_some(after);
             let is_lock = change.is_some() && scratch.is_lock(KeyLocation::of(key));
             LockedKey {
                 key: key.detached(),
-                is_present: self.visible(KeyLocation::of(key)).is_some(),
+                is_present: view.visible(KeyLocation::of(key)).is_some(),
                 change,
                 is_lock,
             }
@@ -236,12 +251,12 @@ impl TtlMap {
         // transaction would not be serializable.
         let keys = txn.all_keys().collect::<BTreeSet<_>>().into_iter().map(lock_key);
         let keys: Vec<_> = keys.filter(|locked| !mutant!(ForgetReads) || locked.change.is_some()).collect();
-        if self.state.txns.as_ref().is_some_and(|txns| txns.prepared.contains_key(&id)) {
+        if self.is_prepared(id) {
             return Err(Rejection::Aborted);
         }
-        let (since_ms, flushed) = (self.time_ms(), BTreeSet::new());
+        let (since_ms, flushed) = (keyspace.time_ms(), BTreeSet::new());
         let txn = PreparedTxn { coordinator, since_ms, keys, flushed, slots: None };
-        let others = self.state.txns.iter().flat_map(|txns| txns.prepared.values());
+        let others = self.shared.iter().flat_map(|txns| txns.prepared.values());
         let (bytes, prepared_bytes) = (txn.bytes(), others.map(PreparedTxn::bytes).sum::<usize>());
         // A single collection may be larger than the limit. It must stay writable, so it is prepared alone.
         let changed = txn.keys.iter().filter_map(|locked| locked.change.as_ref()?.as_ref());
@@ -254,70 +269,107 @@ impl TtlMap {
             return Err(Rejection::Locked);
         }
         // Reserve the versions that the dry run assigned, because the reply has already reported them.
-        self.state.header.version = scratch.version();
+        keyspace.skip_to_version(scratch.version());
         mutant!(SeePrepared => for locked in &txn.keys {
-            locked.change.iter().for_each(|change| self.replace(KeyLocation::of(&locked.key), change.clone(), locked.is_lock));
+            if let Some(change) = &locked.change {
+                self.apply_intent(&locked.key, change.clone(), locked.is_lock, keyspace, invalidations);
+            }
         });
-        for key in self.txns_mut().lock(id, txn) {
-            self.suspend_expiry(&key);
+        for key in self.make_mut().lock(id, txn) {
+            keyspace.suspend_expiry(&key);
         }
         Ok(())
     }
 
-    /// Commits or aborts a prepared transaction, and unlocks its keys and slots. An abort also drops the keys
-    /// staged for it.
-    pub(crate) fn finish_txn(&mut self, id: TxnId, commits: bool) {
-        if self.state.txns.is_none() {
-            return;
+    /// Locks the slots of an outgoing migration until the destination group `coordinator` has decided.
+    pub(super) fn prepare_release(
+        &mut self,
+        id: TxnId,
+        coordinator: GroupId,
+        slots: SlotSet,
+        now_ms: u64,
+    ) -> Result<(), Rejection> {
+        if self.is_prepared(id) {
+            return Err(Rejection::Aborted);
         }
-        if !commits {
-            self.drop_staged(Some(id));
-        }
-        let Some((txn, unlocked)) = self.txns_mut().unlock(id) else { return self.tidy_txns() };
-        self.tidy_txns();
-        if let Some(slots) = &txn.slots {
-            self.finish_release(slots, commits);
-        }
-        // Locked keys were taken out of the expiry index. They may expire again now.
+        let txn = PreparedTxn {
+            coordinator,
+            since_ms: now_ms,
+            keys: Vec::new(),
+            flushed: BTreeSet::new(),
+            slots: Some(slots),
+        };
+        self.make_mut().lock(id, txn);
+        Ok(())
+    }
+
+    /// Commits or aborts a prepared transaction, and unlocks its keys. If it is a migration, returns the slots
+    /// that it released.
+    pub(super) fn finish(
+        &mut self,
+        id: TxnId,
+        commits: bool,
+        keyspace: &mut Keyspace,
+        invalidations: &InvalidationTable,
+        events: &mut KeyEvents,
+    ) -> Option<SlotSet> {
+        let (txn, unlocked) = Arc::make_mut(self.shared.as_mut()?).unlock(id)?;
+        self.tidy();
         for key in &unlocked {
-            let (at, deadline) =
-                (KeyLocation::of(key), self.stored(KeyLocation::of(key)).and_then(|entry| entry.deadline));
-            deadline
-                .into_iter()
-                .for_each(|deadline| self.expiry_index.insert(ExpiryItem::new(deadline, at.slot, at.hash)));
+            keyspace.resume_expiry(key);
         }
         let flushed: Vec<&Key> = unlocked.iter().filter(|key| txn.has_flushed(key)).collect();
-        let changes =
-            txn.keys.into_iter().filter_map(|locked| Some((locked.key, locked.change?, locked.is_lock)));
-        let mut changes = changes.filter(|_| commits).peekable();
-        if changes.peek().is_some() {
+        if commits && txn.keys.iter().any(|locked| locked.change.is_some()) {
             // A local read may have seen the old entries at a group version above the versions reserved for
             // the new ones. A fresh version shows that these keys have changed since.
-            let version = self.next_version();
-            for (key, entry, is_lock) in changes {
-                self.state.slots.record_tombstone(key.slot(), version);
+            let version = keyspace.next_version();
+            for LockedKey { key, change, is_lock, .. } in txn.keys {
+                let Some(entry) = change else { continue };
+                keyspace.record_tombstone(key.slot(), version);
                 match &entry {
-                    Some(entry) => self.emit_write_event(KeyLocation::of(&key), &entry.content),
-                    None => self.emit_event(KeyLocation::of(&key), EventClass::Generic, "del"),
+                    Some(entry) => events.emit_write(KeyLocation::of(&key), &entry.content),
+                    None => events.emit(KeyLocation::of(&key), EventClass::Generic, "del"),
                 }
-                self.replace(KeyLocation::of(&key), entry, is_lock);
+                self.apply_intent(&key, entry, is_lock, keyspace, invalidations);
             }
-            self.last_cross_group_commit = version;
+            self.last_commit = version;
         }
-        flushed.into_iter().for_each(|key| self.remove_unlocked(KeyLocation::of(key)));
-        unlocked.iter().filter(|_| commits).for_each(|key| self.revoke_fill_lease(KeyLocation::of(key)));
+        for key in flushed {
+            keyspace.remove_unlocked(KeyLocation::of(key));
+        }
+        if commits {
+            for key in &unlocked {
+                revoke_fill_lease(keyspace, KeyLocation::of(key));
+            }
+        }
+        txn.slots
+    }
+
+    /// Gives a key exactly this entry, with its version, or removes it.
+    fn apply_intent(
+        &self,
+        key: &Key,
+        entry: Option<Entry>,
+        is_lock: bool,
+        keyspace: &mut Keyspace,
+        invalidations: &InvalidationTable,
+    ) {
+        let at = KeyLocation::of(key);
+        let Some(entry) = entry else { return keyspace.remove_unlocked(at) };
+        let created = KeyView::new(keyspace, self, invalidations).visible(at).is_none();
+        keyspace.put_entry(at, entry, is_lock, created);
     }
 
     /// Records a flush for locked keys. They are hidden from now on, and removed once they are unlocked.
     pub(super) fn flush_locked(&mut self, namespace: Option<NamespaceId>, slots: &SlotSet) {
-        let mut prepared = self.state.txns.iter().flat_map(|txns| txns.prepared.values());
+        let mut prepared = self.shared.iter().flat_map(|txns| txns.prepared.values());
         let is_flushed = |key: &Key| {
             slots.contains(key.slot()) && namespace.is_none_or(|namespace| namespace == key.namespace())
         };
         if !prepared.any(|txn| txn.keys.iter().any(|locked| is_flushed(&locked.key))) {
             return;
         }
-        let txns = self.txns_mut();
+        let txns = self.make_mut();
         for txn in txns.prepared.values_mut() {
             let flushed = txn.keys.iter().filter(|locked| is_flushed(&locked.key));
             txn.flushed.extend(flushed.map(|locked| (locked.key.namespace(), locked.key.slot())));
@@ -325,16 +377,39 @@ impl TtlMap {
         let locked = txns.locks.values_mut().flatten().filter(|(key, _)| is_flushed(key));
         locked.flat_map(|(_, holders)| holders).for_each(|holder| holder.lock.is_hidden = true);
     }
+
+    /// Prepares a keyspace that was just restored with these transactions: its locked keys must not expire.
+    pub(super) fn attach(&mut self, keyspace: &mut Keyspace) {
+        self.last_commit = keyspace.version();
+        let locks = self.shared.iter().flat_map(|txns| txns.locks.values());
+        for (key, _) in locks.flatten() {
+            keyspace.suspend_expiry(key);
+        }
+    }
+
+    /// Returns a copy that contains only the locks on these keys.
+    fn locks_on(&self, keys: &BTreeSet<&Key>) -> Self {
+        let locking = self.shared.as_ref().filter(|txns| !txns.locks.is_empty());
+        Self { shared: locking.map(|txns| Arc::new(txns.locks_on(keys.iter().copied()))), last_commit: 0 }
+    }
+
+    fn make_mut(&mut self) -> &mut GroupTxns {
+        Arc::make_mut(self.shared.get_or_insert_default())
+    }
+
+    fn tidy(&mut self) {
+        self.shared.take_if(|txns| txns.is_empty());
+    }
 }
 
 /// The coordinator group's side of two-phase commit.
-impl TtlMap {
+impl Transactions {
     /// Checks that a transaction may still commit.
-    pub(crate) fn check_can_commit(&self, id: TxnId, start_ms: u64) -> Result<(), Rejection> {
-        let decided = self.state.txns.as_ref().map(|txns| &txns.decided);
+    pub(crate) fn check_can_commit(&self, id: TxnId, start_ms: u64, now_ms: u64) -> Result<(), Rejection> {
+        let decided = self.shared.as_ref().map(|txns| &txns.decided);
         // Abort records are eventually purged. Rejecting late commits ensures that an aborted transaction
         // cannot commit after that.
-        let is_late = self.time_ms().saturating_sub(start_ms) > TXN_DECIDED_WITHIN_MS;
+        let is_late = now_ms.saturating_sub(start_ms) > TXN_DECIDED_WITHIN_MS;
         if is_late || decided.is_some_and(|decided| decided.contains_key(&id)) {
             return Err(Rejection::Aborted);
         }
@@ -345,18 +420,17 @@ impl TtlMap {
     }
 
     /// Writes the commit record of a transaction.
-    pub(crate) fn record_commit(&mut self, id: TxnId, participants: &[GroupId]) {
-        let decision = Decision::Committed(self.time_ms(), participants.to_vec());
+    pub(crate) fn record_commit(&mut self, id: TxnId, participants: &[GroupId], keyspace: &Keyspace) {
+        let decision = Decision::Committed(keyspace.time_ms(), participants.to_vec());
         if !mutant!(ForgetDecision) {
-            self.txns_mut().decided.insert(id, decision);
+            self.make_mut().decided.insert(id, decision);
         }
-        self.last_cross_group_commit = self.version();
+        self.last_commit = keyspace.version();
     }
 
     /// Returns whether a transaction committed. An undecided one is aborted.
-    pub(crate) fn resolve(&mut self, id: TxnId) -> Result<bool, Rejection> {
-        let now_ms = self.time_ms();
-        let decided = &mut self.txns_mut().decided;
+    pub(crate) fn resolve(&mut self, id: TxnId, now_ms: u64) -> Result<bool, Rejection> {
+        let decided = &mut self.make_mut().decided;
         match decided.get(&id) {
             Some(Decision::Committed(..)) => return Ok(true),
             Some(Decision::Aborted(_)) => return Ok(false),
@@ -377,36 +451,49 @@ impl TtlMap {
 
     /// Deletes the commit records of these transactions.
     pub(crate) fn forget_decisions(&mut self, ids: &[TxnId]) {
-        if self.state.txns.is_some() {
-            let decided = &mut self.txns_mut().decided;
+        if self.shared.is_some() {
+            let decided = &mut self.make_mut().decided;
             ids.iter().for_each(|id| drop(decided.remove(id)));
-            self.tidy_txns();
+            self.tidy();
         }
     }
 }
 
 /// Queries on locks and transactions.
-impl TtlMap {
+impl Transactions {
+    pub(super) fn is_empty(&self) -> bool {
+        self.shared.is_none()
+    }
+
+    fn is_prepared(&self, id: TxnId) -> bool {
+        self.shared.as_ref().is_some_and(|txns| txns.prepared.contains_key(&id))
+    }
+
+    /// Returns the slots that this transaction has released, while it is undecided.
+    pub fn released_slots(&self, id: TxnId) -> Option<SlotSet> {
+        self.shared.as_ref()?.prepared.get(&id)?.slots.clone()
+    }
+
+    /// Returns the slots of each undecided outgoing migration.
+    pub(super) fn outgoing_slots(&self) -> impl Iterator<Item = &SlotSet> {
+        let prepared = self.shared.iter().flat_map(|txns| txns.prepared.values());
+        prepared.filter_map(|txn| txn.slots.as_ref())
+    }
+
     /// Returns whether any key is locked by a transaction.
     pub fn has_locked_keys(&self) -> bool {
-        self.state.txns.as_ref().is_some_and(|txns| !txns.locks.is_empty())
+        self.shared.as_ref().is_some_and(|txns| !txns.locks.is_empty())
     }
 
     /// Returns whether a transaction or slot migration is prepared here and awaits another group's decision.
     pub fn has_prepared_txns(&self) -> bool {
-        self.state.txns.as_ref().is_some_and(|txns| !txns.prepared.is_empty())
-    }
-
-    /// Returns whether the group has any transaction state: prepared transactions, decision records or staged
-    /// slots.
-    pub fn has_txns(&self) -> bool {
-        self.state.txns.is_some()
+        self.shared.as_ref().is_some_and(|txns| !txns.prepared.is_empty())
     }
 
     /// Returns whether a participant may still query a commit record here, or a transaction is prepared here.
     pub(crate) fn is_needed_by_others(&self) -> bool {
         let is_open = |decision: &Decision| matches!(decision, Decision::Committed(..));
-        let txns = self.state.txns.as_ref();
+        let txns = self.shared.as_ref();
         txns.is_some_and(|txns| !txns.prepared.is_empty() || txns.decided.values().any(is_open))
     }
 
@@ -430,45 +517,31 @@ impl TtlMap {
 
     /// Returns the locked keys, each with the entry of its write intent, if any.
     pub(super) fn locked_keys(&self) -> impl Iterator<Item = (&Key, Option<&Entry>)> {
-        let prepared = self.state.txns.iter().flat_map(|txns| txns.prepared.values());
+        let prepared = self.shared.iter().flat_map(|txns| txns.prepared.values());
         prepared
             .flat_map(|txn| &txn.keys)
             .map(|locked| (&locked.key, locked.change.as_ref().and_then(Option::as_ref)))
     }
 
     pub(super) fn locked_slots(&self) -> impl Iterator<Item = Slot> {
-        self.state.txns.iter().flat_map(|txns| txns.locks.keys()).map(|(slot, _)| *slot)
-    }
-
-    /// Returns whether a key meets a condition now. It does not if the group does not own the slot.
-    pub fn meets(&self, key: &Key, condition: Condition) -> bool {
-        self.admit(KeyLocation::of(key), condition).is_ok()
-    }
-
-    /// If a read of this key at `now_ms` depends on an undecided transaction, returns the group time (ms)
-    /// when that was prepared. This is the case if the transaction writes the key or keeps it from expiring.
-    pub fn undecided_since(&self, key: &Key, now_ms: u64) -> Option<u64> {
-        let lock = self.key_lock(KeyLocation::of(key))?;
-        let passed_deadline =
-            || self.stored(KeyLocation::of(key))?.deadline.filter(|deadline| *deadline <= now_ms);
-        (lock.is_hidden || lock.is_present && passed_deadline().is_some()).then_some(lock.since_ms)
+        self.shared.iter().flat_map(|txns| txns.locks.keys()).map(|(slot, _)| *slot)
     }
 
     /// Returns the group time (ms) when the oldest undecided transaction with pending writes was prepared.
     pub fn undecided_since_any(&self) -> Option<u64> {
-        let prepared = self.state.txns.iter().flat_map(|txns| txns.prepared.values());
+        let prepared = self.shared.iter().flat_map(|txns| txns.prepared.values());
         prepared.filter(|txn| txn.hides_keys()).map(|txn| txn.since_ms).min()
     }
 
     /// Returns the version at which a cross-group transaction last committed here. After a restore, it is at
     /// least the map's version at that time.
-    pub fn last_cross_group_commit(&self) -> u64 {
-        self.last_cross_group_commit
+    pub fn last_commit(&self) -> u64 {
+        self.last_commit
     }
 
     /// Returns the unfinished transactions that were prepared or committed at or before `time_ms`.
-    pub fn overdue(&self, time_ms: u64) -> Vec<OverdueTxn> {
-        let Some(txns) = &self.state.txns else { return Vec::new() };
+    pub(super) fn overdue(&self, time_ms: u64) -> Vec<OverdueTxn> {
+        let Some(txns) = &self.shared else { return Vec::new() };
         let prepared =
             txns.prepared.iter().filter(|(_, txn)| txn.since_ms <= time_ms && !mutant!(TxnDeadlock));
         let prepared = prepared.map(|(id, txn)| OverdueTxn::Prepared(*id, txn.coordinator));
@@ -478,13 +551,13 @@ impl TtlMap {
             }
             _ => None,
         });
-        let copied = self.abandoned_copy().map(OverdueTxn::AbandonedCopy);
-        prepared.chain(committed).chain(copied).collect()
+
+        prepared.chain(committed).collect()
     }
 
     /// Returns the combined lock on a key, if it is locked.
     pub(super) fn key_lock(&self, at: KeyLocation<'_>) -> Option<KeyLock> {
-        self.state.txns.as_ref().filter(|_| !mutant!(ReleaseEarly))?.find(at)
+        self.shared.as_ref().filter(|_| !mutant!(ReleaseEarly))?.find(at)
     }
 
     /// Returns whether readers of this key must wait for a transaction.
@@ -493,47 +566,13 @@ impl TtlMap {
     }
 }
 
-impl TtlMap {
-    pub(super) fn txns_mut(&mut self) -> &mut GroupTxns {
-        Arc::make_mut(self.state.txns.get_or_insert_default())
-    }
-
-    fn tidy_txns(&mut self) {
-        self.state.txns.take_if(|txns| txns.is_empty());
-    }
-
-    /// Returns the entry of a key, even if it has expired.
-    pub(super) fn stored(&self, at: KeyLocation<'_>) -> Option<Entry> {
-        self.state.slots.get(at.slot, at.hash, at.key).map(|found| found.to_entry())
-    }
-
-    /// Returns whether a key is stored as a client's distributed lock, even if it has expired.
-    pub(super) fn is_lock(&self, at: KeyLocation<'_>) -> bool {
-        self.state.slots.get(at.slot, at.hash, at.key).is_some_and(|found| found.record.stamp.is_lock)
-    }
-
-    /// Gives a key exactly this entry, with its version.
-    fn replace(&mut self, at: KeyLocation<'_>, entry: Option<Entry>, is_lock: bool) {
-        let Some(Entry { value, content, version, deadline, created_ms, modified_ms, .. }) = entry else {
-            return self.remove_unlocked(at);
-        };
-        let is_created = self.visible(at).is_none();
-        let stamp = Stamp { version, deadline, created_ms, modified_ms, is_lock };
-        self.put(at, &stamp, &content, RecordValue::Owned(value), is_created);
-    }
-
-    /// Removes a locked key from the expiry index, so that it cannot expire.
-    fn suspend_expiry(&mut self, key: &Key) {
-        let at = KeyLocation::of(key);
-        if let Some(deadline) = self.stored(at).and_then(|entry| entry.deadline) {
-            self.expiry_index.remove(ExpiryItem::new(deadline, at.slot, at.hash));
-        }
-    }
-
-    /// Removes all locked keys of a restored map from the expiry index.
-    pub(super) fn suspend_expiry_of_locked_keys(&mut self) {
-        let locked = self.state.txns.iter().flat_map(|txns| txns.locks.values());
-        let keys: Vec<Key> = locked.flatten().map(|(key, _)| key.clone()).collect();
-        keys.iter().for_each(|key| self.suspend_expiry(key));
+impl KeyView<'_> {
+    /// If a read of this key at `now_ms` depends on an undecided transaction, returns the group time (ms)
+    /// when that was prepared. This is the case if the transaction writes the key or keeps it from expiring.
+    pub fn undecided_since(&self, key: &Key, now_ms: u64) -> Option<u64> {
+        let lock = self.txns.key_lock(KeyLocation::of(key))?;
+        let passed_deadline =
+            || self.keyspace.stored(KeyLocation::of(key))?.deadline.filter(|deadline| *deadline <= now_ms);
+        (lock.is_hidden || lock.is_present && passed_deadline().is_some()).then_some(lock.since_ms)
     }
 }

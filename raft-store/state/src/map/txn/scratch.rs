@@ -1,7 +1,6 @@
 //! Scratch maps for dry runs: commands execute on a copy of a few keys before anything is changed.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use quorate_base::key::Key;
 
@@ -9,45 +8,41 @@ use crate::budget::ReplyBudget;
 use crate::command::{
     Access, Command, Condition, DEADLINE_MS_MAX, Delete, Expiry, Persist, Reply, Set, Touch,
 };
-use crate::map::frozen::FrozenMap;
 use crate::map::{
-    Entry, KeyLocation, Lookup, RecordValue, Slots, Stamp, TtlMap, TtlPolicies, TtlPolicy, ValuePart,
+    Entry, FrozenMap, IncomingMigration, KeyLocation, Keyspace, Lookup, Slots, TtlMap, TtlPolicies,
+    TtlPolicy, ValuePart,
 };
 
 impl TtlMap {
     /// Returns a scratch map with the same header but only the entries of these keys. Their transaction locks
     /// are copied too, so locked keys still do not expire.
     pub(crate) fn scratch_copy(&self, keys: &BTreeSet<&Key>) -> Self {
-        let (head, slots) = (self.state.header.clone(), Slots::default());
-        let txns = self.state.txns.as_ref().filter(|_| self.has_locked_keys());
-        let txns = txns.map(|txns| Arc::new(txns.locks_on(keys.iter().copied())));
-        let mut copy = Self::from_frozen(FrozenMap { header: head, slots, txns });
+        let mut copy = Self::from_frozen(FrozenMap {
+            header: self.keyspace.header().clone(),
+            slots: Slots::default(),
+            txns: self.txns.locks_on(keys),
+            incoming: IncomingMigration::default(),
+            invalidations: self.invalidations.clone(),
+        });
         copy.budget = self.budget.clone();
         let locations = keys.iter().map(|key| KeyLocation::of(key));
-        for at in locations.filter(|at| self.state.header.owned.contains(at.slot)) {
-            let removed = self.state.slots.tombstone_version(at.slot);
+        for at in locations.filter(|at| self.keyspace.owns(at.slot)) {
+            let removed = self.keyspace.slots().tombstone_version(at.slot);
             if removed > 0 {
-                copy.state.slots.record_tombstone(at.slot, removed);
+                copy.keyspace.record_tombstone(at.slot, removed);
             }
-            if let Some(found) = self.state.slots.get(at.slot, at.hash, at.key) {
-                copy.insert_entry(at, found.to_entry(), found.record.stamp.is_lock);
+            if let Some(found) = self.keyspace.find(at) {
+                copy.keyspace.put_entry(at, found.to_entry(), found.record.stamp.is_lock, false);
             }
         }
         copy
     }
+}
 
-    /// Adds an entry that was read, maybe from another map.
-    fn add_read(&mut self, key: &Key, entry: &Entry) {
-        let head = &mut self.state.header;
-        head.version = head.version.max(entry.version);
-        self.insert_entry(KeyLocation::of(key), entry.clone(), false);
-    }
-
-    fn insert_entry(&mut self, at: KeyLocation<'_>, entry: Entry, is_lock: bool) {
-        let Entry { value, content, version, deadline, created_ms, modified_ms, .. } = entry;
-        let stamp = Stamp { version, deadline, created_ms, modified_ms, is_lock };
-        self.put(at, &stamp, &content, RecordValue::Owned(value), false);
-    }
+/// Adds an entry that was read, maybe from another map.
+fn add_read(keyspace: &mut Keyspace, key: &Key, entry: &Entry) {
+    keyspace.raise_version(entry.version);
+    keyspace.put_entry(KeyLocation::of(key), entry.clone(), false, false);
 }
 
 /// A dry run of commands on entries that were read beforehand, possibly from several groups. All times are on
@@ -83,7 +78,7 @@ impl DryRun {
 
     /// Returns the bytes of the entries, by the map's own accounting.
     pub fn bytes(&self) -> u64 {
-        self.map.state.slots.bytes()
+        self.map.bytes()
     }
 
     /// Returns whether a key was added.
@@ -99,7 +94,7 @@ impl DryRun {
             entry.deadline = entry.deadline.map(|deadline| shifted(deadline).min(DEADLINE_MS_MAX));
             entry.modified_ms = shifted(entry.modified_ms).min(now_ms);
             entry.created_ms = shifted(entry.created_ms).min(entry.modified_ms);
-            self.map.add_read(key, entry);
+            add_read(&mut self.map.keyspace, key, entry);
         }
         self.read.insert(key.clone(), entry);
     }
@@ -164,9 +159,9 @@ impl DryRun {
         if savepoint == self.executed.len() {
             return;
         }
-        self.map = empty(self.time_ms(), self.map.ttl_policies().clone());
+        self.map = empty(self.time_ms(), self.map.keyspace.ttl_policies().clone());
         for (key, entry) in &self.read {
-            entry.iter().for_each(|entry| self.map.add_read(key, entry));
+            entry.iter().for_each(|entry| add_read(&mut self.map.keyspace, key, entry));
         }
         self.charged.clear();
         let commands = std::mem::take(&mut self.executed);
@@ -221,17 +216,17 @@ impl DryRun {
     /// Returns the command that writes a key as a lock, if it became one here. Only a write with `Condition::Absent` marks a lock.
     fn lock(&self, key: &Key) -> Option<Command> {
         let at = KeyLocation::of(key);
-        if !self.map.is_lock(at) {
+        if !self.map.keyspace.is_lock(at) {
             return None;
         }
-        let Entry { value, content, deadline, .. } = self.map.stored(at)?;
+        let Entry { value, content, deadline, .. } = self.map.keyspace.stored(at)?;
         let expiry = Expiry::AfterMs(deadline?.saturating_sub(self.time_ms()));
         Some(Command::Set(Set { key: key.clone(), value, content, expiry, condition: Condition::Absent }))
     }
 
     fn change(&self, key: Key, before: Option<&Entry>) -> Option<Command> {
         let (at, condition) = (KeyLocation::of(&key), Condition::None);
-        let after = self.map.state.slots.get(at.slot, at.hash, at.key).map(|found| found.to_entry());
+        let after = self.map.keyspace.stored(at);
         if after.as_ref().map(|entry| entry.version) == before.map(|entry| entry.version) {
             return None;
         }
@@ -265,8 +260,8 @@ fn value_bytes(command: &Command) -> usize {
 /// Returns a map without entries that owns all slots.
 fn empty(time_ms: u64, ttl_policies: TtlPolicies) -> TtlMap {
     let mut map = TtlMap::owning_all();
-    map.state.header.time_ms = time_ms;
-    map.set_ttl_policies(ttl_policies);
+    map.keyspace.advance(time_ms, 0);
+    map.keyspace.set_ttl_policies(ttl_policies);
     map
 }
 

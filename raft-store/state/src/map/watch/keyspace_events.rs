@@ -6,7 +6,7 @@ use quorate_base::key::Key;
 
 use crate::collection::{CollectionCall, CollectionKind};
 use crate::command::{Command, Content, Expiry, Set, SetRange};
-use crate::map::{KeyLocation, TtlMap};
+use crate::map::{KeyLocation, KeyView};
 
 /// A keyspace event.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,64 +54,67 @@ impl EventClass {
     }
 }
 
-impl TtlMap {
-    /// Enables or disables the recording of keyspace events.
-    pub fn enable_events(&mut self, is_enabled: bool) {
-        if is_enabled != self.events.is_some() {
-            self.events = is_enabled.then(Vec::new);
+/// The events that have not been taken yet, if recording is enabled.
+#[derive(Debug, Default)]
+pub struct KeyEvents(Option<Vec<KeyEvent>>);
+
+impl KeyEvents {
+    /// Enables or disables recording.
+    pub fn enable(&mut self, is_enabled: bool) {
+        if is_enabled != self.is_enabled() {
+            self.0 = is_enabled.then(Vec::new);
         }
     }
 
     /// Returns the events recorded since the last call.
-    pub fn take_events(&mut self) -> Vec<KeyEvent> {
-        self.events.as_mut().map(std::mem::take).unwrap_or_default()
+    pub fn take(&mut self) -> Vec<KeyEvent> {
+        self.0.as_mut().map(std::mem::take).unwrap_or_default()
+    }
+
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.0.is_some()
     }
 
     /// Records an event, if recording is enabled.
-    pub(crate) fn emit_event(&mut self, at: KeyLocation<'_>, class: EventClass, name: &'static str) {
-        if let Some(events) = &mut self.events {
+    pub(crate) fn emit(&mut self, at: KeyLocation<'_>, class: EventClass, name: &'static str) {
+        if let Some(events) = &mut self.0 {
             events.push(KeyEvent { key: at.key.to_key(), class, name });
         }
     }
 
-    /// Records the events of a command that was applied when the map had version `before`.
-    pub(crate) fn emit_command_events(&mut self, command: &Command, before: u64) {
-        if self.events.is_none() || self.version() == before {
-            return;
-        }
+    /// Records the events of a command that changed the map. `keys` is the state after it.
+    pub(crate) fn emit_command(&mut self, command: &Command, keys: KeyView<'_>) {
         let generic = EventClass::Generic;
         match command {
-            Command::Set(set) => self.emit_set_events(set),
-            Command::Append(append) => {
-                self.emit_event(KeyLocation::of(&append.key), EventClass::String, "append")
-            }
+            Command::Set(set) => self.emit_set(set),
+            Command::Append(append) => self.emit(KeyLocation::of(&append.key), EventClass::String, "append"),
             Command::SetRange(range) if range.offset == SetRange::AT_END => {
-                self.emit_event(KeyLocation::of(&range.key), EventClass::String, "append");
+                self.emit(KeyLocation::of(&range.key), EventClass::String, "append");
             }
             Command::SetRange(range) => {
-                self.emit_event(KeyLocation::of(&range.key), EventClass::String, "setrange")
+                self.emit(KeyLocation::of(&range.key), EventClass::String, "setrange")
             }
-            Command::SetBit(bit) => self.emit_event(KeyLocation::of(&bit.key), EventClass::String, "setbit"),
-            Command::Incr(incr) => self.emit_event(KeyLocation::of(&incr.key), EventClass::String, "incrby"),
+            Command::SetBit(bit) => self.emit(KeyLocation::of(&bit.key), EventClass::String, "setbit"),
+            Command::Incr(incr) => self.emit(KeyLocation::of(&incr.key), EventClass::String, "incrby"),
             Command::IncrFloat(incr) => {
-                self.emit_event(KeyLocation::of(&incr.key), EventClass::String, "incrbyfloat")
+                self.emit(KeyLocation::of(&incr.key), EventClass::String, "incrbyfloat")
             }
-            Command::Delete(delete) => self.emit_event(KeyLocation::of(&delete.key), generic, "del"),
-            Command::Expire(expire) => self.emit_event_or_del(&expire.key, generic, "expire"),
-            Command::Touch(touch) => self.emit_event_or_del(&touch.key, generic, "expire"),
-            Command::Persist(persist) => self.emit_event(KeyLocation::of(&persist.key), generic, "persist"),
+            Command::Delete(delete) => self.emit(KeyLocation::of(&delete.key), generic, "del"),
+            Command::Expire(expire) => self.emit_or_del(&expire.key, "expire", keys),
+            Command::Touch(touch) => self.emit_or_del(&touch.key, "expire", keys),
+            Command::Persist(persist) => self.emit(KeyLocation::of(&persist.key), generic, "persist"),
             Command::Rename(rename) => {
-                self.emit_event(KeyLocation::of(&rename.from), generic, "rename_from");
-                self.emit_event(KeyLocation::of(&rename.to), generic, "rename_to");
+                self.emit(KeyLocation::of(&rename.from), generic, "rename_from");
+                self.emit(KeyLocation::of(&rename.to), generic, "rename_to");
             }
-            Command::Copy(copy) => self.emit_event(KeyLocation::of(&copy.to), generic, "copy_to"),
+            Command::Copy(copy) => self.emit(KeyLocation::of(&copy.to), generic, "copy_to"),
             Command::OnCollection(on) => {
                 let class = EventClass::Collection(on.call.command.kind());
                 if let Some(name) = event_name(&on.call) {
-                    self.emit_event(KeyLocation::of(&on.key), class, name);
+                    self.emit(KeyLocation::of(&on.key), class, name);
                 }
-                if self.visible(KeyLocation::of(&on.key)).is_none() {
-                    self.emit_event(KeyLocation::of(&on.key), generic, "del");
+                if keys.visible(KeyLocation::of(&on.key)).is_none() {
+                    self.emit(KeyLocation::of(&on.key), generic, "del");
                 }
             }
             // The other commands affect the group itself, or consist of nested commands.
@@ -119,17 +122,17 @@ impl TtlMap {
         }
     }
 
-    fn emit_set_events(&mut self, set: &Set) {
-        self.emit_write_event(KeyLocation::of(&set.key), &set.content);
+    fn emit_set(&mut self, set: &Set) {
+        self.emit_write(KeyLocation::of(&set.key), &set.content);
         if matches!(set.expiry, Expiry::AfterMs(_) | Expiry::JitteredMs(_)) {
-            self.emit_event(KeyLocation::of(&set.key), EventClass::Generic, "expire");
+            self.emit(KeyLocation::of(&set.key), EventClass::Generic, "expire");
         }
     }
 
     /// Records the event for replacing a key's entire value.
-    pub(crate) fn emit_write_event(&mut self, at: KeyLocation<'_>, content: &Content) {
+    pub(crate) fn emit_write(&mut self, at: KeyLocation<'_>, content: &Content) {
         let Content::Collection(collection) = content else {
-            return self.emit_event(at, EventClass::String, "set");
+            return self.emit(at, EventClass::String, "set");
         };
         let name = match collection.kind() {
             CollectionKind::Hash => "hset",
@@ -138,12 +141,12 @@ impl TtlMap {
             CollectionKind::SortedSet => "zadd",
             CollectionKind::Stream => "xadd",
         };
-        self.emit_event(at, EventClass::Collection(collection.kind()), name);
+        self.emit(at, EventClass::Collection(collection.kind()), name);
     }
 
-    fn emit_event_or_del(&mut self, key: &Key, class: EventClass, name: &'static str) {
-        let name = if self.visible(KeyLocation::of(key)).is_some() { name } else { "del" };
-        self.emit_event(KeyLocation::of(key), class, name);
+    fn emit_or_del(&mut self, key: &Key, name: &'static str, keys: KeyView<'_>) {
+        let name = if keys.visible(KeyLocation::of(key)).is_some() { name } else { "del" };
+        self.emit(KeyLocation::of(key), EventClass::Generic, name);
     }
 }
 
@@ -173,6 +176,7 @@ mod tests {
     use super::*;
     use crate::command::arbitrary::packed;
     use crate::command::{Condition, Delete, Expire, ExpireCondition, OnCollection};
+    use crate::map::TtlMap;
 
     fn key(name: &str) -> Key {
         Key::new(0, name.as_bytes()).unwrap()
@@ -194,14 +198,14 @@ mod tests {
         let format_event = |event: KeyEvent| {
             format!("{}:{} {}", event.class.letter(), event.name, event.key.user_key().escape_ascii())
         };
-        map.take_events().into_iter().map(format_event).collect()
+        map.events().take().into_iter().map(format_event).collect()
     }
 
     #[test]
     fn events_are_emitted_only_for_changes() {
         let mut map = TtlMap::owning_all();
         assert!(apply(&mut map, 1, &[set("a", Expiry::Never)]).is_empty(), "events are disabled");
-        map.enable_events(true);
+        map.events().enable(true);
         assert_eq!(apply(&mut map, 2, &[set("a", Expiry::Never)]), ["$:set a"]);
         assert_eq!(apply(&mut map, 3, &[set("b", Expiry::AfterMs(5))]), ["n:new b", "$:set b", "g:expire b"]);
         let delete = |name| Command::Delete(Delete { key: key(name), condition: Condition::None });

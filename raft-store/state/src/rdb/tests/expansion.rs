@@ -46,8 +46,8 @@ fn shared_field_name(entries: i16, name_bytes: u32) -> Vec<u8> {
 #[test]
 fn shared_field_name_is_charged_per_entry() {
     let stream = |entries| [shared_field_name(entries, 400_000), vec![0]].concat();
-    assert_eq!(read(form::STREAM, stream(10)), Ok(10));
-    assert_eq!(read(form::STREAM, stream(10_000)), TOO_LARGE);
+    assert_eq!(read(value_type::STREAM, stream(10)), Ok(10));
+    assert_eq!(read(value_type::STREAM, stream(10_000)), TOO_LARGE);
 }
 
 #[test]
@@ -66,20 +66,25 @@ fn consumer_name_is_charged_per_pending_entry() {
         out.extend((0..pending).flat_map(|id| u128::from(id).to_be_bytes()));
         out
     };
-    assert_eq!(read(form::STREAM, stream(10)), Ok(1));
-    assert_eq!(read(form::STREAM, stream(10_000)), TOO_LARGE);
+    assert_eq!(read(value_type::STREAM, stream(10)), Ok(1));
+    assert_eq!(read(value_type::STREAM, stream(10_000)), TOO_LARGE);
 }
 
 #[test]
 fn compressed_strings_are_charged_in_every_type() {
     let mut string = Vec::new();
     put_compressed(&mut string, b'x', VALUE_BYTES_CEILING / 264 + 1);
-    for value_type in [form::STRING, form::HASH_LISTPACK, form::SET_INTSET, form::LIST_ZIPLIST] {
-        assert_eq!(read(value_type, string.clone()), TOO_LARGE, "form {value_type}");
-    }
-    for (value_type, suffix) in
-        [(form::LIST, &[][..]), (form::SET, &[]), (form::HASH, &[0]), (form::SORTED_SET, &[0; 8])]
+    for value_type in
+        [value_type::STRING, value_type::HASH_LISTPACK, value_type::SET_INTSET, value_type::LIST_ZIPLIST]
     {
+        assert_eq!(read(value_type, string.clone()), TOO_LARGE, "value_type {value_type}");
+    }
+    for (value_type, suffix) in [
+        (value_type::LIST, &[][..]),
+        (value_type::SET, &[]),
+        (value_type::HASH, &[0]),
+        (value_type::SORTED_SET, &[0; 8]),
+    ] {
         let of = |count: u8| {
             let mut out = vec![count];
             for byte in 0..count {
@@ -88,16 +93,16 @@ fn compressed_strings_are_charged_in_every_type() {
             }
             out
         };
-        assert_eq!(read(value_type, of(2)), Ok(2), "form {value_type}");
-        assert_eq!(read(value_type, of(63)), TOO_LARGE, "form {value_type}");
+        assert_eq!(read(value_type, of(2)), Ok(2), "value_type {value_type}");
+        assert_eq!(read(value_type, of(63)), TOO_LARGE, "value_type {value_type}");
     }
 }
 
 #[test]
 fn reader_continues_after_oversized_value() {
-    let mut file = [&b"REDIS0004"[..], &[form::STRING, 1, b'a']].concat();
+    let mut file = [&b"REDIS0004"[..], &[value_type::STRING, 1, b'a']].concat();
     put_compressed(&mut file, b'x', VALUE_BYTES_CEILING / 264 + 1);
-    file.extend([form::STRING, 1, b'b', 1, b'v', 0xff]);
+    file.extend([value_type::STRING, 1, b'b', 1, b'v', 0xff]);
     let mut reader = RdbReader::default();
     reader.push(file.into());
     let error = DecodeError::TooLarge(VALUE_BYTES_CEILING);

@@ -170,15 +170,15 @@ fn invalid_value_with_valid_checksum_is_rejected() {
         put_u64(&mut dump, sum);
         RdbValue::load(&dump.into())
     };
-    assert!(load_with_footer(&[form::LIST, 1, 1, b'a']).is_ok());
+    assert!(load_with_footer(&[value_type::LIST, 1, 1, b'a']).is_ok());
     for invalid in [
-        &[form::LIST, 0][..],
-        &[form::LIST, 2, 1, b'a'],
-        &[form::LIST, 1, 1, b'a', 0],
-        &[form::SET, 2, 1, b'a', 1, b'a'],
-        &[form::LIST, 0x81, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff],
-        &[form::SORTED_SET, 1, 1, b'a', 0, 0, 0, 0, 0, 0, 0xf8, 0x7f],
-        &[form::HASH_LISTPACK, 8, 8, 0, 0, 0, 1, 0, 0xf4, 0xff],
+        &[value_type::LIST, 0][..],
+        &[value_type::LIST, 2, 1, b'a'],
+        &[value_type::LIST, 1, 1, b'a', 0],
+        &[value_type::SET, 2, 1, b'a', 1, b'a'],
+        &[value_type::LIST, 0x81, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff],
+        &[value_type::SORTED_SET, 1, 1, b'a', 0, 0, 0, 0, 0, 0, 0xf8, 0x7f],
+        &[value_type::HASH_LISTPACK, 8, 8, 0, 0, 0, 1, 0, 0xf4, 0xff],
         &[99, 0],
     ] {
         assert!(matches!(load_with_footer(invalid), Err(DumpError::Value(_))), "{invalid:?}");

@@ -48,7 +48,7 @@ pub(super) const LOG: Setting = Setting {
     name: "log",
     value: "FILTER",
     default: Some(LOG_DEFAULT),
-    help: "What to log on stderr: error, warn, info, debug, trace, or a filter such as info,quorate::node=debug",
+    help: "What to log on stderr: error, warn, info, debug, trace, or a filter such as info,quorate_node=debug",
     apply: |s, t| assign(&mut s.log, text(t)),
 };
 pub(super) const LOG_FORMAT: Setting = Setting {

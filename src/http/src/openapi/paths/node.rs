@@ -5,8 +5,7 @@ use quorate_common::error::ErrorKind::{BadRequest, InvalidValue, NotReady};
 use serde_json::{Value, json};
 
 use super::cluster::admin;
-use crate::handlers::log_filter::{LogFilterChanged, LogView};
-use crate::handlers::slow_log::SlowView;
+use crate::handlers::logs::{LogFilterChanged, LogView, SlowView};
 use crate::openapi::document::Document;
 use crate::openapi::operation::OperationSpec;
 use crate::openapi::parameters::VERBOSE;

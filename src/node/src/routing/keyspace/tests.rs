@@ -9,7 +9,7 @@ use quorate_state::command::{AssignSlots, BatchBuilder, Command, Condition, Cont
 use quorate_state::map::{ScanRequest, SlotSet, TtlMap};
 
 use super::*;
-use crate::cluster::{BootstrapPlan, Member};
+use crate::metadata::{BootstrapPlan, Member};
 
 const GROUPS: u32 = 5;
 
@@ -63,7 +63,7 @@ fn page(
         let slots = slots.clone();
         let walk =
             ScanRequest { namespace: 0, slots, from, prefix: vec![], limit, bytes: 1 << 20, values: false };
-        (maps[group].scan(&walk).expect("the table is up to date"), maps[group].time_ms())
+        (maps[group].view().scan(&walk).expect("the table is up to date"), maps[group].time_ms())
     };
     merged(plan.groups.iter().map(of_group).collect(), plan.end, limit)
 }

@@ -6,7 +6,7 @@ use quorate_state::collection::GeoPosition;
 use super::super::args::{PlanResult, at_least, is_keyword, rejected, syntax_error};
 use super::super::spec::{DataCommand, GROW, KeyPositions, READ, Spec};
 use super::zset_ops::replace;
-use super::{collection_command, plan, strings};
+use super::{plan, strings};
 use crate::plan::{Context, Plan, StepsPlan};
 
 const SEARCH: &str = "O(N + log M) for N members in and near the area, and M in the index";
@@ -16,34 +16,18 @@ pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("geo", "geoadd", -5, GROW, KeyPositions::ONE)
         .docs("3.2.0", "O(log N) for each member", "Add or update members of a geospatial index.")
         .planned_by(geoadd),
-    collection_command(
-        "geo",
-        "geodist",
-        -4,
-        READ,
-        ["3.2.0", "O(1)", "Get the distance between two members."],
-    ),
-    collection_command(
-        "geo",
-        "geohash",
-        -2,
-        READ,
-        ["3.2.0", "O(1) for each member", "Get the geohash strings of members."],
-    ),
-    collection_command(
-        "geo",
-        "geopos",
-        -2,
-        READ,
-        ["3.2.0", "O(1) for each member", "Get the longitude and latitude of members."],
-    ),
-    collection_command(
-        "geo",
-        "geosearch",
-        -7,
-        READ,
-        ["6.2.0", SEARCH, "Find members inside a circle or a box."],
-    ),
+    Spec::new("geo", "geodist", -4, READ, KeyPositions::ONE)
+        .docs("3.2.0", "O(1)", "Get the distance between two members.")
+        .on_collection(),
+    Spec::new("geo", "geohash", -2, READ, KeyPositions::ONE)
+        .docs("3.2.0", "O(1) for each member", "Get the geohash strings of members.")
+        .on_collection(),
+    Spec::new("geo", "geopos", -2, READ, KeyPositions::ONE)
+        .docs("3.2.0", "O(1) for each member", "Get the longitude and latitude of members.")
+        .on_collection(),
+    Spec::new("geo", "geosearch", -7, READ, KeyPositions::ONE)
+        .docs("6.2.0", SEARCH, "Find members inside a circle or a box.")
+        .on_collection(),
     Spec::new("geo", "geosearchstore", -8, GROW, KeyPositions::TWO)
         .docs("6.2.0", SEARCH, "Store the members inside a circle or a box in another sorted set.")
         .planned_by(geosearchstore),
@@ -62,7 +46,8 @@ pub(super) const COMMANDS: &[DataCommand] = &[
 ];
 
 /// The internal search step shared by the geo commands. Clients cannot call it.
-pub(super) const STEPS: &[DataCommand] = &[collection_command("geo", "geoquery", -3, READ, ["", "", ""])];
+pub(super) const STEPS: &[DataCommand] =
+    &[Spec::new("geo", "geoquery", -3, READ, KeyPositions::ONE).on_collection()];
 
 fn geoadd(context: &Context, args: &[Bytes]) -> PlanResult {
     let is_option = |arg: &&Bytes| ["nx", "xx", "ch"].iter().any(|option| is_keyword(arg, option));
@@ -86,7 +71,8 @@ fn georadius(context: &Context, name: &'static str, args: &[Bytes]) -> PlanResul
     let ([key], arguments) = at_least(args)?;
     let search = [&[key.clone(), Bytes::from_static(name.as_bytes())], arguments].concat();
     let positional = if name.starts_with("georadiusbymember") { 3 } else { 4 };
-    let (mut options, mut target) = (arguments.get(positional..).unwrap_or_default(), None);
+    let mut options = arguments.get(positional..).unwrap_or_default();
+    let mut target = None;
     while let [arg, after @ ..] = options {
         options = match after {
             [key, after @ ..] if is_keyword(arg, "store") || is_keyword(arg, "storedist") => {

@@ -5,15 +5,12 @@
 
 mod blocking;
 mod geo;
-mod hashes;
-mod lists;
 mod move_element;
 mod scan;
 mod set_ops;
-mod sets;
 mod sort;
-mod sorted_sets;
 mod streams;
+mod table;
 mod zset_ops;
 
 pub use blocking::{block_timeout, script_rejection};
@@ -21,50 +18,33 @@ use bytes::Bytes;
 use quorate_base::key::Key;
 use quorate_common::Few;
 use quorate_state::budget::ReplyBudget;
-use quorate_state::collection::{Collection, CollectionCall, CollectionCommand, CollectionReply};
+use quorate_state::collection::{
+    Collection, CollectionCall, CollectionCommand, CollectionReply, ImplicitArgument,
+};
 use quorate_state::command::{Command, Content, OnCollection, Rejection, Reply};
 use quorate_state::map::{Entry, ValuePart};
 pub use streams::dollar_id_positions;
 
 use super::args::{PlanResult, at_least, fallback_reply, key, rejected, unexpected_reply, value, write_one};
-use super::spec::{DataCommand, KeyPositions, Spec};
+use super::spec::DataCommand;
 use crate::plan::{Context, Plan, ReadReplyBuilder, ReadResult};
 use crate::protocol::Value;
 
 /// The commands of each file.
 pub(super) const FAMILIES: &[&[DataCommand]] = &[
     blocking::COMMANDS,
-    hashes::COMMANDS,
-    lists::COMMANDS,
+    table::HASH,
+    table::LIST,
     move_element::COMMANDS,
     geo::COMMANDS,
     scan::COMMANDS,
-    sets::COMMANDS,
+    table::SET,
     sort::COMMANDS,
-    sorted_sets::COMMANDS,
+    table::SORTED_SET,
     zset_ops::COMMANDS,
     streams::COMMANDS,
     set_ops::COMMANDS,
 ];
-
-/// Commands that pick random elements, and so need a seed.
-const RANDOM_COMMANDS: [&str; 4] = ["spop", "srandmember", "hrandfield", "zrandmember"];
-
-/// Commands that need the wall-clock time.
-const TIMED_COMMANDS: [&str; 7] =
-    ["xadd", "xgroup", "xreadgroup", "xclaim", "xautoclaim", "xpending", "xinfo"];
-
-/// Describes a command whose first argument is the key of a collection.
-const fn collection_command(
-    group: &'static str,
-    name: &'static str,
-    arity: i32,
-    flags: &'static [&'static str],
-    docs: [&'static str; 3],
-) -> DataCommand {
-    let [since, complexity, summary] = docs;
-    Spec::new(group, name, arity, flags, KeyPositions::ONE).docs(since, complexity, summary).on_collection()
-}
 
 /// Looks up an internal step, which clients cannot call directly.
 pub(super) fn find_step(name: &str) -> Option<&'static DataCommand> {
@@ -81,14 +61,16 @@ pub(super) fn plan(name: &str, context: &Context, args: &[Bytes]) -> PlanResult 
     let ([name_of_key], arguments) = at_least(args)?;
     let mut arguments: Vec<Bytes> =
         arguments.iter().map(|arg| value(context, arg)).collect::<Result<_, _>>()?;
-    if RANDOM_COMMANDS.contains(&name) {
-        arguments.push(Bytes::copy_from_slice(&context.seed.to_le_bytes()));
-    }
-    if TIMED_COMMANDS.contains(&name) {
-        arguments.push(Bytes::copy_from_slice(&context.wall_ms.to_le_bytes()));
-    }
     let key = key(context, name_of_key)?;
-    let call = call(name, arguments)?;
+    let command = CollectionCommand::find(name.as_bytes()).ok_or_else(unexpected_reply)?;
+    if let Some(implicit) = command.implicit_argument {
+        let number = match implicit {
+            ImplicitArgument::Seed => context.seed,
+            ImplicitArgument::WallClock => context.wall_ms,
+        };
+        arguments.push(Bytes::copy_from_slice(&number.to_le_bytes()));
+    }
+    let call = CollectionCall::new(command, arguments).map_err(|rejection| rejected(&rejection))?;
     Ok(if call.command.is_write() {
         write_one(Command::OnCollection(OnCollection { key, call }), write_reply)
     } else {

@@ -117,7 +117,8 @@ pub(super) fn pop_first_non_empty(
     let take = |key: &Bytes| {
         let planned = plan(pop, context, &[std::slice::from_ref(key), options].concat())?;
         let Plan::Write { commands, builder } = planned else { return Err(unexpected_reply()) };
-        let (key, command) = (key.clone(), commands.into_iter().next().ok_or_else(unexpected_reply)?);
+        let key = key.clone();
+        let command = commands.into_iter().next().ok_or_else(unexpected_reply)?;
         let builder =
             WriteReplyBuilder::new(move |context, applied| to_reply(key, builder.build(context, applied)));
         Ok(PopPlan { command, builder })

@@ -43,7 +43,8 @@ fn zscan(context: &Context, args: &[Bytes]) -> PlanResult {
 /// first.
 fn scan(name: &str, step: usize, context: &Context, args: &[Bytes]) -> PlanResult {
     let ([name_of_key, cursor], options) = at_least(args)?;
-    let (cursor, key) = (parse_cursor(cursor)?, key(context, name_of_key)?);
+    let cursor = parse_cursor(cursor)?;
+    let key = key(context, name_of_key)?;
     let (count, pattern) = match parse_options(options) {
         Ok(options) => options,
         // Redis looks up the key before it parses the options.
@@ -64,7 +65,8 @@ fn scan(name: &str, step: usize, context: &Context, args: &[Bytes]) -> PlanResul
 
 /// Parses `[MATCH pattern] [COUNT count]`.
 fn parse_options(options: &[Bytes]) -> Result<(usize, Option<Glob>), Value> {
-    let (mut count, mut pattern) = (SCAN_COUNT_DEFAULT, None);
+    let mut count = SCAN_COUNT_DEFAULT;
+    let mut pattern = None;
     for option in options.chunks(2) {
         match option {
             [arg, value] if is_keyword(arg, "count") => count = parse_count(value)?,

@@ -51,7 +51,8 @@ pub(super) enum SetOperation {
 
 fn plan_read(context: &Context, args: &[Bytes], operation: SetOperation) -> PlanResult {
     read_sets(context, args, move |sets| {
-        let (mut members, mut budget) = (Vec::new(), ReplyBudget::default());
+        let mut members = Vec::new();
+        let mut budget = ReplyBudget::default();
         for member in combine(&sets, operation) {
             if let Err(error) = budget.charge(member.len()) {
                 return Value::err(error);
@@ -63,9 +64,12 @@ fn plan_read(context: &Context, args: &[Bytes], operation: SetOperation) -> Plan
 }
 
 fn sintercard(context: &Context, args: &[Bytes]) -> PlanResult {
-    let (keys, options) = split_numkeys(args).map_err(|error| match error == syntax_error() {
-        true => Value::err("Number of keys can't be greater than number of args"),
-        false => error,
+    let (keys, options) = split_numkeys(args).map_err(|error| {
+        if error == syntax_error() {
+            Value::err("Number of keys can't be greater than number of args")
+        } else {
+            error
+        }
     })?;
     let limit = parse_limit(options)?;
     read_sets(context, keys, move |sets| {

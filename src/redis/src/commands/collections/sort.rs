@@ -93,12 +93,14 @@ impl SortOptions {
 
 fn sort(args: &[Bytes], may_store: bool) -> PlanResult {
     let ([key], rest) = at_least(args)?;
-    let (key, options) = (key.clone(), SortOptions::parse(rest, may_store)?);
+    let key = key.clone();
+    let options = SortOptions::parse(rest, may_store)?;
     Ok(StepsPlan::plan(move |call| {
         let elements = load_elements(call, key, &options)?;
         let elements = if options.keeps_order { elements } else { sort_elements(call, elements, &options)? };
         let elements = options.apply_limit(elements);
-        let (mut columns, mut budget) = (Vec::new(), ReplyBudget::default());
+        let mut columns = Vec::new();
+        let mut budget = ReplyBudget::default();
         for pattern in &options.get {
             let column = lookup_pattern(call, pattern, &elements)?;
             for value in &column {
@@ -106,11 +108,10 @@ fn sort(args: &[Bytes], may_store: bool) -> PlanResult {
             }
             columns.push(column);
         }
-        let results: Vec<Option<Bytes>> = match columns.is_empty() {
-            true => elements.into_iter().map(Some).collect(),
-            false => (0..elements.len())
-                .flat_map(|at| columns.iter().map(move |column| column[at].clone()))
-                .collect(),
+        let results: Vec<Option<Bytes>> = if columns.is_empty() {
+            elements.into_iter().map(Some).collect()
+        } else {
+            (0..elements.len()).flat_map(|at| columns.iter().map(move |column| column[at].clone())).collect()
         };
         let Some(target) = options.target else {
             return Ok(Value::Array(results.into_iter().map(Value::bulk_or_null).collect()));
@@ -201,7 +202,8 @@ fn lookup_pattern(
     let (prefix, suffix) = (&pattern[..star], &pattern[star + 1..]);
     let arrow = suffix.windows(2).position(|bytes| bytes == b"->").filter(|at| at + 2 < suffix.len());
     let (suffix, field) = arrow.map_or((suffix, None), |at| (&suffix[..at], Some(&suffix[at + 2..])));
-    let (mut keys, mut budget) = (Vec::new(), ReplyBudget::default());
+    let mut keys = Vec::new();
+    let mut budget = ReplyBudget::default();
     for element in elements {
         budget.charge(prefix.len() + element.len() + suffix.len()).map_err(Value::err)?;
         keys.push(Bytes::from([prefix, element, suffix].concat()));
@@ -214,7 +216,8 @@ fn lookup_pattern(
     }
     // Fetches all keys in one read.
     let Value::Array(values) = call("mget", valid)? else { return Err(syntax_error()) };
-    let (mut values, field) = (values.into_iter(), field.map(Bytes::copy_from_slice));
+    let mut values = values.into_iter();
+    let field = field.map(Bytes::copy_from_slice);
     let mut found = Vec::with_capacity(keys.len());
     for key in keys {
         let value = match &field {

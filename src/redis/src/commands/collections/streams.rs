@@ -11,70 +11,38 @@ use super::super::args::{
 use super::super::spec::{
     DataCommand, GROW, GROW_FAST, KeyPositions, READ, READ_FAST, Spec, WRITE, WRITE_FAST,
 };
-use super::{collection_command, plan};
+use super::plan;
 use crate::plan::{Context, Plan, ReadReplyBuilder, StepCall, StepsPlan, WriteReplyBuilder};
 use crate::protocol::Value;
 
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
-    collection_command(
-        "stream",
-        "xadd",
-        -5,
-        GROW_FAST,
-        ["5.0.0", "O(1), and O(N) to trim N entries", "Append an entry to a stream."],
-    )
-    .differs("`~` trims exactly."),
-    collection_command(
-        "stream",
-        "xlen",
-        2,
-        READ_FAST,
-        ["5.0.0", "O(1)", "Get the number of entries in a stream."],
-    ),
-    collection_command(
-        "stream",
-        "xrange",
-        -4,
-        READ,
-        ["5.0.0", "O(N) for N returned entries", "Get the entries in a range of ids."],
-    ),
-    collection_command(
-        "stream",
-        "xrevrange",
-        -4,
-        READ,
-        ["5.0.0", "O(N) for N returned entries", "Get the entries in a range of ids, in reverse order."],
-    ),
-    collection_command(
-        "stream",
-        "xdel",
-        -3,
-        WRITE_FAST,
-        ["5.0.0", "O(1) for each entry", "Delete entries from a stream."],
-    ),
-    collection_command(
-        "stream",
-        "xtrim",
-        -4,
-        WRITE,
-        ["5.0.0", "O(N) for N entries", "Trim a stream by deleting its oldest entries."],
-    )
-    .differs("`~` trims exactly."),
-    collection_command(
-        "stream",
-        "xsetid",
-        -3,
-        GROW_FAST,
-        ["5.0.0", "O(1)", "Set the last generated id of a stream."],
-    ),
-    collection_command(
-        "stream",
-        "xack",
-        -4,
-        WRITE_FAST,
-        ["5.0.0", "O(1) for each entry", "Acknowledge entries on behalf of a consumer group."],
-    ),
+    Spec::new("stream", "xadd", -5, GROW_FAST, KeyPositions::ONE)
+        .docs("5.0.0", "O(1), and O(N) to trim N entries", "Append an entry to a stream.")
+        .differs("`~` trims exactly.")
+        .on_collection(),
+    Spec::new("stream", "xlen", 2, READ_FAST, KeyPositions::ONE)
+        .docs("5.0.0", "O(1)", "Get the number of entries in a stream.")
+        .on_collection(),
+    Spec::new("stream", "xrange", -4, READ, KeyPositions::ONE)
+        .docs("5.0.0", "O(N) for N returned entries", "Get the entries in a range of ids.")
+        .on_collection(),
+    Spec::new("stream", "xrevrange", -4, READ, KeyPositions::ONE)
+        .docs("5.0.0", "O(N) for N returned entries", "Get the entries in a range of ids, in reverse order.")
+        .on_collection(),
+    Spec::new("stream", "xdel", -3, WRITE_FAST, KeyPositions::ONE)
+        .docs("5.0.0", "O(1) for each entry", "Delete entries from a stream.")
+        .on_collection(),
+    Spec::new("stream", "xtrim", -4, WRITE, KeyPositions::ONE)
+        .docs("5.0.0", "O(N) for N entries", "Trim a stream by deleting its oldest entries.")
+        .differs("`~` trims exactly.")
+        .on_collection(),
+    Spec::new("stream", "xsetid", -3, GROW_FAST, KeyPositions::ONE)
+        .docs("5.0.0", "O(1)", "Set the last generated id of a stream.")
+        .on_collection(),
+    Spec::new("stream", "xack", -4, WRITE_FAST, KeyPositions::ONE)
+        .docs("5.0.0", "O(1) for each entry", "Acknowledge entries on behalf of a consumer group.")
+        .on_collection(),
     Spec::new("stream", "xclaim", -6, WRITE_FAST, KeyPositions::ONE)
         .docs("5.0.0", "O(log N)", "Claim pending entries from another consumer.")
         .planned_by(|context, args| on_group("xclaim", context, args)),
@@ -119,8 +87,8 @@ pub(super) const COMMANDS: &[DataCommand] = &[
 
 /// The per-stream steps of `XREAD` and `XREADGROUP`. Clients cannot call them.
 pub(super) const STEPS: &[DataCommand] = &[
-    collection_command("stream", "xread", 4, READ, ["", "", ""]),
-    collection_command("stream", "xreadgroup", 7, WRITE, ["", "", ""]),
+    Spec::new("stream", "xread", 4, READ, KeyPositions::ONE).on_collection(),
+    Spec::new("stream", "xreadgroup", 7, WRITE, KeyPositions::ONE).on_collection(),
 ];
 
 const fn subcommand_spec(
@@ -191,7 +159,8 @@ fn subcommand(
     let (arg, rest) = args.split_first().ok_or_else(syntax_error)?;
     let is_match = |spec: &&Spec| spec.name.split_once('|').is_some_and(|(_, own)| is_keyword(arg, own));
     let Some(spec) = all.iter().find(is_match) else {
-        let (arg, name) = (String::from_utf8_lossy(arg), name.to_ascii_uppercase());
+        let arg = String::from_utf8_lossy(arg);
+        let name = name.to_ascii_uppercase();
         return Err(Value::err(format_args!("unknown subcommand '{arg}'. Try {name} HELP.")));
     };
     if !spec.accepts_arity(args.len() + 1) {
@@ -201,7 +170,8 @@ fn subcommand(
         return Ok(Plan::Immediate(Value::Array(help.iter().copied().map(Value::Simple).collect())));
     };
     let plan = plan(name, context, &[&[key.clone(), arg.clone()], rest].concat())?;
-    let (key, group) = (key.clone(), rest.first().cloned().unwrap_or_default());
+    let key = key.clone();
+    let group = rest.first().cloned().unwrap_or_default();
     Ok(with_group_error(plan, move || {
         let (key, group) = (String::from_utf8_lossy(&key), String::from_utf8_lossy(&group));
         format!("NOGROUP No such consumer group '{group}' for key name '{key}'")
@@ -345,7 +315,8 @@ fn plan_xread(args: &[Bytes], is_xreadgroup: bool) -> PlanResult {
     if is_xreadgroup && group.is_none() {
         return Err(Value::err("Missing GROUP option for XREADGROUP"));
     }
-    let (count, no_ack) = (Bytes::from(count.to_string()), if no_ack { "1" } else { "0" });
+    let count = Bytes::from(count.to_string());
+    let no_ack = if no_ack { "1" } else { "0" };
     Ok(StepsPlan::plan(move |call| {
         let mut found = Vec::new();
         for (key, id) in streams {

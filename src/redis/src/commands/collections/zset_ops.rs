@@ -85,7 +85,8 @@ impl CombineOptions {
         operation: SetOperation,
         is_stored: bool,
     ) -> Result<Self, Value> {
-        let (mut options, has_scores) = (Self::default(), operation != SetOperation::Difference);
+        let mut options = Self::default();
+        let has_scores = operation != SetOperation::Difference;
         while let [arg, after @ ..] = rest {
             rest = match arg {
                 arg if is_keyword(arg, "withscores") && !is_stored => {
@@ -144,9 +145,10 @@ fn plan_read(context: &Context, args: &[Bytes], operation: SetOperation) -> Plan
         let members = members
             .into_iter()
             .map(|(member, score)| (Value::Bulk(Bytes::copy_from_slice(member)), Value::Double(score)));
-        match options.with_scores {
-            true => Value::Pairs(members.collect()),
-            false => Value::Array(members.map(|(member, _)| member).collect()),
+        if options.with_scores {
+            Value::Pairs(members.collect())
+        } else {
+            Value::Array(members.map(|(member, _)| member).collect())
         }
     })
 }

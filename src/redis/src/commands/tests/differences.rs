@@ -5,7 +5,7 @@ use quorate_state::command::Content;
 
 use super::WALL_MS;
 use super::cli_format::format_reply;
-use super::server::Server;
+use super::fake_server::Server;
 
 /// Runs command lines and checks their replies.
 fn assert_replies(server: &mut Server, exchanges: &[(&str, &str)]) {

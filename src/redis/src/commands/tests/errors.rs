@@ -3,7 +3,7 @@
 use quorate_base::limits::TXN_COMMANDS_MAX;
 
 use super::cli_format::format_reply;
-use super::server::Server;
+use super::fake_server::Server;
 
 /// A command line and its error.
 const INVALID_COMMANDS: &[(&str, &str)] = &[

@@ -6,8 +6,8 @@
 mod cli_format;
 mod differences;
 mod errors;
+mod fake_server;
 mod plans;
-mod server;
 mod transcripts;
 
 use crate::plan::Context;

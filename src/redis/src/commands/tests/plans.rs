@@ -11,7 +11,7 @@ use super::super::glob::Glob;
 use super::super::keyspace::{matching, random_key_reply, scan_reply};
 use super::super::{commands, find};
 use super::CONTEXT;
-use super::server::split_args;
+use super::fake_server::split_args;
 use crate::plan::{Applied, KeyspaceOp, Plan};
 use crate::protocol::Value;
 

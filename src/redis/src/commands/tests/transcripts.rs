@@ -1,7 +1,7 @@
 //! Replays recorded Redis sessions and checks that every reply matches.
 
 use super::cli_format::format_reply;
-use super::server::Server;
+use super::fake_server::Server;
 
 /// Replays a transcript on an empty map. A line that starts with `> ` is a command, and the following lines
 /// are its reply.
@@ -32,12 +32,12 @@ fn string_reads_reply_as_redis() {
 
 #[test]
 fn numeric_commands_reply_as_redis() {
-    replay(include_str!("transcripts/numbers.txt"));
+    replay(include_str!("transcripts/incr.txt"));
 }
 
 #[test]
 fn string_edits_and_bitmaps_reply_as_redis() {
-    replay(include_str!("transcripts/edit.txt"));
+    replay(include_str!("transcripts/partial_update.txt"));
 }
 
 #[test]

@@ -177,10 +177,13 @@ impl Parser {
     ) -> Result<Option<Frame>, ProtocolError> {
         loop {
             let frame = match (&mut self.partial, buffer.first()) {
-                (Some(partial), _) => match partial.proceed(buffer, &self.limits)? {
-                    true => self.partial.take().map(Multibulk::finish).transpose()?,
-                    false => None,
-                },
+                (Some(partial), _) => {
+                    if partial.proceed(buffer, &self.limits)? {
+                        self.partial.take().map(Multibulk::finish).transpose()?
+                    } else {
+                        None
+                    }
+                }
                 (None, None) => None,
                 (None, Some(b'*')) => {
                     if let Some(command) = fast_path::find(buffer, &self.limits) {
@@ -373,7 +376,7 @@ fn number(text: &[u8]) -> Option<i64> {
         [b'1'..=b'9', rest @ ..] => rest.iter().all(u8::is_ascii_digit),
         _ => false,
     };
-    std::str::from_utf8(text).ok().filter(|_| is_canonical)?.parse().ok()
+    if is_canonical { std::str::from_utf8(text).ok()?.parse().ok() } else { None }
 }
 
 #[cfg(test)]

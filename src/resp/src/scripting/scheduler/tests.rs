@@ -42,7 +42,7 @@ async fn worker_panic_fails_one_request_and_is_counted() {
     };
     let node = Node::start(config, address).await.unwrap();
     let ready = async {
-        while !node.ready().ready {
+        while !node.status().ready().ready {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
@@ -60,6 +60,6 @@ async fn worker_panic_fails_one_request_and_is_counted() {
     }
     assert!(tasks::panics() >= panics_before + rounds as u64);
     assert!(!node.metrics().contains("\nquorate_panics_total 0\n"));
-    assert!(node.ready().ready);
+    assert!(node.status().ready().ready);
     node.shutdown().await;
 }

@@ -13,8 +13,7 @@ use quorate_redis::protocol::Value;
 use report::ClusterReport;
 use tokio::time::Instant;
 
-use super::client_args::number;
-use super::{Call, help, subcommand_arity_error, unknown_subcommand};
+use super::{Call, help, number, subcommand_error};
 use crate::session::ListenerKind;
 
 const HELP: &[&str] = &[
@@ -74,11 +73,6 @@ pub(super) async fn run(call: &Call<'_>) -> Value {
         (b"replicas" | b"slaves", [node]) => report.replicas_of(node),
         (b"help", []) => help("CLUSTER", HELP),
         (
-            b"slots" | b"shards" | b"nodes" | b"info" | b"myid" | b"keyslot" | b"countkeysinslot"
-            | b"getkeysinslot" | b"replicas" | b"slaves" | b"help",
-            _,
-        ) => subcommand_arity_error("cluster", subcommand),
-        (
             b"count-failure-reports"
             | b"links"
             | b"meet"
@@ -95,7 +89,7 @@ pub(super) async fn run(call: &Call<'_>) -> Value {
                 "CLUSTER {subcommand} is not supported: use the `quorate` CLI to change the cluster"
             ))
         }
-        _ => unknown_subcommand("CLUSTER", subcommand),
+        _ => subcommand_error("CLUSTER", subcommand),
     }
 }
 
@@ -127,7 +121,8 @@ async fn keys(call: &Call<'_>, arg: &Bytes, count: &Bytes) -> Value {
         (Err(value), _) => return value,
         (_, None) => return Value::err("Invalid number of keys"),
     };
-    let (namespace, scope) = (call.context.namespace, Scope::Slot(slot));
+    let namespace = call.context.namespace;
+    let scope = Scope::Slot(slot);
     let consistency = Consistency::Linearizable;
     let scan = Scan { namespace, scope, cursor: 0, limit, values: false, consistency };
     match call.node.scan(scan, Instant::now() + REQUEST_TIMEOUT_DEFAULT).await {

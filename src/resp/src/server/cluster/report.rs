@@ -10,8 +10,7 @@ use std::fmt::Write;
 
 use quorate_base::NodeId;
 use quorate_base::slot::SLOTS;
-use quorate_net::transport::health::PeerState;
-use quorate_node::{PeerHealth, ServedSlots, Topology};
+use quorate_node::{PeerHealth, PeerState, ServedSlots, Topology};
 use quorate_redis::protocol::Value;
 
 /// The current topology, as reported to Redis Cluster clients.
@@ -149,9 +148,10 @@ impl ClusterReport<'_> {
             format!("{id} {host}:{port}@{peers} {me}{role}{fails} {master} 0 {contact_ms} {epoch} {link}");
         for range in self.topology.slots.iter().filter(|range| range.contact == Some(node)) {
             // Writing to a string cannot fail.
-            let _ = match range.from == range.to {
-                true => write!(line, " {}", range.from),
-                false => write!(line, " {}-{}", range.from, range.to),
+            let _ = if range.from == range.to {
+                write!(line, " {}", range.from)
+            } else {
+                write!(line, " {}-{}", range.from, range.to)
             };
         }
         line

@@ -1,0 +1,44 @@
+# Helpers for .ci/run and .ci/full. Source this from bash.
+
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+export CARGO_TERM_COLOR="${CARGO_TERM_COLOR:-never}"
+readonly TARGET="${CARGO_TARGET_DIR:-$PWD/target}"
+
+# Prints the CPU time of all child processes that have exited, in seconds.
+cpu_seconds() {
+    local fields
+    read -ra fields <"/proc/$$/stat"
+    echo $(((fields[15] + fields[16]) / $(getconf CLK_TCK)))
+}
+
+# step NAME COMMAND…: runs the command and reports its duration. Exits if it fails.
+step() {
+    local name="$1" start=$SECONDS cpu_start
+    cpu_start=$(cpu_seconds)
+    shift
+    printf '\n== %s: %s\n' "$name" "$*"
+    if ! "$@"; then
+        printf '== %s: FAILED after %d s\n' "$name" $((SECONDS - start))
+        exit 1
+    fi
+    printf '== %s: ok, %d s, %d s of CPU time\n' "$name" $((SECONDS - start)) $(($(cpu_seconds) - cpu_start))
+}
+
+# install_missing "PROGRAM PACKAGE…"…: installs the Debian packages of each program that is not on the PATH.
+# Does nothing on a system without apt-get.
+install_missing() {
+    local as_root=() missing=() row
+    for row in "$@"; do
+        command -v "${row%% *}" >/dev/null || missing+=(${row#* })
+    done
+    ((${#missing[@]})) && command -v apt-get >/dev/null || return 0
+    ((EUID == 0)) || as_root=(sudo)
+    "${as_root[@]}" apt-get update -qq
+    "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}"
+}
+
+# Runs a suite that needs third-party software. Status 77 means that the suite skipped itself and printed why.
+skippable() {
+    "$@" || (($? == 77))
+}

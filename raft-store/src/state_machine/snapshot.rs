@@ -1,0 +1,77 @@
+//! Stored snapshots as openraft sees them: their metadata, and which one is current.
+
+use std::sync::Arc;
+use std::{fmt, io};
+
+use parking_lot::Mutex;
+use quorate_base::codec::{DecodeError, Decoder, put_option};
+use quorate_snapshots::{LastIncluded, SnapshotMetadata, StoredSnapshot};
+
+use crate::messages::{log_id, membership, put_log_id, put_membership};
+use crate::types::*;
+
+/// Converts openraft's snapshot metadata to the form that the snapshot store persists.
+pub fn stored_meta(meta: &SnapshotMeta) -> SnapshotMetadata {
+    let position =
+        |id: LogId| LastIncluded { term: id.leader_id.term, node: id.leader_id.node_id, index: id.index };
+    let mut rest = Vec::new();
+    put_option(&mut rest, meta.last_membership.log_id().as_ref(), put_log_id);
+    put_membership(&mut rest, meta.last_membership.membership());
+    SnapshotMetadata { last: meta.last_log_id.map(position), extra: rest.into() }
+}
+
+/// Returns the metadata of `snapshot` as openraft's type. Fails if the stored metadata is invalid.
+pub fn snapshot_meta(snapshot: &StoredSnapshot) -> io::Result<SnapshotMeta> {
+    read(snapshot.metadata()).map_err(|error| {
+        let what = format!("cannot decode the metadata of {}: {error}", snapshot.id());
+        io::Error::new(io::ErrorKind::InvalidData, what)
+    })
+}
+
+fn read(metadata: &SnapshotMetadata) -> Result<SnapshotMeta, DecodeError> {
+    let LastIncluded { term, node, index } =
+        metadata.last.unwrap_or(LastIncluded { term: 0, node: 0, index: 0 });
+    let last = LogId { leader_id: LeaderId { term, node_id: node }, index };
+    // A snapshot that covers nothing has no membership either.
+    if metadata.extra.is_empty() {
+        return Ok(SnapshotMeta { last_log_id: metadata.last.map(|_| last), ..SnapshotMeta::default() });
+    }
+    let mut input = Decoder::new(metadata.extra.clone());
+    let membership_id = input.option(log_id)?;
+    let last_membership = StoredMembership::new(membership_id, membership(&mut input)?);
+    input.finish()?;
+    Ok(SnapshotMeta { last_log_id: metadata.last.map(|_| last), last_membership })
+}
+
+/// While set, overrides the snapshot that openraft sees as current. Clones share it.
+///
+/// Pinning keeps openraft on the same snapshot while it is being sent to a follower.
+///
+/// openraft requests the current snapshot before each attempt to send one. With a newer snapshot, a retry
+/// could not resume where the previous attempt stopped, and a slow follower would never receive a complete
+/// one. openraft does not care which snapshot a follower gets; it only uses the reported last log id.
+#[derive(Clone, Default)]
+pub struct SnapshotPin(Arc<Mutex<Option<StoredSnapshot>>>);
+
+impl fmt::Debug for SnapshotPin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("SnapshotPin").field(&*self.0.lock()).finish()
+    }
+}
+
+impl SnapshotPin {
+    /// Makes openraft get `snapshot` from now on. It must have been the current one of its group.
+    pub fn set(&self, snapshot: StoredSnapshot) {
+        *self.0.lock() = Some(snapshot);
+    }
+
+    /// Makes openraft get the current snapshot again.
+    pub fn clear(&self) {
+        *self.0.lock() = None;
+    }
+
+    /// Returns the snapshot that is set, if there is one.
+    pub fn get(&self) -> Option<StoredSnapshot> {
+        self.0.lock().clone()
+    }
+}

@@ -1,0 +1,548 @@
+//! The keyspace: the entries of a group, with the counters and indexes that depend on them.
+//!
+//! Every write goes through [`Keyspace`], which keeps the expiry index, the dirty keys of a migration and the
+//! change feed in step with the slot tables. It stores entries but does not decide whether they are visible:
+//! that also depends on transactions and invalidations (see [`KeyView`](super::KeyView)).
+
+use std::sync::Arc;
+
+use quorate_base::key::{IDEMPOTENCY_RECORDS, Key, NamespaceId};
+use quorate_base::slot::Slot;
+
+use super::leaf::{EntrySummary, NewEntry};
+use super::record::{INLINE_VALUE_BYTES_MAX, put_head};
+use super::{
+    ChangeFeed, ChangeKind, DirtyKeys, Entry, ExpiryIndex, ExpiryItem, FoundRecord, KeyLocation, Record,
+    RecordValue, RemovalCause, SlotSet, SlotTable, Slots, SlotsBuilder, Stamp, TtlPolicies, Usage, usage,
+};
+use crate::collection::Collection;
+use crate::command::Content;
+
+/// If at most 1/N of the expiry index is removed, items are removed individually instead of rebuilding the
+/// index.
+const EXPIRY_REBUILD_DIVISOR: usize = 16;
+
+/// The entries of a group, its clock and version counter, and the slots that it owns.
+#[derive(Debug)]
+pub struct Keyspace {
+    header: MapHeader,
+    slots: Slots,
+    /// The deadline of every entry that has one, unless a transaction has locked its key.
+    expiry_index: ExpiryIndex,
+    /// The tables of slots that were migrated or flushed, until they are freed.
+    dropped: Vec<Arc<SlotTable>>,
+    /// A reusable buffer for encoding records.
+    scratch: Vec<u8>,
+    dirty_keys: DirtyKeys,
+    change_feed: ChangeFeed,
+}
+
+/// The replicated state of a keyspace besides its entries.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct MapHeader {
+    /// Group time: the largest leader time of all applied entries, ms.
+    pub(crate) time_ms: u64,
+    /// The leader's wall clock from the log entry that last moved group time, ms since 1970.
+    pub(crate) wall_ms: u64,
+    /// The mutation counter.
+    pub(crate) version: u64,
+    /// The number of expired keys removed or overwritten since the group was created.
+    pub(crate) expired_total: u64,
+    /// The number of keys evicted since the group was created.
+    pub(crate) evicted_total: u64,
+    /// Epoch of the last slot assignment; 0 before the first.
+    pub(crate) epoch: u64,
+    /// The slots the group owns.
+    pub(crate) owned: SlotSet,
+    /// The TTL policies of namespaces.
+    pub(crate) ttl_policies: TtlPolicies,
+}
+
+impl MapHeader {
+    /// Returns the header of an empty map that owns these slots.
+    pub(crate) fn owning(owned: SlotSet) -> Self {
+        Self {
+            time_ms: 0,
+            wall_ms: 0,
+            version: 0,
+            expired_total: 0,
+            evicted_total: 0,
+            epoch: 0,
+            owned,
+            ttl_policies: TtlPolicies::new(),
+        }
+    }
+}
+
+/// Entries that were detached from the map. Dropping this frees them.
+#[derive(Debug)]
+pub struct Dropped {
+    tables: Vec<Arc<SlotTable>>,
+}
+
+impl Dropped {
+    /// Frees entries until they add up to `bytes`, by the map's accounting. Returns `false` if there are not
+    /// enough left.
+    pub fn free(&mut self, bytes: u64) -> bool {
+        let mut freed = 0;
+        while freed < bytes {
+            let Some(table) = self.tables.pop() else { return false };
+            freed += table.bytes();
+        }
+        true
+    }
+
+    #[cfg(test)]
+    pub(super) fn tables(&self) -> usize {
+        self.tables.len()
+    }
+}
+
+/// Totals that the map maintains for metrics, quotas and eviction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct MapStats {
+    /// The number of entries, including expired ones that are not removed yet.
+    pub items: u64,
+    /// The bytes of these entries by the map's own accounting: the key, the value and the overhead of each
+    /// entry, and the overhead of each slot in use.
+    pub bytes: u64,
+    /// The number of entries in `items` whose deadline has passed.
+    pub expired_pending: u64,
+    /// The estimated share of `bytes` used by these expired entries, assuming the average entry size.
+    pub expired_pending_bytes: u64,
+    /// The number of expired keys removed or overwritten since the group was created.
+    pub expired_total: u64,
+    /// The number of keys evicted since the group was created.
+    pub evicted_total: u64,
+}
+
+/// The location of an entry whose deadline changed, with the old and new deadlines.
+pub(super) type DeadlineChange<'a> = (KeyLocation<'a>, Option<u64>, Option<u64>);
+
+/// Reads.
+impl Keyspace {
+    pub(super) fn new(header: MapHeader, slots: Slots, expiry_index: ExpiryIndex) -> Self {
+        Self {
+            header,
+            slots,
+            expiry_index,
+            dropped: Vec::new(),
+            scratch: Vec::new(),
+            dirty_keys: DirtyKeys::default(),
+            change_feed: ChangeFeed::default(),
+        }
+    }
+
+    pub(super) fn header(&self) -> &MapHeader {
+        &self.header
+    }
+
+    pub(super) fn slots(&self) -> &Slots {
+        &self.slots
+    }
+
+    pub(super) fn expiry_index(&self) -> &ExpiryIndex {
+        &self.expiry_index
+    }
+
+    pub(super) fn epoch(&self) -> u64 {
+        self.header.epoch
+    }
+
+    pub(super) fn owned(&self) -> &SlotSet {
+        &self.header.owned
+    }
+
+    pub(super) fn owns(&self, slot: Slot) -> bool {
+        self.header.owned.contains(slot)
+    }
+
+    pub(super) fn time_ms(&self) -> u64 {
+        self.header.time_ms
+    }
+
+    pub(super) fn wall_ms(&self) -> u64 {
+        self.header.wall_ms
+    }
+
+    pub(super) fn version(&self) -> u64 {
+        self.header.version
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<u64> {
+        self.expiry_index.next_deadline()
+    }
+
+    pub(super) fn stats(&self) -> MapStats {
+        let (items, bytes) = (self.slots.items(), self.slots.bytes());
+        let expired_pending = self.expiry_index.count_expired(self.time_ms()) as u64;
+        let share = u128::from(bytes) * u128::from(expired_pending) / u128::from(items.max(1));
+        MapStats {
+            items,
+            bytes,
+            expired_pending,
+            expired_pending_bytes: share as u64,
+            expired_total: self.header.expired_total,
+            evicted_total: self.header.evicted_total,
+        }
+    }
+
+    /// Returns the current TTL policies.
+    pub fn ttl_policies(&self) -> &TtlPolicies {
+        &self.header.ttl_policies
+    }
+
+    /// Returns the usage of all namespaces combined.
+    pub fn total_usage(&self) -> Usage {
+        self.slots.usage().all()
+    }
+
+    /// Returns the usage of a namespace.
+    pub fn namespace_usage(&self, namespace: NamespaceId) -> Usage {
+        self.slots.usage().of(namespace)
+    }
+
+    /// Returns the bytes used by idempotency records.
+    pub(crate) fn idempotency_bytes(&self) -> u64 {
+        let all = self.slots.usage().iter().filter(|(namespace, _)| namespace & IDEMPOTENCY_RECORDS != 0);
+        all.map(|(_, count)| count.bytes).sum()
+    }
+
+    /// Returns the record of a key, even if it has expired.
+    pub(super) fn find(&self, at: KeyLocation<'_>) -> Option<FoundRecord<'_>> {
+        self.slots.get(at.slot, at.hash, at.key)
+    }
+
+    /// Returns the entry of a key, even if it has expired.
+    pub(super) fn stored(&self, at: KeyLocation<'_>) -> Option<Entry> {
+        self.find(at).map(|found| found.to_entry())
+    }
+
+    /// Returns whether a key is stored as a client's distributed lock, even if it has expired.
+    pub(super) fn is_lock(&self, at: KeyLocation<'_>) -> bool {
+        self.find(at).is_some_and(|found| found.record.stamp.is_lock)
+    }
+
+    /// Returns the highest version that the absent key `at` may have had. The key may be expired but not yet
+    /// removed.
+    pub(super) fn tombstone_version(&self, at: KeyLocation<'_>) -> u64 {
+        let expired = self.find(at).map(|found| found.record.stamp.version);
+        self.slots.tombstone_version(at.slot).max(expired.unwrap_or(0))
+    }
+}
+
+/// Changes to the header.
+impl Keyspace {
+    /// Advances group time, which never goes back. A late entry from a deposed leader changes neither group
+    /// time nor the wall clock.
+    pub(super) fn advance(&mut self, time_ms: u64, wall_ms: u64) {
+        let head = &mut self.header;
+        if time_ms >= head.time_ms {
+            head.time_ms = time_ms;
+            head.wall_ms = wall_ms;
+        }
+    }
+
+    pub(super) fn next_version(&mut self) -> u64 {
+        self.header.version += 1;
+        self.header.version
+    }
+
+    /// Advances the version counter to `version`, unless it is already higher.
+    pub(crate) fn raise_version(&mut self, version: u64) {
+        self.header.version = self.header.version.max(version);
+    }
+
+    pub(crate) fn skip_to_version(&mut self, version: u64) {
+        self.header.version = version;
+    }
+
+    /// Replaces the TTL policies of all namespaces. Existing keys keep their deadlines until they are next
+    /// written.
+    pub(crate) fn set_ttl_policies(&mut self, ttl_policies: TtlPolicies) {
+        self.header.ttl_policies = ttl_policies;
+    }
+
+    /// Makes the group own exactly `slots`, and drops the entries of the `lost` slots (see
+    /// [`Self::take_dropped`]). Keys may be written and removed in another group before a lost slot
+    /// returns, so none of its keys counts as absent since before the loss.
+    pub(crate) fn assign(&mut self, epoch: u64, slots: &SlotSet, lost: &SlotSet) {
+        if !lost.is_empty() {
+            let version = self.next_version();
+            self.drop_slots(lost, version);
+        }
+        self.header.epoch = epoch;
+        self.header.owned = slots.clone();
+    }
+
+    /// Sets the slots that the group owns. Returns the new epoch.
+    pub(super) fn set_owned(&mut self, slots: SlotSet) -> u64 {
+        let head = &mut self.header;
+        head.owned = slots;
+        head.epoch += 1;
+        head.epoch
+    }
+}
+
+/// Changes to entries.
+impl Keyspace {
+    /// Stores an entry. If the key counts as created but replaces an entry, that entry was expired and not
+    /// removed yet.
+    pub(super) fn put(
+        &mut self,
+        at: KeyLocation<'_>,
+        stamp: &Stamp,
+        content: &Content,
+        value: RecordValue<'_>,
+        created: bool,
+    ) {
+        self.dirty_keys.mark(at);
+        let old = store(&mut self.slots, &mut self.scratch, at, stamp, content, value);
+        if old.is_some() && created {
+            self.header.expired_total += 1;
+            self.record_removal(at, RemovalCause::Expire);
+        }
+        self.record_key_change(at, stamp.version, ChangeKind::Put);
+        self.expiry_index.change(at, old.and_then(|old| old.deadline), stamp.deadline);
+    }
+
+    /// Stores exactly this entry, with its version and times.
+    pub(super) fn put_entry(&mut self, at: KeyLocation<'_>, entry: Entry, is_lock: bool, created: bool) {
+        let Entry { value, content, version, deadline, created_ms, modified_ms, .. } = entry;
+        let stamp = Stamp { version, deadline, created_ms, modified_ms, is_lock };
+        self.put(at, &stamp, &content, RecordValue::Owned(value), created);
+    }
+
+    /// Lets `write` overwrite entries directly, for parallel replay. It must return every deadline that it changed.
+    /// Neither dirty keys nor the change feed record these writes.
+    pub(super) fn write_slots<'a>(&mut self, write: impl FnOnce(&mut Slots) -> Vec<Vec<DeadlineChange<'a>>>) {
+        for (at, before, after) in write(&mut self.slots).into_iter().flatten() {
+            self.expiry_index.change(at, before, after);
+        }
+    }
+
+    /// Returns a key's collection if it is stored out of line. After modifying it, the caller must write or
+    /// delete the key, because the record stores its length.
+    pub(crate) fn large_collection(&mut self, at: KeyLocation<'_>) -> Option<&mut Collection> {
+        self.slots.table_mut(at.slot)?.leaf_mut(at.hash, at.key)?.large_collection(at.hash, at.key)
+    }
+
+    /// Removes an existing key and increments the version, so the key gets a higher version if it is
+    /// recreated.
+    pub(crate) fn delete(&mut self, at: KeyLocation<'_>) {
+        self.next_version();
+        self.remove(at);
+        self.record_removal(at, RemovalCause::Delete);
+    }
+
+    /// Removes an unlocked key if it exists, and records the deletion.
+    pub(super) fn remove_unlocked(&mut self, at: KeyLocation<'_>) {
+        if self.remove(at) {
+            self.record_removal(at, RemovalCause::Delete);
+        }
+    }
+
+    /// Removes a key without recording it in the change feed. Returns whether it was present.
+    pub(super) fn remove(&mut self, at: KeyLocation<'_>) -> bool {
+        let KeyLocation { slot, hash, key } = at;
+        self.dirty_keys.mark(at);
+        let old = self.slots.remove(slot, hash, key);
+        if let Some(deadline) = old.as_ref().and_then(|old| old.deadline) {
+            self.expiry_index.remove(ExpiryItem::new(deadline, slot, hash));
+        }
+        old.is_some()
+    }
+
+    /// Removes a key to free memory, and counts the eviction.
+    pub(super) fn evict(&mut self, at: KeyLocation<'_>) {
+        self.remove(at);
+        self.header.evicted_total += 1;
+        self.record_removal(at, RemovalCause::Evict);
+    }
+
+    /// Records that keys were removed from `slot`, none of them newer than `version`.
+    pub(super) fn record_tombstone(&mut self, slot: Slot, version: u64) {
+        self.slots.record_tombstone(slot, version);
+    }
+
+    /// Drops the entries of these slots, none of which is newer than `version`. Their memory is kept for
+    /// [`Self::take_dropped`].
+    pub(super) fn drop_slots(&mut self, slots: &SlotSet, version: u64) {
+        slots.iter().for_each(|slot| self.slots.record_tombstone(slot, version));
+        self.discard(slots);
+    }
+
+    /// Drops the entries of these slots without recording tombstone versions. [`Self::take_dropped`] frees
+    /// the memory later.
+    pub(super) fn discard(&mut self, slots: &SlotSet) {
+        self.dirty_keys.mark_emptied(slots);
+        let tables: Vec<(Slot, Arc<SlotTable>)> =
+            slots.iter().filter_map(|slot| Some((slot, self.slots.take(slot)?))).collect();
+        let expiring: u64 = tables.iter().map(|(_, table)| table.usage().all().expiring).sum();
+        if self.slots.items() == 0 {
+            self.expiry_index = Default::default();
+        } else if expiring > 0 && expiring as usize > self.expiry_index.len() / EXPIRY_REBUILD_DIVISOR {
+            self.expiry_index.retain(|item| !slots.contains(item.slot()));
+        } else if expiring > 0 {
+            let items = tables
+                .iter()
+                .flat_map(|(slot, table)| table.iter().filter_map(|found| found.expiry_item(*slot)));
+            items.for_each(|item: ExpiryItem| self.expiry_index.remove(item));
+        }
+        self.dropped.extend(tables.into_iter().map(|(_, table)| table));
+    }
+
+    pub(super) fn take_dropped(&mut self) -> Option<Dropped> {
+        let tables = std::mem::take(&mut self.dropped);
+        (!tables.is_empty()).then_some(Dropped { tables })
+    }
+
+    pub(super) fn into_dropped(mut self) -> Dropped {
+        Dropped { tables: SlotSet::all().iter().filter_map(|slot| self.slots.take(slot)).collect() }
+    }
+}
+
+/// Expiry.
+impl Keyspace {
+    /// Takes up to `max` expired items out of the expiry index. The caller must pass the key of each to
+    /// [`Self::remove_expired`].
+    pub(super) fn take_expired(&mut self, max: usize) -> Vec<ExpiryItem> {
+        let expired = self.expiry_index.take_expired(self.header.time_ms, max);
+        self.header.expired_total += expired.len() as u64;
+        expired
+    }
+
+    pub(super) fn remove_expired(&mut self, at: KeyLocation<'_>) {
+        self.dirty_keys.mark(at);
+        self.slots.remove(at.slot, at.hash, at.key);
+        self.record_removal(at, RemovalCause::Expire);
+    }
+
+    /// Removes a locked key from the expiry index, so that it cannot expire.
+    pub(super) fn suspend_expiry(&mut self, key: &Key) {
+        if let Some(item) = self.expiry_item(key) {
+            self.expiry_index.remove(item);
+        }
+    }
+
+    /// Undoes [`Self::suspend_expiry`].
+    pub(super) fn resume_expiry(&mut self, key: &Key) {
+        if let Some(item) = self.expiry_item(key) {
+            self.expiry_index.insert(item);
+        }
+    }
+
+    fn expiry_item(&self, key: &Key) -> Option<ExpiryItem> {
+        let at = KeyLocation::of(key);
+        let deadline = self.find(at)?.record.stamp.deadline?;
+        Some(ExpiryItem::new(deadline, at.slot, at.hash))
+    }
+}
+
+/// Observers of changes.
+impl Keyspace {
+    pub(super) fn dirty_keys(&mut self) -> &mut DirtyKeys {
+        &mut self.dirty_keys
+    }
+
+    pub(super) fn change_feed(&mut self) -> &mut ChangeFeed {
+        &mut self.change_feed
+    }
+
+    /// Records a change that affects many keys.
+    pub(super) fn record_bulk_change(&mut self, kind: ChangeKind, version: u64) {
+        self.change_feed.record(version, self.header.time_ms, kind);
+    }
+
+    fn record_removal(&mut self, at: KeyLocation<'_>, cause: RemovalCause) {
+        self.record_key_change(at, self.version(), |key| ChangeKind::Removed(key, cause));
+    }
+
+    fn record_key_change(
+        &mut self,
+        at: KeyLocation<'_>,
+        version: u64,
+        make_kind: impl FnOnce(Key) -> ChangeKind,
+    ) {
+        if self.change_feed.is_enabled() && self.owns(at.slot) {
+            let kind = make_kind(self.change_feed.copy_key(at.key));
+            self.change_feed.record(version, self.header.time_ms, kind);
+        }
+    }
+}
+
+/// Stores many keys. If they arrive in the map's order, the tables of empty slots are built in bulk.
+#[derive(Debug)]
+pub(super) struct BulkLoad(Option<SlotsBuilder>);
+
+impl BulkLoad {
+    pub(super) fn new(locations: &[KeyLocation<'_>]) -> Self {
+        let in_order = locations
+            .is_sorted_by(|one, next| (one.slot, one.hash, one.key) < (next.slot, next.hash, next.key));
+        Self(in_order.then(SlotsBuilder::default))
+    }
+
+    /// Does the same as [`Keyspace::put`] for the next key. The entry may not be found before [`Self::finish`].
+    pub(super) fn put(
+        &mut self,
+        keyspace: &mut Keyspace,
+        at: KeyLocation<'_>,
+        stamp: &Stamp,
+        entry: &Entry,
+        created: bool,
+    ) {
+        let (content, value) = (&entry.content, RecordValue::Borrowed(&entry.value));
+        let Some(builder) = self.0.as_mut().filter(|_| keyspace.slots.table(at.slot).is_none()) else {
+            return keyspace.put(at, stamp, content, value, created);
+        };
+        let value = value.of_content(content);
+        keyspace.scratch.clear();
+        put_head(&mut keyspace.scratch, stamp, at.key, content, value.len());
+        builder.push(at.slot, at.hash, &Record::from_validated(&keyspace.scratch), value);
+        keyspace.dirty_keys.mark(at);
+        keyspace.record_key_change(at, stamp.version, ChangeKind::Put);
+        if let Some(deadline) = stamp.deadline {
+            keyspace.expiry_index.insert(ExpiryItem::new(deadline, at.slot, at.hash));
+        }
+    }
+
+    pub(super) fn finish(self, keyspace: &mut Keyspace) {
+        if let Some(builder) = self.0 {
+            keyspace.slots.extend(builder.finish());
+        }
+    }
+}
+
+/// Stores an entry in its table. Returns a summary of the entry that it replaced, if any. `record` is a
+/// scratch buffer.
+pub(super) fn store(
+    slots: &mut Slots,
+    record: &mut Vec<u8>,
+    at: KeyLocation<'_>,
+    stamp: &Stamp,
+    content: &Content,
+    value: RecordValue<'_>,
+) -> Option<EntrySummary> {
+    let KeyLocation { slot, hash, key } = at;
+    let value = value.of_content(content);
+    record.clear();
+    put_head(record, stamp, key, content, value.len());
+    let bytes = usage::cost_of_parts(record.len(), value.len(), stamp.deadline.is_some());
+    if value.len() <= INLINE_VALUE_BYTES_MAX {
+        value.put(record);
+    }
+    debug_assert_eq!(
+        bytes,
+        usage::entry_cost(&Record::from_validated(record)),
+        "the computed cost must match the stored record"
+    );
+    let draft = NewEntry {
+        hash,
+        key,
+        deadline: stamp.deadline,
+        is_lock: stamp.is_lock,
+        record,
+        large: value.into_large(),
+    };
+    slots.put(slot, draft, bytes)
+}

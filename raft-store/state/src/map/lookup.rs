@@ -1,0 +1,116 @@
+//! Zero-copy lookups, for callers that use the value immediately, and prefetching for batches of lookups.
+//!
+//! In a map of several gigabytes, a lookup is a chain of dependent cache misses. Different lookups are
+//! independent, so all take their first step, then all take their second, and the CPU overlaps the misses
+//! (group prefetching: Chen, Ailamaki, Gibbons and Mowry, "Improving hash join performance through
+//! prefetching", 2004).
+//!
+//! No step branches on what it reads, least of all on keys, because a misprediction would discard the loads
+//! already started for later commands. Prefetching changes nothing and affects no result.
+
+use quorate_base::mutant;
+
+use super::{FoundRecord, InvalidationTable, KeyLocation, KeyRef, Keyspace, Position, Slots, Transactions};
+
+/// The result of a zero-copy lookup, which borrows from the map.
+#[derive(Debug, Clone, Copy)]
+pub enum FoundInPlace<'a> {
+    /// The key is present.
+    Hit(FoundRecord<'a>),
+    /// The key is absent or expired.
+    Miss,
+    /// The group does not own the slot.
+    NotOwner,
+    /// A cross-group transaction has a write intent on the key.
+    Locked,
+}
+
+/// A read-only view of the keys as clients see them, as of group time. An entry's visibility depends on the
+/// keyspace, on transaction locks and on invalidations.
+#[derive(Debug, Clone, Copy)]
+pub struct KeyView<'a> {
+    pub(super) keyspace: &'a Keyspace,
+    pub(super) txns: &'a Transactions,
+    pub(super) invalidations: &'a InvalidationTable,
+}
+
+impl<'a> KeyView<'a> {
+    pub(super) fn new(
+        keyspace: &'a Keyspace,
+        txns: &'a Transactions,
+        invalidations: &'a InvalidationTable,
+    ) -> Self {
+        Self { keyspace, txns, invalidations }
+    }
+
+    /// Looks up keys as of group time, and passes each position and result to `visit` in order, until it
+    /// returns `false`. A batch is faster than single lookups because of prefetching.
+    pub fn read_in_place<'k>(
+        &self,
+        keys: impl IntoIterator<Item = KeyRef<'k>>,
+        mut visit: impl FnMut(Position, FoundInPlace<'_>) -> bool,
+    ) {
+        let (mut keys, mut locations) = (keys.into_iter().fuse(), [None; PREFETCH_BATCH]);
+        loop {
+            let mut count = 0;
+            for (location, key) in locations.iter_mut().zip(keys.by_ref()) {
+                *location = Some(key.into());
+                count += 1;
+            }
+            let chunk = &locations[..count];
+            self.keyspace.slots().prefetch(chunk);
+            let found =
+                |at| if self.txns.has_write_intent(at) { FoundInPlace::Locked } else { self.look_up(at) };
+            let position = |at: &KeyLocation<'_>| Position { slot: at.slot, hash: at.hash };
+            if !chunk.iter().flatten().all(|at| visit(position(at), found(*at))) || count < locations.len() {
+                return;
+            }
+        }
+    }
+
+    pub(super) fn look_up(&self, at: KeyLocation<'_>) -> FoundInPlace<'a> {
+        if !self.keyspace.owns(at.slot) && !mutant!(ServeUnownedSlot) {
+            return FoundInPlace::NotOwner;
+        }
+        self.visible(at).map_or(FoundInPlace::Miss, FoundInPlace::Hit)
+    }
+
+    pub(super) fn visible(&self, at: KeyLocation<'_>) -> Option<FoundRecord<'a>> {
+        self.keyspace.find(at).filter(|found| self.is_alive(found))
+    }
+
+    /// Returns whether an entry is neither expired nor invalidated. A key that a transaction has locked does
+    /// not expire.
+    pub(super) fn is_alive(&self, found: &FoundRecord<'_>) -> bool {
+        let is_pinned = || self.txns.key_lock(found.record.key.into()).is_some_and(|lock| lock.is_present);
+        (!found.record.stamp.is_expired(self.keyspace.time_ms()) || is_pinned())
+            && !self.invalidations.is_invalidated(found)
+    }
+}
+
+/// The number of commands prefetched as a group. It exceeds the cache misses that a CPU can overlap, but is
+/// small enough that everything is still cached when the last command is applied.
+pub(super) const PREFETCH_BATCH: usize = 32;
+/// Fewer commands than this are applied without prefetching.
+pub(super) const PREFETCH_MIN: usize = 4;
+
+impl Slots {
+    /// Prefetches the lookups at up to [`PREFETCH_BATCH`] locations.
+    pub(super) fn prefetch(&self, locations: &[Option<KeyLocation<'_>>]) {
+        if locations.len() < PREFETCH_MIN {
+            return;
+        }
+        let locations = locations.iter().flatten();
+        let tables: Vec<_> = locations.filter_map(|at| Some((at, self.table(at.slot)?))).collect();
+        let roots = tables.iter().fold(0, |all, (_, table)| all ^ table.root_hashes());
+        let leaves = tables.iter().filter_map(|(at, table)| Some((at.hash, table.near(at.hash)?)));
+        let leaves: Vec<_> = leaves.collect();
+        let counts: usize = leaves.iter().map(|(_, leaf)| leaf.count()).sum();
+        let records: Vec<_> = leaves.iter().map(|(hash, leaf)| (leaf, leaf.guess(*hash))).collect();
+        let starts: usize = records.iter().map(|(leaf, at)| leaf.start(*at)).sum();
+        let edges = records.iter().filter_map(|(leaf, at)| leaf.edges(*at));
+        let edges = edges.fold(0, |all, (first, last)| all ^ first ^ last);
+        // Without this, the compiler would see that nothing uses the results, and remove the reads.
+        std::hint::black_box((roots, counts, starts, edges));
+    }
+}

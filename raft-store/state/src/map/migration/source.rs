@@ -1,0 +1,153 @@
+//! The source's side of a slot migration: reading the keys, tracking those that change meanwhile, and releasing
+//! the slots.
+
+use std::collections::BTreeSet;
+
+use bytes::BytesMut;
+use quorate_base::key::Key;
+use quorate_base::limits::{BATCH_BYTES_TARGET, DIRTY_KEYS_MAX};
+use quorate_base::slot::{SLOTS, Slot};
+use quorate_base::{GroupId, mutant};
+
+use crate::command::{Rejection, TxnId};
+use crate::map::{
+    CopiedKey, KeyLocation, Keyspace, Position, SlotSet, SlotTable, Slots, Transactions, hash_of,
+};
+
+/// A read-only view of the stored entries, including expired ones, for copying them to another group.
+#[derive(Debug, Clone, Copy)]
+pub struct MigrationSource<'a>(&'a Slots);
+
+impl<'a> MigrationSource<'a> {
+    pub(crate) fn new(slots: &'a Slots) -> Self {
+        Self(slots)
+    }
+
+    /// Copies the next keys of these slots, about `bytes` in total but at least one. Also returns the
+    /// position to resume from, if there are more.
+    pub fn copy_chunk(
+        &self,
+        slots: &SlotSet,
+        from: Position,
+        bytes: usize,
+    ) -> (Vec<CopiedKey>, Option<Position>) {
+        let (mut chunk, mut size, mut last) = (Vec::new(), 0, None);
+        let mut buffer = BytesMut::with_capacity(bytes.min(2 * BATCH_BYTES_TARGET));
+        let tables = (from.slot..SLOTS).filter(|slot| slots.contains(*slot));
+        for (slot, table) in tables.filter_map(|slot| Some((slot, self.0.table(slot)?))) {
+            let hash = if slot == from.slot { from.hash } else { 0 };
+            for found in table.iter_from(hash) {
+                let position = Position { slot, hash: hash_of(found.record.key) };
+                if size >= bytes && last != Some(position) {
+                    return (chunk, Some(position));
+                }
+                let copied = CopiedKey::of(&found, &mut buffer);
+                size += copied.bytes();
+                last = Some(position);
+                chunk.push(copied);
+            }
+        }
+        (chunk, None)
+    }
+
+    /// Copies the current state of these keys.
+    pub fn copy_keys(&self, keys: impl IntoIterator<Item = Key>) -> Vec<CopiedKey> {
+        let copy = |key: Key| {
+            let at = KeyLocation::of(&key);
+            let found = self.0.get(at.slot, at.hash, at.key);
+            let is_lock = found.is_some_and(|found| found.record.stamp.is_lock);
+            let entry = found.map(|found| found.to_entry());
+            CopiedKey { key, entry, is_lock }
+        };
+        keys.into_iter().map(copy).collect()
+    }
+
+    /// Returns the tombstone version of each of these slots that has one: the highest version of a removed
+    /// key.
+    pub fn tombstone_versions(&self, slots: &SlotSet) -> Vec<(Slot, u64)> {
+        self.0.tombstone_versions().filter(|(slot, _)| slots.contains(*slot)).collect()
+    }
+
+    /// Returns a prefix of these slots whose entries total about `bytes`, and at least one slot.
+    pub fn first_slots(&self, slots: &SlotSet, bytes: u64) -> SlotSet {
+        let mut size = 0;
+        let fits = |slot: &Slot| {
+            let is_first = size == 0;
+            size += 1 + self.0.table(*slot).map_or(0, SlotTable::bytes);
+            is_first || size <= bytes
+        };
+        slots.iter().take_while(fits).collect()
+    }
+}
+
+/// The keys of the migrating slots that changed since they were last taken, which the source must send again.
+///
+/// This is not replicated state. A map that replaces this one tracks nothing.
+#[derive(Debug, Default)]
+pub struct DirtyKeys {
+    /// The tracked slots, or `None` if tracking is off.
+    slots: Option<SlotSet>,
+    keys: BTreeSet<Key>,
+    /// Whether an entire slot was emptied, or more keys changed than can be tracked.
+    is_incomplete: bool,
+}
+
+impl DirtyKeys {
+    /// Starts tracking these slots, or stops tracking if `slots` is `None`.
+    pub fn track(&mut self, slots: Option<SlotSet>) {
+        *self = Self { slots, ..Self::default() };
+    }
+
+    /// Returns the keys changed since the last call, or `None` if tracking is off or incomplete.
+    pub fn take(&mut self) -> Option<BTreeSet<Key>> {
+        (self.slots.is_some() && !self.is_incomplete).then(|| std::mem::take(&mut self.keys))
+    }
+
+    /// Marks a key as dirty, if its slot is tracked.
+    pub(crate) fn mark(&mut self, at: KeyLocation<'_>) {
+        if self.slots.as_ref().is_some_and(|tracked| tracked.contains(at.slot)) {
+            self.keys.insert(at.key.to_key());
+            self.is_incomplete |= self.keys.len() > DIRTY_KEYS_MAX;
+        }
+    }
+
+    /// Records that these slots were emptied in bulk.
+    pub(crate) fn mark_emptied(&mut self, slots: &SlotSet) {
+        if let Some(tracked) = &self.slots {
+            self.is_incomplete |= slots.iter().any(|slot| tracked.contains(slot));
+        }
+    }
+}
+
+/// Stops serving those of the slots that have no locked key, until the migration is decided. Returns the
+/// new epoch.
+pub(crate) fn release_slots(
+    id: TxnId,
+    coordinator: GroupId,
+    slots: &SlotSet,
+    keyspace: &mut Keyspace,
+    txns: &mut Transactions,
+) -> Result<u64, Rejection> {
+    if !slots.iter().all(|slot| keyspace.owns(slot)) {
+        return Err(Rejection::NotOwner);
+    }
+    // A prepared transaction must be able to finish in this group, so its slots cannot leave yet.
+    let slots = &slots.without(&txns.locked_slots().collect());
+    if slots.is_empty() {
+        return Err(Rejection::Locked);
+    }
+    txns.prepare_release(id, coordinator, slots.clone(), keyspace.time_ms())?;
+    mutant!(ServeMigratedSlots => return Ok(keyspace.epoch()));
+    let remaining = keyspace.owned().without(slots);
+    Ok(keyspace.set_owned(remaining))
+}
+
+/// Drops the released slots if the migration committed, or serves them again if it aborted.
+pub(crate) fn finish_release(slots: &SlotSet, is_committed: bool, keyspace: &mut Keyspace) {
+    if is_committed {
+        keyspace.discard(slots);
+    } else {
+        let again = keyspace.owned().union(slots);
+        keyspace.set_owned(again);
+    }
+}

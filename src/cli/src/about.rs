@@ -1,0 +1,137 @@
+//! The commands that describe the binary itself and need no node: `version`, `openapi`, `completion` and `man`.
+//! Completion scripts and manual pages are generated from the definition of the command line.
+
+use std::io;
+use std::path::PathBuf;
+
+use clap::{Command, ValueEnum};
+use clap_complete::aot::{Shell, generate};
+use quorate_node::{COMMIT, LONG_VERSION, VERSION};
+
+use crate::error::Failure;
+use crate::output::{Format, Output};
+
+/// Prints version and commit.
+pub(crate) fn version(mut output: Output) -> Result<(), Failure> {
+    Ok(output.line(&version_text(output.format, COMMIT))?)
+}
+
+fn version_text(format: Format, commit: &str) -> String {
+    match format {
+        Format::Table => format!("quorate {LONG_VERSION}"),
+        Format::Raw => VERSION.to_owned(),
+        Format::Json => {
+            let commit = Some(commit).filter(|commit| !commit.is_empty());
+            serde_json::json!({ "version": VERSION, "commit": commit }).to_string()
+        }
+    }
+}
+
+/// Prints the description of the HTTP API. It is the same as `GET /v1/openapi.json`, but needs no node.
+pub(crate) fn openapi(mut output: Output) -> Result<(), Failure> {
+    Ok(output.bytes(quorate_http::openapi().as_bytes())?)
+}
+
+/// The name of the program, as a shell knows it.
+const PROGRAM: &str = "quorate";
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct CompletionArgs {
+    /// The shell
+    #[arg(value_enum)]
+    shell: CompletionShell,
+}
+
+/// The shells for which completion is available.
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum CompletionShell {
+    /// `source <(quorate completion bash)`
+    Bash,
+    /// `quorate completion zsh > ~/.zfunc/_quorate`
+    Zsh,
+    /// `quorate completion fish > ~/.config/fish/completions/quorate.fish`
+    Fish,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct ManArgs {
+    /// Write a page for every command into this directory [default: the main page, to stdout]
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+}
+
+/// Prints the completion script of `command` for a shell.
+pub(crate) fn completion(
+    args: &CompletionArgs,
+    command: Command,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    Ok(output.bytes(&script(args.shell, command))?)
+}
+
+fn script(shell: CompletionShell, mut command: Command) -> Vec<u8> {
+    let shell = match shell {
+        CompletionShell::Bash => Shell::Bash,
+        CompletionShell::Zsh => Shell::Zsh,
+        CompletionShell::Fish => Shell::Fish,
+    };
+    let mut script = Vec::new();
+    generate(shell, &mut command, PROGRAM, &mut script);
+    script
+}
+
+/// Prints the manual page of `command`, or writes one page for each of its commands.
+pub(crate) fn man(args: &ManArgs, command: Command, output: &mut Output) -> Result<(), Failure> {
+    if let Some(dir) = &args.dir {
+        std::fs::create_dir_all(dir)?;
+        clap_mangen::generate_to(command, dir)?;
+        return Ok(output.line(&format!("man -l {}", dir.join("quorate.1").display()))?);
+    }
+    Ok(output.bytes(&page(command)?)?)
+}
+
+fn page(command: Command) -> io::Result<Vec<u8>> {
+    let mut page = Vec::new();
+    clap_mangen::Man::new(command).render(&mut page)?;
+    Ok(page)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn raw_prints_version_and_json_adds_commit() {
+        assert_eq!(version_text(Format::Raw, "abc"), VERSION);
+        assert_eq!(version_text(Format::Json, "abc"), format!(r#"{{"commit":"abc","version":"{VERSION}"}}"#));
+        assert_eq!(version_text(Format::Json, ""), format!(r#"{{"commit":null,"version":"{VERSION}"}}"#));
+    }
+
+    use clap::CommandFactory;
+
+    use crate::Cli;
+
+    #[test]
+    fn every_shell_completes_every_command() {
+        let commands: Vec<String> =
+            Cli::command().get_subcommands().map(|command| command.get_name().to_owned()).collect();
+        for shell in [CompletionShell::Bash, CompletionShell::Zsh, CompletionShell::Fish] {
+            let script = String::from_utf8(script(shell, Cli::command())).unwrap();
+            for name in &commands {
+                assert!(script.contains(name.as_str()), "{name} in {shell:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_manual_has_a_page_for_every_command() {
+        let page = String::from_utf8(page(Cli::command()).unwrap()).unwrap();
+        assert!(page.contains(".TH quorate 1") && page.contains("doctor"), "{page}");
+        let dir = tempfile::tempdir().unwrap();
+        clap_mangen::generate_to(Cli::command(), dir.path()).unwrap();
+        for command in Cli::command().get_subcommands().filter(|command| !command.is_hide_set()) {
+            let file = dir.path().join(format!("quorate-{}.1", command.get_name()));
+            assert!(file.is_file(), "{}", file.display());
+        }
+    }
+}

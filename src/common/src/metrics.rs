@@ -1,0 +1,222 @@
+//! Prometheus metrics: histograms, and the rendering of a scrape. The `prometheus` crate implements both.
+//!
+//! There is no registry. Each component owns its counters and histograms, and reports them when it is scraped:
+//!
+//! ```
+//! use quorate_common::metrics::Scrape;
+//!
+//! let mut scrape = Scrape::default();
+//! scrape.gauge("quorate_group_items", "Keys stored in the group.").by("group", [(1, 7_u64)]);
+//! assert!(scrape.encode().ends_with("quorate_group_items{group=\"1\"} 7\n"));
+//! ```
+//!
+//! `docs/decisions/metrics.md` explains why.
+
+use std::fmt::Display;
+use std::slice;
+use std::time::Duration;
+
+use prometheus::core::Metric as _;
+use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
+pub use prometheus::{Histogram, TEXT_FORMAT};
+use prometheus::{HistogramOpts, TextEncoder};
+
+/// The upper bounds of the buckets for request latency, in microseconds.
+pub const REQUEST_BUCKETS_US: [u64; 11] =
+    [250, 500, 1_000, 2_500, 10_000, 50_000, 100_000, 200_000, 500_000, 1_000_000, 5_000_000];
+
+/// Returns a histogram for the latency of client requests, in seconds.
+pub fn request_histogram() -> Histogram {
+    histogram(REQUEST_BUCKETS_US.map(|bound| bound as f64 / 1e6))
+}
+
+/// Returns a histogram for internal delays, in seconds. Its bounds double from 16 µs to 8.6 s.
+pub fn delay_histogram() -> Histogram {
+    histogram((14..34).map(|power| 2_u64.pow(power) as f64 * 1e-9))
+}
+
+/// Returns a histogram with the given upper bounds. It gets its name and labels in a [`Scrape`].
+///
+/// # Panics
+/// If the bounds are not ascending.
+pub fn histogram(bounds: impl IntoIterator<Item = f64>) -> Histogram {
+    let options = HistogramOpts::new("unnamed", "unnamed").buckets(bounds.into_iter().collect());
+    Histogram::with_opts(options).expect("bucket bounds are ascending")
+}
+
+/// Returns the number of values in each bucket (not cumulative), followed by the number above the last bound.
+pub fn bucket_counts(histogram: &Histogram) -> Vec<u64> {
+    let metric = histogram.metric();
+    let snapshot = metric.get_histogram();
+    let mut counts = Vec::new();
+    let mut below = 0;
+    for bucket in snapshot.get_bucket() {
+        counts.push(bucket.cumulative_count() - below);
+        below = bucket.cumulative_count();
+    }
+    counts.push(snapshot.get_sample_count() - below);
+    counts
+}
+
+/// The metric families of one scrape. Families, samples and labels keep the order in which they were added.
+#[derive(Debug, Default)]
+pub struct Scrape(Vec<MetricFamily>);
+
+impl Scrape {
+    /// Adds a family of counters.
+    pub fn counter(&mut self, name: &str, help: &str) -> Family<'_> {
+        self.family(MetricType::COUNTER, name, help)
+    }
+
+    /// Adds a family of gauges.
+    pub fn gauge(&mut self, name: &str, help: &str) -> Family<'_> {
+        self.family(MetricType::GAUGE, name, help)
+    }
+
+    /// Adds a family of histograms.
+    pub fn histogram(&mut self, name: &str, help: &str) -> Family<'_> {
+        self.family(MetricType::HISTOGRAM, name, help)
+    }
+
+    fn family(&mut self, kind: MetricType, name: &str, help: &str) -> Family<'_> {
+        let mut family = MetricFamily::default();
+        family.set_field_type(kind);
+        family.set_name(name.to_owned());
+        family.set_help(help.to_owned());
+        Family(self.0.push_mut(family))
+    }
+
+    /// Returns the families in the Prometheus text format.
+    pub fn encode(&self) -> String {
+        let mut text = String::new();
+        for family in &self.0 {
+            if family.get_metric().is_empty() {
+                // The encoder rejects a family without samples. It is still declared, so that any scrape lists
+                // every metric that a node can export.
+                let name = family.name();
+                let kind = format!("{:?}", family.get_field_type()).to_lowercase();
+                text += &format!("# HELP {name} {}\n# TYPE {name} {kind}\n", family.help());
+            } else if let Err(error) = TextEncoder.encode_utf8(slice::from_ref(family), &mut text) {
+                tracing::error!(%error, "failed to encode a metric");
+            }
+        }
+        text
+    }
+}
+
+/// A metric family to which samples are added.
+#[derive(Debug)]
+pub struct Family<'a>(&'a mut MetricFamily);
+
+impl Family<'_> {
+    /// Adds the only sample, without labels.
+    pub fn value(mut self, value: impl Sample) {
+        self.sample(&[], value);
+    }
+
+    /// Adds one sample for each value of `label`.
+    pub fn by(mut self, label: &str, samples: impl IntoIterator<Item = (impl Display, impl Sample)>) {
+        for (label_value, value) in samples {
+            self.sample(&[(label, &label_value)], value);
+        }
+    }
+
+    /// Adds a sample with the given label names and values.
+    pub fn sample(&mut self, labels: &[(&str, &dyn Display)], value: impl Sample) {
+        let mut pairs = Vec::new();
+        for (name, label_value) in labels {
+            let mut pair = LabelPair::default();
+            pair.set_name((*name).to_owned());
+            pair.set_value(label_value.to_string());
+            pairs.push(pair);
+        }
+        let mut metric = value.into_metric(self.0.get_field_type());
+        metric.set_label(pairs);
+        self.0.mut_metric().push(metric);
+    }
+}
+
+/// The value of a sample: a number, a `bool` (0 or 1), a [`Duration`] (in seconds) or a [`Histogram`].
+pub trait Sample {
+    /// Converts the value for a family of type `kind`.
+    fn into_metric(self, kind: MetricType) -> Metric;
+}
+
+impl Sample for f64 {
+    fn into_metric(self, kind: MetricType) -> Metric {
+        let mut metric = Metric::default();
+        if kind == MetricType::COUNTER {
+            let mut counter = Counter::default();
+            counter.set_value(self);
+            metric.set_counter(counter);
+        } else {
+            let mut gauge = Gauge::default();
+            gauge.set_value(self);
+            metric.set_gauge(gauge);
+        }
+        metric
+    }
+}
+
+impl Sample for u64 {
+    fn into_metric(self, kind: MetricType) -> Metric {
+        (self as f64).into_metric(kind)
+    }
+}
+
+impl Sample for usize {
+    fn into_metric(self, kind: MetricType) -> Metric {
+        (self as f64).into_metric(kind)
+    }
+}
+
+impl Sample for bool {
+    fn into_metric(self, kind: MetricType) -> Metric {
+        f64::from(self).into_metric(kind)
+    }
+}
+
+impl Sample for Duration {
+    fn into_metric(self, kind: MetricType) -> Metric {
+        self.as_secs_f64().into_metric(kind)
+    }
+}
+
+impl Sample for &Histogram {
+    fn into_metric(self, _: MetricType) -> Metric {
+        self.metric()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn families_and_labels_keep_their_order() {
+        let mut scrape = Scrape::default();
+        scrape.counter("z_total", "Z.").sample(&[("y", &"a\"b"), ("x", &1)], 1_u64 << 50);
+        scrape.gauge("empty", "No samples.");
+        scrape.gauge("a_seconds", "A.").value(Duration::from_millis(1500));
+        let expected = [
+            "# HELP z_total Z.",
+            "# TYPE z_total counter",
+            r#"z_total{y="a\"b",x="1"} 1125899906842624"#,
+            "# HELP empty No samples.",
+            "# TYPE empty gauge",
+            "# HELP a_seconds A.",
+            "# TYPE a_seconds gauge",
+            "a_seconds 1.5",
+        ];
+        assert_eq!(Vec::from_iter(scrape.encode().lines()), expected);
+    }
+
+    #[test]
+    fn bucket_counts_include_values_above_the_last_bound() {
+        let sizes = histogram([1.0, 4.0, 16.0, 64.0]);
+        for size in [1.0, 2.0, 3.0, 17.0, 1e6] {
+            sizes.observe(size);
+        }
+        assert_eq!(bucket_counts(&sizes), [1, 2, 0, 1, 1]);
+    }
+}

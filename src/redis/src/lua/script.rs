@@ -1,0 +1,120 @@
+//! The source of a script, with its SHA-1 and shebang flags.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use sha1::{Digest, Sha1};
+
+use crate::limits::SCRIPT_BYTES_MAX;
+use crate::protocol::Value;
+
+/// The flag of a script that only reads.
+const NO_WRITES: &str = "no-writes";
+/// Other shebang flags that Redis accepts. They request behaviour that Quorate has anyway, so they are
+/// ignored.
+const IGNORED_FLAGS: [&str; 4] = ["allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
+
+/// A script that a client sent.
+#[derive(Debug)]
+pub struct Script {
+    /// The SHA-1 of the text, in lower-case hex digits.
+    pub sha: String,
+    /// The text as the client sent it.
+    pub text: Bytes,
+    /// The Lua code, without the shebang.
+    pub code: Bytes,
+    /// Whether the script declares the `no-writes` flag.
+    pub is_read_only: bool,
+}
+
+/// A call of a script.
+#[derive(Debug, Clone)]
+pub struct ScriptCall {
+    /// The script to run.
+    pub script: Arc<Script>,
+    /// The declared keys (`KEYS`).
+    pub keys: Vec<Bytes>,
+    /// The other arguments (`ARGV`).
+    pub arguments: Vec<Bytes>,
+    /// Whether the script may only read.
+    pub is_read_only: bool,
+}
+
+impl Script {
+    /// Parses a script, which may start with a shebang such as `#!lua flags=no-writes`.
+    ///
+    /// # Errors
+    /// The error reply for an oversized script or an invalid shebang.
+    pub fn parse(text: &[u8]) -> Result<Self, Value> {
+        if text.len() > SCRIPT_BYTES_MAX {
+            return Err(Value::err(format_args!(
+                "script exceeds the size limit of {SCRIPT_BYTES_MAX} bytes"
+            )));
+        }
+        let sha = sha1_hex(text);
+        let mut is_read_only = false;
+        // Copied, because the argument shares the buffer it was read into.
+        let text = Bytes::copy_from_slice(text);
+        let mut code = text.clone();
+        if text.starts_with(b"#!") {
+            let end = text.iter().position(|&byte| byte == b'\n');
+            let end = end.ok_or_else(|| Value::err("Invalid script shebang"))?;
+            // Keeps the newline, so that errors report correct line numbers.
+            code = text.slice(end..);
+            is_read_only =
+                flags(&String::from_utf8_lossy(&text[2..end]))?.iter().any(|flag| flag == NO_WRITES);
+        }
+        Ok(Self { sha, text, code, is_read_only })
+    }
+}
+
+/// Parses the flags of a shebang line.
+fn flags(line: &str) -> Result<Vec<String>, Value> {
+    let mut tokens = line.split_ascii_whitespace();
+    let engine = tokens.next().unwrap_or_default();
+    if engine != "lua" {
+        return Err(Value::err(format_args!("Unexpected engine in script shebang: {engine}")));
+    }
+    let mut all = Vec::new();
+    for option in tokens {
+        let Some(flags) = option.strip_prefix("flags=") else {
+            return Err(Value::err(format_args!("Unknown lua shebang option: {option}")));
+        };
+        for flag in flags.split(',').filter(|flag| !flag.is_empty()) {
+            if flag != NO_WRITES && !IGNORED_FLAGS.contains(&flag) {
+                return Err(Value::err(format_args!("Unexpected flag in script shebang: {flag}")));
+            }
+            all.push(flag.to_owned());
+        }
+    }
+    Ok(all)
+}
+
+/// Returns the SHA-1 of a text in lower-case hex digits.
+pub fn sha1_hex(text: &[u8]) -> String {
+    let digits =
+        |byte: &u8| [byte >> 4, byte & 0xf].map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)]));
+    Sha1::digest(text).iter().flat_map(digits).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shebang_flags_are_parsed() {
+        let is_read_only = |text: &str| Script::parse(text.as_bytes()).map(|script| script.is_read_only);
+        assert_eq!(is_read_only("return 1"), Ok(false));
+        assert_eq!(is_read_only("#!lua\nreturn 1"), Ok(false));
+        assert_eq!(is_read_only("#!lua flags=allow-oom,no-writes\nreturn 1"), Ok(true));
+        for invalid in ["#!lua", "#!python\n", "#!lua name=x\n", "#!lua flags=quick\n"] {
+            assert!(is_read_only(invalid).is_err(), "{invalid}");
+        }
+        assert_eq!(Script::parse(b"#!lua\nreturn 1").unwrap().code, "\nreturn 1");
+    }
+
+    #[test]
+    fn script_sha1_matches_redis() {
+        assert_eq!(sha1_hex(b"return 1"), "e0e1f9fabfc9d4800c877a703b823ac0578ff8db");
+    }
+}

@@ -1,0 +1,297 @@
+//! The sandboxed Lua VM that runs scripts. Each worker thread has one, with the libraries that Redis
+//! provides.
+//!
+//! A script that exceeds its time, memory or stack limit always ends with an error. It can reach the cluster
+//! only through `redis.call`, and leaves no state behind for the next script.
+
+use std::any::Any;
+use std::cell::Cell;
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use mlua::{Function, HookTriggers, Lua, LuaOptions, LuaString, RegistryKey, StdLib, Table, VmState};
+use quorate_state::budget::{ReplyBudget, ReplyTooLarge};
+use tokio::time::Instant;
+
+use super::{Script, ScriptCall, bit, convert, json, library, msgpack, patterns, redis, stdlib, struct_pack};
+use crate::limits::{SCRIPT_MEMORY_BYTES_MAX, SCRIPT_SPARE_BYTES_MAX, SCRIPT_TIME_MAX, SCRIPTS_COMPILED_MAX};
+use crate::protocol::Value;
+use crate::protocol::encode::RespVersion;
+
+/// The part of the sandbox that is written in Lua.
+const SANDBOX: &str = include_str!("sandbox.lua");
+/// The chunk name of a script in error messages, as in Redis.
+const SCRIPT_NAME: &str = "@user_script";
+/// The number of Lua instructions between checks of the time limit. It is small because one instruction may
+/// process all of a script's memory.
+const INSTRUCTIONS_PER_TIME_CHECK: u32 = 50;
+/// The maximum number of values that `unpack` returns, as in Redis.
+const UNPACKED_MAX: i64 = 8_000;
+/// The maximum number of elements that `table.insert` may shift.
+const LIST_MAX: i64 = 10_000_000;
+
+/// The environment in which a script's commands are executed. `args` is a command's name and arguments, and is
+/// never empty.
+pub trait ScriptHost: Any {
+    /// Executes a command for `redis.call` or `redis.pcall`, and returns its reply or error.
+    fn call(&mut self, args: &[Bytes]) -> Value;
+
+    /// Returns whether the script's client may call a command, or `None` if there is no such command.
+    fn may_call(&self, args: &[Bytes]) -> Option<bool>;
+}
+
+/// The state of the running script, stored as Lua application data.
+pub(super) struct RunningScript {
+    pub(super) host: Box<dyn ScriptHost>,
+    /// The RESP version whose conversion rules apply to the replies that the script sees.
+    pub(super) protocol: RespVersion,
+}
+
+/// The deadline of the running script, stored as Lua application data.
+struct ScriptDeadline(Instant);
+
+/// A sandboxed Lua VM with its cache of compiled scripts.
+struct Vm {
+    lua: Lua,
+    /// Compiles a text in pieces, so that the time limit can interrupt the compiler.
+    compile: Function,
+    /// Calls a script in a fresh environment.
+    run: Function,
+    /// The scripts that were compiled here, by their SHA-1. They are in Lua's registry, because Rust can reference only
+    /// about 8,000 Lua values directly.
+    compiled: BTreeMap<String, RegistryKey>,
+}
+
+thread_local! {
+    static VM: Cell<Option<Vm>> = const { Cell::new(None) };
+}
+
+/// A limit that ends a script and, within `MULTI`, the whole transaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum LimitExceeded {
+    /// The time limit has passed.
+    #[error(
+        "execution exceeded the time limit of {} seconds; split the work into smaller requests",
+        SCRIPT_TIME_MAX.as_secs()
+    )]
+    Time,
+    /// The replies are too large.
+    #[error(transparent)]
+    Reply(#[from] ReplyTooLarge),
+}
+
+/// The reason why a script did not return. Its writes and messages must be rolled back.
+pub enum ScriptFailure {
+    /// The script raised this error, or does not compile.
+    Error(Value),
+    /// The script exceeded a limit.
+    Limit(LimitExceeded),
+}
+
+impl From<mlua::Error> for ScriptFailure {
+    fn from(error: mlua::Error) -> Self {
+        match error.downcast_ref::<ReplyTooLarge>() {
+            Some(too_large) => Self::Limit(LimitExceeded::Reply(*too_large)),
+            None => Self::Error(Value::err(error)),
+        }
+    }
+}
+
+/// Runs a script on this thread until `time_limit`. Its reply must fit in `budget`. Lua's application data must own
+/// the host, so it is passed by value and returned.
+pub fn run<H: ScriptHost>(
+    call: &ScriptCall,
+    host: H,
+    time_limit: Instant,
+    budget: ReplyBudget,
+) -> (H, Result<Value, ScriptFailure>) {
+    let mut vm = match Vm::take(time_limit) {
+        Ok(vm) => vm,
+        Err(error) => return (host, Err(ScriptFailure::Error(error))),
+    };
+    vm.lua.set_app_data(RunningScript { host: Box::new(host), protocol: RespVersion::default() });
+    let result = vm.compiled(&call.script).and_then(|function| vm.call(function, call, budget));
+    let host: Box<dyn Any> = vm.lua.remove_app_data::<RunningScript>().expect("it was set above").host;
+    let host = host.downcast::<H>().expect("the host keeps its type");
+    (*host, vm.finish(result))
+}
+
+/// Checks that a script compiles.
+///
+/// # Errors
+/// The error reply with the compiler's message.
+pub fn check(script: &Script) -> Result<(), Value> {
+    let mut vm = Vm::take(Instant::now() + SCRIPT_TIME_MAX)?;
+    let result = vm.compiled(script).map(drop);
+    vm.finish(result).map_err(|failure| match failure {
+        ScriptFailure::Error(error) => error,
+        ScriptFailure::Limit(limit) => compile_error(limit),
+    })
+}
+
+/// Checks the script's time limit. Long-running Rust code must call this, because Lua's instruction hook does
+/// not fire meanwhile.
+///
+/// # Errors
+/// Fails if the script has taken too long.
+pub(super) fn check_deadline(lua: &Lua) -> mlua::Result<()> {
+    match lua.app_data_ref::<ScriptDeadline>() {
+        Some(deadline) if Instant::now() >= deadline.0 => Err(mlua::Error::runtime(LimitExceeded::Time)),
+        _ => Ok(()),
+    }
+}
+
+fn compile_error(reason: impl std::fmt::Display) -> Value {
+    Value::err(format_args!("Error compiling script (new function): {reason}"))
+}
+
+impl Vm {
+    fn new() -> mlua::Result<Self> {
+        let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::default())?;
+        lua.set_memory_limit(SCRIPT_MEMORY_BYTES_MAX)?;
+        let triggers = HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_TIME_CHECK);
+        lua.set_global_hook(triggers, |lua, _| {
+            check_deadline(lua)?;
+            Ok(VmState::Continue)
+        })?;
+        let (compile, run) = lua.load(SANDBOX).set_name("@sandbox").call(sandbox_imports(&lua)?)?;
+        Ok(Self { lua, compile, run, compiled: BTreeMap::new() })
+    }
+
+    /// Takes this thread's VM for one script. Only [`Self::finish`] puts it back, so a panic discards it.
+    fn take(time_limit: Instant) -> Result<Self, Value> {
+        let vm = VM.take().map_or_else(Self::new, Ok);
+        let vm = vm.map_err(|error| Value::err(format_args!("failed to create the Lua VM: {error}")))?;
+        vm.lua.set_app_data(ScriptDeadline(time_limit));
+        // The previous script may have changed the `cjson` settings.
+        vm.lua.remove_app_data::<json::JsonSettings>();
+        Ok(vm)
+    }
+
+    /// Returns a script's result, unless its time limit has passed. Keeps the VM for the next script.
+    fn finish<T>(self, result: Result<T, ScriptFailure>) -> Result<T, ScriptFailure> {
+        if check_deadline(&self.lua).is_err() {
+            return Err(ScriptFailure::Limit(LimitExceeded::Time));
+        }
+        // Dropping the VM releases the memory of a large script.
+        if self.lua.used_memory() <= SCRIPT_SPARE_BYTES_MAX {
+            VM.set(Some(self));
+        }
+        result
+    }
+
+    fn compiled(&mut self, script: &Script) -> Result<Function, ScriptFailure> {
+        if let Some(key) = self.compiled.get(&script.sha) {
+            return Ok(self.lua.registry_value(key)?);
+        }
+        let code = self.lua.create_string(&script.code)?;
+        let (function, reason): (Option<Function>, Option<LuaString>) =
+            self.compile.call((code, SCRIPT_NAME))?;
+        let Some(function) = function else {
+            let reason = reason.map(|reason| reason.to_string_lossy()).unwrap_or_default();
+            return Err(ScriptFailure::Error(compile_error(reason)));
+        };
+        if self.compiled.len() >= SCRIPTS_COMPILED_MAX {
+            self.compiled.clear();
+            self.lua.expire_registry_values();
+        }
+        self.compiled.insert(script.sha.clone(), self.lua.create_registry_value(&function)?);
+        Ok(function)
+    }
+
+    /// Calls a script and converts its result.
+    fn call(
+        &self,
+        function: Function,
+        call: &ScriptCall,
+        budget: ReplyBudget,
+    ) -> Result<Value, ScriptFailure> {
+        let keys = convert::strings_to_lua(&self.lua, &call.keys)?;
+        let arguments = convert::strings_to_lua(&self.lua, &call.arguments)?;
+        let (succeeded, result): (bool, mlua::Value) = self.run.call((function, keys, arguments))?;
+        if succeeded {
+            return Ok(convert::from_lua(&self.lua, &result, budget)?);
+        }
+        let mlua::Value::Table(failure) = result else {
+            // Lua ran out of memory before it could build the error table.
+            return Err(ScriptFailure::Error(Value::err(result.to_string()?)));
+        };
+        let (text, line): (LuaString, Option<i64>) = (failure.get("err")?, failure.get("line")?);
+        let text = text.to_string_lossy();
+        let location = line.map_or(String::new(), |line| format!(", on {SCRIPT_NAME}:{line}."));
+        Err(ScriptFailure::Error(Value::Error(format!("{text} script: {}{location}", call.script.sha))))
+    }
+}
+
+/// Returns the functions and libraries that the sandbox gets from Rust.
+fn sandbox_imports(lua: &Lua) -> mlua::Result<Table> {
+    let imports = lua.create_table()?;
+    imports.set("call", lua.create_function(call)?)?;
+    imports.set("failed", lua.create_function(error_handler)?)?;
+    imports.set("raised", lua.create_function(library::caught_value)?)?;
+    imports.set("check_time", lua.create_function(|lua, ()| check_deadline(lua))?)?;
+    imports.set("list_max", LIST_MAX)?;
+    imports.set("results_max", UNPACKED_MAX)?;
+    imports.set("libraries", libraries(lua)?)?;
+    Ok(imports)
+}
+
+/// Returns the libraries by their names.
+fn libraries(lua: &Lua) -> mlua::Result<Table> {
+    let globals = lua.globals();
+    let string: Table = globals.get("string")?;
+    patterns::install(lua, &string)?;
+    stdlib::install(lua)?;
+    let libraries = lua.create_table()?;
+    libraries.set("string", string)?;
+    for name in ["math", "table"] {
+        libraries.set(name, globals.get::<Table>(name)?)?;
+    }
+    libraries.set("bit", bit::table(lua)?)?;
+    libraries.set("cjson", json::table(lua)?)?;
+    libraries.set("cmsgpack", msgpack::table(lua)?)?;
+    libraries.set("redis", redis::table(lua)?)?;
+    libraries.set("struct", struct_pack::table(lua)?)?;
+    Ok(libraries)
+}
+
+/// Executes a command of a script, given as an array of `count` arguments. Returns the reply, and whether it is an
+/// error.
+fn call(lua: &Lua, (arguments, count): (Table, usize)) -> mlua::Result<(mlua::Value, bool)> {
+    let Some(mut running) = lua.app_data_mut::<RunningScript>() else {
+        return Err(mlua::Error::runtime("no script is running"));
+    };
+    let reply = match convert::command_args((1..=count).map(|at| arguments.raw_get(at))) {
+        Ok(args) => running.host.call(&args),
+        Err(error) => error,
+    };
+    let protocol = running.protocol;
+    drop(running);
+    let is_error = matches!(reply, Value::Error(_));
+    Ok((convert::to_lua(lua, &reply, protocol)?, is_error))
+}
+
+/// The error handler: builds a table with the message and line number of the error that ended a script.
+fn error_handler(lua: &Lua, error: mlua::Value) -> mlua::Result<Table> {
+    let line = (1..20).find_map(|level| lua.inspect_stack(level, script_line).flatten());
+    let text = match &library::caught_value(lua, error)? {
+        mlua::Value::Table(table) => {
+            table.raw_get::<Option<LuaString>>("err")?.map(|text| text.to_string_lossy())
+        }
+        mlua::Value::String(text) => Some(format!("ERR {}", text.to_string_lossy())),
+        _ => None,
+    };
+    let failure = lua.create_table()?;
+    failure.set("err", text.unwrap_or_else(|| "ERR unknown error".to_owned()))?;
+    failure.set("line", line)?;
+    Ok(failure)
+}
+
+/// Returns the current line of a function, if that belongs to the script.
+fn script_line(frame: &mlua::debug::Debug) -> Option<usize> {
+    let is_script = frame.source().source.is_some_and(|source| source == SCRIPT_NAME);
+    if is_script { frame.current_line() } else { None }
+}
+
+#[cfg(test)]
+mod tests;

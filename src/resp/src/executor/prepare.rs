@@ -1,0 +1,165 @@
+//! Validates a command, then plans it or queues it for `EXEC`.
+
+use bytes::Bytes;
+use quorate_common::Few;
+use quorate_common::error::Result;
+use quorate_net::auth::Denied;
+use quorate_redis::commands::spec::{DataCommand, Property};
+use quorate_redis::plan::{Context, Plan};
+use quorate_redis::protocol::Value;
+use quorate_redis::protocol::parse::Frame;
+use quorate_util::random;
+
+use super::{Executor, PreparedCommand, Step};
+use crate::command_table::{CommandEntry, CommandKind};
+use crate::limits::RESP_SERVER_ARGUMENTS_MAX;
+use crate::reply::unknown_command;
+use crate::server::ServerCommand;
+use crate::session::ListenerKind;
+use crate::{acl, redirect, server, transaction};
+
+impl Executor<'_> {
+    /// Checks and plans a command. Changes nothing except the queue of a transaction.
+    pub(super) fn prepare(&mut self, entry: Option<&'static CommandEntry>, frame: &Frame) -> PreparedCommand {
+        let admitted = self.admit(entry, frame);
+        let is_admitted = admitted.is_ok();
+        let reply = match admitted.and_then(|entry| self.plan_or_queue(entry, frame)) {
+            Ok(prepared) => return prepared,
+            Err(reply) => reply,
+        };
+        if matches!(self.caller, Err(Denied::Unconfirmed | Denied::Throttled { .. })) {
+            self.session.on_transient_rejection(entry);
+        }
+        if frame.len() > 1
+            && entry.is_some_and(|entry| matches!(entry.kind, CommandKind::Server(ServerCommand::Exec)))
+        {
+            return PreparedCommand::Step(
+                Step::Rejected(transaction::abort(self.session)),
+                Few::new(),
+                Few::new(),
+            );
+        }
+        let is_executed = is_admitted && self.session.queue.is_none();
+        self.session.mark_transaction_aborted();
+        let step = if is_executed { Step::Ready(reply) } else { Step::Rejected(reply) };
+        PreparedCommand::Step(step, Few::new(), Few::new())
+    }
+
+    /// Checks arity, connection state, permissions and routing, without parsing the arguments.
+    pub(super) fn admit(
+        &self,
+        entry: Option<&'static CommandEntry>,
+        frame: &Frame,
+    ) -> Result<&'static CommandEntry, Value> {
+        let entry = entry.ok_or_else(|| unknown_command(frame))?;
+        let called = match entry.spec.resolve(&frame[1..]) {
+            Some(called) => called,
+            // Outside a transaction, a server command reports an unknown subcommand itself and may explain
+            // why it is unsupported.
+            None if self.session.queue.is_none() && matches!(entry.kind, CommandKind::Server(_)) => {
+                entry.spec
+            }
+            None => return Err(server::unknown_subcommand(&entry.spec.name.to_ascii_uppercase(), &frame[1])),
+        };
+        if !called.accepts_arity(frame.len()) {
+            let name = called.name;
+            return Err(Value::err(format_args!("wrong number of arguments for '{name}' command")));
+        }
+        if frame.len() > RESP_SERVER_ARGUMENTS_MAX
+            && matches!(entry.kind, CommandKind::Server(_))
+            && !entry.spec.call_has(&frame[1..], Property::UnlimitedArgs)
+        {
+            return Err(Value::err(format_args!("too many arguments for '{}' command", entry.spec.name)));
+        }
+        if self.session.is_resp2_subscriber() && !entry.spec.has(Property::SubscriberMode) {
+            return Err(Value::err(format_args!(
+                "Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
+                entry.spec.name
+            )));
+        }
+        let authenticator = self.node.authenticator();
+        acl::check_command(authenticator, &self.caller, entry.spec, &self.queue_context(), &frame[1..])?;
+        if self.session.listener_kind == ListenerKind::Cluster {
+            redirect::check(self.shared, self.node, self.session, entry.spec, frame)?;
+        }
+        Ok(entry)
+    }
+
+    fn plan_or_queue(
+        &mut self,
+        entry: &'static CommandEntry,
+        frame: &Frame,
+    ) -> Result<PreparedCommand, Value> {
+        match entry.kind {
+            CommandKind::Server(server)
+                if self.session.queue.is_some() && !entry.spec.has(Property::BypassesQueue) =>
+            {
+                if let Some(error) = server::transaction_rejection(entry.spec, &frame[1..]) {
+                    return Err(error);
+                }
+                if let (ServerCommand::Select, Some(queue)) = (server, &mut self.session.queue) {
+                    queue.namespace =
+                        server::connection::parse_select(&self.context, &frame[1..]).ok().or(queue.namespace);
+                }
+                self.queue(frame)
+            }
+            CommandKind::Server(server) => Ok(PreparedCommand::Server(server)),
+            CommandKind::Data(command) if self.session.queue.is_some() => self.queue_data(command, frame),
+            CommandKind::Data(command) => self.plan(command, &frame[1..]),
+        }
+    }
+
+    fn queue(&mut self, frame: &Frame) -> Result<PreparedCommand, Value> {
+        if let Some(queue) = &mut self.session.queue {
+            queue.push(frame)?;
+        }
+        self.session.publish_queue_len();
+        Ok(PreparedCommand::Step(Step::Queued, Few::new(), Few::new()))
+    }
+
+    /// Returns the context of the next command, which a queued `SELECT` may have changed.
+    fn queue_context(&self) -> Context {
+        let selected = self.session.queue.as_ref().and_then(|queue| queue.namespace);
+        Context { namespace: selected.unwrap_or(self.context.namespace), ..self.context }
+    }
+
+    /// Queues a data command, unless it is not supported in transactions. As in Redis, other errors are
+    /// reported by `EXEC`.
+    fn queue_data(&mut self, command: &DataCommand, frame: &Frame) -> Result<PreparedCommand, Value> {
+        let name = command.spec.name.to_ascii_uppercase();
+        let context = self.queue_context();
+        let plan = command.plan(&context, &frame[1..]);
+        if let Ok(plan) = &plan {
+            acl::check_plan(self.node.authenticator(), &self.caller, &command.spec, &context, plan)?;
+        }
+        match plan {
+            Ok(Plan::Keyspace(_)) => Err(Value::err(format_args!(
+                "{name} is not supported within MULTI: it operates on the keys of all groups"
+            ))),
+            _ => self.queue(frame),
+        }
+    }
+
+    fn plan(&self, command: &'static DataCommand, arguments: &[Bytes]) -> Result<PreparedCommand, Value> {
+        let context = Context { seed: random::bits64(), ..self.context };
+        let plan = command.plan(&context, arguments)?;
+        acl::check_plan(self.node.authenticator(), &self.caller, &command.spec, &self.context, &plan)?;
+        Ok(match plan {
+            Plan::Immediate(value) => PreparedCommand::Step(Step::Ready(value), Few::new(), Few::new()),
+            Plan::Read { keys, part, builder } if self.node.spans_groups(&keys) => {
+                PreparedCommand::CrossGroupRead(keys, part, builder)
+            }
+            Plan::Read { keys, part, builder } => {
+                let step = Step::Read(keys.len(), builder);
+                let keys = keys.into_iter().map(|key| (key, part.clone()));
+                PreparedCommand::Step(step, keys.collect(), Few::new())
+            }
+            Plan::Write { commands, builder } => {
+                PreparedCommand::Step(Step::Write(commands.len(), builder), Few::new(), commands)
+            }
+            Plan::Keyspace(keyspace) => PreparedCommand::Keyspace(keyspace),
+            Plan::Pop(pops, empty_reply) => PreparedCommand::Pop(command, pops, empty_reply),
+            Plan::Steps(_) => PreparedCommand::Steps(command),
+        })
+    }
+}
