@@ -18,7 +18,6 @@ pub struct Runtime(TokioRuntime);
 
 #[cfg(test)]
 impl Runtime {
-    /// Returns the source of openraft's random numbers.
     pub(crate) fn random() -> <Self as AsyncRuntime>::ThreadLocalRng {
         <Self as AsyncRuntime>::thread_rng()
     }

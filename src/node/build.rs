@@ -1,11 +1,10 @@
-//! Tells the program which commit it is built from: `QUORATE_COMMIT`, else what git says, else nothing.
+//! Embeds the commit hash: `QUORATE_COMMIT` if it is set, otherwise the output of git, otherwise nothing.
 //!
-//! Only optimised builds ask git: an everyday build would be made anew after every commit.
+//! Only release builds run git, so that a commit does not trigger a rebuild during development.
 
 use std::env;
 use std::process::Command;
 
-/// Digits of a commit's name that are shown.
 const COMMIT_DIGITS: usize = 12;
 
 fn main() {
@@ -17,16 +16,16 @@ fn main() {
     let commit: String =
         commit.unwrap_or_default().chars().filter(char::is_ascii_alphanumeric).take(COMMIT_DIGITS).collect();
     let version = env::var("CARGO_PKG_VERSION").unwrap_or_default();
-    let both = if commit.is_empty() { version } else { format!("{version} ({commit})") };
+    let full_version = if commit.is_empty() { version } else { format!("{version} ({commit})") };
     println!("cargo::rustc-env=QUORATE_BUILD_COMMIT={commit}");
-    println!("cargo::rustc-env=QUORATE_BUILD_VERSION={both}");
+    println!("cargo::rustc-env=QUORATE_BUILD_VERSION={full_version}");
 }
 
 /// The commit checked out here; `None` without git or outside a repository.
 fn from_git() -> Option<String> {
-    // Each commit and each checkout is noted at the end of this file, in a worktree as well.
-    let noted = git(&["rev-parse", "--git-path", "logs/HEAD"])?;
-    println!("cargo::rerun-if-changed={noted}");
+    // Every commit and checkout appends to the reflog, also in a worktree.
+    let reflog = git(&["rev-parse", "--git-path", "logs/HEAD"])?;
+    println!("cargo::rerun-if-changed={reflog}");
     git(&["rev-parse", "HEAD"])
 }
 

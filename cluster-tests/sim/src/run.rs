@@ -3,7 +3,6 @@
 
 use std::path::Path;
 
-use quorate_checker;
 use quorate_checker::clock_bounds::Tolerances;
 use quorate_checker::history::Operation;
 

@@ -38,9 +38,7 @@ mod glibc {
     pub(super) const M_MMAP_THRESHOLD: c_int = -3;
 
     unsafe extern "C" {
-        /// `mallopt(3)`.
         pub(super) safe fn mallopt(parameter: c_int, value: c_int) -> c_int;
-        /// `malloc_trim(3)`.
         pub(super) safe fn malloc_trim(pad: usize) -> c_int;
         pub(super) safe fn malloc(bytes: usize) -> *mut u8;
         pub(super) safe fn calloc(count: usize, bytes: usize) -> *mut u8;

@@ -15,12 +15,10 @@ use crate::{LARGE_BLOCK_BYTES, glibc, small};
 /// The maximum number of pooled blocks, and their maximum total size.
 const BLOCKS_MAX: usize = 32;
 const BYTES_MAX: usize = 24 << 20;
-/// Larger blocks are never pooled.
 const BLOCK_BYTES_MAX: usize = 4 << 20;
 /// A reused block is shrunk if it exceeds the request by more than 1/N, because it may store a long-lived
 /// value.
 const SLACK_DIVISOR: usize = 32;
-/// The alignment that `malloc` gives every block.
 const MALLOC_ALIGN: usize = 2 * size_of::<usize>();
 
 /// Quorate's global allocator.
@@ -94,12 +92,10 @@ fn fits(has: usize, requested: usize) -> bool {
     (requested..=requested + requested / SLACK_DIVISOR).contains(&has)
 }
 
-/// Returns whether blocks of this size are used again.
 fn is_reused(bytes: usize) -> bool {
     (LARGE_BLOCK_BYTES..=BLOCK_BYTES_MAX).contains(&bytes)
 }
 
-/// Returns a pooled block of at least `bytes`, if there is a suitable one.
 #[cold]
 fn reuse(bytes: usize) -> Option<*mut u8> {
     let block = lock_pool().take(bytes)?;

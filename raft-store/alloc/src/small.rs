@@ -15,7 +15,6 @@ use crate::glibc;
 const BYTES_MIN: usize = 24;
 const STEP_BYTES: usize = 16;
 const SIZE_CLASSES: usize = 64;
-/// The largest small block.
 pub(crate) const BYTES_MAX: usize = bytes_of(SIZE_CLASSES - 1);
 /// The maximum bytes that a thread caches per size class.
 const CACHED_BYTES_MAX: usize = 32 << 10;
@@ -40,7 +39,6 @@ thread_local! {
     };
 }
 
-/// Returns the smallest size class that fits `bytes`.
 const fn class_for(bytes: usize) -> usize {
     bytes.saturating_sub(BYTES_MIN).div_ceil(STEP_BYTES)
 }

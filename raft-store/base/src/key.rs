@@ -61,7 +61,6 @@ impl Key {
         Ok(Self(bytes))
     }
 
-    /// Extracts the user key from the output of [`Key::as_bytes`], validating its length.
     pub(crate) fn user_key_of(stored: &[u8]) -> Result<&[u8], KeyError> {
         match stored.get(NAMESPACE_BYTES..) {
             None | Some([]) => Err(KeyError::Malformed),

@@ -150,3 +150,5 @@ pub const GROUPS_MAX: u32 = 1025;
 const _: () = assert!(VALUE_BYTES_MAX_DEFAULT <= VALUE_BYTES_CEILING);
 const _: () =
     assert!(TXN_PREPARED_BYTES_MAX + INVALIDATIONS_BYTES_MAX + (8 << 20) <= SNAPSHOT_CHUNK_BYTES_MAX);
+/// Maximum nesting depth of a collection reply from a peer. `XINFO STREAM FULL`, the deepest, has 8 levels.
+pub const COLLECTION_REPLY_DEPTH_MAX: usize = 16;

@@ -44,7 +44,6 @@ impl StoreShared {
         }
     }
 
-    /// Frees the memory of the volumes that have no readers or writers.
     fn close_idle(&self) -> Result<()> {
         let volumes: Vec<_> = self.state.lock().volumes.values().cloned().collect();
         // There is one reference in the store's list, and one in this list.
@@ -79,12 +78,10 @@ impl StoreShared {
 }
 
 impl SnapshotStore {
-    /// Compacts the volume with the most garbage, so that it can be removed.
     pub(crate) fn compact_most_wasteful(&self) -> Result<()> {
         self.0.most_wasteful()?.map_or(Ok(()), |volume| self.compact_volume(volume))
     }
 
-    /// Copies a volume's current snapshots to another volume, if there is space for them.
     fn compact_volume(&self, number: u64) -> Result<()> {
         let (groups, live) = {
             let state = self.0.state.lock();

@@ -36,12 +36,10 @@ use crate::directory::SPAWN_LOCK;
 /// The number of values in one leaf, sled's unit of reading and writing. It is small because the values are
 /// large.
 const LEAF_FANOUT: usize = 4;
-/// The zstd level with which sled compresses leaves, which cannot be turned off. It is a fast level, because
-/// chunks are already compressed. A slower level saves no disk space, because slots have fixed sizes.
+/// Fast: chunks are already compressed, and sled's compression cannot be turned off.
 const ZSTD_LEVEL: i32 = -7;
 /// The slot utilisation that sled maintains in each file by relocating leaves. 0 disables relocation.
 const FILL_RATIO: f32 = 0.0;
-/// The number of attempts to lock the database before it counts as locked by another user.
 const LOCK_TRIES_MAX: u32 = 100;
 
 type Db = sled::Db<LEAF_FANOUT>;
@@ -67,12 +65,10 @@ pub(crate) trait Database: Send + Sync {
     fn abandon(self: Box<Self>, dirty: bool);
 }
 
-/// Returns whether `error` is a full disk or an exceeded quota.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// Returns whether `error` indicates corrupt data.
 pub(crate) fn is_corruption(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
 }

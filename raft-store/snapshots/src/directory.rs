@@ -45,8 +45,7 @@ const METADATA: &str = "metadata";
 const SLABS: &str = "slabs";
 
 const RESERVE: &str = "RESERVE";
-/// The size of the reserve in bytes. Opening a database with some tens of thousands of leaves writes this
-/// much.
+/// Opening a database with some tens of thousands of leaves writes this much.
 const RESERVE_BYTES: usize = 4 << 20;
 /// The number of attempts to take the lock before it counts as taken by another process. A child that other
 /// code started may hold it briefly.
@@ -59,7 +58,6 @@ pub(crate) struct SnapshotDir {
     root: PathBuf,
     /// The generation suffix of each volume's directory, incremented each time the volume is hard-linked.
     links: Mutex<BTreeMap<u64, u32>>,
-    /// The volumes quarantined by earlier runs. They are removed when this run quarantines one.
     corrupt_before: Mutex<Vec<PathBuf>>,
     _lock: File,
 }
@@ -222,7 +220,6 @@ impl VolumeBackend for SnapshotDir {
     }
 }
 
-/// Makes the entries of a directory durable.
 fn sync(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
@@ -239,7 +236,6 @@ fn try_lock(file: &File) -> io::Result<bool> {
     Ok(false)
 }
 
-/// Returns the paths and names in a directory.
 fn entries(dir: &Path) -> io::Result<Vec<(PathBuf, String)>> {
     let named = |entry: fs::DirEntry| (entry.path(), entry.file_name().to_string_lossy().into_owned());
     fs::read_dir(dir)?.map(|entry| Ok(named(entry?))).collect()
@@ -265,7 +261,6 @@ fn scan_volumes(root: &Path) -> io::Result<BTreeMap<u64, u32>> {
     Ok(volumes)
 }
 
-/// Returns the bytes that all files under `path` take on the disk.
 fn bytes_in(path: &Path) -> io::Result<u64> {
     let mut bytes = 0;
     for entry in fs::read_dir(path)? {
@@ -288,7 +283,6 @@ fn remove_if_exists(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Creates a database in `to` from links to the files of the database in `from`.
 fn link(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir(to)?;
     fs::hard_link(from.join(COOKIE), to.join(COOKIE))?;
@@ -323,8 +317,7 @@ fn link_all(from: &Path, to: &Path) -> io::Result<()> {
     )))
 }
 
-/// Rejects a database in an unknown format. That is not treated as corruption, because a newer version can
-/// read it.
+/// An unknown format is not treated as corruption, because a newer version can read it.
 fn check_version(cookie: &Path) -> io::Result<()> {
     let cookie = fs::read(cookie)?;
     let Some((body, crc)) = cookie.split_at_checked(COOKIE_BYTES - 4) else { return Ok(()) };

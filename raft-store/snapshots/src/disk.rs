@@ -70,7 +70,6 @@ impl SnapshotDisk {
         }
     }
 
-    /// Returns the error with which the next flush fails, if a test has set one.
     #[cfg(any(test, feature = "simulation"))]
     pub(crate) fn injected(&self) -> Option<io::ErrorKind> {
         let mut injected = self.injected.lock();
@@ -83,12 +82,10 @@ impl SnapshotDisk {
         self.abandoned.load(Ordering::Relaxed).min(HALVINGS_MAX)
     }
 
-    /// Returns the limit on written bytes that all volumes combined keep in memory.
     pub(crate) fn resident_max(&self) -> usize {
         SNAPSHOT_RESIDENT_BYTES_MAX >> self.halvings()
     }
 
-    /// Returns the bytes that may wait to be flushed in one volume.
     pub(crate) fn unflushed_max(&self) -> usize {
         SNAPSHOT_UNFLUSHED_BYTES_MAX >> self.halvings()
     }
@@ -111,7 +108,6 @@ impl SnapshotDisk {
         Ok(())
     }
 
-    /// Returns why the disk is full, or `None` if it is not.
     pub(crate) fn full(&self) -> Option<String> {
         self.free_space.full(self.backend.free())
     }
@@ -130,8 +126,7 @@ impl SnapshotDisk {
         }
     }
 
-    /// Returns the [`SnapshotError`] for an I/O error. Also records what the error means for all other users
-    /// of the disk: that it is full, or that the store no longer works.
+    /// Also records for all other users that the disk is full, or that the store no longer works.
     pub(crate) fn failed(&self, action: &str, wrote: bool, error: io::Error) -> SnapshotError {
         let error = SnapshotError::failed(format!("{action} in {}", self.backend.name()), error);
         match &error {
@@ -142,7 +137,6 @@ impl SnapshotDisk {
         error
     }
 
-    /// Returns the bytes that the files of one volume, or of all, take.
     pub(crate) fn bytes(&self, volume: Option<u64>) -> Result<u64> {
         let bytes = self.backend.bytes(volume);
         bytes.map_err(|error| SnapshotError::failed(format!("measuring {}", self.backend.name()), error))

@@ -106,7 +106,6 @@ pub enum CorruptReason {
 }
 
 impl SnapshotError {
-    /// Converts an I/O error into a [`SnapshotError`]. `context` is the action that failed.
     pub(crate) fn failed(context: String, error: io::Error) -> Self {
         if is_full(&error) {
             Self::Full(format!("{context}: {error}"))
@@ -115,7 +114,6 @@ impl SnapshotError {
         }
     }
 
-    /// Prefixes the error with the action that failed.
     pub(crate) fn with_context(self, action: impl fmt::Display) -> Self {
         match self {
             Self::Full(what) => Self::Full(format!("{action}: {what}")),

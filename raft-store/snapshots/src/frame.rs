@@ -28,7 +28,6 @@ const VERSION: u8 = 2;
 const CHUNK: [u8; 4] = *b"QSch";
 const RECORD: [u8; 4] = *b"QSre";
 
-/// The size of magic number, version and checksum in bytes.
 const SEAL_BYTES: usize = 4 + 1 + 4;
 
 fn checksum(magic: [u8; 4], version: u8, body: &[u8]) -> u32 {
@@ -75,28 +74,23 @@ fn read_id(input: &mut Decoder) -> FrameResult<SnapshotId> {
 /// A chunk as it is stored and sent: verified, and still compressed.
 #[derive(Debug)]
 pub(crate) struct StoreFrame {
-    /// The snapshot that the frame was written for.
     pub(crate) id: SnapshotId,
-    /// The index of the chunk in the snapshot.
     pub(crate) index: u32,
     uncompressed_len: u32,
     compressed: Bytes,
 }
 
 impl StoreFrame {
-    /// Compresses `chunk`, which has at most `SNAPSHOT_CHUNK_BYTES_MAX` bytes.
     pub(crate) fn compress(id: SnapshotId, index: u32, chunk: &[u8]) -> Self {
         const { assert!(SNAPSHOT_CHUNK_BYTES_MAX <= u32::MAX as usize) };
         let compressed = lz4_flex::block::compress(chunk).into();
         Self { id, index, uncompressed_len: chunk.len() as u32, compressed }
     }
 
-    /// Returns the same chunk as part of another snapshot.
     pub(crate) fn readdress(self, id: SnapshotId, index: u32) -> Self {
         Self { id, index, ..self }
     }
 
-    /// Returns the sealed bytes.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut body = Vec::with_capacity(20 + self.compressed.len());
         put_id(&mut body, self.id);
@@ -115,7 +109,6 @@ impl StoreFrame {
         Ok(Self { id, index, uncompressed_len, compressed })
     }
 
-    /// Replaces the content of `chunk` with the decompressed chunk.
     pub(crate) fn decompress(&self, chunk: &mut Vec<u8>) -> FrameResult<()> {
         let len = self.uncompressed_len as usize;
         if len > SNAPSHOT_CHUNK_BYTES_MAX {
@@ -149,7 +142,6 @@ impl StoreChange {
         [CHANGES, &group.to_be_bytes()].concat()
     }
 
-    /// Returns the key and the value of the change.
     pub(crate) fn encode(&self) -> (Vec<u8>, Vec<u8>) {
         let mut body = Vec::new();
         put_u64(&mut body, self.order);
@@ -163,7 +155,6 @@ impl StoreChange {
         (Self::key(self.group), seal(RECORD, &body))
     }
 
-    /// Reads what [`Self::encode`] wrote.
     pub(crate) fn decode(key: &[u8], sealed: &Bytes) -> Result<Self, SnapshotError> {
         let change = Self::read(sealed);
         let change = change.and_then(|change| match Self::key(change.group) == key {

@@ -307,7 +307,6 @@ impl StoreShared {
         self.next.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Creates a volume for a large snapshot.
     fn new_volume(&self) -> Arc<Volume> {
         let mut state = self.state.lock();
         let number = state.volumes.keys().next_back().map_or(1, |last| last + 1);
@@ -347,8 +346,7 @@ impl StoreShared {
         Ok(true)
     }
 
-    /// Records a group's new current snapshot. The record is written to the same volume as its chunks, so
-    /// that either both exist or neither does.
+    /// The record goes to the same volume as its chunks, so that both exist or neither does.
     fn change(
         &self,
         group: GroupId,

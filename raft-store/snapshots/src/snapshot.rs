@@ -91,7 +91,6 @@ impl SnapshotWriter {
         self.write(&volume)
     }
 
-    /// Writes the buffered chunks.
     fn write(&mut self, volume: &Volume) -> Result<()> {
         let first = self.chunks - self.buffered.len() as u32;
         for (index, sealed) in (first..).zip(self.buffered.drain(..)) {

@@ -65,7 +65,6 @@ impl FreeSpace {
         })
     }
 
-    /// Records that a write failed because the disk is full.
     pub(crate) fn record_disk_full(&self, free: Option<u64>, reason: &str) {
         let mut shortage = self.shortage.lock();
         let attempts = match *shortage {
@@ -76,17 +75,14 @@ impl FreeSpace {
         *shortage = Some(Shortage::Observed { free, attempts, reason: reason.to_owned() });
     }
 
-    /// Disables all writes until the process restarts.
     pub(crate) fn disable_writes(&self, reason: &str) {
         *self.shortage.lock() = Some(Shortage::Permanent { reason: reason.to_owned() });
     }
 
-    /// Records that a write was made durable.
     pub(crate) fn record_write(&self) {
         self.shortage.lock().take_if(|shortage| !matches!(shortage, Shortage::Permanent { .. }));
     }
 
-    /// Returns why the disk is full, or `None` if it is not.
     pub(crate) fn full(&self, free: Option<u64>) -> Option<String> {
         let mut shortage = self.shortage.lock();
         let over = match &*shortage {

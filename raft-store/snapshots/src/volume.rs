@@ -41,7 +41,6 @@ struct VolumeState {
     database: Option<Box<dyn Database>>,
     /// Whether the volume accepts no more writes.
     failed: bool,
-    /// The bytes written since the last flush.
     unflushed: usize,
     /// The bytes written since the database was opened.
     resident: usize,
@@ -73,8 +72,7 @@ impl Volume {
         Ok(value)
     }
 
-    /// Returns all recorded changes of a group's current snapshot. A corrupt record is logged and skipped, as
-    /// if the change had never happened.
+    /// A corrupt record is logged and skipped, as if the change had never happened.
     pub(crate) fn changes(&self) -> Result<Vec<StoreChange>> {
         let pairs = self.read(|database| database.pairs(frame::CHANGES))?;
         let mut changes = Vec::with_capacity(pairs.len());
@@ -125,7 +123,6 @@ impl Volume {
         }
     }
 
-    /// Closes the database without another write. Unflushed writes are lost.
     fn abandon(&self, state: &mut VolumeState) {
         let Some(database) = state.database.take() else { return };
         state.failed |= state.unflushed > 0;
@@ -133,7 +130,6 @@ impl Volume {
         self.reset_memory_usage(state);
     }
 
-    /// Resets the memory accounting after the database was closed.
     fn reset_memory_usage(&self, state: &mut VolumeState) {
         self.disk.resident.fetch_sub(state.resident, Ordering::Relaxed);
         self.read.store(0, Ordering::Relaxed);
@@ -235,14 +231,12 @@ impl Volume {
         })
     }
 
-    /// Closes the database unless it has unflushed writes. This releases about 80 file descriptors and the
-    /// cache.
+    /// Closing releases about 80 file descriptors and the cache.
     pub(crate) fn close_if_flushed(&self) -> Result<()> {
         let mut state = self.state.write();
         if state.unflushed == 0 { self.close(&mut state) } else { Ok(()) }
     }
 
-    /// Removes the volume from the disk.
     pub(crate) fn remove(&self) -> Result<()> {
         let mut state = self.state.write();
         let backend = &self.disk.backend;

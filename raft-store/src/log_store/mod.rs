@@ -206,7 +206,6 @@ impl RaftLogReader<TypeConfig> for GroupLog {
     }
 }
 
-/// Returns the first index of a range, and the index after its last one.
 fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let start = match range.start_bound() {
         Bound::Included(&start) => start,

@@ -58,7 +58,6 @@ pub(super) async fn commit(
     Ok(())
 }
 
-/// Returns the number of threads for a load while no client is served.
 pub(super) fn readers() -> u32 {
     cores().min(READERS_MAX) as u32
 }
@@ -103,7 +102,6 @@ pub(super) fn load(snapshot: &StoredSnapshot, readers: u32, exempt: &[Key]) -> i
     .map_err(|error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", snapshot.id())))
 }
 
-/// Copies a snapshot of another store or of another group.
 fn copy(
     group: GroupId,
     store: &SnapshotStore,

@@ -35,7 +35,6 @@ use openraft::OptionalSend;
 use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use panics::catch_apply_panic;
 use parking_lot::RwLock;
-use quorate_alloc;
 use quorate_base::key::Key;
 use quorate_base::limits::{
     FREED_AT_ONCE_BYTES, FREED_FOR_REUSE_BYTES, LONG_ENTRY_BYTES, LONG_ENTRY_COMMANDS, SNAPSHOT_MEMORY_RATIO,
@@ -88,7 +87,6 @@ pub trait ApplyObserver: Send + Sync {
     fn on_changes(&self, _log_id: &LogId, _version: u64, _changes: Vec<ChangeRecord>) {}
 }
 
-/// An observer that does nothing.
 impl ApplyObserver for () {
     fn applied(&self, _log_id: &LogId, _map: &TtlMap) {}
 
@@ -99,7 +97,6 @@ impl ApplyObserver for () {
 pub struct GroupStateMachine {
     group: GroupId,
     map: SharedMap,
-    /// The last applied log id.
     applied: watch::Sender<Option<LogId>>,
     membership: StoredMembership,
     snapshots: SnapshotStore,
@@ -237,8 +234,7 @@ impl GroupStateMachine {
         last.map_or_else(guess, |last| last.bytes())
     }
 
-    /// Returns a builder with a view of the current state. Nothing is applied meanwhile: openraft does both
-    /// from one task, which `&mut self` ensures.
+    /// Nothing is applied meanwhile: openraft does both from one task, which `&mut self` ensures.
     fn builder(&mut self, forced: bool) -> GroupSnapshotBuilder {
         let meta =
             SnapshotMeta { last_log_id: self.last_applied(), last_membership: self.membership.clone() };
@@ -348,7 +344,6 @@ impl RaftStateMachine<TypeConfig> for GroupStateMachine {
     }
 }
 
-/// Returns the state of a group before its first entry.
 fn initial_map(group: GroupId) -> TtlMap {
     if group == META_GROUP { TtlMap::owning_all() } else { TtlMap::new() }
 }
@@ -365,12 +360,10 @@ fn free(mut dropped: Dropped) {
     quorate_alloc::trim_incrementally(|| dropped.free(FREED_AT_ONCE_BYTES));
 }
 
-/// Converts a stored snapshot to openraft's type.
 fn to_group_snapshot(snapshot: StoredSnapshot) -> io::Result<GroupSnapshot> {
     Ok(Snapshot { meta: snapshot_meta(&snapshot)?, snapshot })
 }
 
-/// Runs slow or disk-bound work on a blocking thread.
 pub(crate) async fn blocking<T: Send + 'static>(
     operation: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {

@@ -30,9 +30,7 @@ const DECODED_AHEAD: usize = 1;
 /// The decoded entries of one batch of the log.
 struct DecodedBatch {
     entries: Vec<ReplayEntry>,
-    /// The log ID of each of these entries.
     ids: Vec<LogId>,
-    /// The last change of the membership among the entries.
     members: Option<StoredMembership>,
     last: Option<LogId>,
 }

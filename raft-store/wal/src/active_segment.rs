@@ -14,7 +14,6 @@ pub(crate) struct ActiveSegment {
     pub(crate) segment_id: SegmentId,
     pub(crate) file: Arc<dyn DiskFile>,
     pub(crate) offset: u64,
-    /// The size of the file in bytes.
     size: u64,
     /// The number of batches that this process wrote to it, and the offset of the first one.
     batches: u64,
@@ -24,7 +23,6 @@ pub(crate) struct ActiveSegment {
 }
 
 impl ActiveSegment {
-    /// Continues `file` at `offset`.
     pub(crate) fn new(
         segment_id: SegmentId,
         file: Arc<dyn DiskFile>,
@@ -66,17 +64,14 @@ impl ActiveSegment {
         if is_bulk { ZeroFill::Skipped } else { ZeroFill::Written }
     }
 
-    /// Returns whether nothing was written to the segment yet.
     pub(crate) fn is_fresh(&self) -> bool {
         self.offset == HEADER_BYTES as u64
     }
 
-    /// Returns the free bytes that would remain after writing `bytes`.
     pub(crate) fn remaining_after(&self, bytes: usize) -> usize {
         usize::try_from(self.size.saturating_sub(self.offset)).unwrap_or(usize::MAX).saturating_sub(bytes)
     }
 
-    /// Returns whether `bytes` fit and leave `reserved` bytes free.
     pub(crate) fn fits(&self, bytes: usize, reserved: u64) -> bool {
         self.offset + bytes as u64 + reserved <= self.size
     }

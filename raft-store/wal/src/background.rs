@@ -162,7 +162,6 @@ impl BackgroundWorker {
         }
     }
 
-    /// Runs all jobs that are ready.
     #[cfg(any(test, feature = "simulation"))]
     fn run_ready_jobs(&mut self) {
         let supply = self.supply.clone();
@@ -205,8 +204,7 @@ impl Drop for BackgroundWorker {
     }
 }
 
-/// Returns the next job. Removals come first because they free space. No segment is preallocated once the log
-/// is closing.
+/// Removals come first because they free space. Nothing is preallocated once the log is closing.
 fn next_job(state: &mut PreallocatorState, last_attempt: Option<(u64, u64)>) -> Option<Job> {
     let requested = state.requested.filter(|&requested| last_attempt != Some(requested) && !state.closing);
     let retired = state.retired.pop_front().map(Job::Retire);

@@ -18,7 +18,6 @@ pub(crate) struct Cursor {
 }
 
 impl Cursor {
-    /// Returns whether the next search begins with the segment's first entry.
     pub(crate) fn is_at_start(self) -> bool {
         (self.group, self.index) == (0, 0)
     }

@@ -53,12 +53,10 @@ impl Boot {
 pub(crate) struct DeferringGroups(BTreeMap<GroupId, Boot>);
 
 impl DeferringGroups {
-    /// Returns a group's marker.
     pub(crate) fn get(&self, group: GroupId) -> Option<Boot> {
         self.0.get(&group).copied()
     }
 
-    /// Sets or removes a group's marker.
     pub(crate) fn set(&mut self, group: GroupId, boot: Option<Boot>) {
         match boot {
             Some(boot) => self.0.insert(group, boot),

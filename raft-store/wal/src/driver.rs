@@ -49,7 +49,6 @@ impl LogShared {
         Ok((shared, writer))
     }
 
-    /// Wakes the writer to check again for free space.
     pub(crate) fn wake(&self) {
         self.memory.lock().retry = true;
         self.work.notify_one();
@@ -63,13 +62,11 @@ pub(crate) struct Driver(pub(super) Arc<LogShared>);
 enum NextStep {
     Flush,
     Sync,
-    /// The log has been idle for a while.
     Idle,
     Stop,
 }
 
 impl Driver {
-    /// Drives `writer` until the log closes.
     pub(crate) fn run(self, mut writer: Writer) {
         loop {
             let flushed = match self.next(&writer) {
@@ -96,7 +93,6 @@ impl Driver {
         self.fail_stalled();
     }
 
-    /// Releases the operations' queue capacity and runs their callbacks.
     pub(crate) fn complete(&self, flushed: Completions) {
         self.0.space.add_permits(flushed.charged);
         flushed.complete();

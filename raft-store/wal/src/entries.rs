@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 
 use crate::record::{EntryId, LogPosition};
 
-/// The number of entries in a chunk.
 const CHUNK: u64 = 256;
 
 /// A compact [`LogPosition`]. An empty slot has a `len` of 0.
@@ -55,37 +54,31 @@ pub(crate) struct Entries {
 }
 
 impl Entries {
-    /// Returns the number of entries.
     pub(crate) fn len(&self) -> u64 {
         self.count
     }
 
-    /// Returns the memory that the entries take, in bytes.
     pub(crate) fn bytes(&self) -> u64 {
         self.count * size_of::<EntrySlot>() as u64
     }
 
-    /// Returns the lowest index that has an entry.
     pub(crate) fn first(&self) -> Option<u64> {
         let (chunk, slots) = self.chunks.first_key_value()?;
         let nth = slots.iter().position(|slot| slot.len > 0)?;
         Some(chunk * CHUNK + nth as u64)
     }
 
-    /// Returns the highest index that has an entry.
     pub(crate) fn last(&self) -> Option<u64> {
         let (chunk, slots) = self.chunks.last_key_value()?;
         Some(chunk * CHUNK + (slots.len() as u64 - 1))
     }
 
-    /// Returns the entry at `index`.
     pub(crate) fn get(&self, index: u64) -> Option<(EntryId, LogPosition)> {
         let slot = self.chunks.get(&(index / CHUNK))?.get((index % CHUNK) as usize)?;
         let (at, (term, node)) = (slot.position()?, self.leaders.get(index)?);
         Some((EntryId { term, node, index }, at))
     }
 
-    /// Returns the positions of the entries in `start..end`, in order.
     pub(crate) fn positions(&self, start: u64, end: u64) -> impl Iterator<Item = (u64, LogPosition)> {
         let chunks = (start < end).then(|| self.chunks.range(start / CHUNK..=(end - 1) / CHUNK));
         chunks.into_iter().flatten().flat_map(move |(chunk, slots)| {
@@ -113,7 +106,6 @@ impl Entries {
         old
     }
 
-    /// Removes entries from `from` on.
     pub(crate) fn truncate(&mut self, from: u64) -> Freed {
         let mut removed = self.chunks.split_off(&(from / CHUNK));
         if let Some(mut slots) = removed.remove(&(from / CHUNK)) {
@@ -129,7 +121,6 @@ impl Entries {
         self.release(&removed)
     }
 
-    /// Removes entries below `first`.
     pub(crate) fn purge(&mut self, first: u64) -> Freed {
         let retained = self.chunks.split_off(&(first / CHUNK));
         let mut removed = std::mem::replace(&mut self.chunks, retained);
@@ -190,12 +181,10 @@ impl TermRuns {
         }
     }
 
-    /// Removes entries from `from` on.
     pub(crate) fn truncate(&mut self, from: u64) {
         self.0.split_off(&from);
     }
 
-    /// Removes entries below `first`.
     pub(crate) fn purge(&mut self, first: u64) {
         let leader = self.get(first);
         self.0 = self.0.split_off(&first);

@@ -66,13 +66,11 @@ pub enum WalError {
 }
 
 impl WalError {
-    /// Adds to an I/O error the name of the file it concerns.
     pub(crate) fn io(file: &str) -> impl FnOnce(io::Error) -> Self + '_ {
         move |source| Self::Io { file: file.to_owned(), source }
     }
 }
 
-/// Prefixes an I/O error with the action that failed.
 pub(crate) fn io_context(what: impl std::fmt::Display) -> impl FnOnce(io::Error) -> io::Error {
     move |error| io::Error::new(error.kind(), format!("{what}: {error}"))
 }
@@ -90,17 +88,14 @@ pub(crate) struct LogFailure {
 }
 
 impl LogFailure {
-    /// Stores `error`.
     pub(crate) fn new(error: &io::Error) -> Self {
         Self { kind: error.kind(), reason: error.to_string().into() }
     }
 
-    /// Returns the failure as an error for one caller.
     pub(crate) fn to_io(&self) -> io::Error {
         io::Error::new(self.kind, WalError::Failed(self.reason.to_string()))
     }
 
-    /// Returns the failure for [`crate::SharedLog::health`].
     pub(crate) fn to_wal(&self) -> WalError {
         WalError::Failed(self.reason.to_string())
     }

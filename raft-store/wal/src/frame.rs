@@ -14,11 +14,8 @@ use std::io;
 
 use crate::error::WalError;
 
-/// The size of a segment's header in bytes.
 pub(crate) const HEADER_BYTES: usize = 32;
-/// The size of a batch header in bytes. The records follow it.
 pub(crate) const BATCH_HEADER_BYTES: usize = 40;
-/// The alignment of batches: they start at multiples of this.
 pub(crate) const ALIGN: usize = 8;
 
 const SEGMENT_MAGIC: [u8; 8] = *b"QRWAL\r\n\0";
@@ -32,24 +29,19 @@ const SUFFIX: &str = ".wal";
 /// Identifies a segment of a particular log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SegmentId {
-    /// The salt of the log.
     pub(crate) salt: u64,
-    /// The number of the segment.
     pub(crate) segment: u64,
 }
 
-/// Returns the file name of a segment.
 pub(crate) fn segment_name(segment: u64) -> String {
     format!("{segment:020}{SUFFIX}")
 }
 
-/// Parses the segment number from a file name.
 pub(crate) fn parse_segment_name(name: &str) -> Option<u64> {
     let number = name.strip_suffix(SUFFIX)?.parse().ok()?;
     (segment_name(number) == name).then_some(number)
 }
 
-/// Returns the header of a segment.
 pub(crate) fn header(segment_id: SegmentId) -> [u8; HEADER_BYTES] {
     let mut bytes = [0; HEADER_BYTES];
     bytes[..8].copy_from_slice(&SEGMENT_MAGIC);
@@ -61,7 +53,6 @@ pub(crate) fn header(segment_id: SegmentId) -> [u8; HEADER_BYTES] {
     bytes
 }
 
-/// Checks that `bytes` start with the header of `segment`, and returns the segment's id.
 pub(crate) fn check_header(segment: u64, bytes: &[u8]) -> Result<SegmentId, WalError> {
     let file = segment_name(segment);
     let Some(actual) = bytes.get(..HEADER_BYTES).filter(|actual| actual[..8] == SEGMENT_MAGIC) else {
@@ -117,7 +108,6 @@ fn has_magic(bytes: &[u8]) -> bool {
 /// A valid batch header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct BatchHeader {
-    /// The number of the batch.
     pub(crate) batch: u64,
     /// Whether all earlier batches were durable when this one was written.
     pub(crate) follows_sync: bool,
@@ -135,11 +125,8 @@ impl BatchHeader {
 /// A valid batch. All offsets count from its own start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LogFrame {
-    /// The number of the batch.
     pub(crate) batch: u64,
-    /// The offset at which its records start.
     pub(crate) records: usize,
-    /// The offset at which its records end.
     pub(crate) records_end: usize,
     /// The offset at which the next batch starts.
     pub(crate) end: usize,

@@ -21,7 +21,6 @@ use crate::segment_usage::SegmentUsage;
 pub(crate) struct GroupIndex {
     /// The last durable vote.
     pub(crate) vote: Option<Bytes>,
-    /// The last entry purged.
     pub(crate) purged: Option<EntryId>,
     /// The entry positions by log index. During recovery, entries relocated by compaction may still be
     /// missing.
@@ -49,7 +48,6 @@ impl Index {
         &self.live
     }
 
-    /// Returns the groups that defer syncs.
     pub(crate) fn deferring(&self) -> &DeferringGroups {
         &self.deferring
     }
@@ -59,7 +57,6 @@ impl Index {
         self.groups.values().map(|state| state.entries.bytes()).sum()
     }
 
-    /// Applies the effect of a durable record.
     pub(crate) fn apply(&mut self, effect: Effect) {
         match effect {
             Effect::Entry { group, id, at } => {

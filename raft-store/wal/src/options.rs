@@ -7,7 +7,6 @@ use crate::view::CacheLimits;
 /// The maximum size of one append in bytes. With `QUEUE_BYTES_CEILING`, it keeps a batch's length within 32
 /// bits.
 pub const APPEND_BYTES_MAX: usize = 1 << 30;
-/// The largest queue that may be configured, in bytes.
 pub(crate) const QUEUE_BYTES_CEILING: usize = 1 << 30;
 /// The smallest segment that may be configured, in bytes. A batch of a few records fits into it.
 pub(crate) const SEGMENT_BYTES_MIN: u64 = 4 << 10;
@@ -37,7 +36,6 @@ pub(crate) const READ_BYTES: usize = if cfg!(test) { 256 } else { 1 << 20 };
 /// Appends leave 1/N of a segment free, up to [`RESERVE_BYTES_MAX`], so that votes, truncations and purges
 /// still fit when the next segment cannot be created.
 pub(crate) const RESERVE_DIVISOR: u64 = 8;
-/// The maximum size of a segment's reserved space, in bytes.
 pub(crate) const RESERVE_BYTES_MAX: u64 = 1 << 20;
 /// The delay before segment preallocation is retried, unless a segment is removed first.
 pub(crate) const PREPARE_RETRY: Duration = Duration::from_secs(1);
@@ -75,14 +73,12 @@ pub struct WalOptions {
 }
 
 impl WalOptions {
-    /// Returns these options, clamped to the supported ranges.
     pub(crate) fn clamped(self) -> Self {
         let queue_bytes = self.queue_bytes.clamp(1, QUEUE_BYTES_CEILING);
         let segment_bytes = self.segment_bytes.clamp(SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX);
         Self { queue_bytes, segment_bytes, ..self }
     }
 
-    /// Returns the current limits of the entry cache.
     pub(crate) fn cache_limits(&self) -> CacheLimits {
         let since_ns = (self.clock)().saturating_sub(CACHED_FOR.as_nanos() as u64);
         CacheLimits { bytes_max: self.cache_bytes, since_ns }

@@ -55,7 +55,6 @@ pub(crate) struct PreallocatorState {
     failure: Option<LogFailure>,
     prepared: u64,
     pub(crate) closing: bool,
-    /// Whether the preallocation thread has exited.
     pub(crate) ended: bool,
 }
 
@@ -78,12 +77,10 @@ impl Preallocator {
         self.state.lock().disk_full_reason.clone()
     }
 
-    /// Returns the number of segments made since the log was opened.
     pub(crate) fn prepared(&self) -> u64 {
         self.state.lock().prepared
     }
 
-    /// Requests a segment.
     pub(crate) fn request(&self, segment: u64, bytes: u64) {
         self.request_locked(&mut self.state.lock(), segment, bytes);
     }
@@ -95,7 +92,6 @@ impl Preallocator {
         }
     }
 
-    /// Records the result of an attempt to preallocate a segment.
     pub(crate) fn record_attempt(
         &self,
         pool: &SegmentPool,
@@ -135,8 +131,7 @@ impl Preallocator {
 }
 
 impl Preallocator {
-    /// Implements [`SegmentSource::take`]. The check and the request happen under one lock; otherwise a
-    /// segment that becomes ready in between would be requested twice.
+    /// Checks and requests under one lock, or a segment ready in between would be requested twice.
     pub(crate) fn take(
         &self,
         segment: u64,
@@ -163,7 +158,6 @@ impl Preallocator {
         Ok(None)
     }
 
-    /// Implements [`SegmentSource::retire`].
     pub(crate) fn retire(&self, retired: Retired) {
         self.state.lock().retired.push_back(retired);
         self.work.notify_one();

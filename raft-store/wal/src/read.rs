@@ -39,12 +39,10 @@ impl EntryLocation {
         }
     }
 
-    /// Returns whether [`EntryLocation::load`] reads the disk.
     pub(crate) fn is_stored(&self) -> bool {
         matches!(self, Self::Stored { .. })
     }
 
-    /// Returns the bytes that the entry takes in a segment.
     pub(crate) fn stored_bytes(&self) -> u64 {
         match self {
             Self::Cached(entry) => entry.stored_bytes() as u64,
@@ -53,7 +51,6 @@ impl EntryLocation {
     }
 }
 
-/// Loads all of these entries, in order.
 pub(crate) fn load_all(locations: Vec<EntryLocation>) -> io::Result<Vec<LogEntry>> {
     let bytes: u64 =
         locations.iter().filter(|location| location.is_stored()).map(EntryLocation::stored_bytes).sum();

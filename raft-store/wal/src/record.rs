@@ -51,7 +51,6 @@ pub struct LogEntry {
 }
 
 impl LogEntry {
-    /// Returns the bytes that the entry takes in a segment.
     pub(crate) fn stored_bytes(&self) -> usize {
         ENTRY_OVERHEAD + self.payload.len()
     }
@@ -60,11 +59,8 @@ impl LogEntry {
 /// The position of an entry's record on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LogPosition {
-    /// The segment.
     pub(crate) segment: u64,
-    /// The offset of the record in the segment.
     pub(crate) offset: u64,
-    /// The length of the record in bytes.
     pub(crate) len: u32,
 }
 
@@ -72,19 +68,36 @@ pub(crate) struct LogPosition {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Effect {
     /// An entry is stored at this position. It is either new or relocated by compaction.
-    Entry { group: GroupId, id: EntryId, at: LogPosition },
-    /// A group has this vote.
-    Vote { group: GroupId, vote: Bytes },
-    /// The entries from this index on are removed.
-    Truncate { group: GroupId, from: u64 },
-    /// The entries up to this one are removed.
-    Purge { group: GroupId, upto: EntryId },
+    Entry {
+        group: GroupId,
+        id: EntryId,
+        at: LogPosition,
+    },
+    Vote {
+        group: GroupId,
+        vote: Bytes,
+    },
+    Truncate {
+        group: GroupId,
+        from: u64,
+    },
+    Purge {
+        group: GroupId,
+        upto: EntryId,
+    },
     /// Everything of a group is removed except its vote.
-    Clear { group: GroupId },
-    /// A group has committed this entry and all entries before it.
-    Committed { group: GroupId, id: EntryId },
+    Clear {
+        group: GroupId,
+    },
+    Committed {
+        group: GroupId,
+        id: EntryId,
+    },
     /// A group defers syncs during this boot, or no longer does.
-    Defers { group: GroupId, boot: Option<Boot> },
+    Defers {
+        group: GroupId,
+        boot: Option<Boot>,
+    },
     /// The votes and purges of all groups follow in this batch. No older records are needed for them.
     Checkpoint,
 }
@@ -99,7 +112,6 @@ pub(crate) struct LogBatch {
 }
 
 impl LogBatch {
-    /// Begins a batch that will be written at `offset` of `segment`. `buffer` is reused.
     pub(crate) fn begin(segment: u64, offset: u64, mut buffer: Vec<u8>) -> Self {
         frame::begin(&mut buffer);
         Self { segment, offset, bytes: buffer, effects: Vec::new() }
@@ -128,7 +140,6 @@ impl LogBatch {
         Ok(())
     }
 
-    /// Adds a record other than an entry's.
     pub(crate) fn push(&mut self, effect: Effect) {
         let out = &mut self.bytes;
         match &effect {
@@ -216,7 +227,6 @@ pub(crate) fn for_each_effect(
     Ok(())
 }
 
-/// Returns whether a batch's records begin with the state of all groups ([`Effect::Checkpoint`]).
 pub(crate) fn starts_with_checkpoint(records: &[u8]) -> bool {
     records.first() == Some(&CHECKPOINT)
 }

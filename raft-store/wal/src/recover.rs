@@ -39,7 +39,6 @@ pub(crate) type ReportProgress<'a> = &'a dyn Fn(u64, u64);
 /// The result of recovery.
 #[derive(Debug)]
 pub(crate) struct Recovered {
-    /// The content of the log.
     pub(crate) index: Index,
     /// The segments of the log. New batches go to the last one.
     pub(crate) files: BTreeMap<u64, Arc<dyn DiskFile>>,
@@ -47,7 +46,6 @@ pub(crate) struct Recovered {
     pub(crate) segment_id: SegmentId,
     /// The offset in that segment at which the next batch begins.
     pub(crate) offset: u64,
-    /// The number of the next batch.
     pub(crate) next_batch: u64,
     /// Whether the last batch is an empty one.
     pub(crate) sealed: bool,
@@ -195,7 +193,6 @@ impl SegmentScan {
         self.scan_tail(segment_id, at, window)
     }
 
-    /// Applies a valid batch at `at` with these records.
     fn apply_batch(
         &mut self,
         segment_id: SegmentId,
@@ -289,8 +286,6 @@ impl SegmentScan {
         self.index.check()
     }
 
-    /// Returns the corruption error for a position that should contain a batch, with the groups whose records
-    /// are readable there.
     fn corruption_at(&self, segment: u64, offset: usize, what: &str) -> WalError {
         match self.groups.get(&segment).filter(|groups| !groups.is_empty()) {
             Some(groups) => corrupt(segment, offset, format!("{what}; affected groups: {groups:?}")),

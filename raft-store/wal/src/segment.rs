@@ -15,7 +15,6 @@ use crate::error::{io_context, is_disk_full};
 use crate::frame::{BATCH_HEADER_BYTES, HEADER_BYTES, SegmentId, header, segment_name};
 use crate::options::{WalOptions, ZERO_FILL_CHUNK};
 
-/// The suffix of a segment that is not complete.
 pub(crate) const UNFINISHED_SUFFIX: &str = ".tmp";
 /// The suffix of a spare: an obsolete segment that is kept for recycling.
 pub(crate) const SPARE_SUFFIX: &str = ".spare";
@@ -45,7 +44,6 @@ pub(crate) struct SegmentPool {
 /// A segment that is no longer needed.
 #[derive(Debug)]
 pub(crate) struct Retired {
-    /// The number of the segment.
     pub(crate) segment: u64,
     /// The log's handle to the file. Readers may have others.
     pub(crate) file: Arc<dyn DiskFile>,
@@ -119,8 +117,6 @@ impl SegmentPool {
         Ok(())
     }
 
-    /// Returns a message that explains why a segment of `bytes` cannot be created, and how much space is
-    /// missing.
     pub(crate) fn disk_full_message(&self, bytes: u64, error: &io::Error) -> String {
         let needed = bytes.max(self.segment_bytes);
         match self.disk.free_bytes() {
@@ -184,8 +180,7 @@ pub(crate) fn erase_batch_header(file: &dyn DiskFile, offset: u64) -> io::Result
     file.write_at(offset, &[0; BATCH_HEADER_BYTES][..len as usize])
 }
 
-/// Writes zeros over `from..to`, durably. It syncs after each chunk, so that the log's own sync never has to
-/// wait for a whole segment of zeros.
+/// Syncs after each chunk, so the log's own sync never waits for a whole segment of zeros.
 fn write_zeros(file: &dyn DiskFile, from: u64, to: u64) -> io::Result<()> {
     let zeros = vec![0; ZERO_FILL_CHUNK.min(to.saturating_sub(from) as usize)];
     let mut at = from;
@@ -198,7 +193,7 @@ fn write_zeros(file: &dyn DiskFile, from: u64, to: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes a segment. This is durable before the next segment is removed, so a crash never leaves a gap.
+/// Durable before the next segment is removed, so a crash never leaves a gap.
 pub(crate) fn remove(disk: &dyn Disk, segment: u64) -> io::Result<()> {
     let name = segment_name(segment);
     disk.remove(&name).and_then(|()| disk.sync_dir()).map_err(io_context(format!("removing {name}")))

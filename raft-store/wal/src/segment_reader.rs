@@ -48,7 +48,6 @@ pub(crate) fn read_all(
 }
 
 impl Window<'_> {
-    /// Returns the size of the whole segment in bytes.
     pub(crate) fn size(&self) -> usize {
         self.size
     }
@@ -73,7 +72,6 @@ impl Window<'_> {
         Ok(self.buffer[..self.filled].get(at - self.start..).unwrap_or_default())
     }
 
-    /// Drops the bytes before `at` from the buffer.
     fn advance(&mut self, at: usize) {
         let consumed = (at - self.start).min(self.filled);
         self.buffer.copy_within(consumed..self.filled, 0);

@@ -20,7 +20,6 @@ struct Segment {
 }
 
 impl SegmentUsage {
-    /// Adds an entry of `bytes`.
     pub(crate) fn add(&mut self, segment: u64, group: GroupId, bytes: u64) {
         let live = self.segments.entry(segment).or_default();
         *live.groups.entry(group).or_default() += bytes;
@@ -28,7 +27,6 @@ impl SegmentUsage {
         self.total += bytes;
     }
 
-    /// Subtracts entries that were removed.
     pub(crate) fn free(&mut self, group: GroupId, freed: Freed) {
         for (segment, bytes) in freed {
             let Some(live) = self.segments.get_mut(&segment) else { continue };
@@ -46,17 +44,14 @@ impl SegmentUsage {
         }
     }
 
-    /// Returns the live bytes in a segment.
     pub(crate) fn bytes_in(&self, segment: u64) -> u64 {
         self.segments.get(&segment).map_or(0, |live| live.bytes)
     }
 
-    /// Returns the live bytes in all segments.
     pub(crate) fn total(&self) -> u64 {
         self.total
     }
 
-    /// Returns whether a segment has no live entries.
     pub(crate) fn is_dead(&self, segment: u64) -> bool {
         !self.segments.contains_key(&segment)
     }

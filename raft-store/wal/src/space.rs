@@ -25,12 +25,10 @@ pub(crate) struct StalledQueue {
 }
 
 impl StalledQueue {
-    /// Returns whether no operation waits.
     pub(crate) fn is_empty(&self) -> bool {
         self.operations.is_empty()
     }
 
-    /// Returns the number of waiting operations.
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
         self.operations.len()
@@ -85,7 +83,6 @@ impl StalledQueue {
         self.operations.push_back(operation);
     }
 
-    /// Takes all operations in arrival order.
     pub(crate) fn take(&mut self) -> VecDeque<LogOperation> {
         std::mem::take(self).operations
     }

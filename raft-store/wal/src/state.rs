@@ -32,19 +32,16 @@ pub type OnDurable = Box<dyn FnOnce(io::Result<()>) + Send>;
 pub(crate) struct Callback(Option<OnDurable>);
 
 impl Callback {
-    /// Creates a callback that calls `done` once, if there is one.
     pub(crate) fn new(done: Option<OnDurable>) -> Self {
         Self(done)
     }
 
-    /// Calls the callback with `result`.
     pub(crate) fn complete(mut self, result: io::Result<()>) {
         if let Some(done) = self.0.take() {
             done(result);
         }
     }
 
-    /// Returns whether a caller waits for the result.
     #[cfg(any(test, feature = "simulation"))]
     pub(crate) fn is_awaited(&self) -> bool {
         self.0.is_some()
@@ -64,7 +61,6 @@ impl Drop for Callback {
     }
 }
 
-/// Returns the error for operations that come after [`crate::SharedLog::close`].
 pub(crate) fn closed() -> io::Error {
     io::Error::new(io::ErrorKind::BrokenPipe, "the log is closed")
 }
@@ -101,12 +97,10 @@ impl LogChange {
         OPERATION_COST + self.stored_bytes()
     }
 
-    /// Returns the group of an append whose sync may be deferred.
     fn deferring_group(&self) -> Option<GroupId> {
         matches!(self, Self::Append { deferred: true, .. }).then(|| self.group())
     }
 
-    /// Returns the group that the change belongs to.
     pub(crate) fn group(&self) -> GroupId {
         match self {
             Self::Append { group, .. }
@@ -127,7 +121,6 @@ pub(crate) struct LogOperation {
     pub(crate) charged: usize,
     /// The number of the operation among all operations, from 1 on. [`WalState::enqueue`] sets it.
     pub(crate) number: u64,
-    /// The time at which the operation was enqueued, by the log's clock.
     pub(crate) enqueued_ns: u64,
 }
 
@@ -159,12 +152,10 @@ pub(crate) struct WalState {
 }
 
 impl WalState {
-    /// Creates the state right after recovery.
     pub(crate) fn new(index: Index, files: BTreeMap<u64, Arc<dyn DiskFile>>, boot: Boot) -> Self {
         Self { view: View::new(&index), index, files, boot, ..Self::default() }
     }
 
-    /// Returns the first failure as an error, if there was one.
     pub(crate) fn check(&self) -> io::Result<()> {
         self.failure.as_ref().map_or(Ok(()), |failure| Err(failure.to_io()))
     }
@@ -319,7 +310,6 @@ impl WalState {
         !self.queue.is_empty() || (!self.waiting.is_empty() && self.retry)
     }
 
-    /// Takes all operations that are to be written, in order.
     pub(crate) fn take_all(&mut self) -> VecDeque<LogOperation> {
         let mut all = self.waiting.take();
         all.append(&mut self.queue);
@@ -339,21 +329,18 @@ impl WalState {
 /// The results of a flush's operations. Their callbacks run after all locks are released.
 #[derive(Default)]
 pub(crate) struct Completions {
-    /// The bytes that the operations were charged in the queue.
     pub(crate) charged: usize,
     done: Vec<Callback>,
     failure: Option<LogFailure>,
 }
 
 impl Completions {
-    /// Creates the results of `operations`. They are durable unless there was a `failure`.
     pub(crate) fn new(operations: VecDeque<LogOperation>, failure: Option<LogFailure>) -> Self {
         let charged = operations.iter().map(|operation| operation.charged).sum();
         let done = operations.into_iter().map(|operation| operation.done).collect();
         Self { charged, done, failure }
     }
 
-    /// Calls all callbacks, in the order of the operations.
     pub(crate) fn complete(self) {
         for done in self.done {
             done.complete(self.failure.as_ref().map_or(Ok(()), |failure| Err(failure.to_io())));

@@ -100,7 +100,6 @@ impl WalStats {
 }
 
 impl WalState {
-    /// Counts a batch.
     pub(crate) fn count_batch(&mut self, batch: BatchStats) {
         let BatchStats { operations, bytes, relocated, sync_ns } = batch;
         self.stats.batches += 1;
@@ -114,7 +113,6 @@ impl WalState {
         self.histograms.batch_bytes.observe(bytes as f64);
     }
 
-    /// Records a sync and its duration.
     pub(crate) fn count_sync(&mut self, sync_ns: u64) {
         self.stats.syncs += 1;
         self.stats.sync_ns += sync_ns;

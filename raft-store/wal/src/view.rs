@@ -37,7 +37,6 @@ pub(crate) struct Cached {
 }
 
 impl Cached {
-    /// Returns the memory that the entry takes, in bytes.
     fn bytes(&self) -> u64 {
         CACHED_OVERHEAD_BYTES + self.entry.payload.len() as u64
     }
@@ -104,7 +103,6 @@ impl GroupEntries {
         entries.and_then(|entries| entries.get(self.stored.end - 1)).map(|(id, _)| id)
     }
 
-    /// Returns the number of cached entries with an index below `index`.
     fn cached_below(&self, index: u64) -> usize {
         let first = self.cached.front().map_or(index, |cached| cached.entry.id.index);
         usize::try_from(index.saturating_sub(first)).unwrap_or(usize::MAX).min(self.cached.len())
@@ -121,7 +119,6 @@ impl GroupEntries {
         self.cached.range(from..self.cached_below(end).max(from))
     }
 
-    /// Returns the number of entries, their bytes, and the first and last index.
     pub(crate) fn stats(&self) -> GroupStats {
         let stored = self.stored.end - self.stored.start;
         GroupStats {
@@ -149,7 +146,6 @@ impl GroupEntries {
     }
 }
 
-/// Frees memory that a queue needed when it was longer.
 fn shrink<T>(queue: &mut VecDeque<T>) {
     if queue.capacity() > 4 * queue.len() + EVICTION_SLACK {
         queue.shrink_to(2 * queue.len());
@@ -171,14 +167,12 @@ pub(crate) struct View {
 }
 
 impl View {
-    /// Creates the view right after recovery, with nothing in memory.
     pub(crate) fn new(index: &Index) -> Self {
         let groups = index.groups().iter();
         let groups = groups.map(|(&group, state)| (group, GroupEntries::new(state.purged, &state.entries)));
         Self { groups: groups.collect(), ..Self::default() }
     }
 
-    /// Returns the bytes that entries take in memory.
     pub(crate) fn cached_bytes(&self) -> u64 {
         self.cached_bytes
     }
@@ -215,7 +209,7 @@ impl View {
         Ok(())
     }
 
-    /// Removes entries from `from` on. `entries` are the group's entries on disk.
+    /// `entries` are the group's entries on disk.
     pub(crate) fn truncate(&mut self, group: GroupId, from: u64, entries: Option<&Entries>) {
         let view = self.groups.entry(group).or_default();
         let removed = view.cached.split_off(view.cached_below(from));
@@ -225,8 +219,7 @@ impl View {
         self.account_removed(group, removed);
     }
 
-    /// Removes entries up to `upto`, which may lie after the last one. `entries` are the group's entries on
-    /// disk.
+    /// `upto` may lie after the last entry. `entries` are the group's entries on disk.
     pub(crate) fn purge(&mut self, group: GroupId, upto: EntryId, entries: Option<&Entries>) {
         let view = self.groups.entry(group).or_default();
         if view.purged.is_some_and(|purged| purged.index >= upto.index) {
@@ -242,7 +235,6 @@ impl View {
         self.account_removed(group, removed);
     }
 
-    /// Removes everything of a group.
     pub(crate) fn clear(&mut self, group: GroupId) {
         let removed = self.groups.remove(&group).unwrap_or_default();
         self.account_removed(group, removed.cached);

@@ -47,7 +47,6 @@ pub(crate) struct Writer {
     unsynced_since_ns: Option<u64>,
     /// Whether the last flush ran out of disk space.
     stalled: bool,
-    /// How far compaction has progressed in the oldest segment.
     compaction_cursor: Cursor,
     /// Whether [`Self::compact`] is in progress, with no other write since its last step.
     compacting: bool,
@@ -55,7 +54,6 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Creates a writer that continues a recovered log. Also returns the initial [`WalState`].
     pub(crate) fn new(
         disk: Arc<dyn Disk>,
         recovered: Recovered,
@@ -224,7 +222,6 @@ impl Writer {
         written.map_or_else(|error| self.fail(memory, VecDeque::new(), &error), |_| Completions::default())
     }
 
-    /// Returns whether [`Self::compact`] has more to do.
     pub(crate) fn is_compacting(&self) -> bool {
         self.compacting
     }
@@ -289,7 +286,6 @@ impl Writer {
         memory.lock().retry = true;
     }
 
-    /// Returns whether [`Self::seal`] has nothing to do.
     pub(crate) fn is_sealed(&self) -> bool {
         self.sealed || self.active.is_fresh() || !self.active.fits(BATCH_HEADER_BYTES, 0)
     }

@@ -11,7 +11,6 @@ use quorate_node::{COMMIT, LONG_VERSION, VERSION};
 use crate::error::Failure;
 use crate::output::{Format, Output};
 
-/// Prints version and commit.
 pub(crate) fn version(mut output: Output) -> Result<(), Failure> {
     Ok(output.line(&version_text(output.format, COMMIT))?)
 }
@@ -27,12 +26,11 @@ fn version_text(format: Format, commit: &str) -> String {
     }
 }
 
-/// Prints the description of the HTTP API. It is the same as `GET /v1/openapi.json`, but needs no node.
+/// The same as `GET /v1/openapi.json`, but needs no node.
 pub(crate) fn openapi(mut output: Output) -> Result<(), Failure> {
     Ok(output.bytes(quorate_http::openapi().as_bytes())?)
 }
 
-/// The name of the program, as a shell knows it.
 const PROGRAM: &str = "quorate";
 
 #[derive(Debug, clap::Args)]
@@ -60,7 +58,6 @@ pub(crate) struct ManArgs {
     dir: Option<PathBuf>,
 }
 
-/// Prints the completion script of `command` for a shell.
 pub(crate) fn completion(
     args: &CompletionArgs,
     command: Command,
@@ -80,7 +77,6 @@ fn script(shell: CompletionShell, mut command: Command) -> Vec<u8> {
     script
 }
 
-/// Prints the manual page of `command`, or writes one page for each of its commands.
 pub(crate) fn man(args: &ManArgs, command: Command, output: &mut Output) -> Result<(), Failure> {
     if let Some(dir) = &args.dir {
         std::fs::create_dir_all(dir)?;

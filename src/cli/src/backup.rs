@@ -124,7 +124,6 @@ impl From<BackupStorageError> for Failure {
     }
 }
 
-/// Runs a `quorate backup` command.
 pub(crate) async fn run(session: ApiSession, command: BackupCommand) -> Result<(), Failure> {
     match command {
         BackupCommand::Create { location, incremental } => {
@@ -158,7 +157,6 @@ impl LocationArg {
     }
 }
 
-/// Sets, disables or shows the backup schedule.
 async fn schedule_backups(
     mut session: ApiSession,
     schedule: Option<BackupSchedule>,
@@ -211,7 +209,7 @@ async fn create(mut session: ApiSession, storage: &BackupStorage, incremental: b
     ))?)
 }
 
-/// Streams a backup of a cluster to `storage`. It is incremental if `since` names a full backup.
+/// The backup is incremental if `since` names a full backup.
 pub(crate) async fn take_backup(
     client: &Client,
     storage: &BackupStorage,
@@ -335,7 +333,6 @@ fn is_untouched(namespace: &NamespaceView) -> bool {
     namespace.keys == 0 && [initial, NamespaceSettings::default()].contains(&namespace.settings)
 }
 
-/// Returns the names of the namespaces of a backup, or `only` one of them.
 pub(crate) fn namespace_names(
     head: &BackupHead,
     only: Option<&str>,
@@ -353,8 +350,7 @@ pub(crate) fn namespace_names(
     }
 }
 
-/// Creates the namespaces of a backup with their settings. Namespaces that are already in use are left
-/// unchanged.
+/// Namespaces that are already in use are left unchanged.
 pub(crate) async fn create_namespaces(
     session: &ApiSession,
     head: &BackupHead,

@@ -16,7 +16,6 @@ use crate::table::format_bytes;
 
 /// The overhead of an entry beyond its key and value, in bytes: its record and its index in a page.
 const ENTRY_EXTRA_BYTES: u64 = 30;
-/// Memory of a deadline, bytes.
 const DEADLINE_BYTES: u64 = 16;
 /// The extra overhead of a value that is too large for a page, in bytes.
 const LARGE_EXTRA_BYTES: u64 = 64;
@@ -34,7 +33,6 @@ const FRAGMENTATION_PERCENT: u64 = 5;
 const HEADROOM_DIVISOR: u64 = 4;
 /// Disk bytes per byte of keys and values: the current snapshot, the next one, and headroom.
 const DISK_FACTOR: u64 = 3;
-/// The disk space for the log, in bytes.
 const LOG_BYTES: u64 = 512 << 20;
 /// The recommended maximum data size of a group, and so of one snapshot, in bytes.
 const GROUP_BYTES: u64 = 8 << 30;
@@ -111,7 +109,6 @@ fn plan(args: &PlanArgs) -> ClusterPlan {
     }
 }
 
-/// Prints the estimate.
 pub(crate) fn run(args: &PlanArgs, mut output: Output) -> Result<(), Failure> {
     let plan = plan(args);
     if output.format == Format::Json {

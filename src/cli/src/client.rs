@@ -36,25 +36,21 @@ impl CliRequest {
         Self { request: ApiRequest::new(method, path), is_write, about }
     }
 
-    /// Adds a header.
     pub(crate) fn header(mut self, name: HeaderName, value: impl Into<String>) -> Self {
         self.request = self.request.header(name, value);
         self
     }
 
-    /// Makes the write conditional on the key's version.
     pub(crate) fn if_version(mut self, version: u64) -> Self {
         self.request = self.request.if_version(version);
         self
     }
 
-    /// Sets the body, which is written as JSON.
     pub(crate) fn json(mut self, body: &impl fmt::Display) -> Self {
         self.request = self.request.json(body);
         self
     }
 
-    /// Sets a timeout that replaces the client's.
     pub(crate) fn timeout(mut self, timeout: Duration) -> Self {
         self.request = self.request.timeout(timeout);
         self
@@ -64,12 +60,10 @@ impl CliRequest {
 /// A successful response.
 #[derive(Debug)]
 pub(crate) struct CliResponse {
-    /// The body as it was received.
     pub(crate) body: Bytes,
 }
 
 impl CliResponse {
-    /// Parses the body as JSON.
     pub(crate) fn read<T: DeserializeOwned>(&self) -> Result<T, Failure> {
         serde_json::from_slice(&self.body)
             .map_err(|error| Failure::new(Exit::Error, "Invalid response", error.to_string()))
@@ -107,23 +101,19 @@ impl ApiClient {
         Self { client: self.client.token(token.clone()), token, ..self }
     }
 
-    /// Returns a copy of this client that uses only this endpoint.
     pub(crate) fn for_endpoint(&self, endpoint: String) -> Self {
         let (peers, token, tls) = (self.peers.clone(), self.token.clone(), self.tls.clone());
         Self { client: self.inner_at(vec![endpoint]), peers, timeout: self.timeout, token, tls }
     }
 
-    /// Returns the underlying library client.
     pub(crate) fn inner(&self) -> Client {
         self.client.clone()
     }
 
-    /// Returns the TLS dialer, if a CA is configured.
     pub(crate) fn tls(&self) -> Option<Dialer> {
         self.tls.clone()
     }
 
-    /// Returns a library client with the same settings, for other endpoints.
     pub(crate) fn inner_at(&self, endpoints: Vec<String>) -> Client {
         Client::from_parts(Arc::new(endpoints), self.peers.clone())
             .timeout(self.timeout)
@@ -140,13 +130,11 @@ impl ApiClient {
         Ok(CliResponse { body: response.body })
     }
 
-    /// Watches a namespace for changes.
     pub(crate) fn changes(&self, namespace: &str, options: WatchOptions) -> ChangeStream {
         self.client.namespace(namespace).changes(options)
     }
 }
 
-/// Converts a client error to the failure of a command.
 pub(crate) fn failure(error: ClientError, is_write: bool, about: &Subject) -> Failure {
     let detail = error.to_string();
     match error {
@@ -192,7 +180,6 @@ pub(crate) struct TlsFlags {
 }
 
 impl TlsFlags {
-    /// Returns flags that trust the CAs in this file.
     pub(crate) fn trusting(ca_file: PathBuf) -> Self {
         Self { ca_file: Some(ca_file), ..Self::default() }
     }

@@ -71,7 +71,6 @@ fn invalid_config(detail: String) -> Failure {
     Failure::usage("Invalid configuration", detail).hint("quorate serve --help")
 }
 
-/// Runs a `quorate config` command.
 pub(crate) fn run(command: &ConfigCommand, mut output: Output) -> Result<(), Failure> {
     let text = match command {
         ConfigCommand::Validate(sources) => {
@@ -118,7 +117,6 @@ fn as_toml(given: &RawSetting) -> Option<String> {
     Some(format!("{} = {value}\n", given.name))
 }
 
-/// The value name of settings that are on or off.
 const YES_NO: &str = "yes|no";
 
 /// The flags that were given on the command line, by name.
@@ -126,7 +124,6 @@ const YES_NO: &str = "yes|no";
 struct Flags(Vec<(&'static str, String)>);
 
 impl Flags {
-    /// Returns the text of a flag, if it was given.
     fn get(&self, name: &str) -> Option<String> {
         self.0.iter().find(|(given, _)| *given == name).map(|(_, text)| text.clone())
     }

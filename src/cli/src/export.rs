@@ -83,7 +83,6 @@ fn parse<T: serde::de::DeserializeOwned>(text: &[u8]) -> Result<T, Failure> {
         .map_err(|error| Failure::new(Exit::Error, "Invalid response", error.to_string()))
 }
 
-/// Returns the id of the namespace with this name.
 fn namespace_id(name: &str, head: &BackupHead) -> Result<NamespaceId, Failure> {
     let named = head.namespaces.iter().find(|(_, saved)| saved.name == name).map(|(id, _)| *id);
     let number = || if name == NAMESPACE_DEFAULT { Some(DEFAULT_NAMESPACE) } else { name.parse().ok() };
@@ -105,7 +104,6 @@ fn write(out: &mut Vec<u8>, format: ExportFormat, copied: CopiedKey) -> Result<(
     Ok(())
 }
 
-/// Appends the Redis command that recreates a key.
 fn put_command(out: &mut Vec<u8>, key: &[u8], entry: Entry) {
     let deadline = entry.deadline.map(|deadline| deadline.to_string());
     let dumped = match entry.content {

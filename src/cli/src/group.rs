@@ -86,14 +86,12 @@ pub(crate) enum SlotsCommand {
     },
 }
 
-/// Runs a `quorate slots` command.
 pub(crate) async fn slots(mut session: ApiSession, command: SlotsCommand) -> Result<(), Failure> {
     let SlotsCommand::Move { first, last, to } = command;
     let body = json!({ "first": first, "last": last, "to": to });
     operation::run_with_progress(&mut session, OperationStart::post(SLOTS, body, Subject::Group(to))).await
 }
 
-/// Runs a `quorate group` command.
 pub(crate) async fn run(mut session: ApiSession, command: GroupCommand) -> Result<(), Failure> {
     match command {
         GroupCommand::List => list(session).await,

@@ -28,14 +28,12 @@ pub(crate) struct KeyArgs {
 }
 
 impl KeyArgs {
-    /// Creates a request for this key. `query` may be empty.
     pub(crate) fn request(&self, method: hyper::Method, query: &str) -> CliRequest {
         let mark = if query.is_empty() { "" } else { "?" };
         let (ns, key) = (encode(&self.ns), encode(&self.key));
         CliRequest::new(method, format!("/v1/kv/{ns}/{key}{mark}{query}"), Subject::Key(self.name()))
     }
 
-    /// Returns the failure for an absent key.
     pub(crate) fn missing(&self) -> Failure {
         Failure::new(Exit::NotFound, "Key not found", format!("`{}` is absent or expired", self.key))
             .suggest_command(self.name().set())
@@ -46,12 +44,10 @@ impl KeyArgs {
     }
 }
 
-/// Percent-encodes all characters that may have a meaning in a URL.
 pub(crate) fn encode(text: &str) -> String {
     quorate_client::encode(text.as_bytes())
 }
 
-/// Converts a duration to milliseconds, as the API takes them.
 pub(crate) fn ms(time: std::time::Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
@@ -100,7 +96,6 @@ fn render_entry(entry: PrintedEntry) -> String {
     text(&entry.value)
 }
 
-/// Returns the text of a string, or other JSON as it was written.
 pub(crate) fn text(value: &RawValue) -> String {
     serde_json::from_str(value.get()).unwrap_or_else(|_| value.get().to_owned())
 }
@@ -133,7 +128,6 @@ struct PrintedWrite {
     version: u64,
 }
 
-/// Sets the key and prints its new version.
 pub(crate) async fn set(mut session: ApiSession, args: SetArgs) -> Result<(), Failure> {
     let value = if args.value == "-" { stdin()? } else { args.value.clone().into_bytes() };
     let body = set_body(value, args.json, args.ttl)?;
@@ -224,7 +218,6 @@ struct Counted {
     value: Box<RawValue>,
 }
 
-/// Increments the key and prints the new value.
 pub(crate) async fn incr(mut session: ApiSession, args: IncrArgs) -> Result<(), Failure> {
     let body = json!({ "op": "incr", "by": args.by, "init": args.init });
     let request = args.key.request(Method::PATCH, "").json(&body);
@@ -277,7 +270,6 @@ pub(crate) struct TouchArgs {
     ttl: Duration,
 }
 
-/// Gives the key a new time to live.
 pub(crate) async fn touch(mut session: ApiSession, args: TouchArgs) -> Result<(), Failure> {
     let body = json!({ "op": "touch", "ttl_ms": ms(args.ttl) });
     let request = args.key.request(Method::PATCH, "").json(&body);

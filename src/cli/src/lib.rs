@@ -216,7 +216,6 @@ fn run(cli: Cli) -> Result<(), Failure> {
     }
 }
 
-/// Runs the command called `name` with a session to a cluster.
 fn run_with_session<F>(
     name: &str,
     global: GlobalArgs,

@@ -25,7 +25,6 @@ pub(crate) enum LogCommand {
     },
 }
 
-/// Runs a `quorate log` command.
 pub(crate) async fn run(mut session: ApiSession, command: LogCommand) -> Result<(), Failure> {
     let LogCommand::Level { filter, node } = command;
     let client = match node {
@@ -49,7 +48,6 @@ fn request(filter: Option<String>) -> CliRequest {
     }
 }
 
-/// Returns a client for one node, using its advertised address.
 async fn client_of(session: &ApiSession, node: NodeId) -> Result<ApiClient, Failure> {
     let members = CliRequest::new(Method::GET, "/v1/cluster/members", Subject::Cluster);
     let members: Vec<NodeView> = session.client.call(members).await?.rows("members")?;

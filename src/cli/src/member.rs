@@ -17,7 +17,6 @@ use crate::session::ApiSession;
 use crate::{operation, status};
 
 const MEMBERS: &str = "/v1/cluster/members";
-/// The polling interval while a node is being drained.
 const POLL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Subcommand)]
@@ -61,7 +60,6 @@ pub(crate) enum MemberCommand {
     },
 }
 
-/// Runs a `quorate member` command.
 pub(crate) async fn run(mut session: ApiSession, command: MemberCommand) -> Result<(), Failure> {
     match command {
         MemberCommand::List => list(session).await,
@@ -94,7 +92,6 @@ async fn drain(session: &mut ApiSession, ids: &[NodeId], drained: bool) -> Resul
     Ok(())
 }
 
-/// Waits until none of these nodes is a voter of a data group.
 async fn await_drained(session: &ApiSession, ids: &[NodeId]) -> Result<(), Failure> {
     let mut wait = session.change_wait();
     loop {
@@ -178,7 +175,6 @@ fn with_changed_nodes(failure: Failure, changed: &[NodeId]) -> Failure {
     Failure { detail, outcome: failure.outcome.filter(|outcome| *outcome != Outcome::NotApplied), ..failure }
 }
 
-/// Describes what happens when a node is removed.
 fn plan(cluster: &ClusterView, id: NodeId) -> Result<String, Failure> {
     let node = cluster.nodes.iter().find(|node| node.id == id).ok_or_else(|| {
         Failure::new(Exit::NotFound, "No such node", format!("node {id} is not part of this cluster"))

@@ -73,7 +73,6 @@ pub(crate) enum NamespaceCommand {
     },
 }
 
-/// Runs a `quorate namespace` command.
 pub(crate) async fn run(session: ApiSession, command: NamespaceCommand) -> Result<(), Failure> {
     match command {
         NamespaceCommand::List => list(session).await,
@@ -172,7 +171,6 @@ fn milliseconds(text: &str) -> Result<u64, String> {
     if text == "0" { Ok(0) } else { units::duration(text).map(|time| time.as_millis() as u64) }
 }
 
-/// Summarises the replication, TTL, rate limit, compression and loader settings.
 fn other_settings(settings: &NamespaceSettings) -> String {
     let all = [
         settings.replication.map(|kind| kind.name().to_owned()),

@@ -17,9 +17,7 @@ use crate::session::ApiSession;
 use crate::table::{Table, format_optional};
 
 const OPERATIONS: &str = "/v1/operations";
-/// The longest time that one request waits at the server.
 const SERVER_WAIT_MAX: Duration = Duration::from_secs(30);
-/// How long an operation may run before its progress is shown.
 const PROGRESS_AFTER: Duration = Duration::from_secs(1);
 /// How much longer than the server the client waits, so that the server times out first.
 const GRACE: Duration = Duration::from_secs(2);
@@ -57,7 +55,6 @@ pub(crate) enum OperationCommand {
     },
 }
 
-/// Runs a `quorate operation` command.
 pub(crate) async fn command(mut session: ApiSession, command: OperationCommand) -> Result<(), Failure> {
     let request = match &command {
         OperationCommand::List => CliRequest::new(Method::GET, OPERATIONS, Subject::Cluster),
@@ -107,13 +104,11 @@ fn listed(operations: &[Operation], now_ms: u64) -> String {
     table.render()
 }
 
-/// Starts a membership change and prints its result. The server waits for the result, because it may be the
-/// node that leaves, which could not be polled afterwards.
+/// The server waits for the result: it may be the node that leaves, and cannot be polled later.
 pub(crate) async fn run(session: &mut ApiSession, start: OperationStart) -> Result<(), Failure> {
     follow(session, start, SERVER_WAIT_MAX).await
 }
 
-/// Starts a slot migration, shows its progress, and prints its result.
 pub(crate) async fn run_with_progress(
     session: &mut ApiSession,
     start: OperationStart,

@@ -24,20 +24,17 @@ pub(crate) enum Format {
 /// The output of a command on stdout.
 #[derive(Debug)]
 pub(crate) struct Output {
-    /// The selected output format.
     pub(crate) format: Format,
     /// Whether the reader has closed the pipe, so that further output is discarded.
     pub(crate) closed: bool,
 }
 
 impl Output {
-    /// Creates an output in this format.
     pub(crate) fn new(format: Format) -> Self {
         Self { format, closed: false }
     }
 
-    /// Writes bytes unchanged. A closed pipe is not an error, because a reader such as `| head` may stop
-    /// early.
+    /// A closed pipe is not an error, because a reader such as `| head` may stop early.
     pub(crate) fn bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
         let mut out = io::stdout().lock();
         match out.write_all(bytes).and_then(|()| out.flush()) {
@@ -49,39 +46,33 @@ impl Output {
         }
     }
 
-    /// Writes text, and adds a line end if the text has none.
     pub(crate) fn line(&mut self, text: &str) -> io::Result<()> {
         let end = if text.ends_with('\n') { "" } else { "\n" };
         self.bytes(format!("{text}{end}").as_bytes())
     }
 
-    /// Writes a JSON body of the API and a line end.
     pub(crate) fn json(&mut self, body: &[u8]) -> io::Result<()> {
         self.bytes(&[body.trim_ascii_end(), b"\n"].concat())
     }
 }
 
-/// Returns whether stderr is a terminal.
 pub(crate) fn on_terminal() -> bool {
     io::stderr().is_terminal()
 }
 
-/// Writes progress or a hint to stderr, if it is a terminal.
 pub(crate) fn progress_message(text: &str) {
     if on_terminal() {
         stderr(&format!("{text}\n"));
     }
 }
 
-/// Writes to stderr, whether it is a terminal or not. Errors are ignored, because there is no other place to
-/// report them. The credentials of URLs are masked here, so that no message can forget to do it.
+/// Masks URL credentials, so that no message can forget to. Errors have nowhere to be reported.
 pub(crate) fn stderr(text: &str) {
     let text = redact_urls_in(text);
     let mut err = io::stderr().lock();
     let _ = err.write_all(text.as_bytes()).and_then(|()| err.flush());
 }
 
-/// Writes why a command failed.
 pub(crate) fn print_failure(failure: &Failure) {
     stderr(&format_failure(failure));
 }

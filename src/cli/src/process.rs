@@ -20,12 +20,10 @@ pub(crate) struct Signals {
 }
 
 impl Signals {
-    /// Installs handlers for both signals, which would otherwise terminate the process.
     pub(crate) fn new() -> std::io::Result<Self> {
         Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
     }
 
-    /// Waits for the next SIGTERM or SIGINT.
     pub(crate) async fn next(&mut self) {
         tokio::select! {
             _ = self.terminate.recv() => {}
@@ -48,8 +46,7 @@ pub(crate) fn exit_with_parent(parent: i32) -> Result<(), Failure> {
     Err(Failure::new(Exit::Error, "The parent is gone", detail))
 }
 
-/// Raises the limit on open files to the hard limit. Logs a warning if that is too low for `connections`.
-/// Each connection is an open file, and the default limit may be low.
+/// Each connection is an open file, and the default limit may be too low for `connections`.
 pub(crate) fn raise_open_file_limit(connections: usize) {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });

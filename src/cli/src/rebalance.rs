@@ -15,7 +15,6 @@ use crate::session::ApiSession;
 use crate::table::{Table, format_optional, ids};
 
 const REBALANCE: &str = "/v1/cluster/rebalance";
-/// The polling interval while waiting for the plan to complete.
 const POLL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, clap::Args)]
@@ -37,7 +36,6 @@ enum RebalanceCommand {
     Resume,
 }
 
-/// Runs a `quorate rebalance` command.
 pub(crate) async fn run(mut session: ApiSession, args: RebalanceArgs) -> Result<(), Failure> {
     let command = match args.command {
         _ if args.dry_run => RebalanceCommand::Status,

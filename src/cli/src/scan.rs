@@ -85,7 +85,6 @@ fn lines(rows: Vec<PrintedRow>, format: Format) -> Result<Vec<u8>, Failure> {
     Ok(lines)
 }
 
-/// Returns whether a key has control characters, or looks like a quoted one.
 fn needs_quotes(key: &str) -> bool {
     key.starts_with('"') || key.chars().any(char::is_control)
 }

@@ -13,9 +13,7 @@ use crate::error::Failure;
 use crate::output::{Format, Output, progress_message};
 use crate::token;
 
-/// The default timeout of a data command.
 const DATA_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
-/// The default timeout for a cluster change.
 const CHANGE_TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 
 /// Flags that every command accepts.
@@ -69,13 +67,9 @@ fn positive_duration(text: &str) -> Result<Duration, String> {
 /// The client, the output and the settings of one command.
 #[derive(Debug)]
 pub(crate) struct ApiSession {
-    /// The client that sends the requests.
     pub(crate) client: ApiClient,
-    /// The output on stdout.
     pub(crate) output: Output,
-    /// How long to wait for a change of the cluster.
     pub(crate) change_timeout: Duration,
-    /// Whether the user set `--timeout`.
     has_timeout: bool,
     consistency: ConsistencyArg,
 }
@@ -123,13 +117,11 @@ impl ApiSession {
         })
     }
 
-    /// Starts waiting for a cluster change.
     pub(crate) fn change_wait(&self) -> ChangeWait {
         let idle_timeout = (!self.has_timeout).then_some(self.change_timeout);
         ChangeWait { until: Instant::now() + self.change_timeout, idle_timeout, shown: String::new() }
     }
 
-    /// Returns the query parameter for the selected consistency level.
     pub(crate) fn consistency_query(&self) -> &'static str {
         match self.consistency {
             ConsistencyArg::Linearizable => "consistency=linearizable",

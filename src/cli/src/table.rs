@@ -1,6 +1,5 @@
 //! Formatting of text tables and human-readable numbers.
 
-/// The number of blanks between two columns.
 const GAP: usize = 2;
 
 /// A table under construction.
@@ -11,7 +10,6 @@ pub(crate) struct Table {
 }
 
 impl Table {
-    /// Creates a table with these headings.
     pub(crate) fn new(headings: &[&str]) -> Self {
         let mut table = Self { widths: vec![0; headings.len()], rows: Vec::new() };
         table.row(headings.iter().map(ToString::to_string).collect());
@@ -34,7 +32,6 @@ impl Table {
         self.rows.push(cells);
     }
 
-    /// Returns the table as text, with one line for each row and no blanks at line ends.
     pub(crate) fn render(&self) -> String {
         self.rows.iter().map(|row| self.line(row)).collect()
     }
@@ -81,7 +78,6 @@ pub(crate) fn ids(ids: &[impl ToString]) -> String {
     ids.join(",")
 }
 
-/// Formats a number. The text is empty if there is none.
 pub(crate) fn format_optional(number: Option<u64>) -> String {
     number.map(|n| n.to_string()).unwrap_or_default()
 }

@@ -20,8 +20,7 @@ use crate::session::ApiSession;
 use crate::table::Table;
 
 const TOKENS: &str = "/v1/tokens";
-/// The environment variable that may contain the token itself. There is no flag for it, because other users
-/// can see a process's arguments.
+/// There is no flag for the token, because other users can see a process's arguments.
 pub(crate) const TOKEN_ENV: &str = "QUORATE_TOKEN";
 
 #[derive(Debug, clap::Subcommand)]
@@ -57,7 +56,6 @@ pub(crate) enum TokenCommand {
     },
 }
 
-/// Runs a `quorate token` command.
 pub(crate) async fn run(session: ApiSession, command: TokenCommand) -> Result<(), Failure> {
     match command {
         TokenCommand::Create { name, user, allow, expires_in, operations_per_second } => {
@@ -150,7 +148,6 @@ fn table(tokens: &[TokenView], now_ms: u64) -> String {
     table.render()
 }
 
-/// Formats the time until `expires_ms` in its largest unit.
 fn format_remaining(expires_ms: u64, now_ms: u64) -> String {
     const UNITS: [(u64, &str); 4] = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s")];
     let left_ms = expires_ms.saturating_sub(now_ms);

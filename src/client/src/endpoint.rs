@@ -27,7 +27,6 @@ pub fn parse(text: &str) -> Result<String, String> {
     Ok(format!("{scheme}://{}:{}", parsed.host(), parsed.port_u16().unwrap_or(PORT_DEFAULT)))
 }
 
-/// Returns whether there is a colon outside `[…]`.
 fn has_port(authority: &str) -> bool {
     let after_v6 = authority.rsplit_once(']').map_or(authority, |(_, rest)| rest);
     after_v6.contains(':')

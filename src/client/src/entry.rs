@@ -118,12 +118,10 @@ impl ReceivedEntry {
         self.version
     }
 
-    /// Returns whether this includes a value, rather than only a version.
     pub(crate) fn has_value(&self) -> bool {
         self.created_ms.is_some()
     }
 
-    /// Returns the entry.
     pub(crate) fn entry(self) -> Result<FetchedEntry, ClientError> {
         let value = match (self.value, self.value_b64) {
             (_, Some(encoded)) => EntryValue::Bytes(decoded(&encoded)?),
@@ -181,7 +179,6 @@ impl Put {
         Self { fill: Some(token), ..self }
     }
 
-    /// Returns the value.
     pub(crate) fn value(&self) -> &EntryValue {
         &self.value
     }
@@ -219,7 +216,6 @@ impl Put {
         Self { fence: Some(lock.header()), ..self }
     }
 
-    /// Returns the body of the request.
     pub(crate) fn body(&self) -> Result<String, ClientError> {
         #[derive(Serialize)]
         struct Body<'a> {

@@ -92,7 +92,6 @@ impl ClientError {
         matches!(self, Self::Rejected(problem) if problem.kind() == "version-mismatch")
     }
 
-    /// Returns whether there is no such key.
     pub(crate) fn is_miss(&self) -> bool {
         matches!(self, Self::Rejected(problem) if problem.kind() == "miss")
     }

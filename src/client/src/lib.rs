@@ -67,20 +67,15 @@ pub use self::watch::{ChangeEvent, ChangeStream, RawEvent, RemovalCause, WatchOp
 
 /// All characters except the unreserved ones of RFC 3986.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-/// The default namespace.
 const NAMESPACE: &str = "default";
-/// The header with the fencing token of a write made under a lock.
 const FENCE: HeaderName = HeaderName::from_static("x-quorate-fence");
-/// The header with the fill token for a missing key.
 const FILL: HeaderName = HeaderName::from_static("x-quorate-fill");
 /// The header that says whether the response came from the cache (RFC 9211).
 const CACHE_STATUS: HeaderName = HeaderName::from_static("cache-status");
-/// The header with the idempotency key, by which the cluster deduplicates a retried write.
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 /// A node waits for a key or a lock for the request timeout divided by this, which leaves time to try another
 /// node.
 const WAIT_DIVISOR: u32 = 8;
-/// The default request timeout.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The connection options of a client.
@@ -276,12 +271,10 @@ impl Client {
         ChangeStream::new(self.clone(), options)
     }
 
-    /// Returns a request for a key.
     fn request(&self, method: Method, key: &[u8]) -> ApiRequest {
         self.request_with(method, key, "")
     }
 
-    /// Returns a request for a key with a query.
     fn request_with(&self, method: Method, key: &[u8], query: &str) -> ApiRequest {
         let path = format!("/v1/kv/{}/{}{query}", encode(self.namespace.as_bytes()), encode(key));
         ApiRequest::new(method, path).routing_key(key)

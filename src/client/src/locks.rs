@@ -28,7 +28,6 @@ impl OwnedLock {
         Duration::from_millis(self.expires_in_ms)
     }
 
-    /// Returns the value of the fencing header for writes under this lock.
     pub(crate) fn header(&self) -> String {
         format!("{}={}", encode(self.name.as_bytes()), self.fence)
     }

@@ -26,15 +26,11 @@ use crate::{ApiRequest, ApiResponse, ChangeStream, Client, ClientError, WatchOpt
 
 /// The header with the number of key states in a response.
 const KEYS: HeaderName = HeaderName::from_static("x-quorate-keys");
-/// The maximum number of keys in a batch.
 const BATCH_KEYS_MAX: usize = 500;
-/// The number of pages in flight during a full copy.
 const PAGES_IN_FLIGHT: usize = 8;
-/// The delay before retrying after a temporary error.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The interval of the change feed's progress events.
 const PROGRESS: Duration = Duration::from_millis(250);
-/// How often the mirror's cursor is saved in the destination cluster.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The statistics of a mirror.
@@ -298,7 +294,6 @@ fn add_event_key(event: RawEvent, keys: &mut KeyBatch) -> Result<bool, ClientErr
     Ok(true)
 }
 
-/// Retries `request` for as long as it fails with a temporary error.
 async fn retry_temporary<T, F>(request: impl Fn() -> F) -> Result<T, ClientError>
 where
     F: Future<Output = Result<T, ClientError>>,

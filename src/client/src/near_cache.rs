@@ -27,7 +27,6 @@ use crate::{ChangeEvent, ChangeStream, Client, ClientError, FetchedEntry, Put, P
 const ENTRY_BYTES: u64 = 250;
 /// The estimated average size of an entry, used to size the map.
 const ENTRY_BYTES_EXPECTED: u64 = 500;
-/// The delay before retrying after the watch failed.
 const WATCH_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The options of a near cache.
@@ -80,7 +79,6 @@ struct NearShared {
 #[derive(Debug, Clone)]
 struct NearEntry {
     found: Option<Arc<FetchedEntry>>,
-    /// When the read was sent.
     read_ns: u64,
     /// When the key expires at the earliest.
     expires_ns: u64,
@@ -167,7 +165,6 @@ impl NearCache {
 }
 
 impl NearEntry {
-    /// Returns an entry that has just been fetched.
     fn into_read(self) -> NearRead {
         let age = Duration::from_nanos(boot_ns().saturating_sub(self.read_ns));
         NearRead { entry: self.found, age }
@@ -185,7 +182,6 @@ impl NearShared {
         }
     }
 
-    /// Returns the cached entry of a key if it passes all checks.
     fn read(&self, key: &[u8]) -> Option<NearRead> {
         // Load this before the entry. Keys that changed before that time have been removed by now, so the
         // entry cannot have missed such a change.

@@ -136,7 +136,6 @@ impl Client {
 }
 
 impl ProblemDetails {
-    /// Adds the fill token and the negative cache status from the headers of a miss.
     pub(crate) fn with_headers(self, headers: &HeaderMap) -> Self {
         let is_known_absent =
             header_text(headers, &CACHE_STATUS).is_some_and(|status| status.contains("absent"));

@@ -25,9 +25,7 @@ use crate::{Client, ClientError, IDEMPOTENCY_KEY, PeerError, ProblemDetails, Res
 const NODE_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// How much longer than the node's own timeout the client waits for the response to a write.
 const WRITE_GRACE: Duration = Duration::from_millis(500);
-/// The minimum timeout of one attempt.
 const ATTEMPT_MIN: Duration = Duration::from_millis(1);
-/// The maximum size of a response body, in bytes.
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
 /// One request to the HTTP API.
@@ -101,12 +99,10 @@ impl ApiRequest {
         self.method != Method::GET && self.method != Method::HEAD
     }
 
-    /// Returns whether the request is safe to retry, whatever the outcome of earlier attempts.
     fn is_retryable(&self) -> bool {
         !self.is_write() || self.idempotent
     }
 
-    /// Builds the HTTP request for one attempt on `endpoint`, with the timeout `time`.
     fn to_http(&self, endpoint: &str, time: Duration) -> Result<Request<Bytes>, hyper::http::Error> {
         let uri = format!("{endpoint}{}", with_timeout(&self.path, time));
         let mut builder = Request::builder().method(&self.method).uri(uri);
@@ -146,7 +142,6 @@ impl ApiResponse {
 enum AttemptError {
     /// The request had no effect, or is safe to repeat. The next node is tried.
     Retry(ClientError),
-    /// A final failure.
     Final(ClientError),
 }
 
@@ -263,7 +258,7 @@ fn attempt_timeout(request: &ApiRequest, left: Duration, nodes_left: usize) -> D
     (left / u32::try_from(shares).unwrap_or(u32::MAX)).max(ATTEMPT_MIN)
 }
 
-/// Adds the `timeout` query parameter, so that the node times out first and reports the request's outcome.
+/// Makes the node time out first, so that it reports the request's outcome.
 fn with_timeout(path: &str, timeout: Duration) -> String {
     if !path.starts_with("/v1/") {
         return path.to_owned();
@@ -272,7 +267,6 @@ fn with_timeout(path: &str, timeout: Duration) -> String {
     format!("{path}{mark}timeout={}ms", timeout.min(NODE_TIMEOUT_MAX).as_millis())
 }
 
-/// Classifies an error response as retryable or final.
 fn classify_rejection(request: &ApiRequest, status: StatusCode, mut problem: ProblemDetails) -> AttemptError {
     let did_nothing = !request.is_write() || problem.outcome == Some(Outcome::NotApplied);
     if status.is_server_error() && !did_nothing {
@@ -285,7 +279,6 @@ fn classify_rejection(request: &ApiRequest, status: StatusCode, mut problem: Pro
     if retry { AttemptError::Retry(error) } else { AttemptError::Final(error) }
 }
 
-/// Classifies a request that was sent but got no response.
 fn classify_no_response(request: &ApiRequest, endpoint: &str, detail: String) -> AttemptError {
     let error =
         ClientError::NoResponse { endpoint: endpoint.to_owned(), detail, is_write: request.is_write() };

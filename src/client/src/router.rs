@@ -12,11 +12,8 @@ use tokio::time::Instant;
 
 use crate::{ApiRequest, Client};
 
-/// How often a client in use refreshes the cluster topology.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
-/// The delay before the topology is refreshed after a failure.
 const REFRESH_DELAY_AFTER_FAILURE: Duration = Duration::from_millis(200);
-/// The number of slots of a cluster.
 const SLOTS: u16 = 16_384;
 /// The hash of keys (Redis Cluster specification, "Key distribution model").
 const SLOT_HASH: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
@@ -82,7 +79,6 @@ struct TopologySlots {
 }
 
 impl Topology {
-    /// Returns the node that leads the group of this key.
     fn leader(&self, key: &[u8]) -> Option<u64> {
         let slot = slot_of(key);
         let slots = self.slots.get(self.slots.partition_point(|slots| slots.last < slot))?;

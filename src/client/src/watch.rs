@@ -17,11 +17,9 @@ use crate::{ApiRequest, Client, ClientError, FetchedEntry, ResponseBody, encode}
 
 /// The header that carries the resume cursor (HTML standard, "server-sent events").
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
-/// The end of an event.
 const EVENT_END: &[u8] = b"\n\n";
 /// The maximum size of an event, in bytes. It fits the largest entry.
 const EVENT_BYTES_MAX: usize = 256 << 20;
-/// The delay before reconnecting.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The lifetime of a connection. Reconnecting resynchronises the client's and the node's clocks.
 const CONNECTION_LIFETIME: Duration = Duration::from_secs(20);
@@ -131,7 +129,6 @@ pub struct ChangeStream {
     client: Client,
     options: WatchOptions,
     connection: Option<EventConnection>,
-    /// The id of the last event.
     last_event_id: Option<String>,
     /// All changes up to this boot clock time, in ns, have been received.
     caught_up_ns: Option<u64>,
@@ -144,7 +141,6 @@ struct EventConnection {
     /// The length of the prefix of `received` that contains no event terminator. A long event arrives in many
     /// chunks.
     searched: usize,
-    /// When the request was sent.
     sent_ns: u64,
 }
 
@@ -213,7 +209,6 @@ impl ChangeStream {
         Some(event)
     }
 
-    /// Advances the cursor and the caught-up time.
     fn advance(&mut self, event: &RawEvent) {
         self.last_event_id = Some(event.id.clone());
         if event.name == "progress"
@@ -281,7 +276,6 @@ impl EventConnection {
         (self.sent_ns + least).saturating_sub(most)
     }
 
-    /// Removes the first complete event from the buffer and returns it.
     fn next_event(&mut self) -> Option<RawEvent> {
         let new = &self.received[self.searched..];
         let Some(end) = new.windows(EVENT_END.len()).position(|two| two == EVENT_END) else {
@@ -300,7 +294,6 @@ impl EventConnection {
 }
 
 impl RawEvent {
-    /// Parses the event's JSON data.
     pub(crate) fn parse<T: DeserializeOwned>(&self) -> Result<T, ClientError> {
         serde_json::from_str(&self.data)
             .map_err(|error| ClientError::Invalid(format!("invalid `{}` event: {error}", self.name)))

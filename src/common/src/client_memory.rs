@@ -120,7 +120,6 @@ impl ClientMemory {
         self.used().saturating_sub(self.releasing.load(Relaxed)).saturating_sub(self.limit())
     }
 
-    /// Evicts the largest consumers until the others fit into the limit.
     fn evict_largest(&self) {
         let _evicting = self.evicting.lock();
         let excess = self.excess();

@@ -25,18 +25,14 @@ pub(crate) struct AppliedState {
     pub(crate) group: GroupId,
     key_events: Arc<KeyEventFeed>,
     pub(crate) clock: GroupClock,
-    /// Keeps the map within its quotas.
     pub(crate) evictor: Evictor,
-    /// The latest changes.
     pub(crate) changes: ChangeBuffer,
-    /// The keys on which clients are blocked.
     pub(crate) blocked_keys: BlockedKeys,
     deadline: AtomicU64,
     /// The map's version, which counts its changes.
     version: AtomicU64,
     /// The newest version that the snapshot is known to cover.
     snapshot_version: AtomicU64,
-    /// Whether any key is locked by a cross-group transaction.
     has_locked_keys: AtomicBool,
     /// Wakes the ticker when the earliest deadline moves earlier.
     pub(crate) deadline_closer: Notify,
@@ -62,7 +58,6 @@ impl AppliedState {
         })
     }
 
-    /// Returns the earliest deadline of all keys in the map, in group time.
     pub(crate) fn deadline(&self) -> Option<u64> {
         Some(self.deadline.load(Ordering::Acquire)).filter(|&deadline| deadline != NO_DEADLINE)
     }
@@ -72,18 +67,15 @@ impl AppliedState {
         self.version.load(Ordering::Acquire)
     }
 
-    /// Returns whether any key is locked by a cross-group transaction.
     pub(crate) fn has_locked_keys(&self) -> bool {
         self.has_locked_keys.load(Ordering::Acquire)
     }
 
-    /// Records that the snapshot covers everything up to `version`.
     pub(crate) fn record_snapshot(&self, version: u64) {
         self.snapshot_version.fetch_max(version, Ordering::AcqRel);
     }
 
-    /// Returns the number of changes that the snapshot does not cover. The number is a little too high if
-    /// changes were applied while the snapshot was taken.
+    /// A little too high if changes were applied while the snapshot was taken.
     pub(crate) fn changes_since_snapshot(&self) -> u64 {
         self.version().saturating_sub(self.snapshot_version.load(Ordering::Acquire))
     }
@@ -135,12 +127,10 @@ impl ApplyObserver for AppliedState {
 pub(crate) struct Progress(pub(crate) watch::Receiver<Option<LogId>>);
 
 impl Progress {
-    /// Returns the id of the last applied entry.
     pub(crate) fn last(&self) -> Option<LogId> {
         *self.0.borrow()
     }
 
-    /// Returns the last applied index.
     pub(crate) fn index(&self) -> Option<u64> {
         self.last().map(|id| id.index)
     }
@@ -171,12 +161,10 @@ impl Progress {
         self.until(|last| LogFloor::from(*last) >= floor).await
     }
 
-    /// Returns whether the task that applies entries has ended.
     pub(crate) fn has_stopped(&self) -> bool {
         self.0.has_changed().is_err()
     }
 
-    /// Waits until the group stops.
     pub(crate) async fn stopped(&self) {
         self.until(|_| false).await;
     }

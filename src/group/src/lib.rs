@@ -166,7 +166,6 @@ pub struct Group {
     fresh_at: Mutex<Option<u64>>,
     /// Whether a round that renews `fresh_at` for stale reads is in flight.
     refreshing: AtomicBool,
-    /// Whether overdue cross-group transactions are being resolved.
     resolving: AtomicBool,
     /// The number of keys and scan pages read from this replica.
     lookups: AtomicU64,
@@ -174,7 +173,6 @@ pub struct Group {
     growth_base: AtomicU64,
     /// Updated whenever a snapshot fails validation while it is written.
     rejected_snapshots: tokio::sync::watch::Receiver<Option<InvalidSnapshot>>,
-    /// The keys that an operator has marked for removal.
     keys_to_remove: Vec<Key>,
     tasks: Vec<AbortHandle>,
     task_monitor: TaskMonitor,

@@ -188,7 +188,6 @@ impl Group {
     }
 }
 
-/// Creates the [`Election`] that runs fast failover.
 fn election(
     group: GroupId,
     deps: &GroupDeps,
@@ -213,8 +212,7 @@ fn election(
     }
 }
 
-/// Waits until openraft's metrics contain the vote that it started from. Its first metrics say term 0, as if
-/// the vote were forgotten.
+/// openraft's first metrics say term 0, as if the stored vote were forgotten.
 async fn await_stored_vote(raft: &Raft, vote: Option<Vote>) -> anyhow::Result<()> {
     let term = vote.map_or(0, |vote| vote.leader_id.term);
     let started = raft.wait(None);

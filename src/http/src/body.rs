@@ -12,11 +12,9 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::problem::bad_request;
 
-/// Maximum number of characters of a serde error to quote in a response.
 const DETAIL_CHARS_MAX: usize = 200;
 
-/// Reads a body of at most `bytes_max` bytes. A body that declares a larger size is rejected without being
-/// read; otherwise it is rejected as soon as it exceeds the limit.
+/// A body that declares more than `bytes_max` is rejected without being read.
 pub(crate) async fn read(body: Body, bytes_max: usize, deadline: Instant) -> Result<Bytes> {
     if body.size_hint().lower() > bytes_max as u64 {
         return Err(too_large(bytes_max));
@@ -29,7 +27,6 @@ pub(crate) async fn read(body: Body, bytes_max: usize, deadline: Instant) -> Res
     }
 }
 
-/// Reads a body that must be JSON.
 pub(crate) async fn read_json(
     headers: &HeaderMap,
     body: Body,

@@ -14,7 +14,6 @@ pub(crate) struct CollectionView<'a> {
 }
 
 impl<'a> CollectionView<'a> {
-    /// Creates the view, choosing between text and base64.
     pub(crate) fn new(collection: &'a Collection) -> Self {
         let is_text = |bytes: &[u8]| std::str::from_utf8(bytes).is_ok();
         let is_text = match collection {
@@ -27,7 +26,6 @@ impl<'a> CollectionView<'a> {
         Self { collection, is_text }
     }
 
-    /// Wraps the collection so that it is serialised as `value` or `value_b64`.
     pub(crate) fn into_value_view(self) -> ValueView<'a> {
         if self.is_text { ValueView::Collection(self) } else { ValueView::CollectionBase64(self) }
     }

@@ -15,7 +15,6 @@ use quorate_common::error::{Error, ErrorKind};
 use crate::problem::ApiResult;
 use crate::response::ascii;
 
-/// The console's Content Security Policy.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
                       require-trusted-types-for 'script'; trusted-types 'none'";
@@ -32,17 +31,14 @@ const HEADERS: [(HeaderName, &str); 6] = [
     (header::CACHE_CONTROL, "no-cache"),
 ];
 
-/// The file name of the main page.
 const INDEX: &str = "index.html";
 
-/// Lists files below `src/console` with their names and bytes.
 macro_rules! files {
     ($($name:literal)*) => {
         &[$(($name, include_bytes!(concat!("../console/", $name)))),*]
     };
 }
 
-/// Every file of the page, with its name and its bytes.
 const FILES: &[(&str, &[u8])] = files! {
     "index.html" "icon.svg" "base.css" "components.css"
     "app.js" "route.js" "state.js" "poll.js" "api.js" "token.js" "theme.js"
@@ -51,7 +47,6 @@ const FILES: &[(&str, &[u8])] = files! {
     "overview.js" "nodes.js" "groups.js" "actions.js" "slots.js" "namespaces.js" "keys.js" "entry.js" "operations.js"
 };
 
-/// Returns the console's routes, for a router with any state.
 pub(crate) fn routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
     Router::new()
         .route("/console", get(page))
@@ -59,12 +54,10 @@ pub(crate) fn routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
         .route("/console/{file}", get(file))
 }
 
-/// `GET /console`.
 async fn page(headers: HeaderMap) -> ApiResult {
     serve_file(INDEX, &headers)
 }
 
-/// `GET /console/{file}`.
 async fn file(Path(name): Path<String>, headers: HeaderMap) -> ApiResult {
     serve_file(&name, &headers)
 }

@@ -12,9 +12,7 @@ const NO_VERSION: u64 = 0;
 /// The tags that a conditional header lists.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum EntityTags {
-    /// `*`: any version.
     Any,
-    /// These tags.
     Listed(Vec<EntityTag>),
 }
 
@@ -38,12 +36,10 @@ impl EntityTags {
     }
 }
 
-/// Returns the ETag for a version.
 pub(crate) fn from_version(version: u64) -> HeaderValue {
     HeaderValue::try_from(format!("\"{version}\"")).expect("digits and quotes are valid in a header")
 }
 
-/// Returns the condition of a `PUT`: `If-None-Match: *`, `If-Match: *` or `If-Match: "<version>"`.
 pub(crate) fn put_condition(headers: &HeaderMap) -> Result<Condition> {
     match if_none_match(headers)? {
         None => if_match_condition(headers),
@@ -53,7 +49,6 @@ pub(crate) fn put_condition(headers: &HeaderMap) -> Result<Condition> {
     }
 }
 
-/// Returns the condition of a change to an existing entry. Only `If-Match` is allowed.
 pub(crate) fn match_condition(headers: &HeaderMap) -> Result<Condition> {
     if headers.contains_key(header::IF_NONE_MATCH) {
         return Err(bad_request("If-None-Match is only allowed with PUT and GET"));

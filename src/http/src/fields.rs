@@ -48,8 +48,7 @@ pub(crate) struct OperationFields<'a> {
     pub(crate) if_absent: Option<bool>,
 }
 
-/// Deserialises a field as raw JSON. Unlike the default for `Option`, this distinguishes `null` from a
-/// missing field.
+/// Unlike the default for `Option`, distinguishes `null` from a missing field.
 fn raw_json<'de, D: Deserializer<'de>>(field: D) -> Result<Option<&'de RawValue>, D::Error> {
     <&RawValue>::deserialize(field).map(Some)
 }
@@ -64,9 +63,7 @@ pub(crate) fn non_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
 /// A write operation on a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum WriteOperation {
-    /// Set the value and the expiry.
     Set(HttpValue, Expiry),
-    /// Delete the key.
     Delete,
     /// Increment the value by the first number. The second is the initial value if the key is absent.
     Incr(i64, Option<i64>),
@@ -74,17 +71,14 @@ pub(crate) enum WriteOperation {
     Append(HttpValue, usize),
     /// Set a new time to live, in ms.
     Touch(u64),
-    /// Remove the deadline.
     Persist,
 }
 
 impl<'a> OperationFields<'a> {
-    /// Parses one JSON object.
     pub(crate) fn parse(text: &'a [u8]) -> Result<Self> {
         body::object(text)
     }
 
-    /// Parses the body of a `PUT`: a value with an optional TTL and tags.
     pub(crate) fn set(&self, value_bytes_max: usize) -> Result<WriteOperation> {
         let HttpValue { bytes, content } = self.value()?.check_size(value_bytes_max)?;
         let tags = Tags::of(self.tags.iter().flatten())
@@ -108,7 +102,6 @@ impl<'a> OperationFields<'a> {
         }
     }
 
-    /// Rejects fields that are not in `known`.
     pub(crate) fn allow_only(&self, known: &[&str]) -> Result<()> {
         match self.present_fields().find(|name| !known.contains(name)) {
             Some(name) => Err(bad_request(format!("field {name:?} is not allowed in this operation"))),
@@ -124,8 +117,7 @@ impl<'a> OperationFields<'a> {
         }
     }
 
-    /// Parses the write selected by `op`, for a `PATCH` or a batch. `others` lists the fields allowed in
-    /// addition to those of the operation.
+    /// `others` lists the fields allowed in addition to those of the operation.
     pub(crate) fn write_operation(&self, others: &[&str], value_bytes_max: usize) -> Result<WriteOperation> {
         let op = self.op.as_deref().ok_or_else(|| bad_request("op is required"))?;
         let own: &[&str] = match op {
@@ -192,7 +184,6 @@ impl<'a> OperationFields<'a> {
 }
 
 impl WriteOperation {
-    /// Converts the operation to a store command.
     pub(crate) fn command(self, key: Key, condition: Condition) -> Command {
         match self {
             Self::Set(HttpValue { bytes: value, content }, expiry) => {

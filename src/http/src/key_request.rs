@@ -26,34 +26,26 @@ const ROUTE: HeaderName = HeaderName::from_static("x-quorate-route");
 /// A parsed and authorised single-key request.
 #[derive(Debug)]
 pub(crate) struct KeyRequest {
-    /// The key.
     pub(crate) target: NamespacedKey,
-    /// The query.
     pub(crate) query: Query,
-    /// The request deadline.
     pub(crate) deadline: Instant,
     /// The caller, already authorised to read or write the key, depending on the method.
     caller: Caller,
-    /// The lock and fencing token that guard the write.
     fence: Option<Fence>,
-    /// The fill token, if the write completes a fill lease.
     fill: Option<FillToken>,
-    /// The idempotency key of the write.
     idempotency_key: Option<IdempotencyKey>,
 }
 
 /// The result of a read.
 #[derive(Debug)]
 pub(crate) enum ReadOutcome {
-    /// An entry that the handler must encode in its response.
     Entry(NamespacedKey, ReadOk, FillLease),
     /// A complete response: a redirect, a miss or 304 Not Modified.
     Response(Response),
 }
 
 impl KeyRequest {
-    /// Parses the path and query, and authorises the caller for the key. `known` lists the query parameters
-    /// allowed in addition to `timeout`.
+    /// Also authorises the caller. `known` lists the query parameters allowed besides `timeout`.
     pub(crate) fn parse(node: &Node, parts: &Parts, known: &[&str]) -> Result<Self> {
         let query = Query::parse(parts.uri.query(), &[&["timeout"], known].concat())?;
         let deadline = query.deadline()?;
@@ -88,7 +80,6 @@ impl KeyRequest {
         Ok(Some((StatusCode::TEMPORARY_REDIRECT, [(header::LOCATION, location)]).into_response()))
     }
 
-    /// Executes a write and builds the response.
     pub(crate) async fn write(self, app: &AppState, edit: WriteOperation, condition: Condition) -> ApiResult {
         let command = edit.command(self.target.key.clone(), condition);
         self.caller.check_command(&command)?;
@@ -131,7 +122,6 @@ impl KeyRequest {
     }
 }
 
-/// Reads the key of a `GET` or `HEAD` request.
 pub(crate) async fn read_key(app: &AppState, parts: &Parts) -> Result<ReadOutcome> {
     let request =
         KeyRequest::parse(&app.node, parts, &["consistency", "max_staleness", "fill", "wait", "refresh"])?;
@@ -172,7 +162,6 @@ pub(crate) async fn read_key(app: &AppState, parts: &Parts) -> Result<ReadOutcom
     }
 }
 
-/// Resolves the namespace and validates the key.
 pub(crate) fn resolve_key(node: &Node, namespace: String, user_key: &[u8]) -> Result<NamespacedKey> {
     let number = node.namespace(&namespace)?;
     let key = Key::new(number, user_key)

@@ -65,19 +65,16 @@ struct AppState {
 }
 
 impl AppState {
-    /// Returns the maximum value size, in bytes.
     fn value_bytes_max(&self) -> usize {
         self.node.config().value_max
     }
 
-    /// Returns the maximum request body size, in bytes.
     fn body_bytes_max(&self) -> usize {
         crate::limits::body_bytes_max(self.value_bytes_max())
     }
 }
 
-/// Builds the API router. Keys are extracted from the undecoded path. An empty key is routed too, so that its
-/// handler can reject it.
+/// Keys come from the undecoded path. An empty key is routed so that its handler can reject it.
 fn router(app: AppState) -> Router {
     let routes = routes();
     let guarded = match app.node.authenticator().is_enabled() {
@@ -200,7 +197,6 @@ impl Routes {
         Self(self.0.route(path, on))
     }
 
-    /// Returns the finished router.
     fn router(self) -> Router<AppState> {
         self.0
     }

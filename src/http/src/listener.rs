@@ -35,7 +35,6 @@ use crate::middleware::csrf::AllowedHosts;
 use crate::middleware::linger::Linger;
 use crate::{AppState, StartupState, router, startup_router};
 
-/// The name of this protocol in the log.
 const PROTOCOL: &str = "http";
 
 /// The routers for use during and after startup.

@@ -8,13 +8,10 @@ use quorate_common::error::{Error, ErrorKind, Result};
 /// The namespace and key in a data path. The namespace is not looked up yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct DataPath {
-    /// The name of the namespace.
     pub(crate) namespace: String,
-    /// The key's bytes.
     pub(crate) key: Vec<u8>,
 }
 
-/// The path prefixes of the JSON and raw endpoints.
 const PREFIXES: [&str; 2] = ["/v1/kv/", "/v1/raw/"];
 
 /// Splits a data path into namespace and key. The key may be empty here. The error is `bad-key` for a badly
@@ -34,7 +31,6 @@ pub(crate) fn parse(path: &str) -> Result<DataPath> {
     Ok(DataPath { namespace, key })
 }
 
-/// Returns the namespace of a `/v1/kv/{ns}` path.
 pub(crate) fn parse_namespace(path: &str) -> Result<String> {
     let name = path.strip_prefix(PREFIXES[0]).filter(|name| !name.contains('/'));
     namespace_of(name.ok_or_else(|| {
@@ -49,8 +45,7 @@ fn namespace_of(text: &str) -> Result<String> {
     })
 }
 
-/// Percent-decodes a text. Returns `None` if a `%` is not followed by two hexadecimal digits. A `+` stays a
-/// `+`.
+/// Returns `None` if a `%` is not followed by two hexadecimal digits. A `+` stays a `+`.
 pub(crate) fn decode(text: &str) -> Option<Vec<u8>> {
     let mut decoded = Vec::with_capacity(text.len());
     let mut bytes = text.bytes();

@@ -12,12 +12,9 @@ use serde::Serialize;
 use crate::etag;
 use crate::middleware::RequestId;
 
-/// The prefix of every problem's `type` URI.
 const TYPE_PREFIX: &str = "https://quorate.dev/problems/";
-/// The value of `Retry-After` if the error has none, in seconds.
 const RETRY_AFTER_DEFAULT_S: u64 = 1;
 
-/// Returns the error for a malformed request, which is rejected before it has any effect.
 pub(crate) fn bad_request(detail: impl Into<String>) -> Error {
     Error::not_applied(ErrorKind::BadRequest, detail)
 }
@@ -75,7 +72,6 @@ impl<'a> Problem<'a> {
     }
 }
 
-/// Returns the `type` of the problems of this kind.
 pub(crate) fn type_of(kind: ErrorKind) -> String {
     format!("{TYPE_PREFIX}{}", describe(kind).1)
 }
@@ -86,7 +82,6 @@ const fn concerns_leader(kind: ErrorKind) -> bool {
     matches!(kind, ErrorKind::NoLeader | ErrorKind::Timeout | ErrorKind::Moving)
 }
 
-/// Returns the status, name and title of a kind of error.
 pub(crate) const fn describe(kind: ErrorKind) -> (StatusCode, &'static str, &'static str) {
     use StatusCode as S;
     match kind {
@@ -178,7 +173,6 @@ const fn challenge(kind: ErrorKind) -> Option<&'static str> {
     }
 }
 
-/// Writes the problem body into the response that was created from `error`.
 pub(crate) fn render(response: &mut Response, error: &Error, id: &RequestId) {
     let text = serde_json::to_vec(&Problem::from_error(error, Some(id.as_str()))).unwrap_or_default();
     let headers = response.headers_mut();

@@ -34,7 +34,6 @@ impl Query {
         Ok(query)
     }
 
-    /// Returns the value of a parameter.
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
         self.0.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
     }
@@ -48,18 +47,15 @@ impl Query {
         }
     }
 
-    /// Returns a duration, which must have a unit.
     pub(crate) fn duration(&self, name: &str) -> Result<Option<Duration>> {
         let parse = |text| strict_duration(text).map_err(|error| bad_request(format!("{name}: {error}")));
         self.get(name).map(parse).transpose()
     }
 
-    /// Returns the request deadline: now plus `?timeout=`, or plus `REQUEST_TIMEOUT_DEFAULT`.
     pub(crate) fn deadline(&self) -> Result<Instant> {
         Ok(Instant::now() + self.wait("timeout")?.unwrap_or(REQUEST_TIMEOUT_DEFAULT))
     }
 
-    /// Returns a wait duration, which must be positive and at most `REQUEST_TIMEOUT_MAX`.
     pub(crate) fn wait(&self, name: &str) -> Result<Option<Duration>> {
         let Some(wait) = self.duration(name)? else { return Ok(None) };
         if wait.is_zero() || wait > REQUEST_TIMEOUT_MAX {

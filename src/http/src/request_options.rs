@@ -39,7 +39,6 @@ pub(crate) fn parse_fill_options(query: &Query) -> Result<Option<(FillOptions, D
     Ok(Some((FillOptions { lease_ttl: within, wait_until: Instant::now() + wait, refresh }, wait)))
 }
 
-/// Parses the fill token of a write, if any.
 pub(crate) fn parse_fill_token(headers: &HeaderMap) -> Result<Option<FillToken>> {
     let Some(value) = headers.get(FILL) else { return Ok(None) };
     let token = value.to_str().ok().and_then(|text| text.parse().ok());
@@ -61,7 +60,6 @@ pub(crate) fn parse_idempotency_key(headers: &HeaderMap, caller: &Caller) -> Res
     Ok((!name.is_empty()).then(|| IdempotencyKey { caller: caller.name().to_owned(), name: name.to_vec() }))
 }
 
-/// Rejects `Idempotency-Key`, for endpoints that cannot deduplicate requests.
 pub(crate) fn reject_idempotency_key(headers: &HeaderMap) -> Result<()> {
     if headers.contains_key(IDEMPOTENCY_KEY) {
         return Err(bad_request("Idempotency-Key is only supported for single-key writes and /v1/txn"));

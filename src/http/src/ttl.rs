@@ -35,7 +35,6 @@ pub(crate) fn required(ttl_ms: Option<&RawValue>) -> Result<u64> {
     }
 }
 
-/// Parses the `?ttl=` parameter.
 pub(crate) fn from_query(text: &str) -> Result<Expiry> {
     let ms = match strict_duration(text) {
         Ok(duration) => u64::try_from(duration.as_millis()).ok(),
@@ -45,8 +44,7 @@ pub(crate) fn from_query(text: &str) -> Result<Expiry> {
     checked(ms).map(Expiry::JitteredMs)
 }
 
-/// Parses `Cache-Control: max-age=`, ignoring other directives. An invalid `max-age` is rejected, because
-/// ignoring it would store the entry without an expiry.
+/// An invalid `max-age` is rejected: ignoring it would store the entry without an expiry.
 pub(crate) fn from_cache_control(headers: &HeaderMap) -> Result<Option<Expiry>> {
     for value in headers.get_all(header::CACHE_CONTROL) {
         for directive in String::from_utf8_lossy(value.as_bytes()).split(',') {
@@ -61,8 +59,7 @@ pub(crate) fn from_cache_control(headers: &HeaderMap) -> Result<Option<Expiry>> 
     Ok(None)
 }
 
-/// Returns the milliseconds of a `max-age`. It is in whole seconds, with or without quotes (RFC 9111 section
-/// 5.2).
+/// `max-age` is in whole seconds, with or without quotes (RFC 9111 section 5.2).
 fn age_ms(age: &str) -> Option<u64> {
     let bare = age.strip_prefix('"').and_then(|age| age.strip_suffix('"')).unwrap_or(age);
     let digits = bare.bytes().all(|byte| byte.is_ascii_digit());

@@ -25,14 +25,11 @@ use crate::collections::CollectionView;
 /// A value to store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct HttpValue {
-    /// The bytes of the value.
     pub(crate) bytes: Bytes,
-    /// The type of the bytes.
     pub(crate) content: Content,
 }
 
 impl HttpValue {
-    /// Converts a value given as JSON.
     pub(crate) fn from_json(raw: &RawValue) -> Result<Self> {
         if raw.get().starts_with('"') {
             let text: String = serde_json::from_str(raw.get())
@@ -58,7 +55,6 @@ impl HttpValue {
         Ok(Self { bytes, content })
     }
 
-    /// Refuses a value of more than `bytes_max` bytes.
     pub(crate) fn check_size(self, bytes_max: usize) -> Result<Self> {
         if self.bytes.len() <= bytes_max {
             return Ok(self);
@@ -94,8 +90,7 @@ pub(crate) enum ValueView<'a> {
 }
 
 impl<'a> ValueView<'a> {
-    /// Chooses the form for a stored value. Bytes that no longer match their stored type are returned in
-    /// base64.
+    /// Bytes that no longer match their stored type are returned in base64.
     pub(crate) fn new(bytes: &'a [u8], content: &'a Content) -> Self {
         let view = match content.base() {
             Content::Collection(collection) => Some(CollectionView::new(collection).into_value_view()),
@@ -107,7 +102,6 @@ impl<'a> ValueView<'a> {
     }
 }
 
-/// Returns the `Content-Type` of a stored value.
 pub(crate) fn content_type(content: &Content) -> HeaderValue {
     match content.base() {
         Content::Json | Content::Collection(_) => HeaderValue::from_static("application/json"),
@@ -118,17 +112,14 @@ pub(crate) fn content_type(content: &Content) -> HeaderValue {
     }
 }
 
-/// Decodes a key given in base64. Returns `None` if the text is not base64.
 pub(crate) fn decode_base64(text: &str) -> Option<Vec<u8>> {
     BASE64.decode(text).ok()
 }
 
-/// Encodes bytes in base64.
 pub(crate) fn encode_base64(bytes: &[u8]) -> String {
     BASE64.encode(bytes)
 }
 
-/// Removes insignificant whitespace from JSON text.
 fn compact(json: &str) -> String {
     let (mut in_string, mut escaped) = (false, false);
     let keep = |c: &char| {

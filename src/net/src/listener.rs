@@ -45,7 +45,6 @@ pub fn close(listener: TcpListener) -> Vec<TcpStream> {
     streams.flatten().collect()
 }
 
-/// Returns whether an accept failed only because of the client that was connecting.
 fn is_per_connection_error(error: &io::Error) -> bool {
     matches!(
         error.kind(),

@@ -444,7 +444,6 @@ impl Node {
     }
 }
 
-/// Records the kind, key count and first key in the current request's statistics.
 fn trace_request(kind: AccessKind, keys: usize, first: Option<KeyRef<'_>>) {
     let first = first.map(|key| key.user_key()).unwrap_or_default();
     trace::record(|stats| stats.record_access(kind, keys, first.len()));

@@ -125,15 +125,12 @@ struct NodeInner {
     requests: Arc<Requests>,
     cluster: Arc<Cluster>,
     authenticator: Arc<Authenticator>,
-    /// This node's certificates.
     security: Security,
     /// The background tasks, which are aborted when the node stops.
     tasks: Arc<Mutex<Vec<AbortHandle>>>,
     /// Read-through loaders, which fetch missing keys from the origin.
     loaders: Loaders,
-    /// Tracks the buffer memory of HTTP and RESP clients.
     client_memory: Arc<ClientMemory>,
-    /// The log of slow requests.
     slow_log: SlowLog,
     /// Callbacks that render the metrics of the protocol adapters.
     metrics_sources: Mutex<Vec<MetricsText>>,

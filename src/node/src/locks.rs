@@ -22,7 +22,6 @@ use tokio::time::{Instant, timeout_at};
 use crate::limits::WATCH_PROGRESS_DEFAULT;
 use crate::{Node, Read, ReadOk, WatchSpec, Watcher, WriteOk};
 
-/// The prefix of lock keys.
 const LOCKS: &[u8] = b"lock:";
 
 /// The value of a lock's key.
@@ -41,7 +40,6 @@ pub struct LockInfo {
     pub fence: u64,
     /// The remaining TTL in ms.
     pub expires_in_ms: u64,
-    /// The version of the lock's key.
     version: u64,
 }
 
@@ -197,7 +195,6 @@ impl Node {
         }
     }
 
-    /// Reads a lock's key linearizably, and returns both the read and the lock's state.
     pub(crate) async fn read_lock(&self, key: &Key, deadline: Instant) -> Result<(ReadOk, Option<LockInfo>)> {
         let (consistency, part) = (Consistency::Linearizable, ValuePart::Full);
         let read = Read { key: key.clone(), consistency, max_staleness: None, part };
@@ -232,13 +229,11 @@ impl Node {
 }
 
 impl LockInfo {
-    /// Returns the earlier of the lock's expiry and `until`.
     pub(crate) fn free_by(&self, until: Instant) -> Instant {
         let expires = Instant::now().checked_add(Duration::from_millis(self.expires_in_ms.saturating_add(1)));
         expires.map_or(until, |expires| expires.min(until))
     }
 
-    /// Returns the condition that the lock has not changed since it was read.
     pub(crate) fn unchanged(&self, lock: &Key) -> Vec<(Key, Condition)> {
         vec![(lock.clone(), Condition::Version(self.version))]
     }
@@ -251,7 +246,6 @@ impl LockAcquisition {
         Ok(Command::Txn(Txn { watched, commands: vec![Command::Set(self.set(fence)?)] }))
     }
 
-    /// Returns the command that sets the key of the lock if it is absent.
     pub(crate) fn set(&self, fence: u64) -> Result<Set> {
         let value = serde_json::to_vec(&LockValue { owner: self.owner.clone(), fence })
             .map_err(|error| Error::not_applied(ErrorKind::Internal, error.to_string()))?;

@@ -85,7 +85,6 @@ struct MirrorStamp {
 /// The change that was made along with a stamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum StampedChange {
-    /// The key was set.
     Put = 0,
     /// The key was deleted, at the version just before the stamp's.
     Deleted = 1,
@@ -129,7 +128,6 @@ impl EntryAndStamp<'_> {
         (self.entry.group, self.entry.version) == (self.stamp.group, self.stamp.version)
     }
 
-    /// Returns the key's state, for another cluster.
     fn state(&self, cluster: &Bytes, deleted: Option<KnownDeletion>, only_gone: bool) -> MirroredState {
         let (here, deletion) = (self.rank(cluster), self.deletion(cluster, deleted));
         let was_deleted = self.stamp().is_some_and(|stamp| stamp.change != StampedChange::Put);
@@ -296,7 +294,6 @@ impl Node {
         Err(Error::unknown(ErrorKind::Timeout, "some keys kept changing during the merge; try again"))
     }
 
-    /// Returns a namespace's id, creating the namespace if necessary.
     async fn ensure_namespace(&self, name: &str) -> Result<NamespaceId> {
         if let Ok(id) = self.namespace(name) {
             return Ok(id);
@@ -311,7 +308,6 @@ impl Node {
         Ok(id.into())
     }
 
-    /// Reads the entry and the stamp of each key.
     async fn read_with_stamps<'a>(
         &self,
         keys: impl Iterator<Item = &'a Bytes>,
@@ -337,11 +333,9 @@ enum MergeStep {
     Take(MirrorStamp),
     /// Keep the local entry but stamp it, so that its later deletion is known to outrank the incoming state.
     Stamp(MirrorStamp),
-    /// Change nothing.
     Ignore,
 }
 
-/// Decides how to handle a state from another cluster.
 fn decide(found: &EntryAndStamp<'_>, state: &MirroredState, (cluster, from): (&Bytes, &Bytes)) -> MergeStep {
     let (here, is_here) = (found.rank(cluster), found.entry.entry.is_some());
     let deletion = if is_here { StampedChange::Deleted } else { StampedChange::Recorded };
@@ -423,7 +417,6 @@ fn rank(input: &mut Decoder) -> Result<StateRank, DecodeError> {
     Ok(StateRank { time_ms: input.u64()?, cluster: input.bytes()?, version: input.varint()? })
 }
 
-/// The format version, which is the first byte of encoded states.
 const FORMAT_VERSION: u8 = 1;
 
 /// Encodes states for another cluster.

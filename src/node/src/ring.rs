@@ -144,7 +144,6 @@ impl SlotTable {
         most - fewest > usize::from(SLOTS) / groups.len().max(1) / UNEVEN_SHARE
     }
 
-    /// Returns the table in which `owners[slot]` owns each slot.
     fn from_owners(owners: &[GroupId]) -> Self {
         let mut ranges: Vec<SlotRange> = Vec::new();
         for (slot, &group) in (0..).zip(owners) {

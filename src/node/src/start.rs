@@ -50,7 +50,6 @@ pub(crate) struct Opened {
 }
 
 impl Node {
-    /// Starts a node and reports its progress to `progress`.
     pub(crate) async fn start_reporting(
         config: Config,
         http: SocketAddr,
@@ -145,7 +144,6 @@ impl Node {
 }
 
 impl NodeInner {
-    /// Spawns the node's background tasks, which run until it stops.
     fn run(&self) {
         let (storage, cluster) = (&self.storage, &self.cluster);
         let mut tasks = self.tasks.lock();
@@ -190,7 +188,6 @@ impl NodeInner {
     }
 }
 
-/// Returns the address that others use for a listener bound to `bound`, if there is one.
 fn advertised(advertised: &Option<String>, bound: Option<SocketAddr>) -> Option<String> {
     bound.map(|bound| advertised.clone().unwrap_or_else(|| bound.to_string()))
 }
@@ -201,7 +198,6 @@ fn boot_id() -> u64 {
     u128::from_str_radix(&text.trim().replace('-', ""), 16).map_or_else(|_| random::bits64(), |id| id as u64)
 }
 
-/// Returns the options with which the log is opened.
 pub(crate) fn log_options(config: &Config, boot_id: u64) -> WalOptions {
     let (log_memory, default) = (log_memory_max(config.memory_max), WalOptions::default());
     WalOptions {

@@ -22,11 +22,9 @@ use crate::limits::START_REPORT_INTERVAL;
 /// The phase of a starting node, and the progress in it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StartPhase {
-    /// Startup has not begun.
     Begin,
     /// The node reads its log: the bytes read so far, and all bytes.
     Log(u64, u64),
-    /// The node opens the snapshot store.
     Snapshots,
     /// The groups load their snapshots: the groups loaded so far, and all groups.
     Groups(usize, usize),
@@ -50,7 +48,6 @@ pub(crate) struct StartProgress {
 }
 
 impl StartProgress {
-    /// Returns the progress before startup has begun.
     pub(crate) fn new() -> Self {
         Self { state: Mutex::new((StartPhase::Begin, Instant::now())) }
     }

@@ -52,7 +52,6 @@ async fn leave_groups_by(storage: &Storage, admin: &AdminClient, deadline: Insta
 }
 
 impl NodeInner {
-    /// Shuts the node down gracefully, waiting at most until `deadline`.
     pub(crate) async fn stop_by(&self, deadline: Instant) -> Result<(), StopError> {
         self.storage.drain();
         self.tasks.lock().drain(..).for_each(|task| task.abort());

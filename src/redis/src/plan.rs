@@ -119,7 +119,6 @@ impl fmt::Debug for StepsPlan {
 }
 
 impl Plan {
-    /// Changes which part of the values a read plan fetches.
     pub(crate) fn with_part(self, part: ValuePart) -> Self {
         match self {
             Self::Read { keys, builder, .. } => Self::Read { keys, part, builder },

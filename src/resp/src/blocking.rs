@@ -19,11 +19,9 @@ use crate::command_table;
 /// A command that is blocked on keys.
 #[derive(Debug)]
 pub(crate) struct BlockedCommand {
-    /// The command to execute on each attempt.
     pub(crate) frame: Frame,
     keys: Vec<Key>,
     blocked_at: Instant,
-    /// Start time of the last attempt.
     attempted_at: Instant,
     deadline: Option<Instant>,
     /// If set, the next attempt is the last, and this is the reply if it finds nothing.
@@ -32,9 +30,7 @@ pub(crate) struct BlockedCommand {
 
 /// The outcome of one attempt of a possibly blocking command.
 pub(crate) enum AttemptOutcome {
-    /// The command finished with this reply.
     Finished(Value),
-    /// The command blocks.
     Blocked(BlockedCommand),
 }
 
@@ -75,7 +71,6 @@ fn stays_blocked_on_wrong_type(spec: &Spec) -> bool {
 }
 
 impl BlockedCommand {
-    /// Waits until the command should be retried.
     pub(crate) async fn wait(&mut self, node: &Node) {
         let (keys, deadline) = (&self.keys, self.deadline);
         let timed_out = async {

@@ -25,13 +25,9 @@ const NO_COMMAND: usize = usize::MAX;
 pub(crate) struct RespClient {
     /// The connection id, unique for the lifetime of the process.
     pub(crate) id: u64,
-    /// The address of the client.
     pub(crate) addr: SocketAddr,
-    /// The local address that the client connected to.
     pub(crate) local: SocketAddr,
-    /// The name set with `CLIENT SETNAME`.
     pub(crate) name: Mutex<Bytes>,
-    /// The name of the user.
     pub(crate) user: Mutex<Bytes>,
     /// The permissions of the connection, or `None` while it is not authenticated.
     pub(crate) caller: Mutex<Option<Caller>>,
@@ -39,15 +35,12 @@ pub(crate) struct RespClient {
     pub(crate) account: Arc<ClientAccount>,
     /// Name and version of the client library, as reported by the client.
     pub(crate) library: Mutex<[Bytes; 2]>,
-    /// The protocol version that the connection speaks.
     pub(crate) protocol: AtomicI64,
-    /// The selected database.
     pub(crate) database: AtomicU16,
     /// The number of commands queued for `EXEC`, or negative outside a transaction.
     pub(crate) queued: AtomicI64,
     /// Subscription counts: channels, patterns and shard channels.
     pub(crate) subscriptions: [AtomicUsize; 3],
-    /// Notified when the connection must close.
     close_signal: Notify,
     /// Delivers the reply of `CLIENT UNBLOCK` to a blocked command. Has a receiver only while a command is
     /// blocked.
@@ -55,12 +48,10 @@ pub(crate) struct RespClient {
     connected_at: Instant,
     /// When the client last sent commands, in ms after `connected_at`.
     last_ms: AtomicU64,
-    /// Index of the last command in the command table.
     last_command: AtomicUsize,
 }
 
 impl RespClient {
-    /// Returns whether the connection is authenticated and its permissions pass a check.
     pub(crate) fn is_allowed(&self, check: impl FnOnce(&Caller) -> bool) -> bool {
         self.caller.lock().as_ref().is_some_and(check)
     }
@@ -91,7 +82,6 @@ impl RespClient {
         self.close_signal.notify_one();
     }
 
-    /// Waits until the connection is killed.
     pub(crate) async fn killed(&self) {
         self.close_signal.notified().await;
     }
@@ -106,12 +96,10 @@ impl RespClient {
         }
     }
 
-    /// Returns whether the connection is blocked in a command.
     pub(crate) fn is_blocked(&self) -> bool {
         self.unblocked.receiver_count() > 0
     }
 
-    /// Returns whether the connection has any subscription.
     pub(crate) fn is_subscriber(&self) -> bool {
         self.subscriptions.iter().any(|count| count.load(Relaxed) > 0)
     }
@@ -121,7 +109,6 @@ impl RespClient {
         self.unblocked.send(Some(reply)).is_ok()
     }
 
-    /// Returns this connection's line in `CLIENT LIST`.
     pub(crate) fn info_line(&self) -> String {
         let Self { id, addr, local, .. } = self;
         let age_ms = self.connected_at.elapsed().as_millis() as u64;
@@ -168,12 +155,10 @@ pub(crate) struct Clients {
 }
 
 impl Clients {
-    /// Creates an empty list, whose connections are charged to `memory`.
     pub(crate) fn new(memory: Arc<ClientMemory>) -> Self {
         Self { memory, open: Mutex::default(), last_id: AtomicU64::new(0) }
     }
 
-    /// Adds a new connection.
     pub(crate) fn register(&self, addr: SocketAddr, local: SocketAddr) -> Arc<RespClient> {
         let client = Arc::new(RespClient {
             id: self.last_id.fetch_add(1, Relaxed) + 1,
@@ -204,7 +189,6 @@ impl Clients {
         client.close();
     }
 
-    /// Removes a closed connection.
     pub(crate) fn unregister(&self, id: u64) {
         self.open.lock().remove(&id);
     }

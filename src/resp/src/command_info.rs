@@ -19,7 +19,6 @@ type Tokens = Vec<&'static str>;
 pub(crate) struct CommandInfo {
     /// The number of arguments, the name included. A negative number means at least that many.
     pub(crate) arity: i64,
-    /// Flags such as `write` and `fast`.
     pub(crate) flags: Tokens,
     /// The first key, last key and step. These cannot describe every command's keys; `keys` can.
     pub(crate) positions: [i64; 3],
@@ -27,18 +26,14 @@ pub(crate) struct CommandInfo {
     pub(crate) categories: Tokens,
     /// Command tips: how a cluster client should route the command, and whether the reply is deterministic.
     pub(crate) tips: Tokens,
-    /// The command's key specifications.
     pub(crate) keys: Vec<KeySpec>,
 }
 
 /// A Redis key specification: one run of keys among a command's arguments.
 #[derive(Debug)]
 pub(crate) struct KeySpec {
-    /// Where the keys begin.
     pub(crate) begin: BeginSearch,
-    /// Which arguments from there on are keys.
     pub(crate) find: FindKeys,
-    /// What the command does with these keys.
     pub(crate) flags: Tokens,
 }
 
@@ -49,7 +44,6 @@ pub(crate) enum BeginSearch {
     Index(i64),
     /// After this keyword, which is searched for from the given index.
     Keyword(&'static str, i64),
-    /// The position cannot be described by a specification.
     Unknown,
 }
 
@@ -58,14 +52,20 @@ pub(crate) enum BeginSearch {
 pub(crate) enum FindKeys {
     /// The arguments up to `last`, which counts from the end if negative. If `last` is negative and `limit`
     /// is above 1, only the first `1 / limit` of the arguments are keys.
-    Range { last: i64, step: i64, limit: i64 },
+    Range {
+        last: i64,
+        step: i64,
+        limit: i64,
+    },
     /// The argument at `count` gives the number of keys.
-    Counted { count: i64, first: i64, step: i64 },
-    /// The keys cannot be described by a specification.
+    Counted {
+        count: i64,
+        first: i64,
+        step: i64,
+    },
     Unknown,
 }
 
-/// Returns every command and subcommand, by name.
 fn all() -> &'static BTreeMap<&'static str, CommandInfo> {
     static ALL: OnceLock<BTreeMap<&'static str, CommandInfo>> = OnceLock::new();
     ALL.get_or_init(|| {
@@ -78,7 +78,6 @@ pub(crate) fn by_name(name: &str) -> Option<&'static CommandInfo> {
     all().get(name)
 }
 
-/// Returns the metadata of the command or subcommand that `args` invoke.
 pub(crate) fn for_call(args: &[Bytes]) -> Option<&'static CommandInfo> {
     let lower = |arg: &Bytes| String::from_utf8_lossy(arg).to_ascii_lowercase();
     let name = lower(args.first()?);
@@ -163,7 +162,6 @@ impl CommandInfo {
         if self.arity < 0 { arg_count >= -self.arity } else { arg_count == self.arity }
     }
 
-    /// Returns whether the command may be called without any key.
     pub(crate) fn has_optional_keys(&self) -> bool {
         self.flags.contains(&"no_mandatory_keys")
     }
@@ -225,7 +223,6 @@ fn arg_at(args: &[Bytes], index: i64) -> Option<&Bytes> {
     args.get(usize::try_from(index).ok()?)
 }
 
-/// Returns the index after `keyword`, searching from `from`.
 fn index_after(keyword: &str, from: i64, args: &[Bytes]) -> Option<i64> {
     let is_keyword =
         |index: &i64| arg_at(args, *index).is_some_and(|arg| arg.eq_ignore_ascii_case(keyword.as_bytes()));

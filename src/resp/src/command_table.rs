@@ -17,24 +17,18 @@ const SUBCOMMAND: char = '|';
 /// An entry of the command table.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct CommandEntry {
-    /// The command's spec.
     pub(crate) spec: &'static Spec,
-    /// The row of the command in the table.
     pub(crate) row: usize,
-    /// How the command is executed.
     pub(crate) kind: CommandKind,
 }
 
 /// How a command is executed.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum CommandKind {
-    /// A data command, executed through a plan.
     Data(&'static DataCommand),
-    /// A connection or server command, executed directly.
     Server(ServerCommand),
 }
 
-/// Returns every command, sorted by name.
 pub(crate) fn all() -> &'static [CommandEntry] {
     static ALL: OnceLock<Vec<CommandEntry>> = OnceLock::new();
     ALL.get_or_init(|| {
@@ -48,7 +42,6 @@ pub(crate) fn all() -> &'static [CommandEntry] {
     })
 }
 
-/// Returns the command with this name, in upper or lower case.
 pub(crate) fn find(name: &[u8]) -> Option<&'static CommandEntry> {
     // A binary search over contiguous integers is much faster than one over scattered strings.
     static PREFIXES: OnceLock<Vec<u64>> = OnceLock::new();
@@ -65,7 +58,6 @@ fn prefix_of(name: &[u8]) -> u64 {
     u64::from_be_bytes(std::array::from_fn(|at| name.get(at).map_or(0, u8::to_ascii_lowercase)))
 }
 
-/// Returns every command, each followed by its subcommands.
 pub(crate) fn all_specs() -> impl Iterator<Item = &'static Spec> {
     all().iter().flat_map(|entry| [entry.spec].into_iter().chain(entry.spec.subcommands))
 }
@@ -75,7 +67,6 @@ pub(crate) fn spec_by_name(name: &[u8]) -> Option<&'static Spec> {
     all_specs().find(|spec| spec.is_named(name))
 }
 
-/// Returns the number of rows.
 pub(crate) fn rows() -> usize {
     all().len()
 }

@@ -20,7 +20,6 @@ use crate::server::{pubsub, transaction_rejection};
 use crate::session::{ListenerKind, Session};
 use crate::{Resp, RespShared, command_table, executor, scripting};
 
-/// The error for a request whose replies were dropped by client eviction.
 const EVICTED: &str =
     "UNKNOWN The replies were dropped because client buffers exceed --client-memory-max; request less data";
 

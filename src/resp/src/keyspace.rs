@@ -22,7 +22,6 @@ use tokio::time::Instant;
 use crate::limits::RESP_KEYS_BYTES_MAX;
 use crate::session::{ListenerKind, Session};
 
-/// Executes a keyspace command.
 pub(crate) async fn run(node: &Node, context: &Context, session: &Session, keyspace: KeyspaceOp) -> Value {
     let scope = scope(session.listener_kind);
     let (namespace, consistency) = (context.namespace, session.consistency);
@@ -44,7 +43,6 @@ pub(crate) async fn run(node: &Node, context: &Context, session: &Session, keysp
     reply.unwrap_or_else(|error| errors::to_reply(&error))
 }
 
-/// Returns which keys a connection sees.
 pub(crate) fn scope(listener_kind: ListenerKind) -> Scope {
     match listener_kind {
         ListenerKind::Standalone => Scope::All,
@@ -66,7 +64,6 @@ async fn page(node: &Node, scan: Scan, plan: ScanPlan, deadline: Instant) -> Res
     Ok(scan_reply(plan.pattern.as_ref(), keys, page.next))
 }
 
-/// Filters keys by their Redis type.
 async fn filter_by_type(
     node: &Node,
     keys: Vec<Key>,

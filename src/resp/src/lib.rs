@@ -113,7 +113,6 @@ impl RespShared {
         self.starting.node()
     }
 
-    /// Returns the connections of a listener.
     fn clients(&self, listener_kind: ListenerKind) -> &Clients {
         match listener_kind {
             ListenerKind::Standalone => &self.standalone,

@@ -19,9 +19,7 @@ use crate::limits::{RESP_KEEPALIVE, RESP_STOP_TIMEOUT};
 use crate::session::ListenerKind;
 use crate::{Resp, RespShared, connection};
 
-/// The name of the protocol in the log.
 const PROTOCOL: &str = "resp";
-/// The reply to a client over the connection limit.
 const MAX_CLIENTS_REPLY: &[u8] = b"-ERR max number of clients reached\r\n";
 
 impl Resp {

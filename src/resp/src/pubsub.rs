@@ -33,9 +33,7 @@ const SUBSCRIPTION_BYTES: usize = 256;
 /// The kind of a subscription.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum TopicKind {
-    /// A channel.
     Channel,
-    /// All channels that match a pattern.
     Pattern,
     /// A shard channel (`SPUBLISH`). It is distinct from an ordinary channel of the same name.
     Shard,
@@ -47,11 +45,9 @@ type Topic = (TopicKind, Bytes);
 /// A push message queued for a connection.
 #[derive(Debug)]
 pub(crate) enum PushMessage {
-    /// A pub/sub message.
     Published(PublishedMessage),
     /// An invalidation of keys that the connection tracks. `None` means all keys.
     Invalidation(Option<Vec<Bytes>>),
-    /// An invalidation redirected from another connection.
     RedirectedInvalidation(Option<Vec<Bytes>>),
 }
 
@@ -84,12 +80,10 @@ impl PushMessage {
 }
 
 impl PublishedMessage {
-    /// Returns the message as a RESP value.
     pub(crate) fn to_value(&self) -> Value {
         Value::Push(self.elements())
     }
 
-    /// Returns the length of the text, in bytes.
     pub(crate) fn text_bytes(&self) -> usize {
         self.payload.text.len()
     }
@@ -113,7 +107,6 @@ impl PublishedMessage {
 pub(crate) struct Mailbox {
     pub(crate) id: u64,
     messages: mpsc::Sender<QueuedMessage>,
-    /// The total size of the queued messages.
     bytes: AtomicUsize,
     /// Since when messages have been queued without the connection taking any.
     stalled_since: Mutex<Option<Instant>>,
@@ -139,17 +132,14 @@ impl Mailbox {
         }
     }
 
-    /// Returns whether the connection's token allows it to read a key.
     pub(crate) fn may_read(&self, key: &Key) -> bool {
         self.client.is_allowed(|caller| caller.check_key(Verb::Read, key).is_ok())
     }
 
-    /// Returns how long messages have been queued without the connection taking any.
     pub(crate) fn stalled_for(&self) -> Duration {
         self.stalled_since.lock().map_or(Duration::ZERO, |since| since.elapsed())
     }
 
-    /// Closes the connection.
     pub(crate) fn close(&self) {
         self.client.close();
     }
@@ -165,7 +155,6 @@ pub(crate) struct Broker {
 }
 
 impl Broker {
-    /// Creates an empty broker whose messages are charged to `memory`.
     pub(crate) fn new(memory: &Arc<ClientMemory>) -> Self {
         Self { topics: Mutex::default(), next_id: AtomicU64::new(0), account: memory.shared_account() }
     }
@@ -246,12 +235,10 @@ pub(crate) struct Subscriptions {
     topics: BTreeSet<Topic>,
     mailbox: Arc<Mailbox>,
     messages: mpsc::Receiver<QueuedMessage>,
-    /// The memory of `topics`, in bytes.
     topic_bytes: usize,
 }
 
 impl Subscriptions {
-    /// Creates an empty set of subscriptions.
     pub(crate) fn new(broker: &Arc<Broker>, client: &Arc<RespClient>) -> Self {
         let (sender, messages) = mpsc::channel(SUBSCRIBER_MESSAGES_MAX);
         let id = broker.next_id.fetch_add(1, Relaxed);
@@ -299,12 +286,10 @@ impl Subscriptions {
         &self.mailbox.client.subscriptions[kind as usize]
     }
 
-    /// Returns the names of the subscriptions of a kind.
     pub(crate) fn names(&self, kind: TopicKind) -> Vec<Bytes> {
         self.topics.iter().filter(|(other, _)| *other == kind).map(|(_, name)| name.clone()).collect()
     }
 
-    /// Returns whether there are no subscriptions.
     pub(crate) fn is_empty(&self) -> bool {
         self.topics.is_empty()
     }
@@ -315,22 +300,18 @@ impl Subscriptions {
         if kind == TopicKind::Shard { shards } else { self.topics.len() - shards }
     }
 
-    /// Returns the memory of the subscriptions, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.topic_bytes
     }
 
-    /// Returns whether every subscription passes a check.
     pub(crate) fn all(&self, check: impl Fn(TopicKind, &[u8]) -> bool) -> bool {
         self.topics.iter().all(|(kind, name)| check(*kind, name))
     }
 
-    /// Returns the number of queued messages.
     pub(crate) fn queued(&self) -> usize {
         self.messages.len()
     }
 
-    /// Returns the next message, if one is queued.
     pub(crate) fn try_next(&mut self) -> Option<PushMessage> {
         let queued = self.messages.try_recv().ok()?;
         Some(self.dequeue(queued))
@@ -342,12 +323,10 @@ impl Subscriptions {
         message
     }
 
-    /// Returns the connection's mailbox.
     pub(crate) fn mailbox(&self) -> &Arc<Mailbox> {
         &self.mailbox
     }
 
-    /// Returns the next message, or waits for one.
     pub(crate) fn poll(&mut self, cx: &mut std::task::Context<'_>) -> std::task::Poll<PushMessage> {
         match self.messages.poll_recv(cx) {
             std::task::Poll::Ready(Some(queued)) => std::task::Poll::Ready(self.dequeue(queued)),
@@ -400,7 +379,6 @@ impl StreamedMessage {
         Some(self)
     }
 
-    /// Completes the message.
     pub(crate) fn write_remaining(self, out: &mut BytesMut) {
         out.put_slice(&self.remaining);
         out.put_slice(b"\r\n");

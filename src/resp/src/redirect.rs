@@ -24,7 +24,6 @@ use crate::{RespShared, command_table};
 pub(crate) struct TopologyCache(Mutex<Option<(Instant, Arc<Topology>)>>);
 
 impl TopologyCache {
-    /// Returns the cached topology, refreshing it from `node` if it has expired.
     pub(crate) fn current(&self, node: &Node) -> Result<Arc<Topology>> {
         let mut cached = self.0.lock();
         if let Some((cached_at, topology)) = &*cached
@@ -74,7 +73,6 @@ fn redirect(topology: &Topology, range: &ServedSlots, slot: Slot) -> Result<(), 
     }
 }
 
-/// Returns the range that contains a slot.
 pub(crate) fn range_of(topology: &Topology, slot: Slot) -> Option<&ServedSlots> {
     let at = topology.slots.partition_point(|range| range.to < slot);
     topology.slots.get(at).filter(|range| range.from <= slot)

@@ -12,7 +12,6 @@ use quorate_redis::protocol::Value;
 use quorate_redis::protocol::parse::Frame;
 use quorate_util::outcome::Outcome;
 
-/// The maximum length of client input quoted in an error, in bytes.
 const QUOTED_BYTES_MAX: usize = 128;
 
 /// Returns whether a read or write was not executed because the replies of its batch reached their limit.
@@ -47,7 +46,6 @@ pub(crate) fn write_reply(
     errors::to_reply(&Error { outcome: Some(outcome), ..error.clone() })
 }
 
-/// Partitions results into successes and errors.
 fn partition<P, T>(
     results: impl ExactSizeIterator<Item = Result<P>>,
     convert: impl Fn(P) -> T,
@@ -78,7 +76,6 @@ pub(crate) fn unknown_command(frame: &Frame) -> Value {
     Value::err(format_args!("unknown command '{name}', with args beginning with: {arguments}{reason}"))
 }
 
-/// Truncates client input for quoting in an error.
 pub(crate) fn quoted(bytes: &[u8]) -> Cow<'_, str> {
     truncate_lossy(bytes, QUOTED_BYTES_MAX)
 }

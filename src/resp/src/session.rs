@@ -39,11 +39,8 @@ pub enum ListenerKind {
 /// The `CLIENT REPLY` mode of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ReplyMode {
-    /// Send all replies.
     On,
-    /// Send no replies.
     Off,
-    /// Skip the next reply.
     SkipNext,
 }
 
@@ -62,7 +59,6 @@ pub(crate) type Watched = Vec<(Key, Condition)>;
 pub(crate) struct QueuedCommands {
     /// The commands, with their names.
     pub(crate) frames: Vec<Frame>,
-    /// The memory used by the commands, in bytes.
     bytes: usize,
     /// Whether a command was rejected, so that `EXEC` will abort.
     pub(crate) is_aborted: bool,
@@ -93,25 +89,18 @@ impl QueuedCommands {
 pub(crate) struct Session {
     /// The part of the state that other connections can see.
     pub(crate) client: Arc<RespClient>,
-    /// The kind of listener that accepted the connection.
     pub(crate) listener_kind: ListenerKind,
     /// The selected namespace, which Redis clients see as a database.
     pub(crate) namespace: NamespaceId,
-    /// The protocol version that the connection speaks.
     pub(crate) protocol: RespVersion,
-    /// The `CLIENT REPLY` mode.
     pub(crate) reply_mode: ReplyMode,
-    /// The consistency of its reads.
     pub(crate) consistency: Consistency,
     /// Whether the client reads from replicas (`READONLY`).
     pub(crate) readonly: bool,
-    /// The transaction, if one has begun.
     pub(crate) queue: Option<QueuedCommands>,
-    /// The keys that the client watches.
     pub(crate) watched: Watched,
     /// The permissions of the client's token, or `None` if the client has not authenticated.
     pub(crate) grant: Option<Arc<Grant>>,
-    /// The number of commands so far.
     pub(crate) commands: u64,
     /// Replies to pipelined writes that were executed before an earlier write to another group, by command number. This
     /// happens when the replies of a batch reach their limit.
@@ -120,7 +109,6 @@ pub(crate) struct Session {
     pub(crate) closing: bool,
     /// The blocked command, if any. No other command is executed meanwhile.
     pub(crate) blocked: Option<BlockedCommand>,
-    /// The connection's subscriptions and mailbox, if any.
     pub(crate) subscriptions: Option<Subscriptions>,
     /// The state of `CLIENT TRACKING`. It uses the mailbox of `subscriptions`.
     pub(crate) tracking: Option<Tracking>,
@@ -145,7 +133,6 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    /// Creates the state of a new connection.
     pub(crate) fn new(client: Arc<RespClient>, listener_kind: ListenerKind, config: &Config) -> Self {
         *client.caller.lock() = (!config.auth).then_some(Caller::Trusted);
         Self {
@@ -178,7 +165,6 @@ impl Session {
         }
     }
 
-    /// Returns the context for planning the next commands.
     pub(crate) fn context(&self) -> Context {
         let (namespace, value_bytes_max) = (self.namespace, self.value_bytes_max);
         let databases = match self.listener_kind {
@@ -190,13 +176,11 @@ impl Session {
         Context { namespace, databases, value_bytes_max, wall_ms, seed }
     }
 
-    /// Selects a namespace.
     pub(crate) fn select(&mut self, namespace: NamespaceId) {
         self.namespace = namespace;
         self.client.database.store(namespace, Relaxed);
     }
 
-    /// Returns the consistency that applies to reads now.
     pub(crate) fn read_consistency(&self) -> Consistency {
         let replica = self.readonly && self.listener_kind == ListenerKind::Cluster;
         match if replica { Consistency::Local } else { self.consistency } {
@@ -206,7 +190,6 @@ impl Session {
         }
     }
 
-    /// Writes a reply, unless `CLIENT REPLY` suppresses it.
     pub(crate) fn write_reply(&mut self, value: &Value, out: &mut BytesMut) {
         match self.reply_mode {
             // Push messages are not replies, so `CLIENT REPLY` does not suppress them.
@@ -232,7 +215,6 @@ impl Session {
         }
     }
 
-    /// Writes the messages that are queued for the connection now.
     pub(crate) fn write_queued_messages(&mut self, broker: &Broker, out: &mut BytesMut) {
         for _ in 0..self.subscriptions.as_ref().map_or(0, Subscriptions::queued) {
             let Some(message) = self.subscriptions.as_mut().and_then(Subscriptions::try_next) else { return };
@@ -267,27 +249,22 @@ impl Session {
         self.state_charge.set(queued + self.watched_size.1 + self.executed_size.1 + subscribed + prefixes);
     }
 
-    /// Changes the protocol version.
     pub(crate) fn set_protocol(&mut self, protocol: RespVersion) {
         self.protocol = protocol;
         self.client.protocol.store(protocol.number(), Relaxed);
     }
 
-    /// Begins a transaction.
     pub(crate) fn begin_transaction(&mut self) {
         self.queue = Some(QueuedCommands::default());
         self.publish_queue_len();
     }
 
-    /// Ends the transaction, if any, and returns its commands and watched keys.
     pub(crate) fn end_transaction(&mut self) -> Option<(QueuedCommands, Watched)> {
         let queue = self.queue.take()?;
         self.publish_queue_len();
         Some((queue, std::mem::take(&mut self.watched)))
     }
 
-    /// Marks the open transaction, if any, so that `EXEC` aborts it. Called when one of its commands is
-    /// rejected.
     pub(crate) fn mark_transaction_aborted(&mut self) {
         if let Some(queue) = &mut self.queue {
             queue.is_aborted = true;
@@ -306,15 +283,13 @@ impl Session {
         self.client.queued.store(queued, Relaxed);
     }
 
-    /// Returns whether the connection is in RESP2 subscriber mode. RESP2 cannot distinguish messages from
-    /// replies, so a subscriber may send only a few commands.
+    /// RESP2 cannot tell messages from replies, so a subscriber may send only a few commands.
     pub(crate) fn is_resp2_subscriber(&self) -> bool {
         let is_subscribed =
             self.subscriptions.as_ref().is_some_and(|subscriptions| !subscriptions.is_empty());
         is_subscribed && self.protocol == RespVersion::Resp2
     }
 
-    /// Returns the name of the connection's user.
     pub(crate) fn user(&self) -> &str {
         self.grant.as_ref().map_or(USER_DEFAULT, |grant| &grant.user)
     }
@@ -345,7 +320,6 @@ impl Session {
         *self.client.user.lock() = Bytes::from_static(USER_DEFAULT.as_bytes());
     }
 
-    /// Restores the state of a new connection (`RESET`).
     pub(crate) fn reset(&mut self) {
         self.sign_out();
         self.set_protocol(RespVersion::default());

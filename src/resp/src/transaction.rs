@@ -31,12 +31,10 @@ use crate::server::{Call, ServerCommand};
 use crate::session::{ListenerKind, Session};
 use crate::{command_table, server};
 
-/// The reply to `EXEC` if a queued command was rejected.
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
 
 /// How the reply of one queued command is derived from the transaction's replies.
 enum QueuedReply<'a> {
-    /// The reply is already known.
     Ready(Value),
     /// A read, which consumes this many of the transaction's replies.
     Read(usize, ReadReplyBuilder),
@@ -158,7 +156,7 @@ fn in_context(mut context: Context, frames: &[Frame]) -> Vec<(Context, &Frame)> 
     all
 }
 
-/// Plans the queued commands. `RESTORE` can make them far larger than the queue, so their size is checked after each one.
+/// `RESTORE` can make the plans far larger than the queue, so the size is checked after each.
 async fn plan_all<'a>(
     queued: &[(Context, &'a Frame)],
 ) -> Result<(Vec<QueuedReply<'a>>, Vec<Command>), Value> {

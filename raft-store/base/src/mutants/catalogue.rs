@@ -138,7 +138,6 @@ pub struct UnknownMutant(String);
 impl FromStr for Mutant {
     type Err = UnknownMutant;
 
-    /// Parses a name or a number.
     fn from_str(text: &str) -> Result<Self, UnknownMutant> {
         let is_match = |mutant: &&Self| mutant.name() == text || mutant.number().to_string() == text;
         Self::ALL.iter().find(is_match).copied().ok_or_else(|| UnknownMutant(text.to_owned()))

@@ -13,7 +13,6 @@ pub trait World {
     fn suspended_ms(&self) -> u64;
     /// Returns the wall clock in ms since the Unix epoch. It may jump.
     fn wall_ms(&self) -> u64;
-    /// Returns 64 random bits.
     fn random_u64(&self) -> u64;
 }
 

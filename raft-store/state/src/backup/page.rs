@@ -88,8 +88,7 @@ fn put_unchanged(out: &mut Vec<u8>, slot: Slot, versions: &mut Vec<u64>) {
     }
 }
 
-/// Compresses records and prepends their length. The buffer is not shrunk, so that its allocation can be
-/// reused for the next page.
+/// Prepends the length. The buffer is not shrunk, so that the next page can reuse it.
 fn compress(records: &[u8]) -> Bytes {
     let mut packed = vec![0; size_of::<u32>() + lz4_flex::block::get_maximum_output_size(records.len())];
     let (head, rest) = packed.split_at_mut(size_of::<u32>());
@@ -98,7 +97,6 @@ fn compress(records: &[u8]) -> Bytes {
     Bytes::from(packed).split_to(size_of::<u32>() + len)
 }
 
-/// Decompresses a page, or returns `None` if it is corrupt.
 fn decompress(packed: &[u8]) -> Option<Bytes> {
     let len = u32::from_le_bytes(*packed.first_chunk()?) as usize;
     let uncompressed =

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use crate::budget::ReplyBudget;
 use crate::command::{Rejection, parse_integer};
 
-/// Builds a rejection with a Redis error message.
 pub(super) fn redis_error(message: &'static str) -> Rejection {
     Rejection::InvalidArgument(message.into())
 }
@@ -17,17 +16,14 @@ pub(super) fn syntax_error() -> Rejection {
     redis_error("syntax error")
 }
 
-/// Builds the arity error, for example for arguments that must come in pairs.
 pub(super) fn arity_error(command: &str) -> Rejection {
     Rejection::InvalidArgument(format!("wrong number of arguments for '{command}' command").into())
 }
 
-/// Returns the arguments if there are exactly `N`.
 pub(super) fn exactly<const N: usize>(arguments: &[Bytes]) -> Result<&[Bytes; N], Rejection> {
     arguments.try_into().map_err(|_| redis_error("wrong number of arguments"))
 }
 
-/// Returns whether an argument equals `keyword`, ignoring ASCII case.
 pub(super) fn is_keyword(argument: &[u8], keyword: &str) -> bool {
     argument.eq_ignore_ascii_case(keyword.as_bytes())
 }

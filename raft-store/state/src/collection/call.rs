@@ -63,7 +63,6 @@ pub(super) enum Handler {
     WriteStream(fn(&mut EntryStream, &[Bytes], &mut ReplyBudget) -> CommandResult),
 }
 
-/// The command tables of all command families.
 const FAMILIES: [&[CollectionCommand]; 8] = [
     geo::COMMANDS,
     hash::COMMANDS,
@@ -248,7 +247,6 @@ impl CollectionCall {
             || collection.encoded_len() + growth_max > VALUE_BYTES_CEILING
     }
 
-    /// Returns the total size of the arguments in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.arguments.iter().map(Bytes::len).sum()
     }

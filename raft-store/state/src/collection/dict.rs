@@ -82,7 +82,6 @@ impl Dict {
         true
     }
 
-    /// Inserts a name unless it exists. Returns whether it was inserted.
     pub(super) fn insert_if_absent(&mut self, name: &[u8], value: &[u8]) -> bool {
         self.update(name, |current| current.is_none().then_some(value))
     }
@@ -150,7 +149,6 @@ impl Dict {
         (self.items, self.is_hashed) = (items.into_iter().collect(), true);
     }
 
-    /// Returns whether all items are well-formed and in order, and no name appears twice.
     pub(super) fn is_valid(&self) -> bool {
         if !self.items.iter().all(|item| split_item(item).is_some()) {
             return false;

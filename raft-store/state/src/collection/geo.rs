@@ -92,7 +92,7 @@ impl GeoPosition {
         2.0 * EARTH_RADIUS_M * chord.sqrt().asin()
     }
 
-    /// Returns the standard geohash string. Its last character is padding, because a score has only 52 bits.
+    /// The last character is padding, because a score has only 52 bits.
     fn geohash(self) -> Bytes {
         const ALPHABET: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
         let cell = self.cell(90.0);
@@ -115,24 +115,20 @@ impl Corner {
         Self { east: every_other(score >> 1), north: every_other(score) }
     }
 
-    /// Returns the longitude `cells` cells east of the corner.
     fn longitude(&self, cells: f64) -> f64 {
         degrees(self.east, cells, LONGITUDE_MAX)
     }
 
-    /// Returns the latitude `cells` cells north of the corner.
     fn latitude(&self, cells: f64) -> f64 {
         degrees(self.north, cells, LATITUDE_MAX)
     }
 }
 
-/// Converts a cell index to degrees. The order of operations matches Redis, so the result matches to the last
-/// digit.
+/// The order of operations matches Redis, so the result matches to the last digit.
 fn degrees(index: u64, cells: f64, max: f64) -> f64 {
     (index as f64 + cells) / f64::from(1 << STEPS) * (2.0 * max) - max
 }
 
-/// Returns the middle between two edges of a cell.
 fn middle(edge: impl Fn(f64) -> f64) -> f64 {
     (edge(0.0) + edge(1.0)) / 2.0
 }
@@ -355,7 +351,6 @@ impl GeoQuery {
         }
     }
 
-    /// Parses an option that all searches have. Returns the remaining arguments.
     fn parse_option<'a>(&mut self, option: &[u8], after: &'a [Bytes]) -> Result<&'a [Bytes], Rejection> {
         match (option, after) {
             (option, [count, after @ ..]) if is_keyword(option, "count") => {
@@ -394,7 +389,6 @@ impl GeoQuery {
         found
     }
 
-    /// Builds the reply for one match, with the requested `WITH…` attributes.
     fn reply_for(&self, point: &GeoMatch<'_>, budget: &mut ReplyBudget) -> CommandResult {
         let fields = [
             Some(CollectionReply::copy(point.member, budget)?),
@@ -432,7 +426,6 @@ fn length(text: &[u8], message: &'static str) -> Result<f64, Rejection> {
     double(text).ok_or_else(|| redis_error(message))
 }
 
-/// Returns the length of a unit in metres.
 fn metres(unit: &[u8]) -> Result<f64, Rejection> {
     let units = [("m", 1.0), ("km", 1000.0), ("ft", 0.3048), ("mi", 1609.34)];
     let known = units.iter().find(|(name, _)| is_keyword(unit, name)).map(|(_, metres)| *metres);

@@ -8,7 +8,6 @@ use super::{CollectionReply, Dict, NameAndValue};
 use crate::budget::ReplyBudget;
 use crate::command::{Rejection, decimal_sum, parse_integer};
 
-/// The hash command table.
 pub(super) const COMMANDS: &[CollectionCommand] = &[
     CollectionCommand::new("hset", Handler::WriteHash(hset)),
     CollectionCommand::new("hmset", Handler::WriteHash(hmset)),

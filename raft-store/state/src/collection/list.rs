@@ -13,7 +13,6 @@ use super::{CollectionReply, PagedList};
 use crate::budget::ReplyBudget;
 use crate::command::Rejection;
 
-/// The list command table.
 pub(super) const COMMANDS: &[CollectionCommand] = &[
     CollectionCommand::new("lpush", Handler::WriteList(lpush)),
     CollectionCommand::new("rpush", Handler::WriteList(rpush)),
@@ -161,7 +160,6 @@ fn lrange(list: &PagedList, arguments: &[Bytes], budget: &mut ReplyBudget) -> Co
         .map(CollectionReply::List)
 }
 
-/// `LPOS element [RANK rank] [COUNT count] [MAXLEN len]`.
 fn lpos(list: &PagedList, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
     let (element, options) = arguments.split_first().ok_or_else(syntax_error)?;
     let (pairs, rest) = options.as_chunks::<2>();

@@ -164,7 +164,6 @@ impl Collection {
         }
     }
 
-    /// Returns whether the collection is unchanged since the fingerprint was taken.
     pub(crate) fn is_unchanged_since(&self, fingerprint: &CollectionFingerprint) -> bool {
         let mut fingerprints = fingerprint.lists.iter();
         let are_same = self.lists().all(|items| {
@@ -173,12 +172,10 @@ impl Collection {
         are_same && fingerprints.next().is_none() && self.header() == fingerprint.header
     }
 
-    /// Returns the number of bytes that [`Self::encode`] appends.
     pub(crate) fn encoded_len(&self) -> usize {
         1 + self.header().len() + self.lists().map(PagedList::encoded_len).sum::<usize>()
     }
 
-    /// Appends the serialised collection.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let (tag, is_hashed) = match self {
             Self::Hash(dict) => (HASH, dict.is_hashed()),
@@ -192,7 +189,6 @@ impl Collection {
         self.lists().for_each(|items| items.encode(out));
     }
 
-    /// Decodes the output of [`Self::encode`], checking its framing.
     pub(crate) fn decode(input: &mut Decoder) -> Result<Self, DecodeError> {
         let tag = input.u8()?;
         let is_hashed = tag & IS_HASHED != 0;
@@ -225,7 +221,6 @@ impl Collection {
         read.expect("collections are validated before they are stored in a page")
     }
 
-    /// Returns the paged lists that store the collection's data.
     fn lists(&self) -> impl Iterator<Item = &PagedList> {
         let (lists, stream_lists) = match self {
             Self::Hash(dict) | Self::Set(dict) => ([Some(&dict.items), None], None),

@@ -68,7 +68,6 @@ impl PagedList {
         self.count
     }
 
-    /// Returns the number of pages.
     pub(super) fn pages(&self) -> usize {
         self.runs.iter().map(|run| run.pages.len()).sum()
     }
@@ -209,7 +208,6 @@ impl PagedList {
         ItemPosition::after(0)
     }
 
-    /// Returns whether a position is past the last item.
     fn is_end(&self, position: ItemPosition) -> bool {
         let Some(run) = self.runs.last().filter(|_| position.run + 1 == self.runs.len()) else { return true };
         position.page + 1 == run.pages.len() && position.item == run.pages[position.page].count as usize
@@ -219,12 +217,10 @@ impl PagedList {
         ListFingerprint((!self.is_empty()).then(|| Arc::downgrade(&self.runs)))
     }
 
-    /// Returns whether the list is unchanged since the fingerprint was taken.
     pub(super) fn is_unchanged_since(&self, fingerprint: &ListFingerprint) -> bool {
         fingerprint.0.as_ref().map_or(self.is_empty(), |runs| runs.as_ptr() == Arc::as_ptr(&self.runs))
     }
 
-    /// Returns the number of bytes that [`Self::encode`] appends.
     pub(super) fn encoded_len(&self) -> usize {
         varint_len(self.count) + varint_len(self.bytes) + self.bytes
     }
@@ -236,7 +232,6 @@ impl PagedList {
         self.runs.iter().flat_map(|run| run.pages.iter()).for_each(|page| out.extend_from_slice(&page.bytes));
     }
 
-    /// Decodes the output of [`Self::encode`].
     pub(super) fn decode(input: &mut Decoder) -> Result<Self, DecodeError> {
         let (count, bytes) = (input.varint()?, input.bytes()?);
         let mut rest = &bytes[..];
@@ -338,7 +333,6 @@ impl ItemPosition {
     }
 }
 
-/// Returns the byte offset of the packed item at `index`.
 fn item_offset(bytes: &[u8], index: usize) -> usize {
     let rest = (0..index).fold(bytes, |rest, _| split_item(rest).map_or(&[], |(_, rest)| rest));
     bytes.len() - rest.len()
@@ -432,7 +426,6 @@ fn items_in(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// Returns the first item and the remaining bytes, or `None` if there is no complete item.
 #[inline]
 pub(super) fn split_item(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     if let [len @ ..0x80, rest @ ..] = bytes {
@@ -442,7 +435,6 @@ pub(super) fn split_item(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     rest.split_at_checked(len)
 }
 
-/// Returns the varint at the start of `bytes`, and the bytes after it.
 fn split_length(bytes: &[u8]) -> Option<(usize, &[u8])> {
     let (mut len, mut shift) = (0_usize, 0);
     for (at, byte) in bytes.iter().enumerate() {

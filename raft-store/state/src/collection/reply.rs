@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_u64, put_value, put_varint};
+use quorate_base::limits::COLLECTION_REPLY_DEPTH_MAX;
 
 use crate::budget::ReplyBudget;
 use crate::command::Rejection;
@@ -58,7 +59,6 @@ impl CollectionReply {
         Self::Int(is.into())
     }
 
-    /// Encodes the reply for [`Self::decode`].
     pub(crate) fn encode(&self) -> Bytes {
         // Most replies are an integer, which fits exactly.
         let mut out = Vec::with_capacity(1 + size_of::<u64>());
@@ -72,7 +72,7 @@ impl CollectionReply {
     /// If the bytes are not a valid reply.
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut input = Decoder::new(bytes);
-        let reply = Self::read(&mut input)?;
+        let reply = Self::read(&mut input, 0)?;
         input.finish().map(|()| reply)
     }
 
@@ -104,7 +104,12 @@ impl CollectionReply {
         }
     }
 
-    fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
+    fn read(input: &mut Decoder, depth: usize) -> Result<Self, DecodeError> {
+        if depth > COLLECTION_REPLY_DEPTH_MAX {
+            return Err(DecodeError::Invalid("nesting depth of a collection reply"));
+        }
+        let element = |input: &mut Decoder| Self::read(input, depth + 1);
+        let pair = |input: &mut Decoder| Ok((element(input)?, element(input)?));
         Ok(match input.u8()? {
             0 => Self::Done,
             1 => Self::Null,
@@ -112,8 +117,8 @@ impl CollectionReply {
             3 => Self::Int(input.u64()?.cast_signed()),
             4 => Self::Bytes(input.bytes()?),
             5 => Self::Double(f64::from_bits(input.u64()?)),
-            6 => Self::List(all(input, Self::read)?),
-            7 => Self::Set(all(input, Self::read)?),
+            6 => Self::List(all(input, element)?),
+            7 => Self::Set(all(input, element)?),
             8 => Self::Map(all(input, pair)?),
             9 => Self::Pairs(all(input, pair)?),
             10 => Self::Rejected(input.value()?),
@@ -146,10 +151,6 @@ fn all<T>(
     (0..input.count()?).map(|_| read(input)).collect()
 }
 
-fn pair(input: &mut Decoder) -> Result<(CollectionReply, CollectionReply), DecodeError> {
-    Ok((CollectionReply::read(input)?, CollectionReply::read(input)?))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -171,5 +172,13 @@ mod tests {
         }
         assert!(CollectionReply::decode(Bytes::from_static(&[0, 0])).is_err());
         assert!(CollectionReply::decode(Bytes::from_static(&[99])).is_err());
+    }
+
+    #[test]
+    fn deeply_nested_reply_is_rejected_without_overflowing_the_stack() {
+        // Each pair of bytes opens a list of one element.
+        let mut bytes = [6, 1].repeat(1 << 20);
+        bytes.push(0);
+        assert!(CollectionReply::decode(bytes.into()).is_err());
     }
 }

@@ -8,7 +8,6 @@ use super::{CollectionReply, Dict, hash};
 use crate::budget::ReplyBudget;
 use crate::command::parse_integer;
 
-/// The set command table.
 pub(super) const COMMANDS: &[CollectionCommand] = &[
     CollectionCommand::new("sadd", Handler::WriteSet(sadd)),
     CollectionCommand::new("srem", Handler::WriteSet(srem)).non_growing(),
@@ -24,7 +23,6 @@ pub(super) const COMMANDS: &[CollectionCommand] = &[
 /// The most members of a set with the `intset` encoding, as in Redis.
 const INTEGERS_MAX: usize = 512;
 
-/// Returns whether Redis would use the `intset` encoding for the set.
 pub(super) fn is_intset(set: &Dict) -> bool {
     set.len() <= INTEGERS_MAX && set.iter().all(|(member, _)| parse_integer(member).is_some())
 }

@@ -15,7 +15,7 @@ use super::stream::{ConsumerGroup, EntryStream, ID_BYTES, StreamId};
 pub(crate) const PENDING_HEAD_BYTES: usize = ID_BYTES + 2 * size_of::<u64>();
 
 impl Collection {
-    /// Checks every invariant. The time is linear in the size of the collection, apart from dictionary lookups.
+    /// Linear in the size of the collection, apart from dictionary lookups.
     pub(crate) fn check(&self) -> Result<(), DecodeError> {
         if self.encoded_len() > VALUE_BYTES_CEILING {
             return Err(DecodeError::TooLarge(VALUE_BYTES_CEILING));
@@ -85,7 +85,6 @@ fn are_field_pairs(packed: &[u8]) -> bool {
     PagedList::count_packed(packed).is_some_and(|count| count > 0 && count.is_multiple_of(2))
 }
 
-/// Returns whether no name appears twice. Meant for the few names of a small collection.
 pub(super) fn are_distinct<'a>(names: impl Iterator<Item = &'a [u8]>) -> bool {
     let mut names: Vec<&[u8]> = names.collect();
     names.sort_unstable();

@@ -122,7 +122,6 @@ pub fn encode_commands<'a>(commands: impl IntoIterator<Item = &'a Command, IntoI
     out.into()
 }
 
-/// Returns the bytes to reserve for an encoded command: enough for the usual ones.
 fn estimated_len(command: &Command) -> usize {
     const FIELDS_BYTES: usize = 40;
     let value = match command {
@@ -191,8 +190,7 @@ impl BatchBuilder {
         self.commands == 0
     }
 
-    /// Returns whether `BATCH_COMMANDS_MAX` or `BATCH_BYTES_TARGET` is reached. These are soft limits: the
-    /// command or forwarded batch that crosses them is still included.
+    /// The limits are soft: the command or forwarded batch that crosses them is still included.
     #[cfg(test)]
     pub(crate) fn is_full(&self) -> bool {
         Self::is_full_at(self.len(), self.buffer.len())

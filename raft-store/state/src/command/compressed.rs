@@ -20,7 +20,6 @@ const MIN_SAVING_DIVISOR: usize = 8;
 /// Returns the size in bytes from which a namespace's values are compressed. `None` means never.
 pub type CompressionThreshold<'a> = &'a dyn Fn(NamespaceId) -> Option<u64>;
 
-/// Compresses a value unconditionally.
 pub(crate) fn compress(uncompressed: &[u8]) -> Bytes {
     lz4_flex::block::compress_prepend_size(uncompressed).into()
 }
@@ -31,7 +30,6 @@ pub(crate) fn uncompressed_len(compressed: &[u8]) -> Result<usize, DecodeError> 
     len.filter(|len| *len <= VALUE_BYTES_CEILING).ok_or(DecodeError::Invalid("compressed value"))
 }
 
-/// Decompresses a value.
 pub(crate) fn decompress(compressed: &[u8]) -> Result<Vec<u8>, DecodeError> {
     let len = uncompressed_len(compressed)?;
     let uncompressed = lz4_flex::block::decompress_size_prepended(compressed).ok();

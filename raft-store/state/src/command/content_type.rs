@@ -30,11 +30,8 @@ pub enum Content {
     Collection(Collection),
 }
 
-/// The wire tag of [`Content::Compressed`].
 const COMPRESSED: u8 = 4;
-/// The wire tag of [`Content::Collection`].
 const COLLECTION: u8 = 5;
-/// The wire tag of [`Content::Tagged`].
 const TAGGED: u8 = 6;
 
 impl Content {
@@ -91,7 +88,6 @@ impl Content {
         }
     }
 
-    /// Returns the custom media type, or `None` for a built-in one.
     pub(crate) fn media(&self) -> Option<&Bytes> {
         if let Self::Media(media) = self.base() { Some(media) } else { None }
     }

@@ -12,7 +12,6 @@ use quorate_base::limits::{FLOAT_INTEGER_DIGITS_MAX, FLOAT_TEXT_BYTES_MAX};
 
 use super::Rejection;
 
-/// The number of decimals of a sum.
 const DECIMALS: usize = 17;
 /// The most zeros between the point and the first other digit. Redis refuses smaller numbers, because they
 /// are below the range of a `long double`.
@@ -70,7 +69,6 @@ impl Decimal {
         }
     }
 
-    /// Returns the exact sum.
     fn plus(mut self, mut other: Self) -> Self {
         let exponent = self.exponent.min(other.exponent);
         self.extend_to(exponent);
@@ -112,7 +110,6 @@ impl Decimal {
         Self { exponent, ..self }
     }
 
-    /// Returns the text of a number that was rounded.
     fn text(&self) -> Result<String, Rejection> {
         let (integer, decimals) = self.digits.split_at(self.digits.len() - DECIMALS);
         let integer: Vec<u8> = integer.iter().copied().skip_while(|digit| *digit == 0).collect();
@@ -134,7 +131,6 @@ impl Decimal {
         self.exponent -= zeros;
     }
 
-    /// Puts zeros in front until there are `len` digits.
     fn pad(&mut self, len: usize) {
         let zeros = len.saturating_sub(self.digits.len());
         self.digits.splice(..0, std::iter::repeat_n(0, zeros));
@@ -159,7 +155,6 @@ fn subtract(a: &mut [u8], b: &[u8]) {
     }
 }
 
-/// Removes the sign. Also returns whether it was a minus.
 fn signed(text: &[u8]) -> (bool, &[u8]) {
     match text {
         [b'-', rest @ ..] => (true, rest),
@@ -168,7 +163,6 @@ fn signed(text: &[u8]) -> (bool, &[u8]) {
     }
 }
 
-/// Returns the parts before and after the first byte for which `is` returns true.
 fn split(text: &[u8], is: impl Fn(&u8) -> bool) -> (&[u8], Option<&[u8]>) {
     match text.iter().position(is) {
         Some(at) => (&text[..at], Some(&text[at + 1..])),

@@ -18,7 +18,6 @@ pub(super) struct ValueEdit {
     stored_len: usize,
 }
 
-/// Returns the uncompressed value of an entry, or an empty one if there is no entry.
 pub(super) fn uncompressed_value<'a>(
     current: Option<&'a FoundRecord<'_>>,
 ) -> Result<Cow<'a, [u8]>, Rejection> {

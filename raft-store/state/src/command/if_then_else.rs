@@ -35,7 +35,6 @@ impl Branch {
         self.compared.iter().map(|(key, _)| key).chain(commands)
     }
 
-    /// Returns the number of commands in the longer branch.
     pub(super) fn max_branch_len(&self) -> usize {
         self.then.len().max(self.otherwise.len())
     }

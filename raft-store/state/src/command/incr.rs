@@ -77,8 +77,6 @@ pub(crate) fn parse_integer(text: &[u8]) -> Option<i64> {
 /// Add to a decimal number. An absent key counts as zero. The content and the deadline stay; a new key is
 /// JSON and gets the deadline of [`Expiry::Default`]. The reply is [`Reply::Written`] with the sum as text, or the command is rejected
 /// with [`Rejection::NotAFloat`] or [`Rejection::Overflow`].
-///
-/// `incr_float`: increments a decimal number, like Redis's `INCRBYFLOAT`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IncrFloat {
     /// The key.

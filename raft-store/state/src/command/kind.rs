@@ -171,7 +171,6 @@ impl Command {
         Self::read_any(input, false)
     }
 
-    /// Appends the commands of a transaction or a branch.
     pub(super) fn put_nested(out: &mut Vec<u8>, commands: &[Self]) {
         put_varint(out, commands.len() as u64);
         for command in commands {
@@ -179,8 +178,7 @@ impl Command {
         }
     }
 
-    /// Reads the commands of a transaction or a branch. Only keyed commands are accepted. They nest no others,
-    /// so malformed input cannot overflow the stack.
+    /// Accepts only keyed commands, which nest no others, so bad input cannot overflow the stack.
     pub(super) fn read_nested(input: &mut Decoder) -> Result<Vec<Self>, DecodeError> {
         (0..input.count()?).map(|_| Self::read_any(input, true)).collect()
     }

@@ -81,37 +81,24 @@ pub(crate) use txn_prepare::{put_txn_id, txn_id};
 use crate::map::{KeyLocation, TtlMap};
 
 commands! {
-    /// Set a value.
     Set,
-    /// Delete a key.
     Delete,
-    /// Set a new TTL on an existing key.
     Touch,
-    /// Remove the deadline of an existing key.
     Persist,
-    /// Increment an integer.
     Incr,
-    /// Append bytes to a value.
     Append,
     /// Set which slots the group owns.
     AssignSlots,
     /// Apply commands atomically, with optimistic locking.
     Txn,
-    /// Return the entry of a key, within a transaction.
     Get,
     /// Set a key's TTL, subject to a condition on its current one.
     Expire,
-    /// Overwrite a byte range of a value.
     SetRange,
-    /// Set or clear one bit of a value.
     SetBit,
-    /// Increment a decimal number.
     IncrFloat,
-    /// Move a value to another key.
     Rename,
-    /// Write a key's value to another key.
     Copy,
-    /// Remove every key of a namespace.
     Flush,
     /// Compare keys, then apply one list of commands or the other.
     Branch,
@@ -125,11 +112,8 @@ commands! {
     Resolve,
     /// Two-phase commit: delete commit records that are no longer needed.
     Forget,
-    /// Evict keys to free memory.
     Evict,
-    /// Set the TTL policies of namespaces.
     SetTtlPolicies,
-    /// Execute a hash, list, set, sorted set or stream command.
     OnCollection,
     /// Move an element from one collection to another.
     MoveElement,
@@ -139,7 +123,6 @@ commands! {
     ReleaseSlots,
     /// Slot migration: take ownership of the staged slots in the destination.
     AcquireSlots,
-    /// Invalidate all keys with a prefix or a tag.
     Invalidate,
     /// Slot migration: import the source group's invalidations.
     ImportInvalidations,

@@ -65,8 +65,6 @@ impl CommandKind for Rename {
 /// as with `set`. The reply is [`Reply::Written`] about `to`. The command is rejected with
 /// [`Rejection::Missing`] if `from` is absent. It is rejected with [`Rejection::ConditionNotMet`] if `to` exists and
 /// must not be replaced, or is `from` itself.
-///
-/// `copy`: copies a value to another key of the same group, like Redis's `COPY`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Copy {
     /// The key to copy.

@@ -185,7 +185,6 @@ impl Reply {
     }
 }
 
-/// Wire tags of reply variants.
 const MANY: u8 = 4;
 const BRANCHED: u8 = 8;
 const DECIDED: u8 = 9;

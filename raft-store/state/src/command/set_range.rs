@@ -76,8 +76,6 @@ impl CommandCodec for SetRange {
 
 /// Set or clear one bit. A value that is too short is padded with zeros, and a missing key counts as empty.
 /// The reply is [`Reply::Bit`] with the old bit. If the bit exists and does not change, nothing is written.
-///
-/// `set_bit`: sets or clears one bit of a value, like Redis's `SETBIT`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetBit {
     /// The key.

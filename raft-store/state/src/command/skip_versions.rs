@@ -19,7 +19,6 @@ const LOST_MAX: u64 = 1 << 32;
 pub struct SkipVersions;
 
 impl SkipVersions {
-    /// Returns the version that a group at `version` skips to.
     pub(crate) fn after(version: u64) -> u64 {
         (version + LOST_MAX).next_multiple_of(STEP)
     }

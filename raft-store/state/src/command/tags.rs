@@ -10,7 +10,6 @@ use quorate_base::limits::TAGS_BYTES_MAX;
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct Tags(Bytes);
 
-/// A tag is empty or too long, or the tags exceed their total size limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "invalid tags: each tag must be 1 to 255 bytes long, and all tags of a value at most {TAGS_BYTES_MAX} \
@@ -41,17 +40,14 @@ impl Tags {
         self.0.is_empty()
     }
 
-    /// Returns the encoded tags, as stored in a record.
     pub(crate) fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 
-    /// Wraps the encoded tags of a record.
     pub(crate) fn from_bytes(bytes: &[u8]) -> Self {
         Self(Bytes::copy_from_slice(bytes))
     }
 
-    /// Returns whether [`Self::of`] could have produced these tags.
     pub(crate) fn are_valid(&self) -> bool {
         are_tags(&self.0)
     }
@@ -73,7 +69,6 @@ pub(crate) fn tags_in(mut all: &[u8]) -> impl Iterator<Item = &[u8]> + Clone {
     })
 }
 
-/// Returns whether the bytes are validly encoded tags.
 pub(crate) fn are_tags(all: &[u8]) -> bool {
     let tags: Vec<&[u8]> = tags_in(all).collect();
     let len: usize = tags.iter().map(|tag| 1 + tag.len()).sum();
@@ -81,7 +76,6 @@ pub(crate) fn are_tags(all: &[u8]) -> bool {
     (1..=TAGS_BYTES_MAX).contains(&all.len()) && len == all.len() && in_order && !tags[0].is_empty()
 }
 
-/// Appends tags.
 pub(super) fn put_tags(out: &mut Vec<u8>, Tags(all): &Tags) {
     put_bytes(out, all);
 }

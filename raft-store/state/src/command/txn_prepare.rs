@@ -17,7 +17,6 @@ pub(crate) fn put_txn_id(out: &mut Vec<u8>, TxnId(id): TxnId) {
     put_u64(out, id as u64);
 }
 
-/// Decodes a transaction ID.
 pub(crate) fn txn_id(input: &mut Decoder) -> Result<TxnId, DecodeError> {
     Ok(TxnId(u128::from(input.u64()?) << u64::BITS | u128::from(input.u64()?)))
 }

@@ -158,7 +158,6 @@ impl TtlMap {
         }
     }
 
-    /// Writes a key and increases the version.
     pub(crate) fn write(&mut self, at: KeyLocation<'_>, change: Change<'_>) -> Result<Written, Rejection> {
         let Change { content, value, deadline, created, created_ms, modified_ms, is_lock } = change;
         debug_assert!(

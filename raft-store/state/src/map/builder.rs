@@ -53,7 +53,6 @@ impl SlotsBuilder {
         self.tally.add(record.key.namespace, usage::removed_entry(record));
     }
 
-    /// Returns everything that was added.
     pub(crate) fn finish(mut self) -> Slots {
         self.end_slot();
         self.slots

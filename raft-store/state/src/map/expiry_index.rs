@@ -73,7 +73,6 @@ impl ExpiryIndex {
         Self { runs: items.chunks(RUN_ITEMS_MAX).map(run).collect(), len: items.len() }
     }
 
-    /// Returns the number of entries with a deadline.
     pub(crate) fn len(&self) -> usize {
         self.len
     }
@@ -129,7 +128,6 @@ impl ExpiryIndex {
         }
     }
 
-    /// Removes one item, if it is present.
     pub(crate) fn remove(&mut self, item: ExpiryItem) {
         let at = self.run_of(item);
         let Some(run) = self.runs.get_mut(at) else { return };
@@ -156,15 +154,13 @@ impl ExpiryIndex {
         taken
     }
 
-    /// Removes every item for which `keep` returns `false`. This is one pass that builds the runs again:
-    /// joining runs in place would move all later ones each time.
+    /// Rebuilds the runs in one pass: joining them in place would move all later ones each time.
     pub(crate) fn retain(&mut self, keep: impl Fn(ExpiryItem) -> bool) {
         for run in std::mem::take(self).runs {
             run.items.into_iter().filter(|item| keep(*item)).for_each(|item| self.push(item));
         }
     }
 
-    /// Adds an item that comes after all others.
     fn push(&mut self, item: ExpiryItem) {
         self.len += 1;
         match self.runs.back_mut().filter(|run| run.items.len() < RUN_ITEMS_MAX) {
@@ -173,7 +169,6 @@ impl ExpiryIndex {
         }
     }
 
-    /// Returns every item in order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = ExpiryItem> {
         self.runs.iter().flat_map(|run| run.items.iter().copied())
     }
@@ -206,7 +201,6 @@ impl ExpiryIndex {
         }
     }
 
-    /// Checks that the items are in order, that their number is right, and that no run is empty or too long.
     pub(crate) fn validate(&self) -> Result<(), &'static str> {
         let valid_len = 1..=RUN_ITEMS_MAX;
         let rules = [

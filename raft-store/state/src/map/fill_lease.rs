@@ -10,12 +10,10 @@ use quorate_base::mutant;
 
 use super::{KeyLocation, KeyRef, Keyspace};
 
-/// Returns whether any key has a fill lease.
 pub(super) fn has_fill_leases(keyspace: &Keyspace) -> bool {
     keyspace.slots().usage().has_from(FILL_LEASES)
 }
 
-/// Revokes a key's fill lease, if there is one.
 pub(crate) fn revoke_fill_lease(keyspace: &mut Keyspace, at: KeyLocation<'_>) {
     if !has_fill_leases(keyspace) || mutant!(KeepFillLease) || at.key.namespace >= FILL_LEASES {
         return;

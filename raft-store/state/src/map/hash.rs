@@ -54,7 +54,6 @@ impl<'a> KeyRef<'a> {
         slot_of(self.user_key)
     }
 
-    /// Returns the key in an allocation of its own.
     pub(crate) fn to_key(self) -> Key {
         Key::new(self.namespace, self.user_key).expect("a stored key has a valid length")
     }
@@ -76,7 +75,6 @@ pub(crate) struct KeyLocation<'a> {
 }
 
 impl<'a> KeyLocation<'a> {
-    /// Computes the location of `key`.
     pub(crate) fn of(key: &'a Key) -> Self {
         KeyRef::from(key).into()
     }
@@ -94,7 +92,6 @@ impl<'a> From<&'a Key> for KeyRef<'a> {
     }
 }
 
-/// Returns the hash of a key.
 pub(crate) fn hash_of(key: KeyRef<'_>) -> KeyHash {
     let hash = (siphash13(key.namespace.into(), key.user_key) >> 32) as u32;
     // Tests have few keys, so weaken the hash to provoke hash and tag collisions.

@@ -135,7 +135,6 @@ impl InvalidationTable {
         record.stamp.version < self.latest_version(slot, record.key, record.tags())
     }
 
-    /// Purges the invalidations up to a version.
     pub(crate) fn purge(&mut self, version: u64) {
         let left: Vec<_> = self.all().iter().map(|scope| (&scope.slots, scope.iter())).collect();
         let mut others = Self::default();
@@ -195,7 +194,6 @@ impl InvalidationTable {
         names.flat_map(|names| names.prefixes.values().chain(names.tags.values())).copied().max().unwrap_or(0)
     }
 
-    /// Returns whether an entry was invalidated.
     pub(super) fn is_invalidated(&self, found: &FoundRecord<'_>) -> bool {
         !self.is_empty() && self.covers(found, KeyLocation::from(found.record.key).slot)
     }
@@ -253,7 +251,6 @@ impl KeyView<'_> {
     }
 }
 
-/// Encodes the invalidation table.
 pub(crate) fn put_invalidated(out: &mut Vec<u8>, invalidated: &InvalidationTable) {
     put_varint(out, invalidated.all().len() as u64);
     for scope in invalidated.all() {
@@ -262,7 +259,6 @@ pub(crate) fn put_invalidated(out: &mut Vec<u8>, invalidated: &InvalidationTable
     }
 }
 
-/// Reads what [`put_invalidated`] wrote.
 pub(crate) fn invalidated(input: &mut Decoder) -> Result<InvalidationTable, DecodeError> {
     let mut all = InvalidationTable::default();
     for _ in 0..input.count()? {

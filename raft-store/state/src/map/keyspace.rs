@@ -52,14 +52,11 @@ pub(crate) struct MapHeader {
     pub(crate) evicted_total: u64,
     /// Epoch of the last slot assignment; 0 before the first.
     pub(crate) epoch: u64,
-    /// The slots the group owns.
     pub(crate) owned: SlotSet,
-    /// The TTL policies of namespaces.
     pub(crate) ttl_policies: TtlPolicies,
 }
 
 impl MapHeader {
-    /// Returns the header of an empty map that owns these slots.
     pub(crate) fn owning(owned: SlotSet) -> Self {
         Self {
             time_ms: 0,
@@ -119,7 +116,6 @@ pub struct MapStats {
 /// The location of an entry whose deadline changed, with the old and new deadlines.
 pub(super) type DeadlineChange<'a> = (KeyLocation<'a>, Option<u64>, Option<u64>);
 
-/// Reads.
 impl Keyspace {
     pub(super) fn new(header: MapHeader, slots: Slots, expiry_index: ExpiryIndex) -> Self {
         Self {
@@ -202,7 +198,6 @@ impl Keyspace {
         self.slots.usage().of(namespace)
     }
 
-    /// Returns the bytes used by idempotency records.
     pub(crate) fn idempotency_bytes(&self) -> u64 {
         let all = self.slots.usage().iter().filter(|(namespace, _)| namespace & IDEMPOTENCY_RECORDS != 0);
         all.map(|(_, count)| count.bytes).sum()
@@ -231,7 +226,6 @@ impl Keyspace {
     }
 }
 
-/// Changes to the header.
 impl Keyspace {
     /// Advances group time, which never goes back. A late entry from a deposed leader changes neither group
     /// time nor the wall clock.
@@ -248,7 +242,6 @@ impl Keyspace {
         self.header.version
     }
 
-    /// Advances the version counter to `version`, unless it is already higher.
     pub(crate) fn raise_version(&mut self, version: u64) {
         self.header.version = self.header.version.max(version);
     }
@@ -257,8 +250,7 @@ impl Keyspace {
         self.header.version = version;
     }
 
-    /// Replaces the TTL policies of all namespaces. Existing keys keep their deadlines until they are next
-    /// written.
+    /// Existing keys keep their deadlines until they are next written.
     pub(crate) fn set_ttl_policies(&mut self, ttl_policies: TtlPolicies) {
         self.header.ttl_policies = ttl_policies;
     }
@@ -284,7 +276,6 @@ impl Keyspace {
     }
 }
 
-/// Changes to entries.
 impl Keyspace {
     /// Stores an entry. If the key counts as created but replaces an entry, that entry was expired and not
     /// removed yet.
@@ -353,7 +344,6 @@ impl Keyspace {
         old.is_some()
     }
 
-    /// Removes a key to free memory, and counts the eviction.
     pub(super) fn evict(&mut self, at: KeyLocation<'_>) {
         self.remove(at);
         self.header.evicted_total += 1;
@@ -402,7 +392,6 @@ impl Keyspace {
     }
 }
 
-/// Expiry.
 impl Keyspace {
     /// Takes up to `max` expired items out of the expiry index. The caller must pass the key of each to
     /// [`Self::remove_expired`].
@@ -439,7 +428,6 @@ impl Keyspace {
     }
 }
 
-/// Observers of changes.
 impl Keyspace {
     pub(super) fn dirty_keys(&mut self) -> &mut DirtyKeys {
         &mut self.dirty_keys
@@ -449,7 +437,6 @@ impl Keyspace {
         &mut self.change_feed
     }
 
-    /// Records a change that affects many keys.
     pub(super) fn record_bulk_change(&mut self, kind: ChangeKind, version: u64) {
         self.change_feed.record(version, self.header.time_ms, kind);
     }

@@ -25,7 +25,6 @@ use crate::command::{Content, Rejection, decompress, uncompressed_len};
 #[derive(Debug, Clone)]
 pub(crate) struct Leaf {
     page: RecordPage,
-    /// The large values, or `None` if there are none.
     large: Option<Arc<Vec<LargeValue>>>,
 }
 
@@ -65,13 +64,11 @@ impl NewEntry<'_> {
 }
 
 impl FoundRecord<'_> {
-    /// Returns the entry's item in the expiry index, if it has a deadline.
     pub(crate) fn expiry_item(&self, slot: Slot) -> Option<ExpiryItem> {
         let deadline = self.record.stamp.deadline?;
         Some(ExpiryItem::new(deadline, slot, hash_of(self.record.key)))
     }
 
-    /// Returns the entry in the form in which reads return it.
     pub(crate) fn to_entry(self) -> Entry {
         self.to_part(&ValuePart::Full, &mut ReplyBudget::default())
     }
@@ -134,7 +131,6 @@ impl FoundRecord<'_> {
         self.record.to_entry(value, self.record.value_len as u64, Content::Collection(included))
     }
 
-    /// Returns the entry's collection, or `None` if it is a string.
     pub(crate) fn collection(&self) -> Option<Cow<'_, Collection>> {
         match self.large {
             Some(LargeValue::Collection(collection)) => Some(Cow::Borrowed(collection)),
@@ -145,7 +141,6 @@ impl FoundRecord<'_> {
         }
     }
 
-    /// Returns the entry's content, including a collection.
     #[cfg(feature = "mutants")]
     pub(crate) fn content(&self) -> Content {
         self.collection()
@@ -203,7 +198,6 @@ impl Leaf {
         Self { page, large: Some(large).filter(|large| !large.is_empty()).map(Arc::new) }
     }
 
-    /// Creates a leaf with one entry.
     pub(super) fn of(entry: NewEntry<'_>) -> Self {
         Self::new(
             RecordPage::of(&[Piece::Single(entry.hash, entry.record)]),
@@ -215,7 +209,6 @@ impl Leaf {
         self.page.count()
     }
 
-    /// Returns the length of the page in bytes.
     pub(super) fn page_bytes(&self) -> usize {
         self.page.len()
     }
@@ -256,7 +249,6 @@ impl Leaf {
         Some((*bytes.first()?, *bytes.last()?))
     }
 
-    /// Returns the entry at index `at`.
     pub(crate) fn at(&self, at: usize) -> FoundRecord<'_> {
         let record = self.page.record(at);
         let large =
@@ -352,7 +344,6 @@ impl Leaf {
         Piece::Range(&self.page, from..to)
     }
 
-    /// Checks that the records are in order and match the large values.
     pub(super) fn validate(&self) -> Result<(), &'static str> {
         let sort_key = |at| (hash_of(self.page.key(at)), self.page.key(at));
         let large = || self.large.iter().flat_map(|large| large.iter());

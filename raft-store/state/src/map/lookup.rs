@@ -91,7 +91,6 @@ impl<'a> KeyView<'a> {
 /// The number of commands prefetched as a group. It exceeds the cache misses that a CPU can overlap, but is
 /// small enough that everything is still cached when the last command is applied.
 pub(super) const PREFETCH_BATCH: usize = 32;
-/// Fewer commands than this are applied without prefetching.
 pub(super) const PREFETCH_MIN: usize = 4;
 
 impl Slots {

@@ -119,7 +119,6 @@ pub struct FrozenMap {
 }
 
 impl FrozenMap {
-    /// Returns the state of an empty map that owns these slots.
     fn owning(owned: SlotSet) -> Self {
         Self {
             header: MapHeader::owning(owned),

@@ -58,7 +58,6 @@ pub(super) enum Piece<'a> {
 }
 
 impl RecordPage {
-    /// Makes a page from pieces, which are given in order.
     pub(super) fn of(pieces: &[Piece<'_>]) -> Self {
         Self::with_spare(pieces, 0)
     }
@@ -91,17 +90,14 @@ impl RecordPage {
         Self(page)
     }
 
-    /// Returns the length of the whole page in bytes.
     pub(super) fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Returns the number of records.
     pub(super) fn count(&self) -> usize {
         usize::from(self.u16_at(0))
     }
 
-    /// Returns the bytes of the record at index `at`.
     pub(super) fn bytes_of(&self, at: usize) -> &[u8] {
         let (directory, bytes) = self.0.split_at(COUNT_BYTES + self.count() * DIRECTORY_ENTRY_BYTES);
         let ends = &directory[COUNT_BYTES + self.count() * 2..].as_chunks().0[..=at];
@@ -109,12 +105,10 @@ impl RecordPage {
         &bytes[start.into()..u16::from_le_bytes(ends[at]).into()]
     }
 
-    /// Returns the record at index `at`.
     pub(super) fn record(&self, at: usize) -> Record<'_> {
         Record::from_validated(self.bytes_of(at))
     }
 
-    /// Returns the key of the record at index `at`.
     pub(super) fn key(&self, at: usize) -> KeyRef<'_> {
         key_of(self.bytes_of(at))
     }
@@ -283,7 +277,6 @@ impl Default for PageBuilder {
 }
 
 impl PageBuilder {
-    /// Returns the length of the page so far, in bytes.
     pub(super) fn len(&self) -> usize {
         COUNT_BYTES + self.directory.len() * DIRECTORY_ENTRY_BYTES + self.bytes.len() - HEAD_BYTES_MAX
     }

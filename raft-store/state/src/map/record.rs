@@ -65,7 +65,6 @@ pub(crate) struct Stamp {
 }
 
 impl Stamp {
-    /// Returns whether the entry is expired at group time `now_ms`.
     pub(crate) fn is_expired(&self, now_ms: u64) -> bool {
         self.deadline.is_some_and(|deadline| deadline <= now_ms)
     }
@@ -165,12 +164,10 @@ impl<'a> Record<'a> {
         Ok(Self { key, stamp, value_len, is_compressed, is_collection, content_info, head, after })
     }
 
-    /// Decodes a record of a page, which has already been validated.
     pub(crate) fn from_validated(bytes: &'a [u8]) -> Self {
         Self::read(bytes).expect("records are validated before they are stored in a page")
     }
 
-    /// Returns whether the value is stored outside the page.
     pub(crate) fn is_large(&self) -> bool {
         self.value_len > INLINE_VALUE_BYTES_MAX
     }
@@ -181,7 +178,6 @@ impl<'a> Record<'a> {
         if self.is_compressed { Content::Compressed(Box::new(base)) } else { base }
     }
 
-    /// Returns the content type of the uncompressed value, with its tags.
     pub(crate) fn uncompressed_content(&self) -> Content {
         let ContentInfo { content, media, tags } = self.content_info;
         let base = match content {
@@ -193,19 +189,17 @@ impl<'a> Record<'a> {
         base.tagged(Tags::from_bytes(tags))
     }
 
-    /// Returns the tags of the value.
     pub(crate) fn tags(&self) -> impl Iterator<Item = &'a [u8]> + Clone + use<'a> {
         tags_in(self.content_info.tags)
     }
 
-    /// Returns the entry. `value` is its value or a part of it, and `len` is the length of the whole value.
+    /// `value` may be only a part of the value; `len` is the length of the whole.
     pub(crate) fn to_entry(self, value: Bytes, len: u64, content: Content) -> Entry {
         let Stamp { version, deadline, created_ms, modified_ms, .. } = self.stamp;
         Entry { value, len, content, version, deadline, created_ms, modified_ms }
     }
 }
 
-/// Returns the key of a record of a page, without reading the rest.
 pub(super) fn key_of(bytes: &[u8]) -> KeyRef<'_> {
     Input(&bytes[1..]).key(bytes[0]).expect("records are validated before they are stored in a page")
 }
@@ -213,7 +207,7 @@ pub(super) fn key_of(bytes: &[u8]) -> KeyRef<'_> {
 /// A value to be stored in the map.
 #[derive(Debug)]
 pub(crate) enum RecordValue<'a> {
-    /// Bytes that belong to another buffer. They are copied, so that they do not keep a larger buffer alive.
+    /// Copied, so that they do not keep a larger buffer alive.
     Borrowed(&'a [u8]),
     /// Bytes in an allocation of exactly their size. The map shares it if the value is large.
     Owned(Bytes),
@@ -232,7 +226,6 @@ impl RecordValue<'_> {
     /// No bytes: the content is the value.
     pub(crate) const NONE: Self = Self::Borrowed(&[]);
 
-    /// Returns the collection in `content` if there is one, or else this value.
     pub(super) fn of_content(self, content: &Content) -> Self {
         if let Content::Collection(collection) = content {
             Self::Collection(collection.clone())
@@ -241,7 +234,6 @@ impl RecordValue<'_> {
         }
     }
 
-    /// Returns the bytes of a string value.
     pub(crate) fn as_bytes(&self) -> &[u8] {
         match self {
             Self::Borrowed(bytes) => bytes,
@@ -255,7 +247,6 @@ impl RecordValue<'_> {
         if let Self::Collection(collection) = self { collection.encoded_len() } else { self.as_bytes().len() }
     }
 
-    /// Appends the value as a record holds it.
     pub(super) fn put(&self, out: &mut Vec<u8>) {
         match self {
             Self::Collection(collection) => collection.encode(out),
@@ -327,7 +318,6 @@ impl<'a> Input<'a> {
         }
     }
 
-    /// Reads a varint of more than one byte.
     fn long_varint(&mut self) -> Result<u64, DecodeError> {
         if let Some(word) = self.0.first_chunk()
             && let Some((value, len)) = varint_in(u64::from_le_bytes(*word))
@@ -338,8 +328,7 @@ impl<'a> Input<'a> {
         self.any_varint()
     }
 
-    /// Reads a varint of any length, byte by byte. This is needed at the end of the input, and for varints of
-    /// nine or ten bytes.
+    /// The slow path, for the end of the input and for varints of nine or ten bytes.
     fn any_varint(&mut self) -> Result<u64, DecodeError> {
         let mut value = 0;
         for (at, &byte) in self.0.iter().enumerate().take(10) {

@@ -145,7 +145,6 @@ impl ReplayEntry {
     }
 }
 
-/// Applies the writes to some slots. Returns the slots, and the deadlines that changed.
 fn apply_writes<'a>((mut slots, writes): (Slots, Vec<Write<'a>>)) -> (Slots, Vec<DeadlineChange<'a>>) {
     let (mut record, mut deadline_changes) = (Vec::new(), Vec::new());
     for chunk in writes.chunks(PREFETCH_BATCH) {

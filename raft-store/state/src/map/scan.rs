@@ -199,7 +199,6 @@ impl<'a> KeyView<'a> {
     }
 }
 
-/// Returns the entries of a slot from a position on, each with its own one.
 fn entries_from(
     slot: Slot,
     table: &SlotTable,

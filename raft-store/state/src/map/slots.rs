@@ -43,12 +43,10 @@ pub(super) struct Totals {
 }
 
 impl Slots {
-    /// Returns the number of entries.
     pub(crate) fn items(&self) -> u64 {
         self.usage().all().keys
     }
 
-    /// Returns the usage by namespace.
     pub(crate) fn usage(&self) -> &UsageByNamespace {
         &self.totals.usage
     }
@@ -62,7 +60,6 @@ impl Slots {
         self.usage().all().bytes + self.totals.used * SLOT_OVERHEAD_BYTES
     }
 
-    /// Returns the entries of `slot`, or `None` if it has none.
     pub(crate) fn table(&self, slot: Slot) -> Option<&SlotTable> {
         let (page, index) = address(slot);
         self.pages.get(page)?.as_ref()?.tables[index].as_deref()
@@ -130,7 +127,6 @@ impl Slots {
         *self.table_cell(slot) = Some(Arc::new(table));
     }
 
-    /// Removes and returns all entries of `slot`.
     pub(crate) fn take(&mut self, slot: Slot) -> Option<Arc<SlotTable>> {
         self.table(slot)?;
         let table = self.table_cell(slot).take()?;
@@ -166,7 +162,6 @@ impl Slots {
         split
     }
 
-    /// Returns the partition of `slot`, out of `parts`.
     pub(super) fn partition_of(slot: Slot, parts: usize) -> usize {
         address(slot).0 % parts
     }
@@ -189,7 +184,6 @@ impl Slots {
         joined
     }
 
-    /// Returns all tables with entries, in order of their slots.
     pub(crate) fn tables(&self) -> impl Iterator<Item = (Slot, &SlotTable)> {
         let pages = self.pages.iter().zip(0..).filter_map(|(page, number)| Some((page.as_deref()?, number)));
         pages.flat_map(|(page, number)| {
@@ -198,8 +192,7 @@ impl Slots {
         })
     }
 
-    /// Returns the same tables one by one, and keeps none of them. So tables that the map has copied since
-    /// the freeze are freed on the way.
+    /// Keeps no table, so those that the map has copied since the freeze are freed on the way.
     pub(crate) fn into_tables(self) -> impl Iterator<Item = Arc<SlotTable>> + Send + use<> {
         self.pages.into_iter().flatten().flat_map(|page| Arc::unwrap_or_clone(page).tables).flatten()
     }

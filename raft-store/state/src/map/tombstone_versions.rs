@@ -20,12 +20,10 @@ pub(super) struct TombstoneVersions {
 const _: () = assert!(PAGE_SLOTS == u64::BITS as usize);
 
 impl TombstoneVersions {
-    /// Returns the version at an index, or 0 if it has none.
     pub(super) fn get(&self, index: usize) -> u64 {
         if self.contains(index) { self.versions[self.rank(index)] } else { 0 }
     }
 
-    /// Raises the version at an index to at least `version`.
     pub(super) fn raise(&mut self, index: usize, version: u64) {
         let rank = self.rank(index);
         if self.contains(index) {
@@ -37,7 +35,6 @@ impl TombstoneVersions {
         }
     }
 
-    /// Iterates over the indexes that have a version, in order.
     pub(super) fn iter(&self) -> impl Iterator<Item = (usize, u64)> {
         (0..PAGE_SLOTS).filter(|index| self.contains(*index)).zip(self.versions.iter().copied())
     }

@@ -38,7 +38,7 @@ fn jitter_percent<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u8, D::E
 pub type TtlPolicies = BTreeMap<NamespaceId, TtlPolicy>;
 
 impl TtlPolicy {
-    /// Shortens a TTL by a pseudo-random amount. The version of the write is the seed, so all replicas agree.
+    /// Shortens the TTL pseudo-randomly. The write's version is the seed, so all replicas agree.
     pub(super) fn with_jitter(self, ttl_ms: u64, version: u64) -> u64 {
         let thousandths = mixed(version) % (u64::from(self.jitter_percent) * 10 + 1);
         ttl_ms - (u128::from(ttl_ms) * u128::from(thousandths) / 1000) as u64
@@ -74,7 +74,6 @@ impl Keyspace {
         Expiry::AfterMs(ttl_ms).deadline(now_ms, old)
     }
 
-    /// Caps a deadline at the maximum TTL of the key's namespace.
     pub(super) fn cap_deadline(&self, at: KeyLocation<'_>, deadline: Option<u64>) -> Option<u64> {
         let max_ms = self.ttl_policies().get(&at.key.namespace).and_then(|policy| policy.max_ms);
         let latest = max_ms.and_then(|ms| Expiry::AfterMs(ms).deadline(self.time_ms(), None));

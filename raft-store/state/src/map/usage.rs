@@ -84,12 +84,10 @@ pub(crate) struct UsageByNamespace {
 }
 
 impl UsageByNamespace {
-    /// Returns the usage of all namespaces combined.
     pub(crate) fn all(&self) -> Usage {
         self.all
     }
 
-    /// Returns the usage of one namespace.
     pub(crate) fn of(&self, namespace: NamespaceId) -> Usage {
         match namespace {
             DEFAULT_NAMESPACE => self.all - self.others.values().copied().sum(),
@@ -102,29 +100,24 @@ impl UsageByNamespace {
         self.others.last_key_value().is_some_and(|(last, _)| *last >= namespace)
     }
 
-    /// Returns the namespaces that have entries, each with its count.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (NamespaceId, Usage)> {
         let default =
             Some((DEFAULT_NAMESPACE, self.of(DEFAULT_NAMESPACE))).filter(|(_, count)| count.keys > 0);
         default.into_iter().chain(self.others.iter().map(|(namespace, count)| (*namespace, *count)))
     }
 
-    /// Adds the usage of a new entry.
     pub(super) fn add(&mut self, namespace: NamespaceId, size: EntrySummary) {
         self.add_count(namespace, Usage::one(size));
     }
 
-    /// Subtracts an entry that was removed.
     pub(super) fn remove(&mut self, namespace: NamespaceId, old: EntrySummary) {
         self.subtract_count(namespace, Usage::one(old));
     }
 
-    /// Adds all of `other`'s usage.
     pub(super) fn add_all(&mut self, other: &Self) {
         other.iter().for_each(|(namespace, count)| self.add_count(namespace, count));
     }
 
-    /// Subtracts all of `other`'s usage.
     pub(super) fn subtract_all(&mut self, other: &Self) {
         other.iter().for_each(|(namespace, count)| self.subtract_count(namespace, count));
     }
@@ -159,20 +152,16 @@ pub(super) const LARGE_VALUE_OVERHEAD_BYTES: u64 = 64;
 /// Memory of a non-empty slot, in bytes: its table and the capacity for page pointers.
 pub(super) const SLOT_OVERHEAD_BYTES: u64 = 200;
 
-/// Returns the bytes of an entry.
 pub(super) fn entry_cost(record: &Record<'_>) -> u64 {
     cost_of_parts(record.head.len(), record.value_len, record.stamp.deadline.is_some())
 }
 
-/// Returns the bytes of an entry whose record has a head of `head_len` bytes, and a value of `value_len`
-/// bytes.
 pub(super) fn cost_of_parts(head_len: usize, value_len: usize, has_deadline: bool) -> u64 {
     let deadline = if has_deadline { DEADLINE_OVERHEAD_BYTES } else { 0 };
     let large = if value_len > INLINE_VALUE_BYTES_MAX { LARGE_VALUE_OVERHEAD_BYTES } else { 0 };
     (head_len + value_len) as u64 + ENTRY_OVERHEAD_BYTES + deadline + large
 }
 
-/// Returns what the map needs to know about a record after removing it.
 pub(super) fn removed_entry(record: &Record<'_>) -> EntrySummary {
     EntrySummary { deadline: record.stamp.deadline, bytes: entry_cost(record), is_lock: record.stamp.is_lock }
 }

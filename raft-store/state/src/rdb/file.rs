@@ -64,11 +64,8 @@ pub enum RdbFileError {
     Checksum,
 }
 
-/// The newest supported RDB version of Redis.
 const REDIS_MAX: u32 = 12;
-/// The supported RDB versions of Valkey's own format.
 const VALKEY: std::ops::RangeInclusive<u32> = 80..=80;
-/// The size of the header: the magic string and the version.
 const MAGIC_BYTES: usize = 9;
 /// The first version with a checksum at the end.
 const VERSION_WITH_CHECKSUM: u32 = 5;
@@ -88,17 +85,14 @@ mod opcode {
     pub(super) const END: u8 = 0xff;
 }
 
-/// The RDB type of a value created by a Redis module.
 const MODULE_VALUE: u8 = 7;
 
 /// Incrementally decodes an RDB file from chunks of any size.
 #[derive(Debug, Default)]
 pub struct RdbReader {
-    /// The unread bytes of the current buffer.
     rest: Bytes,
     /// Chunks received since the buffer was assembled.
     chunks: Vec<Bytes>,
-    /// The total size of these chunks.
     chunks_len: usize,
     /// After an incomplete item, decoding is not retried until this many bytes are available.
     retry_at_bytes: usize,
@@ -120,12 +114,6 @@ impl RdbReader {
     /// buffered.
     pub fn flush(&mut self) {
         self.retry_at_bytes = 0;
-    }
-
-    /// Returns the bytes that follow the end of the RDB file.
-    pub fn into_rest(mut self) -> Bytes {
-        self.merge_chunks();
-        self.rest
     }
 
     fn merge_chunks(&mut self) {
@@ -173,7 +161,6 @@ impl RdbReader {
         }
     }
 
-    /// Reads the magic string and the version.
     fn read_header(
         &mut self,
         input: &mut Decoder,

@@ -54,7 +54,6 @@ impl PackedElements {
         Ok(Self { input, encoding, integer_bytes, is_value: false })
     }
 
-    /// Returns the next element, or `None` at the end.
     pub(super) fn next_element(&mut self) -> NextElement {
         let input = &mut self.input;
         let element = match self.encoding {
@@ -71,7 +70,6 @@ impl PackedElements {
         }
     }
 
-    /// Returns the next element, which must exist.
     pub(super) fn required_element(&mut self) -> Result<Bytes, DecodeError> {
         self.next_element()?.ok_or(DecodeError::Invalid("collection: an element is missing"))
     }

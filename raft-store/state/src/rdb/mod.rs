@@ -44,9 +44,7 @@ pub enum DumpError {
 
 /// The newest supported RDB version, that of Redis 7.4.
 const VERSION_MAX: u16 = 12;
-/// The RDB version of Valkey's own format.
 const VALKEY_VERSION: u8 = 80;
-/// The RDB version used for writing.
 const VERSION: u16 = 9;
 /// The RDB version used for writing streams: the first with the entries-added counter.
 const STREAM_VERSION: u16 = 10;

@@ -9,7 +9,6 @@ use crate::collection::stream::ID_BYTES;
 
 type Skipped = Result<(), DecodeError>;
 
-/// Advances `input` to the end of a value of the given RDB type.
 pub(super) fn value(value_type: u8, is_valkey: bool, input: &mut Decoder) -> Skipped {
     match value_type {
         value_type::STRING
@@ -81,7 +80,6 @@ fn stream(value_type: u8, input: &mut Decoder) -> Skipped {
     })
 }
 
-/// Skips a count followed by that many items.
 fn each(input: &mut Decoder, item: impl Fn(&mut Decoder) -> Skipped) -> Skipped {
     (0..count(input)?).try_for_each(|_| item(input))
 }

@@ -15,11 +15,9 @@ use crate::collection::validation::PENDING_HEAD_BYTES;
 use crate::command::parse_integer;
 
 const INVALID: DecodeError = DecodeError::Invalid("stream");
-/// Marks an entry that was deleted.
 const IS_DELETED: i64 = 1;
 /// Marks an entry that has the same field names as the master entry.
 const HAS_MASTER_FIELDS: i64 = 2;
-/// The most entries that are written into one listpack.
 const ENTRIES_MAX: usize = 100;
 /// The entries-read value of a group that means "unknown". Redis then computes it.
 const READ_UNKNOWN: u64 = u64::MAX;

@@ -29,7 +29,6 @@ const LENGTH_32: u8 = 0x80;
 /// A 64-bit big-endian length follows.
 const LENGTH_64: u8 = 0x81;
 
-/// Reads a number.
 pub(super) fn number(input: &mut Decoder) -> Result<u64, DecodeError> {
     match length(input)? {
         Length::Plain(number) => Ok(number),
@@ -37,15 +36,13 @@ pub(super) fn number(input: &mut Decoder) -> Result<u64, DecodeError> {
     }
 }
 
-/// Reads a count of items that take at least one byte each. It is checked against the remaining input, so the
-/// caller can safely allocate for it.
+/// Checked against the remaining input (a byte per item), so it is safe to allocate for.
 pub(super) fn count(input: &mut Decoder) -> Result<usize, DecodeError> {
     let count = usize::try_from(number(input)?).map_err(|_| DecodeError::Invalid("count"))?;
     let have = input.remaining();
     if count > have { Err(DecodeError::UnexpectedEnd { need: count, have }) } else { Ok(count) }
 }
 
-/// Skips a string without decompressing it.
 pub(super) fn skip_string(input: &mut Decoder) -> Result<(), DecodeError> {
     let len = match length(input)? {
         Length::Plain(len) => usize::try_from(len).map_err(|_| DecodeError::Invalid("length"))?,

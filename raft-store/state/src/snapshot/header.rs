@@ -8,7 +8,6 @@ use crate::map::{
     put_invalidated, put_slot_set, put_txns, slot_set, txns, used_slots,
 };
 
-/// The name of the format version in a [`DecodeError::Unknown`].
 pub(super) const FORMAT_NAME: &str = "snapshot format";
 const MAGIC: &[u8; 4] = b"QMAP";
 /// The version of the chunks and of the records in them.
@@ -18,12 +17,10 @@ const FORMAT: u8 = 8;
 #[derive(Debug)]
 pub(super) struct Header {
     pub(super) head: MapHeader,
-    /// The number of entries.
     pub(super) items: u64,
     /// The slots from which keys were removed, in order, each with the highest version among its removed
     /// keys.
     pub(super) removed: Vec<(Slot, u64)>,
-    /// The cross-group transactions in which the group participates.
     pub(super) txns: Transactions,
     pub(super) incoming: IncomingMigration,
     pub(super) invalidations: InvalidationTable,
@@ -31,7 +28,6 @@ pub(super) struct Header {
     pub(super) used: SlotSet,
 }
 
-/// Returns the header chunk of a map.
 pub(super) fn encode(
     FrozenMap { header: head, slots, txns, incoming, invalidations }: &FrozenMap,
 ) -> Vec<u8> {
@@ -54,7 +50,6 @@ pub(super) fn encode(
     out
 }
 
-/// Reads a header chunk.
 pub(super) fn decode(mut input: Decoder) -> Result<Header, DecodeError> {
     if &input.take(MAGIC.len())?[..] != MAGIC {
         return Err(DecodeError::Invalid("snapshot magic"));

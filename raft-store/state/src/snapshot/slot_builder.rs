@@ -13,7 +13,6 @@ use crate::map::{ExpiryItem, KeyHash, KeyRef, Record, RecordValue, Slots, SlotsB
 pub(super) struct Span {
     /// The slot before the first one; `None` if the range starts with slot 0.
     pub(super) after: Option<Slot>,
-    /// The last slot.
     pub(super) through: Slot,
 }
 
@@ -26,7 +25,6 @@ pub(super) struct RecordSequence {
 }
 
 impl RecordSequence {
-    /// Checks the next record, and returns its slot and hash.
     pub(super) fn check(
         &mut self,
         header: &Header,
@@ -55,7 +53,6 @@ impl RecordSequence {
     }
 }
 
-/// Takes the first record and its value from the rest of a chunk.
 pub(super) fn next_record<'a>(rest: &mut &'a [u8]) -> Result<(Record<'a>, &'a [u8]), DecodeError> {
     let record = Record::read(rest)?;
     let short = DecodeError::UnexpectedEnd { need: record.value_len, have: record.after.len() };
@@ -97,7 +94,6 @@ impl<'a> SlotRangeLoader<'a> {
         Self { header, exempt, span, slots, deadlines, sequence }
     }
 
-    /// Returns the slot of a chunk's first entry.
     pub(super) fn first_slot(chunk: &[u8]) -> Result<Slot, DecodeError> {
         Ok(slot_of(Record::read(chunk)?.key.user_key))
     }

@@ -11,14 +11,11 @@ use crate::error::Failure;
 /// The directory in which the nodes store their data.
 #[derive(Debug)]
 pub(super) enum DemoDir {
-    /// A temporary directory, which is removed at exit.
     Temporary(TempDir),
-    /// The user's directory, which is kept.
     Kept(PathBuf),
 }
 
 impl DemoDir {
-    /// Opens the user's directory, creating it if necessary. Without one, creates a temporary directory.
     pub(super) fn open(named: Option<PathBuf>) -> Result<Self, Failure> {
         let Some(path) = named else {
             return Ok(Self::Temporary(TempDir::with_prefix("quorate-demo-")?));
@@ -30,7 +27,6 @@ impl DemoDir {
         Ok(Self::Kept(path.canonicalize().map_err(unusable)?))
     }
 
-    /// Returns the path of the directory.
     pub(super) fn path(&self) -> &Path {
         match self {
             Self::Temporary(dir) => dir.path(),
@@ -38,7 +34,6 @@ impl DemoDir {
         }
     }
 
-    /// Describes what happens to the directory at exit, for the introduction.
     pub(super) fn retention_note(&self) -> &'static str {
         match self {
             Self::Temporary(_) => "removed at the end; --data-dir DIR keeps it",

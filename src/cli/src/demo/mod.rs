@@ -27,15 +27,10 @@ use crate::output::{Output, progress_message};
 use crate::process::Signals;
 use crate::tls;
 
-/// How long the nodes may take to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// The pause between two checks of a node that is not ready.
 const READY_POLL: Duration = Duration::from_millis(100);
-/// How long one query about the state of a node may take.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(900);
-/// The directory of certificates, inside the demo's directory.
 const CERTIFICATES: &str = "tls";
-/// The time between two updates of the status line.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
@@ -105,7 +100,6 @@ fn with_certificates(plan: DemoPlan, dir: &Path, requested: bool) -> Result<Demo
     Ok(plan.secured(certs))
 }
 
-/// Returns the TLS dialer for the nodes, if they have certificates.
 fn dialer(plan: &DemoPlan) -> Result<Option<Dialer>, Failure> {
     plan.ca().map_or(Ok(None), |ca| TlsFlags::trusting(ca).dialer())
 }

@@ -7,7 +7,6 @@ use quorate_base::NodeId;
 
 use crate::error::{Exit, Failure, quote};
 
-/// The number of nodes that a demo starts by default.
 const NODES_DEFAULT: u16 = 3;
 /// The largest number of nodes in a demo. It keeps the HTTP ports below the peer ports.
 pub(super) const NODES_MAX: u16 = 9;
@@ -22,29 +21,20 @@ const PORT_FLAGS: [&str; 4] = ["--http-port", "--peer-port", "--resp-port", "--r
 /// One node of the plan.
 #[derive(Debug, Clone)]
 pub(super) struct NodePlan {
-    /// The id of the node.
     pub(super) id: NodeId,
-    /// The address of its HTTP API.
     pub(super) http: SocketAddr,
-    /// The address for its peers.
     pub(super) peer: SocketAddr,
-    /// The address for the Redis protocol.
     pub(super) resp: SocketAddr,
-    /// The address for clients of Redis Cluster.
     pub(super) resp_cluster: SocketAddr,
-    /// The node's directory, with its data and its log file.
     pub(super) dir: PathBuf,
-    /// The URL scheme of its HTTP API.
     scheme: &'static str,
 }
 
 impl NodePlan {
-    /// Returns the base address of the node's HTTP API.
     pub(super) fn endpoint(&self) -> String {
         format!("{}://{}", self.scheme, self.http)
     }
 
-    /// Returns the file of the node's log lines.
     pub(super) fn log(&self) -> PathBuf {
         self.dir.join("log")
     }
@@ -55,9 +45,7 @@ impl NodePlan {
 pub(super) struct DemoPlan {
     /// All nodes, in the order of their ids.
     pub(super) nodes: Vec<NodePlan>,
-    /// The path of this binary.
     pub(super) program: PathBuf,
-    /// The directory of certificates, if TLS is enabled.
     pub(super) certs: Option<PathBuf>,
     groups: Option<u32>,
     ports: Ports,
@@ -82,13 +70,11 @@ impl DemoPlan {
         Ok(Self { nodes, program: std::env::current_exe()?, certs: None, groups, ports })
     }
 
-    /// Enables TLS with the certificates in the directory `certs`.
     pub(super) fn secured(mut self, certs: PathBuf) -> Self {
         self.nodes.iter_mut().for_each(|node| node.scheme = "https");
         Self { certs: Some(certs), ..self }
     }
 
-    /// Returns the path of the CA certificate, if TLS is enabled.
     pub(super) fn ca(&self) -> Option<PathBuf> {
         self.certs.as_ref().map(|certs| certs.join("ca.pem"))
     }
@@ -109,13 +95,11 @@ impl DemoPlan {
         Ok(())
     }
 
-    /// Returns the command that starts a demo on other ports.
     fn command_with_other_ports(&self) -> String {
         let ports = self.ports.map(|port| if port < 30_000 { port + 10_000 } else { port - 10_000 });
         format!("{} demo {}", self.quoted_program(), port_flags(ports))
     }
 
-    /// Returns the command that resumes the demo with the data in `dir`.
     pub(super) fn resume(&self, dir: &Path) -> String {
         let dir = quote(&dir.display().to_string());
         format!("{} demo --data-dir {dir} {}", self.quoted_program(), port_flags(self.ports))
@@ -147,7 +131,6 @@ impl DemoPlan {
         arguments
     }
 
-    /// Returns the command that starts a node, as one line for a shell.
     pub(super) fn command(&self, node: &NodePlan) -> String {
         let args: Vec<String> = self.arguments(node).iter().map(|arg| quote(arg)).collect();
         format!("{} {}", self.quoted_program(), args.join(" "))
@@ -189,7 +172,6 @@ fn check_no_overlap(ports: &Ports, count: u16) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns the number of nodes whose directories exist.
 fn found_in(dir: &Path) -> u16 {
     (1..=NODES_MAX).take_while(|id| dir.join(format!("node-{id}")).is_dir()).count() as u16
 }

@@ -18,20 +18,16 @@ use crate::error::Failure;
 
 /// How long the nodes may take to stop before they are killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
-/// The pause between two checks of nodes that are stopping.
 const STOP_POLL: Duration = Duration::from_millis(20);
 
 /// The exit of a node's process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct NodeExit {
-    /// The node.
     pub(super) id: NodeId,
-    /// How the process ended.
     pub(super) status: ExitStatus,
 }
 
 impl NodeExit {
-    /// Describes how the process ended.
     pub(super) fn describe(&self) -> String {
         match (self.status.signal(), self.status.code()) {
             (Some(signal), _) => format!("signal {signal}"),
@@ -56,12 +52,10 @@ impl Children {
         Ok(children)
     }
 
-    /// Returns the running nodes with their process ids.
     pub(super) fn pids(&self) -> Vec<(NodeId, u32)> {
         self.running.iter().map(|(id, child)| (*id, child.id())).collect()
     }
 
-    /// Removes and returns the processes that have ended.
     pub(super) fn reap(&mut self) -> Vec<NodeExit> {
         let mut deaths = Vec::new();
         self.running.retain_mut(|(id, child)| match child.try_wait() {
@@ -74,7 +68,6 @@ impl Children {
         deaths
     }
 
-    /// Sends SIGTERM to every node, waits up to `STOP_TIMEOUT`, and kills the remaining ones.
     pub(super) async fn stop(&mut self) {
         for (_, child) in &self.running {
             terminate(child);
@@ -87,8 +80,7 @@ impl Children {
         self.kill();
     }
 
-    /// Kills all running processes and waits for their end. Errors are ignored, because they mean that a
-    /// process has already ended.
+    /// Errors are ignored, because they mean that a process has already ended.
     pub(super) fn kill(&mut self) {
         for (_, mut child) in self.running.drain(..) {
             let _ = child.kill();

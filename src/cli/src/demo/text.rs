@@ -10,12 +10,10 @@ use super::processes::NodeExit;
 use crate::error::{Exit, Failure, quote};
 use crate::table::Table;
 
-/// The number of log lines that are printed when a node fails to start.
 const LOG_TAIL_LINES: usize = 5;
 /// The smallest cluster that survives the death of one node. A smaller demo does not suggest to kill one.
 const NODES_TO_SURVIVE: usize = 3;
 
-/// Returns the introduction: endpoints, processes, the data directory, and example commands.
 pub(super) fn introduction(plan: &DemoPlan, pids: &[(NodeId, u32)], dir: &DemoDir, took: Duration) -> String {
     let count = plan.nodes.len();
     let nodes = if count == 1 { "node" } else { "nodes" };
@@ -69,14 +67,12 @@ fn commands(plan: &DemoPlan, pids: &[(NodeId, u32)]) -> String {
     text
 }
 
-/// Returns a line about a node that ended, with the command that restarts it.
 pub(super) fn death(plan: &DemoPlan, death: &NodeExit) -> String {
     let command = plan.nodes.iter().find(|node| node.id == death.id).map(|node| plan.command(node));
     let command = command.unwrap_or_default();
     format!("node {} stopped ({}); restart it with: {command}", death.id, death.describe())
 }
 
-/// Returns the failure for a node that ended before the cluster was ready.
 pub(super) fn died_early(plan: &DemoPlan, death: &NodeExit) -> Failure {
     let log = plan.nodes.iter().find(|node| node.id == death.id).map(NodePlan::log).unwrap_or_default();
     let text = std::fs::read(&log).unwrap_or_default();
@@ -87,7 +83,6 @@ pub(super) fn died_early(plan: &DemoPlan, death: &NodeExit) -> Failure {
     Failure::new(Exit::Error, title, format!("the end of its log:\n  {end}"))
 }
 
-/// Returns the failure for a node that was not ready in time.
 pub(super) fn not_ready(node: &NodePlan, waited: Duration) -> Failure {
     let title = format!("Node {} is not ready after {} s", node.id, waited.as_secs());
     let detail = format!(

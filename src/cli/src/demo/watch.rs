@@ -22,7 +22,6 @@ const WRITES_METRICS: [&str; 2] = [
 /// The largest number of groups whose leaders are listed one by one.
 const GROUPS_NAMED_MAX: usize = 12;
 
-/// Returns whether a node says that it can serve.
 pub(super) async fn is_ready(client: &ApiClient) -> bool {
     client.call(CliRequest::new(Method::GET, "/readyz", Subject::Cluster)).await.is_ok()
 }
@@ -37,7 +36,6 @@ pub(super) struct StatusLine {
 }
 
 impl StatusLine {
-    /// Creates the status line of this demo.
     pub(super) fn new(plan: &DemoPlan, timeout: Duration, tls: Option<Dialer>) -> Self {
         let endpoints: Vec<String> = plan.nodes.iter().map(|node| node.endpoint()).collect();
         let each = endpoints.iter().map(|e| ApiClient::new(vec![e.clone()], timeout, tls.clone())).collect();
@@ -55,7 +53,6 @@ impl StatusLine {
         stderr(&format!("\r\x1b[K{}", line(cluster.as_ref(), self.each.len(), keys, rate)));
     }
 
-    /// Erases the status line, so that other output can be printed.
     pub(super) fn clear(&self) {
         if self.is_live {
             stderr("\r\x1b[K");
@@ -89,7 +86,6 @@ impl StatusLine {
     }
 }
 
-/// Returns the sum of the write counters in a Prometheus exposition.
 fn counter(metrics: &str) -> Option<u64> {
     let value = |line: &str| {
         WRITES_METRICS.iter().find_map(|name| line.strip_prefix(name))?.trim().parse::<u64>().ok()

@@ -11,7 +11,6 @@ use crate::table::format_bytes;
 
 /// The number of entries that a replica may lag behind its leader without being reported.
 const LAG_MAX: u64 = 10_000;
-/// The free space below which a disk counts as nearly full, in bytes.
 const DISK_FREE_MIN: u64 = 1 << 30;
 /// The percentage of the memory limit above which a node counts as nearly full.
 const MEMORY_USED_MAX: u64 = 80;
@@ -23,11 +22,9 @@ const CLOCKS_APART_MAX_MS: u64 = 1_000;
 
 /// A node may take this many times the memory that is planned for its keys.
 const PLANNED_FACTOR_MAX: u64 = 2;
-/// The number of days that a certificate should still be valid.
 const CERTIFICATE_DAYS_MIN: i64 = 14;
 const DAY_MS: i64 = 86_400_000;
 
-/// Runs every check of a cluster.
 pub(super) fn examine(cluster: &ClusterView, groups: &[GroupView]) -> Vec<Finding> {
     let nodes = &cluster.nodes;
     let checks = [

@@ -12,9 +12,7 @@ use rustix::process::{Resource, getrlimit};
 use super::Finding;
 use crate::table::format_bytes;
 
-/// The number of syncs that are timed.
 const SYNCS: usize = 20;
-/// The number of bytes written before each sync.
 const SYNC_BYTES: usize = 4 << 10;
 /// The highest acceptable median sync time. Every write waits for a sync.
 const SYNC_MAX: Duration = Duration::from_millis(20);
@@ -24,7 +22,6 @@ const FILES_MIN: u64 = 2 * RESP_CONNECTIONS_DEFAULT as u64 + 4_096;
 /// The free space below which a node with the default segments refuses writes, in bytes.
 const FREE_MIN: u64 = DISK_RESERVE_SEGMENTS * (64 << 20);
 
-/// Runs every check of this machine.
 pub(super) fn examine(dir: &Path) -> Vec<Finding> {
     let mut findings = check_data_dir(dir);
     findings.push(files(getrlimit(Resource::Nofile).current));

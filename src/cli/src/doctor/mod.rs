@@ -29,10 +29,8 @@ pub(crate) struct DoctorArgs {
 /// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 struct Finding {
-    /// The name of the check.
     check: &'static str,
     ok: bool,
-    /// What the check found.
     detail: String,
     /// The suggested remedy; empty if the check passed.
     todo: String,
@@ -48,7 +46,6 @@ impl Finding {
     }
 }
 
-/// Returns the findings of one check: its `problems` or, if there are none, a single passing finding.
 fn problems_or_passed(
     problems: Vec<Finding>,
     check: &'static str,
@@ -57,7 +54,6 @@ fn problems_or_passed(
     if problems.is_empty() { vec![Finding::passed(check, passed_detail)] } else { problems }
 }
 
-/// Runs the checks and prints a report.
 pub(crate) async fn run(mut session: ApiSession, args: DoctorArgs) -> Result<(), Failure> {
     let findings = match &args.data_dir {
         Some(dir) => local::examine(dir),

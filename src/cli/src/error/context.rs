@@ -1,25 +1,19 @@
 //! The subject of a request, and shell quoting for suggested commands.
 
-/// The default namespace of keys.
 pub(crate) const NAMESPACE_DEFAULT: &str = "default";
 
 /// The subject of a request. It decides which command is suggested after a failure.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Subject {
-    /// A key.
     Key(KeyName),
-    /// A group.
     Group(quorate_base::GroupId),
-    /// The cluster.
     Cluster,
 }
 
 /// A key and its namespace, as the user typed them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct KeyName {
-    /// The namespace of the key.
     pub(crate) ns: String,
-    /// The key.
     pub(crate) key: String,
 }
 
@@ -44,7 +38,6 @@ impl KeyName {
     }
 }
 
-/// Quotes `text` as a single shell argument, if necessary.
 pub(crate) fn quote(text: &str) -> String {
     let is_safe = |b: u8| b.is_ascii_alphanumeric() || b"_-./:,=@%+".contains(&b);
     if !text.is_empty() && text.bytes().all(is_safe) {

@@ -14,7 +14,6 @@ pub(crate) use self::problem::failure_of;
 /// The exit codes of all commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Exit {
-    /// Success.
     Done = 0,
     /// Error, nothing was applied.
     Error = 1,
@@ -39,24 +38,19 @@ impl From<Exit> for ExitCode {
 /// Why a command failed.
 #[derive(Debug)]
 pub(crate) struct Failure {
-    /// The code to exit with.
     pub(crate) exit: Exit,
-    /// A short summary of the error.
     pub(crate) title: String,
-    /// A longer explanation; may be empty.
     pub(crate) detail: String,
     /// Whether the write may have been applied, if the command was a write.
     pub(crate) outcome: Option<Outcome>,
     /// The number of keys that a bulk command had written before it failed, if any. It takes precedence over `outcome`.
     pub(crate) partial: Option<u64>,
-    /// The suggested next step.
     pub(crate) hint: Option<Hint>,
 }
 
 /// A suggested next step after a failure.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Hint {
-    /// Free-form text.
     Text(String),
     /// `quorate` with these arguments, for the same cluster.
     Command(String),
@@ -93,12 +87,10 @@ impl Failure {
         Self { exit, title: title.into(), detail: detail.into(), outcome: None, partial: None, hint: None }
     }
 
-    /// Creates the failure of an invalid command line.
     pub(crate) fn usage(title: impl Into<String>, detail: impl Into<String>) -> Self {
         Self::new(Exit::Usage, title, detail)
     }
 
-    /// Adds a free-form hint.
     pub(crate) fn hint(mut self, text: impl Into<String>) -> Self {
         self.hint = Some(Hint::Text(text.into()));
         self
@@ -116,7 +108,6 @@ impl Failure {
         self
     }
 
-    /// Sets whether the write may have been applied.
     pub(crate) fn outcome(mut self, outcome: Outcome) -> Self {
         self.outcome = Some(outcome);
         self

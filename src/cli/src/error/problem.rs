@@ -5,15 +5,12 @@ use quorate_util::outcome::Outcome;
 
 use super::{Exit, Failure, Hint, Subject};
 
-/// The suggestion for a request without a valid token.
 const TOKEN_HINT: &str = "the same command with --token-file FILE (or QUORATE_TOKEN_FILE, or QUORATE_TOKEN)";
 /// The suggestion if the node does not know the host name that was used.
 const HOST_NAME_HINT: &str = "the same command with the node's address, or its name in --allowed-hosts of every node (quorate serve --help)";
-/// The suggestion if the token does not allow the request.
 const PERMISSION_HINT: &str =
     "quorate token list   (with a token that allows `admin`, to see what each token allows)";
 
-/// Converts a problem to the failure of a command.
 pub(crate) fn failure_of(problem: ProblemDetails, is_write: bool, about: &Subject) -> Failure {
     let exit = exit_of(problem.status, problem.outcome, is_write);
     let hint = next_step(problem.kind(), problem.status, exit, about);
@@ -26,7 +23,6 @@ pub(crate) fn failure_of(problem: ProblemDetails, is_write: bool, about: &Subjec
     Failure { exit, title, detail: problem.detail, outcome, partial: None, hint: Some(hint) }
 }
 
-/// Returns the exit code of a failed request.
 fn exit_of(status: u16, outcome: Option<Outcome>, write: bool) -> Exit {
     match (status, outcome) {
         (_, Some(Outcome::Unknown)) => Exit::Unknown,

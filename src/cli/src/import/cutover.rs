@@ -38,11 +38,9 @@ const FEW_KEYS: usize = 4 * IMPORT_FETCH_KEYS;
 /// The result of a successful cut-over.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct CutOverReport {
-    /// The address of the Redis.
     source: String,
     /// The number of keys in the imported databases.
     source_keys: u64,
-    /// The number of keys whose values were compared.
     compared_values: u64,
     /// The time from the last write at the source until the end of the comparison, in ms.
     took_ms: u64,

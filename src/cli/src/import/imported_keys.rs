@@ -29,7 +29,6 @@ const REMOVE: u8 = b'-';
 /// A 64-bit hash of a key's name.
 pub(super) type KeyId = u64;
 
-/// Returns the id of a key.
 pub(super) fn key_id(key: &[u8]) -> KeyId {
     let mut id = [0; size_of::<KeyId>()];
     id.copy_from_slice(&Sha256::digest(key)[..size_of::<KeyId>()]);
@@ -49,13 +48,10 @@ struct LedgerHead {
 /// The ledger of one source.
 pub(super) struct ImportLedger {
     client: Client,
-    /// The prefix of all its keys.
     prefix: String,
     head: LedgerHead,
     keys: BTreeMap<String, BTreeSet<KeyId>>,
-    /// The number of chunks in the log.
     chunks: usize,
-    /// The number of ids in the log.
     logged_ids: usize,
     chunk_bytes_max: usize,
 }
@@ -115,12 +111,10 @@ impl ImportLedger {
         self.keys.get(namespace).is_some_and(|ids| ids.contains(&id))
     }
 
-    /// Returns the number of keys in a namespace.
     pub(super) fn count(&self, namespace: &str) -> u64 {
         self.keys.get(namespace).map_or(0, |ids| ids.len() as u64)
     }
 
-    /// Returns the namespaces that have imported keys.
     pub(super) fn namespaces(&self) -> impl Iterator<Item = &String> {
         self.keys.keys()
     }
@@ -135,7 +129,6 @@ impl ImportLedger {
         self.append(REMOVE, namespace, ids).await
     }
 
-    /// Removes all keys of a namespace except these.
     pub(super) async fn retain(
         &mut self,
         namespace: &str,

@@ -38,7 +38,6 @@ struct Line<'a> {
     ttl_ms: Option<u64>,
 }
 
-/// Parses one line into a key. The error is a message for the user.
 pub(super) fn parse_line(line: &[u8]) -> Result<CopiedKey, String> {
     let line: Line<'_> = serde_json::from_slice(line).map_err(|error| error.to_string())?;
     let key = match (&line.key, &line.key_b64) {

@@ -7,10 +7,10 @@
 mod cutover;
 mod imported_keys;
 mod json;
-mod live;
 mod psync;
 mod rdb;
 mod redis;
+mod redis_reader;
 mod replica;
 mod sender;
 mod source;
@@ -92,7 +92,6 @@ struct Importer<'a> {
     sender: KeySender,
 }
 
-/// Imports keys and prints the result.
 pub(crate) async fn run(mut session: ApiSession, args: ImportArgs) -> Result<(), Failure> {
     let started = Instant::now();
     let target = ImportTarget::new(session.client.inner());
@@ -105,7 +104,6 @@ pub(crate) async fn run(mut session: ApiSession, args: ImportArgs) -> Result<(),
     print_result(&mut session, counts, args.dry_run, cut_over, started)
 }
 
-/// Prints the result of a restore that began at `started`.
 pub(crate) fn print_restore_result(
     session: &mut ApiSession,
     counts: SentCounts,

@@ -19,21 +19,17 @@ use super::redis::{RedisAddress, RedisConnection, RedisReply, RedisSession, comm
 use crate::error::{Exit, Failure};
 use crate::output::progress_message;
 
-/// How often the replication offset is acknowledged to Redis.
 const ACK_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay before retrying `PSYNC` while Redis is still loading its data.
 const LOADING_PAUSE: Duration = Duration::from_secs(1);
 /// The length of the marker that ends a diskless dump, whose length is not known in advance.
 const END_MARK_BYTES: usize = 40;
-/// The maximum size of a Redis value.
 const VALUE_BYTES_MAX: usize = 512 << 20;
 
 /// A position in a Redis replication stream.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(super) struct ReplicationPosition {
-    /// The replication id.
     pub(super) replication_id: String,
-    /// The replication offset, in bytes.
     pub(super) offset: u64,
     /// The database that is selected at this position.
     pub(super) database: u32,
@@ -48,7 +44,6 @@ pub(super) struct PendingChanges {
     pub(super) keys: BTreeSet<DatabaseKey>,
     /// The databases that were flushed or swapped.
     pub(super) databases: BTreeSet<u32>,
-    /// Whether all databases were flushed.
     pub(super) is_all_flushed: bool,
     /// The replication offset up to which the changes are included.
     pub(super) offset: u64,
@@ -88,8 +83,7 @@ pub(super) struct ReplicationStream {
 }
 
 impl ReplicationStream {
-    /// Attaches to Redis as a replica. Resumes from `from` if that position is still in the replication
-    /// backlog.
+    /// Resumes from `from` if that position is still in the replication backlog.
     pub(super) async fn attach(
         address: &RedisAddress,
         from: Option<&ReplicationPosition>,
@@ -152,12 +146,10 @@ impl ReplicationStream {
         Ok(std::mem::replace(&mut *changed, PendingChanges { offset, database, ..PendingChanges::default() }))
     }
 
-    /// Returns whether the stream ended at a command that cannot be followed.
     pub(super) fn needs_full_copy(&self) -> bool {
         matches!(*self.shared.end.lock(), Some(StreamEnd::UnknownKeys(_)))
     }
 
-    /// Returns the stream position up to which `changed` extends.
     pub(super) fn position(&self, changed: &PendingChanges) -> ReplicationPosition {
         ReplicationPosition {
             replication_id: self.replication_id.clone(),
@@ -166,7 +158,6 @@ impl ReplicationStream {
         }
     }
 
-    /// Waits until more changes may be available.
     pub(super) async fn wait_for_changes(&self) {
         self.shared.more.notified().await;
     }
@@ -178,7 +169,7 @@ fn psync_refused(reply: &str) -> Failure {
         .hint("save a dump there and import that: redis-cli --rdb dump.rdb; quorate import dump.rdb")
 }
 
-/// Returns the next non-empty line. Redis sends empty lines as keepalives while it prepares the dump.
+/// Skips the empty lines that Redis sends as keepalives while it prepares the dump.
 async fn next_line(redis: &mut RedisConnection) -> io::Result<String> {
     loop {
         let line = redis.line().await?;
@@ -188,7 +179,6 @@ async fn next_line(redis: &mut RedisConnection) -> io::Result<String> {
     }
 }
 
-/// Writes the RDB dump to a temporary file as it arrives.
 async fn receive_dump(redis: &mut RedisConnection) -> Result<NamedTempFile, Failure> {
     let head = next_line(redis).await?;
     let mut file = NamedTempFile::new()?;
@@ -278,7 +268,6 @@ impl FeedReader {
         }
     }
 
-    /// Records the keys that a command may change.
     fn record(&mut self, arguments: &[Bytes]) -> Result<(), StreamEnd> {
         let name = name_of(arguments);
         let database = |argument: Option<&Bytes>| {
@@ -320,7 +309,6 @@ impl FeedReader {
         Ok(())
     }
 
-    /// Gets the keys of unknown commands from the Redis.
     async fn look_up_keys(&mut self) -> Result<(), StreamEnd> {
         let unknown = std::mem::take(&mut self.unknown);
         if unknown.is_empty() {

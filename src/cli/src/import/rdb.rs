@@ -18,7 +18,6 @@ use crate::error::{Exit, Failure};
 
 const READ_CHUNK_BYTES: usize = 1 << 20;
 
-/// Calls `take` with each item of an RDB file.
 pub(super) fn for_each_item(
     path: &Path,
     mut take: impl AsyncFnMut(RdbItem) -> Result<(), Failure>,

@@ -25,7 +25,6 @@ const READ_BYTES: usize = 64 << 10;
 pub(super) struct RedisAddress {
     host: String,
     port: u16,
-    /// The only database to import.
     pub(super) database: Option<u32>,
     user: Option<String>,
     password: Option<String>,
@@ -101,7 +100,6 @@ impl RedisAddress {
         })
     }
 
-    /// Connects and authenticates.
     pub(super) async fn connect(&self) -> Result<RedisConnection, Failure> {
         let failed = |error: &dyn std::fmt::Display| {
             Failure::new(Exit::Unavailable, "The Redis cannot be reached", format!("{self}: {error}"))
@@ -136,7 +134,6 @@ impl RedisConnection {
         only_reply(self.pipeline(&[command(arguments)]).await?)
     }
 
-    /// Sends the commands as a pipeline, and returns their replies.
     pub(super) async fn pipeline(&mut self, commands: &[Vec<Bytes>]) -> Result<Vec<RedisReply>, Failure> {
         self.send(commands).await?;
         let mut replies = Vec::with_capacity(commands.len());
@@ -154,7 +151,6 @@ impl RedisConnection {
         self.stream.write_all(&out).await
     }
 
-    /// Waits for more bytes.
     pub(super) async fn receive(&mut self) -> io::Result<()> {
         self.buffer.reserve(READ_BYTES);
         match self.stream.read_buf(&mut self.buffer).await? {
@@ -174,7 +170,6 @@ impl RedisConnection {
         }
     }
 
-    /// Reads exactly `len` bytes.
     async fn read_exactly(&mut self, len: usize) -> io::Result<Bytes> {
         while self.buffer.len() < len {
             self.receive().await?;
@@ -223,7 +218,6 @@ impl RedisSession {
         Self { address: address.clone(), connection: None }
     }
 
-    /// Creates a session and connects.
     pub(super) async fn connect(address: &RedisAddress) -> Result<Self, Failure> {
         Ok(Self { address: address.clone(), connection: Some(address.connect().await?) })
     }
@@ -233,7 +227,7 @@ impl RedisSession {
         only_reply(self.pipeline(&[command(arguments)]).await?)
     }
 
-    /// Sends a pipeline and returns its replies. If the future is dropped, so is the connection with its unread replies.
+    /// If the future is dropped, so is the connection with its unread replies.
     pub(super) async fn pipeline(&mut self, commands: &[Vec<Bytes>]) -> Result<Vec<RedisReply>, Failure> {
         if let Some(mut connection) = self.connection.take()
             && let Ok(replies) = connection.pipeline(commands).await
@@ -248,12 +242,10 @@ impl RedisSession {
     }
 }
 
-/// Converts text arguments to a command.
 pub(super) fn command(arguments: &[&str]) -> Vec<Bytes> {
     arguments.iter().map(|argument| Bytes::copy_from_slice(argument.as_bytes())).collect()
 }
 
-/// Returns the failure for an error reply.
 pub(super) fn refused_by_redis(error: &str) -> Failure {
     Failure::new(Exit::Error, "The Redis returned an error", error)
 }
@@ -266,19 +258,16 @@ fn only_reply(mut replies: Vec<RedisReply>) -> Result<RedisReply, Failure> {
 }
 
 impl RedisReply {
-    /// Returns the elements of an array of strings.
     pub(super) fn strings(&self) -> Option<Vec<Bytes>> {
         let Self::List(items) = self else { return None };
         items.iter().map(|item| if let Self::Text(text) = item { Some(text.clone()) } else { None }).collect()
     }
 
-    /// Returns the reply as a string, if it is one.
     pub(super) fn text(&self) -> Option<&str> {
         if let Self::Text(text) = self { std::str::from_utf8(text).ok() } else { None }
     }
 }
 
-/// Skips bytes of a buffer.
 pub(super) fn skip(buffer: &mut BytesMut, len: usize) {
     buffer.advance(len);
 }

@@ -16,9 +16,9 @@ use tokio::time::{Instant, timeout};
 use super::Importer;
 use super::cutover::CutOverReport;
 use super::imported_keys::{ImportLedger, KeyId, key_id};
-use super::live::LiveSource;
 use super::psync::{PendingChanges, ReplicationPosition, ReplicationStream};
 use super::redis::{RedisAddress, RedisSession};
+use super::redis_reader::LiveSource;
 use super::sender::SentCounts;
 use super::source::{DatabaseMapping, KeySource};
 use super::validate::describe;
@@ -28,9 +28,7 @@ use crate::output::{progress_message, stderr};
 use crate::process::Signals;
 use crate::session::ApiSession;
 
-/// How often the offset is saved while following.
 const SAVE_EVERY: Duration = Duration::from_secs(1);
-/// How often progress is shown while following.
 const PROGRESS_EVERY: Duration = Duration::from_secs(10);
 
 /// An import from a running Redis.
@@ -43,7 +41,6 @@ pub(super) struct RunningImport<'a, 'b> {
     conflicts: BTreeSet<(String, KeyId)>,
 }
 
-/// Copies, follows and cuts over, as the arguments request.
 pub(super) async fn run(
     session: &ApiSession,
     importer: &mut Importer<'_>,
@@ -124,7 +121,6 @@ impl RunningImport<'_, '_> {
         Ok(offset)
     }
 
-    /// Returns the namespaces of this import that have imported keys.
     pub(super) fn imported_namespaces(&self) -> BTreeSet<String> {
         self.ledger
             .namespaces()
@@ -139,7 +135,7 @@ impl RunningImport<'_, '_> {
         self.ledger.open_for_writing(value_bytes_max).await
     }
 
-    /// Saves the offset. After a run that left keys out, the next run copies everything, and so tries those keys again.
+    /// After a run that left keys out, the next run copies everything, to retry those keys.
     pub(super) async fn save_offset(&mut self, offset: Option<ReplicationPosition>) -> Result<(), Failure> {
         let is_complete = self.conflicts.is_empty() && self.importer.checker.invalid_keys() == 0;
         self.ledger.save_offset(offset.filter(|_| is_complete), self.address.database).await
@@ -278,7 +274,6 @@ impl RunningImport<'_, '_> {
         }
     }
 
-    /// Imports a part of the replication stream.
     async fn apply(&mut self, changed: PendingChanges) -> Result<(), Failure> {
         let mapping = &self.source.mapping;
         let mut replaced: BTreeSet<String> =

@@ -22,9 +22,7 @@ use crate::session::ApiSession;
 /// Up to this many bytes of keys are buffered and sorted by slot before sending. The cluster ingests adjacent
 /// slots faster.
 const SORT_BUFFER_BYTES: usize = 256 << 20;
-/// The approximate size of one request, in bytes.
 const BATCH_BYTES: usize = 1 << 20;
-/// The maximum number of requests in flight.
 const IN_FLIGHT_MAX: usize = 8;
 /// With a rate limit, each second's keys are spread over this many requests.
 const PACED_REQUESTS_PER_SECOND: u64 = 10;
@@ -58,7 +56,6 @@ struct BufferedKeys {
 }
 
 impl BufferedKeys {
-    /// Adds a key. Returns how many bytes it takes.
     fn push(&mut self, copied: &CopiedKey) -> usize {
         let (slot, start) = (copied.key.slot(), self.encoded.len());
         self.needs_sorting |= self.ranges.last().is_some_and(|(before, _)| *before > slot);
@@ -105,7 +102,6 @@ pub(crate) struct KeySender {
 }
 
 impl KeySender {
-    /// Creates a sender. `replaces` says whether existing keys are overwritten.
     pub(crate) fn new(session: &ApiSession, replaces: bool, rate: Option<u64>) -> Self {
         Self {
             client: session.client.inner(),
@@ -149,22 +145,19 @@ impl KeySender {
         Ok(())
     }
 
-    /// Sends the buffered keys, and waits until all requests have completed.
     pub(crate) async fn flush(&mut self) -> Result<SentCounts, Failure> {
         self.send_all().await?;
         self.wait_for_in_flight(0).await?;
         Ok(self.counts)
     }
 
-    /// Adds to the counts.
     pub(super) fn count(&mut self, more: SentCounts) {
         self.counts.written += more.written;
         self.counts.existing += more.existing;
         self.counts.expired += more.expired;
     }
 
-    /// Finishes a command with this result. A failure reports the outcome of the entire command, not that of
-    /// the last request.
+    /// A failure reports the outcome of the entire command, not that of the last request.
     pub(crate) async fn finish<T>(&mut self, result: Result<T, Failure>) -> Result<(T, SentCounts), Failure> {
         let mut failure = match result {
             Ok(value) => match self.flush().await {
@@ -223,7 +216,6 @@ impl KeySender {
         Ok(())
     }
 
-    /// Waits until at most `at_most` requests are in flight.
     async fn wait_for_in_flight(&mut self, at_most: usize) -> Result<(), Failure> {
         while self.in_flight.len() > at_most {
             let Some(done) = self.in_flight.join_next().await else { return Ok(()) };
@@ -249,8 +241,7 @@ async fn send_batch(
     )
 }
 
-/// Sends an idempotent request, and retries temporary failures for [`RETRY_TIMEOUT`]. Also returns whether an attempt had an unknown
-/// outcome.
+/// Only for idempotent requests. Also returns whether an attempt had an unknown outcome.
 pub(super) async fn call_with_retries(
     client: &Client,
     request: &ApiRequest,

@@ -28,7 +28,6 @@ pub(super) struct DatabaseMapping {
 }
 
 impl DatabaseMapping {
-    /// Returns the namespace of a database, or `None` if the database is not imported.
     pub(super) fn namespace_of(&self, database: u32) -> Option<String> {
         if self.only.is_some_and(|only| only != database) {
             return None;
@@ -36,7 +35,6 @@ impl DatabaseMapping {
         Some(self.namespace.clone().unwrap_or_else(|| database.to_string()))
     }
 
-    /// Returns whether this import writes to a namespace.
     pub(super) fn includes(&self, namespace: &str) -> bool {
         match &self.namespace {
             Some(own) => own == namespace,
@@ -45,7 +43,6 @@ impl DatabaseMapping {
     }
 }
 
-/// Describes a key that two databases would write to the same namespace.
 pub(super) fn name_collision(key: &[u8], first: u32, second: u32) -> String {
     let reason =
         format!("database {second} has a key of the same name as database {first}, and --ns merges them");
@@ -54,10 +51,15 @@ pub(super) fn name_collision(key: &[u8], first: u32, second: u32) -> String {
 
 /// A source of keys.
 pub(super) enum KeySource<'a> {
-    /// An RDB file.
-    Dump { path: &'a Path, mapping: &'a DatabaseMapping, field_ttl: Option<FieldTtl> },
-    /// A file of JSON lines.
-    Lines { path: &'a Path, namespace: &'a str },
+    Dump {
+        path: &'a Path,
+        mapping: &'a DatabaseMapping,
+        field_ttl: Option<FieldTtl>,
+    },
+    Lines {
+        path: &'a Path,
+        namespace: &'a str,
+    },
     /// A backup of another cluster. `is_hot` selects only the recently read keys, or only the others.
     Backup {
         storage: &'a BackupStorage,
@@ -69,9 +71,7 @@ pub(super) enum KeySource<'a> {
 
 /// One item of a source.
 enum SourceItem<'a> {
-    /// A key and its namespace.
     Key(&'a str, CopiedKey),
-    /// The reason why a key cannot be imported.
     Invalid(String),
     /// A part of a dump that has no equivalent in Quorate.
     Unsupported(&'static str),
@@ -132,7 +132,6 @@ impl KeySource<'_> {
         Ok(survey)
     }
 
-    /// Calls `take` with each valid key and its namespace.
     pub(super) async fn each_valid(
         &self,
         checker: &mut KeyChecker,

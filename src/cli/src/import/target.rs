@@ -17,9 +17,7 @@ use super::sender::call_with_retries;
 use crate::client::failure;
 use crate::error::{Exit, Failure, NAMESPACE_DEFAULT, Subject};
 
-/// The status of a key that does not exist.
 const NOT_FOUND: u64 = 404;
-/// The status of a key that did not fit into the response.
 const TOO_LARGE: u64 = 413;
 
 /// The target cluster of an import.
@@ -139,7 +137,6 @@ impl ImportTarget {
 }
 
 impl TargetScan {
-    /// Returns the next key names, or `None` after the last page.
     pub(super) async fn next_page(&mut self) -> Result<Option<Vec<Bytes>>, Failure> {
         #[derive(Default, Deserialize)]
         struct Page {

@@ -14,7 +14,6 @@ use crate::error::Failure;
 use crate::limits::IMPORT_REPORTED_KEYS_MAX;
 use crate::output::stderr;
 
-/// The most bytes of a key's name that a message shows.
 const SHOWN_KEY_BYTES: usize = 100;
 
 /// Checks keys against the limits of the target cluster.
@@ -33,7 +32,6 @@ impl KeyChecker {
         Self { target, value_bytes_max: None, skips_invalid, problems: BTreeSet::new(), first_problem: None }
     }
 
-    /// Returns the reason why the cluster would reject a key, if there is one.
     pub(super) async fn problem(
         &mut self,
         namespace: &str,
@@ -85,13 +83,11 @@ impl KeyChecker {
         }
     }
 
-    /// Returns the number of invalid keys so far.
     pub(super) fn invalid_keys(&self) -> u64 {
         self.problems.len() as u64
     }
 }
 
-/// Returns a message about a key.
 pub(super) fn describe(key: &[u8], reason: &str) -> String {
     if key.len() <= SHOWN_KEY_BYTES {
         return format!("key \"{}\": {reason}", key.escape_ascii());

@@ -24,17 +24,12 @@ use tokio::time::{Instant, timeout};
 use crate::client::failure;
 use crate::error::{Exit, Failure, Subject};
 
-/// The URL scheme of a Kafka destination.
 pub(super) const SCHEME: &str = "kafka://";
 /// The namespace in which the source cluster stores the mirror's cursor.
 const CURSORS: &str = "mirrors";
-/// The maximum number of events in a batch.
 const BATCH_EVENTS_MAX: usize = 1000;
-/// The number of keys per page during a full copy.
 const PAGE_KEYS: usize = 500;
-/// How long to wait for changes between two pages of a full copy.
 const BETWEEN_PAGES: Duration = Duration::from_millis(1);
-/// How often the mirror's cursor is saved.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A topic to which keys are mirrored.
@@ -174,7 +169,6 @@ async fn partitions(kafka: &Kafka, topic: &str) -> rskafka::client::error::Resul
     Ok(partitions)
 }
 
-/// Returns the record of an event.
 fn record(event: &str, data: &str) -> Result<Record, Failure> {
     let invalid = |detail: String| Failure::new(Exit::Error, "Invalid response", detail);
     let fields: RecordFields = serde_json::from_str(data).map_err(|error| invalid(error.to_string()))?;

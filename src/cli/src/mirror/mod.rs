@@ -21,10 +21,8 @@ use crate::session::ApiSession;
 #[cfg(feature = "kafka")]
 mod kafka;
 
-/// How often progress is printed.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The hint on how to enable Kafka support.
 const KAFKA: &str = "for kafka://HOST:PORT/TOPIC, build with: cargo build --release --features kafka";
 
 #[derive(Debug, clap::Args)]
@@ -47,7 +45,6 @@ pub(crate) struct MirrorArgs {
     metrics: Option<SocketAddr>,
 }
 
-/// Runs the mirror until it fails or is interrupted.
 pub(crate) async fn run(session: ApiSession, args: MirrorArgs) -> Result<(), Failure> {
     let failed = |error| failure(error, false, &Subject::Cluster);
     let from = session.client.inner_at(args.from).namespace(&args.ns);
@@ -81,7 +78,6 @@ pub(crate) async fn run(session: ApiSession, args: MirrorArgs) -> Result<(), Fai
     }
 }
 
-/// Prints the mirror's progress periodically.
 async fn report_progress(stats: &MirrorStats) {
     loop {
         sleep(PROGRESS_INTERVAL).await;
@@ -95,7 +91,6 @@ async fn report_progress(stats: &MirrorStats) {
     }
 }
 
-/// Renders the statistics in the Prometheus text format.
 fn render_metrics(stats: &MirrorStats) -> String {
     let mut scrape = Scrape::default();
     // The lag is unknown until a full copy has completed.

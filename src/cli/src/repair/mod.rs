@@ -79,7 +79,6 @@ pub(crate) fn run(args: &RepairArgs, mut output: Output) -> Result<(), Failure> 
     Ok(())
 }
 
-/// Lists the groups whose snapshot does not load.
 async fn report_snapshots(args: &RepairArgs, mut output: Output) -> Result<(), Failure> {
     // A node that never joined a cluster has no snapshots.
     let Ok(node) = OfflineNode::open(&args.data_dir).await else { return Ok(()) };
@@ -144,7 +143,6 @@ fn verdict(lost: &LostNode) -> String {
     format!("Node {} cannot come back: {}.", lost.node, lost.lost)
 }
 
-/// Returns the commands that replace the node, in order.
 fn next_steps(lost: &LostNode, args: &RepairArgs, aside: &str) -> String {
     let (node, new) = (lost.node, lost.peers.keys().copied().chain([lost.node]).max().unwrap_or(0) + 1);
     let seeds: Vec<&str> = lost.peers.values().map(String::as_str).collect();

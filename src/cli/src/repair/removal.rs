@@ -70,7 +70,6 @@ pub(super) async fn remove_key(
     Ok(output.line(&format!("{plan} {NEXT_STEP}"))?)
 }
 
-/// Returns the name of a command and its first key.
 fn describe(command: &Command) -> String {
     let name = match command {
         Command::OnCollection(on) => on.call.command.name,

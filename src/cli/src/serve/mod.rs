@@ -11,7 +11,6 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::Context;
-use quorate_alloc;
 use quorate_common::config::Config;
 use quorate_net::tls::{ClientListener, Security};
 use quorate_node::Starting;
@@ -39,7 +38,6 @@ pub(crate) struct ServeArgs {
     sources: Sources,
 }
 
-/// Runs the node. Returns after a graceful shutdown.
 pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
     if let Some(parent) = args.die_with_parent {
         process::exit_with_parent(parent)?;

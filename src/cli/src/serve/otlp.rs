@@ -29,14 +29,12 @@ use super::log::Sink;
 use crate::error::Failure;
 use crate::limits::{OTLP_RESPONSE_BYTES_MAX, OTLP_TIMEOUT};
 
-/// The path for traces at a collector.
 const PATH: &str = "/v1/traces";
 
 /// Sends spans to a collector until it is stopped.
 #[derive(Debug)]
 pub(super) struct Exporter(SdkTracerProvider);
 
-/// Starts to send spans to the collector at `endpoint` (`http://HOST:PORT`), with tasks of `runtime`.
 pub(super) fn start(endpoint: &str, node: u64, runtime: &Handle) -> Result<(Exporter, Sink), Failure> {
     let collector =
         Collector { http: Client::builder(TokioExecutor::new()).build_http(), runtime: runtime.clone() };
@@ -56,7 +54,7 @@ pub(super) fn start(endpoint: &str, node: u64, runtime: &Handle) -> Result<(Expo
 }
 
 impl Exporter {
-    /// Sends the remaining spans and stops. Spans that cannot be sent within `OTLP_TIMEOUT` are lost.
+    /// Spans that cannot be sent within `OTLP_TIMEOUT` are lost.
     pub(super) async fn stop(self) {
         let within: Duration = OTLP_TIMEOUT;
         let stop = move || self.0.shutdown_with_timeout(within);

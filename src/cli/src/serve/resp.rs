@@ -74,7 +74,6 @@ impl RespListeners {
 }
 
 impl RespServing {
-    /// Attaches the Redis protocol server to the started node.
     pub(super) fn attach(&self, node: &Node) {
         self.resp.register(node);
     }

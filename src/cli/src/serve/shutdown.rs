@@ -26,7 +26,6 @@ pub(super) struct ShutdownBudget {
 }
 
 impl ShutdownBudget {
-    /// Creates the budget for a shutdown that takes at most `total`.
     pub(super) fn within(total: Duration) -> Self {
         Self { total }
     }
@@ -39,15 +38,11 @@ impl ShutdownBudget {
 
 /// The listeners that serve clients.
 pub(super) struct ClientListeners {
-    /// The task of the HTTP listener. It ends when the listener has ended.
     pub(super) http: JoinHandle<std::io::Result<()>>,
-    /// Signals the HTTP listener to stop.
     pub(super) stop_http: oneshot::Sender<()>,
-    /// The listeners of the Redis protocol.
     pub(super) resp: RespServing,
 }
 
-/// Serves until a signal arrives or the node fails, and then shuts down gracefully.
 pub(super) async fn serve_until_stopped(
     mut clients: ClientListeners,
     node: &Node,

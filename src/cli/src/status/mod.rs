@@ -24,7 +24,6 @@ pub(crate) struct StatusArgs {
     watch: bool,
 }
 
-/// Prints the health line, the nodes and the groups.
 pub(crate) async fn run(mut session: ApiSession, args: StatusArgs) -> Result<(), Failure> {
     if args.watch {
         return watch::run(session).await;
@@ -37,7 +36,6 @@ pub(crate) async fn run(mut session: ApiSession, args: StatusArgs) -> Result<(),
     Ok(())
 }
 
-/// Returns the request for the state of the cluster.
 pub(crate) fn request() -> CliRequest {
     CliRequest::new(Method::GET, "/v1/cluster", Subject::Cluster)
 }
@@ -60,7 +58,6 @@ fn count(number: u32, what: &str) -> String {
     format!("{number} {what}{end}")
 }
 
-/// Returns the table of nodes.
 pub(crate) fn nodes(nodes: &[NodeView]) -> String {
     let headings = ["NODE", "ADDR", "ZONE", "STATE", "VERSION", "LEADS", "REPLICAS", "MEM", "DISK"];
     let mut table = Table::new(&headings).min_width(1, ADDRESS_WIDTH).min_width(7, MEMORY_WIDTH);
@@ -80,7 +77,6 @@ pub(crate) fn nodes(nodes: &[NodeView]) -> String {
     table.render()
 }
 
-/// Formats `value` with `render`, or returns an empty cell if it is unknown.
 pub(crate) fn or_unknown<T>(value: Option<T>, render: impl FnOnce(T) -> String) -> String {
     value.map(render).unwrap_or_default()
 }
@@ -112,7 +108,6 @@ fn groups(groups: &[GroupSummary]) -> String {
     table.render()
 }
 
-/// Returns the cells of a group: number, leader, term, voters, learners, slots.
 pub(crate) fn summary(group: &GroupSummary) -> Vec<String> {
     vec![
         group.id.to_string(),

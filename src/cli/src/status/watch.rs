@@ -11,12 +11,10 @@ use crate::error::Failure;
 use crate::output::Format;
 use crate::session::ApiSession;
 
-/// The pause between two queries of the cluster.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// The terminal codes that move the cursor to the top left corner and clear the screen.
 const REDRAW: &str = "\x1b[H\x1b[2J";
 
-/// Shows the cluster until the process ends or the reader of its output has gone away.
 pub(super) async fn run(mut session: ApiSession) -> Result<(), Failure> {
     let redraw = std::io::stdout().is_terminal() && session.output.format == Format::Table;
     let mut before: Option<Observation> = None;
@@ -53,7 +51,6 @@ fn describe_failure(failure: &Failure) -> String {
 /// The result of one query.
 enum Observation {
     Cluster(Box<ClusterView>),
-    /// No node responded, for this reason.
     Unavailable(String),
 }
 
@@ -91,8 +88,7 @@ fn summary(cluster: &ClusterView) -> String {
     render(cluster).lines().next().unwrap_or_default().to_owned()
 }
 
-/// Returns the differences between two views, one on each line. Sizes and counts are left out, because they
-/// always change.
+/// Sizes and counts are left out, because they always change.
 fn changes(before: &ClusterView, now: &ClusterView) -> Vec<String> {
     let mut lines = Vec::new();
     if before.epoch != now.epoch {
@@ -103,7 +99,6 @@ fn changes(before: &ClusterView, now: &ClusterView) -> Vec<String> {
     lines
 }
 
-/// Compares items by id. Adds a line for each item that was added, removed or changed.
 fn diff_items<T>(
     lines: &mut Vec<String>,
     what: &str,

@@ -11,40 +11,32 @@ use quorate_net::tls::ca::{CertificateAuthority, Issued};
 use super::failed;
 use crate::error::{Exit, Failure, quote};
 
-/// The base name of the CA's files.
 const CA_FILE_STEM: &str = "ca";
-/// The file mode of certificates: world-readable.
 const PUBLIC: u32 = 0o644;
-/// The file mode of keys: only their owner may read them.
 const SECRET: u32 = 0o600;
 
 /// A directory of certificates.
 pub(super) struct TlsDir(PathBuf);
 
 impl TlsDir {
-    /// Opens an existing directory.
     pub(super) fn open(dir: &Path) -> Self {
         Self(dir.to_owned())
     }
 
-    /// Creates the directory if it does not exist, accessible only to its owner.
     pub(super) fn create(dir: &Path) -> Result<Self, Failure> {
         let cannot = |error| failed(format!("{}: {error}", dir.display()));
         DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(cannot)?;
         Ok(Self(dir.to_owned()))
     }
 
-    /// Returns the file of a certificate.
     pub(super) fn cert(&self, name: &str) -> PathBuf {
         self.0.join(format!("{name}.pem"))
     }
 
-    /// Returns the file of a certificate's key.
     pub(super) fn key(&self, name: &str) -> PathBuf {
         self.0.join(format!("{name}.key"))
     }
 
-    /// Returns the path of the CA certificate.
     pub(super) fn ca_cert(&self) -> PathBuf {
         self.cert(CA_FILE_STEM)
     }
@@ -56,7 +48,6 @@ impl TlsDir {
         self.ensure_files_absent(all.flat_map(|name| [self.cert(name), self.key(name)]))
     }
 
-    /// Fails if the files of `name` exist.
     pub(super) fn ensure_absent(&self, name: &str) -> Result<(), Failure> {
         self.ensure_files_absent([self.cert(name), self.key(name)].into_iter())
     }
@@ -69,19 +60,16 @@ impl TlsDir {
         Err(Failure::new(Exit::Conflict, "Nothing was written", detail).hint(hint))
     }
 
-    /// Reads the CA.
     pub(super) fn read_ca(&self) -> Result<CertificateAuthority, Failure> {
         let [cert, key] = [self.cert(CA_FILE_STEM), self.key(CA_FILE_STEM)].map(|file| read(&file));
         CertificateAuthority::open(&cert?, &key?).map_err(failed)
     }
 
-    /// Writes a new CA.
     pub(super) fn write_ca(&self, ca: &CertificateAuthority) -> Result<(), Failure> {
         write_new(&self.key(CA_FILE_STEM), &ca.key(), SECRET)?;
         write_new(&self.cert(CA_FILE_STEM), ca.certificate(), PUBLIC)
     }
 
-    /// Writes a new certificate and its key.
     pub(super) fn write(&self, name: &str, issued: &Issued) -> Result<(), Failure> {
         write_new(&self.key(name), &issued.key, SECRET)?;
         write_new(&self.cert(name), &issued.certificate, PUBLIC)
@@ -102,7 +90,6 @@ impl TlsDir {
     }
 }
 
-/// Returns the text of a file.
 pub(super) fn read(file: &Path) -> Result<String, Failure> {
     std::fs::read_to_string(file).map_err(|error| {
         let exit = if error.kind() == ErrorKind::NotFound { Exit::NotFound } else { Exit::Error };

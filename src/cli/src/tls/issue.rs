@@ -8,9 +8,7 @@ use super::cert_dir::{TlsDir, read};
 use super::{CA_DAYS, InitArgs, IssueArgs, RenewArgs, failed, for_days, hosts};
 use crate::error::{Failure, quote};
 
-/// The prefix of the CA's subject name.
 const CA_NAME: &str = "Quorate development CA";
-/// The name of the client's certificate.
 const CLIENT: &str = "client";
 
 /// Creates the certificates. Returns the text for the user.

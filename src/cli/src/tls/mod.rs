@@ -17,9 +17,7 @@ use quorate_util::clock::wall_ms;
 use crate::error::{Exit, Failure};
 use crate::output::Output;
 
-/// How long certificates of nodes and clients are valid by default, in days.
 const DAYS: u32 = 365;
-/// The validity of the CA certificate, in days.
 const CA_DAYS: u32 = 3650;
 /// How far the start of a certificate's validity is backdated, in seconds, to tolerate clock skew.
 const BACKDATED_S: u64 = 3600;
@@ -87,7 +85,6 @@ pub(crate) struct ShowArgs {
     files: Vec<PathBuf>,
 }
 
-/// Runs a `quorate tls` command.
 pub(crate) fn run(command: &TlsCommand, mut output: Output) -> Result<(), Failure> {
     let text = match command {
         TlsCommand::Init(args) => issue::init(args)?,
@@ -98,20 +95,17 @@ pub(crate) fn run(command: &TlsCommand, mut output: Output) -> Result<(), Failur
     Ok(output.line(&text)?)
 }
 
-/// Creates a CA and node certificates for `quorate demo`.
 pub(crate) fn for_demo(dir: &Path, nodes: usize) -> Result<(), Failure> {
     let nodes = u16::try_from(nodes).unwrap_or(u16::MAX);
     issue::init(&InitArgs { dir: dir.to_owned(), nodes, hosts: Vec::new(), days: DAYS }).map(drop)
 }
 
-/// Returns a validity that lasts this many days from now.
 fn for_days(days: u32) -> Validity {
     let now_s = wall_ms() / 1000;
     let not_after_s = now_s + u64::from(days) * 86_400;
     Validity { not_before_s: now_s.saturating_sub(BACKDATED_S), not_after_s }
 }
 
-/// Returns a node certificate's host names: the node's name, the loopback names and `given`.
 fn hosts(name: &str, given: &[String]) -> Vec<String> {
     let own = [name, "localhost", "127.0.0.1", "::1"].map(str::to_owned);
     let mut all: Vec<String> = own.into_iter().chain(given.iter().cloned()).collect();

@@ -9,7 +9,6 @@ use super::cert_dir::read;
 use crate::error::{Exit, Failure};
 use crate::output::Format;
 
-/// Describes every certificate in the files.
 pub(super) fn run(args: &ShowArgs, format: Format) -> Result<String, Failure> {
     let mut all = Vec::new();
     for file in &args.files {

@@ -168,7 +168,6 @@ fn unknown_key_error(path: &Path, key: &str) -> LoadError {
     LoadError::UnknownKey { path: path.to_owned(), key: key.to_owned(), known: known.join(", ") }
 }
 
-/// Converts a TOML value to the text that the equivalent flag would take.
 fn as_text(value: &toml::Value) -> Result<String, String> {
     match value {
         toml::Value::String(text) => Ok(text.clone()),

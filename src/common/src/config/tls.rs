@@ -67,7 +67,6 @@ impl Config {
     }
 }
 
-/// Adds the errors in the TLS settings to `errors`.
 pub(super) fn problems(config: &Config, errors: &mut Vec<String>) {
     let pairs = [
         ("--tls-cert", &config.tls_cert, "--tls-key", &config.tls_key),
@@ -92,7 +91,6 @@ pub(super) fn problems(config: &Config, errors: &mut Vec<String>) {
     errors.extend(exposure_errors(config));
 }
 
-/// Returns an error for each way in which the configured addresses are exposed insecurely.
 fn exposure_errors(config: &Config) -> Vec<String> {
     let dangers = [
         (

@@ -8,13 +8,11 @@ use std::time::Duration;
 /// A kind of value that is written as an integer and a unit.
 struct Quantity {
     name: &'static str,
-    /// The units and their factors.
     units: &'static [(&'static str, u64)],
     /// The expected form, for error messages.
     expected: &'static str,
 }
 
-/// Sizes in bytes, with binary and decimal units.
 const SIZE: Quantity = Quantity {
     name: "size",
     units: &[
@@ -139,7 +137,6 @@ fn scale(number: &str, factor: Option<u64>) -> Result<u64, ParseErrorKind> {
     count.checked_mul(factor).ok_or(ParseErrorKind::OutOfRange)
 }
 
-/// Returns whether the text is a decimal number: an optional minus sign, digits, and at most one point.
 fn is_number(text: &str) -> bool {
     let digits = text.strip_prefix('-').unwrap_or(text);
     let (integer, fraction) = digits.split_once('.').unwrap_or((digits, "0"));

@@ -26,7 +26,6 @@ pub fn problems(config: &Config) -> Vec<String> {
     errors
 }
 
-/// Adds `message` to `errors` unless `ok`.
 fn require(errors: &mut Vec<String>, ok: bool, message: impl Into<String>) {
     if !ok {
         errors.push(message.into());

@@ -269,7 +269,6 @@ impl LoaderSettings {
     }
 }
 
-/// The name and the maximum value of each numeric setting.
 const NUMERIC_LIMITS: [(&str, u64); 8] = [
     ("max_bytes", i64::MAX as u64),
     ("max_keys", i64::MAX as u64),

@@ -166,7 +166,6 @@ pub fn protocol() -> Option<Protocol> {
     REQUEST.try_with(|request| request.protocol).ok()
 }
 
-/// Returns the trace of the current request, if it has one.
 pub(super) fn context_trace() -> Option<Arc<RequestTrace>> {
     REQUEST.try_with(|request| request.trace.clone()).ok().flatten()
 }

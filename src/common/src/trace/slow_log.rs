@@ -116,7 +116,6 @@ fn millis(time: Duration) -> f64 {
     time.as_micros() as f64 / 1e3
 }
 
-/// A threshold that no operation reaches.
 const NEVER: u64 = u64::MAX;
 
 /// The slow operations of a node.

@@ -47,14 +47,12 @@ impl Leadership {
         Self { raft, applied, progress, map, quiescence, recovery, raft_state }
     }
 
-    /// Returns whether openraft's core task has ended.
     pub(crate) fn has_core_stopped(&self) -> bool {
         // A wait for the next change fails at once if the sender is gone. The first wait may report an unseen change.
         let mut metrics = self.raft_state.clone();
         (0..2).any(|_| matches!(metrics.changed().now_or_never(), Some(Err(_))))
     }
 
-    /// Calls `read` with openraft's current metrics, without copying them.
     pub(crate) fn with_metrics<T>(&self, read: impl FnOnce(&GroupMetrics) -> T) -> T {
         read(&self.raft_state.borrow_watched())
     }

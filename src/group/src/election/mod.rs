@@ -77,7 +77,6 @@ impl Poll {
 #[derive(Debug, Clone)]
 pub(crate) struct Election {
     pub(crate) group: GroupId,
-    /// This node.
     pub(crate) node: NodeId,
     pub(crate) raft: Raft,
     pub(crate) transport: Transport,
@@ -90,7 +89,6 @@ pub(crate) struct Election {
     pub(crate) floor: Option<LogFloor>,
     pub(crate) progress: Progress,
     pub(crate) recovery: Arc<Recovery>,
-    /// The timeout for a voter's response.
     pub(crate) response_timeout: Duration,
 }
 
@@ -117,7 +115,6 @@ impl Election {
         FAILOVER_STAGGER * ((rank as u32 + self.group) % candidates.len().max(1) as u32)
     }
 
-    /// Tries to campaign for as long as the leader appears to be down.
     async fn fail_over(&self) {
         let mut pause = FAILOVER_RETRY_MIN;
         while let Some(lost_leader) = self.lost_leader() {
@@ -287,18 +284,15 @@ impl OwnCampaigns {
     }
 }
 
-/// The responses to a poll.
 pub(crate) const YES: [u8; 1] = [1];
 pub(crate) const NO: [u8; 1] = [0];
 
 /// A replica's record of the leader that it last followed.
 #[derive(Debug)]
 pub(crate) struct LastLeader {
-    /// This node.
     node: NodeId,
     /// The timeout of the first campaign after a leader failure.
     campaign_timeout: Duration,
-    /// The newest vote of the replica.
     vote: Vote,
     /// The time at which that vote was first seen.
     since: Instant,
@@ -309,11 +303,9 @@ pub(crate) struct LastLeader {
 /// A leadership that needs a successor if its leader is gone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LostLeader {
-    /// The leadership that the replica followed last.
     pub(crate) leader: LeaderId,
     /// The replica's vote: for that leadership itself, or for a later candidate.
     pub(crate) vote: Vote,
-    /// The earliest time at which another campaign may start.
     pub(crate) retry_at: Instant,
 }
 
@@ -325,7 +317,6 @@ impl LostLeader {
 }
 
 impl LastLeader {
-    /// Returns the state of a replica on `node` that has seen no vote yet.
     pub(crate) fn new(node: NodeId, campaign_timeout: Duration) -> Self {
         Self { node, campaign_timeout, vote: Vote::new(0, node), since: Instant::now(), followed: None }
     }

@@ -96,7 +96,6 @@ impl Recovery {
         self.voting.borrow().may_campaign()
     }
 
-    /// Waits until the replica may campaign.
     pub(crate) async fn await_may_campaign(&self) {
         // The sender is part of `self`, so this cannot fail.
         let _ = self.voting.subscribe().wait_for(Voting::may_campaign).await;
@@ -107,7 +106,6 @@ impl Recovery {
         matches!(*self.voting.borrow(), Voting::ForLongest { majority_lost_entries: true, .. })
     }
 
-    /// Records that a vote in `term` reported that a majority may have lost entries.
     pub(crate) fn record_loss(&self, term: u64) {
         self.loss_term.fetch_max(term, Ordering::AcqRel);
     }
@@ -205,7 +203,6 @@ impl Group {
         &self.leadership.recovery
     }
 
-    /// Responds to the poll of a recovering replica.
     pub(crate) fn handle_recovery_poll(&self, responder: Responder) {
         self.leadership.quiescence.record_activity(&self.raft);
         let (batcher, election, leads) = (self.batcher.clone(), self.inbound.election.clone(), self.leads());
@@ -220,7 +217,6 @@ impl Group {
 }
 
 impl Election {
-    /// Polls the voters until this replica has recovered.
     pub(crate) async fn recover(self, log: SharedLog) {
         let (group, mut majority_since) = (self.group, None);
         tracing::warn!(

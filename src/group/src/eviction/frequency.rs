@@ -72,20 +72,17 @@ type BucketChunk = Box<[[AtomicU64; BUCKET_CELLS]]>;
 pub(super) struct FrequencyTable {
     /// Chunks are allocated on first use, so that creating a large table is cheap.
     chunks: Vec<OnceLock<BucketChunk>>,
-    /// The number of keys for which it was made.
     keys: usize,
     unit_bits: u32,
 }
 
 impl FrequencyTable {
-    /// Creates a table for a group of this many keys.
     pub(super) fn for_keys(keys: usize) -> Self {
         let chunks = (keys * CELLS_PER_KEY).div_ceil(BUCKET_CELLS * CHUNK_BUCKETS).max(1);
         let unit_bits = (keys / 1024).max(1).ilog2();
         Self { chunks: (0..chunks).map(|_| OnceLock::new()).collect(), keys, unit_bits }
     }
 
-    /// Returns the number of keys for which the table was made.
     pub(super) fn keys(&self) -> usize {
         self.keys
     }
@@ -95,7 +92,6 @@ impl FrequencyTable {
         (self.chunks.len() * CHUNK_BUCKETS * BUCKET_CELLS * size_of::<AtomicU64>()) as u64
     }
 
-    /// Records a read of a key.
     pub(super) fn touch(&self, position: Position, now: u64) {
         let (bucket, tag) = self.bucket(position);
         let time = self.time(now);
@@ -118,7 +114,6 @@ impl FrequencyTable {
         }
     }
 
-    /// Returns the access statistics of a key.
     pub(super) fn usage(&self, position: Position, now: u64) -> Option<Usage> {
         let (bucket, tag) = self.bucket(position);
         let found =
@@ -128,7 +123,6 @@ impl FrequencyTable {
         Some(Usage { state, reads, queued_for: changes(queued), unused_for: changes(used) })
     }
 
-    /// Moves a key to `state` and sets its read count.
     pub(super) fn put(&self, position: Position, state: QueueState, reads: u8, now: u64) {
         let (bucket, tag) = self.bucket(position);
         let time = self.time(now);
@@ -195,7 +189,6 @@ fn empty_chunk() -> BucketChunk {
     (0..CHUNK_BUCKETS).map(|_| Default::default()).collect()
 }
 
-/// The bits of a cell without a key.
 const EMPTY: u64 = 0;
 
 /// The replacement priority of a cell: the greatest is replaced first.

@@ -60,7 +60,6 @@ struct NamespaceReads {
     idle_ms: u64,
     /// Since when all reads are known, in group time (ms).
     since_ms: u64,
-    /// When the newest filter was created.
     rotated_ms: u64,
     /// The newest one first.
     tables: VecDeque<Arc<BloomFilter>>,
@@ -125,7 +124,6 @@ impl IdleReads {
         !namespaces.is_empty()
     }
 
-    /// Records a local read of a key.
     pub(super) fn record(&self, namespace: NamespaceId, position: Position) {
         let is_new = self.add(namespace, position);
         if is_new
@@ -143,7 +141,6 @@ impl IdleReads {
             .is_some_and(|table| table.add(position))
     }
 
-    /// Takes the report of local reads since the last call.
     pub(super) fn take_report(&self) -> ReadReport {
         let mut report = std::mem::take(&mut *self.report.lock());
         for some in report.values_mut() {
@@ -157,7 +154,6 @@ impl IdleReads {
         self.report.lock().extend(report.keys().map(|namespace| (*namespace, None)));
     }
 
-    /// Records the reads reported by another replica.
     pub(super) fn record_remote(&self, report: ReadReport, now_ms: u64) {
         for (namespace, positions) in report {
             match positions {

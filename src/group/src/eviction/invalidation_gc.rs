@@ -46,11 +46,8 @@ struct SweepStart {
 /// The result of one scan step.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum SweepStep {
-    /// Propose this command, then continue.
     Apply(Command),
-    /// Continue with the next step.
     Next,
-    /// There is nothing to do for now.
     Idle,
 }
 
@@ -60,7 +57,6 @@ impl Sweep {
         *self.0.lock() = SweepState::default();
     }
 
-    /// Scans the next range of entries.
     pub(super) fn step(&self, map: &TtlMap, now: Instant) -> SweepStep {
         let mut state = self.0.lock();
         if map.invalidations().is_empty() {

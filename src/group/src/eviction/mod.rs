@@ -72,13 +72,11 @@ impl GroupQuotas {
         self.namespaces.get(&namespace).map_or(self.eviction, |own| own.eviction)
     }
 
-    /// Returns whether any policy allows eviction.
     fn allow_eviction(&self) -> bool {
         self.eviction != EvictionPolicy::None
             || self.namespaces.values().any(|own| own.eviction != EvictionPolicy::None)
     }
 
-    /// Returns whether the map is close to any of its quotas.
     fn are_near(&self, map: &TtlMap) -> bool {
         let is_near = |used: u64, max: u64| used >= max - max / FREQUENCY_TRACKING_DIVISOR;
         let is_own_near = |(namespace, own): (&NamespaceId, &GroupNamespaceQuota)| {
@@ -125,8 +123,7 @@ impl Excess {
         is_needed
     }
 
-    /// Returns half of the excess. Evictions in flight are not yet reflected in it, so evicting the full
-    /// excess each time would overshoot.
+    /// The excess does not reflect evictions in flight, so evicting all of it would overshoot.
     fn half(self) -> Self {
         Self { bytes: self.bytes.div_ceil(2), keys: self.keys.div_ceil(2) }
     }
@@ -144,9 +141,7 @@ pub(crate) struct Evictor {
     quotas: RwLock<Arc<GroupQuotas>>,
     /// Access frequencies, tracked once the group is close to its quotas.
     frequency: RwLock<Option<Arc<FrequencyTable>>>,
-    /// Whether the quotas have been set.
     has_quotas: AtomicBool,
-    /// Whether any policy allows eviction.
     evicts: AtomicBool,
     is_near: AtomicBool,
     is_over: AtomicBool,
@@ -161,8 +156,7 @@ pub(crate) struct Evictor {
 }
 
 impl Evictor {
-    /// Returns whether the map has keys in a `sync` namespace. Their eviction must be synced, so that a power
-    /// loss cannot restore them.
+    /// Evictions of `sync` keys must be synced, so that a power loss cannot restore them.
     pub(crate) fn has_sync_keys(&self, map: &TtlMap) -> bool {
         let quotas = self.quotas.read();
         let others = quotas.namespaces.iter().filter(|(_, own)| !own.is_sync);
@@ -170,7 +164,6 @@ impl Evictor {
             < map.keyspace().total_usage().keys
     }
 
-    /// Sets the quotas.
     pub(crate) fn set_quotas(&self, quotas: GroupQuotas, map: &TtlMap) {
         if **self.quotas.read() != quotas {
             *self.quotas.write() = Arc::new(quotas);
@@ -204,7 +197,6 @@ impl Evictor {
         self.is_far_over.store(excesses.iter().any(is_far), Ordering::Relaxed);
     }
 
-    /// Returns whether a quota is exceeded.
     pub(crate) fn is_over(&self) -> bool {
         self.is_over.load(Ordering::Relaxed)
     }
@@ -224,12 +216,10 @@ impl Evictor {
         self.evicts.load(Ordering::Relaxed) && !self.is_stuck.load(Ordering::Relaxed)
     }
 
-    /// Returns the memory used by the frequency table, in bytes.
     pub(crate) fn bytes(&self) -> u64 {
         self.frequency.read().as_ref().map_or(0, |frequency| frequency.bytes())
     }
 
-    /// Returns a recorder for reads.
     pub(crate) fn reads(&self) -> ReadRecorder {
         let frequency = self.is_near.load(Ordering::Relaxed).then(|| self.frequency.read().clone()).flatten();
         ReadRecorder { frequency, idle: self.has_idle.load(Ordering::Relaxed).then(|| self.idle.clone()) }
@@ -261,22 +251,18 @@ impl Evictor {
         }
     }
 
-    /// Takes the report of local reads since the last call, to be sent to the leader.
     pub(crate) fn take_read_report(&self) -> ReadReport {
         self.idle.take_report()
     }
 
-    /// Records that a read report did not reach the leader.
     pub(crate) fn record_report_lost(&self, report: &ReadReport) {
         self.idle.record_lost(report);
     }
 
-    /// Records the reads reported by another replica.
     pub(crate) fn record_remote_reads(&self, report: ReadReport, now_ms: u64) {
         self.idle.record_remote(report, now_ms);
     }
 
-    /// Returns one chunk of the frequency table. Successive values of `round` cycle through the chunks.
     pub(crate) fn frequency_chunk(&self, map: &TtlMap, round: usize) -> Option<FrequencyChunk> {
         Some(self.frequency.read().as_ref()?.export_chunk(round, map.version()))
     }

@@ -27,7 +27,6 @@ pub(super) struct EvictionContext<'a> {
     pub(super) frequency: &'a FrequencyTable,
     /// The group's version.
     pub(super) version: u64,
-    /// The number of keys in the group.
     pub(super) keys: u64,
     /// Whether locks are exempt from eviction, because their total size is small.
     pub(super) exempts_locks: bool,

@@ -164,7 +164,6 @@ impl BacklogTicket {
         matches!(self.kind, TicketKind::Acknowledged { .. })
     }
 
-    /// Marks the batch as applied.
     pub(crate) fn applied(mut self) {
         self.is_applied = true;
     }

@@ -37,7 +37,6 @@ struct CommitRound {
     expected: usize,
     /// The deadline for both waits.
     until: Option<Instant>,
-    /// The total number of proposals so far.
     arrivals: u64,
 }
 
@@ -49,7 +48,6 @@ pub(crate) struct RoundTicket {
 }
 
 impl GroupCommit {
-    /// Records a new proposal to any group.
     pub(crate) fn arrive(&self) {
         let mut round = self.last.lock();
         round.arrivals += 1;
@@ -59,7 +57,6 @@ impl GroupCommit {
         round.expected = round.expected.saturating_sub(1);
     }
 
-    /// Waits until the next round starts.
     pub(crate) async fn next(&self) {
         self.wait_while(&self.applied, |round| round.in_flight > 0).await;
         self.wait_while(&self.returned, |round| round.expected > 0).await;

@@ -142,7 +142,6 @@ pub(crate) type ProposeResult = Result<Replies, ProposeError>;
 
 struct Proposal {
     batch: Batch,
-    /// The time at which the proposal began to wait.
     since: Instant,
     /// The span of the request that the proposal belongs to, if the request is traced.
     span: Span,
@@ -162,7 +161,6 @@ pub(crate) struct Batcher {
     queued: Arc<Queued>,
 }
 
-/// The upper bounds of the buckets for the number of commands in an entry.
 const ENTRY_COMMANDS_BUCKETS: [f64; 8] = [1.0, 4.0, 16.0, 64.0, 256.0, 1024.0, 4096.0, 16384.0];
 
 /// The size of the queue.
@@ -197,13 +195,11 @@ impl Batcher {
         Self { async_writes, group_commit, queue, queued }
     }
 
-    /// Returns whether the batcher's task has ended.
     pub(crate) fn has_stopped(&self) -> bool {
         self.queue.is_closed()
     }
 
-    /// Proposes a batch and waits for the replies. The commands are applied in order within one entry, with
-    /// no others between them.
+    /// The commands are applied in order within one entry, with no others between them.
     pub(crate) async fn propose(&self, batch: Batch) -> ProposeResult {
         let (count, bytes) = (batch.count as usize, batch.commands.len());
         if bytes > PROPOSAL_BYTES_MAX {
@@ -239,7 +235,6 @@ impl Batcher {
         &self.queued.sizes
     }
 
-    /// Returns the number of waiting commands, for metrics.
     pub(crate) fn queued(&self) -> usize {
         self.queued.commands.load(Ordering::Relaxed)
     }
@@ -345,7 +340,6 @@ impl BatchWorker {
         self.queued.remove(proposal.batch.count as usize, proposal.batch.commands.len());
     }
 
-    /// Records the number of commands in an entry, in the metrics and in the traces of its requests.
     fn record_entry_size(&self, waiters: &Waiters) {
         let commands: usize = waiters.iter().map(|waiter| waiter.count).sum();
         if commands > 0 {
@@ -398,7 +392,6 @@ impl BatchWorker {
         }
     }
 
-    /// Returns an eviction command if the group is over its quota.
     fn evict(&self) -> Option<Command> {
         let evictor = &self.leadership.applied.evictor;
         evictor.is_over().then(|| evictor.select_victims(&self.leadership.map.read())).flatten()

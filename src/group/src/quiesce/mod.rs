@@ -29,7 +29,6 @@ use crate::{Group, GroupMetrics, Raft};
 /// The quiescence state of one replica.
 #[derive(Debug)]
 pub(crate) struct Quiescer {
-    /// Whether quiescence is enabled on this node.
     enabled: bool,
     /// Whether there was a request to the group since the last check.
     used: AtomicBool,
@@ -120,7 +119,6 @@ impl Quiescer {
         self.settled.load(Ordering::SeqCst)
     }
 
-    /// Returns whether quiescence is enabled on this node.
     pub(crate) fn is_enabled(&self) -> bool {
         self.enabled
     }
@@ -136,7 +134,6 @@ impl Quiescer {
             }
     }
 
-    /// Records that the replica on `node` acknowledged an append that announced keepalives.
     pub(crate) fn record_informed(&self, leadership: LeaderId, node: NodeId) {
         self.state.lock().record_informed(leadership, node);
     }
@@ -153,7 +150,6 @@ impl Quiescer {
         self.state.lock().keepalive(node, term)
     }
 
-    /// Returns whether this replica is quiesced, so that openraft's timers are stopped.
     pub(crate) fn is_quiesced(&self) -> bool {
         self.is_settled() && self.state.lock().is_quiesced()
     }

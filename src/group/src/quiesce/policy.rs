@@ -50,7 +50,6 @@ pub(crate) struct Observation {
 /// A replica's quiescence phase, and the inputs for its next transition.
 #[derive(Debug)]
 pub(crate) struct QuiesceMachine {
-    /// The idle time after which a group quiesces.
     after: Duration,
     phase: QuiescePhase,
     /// The time at which the replica last woke. Each check that finds a new request counts as that too.
@@ -81,7 +80,6 @@ impl QuiesceMachine {
         matches!(self.phase, QuiescePhase::Leading { .. } | QuiescePhase::Following { .. })
     }
 
-    /// Wakes the replica.
     pub(crate) fn wake(&mut self, now: Instant) {
         self.enter(QuiescePhase::Awake, now);
         self.used = now;
@@ -132,8 +130,6 @@ impl QuiesceMachine {
         }
     }
 
-    /// Records that the replica on `node` acknowledged an append of this leadership that announced
-    /// keepalives.
     pub(crate) fn record_informed(&mut self, leadership: LeaderId, node: NodeId) {
         if let QuiescePhase::Announcing { leader, informed } = &mut self.phase
             && *leader == leadership

@@ -71,7 +71,6 @@ impl VoteHoldOff {
         Self { until: None }
     }
 
-    /// Returns when the hold-off ends, or `None` if there is none.
     pub(crate) fn until(&self) -> Option<Instant> {
         self.until
     }
@@ -206,7 +205,6 @@ impl LeasePromises {
         true
     }
 
-    /// Returns when the last promise ends, or `None` if nothing is promised.
     pub(crate) fn until(&self) -> Option<Instant> {
         self.state.lock().expires_at()
     }
@@ -255,7 +253,6 @@ struct DemandState {
 }
 
 impl LeaseDemand {
-    /// Creates a demand that does not request leases yet.
     pub(crate) fn new() -> Self {
         Self(Mutex::new(DemandState { since: None, last: Instant::now(), transferred: None }))
     }
@@ -268,7 +265,6 @@ impl LeaseDemand {
         *state.since.get_or_insert(last)
     }
 
-    /// Returns whether an append sent now requests a lease.
     pub(crate) fn requests_lease(&self) -> bool {
         let mut state = self.0.lock();
         if state.last.elapsed() >= LEASE_DEMAND_DURATION {
@@ -283,8 +279,7 @@ impl LeaseDemand {
         self.0.lock().since == Some(since)
     }
 
-    /// Records that this node is about to transfer its leadership. Must be called before any voter learns of
-    /// it.
+    /// Must be called before any voter learns of the transfer.
     pub(crate) fn record_transfer(&self, leader: LeaderId) {
         let mut state = self.0.lock();
         state.transferred = state.transferred.max(Some(leader));

@@ -127,7 +127,6 @@ pub(crate) struct Rounds<T> {
 }
 
 impl<T: Clone + Send + 'static> Rounds<T> {
-    /// Spawns the task that calls `run_round` once per round.
     pub(crate) fn spawn<F: Future<Output = T> + Send + 'static>(
         run_round: impl Fn() -> F + Send + 'static,
     ) -> Self {
@@ -136,7 +135,6 @@ impl<T: Clone + Send + 'static> Rounds<T> {
         Self { queue }
     }
 
-    /// Returns whether the task that runs the rounds has ended.
     pub(crate) fn has_stopped(&self) -> bool {
         self.queue.is_closed()
     }
@@ -207,7 +205,6 @@ async fn confirmed(raft: &Raft, confirm: &Confirm) -> ReadIndexResult {
     Ok(index)
 }
 
-/// Confirms this leader with a quorum round. Returns a read index.
 pub(crate) async fn quorum_read_index(raft: &Raft) -> ReadIndexResult {
     read_index(raft, LinearizerOption::new(Some(Duration::ZERO), true)).await
 }
@@ -250,7 +247,6 @@ pub(crate) struct LeaderView {
     committed: Option<u64>,
 }
 
-/// Starts shared rounds that read the Raft core's state.
 pub(crate) fn leader_views(raft: Raft) -> Rounds<Option<LeaderView>> {
     Rounds::spawn(move || {
         let raft = raft.clone();
@@ -288,7 +284,6 @@ impl Group {
     }
 }
 
-/// Returns whether these nodes are a majority of each set of voters.
 pub(crate) fn is_majority(nodes: &BTreeSet<NodeId>, voters: &[BTreeSet<NodeId>]) -> bool {
     voters.iter().all(|voters| voters.intersection(nodes).count() > voters.len() / 2)
 }

@@ -224,7 +224,6 @@ impl Group {
         self.batcher.async_writes.is_settled() && self.leads_by_lease()
     }
 
-    /// Returns whether this replica is the leader and its lease is certainly valid.
     pub(crate) fn leads_by_lease(&self) -> bool {
         self.leadership.quiescence.record_activity(&self.raft);
         self.leader_lease.is_valid(&self.leadership)

@@ -43,8 +43,7 @@ pub(crate) struct LastRequest {
 }
 
 impl LastRequest {
-    /// Returns the range of the next request. Must be called for each request as openraft makes it, in that
-    /// order.
+    /// Must be called for each request as openraft makes it, in that order.
     pub(crate) fn range(&mut self, request: &AppendEntriesRequest<TypeConfig>) -> RequestRange {
         let prev = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id).or(prev);

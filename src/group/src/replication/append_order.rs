@@ -25,7 +25,6 @@ impl<T: Send + 'static> Pipeline<T> {
         Self { in_flight: FuturesUnordered::new() }
     }
 
-    /// Returns the number of calls in flight.
     pub(crate) fn len(&self) -> usize {
         self.in_flight.len()
     }
@@ -40,7 +39,6 @@ impl<T: Send + 'static> Pipeline<T> {
         }
     }
 
-    /// Returns the next result, or `None` if no call is in flight.
     pub(crate) async fn next(&mut self) -> Option<T> {
         self.in_flight.next().await
     }

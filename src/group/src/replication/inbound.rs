@@ -57,7 +57,6 @@ impl Inbound {
         Self { raft, vote_hold_off, election, quiescence, appends, last_append: Mutex::default() }
     }
 
-    /// Returns whether the task that appends entries has ended.
     pub(crate) fn has_stopped(&self) -> bool {
         self.appends.is_closed()
     }
@@ -227,8 +226,7 @@ async fn apply_appends(leadership: Leadership, mut queue: mpsc::Receiver<QueuedA
     }
 }
 
-/// Copies an entry out of the connection's read buffer. The log keeps entries in memory for a while, and they
-/// must not keep the buffer with them.
+/// The log keeps entries in memory, and they must not pin the connection's read buffer.
 fn detach(entry: &mut RaftEntry) {
     if let Payload::Normal(packed) = &mut entry.payload {
         *packed = packed.clone().detached();

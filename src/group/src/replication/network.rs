@@ -68,7 +68,7 @@ impl Default for FollowerAppends {
 }
 
 impl FollowerAppends {
-    /// Waits until the request fits within the in-flight limit. Its bytes count until the permit is dropped.
+    /// The request's bytes count against the in-flight limit until the permit is dropped.
     async fn acquire(&self, request: &AppendEntriesRequest<TypeConfig>) -> Option<OwnedSemaphorePermit> {
         let bytes = messages::payload_bytes(request).min(APPEND_BYTES_IN_FLIGHT_MAX);
         if bytes == 0 {
@@ -115,7 +115,6 @@ impl PeerAppends {
 #[derive(Debug, Clone)]
 pub(crate) struct GroupNetwork {
     pub(crate) group: GroupId,
-    /// This node.
     pub(crate) node: NodeId,
     pub(crate) transport: Transport,
     pub(crate) outgoing: Arc<OutgoingSnapshot>,

@@ -23,17 +23,12 @@ use raft_store::{messages, snapshot_meta};
 
 /// Append entries.
 pub const APPEND: Service = 1;
-/// Request a vote.
 pub(crate) const VOTE: Service = 2;
-/// Request a pre-vote.
 pub(crate) const PRE_VOTE: Service = 3;
-/// Transfer the leadership to a voter.
 pub(crate) const TRANSFER: Service = 4;
 /// Start or resume a snapshot transfer.
 pub const SNAPSHOT_BEGIN: Service = 5;
-/// One chunk of a snapshot.
 pub(crate) const SNAPSHOT_CHUNK: Service = 6;
-/// Install the snapshot that was sent.
 pub(crate) const SNAPSHOT_END: Service = 7;
 
 /// Fast failover poll: does the voter see the leader as down, and would it vote for this node?
@@ -42,7 +37,6 @@ pub(crate) const POLL: Service = 8;
 /// A keepalive that lists the quiesced groups that the sender leads.
 pub const KEEPALIVE: Service = 9;
 
-/// Poll a voter during power-loss recovery.
 pub(crate) const RECOVER: Service = 10;
 
 /// Returns whether a service is one of a group's own.
@@ -61,20 +55,14 @@ pub fn is_snapshot(service: Service) -> bool {
 /// log entry, so the snapshot then covers something else.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Offer {
-    /// The node that sends the snapshot. Its store assigned the sequence number.
     pub(crate) sender: NodeId,
-    /// The snapshot's sequence number in that store.
     pub(crate) sequence: u64,
-    /// The number of chunks.
     pub(crate) chunks: u32,
-    /// The total size of the chunks, in bytes.
     pub(crate) bytes: u64,
-    /// The snapshot metadata.
     pub(crate) meta: SnapshotMeta,
 }
 
 impl Offer {
-    /// Returns the offer of `snapshot` by the node `sender`, whose store contains it.
     pub(crate) fn of(sender: NodeId, snapshot: &StoredSnapshot) -> io::Result<Self> {
         Ok(Self {
             sender,
@@ -85,7 +73,6 @@ impl Offer {
         })
     }
 
-    /// Appends the offer to `out`.
     pub(crate) fn put(&self, out: &mut Vec<u8>) {
         put_u64(out, self.sender);
         put_u64(out, self.sequence);
@@ -94,7 +81,6 @@ impl Offer {
         messages::put_snapshot_meta(out, &self.meta);
     }
 
-    /// Reads what [`Self::put`] wrote.
     pub(crate) fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
         Ok(Self {
             sender: input.u64()?,
@@ -119,12 +105,10 @@ impl AppendFlags {
     const LEASE: u8 = 1;
     const KEEPALIVE: u8 = 2;
 
-    /// Appends the byte to `out`.
     pub(crate) fn put(self, out: &mut Vec<u8>) {
         out.push(u8::from(self.lease) * Self::LEASE + u8::from(self.keepalive) * Self::KEEPALIVE);
     }
 
-    /// Reads what [`Self::put`] wrote.
     pub(crate) fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
         match input.u8()? {
             flags @ 0..=3 => {

@@ -48,7 +48,6 @@ struct OutgoingState {
 }
 
 impl OutgoingSnapshot {
-    /// Creates the state with no snapshot in transfer. `pin` belongs to the group's state machine.
     pub(crate) fn new(pin: SnapshotPin) -> Self {
         Self { pin, state: Mutex::default() }
     }
@@ -73,7 +72,6 @@ impl OutgoingSnapshot {
         }
     }
 
-    /// Records that a chunk of `snapshot` was delivered.
     pub(crate) fn record_progress(&self, snapshot: &StoredSnapshot) {
         if let Some(pinned) =
             self.state.lock().pinned.as_mut().filter(|pinned| pinned.snapshot.id() == snapshot.id())
@@ -149,7 +147,6 @@ impl OutgoingSnapshot {
 }
 
 impl PinnedSnapshot {
-    /// Returns the last index in the snapshot.
     fn last_index(&self) -> u64 {
         last_in(&self.snapshot)
     }

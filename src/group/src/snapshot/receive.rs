@@ -45,7 +45,6 @@ impl SnapshotReceiver {
         Self::spawn_with(group, store, to, SNAPSHOT_RESUME_WITHIN)
     }
 
-    /// Like [`Self::spawn`], with a custom retention time for interrupted streams.
     pub(crate) fn spawn_with(
         group: GroupId,
         store: SnapshotStore,
@@ -58,7 +57,6 @@ impl SnapshotReceiver {
         Self { queue }
     }
 
-    /// Returns whether the receiver's task has ended.
     pub(crate) fn has_stopped(&self) -> bool {
         self.queue.is_closed()
     }
@@ -94,12 +92,11 @@ struct SnapshotStream {
 
 enum StreamContent {
     Partial(SnapshotWriter),
-    /// The complete snapshot. It is kept until the stream is dropped, since the final response may be lost.
+    /// Kept until the stream is dropped, since the final response may be lost.
     Complete(StoredSnapshot),
 }
 
 impl StreamContent {
-    /// Returns the index of the next chunk.
     fn next(&self) -> u32 {
         match self {
             Self::Partial(writer) => writer.chunks(),
@@ -242,7 +239,6 @@ impl ReceiveWorker {
         Ok(stream)
     }
 
-    /// Drops the stream and frees its disk space.
     async fn drop_stream(&mut self) {
         if self.stream.take().is_none() {
             return;

@@ -60,7 +60,6 @@ pub struct NeedsSnapshot {
     pub(crate) why: String,
 }
 
-/// Checks that the snapshot covers everything that was purged from the log.
 pub(crate) fn check_snapshot_covers_purge(
     group: GroupId,
     log: &SharedLog,

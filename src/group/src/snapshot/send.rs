@@ -36,7 +36,6 @@ pub struct SnapshotThrottle {
     bytes_per_s: u64,
     /// Locked by the stream that is reading a chunk and waiting for its share.
     reading: AsyncMutex<()>,
-    /// The bytes that may be in flight.
     in_flight: Arc<Semaphore>,
     /// When everything that was let through so far is paid for.
     paid_at: Mutex<Instant>,
@@ -80,7 +79,6 @@ pub(crate) enum SendError {
 #[derive(Debug, Clone)]
 pub(crate) struct SnapshotSender {
     pub(crate) group: GroupId,
-    /// This node.
     pub(crate) node: NodeId,
     pub(crate) target: NodeId,
     pub(crate) transport: Transport,
@@ -170,7 +168,6 @@ struct Reader {
 }
 
 impl Reader {
-    /// Reads a chunk and waits for the rate limit.
     async fn read(self, index: u32) -> Result<Chunk, SendError> {
         let Self { sender, snapshot } = self;
         let throttle = sender.throttle.clone();

@@ -38,11 +38,9 @@ pub struct WaitingTime {
 #[derive(Debug, Default)]
 pub(crate) struct BlockedKeys {
     keys: Mutex<BTreeMap<Key, BlockedKey>>,
-    /// Whether `keys` is non-empty.
     has_keys: AtomicBool,
     /// Notified when one of them may have changed.
     changed: Notify,
-    /// The last waiter id assigned.
     last_id: AtomicU64,
 }
 
@@ -69,7 +67,6 @@ struct CollectionState {
 }
 
 impl BlockedKeys {
-    /// Signals that an entry was applied, so the blocked keys must be checked again.
     pub(crate) fn on_applied(&self) {
         if self.has_keys.load(Ordering::Acquire) {
             self.changed.notify_one();

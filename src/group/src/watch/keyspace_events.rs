@@ -32,7 +32,6 @@ impl KeyEventFeed {
         self.is_enabled.load(Relaxed)
     }
 
-    /// Adds what one log entry did.
     pub(crate) fn add(&self, group: GroupId, events: Vec<KeyEvent>) {
         let before = self.count.fetch_add(events.len(), Relaxed);
         if before > KEY_EVENTS_WAITING_MAX {

@@ -150,7 +150,6 @@ impl ChangeBuffer {
         Self { shared, buffer: Mutex::default() }
     }
 
-    /// Adds the changes of an entry, which may have none.
     pub(crate) fn add(&self, index: u64, changes: Vec<ChangeRecord>) {
         let share = CHANGE_BUFFER_BYTES_MAX / self.shared.groups.load(Relaxed).max(1);
         let has_changes = !changes.is_empty();
@@ -217,7 +216,6 @@ fn before(index: u64) -> ChangePosition {
     index.checked_sub(1).map_or(ChangePosition::default(), ChangePosition::end_of)
 }
 
-/// Returns about how many bytes a change takes in memory.
 fn bytes_of(change: &ChangeRecord) -> usize {
     let name = match &change.kind {
         ChangeKind::Invalidated(invalidation, _) => invalidation.name().len(),

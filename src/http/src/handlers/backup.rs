@@ -49,7 +49,6 @@ pub(crate) async fn backup(State(app): State<AppState>, request: Request) -> Api
     Ok(([(header::CONTENT_TYPE, OCTETS)], body).into_response())
 }
 
-/// Returns the backup schedule.
 pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
     Query::parse(request.uri().query(), &["timeout"])?.deadline()?;
     let schedule = app.node.backups().schedule();
@@ -57,7 +56,6 @@ pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiRe
     Ok(json(&schedule.ok_or_else(none)?)?.into_response())
 }
 
-/// Sets the backup schedule.
 pub(crate) async fn set(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
     let deadline = Query::parse(parts.uri.query(), &["timeout"])?.deadline()?;
@@ -67,14 +65,12 @@ pub(crate) async fn set(State(app): State<AppState>, request: Request) -> ApiRes
     Ok(json(&schedule)?.into_response())
 }
 
-/// Disables scheduled backups.
 pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> ApiResult {
     Query::parse(request.uri().query(), &["timeout"])?.deadline()?;
     app.node.backups().set_schedule(None).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// Imports entries into a namespace.
 pub(crate) async fn import(State(app): State<AppState>, request: Request) -> ApiResult {
     let (name, query, deadline) =
         mirror::parse_namespace_request(&app, &request, Verb::Write, &["replace", "timeout"])?;

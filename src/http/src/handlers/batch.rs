@@ -28,7 +28,6 @@ use crate::response::{Body, KeyResponse, NamespacedKey, ResponseMeta, json};
 use crate::value::decode_base64;
 use crate::{AppState, body, request_options, response};
 
-/// The namespace of operations that do not specify one.
 const NAMESPACE_DEFAULT: &str = "default";
 
 /// The body of the request.
@@ -41,9 +40,7 @@ struct BatchBody<'a> {
 
 /// One valid operation.
 pub(crate) enum BatchOperation {
-    /// Read a key.
     Read(NamespacedKey, Read),
-    /// Change a key.
     Write(NamespacedKey, Command),
 }
 
@@ -79,7 +76,6 @@ struct Results {
     results: Vec<Box<RawValue>>,
 }
 
-/// Executes a batch.
 pub(crate) async fn batch(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
     let query = Query::parse(parts.uri.query(), &["timeout", "consistency", "max_staleness"])?;
@@ -101,7 +97,6 @@ pub(crate) async fn batch(State(app): State<AppState>, request: Request) -> ApiR
     Ok(json(&Results { results: run_all(&app, operations, deadline).await? })?.into_response())
 }
 
-/// Parses one operation and checks that the caller is authorised to execute it.
 pub(crate) fn parse(
     app: &AppState,
     caller: &Caller,
@@ -127,7 +122,6 @@ pub(crate) fn parse(
     Ok(BatchOperation::Write(target, command))
 }
 
-/// Resolves the namespace and key of an operation.
 pub(crate) fn resolve_key_fields(
     app: &AppState,
     namespace: Option<&str>,
@@ -239,7 +233,6 @@ pub(crate) fn read_item(
     item(meta, response::from_read(target, &meta, entry))
 }
 
-/// Returns the result of a write.
 pub(crate) fn write_item(
     target: &NamespacedKey,
     command: &Command,

@@ -14,7 +14,6 @@ use crate::problem::ApiResult;
 use crate::response::json;
 use crate::{AppState, body};
 
-/// The position of the node's id in `/v1/cluster/members/{node}`.
 const NODE_SEGMENT: usize = 3;
 
 /// The body of `POST /v1/cluster/init`.
@@ -77,13 +76,11 @@ pub(crate) struct Members {
     members: Vec<NodeView>,
 }
 
-/// `GET /v1/cluster`.
 pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
     Ok(json(&admin.with_deadline(app.node.status().cluster()).await?)?.into_response())
 }
 
-/// `POST /v1/cluster/init`. The body is optional.
 pub(crate) async fn init(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
     let admin = AdminRequest::parse(&parts.uri, &[])?;
@@ -95,13 +92,11 @@ pub(crate) async fn init(State(app): State<AppState>, request: Request) -> ApiRe
     Ok(Json(InitResponse { created, cluster_id }).into_response())
 }
 
-/// `GET /v1/cluster/rebalance`.
 pub(crate) async fn rebalancing(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
     Ok(json(&admin.with_deadline(app.node.rebalancer().status()).await?)?.into_response())
 }
 
-/// `PUT /v1/cluster/rebalance`.
 pub(crate) async fn pause_rebalancing(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
     let admin = AdminRequest::parse(&parts.uri, &[])?;
@@ -111,19 +106,16 @@ pub(crate) async fn pause_rebalancing(State(app): State<AppState>, request: Requ
     Ok(Json(PauseBody { paused }).into_response())
 }
 
-/// `GET /v1/cluster/history`.
 pub(crate) async fn history(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
     Ok(json(&admin.with_deadline(app.node.history().last_hour()).await?)?.into_response())
 }
 
-/// `GET /v1/cluster/members`.
 pub(crate) async fn members(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
     Ok(json(&Members { members: admin.with_deadline(app.node.status().members()).await? })?.into_response())
 }
 
-/// `POST /v1/cluster/members`.
 pub(crate) async fn add_member(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
     let admin = AdminRequest::parse(&parts.uri, &[])?;
@@ -142,7 +134,6 @@ pub(crate) async fn add_member(State(app): State<AppState>, request: Request) ->
     Ok(json(&member)?.into_response())
 }
 
-/// `PUT /v1/cluster/members/{node}`.
 pub(crate) async fn drain_member(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
     let admin = AdminRequest::parse(&parts.uri, &[])?;
@@ -153,7 +144,6 @@ pub(crate) async fn drain_member(State(app): State<AppState>, request: Request) 
     Ok(Json(DrainBody { drained }).into_response())
 }
 
-/// `DELETE /v1/cluster/members/{node}`.
 pub(crate) async fn remove_member(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &["wait"])?;
     let node = operations::member(request.uri(), NODE_SEGMENT)?;

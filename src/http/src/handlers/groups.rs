@@ -15,7 +15,6 @@ use crate::problem::ApiResult;
 use crate::response::json;
 use crate::{AppState, body};
 
-/// The position of the node's id in `/v1/cluster/groups/{group}/voters/{node}`.
 const NODE_SEGMENT: usize = 5;
 
 /// A request body that identifies a node.
@@ -81,13 +80,11 @@ pub(crate) struct SnapshotTaken {
     last_index: Option<u64>,
 }
 
-/// `GET /v1/cluster/groups`.
 pub(crate) async fn list(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
     Ok(json(&Groups { groups: admin.with_deadline(app.node.status().groups()).await? })?.into_response())
 }
 
-/// `POST /v1/cluster/groups`. The body is optional.
 pub(crate) async fn add_groups(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
     let admin = AdminRequest::parse(&parts.uri, &["wait"])?;
@@ -98,14 +95,12 @@ pub(crate) async fn add_groups(State(app): State<AppState>, request: Request) ->
     admin.operation_response(&app.node, operation).await
 }
 
-/// `DELETE /v1/cluster/groups/{group}`.
 pub(crate) async fn remove_group(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &["wait"])?;
     let operation = admin.with_deadline(app.node.migration().remove_group(group(request.uri())?)).await?;
     admin.operation_response(&app.node, operation).await
 }
 
-/// `POST /v1/cluster/slots`.
 pub(crate) async fn move_slots(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
     let admin = AdminRequest::parse(&parts.uri, &["wait"])?;
@@ -115,7 +110,6 @@ pub(crate) async fn move_slots(State(app): State<AppState>, request: Request) ->
     admin.operation_response(&app.node, operation).await
 }
 
-/// `GET /v1/cluster/groups/{group}?local=&digest=`.
 pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &["local", "digest"])?;
     let (local, digest) = (admin.query.flag("local")?, admin.query.flag("digest")?);
@@ -123,27 +117,22 @@ pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiRe
     Ok(json(&admin.with_deadline(app.node.status().group(group, local, digest)).await?)?.into_response())
 }
 
-/// `POST …/voters`.
 pub(crate) async fn add_voter(State(app): State<AppState>, request: Request) -> ApiResult {
     add(&app, request, GroupChange::AddVoter).await
 }
 
-/// `POST …/learners`.
 pub(crate) async fn add_learner(State(app): State<AppState>, request: Request) -> ApiResult {
     add(&app, request, GroupChange::AddLearner).await
 }
 
-/// `DELETE …/voters/{node}`.
 pub(crate) async fn remove_voter(State(app): State<AppState>, request: Request) -> ApiResult {
     remove(&app, request, GroupChange::RemoveVoter).await
 }
 
-/// `DELETE …/learners/{node}`.
 pub(crate) async fn remove_learner(State(app): State<AppState>, request: Request) -> ApiResult {
     remove(&app, request, GroupChange::RemoveLearner).await
 }
 
-/// `PUT …/leader`: transfers leadership and waits until the transfer completes.
 pub(crate) async fn transfer_leader(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
     let group = group(request.uri())?;
@@ -152,7 +141,6 @@ pub(crate) async fn transfer_leader(State(app): State<AppState>, request: Reques
     Ok(Json(LeaderTransferred { group, leader }).into_response())
 }
 
-/// `POST …/snapshot`: takes a snapshot now.
 pub(crate) async fn snapshot(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
     let group = group(request.uri())?;

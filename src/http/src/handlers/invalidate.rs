@@ -43,7 +43,6 @@ pub(crate) struct InvalidatedBody {
     invalidated: bool,
 }
 
-/// `POST /v1/invalidate`.
 pub(crate) async fn post(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
     let deadline = Query::parse(parts.uri.query(), &["timeout"])?.deadline()?;

@@ -10,14 +10,12 @@ use crate::problem::ApiResult;
 use crate::response::{ResponseMeta, hit_headers, json_with};
 use crate::{AppState, body, etag, path, response};
 
-/// `GET /v1/kv/{ns}`: returns a page of keys.
 pub(crate) async fn scan(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, _) = request.into_parts();
     let namespace = path::parse_namespace(parts.uri.path())?;
     scan::scan(&app, &namespace, &parts).await
 }
 
-/// `GET` and `HEAD`: read an entry.
 pub(crate) async fn get(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, _) = request.into_parts();
     let (target, found, lease) = match read_key(&app, &parts).await? {
@@ -29,7 +27,6 @@ pub(crate) async fn get(State(app): State<AppState>, request: Request) -> ApiRes
     json_with(StatusCode::OK, headers.unwrap_or_default(), &response.body)
 }
 
-/// `PUT`: set.
 pub(crate) async fn put(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
     let key_request = KeyRequest::parse(&app.node, &parts, &[])?;
@@ -47,7 +44,6 @@ pub(crate) async fn put(State(app): State<AppState>, request: Request) -> ApiRes
     key_request.write(&app, operation, condition).await
 }
 
-/// `PATCH`: incr, append, touch, persist.
 pub(crate) async fn patch(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
     let key_request = KeyRequest::parse(&app.node, &parts, &[])?;
@@ -60,7 +56,6 @@ pub(crate) async fn patch(State(app): State<AppState>, request: Request) -> ApiR
     key_request.write(&app, operation, condition).await
 }
 
-/// `DELETE`, for both the JSON and the raw endpoints.
 pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, _) = request.into_parts();
     let key_request = KeyRequest::parse(&app.node, &parts, &[])?;

@@ -21,7 +21,6 @@ use crate::query::Query;
 use crate::response::json;
 use crate::{AppState, body, path};
 
-/// The header that makes a write conditional on holding a lock.
 const FENCE: HeaderName = HeaderName::from_static("x-quorate-fence");
 /// Indices of the path segments.
 const NAMESPACE_SEGMENT: usize = 2;
@@ -92,7 +91,6 @@ impl LockRequest {
     }
 }
 
-/// `GET` and `HEAD`: returns the lock's current owner.
 pub(crate) async fn get(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, _) = request.into_parts();
     let lock_request = LockRequest::parse(&app.node, &parts, &[]).map_err(Error::without_outcome)?;
@@ -102,7 +100,6 @@ pub(crate) async fn get(State(app): State<AppState>, request: Request) -> ApiRes
     lock_request.respond(lock)
 }
 
-/// `PUT`: acquires or renews the lock.
 pub(crate) async fn put(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
     let lock_request = LockRequest::parse(&app.node, &parts, &["wait"])?;
@@ -127,7 +124,6 @@ pub(crate) async fn put(State(app): State<AppState>, request: Request) -> ApiRes
     }
 }
 
-/// `DELETE`: releases the lock.
 pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, _) = request.into_parts();
     let lock_request = LockRequest::parse(&app.node, &parts, &["owner"])?;

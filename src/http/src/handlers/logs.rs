@@ -30,14 +30,12 @@ pub(crate) struct LogFilterChanged {
     before: String,
 }
 
-/// `GET /v1/log`.
 pub(crate) async fn show_filter(request: Request) -> ApiResult {
     AdminRequest::parse(request.uri(), &[])?;
     let filter = log_filter::filter().map_err(filter_error)?;
     Ok(json(&LogView { filter })?.into_response())
 }
 
-/// `PUT /v1/log`.
 pub(crate) async fn change_filter(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
     let admin = AdminRequest::parse(&parts.uri, &[])?;
@@ -70,7 +68,6 @@ pub(crate) struct SlowView {
     slow: Vec<SlowLogEntry>,
 }
 
-/// `GET /v1/slow`.
 pub(crate) async fn show_slow(State(app): State<AppState>, request: Request) -> ApiResult {
     AdminRequest::parse(request.uri(), &[])?;
     let log = app.node.slow_log();

@@ -13,7 +13,6 @@ use quorate_common::metrics::{Histogram, Scrape, TEXT_FORMAT, request_histogram}
 
 use crate::AppState;
 
-/// The operations that are counted separately.
 const OPERATIONS: [&str; 8] = ["read", "write", "delete", "batch", "cluster", "health", "metrics", "other"];
 /// The number of status classes, 1xx to 5xx.
 const CLASSES: usize = 5;
@@ -23,7 +22,6 @@ const CLASSES: usize = 5;
 pub(crate) struct MeasuredOperation(usize);
 
 impl MeasuredOperation {
-    /// Returns the operation for a method and a path.
     pub(crate) fn classify(method: &Method, path: &str) -> Self {
         let data = path.starts_with("/v1/kv/") || path.starts_with("/v1/raw/");
         let name = match path {
@@ -39,7 +37,6 @@ impl MeasuredOperation {
         Self(OPERATIONS.iter().position(|known| *known == name).unwrap_or(OPERATIONS.len() - 1))
     }
 
-    /// Returns the name of the operation in metrics and logs.
     pub(crate) fn name(self) -> &'static str {
         OPERATIONS[self.0]
     }
@@ -59,14 +56,12 @@ impl Default for HttpMetrics {
 }
 
 impl HttpMetrics {
-    /// Counts one request.
     pub(crate) fn record(&self, operation: MeasuredOperation, status: StatusCode, took: Duration) {
         let class = usize::from(status.as_u16() / 100).clamp(1, CLASSES) - 1;
         self.requests[operation.0][class].fetch_add(1, Relaxed);
         self.latency[operation.0].observe(took.as_secs_f64());
     }
 
-    /// Returns all metrics as text.
     pub(crate) fn text(&self) -> String {
         let mut scrape = Scrape::default();
         let help = "HTTP requests, by operation and status class.";
@@ -83,7 +78,6 @@ impl HttpMetrics {
     }
 }
 
-/// `GET /metrics`.
 pub(crate) async fn show(State(app): State<AppState>) -> impl IntoResponse {
     let mut text = app.node.metrics();
     text.push_str(&app.metrics.text());

@@ -22,9 +22,7 @@ use crate::response::json;
 use crate::value::decode_base64;
 use crate::{AppState, body, path};
 
-/// The position of the namespace in the path.
 const NAMESPACE_SEGMENT: usize = 2;
-/// The query parameters of these endpoints.
 const QUERY: [&str; 3] = ["from", "gone", "timeout"];
 /// The header that reports how many of the requested keys a response covers.
 const KEYS: HeaderName = HeaderName::from_static("x-quorate-keys");
@@ -67,7 +65,6 @@ pub(crate) struct MergedView {
     stale: usize,
 }
 
-/// `GET`: the cluster's id.
 pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
     parse_namespace_request(&app, &request, Verb::Read, &QUERY)?;
     let not_ready = || Error::of_read(ErrorKind::NotReady, "this node has not joined a cluster yet");
@@ -107,7 +104,6 @@ fn decode_key(requested: &RequestedKey) -> Option<(Bytes, Option<KnownDeletion>)
     Some((decode_base64(&requested.key_b64)?.into(), deleted))
 }
 
-/// `POST`: merges key states from another cluster.
 pub(crate) async fn merge(State(app): State<AppState>, request: Request) -> ApiResult {
     let (namespace, query, deadline) = parse_namespace_request(&app, &request, Verb::Write, &QUERY)?;
     let from = query.get("from").unwrap_or_default().to_owned();

@@ -12,7 +12,6 @@ use crate::problem::ApiResult;
 use crate::response::json;
 use crate::{AppState, body, path};
 
-/// The position of the name in `/v1/namespaces/{ns}`.
 const NAME_SEGMENT: usize = 2;
 
 /// All namespaces.
@@ -30,14 +29,12 @@ pub(crate) struct NamespaceDeleted {
     name: String,
 }
 
-/// `GET /v1/namespaces`.
 pub(crate) async fn list(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
     let namespaces = admin.with_deadline(app.node.namespaces().list(admin.deadline)).await?;
     Ok(json(&Namespaces { namespaces })?.into_response())
 }
 
-/// `GET /v1/namespaces/{ns}`.
 pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
     let (admin, name) = (AdminRequest::parse(request.uri(), &[])?, name(&request)?);
     let found = find_namespace(&app, &admin, &name).await?;

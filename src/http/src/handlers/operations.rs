@@ -18,15 +18,12 @@ use crate::query::Query;
 use crate::response::{ascii, json};
 use crate::{AppState, path};
 
-/// The position of the group's number in `/v1/cluster/groups/{group}`.
 const GROUP_SEGMENT: usize = 3;
-/// The position of the id in `/v1/operations/{id}`.
 const OPERATION_SEGMENT: usize = 2;
 
 /// The query and deadline of an admin request.
 #[derive(Debug)]
 pub(crate) struct AdminRequest {
-    /// The query.
     pub(crate) query: Query,
     /// The request deadline. It does not apply to waiting for a long-running operation.
     pub(crate) deadline: Instant,
@@ -48,8 +45,7 @@ impl AdminRequest {
         Ok(Self { query, deadline })
     }
 
-    /// Awaits `call` until the deadline. After a timeout the outcome is unknown, because the work may
-    /// continue.
+    /// After a timeout the outcome is unknown, because the work may continue.
     pub(crate) async fn with_deadline<T>(&self, call: impl Future<Output = Result<T>>) -> Result<T> {
         let late = |_| Error::unknown(ErrorKind::Timeout, "timed out waiting for the cluster");
         timeout_at(self.deadline, call).await.map_err(late)?
@@ -76,8 +72,7 @@ impl AdminRequest {
     }
 }
 
-/// Returns the error of a failed operation. If none was recorded, the outcome is unknown, because the
-/// operation may have partly completed.
+/// Without a recorded error the outcome is unknown: the operation may have partly completed.
 fn failed(operation: &Operation) -> Error {
     if let Some(error) = &operation.error {
         return error.clone();
@@ -88,19 +83,16 @@ fn failed(operation: &Operation) -> Error {
     error
 }
 
-/// Parses the group id in the path. Fails with `unknown-group` if it is not a number.
 pub(crate) fn group(uri: &Uri) -> Result<GroupId> {
     number(segment(uri, GROUP_SEGMENT))
         .ok_or_else(|| Error::not_applied(ErrorKind::UnknownGroup, "the group id must be a number"))
 }
 
-/// Parses the node id in path segment `index`. Fails with `unknown-member` if it is not a number.
 pub(crate) fn member(uri: &Uri, index: usize) -> Result<NodeId> {
     number(segment(uri, index))
         .ok_or_else(|| Error::not_applied(ErrorKind::UnknownMember, "the node id must be a number"))
 }
 
-/// Returns the path segment at a zero-based index.
 pub(crate) fn segment(uri: &Uri, index: usize) -> &str {
     uri.path().split('/').skip(1).nth(index).unwrap_or_default()
 }
@@ -110,21 +102,18 @@ fn number<T: std::str::FromStr>(text: &str) -> Option<T> {
     text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok()).flatten()
 }
 
-/// `GET /v1/operations`.
 pub(crate) async fn list(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
     Ok(json(&Operations { operations: admin.with_deadline(app.node.operations().list()).await? })?
         .into_response())
 }
 
-/// `GET /v1/operations/{id}`.
 pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
     let id = operation_id(request.uri()).map_err(Error::without_outcome)?;
     Ok(json(&admin.with_deadline(app.node.operations().get(&id)).await?)?.into_response())
 }
 
-/// `DELETE /v1/operations/{id}`.
 pub(crate) async fn cancel(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
     let id = operation_id(request.uri())?;

@@ -20,13 +20,11 @@ use crate::response::{ascii, hit_headers, remaining_ms};
 use crate::value::{HttpValue, content_type};
 use crate::{AppState, body, etag, ttl};
 
-/// The header that gives the type of a collection.
 const TYPE: HeaderName = HeaderName::from_static("x-quorate-type");
 /// The Content Security Policy for client-supplied content such as HTML or SVG. Browsers may display it but
 /// not run its scripts, which could steal the token of the console on the same origin.
 const SANDBOX: &str = "sandbox; default-src 'none'";
 
-/// `GET` and `HEAD`: read.
 pub(crate) async fn get(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, _) = request.into_parts();
     match read_key(&app, &parts).await? {
@@ -35,7 +33,6 @@ pub(crate) async fn get(State(app): State<AppState>, request: Request) -> ApiRes
     }
 }
 
-/// `PUT`: set.
 pub(crate) async fn put(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
     let key_request = KeyRequest::parse(&app.node, &parts, &["ttl", "keep_tags"])?;
@@ -67,8 +64,7 @@ async fn current_tags(app: &AppState, key_request: &KeyRequest, condition: Condi
     Ok(entry.and_then(|entry| entry.content.tags().cloned()).unwrap_or_default())
 }
 
-/// Rejects bodies with a `Content-Encoding`. It is not stored, so reads would return the encoded bytes
-/// without it.
+/// The encoding is not stored, so reads would return the encoded bytes without it.
 fn reject_content_encoding(headers: &HeaderMap) -> Result<()> {
     let identity = |value: &HeaderValue| value.as_bytes().trim_ascii().eq_ignore_ascii_case(b"identity");
     if headers.get_all(header::CONTENT_ENCODING).iter().all(identity) {

@@ -15,10 +15,8 @@ use crate::query::Query;
 use crate::response::json_with;
 use crate::{AppState, body, request_options};
 
-/// The header that requests base64-encoded strings.
 const ENCODING: &str = "upstash-encoding";
 
-/// Executes one command.
 pub(crate) async fn single(State(app): State<AppState>, request: Request) -> ApiResult {
     let replies = execute(&app, request, false, |body| Ok(vec![parse_arguments(body)?])).await?;
     respond(replies.first().unwrap_or(&Value::Null))
@@ -29,7 +27,6 @@ pub(crate) async fn pipeline(State(app): State<AppState>, request: Request) -> A
     respond(&Value::Array(execute(&app, request, false, commands).await?))
 }
 
-/// Executes commands as one transaction.
 pub(crate) async fn transaction(State(app): State<AppState>, request: Request) -> ApiResult {
     let mut replies = execute(&app, request, true, commands).await?;
     let is_refused = replies.len() == 1 && replies[0].get("error").is_some();
@@ -55,7 +52,6 @@ async fn execute(
     Ok(redis.run_json(JsonCommands { caller, commands, is_transaction, base64 }).await)
 }
 
-/// Parses a JSON array of commands.
 fn commands(body: Value) -> Result<Vec<Vec<Bytes>>> {
     match body {
         Value::Array(commands) if commands.len() <= RESP_QUEUED_COMMANDS_MAX => {
@@ -82,7 +78,6 @@ fn parse_arguments(command: Value) -> Result<Vec<Bytes>> {
     }
 }
 
-/// Builds the response. A top-level error determines the HTTP status.
 fn respond(reply: &Value) -> ApiResult {
     let status = match reply.get("error").and_then(Value::as_str) {
         None => StatusCode::OK,

@@ -32,7 +32,6 @@ struct ScanBody<'a> {
     cursor: Option<String>,
 }
 
-/// Returns a page of a namespace's keys.
 pub(crate) async fn scan(app: &AppState, namespace: &str, parts: &Parts) -> ApiResult {
     let known = ["prefix", "limit", "cursor", "values", "consistency", "timeout"];
     let query = Query::parse(parts.uri.query(), &known)?;

@@ -16,7 +16,6 @@ use crate::problem::ApiResult;
 use crate::response::json;
 use crate::{AppState, body, path};
 
-/// The position of the id in `/v1/tokens/{id}`.
 const ID_SEGMENT: usize = 2;
 
 /// The body of `POST /v1/tokens`.
@@ -59,14 +58,12 @@ pub(crate) struct TokenDeleted {
     id: String,
 }
 
-/// `GET /v1/tokens`.
 pub(crate) async fn list(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
     let tokens = admin.with_deadline(app.node.tokens().list()).await?;
     Ok(json(&Tokens { tokens: tokens.iter().map(view).collect() })?.into_response())
 }
 
-/// `GET /v1/tokens/{id}`.
 pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
     let (admin, id) = (AdminRequest::parse(request.uri(), &[])?, id(&request)?);
     let tokens = admin.with_deadline(app.node.tokens().list()).await?;
@@ -74,7 +71,6 @@ pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiRe
     Ok(json(&view(token))?.into_response())
 }
 
-/// `POST /v1/tokens`.
 pub(crate) async fn create(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
     let admin = AdminRequest::parse(&parts.uri, &[])?;
@@ -87,7 +83,6 @@ pub(crate) async fn create(State(app): State<AppState>, request: Request) -> Api
     Ok((StatusCode::CREATED, json(&created)?).into_response())
 }
 
-/// `DELETE /v1/tokens/{id}`.
 pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> ApiResult {
     let (admin, id) = (AdminRequest::parse(request.uri(), &[])?, id(&request)?);
     admin.with_deadline(app.node.tokens().delete(&id)).await?;

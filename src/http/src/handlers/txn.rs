@@ -61,7 +61,6 @@ struct TxnResponse {
     results: Vec<Box<RawValue>>,
 }
 
-/// Executes a transaction.
 pub(crate) async fn txn(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
     let query = Query::parse(parts.uri.query(), &["timeout"])?;
@@ -84,7 +83,6 @@ pub(crate) async fn txn(State(app): State<AppState>, request: Request) -> ApiRes
     respond(result, then, otherwise)
 }
 
-/// Parses the operations of one branch.
 fn operations(
     app: &AppState,
     caller: &Caller,

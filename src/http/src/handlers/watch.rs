@@ -33,9 +33,7 @@ use crate::{AppState, path};
 
 /// The header with which a client resumes a stream (HTML standard, "server-sent events").
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
-/// The position of the namespace in the path.
 const NAMESPACE_SEGMENT: usize = 2;
-/// The shortest time between two `progress` events.
 const PROGRESS_MIN: Duration = Duration::from_millis(100);
 const EVENT_STREAM: HeaderValue = HeaderValue::from_static("text/event-stream");
 
@@ -103,7 +101,6 @@ struct WatchStream {
     node: Node,
     caller: Caller,
     watcher: Watcher,
-    /// When the request arrived.
     received_at: Instant,
     /// When to close the stream, if the client set a duration.
     ends: Option<Instant>,
@@ -159,7 +156,6 @@ fn bad_request(detail: &str) -> Error {
 }
 
 impl WatchStream {
-    /// Returns the next encoded events, or `None` when the stream ends.
     async fn next(&mut self) -> Option<Bytes> {
         loop {
             let now = Instant::now();
@@ -186,7 +182,6 @@ impl WatchStream {
     }
 }
 
-/// Encodes a server-sent event. `received_at` is when the request arrived.
 fn write_event(
     out: &mut Vec<u8>,
     event: &WatchEvent,

@@ -95,7 +95,6 @@ pub const ENDPOINTS: &[Endpoint] = &[
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RemoteAddr(pub(crate) IpAddr);
 
-/// Passes an authorised request to the next handler, and responds to any other with an error.
 pub(crate) async fn middleware(State(app): State<AppState>, mut request: Request, next: Next) -> Response {
     let authenticator = app.node.authenticator();
     match authorize(&app.node, &request) {
@@ -112,7 +111,6 @@ pub(crate) async fn middleware(State(app): State<AppState>, mut request: Request
     }
 }
 
-/// Returns the denial if the handler rejected the request for lack of permission.
 fn forbidden(response: &Response) -> Option<Denied> {
     let error = response.extensions().get::<Error>()?;
     (error.kind == ErrorKind::Forbidden).then_some(Denied::Forbidden(""))
@@ -162,8 +160,7 @@ fn authorize(node: &Node, request: &Request) -> Result<Option<Caller>, Denied> {
     Ok(Some(caller))
 }
 
-/// Returns the permission that a request requires. Unlisted endpoints require `admin`, so none is public by
-/// accident.
+/// Unlisted endpoints require `admin`, so none is public by accident.
 fn required_access(path: &str, method: &Method) -> RouteAccess {
     let known = |(pattern, methods, _): &&Endpoint| {
         methods.contains(&method.as_str()) && matches_pattern(pattern, path)
@@ -171,7 +168,6 @@ fn required_access(path: &str, method: &Method) -> RouteAccess {
     ENDPOINTS.iter().find(known).map_or(RouteAccess::Admin, |(.., access)| *access)
 }
 
-/// Returns whether a path matches a pattern of the router.
 fn matches_pattern(pattern: &str, path: &str) -> bool {
     let mut parts = path.split('/');
     for expected in pattern.split('/') {
@@ -193,8 +189,7 @@ fn credential(headers: &HeaderMap) -> Option<&[u8]> {
     Some(token.trim_ascii())
 }
 
-/// Returns the authenticated caller of a request. Fails if authentication is enabled and the middleware did
-/// not set one.
+/// Fails if authentication is enabled and the middleware did not set a caller.
 pub(crate) fn caller(node: &Node, extensions: &Extensions) -> Result<Caller> {
     if !node.authenticator().is_enabled() {
         return Ok(Caller::Trusted);
@@ -208,7 +203,6 @@ pub(crate) fn authorize_health_details(node: &Node, extensions: &Extensions) -> 
     Ok(caller.check_cluster(Verb::Admin).or_else(|_| caller.check_cluster(Verb::Metrics))?)
 }
 
-/// Returns the key permission that an HTTP method requires.
 pub(crate) fn verb(method: &Method) -> Verb {
     if matches!(*method, Method::GET | Method::HEAD) { Verb::Read } else { Verb::Write }
 }

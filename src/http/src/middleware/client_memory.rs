@@ -90,7 +90,6 @@ pub(crate) struct ChargedStream {
 }
 
 impl ChargedStream {
-    /// Wraps a connection whose read buffer is charged to `account`.
     pub(crate) fn new(stream: Stream, account: &Arc<ClientAccount>) -> Self {
         Self { stream, received: 0, charge: account.buffer() }
     }

@@ -19,9 +19,7 @@ use quorate_common::error::{Error, ErrorKind, Result};
 
 /// The header that relates the requesting page's site to this one (Fetch Metadata Request Headers, W3C).
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
-/// Error detail for a cross-site write.
 const CROSS_SITE: &str = "cross-site write requests from browsers are not allowed";
-/// Error detail for an unknown host.
 const MISDIRECTED: &str =
     "unknown hostname in the Host header: use an IP address, or add the name to --allowed-hosts";
 /// Paths served for any hostname, so that a health probe that uses an unknown name does not consider the node

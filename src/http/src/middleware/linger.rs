@@ -26,7 +26,6 @@ pub(crate) struct Linger {
 }
 
 impl Linger {
-    /// Wraps the body of a request with these headers.
     pub(crate) fn new(body: Body, headers: &HeaderMap) -> Self {
         Self { body, awaits_continue: headers.contains_key(header::EXPECT) }
     }

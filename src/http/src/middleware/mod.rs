@@ -30,9 +30,7 @@ const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 /// as serving a small request.
 #[derive(Debug)]
 pub(crate) struct InstrumentedRouter {
-    /// The handlers.
     pub(crate) router: Router,
-    /// The metrics of the HTTP layer.
     pub(crate) metrics: Arc<HttpMetrics>,
     /// The node, once it has started.
     pub(crate) node: Option<Node>,
@@ -45,8 +43,7 @@ impl InstrumentedRouter {
         self.node.as_ref().is_some_and(|node| node.config().log_keys)
     }
 
-    /// Handles a request. Errors are rendered here, because only here are both the request id and the error
-    /// known.
+    /// Errors are rendered here, because only here are both the request id and the error known.
     pub(crate) async fn handle(&self, request: Request) -> Response {
         let started = Instant::now();
         let id = RequestId::from_headers(request.headers());
@@ -89,7 +86,6 @@ impl InstrumentedRouter {
     }
 }
 
-/// Starts the trace of a request, or returns `None` if tracing is disabled.
 fn start_trace(request: &Request, operation: MeasuredOperation, id: &RequestId) -> Option<Arc<RequestTrace>> {
     if !trace::enabled() {
         return None;
@@ -98,7 +94,6 @@ fn start_trace(request: &Request, operation: MeasuredOperation, id: &RequestId) 
     Some(RequestTrace::begin(Protocol::Http, operation.name(), id.as_str().to_owned(), parent))
 }
 
-/// The request id header, in both requests and responses.
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 
 /// The id that correlates a request with its response and its log lines:
@@ -107,19 +102,16 @@ const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 pub(crate) struct RequestId(String);
 
 impl RequestId {
-    /// Returns the client's id if it is valid, or else a random one.
     pub(crate) fn from_headers(headers: &HeaderMap) -> Self {
         let given =
             headers.get(REQUEST_ID).and_then(|id| id.to_str().ok()).filter(|id| is_valid_request_id(id));
         Self(given.map_or_else(|| format!("{:016x}", quorate_util::random::bits64()), str::to_owned))
     }
 
-    /// Returns the id as text.
     pub(crate) fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// Returns the id as the value of a header.
     pub(crate) fn header(&self) -> HeaderValue {
         HeaderValue::from_str(&self.0).expect("a request id is a valid header value")
     }

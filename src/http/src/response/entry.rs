@@ -46,7 +46,6 @@ pub(crate) struct EntryRow<'a> {
 }
 
 impl<'a> EntryDetails<'a> {
-    /// Returns the details of an entry at a group time.
     pub(crate) fn new(entry: &'a Entry, time_ms: u64) -> Self {
         let kind = match &entry.content {
             Content::Collection(collection) => Some(collection.kind().name()),

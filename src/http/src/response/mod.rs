@@ -33,9 +33,7 @@ const HEADERS_INITIAL_CAPACITY: usize = 12;
 /// A key and the name of its namespace.
 #[derive(Debug, Clone)]
 pub(crate) struct NamespacedKey {
-    /// The name of the namespace.
     pub(crate) namespace: String,
-    /// The key.
     pub(crate) key: Key,
 }
 
@@ -61,11 +59,8 @@ pub(crate) struct KeyResponse<'a> {
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
 pub(crate) enum Body<'a> {
-    /// An entry that was read.
     Entry(EntryBody<'a>),
-    /// The state of a key after a write.
     Written(WrittenBody<'a>),
-    /// The result of a deletion.
     Deleted {
         /// Whether the key existed.
         deleted: bool,
@@ -97,7 +92,6 @@ impl NamespacedKey {
 }
 
 impl ResponseMeta {
-    /// Returns the metadata of a read.
     pub(crate) fn from_read(read: &ReadOk) -> Self {
         let ReadOk { group, time_ms, consistency, staleness_ms, .. } = *read;
         Self { group, time_ms, consistency, staleness_ms }
@@ -109,7 +103,6 @@ impl ResponseMeta {
         Self { group, time_ms, consistency: Consistency::Linearizable, staleness_ms: None }
     }
 
-    /// Encodes the metadata as response headers.
     pub(crate) fn headers(&self) -> HeaderMap {
         let mut headers = freshness_headers(self.consistency, self.staleness_ms);
         headers.insert(GROUP, HeaderValue::from(self.group));
@@ -118,7 +111,6 @@ impl ResponseMeta {
     }
 }
 
-/// Returns the consistency and staleness headers.
 pub(crate) fn freshness_headers(consistency: Consistency, staleness_ms: Option<u64>) -> HeaderMap {
     let mut headers = HeaderMap::with_capacity(HEADERS_INITIAL_CAPACITY);
     headers.insert(CONSISTENCY, HeaderValue::from_static(consistency_name(consistency)));
@@ -129,7 +121,6 @@ pub(crate) fn freshness_headers(consistency: Consistency, staleness_ms: Option<u
 }
 
 impl KeyResponse<'_> {
-    /// Builds the HTTP response to a single-key request.
     pub(crate) fn into_response(self, meta: &ResponseMeta) -> ApiResult {
         let mut headers = meta.headers();
         if let Some(version) = self.version() {
@@ -148,12 +139,10 @@ impl KeyResponse<'_> {
     }
 }
 
-/// Returns the milliseconds from group time `time_ms` until `deadline`.
 pub(crate) fn remaining_ms(deadline: Option<u64>, time_ms: u64) -> Option<u64> {
     deadline.map(|deadline| deadline.saturating_sub(time_ms))
 }
 
-/// Builds the response to a read, or a `miss` error if there is no entry.
 pub(crate) fn from_read<'a>(
     target: &'a NamespacedKey,
     meta: &ResponseMeta,
@@ -165,7 +154,6 @@ pub(crate) fn from_read<'a>(
     Ok(KeyResponse { status: StatusCode::OK, body })
 }
 
-/// Builds the response to a write, or the error that corresponds to its rejection.
 pub(crate) fn from_write<'a>(
     target: &'a NamespacedKey,
     command: &Command,
@@ -220,7 +208,6 @@ fn parse_integer(text: &[u8]) -> Option<i64> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }
 
-/// Converts a rejection to an error with the outcome `not_applied`.
 pub(crate) fn rejection_error(rejection: &Rejection, group: GroupId) -> Error {
     let kind = match rejection {
         Rejection::Missing => ErrorKind::Miss,
@@ -266,13 +253,11 @@ fn insert_fill_token(headers: &mut HeaderMap, lease: FillLease) {
     }
 }
 
-/// Builds the 304 response for a client that already has this version.
 pub(crate) fn not_modified(read: &ReadOk, entry: &Entry, lease: FillLease) -> Response {
     (StatusCode::NOT_MODIFIED, hit_headers(read, entry, lease)).into_response()
 }
 
-/// Returns the headers of a cache hit, for both the JSON and the raw endpoints. They include a fill token if
-/// the client was granted a lease to refresh the entry.
+/// Includes a fill token if the client was granted a lease to refresh the entry.
 pub(crate) fn hit_headers(read: &ReadOk, entry: &Entry, lease: FillLease) -> HeaderMap {
     let mut headers = ResponseMeta::from_read(read).headers();
     headers.insert(header::ETAG, etag::from_version(entry.version));
@@ -285,12 +270,10 @@ pub(crate) fn hit_headers(read: &ReadOk, entry: &Entry, lease: FillLease) -> Hea
     headers
 }
 
-/// Converts a server-generated ASCII string to a header value.
 pub(crate) fn ascii(text: String) -> HeaderValue {
     HeaderValue::try_from(text).expect("server-generated header values are ASCII")
 }
 
-/// Builds a JSON response with the given status and headers.
 pub(crate) fn json_with<T: Serialize>(status: StatusCode, mut headers: HeaderMap, body: &T) -> ApiResult {
     headers.insert(header::CONTENT_TYPE, JSON);
     let mut response = Response::new(to_json(body)?.into());
@@ -298,7 +281,6 @@ pub(crate) fn json_with<T: Serialize>(status: StatusCode, mut headers: HeaderMap
     Ok(response)
 }
 
-/// Builds a JSON response.
 pub(crate) fn json<T: Serialize>(body: &T) -> Result<impl IntoResponse + use<T>> {
     Ok(([(header::CONTENT_TYPE, JSON)], to_json(body)?))
 }

@@ -28,7 +28,6 @@ impl Grant {
         Self { id, user, expires_ms, digest, rules: Some(allow) }
     }
 
-    /// Returns the grant of the root token, which allows everything and never expires.
     pub(super) fn root(digest: Digest) -> Self {
         let name = super::root_token::USER.to_owned();
         Self { id: name.clone(), user: name, expires_ms: None, digest, rules: None }

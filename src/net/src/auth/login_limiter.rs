@@ -9,7 +9,6 @@ use std::net::IpAddr;
 
 use crate::limits::{AUTH_ADDRESSES_MAX, AUTH_FAILURE_WINDOW, AUTH_FAILURES_MAX};
 
-/// The time for which a failure counts, in ms.
 const FAILURE_WINDOW_MS: u64 = AUTH_FAILURE_WINDOW.as_millis() as u64;
 /// The network part of an IPv6 address. Providers give one customer a whole network of this size, so it
 /// counts as one address.
@@ -52,7 +51,6 @@ impl Limiter {
     }
 }
 
-/// Returns the address under which failures are counted.
 fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(v6) => IpAddr::V6((u128::from(v6) & IPV6_NETWORK).into()),

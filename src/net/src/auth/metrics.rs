@@ -18,7 +18,6 @@ pub enum GuardedProtocol {
 
 /// The labels of the protocols, in the order of the enum.
 const PROTOCOLS: [&str; 2] = ["http", "resp"];
-/// The possible decisions about a request.
 const RESULTS: [&str; 8] =
     ["allowed", "missing", "invalid", "expired", "limited", "unconfirmed", "forbidden", "throttled"];
 
@@ -27,7 +26,6 @@ const RESULTS: [&str; 8] =
 pub(super) struct AuthMetrics([[AtomicU64; RESULTS.len()]; PROTOCOLS.len()]);
 
 impl AuthMetrics {
-    /// Counts a decision.
     pub(super) fn count(&self, protocol: GuardedProtocol, denied: Option<&Denied>) {
         let result = match denied {
             None => 0,
@@ -42,7 +40,6 @@ impl AuthMetrics {
         self.0[protocol as usize][result].fetch_add(1, Relaxed);
     }
 
-    /// Returns the counters as Prometheus text.
     pub(super) fn text(&self) -> String {
         let mut scrape = Scrape::default();
         let help = "Authentication and authorization decisions, by protocol and result.";

@@ -33,7 +33,6 @@ pub enum Verb {
     Metrics,
 }
 
-/// All verbs.
 const VERBS: [Verb; 6] =
     [Verb::Read, Verb::Write, Verb::Publish, Verb::Subscribe, Verb::Admin, Verb::Metrics];
 

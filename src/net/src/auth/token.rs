@@ -61,7 +61,6 @@ impl NewToken {
     }
 }
 
-/// Parses a token string into its id and the hash of its secret. Returns `None` if it is malformed.
 pub(super) fn parse(credential: &[u8]) -> Option<(&str, Digest)> {
     let (id, secret) = std::str::from_utf8(credential).ok()?.strip_prefix(TOKEN_PREFIX)?.split_once('_')?;
     let secret = BASE64_URL.decode(secret).ok()?;

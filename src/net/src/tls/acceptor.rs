@@ -18,7 +18,6 @@ const HANDSHAKE: u8 = 0x16;
 pub(crate) enum AcceptError {
     /// The other end speaks plain text. Nothing was read from the connection yet.
     Plain(TcpStream),
-    /// The handshake failed or took too long.
     Failed(io::Error),
 }
 

@@ -43,20 +43,17 @@ impl Contents {
         certificates(&self.cert, &files.cert)
     }
 
-    /// Returns the private key.
     pub(super) fn key(&self, files: &TlsFiles) -> Result<PrivateKeyDer<'static>, TlsError> {
         let reason = |error| content(&files.key, format!("no private key in PEM form: {error}"));
         PrivateKeyDer::from_pem_slice(&self.key).map_err(reason)
     }
 
-    /// Returns the trusted CAs, if a CA file is configured.
     pub(super) fn roots(&self, files: &TlsFiles) -> Result<Option<RootCertStore>, TlsError> {
         let (Some(ca), Some(path)) = (&self.ca, &files.ca) else { return Ok(None) };
         roots(ca, path).map(Some)
     }
 }
 
-/// Reads a whole file of at most `TLS_FILE_BYTES_MAX`.
 pub(super) fn bytes(path: &Path) -> Result<Vec<u8>, TlsError> {
     let failed = |source| TlsError::Read { path: path.to_owned(), source };
     let mut bytes = Vec::new();

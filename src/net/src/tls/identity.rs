@@ -23,7 +23,6 @@ pub(super) enum Audience {
 }
 
 impl Audience {
-    /// Returns the name for metrics and the log.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Clients => "client",
@@ -120,7 +119,6 @@ impl Identity {
         self.current.read().not_after_s
     }
 
-    /// Returns the configuration for the accepting end of the next handshake.
     pub(super) fn server(&self) -> Arc<ServerConfig> {
         self.current.read().server.clone()
     }

@@ -33,7 +33,6 @@ impl ClientListener {
 }
 
 impl From<TcpListener> for ClientListener {
-    /// Returns a listener for plain text.
     fn from(tcp: TcpListener) -> Self {
         Self { tcp, tls: None }
     }

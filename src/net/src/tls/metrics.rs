@@ -25,7 +25,6 @@ pub enum Port {
 const PORTS: [Port; 4] = [Port::Http, Port::Resp, Port::Peer, Port::Dial];
 
 impl Port {
-    /// Returns the name for metrics and the log.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Http => "http",
@@ -39,16 +38,12 @@ impl Port {
 /// The reason why a handshake failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reason {
-    /// The other end does not speak TLS.
     Plaintext,
     Timeout,
-    /// The other end closed the connection.
     Closed,
-    /// The other end showed no certificate, but one is required.
     NoCertificate,
     /// The certificate has expired, or is not valid yet.
     Expired,
-    /// The certificate is signed by an untrusted CA.
     Untrusted,
     /// The certificate is for another name or another purpose.
     InvalidCertificate,
@@ -71,7 +66,6 @@ const REASONS: [(Reason, &str); 9] = [
 ];
 
 impl Reason {
-    /// Returns the reason behind the error of a handshake.
     pub(super) fn of(error: &io::Error) -> Self {
         match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
             None => Self::Closed,
@@ -112,17 +106,14 @@ pub(super) struct TlsMetrics {
 }
 
 impl TlsMetrics {
-    /// Counts a successful handshake.
     pub(super) fn done(&self, port: Port) {
         self.done[port as usize].fetch_add(1, Relaxed);
     }
 
-    /// Counts a failed handshake.
     pub(super) fn failed(&self, port: Port, reason: Reason) {
         self.failed[port as usize][reason as usize].fetch_add(1, Relaxed);
     }
 
-    /// Counts a reload of changed files.
     pub(super) fn reloaded(&self, audience: Audience, reload: Reload) {
         self.reloads[audience as usize][reload as usize].fetch_add(1, Relaxed);
     }

@@ -20,7 +20,6 @@ use super::certificate::may_serve;
 pub(super) struct PeerVerifier(Arc<dyn ClientCertVerifier>);
 
 impl PeerVerifier {
-    /// Wraps `inner`, which does all other checks.
     pub(super) fn new(inner: Arc<dyn ClientCertVerifier>) -> Self {
         Self(inner)
     }

@@ -170,7 +170,6 @@ pub(super) struct FrameReader {
 }
 
 impl FrameReader {
-    /// Returns the next frame, if it has arrived completely.
     pub(super) fn next(&mut self, frame_bytes_max: usize) -> Result<Option<PeerFrame>, FrameError> {
         match split(&mut self.buffer, frame_bytes_max)? {
             Split::Frame(frame) => {
@@ -199,7 +198,6 @@ impl FrameReader {
         }
     }
 
-    /// Waits for the next frame.
     pub(super) async fn read(
         &mut self,
         input: &mut (impl AsyncRead + Unpin),

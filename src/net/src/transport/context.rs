@@ -23,7 +23,6 @@ pub(super) struct TransportContext {
     pub(super) tuning: Tuning,
     pub(super) counters: Counters,
     pub(super) task_monitor: TaskMonitor,
-    /// The interval of heartbeats to every peer.
     pub(super) heartbeat: Duration,
     /// The number of changes of peers' states.
     health: watch::Sender<u64>,
@@ -62,7 +61,6 @@ impl TransportContext {
         cluster != 0 && *self.cluster.get_or_init(|| cluster) == cluster
     }
 
-    /// Returns whether a peer with this cluster id belongs to the cluster of this node.
     pub(super) fn is_member(&self, cluster: u128) -> bool {
         cluster != 0 && cluster == self.cluster()
     }
@@ -88,7 +86,6 @@ impl TransportContext {
         self.spawn(self.task_monitor.essential(name, task));
     }
 
-    /// Notifies watchers that the state of a peer changed.
     pub(super) fn health_changed(&self) {
         self.health.send_modify(|changes| *changes += 1);
     }
@@ -98,17 +95,14 @@ impl TransportContext {
         self.health.subscribe()
     }
 
-    /// Returns whether the transport was shut down.
     pub(super) fn is_stopped(&self) -> bool {
         *self.stop.borrow()
     }
 
-    /// Signals every task to stop.
     pub(super) fn stop(&self) {
         self.stop.send_replace(true);
     }
 
-    /// Waits until every task has ended.
     pub(super) async fn ended(&self) {
         self.stop.closed().await;
     }
@@ -124,7 +118,6 @@ pub(super) async fn stopped(stop: &mut watch::Receiver<bool>) {
 pub(super) struct LastContact(AtomicU64);
 
 impl LastContact {
-    /// Records that something was just received.
     pub(super) fn record(&self, context: &TransportContext) {
         // The stored value is one more than the time, because 0 means never.
         let at_ms = context.started.elapsed().as_millis() as u64 + 1;

@@ -24,7 +24,6 @@ pub(super) struct FailureDetector {
 }
 
 impl FailureDetector {
-    /// Returns the detector of a peer from which nothing was received yet.
     pub(super) fn new() -> Self {
         let health = Mutex::new(Health::unknown(Instant::now()));
         Self {
@@ -35,17 +34,14 @@ impl FailureDetector {
         }
     }
 
-    /// Returns the health of the peer.
     pub(super) fn health(&self) -> Health {
         *self.health.lock()
     }
 
-    /// Returns the time since anything was received, or `None` if nothing ever was.
     pub(super) fn silent_for(&self, context: &TransportContext) -> Option<Duration> {
         self.last_contact.ago(context)
     }
 
-    /// Records that bytes arrived.
     pub(super) fn record_contact(&self, context: &TransportContext) {
         self.last_contact.record(context);
         self.fresh.store(true, Ordering::Release);
@@ -54,7 +50,6 @@ impl FailureDetector {
         }
     }
 
-    /// Records that a connection to the peer was refused.
     pub(super) fn refused(&self, context: &TransportContext) {
         self.change(context, Health::refused);
     }

@@ -8,7 +8,6 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::Service;
 
-/// The number of bytes in a frame before its body.
 pub(super) const HEADER_BYTES: usize = LENGTH_BYTES + 1 + 1 + 8;
 const LENGTH_BYTES: usize = 4;
 
@@ -21,13 +20,10 @@ pub(super) enum FrameKind {
     Welcome,
     /// The accepting end refuses the connection. The body gives the reason as text.
     Refuse,
-    /// A call.
     Call,
-    /// The response to the call with the same number.
     Response,
     /// The call with the same number will get no response. The body gives the reason as text.
     Dropped,
-    /// A heartbeat.
     Heartbeat,
     /// The notice that the sender became a member of the cluster named in the body.
     Cluster,
@@ -71,17 +67,14 @@ pub(super) enum FrameError {
 }
 
 impl PeerFrame {
-    /// Returns a frame that belongs to no call.
     pub(super) fn control(kind: FrameKind, body: Bytes) -> Self {
         Self { kind, service: 0, call: 0, body }
     }
 
-    /// Returns the size of the encoded frame in bytes.
     pub(super) fn wire_bytes(&self) -> usize {
         HEADER_BYTES + self.body.len()
     }
 
-    /// Writes the part of the frame before its body.
     pub(super) fn put_header(&self, out: &mut BytesMut) {
         let length = self.wire_bytes() - LENGTH_BYTES;
         out.put_u32_le(
@@ -104,7 +97,6 @@ impl PeerFrame {
 /// The result of [`split`].
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Split {
-    /// A complete frame, removed from the buffer.
     Frame(PeerFrame),
     /// The buffer needs at least this many more bytes.
     More(usize),

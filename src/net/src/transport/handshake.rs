@@ -19,7 +19,6 @@ const MAGIC: [u8; 8] = *b"quorate\0";
 /// The version of all peer messages, including the commands and snapshots in them. A node also accepts the
 /// adjacent versions, which allows rolling upgrades (`docs/decisions/rolling-upgrades.md`).
 pub(super) const PROTOCOL_VERSION: u16 = 20;
-/// The versions that this node understands.
 const SUPPORTED_VERSIONS: RangeInclusive<u16> = PROTOCOL_VERSION - 1..=PROTOCOL_VERSION + 1;
 
 /// The reason why two nodes refuse each other.
@@ -58,12 +57,10 @@ pub(super) struct Hello {
     pub(super) node: NodeId,
     pub(super) cluster: u128,
     pub(super) expected: NodeId,
-    /// The version that the dialling node speaks.
     pub(super) version: u16,
 }
 
 impl Hello {
-    /// Encodes the hello as the body of its frame.
     pub(super) fn to_bytes(self) -> Bytes {
         let mut out = BytesMut::new();
         out.put_slice(&MAGIC);
@@ -75,7 +72,6 @@ impl Hello {
         out.freeze()
     }
 
-    /// Decodes a hello from the body of its frame.
     pub(super) fn from_bytes(mut body: Bytes) -> Result<Self, HandshakeError> {
         let mut magic = [0; MAGIC.len()];
         body.try_copy_to_slice(&mut magic)?;
@@ -112,7 +108,6 @@ pub(super) struct Welcome {
 }
 
 impl Welcome {
-    /// Encodes the welcome as the body of its frame.
     pub(super) fn to_bytes(self) -> Bytes {
         let mut out = BytesMut::new();
         out.put_u64_le(self.node);
@@ -120,7 +115,6 @@ impl Welcome {
         out.freeze()
     }
 
-    /// Decodes a welcome from the body of its frame.
     pub(super) fn from_bytes(mut body: Bytes) -> Result<Self, HandshakeError> {
         Ok(Self { node: body.try_get_u64_le()?, cluster: body.try_get_u128_le()? })
     }

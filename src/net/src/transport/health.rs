@@ -74,12 +74,10 @@ pub struct Health {
     pub evidence: Evidence,
     /// The time at which the node entered that state.
     pub since: Instant,
-    /// The number of heartbeat intervals since anything was received from the node.
     missed_heartbeats: u32,
 }
 
 impl Health {
-    /// Returns the health of a newly added peer.
     pub(super) fn unknown(now: Instant) -> Self {
         Self { state: PeerState::Suspect, evidence: Evidence::NoContact, since: now, missed_heartbeats: 0 }
     }
@@ -106,13 +104,11 @@ impl Health {
         self.since.elapsed()
     }
 
-    /// Records that something was received from the node.
     pub(super) fn record_contact(&mut self, now: Instant) {
         self.missed_heartbeats = 0;
         self.enter(PeerState::Alive, Evidence::Contact, now);
     }
 
-    /// Records a heartbeat interval in which nothing was received from the node.
     pub(super) fn missed(&mut self, now: Instant) {
         self.missed_heartbeats = self.missed_heartbeats.saturating_add(1);
         let evidence = if self.evidence == Evidence::Contact { Evidence::Silent } else { self.evidence };
@@ -127,7 +123,6 @@ impl Health {
         }
     }
 
-    /// Records that a connection to the node was refused.
     pub(super) fn refused(&mut self, now: Instant) {
         self.enter(PeerState::Down, Evidence::Refused, now);
     }

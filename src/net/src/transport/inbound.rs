@@ -19,7 +19,6 @@ use super::shared::AcceptedPeer;
 use super::{CallOrigin, Handler, TransportShared};
 use crate::tls::AcceptError;
 
-/// Accepts peers until the transport ends.
 pub(super) async fn accept_all(
     shared: Arc<TransportShared>,
     mut listener: Listener,
@@ -94,7 +93,6 @@ async fn secure(shared: &TransportShared, accepted: PeerStream) -> Option<PeerSt
     None
 }
 
-/// Reads the hello and responds to it.
 async fn handshake(
     shared: &TransportShared,
     stream: &mut PeerStream,

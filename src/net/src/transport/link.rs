@@ -45,7 +45,6 @@ pub(super) struct Link {
 }
 
 impl Link {
-    /// Returns an idle link.
     pub(super) fn new(
         context: Arc<TransportContext>,
         detector: Arc<FailureDetector>,
@@ -93,7 +92,6 @@ impl Link {
         Ok(WaitingCall::new(Arc::clone(self), call, state.pending.add(call)))
     }
 
-    /// Returns whether there is a connection.
     pub(super) fn is_connected(&self) -> bool {
         self.state.lock().phase == LinkPhase::Connected
     }
@@ -144,7 +142,6 @@ impl Link {
         self.stop.send_replace(true);
     }
 
-    /// Returns the present state of the link.
     pub(super) fn stats(&self) -> PeerStats {
         let state = self.state.lock();
         PeerStats {
@@ -302,7 +299,6 @@ struct LinkState {
 }
 
 impl LinkState {
-    /// Returns the state of a link that was never used.
     fn idle() -> Self {
         Self {
             phase: LinkPhase::Idle,
@@ -314,7 +310,6 @@ impl LinkState {
         }
     }
 
-    /// Queues a heartbeat, unless other frames are queued.
     fn heartbeat(&mut self, wake: &Notify) {
         if self.queue.len() == 0 {
             self.queue.push_first(PeerFrame::control(FrameKind::Heartbeat, Bytes::new()));
@@ -333,12 +328,10 @@ pub(super) struct WaitingCall {
 }
 
 impl WaitingCall {
-    /// Returns the handle of call number `call` on `link`.
     fn new(link: Arc<Link>, call: u64, result: oneshot::Receiver<CallResult>) -> Self {
         Self { link, call, result, done: false }
     }
 
-    /// Waits up to `timeout` for the response.
     pub(super) async fn wait(mut self, timeout: Duration) -> Result<Bytes, CallError> {
         let result = tokio::time::timeout(timeout, &mut self.result).await;
         self.done = result.is_ok();

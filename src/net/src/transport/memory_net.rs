@@ -13,9 +13,7 @@ use tokio::sync::mpsc;
 
 use super::{Net, SimulatedListener, SimulatedNet, SimulatedStream};
 
-/// The capacity of a pipe in bytes.
 const PIPE_BYTES: usize = 64 << 10;
-/// The most connections that wait to be accepted.
 const BACKLOG_MAX: usize = 16;
 
 /// The listeners of a simulated network by address. Clones are the same network.

@@ -29,7 +29,6 @@ pub enum Net {
 }
 
 impl Net {
-    /// Connects to `addr`, given as host and port.
     pub(super) async fn connect(&self, addr: &str) -> io::Result<PeerStream> {
         match self {
             Self::Tcp => Ok(PeerStream::Tcp(TcpStream::connect(addr).await?)),
@@ -44,7 +43,6 @@ impl Net {
         }
     }
 
-    /// Listens at `addr`.
     pub(super) async fn listen(&self, addr: SocketAddr) -> io::Result<Listener> {
         match self {
             Self::Tcp | Self::Tls(_) => Ok(Listener::Tcp(TcpListener::bind(addr).await?)),
@@ -78,7 +76,6 @@ pub(super) enum Listener {
 }
 
 impl Listener {
-    /// Returns the address that was bound.
     pub(super) fn local_addr(&self) -> io::Result<SocketAddr> {
         match self {
             Self::Tcp(tcp) => tcp.local_addr(),
@@ -87,7 +84,6 @@ impl Listener {
         }
     }
 
-    /// Waits for the next connection.
     pub(super) async fn accept(&mut self) -> io::Result<PeerStream> {
         match self {
             Self::Tcp(tcp) => Ok(PeerStream::Tcp(tcp.accept().await?.0)),
@@ -106,7 +102,6 @@ pub(super) enum PeerStream {
 }
 
 impl PeerStream {
-    /// Makes the system send small writes at once.
     pub(super) fn set_nodelay(&self) -> io::Result<()> {
         match self {
             Self::Tcp(tcp) => tcp.set_nodelay(true),

@@ -5,15 +5,12 @@ use std::time::Duration;
 
 /// The timeout of one attempt to connect, including hello and welcome.
 pub(super) const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
-/// The time within which an accepted connection must send its hello.
 pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval at which each end of a connection checks for silence, and sends a heartbeat if it is idle.
 pub(super) const LIVENESS_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of missed heartbeats after which deferrable messages are no longer sent to a peer.
 pub(super) const QUIET_HEARTBEATS: u32 = 3;
-/// The number of missed heartbeats after which a peer is suspect.
 pub(super) const SUSPECT_HEARTBEATS: u32 = 6;
-/// The number of missed heartbeats after which a suspect peer counts as down.
 pub(super) const DOWN_HEARTBEATS: u32 = 40;
 /// The number of liveness intervals without any data after which a connection is closed, since the other end
 /// may have vanished.
@@ -21,21 +18,18 @@ pub(super) const SILENT_INTERVALS_MAX: u32 = 5;
 /// The pause before the second attempt to connect. It doubles up to [`BACKOFF_MAX`]. Failed accepts use it
 /// too.
 pub(super) const BACKOFF_MIN: Duration = Duration::from_millis(10);
-/// The longest pause between two attempts to connect.
 pub(super) const BACKOFF_MAX: Duration = Duration::from_millis(500);
 /// The time without calls after which an unreachable peer is no longer dialled.
 pub(super) const REDIAL_FOR: Duration = Duration::from_secs(30);
 /// Maximum number of inbound peer connections: two lanes from each node, plus headroom for connections that
 /// are being replaced.
 pub(super) const INBOUND_CONNECTIONS_MAX: usize = 4 * quorate_common::limits::NODES_MAX;
-/// Maximum size of a handshake frame, in bytes.
 pub(super) const HELLO_BYTES_MAX: usize = 512;
 /// The size at which a batch of frames for one write is full.
 pub(super) const WRITE_BATCH_BYTES: usize = 1 << 20;
 /// The largest body that is copied next to its header. Larger bodies are written from where they are in
 /// memory.
 pub(super) const COPY_BYTES_MAX: usize = 16 << 10;
-/// The buffer space offered to each read.
 pub(super) const READ_BUFFER_BYTES: usize = 64 << 10;
 
 /// The values that tests make smaller.

@@ -46,7 +46,6 @@ impl Peer {
 pub(super) struct Peers(RwLock<BTreeMap<NodeId, Peer>>);
 
 impl Peers {
-    /// Adds a peer, or moves it to another address.
     pub(super) fn set(&self, context: &Arc<TransportContext>, node: NodeId, addr: &str) {
         let mut peers = self.0.write();
         let old = peers.get(&node);
@@ -60,21 +59,18 @@ impl Peers {
         }
     }
 
-    /// Forgets a peer.
     pub(super) fn remove(&self, node: NodeId) {
         if let Some(peer) = self.0.write().remove(&node) {
             peer.close("the peer was removed");
         }
     }
 
-    /// Forgets all peers.
     pub(super) fn shut_down(&self) {
         std::mem::take(&mut *self.0.write())
             .into_values()
             .for_each(|peer| peer.close("this node shuts down"));
     }
 
-    /// Returns the link of a peer for a lane.
     pub(super) fn link(&self, node: NodeId, lane: Lane) -> Result<Arc<Link>, CallError> {
         let peers = self.0.read();
         let peer = peers.get(&node);
@@ -85,12 +81,10 @@ impl Peers {
         }))
     }
 
-    /// Returns the failure detector of a peer.
     pub(super) fn detector(&self, node: NodeId) -> Option<Arc<FailureDetector>> {
         self.0.read().get(&node).map(|peer| Arc::clone(&peer.detector))
     }
 
-    /// Returns the health of every peer.
     pub(super) fn health(&self) -> Vec<(NodeId, Health)> {
         self.0.read().iter().map(|(&node, peer)| (node, peer.detector.health())).collect()
     }
@@ -103,12 +97,10 @@ impl Peers {
         }
     }
 
-    /// Announces the cluster of this node to every connected peer.
     pub(super) fn announce_cluster(&self) {
         self.0.read().values().flat_map(Peer::links).for_each(|link| link.announce_cluster());
     }
 
-    /// Returns the present state of every lane, ordered by node.
     pub(super) fn stats(&self) -> Vec<PeerStats> {
         let mut stats: Vec<_> =
             self.0.read().values().flat_map(Peer::links).map(|link| link.stats()).collect();

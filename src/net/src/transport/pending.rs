@@ -11,7 +11,6 @@ use super::frame::{FrameKind, PeerFrame};
 /// The result of a call.
 pub(super) type CallResult = Result<Bytes, CallError>;
 
-/// Returns the result in a frame that ends a call: a response, or the notice that there will be none.
 pub(super) fn result_of(frame: PeerFrame) -> CallResult {
     match frame.kind {
         FrameKind::Dropped => Err(CallError::Lost(String::from_utf8_lossy(&frame.body).into_owned())),
@@ -33,12 +32,10 @@ pub(super) struct Pending {
 }
 
 impl Pending {
-    /// Returns the number of pending calls.
     pub(super) fn len(&self) -> usize {
         self.calls.len()
     }
 
-    /// Adds a call that is not sent yet.
     pub(super) fn add(&mut self, call: u64) -> oneshot::Receiver<CallResult> {
         let (result_tx, result) = oneshot::channel();
         self.calls.insert(call, PendingCall { result_tx, sent: false });

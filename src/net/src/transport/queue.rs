@@ -19,22 +19,18 @@ pub(super) struct SendQueue {
 }
 
 impl SendQueue {
-    /// Returns an empty queue with these limits.
     pub(super) fn new(messages_max: usize, bytes_max: usize) -> Self {
         Self { frames: VecDeque::new(), bytes: 0, messages_max, bytes_max }
     }
 
-    /// Returns the number of frames in the queue.
     pub(super) fn len(&self) -> usize {
         self.frames.len()
     }
 
-    /// Returns the number of bytes in the queue.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Adds a frame at the end.
     pub(super) fn push(&mut self, frame: PeerFrame) -> Result<(), Full> {
         let bytes = self.bytes + frame.wire_bytes();
         if self.frames.len() >= self.messages_max || bytes > self.bytes_max {
@@ -66,7 +62,6 @@ impl SendQueue {
         }
     }
 
-    /// Removes all frames.
     pub(super) fn clear(&mut self) {
         self.frames.clear();
         self.bytes = 0;

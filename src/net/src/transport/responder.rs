@@ -33,7 +33,6 @@ impl Responder {
         Self { route: Some(Route::Here(result)) }
     }
 
-    /// Returns the handle for a call that came over a connection.
     pub(super) fn peer(outbox: Arc<Outbox>, call: u64) -> Self {
         Self { route: Some(Route::Peer { outbox, call }) }
     }
@@ -85,7 +84,6 @@ enum Closed {
 }
 
 impl Outbox {
-    /// Returns an empty outbox.
     pub(super) fn new() -> Self {
         let queue = SendQueue::new(PEER_QUEUE_MESSAGES_MAX, PEER_QUEUE_BYTES_MAX);
         Self { state: Mutex::new(OutboxState { queue, closed: None }), wake: Notify::new() }
@@ -109,7 +107,6 @@ impl Outbox {
         self.wake.notify_one();
     }
 
-    /// Queues a heartbeat, unless other frames are queued.
     pub(super) fn heartbeat(&self) {
         let mut state = self.state.lock();
         if state.queue.len() == 0 {
@@ -124,7 +121,6 @@ impl Outbox {
         self.wake.notify_one();
     }
 
-    /// Moves the next responses to `batch`.
     pub(super) fn take(&self, batch: &mut Vec<PeerFrame>) -> Result<(), CloseReason> {
         let mut state = self.state.lock();
         match state.closed {
@@ -135,7 +131,6 @@ impl Outbox {
         Ok(())
     }
 
-    /// Returns the notification that wakes the writer.
     pub(super) fn wake(&self) -> &Notify {
         &self.wake
     }

@@ -40,7 +40,6 @@ pub(super) struct AcceptedPeer {
 }
 
 impl TransportShared {
-    /// Binds the listener.
     pub(super) async fn bind(config: TransportConfig, tuning: Tuning) -> io::Result<Self> {
         let taken = |error: io::Error| {
             let text = format!("cannot listen for peers on {}: {error}", config.listen);
@@ -58,7 +57,6 @@ impl TransportShared {
         })
     }
 
-    /// Starts to accept peers.
     pub(super) fn serve(self: &Arc<Self>, handler: Arc<dyn Handler>) {
         let Some(listener) = self.listener.lock().take() else { return };
         *self.handler.lock() = Some(Arc::clone(&handler));
@@ -67,7 +65,6 @@ impl TransportShared {
         self.context.spawn_essential("heartbeats", failure_detector::run_heartbeats(Arc::clone(self)));
     }
 
-    /// Sets the cluster id and announces it to the peers.
     pub(super) fn set_cluster(&self, cluster: u128) {
         if !self.context.set_cluster(cluster) {
             let (ours, requested) = (self.context.cluster(), cluster);
@@ -84,14 +81,12 @@ impl TransportShared {
         self.inbound.lock().values().filter(|peer| peer.node == node).for_each(|peer| peer.outbox.close());
     }
 
-    /// Records that something was received from a node.
     pub(super) fn record_contact(&self, node: NodeId) {
         if let Some(detector) = self.peers.detector(node) {
             detector.record_contact(&self.context);
         }
     }
 
-    /// Passes a call of this node to itself to its own handler.
     pub(super) async fn call_self(
         &self,
         service: Service,
@@ -110,7 +105,6 @@ impl TransportShared {
         }
     }
 
-    /// Returns the counters and the state of the transport.
     pub(super) fn stats(&self) -> TransportStats {
         let counters = &self.context.counters;
         TransportStats {
@@ -126,7 +120,6 @@ impl TransportShared {
         }
     }
 
-    /// Stops the transport and waits until its tasks have ended.
     pub(super) async fn shutdown(&self) {
         self.context.stop();
         self.peers.shut_down();

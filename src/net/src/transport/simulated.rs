@@ -13,8 +13,6 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 /// The access of one node to a simulated network.
 pub trait SimulatedNet: Debug + Send + Sync {
-    /// Connects to the listener at `addr`, such as `10.0.0.1:4200`. Waits until the connection is accepted or
-    /// refused.
     fn connect(&self, addr: &str) -> BoxFuture<'static, io::Result<Box<dyn SimulatedStream>>>;
     /// Listens at `addr`, until the listener is dropped.
     ///

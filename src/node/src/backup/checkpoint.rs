@@ -35,7 +35,6 @@ struct GroupCheckpoint {
 /// Describes a group's checkpoint to the node that coordinates the backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CheckpointInfo {
-    /// The node that stores the checkpoint.
     pub(crate) node: quorate_base::NodeId,
     pub(crate) slots: Vec<SlotSpan>,
     pub(crate) version: u64,
@@ -101,7 +100,6 @@ impl Checkpoints {
         blocking::free(gone);
     }
 
-    /// Reads a page of a checkpoint.
     pub(crate) async fn page(
         &self,
         PageRequest { checkpoint, from, last }: PageRequest,
@@ -132,13 +130,11 @@ impl GroupCheckpoint {
     }
 }
 
-/// Encodes a page.
 pub(crate) fn put_page(out: &mut Vec<u8>, page: &BackupPage) {
     put_value(out, &(page.next, page.keys));
     put_bytes(out, &page.records);
 }
 
-/// Decodes a page.
 pub(crate) fn page(input: &mut Decoder) -> Result<BackupPage, DecodeError> {
     let (next, keys) = input.value()?;
     Ok(BackupPage { next, keys, records: input.bytes()? })

@@ -330,7 +330,6 @@ impl Drop for ClusterCheckpoint {
 }
 
 impl Backups {
-    /// Reads a page from the node that stores the checkpoint.
     async fn checkpoint_page(&self, node: NodeId, request: PageRequest) -> Result<BackupPage> {
         if self.storage.is_draining() {
             return Err(Error::of_read(ErrorKind::NotReady, "the node is stopping"));

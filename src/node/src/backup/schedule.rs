@@ -15,7 +15,6 @@ use crate::metadata::META_GROUP;
 use crate::metadata::store::MetadataChange;
 
 impl Backups {
-    /// Background task that takes each scheduled backup when it is due.
     pub(crate) async fn run_backup_schedule(self: Arc<Self>) {
         let mut pause = BACKUP_CHECK_INTERVAL;
         loop {

@@ -24,7 +24,6 @@ pub(crate) struct LedGroup {
     pub(crate) operations: Option<u64>,
     /// The size of the group's map in bytes.
     pub(crate) bytes: u64,
-    /// The group's voters.
     pub(crate) voters: BTreeSet<NodeId>,
     /// Whether the leader has recently lost contact with a majority. It does not step down in that case.
     pub(crate) lacks_quorum: bool,
@@ -49,7 +48,6 @@ impl LeaderDiscovery {
         Self { storage, requests, metadata, admin, loads }
     }
 
-    /// Returns the groups that this node leads.
     pub(super) fn led_groups(&self) -> Vec<LedGroup> {
         let leading = self.storage.replicas.all().into_iter().filter(|replica| replica.leads());
         let led = leading.filter_map(|replica| {
@@ -108,7 +106,7 @@ impl LeaderDiscovery {
     }
 }
 
-/// Returns a group's leader and its report. If several nodes claim leadership, the highest term wins.
+/// If several nodes claim leadership, the highest term wins.
 pub(crate) fn leader_of(
     group: GroupId,
     responses: &BTreeMap<NodeId, Vec<LedGroup>>,

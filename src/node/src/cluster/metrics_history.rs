@@ -40,7 +40,6 @@ impl MetricsHistory {
         Self { storage, requests, admin, loads, periods: Mutex::default() }
     }
 
-    /// Background task that records this node's metrics once per period.
     pub(crate) async fn run(self: Arc<Self>) {
         let mut before = self.sample();
         loop {
@@ -63,7 +62,6 @@ impl MetricsHistory {
         }
     }
 
-    /// Returns this node's recorded periods.
     pub(super) fn own_history(&self) -> Vec<PeriodView> {
         self.periods.lock().iter().cloned().collect()
     }

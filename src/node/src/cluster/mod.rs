@@ -201,7 +201,6 @@ impl Cluster {
         })
     }
 
-    /// Passes an admin request to the part that handles it.
     async fn dispatch(self: Arc<Self>, request: AdminRequest) -> JsonResponse {
         match request {
             AdminRequest::Node => json_response(&self.status.own_view()),

@@ -208,7 +208,6 @@ impl Operations {
     }
 }
 
-/// Creates an operation that starts now on node `by`.
 pub(crate) fn new_operation(
     by: NodeId,
     kind: &str,

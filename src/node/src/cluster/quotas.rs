@@ -43,7 +43,6 @@ impl Quotas {
         Self { storage, requests, metadata, admin }
     }
 
-    /// Background task that keeps this node's groups within their quotas.
     pub(crate) async fn enforce(self: Arc<Self>) {
         let mut changed = self.metadata.subscribe();
         let this = &*self;
@@ -132,7 +131,6 @@ impl Quotas {
 /// How much of the cluster's memory each group may use.
 struct Shares<'a> {
     metadata: &'a ClusterMetadata,
-    /// The number of slots of each group.
     slots: BTreeMap<GroupId, u64>,
     /// For each node, the memory available for keys and the number of slots it stores.
     nodes: BTreeMap<NodeId, (u64, u64)>,

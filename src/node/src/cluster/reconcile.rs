@@ -45,8 +45,6 @@ pub(crate) struct Reconciler {
 }
 
 impl Reconciler {
-    /// Background task that reconciles whenever the metadata changes, and at least every
-    /// [`RECONCILE_INTERVAL`].
     pub(crate) async fn run(self: Arc<Self>) {
         let mut changed = self.metadata.subscribe();
         loop {

@@ -51,7 +51,6 @@ impl Status {
         Self { storage, requests, metadata, admin, me, security }
     }
 
-    /// Returns the entry of this node in the list of members.
     pub(crate) fn own_view(&self) -> NodeView {
         let groups = self.storage.replicas.all();
         let disk = self.storage.disk.state();
@@ -84,8 +83,7 @@ impl Status {
             .is_some_and(|metadata| metadata.eviction_of(DEFAULT_NAMESPACE) != EvictionPolicy::None)
     }
 
-    /// Returns the disk usage of the log and snapshots. The snapshot size is cached, because the snapshot
-    /// store may block on I/O.
+    /// The snapshot size is cached, because the snapshot store may block on I/O.
     fn disk_bytes(&self) -> u64 {
         self.storage.replicas.deps().log.stats().disk_bytes + self.storage.snapshots.disk_bytes()
     }
@@ -241,13 +239,11 @@ impl Status {
         }
     }
 
-    /// Fails with the reason if the disk cannot accept client writes.
     fn disk_check(&self) -> std::result::Result<(), String> {
         self.storage.replicas.deps().log.health().map_err(|error| error.to_string())?;
         self.storage.disk.state().full.map_or(Ok(()), |why| Err(format!("full, writes are refused: {why}")))
     }
 
-    /// Returns the state of a group that this node leads.
     pub(super) fn leader_view(&self, group: GroupId, digest: bool) -> Result<GroupView> {
         let replica = self.storage.replica(group)?;
         if !replica.leads() {

@@ -74,7 +74,6 @@ impl Bootstrap {
         }
     }
 
-    /// Returns the description that this node sends in probes and join requests.
     pub(crate) fn applicant(&self) -> Applicant {
         Applicant {
             spec: self.me.clone(),
@@ -127,7 +126,6 @@ impl Bootstrap {
         rpc::from_json(&response).ok()
     }
 
-    /// Bootstraps the cluster if enough nodes were discovered and this one has the lowest id.
     async fn bootstrap_if_complete(
         self: &Arc<Self>,
         fresh: BTreeMap<NodeId, Applicant>,
@@ -224,7 +222,6 @@ impl Bootstrap {
         self.open_initial_groups(&plan).await
     }
 
-    /// Sends the bootstrap plan to the other initial members in the background.
     fn announce_bootstrap(self: &Arc<Self>, plan: &BootstrapPlan) {
         let known =
             self.storage.identity.lock().identity.cluster.as_ref().map(|cluster| cluster.peers.clone());
@@ -237,8 +234,7 @@ impl Bootstrap {
         self.tasks.lock().extend(tasks);
     }
 
-    /// Sends the bootstrap plan to one initial member, retrying until it accepts, so that a coordinator crash
-    /// leaves no node out. Stops early once the cluster is running, because the node can then join normally.
+    /// Retries until accepted or the cluster runs, so that a coordinator crash leaves no node out.
     async fn announce_bootstrap_to(self: Arc<Self>, node: NodeId, addr: String, plan: BootstrapPlan) {
         loop {
             match self.request_consent(&addr, rpc::BOOTSTRAP_COMMIT, rpc::json(&plan)).await {
@@ -252,7 +248,6 @@ impl Bootstrap {
         }
     }
 
-    /// Opens and initialises the groups in which this node is an initial voter.
     async fn open_initial_groups(self: &Arc<Self>, plan: &BootstrapPlan) -> anyhow::Result<()> {
         for (group, replicas) in plan.placement() {
             let Some(rank) = replicas.iter().position(|&node| node == self.storage.id) else { continue };
@@ -287,8 +282,7 @@ impl Bootstrap {
         }
     }
 
-    /// Sends a join request to `seed`, a cluster member. This can fail if the seed is partitioned or was
-    /// removed without knowing it, in which case the caller tries another seed.
+    /// Can fail if `seed` is partitioned or was removed without knowing it; the caller tries another.
     async fn join(&self, seed: &str) -> anyhow::Result<()> {
         if self.storage.cluster_id().is_some() {
             // Meanwhile this node has joined through another seed or received a bootstrap plan.
@@ -327,7 +321,6 @@ impl Bootstrap {
         Ok(())
     }
 
-    /// Handles a probe from a fresh node.
     pub(crate) fn handle_probe(&self, applicant: &Applicant) -> ProbeResponse {
         if self.storage.cluster_id().is_none() {
             return ProbeResponse::Fresh(self.applicant());
@@ -370,7 +363,6 @@ impl Bootstrap {
         self.commit_bootstrap(plan).await.err().map(|error| format!("{error:#}"))
     }
 
-    /// Handles a request to join or rejoin the cluster.
     pub(crate) async fn handle_join(self: Arc<Self>, applicant: Applicant) -> JsonResponse {
         let Some(cluster_id) = self.storage.cluster_id() else {
             return Err(Error::not_applied(

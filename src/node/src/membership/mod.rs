@@ -88,7 +88,6 @@ pub struct Membership {
     metadata: Arc<MetadataStore>,
     admin: Arc<AdminClient>,
     operations: Arc<Operations>,
-    /// Groups for which this node is running a membership change.
     changing: GroupLocks,
 }
 
@@ -126,8 +125,7 @@ impl Membership {
         self.admin.query_leader(group, &AdminRequest::Change { group, change, reason }).await
     }
 
-    /// Starts a membership change of a group that this node leads. Invalid changes are rejected immediately;
-    /// valid ones run in the background.
+    /// Invalid changes are rejected immediately; valid ones run in the background.
     pub(crate) async fn change_group_local(
         self: &Arc<Self>,
         group: GroupId,
@@ -224,7 +222,6 @@ impl Membership {
             .await
     }
 
-    /// Completes interrupted joint-consensus changes in the groups that this node leads.
     pub(crate) async fn end_joint_changes(&self) {
         let halfway =
             self.storage.replicas.all().into_iter().filter(|group| group.leads() && group.is_joint());
@@ -333,8 +330,7 @@ impl Membership {
         Err(Error::unknown(ErrorKind::Timeout, detail).group(META_GROUP))
     }
 
-    /// Waits until a node can be removed from a group without losing quorum. Retries for a while, because a
-    /// new leader may not have contacted every voter yet.
+    /// Retries for a while, because a new leader may not have contacted every voter yet.
     async fn await_removable(&self, group: GroupId, node: NodeId) -> Result<()> {
         let until = Instant::now() + VOTER_ACKED_WITHIN;
         loop {
@@ -413,8 +409,7 @@ impl Membership {
     }
 }
 
-/// Returns the correct replica set for a group if the metadata differs from it. Learners that the metadata
-/// does not list are still catching up, and are left out.
+/// Learners that the metadata does not list are still catching up, and are left out.
 fn corrected(metadata: &ClusterMetadata, group: &Group) -> Option<BTreeSet<NodeId>> {
     let (named, mut replicas) = (metadata.groups.get(&group.id())?, group.voters());
     if *named != replicas {
@@ -443,7 +438,6 @@ fn check_removable(view: &GroupView, node: NodeId) -> Result<()> {
     Err(Error::not_applied(ErrorKind::WouldLoseQuorum, detail).group(group))
 }
 
-/// Converts a group's membership error to a client error.
 pub(crate) fn change_error(group: GroupId, error: ChangeError) -> Error {
     let detail = error.to_string();
     let error = match error {

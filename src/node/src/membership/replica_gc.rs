@@ -32,7 +32,6 @@ use crate::storage::Storage;
 pub(crate) struct ReplicaGc {
     storage: Arc<Storage>,
     admin: Arc<AdminClient>,
-    /// When each leaderless local replica lost its leader.
     leaderless: Mutex<BTreeMap<GroupId, Instant>>,
 }
 
@@ -115,7 +114,6 @@ impl ReplicaGc {
         self.admin.query_leader(group, &request).await.unwrap_or(false)
     }
 
-    /// Deletes this node's replicas of removed groups.
     pub(crate) async fn retire_removed(&self, metadata: &ClusterMetadata) {
         for &group in &metadata.removed_groups {
             if self.storage.replicas.get(group).is_none() {

@@ -26,7 +26,6 @@ use crate::ring::SlotTable;
 /// The kinds of operation that migrate slots. Only one may run at a time.
 pub(crate) const SLOT_MIGRATION_KINDS: [&str; 3] = ["move-slots", "add-groups", "remove-group"];
 
-/// Group 0, which stores the cluster metadata.
 pub(crate) const META_GROUP: GroupId = 0;
 
 /// The parameters that a cluster is bootstrapped with. Every initial member derives the same initial state
@@ -34,7 +33,6 @@ pub(crate) const META_GROUP: GroupId = 0;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BootstrapPlan {
     pub(crate) cluster_id: String,
-    /// The node that coordinated the bootstrap.
     pub(crate) coordinator: NodeId,
     pub(crate) initial_members: BTreeMap<NodeId, Member>,
     pub(crate) groups: u32,
@@ -70,12 +68,10 @@ pub(crate) struct ClusterMetadata {
     pub(crate) nodes: BTreeMap<NodeId, Member>,
     /// The ids of removed nodes, which are never reused.
     pub(crate) removed: BTreeSet<NodeId>,
-    /// Nodes that are being drained of replicas.
     pub(crate) drained: BTreeSet<NodeId>,
     /// The nodes that replicate each data group. Raft membership is authoritative; group leaders copy it
     /// here.
     pub(crate) groups: BTreeMap<GroupId, BTreeSet<NodeId>>,
-    /// The replication factor.
     pub(crate) replication: usize,
     /// Whether automatic rebalancing of replicas and leaders is enabled.
     pub(crate) rebalances: bool,
@@ -104,13 +100,11 @@ pub(crate) struct ClusterMetadata {
 }
 
 impl Member {
-    /// Creates a member from a node's addresses and the id of its data directory.
     pub(crate) fn new(spec: MemberSpec, store: Option<String>) -> Self {
         let MemberSpec { id: _, http, peer, zone, resp, resp_cluster } = spec;
         Self { http, peer, zone, resp, resp_cluster, store }
     }
 
-    /// Returns the member's id, addresses and zone.
     pub(crate) fn spec(&self, id: NodeId) -> MemberSpec {
         let Self { http, peer, zone, resp, resp_cluster, .. } = self.clone();
         MemberSpec { id, http, peer, zone, resp, resp_cluster }
@@ -130,7 +124,6 @@ impl BootstrapPlan {
         data.chain([(META_GROUP, meta)]).collect()
     }
 
-    /// Returns the cluster's initial metadata.
     pub(crate) fn initial_metadata(&self) -> ClusterMetadata {
         let placement = self.placement();
         let data = placement.iter().filter(|(group, _)| **group != META_GROUP);
@@ -163,16 +156,13 @@ impl BootstrapPlan {
 /// Why a node may not join the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum JoinRejection {
-    /// The id is registered with a different data directory.
     #[error(
         "node id {0} is registered with another disk: a wiped node has lost its votes, so it must rejoin \
          under an id that was never used (remove the old one with `quorate member remove {0}`)"
     )]
     OtherDisk(NodeId),
-    /// The id belongs to a removed node.
     #[error("node id {0} was removed from this cluster; ids are never used again, so choose a new one")]
     Removed(NodeId),
-    /// The cluster is full.
     #[error("the cluster already has the maximum number of nodes")]
     Full,
 }
@@ -186,13 +176,11 @@ impl ClusterMetadata {
         numbered.or_else(|| self.namespaces.get(name).copied())
     }
 
-    /// Returns a namespace's eviction policy, falling back to that of the default namespace.
     pub(crate) fn eviction_of(&self, namespace: NamespaceId) -> EvictionPolicy {
         self.setting_of(namespace, |settings| settings.eviction).unwrap_or_default()
     }
 
-    /// Returns a namespace's replication mode. It is never inherited: each namespace must opt in to weaker
-    /// durability.
+    /// Never inherited: each namespace must opt in to weaker durability.
     pub(crate) fn replication_of(&self, namespace: NamespaceId) -> ReplicationMode {
         self.settings.get(&namespace).and_then(|settings| settings.replication).unwrap_or_default()
     }
@@ -202,7 +190,6 @@ impl ClusterMetadata {
         self.settings.keys().any(|namespace| self.replication_of(*namespace) != ReplicationMode::Sync)
     }
 
-    /// Returns a setting of a namespace, or that of the default one if it has none of its own.
     pub(crate) fn setting_of<'a, T>(
         &'a self,
         namespace: NamespaceId,
@@ -212,7 +199,6 @@ impl ClusterMetadata {
         own(namespace).or_else(|| own(DEFAULT_NAMESPACE))
     }
 
-    /// Returns the TTL policy of each namespace that has one.
     pub(crate) fn ttl_policies(&self) -> TtlPolicies {
         let own = |(id, settings): (&NamespaceId, &NamespaceSettings)| Some((*id, settings.ttl_policy()?));
         self.settings.iter().filter_map(own).collect()
@@ -223,7 +209,6 @@ impl ClusterMetadata {
         self.settings.iter().filter_map(|(id, settings)| Some((*id, settings.operations_per_second?)))
     }
 
-    /// Checks whether a node may join or rejoin the cluster with the given data directory id.
     pub(crate) fn admits(&self, node: NodeId, store: Option<&str>) -> Result<(), JoinRejection> {
         if self.removed.contains(&node) {
             return Err(JoinRejection::Removed(node));
@@ -260,18 +245,15 @@ impl ClusterMetadata {
         self.nodes.contains_key(&node) && !self.has_running(&["remove-member"], node)
     }
 
-    /// Returns whether an operation of one of these kinds is running for a node.
     fn has_running(&self, kinds: &[&str], node: NodeId) -> bool {
         self.running()
             .any(|operation| operation.node == Some(node) && kinds.contains(&operation.kind.as_str()))
     }
 
-    /// Returns the running operations.
     pub(crate) fn running(&self) -> impl Iterator<Item = &Operation> {
         self.operations.iter().filter(|operation| operation.state == OperationState::Running)
     }
 
-    /// Returns the slot table.
     pub(crate) fn table(&self) -> SlotTable {
         SlotTable::from_ranges(self.slots.iter().copied()).unwrap_or_default()
     }
@@ -343,7 +325,7 @@ impl ClusterMetadata {
         is_allowed.then_some(group)
     }
 
-    /// Records a slot migration operation. Returns `false` and changes nothing if one is already running.
+    /// Returns `false` and changes nothing if a migration is already running.
     pub(crate) fn begin_migration(&mut self, operation: &Operation) -> bool {
         let is_free = !self.running().any(|known| SLOT_MIGRATION_KINDS.contains(&&*known.kind));
         if is_free {
@@ -385,19 +367,16 @@ impl ClusterMetadata {
         lost
     }
 
-    /// Returns whether an operation is still running, and has not been cancelled.
     pub(crate) fn is_running(&self, id: &str) -> bool {
         self.running().any(|known| known.id == id)
     }
 
-    /// Returns the group that owns a slot.
     pub(crate) fn group_of(&self, slot: u16) -> Option<GroupId> {
         let at = self.slots.partition_point(|range| range.last < slot);
         self.slots.get(at).filter(|range| range.first <= slot).map(|range| range.group)
     }
 
-    /// Updates an operation's record, or inserts it at the front. If the list is full, the oldest finished
-    /// operation is dropped.
+    /// If the list is full, the oldest finished operation is dropped.
     pub(crate) fn record(&mut self, operation: Operation) {
         match self.operations.iter_mut().find(|known| known.id == operation.id) {
             Some(known) => *known = operation,

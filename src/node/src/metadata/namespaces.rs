@@ -103,7 +103,6 @@ impl Namespaces {
     }
 }
 
-/// Creates a namespace with the next unused id.
 fn create(metadata: &mut ClusterMetadata, name: &str) -> Result<NamespaceId> {
     let known = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     let fits = (1..=NAMESPACE_NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(known);

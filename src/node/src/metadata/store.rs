@@ -29,8 +29,7 @@ fn key() -> Key {
     Key::new(SYSTEM, b"cluster").expect("the key has a valid length")
 }
 
-/// Returns the key of the token registry. Tokens are stored apart from the metadata because they change
-/// independently and must not be displayed with it.
+/// Tokens are kept apart from the metadata: they change independently and must not be displayed.
 pub(super) fn tokens_key() -> Key {
     Key::new(SYSTEM, b"tokens").expect("the key has a valid length")
 }
@@ -53,7 +52,6 @@ impl<T> MetadataChange<T> {
 pub(crate) struct MetadataStore {
     storage: Arc<Storage>,
     requests: Arc<Requests>,
-    /// The cluster metadata according to the local meta group replica.
     current: watch::Sender<Option<Arc<ClusterMetadata>>>,
 }
 
@@ -74,7 +72,6 @@ impl MetadataStore {
         Ok((parse(&entry)?, entry.version))
     }
 
-    /// Reads a key from the meta group, linearizably.
     pub(super) async fn read_entry(&self, key: Key) -> Result<Option<Entry>> {
         let read = GroupRead {
             group: META_GROUP,
@@ -111,12 +108,10 @@ impl MetadataStore {
         ))
     }
 
-    /// Writes the metadata if `condition` is met, and returns whether it was.
     pub(crate) async fn write(&self, metadata: &ClusterMetadata, condition: Condition) -> Result<bool> {
         self.write_entry(key(), to_json(metadata)?, condition).await
     }
 
-    /// Stores a JSON document if `condition` is met, and returns whether it was.
     pub(super) async fn write_entry(&self, key: Key, json: Vec<u8>, condition: Condition) -> Result<bool> {
         let (value, content, expiry) = (json.into(), Content::Json, Expiry::Never);
         let set = Set { key, value, content, expiry, condition };
@@ -127,7 +122,6 @@ impl MetadataStore {
         }
     }
 
-    /// Executes one command in the meta group.
     pub(super) async fn execute(&self, command: Command) -> Result<Reply> {
         let batch = Batch::new(&[command]);
         let replies = self.requests.write_group(META_GROUP, batch, Instant::now() + META_TIMEOUT).await?;
@@ -163,13 +157,11 @@ impl MetadataStore {
         }
     }
 
-    /// Fails if a group does not exist.
     pub(crate) fn check_group(&self, group: GroupId) -> Result<()> {
         let known = group == META_GROUP || self.requests.require_metadata()?.groups.contains_key(&group);
         if known { Ok(()) } else { Err(unknown_group(group)) }
     }
 
-    /// Reads the latest metadata before a change. A failure is reported as not applied.
     pub(crate) async fn read_for_update(&self) -> Result<ClusterMetadata> {
         Ok(self.read().await.map_err(nothing_written)?.0)
     }
@@ -179,18 +171,15 @@ impl MetadataStore {
         self.current.borrow().clone()
     }
 
-    /// Returns a receiver that sees each new version of the local copy.
     pub(crate) fn subscribe(&self) -> MetadataReceiver {
         self.current.subscribe()
     }
 }
 
-/// Returns the cluster metadata in a map of the meta group, if it has been written.
 pub(crate) fn metadata_in(map: &TtlMap) -> Result<Option<ClusterMetadata>> {
     if let Lookup::Hit(entry) = map.get(&key()) { parse(&entry).map(Some) } else { Ok(None) }
 }
 
-/// Encodes a value for the meta group as JSON.
 pub(super) fn to_json<T: Serialize>(value: &T) -> Result<Vec<u8>> {
     serde_json::to_vec(value).map_err(|e| Error::not_applied(ErrorKind::Internal, e.to_string()))
 }
@@ -201,7 +190,6 @@ pub(super) fn parse<T: DeserializeOwned>(entry: &Entry) -> Result<T> {
     })
 }
 
-/// Returns a query for the full values of these keys.
 fn query_keys<const N: usize>(keys: [Key; N]) -> GroupQuery {
     GroupQuery::Keys(keys.map(|key| (key, ValuePart::Full)).into())
 }

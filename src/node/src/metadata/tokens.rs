@@ -42,7 +42,6 @@ pub struct TokenRequest {
     pub operations_per_second: Option<u64>,
 }
 
-/// Creates the authenticator for a configuration.
 pub(crate) fn authenticator(config: &Config) -> anyhow::Result<Authenticator> {
     let file = config.root_token_file.as_ref().filter(|_| config.auth);
     let read = |file: &std::path::PathBuf| {
@@ -154,13 +153,11 @@ impl Tokens {
         entry.map_or_else(|| Ok(Default::default()), |entry| Ok((parse(&entry)?, entry.version)))
     }
 
-    /// Writes the token registry if it is still at `version`, and returns whether it was.
     async fn write_tokens(&self, json: Vec<u8>, version: u64) -> Result<bool> {
         let condition = if version == 0 { Condition::Absent } else { Condition::Version(version) };
         self.metadata.write_entry(tokens_key(), json, condition).await
     }
 
-    /// Passes the local replica's token registry to the authenticator.
     pub(crate) fn learn_tokens(&self, found: Option<Lookup>) {
         let Some(Lookup::Hit(entry)) = found else { return };
         if !self.authenticator.is_enabled() || self.authenticator.has_version(entry.version) {

@@ -11,7 +11,6 @@ use quorate_common::metrics::Scrape;
 use quorate_group::{AppendTimes, Group, ReplicationStatus};
 use quorate_state::map::MapStats;
 
-/// Reports the metrics of all groups on this node.
 pub(super) fn metrics(groups: &[Arc<Group>], scrape: &mut Scrape) {
     states(groups, scrape);
     expiry(groups, scrape);
@@ -33,7 +32,6 @@ fn losses(groups: &[Arc<Group>], scrape: &mut Scrape) {
     scrape.counter("quorate_async_writes_failed_total", help).value(failed);
 }
 
-/// Reports the metrics that every replica knows about itself.
 fn states(groups: &[Arc<Group>], scrape: &mut Scrape) {
     let leads = groups.iter().map(|group| (group.id(), group.leads()));
     scrape.gauge("quorate_group_leads", "1 if this node leads the group.").by("group", leads);
@@ -63,7 +61,6 @@ fn states(groups: &[Arc<Group>], scrape: &mut Scrape) {
     scrape.histogram("quorate_group_entry_commands", help).by("group", sizes);
 }
 
-/// Reports expiry and eviction.
 fn expiry(groups: &[Arc<Group>], scrape: &mut Scrape) {
     let stats: Vec<_> = groups.iter().map(|group| (group.id(), group.map().read().stats())).collect();
     let of = |value: fn(&MapStats) -> u64| stats.iter().map(move |(group, stats)| (group, value(stats)));
@@ -106,7 +103,6 @@ fn replication(groups: &[Arc<Group>], scrape: &mut Scrape) {
     }
 }
 
-/// Reports the appends to the followers of groups led here.
 pub(super) fn followers(times: &AppendTimes, scrape: &mut Scrape) {
     let all = times.all();
     let latency = all.iter().map(|(peer, appends)| (peer, &appends.times));
@@ -137,7 +133,6 @@ impl LeaderChanges {
         seen.last = Some(leadership);
     }
 
-    /// Reports the number of changes for each group.
     pub(super) fn metrics(&self, scrape: &mut Scrape) {
         let all = self.0.lock();
         let changes = all.iter().map(|(group, seen)| (*group, seen.changes));

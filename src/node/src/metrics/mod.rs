@@ -20,7 +20,6 @@ use crate::NodeInner;
 use crate::VERSION;
 
 impl NodeInner {
-    /// Returns the metrics of the node, its groups, log and transport as Prometheus text.
     pub(crate) fn metrics_text(&self) -> String {
         let mut scrape = Scrape::default();
         let help = "Always 1; the label contains the version.";
@@ -110,7 +109,6 @@ impl NodeInner {
     }
 }
 
-/// Reports the traffic to the other nodes, and their health as this node sees it.
 fn transport_metrics(transport: &Transport, scrape: &mut Scrape) {
     let stats = transport.stats();
     scrape.counter("quorate_peer_frames_in_total", "Frames received from peers.").value(stats.frames_in);

@@ -26,9 +26,7 @@ use crate::{Read, ReadOk, WriteOk};
 const PROTOCOLS: [&str; 3] = ["http", "resp", "none"];
 /// The names of the consistencies, in the order of [`Consistency`].
 const CONSISTENCIES: [&str; 3] = ["linearizable", "lease", "local"];
-/// The outcomes of a read.
 const FOUND: [&str; 3] = ["hit", "miss", "failed"];
-/// The outcomes of a scan.
 const SCANNED: [&str; 2] = ["done", "failed"];
 /// The outcomes of a write: executed, rejected at apply time without effect, refused before being proposed,
 /// or unknown.
@@ -70,7 +68,6 @@ impl OperationMetrics {
         &self.tables[trace::protocol().map_or(PROTOCOLS.len() - 1, |protocol| protocol as usize)]
     }
 
-    /// Counts reads by their consistency and outcome.
     pub(crate) fn read(&self, reads: &[Read], found: &[Result<ReadOk>]) {
         let mut counts = [[0; FOUND.len()]; CONSISTENCIES.len()];
         for (read, found) in reads.iter().zip(found) {
@@ -87,7 +84,6 @@ impl OperationMetrics {
         });
     }
 
-    /// Counts reads for a protocol: `hits` found a value, and `misses` did not.
     pub(crate) fn read_in_place(&self, protocol: Protocol, consistency: Consistency, hits: u64, misses: u64) {
         let counts = &self.tables[protocol as usize].reads[consistency as usize];
         counts.iter().zip([hits, misses]).for_each(|(all, count)| {
@@ -95,12 +91,10 @@ impl OperationMetrics {
         });
     }
 
-    /// Counts one page of a scan.
     pub(crate) fn scanned(&self, consistency: Consistency, failed: bool) {
         self.table().scans[consistency as usize][usize::from(failed)].fetch_add(1, Relaxed);
     }
 
-    /// Counts writes by their command and outcome.
     pub(crate) fn written(&self, writes: &[impl Encode], result: &[Result<WriteOk>]) {
         let table = self.table();
         for (write, result) in writes.iter().zip(result) {
@@ -114,12 +108,10 @@ impl OperationMetrics {
         }
     }
 
-    /// Records the duration of a call by an adapter.
     pub(crate) fn record_latency(&self, protocol: Protocol, kind: AccessKind, elapsed: Duration) {
         self.latency[protocol as usize][kind as usize].observe(elapsed.as_secs_f64());
     }
 
-    /// Returns the upper bounds of the latency buckets, in microseconds.
     pub(crate) fn latency_bounds_us(&self) -> &'static [u64] {
         &REQUEST_BUCKETS_US
     }
@@ -198,7 +190,6 @@ pub(crate) struct Lookups {
 }
 
 impl Lookups {
-    /// Counts the results of look-ups.
     pub(crate) fn count(&self, found: &[Result<ReadOk>]) {
         let results = found.iter().flatten();
         let (hits, all) =
@@ -206,7 +197,6 @@ impl Lookups {
         self.add(hits, all - hits);
     }
 
-    /// Adds to both numbers.
     pub(crate) fn add(&self, hits: u64, misses: u64) {
         self.hits.fetch_add(hits, Relaxed);
         self.misses.fetch_add(misses, Relaxed);
@@ -217,7 +207,6 @@ impl Lookups {
         [&self.hits, &self.misses].map(|count| count.load(Relaxed))
     }
 
-    /// Reports both numbers.
     pub(super) fn metrics(&self, scrape: &mut Scrape) {
         let [hits, misses] = self.counts();
         let counts = [("hit", hits), ("miss", misses)];

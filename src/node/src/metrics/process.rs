@@ -35,8 +35,7 @@ fn cpu_seconds() -> Option<f64> {
     Some(ticks as f64 / clock_ticks_per_second() as f64)
 }
 
-/// Returns the CPU time in clock ticks. The command name is in parentheses and may contain anything, so the
-/// fields begin after the last `)`.
+/// The command name may contain anything, so the fields begin after the last `)`.
 fn cpu_ticks(stat: &str) -> Option<u64> {
     let (_, fields) = stat.rsplit_once(')')?;
     let mut spent = fields.split_whitespace().skip(USER_TICKS).map(str::parse::<u64>);

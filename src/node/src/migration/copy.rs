@@ -146,7 +146,6 @@ impl Requests {
         self.disk_seen_idle.lock().is_some_and(|seen| seen.elapsed() < MIGRATION_IDLE_VALID_FOR)
     }
 
-    /// Returns the number of operations that this node's log has written. Most are entries of groups.
     pub(crate) fn entries_written(&self) -> u64 {
         self.storage.replicas.deps().log.stats().operations
     }
@@ -180,7 +179,6 @@ impl Requests {
 }
 
 impl<'a> Destination<'a> {
-    /// Starts the copy at the destination.
     async fn begin(
         requests: &'a Requests,
         followed: &MigrationSource,
@@ -234,7 +232,6 @@ impl<'a> Destination<'a> {
         }
     }
 
-    /// Sends keys in chunks of one log entry each.
     async fn copy(&mut self, keys: Vec<CopiedKey>) -> Result<()> {
         self.copy_chunks(split_into_chunks(keys, MIGRATION_CHUNK_BYTES, self.ahead_ms)).await
     }
@@ -328,7 +325,6 @@ impl<'a> Destination<'a> {
     }
 }
 
-/// Splits keys into chunks of about `bytes`, shifting their times by `ahead_ms`.
 fn split_into_chunks(keys: Vec<CopiedKey>, bytes: usize, ahead_ms: i64) -> Vec<Vec<CopiedKey>> {
     let (mut chunks, mut size) = (Vec::new(), bytes);
     for copied in keys {
@@ -345,13 +341,11 @@ fn split_into_chunks(keys: Vec<CopiedKey>, bytes: usize, ahead_ms: i64) -> Vec<V
     chunks
 }
 
-/// Encodes the command that adds a chunk to migration `id`.
 fn encoded(id: TxnId, keys: Vec<CopiedKey>) -> Batch {
     Batch::new(&[Command::CopySlots(CopySlots { id, start: None, keys })])
 }
 
-/// Makes the source stop serving the slots. Retries for a while if transactions have locked keys in all of
-/// them.
+/// Retries for a while if transactions have locked keys in all of the slots.
 async fn release_slots(followed: &MigrationSource, to: GroupId, id: TxnId) -> Result<()> {
     let replica = followed.replica();
     let give = Command::ReleaseSlots(ReleaseSlots { id, coordinator: to, slots: followed.slots().clone() });
@@ -377,12 +371,11 @@ fn refused(group: GroupId, rejection: &Rejection) -> Error {
         .group(group)
 }
 
-/// Returns the error for a migration that has lost track of the changed keys.
 fn tracking_lost() -> Error {
     Error::not_applied(ErrorKind::Conflict, "the slots changed too much while they were copied; try again")
 }
 
-/// Marks an error as not applied. Nothing is decided until the commit is sent to the destination.
+/// Nothing is decided until the commit is sent to the destination.
 fn not_applied(error: Error) -> Error {
     Error { outcome: Some(Outcome::NotApplied), ..error }
 }

@@ -131,8 +131,7 @@ impl Migration {
         }
     }
 
-    /// Initialises newly added groups whose first voter is this node. A group that has ever owned slots is
-    /// never initialised again.
+    /// A group that has ever owned slots is never initialised again.
     pub(crate) async fn initialize_new_groups(&self, metadata: &ClusterMetadata) {
         let alone = BTreeSet::from([self.storage.id]);
         let new = metadata.groups.iter().filter(|(group, _)| !metadata.slot_epochs.contains_key(group));

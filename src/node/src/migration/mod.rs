@@ -42,7 +42,6 @@ pub struct Migration {
     admin: Arc<AdminClient>,
     operations: Arc<Operations>,
     membership: Arc<Membership>,
-    /// Groups from which this node is migrating slots.
     migrating: GroupLocks,
 }
 
@@ -86,7 +85,6 @@ impl Migration {
         Ok(operation)
     }
 
-    /// Records a slot migration, or fails if one is already running.
     async fn record_migration_start(&self, operation: &Operation) -> Result<()> {
         self.metadata
             .update(|metadata| {
@@ -98,7 +96,6 @@ impl Migration {
             .await
     }
 
-    /// Migrates slots until the table matches `target` or the operation is cancelled.
     async fn migrate_until(
         &self,
         operation: &Operation,
@@ -191,7 +188,6 @@ impl Migration {
         }
     }
 
-    /// Records in the slot table the slots owned by a group that this node leads.
     async fn record_slots(&self, group: &Arc<Group>) -> Result<()> {
         // Read the metadata before confirming leadership, so that the ownership is at least as new. Otherwise
         // a slot that has since moved could be recorded for the wrong group.
@@ -211,7 +207,6 @@ impl Migration {
     }
 }
 
-/// Formats a migration's progress, with the estimated remaining time once it is known.
 fn progress(moved: u32, left: u32, took: Duration) -> String {
     let done = format!("{moved} of {} slots moved", moved + left);
     match (took * left).checked_div(moved) {

@@ -11,7 +11,6 @@ use crate::placement::GroupLoad;
 /// Operation counts of groups, per history period.
 #[derive(Debug, Default)]
 pub(crate) struct GroupLoads {
-    /// The groups that this node leads.
     led: Mutex<BTreeMap<GroupId, OperationCount>>,
     /// The load last reported by each group's leader.
     known: Mutex<BTreeMap<GroupId, GroupLoad>>,

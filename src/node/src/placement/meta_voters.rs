@@ -30,7 +30,6 @@ pub(crate) enum VoteChange {
 }
 
 impl MetaGroup {
-    /// Returns the next change and its reason, or `None` if all is well or nothing can be done.
     pub(crate) fn next_change(&self) -> Option<(VoteChange, &'static str)> {
         let (lost, staying): (Vec<NodeId>, _) =
             self.voters.iter().partition(|&&node| self.trust(node) == NodeTrust::Lost);
@@ -58,7 +57,6 @@ impl MetaGroup {
         Some(&self.nodes.get(&node)?.zone)
     }
 
-    /// Returns how many of these voters are in the zone of `node`.
     fn voters_in_zone(&self, node: NodeId, voters: &[NodeId]) -> usize {
         voters.iter().filter(|&&voter| self.zone(voter) == self.zone(node)).count()
     }
@@ -69,7 +67,6 @@ impl MetaGroup {
         candidates.min_by_key(|&node| (Reverse(self.is_stable(node)), self.voters_in_zone(node, voters)))
     }
 
-    /// Returns whether a majority of these voters is left when any one zone is lost.
     fn survives_a_zone(&self, voters: &[NodeId]) -> bool {
         voters.iter().all(|&node| 2 * self.voters_in_zone(node, voters) < voters.len())
     }

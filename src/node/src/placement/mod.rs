@@ -57,7 +57,6 @@ pub(crate) struct PlacedNode {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct PlacedGroup {
     pub(crate) voters: BTreeSet<NodeId>,
-    /// The leader, or `None` if it is not known.
     pub(crate) leader: Option<NodeId>,
     pub(crate) load: GroupLoad,
     /// Whether its membership cannot change now. The rules skip it, so that it does not block other groups.
@@ -69,14 +68,12 @@ pub(crate) struct PlacedGroup {
 pub(crate) struct GroupLoad {
     /// The reads and writes of a period of the node's history.
     pub(crate) operations: u64,
-    /// The bytes of its map.
     pub(crate) bytes: u64,
 }
 
 /// The current placement of all replicas and leaderships.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Placement {
-    /// The number of replicas that each group should have.
     pub(crate) replication: usize,
     pub(crate) nodes: BTreeMap<NodeId, PlacedNode>,
     pub(crate) groups: BTreeMap<GroupId, PlacedGroup>,
@@ -85,11 +82,8 @@ pub(crate) struct Placement {
 /// The kind of a rebalancing move.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MoveKind {
-    /// The node gets a replica of the group.
     AddReplica,
-    /// The node's replica is removed.
     RemoveReplica,
-    /// The node becomes the leader.
     Lead,
 }
 
@@ -106,7 +100,6 @@ pub(crate) struct Move {
 type Advice = (MoveKind, NodeId, String);
 
 impl MoveKind {
-    /// Returns the name that users see.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::AddReplica => "add-replica",
@@ -117,7 +110,6 @@ impl MoveKind {
 }
 
 impl Placement {
-    /// Returns the next change of replicas, or `None` if all is well or nothing can be done.
     fn replica_move(&self) -> Option<Move> {
         self.repair().or_else(|| self.first(Self::use_another_zone)).or_else(|| self.even_out())
     }
@@ -154,7 +146,6 @@ impl Placement {
         })
     }
 
-    /// Returns the node on which a new group begins: the one that holds least.
     pub(crate) fn node_for_new_group(&self) -> Option<NodeId> {
         self.best_new(&BTreeSet::new(), &BTreeSet::new())
     }
@@ -183,7 +174,6 @@ impl Placement {
         self.groups.iter().map(|(&id, group)| (id, weight(group))).collect()
     }
 
-    /// Returns the load of each node: the sum of its replicas' weights.
     fn node_loads(&self, weights: &BTreeMap<GroupId, u64>) -> BTreeMap<NodeId, u64> {
         let mut loads: BTreeMap<NodeId, u64> = self.nodes.keys().map(|&node| (node, 0)).collect();
         for (id, group) in &self.groups {
@@ -196,7 +186,6 @@ impl Placement {
         self.weights(|load| load.bytes, LARGE_BYTES)
     }
 
-    /// Returns the number of different zones that these nodes are in.
     fn zones(&self, nodes: impl Iterator<Item = NodeId>) -> usize {
         nodes.filter_map(|node| Some(&self.nodes.get(&node)?.zone)).collect::<BTreeSet<_>>().len()
     }
@@ -378,7 +367,6 @@ impl Uptime {
         Self { is_up, since_ms: now_ms, failures_ms: Vec::new() }
     }
 
-    /// Records whether the node is up.
     pub(crate) fn record(&mut self, is_up: bool, now_ms: u64) {
         self.failures_ms.retain(|fell_ms| fell_ms + (FLAP_WINDOW.as_millis() as u64) > now_ms);
         if is_up != self.is_up {
@@ -391,14 +379,13 @@ impl Uptime {
         self.is_up
     }
 
-    /// Returns whether the node has been up for long enough. A node that went down often has to stay up for longer.
+    /// A node that went down often has to stay up for longer.
     pub(crate) fn is_settled(&self, now_ms: u64) -> bool {
         let often = self.failures_ms.len().saturating_sub(1).min(8) as u32;
         let settled_after = (SETTLED_AFTER * 4_u32.pow(often)).min(SETTLED_AFTER_MAX);
         self.is_up && now_ms.saturating_sub(self.since_ms) >= settled_after.as_millis() as u64
     }
 
-    /// Returns whether the node has been down for at least `replace_after_ms`.
     fn is_lost(&self, now_ms: u64, replace_after_ms: u64) -> bool {
         !self.is_up && now_ms.saturating_sub(self.since_ms) >= replace_after_ms
     }

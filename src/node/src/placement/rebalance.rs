@@ -34,9 +34,7 @@ use crate::rpc::AdminRequest;
 use crate::rpc::admin::AdminClient;
 use crate::storage::Storage;
 
-/// The reason shown for an automatic slot migration.
 const UNEVEN_SLOTS: &str = "some groups have far more slots than others";
-/// The reason shown when automatic slot migration is suspended.
 const CANCELLED_SLOTS: &str = "they stay until `quorate rebalance`, because a move was cancelled";
 
 /// Records that the cluster was balanced. While nothing changes, nodes are polled less often, so an idle
@@ -94,7 +92,6 @@ impl Rebalancer {
         Self { storage, metadata, admin, operations, membership, migration, loads, uptimes: Mutex::default() }
     }
 
-    /// Background task that runs the rebalancer.
     pub(crate) async fn run(self: Arc<Self>) {
         let (mut pause, mut balanced) = (REBALANCE_INTERVAL, None);
         loop {
@@ -153,7 +150,6 @@ impl Rebalancer {
         ))
     }
 
-    /// Starts a migration that evens out the slots among the groups.
     async fn spread_slots(&self) -> Result<Operation> {
         tracing::info!(reason = UNEVEN_SLOTS, "move-slots");
         let reason = Some(UNEVEN_SLOTS.to_owned());
@@ -170,7 +166,6 @@ impl Rebalancer {
             .await
     }
 
-    /// Returns the current placement, as reported by the reachable nodes.
     async fn placement(&self, metadata: &ClusterMetadata) -> Placement {
         let (mut with_free_space, led) = futures_util::future::join(
             self.admin.nodes_with_free_space(),
@@ -195,7 +190,6 @@ impl Rebalancer {
         Placement { replication: metadata.replication, nodes, groups: groups.collect() }
     }
 
-    /// Returns each node's zone and eligibility for replicas.
     pub(crate) fn placed_nodes(
         &self,
         metadata: &ClusterMetadata,
@@ -285,7 +279,6 @@ impl Rebalancer {
         Ok(is_close)
     }
 
-    /// Returns whether rebalancing is enabled, and the next planned moves.
     pub(crate) async fn rebalance_view(&self) -> Result<RebalanceView> {
         let (metadata, _) = self.metadata.read().await.map_err(Error::without_outcome)?;
         let placement = self.placement(&metadata).await;
@@ -356,7 +349,7 @@ impl Rebalancer {
     }
 }
 
-/// Returns the next replica move. During a slot migration, which can take hours, only repairs are made.
+/// During a slot migration, which can take hours, only repairs are made.
 fn next_replica(metadata: &ClusterMetadata, placement: &mut Placement, now_ms: u64) -> Option<Move> {
     if metadata.running().any(|operation| !SLOT_MIGRATION_KINDS.contains(&operation.kind.as_str())) {
         return None;

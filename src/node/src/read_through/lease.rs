@@ -182,7 +182,6 @@ impl Node {
         }
     }
 
-    /// Releases a fill lease after a failed fetch.
     pub(crate) async fn release_fill_lease(
         &self,
         key: &Key,

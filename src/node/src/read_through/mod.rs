@@ -86,7 +86,6 @@ struct Loader {
 }
 
 impl Loaders {
-    /// Returns a namespace's loader, replacing it if the settings have changed.
     fn with(&self, namespace: NamespaceId, settings: LoaderSettings) -> Arc<Loader> {
         let mut all = self.all.lock();
         match all.get(&namespace) {
@@ -100,7 +99,6 @@ impl Loaders {
         }
     }
 
-    /// Reports the fetch counts and the circuit breaker states.
     pub(crate) fn metrics(&self, scrape: &mut Scrape) {
         let counts = ["found", "absent", "failed"]
             .into_iter()
@@ -197,7 +195,6 @@ impl Node {
         }
     }
 
-    /// Requests a key from its origin.
     async fn fetch(&self, loader: &Loader, key: &Key) -> Result<OriginResponse> {
         let Loaders { fetcher, fetch_counts: ended, .. } = &self.inner.loaders;
         let until = Instant::now() + loader.settings.timeout();

@@ -83,7 +83,7 @@ fn expiry(headers: &HeaderMap) -> Option<Expiry> {
     }
 }
 
-/// Converts an age in seconds. An invalid age is 0, so that the response is stale (RFC 9111, section 4.2.1).
+/// An invalid age is 0, so that the response is stale (RFC 9111, section 4.2.1).
 fn age_ms(argument: &str) -> u64 {
     let digits = argument.trim().trim_matches('"');
     if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -92,7 +92,6 @@ fn age_ms(argument: &str) -> u64 {
     digits.parse::<u64>().unwrap_or(u64::MAX).saturating_mul(1000).min(TTL_MS_MAX)
 }
 
-/// Returns a TLS configuration that trusts the system's root CAs.
 fn trusted() -> Option<Arc<ClientConfig>> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);

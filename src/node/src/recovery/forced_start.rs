@@ -47,7 +47,6 @@ pub(crate) async fn finish_forced_recovery(
     Ok(())
 }
 
-/// Assigns every slot to exactly one group.
 async fn repair_slot_ownership(
     storage: &Storage,
     store: &MetadataStore,

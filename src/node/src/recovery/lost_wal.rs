@@ -17,7 +17,6 @@ use rustix::io::Errno;
 
 use crate::storage::identity::IdentityFile;
 
-/// The reason why a node can never start again with the log it has.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the log in {} is lost: {why}. Votes and writes that this node acknowledged may be gone with it, so it must not \

@@ -95,7 +95,6 @@ impl OfflineNode {
         Ok(unloadable)
     }
 
-    /// Returns the groups with a log or a snapshot, in order.
     pub(crate) fn groups(&self) -> Vec<GroupId> {
         let mut groups = self.log.groups();
         groups.extend(self.snapshots.groups());

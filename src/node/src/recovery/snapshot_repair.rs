@@ -20,7 +20,6 @@ use crate::rpc::{Declined, Forwarded};
 use crate::storage::Storage;
 
 impl Storage {
-    /// Background task that repairs corrupt groups, whether found at startup or later.
     pub(crate) async fn repair_groups(self: Arc<Self>) {
         loop {
             let needs = self.replicas.repairs();

@@ -30,7 +30,6 @@ impl FullPeers {
         voters.difference(&self.0.lock()).count()
     }
 
-    /// Replaces the set of nodes with full disks.
     pub(crate) fn learn(&self, full: BTreeSet<NodeId>) {
         *self.0.lock() = full;
     }
@@ -53,8 +52,7 @@ impl Requests {
         checked.or_else(|refused| if only_resolves_txns(batch) { Ok(()) } else { Err(refused) })
     }
 
-    /// Rejects a leader-only request if this node is not the leader or its log has failed. Leadership is
-    /// checked first, so that requests are redirected regardless of local disk and memory.
+    /// Checks leadership first, so that requests are redirected regardless of local disk and memory.
     pub(super) fn admit_leading(&self, replica: &Group) -> Result<(), Declined> {
         if !replica.leads() {
             return Err(Declined::NotLeader(replica.leader().filter(|&leader| leader != self.id)));
@@ -96,7 +94,6 @@ impl Requests {
         Err(Declined::Error(Error::not_applied(ErrorKind::QuotaExceeded, detail).group(replica.id())))
     }
 
-    /// Rejects a client write if most of the group's voters have full disks.
     pub(crate) fn check_voter_disks(&self, replica: &Group) -> Result<(), Declined> {
         if self.full_peers.0.lock().is_empty() {
             return Ok(());

@@ -22,7 +22,6 @@ use crate::{Requests, Scope};
 type Clear<'a> = &'a (dyn Fn(SlotSet) -> Command + Sync);
 
 impl Requests {
-    /// Removes every key of a namespace, or of all, from the slots of `scope`.
     pub(crate) async fn flush(
         &self,
         namespace: Option<NamespaceId>,

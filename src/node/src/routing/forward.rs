@@ -55,8 +55,7 @@ impl Forwarder {
         Self { transport, queues: Mutex::default() }
     }
 
-    /// Forwards a batch of commands to a group's leader. Completes by the deadline, and may time out up to
-    /// [`FORWARDED_DEADLINES_WITHIN`] earlier.
+    /// Completes by the deadline, and may time out up to [`FORWARDED_DEADLINES_WITHIN`] earlier.
     pub(crate) async fn write(
         &self,
         node: NodeId,
@@ -132,7 +131,6 @@ fn can_batch(first: &ForwardedWrite, other: &ForwardedWrite) -> bool {
         && apart <= FORWARDED_DEADLINES_WITHIN
 }
 
-/// Sends one message and completes each of its writes.
 async fn send(transport: &Transport, node: NodeId, message: Vec<ForwardedWrite>) {
     let result = call_write(transport, node, &message).await;
     if message.len() > 1 && is_refusal(&result) {
@@ -168,7 +166,6 @@ async fn call_write(transport: &Transport, node: NodeId, message: &[ForwardedWri
     }
 }
 
-/// Completes each write with the replies to its own commands, or with the message's error.
 fn complete(message: Vec<ForwardedWrite>, result: ForwardResult) {
     match result {
         Ok(Ok(Replies { time_ms, replies })) => {

@@ -83,7 +83,6 @@ pub struct KeyCount {
 }
 
 impl KeyCount {
-    /// Returns the sum of some groups' counts of a namespace, each with its group time.
     fn of(counts: &[(Usage, u64)]) -> Self {
         let all = counts.iter().fold(Usage::default(), |all, (count, _)| all + *count);
         let left_ms = |(count, time_ms): &(Usage, u64)| {
@@ -150,7 +149,6 @@ impl Requests {
         (keys * slots).checked_div(items).map_or(SLOTS.into(), |slots| slots + 1)
     }
 
-    /// Returns the number of keys in each namespace that has any.
     pub(crate) async fn count(
         &self,
         scope: Scope,
@@ -247,7 +245,6 @@ impl Requests {
         }
     }
 
-    /// Returns the slots to query in each group.
     pub(super) fn plan_query(&self, range: QueryRange) -> Result<QueryPlan> {
         let metadata = self.require_metadata().map_err(Error::without_outcome)?;
         let matters = range.scope == Scope::LedHere;
@@ -265,12 +262,10 @@ pub(crate) struct QueryRange {
     /// The minimum number of slots to cover from `from`. The last slot range is covered to its end, because
     /// continuing within a group is cheaper than querying another.
     pub(crate) slots: usize,
-    /// The maximum number of groups to query.
     pub(crate) groups_max: usize,
 }
 
 impl QueryRange {
-    /// Covers all slots of a scope.
     pub(super) fn all(scope: Scope) -> Self {
         Self { scope, from: 0, slots: SLOTS.into(), groups_max: usize::MAX }
     }
@@ -301,7 +296,6 @@ impl PageBuilder {
         self.rows.iter().filter_map(|(_, entry, _)| Some(entry.as_ref()?.uncompressed_bytes())).sum()
     }
 
-    /// Returns the page, with its values decompressed.
     fn finish(self, next: Option<Position>) -> Result<ScanPage, DecodeError> {
         let time_ms = self.read_times.iter().map(|(time_ms, _)| *time_ms).min().unwrap_or(0);
         // A page is as old as the oldest of its parts. If the age of one part is unknown, so is the age of

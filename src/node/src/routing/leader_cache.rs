@@ -16,7 +16,6 @@ use super::Requests;
 #[derive(Debug, Default)]
 pub(super) struct LeaderCache {
     all: Mutex<BTreeMap<GroupId, NodeId>>,
-    /// Wakes the leader discovery task.
     refresh: Notify,
 }
 
@@ -33,7 +32,6 @@ impl Requests {
         }
     }
 
-    /// Returns the cached leader unless it is unresponsive.
     pub(crate) fn living_leader(&self, group: GroupId) -> Option<NodeId> {
         self.known_leader(group).filter(|&leader| !self.is_unresponsive(leader))
     }
@@ -55,12 +53,10 @@ impl Requests {
         self.transport.health(node).is_some_and(|health| health.is_quiet())
     }
 
-    /// Triggers leader discovery.
     pub(crate) fn request_leader_refresh(&self) {
         self.leaders.refresh.notify_one();
     }
 
-    /// Waits for a call of [`Self::request_leader_refresh`].
     pub(crate) async fn leader_refresh_requested(&self) {
         self.leaders.refresh.notified().await;
     }

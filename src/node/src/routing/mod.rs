@@ -63,12 +63,10 @@ pub(crate) struct Requests {
     /// New cross-group transactions wait until this time.
     pub(crate) txns_pause: Mutex<Option<Instant>>,
     pub(crate) versions: KnownVersions,
-    /// Distributes live changes to watchers.
     pub(crate) dispatcher: WatchDispatcher,
     pub(crate) full_peers: FullPeers,
     /// The `memory-max` of the other nodes, as last polled.
     pub(crate) memory_max: Mutex<BTreeMap<NodeId, u64>>,
-    /// Per-namespace rate limits on this node.
     pub(crate) rates: RateLimiter<NamespaceId>,
     /// Whether any namespace has read-through enabled, so that other reads pay only for this check.
     pub(crate) has_loaders: AtomicBool,
@@ -124,7 +122,6 @@ impl Requests {
         Ok(())
     }
 
-    /// Returns the local copy of the cluster metadata, which may be slightly stale.
     pub(crate) fn metadata(&self) -> Option<Arc<ClusterMetadata>> {
         self.metadata.borrow().clone()
     }
@@ -142,8 +139,6 @@ impl Requests {
         self.metadata()?.settings.get(&namespace)?.compress_min_bytes
     }
 
-    /// Like [`Self::metadata`], but fails with `not-ready` if this node is in no cluster or has not received the
-    /// metadata yet.
     pub(crate) fn require_metadata(&self) -> Result<Arc<ClusterMetadata>> {
         self.metadata().ok_or_else(|| {
             let why = match self.storage.cluster_id() {
@@ -159,7 +154,6 @@ impl Requests {
         })
     }
 
-    /// Returns the group of a slot by this node's slot table.
     pub(crate) fn group_of(&self, slot: Slot) -> Result<GroupId> {
         self.require_metadata()?.group_of(slot).ok_or_else(|| {
             Error::not_applied(ErrorKind::NotReady, format!("slot {slot} belongs to no group"))

@@ -26,8 +26,7 @@ use crate::{Read, ReadOk};
 type ReadResults = Vec<Option<Result<ReadOk>>>;
 
 impl Requests {
-    /// Executes reads. Those that were misrouted or did not fit into a response are retried until the
-    /// deadline.
+    /// Reads that were misrouted or did not fit into a response are retried until the deadline.
     pub(crate) async fn read_many(&self, reads: &[Read], deadline: Instant) -> Vec<Result<ReadOk>> {
         self.read_at_least(reads, reads.len(), deadline).await
     }
@@ -117,7 +116,6 @@ impl Requests {
     }
 }
 
-/// Returns the size of the values in the results so far.
 fn result_bytes(results: &ReadResults) -> usize {
     results
         .iter()
@@ -127,7 +125,6 @@ fn result_bytes(results: &ReadResults) -> usize {
         .sum()
 }
 
-/// Fails the reads without a result, because the others have reached `bytes_max`.
 fn refuse_remaining(results: &mut ReadResults, bytes_max: usize) {
     let detail = format!("the results before this one exceed {bytes_max} bytes; request fewer keys at once");
     let full = Error::of_read(ErrorKind::TooLarge, detail);

@@ -84,7 +84,6 @@ impl Node {
 }
 
 impl Requests {
-    /// Returns the local replica of a group if it is the leader and can serve requests.
     pub(super) fn local_leader(&self, group: GroupId) -> Option<Arc<Group>> {
         self.storage.replicas.get(group).filter(|replica| self.admit_leading(replica).is_ok())
     }

@@ -37,8 +37,7 @@ pub(crate) enum Attempt<T> {
 }
 
 impl Requests {
-    /// Proposes a batch at a group's leader. Oversized batches are rejected here: they fit into no frame, so
-    /// the leader would appear unreachable.
+    /// Rejects oversized batches: they fit into no frame, so the leader would appear unreachable.
     pub(crate) async fn write_group(
         &self,
         group: GroupId,
@@ -221,7 +220,6 @@ impl Requests {
         }
     }
 
-    /// Proposes commands at this node's own replica.
     pub(crate) async fn propose_local(
         &self,
         group: GroupId,
@@ -311,7 +309,6 @@ fn ended<T>(error: Error) -> Attempt<T> {
     Attempt::Finished(Err(error))
 }
 
-/// Records the round-trip time of a forwarded request.
 fn record_forwarded(started: Instant) {
     trace::record(|stats| stats.timings.forwarded = stats.timings.forwarded.max(started.elapsed()));
 }
@@ -367,7 +364,6 @@ pub(crate) fn moving(group: GroupId, deadline: Instant) -> Option<Error> {
     (Instant::now() + ROUTE_PAUSE >= deadline).then(|| error.retry_after_ms(NO_LEADER_RETRY_AFTER_MS))
 }
 
-/// Returns whether a request was misrouted and there is time to retry it.
 pub(crate) fn should_reroute(error: &Error, deadline: Instant) -> bool {
     error.kind == ErrorKind::Moving && Instant::now() + ROUTE_PAUSE < deadline
 }

@@ -27,7 +27,6 @@ type WriteResults = Vec<Option<Result<WriteOk>>>;
 /// The writes of one group.
 struct GroupWrites {
     group: GroupId,
-    /// The writes' indexes in the request.
     indexes: Few<usize>,
     /// For each message sent, its number of writes and its response.
     responses: Few<(usize, Result<Replies>)>,

@@ -48,7 +48,6 @@ impl AdminClient {
         Self { storage, requests, local }
     }
 
-    /// Sends an admin request to a node and returns its response.
     pub(crate) async fn call_node<T: DeserializeOwned>(
         &self,
         node: NodeId,
@@ -96,7 +95,6 @@ impl AdminClient {
         }
     }
 
-    /// Like [`Self::call_leader`], with a deadline of [`ADMIN_RPC_TIMEOUT`] from now.
     pub(crate) async fn query_leader<T: DeserializeOwned>(
         &self,
         group: GroupId,
@@ -129,7 +127,6 @@ impl AdminClient {
         replicas.get(random::below(replicas.len())).copied()
     }
 
-    /// Returns a group's state as reported by its leader.
     pub(crate) async fn view_from_leader(&self, group: GroupId) -> Result<GroupView> {
         let view = self.query_leader(group, &AdminRequest::LedGroup { group, digest: false }).await;
         view.map_err(|error| Error { outcome: Some(Outcome::NotApplied), ..error })

@@ -27,24 +27,17 @@ pub(crate) const PROBE: Service = 16;
 pub(crate) const BOOTSTRAP_PREPARE: Service = 17;
 /// Bootstrap phase two: announces the committed bootstrap plan. JSON.
 pub(crate) const BOOTSTRAP_COMMIT: Service = 18;
-/// A fresh node's request to join the cluster. JSON.
 pub(crate) const JOIN: Service = 19;
-/// Proposes commands at the leader of a group.
 pub(crate) const WRITE: Service = 24;
-/// Reads, scans or counts entries of a group.
 pub(crate) const READ: Service = 25;
-/// Requests a read index from a group's leader.
 pub(crate) const READ_INDEX: Service = 26;
-/// Carries an admin request ([`AdminRequest`]). JSON.
 pub(crate) const ADMIN: Service = 27;
 
-/// Runs a script of the Redis protocol.
 pub(crate) const SCRIPT: Service = 29;
 
 /// Delivers a broadcast to the RESP server of each node.
 pub(crate) const BROADCAST: Service = 30;
 
-/// Reads a page of a backup checkpoint.
 pub(crate) const CHECKPOINT_PAGE: Service = 31;
 
 /// Requests a snapshot that covers a given entry.
@@ -61,7 +54,6 @@ pub(crate) struct Applicant {
 /// The response to `PROBE`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum ProbeResponse {
-    /// The node is fresh too.
     Fresh(Applicant),
     /// The node belongs to a cluster that would admit the sender.
     Member,
@@ -82,66 +74,106 @@ pub(crate) type Objection = Option<String>;
 /// An infrequent control request between nodes. The response is a `Result<serde_json::Value, Error>`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum AdminRequest {
-    /// Returns the node's own `NodeView`.
     Node,
-    /// Exchanges known peer addresses.
     Addresses(AddressReport),
-    /// Reports a follower's reads to the group's leader.
-    Reads { group: GroupId, report: ReadReport },
+    Reads {
+        group: GroupId,
+        report: ReadReport,
+    },
     /// Sends a chunk of a replica's access frequencies to the leader, which responds with the merged chunk if
     /// it tracks frequencies.
-    Frequencies { group: GroupId, chunk: FrequencyChunk },
+    Frequencies {
+        group: GroupId,
+        chunk: FrequencyChunk,
+    },
     /// Waits at the leader, for a limited time, until one of these stored keys has an element for a blocked
     /// client. The durations are the times since the client blocked and since it last tried.
-    AwaitElements { group: GroupId, keys: Vec<Vec<u8>>, waited_ms: u64, tried_ms: u64 },
-    /// Pauses new cross-group transactions coordinated by the node for `ms`.
-    PauseTxns { ms: u64 },
+    AwaitElements {
+        group: GroupId,
+        keys: Vec<Vec<u8>>,
+        waited_ms: u64,
+        tried_ms: u64,
+    },
+    PauseTxns {
+        ms: u64,
+    },
     /// Takes a backup checkpoint at a group's leader, and returns its description.
-    Checkpoint { group: GroupId, id: u64, base_versions: Vec<SavedSlots> },
+    Checkpoint {
+        group: GroupId,
+        id: u64,
+        base_versions: Vec<SavedSlots>,
+    },
     /// Returns whether a group has no undecided cross-group transaction and has committed none since
     /// `version`.
-    SettledSince { group: GroupId, version: u64 },
-    /// Releases the node's checkpoints for a backup.
-    ReleaseCheckpoint { id: u64 },
+    SettledSince {
+        group: GroupId,
+        version: u64,
+    },
+    ReleaseCheckpoint {
+        id: u64,
+    },
     /// Returns the node's own `PeriodView`s for the last hour.
     History,
-    /// Returns the groups that the node leads.
     Led,
-    /// Returns the `GroupView` of the node's replica.
-    Group { group: GroupId, digest: bool },
+    Group {
+        group: GroupId,
+        digest: bool,
+    },
     /// Relays a query for the `GroupView` to the group's leader, whose address the sender may not know.
-    GroupAtLeader { group: GroupId },
+    GroupAtLeader {
+        group: GroupId,
+    },
     /// Returns the `GroupView` of the node's replica only if it is the leader, which alone knows the other
     /// replicas' progress.
-    LedGroup { group: GroupId, digest: bool },
+    LedGroup {
+        group: GroupId,
+        digest: bool,
+    },
     /// Starts a membership change of a group that the node leads, and returns the `Operation`.
-    Change { group: GroupId, change: GroupChange, reason: Option<String> },
+    Change {
+        group: GroupId,
+        change: GroupChange,
+        reason: Option<String>,
+    },
     /// Migrates some of these slots from a group that the node leads to the group `to`, and returns how many.
-    MigrateSlots { group: GroupId, to: GroupId, slots: Vec<SlotSpan> },
-    /// Returns the `RebalanceView` from the meta group's leader.
+    MigrateSlots {
+        group: GroupId,
+        to: GroupId,
+        slots: Vec<SlotSpan>,
+    },
     Rebalance,
-    /// Transfers the leadership of a group to the node `to`.
-    Transfer { group: GroupId, to: NodeId, timeout_ms: u64 },
+    Transfer {
+        group: GroupId,
+        to: NodeId,
+        timeout_ms: u64,
+    },
     /// Removes a node from the cluster. The receiver coordinates the removal.
-    RemoveMember { node: NodeId },
-    /// Takes a snapshot of the node's replica.
-    Snapshot { group: GroupId, timeout_ms: u64 },
+    RemoveMember {
+        node: NodeId,
+    },
+    Snapshot {
+        group: GroupId,
+        timeout_ms: u64,
+    },
     /// Returns whether `node` is certainly no longer a member of the group, according to its leader.
-    Excludes { group: GroupId, node: NodeId },
+    Excludes {
+        group: GroupId,
+        node: NodeId,
+    },
     /// Notifies the node that it was removed from a group. It verifies this before stopping its replica.
-    Retire { group: GroupId },
+    Retire {
+        group: GroupId,
+    },
 }
 
 /// The response to an admin request.
 pub(crate) type JsonResponse = Result<serde_json::Value, Error>;
 
-/// Encodes a JSON request or response.
 pub(crate) fn json<T: Serialize>(value: &T) -> Bytes {
     // Plain data with string keys: serialising it cannot fail.
     serde_json::to_vec(value).expect("plain data serialises").into()
 }
 
-/// Decodes a JSON request or response.
 pub(crate) fn from_json<T: for<'de> Deserialize<'de>>(body: &Bytes) -> Result<T, DecodeError> {
     serde_json::from_slice(body).map_err(|_| DecodeError::Invalid("JSON message"))
 }
@@ -175,7 +207,6 @@ pub(crate) fn traced<T>(
     wire::decode(body, |input| Ok((input.option(Decoder::bytes)?, read(input)?)))
 }
 
-/// Encodes the request of `WRITE`.
 pub(crate) fn put_write(
     group: GroupId,
     timeout_ms: u64,

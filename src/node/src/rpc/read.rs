@@ -42,8 +42,7 @@ pub(crate) struct GroupResponse {
 #[derive(Deserialize)]
 struct CountedSlots(#[serde(deserialize_with = "slot_spans")] Vec<SlotSpan>);
 
-/// Encodes a read. The variants are tagged by hand, because the arguments and values in some of them must
-/// share the message's buffer, which a derived decoder cannot do.
+/// Tagged by hand: a derived decoder cannot share the message's buffer with arguments and values.
 pub(crate) fn put_read(read: &GroupRead<impl ToRead>, trace: Option<&RequestTrace>) -> Bytes {
     super::forward(trace, |out| {
         put_value(out, &(read.group, read.consistency, read.follower, read.timeout_ms));

@@ -130,7 +130,6 @@ impl NodeInner {
         });
     }
 
-    /// Executes a write forwarded by another node.
     fn serve_write(&self, from: CallOrigin, body: Bytes, responder: Responder) -> Result<(), DecodeError> {
         let (trace, (group, timeout_ms, batch)) = rpc::traced(body, rpc::write)?;
         let (requests, span) = (self.requests.clone(), span_of(trace, from)?);
@@ -142,7 +141,6 @@ impl NodeInner {
         Ok(())
     }
 
-    /// Executes a read forwarded by another node.
     fn serve_read(&self, from: CallOrigin, body: Bytes, responder: Responder) -> Result<(), DecodeError> {
         let (trace, read) = rpc::traced(body, rpc::read)?;
         let (requests, span) = (self.requests.clone(), span_of(trace, from)?);
@@ -175,7 +173,6 @@ impl NodeInner {
     }
 }
 
-/// Computes a JSON response in a background task.
 fn respond_json<T: serde::Serialize>(
     responder: Responder,
     response: impl Future<Output = T> + Send + 'static,
@@ -186,12 +183,10 @@ fn respond_json<T: serde::Serialize>(
     });
 }
 
-/// Returns the span under which a forwarded request is logged here, if the request is traced.
 fn span_of(trace: Option<Bytes>, from: CallOrigin) -> Result<Span, DecodeError> {
     trace.map_or(Ok(Span::none()), |trace| Ok(RequestTrace::received(trace, from.node)?.span().clone()))
 }
 
-/// Returns the deadline of a request that came from another node with this timeout.
 pub(crate) fn deadline(timeout_ms: u64) -> Instant {
     Instant::now() + Duration::from_millis(timeout_ms).min(REQUEST_TIMEOUT_MAX)
 }

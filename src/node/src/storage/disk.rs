@@ -37,7 +37,6 @@ pub(crate) type Probe = Arc<dyn Fn(&Path) -> io::Result<u64> + Send + Sync>;
 /// The state of the disk at the last check.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct DiskState {
-    /// The free bytes, or `None` if they could not be determined.
     pub(crate) free_bytes: Option<u64>,
     /// Why the disk counts as full, or `None` if clients may write.
     pub(crate) full: Option<String>,
@@ -63,8 +62,7 @@ impl fmt::Debug for DiskMonitor {
 }
 
 impl DiskMonitor {
-    /// Creates a monitor for the data directory. `probe` measures the free space. The reserve is proportional
-    /// to the log segment size.
+    /// `probe` measures the free space. The reserve is proportional to the log segment size.
     pub(crate) fn new(config: &Config, probe: Probe) -> Self {
         Self {
             dir: config.data_dir.clone(),
@@ -76,12 +74,10 @@ impl DiskMonitor {
         }
     }
 
-    /// Returns the state of the disk at the last check.
     pub(crate) fn state(&self) -> DiskState {
         self.state.lock().clone()
     }
 
-    /// Checks the disk. Logs when it becomes full, and when it is no longer full.
     pub(crate) fn poll(&self, log: &SharedLog, snapshots: &SnapshotStore) {
         let probe = self.probe.lock().clone();
         let free_bytes = probe(&self.dir).ok();
@@ -98,8 +94,7 @@ impl DiskMonitor {
         *state = DiskState { free_bytes, full };
     }
 
-    /// Fails if the data directory no longer exists. Writes would not reveal this, because its files are
-    /// still open.
+    /// Writes would not reveal a missing data directory, because its files are still open.
     fn check_data_dir(&self) -> Result<(), String> {
         let dir = self.dir.display();
         match IdentityFile::is_gone(&self.dir) {
@@ -116,7 +111,6 @@ impl DiskMonitor {
         Some(format!("{free} bytes are free and {required} are kept in reserve"))
     }
 
-    /// Rejects a client write while the disk is full.
     pub(crate) fn check(&self, node: NodeId, group: GroupId) -> Result<(), Declined> {
         let Some(why) = self.state.lock().full.clone() else { return Ok(()) };
         let detail = format!(
@@ -128,7 +122,6 @@ impl DiskMonitor {
         Err(Declined::Error(error.retry_after_ms(DISK_CHECK_INTERVAL.as_millis() as u64)))
     }
 
-    /// Returns whether another leadership transfer may be attempted for a group.
     pub(crate) fn may_attempt(&self, group: GroupId) -> bool {
         self.attempts.lock().get(&group).is_none_or(|made| *made < DISK_FULL_TRANSFERS_MAX)
     }
@@ -137,19 +130,16 @@ impl DiskMonitor {
         *self.attempts.lock().entry(group).or_default() += 1;
     }
 
-    /// Forgets the attempts for all groups except these.
     pub(crate) fn keep_attempts(&self, led: &[Arc<Group>]) {
         self.attempts.lock().retain(|group, _| led.iter().any(|replica| replica.id() == *group));
     }
 
-    /// Replaces the probe for all later checks.
     #[cfg(test)]
     pub(crate) fn set_probe(&self, probe: fn(&Path) -> io::Result<u64>) {
         *self.probe.lock() = Arc::new(probe);
     }
 }
 
-/// Returns the bytes available on a directory's file system.
 pub(crate) fn free_bytes(dir: &Path) -> io::Result<u64> {
     let stat = rustix::fs::statvfs(dir)?;
     Ok(stat.f_bavail.saturating_mul(stat.f_frsize))

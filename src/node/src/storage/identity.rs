@@ -25,7 +25,6 @@ pub(crate) struct NodeIdentity {
     pub(crate) node: NodeId,
     /// A random id, generated when the data directory is created.
     pub(crate) store: String,
-    /// The node's cluster, once it has joined one.
     pub(crate) cluster: Option<ClusterMembership>,
     /// For each group that this node has left, where its log ended when it was deleted.
     pub(crate) floors: BTreeMap<GroupId, LogFloor>,
@@ -52,7 +51,6 @@ pub(crate) struct IdentityFile {
 }
 
 impl IdentityFile {
-    /// Returns the identity in a data directory, if there is one.
     pub(crate) fn read(data_dir: &Path) -> anyhow::Result<Option<NodeIdentity>> {
         let path = data_dir.join(FILE);
         let read = match fs::read(&path) {
@@ -63,13 +61,11 @@ impl IdentityFile {
         read.with_context(|| format!("reading {}", path.display()))
     }
 
-    /// Returns whether the identity file is missing. It is created with the data directory, so the directory
-    /// must have been removed or unmounted.
+    /// The file is created with the data directory, so that must have been removed or unmounted.
     pub(crate) fn is_gone(data_dir: &Path) -> bool {
         fs::symlink_metadata(data_dir.join(FILE)).is_err_and(|error| error.kind() == ErrorKind::NotFound)
     }
 
-    /// Reads the identity in a data directory, or creates one for `node`.
     pub(crate) fn open(data_dir: &Path, node: NodeId) -> anyhow::Result<Self> {
         create_durably(data_dir).with_context(|| format!("creating {}", data_dir.display()))?;
         let path = data_dir.join(FILE);
@@ -181,7 +177,6 @@ fn parse(bytes: &[u8]) -> anyhow::Result<NodeIdentity> {
     Ok(identity)
 }
 
-/// Returns 128 random bits in hexadecimal.
 pub(crate) fn random_id() -> String {
     format!("{:032x}", random::bits128())
 }

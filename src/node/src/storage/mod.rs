@@ -38,22 +38,16 @@ pub(crate) struct Storage {
     pub(crate) identity: Mutex<IdentityFile>,
     pub(crate) disk: DiskMonitor,
     pub(crate) snapshots: Snapshots,
-    /// The checkpoints of running backups.
     pub(crate) checkpoints: Arc<Checkpoints>,
-    /// The group being repaired, and the receiver for its snapshot.
     pub(crate) repairing: Mutex<Option<(GroupId, SnapshotReceiver)>>,
     pub(crate) leader_changes: LeaderChanges,
     /// The memory used by the maps and the log, in bytes, as last measured.
     memory: AtomicU64,
     /// Whether the log failed. If so, this node's state and its disk may differ.
     pub(crate) log_failed: AtomicBool,
-    /// Wakes the task that watches the disk, after an operation failed.
     pub(crate) check_disk: Notify,
-    /// Wakes the reconciliation, after a replica was repaired.
     pub(crate) repaired: Notify,
-    /// The reason for the node's fatal failure, if there was one.
     pub(crate) failure: watch::Sender<Option<String>>,
-    /// Whether the node is preparing to shut down.
     draining: AtomicBool,
 }
 
@@ -84,17 +78,14 @@ impl Storage {
         }
     }
 
-    /// Returns the id of this node's disk.
     pub(crate) fn store_id(&self) -> String {
         self.identity.lock().identity.store.clone()
     }
 
-    /// Returns the cluster id, or `None` if the node has not joined a cluster.
     pub(crate) fn cluster_id(&self) -> Option<String> {
         self.identity.lock().identity.cluster.as_ref().map(|cluster| cluster.cluster_id.clone())
     }
 
-    /// Returns this node's replica of a group, or an error that says why there is none.
     pub(crate) fn replica(&self, group: GroupId) -> Result<Arc<Group>> {
         self.replicas.get(group).ok_or_else(|| {
             if let Some(why) = self.replicas.repair_of(group) {
@@ -113,17 +104,14 @@ impl Storage {
         self.replicas.get(group).is_some_and(|replica| replica.leads())
     }
 
-    /// Returns the open data groups.
     pub(crate) fn data_groups(&self) -> impl Iterator<Item = Arc<Group>> {
         self.replicas.all().into_iter().filter(|group| group.id() != META_GROUP)
     }
 
-    /// Returns the memory used by the maps and the log, in bytes, as last measured.
     pub(crate) fn memory_bytes(&self) -> u64 {
         self.memory.load(Ordering::Relaxed)
     }
 
-    /// Measures the memory used by the maps and the log, in bytes.
     pub(crate) fn measure_memory(&self) -> u64 {
         let maps: u64 = self.replicas.all().iter().map(|group| group.memory_bytes()).sum();
         let used = maps + self.replicas.deps().log.stats().memory_bytes();
@@ -149,7 +137,6 @@ impl Storage {
         self.draining.store(true, Ordering::Release);
     }
 
-    /// Returns whether the node is preparing to shut down.
     pub(crate) fn is_draining(&self) -> bool {
         self.draining.load(Ordering::Acquire)
     }
@@ -163,14 +150,12 @@ impl Storage {
         });
     }
 
-    /// Returns the other members and their last known addresses.
     pub(crate) fn peers(&self) -> Addresses {
         let file = self.identity.lock();
         let known = file.identity.cluster.iter().flat_map(|cluster| &cluster.peers);
         known.filter(|(node, _)| **node != self.id).map(|(&node, addr)| (node, addr.clone())).collect()
     }
 
-    /// Returns the unreachable members and their last known addresses.
     pub(crate) fn unreachable_peers(&self) -> Addresses {
         self.peers().into_iter().filter(|(node, _)| !self.transport.reaches(*node)).collect()
     }

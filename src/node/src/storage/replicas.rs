@@ -29,12 +29,11 @@ pub(crate) struct Replicas {
     /// Locked while a group opens or closes, so that no group is ever open twice.
     changing: tokio::sync::Mutex<()>,
     stopping: AtomicBool,
-    /// Wakes the task that repairs groups, after a group was kept closed.
     pub(crate) repair_soon: Notify,
 }
 
 impl Replicas {
-    /// Creates an empty registry. `deps` has locked the disk, so no earlier process still has a group open.
+    /// `deps` has locked the disk, so no earlier process still has a group open.
     pub(crate) fn new(deps: GroupDeps, floors: BTreeMap<GroupId, LogFloor>) -> Self {
         Self {
             deps,
@@ -61,13 +60,11 @@ impl Replicas {
         self.groups.read().values().cloned().collect()
     }
 
-    /// Returns whether the node is stopping. If so, no group opens any more.
     pub(crate) fn is_stopping(&self) -> bool {
         self.stopping.load(Ordering::Acquire)
     }
 
-    /// Returns the replica of a group. If it is not open yet, opens it from disk, or creates an empty one. A
-    /// group that needs a peer's snapshot stays closed until it has been repaired.
+    /// A group that needs a peer's snapshot stays closed until it has been repaired.
     pub(crate) async fn open(&self, id: GroupId) -> anyhow::Result<Arc<Group>> {
         let _changing = self.changing.lock().await;
         anyhow::ensure!(!self.is_stopping(), "the node is stopping");
@@ -99,7 +96,6 @@ impl Replicas {
         opened
     }
 
-    /// Returns the snapshots that closed groups need from a peer.
     pub(crate) fn repairs(&self) -> Vec<NeedsSnapshot> {
         self.repairs.lock().values().map(|(need, _)| need.clone()).collect()
     }
@@ -190,8 +186,7 @@ impl Replicas {
         Ok(())
     }
 
-    /// Stops a replica. Its data stays on disk, so that its votes and acknowledged entries are still there
-    /// when it opens again.
+    /// The data stays on disk, so that votes and acknowledged entries survive until it opens again.
     pub(crate) async fn close(&self, id: GroupId) {
         let _changing = self.changing.lock().await;
         let group = self.groups.write().remove(&id);
@@ -233,7 +228,6 @@ impl Replicas {
         Ok(true)
     }
 
-    /// Makes the node refuse to open groups, or lets it open them again.
     #[cfg(test)]
     pub(crate) fn set_stopping(&self, stopping: bool) {
         self.stopping.store(stopping, Ordering::Release);

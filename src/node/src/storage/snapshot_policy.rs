@@ -43,15 +43,12 @@ pub struct Policy {
 /// The inputs to the snapshot policy for one group.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct GroupStats {
-    /// The bytes of its log.
     pub(crate) log_bytes: u64,
     /// The approximate bytes of its log after the snapshot.
     pub(crate) new_bytes: u64,
     /// The approximate number of changes after its snapshot.
     pub(crate) changes: u64,
-    /// The number of entries in its map.
     pub(crate) items: u64,
-    /// The bytes by which its map has grown since its snapshot.
     pub(crate) grown_bytes: u64,
     /// The bytes of its snapshot, or 0 if it has none.
     pub(crate) snapshot_bytes: u64,
@@ -64,7 +61,6 @@ pub(crate) struct GroupStats {
     pub(crate) in_flight: bool,
     /// Whether the node is being bulk-loaded.
     pub(crate) filling: bool,
-    /// Whether its snapshot is corrupt on disk.
     pub(crate) corrupt: bool,
 }
 
@@ -103,8 +99,7 @@ impl Policy {
         usual.saturating_mul(SNAPSHOT_PINNED_LOG_FACTOR_MAX).max(usual.saturating_add(stats.grown_bytes))
     }
 
-    /// Returns how urgently a group needs a snapshot, or `None` if it needs none. The group with the largest
-    /// number comes first.
+    /// `None` if the group needs no snapshot. The group with the largest number comes first.
     pub(crate) fn urgency(&self, stats: &GroupStats) -> Option<f64> {
         let paused = stats.failures > 0 && stats.waited < pause_after(stats.failures);
         // The map in memory is intact, and everything that needs the snapshot is blocked until it is
@@ -128,7 +123,6 @@ impl Policy {
     }
 }
 
-/// Returns the pause after this many failures. It doubles with every failure, up to [`SNAPSHOT_RETRY_MAX`].
 fn pause_after(failures: u32) -> Duration {
     SNAPSHOT_CHECK_INTERVAL.saturating_mul(1 << failures.min(10)).min(SNAPSHOT_RETRY_MAX)
 }

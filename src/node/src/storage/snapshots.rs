@@ -46,7 +46,6 @@ struct LastSnapshot {
     /// The time at which it was taken, or at which the last attempt failed.
     at: Instant,
     failures: u32,
-    /// The time that it took.
     took: Duration,
     /// The smallest size of the map since then.
     map_bytes_min: u64,
@@ -62,7 +61,6 @@ pub(crate) struct Snapshots {
 }
 
 impl Snapshots {
-    /// Records the snapshots' disk usage.
     pub(crate) fn measured(&self, disk_bytes: u64) {
         self.disk_bytes.store(disk_bytes, Ordering::Relaxed);
     }
@@ -76,8 +74,7 @@ impl Snapshots {
         *taken
     }
 
-    /// Records a successful snapshot, its duration and the map size at its start. Later writes are in the
-    /// log, so they count as growth.
+    /// `map_bytes` is the size at the start. Later writes are in the log, so they count as growth.
     pub(crate) fn succeeded(&self, group: GroupId, took: Duration, map_bytes: u64) {
         if let Some(taken) = self.taken.lock().get_mut(&group) {
             *taken = LastSnapshot { at: Instant::now(), failures: 0, took, map_bytes_min: map_bytes };
@@ -92,14 +89,12 @@ impl Snapshots {
         taken.failures
     }
 
-    /// Returns the bytes that the snapshots take on disk, as last measured.
     pub(crate) fn disk_bytes(&self) -> u64 {
         self.disk_bytes.load(Ordering::Relaxed)
     }
 }
 
 impl Storage {
-    /// Background task that takes snapshots when they are due.
     pub(crate) async fn take_snapshots(self: Arc<Self>) {
         let interval = Duration::from_secs(self.config.snapshot_interval);
         loop {
@@ -137,7 +132,7 @@ impl Storage {
         self.snapshots.taken.lock().retain(|id, _| open.contains(id));
     }
 
-    /// Returns a group's policy inputs. Stops retaining the log for a slow follower if it has grown too long.
+    /// Also stops retaining the log for a slow follower if it has grown too long.
     fn group_stats(&self, group: &Group, policy: &Policy, filling: bool) -> GroupStats {
         let spread = Duration::from_secs(self.config.snapshot_interval)
             * (group.id() % SNAPSHOT_STAGGER_STEPS)
@@ -185,13 +180,11 @@ impl Storage {
         }
     }
 
-    /// Returns the stored bytes of a group's current snapshot, or 0 if it has none.
     fn snapshot_bytes(&self, group: GroupId) -> u64 {
         self.snapshots.bytes.lock().get(&group).copied().unwrap_or(0)
     }
 
-    /// Measures the sizes of the snapshots. The store may wait for a write to end, so the measurement does
-    /// not run on the async threads.
+    /// Runs off the async threads, because the store may wait for a write to end.
     async fn measure_snapshots(&self) {
         let store = self.replicas.deps().snapshots.clone();
         let measure = move || {
@@ -206,7 +199,6 @@ impl Storage {
         }
     }
 
-    /// Reports the metrics of the snapshots.
     pub(crate) fn snapshot_metrics(&self, scrape: &mut Scrape) {
         let help = "Disk space used by all snapshots, in bytes.";
         scrape.gauge("quorate_snapshot_disk_bytes", help).value(self.snapshots.disk_bytes());
@@ -229,7 +221,7 @@ impl Storage {
     }
 }
 
-/// Returns the total growth of the maps that grew. Shrinking maps, such as a migration's source, are ignored.
+/// Shrinking maps, such as a migration's source, are ignored.
 fn grown(before: &BTreeMap<GroupId, u64>, now: &BTreeMap<GroupId, u64>) -> u64 {
     now.iter().filter_map(|(group, bytes)| bytes.checked_sub(*before.get(group)?)).sum()
 }

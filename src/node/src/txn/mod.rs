@@ -55,7 +55,6 @@ impl GroupShare {
 
 /// The result of one attempt to commit a transaction.
 enum Attempt {
-    /// The transaction committed or failed permanently.
     Finished(Result<WriteOk>),
     /// A key was locked by another transaction, or this one was aborted. Nothing was changed.
     Retry,
@@ -70,7 +69,6 @@ type GroupReplies = Vec<(GroupId, Replies)>;
 type ReachedTime = Option<(GroupId, u64)>;
 
 impl Requests {
-    /// Executes a write whose keys span several groups.
     pub(crate) async fn write_cross_group(&self, command: &Command, deadline: Instant) -> Result<WriteOk> {
         loop {
             let result = match command {
@@ -150,7 +148,6 @@ impl Requests {
         }
     }
 
-    /// Splits a transaction by the groups that own its keys.
     fn shares(&self, txn: &Txn) -> Result<BTreeMap<GroupId, GroupShare>> {
         let from = |namespace| self.compress_from(namespace);
         let mut shares: BTreeMap<GroupId, GroupShare> = BTreeMap::new();
@@ -317,7 +314,6 @@ impl Requests {
     }
 }
 
-/// Commands whose keys depend on each other, such as `RENAME`.
 impl Requests {
     /// Executes a command optimistically: reads its keys, runs it on a scratch map, and commits the resulting
     /// writes if the keys are unchanged. Retries on conflict.
@@ -385,7 +381,7 @@ fn choose_branch(scratch: &mut DryRun, branch: &Branch) -> (bool, Vec<Command>) 
     (succeeded, if succeeded { branch.then.clone() } else { branch.otherwise.clone() })
 }
 
-/// Marks a failed prepare as not applied: no decision was requested, so the transaction will abort.
+/// No decision was requested, so the transaction will abort and is not applied.
 fn aborted(attempt: Attempt) -> Attempt {
     match attempt {
         Attempt::Finished(Err(error)) => Attempt::Finished(Err(not_applied(error))),
@@ -413,7 +409,6 @@ fn merge_replies(responses: GroupReplies, shares: impl Iterator<Item = GroupShar
     WriteOk { group, time_ms, reply: Reply::Many(all.into_iter().map(|(_, reply)| reply).collect()) }
 }
 
-/// Returns the error for a write that kept conflicting until its deadline.
 pub(crate) fn contention_timeout() -> Error {
     let detail = "other transactions changed or locked the keys until the deadline; try again";
     Error::not_applied(ErrorKind::Timeout, detail)

@@ -45,13 +45,11 @@ impl Default for ResolverQueue {
 }
 
 impl Requests {
-    /// Queues a decision for delivery to the participants.
     pub(crate) fn resolve_later(&self, txn: DecidedTxn) {
         // If the queue is full, the group leaders resolve the transaction once it is overdue.
         let _ = self.resolved.queue.try_send(txn);
     }
 
-    /// Background task that resolves decided and overdue transactions.
     pub(crate) async fn resolve_txns(self: Arc<Self>) {
         let Some(mut queue) = self.resolved.receiver.lock().take() else { return };
         let (mut decided, mut in_flight) = (Vec::new(), FuturesUnordered::new());

@@ -13,11 +13,9 @@ use quorate_common::error::{Error, ErrorKind};
 use quorate_group::ChangePosition;
 use sha2::{Digest, Sha256};
 
-/// The format version, which is the first byte of a cursor.
 const FORMAT: u8 = 1;
 /// The size of the format version and cluster checksum.
 const CLUSTER_BYTES: usize = 5;
-/// Enough bytes for a typical encoded position.
 const POSITION_BYTES: usize = 12;
 
 /// The position up to which each group's changes have been delivered to a watcher.
@@ -29,7 +27,6 @@ pub struct WatchCursor {
     positions: BTreeMap<GroupId, ChangePosition>,
 }
 
-/// The cursor before any change has been delivered.
 pub(super) static BEGINNING: WatchCursor = WatchCursor { cluster: 0, positions: BTreeMap::new() };
 
 impl WatchCursor {
@@ -42,7 +39,6 @@ impl WatchCursor {
         self.cluster == other.cluster
     }
 
-    /// Returns the position in a group, or the beginning for an unknown group.
     pub(super) fn position(&self, group: GroupId) -> ChangePosition {
         self.positions.get(&group).copied().unwrap_or_default()
     }
@@ -62,7 +58,6 @@ impl WatchCursor {
         other.positions.iter().for_each(|(group, position)| self.advance_to(*group, *position));
     }
 
-    /// Drops the positions of groups that no longer exist.
     pub(super) fn retain(&mut self, is_there: impl Fn(GroupId) -> bool) {
         self.positions.retain(|group, _| is_there(*group));
     }

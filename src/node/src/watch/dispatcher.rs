@@ -23,11 +23,9 @@ use crate::limits::{
 };
 use crate::routing::Requests;
 
-/// The minimum pause between polls. Changes made meanwhile are batched.
 const WATCH_PAUSE: Duration = Duration::from_millis(2);
 /// The maximum pause between polls, which adds to delivery latency.
 const WATCH_PAUSE_MAX: Duration = Duration::from_millis(10);
-/// The maximum number of changes in a batch.
 pub(super) const BATCH_CHANGES_MAX: usize = 64;
 /// The pause after a poll, as a multiple of the poll's duration.
 const WATCH_PAUSE_FACTOR: u32 = 20;
@@ -49,7 +47,6 @@ pub(super) type DispatchProgress = (WatchCursor, Instant);
 #[derive(Debug)]
 pub(super) struct Inbox {
     keys: WatchedKeys,
-    /// The watcher's progress notification interval.
     confirmed_every: Duration,
     waiting: Mutex<PendingChanges>,
     notify: Notify,
@@ -58,7 +55,6 @@ pub(super) struct Inbox {
 #[derive(Debug, Default)]
 struct PendingChanges {
     batches: Vec<Arc<ChangeBatch>>,
-    /// The number of changes in them.
     changes: usize,
     /// Whether the inbox overflowed and changes were dropped.
     is_incomplete: bool,
@@ -95,7 +91,6 @@ impl Inbox {
         (!taken.is_incomplete).then_some(taken.batches)
     }
 
-    /// Waits until the inbox has been written to.
     pub(super) async fn filled(&self) {
         self.notify.notified().await;
     }
@@ -105,9 +100,7 @@ impl Inbox {
 #[derive(Debug, Default)]
 pub(crate) struct WatchDispatcher {
     state: Mutex<DispatcherState>,
-    /// Wakes the task that fills the inboxes.
     wake: Notify,
-    /// Wakes the watchers that are waiting for the dispatcher to start.
     started: Notify,
 }
 
@@ -121,7 +114,6 @@ struct DispatcherState {
     prefixes: BTreeMap<Vec<u8>, Vec<Weak<Inbox>>>,
     /// The lengths of the prefixes.
     lengths: BTreeSet<usize>,
-    /// How often it is confirmed that nothing is missing.
     confirmed_every: Duration,
 }
 
@@ -202,7 +194,6 @@ impl WatchDispatcher {
         }
     }
 
-    /// Takes an inbox's batches, along with the dispatcher's progress.
     pub(super) fn take(&self, inbox: &Inbox) -> (Option<Vec<Arc<ChangeBatch>>>, Option<DispatchProgress>) {
         let state = self.state.lock();
         (inbox.take(), state.cursor.clone().zip(state.confirmed))
@@ -236,7 +227,6 @@ impl WatchDispatcher {
         state.confirmed = confirmed.or(state.confirmed);
     }
 
-    /// Stops dispatching and closes all inboxes.
     fn end(&self) {
         let state = std::mem::take(&mut *self.state.lock());
         state.all().for_each(|inbox| inbox.close());
@@ -258,7 +248,6 @@ impl DispatcherState {
 }
 
 impl Requests {
-    /// Background task that fills the inboxes while there are watchers.
     pub(crate) async fn dispatch_changes(self: Arc<Self>) {
         loop {
             self.dispatcher.wake.notified().await;

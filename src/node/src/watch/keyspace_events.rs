@@ -16,7 +16,6 @@ use crate::metadata::ClusterMetadata;
 use crate::routing::Requests;
 use crate::{ChannelMessage, RedisCommands};
 
-/// Background task that publishes keyspace events.
 pub(crate) async fn publish_keyspace_events(
     requests: Arc<Requests>,
     redis: Arc<Mutex<Option<Arc<dyn RedisCommands>>>>,
@@ -41,19 +40,16 @@ pub(crate) async fn publish_keyspace_events(
 }
 
 impl ClusterMetadata {
-    /// Returns whether any namespace has keyspace events enabled.
     pub(crate) fn has_keyspace_events(&self) -> bool {
         self.settings
             .values()
             .any(|settings| settings.key_events.as_ref().is_some_and(|events| events.is_enabled()))
     }
 
-    /// Returns the keyspace event classes enabled for a namespace.
     pub(crate) fn key_events_of(&self, namespace: NamespaceId) -> KeyspaceEventFlags {
         self.setting_of(namespace, |settings| settings.key_events.clone()).unwrap_or_default()
     }
 
-    /// Returns the Pub/Sub messages for an event, in Redis's format.
     fn messages_about(&self, event: &KeyEvent) -> Vec<ChannelMessage> {
         let namespace = event.key.namespace();
         let events = self.key_events_of(namespace);

@@ -50,7 +50,6 @@ impl ChangeMerger {
         Self { cursor, reached: BTreeMap::new() }
     }
 
-    /// Starts at the current end of every group's log.
     pub(super) async fn from_now(requests: &Requests, deadline: Instant) -> Result<Self> {
         let mut follower = Self::new(WatchCursor::new(&requests.require_metadata()?.cluster_id));
         let keys = &WatchedKeys::Prefix(Vec::new());

@@ -52,7 +52,6 @@ pub struct WatchSpec {
 #[derive(Debug)]
 pub struct DeliveredChange {
     batch: Arc<ChangeBatch>,
-    /// The change's index in the batch.
     index: usize,
     /// The written entry. `None` if values were not requested, or if the key has changed again, which a later
     /// event reports.
@@ -132,11 +131,9 @@ pub struct Watcher {
 }
 
 enum WatchPhase {
-    /// The watcher has no inbox.
     New,
     /// The watcher is catching up to this cursor, at which its inbox starts.
     CatchingUp(Arc<Inbox>, WatchCursor, ChangeMerger),
-    /// The watcher consumes its inbox.
     Live(Arc<Inbox>),
 }
 
@@ -163,7 +160,6 @@ impl Requests {
         Some(GroupChanges { changes: (0..count).map(delivered).collect(), is_last: count < CHANGES_PAGE_MAX })
     }
 
-    /// Starts watching keys from `cursor`, or from now.
     pub(crate) fn watch(self: &Arc<Self>, watch: WatchSpec, cursor: Option<WatchCursor>) -> Watcher {
         let keys = match &watch.key {
             Some(key) => WatchedKeys::One(key.as_bytes().to_vec()),
@@ -345,7 +341,6 @@ impl Watcher {
         Ok(())
     }
 
-    /// Fetches more changes, or advances to the next phase.
     async fn advance(&mut self) {
         match &mut self.phase {
             WatchPhase::New => self.join().await,

@@ -12,12 +12,10 @@ use crate::protocol::Value;
 /// A plan, or the command's error reply.
 pub(super) type PlanResult = Result<Plan, Value>;
 
-/// `ERR syntax error`.
 pub(super) fn syntax_error() -> Value {
     Value::err("syntax error")
 }
 
-/// `ERR wrong number of arguments for '…' command`.
 pub(super) fn arity_error(command: &str) -> Value {
     Value::err(format_args!("wrong number of arguments for '{command}' command"))
 }
@@ -27,13 +25,11 @@ pub fn too_long() -> Value {
     Value::err("string exceeds maximum allowed size (proto-max-bulk-len)")
 }
 
-/// Returns the arguments if there are exactly `N`. Arity was already checked, so a mismatch is a bug in the
-/// command table.
+/// Arity was already checked, so a mismatch is a bug in the command table.
 pub(super) fn exactly<const N: usize>(args: &[Bytes]) -> Result<&[Bytes; N], Value> {
     args.try_into().map_err(|_| Value::err("wrong number of arguments"))
 }
 
-/// Returns the first `N` arguments and the rest.
 pub(super) fn at_least<const N: usize>(args: &[Bytes]) -> Result<(&[Bytes; N], &[Bytes]), Value> {
     args.split_first_chunk().ok_or_else(|| Value::err("wrong number of arguments"))
 }
@@ -43,17 +39,14 @@ pub fn is_keyword(arg: &[u8], keyword: &str) -> bool {
     arg.eq_ignore_ascii_case(keyword.as_bytes())
 }
 
-/// Returns a key of the context's namespace.
 pub(super) fn key(context: &Context, arg: &[u8]) -> Result<Key, Value> {
     Key::new(context.namespace, arg).map_err(Value::err)
 }
 
-/// Returns keys of the context's namespace.
 pub(super) fn keys(context: &Context, args: &[Bytes]) -> Result<Few<Key>, Value> {
     args.iter().map(|arg| key(context, arg)).collect()
 }
 
-/// Returns a value, or an error if it is too long.
 pub(super) fn value(context: &Context, arg: &Bytes) -> Result<Bytes, Value> {
     if arg.len() > context.value_bytes_max { Err(too_long()) } else { Ok(arg.clone()) }
 }
@@ -78,7 +71,6 @@ pub fn parse_integer(text: &[u8]) -> Option<i64> {
     canonical.then(|| std::str::from_utf8(text).ok()?.parse().ok()).flatten()
 }
 
-/// Plans a read of one key that must not be a collection. `to_reply` converts the entry.
 pub(super) fn read_one(key: Key, to_reply: impl FnOnce(Option<Entry>) -> Value + Send + 'static) -> Plan {
     let string_reply = |_: &Context, entry: Option<Entry>, _| match entry {
         Some(entry) if is_collection(&entry) => rejected(&Rejection::WrongType),
@@ -87,7 +79,6 @@ pub(super) fn read_one(key: Key, to_reply: impl FnOnce(Option<Entry>) -> Value +
     read_metadata(key, string_reply).with_part(ValuePart::Full)
 }
 
-/// Returns whether an entry holds a collection.
 pub(super) fn is_collection(entry: &Entry) -> bool {
     matches!(entry.content, Content::Collection(_))
 }
@@ -104,7 +95,6 @@ pub(super) fn read_metadata(
     Plan::Read { keys: Few::from([key]), part: ValuePart::Metadata, builder }
 }
 
-/// Plans a read of one key. `to_reply` converts its value. If the key does not exist, the reply is `absent`.
 pub(super) fn read_value(
     key: Key,
     absent: Value,
@@ -113,7 +103,6 @@ pub(super) fn read_value(
     read_one(key, |entry| entry.map_or(absent, |entry| to_reply(entry.value)))
 }
 
-/// Plans one store command. `to_reply` converts its result.
 pub(super) fn write_one(command: Command, to_reply: impl FnOnce(Reply) -> Value + Send + 'static) -> Plan {
     let builder = WriteReplyBuilder::new(|_, mut applied| match applied.pop() {
         Some(Applied { reply, .. }) => to_reply(reply),
@@ -122,7 +111,6 @@ pub(super) fn write_one(command: Command, to_reply: impl FnOnce(Reply) -> Value 
     Plan::Write { commands: Few::from([command]), builder }
 }
 
-/// Plans a read that counts how many of the keys exist.
 pub(super) fn count_found(keys: Few<Key>) -> Plan {
     let builder = ReadReplyBuilder::new(|_, found| {
         Value::count(found.iter().filter(|found| found.entry.is_some()).count())
@@ -130,7 +118,6 @@ pub(super) fn count_found(keys: Few<Key>) -> Plan {
     Plan::Read { keys, part: ValuePart::Metadata, builder }
 }
 
-/// Converts a store reply that the command does not handle explicitly.
 pub(super) fn fallback_reply(reply: Reply) -> Value {
     match reply {
         Reply::Rejected(rejection) => rejected(&rejection),
@@ -138,7 +125,6 @@ pub(super) fn fallback_reply(reply: Reply) -> Value {
     }
 }
 
-/// Returns Redis's error for a rejection.
 pub(super) fn rejected(rejection: &Rejection) -> Value {
     match rejection {
         Rejection::Missing => Value::err("no such key"),
@@ -161,7 +147,6 @@ pub(super) fn rejected(rejection: &Rejection) -> Value {
     }
 }
 
-/// Returns the internal error for a store reply of an unexpected type.
 pub(super) fn unexpected_reply() -> Value {
     Value::err("internal error: unexpected reply type from the store")
 }

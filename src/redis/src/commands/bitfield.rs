@@ -12,7 +12,6 @@ use super::spec::{DataCommand, GROW, KeyPositions, READ_FAST, Spec};
 use crate::plan::{Context, StepsPlan};
 use crate::protocol::Value;
 
-/// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("bitmap", "bitfield", -2, GROW, KeyPositions::ONE)
         .docs("3.2.0", "O(1) for each integer", "Read and modify integer bit fields in a string.")
@@ -69,7 +68,6 @@ impl BitField {
         }
     }
 
-    /// Returns the minimum and maximum value of the field.
     fn bounds(self) -> (i128, i128) {
         let count = 1_i128 << self.bits;
         if self.is_signed { (-count / 2, count / 2 - 1) } else { (0, count - 1) }

@@ -14,7 +14,6 @@ use super::spec::{DataCommand, GROW, KeyPositions, READ, READ_FAST, Spec};
 use crate::plan::{Context, Plan, StepsPlan};
 use crate::protocol::Value;
 
-/// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("bitmap", "getbit", 3, READ_FAST, KeyPositions::ONE)
         .docs("2.2.0", "O(1)", "Get the bit at an offset.")
@@ -34,7 +33,6 @@ pub(super) const COMMANDS: &[DataCommand] = &[
 /// `value-max`.
 pub(super) const READ_BYTES_MAX: usize = 512 << 20;
 
-/// Parses the position of a bit. It must not be negative, and must be within the first `bytes_max` bytes.
 pub(super) fn bit_offset(arg: &[u8], bytes_max: usize) -> Result<u64, Value> {
     let offset = parse_integer(arg).and_then(|offset| u64::try_from(offset).ok());
     offset
@@ -67,7 +65,6 @@ impl Unit {
         }
     }
 
-    /// Returns the bits of a range of units.
     fn bits(self, range: Range<usize>) -> Range<usize> {
         match self {
             Self::Byte => range.start * 8..range.end * 8,
@@ -155,7 +152,6 @@ fn position_in(value: &[u8], bit: bool, range: &[Bytes]) -> Result<Value, Value>
     })
 }
 
-/// Returns the position of the first bit in the range that equals `bit`.
 fn find_bit(value: &[u8], bits: Range<usize>, bit: bool) -> Option<usize> {
     let mut at = bits.start;
     while at < bits.end {

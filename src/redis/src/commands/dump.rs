@@ -13,7 +13,6 @@ use super::spec::{DataCommand, GROW, KeyPositions, Property, READ, Spec};
 use crate::plan::{Context, Plan};
 use crate::protocol::Value;
 
-/// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("generic", "dump", 2, READ, KeyPositions::ONE)
         .docs("2.6.0", "O(N) for N bytes", "Serialize a value in Redis's format.")

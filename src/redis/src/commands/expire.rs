@@ -9,7 +9,6 @@ use super::spec::{DataCommand, KeyPositions, Spec, WRITE_FAST};
 use crate::plan::Context;
 use crate::protocol::Value;
 
-/// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("generic", "expire", -3, WRITE_FAST, KeyPositions::ONE)
         .docs("1.0.0", "O(1)", "Set a key's time to live in seconds.")
@@ -61,7 +60,6 @@ fn expire_in(context: &Context, args: &[Bytes], form: ExpiryFormat, command: &st
     }))
 }
 
-/// Parses the condition on the key's current deadline.
 fn parse_condition(options: &[Bytes]) -> Result<ExpireCondition, Value> {
     const OPTIONS: [&str; 4] = ["nx", "xx", "gt", "lt"];
     let known = |option: &[u8]| OPTIONS.iter().any(|keyword| is_keyword(option, keyword));

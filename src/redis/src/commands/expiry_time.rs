@@ -12,18 +12,13 @@ use crate::protocol::Value;
 /// The unit and origin of an expiry time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ExpiryFormat {
-    /// Seconds from now.
     Ex,
-    /// Milliseconds from now.
     Px,
-    /// Unix timestamp in seconds.
     ExAt,
-    /// Unix timestamp in milliseconds.
     PxAt,
 }
 
 impl ExpiryFormat {
-    /// Parses an option keyword such as `EX`.
     pub(super) fn from_keyword(arg: &[u8]) -> Option<Self> {
         let forms = [("ex", Self::Ex), ("px", Self::Px), ("exat", Self::ExAt), ("pxat", Self::PxAt)];
         forms.into_iter().find(|(name, _)| is_keyword(arg, name)).map(|(_, form)| form)
@@ -85,7 +80,6 @@ impl ExpiryOption {
     }
 }
 
-/// `ERR invalid expire time in '…' command`.
 fn invalid(command: &str) -> Value {
     Value::err(format_args!("invalid expire time in '{command}' command"))
 }

@@ -16,7 +16,6 @@ use super::txn::read_string_then;
 use crate::plan::{Context, Plan, ReadReplyBuilder, ReadResult};
 use crate::protocol::Value;
 
-/// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("string", "get", 2, READ_FAST, KeyPositions::ONE)
         .with(&[Property::ReadThrough])

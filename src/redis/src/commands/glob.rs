@@ -32,11 +32,8 @@ struct GlobSegment {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum GlobToken {
-    /// Any bytes, or none.
     Star,
-    /// This byte.
     Byte(u8),
-    /// One of these bytes.
     Class(ByteSet),
 }
 
@@ -128,7 +125,6 @@ impl GlobSegment {
         text == self.tail
     }
 
-    /// Returns the offset of the leftmost match.
     fn find(&self, text: &[u8]) -> Option<usize> {
         if self.wildcards.is_empty() {
             return memmem::find(text, &self.tail);
@@ -137,7 +133,6 @@ impl GlobSegment {
     }
 }
 
-/// Parses the next token and advances `rest`.
 fn next_token(rest: &mut &[u8]) -> Option<GlobToken> {
     Some(match next_byte(rest)? {
         b'*' => GlobToken::Star,

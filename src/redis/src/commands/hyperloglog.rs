@@ -14,7 +14,6 @@ use super::spec::{DataCommand, GROW, GROW_FAST, KeyPositions, READ, Spec};
 use crate::plan::{Context, Plan, ReadReplyBuilder, StepsPlan};
 use crate::protocol::Value;
 
-/// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("hyperloglog", "pfadd", -2, GROW_FAST, KeyPositions::ONE)
         .docs("2.8.9", "O(1) for each element", "Add elements to a HyperLogLog.")
@@ -41,7 +40,6 @@ const HEADER_BYTES: usize = 16;
 /// The dense encoding: 6 bits per register.
 const DENSE: u8 = 0;
 const DENSE_BYTES: usize = REGISTERS / 4 * 3;
-/// The sparse encoding: run-length encoded registers.
 const SPARSE: u8 = 1;
 /// A value switches to the dense encoding above this size, or when a register exceeds `SPARSE_REGISTER_MAX`.
 const SPARSE_BYTES_MAX: usize = 3000;

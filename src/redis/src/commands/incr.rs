@@ -10,7 +10,6 @@ use super::spec::{DataCommand, GROW_FAST, KeyPositions, Spec};
 use crate::plan::Context;
 use crate::protocol::Value;
 
-/// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("string", "incr", 2, GROW_FAST, KeyPositions::ONE)
         .docs("1.0.0", "O(1)", "Increment an integer by 1.")

@@ -15,7 +15,6 @@ use super::spec::{DataCommand, GROW, KeyPositions, READ_FAST, Spec, WRITE, WRITE
 use crate::plan::{Applied, Context, Plan, WriteReplyBuilder};
 use crate::protocol::Value;
 
-/// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("generic", "del", -2, WRITE, KeyPositions::ALL)
         .docs("1.0.0", "O(N) for N keys", "Delete keys.")
@@ -149,7 +148,6 @@ fn copy(context: &Context, args: &[Bytes]) -> PlanResult {
     }))
 }
 
-/// Parses a database index.
 fn database(context: &Context, arg: &[u8]) -> Result<NamespaceId, Value> {
     let number = NamespaceId::try_from(small_integer(arg)?).ok().filter(|number| *number < context.databases);
     number.ok_or_else(|| Value::err("DB index is out of range"))

@@ -12,7 +12,6 @@ use super::spec::{DataCommand, KeyPositions, READ, READ_FAST, Spec, WRITE};
 use crate::plan::{Context, KeyspaceOp, Plan, ScanPlan};
 use crate::protocol::Value;
 
-/// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
 Spec::new("generic", "scan", -2, READ, KeyPositions::NONE).docs("2.8.0", "O(1) per call, O(N) for all N keys", "Iterate over the keys.").differs("Not allowed in MULTI. A cursor is valid on every node. On the cluster port, covers only the slots that this node leads.").planned_by(scan),
 Spec::new("generic", "keys", 2, READ, KeyPositions::NONE).docs("1.0.0", "O(N) for N keys", "Find all keys that match a pattern.").differs("Runs on one group after another. Not allowed in MULTI. On the cluster port, covers only the slots that this node leads.").planned_by(keys),
@@ -22,7 +21,6 @@ Spec::new("server", "flushdb", -1, WRITE, KeyPositions::NONE).docs("1.0.0", "O(N
 Spec::new("server", "flushall", -1, WRITE, KeyPositions::NONE).docs("1.0.0", "O(N) for N groups", "Delete every key of every database.").differs("Runs on one group after another. Not allowed in MULTI. On the cluster port, covers only the slots that this node leads.").planned_by(flushall),
 ];
 
-/// The default `COUNT` of `SCAN`.
 pub(super) const SCAN_COUNT_DEFAULT: usize = 10;
 
 fn scan(_: &Context, args: &[Bytes]) -> PlanResult {

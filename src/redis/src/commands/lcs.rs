@@ -10,7 +10,6 @@ use crate::limits::LCS_CELLS_MAX;
 use crate::plan::{Context, Plan, ReadReplyBuilder};
 use crate::protocol::Value;
 
-/// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[Spec::new("string", "lcs", -3, READ, KeyPositions::TWO)
     .docs(
         "7.0.0",
@@ -23,13 +22,9 @@ pub(super) const COMMANDS: &[DataCommand] = &[Spec::new("string", "lcs", -3, REA
 /// The options of the command.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct LcsOptions {
-    /// Whether to return only the length of the subsequence.
     len: bool,
-    /// `IDX`: return the positions of the matches.
     idx: bool,
-    /// `MINMATCHLEN`: the shortest match to return, in bytes.
     match_len_min: usize,
-    /// `WITHMATCHLEN`: return the length of each match.
     with_len: bool,
 }
 
@@ -127,8 +122,7 @@ impl<'a> LcsTable<'a> {
         self.lens[i * (self.b.len() + 1) + j] as usize
     }
 
-    /// Returns the matches from last to first. If there are several longest subsequences, picks the same one
-    /// as Redis.
+    /// From last to first. Among several longest subsequences, picks the same one as Redis.
     fn runs(&self) -> Vec<LcsMatch> {
         let mut i = self.a.len();
         let mut j = self.b.len();

@@ -7,7 +7,6 @@ use super::spec::{DataCommand, KeyPositions, NO_FLAGS, READ, Spec};
 use crate::plan::{Context, Plan};
 use crate::protocol::Value;
 
-/// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] =
     &[Spec::new("server", "memory", -2, NO_FLAGS, KeyPositions::NONE)
         .docs("4.0.0", "O(1)", "Inspect memory usage.")

@@ -33,7 +33,6 @@ pub mod unsupported;
 
 use spec::DataCommand;
 
-/// The commands of each family.
 const FAMILIES: &[&[DataCommand]] = &[
     get::COMMANDS,
     set::COMMANDS,

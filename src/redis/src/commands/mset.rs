@@ -11,7 +11,6 @@ use super::txn::transaction;
 use crate::plan::Context;
 use crate::protocol::Value;
 
-/// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("string", "mset", -3, GROW, KeyPositions::PAIRS)
         .with(&[Property::AsyncAck])
@@ -40,7 +39,6 @@ fn msetnx(context: &Context, args: &[Bytes]) -> PlanResult {
     }))
 }
 
-/// Returns a `SET` command for each pair of key and value.
 fn pairs(context: &Context, args: &[Bytes], command: &str) -> Result<Vec<Command>, Value> {
     let (pairs, []) = args.as_chunks() else { return Err(arity_error(command)) };
     pairs.iter().map(|[name, bytes]| Ok(set(key(context, name)?, value(context, bytes)?))).collect()
@@ -53,7 +51,6 @@ fn set(key: Key, value: Bytes) -> Command {
     Command::Set(Set { key, value, content, expiry, condition })
 }
 
-/// Returns `success` if every key was set, or else the error.
 fn all_set(reply: Reply, success: Value) -> Value {
     match reply {
         // Each value is within its limit, so there are too many of them.

@@ -11,7 +11,6 @@ use super::spec::{DataCommand, KeyPositions, NO_FLAGS, READ, Spec};
 use crate::plan::{Context, Plan};
 use crate::protocol::Value;
 
-/// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] =
     &[Spec::new("generic", "object", -2, NO_FLAGS, KeyPositions::NONE)
         .docs("2.2.3", "O(1)", "Inspect how a value is stored.")

@@ -13,7 +13,6 @@ use super::txn::read_string_then;
 use crate::plan::{Context, Plan, StepCall};
 use crate::protocol::Value;
 
-/// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("string", "append", 3, GROW_FAST, KeyPositions::ONE)
         .docs("2.0.0", "O(N) for a value of N bytes", "Append bytes to the value of a key.")
@@ -56,7 +55,6 @@ fn setrange(context: &Context, args: &[Bytes]) -> PlanResult {
     Ok(length_after(Command::SetRange(SetRange { key, offset, value: value.clone(), len_max })))
 }
 
-/// Plans a command that replies with the new length of the value.
 fn length_after(command: Command) -> Plan {
     write_one(command, |reply| match reply {
         Reply::Written(written) => length(written.len),

@@ -15,7 +15,6 @@ use super::txn::read_string_then;
 use crate::plan::Context;
 use crate::protocol::Value;
 
-/// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("string", "set", -3, GROW, KeyPositions::ONE)
         .with(&[Property::AsyncAck])
@@ -42,7 +41,6 @@ pub(super) const COMMANDS: &[DataCommand] = &[
 struct SetOptions {
     condition: Condition,
     keep_ttl: bool,
-    /// Whether to reply with the previous value.
     get: bool,
     time: Option<ExpiryOption>,
 }
@@ -77,7 +75,6 @@ impl SetOptions {
         Ok(&rest[1..])
     }
 
-    /// Returns when the value expires.
     fn expiry(&self, context: &Context) -> Result<Expiry, Value> {
         match &self.time {
             None if self.keep_ttl => Ok(Expiry::Keep),

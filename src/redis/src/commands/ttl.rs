@@ -10,7 +10,6 @@ use super::txn::read_then;
 use crate::plan::Context;
 use crate::protocol::Value;
 
-/// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
 Spec::new("generic", "ttl", 2, READ_FAST, KeyPositions::ONE).docs("1.0.0", "O(1)", "Get a key's time to live in seconds.").planned_by(ttl),
 Spec::new("generic", "pttl", 2, READ_FAST, KeyPositions::ONE).docs("2.6.0", "O(1)", "Get a key's time to live in milliseconds.").planned_by(pttl),
@@ -19,9 +18,7 @@ Spec::new("generic", "pexpiretime", 2, READ_FAST, KeyPositions::ONE).docs("7.0.0
 Spec::new("generic", "persist", 2, WRITE_FAST, KeyPositions::ONE).docs("2.2.0", "O(1)", "Remove a key's expiry.").differs("It counts as a change for WATCH even if the key has no expiry.").planned_by(persist),
 ];
 
-/// The reply for a missing key.
 const ABSENT: i64 = -2;
-/// The reply for a key without an expiry.
 const NEVER: i64 = -1;
 
 fn ttl(context: &Context, args: &[Bytes]) -> PlanResult {

@@ -64,7 +64,6 @@ pub(super) fn command_args(
     Ok(arguments)
 }
 
-/// Returns `KEYS` or `ARGV` as a Lua array. Lua's memory limit applies.
 pub(super) fn strings_to_lua(lua: &Lua, strings: &[Bytes]) -> mlua::Result<Table> {
     let list = lua.create_table_with_capacity(strings.len(), 0)?;
     for (at, string) in strings.iter().enumerate() {
@@ -74,7 +73,6 @@ pub(super) fn strings_to_lua(lua: &Lua, strings: &[Bytes]) -> mlua::Result<Table
     Ok(list)
 }
 
-/// Converts a command's reply to a Lua value.
 pub(super) fn to_lua(lua: &Lua, value: &Value, protocol: RespVersion) -> mlua::Result<LuaValue> {
     ReplyToLua { lua, is_resp3: protocol == RespVersion::Resp3, budget: ReplyBudget::default() }.value(value)
 }

@@ -39,7 +39,6 @@ pub(super) struct LuaCall<'a> {
 }
 
 impl<'a> LuaCall<'a> {
-    /// Returns the number of arguments.
     pub(super) fn count(&self) -> usize {
         self.args.len()
     }
@@ -109,7 +108,6 @@ impl<'a> LuaCall<'a> {
         Error::RuntimeError(format!("{}{reason}", location.flatten().unwrap_or_default()))
     }
 
-    /// Returns Lua's `bad argument` error.
     pub(super) fn argument_error(&self, at: usize, reason: impl Display) -> Error {
         let names = self.lua.inspect_stack(0, |frame| {
             let names = frame.names();
@@ -124,13 +122,11 @@ impl<'a> LuaCall<'a> {
         }
     }
 
-    /// Returns the error for an argument that is not of the `expected` type.
     pub(super) fn type_error(&self, at: usize, expected: &str) -> Error {
         let given = if at > self.count() { "no value" } else { type_name(self.value(at)) };
         self.argument_error(at, format_args!("{expected} expected, got {given}"))
     }
 
-    /// Returns a counter for the work of this call.
     pub(super) fn steps(&self) -> WorkCounter<'a> {
         WorkCounter { lua: self.lua, taken: 0 }
     }
@@ -167,7 +163,6 @@ pub(super) fn to_integer(number: f64) -> i64 {
     if number < -(i64::MIN as f64) { number as i64 } else { i64::MIN }
 }
 
-/// Returns Lua's name for the type of a value.
 pub(super) fn type_name(value: &Value) -> &'static str {
     match value {
         Value::Integer(_) => "number",
@@ -208,7 +203,6 @@ pub(super) struct LuaOutput<'a> {
     call: &'a LuaCall<'a>,
     bytes: Vec<u8>,
     bytes_max: usize,
-    /// Counts the work of building the string.
     pub(super) steps: WorkCounter<'a>,
 }
 
@@ -226,7 +220,6 @@ impl LuaOutput<'_> {
         self.steps.charge(1 + bytes.len() / 16)
     }
 
-    /// Returns the number of bytes.
     pub(super) fn len(&self) -> usize {
         self.bytes.len()
     }

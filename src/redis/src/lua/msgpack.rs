@@ -175,7 +175,6 @@ enum Header {
 }
 
 impl<'a> PackedInput<'a> {
-    /// Unpacks one value.
     fn value(&mut self) -> mlua::Result<Value> {
         let mut open = Vec::new();
         loop {

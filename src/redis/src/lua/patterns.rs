@@ -11,11 +11,9 @@ use mlua::{Function, Lua, LuaString, MultiValue, Table, Value};
 use super::library::{LuaCall, LuaOutput, WorkCounter, function, raise, type_name, until_nul};
 use super::vm::check_deadline;
 
-/// The maximum number of captures in a pattern.
 const CAPTURES_MAX: usize = 32;
 /// The maximum number of backtracking points. Lua 5.1 has no limit, and crashes at about 100,000.
 const BACKTRACK_POINTS_MAX: usize = 10_000;
-/// The characters with a special meaning in patterns.
 const SPECIALS: &[u8] = b"^$*+?.([%-";
 
 /// Builds `gmatch` from a function that finds the next match. The iterator is a Lua function because Rust can
@@ -101,7 +99,6 @@ fn anchored(pattern: &[u8]) -> (&[u8], bool) {
     pattern.strip_prefix(b"^").map_or((pattern, false), |rest| (rest, true))
 }
 
-/// Returns whether a pattern has no special characters.
 fn is_literal(steps: &mut WorkCounter, pattern: &[u8]) -> mlua::Result<bool> {
     for chunk in pattern.chunks(1000) {
         steps.charge(chunk.len())?;
@@ -211,16 +208,22 @@ type Offsets = (usize, usize);
 
 /// A backtracking point: what to do when the rest of the pattern fails to match.
 enum Backtrack {
-    /// Discard the last capture.
     Uncapture,
-    /// Reopen a capture.
     Reopen(usize),
     /// Resume from this state.
     From(Offsets),
     /// Make the greedy item before `rest` match one byte less, down to offset `least`.
-    Shorter { least: usize, at: usize, rest: usize },
+    Shorter {
+        least: usize,
+        at: usize,
+        rest: usize,
+    },
     /// Make a lazy item match one more byte.
-    Longer { at: usize, item: usize, end: usize },
+    Longer {
+        at: usize,
+        item: usize,
+        end: usize,
+    },
 }
 
 /// A backtracking matcher for one pattern and one text.
@@ -335,8 +338,7 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
-    /// `%f[set]`: the frontier between a byte outside the set and one inside it. Both ends of the text count
-    /// as NUL.
+    /// `%f[set]`. Both ends of the text count as NUL.
     fn frontier(&mut self, at: usize, item: usize) -> mlua::Result<Option<Offsets>> {
         if self.pattern.get(item) != Some(&b'[') {
             return Err(self.call.error("missing '[' after '%f' in pattern"));
@@ -397,7 +399,6 @@ impl<'a> Matcher<'a> {
         Ok(Some((at, end + 1)))
     }
 
-    /// Returns whether the item matches the byte at `at`.
     fn item_matches(&mut self, at: usize, item: usize, end: usize) -> mlua::Result<bool> {
         self.steps.charge(end - item)?;
         let Some(byte) = self.text.get(at) else { return Ok(false) };
@@ -409,7 +410,6 @@ impl<'a> Matcher<'a> {
         })
     }
 
-    /// Returns the end of a single-byte item in the pattern.
     fn end_of_item(&self, item: usize) -> mlua::Result<usize> {
         match self.pattern[item..] {
             [b'%'] => Err(self.call.error("malformed pattern (ends with '%')")),
@@ -453,7 +453,6 @@ impl<'a> Matcher<'a> {
         self.call.lua.create_string(&self.text[start..end]).map(Value::String)
     }
 
-    /// Writes the `gsub` replacement for a match.
     fn replace(
         &self,
         full_match: Offsets,
@@ -479,7 +478,6 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// Writes the replacement string, substituting captures for `%1` and so on.
     fn expand(&self, full_match: Offsets, output: &mut LuaOutput) -> mlua::Result<()> {
         let template = self.call.bytes(3)?;
         let mut rest = &template[..];
@@ -499,7 +497,6 @@ impl<'a> Matcher<'a> {
         output.add(rest)
     }
 
-    /// Writes a string or a number.
     fn write(&self, value: &Value, output: &mut LuaOutput) -> mlua::Result<()> {
         match self.call.lua.coerce_string(value.clone())? {
             Some(text) => output.add(&text.as_bytes()),
@@ -547,8 +544,7 @@ fn is_in_set(byte: u8, set: &[u8]) -> bool {
     }
 }
 
-/// Returns whether a byte is in a character class such as `%a`. An upper-case letter is the complement, and
-/// any other character matches itself.
+/// An upper-case class is the complement, and any other character matches itself.
 fn is_in_class(byte: u8, class: u8) -> bool {
     let is_in = match class.to_ascii_lowercase() {
         b'a' => byte.is_ascii_alphabetic(),

@@ -11,13 +11,11 @@ use crate::protocol::encode::RespVersion;
 /// [`REDIS_VERSION`] as a number with one byte per component.
 const REDIS_VERSION_NUMBER: i64 = 0x0007_000f;
 
-/// The levels of `redis.log`, by their numbers.
 const LEVELS: [&str; 4] = ["LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING"];
 /// The constants of `redis.set_repl`, which has no effect: a script's writes are always replicated.
 const REPLICATION: [(&str, i64); 5] =
     [("REPL_NONE", 0), ("REPL_AOF", 1), ("REPL_SLAVE", 2), ("REPL_REPLICA", 2), ("REPL_ALL", 3)];
 
-/// Returns the library.
 pub(super) fn table(lua: &Lua) -> mlua::Result<Table> {
     let redis = lua.create_table()?;
     redis.set("error_reply", lua.create_function(error_reply)?)?;
@@ -42,7 +40,6 @@ pub(super) fn table(lua: &Lua) -> mlua::Result<Table> {
     Ok(redis)
 }
 
-/// Builds an error or status reply table.
 fn reply(lua: &Lua, field: &str, text: Value) -> mlua::Result<Table> {
     let reply = lua.create_table()?;
     match text {

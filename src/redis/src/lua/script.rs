@@ -68,7 +68,6 @@ impl Script {
     }
 }
 
-/// Parses the flags of a shebang line.
 fn flags(line: &str) -> Result<Vec<String>, Value> {
     let mut tokens = line.split_ascii_whitespace();
     let engine = tokens.next().unwrap_or_default();

@@ -9,7 +9,6 @@ use mlua::{Lua, LuaString, MultiValue, Table, Value};
 
 use super::library::{LuaCall, LuaOutput, RESULTS_MAX, function, number, to_integer, until_nul};
 
-/// The maximum size of an integer, in bytes.
 const INTEGER_BYTES_MAX: usize = 32;
 /// The alignment selected by `!` without a number.
 const ALIGNMENT: usize = 8;
@@ -145,7 +144,6 @@ impl<'a> Layout<'a> {
         if alignment.is_power_of_two() { Ok(alignment) } else { Err(reason()) }
     }
 
-    /// Parses an optional number from the format.
     fn number(&mut self, default: usize) -> mlua::Result<usize> {
         let mut number: Option<i32> = None;
         while let Some((digit @ b'0'..=b'9', rest)) = self.rest.split_first() {
@@ -167,7 +165,6 @@ struct FormatItem {
     letter: u8,
     /// The size in bytes, or 0 if it depends on the value.
     size: usize,
-    /// The number of padding bytes before the item.
     padding: usize,
     is_big_endian: bool,
 }
@@ -242,7 +239,6 @@ impl FormatItem {
         if self.is_big_endian { bytes.fold(0, append) } else { bytes.rev().fold(0, append) }
     }
 
-    /// Returns a sign-extended integer.
     fn signed(&self, data: &[u8]) -> i64 {
         let number = self.unsigned(data);
         // For more than 8 bytes the shift count wraps, as in C on x86-64.

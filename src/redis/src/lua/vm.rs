@@ -18,12 +18,10 @@ use crate::limits::{SCRIPT_MEMORY_BYTES_MAX, SCRIPT_SPARE_BYTES_MAX, SCRIPT_TIME
 use crate::protocol::Value;
 use crate::protocol::encode::RespVersion;
 
-/// The part of the sandbox that is written in Lua.
 const SANDBOX: &str = include_str!("sandbox.lua");
 /// The chunk name of a script in error messages, as in Redis.
 const SCRIPT_NAME: &str = "@user_script";
-/// The number of Lua instructions between checks of the time limit. It is small because one instruction may
-/// process all of a script's memory.
+/// Small, because one instruction may process all of a script's memory.
 const INSTRUCTIONS_PER_TIME_CHECK: u32 = 50;
 /// The maximum number of values that `unpack` returns, as in Redis.
 const UNPACKED_MAX: i64 = 8_000;
@@ -57,8 +55,7 @@ struct Vm {
     compile: Function,
     /// Calls a script in a fresh environment.
     run: Function,
-    /// The scripts that were compiled here, by their SHA-1. They are in Lua's registry, because Rust can reference only
-    /// about 8,000 Lua values directly.
+    /// By SHA-1. In Lua's registry, because Rust can reference only about 8,000 Lua values.
     compiled: BTreeMap<String, RegistryKey>,
 }
 
@@ -199,7 +196,6 @@ impl Vm {
         Ok(function)
     }
 
-    /// Calls a script and converts its result.
     fn call(
         &self,
         function: Function,
@@ -223,7 +219,6 @@ impl Vm {
     }
 }
 
-/// Returns the functions and libraries that the sandbox gets from Rust.
 fn sandbox_imports(lua: &Lua) -> mlua::Result<Table> {
     let imports = lua.create_table()?;
     imports.set("call", lua.create_function(call)?)?;
@@ -236,7 +231,6 @@ fn sandbox_imports(lua: &Lua) -> mlua::Result<Table> {
     Ok(imports)
 }
 
-/// Returns the libraries by their names.
 fn libraries(lua: &Lua) -> mlua::Result<Table> {
     let globals = lua.globals();
     let string: Table = globals.get("string")?;

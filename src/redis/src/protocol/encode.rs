@@ -82,7 +82,6 @@ pub fn command(out: &mut impl BufMut, arguments: &[impl AsRef<[u8]>]) {
     }
 }
 
-/// Appends a line with a type byte and a number.
 fn header(out: &mut impl BufMut, kind: u8, number: i64) {
     out.put_u8(kind);
     if number < 0 {
@@ -105,8 +104,7 @@ fn length(out: &mut impl BufMut, kind: u8, len: usize) {
     header(out, kind, i64::try_from(len).unwrap_or(i64::MAX));
 }
 
-/// Appends a line with a type byte and text. Line breaks in the text are replaced, because they would start
-/// another reply.
+/// Line breaks in the text are replaced, because they would start another reply.
 fn line(out: &mut BytesMut, kind: u8, text: &[u8]) {
     out.put_u8(kind);
     let start = out.len();

@@ -21,18 +21,13 @@ use quorate_util::clock;
 use crate::server::unknown_subcommand;
 use crate::session::Session;
 
-/// The error for a client that has not authenticated.
 const NO_AUTH: &str = "NOAUTH Authentication required.";
-/// The error for a wrong token.
 const WRONG_PASS: &str = "WRONGPASS invalid username-password pair or user is disabled.";
-/// The error for a key that the token does not allow.
 pub(crate) const NO_KEY: &str =
     "NOPERM this user has no permissions to access one of the keys used as arguments";
-/// The error for a channel that the token does not allow.
 const NO_CHANNEL: &str =
     "NOPERM this user has no permissions to access one of the channels used as arguments";
 
-/// Returns the current time in the form that the authenticator needs.
 pub(crate) fn now(wall_ms: u64) -> Now {
     Now { wall_ms, boot_ms: clock::boot_ms() }
 }
@@ -88,8 +83,7 @@ pub(crate) fn check_command(
     })
 }
 
-/// Returns whether the token of a connection is still valid. A subscriber sends no commands, so its token is checked
-/// before each message.
+/// A subscriber sends no commands, so its token is checked before each message.
 pub(crate) fn may_receive(authenticator: &Authenticator, session: &Session) -> bool {
     let is_valid = |grant: &Arc<Grant>| authenticator.recheck(grant, now(clock::wall_ms())).is_ok();
     !authenticator.is_enabled() || session.grant.as_ref().is_some_and(is_valid)
@@ -101,7 +95,6 @@ pub(crate) fn is_key_allowed(caller: &Result<Caller, Denied>, verb: Verb, key: K
     caller.as_ref().is_ok_and(|caller| caller.check_prefix(verb, key.namespace(), key.user_key()).is_ok())
 }
 
-/// Charges executed commands to the token's rate limit.
 pub(crate) fn charge_rate_limit(authenticator: &Authenticator, session: &Session, commands: usize) {
     if let Some(grant) = &session.grant {
         authenticator.spend(grant, commands, clock::boot_ns());
@@ -117,7 +110,6 @@ pub(crate) fn count_allowed(authenticator: &Authenticator, caller: &Result<Calle
     }
 }
 
-/// Checks whether the caller may execute a plan.
 pub(crate) fn check_plan(
     authenticator: &Authenticator,
     caller: &Result<Caller, Denied>,
@@ -159,7 +151,6 @@ fn check_keyspace(caller: &Caller, context: &Context, keyspace: &KeyspaceOp) -> 
     caller.check_prefix(Verb::Read, context.namespace, &prefix.unwrap_or_default())
 }
 
-/// Returns the error reply for a denied request.
 pub(crate) fn denied_reply(denied: &Denied) -> Value {
     Value::Error(match denied {
         Denied::Missing => NO_AUTH.to_owned(),
@@ -171,7 +162,6 @@ pub(crate) fn denied_reply(denied: &Denied) -> Value {
     })
 }
 
-/// Returns the `NOPERM` error for a command, with its full name.
 fn command_denied(spec: &Spec, arguments: &[Bytes]) -> Value {
     let name = match arguments.first() {
         Some(arg) if !spec.subcommands.is_empty() => match spec.subcommand(arg) {

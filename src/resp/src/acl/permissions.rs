@@ -29,7 +29,6 @@ pub(super) fn required(spec: &'static Spec, arguments: &[Bytes]) -> Permission {
     own.or(spec.permission).unwrap_or(Permission::Admin)
 }
 
-/// Checks whether the caller has a permission for a command with these arguments.
 pub(super) fn check(
     permission: Permission,
     caller: &Caller,
@@ -75,7 +74,6 @@ pub(super) fn check(
     }
 }
 
-/// Returns the keys in the arguments of `EVAL` and its variants.
 fn declared_keys(arguments: &[Bytes]) -> impl Iterator<Item = &Bytes> {
     let count = arguments.get(1).and_then(|count| parse_integer(count));
     arguments.iter().skip(2).take(count.and_then(|count| usize::try_from(count).ok()).unwrap_or(0))
@@ -84,13 +82,12 @@ fn declared_keys(arguments: &[Bytes]) -> impl Iterator<Item = &Bytes> {
 /// The prefixes of the channels on which the server sends keyspace notifications and invalidations.
 const SERVER_CHANNELS: [&[u8]; 3] = [b"__keyspace@", b"__keyevent@", b"__redis__:"];
 
-/// Returns whether the caller may publish to a channel. No rule allows the server's channels: subscribers trust them.
+/// No rule allows the server's channels: subscribers trust them.
 fn may_publish(caller: &Caller, channel: &[u8]) -> bool {
     caller.rules().is_none() || !is_server_channel(channel) && allows(caller, Verb::Publish, channel)
 }
 
-/// Returns whether the caller may subscribe to a channel or pattern. As in Redis, a pattern must equal that of a rule,
-/// unless a rule allows all channels.
+/// As in Redis, a pattern must equal that of a rule, unless a rule allows all channels.
 pub(crate) fn may_subscribe(caller: &Caller, kind: TopicKind, name: &[u8]) -> bool {
     match kind {
         TopicKind::Channel | TopicKind::Shard => allows(caller, Verb::Subscribe, name),

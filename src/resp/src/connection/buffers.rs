@@ -19,7 +19,6 @@ thread_local! {
     static FRAMES: RefCell<Vec<Frame>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Replaces an unallocated buffer with one from the pool, if available.
 pub(super) fn acquire(buffer: &mut BytesMut) {
     if buffer.capacity() == 0 {
         *buffer = BUFFERS.with_borrow_mut(Vec::pop).unwrap_or_default();
@@ -36,12 +35,10 @@ pub(super) fn release(buffer: &mut BytesMut) {
     }
 }
 
-/// Returns an empty frame, from the pool if available.
 pub(super) fn acquire_frame() -> Frame {
     FRAMES.with_borrow_mut(Vec::pop).unwrap_or_default()
 }
 
-/// Returns finished frames to the pool.
 pub(super) fn release_frames(frames: Vec<Frame>) {
     for mut frame in frames {
         frame.clear();

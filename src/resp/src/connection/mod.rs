@@ -49,7 +49,6 @@ enum CloseReason {
     Disconnected,
     /// The connection was killed, or the listener is stopping.
     ByServer,
-    /// The client sent something that is not a request.
     Malformed(ProtocolError),
     /// A command closed the connection, for example `QUIT`.
     ByCommand,
@@ -126,14 +125,11 @@ impl Drop for Registration {
 
 /// A control signal from outside the connection.
 enum Signal {
-    /// The connection was killed.
     Kill,
-    /// The listener is stopping.
     Stop,
 }
 
-/// Waits for a control signal. The future lives as long as the connection, which avoids subscribing again for
-/// every wait.
+/// Lives as long as the connection, which avoids subscribing again for every wait.
 async fn next_signal(client: &RespClient, mut stopping: watch::Receiver<bool>) -> Signal {
     tokio::select! {
         () = client.killed() => Signal::Kill,
@@ -188,7 +184,6 @@ impl Connection {
         }
     }
 
-    /// Parses the next batch of complete commands from the input, up to the batch limits.
     fn next_batch(&mut self) -> (Vec<Frame>, Option<ProtocolError>) {
         let mut frames = Vec::new();
         let mut bytes = 0;
@@ -224,7 +219,6 @@ impl Connection {
         self.arguments_charge.set(bytes + count * ARGUMENT_BYTES);
     }
 
-    /// Replies with an error to a command that was discarded for being too long.
     fn reject(&mut self, error: ProtocolError) {
         self.session.mark_transaction_aborted();
         self.session.commands += 1;
@@ -253,7 +247,6 @@ impl Connection {
         is_auth_enabled && self.session.grant.is_none()
     }
 
-    /// Returns the maximum number of bytes to read ahead of the parser.
     fn read_ahead_max(&self) -> usize {
         let is_limited = self.needs_auth() || self.shared.starting.client_memory().is_under_pressure();
         if is_limited { RESP_READ_BYTES } else { RESP_READ_AHEAD_BYTES_MAX }
@@ -348,7 +341,6 @@ impl Connection {
         Ok(None)
     }
 
-    /// Waits until the socket is writable, then sends more output.
     async fn send_when_writable(&mut self) -> Result<(), CloseReason> {
         let stall_deadline = self.stall_deadline.unwrap_or_else(|| Instant::now() + RESP_STALL_MAX);
         tokio::select! {
@@ -400,7 +392,6 @@ impl Connection {
         !self.output.is_empty() || self.stream.has_buffered_output()
     }
 
-    /// Waits for input, a writable socket, a push message or a control signal.
     async fn wait(&mut self, mut signals: Pin<&mut impl Future<Output = Signal>>) -> Result<(), CloseReason> {
         if self.stopping {
             return self.drain_input().await;
@@ -456,7 +447,6 @@ impl Connection {
         }
     }
 
-    /// Sends a push message to the client.
     fn push_message(&mut self, message: PushMessage) -> Result<(), CloseReason> {
         if !self.shared.node().is_some_and(|node| acl::may_receive(node.authenticator(), &self.session)) {
             return Err(CloseReason::ByServer);
@@ -471,7 +461,6 @@ impl Connection {
         self.send()
     }
 
-    /// Makes `output` ready for the next reply or message.
     fn prepare_output(&mut self) {
         buffers::acquire(&mut self.output);
         if let Some(streamed) = self.streamed.take() {
@@ -496,7 +485,6 @@ impl Connection {
         }
     }
 
-    /// Releases the buffers that an idle connection does not need.
     fn release_buffers(&mut self) {
         let input = (&mut self.input, &mut self.input_charge);
         for (buffer, charge) in [input, (&mut self.output, &mut self.session.output_charge)] {
@@ -509,7 +497,6 @@ impl Connection {
         }
     }
 
-    /// Sends the remaining replies and closes the connection.
     async fn close(&mut self, reason: CloseReason) -> io::Result<()> {
         (self.session.tracking, self.session.subscriptions) = (None, None);
         let addr = self.session.client.addr;
@@ -544,7 +531,6 @@ impl Connection {
         Ok(())
     }
 
-    /// Flushes the remaining replies and shuts down the stream.
     async fn finish(&mut self) -> io::Result<()> {
         while self.has_unsent_output() {
             if self.send_when_writable().await.is_err() {
@@ -568,11 +554,8 @@ fn reject_http(frame: Option<Frame>) -> Result<Option<Frame>, ProtocolError> {
 
 /// The reason why a wait ended.
 enum Ready {
-    /// A control signal arrived.
     Signal(Signal),
-    /// The socket is writable.
     Writable,
-    /// A push message arrived for the client.
     Message(PushMessage),
     /// This many bytes were read. 0 means that the client disconnected.
     Received(usize),

@@ -60,8 +60,7 @@ pub(super) fn poll_receive(
     })
 }
 
-/// Reads and discards remaining input, up to a time and size limit. Closing a socket with unread input resets
-/// the connection, which can destroy the last reply.
+/// Closing a socket with unread input resets the connection, which can destroy the last reply.
 pub(super) async fn linger(stream: &mut Stream) {
     let mut scratch = vec![0; RESP_READ_BYTES];
     let discard = async {

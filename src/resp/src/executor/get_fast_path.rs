@@ -65,7 +65,6 @@ pub(super) async fn execute(
     (count, stats)
 }
 
-/// Returns the key of a `GET`, or `None` for another command or an invalid `GET`.
 fn key_of<'a>(frame: &'a Frame, context: &Context) -> Option<KeyRef<'a>> {
     match frame.as_slice() {
         [name, key] if name.eq_ignore_ascii_case(GET.as_bytes()) => KeyRef::new(context.namespace, key).ok(),

@@ -47,11 +47,8 @@ use crate::{RespShared, acl, command_table};
 
 /// The remaining work for one command of a run.
 enum Step {
-    /// The reply is already known.
     Ready(Value),
-    /// The command was rejected with this error.
     Rejected(Value),
-    /// The command was queued for `EXEC`.
     Queued,
     /// The command consumes this many of the run's read results.
     Read(usize, ReadReplyBuilder),
@@ -63,13 +60,10 @@ enum Step {
 enum PreparedCommand {
     /// A command that may share a run with others.
     Step(Step, Few<(Key, ValuePart)>, Few<Command>),
-    /// A connection or server command.
     Server(ServerCommand),
-    /// A command on the whole keyspace.
     Keyspace(KeyspaceOp),
     /// A multi-step command, which is executed like a script.
     Steps(&'static DataCommand),
-    /// A pop from the first non-empty key.
     Pop(&'static DataCommand, Few<PopPlan>, Value),
     /// A consistent read of keys in several groups.
     CrossGroupRead(Few<Key>, ValuePart, ReadReplyBuilder),
@@ -182,7 +176,6 @@ pub(crate) async fn execute_run(
     next
 }
 
-/// Starts a trace for a run if tracing is enabled. The trace is named after the run's first command.
 fn start_trace(frame: &Frame, client: u64, command: u64) -> Option<Arc<RequestTrace>> {
     trace::enabled()
         .then(|| RequestTrace::begin(Protocol::Resp, name_of(frame), request_id(client, command), None))
@@ -197,7 +190,6 @@ fn name_of(frame: &Frame) -> &'static str {
     command_table::find(&frame[0]).map_or(UNKNOWN, |entry| entry.spec.name)
 }
 
-/// The operation name used for unknown commands.
 const UNKNOWN: &str = "unknown";
 
 struct Executor<'a> {
@@ -207,7 +199,6 @@ struct Executor<'a> {
     /// The connection's identity for the duration of this run.
     caller: Result<Caller, Denied>,
     session: &'a mut Session,
-    /// When the run began.
     started_at: Instant,
     /// The name of the run's first command, used to label the whole run.
     operation: &'static str,
@@ -288,7 +279,6 @@ impl Executor<'_> {
         at + self.finish(run, out).await
     }
 
-    /// Returns the deadline for requests to the groups.
     fn deadline(&self) -> Instant {
         self.started_at + REQUEST_TIMEOUT_DEFAULT
     }

@@ -53,7 +53,6 @@ impl Executor<'_> {
         calls
     }
 
-    /// Returns the slot of a script call's first key.
     fn first_slot(&self, frame: &Frame) -> Option<Slot> {
         let [_, _, count, key, ..] = &frame[..] else { return None };
         if count == "0" {

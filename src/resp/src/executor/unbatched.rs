@@ -81,7 +81,7 @@ impl Executor<'_> {
         Ok(frame)
     }
 
-    /// Pops from the first non-empty key. The keys are read first, so that a missing key costs no log entry.
+    /// The keys are read first, so that a missing key costs no log entry.
     async fn pop(&self, pops: Few<PopPlan>, empty_reply: Value) -> Value {
         let keys = pops.iter().filter_map(|pop| pop.command.key());
         let reads = keys.map(|key| self.read(key.clone(), ValuePart::Metadata)).collect();
@@ -101,7 +101,6 @@ impl Executor<'_> {
         empty_reply
     }
 
-    /// Returns the reply of a possibly blocking command, or `None` if it blocks.
     fn reply_or_block(
         &mut self,
         command: &DataCommand,

@@ -24,9 +24,7 @@ use crate::limits::{RESP_ERROR_CODE_BYTES_MAX, RESP_ERROR_CODES_MAX, RESP_WARNIN
 struct CommandCounters {
     succeeded: AtomicU64,
     failed: AtomicU64,
-    /// Commands rejected before execution.
     rejected: AtomicU64,
-    /// The total latency of executed commands.
     total_us: AtomicU64,
 }
 
@@ -41,26 +39,20 @@ pub(crate) struct RespMetrics {
     errors: Mutex<BTreeMap<String, u64>>,
     /// The values of the counters when `CONFIG RESETSTAT` was last called.
     reset: Mutex<Totals>,
-    /// The number of open connections.
     pub(crate) open: AtomicU64,
-    /// The number of connections accepted so far.
     pub(crate) accepted: AtomicU64,
     /// The number of connections rejected by the connection limit.
     pub(crate) rejected: AtomicU64,
     /// The number of connections closed because the client did not read its replies.
     pub(crate) stalled: AtomicU64,
-    /// The number of connections closed after a protocol error.
     pub(crate) malformed: AtomicU64,
     /// When the last warning about a foreign protocol was logged, in ms since boot.
     warned_ms: AtomicU64,
-    /// The number of bytes received.
     pub(crate) bytes_in: AtomicU64,
-    /// The number of bytes sent.
     pub(crate) bytes_out: AtomicU64,
 }
 
 impl RespMetrics {
-    /// Creates metrics that are all zero.
     pub(crate) fn new() -> Self {
         Self {
             rows: (0..=command_table::rows()).map(|_| CommandCounters::default()).collect(),
@@ -78,7 +70,6 @@ impl RespMetrics {
         }
     }
 
-    /// Counts successful calls of the command at index `row` of the command table.
     pub(crate) fn record_successes(&self, row: usize, commands: u64) {
         self.rows[row].succeeded.fetch_add(commands, Relaxed);
     }
@@ -90,7 +81,6 @@ impl RespMetrics {
         row.total_us.fetch_add(micros(elapsed), Relaxed);
     }
 
-    /// Counts a command that was rejected before execution.
     pub(crate) fn record_rejection(&self, row: Option<usize>, reply: &Value) {
         self.count_if_error(reply);
         self.row(row).rejected.fetch_add(1, Relaxed);
@@ -100,7 +90,6 @@ impl RespMetrics {
         &self.rows[row.unwrap_or(self.rows.len() - 1)]
     }
 
-    /// Counts the reply if it is an error, and returns whether it is.
     fn count_if_error(&self, reply: &Value) -> bool {
         let Value::Error(text) = reply else { return false };
         let code = text.split(' ').next().unwrap_or_default();

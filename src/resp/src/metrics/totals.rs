@@ -17,19 +17,16 @@ pub(crate) struct Totals {
     pub(crate) stats: BTreeMap<&'static str, u64>,
     /// Statistics by command name. Commands that were never called are omitted.
     pub(crate) commands: BTreeMap<&'static str, CommandStats>,
-    /// The number of error replies by error code.
     pub(crate) errors: BTreeMap<String, u64>,
 }
 
 /// The counters of one command.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct CommandStats {
-    /// How often the command was executed.
     pub(crate) calls: u64,
     /// The total latency of these calls, from start to reply. In a batch, every command counts the latency of
     /// the whole batch.
     pub(crate) total_us: u64,
-    /// How often the command was rejected before execution.
     pub(crate) rejected: u64,
     /// How many of the `calls` returned an error.
     pub(crate) failed: u64,
@@ -57,7 +54,6 @@ impl CommandStats {
 }
 
 impl Totals {
-    /// Returns how much the counters have grown since `before`.
     fn since(mut self, before: &Self) -> Self {
         let earlier = |name: &str| before.stats.get(name).copied().unwrap_or(0);
         self.stats.iter_mut().for_each(|(name, count)| *count = count.saturating_sub(earlier(name)));
@@ -72,12 +68,10 @@ impl Totals {
 }
 
 impl RespMetrics {
-    /// Returns how much the counters have grown since `CONFIG RESETSTAT` was last called.
     pub(crate) fn since_reset(&self, node: &Node) -> Totals {
         self.totals(node).since(&self.reset.lock())
     }
 
-    /// Makes [`Self::since_reset`] count from zero again.
     pub(crate) fn reset(&self, node: &Node) {
         *self.reset.lock() = self.totals(node);
     }

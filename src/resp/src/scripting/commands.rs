@@ -112,7 +112,6 @@ fn job(call: &Call<'_>, caller: Result<Caller, Denied>, steps: Vec<JobStep>) -> 
     ScriptJob { actor: Actor { caller, slot }, steps, watched: Vec::new(), is_transaction: false, deadline }
 }
 
-/// Converts a script call into a job step: the script, or its error reply.
 async fn script_step(call: &Call<'_>, variant: EvalVariant, arguments: &[Bytes]) -> StepWork {
     match script_call(call, variant, arguments).await {
         Ok(script) => StepWork::Script(script),
@@ -160,18 +159,15 @@ async fn script_by_sha(call: &Call<'_>, sha: &[u8]) -> Result<Arc<Script>, Value
     Ok(script)
 }
 
-/// Returns the `NOSCRIPT` error.
 pub(super) fn no_script() -> Value {
     Value::Error("NOSCRIPT No matching script. Please use EVAL.".to_owned())
 }
 
-/// Validates a SHA-1 digest and returns it in lower case.
 fn parse_sha(arg: &[u8]) -> Option<String> {
     let is_sha = arg.len() == 40 && arg.iter().all(u8::is_ascii_hexdigit);
     is_sha.then(|| String::from_utf8_lossy(arg).to_ascii_lowercase())
 }
 
-/// `SCRIPT EXISTS|FLUSH|KILL|LOAD|HELP`.
 pub(crate) async fn script(call: &Call<'_>) -> Value {
     let reply = match call.arguments {
         [arg, text] if is_keyword(arg, "load") => load(call, text).await,

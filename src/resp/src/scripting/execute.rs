@@ -91,7 +91,6 @@ fn within_limits(
     (overlay, Ok(replies))
 }
 
-/// Executes one step. `budget` is what remains for its reply.
 fn execute(
     actor: &Actor,
     step: &JobStep,

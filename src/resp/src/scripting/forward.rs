@@ -30,9 +30,7 @@ const NOT_EXECUTED: u8 = 0;
 /// Response tag: the steps were executed, and their replies follow.
 const EXECUTED: u8 = 1;
 
-/// The tag of [`ForwardedStep::Script`].
 const SCRIPT_STEP: u8 = 0;
-/// The tag of [`ForwardedStep::Command`].
 const COMMAND_STEP: u8 = 1;
 
 /// A request to run one client's scripts on another node.
@@ -152,7 +150,6 @@ fn forwarded_steps(steps: &[JobStep], with_texts: bool) -> Option<Vec<ForwardedS
     Some(forwarded)
 }
 
-/// Executes scripts forwarded by another node, and returns the encoded response.
 pub(crate) async fn serve(shared: Arc<RespShared>, message: Bytes) -> Bytes {
     let not_executed = || Bytes::from_static(&[NOT_EXECUTED]);
     let (Some(node), Ok(request)) = (shared.node(), ForwardRequest::decode(message)) else {

@@ -34,7 +34,6 @@ use crate::limits::{SCRIPT_DATA_BYTES_MAX, SCRIPT_KEYS_MAX, SCRIPT_WRITE_BYTES_M
 use crate::server::{ServerCommand, connection};
 use crate::{acl, command_table, server};
 
-/// The error for a write by a read-only script.
 const READ_ONLY: &str = "Write commands are not allowed from read-only scripts.";
 
 /// The client on whose behalf commands are executed.
@@ -67,7 +66,6 @@ pub(super) struct Overlay {
     write_budget: ReplyBudget,
     /// The read set: for each key read, the condition that it is unchanged.
     read_set: Vec<(Key, Condition)>,
-    /// The number of read requests made so far.
     read_requests: usize,
     /// The reason why nothing may be committed. A script cannot clear it by catching the error.
     failed: Option<Value>,
@@ -77,7 +75,6 @@ pub(super) struct Overlay {
 }
 
 impl Overlay {
-    /// Creates an empty overlay that reads keys with the given consistency.
     pub(super) fn new(
         node: Node,
         (actor, context): (Actor, Context),
@@ -103,14 +100,12 @@ impl Overlay {
         }
     }
 
-    /// Sets the client and context for the following commands.
     pub(super) fn begin(&mut self, actor: &Actor, context: Context, is_read_only: bool) {
         self.actor = actor.clone();
         self.context = Context { wall_ms: self.scratch.time_ms(), ..context };
         self.is_read_only = is_read_only;
     }
 
-    /// Returns the deadline of the request.
     pub(super) fn deadline(&self) -> Instant {
         self.deadline
     }
@@ -120,28 +115,23 @@ impl Overlay {
         self.time_limit = limit.map_or(self.deadline, |limit| self.deadline.min(Instant::now() + limit));
     }
 
-    /// Returns when the current script or transaction must stop.
     pub(super) fn time_limit(&self) -> Instant {
         self.time_limit
     }
 
-    /// Fails once the time limit has passed.
     pub(super) fn check_time(&self) -> Result<(), LimitExceeded> {
         if Instant::now() < self.time_limit { Ok(()) } else { Err(LimitExceeded::Time) }
     }
 
-    /// Returns a savepoint for [`Self::rollback`].
     pub(super) fn savepoint(&self) -> Savepoint {
         Savepoint { commands: self.scratch.savepoint(), messages: self.messages.len() }
     }
 
-    /// Rolls back the writes since a savepoint, and discards the messages that were published since.
     pub(super) fn rollback(&mut self, savepoint: Savepoint) {
         self.scratch.roll_back_to(savepoint.commands);
         self.messages.truncate(savepoint.messages);
     }
 
-    /// Publishes the buffered messages.
     pub(super) async fn publish(self) {
         if !self.messages.is_empty()
             && let Some(redis) = self.node.redis()
@@ -150,12 +140,10 @@ impl Overlay {
         }
     }
 
-    /// Returns the keys that were read.
     pub(super) fn into_keys(self) -> Vec<Key> {
         self.read_set.into_iter().map(|(key, _)| key).collect()
     }
 
-    /// Returns the reason why nothing may be committed, if there is one.
     pub(super) fn failed(&self) -> Option<&Value> {
         self.failed.as_ref()
     }
@@ -357,7 +345,6 @@ impl Overlay {
         }
     }
 
-    /// Executes one step of a multi-step command.
     fn step(&mut self, name: &str, arguments: &[Bytes]) -> Result<Value, Value> {
         let command =
             commands::find_step(name).ok_or_else(|| Value::err("internal error: unknown command step"))?;

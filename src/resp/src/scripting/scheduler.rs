@@ -34,7 +34,6 @@ use crate::limits::{
 /// One command of a job.
 #[derive(Clone)]
 pub(super) struct JobStep {
-    /// The context in which the command is planned.
     pub(super) context: Context,
     pub(super) work: StepWork,
 }
@@ -42,11 +41,8 @@ pub(super) struct JobStep {
 /// The work that a step performs.
 #[derive(Clone)]
 pub(super) enum StepWork {
-    /// None: the reply is already known.
     Ready(Value),
-    /// A data command with its arguments.
     Data(&'static DataCommand, Vec<Bytes>),
-    /// A script.
     Script(ScriptCall),
 }
 
@@ -93,7 +89,6 @@ struct ScriptCache {
 }
 
 impl ScriptScheduler {
-    /// Returns a script that this node has run or loaded.
     pub(super) fn cached(&self, sha: &str) -> Option<Arc<Script>> {
         self.cache.lock().scripts.get(sha).cloned()
     }
@@ -109,17 +104,14 @@ impl ScriptScheduler {
         }
     }
 
-    /// Returns the number of scripts that this node has run or loaded.
     pub(crate) fn count(&self) -> usize {
         self.cache.lock().scripts.len()
     }
 
-    /// Clears the script cache.
     pub(super) fn clear_cache(&self) {
         *self.cache.lock() = ScriptCache::default();
     }
 
-    /// Checks on a worker thread that a script compiles.
     pub(super) async fn check(&self, node: &Node, script: Arc<Script>) -> Result<(), Value> {
         let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
         self.on_worker(node, deadline, move || lua::check(&script)).await
@@ -143,7 +135,6 @@ impl ScriptScheduler {
         }
     }
 
-    /// Executes a job and waits for its result.
     pub(super) async fn run(self: &Arc<Self>, node: &Node, job: Arc<ScriptJob>) -> JobReplies {
         let first = job.keys().next();
         let (reply_tx, reply_rx) = oneshot::channel();
@@ -306,7 +297,6 @@ impl ScriptScheduler {
 
 /// A failure that affects a whole batch of jobs.
 struct BatchFailure {
-    /// The reply for every job.
     reply: Value,
     /// Whether a retry would be useless or unsafe.
     is_final: bool,
@@ -325,7 +315,6 @@ fn conflict_timeout() -> Error {
     )
 }
 
-/// Returns the reply to a request that was still waiting or executing at its deadline.
 pub(super) fn timed_out() -> Value {
     let seconds = REQUEST_TIMEOUT_DEFAULT.as_secs();
     let detail = format!("the request did not finish within {seconds} seconds; nothing was changed");
@@ -338,14 +327,12 @@ pub(super) fn panicked() -> Value {
 }
 
 impl ScriptJob {
-    /// Returns the keys that the job declares.
     fn keys(&self) -> impl Iterator<Item = Key> {
         self.steps.iter().flat_map(JobStep::keys)
     }
 }
 
 impl JobStep {
-    /// Returns the keys that the command declares.
     pub(super) fn keys(&self) -> impl Iterator<Item = Key> {
         let names = match &self.work {
             StepWork::Ready(_) => Vec::new(),

@@ -24,16 +24,13 @@ pub(super) struct WorkerPool(OnceLock<Sender<ThreadWork>>);
 /// The reason why work has no result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum WorkerError {
-    /// The work panicked.
     Panicked,
     /// The deadline passed. Work that has started still runs to its end, and its result is discarded.
     TimedOut,
-    /// No thread is running.
     NoThreads,
 }
 
 impl WorkerPool {
-    /// Runs `work` on one of the threads and returns its result.
     pub(super) async fn run<T: Send + 'static>(
         &self,
         deadline: Instant,

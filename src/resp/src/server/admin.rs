@@ -9,7 +9,6 @@ use quorate_redis::protocol::Value;
 use super::{Call, number, unknown_subcommand};
 use crate::limits::RESP_DEBUG_SLEEP_MAX;
 
-/// `TIME`: seconds and microseconds of the wall clock.
 pub(crate) fn time(now_ms: u64) -> Value {
     let bulk = |number: u64| Value::Bulk(Bytes::from(number.to_string()));
     Value::Array(vec![bulk(now_ms / 1000), bulk(now_ms % 1000 * 1000)])

@@ -47,12 +47,9 @@ const HELP: &[&str] = &[
     "    Has no effect: clients are never paused.",
 ];
 
-/// The error that a blocked command gets from `CLIENT UNBLOCK … ERROR`.
 const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
-/// The error for an invalid name.
 const BAD_NAME: &str = "Client names cannot contain spaces, newlines or special characters.";
 
-/// `CLIENT UNBLOCK`: finishes another client's blocked command with `reply`.
 fn unblock(call: &Call<'_>, id: &Bytes, reply: Value) -> Value {
     let Some(id) = number(id).and_then(|id| u64::try_from(id).ok()) else {
         return Value::err("value is not an integer or out of range");
@@ -258,7 +255,6 @@ fn parse_kill_filter(mut args: &[Bytes]) -> Result<KillFilter, Value> {
     if args.is_empty() { Ok(filter) } else { Err(Value::err("syntax error")) }
 }
 
-/// Kills the matching connections and returns their number.
 fn kill_matching(call: &mut Call<'_>, filter: &KillFilter) -> i64 {
     let me = call.session.client.id;
     let is_selected = |client: &&Arc<RespClient>| {
@@ -284,18 +280,15 @@ fn kill_matching(call: &mut Call<'_>, filter: &KillFilter) -> i64 {
     killed
 }
 
-/// Returns whether a client or library name is valid: printable ASCII without spaces.
 fn is_valid_name(name: &[u8]) -> bool {
     name.iter().all(u8::is_ascii_graphic)
 }
 
-/// Returns whether a name is too long. Names have a limit because every connection keeps them and shows them
-/// to all clients.
+/// Names have a limit because every connection keeps them and shows them to all clients.
 fn is_name_too_long(name: &[u8]) -> bool {
     name.len() > RESP_NAME_BYTES_MAX
 }
 
-/// Validates a client name and returns a copy of it.
 pub(super) fn parse_name(name: &Bytes) -> Result<Bytes, Value> {
     match name {
         name if !is_valid_name(name) => Err(Value::err(BAD_NAME)),
@@ -305,7 +298,6 @@ pub(super) fn parse_name(name: &Bytes) -> Result<Bytes, Value> {
     }
 }
 
-/// Returns the error for a name that is too long.
 fn too_long() -> Value {
     Value::err(format_args!("names are at most {RESP_NAME_BYTES_MAX} bytes long"))
 }

@@ -27,7 +27,6 @@ const HELP: &[&str] = &[
     "    Return the names of commands.",
 ];
 
-/// `COMMAND [COUNT|DOCS|GETKEYS|GETKEYSANDFLAGS|INFO|LIST|HELP]`.
 pub(super) fn run(call: &Call<'_>) -> Value {
     let every = || Value::Array(command_table::all().iter().map(|entry| details(entry.spec)).collect());
     let Some((subcommand, arguments)) = call.arguments.split_first() else { return every() };
@@ -56,7 +55,6 @@ fn simple_string_set(names: &[&'static str]) -> Value {
     Value::Set(names.iter().map(|name| Value::Simple(name)).collect())
 }
 
-/// Returns a command in the form of `COMMAND INFO`.
 fn details(spec: &'static Spec) -> Value {
     let Some(info) = command_info::by_name(spec.name) else { return Value::Null };
     let [first, last, step] = info.positions.map(Value::Int);
@@ -74,7 +72,6 @@ fn details(spec: &'static Spec) -> Value {
     ])
 }
 
-/// Formats a key specification for `COMMAND INFO`.
 fn key_spec_value(key_spec: &KeySpec) -> Value {
     let (begin, begin_spec) = match key_spec.begin {
         BeginSearch::Index(index) => ("index", vec![("index", Value::Int(index))]),
@@ -105,7 +102,6 @@ fn map(pairs: Vec<(&'static str, Value)>) -> Value {
     Value::Map(pairs.into_iter().map(|(name, value)| (Value::text(name), value)).collect())
 }
 
-/// Returns a command in the form of `COMMAND DOCS`.
 fn docs(spec: &'static Spec) -> (Value, Value) {
     let mut fields = vec![
         ("summary", Value::text(spec.summary)),

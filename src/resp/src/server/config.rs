@@ -36,7 +36,6 @@ const POLICY: &str = "maxmemory-policy";
 const TRACKED_MAX: &str = "tracking-table-max-keys";
 const EVENTS: &str = "notify-keyspace-events";
 
-/// `CONFIG GET|SET|RESETSTAT|REWRITE|HELP`.
 pub(super) async fn run(call: &Call<'_>) -> Value {
     let Some((subcommand, arguments)) = call.arguments.split_first() else {
         return Value::err("syntax error");
@@ -61,7 +60,6 @@ pub(super) async fn run(call: &Call<'_>) -> Value {
 /// The current settings, by name.
 type SettingTable = Vec<(&'static str, String)>;
 
-/// Returns every setting that clients can read.
 fn table(call: &Call<'_>) -> SettingTable {
     let config = &call.shared.config;
     let slow = call.node.slow_log();
@@ -132,7 +130,6 @@ enum SettingChange {
 }
 
 impl SettingChange {
-    /// Returns whether the setting applies to the whole cluster.
     fn is_cluster_wide(&self) -> bool {
         matches!(self, Self::MaxBytes(_) | Self::Policy(_) | Self::Events(_))
     }
@@ -239,7 +236,6 @@ fn parse_memory(text: &[u8]) -> Option<u64> {
     number.parse::<u64>().ok()?.checked_mul(bytes)
 }
 
-/// Parses an integer between `min` and `max`, inclusive.
 fn parse_in_range(name: &str, value: &Bytes, min: i64, max: i64) -> Result<i64, Value> {
     match number(value) {
         None => Err(set_error(name, "argument couldn't be parsed into an integer")),

@@ -18,20 +18,16 @@ use crate::session::{ListenerKind, USER_DEFAULT};
 /// The version reported by `HELLO`. redis-py, Jedis and others disable client-side caching below this
 /// version, although servers have supported tracking since 6.0.
 const HELLO_VERSION: &str = "7.4.0";
-/// Redis's error for `AUTH` when no password is configured.
 const NO_PASSWORD: &str = "AUTH <password> called without any password configured for the default user. Are you sure your \
                            configuration is correct?";
-/// Redis's error for an unauthenticated `HELLO`.
 const NO_AUTH_HELLO: &str = "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO AUTH \
                              <user> <pass> option can be used to authenticate the client and select the RESP protocol \
                              version at the same time";
 
-/// Replies `OK` to a command that has no effect.
 pub(super) fn ok(_: &Call<'_>) -> Value {
     Value::OK
 }
 
-/// `PING [message]`.
 pub(crate) fn ping(arguments: &[Bytes]) -> Value {
     match arguments {
         [] => Value::Simple("PONG"),
@@ -45,7 +41,6 @@ pub(super) fn pong(arguments: &[Bytes]) -> Value {
     Value::Array(vec![Value::text("pong"), Value::Bulk(arguments.first().cloned().unwrap_or_default())])
 }
 
-/// `ECHO message`.
 pub(crate) fn echo(arguments: &[Bytes]) -> Value {
     arguments.first().map_or(Value::Null, |message| Value::Bulk(message.clone()))
 }
@@ -60,7 +55,6 @@ pub(super) fn reset(call: &mut Call<'_>) -> Value {
     Value::Simple("RESET")
 }
 
-/// `SELECT index`.
 pub(super) fn select(call: &mut Call<'_>) -> Value {
     match parse_select(&call.context, call.arguments) {
         Ok(namespace) => {
@@ -71,7 +65,6 @@ pub(super) fn select(call: &mut Call<'_>) -> Value {
     }
 }
 
-/// Parses the arguments of `SELECT` into a namespace.
 pub(crate) fn parse_select(context: &Context, arguments: &[Bytes]) -> Result<NamespaceId, Value> {
     let number = small_integer(arguments.first().map_or(&[][..], |number| number))?;
     match NamespaceId::try_from(number) {
@@ -86,7 +79,6 @@ pub(super) fn unwatch(call: &mut Call<'_>) -> Value {
     Value::OK
 }
 
-/// `READONLY` and `READWRITE`.
 pub(super) fn readonly(call: &mut Call<'_>, readonly: bool) -> Value {
     if call.session.listener_kind == ListenerKind::Standalone {
         return Value::err("This instance has cluster support disabled");
@@ -128,7 +120,6 @@ fn sign_in(call: &mut Call<'_>, user: Option<&Bytes>, token: &[u8]) -> Result<()
     Ok(())
 }
 
-/// `HELLO [version [AUTH user token] [SETNAME name]]`.
 pub(super) fn hello(call: &mut Call<'_>) -> Value {
     match parse_hello_options(call.arguments).and_then(|options| apply_hello_options(call, options)) {
         Ok(()) => hello_reply(call),

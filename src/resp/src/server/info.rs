@@ -40,7 +40,6 @@ const KEYSPACE: &str = "Keyspace";
 /// The sections that show the activity of other clients. They need `metrics` or `admin`.
 const RESTRICTED: [&str; 3] = ["Stats", "Commandstats", "Errorstats"];
 
-/// `INFO [section …]`.
 pub(super) async fn run(call: &Call<'_>) -> Value {
     let all = |arg: &[u8]| is_keyword(arg, "all") || is_keyword(arg, "everything");
     let is_requested = |name: &str, default: bool| {

@@ -76,7 +76,6 @@ pub(crate) enum ServerCommand {
 /// Distinguishes `EVAL`, `EVALSHA` and their `_RO` forms.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct EvalVariant {
-    /// Whether the first argument is a SHA-1 instead of a script.
     pub(crate) by_sha: bool,
     pub(crate) is_read_only: bool,
 }
@@ -85,14 +84,12 @@ pub(crate) struct EvalVariant {
 pub(crate) struct Call<'a> {
     pub(crate) shared: &'a RespShared,
     pub(crate) node: &'a Node,
-    /// The context in which the connection's commands are planned.
     pub(crate) context: Context,
     pub(crate) session: &'a mut Session,
     /// The arguments after the name of the command.
     pub(crate) arguments: &'a [Bytes],
 }
 
-/// Returns the error for a command that is not allowed in `MULTI`.
 pub(crate) fn transaction_rejection(spec: &'static Spec, arguments: &[Bytes]) -> Option<Value> {
     spec.call_has(arguments, Property::NoMulti)
         .then(|| Value::err("Command not allowed inside a transaction"))
@@ -148,17 +145,14 @@ pub(crate) async fn run(server: ServerCommand, call: &mut Call<'_>) -> Option<Va
     })
 }
 
-/// Parses an integer.
 fn number(arg: &Bytes) -> Option<i64> {
     std::str::from_utf8(arg).ok()?.parse().ok()
 }
 
-/// Parses a duration in ms between `min` and `max`.
 fn millis(arg: &Bytes, min: u64, max: u64) -> Option<u64> {
     u64::try_from(number(arg)?).ok().filter(|ms| (min..=max).contains(ms))
 }
 
-/// Returns the error for an unknown subcommand.
 pub(crate) fn unknown_subcommand(command: &str, subcommand: &[u8]) -> Value {
     let subcommand = crate::reply::quoted(subcommand);
     Value::err(format_args!("unknown subcommand '{subcommand}'. Try {command} HELP."))
@@ -173,7 +167,6 @@ pub(crate) fn subcommand_error(command: &str, subcommand: &[u8]) -> Value {
     }
 }
 
-/// Builds a `HELP` reply in Redis's format: one simple string per line.
 pub(crate) fn help(command: &'static str, lines: &[&'static str]) -> Value {
     let head = Value::Bulk(Bytes::from(format!("{command} <subcommand> [<arg> ...]. Subcommands are:")));
     Value::Array([head].into_iter().chain(lines.iter().map(|line| Value::Simple(line))).collect())

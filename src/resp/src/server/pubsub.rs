@@ -47,7 +47,6 @@ fn confirmation_names(kind: TopicKind) -> (&'static str, &'static str) {
     }
 }
 
-/// `SUBSCRIBE`, `PSUBSCRIBE` and `SSUBSCRIBE`. Each name gets its own confirmation.
 pub(super) async fn subscribe(call: &mut Call<'_>, kind: TopicKind) -> Value {
     let (broker, client) = (&call.shared.broker, &call.session.client);
     let subscriptions = call.session.subscriptions.get_or_insert_with(|| Subscriptions::new(broker, client));
@@ -135,7 +134,6 @@ pub(crate) async fn publish_key_events(node: &Node, broker: &Broker, events: &[K
     node.broadcast(body.into()).await;
 }
 
-/// Handles a pub/sub message broadcast by another node, and returns the response.
 pub(crate) fn handle_broadcast(shared: &RespShared, message: Bytes) -> Result<Bytes, DecodeError> {
     let mut input = Decoder::new(message);
     let mut out = Vec::new();

@@ -19,7 +19,6 @@ const HELP: &[&str] = &[
     "    Remove all entries.",
 ];
 
-/// `SLOWLOG GET|LEN|RESET|HELP`.
 pub(super) fn run(call: &Call<'_>) -> Value {
     let log = call.node.slow_log();
     let Some((subcommand, arguments)) = call.arguments.split_first() else {

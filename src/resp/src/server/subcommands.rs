@@ -7,7 +7,6 @@ use super::table::server_spec;
 
 const HELP: &str = "List the subcommands.";
 
-/// The subcommands of `ACL`.
 pub(super) const ACL: &[Spec] = &[
     server_spec("server", "acl|cat", -2, "6.0.0", "List the command categories, or the commands in one.")
         .needs(Permission::Token),
@@ -16,7 +15,6 @@ pub(super) const ACL: &[Spec] = &[
         .needs(Permission::Token),
 ];
 
-/// The subcommands of `CLIENT`.
 pub(super) const CLIENT: &[Spec] = &[
     server_spec(
         "connection",
@@ -106,7 +104,7 @@ pub(super) const CLIENT: &[Spec] = &[
         .differs("Has no effect: clients are never paused."),
 ];
 
-/// The subcommands of `CLUSTER`. Any token may read the topology, because client libraries do so when they connect.
+/// Any token may read the topology, because client libraries do so when they connect.
 pub(super) const CLUSTER: &[Spec] = &[
     server_spec("cluster", "cluster|countkeysinslot", 3, "3.0.0", "Count the keys in a slot.")
         .needs(Permission::ReadNamespace),
@@ -141,7 +139,6 @@ pub(super) const CLUSTER: &[Spec] = &[
         .differs("Roles as in NODES."),
 ];
 
-/// The subcommands of `COMMAND`.
 pub(super) const COMMAND: &[Spec] = &[
     server_spec("server", "command|count", 2, "2.8.13", "Get the number of commands."),
     server_spec("server", "command|docs", -2, "7.0.0", "Get the documentation of commands."),
@@ -162,7 +159,6 @@ pub(super) const COMMAND: &[Spec] = &[
     server_spec("server", "command|list", -2, "7.0.0", "List the names of commands."),
 ];
 
-/// The subcommands of `CONFIG`.
 pub(super) const CONFIG: &[Spec] = &[
     server_spec("server", "config|get", -3, "2.0.0", "Get the settings that match patterns.")
         .needs(Permission::Token),
@@ -175,13 +171,11 @@ pub(super) const CONFIG: &[Spec] = &[
     ),
 ];
 
-/// The subcommands of `FUNCTION`.
 pub(super) const FUNCTION: &[Spec] = &[
     server_spec("scripting", "function|flush", -2, "7.0.0", "Delete all functions."),
     server_spec("scripting", "function|list", -2, "7.0.0", "List the functions.").needs(Permission::Token),
 ];
 
-/// The subcommands of `SCRIPT`.
 pub(super) const SCRIPT: &[Spec] = &[
     server_spec("scripting", "script|exists", -3, "2.6.0", "Check whether scripts are in the script cache.")
         .needs(Permission::Scripting),
@@ -194,7 +188,6 @@ pub(super) const SCRIPT: &[Spec] = &[
         .needs(Permission::Scripting),
 ];
 
-/// The subcommands of `PUBSUB`.
 pub(super) const PUBSUB: &[Spec] = &[
     server_spec("pubsub", "pubsub|channels", -2, "2.8.0", "List the channels that have subscribers.")
         .needs(Permission::ListChannels),
@@ -214,7 +207,6 @@ pub(super) const PUBSUB: &[Spec] = &[
         .needs(Permission::CountSubscribers),
 ];
 
-/// The subcommands of `SLOWLOG`.
 pub(super) const SLOWLOG: &[Spec] = &[
     server_spec("server", "slowlog|get", -2, "2.2.12", "Get the latest slow operations."),
     server_spec("server", "slowlog|help", 2, "6.2.0", HELP),

@@ -8,7 +8,6 @@ use quorate_redis::commands::spec::{KeyPositions, NO_FLAGS, Permission, Property
 use super::{EvalVariant, ServerCommand, subcommands};
 use crate::pubsub::TopicKind;
 
-/// The properties of the commands that subscribe or unsubscribe.
 const SUBSCRIPTION: &[Property] = &[NoMulti, SubscriberMode, UnlimitedArgs];
 
 pub(super) const fn server_spec(
@@ -39,7 +38,6 @@ const fn eval_spec(name: &'static str, since: &'static str, summary: &'static st
     )
 }
 
-/// Every command about connections and the server, with its description.
 pub(crate) const COMMANDS: &[(Spec, ServerCommand)] = &[
     (
         server_spec("server", "acl", -2, "6.0.0", "Inspect the current user and the command categories.")

@@ -37,7 +37,6 @@ impl TrackingOptions {
     }
 }
 
-/// `CLIENT TRACKING ON` and `OFF`.
 pub(super) async fn track(call: &mut Call<'_>, on: &Bytes, options: &[Bytes]) -> Value {
     let options = match parse(call, options) {
         Ok(options) => options,
@@ -56,7 +55,6 @@ pub(super) async fn track(call: &mut Call<'_>, on: &Bytes, options: &[Bytes]) ->
     enable(call, options).await
 }
 
-/// Enables tracking for the connection.
 async fn enable(call: &mut Call<'_>, options: TrackingOptions) -> Value {
     let mode = options.mode();
     let shared = call.shared;
@@ -189,7 +187,6 @@ pub(super) fn redirect(call: &Call<'_>) -> i64 {
     call.session.tracking.as_ref().map_or(-1, |tracking| tracking.redirect.as_ref().map_or(0, id))
 }
 
-/// `CLIENT TRACKINGINFO`.
 pub(super) fn info(call: &Call<'_>) -> Value {
     let mut flags = vec!["off"];
     let mut prefixes = Vec::new();

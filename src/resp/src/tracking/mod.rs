@@ -101,13 +101,11 @@ struct TrackerState {
     is_feed_running: bool,
     keys_max: usize,
     clients: BTreeMap<u64, TrackingClient>,
-    /// The clients in broadcast mode.
     broadcast_clients: BTreeSet<u64>,
     keys: TrackedKeys,
 }
 
 impl Tracker {
-    /// Creates a tracker without clients, whose table is charged to `memory`.
     pub(crate) fn new(memory: &Arc<ClientMemory>) -> Self {
         let state = TrackerState {
             memory: memory.clone(),
@@ -144,7 +142,6 @@ impl Tracker {
         }
     }
 
-    /// Unregisters a client.
     pub(crate) fn unregister(&self, client_id: u64) {
         let mut state = self.state.lock();
         state.clients.remove(&client_id);
@@ -200,7 +197,6 @@ impl Tracker {
         newest > as_of
     }
 
-    /// Returns whether a client gets an invalidation when this key changes.
     pub(crate) fn is_tracked(&self, client_id: u64, key: &[u8]) -> bool {
         let state = self.state.lock();
         let has_prefix = state.clients.get(&client_id).is_some_and(|client| client.prefix_of(key).is_some());
@@ -228,12 +224,10 @@ impl Tracker {
         true
     }
 
-    /// Returns the maximum number of tracked keys.
     pub(crate) fn keys_max(&self) -> usize {
         self.state.lock().keys_max
     }
 
-    /// Sets the maximum number of tracked keys.
     pub(crate) fn set_keys_max(&self, keys_max: usize) {
         let mut state = self.state.lock();
         state.keys_max = keys_max;
@@ -408,7 +402,6 @@ impl TrackerState {
     }
 }
 
-/// Queues an invalidation for a client, unless it has disconnected.
 fn notify(clients: &BTreeMap<u64, TrackingClient>, client_id: u64, keys: Vec<Bytes>) {
     if let Some(client) = clients.get(&client_id) {
         client.mailbox.put(PushMessage::Invalidation(Some(keys)));

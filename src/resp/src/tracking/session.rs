@@ -20,7 +20,6 @@ use crate::command_table::{CommandEntry, CommandKind};
 use crate::pubsub::Broker;
 use crate::server::ServerCommand;
 
-/// The channel on which redirected invalidations are delivered.
 pub(crate) const INVALIDATIONS: &str = "__redis__:invalidate";
 
 /// Which reads a connection tracks.
@@ -43,9 +42,7 @@ pub(crate) struct Tracking {
     /// The id of the connection's mailbox.
     pub(crate) client_id: u64,
     pub(crate) mode: TrackingMode,
-    /// The key prefixes for [`TrackingMode::Broadcast`].
     pub(crate) prefixes: Vec<Bytes>,
-    /// The memory of the prefixes, in bytes.
     pub(crate) prefix_bytes: usize,
     /// `NOLOOP`: no invalidations for the client's own writes.
     pub(crate) no_loop: bool,
@@ -67,7 +64,6 @@ enum WrittenKeys {
     None,
     /// At most these keys.
     Some(Vec<Key>),
-    /// Any key.
     Any,
 }
 
@@ -176,14 +172,12 @@ impl Tracking {
         }
     }
 
-    /// Records the version of a key in a reply.
     pub(crate) fn record_version(&mut self, key: &[u8], as_of: u64) {
         if let Some(version) = self.in_flight.get_mut(key) {
             version.get_or_insert(as_of);
         }
     }
 
-    /// Records the versions in store replies, each paired with its key.
     pub(crate) fn record_versions<'a>(
         &mut self,
         replies: impl Iterator<Item = (Option<&'a Key>, &'a Reply)>,
@@ -247,7 +241,6 @@ pub(crate) fn version_of(reply: &Reply) -> Option<u64> {
     }
 }
 
-/// Builds an invalidation message for `keys`, or for all keys if `None`.
 pub(crate) fn invalidation(keys: Option<Vec<Bytes>>, protocol: RespVersion) -> Value {
     let array = |keys: Vec<Bytes>| Value::Array(keys.into_iter().map(Value::Bulk).collect());
     let keys = keys.map_or(Value::NullArray, array);

@@ -94,7 +94,6 @@ impl TrackedKeys {
         Self { keys: BTreeMap::new(), bytes: 0, charge }
     }
 
-    /// Returns the number of keys.
     pub(super) fn count(&self) -> usize {
         self.keys.len()
     }
@@ -104,12 +103,10 @@ impl TrackedKeys {
         self.keys.values().map(|clients| clients.0.len()).sum()
     }
 
-    /// Returns the memory of the table, in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Returns the state of a key in one client's cache.
     pub(super) fn get(&self, key: &[u8], client_id: u64) -> Option<CachedKeyState> {
         self.keys.get(key)?.get(client_id)
     }
@@ -120,7 +117,6 @@ impl TrackedKeys {
         after.or_else(|| self.keys.first_key_value()).map(|(key, _)| key.clone())
     }
 
-    /// Changes the clients of a key.
     pub(super) fn update(&mut self, key: &[u8], change: impl FnOnce(&mut CachingClients)) {
         let (stored, mut clients) = self.keys.remove_entry(key).unwrap_or_default();
         self.bytes -= clients.bytes(key);
@@ -133,7 +129,6 @@ impl TrackedKeys {
         self.charge.set(self.bytes);
     }
 
-    /// Changes the clients of every key.
     pub(super) fn update_all(&mut self, mut change: impl FnMut(&[u8], &mut CachingClients)) {
         self.bytes = 0;
         self.keys.retain(|key, clients| {

@@ -26,7 +26,6 @@ pub(crate) const COMMANDS: &[CollectionCommand] = &[
 /// The bytes that an entry id is charged in a reply: the length of a typical id as text.
 pub(crate) const ID_REPLY_BYTES: usize = 16;
 
-/// Parses an ID argument.
 pub(crate) fn id(text: &[u8]) -> Result<StreamId, Rejection> {
     StreamId::parse(text, 0).ok_or_else(invalid_id)
 }
@@ -63,7 +62,6 @@ pub(crate) fn id_reply(id: StreamId) -> CollectionReply {
     CollectionReply::Bytes(id.to_string().into())
 }
 
-/// `XADD [NOMKSTREAM] [trimming] id field value …`.
 fn xadd(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     let (now_ms, arguments) = take_time(arguments)?;
     let (options, rest) = TrimOptions::parse(arguments, true)?;
@@ -168,7 +166,6 @@ impl TrimOptions {
         }
     }
 
-    /// Parses `[=|~] threshold`. Returns the remaining arguments.
     fn parse_threshold<'a>(&mut self, by: &[u8], arguments: &'a [Bytes]) -> Result<&'a [Bytes], Rejection> {
         if self.strategy.is_some() {
             return Err(redis_error(
@@ -236,7 +233,6 @@ fn xdel(stream: &mut EntryStream, ids: &[Bytes], _: &mut ReplyBudget) -> Command
     Ok(CollectionReply::count(ids.into_iter().filter(|id| stream.delete(*id)).count()))
 }
 
-/// `XSETID last [ENTRIESADDED count] [MAXDELETEDID id]`.
 fn xsetid(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     let (last, options) = arguments.split_first().ok_or_else(syntax_error)?;
     let (pairs, odd) = options.as_chunks::<2>();
@@ -311,7 +307,6 @@ pub(crate) fn parse_count(argument: &[u8]) -> Result<usize, Rejection> {
     Ok(usize::try_from(integer(argument)?).ok().filter(|count| *count > 0).unwrap_or(usize::MAX))
 }
 
-/// Parses an ID range into inclusive start and end IDs.
 pub(crate) fn parse_id_range(start: &[u8], end: &[u8]) -> Result<(StreamId, StreamId), Rejection> {
     let start = match start {
         b"-" => StreamId::ZERO,

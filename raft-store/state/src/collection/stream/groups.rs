@@ -39,12 +39,10 @@ const QUOTED_BYTES_MAX: usize = 128;
 /// The number of pending entries that `XAUTOCLAIM` scans for each one that it may claim.
 const PENDING_SCANNED: usize = 10;
 
-/// Parses an integer argument that has its own error message.
 fn integer_or(argument: &[u8], message: &'static str) -> Result<i64, Rejection> {
     integer(argument).map_err(|_| redis_error(message))
 }
 
-/// Returns the error for invalid arguments of a subcommand of `command`.
 pub(crate) fn subcommand_syntax(command: &str, subcommand: &[u8]) -> Rejection {
     let subcommand = String::from_utf8_lossy(subcommand);
     let message =
@@ -52,7 +50,6 @@ pub(crate) fn subcommand_syntax(command: &str, subcommand: &[u8]) -> Rejection {
     Rejection::InvalidArgument(message.into())
 }
 
-/// `XGROUP subcommand group …`.
 fn xgroup(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     let (now_ms, arguments) = take_time(arguments)?;
     let [subcommand, name, rest @ ..] = arguments else { return Err(syntax_error()) };
@@ -103,7 +100,7 @@ fn xgroup(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) ->
     }
 }
 
-/// Returns whether the options of an `XGROUP` call are valid. Redis checks them before the key, and the ID after it.
+/// Redis checks the options of `XGROUP` before the key, and the ID after it.
 fn has_valid_options(arguments: &[Bytes]) -> bool {
     match take_time(arguments) {
         Ok((_, [subcommand, _group, _id, options @ ..])) => parse_mkstream(subcommand, options).is_ok(),
@@ -281,7 +278,6 @@ impl ClaimOptions {
     }
 }
 
-/// `XCLAIM group consumer min-idle-time id … options`.
 fn xclaim(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
     let (now_ms, arguments) = take_time(arguments)?;
     let [name, consumer, idle, rest @ ..] = arguments else { return Err(syntax_error()) };
@@ -340,7 +336,6 @@ fn claim(
     Ok(Some(if options.only_ids { id_reply(id) } else { entry_reply(found, budget)? }))
 }
 
-/// `XAUTOCLAIM group consumer min-idle-time start [COUNT count] [JUSTID]`.
 fn xautoclaim(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
     let (now_ms, arguments) = take_time(arguments)?;
     let [name, consumer, idle, start, rest @ ..] = arguments else { return Err(syntax_error()) };
@@ -389,7 +384,6 @@ fn xautoclaim(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyB
     ]))
 }
 
-/// `XPENDING group [[IDLE min-idle-time] start end count [consumer]]`.
 fn xpending(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
     let (now_ms, arguments) = take_time(arguments)?;
     let [name, rest @ ..] = arguments else { return Err(syntax_error()) };

@@ -11,7 +11,6 @@ use crate::collection::call::{CollectionCommand, CommandResult, Handler};
 use crate::collection::{CollectionReply, NameAndValue};
 use crate::command::Rejection;
 
-/// The `XINFO` command table.
 pub(crate) const COMMANDS: &[CollectionCommand] =
     &[CollectionCommand::new("xinfo", Handler::ReadStream(xinfo)).with_wall_clock()];
 
@@ -21,7 +20,6 @@ const INFO_ENTRIES: usize = 10;
 /// The bytes that a group or consumer is charged in a reply, besides its name: field names and integers.
 const DESCRIPTION_BYTES: usize = 256;
 
-/// `XINFO STREAM|GROUPS|CONSUMERS …`.
 fn xinfo(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
     let (now_ms, arguments) = take_time(arguments)?;
     if stream.is_absent {
@@ -110,7 +108,6 @@ fn group_info(stream: &EntryStream, group: &ConsumerGroup) -> InfoFields {
     ]
 }
 
-/// Returns the number of entries not yet delivered to the group.
 fn lag(stream: &EntryStream, group: &ConsumerGroup) -> usize {
     group.last_delivered.next().map_or(0, |next| stream.len() - stream.index_of(next))
 }

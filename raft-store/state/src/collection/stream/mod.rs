@@ -77,11 +77,9 @@ impl fmt::Display for StreamId {
 pub struct EntryStream {
     /// Each item is an ID followed by the fields and values, serialised as a nested [`PagedList`].
     pub(super) entries: PagedList,
-    /// The largest id so far.
     pub(crate) last_id: StreamId,
     /// The largest id that `XDEL` deleted. Trimming does not count.
     pub(crate) max_deleted_id: StreamId,
-    /// The number of entries that were ever added.
     pub(crate) entries_added: u64,
     /// The groups, in order of their names.
     pub(crate) groups: Vec<ConsumerGroup>,
@@ -94,7 +92,6 @@ pub struct EntryStream {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct ConsumerGroup {
     pub(crate) name: Bytes,
-    /// The ID of the last entry delivered to the group.
     pub(crate) last_delivered: StreamId,
     /// The pending entries list (PEL), in ID order. See [`PendingEntry`].
     pub(crate) pending: PagedList,
@@ -135,7 +132,6 @@ impl EntryStream {
         self.entries.len()
     }
 
-    /// Returns the stream that commands see when the key does not exist.
     pub(super) fn absent() -> Self {
         Self { is_absent: true, ..Self::default() }
     }
@@ -145,12 +141,10 @@ impl EntryStream {
         self.entries.is_empty()
     }
 
-    /// Appends an entry.
     pub(super) fn add(&mut self, id: StreamId, fields: &[Bytes]) {
         self.add_items(id, &fields.iter().collect());
     }
 
-    /// Adds an entry whose fields and values are already packed.
     pub(crate) fn add_items(&mut self, id: StreamId, fields: &PagedList) {
         let mut item = id.to_bytes().to_vec();
         fields.encode(&mut item);
@@ -165,7 +159,6 @@ impl EntryStream {
         self.entries.partition_point(|item| StreamId::from_item(item) < id)
     }
 
-    /// Returns the entry with this id.
     pub(super) fn get(&self, id: StreamId) -> Option<StreamEntry> {
         self.iter_from(self.index_of(id)).next().filter(|(found, _)| *found == id)
     }
@@ -175,7 +168,6 @@ impl EntryStream {
         self.iter_from(0)
     }
 
-    /// Iterates over the entries starting at `index`.
     pub(super) fn iter_from(&self, index: usize) -> impl Iterator<Item = StreamEntry> {
         let fields = |item: &[u8]| {
             let fields = Bytes::copy_from_slice(item.get(ID_BYTES..).unwrap_or_default());
@@ -184,12 +176,10 @@ impl EntryStream {
         self.entries.iter_from(index).map(move |item| (StreamId::from_item(item), fields(item)))
     }
 
-    /// Removes the oldest `count` entries.
     pub(super) fn trim(&mut self, count: usize) {
         self.entries.remove(0..count);
     }
 
-    /// Removes an entry. Returns whether it existed.
     pub(super) fn delete(&mut self, id: StreamId) -> bool {
         let at = self.index_of(id);
         let exists = self.entries.get(at).is_some_and(|item| StreamId::from_item(item) == id);
@@ -208,7 +198,6 @@ impl EntryStream {
         self.groups.iter_mut().find(|group| group.name == name)
     }
 
-    /// Returns the paged lists that store the stream's data.
     pub(super) fn lists(&self) -> impl Iterator<Item = &PagedList> {
         [&self.entries]
             .into_iter()
@@ -228,7 +217,6 @@ impl EntryStream {
         }
     }
 
-    /// Decodes the header and the lists that follow it.
     pub(super) fn decode(input: &mut Decoder) -> Result<Self, DecodeError> {
         let id = |input: &mut Decoder| Ok(StreamId::from_item(&input.take(ID_BYTES)?));
         let (last, deleted, added) = (id(input)?, id(input)?, input.varint()?);
@@ -266,24 +254,20 @@ impl ConsumerGroup {
         self.pending.partition_point(|item| StreamId::from_item(item) < id)
     }
 
-    /// Returns the pending entry with this id.
     pub(super) fn get(&self, id: StreamId) -> Option<PendingEntry> {
         self.pending_from(id).next().filter(|entry| entry.id == id)
     }
 
-    /// Iterates over the pending entries starting at `id`.
     pub(crate) fn pending_from(&self, id: StreamId) -> impl Iterator<Item = PendingEntry> {
         self.pending.iter_from(self.index_of(id)).map(PendingEntry::from_item)
     }
 
-    /// Adds a pending entry, or replaces the one with its id.
     pub(crate) fn insert(&mut self, entry: &PendingEntry) {
         let at = self.index_of(entry.id);
         let replaced = usize::from(self.get(entry.id).is_some());
         self.pending.splice(at..at + replaced, &[&entry.to_item()]);
     }
 
-    /// Removes a pending entry. Returns whether it existed.
     pub(super) fn remove(&mut self, id: StreamId) -> bool {
         let (at, exists) = (self.index_of(id), self.get(id).is_some());
         self.pending.remove(at..at + usize::from(exists));
@@ -295,7 +279,6 @@ impl ConsumerGroup {
         self.consumers.insert(consumer, &now_ms.to_be_bytes())
     }
 
-    /// Returns the number of pending entries of a consumer.
     pub(crate) fn pending_count(&self, consumer: &[u8]) -> usize {
         self.pending_from(StreamId::ZERO).filter(|entry| entry.consumer == consumer).count()
     }

@@ -13,7 +13,6 @@ use crate::collection::call::{CollectionCommand, CommandResult, Handler};
 use crate::collection::{CollectionReply, SortedSet};
 use crate::command::Rejection;
 
-/// The sorted set command table.
 pub(crate) const COMMANDS: &[CollectionCommand] = &[
     CollectionCommand::new("zadd", Handler::WriteZset(zadd)),
     CollectionCommand::new("zincrby", Handler::WriteZset(zincrby)),
@@ -52,7 +51,6 @@ struct AddOptions {
 }
 
 impl AddOptions {
-    /// Returns the options, and the score-member pairs that follow them.
     fn parse(arguments: &[Bytes]) -> Result<(Self, &[[Bytes; 2]]), Rejection> {
         let (mut options, mut rest) = (Self::default(), arguments);
         while let [option, after @ ..] = rest {
@@ -175,7 +173,6 @@ fn pop(set: &mut SortedSet, arguments: &[Bytes], from_end: bool, budget: &mut Re
     })
 }
 
-/// Returns the members in a range of ranks with their scores, optionally in reverse order.
 fn members_with_scores(
     set: &SortedSet,
     range: Range<usize>,
@@ -238,7 +235,6 @@ enum RangeBy {
 }
 
 impl RangeBy {
-    /// Returns the ranks of the members between `min` and `max`.
     fn range(self, set: &SortedSet, min: &[u8], max: &[u8]) -> Result<Range<usize>, Rejection> {
         let (start, end) = match self {
             Self::Rank => return parse_index_range(min, max, set.len()),

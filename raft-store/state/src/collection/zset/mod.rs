@@ -81,7 +81,6 @@ impl SortedSet {
         }
     }
 
-    /// Returns the index of an item, or its insertion index.
     fn index_of(&self, item: &[u8]) -> usize {
         let prefix_of = |item: &[u8]| item.first_chunk().map_or(0, |score| u32::from_be_bytes(*score));
         let (Ok((at, _)) | Err(at)) =
@@ -172,7 +171,6 @@ fn decode_item(item: &[u8]) -> Scored<'_> {
     item.split_first_chunk().map_or((0.0, &[]), |(score, member)| (decode_score(*score), member))
 }
 
-/// Encodes a score so that byte order equals numeric order. Negative zero becomes zero.
 fn encode_score(score: f64) -> [u8; SCORE_BYTES] {
     let bits = (score + 0.0).to_bits();
     let ordered = if bits >> 63 == 0 { bits | 1 << 63 } else { !bits };

@@ -113,7 +113,6 @@ pub fn put_copied(out: &mut Vec<u8>, copied: &CopiedKey) {
     put_option(out, copied.entry.as_ref(), put_entry);
 }
 
-/// Reads a copied key.
 pub(crate) fn copied(input: &mut Decoder) -> Result<CopiedKey, DecodeError> {
     let key = Key::from_stored(input.bytes()?).map_err(|_| DecodeError::Invalid("key"))?;
     Ok(CopiedKey { key, is_lock: input.bool()?, entry: input.option(entry)? })
@@ -192,12 +191,10 @@ impl IncomingMigration {
         }
     }
 
-    /// Returns the slots that are being staged, if any.
     pub(super) fn slots(&self) -> Option<&SlotSet> {
         self.0.as_ref().map(|incoming| &incoming.slots)
     }
 
-    /// Returns the slots staged for this transaction.
     fn staged_slots(&self, id: TxnId) -> Result<SlotSet, Rejection> {
         let incoming = self.0.as_ref().filter(|incoming| incoming.id == id).ok_or(Rejection::Aborted)?;
         Ok(incoming.slots.clone())
@@ -209,7 +206,6 @@ impl IncomingMigration {
         (incoming.since_ms + STAGED_SLOTS_TTL_MS <= now_ms).then_some(incoming.id)
     }
 
-    /// Appends the state to a snapshot header.
     pub(crate) fn put(&self, out: &mut Vec<u8>) {
         put_option(out, self.0.as_deref(), |out, incoming| {
             put_txn_id(out, incoming.id);
@@ -218,7 +214,6 @@ impl IncomingMigration {
         });
     }
 
-    /// Reads what [`Self::put`] wrote.
     pub(crate) fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
         let incoming = input.option(|input| {
             Ok(IncomingSlots { id: txn_id(input)?, since_ms: input.u64()?, slots: slot_set(input)? })

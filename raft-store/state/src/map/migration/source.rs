@@ -103,7 +103,6 @@ impl DirtyKeys {
         (self.slots.is_some() && !self.is_incomplete).then(|| std::mem::take(&mut self.keys))
     }
 
-    /// Marks a key as dirty, if its slot is tracked.
     pub(crate) fn mark(&mut self, at: KeyLocation<'_>) {
         if self.slots.as_ref().is_some_and(|tracked| tracked.contains(at.slot)) {
             self.keys.insert(at.key.to_key());
@@ -111,7 +110,6 @@ impl DirtyKeys {
         }
     }
 
-    /// Records that these slots were emptied in bulk.
     pub(crate) fn mark_emptied(&mut self, slots: &SlotSet) {
         if let Some(tracked) = &self.slots {
             self.is_incomplete |= slots.iter().any(|slot| tracked.contains(slot));

@@ -61,7 +61,6 @@ impl SlotTable {
         self.usage.all().keys
     }
 
-    /// Returns the usage by namespace.
     pub(crate) fn usage(&self) -> &UsageByNamespace {
         &self.usage
     }
@@ -75,7 +74,6 @@ impl SlotTable {
         self.root.get(hash, key)
     }
 
-    /// Returns the leaf that a key belongs to.
     pub(super) fn leaf_mut(&mut self, hash: KeyHash, key: KeyRef<'_>) -> Option<&mut Leaf> {
         let mut branch = &mut self.root;
         loop {
@@ -100,7 +98,6 @@ impl SlotTable {
         self.root.near(hash)
     }
 
-    /// Returns the first key with this hash whose entry expires exactly at `deadline`.
     pub(crate) fn key_expiring_at(&self, hash: KeyHash, deadline: u64) -> Option<KeyRef<'_>> {
         self.root.key_expiring_at(hash, deadline)
     }
@@ -127,12 +124,10 @@ impl SlotTable {
         old
     }
 
-    /// Returns the leaves in order.
     pub(crate) fn leaves(&self) -> impl Iterator<Item = &Leaf> {
         remaining_leaves(vec![self.root.children.iter()])
     }
 
-    /// Returns the entries in order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = FoundRecord<'_>> {
         self.leaves().flat_map(|leaf| (0..leaf.count()).map(|at| leaf.at(at)))
     }
@@ -143,7 +138,6 @@ impl SlotTable {
         leaves.flat_map(move |leaf| (leaf.lower_bound(hash)..leaf.count()).map(|at| leaf.at(at)))
     }
 
-    /// Checks the tree invariants.
     pub(crate) fn validate(&self) -> Result<(), &'static str> {
         self.root.validate()?;
         let firsts: Vec<_> = self.leaves().map(Leaf::first).collect();

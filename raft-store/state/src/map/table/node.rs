@@ -16,7 +16,6 @@ pub(super) enum TableNode {
 }
 
 impl TableNode {
-    /// Returns the number of entries of a leaf, or of children of a branch.
     pub(super) fn len(&self) -> usize {
         match self {
             Self::Leaf(leaf) => leaf.count(),
@@ -82,7 +81,6 @@ impl TableNode {
 /// A path down a tree: for each level, the children that are still to be visited.
 pub(super) type LeafCursor<'a> = Vec<slice::Iter<'a, Child>>;
 
-/// Returns the leaves that are still to be visited, in order.
 pub(super) fn remaining_leaves(mut path: LeafCursor<'_>) -> impl Iterator<Item = &Leaf> {
     std::iter::from_fn(move || {
         loop {

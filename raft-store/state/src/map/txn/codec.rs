@@ -15,7 +15,6 @@ use crate::map::{Entry, MapHeader, Transactions, entry, put_entry, put_slot_set,
 const IS_PRESENT: u8 = 1;
 const IS_LOCK: u8 = 2;
 
-/// Appends a group's transactions.
 pub(crate) fn put_txns(out: &mut Vec<u8>, txns: &Transactions) {
     let none = GroupTxns::default();
     let GroupTxns { prepared, decided, .. } = txns.shared.as_deref().unwrap_or(&none);
@@ -52,7 +51,6 @@ pub(crate) fn put_txns(out: &mut Vec<u8>, txns: &Transactions) {
     }
 }
 
-/// Decodes the flushes that happened while these keys were locked.
 fn flushed(input: &mut Decoder) -> Result<BTreeSet<(NamespaceId, Slot)>, DecodeError> {
     let mut flushed = BTreeSet::new();
     for _ in 0..input.count()? {
@@ -64,7 +62,6 @@ fn flushed(input: &mut Decoder) -> Result<BTreeSet<(NamespaceId, Slot)>, DecodeE
     Ok(flushed)
 }
 
-/// Decodes a group's transactions and validates them against the map's header.
 pub(crate) fn txns(input: &mut Decoder, head: &MapHeader) -> Result<Transactions, DecodeError> {
     let mut txns = GroupTxns::default();
     for _ in 0..input.count()? {
@@ -102,7 +99,6 @@ fn locked_key(input: &mut Decoder, head: &MapHeader) -> Result<LockedKey, Decode
     Ok(LockedKey { key, is_present: flags & IS_PRESENT != 0, change, is_lock })
 }
 
-/// Returns the entry if it is consistent with the map's header.
 fn validate_entry(entry: Entry, head: &MapHeader) -> Result<Entry, DecodeError> {
     let Entry { version, deadline, created_ms, modified_ms, len, ref value, ref content } = entry;
     let fits = version <= head.version

@@ -59,7 +59,6 @@ struct GroupTxns {
 #[derive(Debug, Clone)]
 struct PreparedTxn {
     coordinator: GroupId,
-    /// The group time at which it was prepared, ms.
     since_ms: u64,
     keys: Vec<LockedKey>,
     /// The namespaces flushed since the prepare, by slot. A retried flush may omit slots that it already
@@ -86,7 +85,6 @@ struct LockedKey {
 enum Decision {
     /// The transaction committed. These participants may not have finished yet.
     Committed(u64, Vec<GroupId>),
-    /// The transaction was aborted.
     Aborted(u64),
 }
 
@@ -104,7 +102,6 @@ pub(super) struct KeyLock {
     is_hidden: bool,
     /// Whether the key was present when it was locked, which keeps it from expiring.
     pub(super) is_present: bool,
-    /// The group time at which the first holder was prepared, ms.
     since_ms: u64,
 }
 
@@ -133,7 +130,6 @@ impl PreparedTxn {
         !self.flushed.is_empty() || self.keys.iter().any(|locked| locked.change.is_some())
     }
 
-    /// Returns whether a key of the transaction was flushed meanwhile.
     fn has_flushed(&self, key: &Key) -> bool {
         self.flushed.contains(&(key.namespace(), key.slot()))
     }
@@ -182,7 +178,6 @@ impl GroupTxns {
         Some((txn, unlocked))
     }
 
-    /// Returns a copy that contains only the locks on these keys.
     fn locks_on<'k>(&self, keys: impl Iterator<Item = &'k Key>) -> Self {
         let mut subset = Self::default();
         for key in keys {
@@ -303,8 +298,7 @@ impl Transactions {
         Ok(())
     }
 
-    /// Commits or aborts a prepared transaction, and unlocks its keys. If it is a migration, returns the slots
-    /// that it released.
+    /// If the transaction is a migration, returns the slots that it released.
     pub(super) fn finish(
         &mut self,
         id: TxnId,
@@ -387,7 +381,6 @@ impl Transactions {
         }
     }
 
-    /// Returns a copy that contains only the locks on these keys.
     fn locks_on(&self, keys: &BTreeSet<&Key>) -> Self {
         let locking = self.shared.as_ref().filter(|txns| !txns.locks.is_empty());
         Self { shared: locking.map(|txns| Arc::new(txns.locks_on(keys.iter().copied()))), last_commit: 0 }
@@ -404,7 +397,6 @@ impl Transactions {
 
 /// The coordinator group's side of two-phase commit.
 impl Transactions {
-    /// Checks that a transaction may still commit.
     pub(crate) fn check_can_commit(&self, id: TxnId, start_ms: u64, now_ms: u64) -> Result<(), Rejection> {
         let decided = self.shared.as_ref().map(|txns| &txns.decided);
         // Abort records are eventually purged. Rejecting late commits ensures that an aborted transaction
@@ -419,7 +411,6 @@ impl Transactions {
         Ok(())
     }
 
-    /// Writes the commit record of a transaction.
     pub(crate) fn record_commit(&mut self, id: TxnId, participants: &[GroupId], keyspace: &Keyspace) {
         let decision = Decision::Committed(keyspace.time_ms(), participants.to_vec());
         if !mutant!(ForgetDecision) {
@@ -449,7 +440,6 @@ impl Transactions {
         Ok(false)
     }
 
-    /// Deletes the commit records of these transactions.
     pub(crate) fn forget_decisions(&mut self, ids: &[TxnId]) {
         if self.shared.is_some() {
             let decided = &mut self.make_mut().decided;
@@ -459,7 +449,6 @@ impl Transactions {
     }
 }
 
-/// Queries on locks and transactions.
 impl Transactions {
     pub(super) fn is_empty(&self) -> bool {
         self.shared.is_none()
@@ -474,7 +463,6 @@ impl Transactions {
         self.shared.as_ref()?.prepared.get(&id)?.slots.clone()
     }
 
-    /// Returns the slots of each undecided outgoing migration.
     pub(super) fn outgoing_slots(&self) -> impl Iterator<Item = &SlotSet> {
         let prepared = self.shared.iter().flat_map(|txns| txns.prepared.values());
         prepared.filter_map(|txn| txn.slots.as_ref())
@@ -505,12 +493,10 @@ impl Transactions {
         self.has_locked_keys() && command.uses().any(is_blocked)
     }
 
-    /// Returns whether any of these slots has a locked key.
     pub(crate) fn has_locks_in_any(&self, slots: &SlotSet) -> bool {
         self.locked_slots().any(|slot| slots.contains(slot))
     }
 
-    /// Returns whether this slot has a locked key.
     pub(super) fn has_locks_in(&self, slot: Slot) -> bool {
         self.locked_slots().any(|locked| locked == slot)
     }
@@ -555,7 +541,6 @@ impl Transactions {
         prepared.chain(committed).collect()
     }
 
-    /// Returns the combined lock on a key, if it is locked.
     pub(super) fn key_lock(&self, at: KeyLocation<'_>) -> Option<KeyLock> {
         self.shared.as_ref().filter(|_| !mutant!(ReleaseEarly))?.find(at)
     }

@@ -14,8 +14,7 @@ use crate::map::{
 };
 
 impl TtlMap {
-    /// Returns a scratch map with the same header but only the entries of these keys. Their transaction locks
-    /// are copied too, so locked keys still do not expire.
+    /// Copies the keys' transaction locks too, so locked keys still do not expire.
     pub(crate) fn scratch_copy(&self, keys: &BTreeSet<&Key>) -> Self {
         let mut copy = Self::from_frozen(FrozenMap {
             header: self.keyspace.header().clone(),
@@ -252,12 +251,10 @@ impl DryRun {
     }
 }
 
-/// Returns the bytes of the value that a command sets, or 0.
 fn value_bytes(command: &Command) -> usize {
     if let Command::Set(_) = command { command.bytes() } else { 0 }
 }
 
-/// Returns a map without entries that owns all slots.
 fn empty(time_ms: u64, ttl_policies: TtlPolicies) -> TtlMap {
     let mut map = TtlMap::owning_all();
     map.keyspace.advance(time_ms, 0);

@@ -75,7 +75,6 @@ impl KeyEvents {
         self.0.is_some()
     }
 
-    /// Records an event, if recording is enabled.
     pub(crate) fn emit(&mut self, at: KeyLocation<'_>, class: EventClass, name: &'static str) {
         if let Some(events) = &mut self.0 {
             events.push(KeyEvent { key: at.key.to_key(), class, name });
@@ -129,7 +128,6 @@ impl KeyEvents {
         }
     }
 
-    /// Records the event for replacing a key's entire value.
     pub(crate) fn emit_write(&mut self, at: KeyLocation<'_>, content: &Content) {
         let Content::Collection(collection) = content else {
             return self.emit(at, EventClass::String, "set");

@@ -8,11 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_base::blocking;
 
-/// The size of one read, in bytes.
 const READ_CHUNK_BYTES: usize = 1 << 20;
 /// An unfinished file that has not been modified for this long is considered abandoned.
 const ABANDONED_AFTER: Duration = Duration::from_secs(600);
-/// The suffix of a file that is being written.
 const UNFINISHED: &str = ".unfinished";
 
 /// A backup that is being written.
@@ -43,7 +41,6 @@ pub(super) async fn list(dir: &Path) -> io::Result<Vec<(String, u64)>> {
     .await
 }
 
-/// Deletes a file.
 pub(super) async fn remove(dir: &Path, name: &str) -> io::Result<()> {
     let path = dir.join(name);
     run(move || fs::remove_file(path)).await
@@ -55,7 +52,6 @@ impl DirReader {
         Ok(Self(Some(run(move || File::open(path)).await?)))
     }
 
-    /// Returns the next chunk, or `None` at the end.
     pub(super) async fn next(&mut self) -> io::Result<Option<Bytes>> {
         let Some(mut file) = self.0.take() else { return Ok(None) };
         let (file, chunk) = run(move || {

@@ -115,7 +115,6 @@ pub struct BackupSchedule {
     pub last_ms: Option<u64>,
 }
 
-/// One full backup per day.
 fn default_full_every_ms() -> u64 {
     24 * 3600 * 1000
 }

@@ -52,13 +52,11 @@ impl OpenBackup {
         BackupStorageError::Damaged { name: self.name.clone(), reason: reason.to_string() }
     }
 
-    /// Returns the records of the next page, or `None` at the end.
     async fn page(&mut self) -> BackupResult<Option<Vec<BackupRecord>>> {
         let page = self.packed_page().await?;
         page.map(|page| records(&page)).transpose().map_err(|error| self.damaged(error))
     }
 
-    /// Returns the next page, or `None` at the end.
     async fn packed_page(&mut self) -> BackupResult<Option<Bytes>> {
         loop {
             match self.frames.next_frame().map_err(|error| self.damaged(error))? {

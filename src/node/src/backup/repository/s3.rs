@@ -9,7 +9,6 @@ use object_store::{ObjectStore, ObjectStoreExt, WriteMultipart};
 
 use super::{BackupResult, BackupStorageError};
 
-/// The maximum number of parts of a multipart upload in flight.
 const PARTS_IN_FLIGHT: usize = 4;
 
 /// A bucket, and the path of the backups in it.
@@ -33,8 +32,7 @@ impl From<object_store::Error> for BackupStorageError {
 }
 
 impl Bucket {
-    /// Opens the bucket at `s3://BUCKET/PATH`. The region, credentials and endpoint come from the standard
-    /// AWS environment variables.
+    /// Takes `s3://BUCKET/PATH`. Region, credentials and endpoint come from the AWS environment.
     pub(super) fn new(address: &str) -> BackupResult<Self> {
         let store = AmazonS3Builder::from_env().with_url(address).build()?;
         let path = address.trim_start_matches("s3://").split_once('/').map_or("", |(_, path)| path);

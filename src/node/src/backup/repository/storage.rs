@@ -11,9 +11,7 @@ use super::local::{DirReader, DirWriter};
 use super::s3::{Bucket, BucketReader, BucketWriter};
 use super::{BackupHead, BackupResult, BackupStorageError, local};
 
-/// The file extension of backups.
 const EXTENSION: &str = ".quorate";
-/// The scheme of a bucket's address.
 const BUCKET: &str = "s3://";
 
 /// A location in which backups are stored.
@@ -146,7 +144,6 @@ impl BackupStorage {
     }
 }
 
-/// Returns a file name that contains the backup's time, and whether it is full or incremental.
 fn name_of(head: &BackupHead) -> String {
     let seconds = i64::try_from(head.taken_ms / 1000).unwrap_or_default();
     let time = time::OffsetDateTime::from_unix_timestamp(seconds).unwrap_or(time::OffsetDateTime::UNIX_EPOCH);
@@ -158,7 +155,6 @@ fn name_of(head: &BackupHead) -> String {
 }
 
 impl StorageReader {
-    /// Returns the next chunk, or `None` at the end.
     pub(super) async fn next(&mut self) -> BackupResult<Option<Bytes>> {
         match self {
             Self::Dir(file) => Ok(file.next().await?),
@@ -185,7 +181,6 @@ impl StorageWriter {
         }
     }
 
-    /// Aborts the backup and discards what was written.
     pub(super) async fn abort(self) {
         match self {
             Self::Dir(file) => drop(file),

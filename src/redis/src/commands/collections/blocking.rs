@@ -12,12 +12,10 @@ use super::{move_element, streams};
 use crate::plan::{Context, Planner};
 use crate::protocol::Value;
 
-/// The command flag that marks blocking commands.
 const BLOCKING: &str = "blocking";
 const FLAGS: &[&str] = &["write", BLOCKING];
 const ALL_BUT_LAST: KeyPositions = KeyPositions { first: 1, last: -2, step: 1 };
 
-/// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("list", "blpop", -3, FLAGS, ALL_BUT_LAST)
         .docs(

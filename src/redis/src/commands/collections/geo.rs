@@ -11,7 +11,6 @@ use crate::plan::{Context, Plan, StepsPlan};
 
 const SEARCH: &str = "O(N + log M) for N members in and near the area, and M in the index";
 
-/// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("geo", "geoadd", -5, GROW, KeyPositions::ONE)
         .docs("3.2.0", "O(log N) for each member", "Add or update members of a geospatial index.")
@@ -96,7 +95,6 @@ fn geosearchstore(_: &Context, args: &[Bytes]) -> PlanResult {
     ))
 }
 
-/// Plans a search whose result replaces `target`.
 fn search_and_store(target: Bytes, search: Vec<Bytes>) -> Plan {
     StepsPlan::plan(move |call| {
         let found = strings(call("geoquery", search)?);

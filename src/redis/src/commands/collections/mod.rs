@@ -30,7 +30,6 @@ use super::spec::DataCommand;
 use crate::plan::{Context, Plan, ReadReplyBuilder, ReadResult};
 use crate::protocol::Value;
 
-/// The commands of each file.
 pub(super) const FAMILIES: &[&[DataCommand]] = &[
     blocking::COMMANDS,
     table::HASH,
@@ -56,7 +55,6 @@ pub fn last_id(context: &Context, key: &Bytes) -> PlanResult {
     plan("xlast", context, std::slice::from_ref(key))
 }
 
-/// Plans the command of the store with this name.
 pub(super) fn plan(name: &str, context: &Context, args: &[Bytes]) -> PlanResult {
     let ([name_of_key], arguments) = at_least(args)?;
     let mut arguments: Vec<Bytes> =
@@ -78,7 +76,6 @@ pub(super) fn plan(name: &str, context: &Context, args: &[Bytes]) -> PlanResult 
     })
 }
 
-/// Converts the store's reply to a collection write.
 fn write_reply(reply: Reply) -> Value {
     match reply {
         Reply::Collection(encoded) => {
@@ -93,7 +90,6 @@ fn call(name: &str, arguments: Vec<Bytes>) -> Result<CollectionCall, Value> {
     CollectionCall::new(command, arguments).map_err(|rejection| rejected(&rejection))
 }
 
-/// Plans a read-only collection command. `to_value` converts its reply.
 fn plan_read(
     key: Key,
     call: CollectionCall,
@@ -110,7 +106,6 @@ fn plan_read(
     Plan::Read { keys: Few::from([key]), part, builder }
 }
 
-/// Converts a collection reply to a RESP value.
 fn to_value(reply: CollectionReply) -> Value {
     let all = |replies: Vec<CollectionReply>| replies.into_iter().map(to_value).collect();
     let pairs =

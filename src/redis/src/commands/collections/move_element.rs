@@ -13,7 +13,6 @@ use super::{call, plan, write_reply};
 use crate::plan::{Context, Plan, PopPlan, StepsPlan, WriteReplyBuilder};
 use crate::protocol::Value;
 
-/// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("list", "lmove", 5, GROW, KeyPositions::TWO)
         .docs("6.2.0", "O(1)", "Pop an element from one list and push it to another.")
@@ -92,7 +91,6 @@ pub(super) fn split_numkeys(args: &[Bytes]) -> Result<(&[Bytes], &[Bytes]), Valu
     rest.split_at_checked(count).ok_or_else(syntax_error)
 }
 
-/// Parses `[COUNT count]`.
 fn count_option(options: &[Bytes]) -> Result<Bytes, Value> {
     match options {
         [] => Ok(Bytes::from_static(b"1")),

@@ -14,7 +14,6 @@ use crate::protocol::encode::double;
 
 const COMPLEXITY: &str = "O(1) per call, O(N) for all N elements";
 
-/// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("hash", "hscan", -3, READ, KeyPositions::ONE)
         .docs("2.8.0", COMPLEXITY, "Iterate over the fields and values of a hash.")
@@ -39,8 +38,7 @@ fn zscan(context: &Context, args: &[Bytes]) -> PlanResult {
     scan("zscan", 2, context, args)
 }
 
-/// Plans a scan. Each element occupies `step` values of the reply, and the pattern is matched against the
-/// first.
+/// Each element occupies `step` values of the reply; the pattern is matched against the first.
 fn scan(name: &str, step: usize, context: &Context, args: &[Bytes]) -> PlanResult {
     let ([name_of_key, cursor], options) = at_least(args)?;
     let cursor = parse_cursor(cursor)?;
@@ -63,7 +61,6 @@ fn scan(name: &str, step: usize, context: &Context, args: &[Bytes]) -> PlanResul
     }))
 }
 
-/// Parses `[MATCH pattern] [COUNT count]`.
 fn parse_options(options: &[Bytes]) -> Result<(usize, Option<Glob>), Value> {
     let mut count = SCAN_COUNT_DEFAULT;
     let mut pattern = None;
@@ -91,7 +88,6 @@ fn scores_as_strings(mut page: Value) -> Value {
     page
 }
 
-/// Removes the elements that do not match `pattern`.
 fn matching(mut page: Value, step: usize, pattern: Option<&Glob>) -> Value {
     if let (Some(pattern), Value::Array(page)) = (pattern, &mut page)
         && let Some(Value::Array(elements)) = page.get_mut(1)

@@ -16,7 +16,6 @@ use crate::protocol::Value;
 
 const COMPLEXITY: &str = "O(N) for N members of all sets";
 
-/// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("set", "sinter", -2, READ, KeyPositions::ALL)
         .docs("1.0.0", COMPLEXITY, "Get the intersection of sets.")

@@ -13,7 +13,6 @@ use super::{strings, wrong_type};
 use crate::plan::{StepCall, StepsPlan};
 use crate::protocol::Value;
 
-/// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("generic", "sort", -2, GROW, KeyPositions::ONE)
         .docs(
@@ -147,7 +146,7 @@ fn load_elements(call: &mut StepCall<'_>, key: Bytes, options: &SortOptions) -> 
     Ok(elements)
 }
 
-/// Parses a weight. Redis uses C's `strtod`, which skips leading blanks, stops at a NUL byte and reads nothing as 0.
+/// Like Redis's `strtod`: skips leading blanks, stops at a NUL byte and reads nothing as 0.
 fn parse_weight(text: &[u8]) -> Option<f64> {
     match text.split(|byte| *byte == 0).next().unwrap_or_default() {
         b"" => Some(0.0),

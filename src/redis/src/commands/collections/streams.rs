@@ -15,7 +15,6 @@ use super::plan;
 use crate::plan::{Context, Plan, ReadReplyBuilder, StepCall, StepsPlan, WriteReplyBuilder};
 use crate::protocol::Value;
 
-/// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("stream", "xadd", -5, GROW_FAST, KeyPositions::ONE)
         .docs("5.0.0", "O(1), and O(N) to trim N entries", "Append an entry to a stream.")
@@ -222,7 +221,6 @@ struct StreamArguments {
     /// Whether parsing reached a `BLOCK` option, valid or not.
     has_block: bool,
     block: Option<Duration>,
-    /// `NOACK`: delivered entries are not added to the pending entries list.
     no_ack: bool,
     /// Each stream's key, and the id after which to read.
     streams: Vec<(Bytes, Bytes)>,
@@ -291,7 +289,6 @@ pub(super) fn has_block_option(spec: &Spec, args: &[Bytes]) -> bool {
     read.has_block
 }
 
-/// Returns the `BLOCK` timeout of `XREAD` or `XREADGROUP`, if any.
 pub(super) fn block_timeout(args: &[Bytes]) -> Option<Duration> {
     StreamArguments::from_args(args, true).ok()?.block
 }

@@ -5,11 +5,9 @@ use super::super::spec::{
     DataCommand, GROW, GROW_FAST, KeyPositions, READ, READ_FAST, Spec, WRITE, WRITE_FAST,
 };
 
-/// The complexity of range queries.
 const RANGE: &str = "O(log N + M) for M returned members";
 const REMOVED: &str = "O(log N + M) for M removed members";
 
-/// Hash commands.
 pub(super) const HASH: &[DataCommand] = &[
     Spec::new("hash", "hset", -4, GROW_FAST, KeyPositions::ONE)
         .docs("2.0.0", "O(1) for each field", "Set fields of a hash.")
@@ -59,7 +57,6 @@ pub(super) const HASH: &[DataCommand] = &[
         .on_collection(),
 ];
 
-/// List commands.
 pub(super) const LIST: &[DataCommand] = &[
     Spec::new("list", "lpush", -3, GROW_FAST, KeyPositions::ONE)
         .docs("1.0.0", "O(1) for each element", "Prepend elements to a list.")
@@ -106,7 +103,6 @@ pub(super) const LIST: &[DataCommand] = &[
         .on_collection(),
 ];
 
-/// Set commands.
 pub(super) const SET: &[DataCommand] = &[
     Spec::new("set", "sadd", -3, GROW_FAST, KeyPositions::ONE)
         .docs("1.0.0", "O(1) for each member", "Add members to a set.")
@@ -134,7 +130,6 @@ pub(super) const SET: &[DataCommand] = &[
         .on_collection(),
 ];
 
-/// Sorted set commands.
 pub(super) const SORTED_SET: &[DataCommand] = &[
     Spec::new("sorted-set", "zadd", -4, GROW_FAST, KeyPositions::ONE)
         .docs("1.2.0", "O(log N) for each member", "Add members to a sorted set, or update their scores.")

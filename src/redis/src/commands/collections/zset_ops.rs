@@ -18,7 +18,6 @@ use crate::protocol::encode::double;
 
 const COMPLEXITY: &str = "O(N log N) for N members of all sets";
 
-/// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("sorted-set", "zunion", -3, READ, KeyPositions::NUMKEYS_FIRST)
         .docs("6.2.0", COMPLEXITY, "Get the union of sorted sets.")
@@ -153,7 +152,6 @@ fn plan_read(context: &Context, args: &[Bytes], operation: SetOperation) -> Plan
     })
 }
 
-/// Splits the arguments into the `numkeys` source keys and the options.
 fn sources<'a>(args: &'a [Bytes], name: &str) -> Result<(&'a [Bytes], &'a [Bytes]), Value> {
     match integer(args.first().ok_or_else(syntax_error)?)? {
         ..1 => Err(Value::err(format_args!("at least 1 input key is needed for '{name}' command"))),

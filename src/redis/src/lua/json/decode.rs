@@ -61,7 +61,6 @@ impl JsonToken {
 }
 
 impl JsonDecoder<'_> {
-    /// Decodes one value.
     fn value(&mut self) -> mlua::Result<Value> {
         // The stack of unfinished tables, each with the key of the value being parsed.
         let mut open = Vec::new();
@@ -196,7 +195,6 @@ impl JsonDecoder<'_> {
         }
     }
 
-    /// Parses a backslash escape.
     fn escaped(&mut self) -> Result<char, &'static str> {
         let char = match self.text.get(self.at + 1) {
             Some(char @ (b'"' | b'\\' | b'/')) => char::from(*char),
@@ -212,7 +210,6 @@ impl JsonDecoder<'_> {
         Ok(char)
     }
 
-    /// Parses a `\u1234` escape, or a surrogate pair.
     fn unicode(&mut self) -> Option<char> {
         let append = |unit: u32, digit: &u8| Some(unit << 4 | char::from(*digit).to_digit(16)?);
         let unit = |at: usize| self.text.get(at..at + 4)?.iter().try_fold(0, append);

@@ -168,7 +168,6 @@ struct Encoder<'a> {
     next: &'a Function,
     settings: JsonSettings,
     output: LuaOutput<'a>,
-    /// The stack of tables being encoded.
     open: Vec<OpenTable>,
 }
 

@@ -18,7 +18,6 @@ pub(super) struct CompleteCommand {
     end: usize,
 }
 
-/// Finds the command at the front of `buffer`, if it is complete and within its limits.
 pub(super) fn find(buffer: &[u8], limits: &Limits) -> Option<CompleteCommand> {
     let (mut count, mut bytes) = (0, 0);
     let end = walk(buffer, |argument| {

@@ -66,7 +66,6 @@ fn double_quoted<'a>(mut rest: &'a [u8], arg: &mut Vec<u8>) -> Option<&'a [u8]> 
     }
 }
 
-/// Like `double_quoted`, for single quotes.
 fn single_quoted<'a>(mut rest: &'a [u8], arg: &mut Vec<u8>) -> Option<&'a [u8]> {
     loop {
         let (byte, after) = match rest {
@@ -80,7 +79,6 @@ fn single_quoted<'a>(mut rest: &'a [u8], arg: &mut Vec<u8>) -> Option<&'a [u8]> 
     }
 }
 
-/// Returns whether `rest` may follow a closing quote.
 fn ends_arg(rest: &[u8]) -> bool {
     rest.first().is_none_or(|byte| is_space(*byte))
 }

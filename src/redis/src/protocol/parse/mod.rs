@@ -22,9 +22,7 @@ use crate::limits::{
 /// Arguments up to this length, in bytes, are copied out of the buffer while their command is incomplete.
 /// Otherwise each of them could keep another buffer alive.
 const COPIED_BYTES_MAX: usize = 512;
-/// The maximum number of arguments to preallocate before they arrive.
 const PREALLOCATED_ARGUMENTS_MAX: usize = 1024;
-/// The length of `\r\n`.
 const LINE_END: usize = 2;
 
 /// One command: its name and its arguments.
@@ -126,7 +124,6 @@ impl Limits {
 #[derive(Debug)]
 struct Multibulk {
     arguments: Frame,
-    /// The number of arguments not received yet.
     remaining: usize,
     /// The bytes still needed for the next argument, including its line end. `None` until its length is
     /// parsed.
@@ -264,7 +261,6 @@ impl Multibulk {
         }
     }
 
-    /// Returns the command, or the reason why it was discarded.
     fn finish(self) -> Result<Frame, ProtocolError> {
         self.too_long.map_or(Ok(self.arguments), Err)
     }

@@ -47,7 +47,6 @@ pub(super) fn master(call: &Call<'_>) -> Option<(String, u16)> {
     report.master_of(topology.me).map(|master| report.address(master))
 }
 
-/// Runs a subcommand.
 pub(super) async fn run(call: &Call<'_>) -> Value {
     if call.session.listener_kind == ListenerKind::Standalone {
         return Value::err("This instance has cluster support disabled");

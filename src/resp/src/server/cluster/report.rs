@@ -54,7 +54,6 @@ impl ClusterReport<'_> {
         self.topology.health.get(&node).map_or(PeerState::Alive, |sign| sign.state)
     }
 
-    /// Returns every range of slots with its master and its reachable replicas.
     pub(super) fn slots(&self) -> Value {
         let ranges = self.topology.slots.iter().filter_map(|range| {
             let reachable = self.replicas(range).filter(|&node| self.state(node) != PeerState::Down);
@@ -75,7 +74,6 @@ impl ClusterReport<'_> {
         Value::Array(ranges.collect())
     }
 
-    /// Returns every group with its nodes.
     pub(super) fn shards(&self) -> Value {
         let groups: BTreeSet<_> = self.topology.slots.iter().map(|range| range.group).collect();
         let shard = |group| {
@@ -107,12 +105,10 @@ impl ClusterReport<'_> {
         ])
     }
 
-    /// Returns a line for every node.
     pub(super) fn nodes(&self) -> String {
         self.topology.nodes.keys().map(|&node| self.line(node) + "\n").collect()
     }
 
-    /// Returns the lines of the replicas of a node.
     pub(super) fn replicas_of(&self, id: &[u8]) -> Value {
         let nodes = || self.topology.nodes.keys().copied();
         let Some(master) = nodes().find(|&node| self.id(node).as_bytes() == id) else {
@@ -157,7 +153,6 @@ impl ClusterReport<'_> {
         line
     }
 
-    /// Returns a summary of the cluster.
     pub(super) fn info(&self) -> String {
         let ranges = &self.topology.slots;
         let count = |counts: &dyn Fn(&ServedSlots) -> bool| {
@@ -191,7 +186,6 @@ fn host_and_port(address: &str) -> (String, u16) {
     (host.trim_start_matches('[').trim_end_matches(']').to_owned(), port.parse().unwrap_or(0))
 }
 
-/// Returns the 64-bit FNV-1a hash of `salt` and `text`.
 fn fnv(text: &str, salt: u8) -> u64 {
     let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
     [salt].into_iter().chain(text.bytes()).fold(0xcbf2_9ce4_8422_2325, step)

@@ -29,7 +29,6 @@ pub(super) struct SourceScan {
 }
 
 impl LiveSource {
-    /// Returns a field of `INFO replication`.
     pub(super) async fn replication_info(&mut self, field: &str) -> Result<String, Failure> {
         let info = self.session.request(&["INFO", "replication"]).await?;
         let mut lines = info.text().unwrap_or_default().lines();
