@@ -57,16 +57,9 @@ impl Key {
 
     /// Reads the bytes that [`Key::as_bytes`] returned. The key shares their buffer.
     pub fn from_stored(bytes: Bytes) -> Result<Self, KeyError> {
-        Self::user_key_of(&bytes)?;
+        let user_key = bytes.get(NAMESPACE_BYTES..).filter(|user_key| !user_key.is_empty());
+        check_user_key(user_key.ok_or(KeyError::Malformed)?)?;
         Ok(Self(bytes))
-    }
-
-    pub(crate) fn user_key_of(stored: &[u8]) -> Result<&[u8], KeyError> {
-        match stored.get(NAMESPACE_BYTES..) {
-            None | Some([]) => Err(KeyError::Malformed),
-            Some(user_key) if user_key.len() > KEY_BYTES_MAX => Err(KeyError::TooLong(user_key.len())),
-            Some(user_key) => Ok(user_key),
-        }
     }
 
     /// Returns the internal key that stores this key's fill lease. Both are in the same slot.

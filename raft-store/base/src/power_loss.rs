@@ -33,7 +33,6 @@ pub struct Power(Arc<Mutex<State>>);
 
 impl Power {
     /// Creates a supply that fails at the `nth` operation (0 is the first) and stays off.
-    #[cfg(any(test, feature = "simulation"))]
     pub fn cut_at(nth: u64) -> Self {
         Self(Arc::new(Mutex::new(State { operations: 0, cut_at: Some(nth) })))
     }
@@ -46,7 +45,6 @@ impl Power {
     }
 
     /// Returns the number of operations so far, including those without power.
-    #[cfg(any(test, feature = "simulation"))]
     pub fn operations(&self) -> u64 {
         self.0.lock().operations
     }

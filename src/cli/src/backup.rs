@@ -20,7 +20,7 @@ use quorate_util::clock::wall_ms;
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::client::{CliRequest, failure};
+use crate::client::{CliRequest, read_failed, write_failed};
 use crate::error::{Exit, Failure, Subject};
 use crate::import::{KeySender, SentCounts, print_restore_result};
 use crate::output::{Format, progress_message};
@@ -124,7 +124,7 @@ impl From<BackupStorageError> for Failure {
     }
 }
 
-pub(crate) async fn run(session: ApiSession, command: BackupCommand) -> Result<(), Failure> {
+pub(crate) async fn run(mut session: ApiSession, command: BackupCommand) -> Result<(), Failure> {
     match command {
         BackupCommand::Create { location, incremental } => {
             create(session, &location.open()?, incremental).await
@@ -145,7 +145,6 @@ pub(crate) async fn run(session: ApiSession, command: BackupCommand) -> Result<(
         BackupCommand::Restore { location, name, options } => {
             let started = Instant::now();
             let counts = restore(&session, &location.open()?, name, &options).await?;
-            let mut session = session;
             print_restore_result(&mut session, counts, started)
         }
     }
@@ -165,7 +164,7 @@ async fn schedule_backups(
     let request = match &schedule {
         Some(schedule) => CliRequest::new(Method::PUT, SCHEDULE, Subject::Cluster).json(&json!(schedule)),
         None if off => CliRequest::new(Method::DELETE, SCHEDULE, Subject::Cluster),
-        None => CliRequest::new(Method::GET, SCHEDULE, Subject::Cluster),
+        None => CliRequest::get(SCHEDULE),
     };
     let response = session.client.call(request).await?;
     if off {
@@ -219,7 +218,7 @@ pub(crate) async fn take_backup(
     if let Some(since) = since {
         request = request.json(&json!(since.head));
     }
-    let response = client.open(&request).await.map_err(|error| failure(error, false, &Subject::Cluster))?;
+    let response = client.open(&request).await.map_err(read_failed)?;
     Ok(save(storage, response.into_data_stream().boxed()).await?)
 }
 
@@ -357,19 +356,17 @@ pub(crate) async fn create_namespaces(
     only: Option<&str>,
 ) -> Result<(), Failure> {
     let client = session.client.inner();
-    let listed =
-        session.client.call(CliRequest::new(Method::GET, "/v1/namespaces", Subject::Cluster)).await?;
+    let listed = session.client.call(CliRequest::get("/v1/namespaces")).await?;
     let existing: Vec<NamespaceView> = listed.rows("namespaces")?;
     for saved in head.namespaces.values() {
         if only.is_some_and(|only| only != saved.name) {
             continue;
         }
         let path = format!("/v1/namespaces/{}", encode(saved.name.as_bytes()));
-        let failed = |error| failure(error, true, &Subject::Cluster);
         let known = existing.iter().find(|known| known.name == saved.name);
         if known.is_none_or(|known| is_untouched(known) && known.settings != saved.settings) {
             let make = ApiRequest::new(Method::PUT, path).json(&json!(saved.settings)).idempotent();
-            client.call(&make).await.map_err(failed)?;
+            client.call(&make).await.map_err(write_failed)?;
         }
     }
     Ok(())

@@ -9,9 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::Method;
 use hyper::header::{HeaderName, HeaderValue};
-use quorate_client::{
-    ApiRequest, ChangeStream, Client, ClientError, HttpPeers, ProblemDetails, WatchOptions,
-};
+use quorate_client::{ApiRequest, Client, ClientError, HttpPeers, ProblemDetails};
 use quorate_net::tls::Dialer;
 use quorate_util::outcome::Outcome;
 use serde::de::DeserializeOwned;
@@ -34,6 +32,11 @@ impl CliRequest {
     pub(crate) fn new(method: Method, path: impl Into<String>, about: Subject) -> Self {
         let is_write = method != Method::GET && method != Method::HEAD;
         Self { request: ApiRequest::new(method, path), is_write, about }
+    }
+
+    /// Creates a `GET` request about the cluster as a whole.
+    pub(crate) fn get(path: &str) -> Self {
+        Self::new(Method::GET, path, Subject::Cluster)
     }
 
     pub(crate) fn header(mut self, name: HeaderName, value: impl Into<String>) -> Self {
@@ -65,16 +68,14 @@ pub(crate) struct CliResponse {
 
 impl CliResponse {
     pub(crate) fn read<T: DeserializeOwned>(&self) -> Result<T, Failure> {
-        serde_json::from_slice(&self.body)
-            .map_err(|error| Failure::new(Exit::Error, "Invalid response", error.to_string()))
+        serde_json::from_slice(&self.body).map_err(Failure::invalid_response)
     }
 
     /// Returns the list in the body. It is the whole body or its field `name`.
     pub(crate) fn rows<T: DeserializeOwned>(&self, name: &str) -> Result<Vec<T>, Failure> {
         let mut body: serde_json::Value = self.read()?;
         let rows = if body.is_array() { body } else { body[name].take() };
-        serde_json::from_value(rows)
-            .map_err(|error| Failure::new(Exit::Error, "Invalid response", error.to_string()))
+        serde_json::from_value(rows).map_err(Failure::invalid_response)
     }
 }
 
@@ -129,13 +130,17 @@ impl ApiClient {
         let response = self.client.call(&request).await.map_err(|error| failure(error, is_write, &about))?;
         Ok(CliResponse { body: response.body })
     }
-
-    pub(crate) fn changes(&self, namespace: &str, options: WatchOptions) -> ChangeStream {
-        self.client.namespace(namespace).changes(options)
-    }
 }
 
-pub(crate) fn failure(error: ClientError, is_write: bool, about: &Subject) -> Failure {
+pub(crate) fn read_failed(error: ClientError) -> Failure {
+    failure(error, false, &Subject::Cluster)
+}
+
+pub(crate) fn write_failed(error: ClientError) -> Failure {
+    failure(error, true, &Subject::Cluster)
+}
+
+fn failure(error: ClientError, is_write: bool, about: &Subject) -> Failure {
     let detail = error.to_string();
     match error {
         ClientError::Rejected(problem) => failure_of(*problem, is_write, about),
@@ -191,10 +196,11 @@ impl TlsFlags {
     pub(crate) fn dialer(&self) -> Result<Option<Dialer>, Failure> {
         let Some(ca) = &self.ca_file else { return Ok(None) };
         let own = self.cert_file.as_deref().zip(self.key_file.as_deref());
-        let unusable = |error: quorate_net::tls::TlsError| {
-            Failure::usage("The TLS files cannot be used", error.to_string())
-                .hint("quorate tls show FILE   (shows a certificate)")
-        };
-        Dialer::from_files(ca, own).map(Some).map_err(unusable)
+        Dialer::from_files(ca, own).map(Some).map_err(unusable_tls_files)
     }
+}
+
+pub(crate) fn unusable_tls_files(error: impl ToString) -> Failure {
+    Failure::usage("The TLS files cannot be used", error.to_string())
+        .hint("quorate tls show FILE   (shows a certificate)")
 }

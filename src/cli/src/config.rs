@@ -14,6 +14,7 @@ use quorate_common::config::validation::problems;
 use quorate_net::tls::Security;
 use serde_json::json;
 
+use crate::client::unusable_tls_files;
 use crate::error::Failure;
 use crate::output::{Format, Output};
 use crate::table::Table;
@@ -61,10 +62,7 @@ impl Sources {
 /// # Errors
 /// Fails with exit code 2 if they cannot be used.
 pub(crate) fn security(settings: &Settings) -> Result<Security, Failure> {
-    Security::load(&settings.node).map_err(|error| {
-        Failure::usage("The TLS files cannot be used", error.to_string())
-            .hint("quorate tls show FILE   (shows a certificate)")
-    })
+    Security::load(&settings.node).map_err(unusable_tls_files)
 }
 
 fn invalid_config(detail: String) -> Failure {

@@ -10,13 +10,12 @@ use quorate_http::write_exported;
 use quorate_node::backup::repository::BackupHead;
 use quorate_redis::protocol::encode;
 use quorate_state::backup::{BackupFrame, BackupKey, BackupReader, BackupRecord, records};
-use quorate_state::collection::Collection;
 use quorate_state::command::Content;
 use quorate_state::map::{CopiedKey, Entry};
 use quorate_state::rdb::RdbValue;
 
-use crate::client::failure;
-use crate::error::{Exit, Failure, NAMESPACE_DEFAULT, Subject};
+use crate::client::read_failed;
+use crate::error::{Exit, Failure, NAMESPACE_DEFAULT};
 use crate::session::ApiSession;
 
 /// The output format of an export.
@@ -46,7 +45,7 @@ pub(crate) struct ExportArgs {
 pub(crate) async fn run(mut session: ApiSession, args: ExportArgs) -> Result<(), Failure> {
     let request = ApiRequest::new(Method::POST, "/v1/backup").idempotent();
     let response = session.client.inner().open(&request).await;
-    let mut response = response.map_err(|error| failure(error, false, &Subject::Cluster))?;
+    let mut response = response.map_err(read_failed)?;
     let (mut reader, mut namespace) = (BackupReader::default(), None);
     let broken = |reason: String| Failure::new(Exit::Unavailable, "The export was interrupted", reason);
     while let Some(chunk) = response.frame().await {
@@ -79,8 +78,7 @@ pub(crate) async fn run(mut session: ApiSession, args: ExportArgs) -> Result<(),
 }
 
 fn parse<T: serde::de::DeserializeOwned>(text: &[u8]) -> Result<T, Failure> {
-    serde_json::from_slice(text)
-        .map_err(|error| Failure::new(Exit::Error, "Invalid response", error.to_string()))
+    serde_json::from_slice(text).map_err(Failure::invalid_response)
 }
 
 fn namespace_id(name: &str, head: &BackupHead) -> Result<NamespaceId, Failure> {
@@ -107,7 +105,7 @@ fn write(out: &mut Vec<u8>, format: ExportFormat, copied: CopiedKey) -> Result<(
 fn put_command(out: &mut Vec<u8>, key: &[u8], entry: Entry) {
     let deadline = entry.deadline.map(|deadline| deadline.to_string());
     let dumped = match entry.content {
-        Content::Collection(collection) => dump_of(collection),
+        Content::Collection(collection) => Bytes::from(RdbValue::Collection(collection).dump()),
         _ => {
             let until = deadline.iter().flat_map(|deadline| [&b"PXAT"[..], deadline.as_bytes()]);
             let arguments: Vec<&[u8]> = [b"SET", key, &entry.value].into_iter().chain(until).collect();
@@ -116,8 +114,4 @@ fn put_command(out: &mut Vec<u8>, key: &[u8], entry: Entry) {
     };
     let deadline = deadline.unwrap_or_else(|| "0".to_owned());
     encode::command(out, &[b"RESTORE".as_slice(), key, deadline.as_bytes(), &dumped, b"REPLACE", b"ABSTTL"]);
-}
-
-fn dump_of(collection: Collection) -> Bytes {
-    RdbValue::Collection(collection).dump().into()
 }

@@ -10,7 +10,7 @@ use crate::client::CliRequest;
 use crate::error::{Failure, Subject};
 use crate::operation;
 use crate::operation::OperationStart;
-use crate::output::{Format, confirm, needs_confirmation};
+use crate::output::{confirm, needs_confirmation};
 use crate::session::ApiSession;
 use crate::status::{or_unknown, summary};
 use crate::table::{Table, format_bytes, format_optional, ids};
@@ -112,21 +112,13 @@ pub(crate) async fn run(mut session: ApiSession, command: GroupCommand) -> Resul
 }
 
 async fn list(mut session: ApiSession) -> Result<(), Failure> {
-    let response = session.client.call(CliRequest::new(Method::GET, GROUPS, Subject::Cluster)).await?;
-    match session.output.format {
-        Format::Json => session.output.json(&response.body)?,
-        Format::Table | Format::Raw => session.output.line(&table(&response.rows("groups")?))?,
-    }
-    Ok(())
+    let response = session.client.call(CliRequest::get(GROUPS)).await?;
+    session.output.response(&response, || Ok(table(&response.rows("groups")?)))
 }
 
 async fn show(mut session: ApiSession, group: GroupId) -> Result<(), Failure> {
     let response = session.client.call(view_request(group)).await?;
-    match session.output.format {
-        Format::Json => session.output.json(&response.body)?,
-        Format::Table | Format::Raw => session.output.line(&details(&response.read()?))?,
-    }
-    Ok(())
+    session.output.response(&response, || Ok(details(&response.read()?)))
 }
 
 fn view_request(group: GroupId) -> CliRequest {
@@ -180,11 +172,7 @@ async fn snapshot(session: ApiSession, group: GroupId) -> Result<(), Failure> {
 
 async fn change(mut session: ApiSession, request: CliRequest, done: &str) -> Result<(), Failure> {
     let response = session.client.call(request.timeout(session.change_timeout)).await?;
-    match session.output.format {
-        Format::Json => session.output.json(&response.body)?,
-        Format::Table | Format::Raw => session.output.line(done)?,
-    }
-    Ok(())
+    session.output.response(&response, || Ok(done.to_owned()))
 }
 
 fn table(groups: &[GroupView]) -> String {

@@ -82,9 +82,9 @@ pub(crate) async fn get(mut session: ApiSession, args: GetArgs) -> Result<(), Fa
 fn raw_value(entry: PrintedEntry) -> Result<Vec<u8>, Failure> {
     match entry.value_b64 {
         None => Ok(text(&entry.value).into_bytes()),
-        Some(encoded) => STANDARD
-            .decode(encoded)
-            .map_err(|error| Failure::new(Exit::Error, "Invalid response", format!("value_b64: {error}"))),
+        Some(encoded) => {
+            STANDARD.decode(encoded).map_err(|error| Failure::invalid_response(format!("value_b64: {error}")))
+        }
     }
 }
 
@@ -139,14 +139,11 @@ pub(crate) async fn set(mut session: ApiSession, args: SetArgs) -> Result<(), Fa
         request = request.if_version(version);
     }
     let response = session.client.call(request).await?;
-    match session.output.format {
-        Format::Json => session.output.json(&response.body)?,
-        Format::Raw => session.output.line(&response.read::<PrintedWrite>()?.version.to_string())?,
-        Format::Table => {
-            session.output.line(&format!("OK  version {}", response.read::<PrintedWrite>()?.version))?;
-        }
-    }
-    Ok(())
+    let raw = session.output.format == Format::Raw;
+    session.output.response(&response, || {
+        let PrintedWrite { version } = response.read()?;
+        Ok(if raw { version.to_string() } else { format!("OK  version {version}") })
+    })
 }
 
 fn stdin() -> Result<Vec<u8>, Failure> {
@@ -222,11 +219,7 @@ pub(crate) async fn incr(mut session: ApiSession, args: IncrArgs) -> Result<(), 
     let body = json!({ "op": "incr", "by": args.by, "init": args.init });
     let request = args.key.request(Method::PATCH, "").json(&body);
     let response = session.client.call(request).await?;
-    match session.output.format {
-        Format::Json => session.output.json(&response.body)?,
-        Format::Raw | Format::Table => session.output.line(&text(&response.read::<Counted>()?.value))?,
-    }
-    Ok(())
+    session.output.response(&response, || Ok(text(&response.read::<Counted>()?.value)))
 }
 
 #[derive(Debug, clap::Args)]
@@ -245,12 +238,8 @@ struct TtlResponse {
 pub(crate) async fn ttl(mut session: ApiSession, args: TtlArgs) -> Result<(), Failure> {
     let request = args.key.request(Method::GET, session.consistency_query());
     let response = session.client.call(request).await?;
-    if session.output.format == Format::Json {
-        return Ok(session.output.json(&response.body)?);
-    }
-    let left = response.read::<TtlResponse>()?.expires_in_ms;
     let raw = session.output.format == Format::Raw;
-    Ok(session.output.line(&render_ttl(left, raw))?)
+    session.output.response(&response, || Ok(render_ttl(response.read::<TtlResponse>()?.expires_in_ms, raw)))
 }
 
 fn render_ttl(left_ms: Option<u64>, raw: bool) -> String {
@@ -274,11 +263,7 @@ pub(crate) async fn touch(mut session: ApiSession, args: TouchArgs) -> Result<()
     let body = json!({ "op": "touch", "ttl_ms": ms(args.ttl) });
     let request = args.key.request(Method::PATCH, "").json(&body);
     let response = session.client.call(request).await?;
-    match session.output.format {
-        Format::Json => session.output.json(&response.body)?,
-        Format::Raw | Format::Table => session.output.line("OK")?,
-    }
-    Ok(())
+    session.output.response(&response, || Ok("OK".to_owned()))
 }
 
 #[cfg(test)]

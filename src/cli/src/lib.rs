@@ -143,14 +143,9 @@ enum Subcommands {
 pub fn main() -> ExitCode {
     // A usage error ends the process, with exit code 2.
     let cli = Cli::try_parse().unwrap_or_else(|error| without_credentials(error).exit());
-    let result = run(cli);
-    if let Err(failure) = &result {
-        output::print_failure(failure);
-    }
-    match result {
-        Ok(()) => Exit::Done.into(),
-        Err(failure) => failure.exit.into(),
-    }
+    let Err(failure) = run(cli) else { return Exit::Done.into() };
+    output::print_failure(&failure);
+    failure.exit.into()
 }
 
 /// Masks the credentials in a usage error, which quotes arguments and environment variables.
@@ -185,47 +180,41 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Subcommands::Tls(command) => tls::run(&command, output),
         Subcommands::Completion(args) => about::completion(&args, Cli::command(), &mut output),
         Subcommands::Man(args) => about::man(&args, Cli::command(), &mut output),
-        Subcommands::Doctor(args) => run_with_session("doctor", cli.global, |s| doctor::run(s, args)),
-        Subcommands::Get(args) => run_with_session("get", cli.global, |s| kv::get(s, args)),
-        Subcommands::Set(args) => run_with_session("set", cli.global, |s| kv::set(s, args)),
-        Subcommands::Del(args) => run_with_session("del", cli.global, |s| kv::del(s, args)),
-        Subcommands::Incr(args) => run_with_session("incr", cli.global, |s| kv::incr(s, args)),
-        Subcommands::Scan(args) => run_with_session("scan", cli.global, |s| scan::run(s, args)),
-        Subcommands::Watch(args) => run_with_session("watch", cli.global, |s| watch::run(s, args)),
-        Subcommands::Mirror(args) => run_with_session("mirror", cli.global, |s| mirror::run(s, args)),
-        Subcommands::Backup(command) => run_with_session("backup", cli.global, |s| backup::run(s, command)),
-        Subcommands::Export(args) => run_with_session("export", cli.global, |s| export::run(s, args)),
-        Subcommands::Import(args) => run_with_session("import", cli.global, |s| import::run(s, args)),
-        Subcommands::Ttl(args) => run_with_session("ttl", cli.global, |s| kv::ttl(s, args)),
-        Subcommands::Touch(args) => run_with_session("touch", cli.global, |s| kv::touch(s, args)),
-        Subcommands::Status(args) => run_with_session("status", cli.global, |s| status::run(s, args)),
-        Subcommands::Member(command) => run_with_session("member", cli.global, |s| member::run(s, command)),
-        Subcommands::Group(command) => run_with_session("group", cli.global, |s| group::run(s, command)),
+        Subcommands::Doctor(args) => run_with_session("doctor", cli.global, doctor::run, args),
+        Subcommands::Get(args) => run_with_session("get", cli.global, kv::get, args),
+        Subcommands::Set(args) => run_with_session("set", cli.global, kv::set, args),
+        Subcommands::Del(args) => run_with_session("del", cli.global, kv::del, args),
+        Subcommands::Incr(args) => run_with_session("incr", cli.global, kv::incr, args),
+        Subcommands::Scan(args) => run_with_session("scan", cli.global, scan::run, args),
+        Subcommands::Watch(args) => run_with_session("watch", cli.global, watch::run, args),
+        Subcommands::Mirror(args) => run_with_session("mirror", cli.global, mirror::run, args),
+        Subcommands::Backup(command) => run_with_session("backup", cli.global, backup::run, command),
+        Subcommands::Export(args) => run_with_session("export", cli.global, export::run, args),
+        Subcommands::Import(args) => run_with_session("import", cli.global, import::run, args),
+        Subcommands::Ttl(args) => run_with_session("ttl", cli.global, kv::ttl, args),
+        Subcommands::Touch(args) => run_with_session("touch", cli.global, kv::touch, args),
+        Subcommands::Status(args) => run_with_session("status", cli.global, status::run, args),
+        Subcommands::Member(command) => run_with_session("member", cli.global, member::run, command),
+        Subcommands::Group(command) => run_with_session("group", cli.global, group::run, command),
         Subcommands::Operation(command) => {
-            run_with_session("operation", cli.global, |s| operation::command(s, command))
+            run_with_session("operation", cli.global, operation::command, command)
         }
-        Subcommands::Slots(command) => run_with_session("slots", cli.global, |s| group::slots(s, command)),
-        Subcommands::Rebalance(args) => {
-            run_with_session("rebalance", cli.global, |s| rebalance::run(s, args))
-        }
-        Subcommands::Namespace(command) => {
-            run_with_session("namespace", cli.global, |s| namespace::run(s, command))
-        }
-        Subcommands::Token(command) => run_with_session("token", cli.global, |s| token::run(s, command)),
-        Subcommands::Log(command) => run_with_session("log", cli.global, |s| log::run(s, command)),
+        Subcommands::Slots(command) => run_with_session("slots", cli.global, group::slots, command),
+        Subcommands::Rebalance(args) => run_with_session("rebalance", cli.global, rebalance::run, args),
+        Subcommands::Namespace(command) => run_with_session("namespace", cli.global, namespace::run, command),
+        Subcommands::Token(command) => run_with_session("token", cli.global, token::run, command),
+        Subcommands::Log(command) => run_with_session("log", cli.global, log::run, command),
     }
 }
 
-fn run_with_session<F>(
+fn run_with_session<A>(
     name: &str,
     global: GlobalArgs,
-    command: impl FnOnce(ApiSession) -> F,
-) -> Result<(), Failure>
-where
-    F: Future<Output = Result<(), Failure>>,
-{
+    command: impl AsyncFnOnce(ApiSession, A) -> Result<(), Failure>,
+    args: A,
+) -> Result<(), Failure> {
     let given = global.endpoints.clone();
-    block_on(command(ApiSession::new(global)?)).map_err(|failure| failure.resolve_hint(name, &given))
+    block_on(command(ApiSession::new(global)?, args)).map_err(|failure| failure.resolve_hint(name, &given))
 }
 
 fn block_on(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {

@@ -8,7 +8,6 @@ use serde_json::{Value, json};
 
 use crate::client::{ApiClient, CliRequest};
 use crate::error::{Exit, Failure, Subject};
-use crate::output::Format;
 use crate::session::ApiSession;
 
 const LOG: &str = "/v1/log";
@@ -32,16 +31,12 @@ pub(crate) async fn run(mut session: ApiSession, command: LogCommand) -> Result<
         None => None,
     };
     let response = client.as_ref().unwrap_or(&session.client).call(request(filter)).await?;
-    match session.output.format {
-        Format::Json => session.output.json(&response.body)?,
-        Format::Table | Format::Raw => session.output.line(&render(&response.read()?))?,
-    }
-    Ok(())
+    session.output.response(&response, || Ok(render(&response.read()?)))
 }
 
 fn request(filter: Option<String>) -> CliRequest {
     match filter {
-        None => CliRequest::new(Method::GET, LOG, Subject::Cluster),
+        None => CliRequest::get(LOG),
         Some(filter) => {
             CliRequest::new(Method::PUT, LOG, Subject::Cluster).json(&json!({ "filter": filter }))
         }
@@ -49,7 +44,7 @@ fn request(filter: Option<String>) -> CliRequest {
 }
 
 async fn client_of(session: &ApiSession, node: NodeId) -> Result<ApiClient, Failure> {
-    let members = CliRequest::new(Method::GET, "/v1/cluster/members", Subject::Cluster);
+    let members = CliRequest::get("/v1/cluster/members");
     let members: Vec<NodeView> = session.client.call(members).await?.rows("members")?;
     let member = members.into_iter().find(|member| member.id == node).ok_or_else(|| {
         Failure::new(Exit::NotFound, "No such node", format!("the cluster has no node {node}"))

@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use hyper::Method;
 use quorate_base::NodeId;
-use quorate_common::api_types::{ClusterView, GroupView, MemberSpec, NodeView};
+use quorate_common::api_types::{ClusterView, GroupSummary, GroupView, MemberSpec, NodeView};
 use quorate_util::outcome::Outcome;
 use serde_json::json;
 use tokio::time::sleep;
 
-use crate::client::{CliRequest, CliResponse};
+use crate::client::CliRequest;
 use crate::error::{Exit, Failure, Subject};
 use crate::operation::OperationStart;
-use crate::output::{Format, confirm, needs_confirmation};
+use crate::output::{confirm, needs_confirmation};
 use crate::session::ApiSession;
 use crate::{operation, status};
 
@@ -84,10 +84,7 @@ async fn drain(session: &mut ApiSession, ids: &[NodeId], drained: bool) -> Resul
     }
     let done = if drained { "is empty" } else { "may have replicas again" };
     for (id, response) in ids.iter().zip(responses) {
-        match session.output.format {
-            Format::Json => session.output.json(&response.body)?,
-            Format::Table | Format::Raw => session.output.line(&format!("node {id} {done}"))?,
-        }
+        session.output.response(&response, || Ok(format!("node {id} {done}")))?;
     }
     Ok(())
 }
@@ -111,39 +108,25 @@ async fn await_drained(session: &ApiSession, ids: &[NodeId]) -> Result<(), Failu
     }
 }
 
-async fn list(session: ApiSession) -> Result<(), Failure> {
-    let response = session.client.call(CliRequest::new(Method::GET, MEMBERS, Subject::Cluster)).await?;
-    print(session, &response, |response| response.rows("members"))
+async fn list(mut session: ApiSession) -> Result<(), Failure> {
+    let response = session.client.call(CliRequest::get(MEMBERS)).await?;
+    session.output.response(&response, || Ok(status::nodes(&response.rows("members")?)))
 }
 
-async fn add(session: ApiSession, member: MemberSpec) -> Result<(), Failure> {
+async fn add(mut session: ApiSession, member: MemberSpec) -> Result<(), Failure> {
     let body = json!(member);
     let request = CliRequest::new(Method::POST, MEMBERS, Subject::Cluster).json(&body);
     let response = session.client.call(request.timeout(session.change_timeout)).await?;
-    print(session, &response, |response| Ok(vec![response.read()?]))
-}
-
-fn print(
-    mut session: ApiSession,
-    response: &CliResponse,
-    rows: impl FnOnce(&CliResponse) -> Result<Vec<NodeView>, Failure>,
-) -> Result<(), Failure> {
-    match session.output.format {
-        Format::Json => session.output.json(&response.body)?,
-        Format::Table | Format::Raw => session.output.line(&status::nodes(&rows(response)?))?,
-    }
-    Ok(())
+    session.output.response(&response, || Ok(status::nodes(&[response.read::<NodeView>()?])))
 }
 
 async fn remove(mut session: ApiSession, ids: &[NodeId], drains: bool, yes: bool) -> Result<(), Failure> {
     if needs_confirmation(yes)? {
         let cluster: ClusterView = session.client.call(status::request()).await?.read()?;
         let mut plans: Vec<String> = ids.iter().map(|&id| plan(&cluster, id)).collect::<Result<_, _>>()?;
-        plans.extend(
-            (!drains).then(|| {
-                "Without --drain these groups have fewer replicas until other nodes get them.".into()
-            }),
-        );
+        if !drains {
+            plans.push("Without --drain these groups have fewer replicas until other nodes get them.".into());
+        }
         confirm(&plans.join("\n"))?;
     }
     if drains {
@@ -152,7 +135,7 @@ async fn remove(mut session: ApiSession, ids: &[NodeId], drains: bool, yes: bool
     // The node that serves these requests stops once it is removed, so remove it last.
     let mut ids = ids.to_vec();
     if ids.len() > 1 {
-        let own = CliRequest::new(Method::GET, "/v1/cluster/groups/0?local=true", Subject::Cluster);
+        let own = CliRequest::get("/v1/cluster/groups/0?local=true");
         let serving_node = session.client.call(own).await?.read::<GroupView>()?.seen_by;
         ids.sort_by_key(|&id| id == serving_node);
     }
@@ -180,9 +163,7 @@ fn plan(cluster: &ClusterView, id: NodeId) -> Result<String, Failure> {
         Failure::new(Exit::NotFound, "No such node", format!("node {id} is not part of this cluster"))
             .suggest_command("member list")
     })?;
-    let of_node = |group: &&quorate_common::api_types::GroupSummary| {
-        group.voters.contains(&id) || group.learners.contains(&id)
-    };
+    let of_node = |group: &&GroupSummary| group.voters.contains(&id) || group.learners.contains(&id);
     let groups: Vec<String> = cluster.groups.iter().filter(of_node).map(|g| g.id.to_string()).collect();
     Ok(format!(
         "Node {id} ({}) will lose its replicas of groups {} and leave the cluster permanently: its id can \

@@ -11,7 +11,7 @@ use quorate_util::redact::redact_url;
 
 use crate::client::CliRequest;
 use crate::error::{Failure, Subject};
-use crate::output::{Format, confirm, needs_confirmation};
+use crate::output::confirm_unless;
 use crate::session::ApiSession;
 use crate::table::{Table, format_bytes};
 
@@ -112,50 +112,32 @@ pub(crate) async fn run(session: ApiSession, command: NamespaceCommand) -> Resul
 }
 
 async fn list(mut session: ApiSession) -> Result<(), Failure> {
-    let response = session.client.call(CliRequest::new(Method::GET, NAMESPACES, Subject::Cluster)).await?;
-    match session.output.format {
-        Format::Json => session.output.json(&response.body)?,
-        Format::Table | Format::Raw => session.output.line(&table(&response.rows("namespaces")?))?,
-    }
-    Ok(())
+    let response = session.client.call(CliRequest::get(NAMESPACES)).await?;
+    session.output.response(&response, || Ok(table(&response.rows("namespaces")?)))
 }
 
 /// Merges the requested settings over the namespace's current ones, and sends the complete result.
 async fn set(mut session: ApiSession, name: &str, requested: NamespaceSettings) -> Result<(), Failure> {
-    let all = session.client.call(CliRequest::new(Method::GET, NAMESPACES, Subject::Cluster)).await?;
+    let all = session.client.call(CliRequest::get(NAMESPACES)).await?;
     let known: Vec<NamespaceView> = all.rows("namespaces")?;
     let current = known.into_iter().find(|one| one.name == name).map(|one| one.settings).unwrap_or_default();
     let settings = serde_json::json!(requested.merged_over(current));
     let request = CliRequest::new(Method::PUT, path(name), Subject::Cluster).json(&settings);
     let response = session.client.call(request).await?;
-    match session.output.format {
-        Format::Json => session.output.json(&response.body)?,
-        Format::Table | Format::Raw => {
-            let settings: NamespaceSettings = response.read()?;
-            let eviction = settings.eviction.map_or("as default", EvictionPolicy::name);
-            let (max_bytes, max_keys) = (
-                format_limit(settings.max_bytes, format_bytes),
-                format_limit(settings.max_keys, |keys| keys.to_string()),
-            );
-            let others = other_settings(&settings);
-            session.output.line(&format!(
-                "{name}: eviction {eviction}, max bytes {max_bytes}, max keys {max_keys}, {others}"
-            ))?
-        }
-    }
-    Ok(())
+    session.output.response(&response, || {
+        let settings: NamespaceSettings = response.read()?;
+        let eviction = settings.eviction.map_or("as default", EvictionPolicy::name);
+        let max_bytes = format_limit(settings.max_bytes, format_bytes);
+        let max_keys = format_limit(settings.max_keys, |keys| keys.to_string());
+        let others = other_settings(&settings);
+        Ok(format!("{name}: eviction {eviction}, max bytes {max_bytes}, max keys {max_keys}, {others}"))
+    })
 }
 
 async fn delete(mut session: ApiSession, name: &str, yes: bool) -> Result<(), Failure> {
-    if needs_confirmation(yes)? {
-        confirm(&format!("All keys of the namespace {name} will be deleted."))?;
-    }
+    confirm_unless(yes, &format!("All keys of the namespace {name} will be deleted."))?;
     let response = session.client.call(CliRequest::new(Method::DELETE, path(name), Subject::Cluster)).await?;
-    match session.output.format {
-        Format::Json => session.output.json(&response.body)?,
-        Format::Table | Format::Raw => session.output.line(&format!("deleted {name}"))?,
-    }
-    Ok(())
+    session.output.response(&response, || Ok(format!("deleted {name}")))
 }
 
 fn path(name: &str) -> String {

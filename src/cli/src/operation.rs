@@ -57,7 +57,7 @@ pub(crate) enum OperationCommand {
 
 pub(crate) async fn command(mut session: ApiSession, command: OperationCommand) -> Result<(), Failure> {
     let request = match &command {
-        OperationCommand::List => CliRequest::new(Method::GET, OPERATIONS, Subject::Cluster),
+        OperationCommand::List => CliRequest::get(OPERATIONS),
         OperationCommand::Cancel { id } => {
             let path = format!("{OPERATIONS}/{}", utf8_percent_encode(id, NON_ALPHANUMERIC));
             CliRequest::new(Method::DELETE, path, Subject::Cluster)
@@ -82,22 +82,16 @@ fn listed(operations: &[Operation], now_ms: u64) -> String {
             OperationState::Done => "done",
             OperationState::Failed => "failed",
         };
-        let (kind, detail) = (operation.kind.clone(), operation.detail.clone());
-        let (group, node, by) = (
-            format_optional(operation.group.map(u64::from)),
-            format_optional(operation.node),
-            format_optional(operation.by),
-        );
         let reason = operation.reason.clone().unwrap_or_else(|| "requested".to_owned());
         table.row(vec![
             operation.id.clone(),
-            kind,
-            group,
-            node,
-            by,
+            operation.kind.clone(),
+            format_optional(operation.group.map(u64::from)),
+            format_optional(operation.node),
+            format_optional(operation.by),
             state.to_owned(),
             started,
-            detail,
+            operation.detail.clone(),
             reason,
         ]);
     }

@@ -7,6 +7,7 @@ use clap::ValueEnum;
 use quorate_util::outcome::Outcome;
 use quorate_util::redact::redact_urls_in;
 
+use crate::client::CliResponse;
 use crate::error::{Exit, Failure};
 
 /// How results are written.
@@ -53,6 +54,18 @@ impl Output {
 
     pub(crate) fn json(&mut self, body: &[u8]) -> io::Result<()> {
         self.bytes(&[body.trim_ascii_end(), b"\n"].concat())
+    }
+
+    /// Prints the response's body if the format is JSON, and otherwise the text that `render` returns.
+    pub(crate) fn response(
+        &mut self,
+        response: &CliResponse,
+        render: impl FnOnce() -> Result<String, Failure>,
+    ) -> Result<(), Failure> {
+        match self.format {
+            Format::Json => Ok(self.json(&response.body)?),
+            Format::Table | Format::Raw => Ok(self.line(&render()?)?),
+        }
     }
 }
 
@@ -109,6 +122,11 @@ pub(crate) fn needs_confirmation(yes: bool) -> Result<bool, Failure> {
     }
     let detail = "without a terminal this command needs --yes";
     Err(Failure::usage("Not confirmed", detail).hint("the same command with --yes"))
+}
+
+/// Asks the user to confirm the plan, unless `--yes` was given.
+pub(crate) fn confirm_unless(yes: bool, plan: &str) -> Result<(), Failure> {
+    if needs_confirmation(yes)? { confirm(plan) } else { Ok(()) }
 }
 
 /// Shows the plan, and returns only if the user agrees.

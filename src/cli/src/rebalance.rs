@@ -46,7 +46,7 @@ pub(crate) async fn run(mut session: ApiSession, args: RebalanceArgs) -> Result<
         }
     };
     let request = match command {
-        RebalanceCommand::Status => plan(),
+        RebalanceCommand::Status => CliRequest::get(REBALANCE),
         RebalanceCommand::Pause => pause(true),
         RebalanceCommand::Resume => pause(false),
     };
@@ -65,7 +65,8 @@ async fn await_balance(session: &ApiSession) -> Result<(), Failure> {
     session.client.call(pause(false)).await?;
     let mut wait = session.change_wait();
     loop {
-        let RebalanceView { next, settling, .. } = session.client.call(plan()).await?.read()?;
+        let RebalanceView { next, settling, .. } =
+            session.client.call(CliRequest::get(REBALANCE)).await?.read()?;
         let progress = match next.first() {
             Some(first) => format!("{} moves left; group {}: {}", next.len(), first.group, first.reason),
             None if settling.is_empty() => return Ok(()),
@@ -78,10 +79,6 @@ async fn await_balance(session: &ApiSession) -> Result<(), Failure> {
         }
         sleep(POLL).await;
     }
-}
-
-fn plan() -> CliRequest {
-    CliRequest::new(Method::GET, REBALANCE, Subject::Cluster)
 }
 
 fn pause(paused: bool) -> CliRequest {

@@ -2,13 +2,12 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use hyper::Method;
 use quorate_http::limits::SCAN_LIMIT_MAX;
 use serde::Deserialize;
 use serde_json::Value;
 
 use crate::client::CliRequest;
-use crate::error::{Exit, Failure, NAMESPACE_DEFAULT, Subject};
+use crate::error::{Failure, NAMESPACE_DEFAULT};
 use crate::kv::encode;
 use crate::output::{Format, progress_message};
 use crate::session::ApiSession;
@@ -40,8 +39,7 @@ struct PrintedRow {
 pub(crate) async fn run(mut session: ApiSession, args: ScanArgs) -> Result<(), Failure> {
     let mut cursor = None;
     loop {
-        let request =
-            CliRequest::new(Method::GET, path(&session, &args, cursor.as_deref()), Subject::Cluster);
+        let request = CliRequest::get(&path(&session, &args, cursor.as_deref()));
         let response = session.client.call(request).await?;
         let page: PrintedPage = response.read()?;
         match session.output.format {
@@ -70,7 +68,7 @@ fn lines(rows: Vec<PrintedRow>, format: Format) -> Result<Vec<u8>, Failure> {
             }
             (Some(key), _) => lines.extend_from_slice(key.as_bytes()),
             (None, Some(encoded)) if format == Format::Raw => {
-                lines.extend(STANDARD.decode(&encoded).map_err(invalid_response)?)
+                lines.extend(STANDARD.decode(&encoded).map_err(Failure::invalid_response)?)
             }
             (None, Some(encoded)) => {
                 progress_message(
@@ -78,7 +76,7 @@ fn lines(rows: Vec<PrintedRow>, format: Format) -> Result<Vec<u8>, Failure> {
                 );
                 lines.extend_from_slice(encoded.as_bytes());
             }
-            (None, None) => return Err(invalid_response("an entry without a key")),
+            (None, None) => return Err(Failure::invalid_response("an entry without a key")),
         }
         lines.push(b'\n');
     }
@@ -87,10 +85,6 @@ fn lines(rows: Vec<PrintedRow>, format: Format) -> Result<Vec<u8>, Failure> {
 
 fn needs_quotes(key: &str) -> bool {
     key.starts_with('"') || key.chars().any(char::is_control)
-}
-
-fn invalid_response(what: impl ToString) -> Failure {
-    Failure::new(Exit::Error, "Invalid response", what.to_string())
 }
 
 #[cfg(test)]

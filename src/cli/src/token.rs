@@ -13,7 +13,7 @@ use quorate_net::auth::Secret;
 use quorate_net::limits::TOKEN_BYTES_MAX;
 use quorate_util::clock;
 
-use crate::client::{CliRequest, CliResponse};
+use crate::client::CliRequest;
 use crate::error::{Exit, Failure, Subject};
 use crate::output::{Format, confirm, needs_confirmation, progress_message};
 use crate::session::ApiSession;
@@ -93,23 +93,13 @@ async fn create(mut session: ApiSession, body: &serde_json::Value) -> Result<(),
 }
 
 async fn list(mut session: ApiSession) -> Result<(), Failure> {
-    let response = fetch_tokens(&session).await?;
-    match session.output.format {
-        Format::Json => session.output.json(&response.body)?,
-        Format::Table | Format::Raw => {
-            session.output.line(&table(&response.rows("tokens")?, clock::wall_ms()))?
-        }
-    }
-    Ok(())
-}
-
-async fn fetch_tokens(session: &ApiSession) -> Result<CliResponse, Failure> {
-    session.client.call(CliRequest::new(Method::GET, TOKENS, Subject::Cluster)).await
+    let response = session.client.call(CliRequest::get(TOKENS)).await?;
+    session.output.response(&response, || Ok(table(&response.rows("tokens")?, clock::wall_ms())))
 }
 
 async fn delete(mut session: ApiSession, id_or_name: &str, yes: bool) -> Result<(), Failure> {
     let must_confirm = needs_confirmation(yes)?;
-    let tokens: Vec<TokenView> = fetch_tokens(&session).await?.rows("tokens")?;
+    let tokens: Vec<TokenView> = session.client.call(CliRequest::get(TOKENS)).await?.rows("tokens")?;
     let found =
         tokens.iter().find(|token| token.id == id_or_name || token.name == id_or_name).ok_or_else(|| {
             Failure::new(
@@ -124,11 +114,7 @@ async fn delete(mut session: ApiSession, id_or_name: &str, yes: bool) -> Result<
     }
     let path = format!("{TOKENS}/{}", utf8_percent_encode(&found.id, NON_ALPHANUMERIC));
     let response = session.client.call(CliRequest::new(Method::DELETE, path, Subject::Cluster)).await?;
-    match session.output.format {
-        Format::Json => session.output.json(&response.body)?,
-        Format::Table | Format::Raw => session.output.line(&format!("deleted {}", found.id))?,
-    }
-    Ok(())
+    session.output.response(&response, || Ok(format!("deleted {}", found.id)))
 }
 
 /// Returns a table with a line for each rule. Cells that would repeat the line above are left empty.

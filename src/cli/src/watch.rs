@@ -5,8 +5,8 @@ use base64::engine::general_purpose::STANDARD;
 use quorate_client::WatchOptions;
 use serde_json::Value;
 
-use crate::client::failure;
-use crate::error::{Failure, NAMESPACE_DEFAULT, Subject};
+use crate::client::read_failed;
+use crate::error::{Failure, NAMESPACE_DEFAULT};
 use crate::output::{Format, progress_message};
 use crate::session::ApiSession;
 
@@ -26,9 +26,9 @@ pub(crate) struct WatchArgs {
 /// Prints a line for each change. After a lost connection, resumes from its cursor on any endpoint.
 pub(crate) async fn run(mut session: ApiSession, args: WatchArgs) -> Result<(), Failure> {
     let options = WatchOptions { prefix: args.prefix, values: !args.keys_only, ..WatchOptions::default() };
-    let mut changes = session.client.changes(&args.ns, options);
+    let mut changes = session.client.inner().namespace(&args.ns).changes(options);
     while !session.output.closed {
-        let event = changes.receive().await.map_err(|error| failure(error, false, &Subject::Cluster))?;
+        let event = changes.receive().await.map_err(read_failed)?;
         let data = serde_json::from_str(&event.data).unwrap_or_default();
         print(&mut session, &event.name, data)?;
     }

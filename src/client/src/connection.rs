@@ -91,11 +91,8 @@ fn tls_without_roots() -> Arc<ClientConfig> {
 
 /// Returns the text of an error's innermost cause. hyper's own text hides the system's error.
 fn root_cause(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        text = cause.to_string();
-        source = cause.source();
+    match error.source() {
+        Some(cause) => root_cause(cause),
+        None => error.to_string(),
     }
-    text
 }

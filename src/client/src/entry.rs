@@ -94,7 +94,8 @@ pub struct FetchedEntry {
 pub(crate) struct ReceivedEntry {
     value: Option<Box<RawValue>>,
     value_b64: Option<Box<RawValue>>,
-    version: u64,
+    /// The version, which is also present for removed keys.
+    pub(crate) version: u64,
     created_ms: Option<u64>,
     expires_in_ms: Option<u64>,
 }
@@ -113,11 +114,6 @@ impl FetchedEntry {
 }
 
 impl ReceivedEntry {
-    /// Returns the version, which is also present for removed keys.
-    pub(crate) fn version(&self) -> u64 {
-        self.version
-    }
-
     pub(crate) fn has_value(&self) -> bool {
         self.created_ms.is_some()
     }
@@ -151,7 +147,7 @@ fn invalid_entry(detail: &str) -> ClientError {
 /// A write of one key: its value, TTL, tags and conditions.
 #[derive(Debug, Clone)]
 pub struct Put {
-    value: EntryValue,
+    pub(crate) value: EntryValue,
     expires_in: Option<Duration>,
     tags: Vec<String>,
     pub(crate) if_version: Option<u64>,
@@ -177,10 +173,6 @@ impl Put {
     /// Attaches a fill token. The key is set only if it has not changed since the token was issued.
     pub(crate) fn with_fill_token(self, token: String) -> Self {
         Self { fill: Some(token), ..self }
-    }
-
-    pub(crate) fn value(&self) -> &EntryValue {
-        &self.value
     }
 
     /// Creates a write of this value, serialised as JSON.

@@ -94,7 +94,7 @@ impl Client {
             (Err(_), Some(entry)) => return Ok(Some(entry.value)),
             (Err(error), None) => return Err(OriginError::Load(error)),
         };
-        let value = if let OriginResult::Value(put) = &loaded { Some(put.value().clone()) } else { None };
+        let value = if let OriginResult::Value(put) = &loaded { Some(put.value.clone()) } else { None };
         if let Some(token) = token {
             // Ignore errors: the caller gets the value anyway, and the next reader can store it.
             let _ = match loaded {

@@ -227,18 +227,13 @@ impl Client {
             Ok(Err(PeerError::NoResponse(detail))) => return Err(lost(detail)),
             Err(_) => return Err(lost("timed out waiting for a response".to_owned())),
         };
-        let status = response.status();
-        if status.is_success() {
-            let (head, body) = response.into_parts();
+        let (head, body) = response.into_parts();
+        if head.status.is_success() {
             return Ok((head.headers, read(body, deadline).await.map_err(lost)?));
         }
-        let (head, body) = response.into_parts();
         let body = read_body(body, deadline).await.map_err(lost)?;
-        Err(classify_rejection(
-            request,
-            status,
-            ProblemDetails::parse(status.as_u16(), &body).with_headers(&head.headers),
-        ))
+        let problem = ProblemDetails::parse(head.status.as_u16(), &body).with_headers(&head.headers);
+        Err(classify_rejection(request, head.status, problem))
     }
 }
 

@@ -164,7 +164,7 @@ impl ChangeStream {
         Ok(match event.name.as_str() {
             "put" => {
                 let received: ReceivedEntry = event.parse()?;
-                let version = received.version();
+                let version = received.version;
                 let entry = received.has_value().then(|| received.entry()).transpose()?;
                 ChangeEvent::Put { key: event.key()?, version, entry }
             }
@@ -306,7 +306,7 @@ impl RawEvent {
     }
 
     fn removal(&self, cause: RemovalCause) -> Result<ChangeEvent, ClientError> {
-        let version = self.parse::<ReceivedEntry>()?.version();
+        let version = self.parse::<ReceivedEntry>()?.version;
         Ok(ChangeEvent::Removed { key: self.key()?, version, cause })
     }
 }

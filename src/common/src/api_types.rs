@@ -78,7 +78,7 @@ pub struct PeriodView {
 }
 
 /// The status of one node. Values that only the node can report are `None` if it is unreachable.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NodeView {
     /// The node id.
@@ -147,19 +147,7 @@ impl NodeView {
             peer: member.peer,
             zone: member.zone,
             state: state.to_owned(),
-            version: String::new(),
-            leads: None,
-            replicas: None,
-            memory_bytes: None,
-            memory_bytes_max: None,
-            evicts: false,
-            disk_bytes: None,
-            disk_free_bytes: None,
-            repairing: Vec::new(),
-            disk_full: None,
-            clock_ms: None,
-            certificate_expires_ms: None,
-            seen: None,
+            ..Self::default()
         }
     }
 }

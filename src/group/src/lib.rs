@@ -52,6 +52,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use election::leadership::Leadership;
+use eviction::SweepStep;
 pub use eviction::{FrequencyChunk, GroupNamespaceQuota, GroupQuotas, HotKeys, ReadReport};
 pub use manual_repair::{ManualRepairs, RemovedKey, SkippedCommand};
 pub use membership::{ChangeError, LogFloor, clear, stored_log_end};
@@ -82,6 +83,7 @@ pub use read::{Follower, LeadershipProof, ReadIndexError};
 use read::{LeaderView, ReadRounds, Rounds};
 use replication::inbound::Inbound;
 pub use replication::network::AppendTimes;
+use replication::wire;
 use snapshot::outgoing::OutgoingSnapshot;
 pub use snapshot::receive::{Destination, SnapshotReceiver};
 pub use snapshot::repair::{NeedsSnapshot, Repair, inspect_snapshot};
@@ -193,28 +195,22 @@ impl Group {
     /// Handles a Raft message from a peer.
     pub fn handle(&self, service: Service, body: Bytes, responder: Responder) -> Result<(), DecodeError> {
         match service {
-            replication::wire::RECOVER => self.handle_recovery_poll(responder),
-            replication::wire::SNAPSHOT_BEGIN
-                if self.diverges_from(&replication::wire::decode(
-                    body.clone(),
-                    replication::wire::Offer::read,
-                )?) => {}
-            _ if replication::wire::is_snapshot(service) => {
-                self.snapshots.handle(service, body, responder)?
-            }
+            wire::RECOVER => self.handle_recovery_poll(responder),
+            wire::SNAPSHOT_BEGIN if self.diverges_from(&wire::decode(body.clone(), wire::Offer::read)?) => {}
+            _ if wire::is_snapshot(service) => self.snapshots.handle(service, body, responder)?,
             _ => self.inbound.handle(service, body, responder)?,
         }
         Ok(())
     }
 
-    fn diverges_from(&self, offer: &replication::wire::Offer) -> bool {
+    fn diverges_from(&self, offer: &wire::Offer) -> bool {
         self.recovery().diverges(self.leadership.progress.last(), offer.meta.last_log_id)
     }
 
     /// Proposes commands and waits until they are applied on this replica, unless they are acknowledged
     /// asynchronously.
     pub async fn propose(&self, batch: Batch) -> Result<Replies, ProposeError> {
-        self.leadership.quiescence.record_activity(&self.raft);
+        self.wake();
         self.batcher.propose(batch).await
     }
 
@@ -251,7 +247,7 @@ impl Group {
     /// Returns a read index that covers every write acknowledged before the call. Leader only. With `lease`,
     /// a valid leader lease replaces the quorum round.
     pub async fn read_index(&self, lease: bool) -> Result<u64, ReadIndexError> {
-        self.leadership.quiescence.record_activity(&self.raft);
+        self.wake();
         self.batcher.async_writes.await_settled().await;
         if lease { self.lease.read_index().await } else { self.read_index.read_index().await }
     }
@@ -366,7 +362,7 @@ impl Group {
             // If that fails, the keys are found again.
             let _ = self.propose(Batch::new(&[evict])).await;
         }
-        let report = evictor.take_read_report();
+        let report = evictor.idle.take_report();
         if leads { ReadReport::new() } else { report }
     }
 
@@ -375,12 +371,15 @@ impl Group {
         loop {
             let started = Instant::now();
             let step = self.leadership.applied.evictor.sweep(&self.map.read(), self.leads());
-            let Some(command) = step else { return };
-            if let Some(command) = command
-                && self.propose(Batch::new(&[command])).await.is_err()
-            {
-                // The next sweep finds the remaining keys.
-                return;
+            match step {
+                SweepStep::Idle => return,
+                SweepStep::Next => {}
+                SweepStep::Apply(command) => {
+                    if self.propose(Batch::new(&[command])).await.is_err() {
+                        // The next sweep finds the remaining keys.
+                        return;
+                    }
+                }
             }
             tokio::time::sleep(started.elapsed()).await;
         }
@@ -388,12 +387,12 @@ impl Group {
 
     /// Records that the read report returned by [`Self::evict_idle`] did not reach the leader.
     pub fn record_report_lost(&self, report: &ReadReport) {
-        self.leadership.applied.evictor.record_report_lost(report);
+        self.leadership.applied.evictor.idle.record_lost(report);
     }
 
     /// Records the keys that were read on another replica.
     pub fn record_remote_reads(&self, report: ReadReport) {
-        self.leadership.applied.evictor.record_remote_reads(report, self.now_ms());
+        self.leadership.applied.evictor.idle.record_remote(report, self.now_ms());
     }
 
     /// Returns one chunk of this replica's access frequencies. Successive values of `round` cycle through the

@@ -116,10 +116,7 @@ impl Group {
         self.ensure_leader()?;
         let metrics = self.metrics();
         if !metrics.membership_config.nodes().any(|(&known, _)| known == node) {
-            return Err(ChangeError::NotAMember(format!(
-                "node {node} is not a learner of group {}",
-                self.id
-            )));
+            return Err(self.not_a_member(node, "learner"));
         }
         let voters: BTreeSet<NodeId> = metrics.membership_config.voter_ids().chain([node]).collect();
         let promoted = usize::from(self.acked_within(&metrics, node, VOTER_ACKED_WITHIN));
@@ -176,7 +173,7 @@ impl Group {
         if is_learner {
             return Ok(());
         }
-        Err(ChangeError::NotAMember(format!("node {node} is not a learner of group {}", self.id)))
+        Err(self.not_a_member(node, "learner"))
     }
 
     /// Checks whether a voter can be removed. Both the current and the remaining voters need a healthy
@@ -199,7 +196,7 @@ impl Group {
         let metrics = self.metrics();
         let voters: BTreeSet<NodeId> = metrics.membership_config.voter_ids().collect();
         if !voters.contains(&node) {
-            return Err(ChangeError::NotAMember(format!("node {node} is not a voter of group {}", self.id)));
+            return Err(self.not_a_member(node, "voter"));
         }
         let healthy = self.healthy_voters(&metrics, VOTER_ACKED_WITHIN);
         let remaining: BTreeSet<NodeId> = voters.iter().copied().filter(|&voter| voter != node).collect();
@@ -230,7 +227,7 @@ impl Group {
     pub async fn transfer_to(&self, node: NodeId, deadline: Instant) -> Result<(), ChangeError> {
         self.ensure_leader()?;
         if !self.voters().contains(&node) {
-            return Err(ChangeError::NotAMember(format!("node {node} is not a voter of group {}", self.id)));
+            return Err(self.not_a_member(node, "voter"));
         }
         if node == self.node {
             return Ok(());
@@ -289,9 +286,13 @@ impl Group {
         true
     }
 
+    fn not_a_member(&self, node: NodeId, role: &str) -> ChangeError {
+        ChangeError::NotAMember(format!("node {node} is not a {role} of group {}", self.id))
+    }
+
     /// Checks that this replica is the leader, and keeps the group awake during the change.
     fn ensure_leader(&self) -> Result<(), ChangeError> {
-        self.leadership.quiescence.record_activity(&self.raft);
+        self.wake();
         self.leadership.current().map(drop).map_err(|not| ChangeError::NotLeader(not.0))
     }
 

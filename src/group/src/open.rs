@@ -8,10 +8,8 @@ use anyhow::Context as _;
 use openraft::RaftLogReader as _;
 use parking_lot::Mutex;
 use quorate_base::{GroupId, blocking, mutant};
-use quorate_state::snapshot::InvalidSnapshot;
 use raft_store::types::Vote;
-use raft_store::{CommitGuard, GroupLog, GroupStateMachine, recovery};
-use tokio::sync::watch;
+use raft_store::{GroupLog, GroupStateMachine, recovery};
 use tokio::time::Instant;
 
 use crate::apply_observer::{AppliedState, Progress};
@@ -82,7 +80,7 @@ impl Group {
         let restored = machine.restore_exempting(&mut log, &deps.loads, &keys_to_remove).await;
         restored.with_context(|| format!("restoring group {id}"))?;
         let (map, progress) = (machine.map(), Progress(machine.applied()));
-        let (commit_guard, rejected) = (machine.commit_guard(), machine.rejected_snapshots());
+        let (commit_guard, rejected_snapshots) = (machine.commit_guard(), machine.rejected_snapshots());
         let outgoing = Arc::new(OutgoingSnapshot::new(machine.pin()));
         let (demand, own_campaigns) = (Arc::new(LeaseDemand::new()), Arc::new(OwnCampaigns::default()));
         let quiescence = Arc::new(Quiescer::new(deps.quiesce_after));
@@ -116,50 +114,31 @@ impl Group {
             SnapshotReceiver::spawn(id, deps.snapshots.clone(), to)
         };
         let leadership = Leadership::new(raft, (applied, progress), map, quiescence, recovery);
-        let election = election(id, deps, &leadership, (vote_hold_off, floor), own_campaigns);
+        let campaign_timeout = first_campaign_timeout(deps.raft.election_timeout_min);
+        let election = Election {
+            group: id,
+            node: deps.node,
+            raft: leadership.raft.clone(),
+            transport: deps.transport.clone(),
+            promises: Arc::new(LeasePromises::new(deps.lease(), vote_hold_off.until())),
+            last_leader: Arc::new(Mutex::new(LastLeader::new(deps.node, campaign_timeout))),
+            own_campaigns,
+            quiescence: leadership.quiescence.clone(),
+            floor,
+            progress: leadership.progress.clone(),
+            recovery: leadership.recovery.clone(),
+            response_timeout: Duration::from_millis(deps.raft.election_timeout_min),
+        };
         let monitor = deps.transport.task_monitor();
         let failover = tokio::spawn(monitor.essential("elections", election.clone().run())).abort_handle();
         let inbound = Inbound::new(leadership.clone(), vote_hold_off, election);
-        let mut group = Self::assemble(
-            id,
-            deps,
-            leadership,
-            inbound,
-            (snapshots, commit_guard, rejected),
-            (outgoing, demand),
-        );
-        group.tasks.push(failover);
-        if !keys_to_remove.is_empty() {
-            let remove = remove_keys(group.leadership.clone(), group.batcher.clone(), keys_to_remove.clone());
-            group.tasks.push(tokio::spawn(remove).abort_handle());
-            group.keys_to_remove = keys_to_remove;
-        }
-        if group.recovery().is_in_progress() {
-            let recover = group.inbound.election.clone().recover(deps.log.clone());
-            group.tasks.push(tokio::spawn(monitor.essential("power loss recovery", recover)).abort_handle());
-        }
-        Ok(Arc::new(group))
-    }
 
-    fn assemble(
-        id: GroupId,
-        deps: &GroupDeps,
-        leadership: Leadership,
-        inbound: Inbound,
-        (snapshots, commit_guard, rejected_snapshots): (
-            SnapshotReceiver,
-            CommitGuard,
-            watch::Receiver<Option<InvalidSnapshot>>,
-        ),
-        (outgoing, demand): (Arc<OutgoingSnapshot>, Arc<LeaseDemand>),
-    ) -> Self {
         let raft = leadership.raft.clone();
         let leader_lease = Arc::new(LeaderLease::new(deps.lease(), demand));
         let batcher = Batcher::spawn(leadership.clone(), deps.group_commit.clone());
-        let task_monitor = deps.transport.task_monitor().clone();
         let tick = group_time::tick(leadership.clone(), batcher.clone());
-        let ticker = tokio::spawn(task_monitor.essential("group clock", tick)).abort_handle();
-        Self {
+        let ticker = tokio::spawn(monitor.essential("group clock", tick)).abort_handle();
+        let mut group = Self {
             id,
             node: deps.node,
             map: leadership.map.clone(),
@@ -180,35 +159,21 @@ impl Group {
             resolving: AtomicBool::new(false),
             rejected_snapshots,
             keys_to_remove: Vec::new(),
-            tasks: vec![ticker],
-            task_monitor,
+            tasks: vec![ticker, failover],
+            task_monitor: monitor.clone(),
             leadership,
             raft,
+        };
+        if !keys_to_remove.is_empty() {
+            let remove = remove_keys(group.leadership.clone(), group.batcher.clone(), keys_to_remove.clone());
+            group.tasks.push(tokio::spawn(remove).abort_handle());
+            group.keys_to_remove = keys_to_remove;
         }
-    }
-}
-
-fn election(
-    group: GroupId,
-    deps: &GroupDeps,
-    leadership: &Leadership,
-    (vote_hold_off, floor): (VoteHoldOff, Option<LogFloor>),
-    own_campaigns: Arc<OwnCampaigns>,
-) -> Election {
-    let campaign_timeout = first_campaign_timeout(deps.raft.election_timeout_min);
-    Election {
-        group,
-        node: deps.node,
-        raft: leadership.raft.clone(),
-        transport: deps.transport.clone(),
-        promises: Arc::new(LeasePromises::new(deps.lease(), vote_hold_off.until())),
-        last_leader: Arc::new(Mutex::new(LastLeader::new(deps.node, campaign_timeout))),
-        own_campaigns,
-        quiescence: leadership.quiescence.clone(),
-        floor,
-        progress: leadership.progress.clone(),
-        recovery: leadership.recovery.clone(),
-        response_timeout: Duration::from_millis(deps.raft.election_timeout_min),
+        if group.recovery().is_in_progress() {
+            let recover = group.inbound.election.clone().recover(deps.log.clone());
+            group.tasks.push(tokio::spawn(monitor.essential("power loss recovery", recover)).abort_handle());
+        }
+        Ok(Arc::new(group))
     }
 }
 

@@ -7,8 +7,8 @@ use quorate_base::codec::Decoder;
 use quorate_base::{GroupId, NodeId};
 use quorate_state::map::SlotSet;
 use quorate_wal::EntryId;
-use raft_store::messages;
-use raft_store::types::{LogId, Vote};
+use raft_store::types::Vote;
+use raft_store::{entry_id, messages};
 
 use crate::{Group, GroupMetrics};
 
@@ -102,9 +102,9 @@ impl Group {
             leader: metrics.current_leader,
             purged,
             last,
-            committed: metrics.local_committed.map(entry_id),
-            applied: self.leadership.progress.last().map(entry_id),
-            snapshot: metrics.snapshot.map(entry_id),
+            committed: metrics.local_committed.as_ref().map(entry_id),
+            applied: self.leadership.progress.last().as_ref().map(entry_id),
+            snapshot: metrics.snapshot.as_ref().map(entry_id),
             members: members(&metrics),
             time_ms: map.time_ms(),
             version: map.version(),
@@ -134,14 +134,10 @@ fn vote(vote: &Vote) -> VoteProbe {
     VoteProbe { term: vote.leader_id.term, node: vote.leader_id.node_id, committed: vote.committed }
 }
 
-fn entry_id(id: LogId) -> EntryId {
-    EntryId { term: id.leader_id.term, node: id.leader_id.node_id, index: id.index }
-}
-
 fn members(metrics: &GroupMetrics) -> MembersProbe {
     let members = &metrics.membership_config;
     MembersProbe {
-        set_by: members.log_id().map(entry_id),
+        set_by: members.log_id().as_ref().map(entry_id),
         voters: members.get_joint_config().clone(),
         learners: members.membership().learner_ids().collect(),
     }

@@ -89,7 +89,7 @@ impl Group {
 
     /// Returns the leader that this replica last voted for or followed, even if it is unreachable.
     pub fn last_leader(&self) -> Option<NodeId> {
-        self.leadership.last_leader()
+        self.leadership.with_metrics(led_by)
     }
 
     /// Waits until this replica knows a leader other than `other`. Never returns if the group has stopped.
@@ -97,10 +97,7 @@ impl Group {
         // The same source as that of `last_leader`: openraft's other metrics still name a leader whose core has failed.
         let mut raft_state = self.raft.metrics();
         loop {
-            let leader = {
-                let raft_state = raft_state.borrow_watched();
-                led_by(raft_state.id, raft_state.state, raft_state.current_leader)
-            };
+            let leader = led_by(&raft_state.borrow_watched());
             if leader.is_some() && leader != other {
                 return;
             }
@@ -111,7 +108,7 @@ impl Group {
     }
 
     fn live_leader(&self, metrics: &GroupMetrics) -> Option<NodeId> {
-        let leader = led_by(metrics.id, metrics.state, metrics.current_leader)?;
+        let leader = led_by(metrics)?;
         let silent = if leader == self.node {
             let alone = metrics.membership_config.voter_ids().count() == 1;
             if alone {
@@ -224,7 +221,11 @@ impl Group {
     pub fn view(&self, digest: bool) -> GroupView {
         let metrics = self.metrics();
         let log = self.log.group_stats(self.id);
-        let (applied, frozen, time_ms, stats) = self.consistent_state(digest);
+        let (applied, frozen, time_ms, stats) = {
+            // The index is published under the map's lock, so it belongs to what is read here.
+            let map = self.map.read();
+            (self.leadership.progress.index(), digest.then(|| map.freeze()), map.time_ms(), map.stats())
+        };
         GroupView {
             summary: self.summary(),
             seen_by: self.node,
@@ -240,18 +241,6 @@ impl Group {
             bytes: Some(stats.bytes),
             digest: frozen.map(|frozen| format!("{:016x}", frozen.digest())),
         }
-    }
-
-    /// Returns a consistent view of the applied index, the frozen map (if `freeze` is set), the group time
-    /// and the map's statistics.
-    fn consistent_state(
-        &self,
-        freeze: bool,
-    ) -> (Option<u64>, Option<quorate_state::map::FrozenMap>, u64, quorate_state::map::MapStats) {
-        // The index is published under the map's lock, so it belongs to what is read here.
-        let map = self.map.read();
-        let applied = self.leadership.progress.index();
-        (applied, freeze.then(|| map.freeze()), map.time_ms(), map.stats())
     }
 
     fn replicas(&self, metrics: &GroupMetrics) -> Vec<ReplicaView> {

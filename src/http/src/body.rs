@@ -1,6 +1,7 @@
 //! Reading of request bodies, with size limits, timeouts and a content type check for JSON endpoints.
 
 use axum::body::Body;
+use axum::extract::Request;
 use axum::http::{HeaderMap, header};
 use bytes::Bytes;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
@@ -8,8 +9,10 @@ use hyper::body::Body as _;
 use quorate_common::api_types;
 use quorate_common::error::{Error, ErrorKind, Result};
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout_at};
 
+use crate::AppState;
 use crate::problem::bad_request;
 
 const DETAIL_CHARS_MAX: usize = 200;
@@ -35,6 +38,16 @@ pub(crate) async fn read_json(
 ) -> Result<Bytes> {
     expect_json(headers)?;
     read(body, bytes_max, deadline).await
+}
+
+pub(crate) async fn read_object<T: DeserializeOwned>(
+    app: &AppState,
+    request: Request,
+    deadline: Instant,
+) -> Result<T> {
+    let (parts, body) = request.into_parts();
+    let text = read_json(&parts.headers, body, app.body_bytes_max(), deadline).await?;
+    object(&text)
 }
 
 /// Parses a JSON object. Anything else is a `bad-request`, and so are unknown, missing and repeated fields.

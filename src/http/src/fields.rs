@@ -4,14 +4,14 @@
 //! typos are reported.
 
 use quorate_base::key::Key;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::error::Result;
 use quorate_state::command::{
     Append, Command, Condition, Content, Delete, Expiry, Incr, Persist, Set, Tags, Touch,
 };
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
-use crate::problem::bad_request;
+use crate::problem::{bad_request, invalid_value};
 use crate::value::HttpValue;
 use crate::{body, ttl};
 
@@ -81,8 +81,7 @@ impl<'a> OperationFields<'a> {
 
     pub(crate) fn set(&self, value_bytes_max: usize) -> Result<WriteOperation> {
         let HttpValue { bytes, content } = self.value()?.check_size(value_bytes_max)?;
-        let tags = Tags::of(self.tags.iter().flatten())
-            .map_err(|error| Error::not_applied(ErrorKind::InvalidValue, error.to_string()))?;
+        let tags = Tags::of(self.tags.iter().flatten()).map_err(|error| invalid_value(error.to_string()))?;
         Ok(WriteOperation::Set(
             HttpValue { bytes, content: content.tagged(tags) },
             ttl::from_json(self.ttl_ms)?,
@@ -156,10 +155,7 @@ impl<'a> OperationFields<'a> {
         let value = self.value()?;
         match value.content {
             Content::Text | Content::Octets => Ok(value),
-            _ => Err(Error::not_applied(
-                ErrorKind::InvalidValue,
-                "append requires a string value or value_b64",
-            )),
+            _ => Err(invalid_value("append requires a string value or value_b64")),
         }
     }
 
@@ -205,18 +201,17 @@ impl WriteOperation {
 fn integer(name: &str, field: Option<&RawValue>) -> Result<Option<i64>> {
     match field.map(RawValue::get) {
         None | Some("null") => Ok(None),
-        Some(number) => number.parse().map(Some).map_err(|_| {
-            Error::not_applied(
-                ErrorKind::InvalidValue,
-                format!("{name} must be a 64-bit integer, got {number:.40}"),
-            )
-        }),
+        Some(number) => number
+            .parse()
+            .map(Some)
+            .map_err(|_| invalid_value(format!("{name} must be a 64-bit integer, got {number:.40}"))),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use quorate_common::error::ErrorKind;
 
     use super::*;
 

@@ -49,6 +49,10 @@ pub use value::json_value;
 
 #[cfg(feature = "simulation")]
 pub use self::simulation::NodeInProcess;
+use crate::handlers::{
+    backup, batch, cluster, groups, health, invalidate, kv, locks, logs, metrics, mirror, namespaces,
+    operations, raw, redis, tokens, txn, watch,
+};
 use crate::problem::ApiError;
 
 /// Handler state while the node is starting.
@@ -61,7 +65,7 @@ struct StartupState {
 #[derive(Debug, Clone)]
 struct AppState {
     node: Node,
-    metrics: Arc<handlers::metrics::HttpMetrics>,
+    metrics: Arc<metrics::HttpMetrics>,
 }
 
 impl AppState {
@@ -85,75 +89,53 @@ fn router(app: AppState) -> Router {
 }
 
 fn routes() -> Router<AppState> {
-    let entry = || {
-        get(handlers::kv::get).put(handlers::kv::put).patch(handlers::kv::patch).delete(handlers::kv::delete)
-    };
-    let bytes = || get(handlers::raw::get).put(handlers::raw::put).delete(handlers::kv::delete);
+    let entry = || get(kv::get).put(kv::put).patch(kv::patch).delete(kv::delete);
+    let bytes = || get(raw::get).put(raw::put).delete(kv::delete);
     Routes::default()
-        .route("/v1/kv/{ns}", get(handlers::kv::scan))
+        .route("/v1/kv/{ns}", get(kv::scan))
         .route("/v1/kv/{ns}/", entry())
         .route("/v1/kv/{ns}/{*key}", entry())
         .route("/v1/raw/{ns}/", bytes())
         .route("/v1/raw/{ns}/{*key}", bytes())
-        .route("/v1/watch/{ns}", get(handlers::watch::watch))
-        .route("/v1/mirror/{ns}", get(handlers::mirror::show).post(handlers::mirror::merge))
-        .route("/v1/mirror/{ns}/states", post(handlers::mirror::states))
-        .route("/v1/backup", post(handlers::backup::backup))
-        .route(
-            "/v1/backup/schedule",
-            get(handlers::backup::show).put(handlers::backup::set).delete(handlers::backup::delete),
-        )
-        .route("/v1/import/{ns}", post(handlers::backup::import))
-        .route(
-            "/v1/locks/{ns}/{name}",
-            get(handlers::locks::get).put(handlers::locks::put).delete(handlers::locks::delete),
-        )
-        .route("/v1/invalidate", post(handlers::invalidate::post))
-        .route("/v1/batch", post(handlers::batch::batch))
-        .route("/v1/txn", post(handlers::txn::txn))
-        .route("/v1/redis", post(handlers::redis::single))
-        .route("/v1/redis/pipeline", post(handlers::redis::pipeline))
-        .route("/v1/redis/multi-exec", post(handlers::redis::transaction))
-        .route("/v1/namespaces", get(handlers::namespaces::list))
-        .route(
-            "/v1/namespaces/{ns}",
-            get(handlers::namespaces::show)
-                .put(handlers::namespaces::put)
-                .delete(handlers::namespaces::delete),
-        )
-        .route("/v1/tokens", get(handlers::tokens::list).post(handlers::tokens::create))
-        .route("/v1/tokens/{id}", get(handlers::tokens::show).delete(handlers::tokens::delete))
-        .route("/v1/cluster", get(handlers::cluster::show))
-        .route("/v1/cluster/init", post(handlers::cluster::init))
-        .route("/v1/cluster/history", get(handlers::cluster::history))
-        .route("/v1/cluster/members", get(handlers::cluster::members).post(handlers::cluster::add_member))
-        .route(
-            "/v1/cluster/members/{node}",
-            put(handlers::cluster::drain_member).delete(handlers::cluster::remove_member),
-        )
-        .route(
-            "/v1/cluster/rebalance",
-            get(handlers::cluster::rebalancing).put(handlers::cluster::pause_rebalancing),
-        )
-        .route("/v1/cluster/slots", post(handlers::groups::move_slots))
-        .route("/v1/cluster/groups", get(handlers::groups::list).post(handlers::groups::add_groups))
-        .route(
-            "/v1/cluster/groups/{group}",
-            get(handlers::groups::show).delete(handlers::groups::remove_group),
-        )
-        .route("/v1/cluster/groups/{group}/voters", post(handlers::groups::add_voter))
-        .route("/v1/cluster/groups/{group}/voters/{node}", delete(handlers::groups::remove_voter))
-        .route("/v1/cluster/groups/{group}/learners", post(handlers::groups::add_learner))
-        .route("/v1/cluster/groups/{group}/learners/{node}", delete(handlers::groups::remove_learner))
-        .route("/v1/cluster/groups/{group}/leader", put(handlers::groups::transfer_leader))
-        .route("/v1/cluster/groups/{group}/snapshot", post(handlers::groups::snapshot))
-        .route("/v1/operations", get(handlers::operations::list))
-        .route("/v1/operations/{id}", get(handlers::operations::show).delete(handlers::operations::cancel))
-        .route("/v1/slow", get(handlers::logs::show_slow))
-        .route("/v1/log", get(handlers::logs::show_filter).put(handlers::logs::change_filter))
-        .route("/livez", get(handlers::health::livez))
-        .route("/readyz", get(handlers::health::readyz))
-        .route("/metrics", get(handlers::metrics::show))
+        .route("/v1/watch/{ns}", get(watch::watch))
+        .route("/v1/mirror/{ns}", get(mirror::show).post(mirror::merge))
+        .route("/v1/mirror/{ns}/states", post(mirror::states))
+        .route("/v1/backup", post(backup::backup))
+        .route("/v1/backup/schedule", get(backup::show).put(backup::set).delete(backup::delete))
+        .route("/v1/import/{ns}", post(backup::import))
+        .route("/v1/locks/{ns}/{name}", get(locks::get).put(locks::put).delete(locks::delete))
+        .route("/v1/invalidate", post(invalidate::post))
+        .route("/v1/batch", post(batch::batch))
+        .route("/v1/txn", post(txn::txn))
+        .route("/v1/redis", post(redis::single))
+        .route("/v1/redis/pipeline", post(redis::pipeline))
+        .route("/v1/redis/multi-exec", post(redis::transaction))
+        .route("/v1/namespaces", get(namespaces::list))
+        .route("/v1/namespaces/{ns}", get(namespaces::show).put(namespaces::put).delete(namespaces::delete))
+        .route("/v1/tokens", get(tokens::list).post(tokens::create))
+        .route("/v1/tokens/{id}", get(tokens::show).delete(tokens::delete))
+        .route("/v1/cluster", get(cluster::show))
+        .route("/v1/cluster/init", post(cluster::init))
+        .route("/v1/cluster/history", get(cluster::history))
+        .route("/v1/cluster/members", get(cluster::members).post(cluster::add_member))
+        .route("/v1/cluster/members/{node}", put(cluster::drain_member).delete(cluster::remove_member))
+        .route("/v1/cluster/rebalance", get(cluster::rebalancing).put(cluster::pause_rebalancing))
+        .route("/v1/cluster/slots", post(groups::move_slots))
+        .route("/v1/cluster/groups", get(groups::list).post(groups::add_groups))
+        .route("/v1/cluster/groups/{group}", get(groups::show).delete(groups::remove_group))
+        .route("/v1/cluster/groups/{group}/voters", post(groups::add_voter))
+        .route("/v1/cluster/groups/{group}/voters/{node}", delete(groups::remove_voter))
+        .route("/v1/cluster/groups/{group}/learners", post(groups::add_learner))
+        .route("/v1/cluster/groups/{group}/learners/{node}", delete(groups::remove_learner))
+        .route("/v1/cluster/groups/{group}/leader", put(groups::transfer_leader))
+        .route("/v1/cluster/groups/{group}/snapshot", post(groups::snapshot))
+        .route("/v1/operations", get(operations::list))
+        .route("/v1/operations/{id}", get(operations::show).delete(operations::cancel))
+        .route("/v1/slow", get(logs::show_slow))
+        .route("/v1/log", get(logs::show_filter).put(logs::change_filter))
+        .route("/livez", get(health::livez))
+        .route("/readyz", get(health::readyz))
+        .route("/metrics", get(metrics::show))
         .route("/v1/openapi.json", get(openapi::show))
         .router()
         .merge(console::routes())
@@ -165,11 +147,11 @@ fn routes() -> Router<AppState> {
 /// and rejects everything else.
 fn startup_router(state: StartupState) -> Router {
     Router::new()
-        .route("/livez", get(handlers::health::livez))
-        .route("/readyz", get(handlers::health::readyz_starting))
+        .route("/livez", get(health::livez))
+        .route("/readyz", get(health::readyz_starting))
         .route("/v1/openapi.json", get(openapi::show))
         .merge(console::routes())
-        .fallback(handlers::health::starting)
+        .fallback(health::starting)
         .with_state(state)
 }
 

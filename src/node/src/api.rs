@@ -20,6 +20,7 @@ use quorate_state::command::{Command, Condition, Encode, Invalidation};
 use quorate_state::map::{CopiedKey, KeyRef};
 use tokio::time::Instant;
 
+use crate::routing::router::millis_until;
 use crate::rpc::AdminRequest;
 use crate::{
     Backups, Bootstrap, ImportCounts, KeyCount, Membership, MetricsHistory, Migration, Namespaces, Node,
@@ -284,7 +285,7 @@ impl Node {
     /// Takes a snapshot of a group at its leader. Returns the last log index that the snapshot covers.
     pub async fn snapshot(&self, group: GroupId, deadline: Instant) -> Result<Option<u64>> {
         self.inner.cluster.metadata.check_group(group)?;
-        let timeout_ms = deadline.saturating_duration_since(Instant::now()).as_millis() as u64;
+        let timeout_ms = millis_until(deadline);
         let request = AdminRequest::Snapshot { group, timeout_ms };
         self.inner.cluster.admin.call_leader(group, &request, deadline).await
     }
@@ -343,15 +344,10 @@ impl Node {
     /// Returns the metrics of the node, its groups, log and transport in Prometheus text format.
     pub fn metrics(&self) -> String {
         let sources = self.inner.metrics_sources.lock();
-        sources
-            .iter()
-            .fold(self.inner.metrics_text() + &self.inner.authenticator.metrics(), |text, collect| {
-                text + &collect()
-            })
+        let own = self.inner.metrics_text() + &self.inner.authenticator.metrics();
+        sources.iter().fold(own, |text, collect| text + &collect())
     }
-}
 
-impl Node {
     /// Returns the reports on the state of this node and of the cluster.
     pub fn status(&self) -> &Status {
         &self.inner.cluster.status
@@ -406,24 +402,7 @@ impl Node {
     pub fn history(&self) -> &MetricsHistory {
         &self.inner.cluster.history
     }
-}
 
-/// A completed request, as recorded in the metrics and the slow log.
-#[derive(Debug)]
-pub struct CompletedRequest {
-    /// The protocol of the request.
-    pub protocol: Protocol,
-    /// The name of the operation in that protocol.
-    pub operation: &'static str,
-    /// How long the request took.
-    pub elapsed: Duration,
-    /// Statistics collected while the request ran.
-    pub stats: RequestStats,
-    /// The first key of the request, if keys may be logged.
-    pub key: Option<Vec<u8>>,
-}
-
-impl Node {
     /// Records a completed request in the metrics and, if it was slow, in the slow log. `request_id` is
     /// called only for slow requests.
     pub fn request(&self, request: CompletedRequest, request_id: impl FnOnce() -> String) {
@@ -442,6 +421,21 @@ impl Node {
     pub fn slow_log(&self) -> &SlowLog {
         &self.inner.slow_log
     }
+}
+
+/// A completed request, as recorded in the metrics and the slow log.
+#[derive(Debug)]
+pub struct CompletedRequest {
+    /// The protocol of the request.
+    pub protocol: Protocol,
+    /// The name of the operation in that protocol.
+    pub operation: &'static str,
+    /// How long the request took.
+    pub elapsed: Duration,
+    /// Statistics collected while the request ran.
+    pub stats: RequestStats,
+    /// The first key of the request, if keys may be logged.
+    pub key: Option<Vec<u8>>,
 }
 
 fn trace_request(kind: AccessKind, keys: usize, first: Option<KeyRef<'_>>) {

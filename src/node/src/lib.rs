@@ -58,6 +58,7 @@ use std::fmt;
 use std::sync::Arc;
 
 pub use api::CompletedRequest;
+pub use backup::import::ImportCounts;
 pub use backup::{BackupStream, Backups};
 use cluster::Cluster;
 pub use cluster::metrics_history::MetricsHistory;
@@ -88,15 +89,13 @@ use read_through::Loaders;
 pub use read_through::lease::{FillLease, FillOptions, FillToken};
 pub use redis::{ChannelMessage, JsonCommands, KeyEventMessage, RedisCommands};
 use routing::Requests;
-pub use routing::{
-    DeliveredChange, GroupChanges, ImportCounts, KeyCount, Scan, ScanPage, Scope, WatchCursor, WatchEvent,
-    WatchSpec, Watcher,
-};
+pub use routing::{KeyCount, Scan, ScanPage, Scope};
 pub use start_progress::Starting;
 pub use stop::StopError;
 use storage::Storage;
 use tokio::task::AbortHandle;
 pub use types::{Few, GroupChange, Read, ReadOk, WriteOk};
+pub use watch::{DeliveredChange, GroupChanges, WatchCursor, WatchEvent, WatchSpec, Watcher};
 
 /// The package version.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -15,11 +15,11 @@ use quorate_state::command::{
     Command, Condition, Content, Delete, Expiry, Rejection, Reply, Set, Touch, Txn,
 };
 use quorate_state::map::ValuePart;
-use quorate_util::outcome::Outcome;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout_at};
 
 use crate::limits::WATCH_PROGRESS_DEFAULT;
+use crate::routing::router::nothing_written;
 use crate::{Node, Read, ReadOk, WatchSpec, Watcher, WriteOk};
 
 const LOCKS: &[u8] = b"lock:";
@@ -196,13 +196,11 @@ impl Node {
     }
 
     pub(crate) async fn read_lock(&self, key: &Key, deadline: Instant) -> Result<(ReadOk, Option<LockInfo>)> {
-        let (consistency, part) = (Consistency::Linearizable, ValuePart::Full);
-        let read = Read { key: key.clone(), consistency, max_staleness: None, part };
-        let unwritten = |error| Error { outcome: Some(Outcome::NotApplied), ..error };
+        let read = Read::new(key.clone(), Consistency::Linearizable, ValuePart::Full);
         // This is an internal read, so it bypasses the hit and miss counters.
         let found = self.inner.requests.read_many(&[read], deadline).await.into_iter().next();
         let none = || Err(Error::of_read(ErrorKind::Internal, "no result"));
-        let found = found.unwrap_or_else(none).map_err(unwritten)?;
+        let found = found.unwrap_or_else(none).map_err(nothing_written)?;
         let Some(entry) = &found.entry else { return Ok((found, None)) };
         let Ok(LockValue { owner, fence }) = serde_json::from_slice(&entry.value) else {
             let detail = "the lock's key contains a value that is not a lock";

@@ -319,7 +319,7 @@ impl Node {
         for key in keys {
             for (namespace, part) in [(own, part.clone()), (stamps, ValuePart::Full)] {
                 let key = in_namespace(namespace, key)?;
-                reads.push(Read { key, consistency: Consistency::Linearizable, max_staleness: None, part });
+                reads.push(Read::new(key, Consistency::Linearizable, part));
             }
         }
         Ok(self.read_many(reads, deadline).await)

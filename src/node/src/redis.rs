@@ -94,15 +94,9 @@ impl Node {
     pub async fn broadcast(&self, message: Bytes) -> Vec<Bytes> {
         let Some(metadata) = self.inner.requests.metadata() else { return Vec::new() };
         let others = metadata.nodes.keys().copied().filter(|node| *node != self.inner.storage.id);
+        let transport = &self.inner.storage.transport;
         let calls = others.filter(|node| !self.inner.requests.is_unresponsive(*node)).map(|node| {
-            let call = self.inner.storage.transport.call(
-                node,
-                Lane::Control,
-                rpc::BROADCAST,
-                message.clone(),
-                BROADCAST_TIMEOUT,
-            );
-            async move { call.await.ok() }
+            transport.call(node, Lane::Control, rpc::BROADCAST, message.clone(), BROADCAST_TIMEOUT)
         });
         join_all(calls).await.into_iter().flatten().collect()
     }

@@ -67,7 +67,7 @@ impl Node {
         let (security, loads) = (Security::default(), SnapshotPreloads::begin(&snapshots));
         let client_memory = Arc::default();
         let opened = Opened { identity, transport, security, log, snapshots, loads, disk, client_memory };
-        Self::start_with(config, http, opened, &StartProgress::new()).await
+        Self::start_with(config, http, opened, &StartProgress::default()).await
     }
 
     /// Returns the groups with an open replica on this node, in order.

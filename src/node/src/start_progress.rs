@@ -47,11 +47,13 @@ pub(crate) struct StartProgress {
     state: Mutex<(StartPhase, Instant)>,
 }
 
-impl StartProgress {
-    pub(crate) fn new() -> Self {
+impl Default for StartProgress {
+    fn default() -> Self {
         Self { state: Mutex::new((StartPhase::Begin, Instant::now())) }
     }
+}
 
+impl StartProgress {
     /// Records the current phase and its progress. A new phase ends the previous one.
     pub(crate) fn at(&self, phase: StartPhase) {
         let mut state = self.state.lock();
@@ -86,18 +88,12 @@ fn report_end(phase: StartPhase, took: Duration) {
 }
 
 /// A handle to a node that may still be starting. Clones share the same state.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Starting {
     progress: Arc<StartProgress>,
     node: Arc<OnceLock<Node>>,
     security: Option<Security>,
     client_memory: Arc<ClientMemory>,
-}
-
-impl Default for Starting {
-    fn default() -> Self {
-        Self::new()
-    }
 }
 
 impl From<Node> for Starting {
@@ -110,12 +106,7 @@ impl From<Node> for Starting {
 impl Starting {
     /// Returns a handle to a node that has not started yet.
     pub fn new() -> Self {
-        Self {
-            progress: Arc::new(StartProgress::new()),
-            node: Arc::default(),
-            security: None,
-            client_memory: Arc::default(),
-        }
+        Self::default()
     }
 
     /// Like [`Self::new`], but with the certificates that the listeners already use. Otherwise the node loads

@@ -24,6 +24,13 @@ pub struct Read {
     pub part: ValuePart,
 }
 
+impl Read {
+    /// Returns a read without a limit on staleness.
+    pub(crate) fn new(key: Key, consistency: Consistency, part: ValuePart) -> Self {
+        Self { key, consistency, max_staleness: None, part }
+    }
+}
+
 /// The result of a read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReadOk {

@@ -21,6 +21,12 @@ pub fn to_reply(error: &Error) -> Value {
     Value::Error(text(error))
 }
 
+impl From<Error> for Value {
+    fn from(error: Error) -> Self {
+        to_reply(&error)
+    }
+}
+
 /// Returns whether a reply is a transient error after which nothing was changed.
 pub fn is_retryable(reply: &Value) -> bool {
     let codes = ["CLUSTERDOWN ", "TRYAGAIN ", "LOADING "];

@@ -13,7 +13,6 @@ use quorate_node::{Node, Read, ReadOk, Scan, Scope};
 use quorate_redis::commands::glob::Glob;
 use quorate_redis::commands::keys::type_of;
 use quorate_redis::commands::keyspace::{matching, random_key_reply, scan_reply};
-use quorate_redis::errors;
 use quorate_redis::plan::{Context, KeyspaceOp, ScanPlan};
 use quorate_redis::protocol::Value;
 use quorate_state::map::ValuePart;
@@ -32,7 +31,7 @@ pub(crate) async fn run(node: &Node, context: &Context, session: &Session, keysp
         KeyspaceOp::Keys(pattern) => keys(node, scan, &pattern).await,
         KeyspaceOp::Size => {
             let usage = node.count(scope, deadline).await;
-            usage.map(|usage| count(usage.get(&namespace).map_or(0, |usage| usage.keys)))
+            usage.map(|usage| Value::count(usage.get(&namespace).map_or(0, |usage| usage.keys)))
         }
         KeyspaceOp::Random => {
             node.random_key(namespace, scope, deadline).await.map(|key| random_key_reply(key.as_ref()))
@@ -40,7 +39,7 @@ pub(crate) async fn run(node: &Node, context: &Context, session: &Session, keysp
         KeyspaceOp::Flush => node.flush(Some(namespace), scope, deadline).await.map(|()| Value::OK),
         KeyspaceOp::FlushAll => node.flush(None, scope, deadline).await.map(|()| Value::OK),
     };
-    reply.unwrap_or_else(|error| errors::to_reply(&error))
+    reply.unwrap_or_else(Value::from)
 }
 
 pub(crate) fn scope(listener_kind: ListenerKind) -> Scope {
@@ -48,10 +47,6 @@ pub(crate) fn scope(listener_kind: ListenerKind) -> Scope {
         ListenerKind::Standalone => Scope::All,
         ListenerKind::Cluster => Scope::LedHere,
     }
-}
-
-fn count(count: u64) -> Value {
-    Value::Int(i64::try_from(count).unwrap_or(i64::MAX))
 }
 
 async fn page(node: &Node, scan: Scan, plan: ScanPlan, deadline: Instant) -> Result<Value> {

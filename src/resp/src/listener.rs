@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use quorate_net::listener::{accept, close, finish};
-use quorate_net::tls::{ClientAcceptor, ClientListener, Port, RESP_PLAINTEXT_ERROR, Stream};
+use quorate_net::tls::{ClientAcceptor, ClientListener, Port, RESP_PLAINTEXT_ERROR};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -104,17 +104,7 @@ async fn handshake_and_serve(
         // An error means that the listener is gone, so it has stopped too.
         _ = stopping.wait_for(|stopping| *stopping) => None,
     };
-    if let Some(stream) = accepted {
-        serve_connection(stream, listener_kind, shared, stopping).await;
-    }
-}
-
-async fn serve_connection(
-    stream: Stream,
-    listener_kind: ListenerKind,
-    shared: Arc<RespShared>,
-    stopping: watch::Receiver<bool>,
-) {
+    let Some(stream) = accepted else { return };
     shared.metrics.accepted.fetch_add(1, Relaxed);
     shared.metrics.open.fetch_add(1, Relaxed);
     let _open = OpenConnectionGuard(shared.clone());

@@ -139,10 +139,6 @@ impl Mailbox {
     pub(crate) fn stalled_for(&self) -> Duration {
         self.stalled_since.lock().map_or(Duration::ZERO, |since| since.elapsed())
     }
-
-    pub(crate) fn close(&self) {
-        self.client.close();
-    }
 }
 
 /// The pub/sub broker: all subscriptions on this node.

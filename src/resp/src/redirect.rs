@@ -51,7 +51,7 @@ pub(crate) fn check(
     if slots.any(|other| other != slot) {
         return Err(Value::Error(errors::CROSS_SLOT.to_owned()));
     }
-    let topology = shared.routes.current(node).map_err(|error| errors::to_reply(&error))?;
+    let topology = shared.routes.current(node)?;
     let Some(range) = range_of(&topology, slot) else {
         return Err(Value::Error(errors::NOT_SERVED.to_owned()));
     };

@@ -69,17 +69,10 @@ pub(crate) fn abort(session: &mut Session) -> Value {
     Value::Error(format!("EXECABORT Transaction discarded because of: {reason}"))
 }
 
-pub(crate) async fn watch(call: &mut Call<'_>) -> Value {
+pub(crate) async fn watch(call: &mut Call<'_>) -> Result<Value, Value> {
     if call.session.queue.is_some() {
-        return Value::err("WATCH inside MULTI is not allowed");
+        return Err(Value::err("WATCH inside MULTI is not allowed"));
     }
-    match record_watched_versions(call).await {
-        Ok(()) => Value::OK,
-        Err(value) => value,
-    }
-}
-
-async fn record_watched_versions(call: &mut Call<'_>) -> Result<(), Value> {
     let keys = call.arguments.iter().map(|key| Key::new(call.context.namespace, key));
     let mut keys: BTreeSet<Key> = keys.collect::<Result<_, _>>().map_err(Value::err)?;
     // A key that is already watched keeps the version it had when it was first watched.
@@ -104,7 +97,7 @@ async fn record_watched_versions(call: &mut Call<'_>) -> Result<(), Value> {
         call.session.watched.push((key, unchanged));
         failed = failed.and(found.map(drop));
     }
-    failed.map_err(|error| errors::to_reply(&error))
+    failed.map(|()| Value::OK).map_err(Value::from)
 }
 
 pub(crate) async fn exec(call: &mut Call<'_>) -> Value {
@@ -241,8 +234,7 @@ async fn apply(call: &mut Call<'_>, txn: Txn) -> Result<(Vec<Reply>, u64), Value
             return Err(Value::Error(errors::CROSS_SLOT.to_owned()));
         }
     }
-    let done = call.node.write(txn, Instant::now() + REQUEST_TIMEOUT_DEFAULT).await;
-    let done = done.map_err(|error| errors::to_reply(&error))?;
+    let done = call.node.write(txn, Instant::now() + REQUEST_TIMEOUT_DEFAULT).await?;
     match done.reply {
         Reply::Many(replies) => {
             if let Some(tracking) = &mut call.session.tracking {

@@ -9,11 +9,9 @@
 //! Compiled only for tests and with the `simulation` feature, which no released binary enables. Outside a
 //! world, the feature changes nothing.
 
-#[cfg(any(test, feature = "simulation"))]
 mod fixed;
 pub mod world;
 
-#[cfg(any(test, feature = "simulation"))]
 pub use fixed::Fixed;
 pub use world::{World, WorldGuard, enter, world};
 

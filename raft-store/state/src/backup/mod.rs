@@ -11,7 +11,7 @@
 //! An incremental backup contains only the keys that changed since a full backup. For the other keys it
 //! stores just the version, which identifies the entry because versions are never reused within a slot.
 //!
-//! Backup framing. Each frame has a sequence number and a checksum, so a reader detects changed, missing and
+//! Each frame has a sequence number and a checksum, so a reader detects changed, missing and
 //! duplicated bytes.
 //!
 //! ```text

@@ -150,8 +150,16 @@ impl CollectionCommand {
     }
 }
 
+impl PartialEq for CollectionCommand {
+    fn eq(&self, other: &Self) -> bool {
+        self.name == other.name
+    }
+}
+
+impl Eq for CollectionCommand {}
+
 /// A command and its arguments.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CollectionCall {
     /// The command.
     pub command: &'static CollectionCommand,
@@ -264,11 +272,3 @@ impl CollectionCall {
         Ok(Self { command, arguments })
     }
 }
-
-impl PartialEq for CollectionCall {
-    fn eq(&self, other: &Self) -> bool {
-        (self.command.name, &self.arguments) == (other.command.name, &other.arguments)
-    }
-}
-
-impl Eq for CollectionCall {}

@@ -3,7 +3,7 @@
 //! A small dictionary keeps insertion order and is searched linearly. A large one is ordered by name hash,
 //! which gives fast lookups and scan cursors that stay valid while it changes.
 
-use quorate_base::codec::put_varint;
+use quorate_base::codec::put_bytes;
 
 use super::paged_list::{PagedList, split_item};
 use super::validation::are_distinct;
@@ -168,8 +168,7 @@ fn hash(name: &[u8]) -> u32 {
 
 fn encode_item(name: &[u8], value: &[u8]) -> Vec<u8> {
     let mut item = Vec::with_capacity(name.len() + value.len() + 2);
-    put_varint(&mut item, name.len() as u64);
-    item.extend_from_slice(name);
+    put_bytes(&mut item, name);
     item.extend_from_slice(value);
     item
 }

@@ -438,9 +438,7 @@ fn distance_reply(distance: f64) -> CollectionReply {
 }
 
 fn position_reply(position: GeoPosition) -> CollectionReply {
-    CollectionReply::List(
-        [position.longitude, position.latitude].into_iter().map(CollectionReply::Double).collect(),
-    )
+    CollectionReply::list([position.longitude, position.latitude].map(CollectionReply::Double))
 }
 
 fn geosearch(set: &SortedSet, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {

@@ -71,14 +71,11 @@ fn hincrbyfloat(hash: &mut Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> Co
     })?;
     let sum = decimal_sum(hash.get(field).unwrap_or(b"0"), by).map_err(|error| match error {
         Rejection::NotAFloat => redis_error("hash value is not a float"),
-        error => map_overflow(error),
+        Rejection::Overflow => redis_error("increment would produce NaN or Infinity"),
+        error => error,
     })?;
     hash.insert(field, sum.as_bytes());
     Ok(CollectionReply::Bytes(sum.into()))
-}
-
-fn map_overflow(error: Rejection) -> Rejection {
-    if error == Rejection::Overflow { redis_error("increment would produce NaN or Infinity") } else { error }
 }
 
 fn hget(hash: &Dict, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {

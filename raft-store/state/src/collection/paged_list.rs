@@ -17,7 +17,7 @@ use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 
-use quorate_base::codec::{DecodeError, Decoder, put_varint};
+use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_varint};
 
 /// A page is split when it exceeds this size, unless it contains a single item.
 const PAGE_BYTES_MAX: usize = if cfg!(test) { 40 } else { 1024 };
@@ -175,7 +175,7 @@ impl PagedList {
         let after = &old[start + item_offset(&old[start..], removed)..];
         let mut bytes = Vec::with_capacity(PAGE_BYTES_MAX);
         bytes.extend_from_slice(&old[..start]);
-        added.iter().for_each(|item| put_item(&mut bytes, item));
+        added.iter().for_each(|item| put_bytes(&mut bytes, item));
         // Pushes at one end usually continue there, so split around the new items and leave the full page
         // intact.
         let split_points = is_at_an_end.then_some(start..bytes.len());
@@ -288,7 +288,7 @@ pub(crate) struct PagedListBuilder {
 
 impl PagedListBuilder {
     pub(crate) fn push(&mut self, item: &[u8]) {
-        put_item(&mut self.bytes, item);
+        put_bytes(&mut self.bytes, item);
         self.count += 1;
     }
 
@@ -410,11 +410,6 @@ fn merge_small_pages(pages: &mut Vec<ItemPage>, changed: Range<usize>) {
         }
         at -= 1;
     }
-}
-
-fn put_item(out: &mut Vec<u8>, item: &[u8]) {
-    put_varint(out, item.len() as u64);
-    out.extend_from_slice(item);
 }
 
 fn items_in(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {

@@ -49,6 +49,10 @@ impl CollectionReply {
         elements.into_iter().map(|element| Self::copy(element, budget)).collect()
     }
 
+    pub(super) fn list(elements: impl IntoIterator<Item = Self>) -> Self {
+        Self::List(elements.into_iter().collect())
+    }
+
     /// Returns a count as an integer reply.
     pub fn count(count: usize) -> Self {
         Self::Int(i64::try_from(count).unwrap_or(i64::MAX))

@@ -68,9 +68,7 @@ fn sismember(set: &Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandRes
 }
 
 fn smismember(set: &Dict, members: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
-    Ok(CollectionReply::List(
-        members.iter().map(|member| CollectionReply::flag(set.contains(member))).collect(),
-    ))
+    Ok(CollectionReply::list(members.iter().map(|member| CollectionReply::flag(set.contains(member)))))
 }
 
 fn smembers(set: &Dict, _: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {

@@ -7,13 +7,12 @@ use quorate_base::limits::VALUE_BYTES_CEILING;
 
 use super::edit::uncompressed_value;
 use super::{
-    Access, CommandCodec, CommandKind, Condition, Content, Expiry, Growth, Rejection, Reply, content,
-    put_content,
+    Access, CommandCodec, CommandKind, Condition, Content, Growth, Rejection, Reply, content, put_content,
 };
-use crate::map::{Change, FoundRecord, KeyLocation, RecordValue, TtlMap};
+use crate::map::{FoundRecord, KeyLocation, RecordValue, TtlMap};
 
 /// Append bytes to a value. The deadline and content type are preserved, except that text which is no longer
-/// UTF-8 becomes octets. A new key gets the deadline of [`Expiry::Default`].
+/// UTF-8 becomes octets. A new key gets the deadline of [`super::Expiry::Default`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Append {
     /// The key.
@@ -70,17 +69,10 @@ impl CommandKind for Append {
             return Err(Rejection::TooLarge);
         }
         let decompressed = before.len().saturating_sub(current.map_or(0, |found| found.value().len()));
-        let change = Change {
-            content: &content,
-            value: RecordValue::Owned([&before[..], &self.suffix].concat().into()),
-            deadline: map.keyspace.deadline(at, Expiry::Keep, current.map(|found| found.record.stamp)),
-            created: current.is_none(),
-            created_ms: current.map_or(map.time_ms(), |found| found.record.stamp.created_ms),
-            modified_ms: map.time_ms(),
-            is_lock: false,
-        };
+        let value = RecordValue::Owned([&before[..], &self.suffix].concat().into());
+        let stamp = current.map(|found| found.record.stamp);
         map.budget.charge_growth(decompressed)?;
-        map.write(at, change).map(Reply::Written)
+        map.write_value(at, stamp, &content, value).map(Reply::Written)
     }
 }
 

@@ -4,11 +4,9 @@
 use quorate_base::codec::{DecodeError, Decoder};
 use quorate_base::key::Key;
 
-use super::{
-    Access, CommandCodec, CommandKind, Condition, Content, Expiry, Growth, Rejection, Reply, key, put_key,
-};
+use super::{Access, CommandCodec, CommandKind, Condition, Content, Growth, Rejection, Reply, key, put_key};
 use crate::collection::CollectionCall;
-use crate::map::{Change, KeyLocation, RecordValue, TtlMap};
+use crate::map::{KeyLocation, RecordValue, TtlMap};
 
 /// Execute a command on a key's collection ([`Reply::Collection`]). A missing key counts as an empty
 /// collection. The deadline is preserved. The version changes only if the collection does.
@@ -63,17 +61,7 @@ impl CommandKind for OnCollection {
                 map.keyspace.delete(at);
             }
         } else if is_changed {
-            let now_ms = map.time_ms();
-            let change = Change {
-                content: &Content::Collection(after),
-                value: RecordValue::NONE,
-                deadline: map.keyspace.deadline(at, Expiry::Keep, stamp),
-                created: stamp.is_none(),
-                created_ms: stamp.map_or(now_ms, |stamp| stamp.created_ms),
-                modified_ms: now_ms,
-                is_lock: false,
-            };
-            map.write(at, change)?;
+            map.write_value(at, stamp, &Content::Collection(after), RecordValue::NONE)?;
         }
         Ok(Reply::Collection(reply.encode()))
     }

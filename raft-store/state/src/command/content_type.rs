@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes};
 use quorate_base::limits::CONTENT_TYPE_BYTES_MAX;
 
-use super::tags::{Tags, put_tags, tags};
+use super::tags::{Tags, tags};
 use super::{Rejection, uncompressed_len};
 use crate::collection::Collection;
 
@@ -129,7 +129,7 @@ pub fn put_content(out: &mut Vec<u8>, content: &Content) {
     }
     if let Some(tags) = content.tags() {
         out.push(TAGGED);
-        put_tags(out, tags);
+        put_bytes(out, tags.as_bytes());
     }
     out.push(content.tag());
     if let Some(media) = content.media() {

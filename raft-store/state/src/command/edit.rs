@@ -4,8 +4,8 @@ use std::borrow::Cow;
 
 use quorate_base::limits::VALUE_BYTES_CEILING;
 
-use super::{Content, Expiry, Rejection, Written};
-use crate::map::{Change, FoundRecord, KeyLocation, RecordValue, Stamp, TtlMap};
+use super::{Content, Rejection, Written};
+use crate::map::{FoundRecord, KeyLocation, RecordValue, Stamp, TtlMap};
 
 /// A string value that is being modified.
 #[derive(Debug)]
@@ -60,16 +60,6 @@ impl ValueEdit {
             Content::Json => Content::Octets,
             other => other,
         });
-        let now_ms = map.time_ms();
-        let change = Change {
-            content: &content,
-            value: RecordValue::Owned(self.bytes.into()),
-            deadline: map.keyspace.deadline(at, Expiry::Keep, self.current),
-            created: self.current.is_none(),
-            created_ms: self.current.map_or(now_ms, |stamp| stamp.created_ms),
-            modified_ms: now_ms,
-            is_lock: false,
-        };
-        map.write(at, change)
+        map.write_value(at, self.current, &content, RecordValue::Owned(self.bytes.into()))
     }
 }

@@ -1,6 +1,4 @@
 //! The commands that add to an integer or to a decimal number.
-//!
-//! `incr`: increments a signed 64-bit integer stored as decimal text, like Redis's `INCRBY`.
 
 use std::borrow::Cow;
 
@@ -9,11 +7,11 @@ use quorate_base::codec::byte_string;
 use quorate_base::key::Key;
 use serde::{Deserialize, Serialize};
 
-use super::{Access, CommandKind, Condition, Content, Expiry, Growth, Rejection, Reply, Written, decimal};
-use crate::map::{Change, FoundRecord, KeyLocation, RecordValue, TtlMap};
+use super::{Access, CommandKind, Condition, Content, Growth, Rejection, Reply, Written, decimal};
+use crate::map::{FoundRecord, KeyLocation, RecordValue, TtlMap};
 
 /// Increment an integer. The content type and deadline are preserved. A new key is JSON and gets the deadline
-/// of [`Expiry::Default`].
+/// of [`super::Expiry::Default`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Incr {
     /// The key.
@@ -52,16 +50,9 @@ impl CommandKind for Incr {
         let at = KeyLocation::of(&self.key);
         let current = map.admit_string(at, self.condition)?;
         let text = Bytes::from(self.sum(current)?.to_string());
-        let change = Change {
-            content: &current.map_or(Content::Json, |found| found.record.uncompressed_content()),
-            value: RecordValue::Borrowed(&text),
-            deadline: map.keyspace.deadline(at, Expiry::Keep, current.map(|found| found.record.stamp)),
-            created: current.is_none(),
-            created_ms: current.map_or(map.time_ms(), |found| found.record.stamp.created_ms),
-            modified_ms: map.time_ms(),
-            is_lock: false,
-        };
-        let written = map.write(at, change)?;
+        let content = current.map_or(Content::Json, |found| found.record.uncompressed_content());
+        let stamp = current.map(|found| found.record.stamp);
+        let written = map.write_value(at, stamp, &content, RecordValue::Borrowed(&text))?;
         Ok(Reply::Written(Written { value: Some(text), ..written }))
     }
 }
@@ -75,7 +66,7 @@ pub(crate) fn parse_integer(text: &[u8]) -> Option<i64> {
 }
 
 /// Add to a decimal number. An absent key counts as zero. The content and the deadline stay; a new key is
-/// JSON and gets the deadline of [`Expiry::Default`]. The reply is [`Reply::Written`] with the sum as text, or the command is rejected
+/// JSON and gets the deadline of [`super::Expiry::Default`]. The reply is [`Reply::Written`] with the sum as text, or the command is rejected
 /// with [`Rejection::NotAFloat`] or [`Rejection::Overflow`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IncrFloat {
@@ -107,17 +98,9 @@ impl CommandKind for IncrFloat {
         let current = map.admit_string(at, Condition::None)?;
         let start = current.as_ref().map_or(Ok(Cow::Borrowed(&b"0"[..])), FoundRecord::uncompressed)?;
         let text = Bytes::from(decimal::sum(&start, &self.by)?);
-        let (stamp, now_ms) = (current.map(|found| found.record.stamp), map.time_ms());
-        let change = Change {
-            content: &current.map_or(Content::Json, |found| found.record.uncompressed_content()),
-            value: RecordValue::Borrowed(&text),
-            deadline: map.keyspace.deadline(at, Expiry::Keep, stamp),
-            created: stamp.is_none(),
-            created_ms: stamp.map_or(now_ms, |stamp| stamp.created_ms),
-            modified_ms: now_ms,
-            is_lock: false,
-        };
-        let written = map.write(at, change)?;
+        let content = current.map_or(Content::Json, |found| found.record.uncompressed_content());
+        let stamp = current.map(|found| found.record.stamp);
+        let written = map.write_value(at, stamp, &content, RecordValue::Borrowed(&text))?;
         Ok(Reply::Written(Written { value: Some(text), ..written }))
     }
 }

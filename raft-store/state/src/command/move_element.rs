@@ -29,16 +29,8 @@ pub struct MoveElement {
 }
 
 /// A command whose only argument is the element to add.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PushCommand(pub &'static CollectionCommand);
-
-impl PartialEq for PushCommand {
-    fn eq(&self, other: &Self) -> bool {
-        self.0.name == other.0.name
-    }
-}
-
-impl Eq for PushCommand {}
 
 impl MoveElement {
     /// Returns the command that pops the element.

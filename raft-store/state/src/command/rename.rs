@@ -1,6 +1,4 @@
 //! `rename` and `copy`: give the value of one key to another.
-//!
-//! `rename`: moves a value to another key of the same group, like Redis's `RENAME` and `RENAMENX`.
 
 use quorate_base::key::Key;
 use serde::{Deserialize, Serialize};
@@ -96,16 +94,8 @@ impl CommandKind for Copy {
             return Err(Rejection::ConditionNotMet);
         }
         map.budget.charge(entry.uncompressed_bytes())?;
-        let now_ms = map.time_ms();
-        let change = Change {
-            content: &entry.content,
-            value: RecordValue::Owned(entry.value),
-            deadline: entry.deadline,
-            created: replaced.is_none(),
-            created_ms: replaced.map_or(now_ms, |stamp| stamp.created_ms),
-            modified_ms: now_ms,
-            is_lock: false,
-        };
+        let value = RecordValue::Owned(entry.value);
+        let change = Change::new(&entry.content, value, replaced, entry.deadline, map.time_ms());
         map.write(to, change).map(Reply::Written)
     }
 }

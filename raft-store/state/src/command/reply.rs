@@ -235,8 +235,7 @@ fn decompress_reply(reply: &mut Reply) -> Result<(), DecodeError> {
 /// Encodes the replies to a command batch.
 pub fn put_replies(out: &mut Vec<u8>, replies: &Replies) {
     put_u64(out, replies.time_ms);
-    put_varint(out, replies.replies.len() as u64);
-    replies.replies.iter().for_each(|reply| put_reply(out, reply));
+    put_all(out, &replies.replies);
 }
 
 /// Decodes the replies to a command batch.

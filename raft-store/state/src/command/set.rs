@@ -30,15 +30,9 @@ impl Set {
     /// Returns the change that the command makes to its key at group time `now_ms`. `current` is the stamp of
     /// the visible entry, if there is one.
     pub(crate) fn change(&self, current: Option<Stamp>, deadline: Option<u64>, now_ms: u64) -> Change<'_> {
-        Change {
-            content: &self.content,
-            value: RecordValue::Borrowed(&self.value),
-            deadline,
-            created: current.is_none(),
-            created_ms: current.map_or(now_ms, |stamp| stamp.created_ms),
-            modified_ms: now_ms,
-            is_lock: self.condition == Condition::Absent,
-        }
+        let change =
+            Change::new(&self.content, RecordValue::Borrowed(&self.value), current, deadline, now_ms);
+        Change { is_lock: self.condition == Condition::Absent, ..change }
     }
 
     /// Returns whether the command succeeds whatever the map contains, provided that the group owns the slot.

@@ -1,6 +1,4 @@
 //! The commands that overwrite part of a value: a byte range or one bit.
-//!
-//! `set_range`: overwrites a byte range of a value, like Redis's `SETRANGE`.
 
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};

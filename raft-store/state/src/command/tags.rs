@@ -1,7 +1,7 @@
 //! Cache tags on values. Invalidating a tag invalidates all values that have it.
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes};
+use quorate_base::codec::{DecodeError, Decoder};
 use quorate_base::limits::TAGS_BYTES_MAX;
 
 /// The tags of a value: sorted, unique, and 1 to 255 bytes each.
@@ -76,11 +76,7 @@ pub(crate) fn are_tags(all: &[u8]) -> bool {
     (1..=TAGS_BYTES_MAX).contains(&all.len()) && len == all.len() && in_order && !tags[0].is_empty()
 }
 
-pub(super) fn put_tags(out: &mut Vec<u8>, Tags(all): &Tags) {
-    put_bytes(out, all);
-}
-
-/// Decodes the output of [`put_tags`]. Invalid tags are rejected later, when the command is applied.
+/// Decodes length-prefixed tags. Invalid tags are rejected later, when the command is applied.
 pub(super) fn tags(input: &mut Decoder) -> Result<Tags, DecodeError> {
     let all = input.bytes()?;
     if all.is_empty() { Err(DecodeError::Invalid("tags")) } else { Ok(Tags(all)) }

@@ -15,7 +15,9 @@ use super::migration::source::finish_release;
 use super::record::{RecordValue, Stamp};
 use super::{Entry, EventClass, KeyLocation, KeyView, TtlMap, revoke_fill_lease, used_slots};
 use crate::budget::ReplyBudget;
-use crate::command::{Command, CommandBatch, Condition, Content, Rejection, Replies, Reply, TxnId, Written};
+use crate::command::{
+    Command, CommandBatch, Condition, Content, Expiry, Rejection, Replies, Reply, TxnId, Written,
+};
 
 /// The new state that a write gives a key.
 pub(crate) struct Change<'a> {
@@ -29,6 +31,22 @@ pub(crate) struct Change<'a> {
     pub(crate) modified_ms: u64,
     /// Whether the entry is probably a client's distributed lock. Ignored unless it has a deadline.
     pub(crate) is_lock: bool,
+}
+
+impl<'a> Change<'a> {
+    /// Creates the change that writes a value at group time `now_ms`. `current` is the stamp of the key's
+    /// visible entry, whose creation time is kept.
+    pub(crate) fn new(
+        content: &'a Content,
+        value: RecordValue<'a>,
+        current: Option<Stamp>,
+        deadline: Option<u64>,
+        now_ms: u64,
+    ) -> Self {
+        let created = current.is_none();
+        let created_ms = current.map_or(now_ms, |stamp| stamp.created_ms);
+        Self { content, value, deadline, created, created_ms, modified_ms: now_ms, is_lock: false }
+    }
 }
 
 impl TtlMap {
@@ -174,16 +192,23 @@ impl TtlMap {
         let is_lock = is_lock && deadline.is_some();
         revoke_fill_lease(&mut self.keyspace, at);
         if created {
-            self.events.emit(at, EventClass::New, "new");
+            self.events.emit(at.key, EventClass::New, "new");
         }
-        self.keyspace.put(
-            at,
-            &Stamp { version, deadline, created_ms, modified_ms, is_lock },
-            content,
-            value,
-            created,
-        );
+        let stamp = Stamp { version, deadline, created_ms, modified_ms, is_lock };
+        self.keyspace.put(at, &stamp, content, value, created);
         Ok(Written { version, created, deadline, value: None, len: len as u64 })
+    }
+
+    /// Writes a key's value and keeps its deadline. `current` is the stamp of its visible entry.
+    pub(crate) fn write_value(
+        &mut self,
+        at: KeyLocation<'_>,
+        current: Option<Stamp>,
+        content: &Content,
+        value: RecordValue<'_>,
+    ) -> Result<Written, Rejection> {
+        let deadline = self.keyspace.deadline(at, Expiry::Keep, current);
+        self.write(at, Change::new(content, value, current, deadline, self.time_ms()))
     }
 
     /// Gives a key another deadline and a new version. `current` is its visible entry.

@@ -9,8 +9,7 @@ use super::page::{LOADED_EXTRA_BYTES_MAX, PAGE_BYTES_MAX, PageBuilder};
 use super::record::{LargeValue, Record, RecordValue};
 use super::slots::Slots;
 use super::table::SlotTable;
-use super::usage;
-use super::usage::UsageByNamespace;
+use super::usage::{self, UsageByNamespace};
 
 /// A page is closed before it grows past this, so that the first writes to a loaded map do not have to split
 /// it.

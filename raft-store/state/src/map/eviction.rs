@@ -48,7 +48,7 @@ impl TtlMap {
                 return self.keyspace.remove_unlocked(KeyLocation::of(&key));
             }
             self.keyspace.evict(KeyLocation::of(&key));
-            self.events.emit(KeyLocation::of(&key), EventClass::Evicted, "evicted");
+            self.events.emit(&key, EventClass::Evicted, "evicted");
         }
     }
 }

@@ -69,7 +69,7 @@ fn remove_expired_item(
     let key = KeyRef { namespace, user_key };
     keyspace.remove_expired(KeyLocation { slot, hash, key });
     if keyspace.owns(slot) {
-        events.emit(KeyLocation { slot, hash, key }, EventClass::Expired, "expired");
+        events.emit(key, EventClass::Expired, "expired");
     }
 }
 

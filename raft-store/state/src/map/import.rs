@@ -67,7 +67,7 @@ impl TtlMap {
         {
             revoke_fill_lease(&mut self.keyspace, at);
             if !exists {
-                self.events.emit(at, EventClass::New, "new");
+                self.events.emit(at.key, EventClass::New, "new");
             }
             load.put(&mut self.keyspace, at, &stamp, entry, !exists);
             return true;

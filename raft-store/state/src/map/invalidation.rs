@@ -16,11 +16,11 @@ use quorate_base::codec::{DecodeError, Decoder, put_value, put_varint};
 use quorate_base::key::{FILL_LEASES, Key, NamespaceId};
 use quorate_base::limits::{INVALIDATIONS_BYTES_MAX, INVALIDATIONS_MAX};
 use quorate_base::mutant;
-use quorate_base::slot::Slot;
+use quorate_base::slot::{SLOTS, Slot};
 
 use super::{
     ChangeKind, FoundRecord, KeyLocation, KeyRef, KeyView, Keyspace, Position, SlotSet, Transactions,
-    hash_of, put_slot_set, slot_set,
+    put_slot_set, slot_set,
 };
 use crate::command::{
     Condition, Content, ImportInvalidations, Invalidate, Invalidation, Rejection, Tags, Victim,
@@ -143,9 +143,7 @@ impl InvalidationTable {
         }
         *self = others;
     }
-}
 
-impl InvalidationTable {
     /// Makes all entries that these invalidations cover invisible.
     pub(crate) fn invalidate(
         &mut self,
@@ -230,21 +228,16 @@ impl KeyView<'_> {
     /// Scans the next `limit` entries and returns those that are invalidated, with the position to resume
     /// from if there are more.
     pub fn invalidated_keys(&self, from: Position, limit: usize) -> (Vec<Victim>, Option<Position>) {
-        let (mut found, mut remaining) = (Vec::new(), limit);
-        let tables = self.keyspace.slots().tables().filter(|(slot, _)| *slot >= from.slot);
-        for (slot, table) in tables.filter(|(slot, _)| self.keyspace.owns(*slot)) {
-            let hash = if slot == from.slot { from.hash } else { 0 };
-            let mut last = None;
-            for entry in table.iter_from(hash) {
-                let position = Position { slot, hash: hash_of(entry.record.key) };
-                if remaining == 0 && last != Some(position) {
-                    return (found, Some(position));
-                }
-                remaining = remaining.saturating_sub(1);
-                last = Some(position);
-                if self.invalidations.covers(&entry, slot) {
-                    found.push(Victim { position, version: entry.record.stamp.version });
-                }
+        let (mut found, mut remaining, mut last) = (Vec::new(), limit, None);
+        let slots = (from.slot..SLOTS).filter(|slot| self.keyspace.owns(*slot));
+        for (position, entry) in self.keyspace.slots().entries(slots, from) {
+            if remaining == 0 && last != Some(position) {
+                return (found, Some(position));
+            }
+            remaining = remaining.saturating_sub(1);
+            last = Some(position);
+            if self.invalidations.covers(&entry, position.slot) {
+                found.push(Victim { position, version: entry.record.stamp.version });
             }
         }
         (found, None)

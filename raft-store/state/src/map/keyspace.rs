@@ -23,7 +23,7 @@ use crate::command::Content;
 const EXPIRY_REBUILD_DIVISOR: usize = 16;
 
 /// The entries of a group, its clock and version counter, and the slots that it owns.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Keyspace {
     header: MapHeader,
     slots: Slots,
@@ -38,7 +38,7 @@ pub struct Keyspace {
 }
 
 /// The replicated state of a keyspace besides its entries.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct MapHeader {
     /// Group time: the largest leader time of all applied entries, ms.
     pub(crate) time_ms: u64,
@@ -58,16 +58,7 @@ pub(crate) struct MapHeader {
 
 impl MapHeader {
     pub(crate) fn owning(owned: SlotSet) -> Self {
-        Self {
-            time_ms: 0,
-            wall_ms: 0,
-            version: 0,
-            expired_total: 0,
-            evicted_total: 0,
-            epoch: 0,
-            owned,
-            ttl_policies: TtlPolicies::new(),
-        }
+        Self { owned, ..Self::default() }
     }
 }
 
@@ -118,15 +109,7 @@ pub(super) type DeadlineChange<'a> = (KeyLocation<'a>, Option<u64>, Option<u64>)
 
 impl Keyspace {
     pub(super) fn new(header: MapHeader, slots: Slots, expiry_index: ExpiryIndex) -> Self {
-        Self {
-            header,
-            slots,
-            expiry_index,
-            dropped: Vec::new(),
-            scratch: Vec::new(),
-            dirty_keys: DirtyKeys::default(),
-            change_feed: ChangeFeed::default(),
-        }
+        Self { header, slots, expiry_index, ..Self::default() }
     }
 
     pub(super) fn header(&self) -> &MapHeader {
@@ -163,10 +146,6 @@ impl Keyspace {
 
     pub(super) fn version(&self) -> u64 {
         self.header.version
-    }
-
-    pub(super) fn next_deadline(&self) -> Option<u64> {
-        self.expiry_index.next_deadline()
     }
 
     pub(super) fn stats(&self) -> MapStats {
@@ -224,9 +203,7 @@ impl Keyspace {
         let expired = self.find(at).map(|found| found.record.stamp.version);
         self.slots.tombstone_version(at.slot).max(expired.unwrap_or(0))
     }
-}
 
-impl Keyspace {
     /// Advances group time, which never goes back. A late entry from a deposed leader changes neither group
     /// time nor the wall clock.
     pub(super) fn advance(&mut self, time_ms: u64, wall_ms: u64) {
@@ -274,9 +251,7 @@ impl Keyspace {
         head.epoch += 1;
         head.epoch
     }
-}
 
-impl Keyspace {
     /// Stores an entry. If the key counts as created but replaces an entry, that entry was expired and not
     /// removed yet.
     pub(super) fn put(
@@ -390,9 +365,7 @@ impl Keyspace {
     pub(super) fn into_dropped(mut self) -> Dropped {
         Dropped { tables: SlotSet::all().iter().filter_map(|slot| self.slots.take(slot)).collect() }
     }
-}
 
-impl Keyspace {
     /// Takes up to `max` expired items out of the expiry index. The caller must pass the key of each to
     /// [`Self::remove_expired`].
     pub(super) fn take_expired(&mut self, max: usize) -> Vec<ExpiryItem> {
@@ -426,9 +399,7 @@ impl Keyspace {
         let deadline = self.find(at)?.record.stamp.deadline?;
         Some(ExpiryItem::new(deadline, at.slot, at.hash))
     }
-}
 
-impl Keyspace {
     pub(super) fn dirty_keys(&mut self) -> &mut DirtyKeys {
         &mut self.dirty_keys
     }

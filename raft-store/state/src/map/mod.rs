@@ -97,7 +97,7 @@ use crate::budget::ReplyBudget;
 /// The replicated state of one group: the composition of the parts that a log entry is applied to.
 ///
 /// Commands use the parts directly. Other crates get read-only access, so only the log changes the state.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct TtlMap {
     pub(crate) keyspace: Keyspace,
     pub(crate) txns: Transactions,
@@ -118,18 +118,6 @@ pub struct FrozenMap {
     pub(crate) invalidations: InvalidationTable,
 }
 
-impl FrozenMap {
-    fn owning(owned: SlotSet) -> Self {
-        Self {
-            header: MapHeader::owning(owned),
-            slots: Slots::default(),
-            txns: Transactions::default(),
-            incoming: IncomingMigration::default(),
-            invalidations: InvalidationTable::default(),
-        }
-    }
-}
-
 /// Returns the slots that may have entries: the owned ones, and those migrating in or out.
 pub(crate) fn used_slots(owned: &SlotSet, txns: &Transactions, incoming: &IncomingMigration) -> SlotSet {
     let migrating = txns.outgoing_slots().chain(incoming.slots());
@@ -139,12 +127,13 @@ pub(crate) fn used_slots(owned: &SlotSet, txns: &Transactions, incoming: &Incomi
 impl TtlMap {
     /// Creates an empty map that owns no slot.
     pub fn new() -> Self {
-        Self::from_frozen(FrozenMap::owning(SlotSet::none()))
+        Self::default()
     }
 
     /// Creates an empty map that owns every slot, as the meta group's map does.
     pub fn owning_all() -> Self {
-        Self::from_frozen(FrozenMap::owning(SlotSet::all()))
+        let header = MapHeader::owning(SlotSet::all());
+        Self { keyspace: Keyspace::new(header, Slots::default(), ExpiryIndex::default()), ..Self::default() }
     }
 
     /// Restores a map from a frozen copy, rebuilding the expiry index.
@@ -259,7 +248,7 @@ impl TtlMap {
 
     /// Returns the earliest deadline of all entries, expired or not.
     pub fn next_deadline(&self) -> Option<u64> {
-        self.keyspace.next_deadline()
+        self.keyspace.expiry_index().next_deadline()
     }
 
     /// Returns the number of entries, including expired ones that are not removed yet.
@@ -311,11 +300,5 @@ impl TtlMap {
     /// Takes all entries out of the map, to free them.
     pub fn into_dropped(self) -> Dropped {
         self.keyspace.into_dropped()
-    }
-}
-
-impl Default for TtlMap {
-    fn default() -> Self {
-        Self::new()
     }
 }

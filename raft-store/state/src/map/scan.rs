@@ -17,7 +17,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::leaf::FoundRecord;
-use super::{Entry, KeyHash, KeyView, SlotTable, Usage, hash_of};
+use super::{Entry, KeyHash, KeyView, Slots, Usage, hash_of};
 
 /// A range of slots: the first and the last one.
 pub type SlotSpan = (Slot, Slot);
@@ -135,8 +135,8 @@ impl<'a> KeyView<'a> {
             return None;
         }
         let mut builder = ScanPageBuilder::default();
-        let entries = self.entries_of(&request.slots, request.from);
-        for (position, found) in entries {
+        let slots = request.slots.iter().flat_map(|&(first, last)| first.max(request.from.slot)..=last);
+        for (position, found) in self.keyspace.slots().entries(slots, request.from) {
             if builder.is_full_before(position, request, &found) {
                 builder.page.next = Some(position);
                 break;
@@ -176,36 +176,31 @@ impl<'a> KeyView<'a> {
             found.record.key.namespace < IDEMPOTENCY_RECORDS && self.is_alive(found)
         };
         let slots = (from.slot..=last).filter(move |slot| self.keyspace.owns(*slot));
-        let tables = slots.filter_map(move |slot| Some((slot, self.keyspace.slots().table(slot)?)));
-        tables
-            .flat_map(move |(slot, table)| entries_from(slot, table, from))
-            .filter(move |(_, found)| is_clients(found))
+        self.keyspace.slots().entries(slots, from).filter(move |(_, found)| is_clients(found))
     }
 
     fn owns(&self, slots: &[SlotSpan]) -> bool {
         let owned = self.keyspace.owned();
         slots.iter().all(|&(first, last)| last < SLOTS && (first..=last).all(|slot| owned.contains(slot)))
     }
-
-    /// Returns the entries in these slots from a position on, each with its own position.
-    fn entries_of(
-        &self,
-        slots: &[SlotSpan],
-        from: Position,
-    ) -> impl Iterator<Item = (Position, FoundRecord<'_>)> {
-        let slots = slots.iter().flat_map(move |&(first, last)| first.max(from.slot)..=last);
-        let tables = slots.filter_map(|slot| Some((slot, self.keyspace.slots().table(slot)?)));
-        tables.flat_map(move |(slot, table)| entries_from(slot, table, from))
-    }
 }
 
-fn entries_from(
-    slot: Slot,
-    table: &SlotTable,
-    from: Position,
-) -> impl Iterator<Item = (Position, FoundRecord<'_>)> {
-    let hash = if slot == from.slot { from.hash } else { 0 };
-    table.iter_from(hash).map(move |found| (Position { slot, hash: hash_of(found.record.key) }, found))
+impl Slots {
+    /// Returns the entries in these slots from a position on, each with its own position. No slot may come
+    /// before that of `from`.
+    pub(super) fn entries(
+        &self,
+        slots: impl Iterator<Item = Slot>,
+        from: Position,
+    ) -> impl Iterator<Item = (Position, FoundRecord<'_>)> {
+        let tables = slots.filter_map(move |slot| Some((slot, self.table(slot)?)));
+        tables.flat_map(move |(slot, table)| {
+            let hash = if slot == from.slot { from.hash } else { 0 };
+            table
+                .iter_from(hash)
+                .map(move |found| (Position { slot, hash: hash_of(found.record.key) }, found))
+        })
+    }
 }
 
 impl ScanRequest {

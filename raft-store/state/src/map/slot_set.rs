@@ -82,6 +82,12 @@ impl SlotSet {
     }
 }
 
+impl Default for SlotSet {
+    fn default() -> Self {
+        Self::none()
+    }
+}
+
 /// Encodes the words of the bitmap without trailing zeros, so that the empty set takes one byte.
 impl Serialize for SlotSet {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {

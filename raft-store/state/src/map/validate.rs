@@ -13,10 +13,8 @@ impl TtlMap {
     /// violation.
     pub fn validate(&self) -> Result<(), &'static str> {
         // Looking through all slots takes longer than everything else here, so it is done once.
-        let (tables, used): (Vec<_>, _) = (
-            self.keyspace.slots().tables().collect(),
-            used_slots(self.keyspace.owned(), &self.txns, &self.incoming),
-        );
+        let tables: Vec<_> = self.keyspace.slots().tables().collect();
+        let used = used_slots(self.keyspace.owned(), &self.txns, &self.incoming);
         tables.iter().try_for_each(|(slot, table)| self.validate_table(*slot, table))?;
         self.keyspace.expiry_index().validate()?;
         let head = self.keyspace.header();

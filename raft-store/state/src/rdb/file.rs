@@ -7,7 +7,7 @@ use bytes::{Buf, Bytes};
 use quorate_base::codec::{DecodeError, Decoder};
 
 use super::strings::{number, skip_string, string};
-use super::{DecodeBudget, FieldDeadlines, RdbValue, field_ttl, skip, update_checksum};
+use super::{DecodeBudget, FieldDeadlines, RdbValue, skip, update_checksum};
 
 /// A key in an RDB file.
 #[derive(Debug, Clone, PartialEq)]
@@ -141,9 +141,8 @@ impl RdbReader {
                     let read = self.rest.split_to(self.rest.len() - input.remaining());
                     self.offset += read.len() as u64;
                     (self.checksum, self.retry_at_bytes) = (update_checksum(self.checksum, &read), 0);
-                    match item {
-                        Some(item) => return Ok(Some(item)),
-                        None => continue,
+                    if item.is_some() {
+                        return Ok(item);
                     }
                 }
                 Err(DecodeError::UnexpectedEnd { .. }) => {
@@ -222,22 +221,12 @@ impl RdbReader {
             }
             let (mut encoded, database) = (input.clone(), self.database);
             skip::value(value_type, self.is_valkey, input)?;
-            let decoded = match field_ttl::read(value_type, self.is_valkey, &mut encoded) {
-                Ok(Some(hash)) => Ok(hash),
-                Ok(None) => RdbValue::read(value_type, &mut encoded).map(|value| (value, Vec::new())),
-                Err(error) => Err(error),
-            };
-            let (value, field_deadlines) = match decoded {
-                Ok(decoded) => decoded,
-                Err(error) => return Ok(Some(RdbItem::Invalid { database, key, error })),
-            };
-            return Ok(Some(RdbItem::Key(Box::new(RdbKey {
-                database,
-                key,
-                value,
-                deadline_ms,
-                field_deadlines,
-            }))));
+            return Ok(Some(match RdbValue::read_with_fields(value_type, self.is_valkey, &mut encoded) {
+                Ok((value, field_deadlines)) => {
+                    RdbItem::Key(Box::new(RdbKey { database, key, value, deadline_ms, field_deadlines }))
+                }
+                Err(error) => RdbItem::Invalid { database, key, error },
+            }));
         }
     }
 

@@ -99,14 +99,21 @@ impl RdbValue {
     pub fn load_with_fields(dump: &Bytes) -> Result<(Self, FieldDeadlines), DumpError> {
         let mut input = verify_footer(dump)?;
         let value_type = input.u8()?;
-        let found =
-            match field_ttl::read(value_type, dump[dump.len() - FOOTER_BYTES] >= VALKEY_VERSION, &mut input)?
-            {
-                Some(found) => found,
-                None => (Self::read(value_type, &mut input)?, FieldDeadlines::new()),
-            };
+        let is_valkey = dump[dump.len() - FOOTER_BYTES] >= VALKEY_VERSION;
+        let found = Self::read_with_fields(value_type, is_valkey, &mut input)?;
         input.finish()?;
         Ok(found)
+    }
+
+    fn read_with_fields(
+        value_type: u8,
+        is_valkey: bool,
+        input: &mut Decoder,
+    ) -> Result<(Self, FieldDeadlines), DecodeError> {
+        match field_ttl::read(value_type, is_valkey, input)? {
+            Some(found) => Ok(found),
+            None => Ok((Self::read(value_type, input)?, FieldDeadlines::new())),
+        }
     }
 
     /// Decodes a value of the given RDB type.

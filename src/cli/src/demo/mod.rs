@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use data_dir::DemoDir;
 use plan::DemoPlan;
-use processes::{Children, NodeExit};
+use processes::Children;
 use quorate_base::NodeId;
 use quorate_net::tls::Dialer;
 use tokio::signal::unix::{SignalKind, signal};
@@ -145,23 +145,14 @@ async fn watch(plan: &DemoPlan, children: &mut Children, output: &mut Output) ->
     let mut status = StatusLine::new(plan, QUERY_TIMEOUT, dialer(plan)?);
     loop {
         for death in children.reap() {
-            report(plan, &death, &status, output)?;
+            status.clear();
+            output.line(&text::death(plan, &death))?;
         }
         tokio::select! {
             _ = deaths.recv() => {}
             _ = ticks.tick() => status.refresh().await,
         }
     }
-}
-
-fn report(
-    plan: &DemoPlan,
-    death: &NodeExit,
-    status: &StatusLine,
-    output: &mut Output,
-) -> Result<(), Failure> {
-    status.clear();
-    Ok(output.line(&text::death(plan, death))?)
 }
 
 /// Returns the nodes that still accept connections after the demo has stopped its children. The user has

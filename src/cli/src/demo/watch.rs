@@ -3,14 +3,12 @@
 
 use std::time::Duration;
 
-use hyper::Method;
 use quorate_common::api_types::{ClusterView, GroupSummary, GroupView};
 use quorate_net::tls::Dialer;
 use tokio::time::Instant;
 
 use super::plan::DemoPlan;
 use crate::client::{ApiClient, CliRequest};
-use crate::error::Subject;
 use crate::output::{on_terminal, stderr};
 use crate::status;
 
@@ -23,7 +21,7 @@ const WRITES_METRICS: [&str; 2] = [
 const GROUPS_NAMED_MAX: usize = 12;
 
 pub(super) async fn is_ready(client: &ApiClient) -> bool {
-    client.call(CliRequest::new(Method::GET, "/readyz", Subject::Cluster)).await.is_ok()
+    client.call(CliRequest::get("/readyz")).await.is_ok()
 }
 
 /// A line that each update overwrites.
@@ -64,8 +62,8 @@ impl StatusLine {
     }
 
     async fn keys(&self) -> Option<u64> {
-        let request = CliRequest::new(Method::GET, "/v1/cluster/groups", Subject::Cluster);
-        let groups: Vec<GroupView> = self.any.call(request).await.ok()?.rows("groups").ok()?;
+        let response = self.any.call(CliRequest::get("/v1/cluster/groups")).await.ok()?;
+        let groups: Vec<GroupView> = response.rows("groups").ok()?;
         // The entries of the meta group are not the user's.
         groups.iter().filter(|group| group.summary.id != 0).map(|group| group.items).sum()
     }
@@ -74,7 +72,7 @@ impl StatusLine {
     async fn rate(&mut self) -> Option<f64> {
         let mut total = None;
         for client in &self.each {
-            let response = client.call(CliRequest::new(Method::GET, "/metrics", Subject::Cluster)).await;
+            let response = client.call(CliRequest::get("/metrics")).await;
             let writes = response.ok().and_then(|response| counter(&String::from_utf8_lossy(&response.body)));
             total = total.into_iter().chain(writes).reduce(|a, b| a + b);
         }

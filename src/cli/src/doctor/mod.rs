@@ -9,12 +9,11 @@ mod local;
 
 use std::path::PathBuf;
 
-use hyper::Method;
 use quorate_common::api_types::GroupView;
 use serde::Serialize;
 
 use crate::client::{CliRequest, UNREACHABLE};
-use crate::error::{Exit, Failure, Subject};
+use crate::error::{Exit, Failure};
 use crate::output::Format;
 use crate::session::ApiSession;
 use crate::status;
@@ -74,7 +73,7 @@ pub(crate) async fn run(mut session: ApiSession, args: DoctorArgs) -> Result<(),
 
 async fn check_cluster(session: &ApiSession) -> Result<Vec<Finding>, Failure> {
     let view = session.client.call(status::request()).await?.read()?;
-    let groups = CliRequest::new(Method::GET, "/v1/cluster/groups", Subject::Cluster);
+    let groups = CliRequest::get("/v1/cluster/groups");
     let groups: Vec<GroupView> = session.client.call(groups).await?.rows("groups")?;
     Ok(cluster::examine(&view, &groups))
 }

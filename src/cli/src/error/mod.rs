@@ -91,6 +91,10 @@ impl Failure {
         Self::new(Exit::Usage, title, detail)
     }
 
+    pub(crate) fn invalid_response(detail: impl ToString) -> Self {
+        Self::new(Exit::Error, "Invalid response", detail.to_string())
+    }
+
     pub(crate) fn hint(mut self, text: impl Into<String>) -> Self {
         self.hint = Some(Hint::Text(text.into()));
         self

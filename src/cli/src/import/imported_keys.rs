@@ -16,8 +16,8 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use super::psync::ReplicationPosition;
-use crate::client::failure;
-use crate::error::{Exit, Failure, Subject};
+use crate::client::{read_failed, write_failed};
+use crate::error::{Exit, Failure};
 use crate::limits::{IMPORT_LEDGER_CHUNK_BYTES, IMPORT_LEDGER_CHUNK_COST, IMPORT_LEDGER_SLACK};
 
 /// The namespace of all ledgers.
@@ -247,14 +247,6 @@ fn encode(operation: u8, namespace: &str, ids: &[KeyId], bytes_max: usize) -> Ve
         chunks.push(chunk);
     }
     chunks
-}
-
-fn read_failed(error: ClientError) -> Failure {
-    failure(error, false, &Subject::Cluster)
-}
-
-fn write_failed(error: ClientError) -> Failure {
-    failure(error, true, &Subject::Cluster)
 }
 
 fn damaged(key: &str) -> Failure {

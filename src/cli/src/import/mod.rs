@@ -94,7 +94,7 @@ struct Importer<'a> {
 
 pub(crate) async fn run(mut session: ApiSession, args: ImportArgs) -> Result<(), Failure> {
     let started = Instant::now();
-    let target = ImportTarget::new(session.client.inner());
+    let target = ImportTarget { client: session.client.inner() };
     let checker = KeyChecker::new(target.clone(), args.skip_invalid);
     let sender = KeySender::new(&session, args.replace, args.rate);
     let mut importer = Importer { args: &args, target, checker, sender };

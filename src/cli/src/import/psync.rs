@@ -7,7 +7,7 @@ use std::io::{self, Seek, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use parking_lot::Mutex;
 use quorate_redis::protocol::parse::{Limits, Parser};
 use quorate_resp::changed_keys;
@@ -94,9 +94,7 @@ impl ReplicationStream {
             Some(position) => (position.replication_id.as_str(), (position.offset + 1).to_string()),
             None => ("?", "-1".to_owned()),
         };
-        let psync = ["PSYNC", replication_id, &next]
-            .map(|argument| Bytes::copy_from_slice(argument.as_bytes()))
-            .to_vec();
+        let psync = command(&["PSYNC", replication_id, &next]);
         let reply = loop {
             redis.send(std::slice::from_ref(&psync)).await?;
             let reply = next_line(&mut redis).await?;
@@ -189,7 +187,7 @@ async fn receive_dump(redis: &mut RedisConnection) -> Result<NamedTempFile, Fail
             let payload_len = found.unwrap_or(redis.buffer.len().saturating_sub(END_MARK_BYTES));
             file.write_all(&redis.buffer.split_to(payload_len))?;
             if found.is_some() {
-                super::redis::skip(&mut redis.buffer, END_MARK_BYTES);
+                redis.buffer.advance(END_MARK_BYTES);
                 break;
             }
             redis.receive().await?;

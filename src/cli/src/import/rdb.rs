@@ -18,31 +18,28 @@ use crate::error::{Exit, Failure};
 
 const READ_CHUNK_BYTES: usize = 1 << 20;
 
-pub(super) fn for_each_item(
+pub(super) async fn for_each_item(
     path: &Path,
     mut take: impl AsyncFnMut(RdbItem) -> Result<(), Failure>,
-) -> impl Future<Output = Result<(), Failure>> {
-    let path = path.to_owned();
-    async move {
-        let (mut file, mut reader, mut at_eof) = (File::open(&path)?, RdbReader::default(), false);
-        let damaged = |reason: String| {
-            Failure::new(Exit::Error, "The dump cannot be read", format!("{}: {reason}", path.display()))
-        };
-        loop {
-            while let Some(item) = reader.next_item().map_err(|error| damaged(error.to_string()))? {
-                let is_end = item == RdbItem::End;
-                take(item).await?;
-                if is_end {
-                    return Ok(());
-                }
+) -> Result<(), Failure> {
+    let (mut file, mut reader, mut at_eof) = (File::open(path)?, RdbReader::default(), false);
+    let damaged = |reason: String| {
+        Failure::new(Exit::Error, "The dump cannot be read", format!("{}: {reason}", path.display()))
+    };
+    loop {
+        while let Some(item) = reader.next_item().map_err(|error| damaged(error.to_string()))? {
+            let is_end = item == RdbItem::End;
+            take(item).await?;
+            if is_end {
+                return Ok(());
             }
-            let mut chunk = Vec::with_capacity(READ_CHUNK_BYTES);
-            Read::by_ref(&mut file).take(READ_CHUNK_BYTES as u64).read_to_end(&mut chunk)?;
-            match (chunk.is_empty(), at_eof) {
-                (false, _) => reader.push(chunk.into()),
-                (true, false) => (at_eof, ()) = (true, reader.flush()),
-                (true, true) => return Err(damaged("the file is truncated".into())),
-            }
+        }
+        let mut chunk = Vec::with_capacity(READ_CHUNK_BYTES);
+        Read::by_ref(&mut file).take(READ_CHUNK_BYTES as u64).read_to_end(&mut chunk)?;
+        match (chunk.is_empty(), at_eof) {
+            (false, _) => reader.push(chunk.into()),
+            (true, false) => (at_eof, ()) = (true, reader.flush()),
+            (true, true) => return Err(damaged("the file is truncated".into())),
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use percent_encoding::percent_decode_str;
 use quorate_net::tls::Dialer;
@@ -266,8 +266,4 @@ impl RedisReply {
     pub(super) fn text(&self) -> Option<&str> {
         if let Self::Text(text) = self { std::str::from_utf8(text).ok() } else { None }
     }
-}
-
-pub(super) fn skip(buffer: &mut BytesMut, len: usize) {
-    buffer.advance(len);
 }

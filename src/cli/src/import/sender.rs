@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::client::failure;
-use crate::error::{Exit, Failure, Subject};
+use crate::client::write_failed;
+use crate::error::{Exit, Failure};
 use crate::session::ApiSession;
 
 /// Up to this many bytes of keys are buffered and sorted by slot before sending. The cluster ingests adjacent
@@ -221,7 +221,7 @@ impl KeySender {
             let Some(done) = self.in_flight.join_next().await else { return Ok(()) };
             let (done, is_uncertain) = done.map_err(std::io::Error::other)?;
             self.is_uncertain |= is_uncertain;
-            self.count(done.map_err(|error| failure(error, true, &Subject::Cluster))?);
+            self.count(done.map_err(write_failed)?);
         }
         Ok(())
     }

@@ -14,8 +14,8 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::sender::call_with_retries;
-use crate::client::failure;
-use crate::error::{Exit, Failure, NAMESPACE_DEFAULT, Subject};
+use crate::client::read_failed;
+use crate::error::{Exit, Failure, NAMESPACE_DEFAULT};
 
 const NOT_FOUND: u64 = 404;
 const TOO_LARGE: u64 = 413;
@@ -35,10 +35,6 @@ pub(super) struct TargetScan {
 }
 
 impl ImportTarget {
-    pub(super) fn new(client: Client) -> Self {
-        Self { client }
-    }
-
     /// Sends a request that changes nothing. Returns `None` if its namespace does not exist.
     async fn read<T: DeserializeOwned>(&self, request: ApiRequest) -> Result<Option<T>, Failure> {
         let (response, _) = call_with_retries(&self.client, &request.idempotent()).await;
@@ -48,9 +44,9 @@ impl ImportTarget {
             Err(ClientError::NoResponse { endpoint, detail, .. }) => {
                 // The request may be a POST, but it is not a write.
                 let error = ClientError::NoResponse { endpoint, detail, is_write: false };
-                Err(failure(error, false, &Subject::Cluster))
+                Err(read_failed(error))
             }
-            Err(error) => Err(failure(error, false, &Subject::Cluster)),
+            Err(error) => Err(read_failed(error)),
         }
     }
 

@@ -9,9 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hyper::Method;
-use quorate_client::{
-    ApiRequest, ChangeStream, Client, ClientError, RawEvent, WatchOptions, decode_key, encode,
-};
+use quorate_client::{ApiRequest, ChangeStream, Client, RawEvent, WatchOptions, decode_key, encode};
 use quorate_util::clock;
 use rskafka::chrono::DateTime;
 use rskafka::client::partition::{Compression, PartitionClient, UnknownTopicHandling};
@@ -21,8 +19,8 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use tokio::time::{Instant, timeout};
 
-use crate::client::failure;
-use crate::error::{Exit, Failure, Subject};
+use crate::client::read_failed;
+use crate::error::{Exit, Failure};
 
 pub(super) const SCHEME: &str = "kafka://";
 /// The namespace in which the source cluster stores the mirror's cursor.
@@ -79,16 +77,15 @@ impl KafkaMirror {
 
     /// Mirrors changes indefinitely. Resumes from the saved cursor, or starts with a full copy.
     pub(super) async fn run(&self) -> Result<(), Failure> {
-        let failed = |error: ClientError| failure(error, false, &Subject::Cluster);
-        self.from.create_namespace(CURSORS).await.map_err(failed)?;
+        self.from.create_namespace(CURSORS).await.map_err(read_failed)?;
         let saved = self.from.namespace(CURSORS);
-        let after = saved.get(&self.cursor_key).await.map_err(failed)?;
+        let after = saved.get(&self.cursor_key).await.map_err(read_failed)?;
         let after = after.and_then(|entry| entry.value.text().map(str::to_owned));
         // The cursor of the full copy's next page. `None` once the copy is complete.
         let mut page = after.is_none().then(String::new);
         let options = WatchOptions { prefix: self.prefix.clone(), after, ..WatchOptions::default() };
         let (mut changes, mut saved_at) = (self.from.changes(options), Instant::now());
-        changes.ensure_connected().await.map_err(failed)?;
+        changes.ensure_connected().await.map_err(read_failed)?;
         loop {
             if self.write_changes(&mut changes, page.is_some()).await? {
                 page = Some(String::new());
@@ -99,7 +96,7 @@ impl KafkaMirror {
                 && let Some(cursor) = changes.cursor()
             {
                 saved_at = Instant::now();
-                saved.put(&self.cursor_key, cursor).await.map_err(failed)?;
+                saved.put(&self.cursor_key, cursor).await.map_err(read_failed)?;
             }
         }
     }
@@ -113,7 +110,7 @@ impl KafkaMirror {
             },
             false => changes.receive().await,
         };
-        let mut next = Some(next.map_err(|error| failure(error, false, &Subject::Cluster))?);
+        let mut next = Some(next.map_err(read_failed)?);
         let (mut records, mut needs_full_copy) = (Vec::new(), false);
         while let Some(RawEvent { name, data, .. }) = next {
             match name.as_str() {
@@ -135,9 +132,7 @@ impl KafkaMirror {
             if cursor.is_empty() { String::new() } else { format!("&cursor={}", encode(cursor.as_bytes())) };
         let path = format!("/v1/kv/{namespace}?prefix={prefix}&limit={PAGE_KEYS}{cursor}");
         let response = self.from.call(&ApiRequest::new(Method::GET, path)).await;
-        let page: EntriesPage = response
-            .and_then(|response| response.parse())
-            .map_err(|error| failure(error, false, &Subject::Cluster))?;
+        let page: EntriesPage = response.and_then(|response| response.parse()).map_err(read_failed)?;
         let records =
             page.entries.iter().map(|entry| record("put", entry.get())).collect::<Result<_, _>>()?;
         self.write(records).await?;
@@ -170,9 +165,8 @@ async fn partitions(kafka: &Kafka, topic: &str) -> rskafka::client::error::Resul
 }
 
 fn record(event: &str, data: &str) -> Result<Record, Failure> {
-    let invalid = |detail: String| Failure::new(Exit::Error, "Invalid response", detail);
-    let fields: RecordFields = serde_json::from_str(data).map_err(|error| invalid(error.to_string()))?;
-    let key = decode_key(fields.key, fields.key_b64).ok_or_else(|| invalid("no key".into()))?;
+    let fields: RecordFields = serde_json::from_str(data).map_err(Failure::invalid_response)?;
+    let key = decode_key(fields.key, fields.key_b64).ok_or_else(|| Failure::invalid_response("no key"))?;
     let headers = [("event", event.to_owned()), ("version", fields.version.to_string())];
     Ok(Record {
         key: Some(key.into()),

@@ -13,8 +13,8 @@ use quorate_util::redact::redact_url;
 use tokio::net::TcpListener;
 use tokio::time::sleep;
 
-use crate::client::failure;
-use crate::error::{Failure, NAMESPACE_DEFAULT, Subject};
+use crate::client::read_failed;
+use crate::error::{Failure, NAMESPACE_DEFAULT};
 use crate::output::progress_message;
 use crate::session::ApiSession;
 
@@ -46,7 +46,6 @@ pub(crate) struct MirrorArgs {
 }
 
 pub(crate) async fn run(session: ApiSession, args: MirrorArgs) -> Result<(), Failure> {
-    let failed = |error| failure(error, false, &Subject::Cluster);
     let from = session.client.inner_at(args.from).namespace(&args.ns);
     if args.to.contains('@') {
         let detail = format!("{}: credentials in the URL are not supported", redact_url(&args.to));
@@ -65,7 +64,7 @@ pub(crate) async fn run(session: ApiSession, args: MirrorArgs) -> Result<(), Fai
     let endpoints: Result<Vec<String>, String> = args.to.split(',').map(parse_endpoint).collect();
     let endpoints = endpoints.map_err(|error| Failure::usage("Invalid --to", error).hint(KAFKA))?;
     let to = session.client.inner_at(endpoints).namespace(&args.ns);
-    let mirror = Arc::new(Mirror::new(from, to, &args.prefix).await.map_err(failed)?);
+    let mirror = Arc::new(Mirror::new(from, to, &args.prefix).await.map_err(read_failed)?);
     if let Some(address) = args.metrics {
         let (listener, mirror) = (TcpListener::bind(address).await?, mirror.clone());
         let metrics = Router::new().route("/metrics", get(async move || render_metrics(mirror.stats())));
@@ -73,7 +72,7 @@ pub(crate) async fn run(session: ApiSession, args: MirrorArgs) -> Result<(), Fai
     }
     progress_message("Mirroring changes. Ctrl-C stops; the next run resumes from here.");
     tokio::select! {
-        result = mirror.run() => result.map_err(failed),
+        result = mirror.run() => result.map_err(read_failed),
         () = report_progress(mirror.stats()) => Ok(()),
     }
 }

@@ -18,7 +18,7 @@ use raft_store::recovery::ReplicaEnd;
 use raft_store::repair::{CommandAddress, KeyAddress};
 
 use crate::error::{Exit, Failure, quote};
-use crate::output::{Output, confirm, needs_confirmation};
+use crate::output::{Output, confirm_unless};
 use crate::table::Table;
 
 #[derive(Debug, Default, clap::Args)]
@@ -66,14 +66,8 @@ pub(crate) fn run(args: &RepairArgs, mut output: Output) -> Result<(), Failure> 
         return crate::block_on(report_snapshots(args, output));
     };
     let aside = set_aside_path(&args.data_dir).map_err(failed)?;
-    if needs_confirmation(args.yes)? {
-        confirm(&format!(
-            "{}\n{} is moved to {}.",
-            verdict(&lost),
-            args.data_dir.display(),
-            aside.display()
-        ))?;
-    }
+    let plan = format!("{}\n{} is moved to {}.", verdict(&lost), args.data_dir.display(), aside.display());
+    confirm_unless(args.yes, &plan)?;
     let aside = set_aside(&args.data_dir).map_err(failed)?;
     output.line(&next_steps(&lost, args, &aside.display().to_string()))?;
     Ok(())
@@ -94,14 +88,13 @@ async fn force_new_quorum(args: &RepairArgs, mut output: Output) -> Result<(), F
     let node = survivor.node();
     output.line(&render(&survivor.groups, wall_ms()))?;
     output.line(&render_lost(survivor.lost_groups().await))?;
-    if needs_confirmation(args.yes)? {
-        confirm(&format!(
-            "Writes that the other nodes acknowledged later are lost, and so are the keys of groups that \
-             restart empty. If another surviving node has newer entries, use its data directory instead. \
-             Node {node} becomes a new single-node cluster, and no node of the old cluster can return: \
-             they must join as new nodes, with empty data directories and new ids."
-        ))?;
-    }
+    let plan = format!(
+        "Writes that the other nodes acknowledged later are lost, and so are the keys of groups that \
+         restart empty. If another surviving node has newer entries, use its data directory instead. \
+         Node {node} becomes a new single-node cluster, and no node of the old cluster can return: \
+         they must join as new nodes, with empty data directories and new ids."
+    );
+    confirm_unless(args.yes, &plan)?;
     let cluster_id = survivor.force_new_cluster(&args.data_dir).await.map_err(failed)?;
     output.line(&format!(
         "Node {node} is cluster {cluster_id} now. Start it as before, then start other nodes with new ids, \

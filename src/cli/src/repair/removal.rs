@@ -7,7 +7,7 @@ use raft_store::repair::{CommandAddress, KeyAddress};
 
 use super::{RepairArgs, failed};
 use crate::error::Failure;
-use crate::output::{Output, confirm, needs_confirmation};
+use crate::output::{Output, confirm_unless};
 
 const NEXT_STEP: &str =
     "Run the same command on every other node with a replica of the group, then start the nodes.";
@@ -37,11 +37,10 @@ pub(super) async fn skip_command(
     let result = match node.command_to_skip(address).await.map_err(failed)? {
         Some(command) => {
             let command = describe(&command);
-            if needs_confirmation(args.yes)? {
-                confirm(&format!(
-                    "Command {address} ({command}) will never be applied. Skip it only if no replica can apply it."
-                ))?;
-            }
+            let plan = format!(
+                "Command {address} ({command}) will never be applied. Skip it only if no replica can apply it."
+            );
+            confirm_unless(args.yes, &plan)?;
             node.skip_command(address).map_err(failed)?;
             format!("Command {address} ({command}) will be skipped.")
         }
@@ -62,9 +61,7 @@ pub(super) async fn remove_key(
     let node = OfflineNode::open(&args.data_dir).await.map_err(failed)?;
     let plan =
         format!("Key {address} will be deleted when its group has a leader, if its value is still invalid.");
-    if needs_confirmation(args.yes)? {
-        confirm(&plan)?;
-    }
+    confirm_unless(args.yes, &plan)?;
     node.remove_key(address).await.map_err(failed)?;
     node.close().await.map_err(failed)?;
     Ok(output.line(&format!("{plan} {NEXT_STEP}"))?)

@@ -4,8 +4,6 @@
 //! its limits and its sampler from the environment (`OTEL_BSP_…`, `OTEL_TRACES_SAMPLER`). The export does not
 //! use TLS, so the collector should be on this machine or in a trusted network.
 
-use std::time::Duration;
-
 use async_trait::async_trait;
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full, Limited};
@@ -56,9 +54,8 @@ pub(super) fn start(endpoint: &str, node: u64, runtime: &Handle) -> Result<(Expo
 impl Exporter {
     /// Spans that cannot be sent within `OTLP_TIMEOUT` are lost.
     pub(super) async fn stop(self) {
-        let within: Duration = OTLP_TIMEOUT;
-        let stop = move || self.0.shutdown_with_timeout(within);
-        match timeout(within, blocking::run(stop)).await {
+        let stop = move || self.0.shutdown_with_timeout(OTLP_TIMEOUT);
+        match timeout(OTLP_TIMEOUT, blocking::run(stop)).await {
             Ok(Ok(Ok(()))) => {}
             ended => tracing::warn!(?ended, "the last spans were not sent"),
         }

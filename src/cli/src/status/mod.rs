@@ -2,13 +2,11 @@
 
 mod watch;
 
-use hyper::Method;
 use quorate_base::slot::SLOTS;
 use quorate_common::api_types::{ClusterView, GroupSummary, NodeView};
 
 use crate::client::CliRequest;
-use crate::error::{Failure, Subject};
-use crate::output::Format;
+use crate::error::Failure;
 use crate::session::ApiSession;
 use crate::table::{Table, format_bytes, format_optional, format_usage, ids};
 
@@ -29,15 +27,11 @@ pub(crate) async fn run(mut session: ApiSession, args: StatusArgs) -> Result<(),
         return watch::run(session).await;
     }
     let response = session.client.call(request()).await?;
-    match session.output.format {
-        Format::Json => session.output.json(&response.body)?,
-        Format::Table | Format::Raw => session.output.line(&render(&response.read()?))?,
-    }
-    Ok(())
+    session.output.response(&response, || Ok(render(&response.read()?)))
 }
 
 pub(crate) fn request() -> CliRequest {
-    CliRequest::new(Method::GET, "/v1/cluster", Subject::Cluster)
+    CliRequest::get("/v1/cluster")
 }
 
 fn render(cluster: &ClusterView) -> String {

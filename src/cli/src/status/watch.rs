@@ -34,18 +34,10 @@ pub(super) async fn run(mut session: ApiSession) -> Result<(), Failure> {
 }
 
 async fn poll_cluster(session: &ApiSession) -> Observation {
-    let response = match session.client.call(request()).await {
-        Ok(response) => response.read(),
-        Err(failure) => Err(failure),
-    };
-    response.map_or_else(
-        |failure| Observation::Unavailable(describe_failure(&failure)),
-        |seen| Observation::Cluster(Box::new(seen)),
-    )
-}
-
-fn describe_failure(failure: &Failure) -> String {
-    format!("{}: {}", failure.title, failure.detail)
+    match session.client.call(request()).await.and_then(|response| response.read::<ClusterView>()) {
+        Ok(seen) => Observation::Cluster(Box::new(seen)),
+        Err(failure) => Observation::Unavailable(format!("{}: {}", failure.title, failure.detail)),
+    }
 }
 
 /// The result of one query.

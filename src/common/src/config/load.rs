@@ -84,13 +84,6 @@ pub struct RawSetting {
     pub origin: Origin,
 }
 
-impl RawSetting {
-    fn default_of(setting: &'static Setting) -> Self {
-        let text = setting.default.map(ToOwned::to_owned);
-        Self { name: setting.name, text, origin: Origin::Default }
-    }
-}
-
 /// Reads the settings from `file`, if there is one, then from `env` and `flag`. These two return the value
 /// for a name.
 ///
@@ -106,16 +99,18 @@ pub fn load(
 
 /// Reads the settings as [`load`] does. Also returns the text and source of each setting, in the order of
 /// [`SETTINGS`].
-///
-/// # Errors
-/// As for [`load`].
 pub fn load_with_origins(
     file: Option<&Path>,
     env: impl Fn(&str) -> Option<String>,
     flag: impl Fn(&str) -> Option<String>,
 ) -> Result<(Settings, Vec<RawSetting>), LoadError> {
     let mut settings = Settings::default();
-    let mut all: Vec<RawSetting> = SETTINGS.iter().map(RawSetting::default_of).collect();
+    let default_of = |setting: &Setting| RawSetting {
+        name: setting.name,
+        text: setting.default.map(ToOwned::to_owned),
+        origin: Origin::Default,
+    };
+    let mut all: Vec<RawSetting> = SETTINGS.iter().map(default_of).collect();
     if let Some(path) = file {
         read_file(&mut settings, &mut all, path)?;
     }

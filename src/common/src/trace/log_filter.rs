@@ -39,9 +39,6 @@ pub fn register(filter: &str, change: impl Fn(&str) -> Result<(), String> + Send
 }
 
 /// Returns the filter in use.
-///
-/// # Errors
-/// [`LogFilterError::NotRegistered`].
 pub fn filter() -> Result<String, LogFilterError> {
     Ok(CONTROL.get().ok_or(LogFilterError::NotRegistered)?.filter.lock().clone())
 }

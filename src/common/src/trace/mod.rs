@@ -12,8 +12,8 @@ mod slow_log;
 mod span;
 
 pub use request_stats::{
-    AccessKind, Protocol, RequestContext, RequestStats, RequestTimings, is_recording, protocol, record,
-    record_key, with_context,
+    AccessKind, Protocol, RequestContext, RequestStats, RequestTimings, current_trace, is_recording,
+    protocol, record, record_key, with_context,
 };
 pub use slow_log::{SlowLog, SlowLogEntry};
-pub use span::{RequestTrace, TARGET, current_trace, enabled, is_valid_request_id};
+pub use span::{RequestTrace, TARGET, enabled, is_valid_request_id};

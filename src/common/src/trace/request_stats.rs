@@ -9,9 +9,8 @@ use std::time::Duration;
 
 use quorate_base::GroupId;
 use tracing::Instrument as _;
-use tracing::instrument::Instrumented;
 
-use super::span::RequestTrace;
+use super::span::{RequestTrace, enabled};
 
 /// The protocol between the client and this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -128,7 +127,7 @@ pub async fn with_context<F: Future>(
     work: F,
 ) -> (F::Output, RequestStats, Option<Vec<u8>>) {
     let span = request.trace.as_ref().map_or_else(tracing::Span::none, |trace| trace.span().clone());
-    let work: Instrumented<_> = async {
+    let work = async {
         let output = work.await;
         let (stats, key) =
             REQUEST.with(|request| (request.stats.get(), request.key.as_ref().map(RefCell::take)));
@@ -166,8 +165,9 @@ pub fn protocol() -> Option<Protocol> {
     REQUEST.try_with(|request| request.protocol).ok()
 }
 
-pub(super) fn context_trace() -> Option<Arc<RequestTrace>> {
-    REQUEST.try_with(|request| request.trace.clone()).ok().flatten()
+/// Returns the trace of the current request, or `None` if it has none or request tracing is disabled.
+pub fn current_trace() -> Option<Arc<RequestTrace>> {
+    if enabled() { REQUEST.try_with(|request| request.trace.clone()).ok().flatten() } else { None }
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes};
 use tracing::{Level, Span};
 
-use super::request_stats::{Protocol, context_trace};
+use super::request_stats::Protocol;
 use crate::limits::REQUEST_ID_BYTES_MAX;
 
 /// The log target of all request tracing events.
@@ -23,11 +23,6 @@ const TRACEPARENT_BYTES: usize = 55;
 /// Returns whether request tracing is enabled.
 pub fn enabled() -> bool {
     tracing::enabled!(target: TARGET, Level::DEBUG)
-}
-
-/// Returns the trace of the current request, or `None` if it has none or request tracing is disabled.
-pub fn current_trace() -> Option<Arc<RequestTrace>> {
-    if enabled() { context_trace() } else { None }
 }
 
 /// The trace of one request.

@@ -93,12 +93,6 @@ impl Leadership {
         })
     }
 
-    /// Returns the leader that this replica last voted for or followed, even if it is unreachable.
-    pub(crate) fn last_leader(&self) -> Option<NodeId> {
-        let raft_state = self.raft_state.borrow_watched();
-        led_by(raft_state.id, raft_state.state, raft_state.current_leader)
-    }
-
     /// Returns this node's leadership once every entry before it is applied. From then on this node's clock
     /// is the group's.
     pub(crate) async fn established(&self) -> Result<LeaderId, NotLeader> {
@@ -117,8 +111,8 @@ impl Leadership {
     }
 }
 
-/// Returns the leader that the vote of `node` names, given that node's `state` in openraft. A removed leader
-/// steps down but keeps its vote, which names it until another leader is elected.
-pub(crate) fn led_by(node: NodeId, state: ServerState, voted: Option<NodeId>) -> Option<NodeId> {
-    voted.filter(|&leader| leader != node || state == ServerState::Leader)
+/// Returns the leader that a replica's vote names. A removed leader steps down but keeps its vote, which names
+/// it until another leader is elected.
+pub(crate) fn led_by(metrics: &GroupMetrics) -> Option<NodeId> {
+    metrics.current_leader.filter(|&leader| leader != metrics.id || metrics.state == ServerState::Leader)
 }

@@ -94,7 +94,7 @@ pub type ReadReport = BTreeMap<NamespaceId, Option<Vec<u64>>>;
 
 /// The reads in all of a group's namespaces that have an idle timeout.
 #[derive(Debug, Default)]
-pub(super) struct IdleReads {
+pub(crate) struct IdleReads {
     namespaces: RwLock<BTreeMap<NamespaceId, NamespaceReads>>,
     /// The keys newly added to the current filters since the last report.
     report: Mutex<ReadReport>,
@@ -141,7 +141,7 @@ impl IdleReads {
             .is_some_and(|table| table.add(position))
     }
 
-    pub(super) fn take_report(&self) -> ReadReport {
+    pub(crate) fn take_report(&self) -> ReadReport {
         let mut report = std::mem::take(&mut *self.report.lock());
         for some in report.values_mut() {
             some.take_if(|some| some.len() > READ_REPORT_KEYS_MAX);
@@ -150,11 +150,11 @@ impl IdleReads {
     }
 
     /// Records that a report was lost. The next report then says that any key may have been read.
-    pub(super) fn record_lost(&self, report: &ReadReport) {
+    pub(crate) fn record_lost(&self, report: &ReadReport) {
         self.report.lock().extend(report.keys().map(|namespace| (*namespace, None)));
     }
 
-    pub(super) fn record_remote(&self, report: ReadReport, now_ms: u64) {
+    pub(crate) fn record_remote(&self, report: ReadReport, now_ms: u64) {
         for (namespace, positions) in report {
             match positions {
                 Some(positions) => {

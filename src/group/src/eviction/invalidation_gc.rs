@@ -45,7 +45,7 @@ struct SweepStart {
 
 /// The result of one scan step.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum SweepStep {
+pub(crate) enum SweepStep {
     Apply(Command),
     Next,
     Idle,

@@ -19,7 +19,8 @@ pub use frequency::FrequencyChunk;
 use frequency::FrequencyTable;
 use idle::IdleReads;
 pub use idle::ReadReport;
-use invalidation_gc::{Sweep, SweepStep};
+use invalidation_gc::Sweep;
+pub(crate) use invalidation_gc::SweepStep;
 use parking_lot::RwLock;
 use policy::{Candidate, EvictionContext, choose};
 use quorate_base::key::NamespaceId;
@@ -149,7 +150,7 @@ pub(crate) struct Evictor {
     /// Whether the last eviction attempt found no evictable key.
     is_stuck: AtomicBool,
     /// The reads in namespaces with an idle timeout, and whether any such namespace exists.
-    idle: Arc<IdleReads>,
+    pub(crate) idle: Arc<IdleReads>,
     has_idle: AtomicBool,
     /// Garbage-collects invalidated keys.
     sweep: Sweep,
@@ -237,30 +238,13 @@ impl Evictor {
         (!victims.is_empty()).then_some(Command::Evict(Evict { victims }))
     }
 
-    /// On the leader, scans the next range for invalidated keys. Returns `None` if there is no work, and
-    /// otherwise the command to propose, if any.
-    pub(crate) fn sweep(&self, map: &TtlMap, leads: bool) -> Option<Option<Command>> {
+    /// On the leader, scans the next range for invalidated keys.
+    pub(crate) fn sweep(&self, map: &TtlMap, leads: bool) -> SweepStep {
         if !leads {
             self.sweep.reset();
-            return None;
+            return SweepStep::Idle;
         }
-        match self.sweep.step(map, Instant::now()) {
-            SweepStep::Apply(command) => Some(Some(command)),
-            SweepStep::Next => Some(None),
-            SweepStep::Idle => None,
-        }
-    }
-
-    pub(crate) fn take_read_report(&self) -> ReadReport {
-        self.idle.take_report()
-    }
-
-    pub(crate) fn record_report_lost(&self, report: &ReadReport) {
-        self.idle.record_lost(report);
-    }
-
-    pub(crate) fn record_remote_reads(&self, report: ReadReport, now_ms: u64) {
-        self.idle.record_remote(report, now_ms);
+        self.sweep.step(map, Instant::now())
     }
 
     pub(crate) fn frequency_chunk(&self, map: &TtlMap, round: usize) -> Option<FrequencyChunk> {

@@ -237,7 +237,7 @@ impl Group {
         self.leadership.quiescence.is_quiesced()
     }
 
-    /// Wakes the group, because another replica is not quiesced and needs heartbeats.
+    /// Records a request to the group, which wakes it unless this replica is a quiesced follower.
     pub(crate) fn wake(&self) {
         self.leadership.quiescence.record_activity(&self.raft);
     }

@@ -79,7 +79,7 @@ impl Group {
             LeadershipProof::Follower(follower) => {
                 // A quiesced group sends nothing to its followers, and the requesting follower may be waiting
                 // for a message from the leader.
-                self.leadership.quiescence.record_activity(&self.raft);
+                self.wake();
                 self.confirm_with_follower(follower).await
             }
             LeadershipProof::Quorum | LeadershipProof::Lease => None,
@@ -107,6 +107,25 @@ impl Group {
             established.map_err(|NotLeader(hint)| ReadIndexError::NotLeader(hint))?;
         }
         Ok(())
+    }
+
+    /// Returns this replica as a follower of `leader`, as of a moment after the call. Returns `None` if it
+    /// does not follow that node.
+    pub async fn follows(&self, leader: NodeId) -> Option<Follower> {
+        let own = self.leader_views.next().await.ok()??;
+        (own.leader.node_id == leader).then_some(Follower { node: self.node, term: own.leader.term })
+    }
+
+    /// Returns a read index if this replica and `follower` form a majority that confirms this replica's
+    /// leadership.
+    pub(crate) async fn confirm_with_follower(&self, follower: Follower) -> Option<u64> {
+        let leader = LeaderId { term: follower.term, node_id: self.node };
+        let own = self.leader_views.next().await.ok()??;
+        let leads = own.leads
+            && own.leader == leader
+            && is_majority(&BTreeSet::from([self.node, follower.node]), &own.voters)
+            && self.leadership.applied.clock.leads(&leader);
+        own.committed.filter(|_| leads)
     }
 }
 
@@ -212,16 +231,10 @@ pub(crate) async fn quorum_read_index(raft: &Raft) -> ReadIndexResult {
 async fn read_index(raft: &Raft, option: LinearizerOption) -> ReadIndexResult {
     match raft.get_read_linearizer(option).await {
         Ok(linearizer) => Ok(linearizer.read_log_id().index()),
-        Err(error) => Err(refused(error)),
-    }
-}
-
-fn refused(error: RaftError<TypeConfig, LinearizableReadError<TypeConfig>>) -> ReadIndexError {
-    match error {
-        RaftError::APIError(LinearizableReadError::ForwardToLeader(forward)) => {
-            ReadIndexError::NotLeader(forward.leader_id)
+        Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
+            Err(ReadIndexError::NotLeader(forward.leader_id))
         }
-        other => ReadIndexError::NoQuorum(other.to_string()),
+        Err(other) => Err(ReadIndexError::NoQuorum(other.to_string())),
     }
 }
 
@@ -260,27 +273,6 @@ impl LeaderView {
         let leads = state.server_state == ServerState::Leader;
         let committed = state.local_committed().map(|id| id.index);
         Self { leader: state.vote_ref().leader_id, leads, voters: Arc::new(voters), committed }
-    }
-}
-
-impl Group {
-    /// Returns this replica as a follower of `leader`, as of a moment after the call. Returns `None` if it
-    /// does not follow that node.
-    pub async fn follows(&self, leader: NodeId) -> Option<Follower> {
-        let own = self.leader_views.next().await.ok()??;
-        (own.leader.node_id == leader).then_some(Follower { node: self.node, term: own.leader.term })
-    }
-
-    /// Returns a read index if this replica and `follower` form a majority that confirms this replica's
-    /// leadership.
-    pub(crate) async fn confirm_with_follower(&self, follower: Follower) -> Option<u64> {
-        let leader = LeaderId { term: follower.term, node_id: self.node };
-        let own = self.leader_views.next().await.ok()??;
-        let leads = own.leads
-            && own.leader == leader
-            && is_majority(&BTreeSet::from([self.node, follower.node]), &own.voters)
-            && self.leadership.applied.clock.leads(&leader);
-        own.committed.filter(|_| leads)
     }
 }
 

@@ -201,23 +201,7 @@ impl Group {
         let since_ms = undecided_since(&self.map().read(), query, now_ms);
         since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms))
     }
-}
 
-/// Returns since when (group time, ms) cross-group transactions have locked the keys that a query reads.
-fn undecided_since(map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, now_ms: u64) -> Option<u64> {
-    if !map.txns().has_locked_keys() {
-        return None;
-    }
-    let since = |key: &Key| map.view().undecided_since(key, now_ms);
-    match query {
-        GroupQuery::Keys(keys) => keys.iter().filter_map(|(key, _)| since(key.borrow())).min(),
-        GroupQuery::Compare(keys) => keys.iter().filter_map(|(key, _)| since(key.borrow())).min(),
-        GroupQuery::Page(_) | GroupQuery::Count(_) => map.txns().undecided_since_any(),
-        GroupQuery::Changes(request) => map.txns().undecided_since_any().filter(|_| request.waits_for_txns),
-    }
-}
-
-impl Group {
     /// Returns whether this replica's lease proves that its map contains every write acknowledged before the
     /// call.
     pub fn can_read_by_lease(&self) -> bool {
@@ -225,7 +209,7 @@ impl Group {
     }
 
     pub(crate) fn leads_by_lease(&self) -> bool {
-        self.leadership.quiescence.record_activity(&self.raft);
+        self.wake();
         self.leader_lease.is_valid(&self.leadership)
     }
 
@@ -252,6 +236,20 @@ impl Group {
             FoundInPlace::Locked | FoundInPlace::NotOwner => false,
         });
         self.count_lookups(count);
+    }
+}
+
+/// Returns since when (group time, ms) cross-group transactions have locked the keys that a query reads.
+fn undecided_since(map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, now_ms: u64) -> Option<u64> {
+    if !map.txns().has_locked_keys() {
+        return None;
+    }
+    let since = |key: &Key| map.view().undecided_since(key, now_ms);
+    match query {
+        GroupQuery::Keys(keys) => keys.iter().filter_map(|(key, _)| since(key.borrow())).min(),
+        GroupQuery::Compare(keys) => keys.iter().filter_map(|(key, _)| since(key.borrow())).min(),
+        GroupQuery::Page(_) | GroupQuery::Count(_) => map.txns().undecided_since_any(),
+        GroupQuery::Changes(request) => map.txns().undecided_since_any().filter(|_| request.waits_for_txns),
     }
 }
 

@@ -11,10 +11,10 @@
 //! reads old responses. They would confirm its leadership, and it would serve stale data. So an
 //! acknowledgement is forwarded only with the response to the last request that ends at its entry.
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt as _, future};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult};
 use quorate_base::codec::DecodeError;
@@ -23,8 +23,7 @@ use raft_store::types::{LogId, TypeConfig};
 use crate::replication::network::{Rpc, malformed};
 
 /// The stream from which openraft takes acknowledgements.
-pub(crate) type AppendStream<'s> =
-    Pin<Box<dyn Stream<Item = Rpc<StreamAppendResult<TypeConfig>>> + Send + 's>>;
+pub(crate) type AppendStream<'s> = BoxStream<'s, Rpc<StreamAppendResult<TypeConfig>>>;
 
 /// The range of entries that a request covers.
 #[derive(Debug)]

@@ -1,6 +1,5 @@
 //! An append pipeline: runs calls concurrently, but starts them in order.
 
-use std::fmt;
 use std::task::Poll;
 
 use futures_util::future::BoxFuture;
@@ -12,12 +11,6 @@ use tokio::task::unconstrained;
 /// in any order.
 pub(crate) struct Pipeline<T> {
     in_flight: FuturesUnordered<BoxFuture<'static, T>>,
-}
-
-impl<T> fmt::Debug for Pipeline<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Pipeline({} in flight)", self.in_flight.len())
-    }
 }
 
 impl<T: Send + 'static> Pipeline<T> {

@@ -14,7 +14,7 @@ use quorate_base::NodeId;
 use quorate_base::codec::{DecodeError, Decoder};
 use quorate_net::transport::{Responder, Service};
 use raft_store::messages;
-use raft_store::types::{LeaderId, LogId, Payload, RaftEntry, TypeConfig, Vote};
+use raft_store::types::{LeaderId, LogId, Payload, RaftEntry, TypeConfig};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -25,7 +25,7 @@ use crate::election::{Election, Poll};
 use crate::limits::APPENDS_QUEUED_MAX;
 use crate::quiesce::Quiescer;
 use crate::read::lease::VoteHoldOff;
-use crate::{Raft, election};
+use crate::{Raft, election, metrics_of};
 
 type QueuedAppend = (AppendEntriesRequest<TypeConfig>, AppendFlags, Responder);
 
@@ -138,7 +138,8 @@ impl Inbound {
         let promised =
             self.vote_hold_off.is_active() || self.rejects_while_quiesced(request.vote.leader_id.node_id);
         if (promised && !request.leadership_transfer) || !self.election.may_vote_for(request.last_log_id) {
-            responder.send(encode_vote(&refusal(&raft), false));
+            let refusal = VoteResponse::new(metrics_of(&raft).vote, None, false);
+            responder.send(encode_vote(&refusal, false));
             return;
         }
         let permit = if pre || request.leadership_transfer { None } else { self.election.bypass_lease() };
@@ -231,11 +232,6 @@ fn detach(entry: &mut RaftEntry) {
     if let Payload::Normal(packed) = &mut entry.payload {
         *packed = packed.clone().detached();
     }
-}
-
-fn refusal(raft: &Raft) -> VoteResponse<TypeConfig> {
-    let vote: Vote = crate::metrics_of(raft).vote;
-    VoteResponse::new(vote, None, false)
 }
 
 /// Encodes a vote response. An extra byte signals that a majority may have lost entries.

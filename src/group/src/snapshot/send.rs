@@ -105,10 +105,10 @@ impl SnapshotSender {
         let (stream, next) = self.begin(snapshot).await?;
         // Pin only after the response, so that an unresponsive receiver pins nothing.
         self.outgoing.begin(self.target, snapshot);
-        let reader = Reader { sender: self.clone(), snapshot: snapshot.clone() };
+        let (sender, source) = (self.clone(), snapshot.clone());
         // Chunks are read one after the other and sent without waiting for each. The receiver writes them in order.
         futures_util::stream::iter(next..snapshot.chunks())
-            .then(move |index| reader.clone().read(index))
+            .then(move |index| sender.clone().read_chunk(source.clone(), index))
             .map(|read| self.send_chunk(stream, read))
             .buffered(SNAPSHOT_CHUNKS_IN_FLIGHT_MAX)
             .try_for_each(|()| {
@@ -158,19 +158,9 @@ impl SnapshotSender {
         drop(share);
         Ok(response.map(drop)?)
     }
-}
 
-/// Reads the chunks of one attempt.
-#[derive(Clone)]
-struct Reader {
-    sender: SnapshotSender,
-    snapshot: StoredSnapshot,
-}
-
-impl Reader {
-    async fn read(self, index: u32) -> Result<Chunk, SendError> {
-        let Self { sender, snapshot } = self;
-        let throttle = sender.throttle.clone();
+    async fn read_chunk(self, snapshot: StoredSnapshot, index: u32) -> Result<Chunk, SendError> {
+        let throttle = self.throttle.clone();
         let _guard = throttle.reading.lock().await;
         let unreadable = |error: &dyn std::fmt::Display| SendError::Read(error.to_string());
         let read =
@@ -178,7 +168,7 @@ impl Reader {
         let frame = read.map_err(|error: SnapshotError| {
             tracing::error!(%error, "a snapshot cannot be sent");
             // The next attempt gets a newer snapshot, once there is one. The store knows which one is corrupt.
-            sender.outgoing.release();
+            self.outgoing.release();
             unreadable(&error)
         })?;
         let share = frame.len().min(SNAPSHOT_BYTES_IN_FLIGHT_MAX) as u32;

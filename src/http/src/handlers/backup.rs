@@ -17,7 +17,7 @@ use serde::Serialize;
 
 use super::mirror;
 use crate::limits::IMPORT_BODY_BYTES_MAX;
-use crate::problem::ApiResult;
+use crate::problem::{ApiResult, bad_request};
 use crate::query::Query;
 use crate::response::json;
 use crate::{AppState, body};
@@ -53,16 +53,14 @@ pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiRe
     Query::parse(request.uri().query(), &["timeout"])?.deadline()?;
     let schedule = app.node.backups().schedule();
     let none = || Error::of_read(ErrorKind::Miss, "no backups are scheduled");
-    Ok(json(&schedule.ok_or_else(none)?)?.into_response())
+    json(&schedule.ok_or_else(none)?)
 }
 
 pub(crate) async fn set(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (parts, body) = request.into_parts();
-    let deadline = Query::parse(parts.uri.query(), &["timeout"])?.deadline()?;
-    let text = body::read_json(&parts.headers, body, app.body_bytes_max(), deadline).await?;
-    let schedule: BackupSchedule = body::object(&text)?;
+    let deadline = Query::parse(request.uri().query(), &["timeout"])?.deadline()?;
+    let schedule: BackupSchedule = body::read_object(&app, request, deadline).await?;
     let schedule = app.node.backups().set_schedule(Some(schedule)).await?;
-    Ok(json(&schedule)?.into_response())
+    json(&schedule)
 }
 
 pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> ApiResult {
@@ -78,7 +76,7 @@ pub(crate) async fn import(State(app): State<AppState>, request: Request) -> Api
     let (replaces, values_max) = (query.flag("replace")?, app.node.config().value_max);
     let body = body::read(request.into_body(), IMPORT_BODY_BYTES_MAX, deadline).await?;
     let keys = read_keys(Decoder::new(body))
-        .map_err(|error| not_applied(ErrorKind::BadRequest, format!("invalid import data: {error}")))?;
+        .map_err(|error| bad_request(format!("invalid import data: {error}")))?;
     let into_namespace = |copied: CopiedKey| {
         // Collections have a separate size limit.
         let len = copied.entry.as_ref().map_or(0, |entry| match entry.content {
@@ -90,35 +88,30 @@ pub(crate) async fn import(State(app): State<AppState>, request: Request) -> Api
                 "the value of {} is {len} bytes; the limit is {values_max}",
                 copied.key.user_key().escape_ascii()
             );
-            return Err(not_applied(ErrorKind::TooLarge, detail));
+            return Err(Error::not_applied(ErrorKind::TooLarge, detail));
         }
         if copied.key.namespace() == namespace {
             return Ok(copied);
         }
         let key = Key::new(namespace, copied.key.user_key());
         Ok(CopiedKey {
-            key: key.map_err(|error| not_applied(ErrorKind::BadKey, error.to_string()))?,
+            key: key.map_err(|error| Error::not_applied(ErrorKind::BadKey, error.to_string()))?,
             ..copied
         })
     };
     let keys: Vec<CopiedKey> = keys.into_iter().map(into_namespace).collect::<Result<_>>()?;
     let result = app.node.import(keys, replaces, deadline).await?;
-    Ok(json(&ImportedView {
+    json(&ImportedView {
         written: result.written,
         existing: result.existing,
         value_bytes_max: values_max as u64,
-    })?
-    .into_response())
+    })
 }
 
 fn read_keys(mut input: Decoder) -> Result<Vec<CopiedKey>, DecodeError> {
     let keys = copied_keys(&mut input)?;
     keys.iter().flat_map(|copied| &copied.entry).try_for_each(|entry| entry.validate())?;
     input.finish().map(|()| keys)
-}
-
-fn not_applied(kind: ErrorKind, detail: String) -> Error {
-    Error::not_applied(kind, detail)
 }
 
 #[cfg(test)]

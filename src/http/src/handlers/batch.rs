@@ -7,7 +7,6 @@
 //! affect the others. A malformed body is rejected before anything executes.
 
 use axum::extract::{Request, State};
-use axum::response::IntoResponse;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::tasks::YieldBudget;
 use quorate_net::auth::{Caller, Verb};
@@ -94,7 +93,7 @@ pub(crate) async fn batch(State(app): State<AppState>, request: Request) -> ApiR
         operations.push(parse(&app, &caller, &query, text));
         budget.yield_if_exhausted().await;
     }
-    Ok(json(&Results { results: run_all(&app, operations, deadline).await? })?.into_response())
+    json(&Results { results: run_all(&app, operations, deadline).await? })
 }
 
 pub(crate) fn parse(

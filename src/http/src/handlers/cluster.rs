@@ -78,7 +78,7 @@ pub(crate) struct Members {
 
 pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
-    Ok(json(&admin.with_deadline(app.node.status().cluster()).await?)?.into_response())
+    json(&admin.with_deadline(app.node.status().cluster()).await?)
 }
 
 pub(crate) async fn init(State(app): State<AppState>, request: Request) -> ApiResult {
@@ -94,52 +94,37 @@ pub(crate) async fn init(State(app): State<AppState>, request: Request) -> ApiRe
 
 pub(crate) async fn rebalancing(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
-    Ok(json(&admin.with_deadline(app.node.rebalancer().status()).await?)?.into_response())
+    json(&admin.with_deadline(app.node.rebalancer().status()).await?)
 }
 
 pub(crate) async fn pause_rebalancing(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (parts, body) = request.into_parts();
-    let admin = AdminRequest::parse(&parts.uri, &[])?;
-    let text = body::read_json(&parts.headers, body, app.body_bytes_max(), admin.deadline).await?;
-    let PauseBody { paused } = body::object(&text)?;
+    let admin = AdminRequest::parse(request.uri(), &[])?;
+    let PauseBody { paused } = body::read_object(&app, request, admin.deadline).await?;
     admin.with_deadline(app.node.rebalancer().pause(paused)).await?;
     Ok(Json(PauseBody { paused }).into_response())
 }
 
 pub(crate) async fn history(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
-    Ok(json(&admin.with_deadline(app.node.history().last_hour()).await?)?.into_response())
+    json(&admin.with_deadline(app.node.history().last_hour()).await?)
 }
 
 pub(crate) async fn members(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
-    Ok(json(&Members { members: admin.with_deadline(app.node.status().members()).await? })?.into_response())
+    json(&Members { members: admin.with_deadline(app.node.status().members()).await? })
 }
 
 pub(crate) async fn add_member(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (parts, body) = request.into_parts();
-    let admin = AdminRequest::parse(&parts.uri, &[])?;
-    let text = body::read_json(&parts.headers, body, app.body_bytes_max(), admin.deadline).await?;
-    let MemberBody { id, http, peer, zone } = body::object(&text)?;
-    let member = admin
-        .with_deadline(app.node.membership().add_member(MemberSpec {
-            id,
-            http,
-            peer,
-            zone,
-            resp: None,
-            resp_cluster: None,
-        }))
-        .await?;
-    Ok(json(&member)?.into_response())
+    let admin = AdminRequest::parse(request.uri(), &[])?;
+    let MemberBody { id, http, peer, zone } = body::read_object(&app, request, admin.deadline).await?;
+    let member = MemberSpec { id, http, peer, zone, resp: None, resp_cluster: None };
+    json(&admin.with_deadline(app.node.membership().add_member(member)).await?)
 }
 
 pub(crate) async fn drain_member(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (parts, body) = request.into_parts();
-    let admin = AdminRequest::parse(&parts.uri, &[])?;
-    let node = operations::member(&parts.uri, NODE_SEGMENT)?;
-    let text = body::read_json(&parts.headers, body, app.body_bytes_max(), admin.deadline).await?;
-    let DrainBody { drained } = body::object(&text)?;
+    let admin = AdminRequest::parse(request.uri(), &[])?;
+    let node = operations::member(request.uri(), NODE_SEGMENT)?;
+    let DrainBody { drained } = body::read_object(&app, request, admin.deadline).await?;
     admin.with_deadline(app.node.rebalancer().drain_member(node, drained)).await?;
     Ok(Json(DrainBody { drained }).into_response())
 }

@@ -6,7 +6,6 @@ use axum::response::IntoResponse;
 use quorate_base::slot::Slot;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::GroupView;
-use quorate_common::error::Result;
 use quorate_node::GroupChange;
 use serde::{Deserialize, Serialize};
 
@@ -82,7 +81,7 @@ pub(crate) struct SnapshotTaken {
 
 pub(crate) async fn list(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
-    Ok(json(&Groups { groups: admin.with_deadline(app.node.status().groups()).await? })?.into_response())
+    json(&Groups { groups: admin.with_deadline(app.node.status().groups()).await? })
 }
 
 pub(crate) async fn add_groups(State(app): State<AppState>, request: Request) -> ApiResult {
@@ -102,10 +101,8 @@ pub(crate) async fn remove_group(State(app): State<AppState>, request: Request) 
 }
 
 pub(crate) async fn move_slots(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (parts, body) = request.into_parts();
-    let admin = AdminRequest::parse(&parts.uri, &["wait"])?;
-    let text = body::read_json(&parts.headers, body, app.body_bytes_max(), admin.deadline).await?;
-    let MoveSlotsBody { first, last, to } = body::object(&text)?;
+    let admin = AdminRequest::parse(request.uri(), &["wait"])?;
+    let MoveSlotsBody { first, last, to } = body::read_object(&app, request, admin.deadline).await?;
     let operation = admin.with_deadline(app.node.migration().move_slots((first, last), to)).await?;
     admin.operation_response(&app.node, operation).await
 }
@@ -114,7 +111,7 @@ pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiRe
     let admin = AdminRequest::parse(request.uri(), &["local", "digest"])?;
     let (local, digest) = (admin.query.flag("local")?, admin.query.flag("digest")?);
     let group = group(request.uri())?;
-    Ok(json(&admin.with_deadline(app.node.status().group(group, local, digest)).await?)?.into_response())
+    json(&admin.with_deadline(app.node.status().group(group, local, digest)).await?)
 }
 
 pub(crate) async fn add_voter(State(app): State<AppState>, request: Request) -> ApiResult {
@@ -136,7 +133,7 @@ pub(crate) async fn remove_learner(State(app): State<AppState>, request: Request
 pub(crate) async fn transfer_leader(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
     let group = group(request.uri())?;
-    let leader = node_from_body(&app, &admin, request).await?;
+    let NodeBody { node: leader } = body::read_object(&app, request, admin.deadline).await?;
     app.node.membership().transfer_leader(group, leader, admin.deadline).await?;
     Ok(Json(LeaderTransferred { group, leader }).into_response())
 }
@@ -151,7 +148,7 @@ pub(crate) async fn snapshot(State(app): State<AppState>, request: Request) -> A
 async fn add(app: &AppState, request: Request, change: fn(NodeId) -> GroupChange) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &["wait"])?;
     let group = group(request.uri())?;
-    let node = node_from_body(app, &admin, request).await?;
+    let NodeBody { node } = body::read_object(app, request, admin.deadline).await?;
     start(app, &admin, group, change(node)).await
 }
 
@@ -165,10 +162,4 @@ async fn remove(app: &AppState, request: Request, change: fn(NodeId) -> GroupCha
 async fn start(app: &AppState, admin: &AdminRequest, group: GroupId, change: GroupChange) -> ApiResult {
     let operation = admin.with_deadline(app.node.membership().change_group(group, change)).await?;
     admin.operation_response(&app.node, operation).await
-}
-
-async fn node_from_body(app: &AppState, admin: &AdminRequest, request: Request) -> Result<NodeId> {
-    let (parts, body) = request.into_parts();
-    let text = body::read_json(&parts.headers, body, app.body_bytes_max(), admin.deadline).await?;
-    Ok(body::object::<NodeBody>(&text)?.node)
 }

@@ -1,17 +1,15 @@
 //! `POST /v1/invalidate`: invalidates all keys with a prefix or with one of a set of tags.
 
 use axum::extract::{Request, State};
-use axum::response::IntoResponse;
 use bytes::Bytes;
 use quorate_base::limits::KEY_BYTES_MAX;
-use quorate_common::error::{Error, ErrorKind};
 use quorate_net::auth::Verb;
 use quorate_state::command::{Invalidation, Tags};
 use serde::{Deserialize, Serialize};
 
 use crate::fields::non_null;
 use crate::middleware::auth;
-use crate::problem::{ApiResult, bad_request};
+use crate::problem::{ApiResult, bad_request, invalid_value};
 use crate::query::Query;
 use crate::response::json;
 use crate::{AppState, body};
@@ -55,18 +53,14 @@ pub(crate) async fn post(State(app): State<AppState>, request: Request) -> ApiRe
         return Err(bad_request(detail).into());
     }
     if prefix.as_ref().is_some_and(|prefix| prefix.len() > KEY_BYTES_MAX) {
-        return Err(invalid(format!("prefix too long: the limit is {KEY_BYTES_MAX} bytes")).into());
+        return Err(invalid_value(format!("prefix too long: the limit is {KEY_BYTES_MAX} bytes")).into());
     }
     // A tag can match any key, so it requires write permission on the whole namespace.
     let covered = if tags.is_empty() { prefix.as_deref().unwrap_or_default() } else { "" };
     caller.check_prefix(Verb::Write, namespace, covered.as_bytes())?;
-    let tags = Tags::of(&tags).map_err(|error| invalid(error.to_string()))?;
+    let tags = Tags::of(&tags).map_err(|error| invalid_value(error.to_string()))?;
     let tags = tags.iter().map(|tag| Invalidation::Tag(namespace, Bytes::copy_from_slice(tag)));
     let prefix = prefix.map(|prefix| Invalidation::Prefix(namespace, prefix.into()));
     app.node.invalidate(tags.chain(prefix).collect(), deadline).await?;
-    Ok(json(&InvalidatedBody { invalidated: true })?.into_response())
-}
-
-fn invalid(detail: String) -> Error {
-    Error::not_applied(ErrorKind::InvalidValue, detail)
+    json(&InvalidatedBody { invalidated: true })
 }

@@ -5,7 +5,6 @@ use std::time::Duration;
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName};
-use axum::response::IntoResponse;
 use quorate_base::key::{Key, NamespaceId};
 use quorate_base::limits::TTL_MS_MAX;
 use quorate_common::error::{Error, ErrorKind, Result};
@@ -14,9 +13,9 @@ use quorate_node::{Fence, LockAcquisition, LockInfo, LockResult, Node, lock_key}
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::operations::segment;
+use super::operations::text_segment;
 use crate::middleware::auth;
-use crate::problem::{ApiResult, bad_request};
+use crate::problem::{ApiResult, bad_request, invalid_value};
 use crate::query::Query;
 use crate::response::json;
 use crate::{AppState, body, path};
@@ -71,10 +70,7 @@ struct LockRequest {
 impl LockRequest {
     fn parse(node: &Node, parts: &Parts, known: &[&str]) -> Result<Self> {
         let query = Query::parse(parts.uri.query(), &[&["timeout"], known].concat())?;
-        let text = |index| {
-            let decoded = path::decode(segment(&parts.uri, index));
-            decoded.and_then(|bytes| String::from_utf8(bytes).ok())
-        };
+        let text = |index| text_segment(&parts.uri, index);
         let unknown = || Error::not_applied(ErrorKind::UnknownNamespace, "the namespace is not valid UTF-8");
         let namespace = node.namespace(&text(NAMESPACE_SEGMENT).ok_or_else(unknown)?)?;
         let name = text(NAME_SEGMENT);
@@ -87,7 +83,7 @@ impl LockRequest {
 
     fn respond(self, lock: LockInfo) -> ApiResult {
         let LockInfo { owner, fence, expires_in_ms, .. } = lock;
-        Ok(json(&LockView { name: self.name, owner, fence, expires_in_ms })?.into_response())
+        json(&LockView { name: self.name, owner, fence, expires_in_ms })
     }
 }
 
@@ -108,10 +104,10 @@ pub(crate) async fn put(State(app): State<AppState>, request: Request) -> ApiRes
     let text = body::read_json(&parts.headers, body, app.body_bytes_max(), deadline).await?;
     let LockBody { owner, ttl_ms } = body::object(&text)?;
     if owner.is_empty() || owner.len() > LOCK_OWNER_BYTES_MAX {
-        return Err(invalid(format!("owner must be 1 to {LOCK_OWNER_BYTES_MAX} bytes long")).into());
+        return Err(invalid_value(format!("owner must be 1 to {LOCK_OWNER_BYTES_MAX} bytes long")).into());
     }
     if !(1..=TTL_MS_MAX).contains(&ttl_ms) {
-        return Err(invalid(format!("ttl_ms must be between 1 and {TTL_MS_MAX}")).into());
+        return Err(invalid_value(format!("ttl_ms must be between 1 and {TTL_MS_MAX}")).into());
     }
     let wait_until = Instant::now() + wait;
     let acquire = LockAcquisition { key: lock_request.key.clone(), owner, ttl_ms, wait_until };
@@ -130,7 +126,7 @@ pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> Api
     let needed = || bad_request("the owner parameter is required to release a lock");
     let owner = lock_request.query.get("owner").filter(|owner| !owner.is_empty()).ok_or_else(needed)?;
     let released = app.node.release_lock(&lock_request.key, owner, lock_request.query.deadline()?).await?;
-    Ok(json(&Released { released })?.into_response())
+    json(&Released { released })
 }
 
 /// Parses `X-Quorate-Fence: <name>=<fence>`, in which the lock name is percent-encoded.
@@ -140,8 +136,4 @@ pub(crate) fn fence(headers: &HeaderMap, namespace: NamespaceId) -> Result<Optio
     let (name, number) = value.to_str().ok().and_then(|text| text.rsplit_once('=')).ok_or_else(wrong)?;
     let lock = lock_key(namespace, &path::decode(name).ok_or_else(wrong)?)?;
     Ok(Some(Fence { lock, number: number.parse().map_err(|_| wrong())? }))
-}
-
-fn invalid(detail: String) -> Error {
-    Error::not_applied(ErrorKind::InvalidValue, detail)
 }

@@ -2,7 +2,6 @@
 //! node, and a restart resets it to the configured value.
 
 use axum::extract::{Request, State};
-use axum::response::IntoResponse;
 use quorate_common::error::{Error, ErrorKind};
 use quorate_common::trace::log_filter::LogFilterError;
 use quorate_common::trace::{SlowLogEntry, log_filter};
@@ -33,7 +32,7 @@ pub(crate) struct LogFilterChanged {
 pub(crate) async fn show_filter(request: Request) -> ApiResult {
     AdminRequest::parse(request.uri(), &[])?;
     let filter = log_filter::filter().map_err(filter_error)?;
-    Ok(json(&LogView { filter })?.into_response())
+    json(&LogView { filter })
 }
 
 pub(crate) async fn change_filter(State(app): State<AppState>, request: Request) -> ApiResult {
@@ -43,8 +42,7 @@ pub(crate) async fn change_filter(State(app): State<AppState>, request: Request)
     let LogView { filter } = body::object(&text)?;
     let before = log_filter::set(&filter).map_err(filter_error)?;
     tracing::warn!(node = app.node.id(), filter, before, "log filter changed");
-    Ok(json(&LogFilterChanged { filter: log_filter::filter().map_err(filter_error)?, before })?
-        .into_response())
+    json(&LogFilterChanged { filter: log_filter::filter().map_err(filter_error)?, before })
 }
 
 fn filter_error(error: LogFilterError) -> Error {
@@ -72,5 +70,5 @@ pub(crate) async fn show_slow(State(app): State<AppState>, request: Request) -> 
     AdminRequest::parse(request.uri(), &[])?;
     let log = app.node.slow_log();
     let from_ms = log.threshold().map(|from| from.as_micros() as f64 / 1e3);
-    Ok(json(&SlowView { from_ms, total: log.total(), slow: log.last(log.len()) })?.into_response())
+    json(&SlowView { from_ms, total: log.total(), slow: log.last(log.len()) })
 }

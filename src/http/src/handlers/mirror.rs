@@ -12,7 +12,7 @@ use quorate_node::{KnownDeletion, MIRROR_CURSORS, MirroredState, decode_states, 
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::operations::segment;
+use super::operations::text_segment;
 use crate::fields::non_null;
 use crate::limits::BATCH_OPERATIONS_MAX;
 use crate::middleware::auth;
@@ -20,7 +20,7 @@ use crate::problem::ApiResult;
 use crate::query::Query;
 use crate::response::json;
 use crate::value::decode_base64;
-use crate::{AppState, body, path};
+use crate::{AppState, body};
 
 const NAMESPACE_SEGMENT: usize = 2;
 const QUERY: [&str; 3] = ["from", "gone", "timeout"];
@@ -69,7 +69,7 @@ pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiRe
     parse_namespace_request(&app, &request, Verb::Read, &QUERY)?;
     let not_ready = || Error::of_read(ErrorKind::NotReady, "this node has not joined a cluster yet");
     let cluster_id = app.node.cluster_id().ok_or_else(not_ready)?;
-    Ok(json(&MirrorView { cluster_id, cursors: MIRROR_CURSORS })?.into_response())
+    json(&MirrorView { cluster_id, cursors: MIRROR_CURSORS })
 }
 
 /// `POST …/states`: returns the states of the given keys. With `gone`, returns only those of keys that do not
@@ -77,9 +77,7 @@ pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiRe
 pub(crate) async fn states(State(app): State<AppState>, request: Request) -> ApiResult {
     let (namespace, query, deadline) = parse_namespace_request(&app, &request, Verb::Read, &QUERY)?;
     let only_gone = query.flag("gone")?;
-    let (parts, body) = request.into_parts();
-    let text = body::read_json(&parts.headers, body, app.body_bytes_max(), deadline).await?;
-    let requested: StatesRequest = body::object(&text)?;
+    let requested: StatesRequest = body::read_object(&app, request, deadline).await?;
     if requested.keys.len() > BATCH_OPERATIONS_MAX {
         let detail = format!("too many keys: the limit is {BATCH_OPERATIONS_MAX} per request");
         return Err(Error::not_applied(ErrorKind::TooLarge, detail).into());
@@ -109,7 +107,7 @@ pub(crate) async fn merge(State(app): State<AppState>, request: Request) -> ApiR
     let from = query.get("from").unwrap_or_default().to_owned();
     let states = body::read(request.into_body(), app.body_bytes_max(), deadline).await?;
     let counts = app.node.merge(&namespace, &from.into(), decode_states(states)?, deadline).await?;
-    Ok(json(&MergedView { applied: counts.applied, stale: counts.stale })?.into_response())
+    json(&MergedView { applied: counts.applied, stale: counts.stale })
 }
 
 /// Parses the namespace, query and deadline of a request, and checks that the caller has permission `verb` on
@@ -120,8 +118,7 @@ pub(crate) fn parse_namespace_request(
     verb: Verb,
     known: &[&'static str],
 ) -> Result<(String, Query, Instant)> {
-    let name =
-        path::decode(segment(request.uri(), NAMESPACE_SEGMENT)).and_then(|name| String::from_utf8(name).ok());
+    let name = text_segment(request.uri(), NAMESPACE_SEGMENT);
     let invalid_name =
         || Error::not_applied(ErrorKind::UnknownNamespace, "the name is not percent-encoded UTF-8");
     let name = name.ok_or_else(invalid_name)?;

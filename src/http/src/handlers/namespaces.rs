@@ -1,16 +1,15 @@
 //! `/v1/namespaces`: namespace management, including quotas and usage.
 
 use axum::extract::{Request, State};
-use axum::response::IntoResponse;
 use quorate_common::api_types::NamespaceView;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::namespace::NamespaceSettings;
 use serde::Serialize;
 
-use super::operations::{AdminRequest, segment};
+use super::operations::{AdminRequest, text_segment};
 use crate::problem::ApiResult;
 use crate::response::json;
-use crate::{AppState, body, path};
+use crate::{AppState, body};
 
 const NAME_SEGMENT: usize = 2;
 
@@ -32,43 +31,35 @@ pub(crate) struct NamespaceDeleted {
 pub(crate) async fn list(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
     let namespaces = admin.with_deadline(app.node.namespaces().list(admin.deadline)).await?;
-    Ok(json(&Namespaces { namespaces })?.into_response())
+    json(&Namespaces { namespaces })
 }
 
 pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
     let (admin, name) = (AdminRequest::parse(request.uri(), &[])?, name(&request)?);
-    let found = find_namespace(&app, &admin, &name).await?;
-    Ok(json(&found)?.into_response())
+    let all = admin.with_deadline(app.node.namespaces().list(admin.deadline)).await?;
+    let found = all.into_iter().find(|namespace| namespace.name == name);
+    json(&found.ok_or_else(|| Error::not_applied(ErrorKind::UnknownNamespace, "unknown namespace"))?)
 }
 
 /// `PUT /v1/namespaces/{ns}`: replaces all settings, and creates the namespace if it does not exist.
 pub(crate) async fn put(State(app): State<AppState>, request: Request) -> ApiResult {
     let name = name(&request)?;
-    let (parts, body) = request.into_parts();
-    let admin = AdminRequest::parse(&parts.uri, &[])?;
-    let text = body::read_json(&parts.headers, body, app.body_bytes_max(), admin.deadline).await?;
-    let settings: NamespaceSettings = body::object(&text)?;
+    let admin = AdminRequest::parse(request.uri(), &[])?;
+    let settings: NamespaceSettings = body::read_object(&app, request, admin.deadline).await?;
     let changed =
         admin.with_deadline(app.node.namespaces().change(&name, |own| *own = settings.clone())).await?;
-    Ok(json(&changed)?.into_response())
+    json(&changed)
 }
 
 /// `DELETE /v1/namespaces/{ns}`: removes its keys too.
 pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> ApiResult {
     let (admin, name) = (AdminRequest::parse(request.uri(), &[])?, name(&request)?);
     admin.with_deadline(app.node.namespaces().remove(&name, admin.deadline)).await?;
-    Ok(json(&NamespaceDeleted { deleted: true, name })?.into_response())
-}
-
-async fn find_namespace(app: &AppState, admin: &AdminRequest, name: &str) -> Result<NamespaceView> {
-    let all = admin.with_deadline(app.node.namespaces().list(admin.deadline)).await?;
-    let found = all.into_iter().find(|namespace| namespace.name == name);
-    found.ok_or_else(|| Error::not_applied(ErrorKind::UnknownNamespace, "unknown namespace"))
+    json(&NamespaceDeleted { deleted: true, name })
 }
 
 fn name(request: &Request) -> Result<String> {
-    let name =
-        path::decode(segment(request.uri(), NAME_SEGMENT)).and_then(|name| String::from_utf8(name).ok());
+    let name = text_segment(request.uri(), NAME_SEGMENT);
     name.ok_or_else(|| {
         Error::not_applied(ErrorKind::UnknownNamespace, "the name is not percent-encoded UTF-8")
     })

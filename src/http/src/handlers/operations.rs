@@ -93,8 +93,13 @@ pub(crate) fn member(uri: &Uri, index: usize) -> Result<NodeId> {
         .ok_or_else(|| Error::not_applied(ErrorKind::UnknownMember, "the node id must be a number"))
 }
 
-pub(crate) fn segment(uri: &Uri, index: usize) -> &str {
+fn segment(uri: &Uri, index: usize) -> &str {
     uri.path().split('/').skip(1).nth(index).unwrap_or_default()
+}
+
+/// Returns a path segment, or `None` if it is not percent-encoded UTF-8.
+pub(crate) fn text_segment(uri: &Uri, index: usize) -> Option<String> {
+    String::from_utf8(path::decode(segment(uri, index))?).ok()
 }
 
 /// Parses a number in plain digits. `parse` alone would accept a sign.
@@ -104,24 +109,23 @@ fn number<T: std::str::FromStr>(text: &str) -> Option<T> {
 
 pub(crate) async fn list(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
-    Ok(json(&Operations { operations: admin.with_deadline(app.node.operations().list()).await? })?
-        .into_response())
+    json(&Operations { operations: admin.with_deadline(app.node.operations().list()).await? })
 }
 
 pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
     let id = operation_id(request.uri()).map_err(Error::without_outcome)?;
-    Ok(json(&admin.with_deadline(app.node.operations().get(&id)).await?)?.into_response())
+    json(&admin.with_deadline(app.node.operations().get(&id)).await?)
 }
 
 pub(crate) async fn cancel(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
     let id = operation_id(request.uri())?;
-    Ok(json(&admin.with_deadline(app.node.operations().cancel(&id)).await?)?.into_response())
+    json(&admin.with_deadline(app.node.operations().cancel(&id)).await?)
 }
 
 fn operation_id(uri: &Uri) -> Result<String> {
-    let id = path::decode(segment(uri, OPERATION_SEGMENT)).and_then(|id| String::from_utf8(id).ok());
+    let id = text_segment(uri, OPERATION_SEGMENT);
     id.ok_or_else(|| Error::not_applied(ErrorKind::UnknownOperation, "unknown operation id"))
 }
 

@@ -11,10 +11,10 @@ use quorate_net::auth::Token;
 use quorate_node::TokenRequest;
 use serde::{Deserialize, Serialize};
 
-use super::operations::{AdminRequest, segment};
+use super::operations::{AdminRequest, text_segment};
 use crate::problem::ApiResult;
 use crate::response::json;
-use crate::{AppState, body, path};
+use crate::{AppState, body};
 
 const ID_SEGMENT: usize = 2;
 
@@ -61,21 +61,20 @@ pub(crate) struct TokenDeleted {
 pub(crate) async fn list(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
     let tokens = admin.with_deadline(app.node.tokens().list()).await?;
-    Ok(json(&Tokens { tokens: tokens.iter().map(view).collect() })?.into_response())
+    json(&Tokens { tokens: tokens.iter().map(view).collect() })
 }
 
 pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
     let (admin, id) = (AdminRequest::parse(request.uri(), &[])?, id(&request)?);
     let tokens = admin.with_deadline(app.node.tokens().list()).await?;
     let token = tokens.iter().find(|token| token.id == id).ok_or_else(unknown)?;
-    Ok(json(&view(token))?.into_response())
+    json(&view(token))
 }
 
 pub(crate) async fn create(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (parts, body) = request.into_parts();
-    let admin = AdminRequest::parse(&parts.uri, &[])?;
-    let text = body::read_json(&parts.headers, body, app.body_bytes_max(), admin.deadline).await?;
-    let TokenBody { name, user, allow, expires_in_ms, operations_per_second } = body::object(&text)?;
+    let admin = AdminRequest::parse(request.uri(), &[])?;
+    let TokenBody { name, user, allow, expires_in_ms, operations_per_second } =
+        body::read_object(&app, request, admin.deadline).await?;
     let expires_in = expires_in_ms.map(Duration::from_millis);
     let request = TokenRequest { name, user, allow, expires_in, operations_per_second };
     let (token, secret) = admin.with_deadline(app.node.tokens().create(request)).await?;
@@ -86,12 +85,11 @@ pub(crate) async fn create(State(app): State<AppState>, request: Request) -> Api
 pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> ApiResult {
     let (admin, id) = (AdminRequest::parse(request.uri(), &[])?, id(&request)?);
     admin.with_deadline(app.node.tokens().delete(&id)).await?;
-    Ok(json(&TokenDeleted { deleted: true, id })?.into_response())
+    json(&TokenDeleted { deleted: true, id })
 }
 
 fn id(request: &Request) -> Result<String> {
-    let id = path::decode(segment(request.uri(), ID_SEGMENT));
-    id.and_then(|id| String::from_utf8(id).ok()).ok_or_else(unknown)
+    text_segment(request.uri(), ID_SEGMENT).ok_or_else(unknown)
 }
 
 fn unknown() -> Error {

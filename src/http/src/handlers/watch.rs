@@ -23,13 +23,13 @@ use quorate_util::clock;
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
 
-use super::operations::segment;
+use super::operations::text_segment;
+use crate::AppState;
 use crate::limits::WATCH_ENDS_WITHIN;
 use crate::middleware::auth;
 use crate::problem::ApiResult;
 use crate::query::Query;
 use crate::response::{EntryDetails, EntryRow};
-use crate::{AppState, path};
 
 /// The header with which a client resumes a stream (HTML standard, "server-sent events").
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
@@ -130,8 +130,7 @@ pub(crate) async fn watch(State(app): State<AppState>, request: Request) -> ApiR
 }
 
 fn parse(node: &Node, parts: &Parts) -> Result<WatchRequest> {
-    let name =
-        path::decode(segment(&parts.uri, NAMESPACE_SEGMENT)).and_then(|name| String::from_utf8(name).ok());
+    let name = text_segment(&parts.uri, NAMESPACE_SEGMENT);
     let name = name.ok_or_else(|| bad_request("the namespace is not percent-encoded UTF-8"))?;
     let namespace = node.namespace(&name)?;
     let query =

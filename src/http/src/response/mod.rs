@@ -281,8 +281,8 @@ pub(crate) fn json_with<T: Serialize>(status: StatusCode, mut headers: HeaderMap
     Ok(response)
 }
 
-pub(crate) fn json<T: Serialize>(body: &T) -> Result<impl IntoResponse + use<T>> {
-    Ok(([(header::CONTENT_TYPE, JSON)], to_json(body)?))
+pub(crate) fn json<T: Serialize>(body: &T) -> ApiResult {
+    Ok(([(header::CONTENT_TYPE, JSON)], to_json(body)?).into_response())
 }
 
 fn to_json<T: Serialize>(body: &T) -> Result<Vec<u8>> {

@@ -146,10 +146,7 @@ impl Authenticator {
         if known { Ok(()) } else { Err(Denied::Invalid) }
     }
 
-    /// Checks the token's rate limit.
-    ///
-    /// # Errors
-    /// `Denied::Throttled`.
+    /// Fails with [`Denied::Throttled`] if the token is over its rate limit.
     pub fn check_rate(&self, grant: &Grant, now_ns: u64) -> Result<(), Denied> {
         let wait = self.rates.wait_ms(grant.id.as_str(), now_ns);
         wait.map_or(Ok(()), |retry_after_ms| Err(Denied::Throttled { retry_after_ms }))

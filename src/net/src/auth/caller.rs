@@ -68,7 +68,7 @@ impl Grant {
     }
 }
 
-/// The sender of a request.
+/// The sender of a request. Its checks fail with [`Denied::Forbidden`].
 #[derive(Debug, Clone)]
 pub enum Caller {
     /// Any client, when authentication is disabled.
@@ -87,49 +87,30 @@ impl Caller {
     }
 
     /// Checks whether the caller may run a command of the store.
-    ///
-    /// # Errors
-    /// `Denied::Forbidden`.
     pub fn check_command(&self, command: &Command) -> Result<(), Denied> {
         self.check(|grant| permits(grant, command), "this token does not allow this command on this key")
     }
 
     /// Checks whether the caller may use `verb` on every key of a namespace that begins with `prefix`, which
     /// may be a whole key.
-    ///
-    /// # Errors
-    /// `Denied::Forbidden`.
     pub fn check_prefix(&self, verb: Verb, namespace: NamespaceId, prefix: &[u8]) -> Result<(), Denied> {
         self.check(|grant| grant.allows(verb, namespace, prefix), forbidden_keys(verb))
     }
 
     /// Checks whether the caller may use `verb` on a key.
-    ///
-    /// # Errors
-    /// `Denied::Forbidden`.
     pub fn check_key(&self, verb: Verb, key: &Key) -> Result<(), Denied> {
         self.check_prefix(verb, key.namespace(), key.user_key())
     }
 
     /// Checks whether the caller may read or write any key at all.
-    ///
-    /// # Errors
-    /// `Denied::Forbidden`.
     pub fn check_any_key(&self) -> Result<(), Denied> {
         self.check(Grant::allows_any_key, "this token does not allow reading or writing any key")
     }
 
     /// Checks whether the caller may publish or subscribe to any channel at all.
-    ///
-    /// # Errors
-    /// `Denied::Forbidden`.
     pub fn check_any_channel(&self) -> Result<(), Denied> {
-        let is_allowed = self.has_rule(|rule| rule.has_verb(Verb::Publish) || rule.has_verb(Verb::Subscribe));
-        if is_allowed {
-            Ok(())
-        } else {
-            Err(Denied::Forbidden("this token does not allow access to any channel"))
-        }
+        let has_channels = |rule: &Rule| rule.has_verb(Verb::Publish) || rule.has_verb(Verb::Subscribe);
+        self.check(|grant| grant.any(has_channels), "this token does not allow access to any channel")
     }
 
     /// Returns whether the caller is unrestricted, or has a rule for which `allows` returns `true`.
@@ -146,9 +127,6 @@ impl Caller {
     }
 
     /// Checks whether the caller may use `verb` on the cluster as a whole.
-    ///
-    /// # Errors
-    /// `Denied::Forbidden`.
     pub fn check_cluster(&self, verb: Verb) -> Result<(), Denied> {
         let reason = match verb {
             Verb::Metrics => "the `metrics` permission is required",

@@ -30,9 +30,6 @@ pub enum RootTokenError {
 }
 
 /// Reads the root token: the text of the file without surrounding white space.
-///
-/// # Errors
-/// The file cannot be read, is open to all users, or holds no token.
 pub fn read(path: &Path) -> Result<Secret, RootTokenError> {
     let mode = std::fs::metadata(path)?.permissions().mode();
     if mode & OTHERS != 0 {

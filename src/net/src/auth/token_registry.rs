@@ -32,9 +32,6 @@ impl TokenRegistry {
     }
 
     /// Adds a token.
-    ///
-    /// # Errors
-    /// The name or the id is taken, or there are too many tokens.
     pub fn add(&mut self, token: Token) -> Result<(), TokenRegistryError> {
         if self.tokens.iter().any(|known| known.name == token.name) {
             return Err(TokenRegistryError::NameTaken(token.name));

@@ -47,9 +47,6 @@ pub struct CertificateAuthority {
 
 impl CertificateAuthority {
     /// Creates a CA with a self-signed certificate.
-    ///
-    /// # Errors
-    /// The key cannot be made.
     pub fn new(name: &str, validity: Validity) -> Result<Self, CaError> {
         let mut params = named(name, validity);
         // The CA signs node and client certificates, never other CAs.
@@ -61,9 +58,6 @@ impl CertificateAuthority {
     }
 
     /// Opens an existing CA from its certificate and key in PEM form.
-    ///
-    /// # Errors
-    /// The certificate or the key cannot be read.
     pub fn open(certificate: &str, key: &str) -> Result<Self, CaError> {
         let issuer = Issuer::from_ca_cert_pem(certificate, KeyPair::from_pem(key)?)?;
         Ok(Self { issuer, certificate: certificate.to_owned() })

@@ -39,9 +39,6 @@ pub enum NotACertificate {
 
 impl Certificate {
     /// Returns every certificate in a PEM text. There is at least one.
-    ///
-    /// # Errors
-    /// There is no certificate, or one cannot be read.
     pub fn all(pem: &[u8]) -> Result<Vec<Self>, NotACertificate> {
         let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
         let found = found.map_err(|_| NotACertificate::Pem)?;
@@ -52,9 +49,6 @@ impl Certificate {
     }
 
     /// Reads the certificate in these bytes (DER form).
-    ///
-    /// # Errors
-    /// The bytes are not a certificate.
     pub fn of(der: &[u8]) -> Result<Self, NotACertificate> {
         let wrong = |error: &dyn std::fmt::Display| NotACertificate::Der(error.to_string());
         let (_, parsed) = X509Certificate::from_der(der).map_err(|error| wrong(&error))?;

@@ -19,9 +19,6 @@ pub struct Security {
 
 impl Security {
     /// Reads the files that `config` names, if there are any.
-    ///
-    /// # Errors
-    /// A file cannot be read or used.
     pub fn load(config: &Config) -> Result<Self, TlsError> {
         let metrics = Arc::<TlsMetrics>::default();
         let load = |audience, files| Identity::load(audience, files, metrics.clone()).map(Arc::new);

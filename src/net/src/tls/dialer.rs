@@ -26,9 +26,6 @@ impl Dialer {
 
     /// Returns a dialer that trusts the CAs in the file `ca`. `own` names the certificate and key files to
     /// present to servers that request a client certificate.
-    ///
-    /// # Errors
-    /// A file cannot be read or used.
     pub fn from_files(ca: &Path, own: Option<(&Path, &Path)>) -> Result<Self, TlsError> {
         let roots = roots(&bytes(ca)?, ca)?;
         let own = own.map(|(cert, key)| {
@@ -48,9 +45,6 @@ impl Dialer {
 
     /// Does the handshake with the other end of `tcp`, which must prove that it is `host`: a host name, or an
     /// IP address with or without brackets.
-    ///
-    /// # Errors
-    /// The other end is not `host`, or does not speak TLS.
     pub async fn dial(&self, tcp: TcpStream, host: &str) -> io::Result<Box<TlsStream>> {
         let name = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
         let name = ServerName::try_from(name.to_owned())

@@ -135,12 +135,8 @@ impl CurrentIdentity {
         let unusable = |source| TlsError::Unusable { path: files.cert.clone(), source };
         let own = || Ok::<_, TlsError>((contents.chain(files)?, contents.key(files)?));
         let first = &contents.chain(files)?[0];
-        let not_after_s = match Certificate::of(first) {
-            Ok(certificate) => certificate.not_after_s,
-            Err(error) => {
-                return Err(TlsError::Content { path: files.cert.clone(), reason: error.to_string() });
-            }
-        };
+        let invalid = |reason| TlsError::Content { path: files.cert.clone(), reason };
+        let not_after_s = Certificate::of(first).map_err(|error| invalid(error.to_string()))?.not_after_s;
         let roots = contents.roots(files)?;
         let (server, dialer) = match (audience, roots) {
             (Audience::Clients, roots) => {

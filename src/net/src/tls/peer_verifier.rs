@@ -17,13 +17,7 @@ use super::certificate::may_serve;
 
 /// A verifier that refuses the certificates of clients, and leaves all other checks to another verifier.
 #[derive(Debug)]
-pub(super) struct PeerVerifier(Arc<dyn ClientCertVerifier>);
-
-impl PeerVerifier {
-    pub(super) fn new(inner: Arc<dyn ClientCertVerifier>) -> Self {
-        Self(inner)
-    }
-}
+pub(super) struct PeerVerifier(pub(super) Arc<dyn ClientCertVerifier>);
 
 impl ClientCertVerifier for PeerVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {

@@ -56,7 +56,7 @@ pub(super) fn for_clients(
 /// Returns the configuration of the peer listener. Peers must present a node certificate signed by one of
 /// `roots`. Session resumption is disabled, so every new connection is checked against the current CAs.
 pub(super) fn for_peers(own: CertAndKey, roots: RootCertStore) -> Result<ServerConfig, rustls::Error> {
-    mutual(own, Arc::new(PeerVerifier::new(verifier(roots)?)))
+    mutual(own, Arc::new(PeerVerifier(verifier(roots)?)))
 }
 
 fn mutual(

@@ -52,7 +52,14 @@ impl Link {
         addr: &str,
         lane: Lane,
     ) -> Self {
-        let state = LinkState::idle();
+        let state = LinkState {
+            phase: LinkPhase::Idle,
+            queue: SendQueue::new(PEER_QUEUE_MESSAGES_MAX, PEER_QUEUE_BYTES_MAX),
+            pending: Pending::default(),
+            last_call: 0,
+            last_used: Instant::now(),
+            announced: 0,
+        };
         let (wake, stop) = (Notify::new(), watch::Sender::new(false));
         Self { context, detector, node, addr: addr.to_owned(), lane, state: Mutex::new(state), wake, stop }
     }
@@ -89,7 +96,7 @@ impl Link {
         }
         state.queue.push(PeerFrame { kind: FrameKind::Call, service, call, body }).map_err(|_| full())?;
         state.last_call = call;
-        Ok(WaitingCall::new(Arc::clone(self), call, state.pending.add(call)))
+        Ok(WaitingCall { link: Arc::clone(self), call, result: state.pending.add(call), done: false })
     }
 
     pub(super) fn is_connected(&self) -> bool {
@@ -101,7 +108,7 @@ impl Link {
     pub(super) fn send_heartbeat(self: &Arc<Self>, dial: bool) {
         let mut state = self.state.lock();
         match state.phase {
-            LinkPhase::Connected => state.heartbeat(&self.wake),
+            LinkPhase::Connected => state.queue.heartbeat(&self.wake),
             LinkPhase::Idle if dial => self.dial(&mut state),
             _ => {}
         }
@@ -110,11 +117,6 @@ impl Link {
     fn dial(self: &Arc<Self>, state: &mut LinkState) {
         state.phase = LinkPhase::Dialling;
         self.context.spawn_essential("peer connection", Arc::clone(self).run());
-    }
-
-    /// Forgets a call whose caller no longer waits. Returns `Some(sent)` if it had no result yet.
-    pub(super) fn cancel(&self, call: u64) -> Option<bool> {
-        self.state.lock().pending.cancel(call)
     }
 
     /// Announces the present cluster of this node to the peer, unless the hello already did.
@@ -257,7 +259,7 @@ impl super::connection::ConnectionEnd for Link {
     }
 
     fn heartbeat(&self) {
-        self.state.lock().heartbeat(&self.wake);
+        self.state.lock().queue.heartbeat(&self.wake);
     }
 
     fn record_contact(&self) {
@@ -298,26 +300,6 @@ struct LinkState {
     announced: u128,
 }
 
-impl LinkState {
-    fn idle() -> Self {
-        Self {
-            phase: LinkPhase::Idle,
-            queue: SendQueue::new(PEER_QUEUE_MESSAGES_MAX, PEER_QUEUE_BYTES_MAX),
-            pending: Pending::default(),
-            last_call: 0,
-            last_used: Instant::now(),
-            announced: 0,
-        }
-    }
-
-    fn heartbeat(&mut self, wake: &Notify) {
-        if self.queue.len() == 0 {
-            self.queue.push_first(PeerFrame::control(FrameKind::Heartbeat, Bytes::new()));
-            wake.notify_one();
-        }
-    }
-}
-
 /// A queued call. Dropping it cancels the call: if its frame is still queued, it is not sent.
 #[derive(Debug)]
 pub(super) struct WaitingCall {
@@ -328,10 +310,6 @@ pub(super) struct WaitingCall {
 }
 
 impl WaitingCall {
-    fn new(link: Arc<Link>, call: u64, result: oneshot::Receiver<CallResult>) -> Self {
-        Self { link, call, result, done: false }
-    }
-
     pub(super) async fn wait(mut self, timeout: Duration) -> Result<Bytes, CallError> {
         let result = tokio::time::timeout(timeout, &mut self.result).await;
         self.done = result.is_ok();
@@ -343,7 +321,8 @@ impl WaitingCall {
 
     fn timed_out(&mut self) -> Result<Bytes, CallError> {
         self.done = true;
-        match self.link.cancel(self.call) {
+        let was_sent = self.link.state.lock().pending.cancel(self.call);
+        match was_sent {
             Some(true) => Err(CallError::Lost("response timed out".into())),
             Some(false) => Err(CallError::NotSent("not sent in time".into())),
             // The result arrived just as the time ran out.
@@ -357,7 +336,7 @@ impl WaitingCall {
 impl Drop for WaitingCall {
     fn drop(&mut self) {
         if !self.done {
-            self.link.cancel(self.call);
+            self.link.state.lock().pending.cancel(self.call);
         }
     }
 }

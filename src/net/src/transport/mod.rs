@@ -136,7 +136,13 @@ impl Transport {
 
     /// Starts to accept peers. Only the first call has an effect, and none after [`Self::shutdown`].
     pub fn serve(&self, handler: Arc<dyn Handler>) {
-        self.shared.serve(handler);
+        let shared = &self.shared;
+        let Some(listener) = shared.listener.lock().take() else { return };
+        *shared.handler.lock() = Some(Arc::clone(&handler));
+        shared
+            .context
+            .spawn_essential("peer listener", inbound::accept_all(shared.clone(), listener, handler));
+        shared.context.spawn_essential("heartbeats", failure_detector::run_heartbeats(shared.clone()));
     }
 
     /// Returns the address that was bound. It has the real port if the configured one was 0.
@@ -147,7 +153,13 @@ impl Transport {
     /// Sets the cluster id. It can be set only once. From then on this node refuses peers of other clusters,
     /// also on existing connections, and peers of the same cluster see this node as a member.
     pub fn set_cluster(&self, cluster_id: u128) {
-        self.shared.set_cluster(cluster_id);
+        if !self.shared.context.set_cluster(cluster_id) {
+            let ours = self.shared.context.cluster();
+            return tracing::error!(
+                "cluster {ours:032x} cannot become {cluster_id:032x}: it is set once, never to 0"
+            );
+        }
+        self.shared.peers.announce_cluster();
     }
 
     /// Sets or changes the address of a node. A change closes the connections to the old address, and calls
@@ -159,7 +171,9 @@ impl Transport {
     /// Forgets a node and closes its connections in both directions. The node may still connect to this one
     /// again.
     pub fn remove_peer(&self, node: NodeId) {
-        self.shared.remove_peer(node);
+        self.shared.peers.remove(node);
+        let inbound = self.shared.inbound.lock();
+        inbound.values().filter(|peer| peer.node == node).for_each(|peer| peer.outbox.close());
     }
 
     /// Calls a node and waits up to `timeout` for its response. The frame is queued before this future first
@@ -236,13 +250,29 @@ impl Transport {
 
     /// Returns the counters and the state of every lane.
     pub fn stats(&self) -> TransportStats {
-        self.shared.stats()
+        let counters = &self.shared.context.counters;
+        TransportStats {
+            frames_in: counters.frames_in.get(),
+            frames_out: counters.frames_out.get(),
+            bytes_in: counters.bytes_in.get(),
+            bytes_out: counters.bytes_out.get(),
+            writes: counters.writes.get(),
+            connects: counters.connects.get(),
+            inbound: self.shared.inbound.lock().len() as u64,
+            event_loop_lag: counters.event_loop_lag.lock().clone(),
+            peers: self.shared.peers.stats(),
+        }
     }
 
     /// Closes the listener and all connections, and waits for all tasks of this transport to end. Calls in
     /// flight and later calls fail, and unwritten responses are dropped.
     pub async fn shutdown(&self) {
-        self.shared.shutdown().await;
+        self.shared.context.stop();
+        self.shared.peers.shut_down();
+        // The handler often holds this transport. Dropping the handler here breaks the reference cycle.
+        *self.shared.handler.lock() = None;
+        *self.shared.listener.lock() = None;
+        self.shared.context.ended().await;
     }
 }
 

@@ -1,8 +1,11 @@
-//! The queue of frames that wait to be written, bounded by number and by bytes. Pure.
+//! The queue of frames that wait to be written, bounded by number and by bytes.
 
 use std::collections::VecDeque;
 
-use super::frame::PeerFrame;
+use bytes::Bytes;
+use tokio::sync::Notify;
+
+use super::frame::{FrameKind, PeerFrame};
 use super::options::WRITE_BATCH_BYTES;
 
 /// The error of a full queue.
@@ -47,6 +50,14 @@ impl SendQueue {
         self.frames.push_front(frame);
     }
 
+    /// Queues a heartbeat and wakes the writer, unless other frames are queued.
+    pub(super) fn heartbeat(&mut self, wake: &Notify) {
+        if self.frames.is_empty() {
+            self.push_first(PeerFrame::control(FrameKind::Heartbeat, Bytes::new()));
+            wake.notify_one();
+        }
+    }
+
     /// Moves about [`WRITE_BATCH_BYTES`] of frames to `batch`, dropping those for which `keep` returns
     /// `false`.
     pub(super) fn take(&mut self, batch: &mut Vec<PeerFrame>, mut keep: impl FnMut(&PeerFrame) -> bool) {
@@ -70,9 +81,8 @@ impl SendQueue {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
 
-    use super::super::frame::{FrameKind, HEADER_BYTES};
+    use super::super::frame::HEADER_BYTES;
     use super::*;
 
     fn frame(call: u64, bytes: usize) -> PeerFrame {

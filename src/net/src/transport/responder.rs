@@ -108,11 +108,7 @@ impl Outbox {
     }
 
     pub(super) fn heartbeat(&self) {
-        let mut state = self.state.lock();
-        if state.queue.len() == 0 {
-            state.queue.push_first(PeerFrame::control(FrameKind::Heartbeat, Bytes::new()));
-            self.wake.notify_one();
-        }
+        self.state.lock().queue.heartbeat(&self.wake);
     }
 
     /// Drops the queued responses and all later ones, and ends the connection.

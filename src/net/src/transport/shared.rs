@@ -17,9 +17,7 @@ use super::net::Listener;
 use super::options::Tuning;
 use super::peers::Peers;
 use super::responder::{Outbox, Responder};
-use super::{
-    CallError, CallOrigin, Handler, Service, TransportConfig, TransportStats, failure_detector, inbound,
-};
+use super::{CallError, CallOrigin, Handler, Service, TransportConfig};
 
 /// The complete state of one transport.
 pub(super) struct TransportShared {
@@ -29,8 +27,8 @@ pub(super) struct TransportShared {
     /// The accepted connections by number.
     pub(super) inbound: Mutex<BTreeMap<u64, AcceptedPeer>>,
     pub(super) last_connection: AtomicU64,
-    listener: Mutex<Option<Listener>>,
-    handler: Mutex<Option<Arc<dyn Handler>>>,
+    pub(super) listener: Mutex<Option<Listener>>,
+    pub(super) handler: Mutex<Option<Arc<dyn Handler>>>,
 }
 
 /// The other end of an accepted connection.
@@ -57,30 +55,6 @@ impl TransportShared {
         })
     }
 
-    pub(super) fn serve(self: &Arc<Self>, handler: Arc<dyn Handler>) {
-        let Some(listener) = self.listener.lock().take() else { return };
-        *self.handler.lock() = Some(Arc::clone(&handler));
-        self.context
-            .spawn_essential("peer listener", inbound::accept_all(Arc::clone(self), listener, handler));
-        self.context.spawn_essential("heartbeats", failure_detector::run_heartbeats(Arc::clone(self)));
-    }
-
-    pub(super) fn set_cluster(&self, cluster: u128) {
-        if !self.context.set_cluster(cluster) {
-            let (ours, requested) = (self.context.cluster(), cluster);
-            return tracing::error!(
-                "cluster {ours:032x} cannot become {requested:032x}: it is set once, never to 0"
-            );
-        }
-        self.peers.announce_cluster();
-    }
-
-    /// Forgets a peer and closes its connections in both directions.
-    pub(super) fn remove_peer(&self, node: NodeId) {
-        self.peers.remove(node);
-        self.inbound.lock().values().filter(|peer| peer.node == node).for_each(|peer| peer.outbox.close());
-    }
-
     pub(super) fn record_contact(&self, node: NodeId) {
         if let Some(detector) = self.peers.detector(node) {
             detector.record_contact(&self.context);
@@ -103,30 +77,6 @@ impl TransportShared {
             Ok(result) => result.unwrap_or_else(|_| Err(CallError::Lost("the call was dropped".into()))),
             Err(_) => Err(CallError::Lost("response timed out".into())),
         }
-    }
-
-    pub(super) fn stats(&self) -> TransportStats {
-        let counters = &self.context.counters;
-        TransportStats {
-            frames_in: counters.frames_in.get(),
-            frames_out: counters.frames_out.get(),
-            bytes_in: counters.bytes_in.get(),
-            bytes_out: counters.bytes_out.get(),
-            writes: counters.writes.get(),
-            connects: counters.connects.get(),
-            inbound: self.inbound.lock().len() as u64,
-            event_loop_lag: counters.event_loop_lag.lock().clone(),
-            peers: self.peers.stats(),
-        }
-    }
-
-    pub(super) async fn shutdown(&self) {
-        self.context.stop();
-        self.peers.shut_down();
-        // The handler often holds this transport. Dropping the handler here breaks the reference cycle.
-        *self.handler.lock() = None;
-        *self.listener.lock() = None;
-        self.context.ended().await;
     }
 }
 

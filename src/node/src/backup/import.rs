@@ -8,12 +8,11 @@ use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::Batch;
 use quorate_state::command::{Command, Import, Rejection, Replies, Reply};
 use quorate_state::map::{CopiedKey, Position};
-use quorate_util::outcome::Outcome;
 use tokio::time::{Instant, sleep};
 
 use crate::limits::{IMPORT_CHUNK_BYTES, ROUTE_PAUSE};
 use crate::routing::Requests;
-use crate::routing::router::{moving, should_reroute};
+use crate::routing::router::{moving, partly_applied, should_reroute};
 use crate::txn::contention_timeout;
 
 /// The result of an import. Entries that had already expired are not counted.
@@ -107,9 +106,4 @@ fn counts_of(group: GroupId, response: Result<Replies>, deadline: Instant) -> Re
         _ => Some(Error::unknown(ErrorKind::Internal, "a group sent no reply").group(group)),
     };
     again.map_or(Ok(None), Err)
-}
-
-/// Marks the outcome as unknown, because other chunks may have been applied.
-fn partly_applied(error: Error) -> Error {
-    Error { outcome: Some(Outcome::Unknown), ..error }
 }

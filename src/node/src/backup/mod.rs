@@ -12,7 +12,7 @@ pub(crate) mod import;
 pub mod repository;
 mod schedule;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -45,8 +45,7 @@ use crate::routing::Requests;
 use crate::rpc;
 use crate::rpc::admin::AdminClient;
 use crate::rpc::{AdminRequest, json};
-use crate::storage::Storage;
-use crate::storage::random_id;
+use crate::storage::{Storage, random_id};
 
 /// The most log entries that an idle node writes while one page is read. More than this indicates client
 /// load.
@@ -143,7 +142,11 @@ impl Backups {
             versions: checkpoint
                 .spans()
                 .into_iter()
-                .map(|(first, last, group)| SavedSlots { first, last, version: group.version })
+                .map(|(first, last, group)| SavedSlots {
+                    first,
+                    last,
+                    version: checkpoint.groups[&group].version,
+                })
                 .collect(),
         };
         let (pages, receiver) = mpsc::channel(BACKUP_PAGES_AHEAD);
@@ -151,26 +154,7 @@ impl Backups {
         let (writer, head) = (BackupWriter::default(), Some(json(&head)));
         Ok(BackupStream { writer, head, pages: Some(receiver), keys: 0 })
     }
-}
 
-fn check_base(since: &BackupHead, cluster_id: &str) -> Result<()> {
-    let refused = |detail: &str| Err(Error::of_read(ErrorKind::Conflict, detail));
-    if since.versions.iter().any(|slots| slots.first.max(slots.last) >= SLOTS) {
-        return Err(Error::of_read(
-            ErrorKind::BadRequest,
-            format!("invalid base backup: slots must be between 0 and {}", SLOTS - 1),
-        ));
-    }
-    if since.based_on.is_some() {
-        return refused("the base of an incremental backup must be a full backup");
-    }
-    if since.cluster_id != cluster_id {
-        return refused("the base backup comes from another cluster; take a full backup");
-    }
-    Ok(())
-}
-
-impl Backups {
     /// Checkpoints all groups, retrying until no cross-group transaction is only partly included.
     async fn checkpoint(
         self: &Arc<Self>,
@@ -252,6 +236,45 @@ impl Backups {
         let map = replica.map().read();
         Ok(!map.txns().has_prepared_txns() && map.txns().last_commit() <= version)
     }
+
+    async fn checkpoint_page(&self, node: NodeId, request: PageRequest) -> Result<BackupPage> {
+        if self.storage.is_draining() {
+            return Err(Error::of_read(ErrorKind::NotReady, "the node is stopping"));
+        }
+        if node == self.storage.id {
+            return self.storage.checkpoints.page(request).await;
+        }
+        let body = wire::encode(|out| put_value(out, &request));
+        let response = self
+            .storage
+            .transport
+            .call(node, Lane::Bulk, rpc::CHECKPOINT_PAGE, body, BACKUP_PAGE_TIMEOUT)
+            .await;
+        let lost = |error: CallError| Error::of_read(ErrorKind::NoLeader, format!("node {node}: {error}"));
+        let response = rpc::forwarded(response.map_err(lost)?, page);
+        match response.map_err(|error| Error::of_read(ErrorKind::Internal, error.to_string()))? {
+            Ok(page) => Ok(page),
+            Err(rpc::Declined::Error(error)) => Err(error),
+            Err(rpc::Declined::NotLeader(_)) => Err(Error::of_read(ErrorKind::Internal, "no page")),
+        }
+    }
+}
+
+fn check_base(since: &BackupHead, cluster_id: &str) -> Result<()> {
+    let refused = |detail: &str| Err(Error::of_read(ErrorKind::Conflict, detail));
+    if since.versions.iter().any(|slots| slots.first.max(slots.last) >= SLOTS) {
+        return Err(Error::of_read(
+            ErrorKind::BadRequest,
+            format!("invalid base backup: slots must be between 0 and {}", SLOTS - 1),
+        ));
+    }
+    if since.based_on.is_some() {
+        return refused("the base of an incremental backup must be a full backup");
+    }
+    if since.cluster_id != cluster_id {
+        return refused("the base backup comes from another cluster; take a full backup");
+    }
+    Ok(())
 }
 
 fn not_leader_error(group: GroupId, error: ReadIndexError) -> Error {
@@ -261,13 +284,11 @@ fn not_leader_error(group: GroupId, error: ReadIndexError) -> Error {
 
 impl ClusterCheckpoint {
     /// Returns the slot ranges of all groups, sorted by slot.
-    fn spans(&self) -> Vec<(Slot, Slot, &CheckpointInfo)> {
-        let of = |group: &'_ CheckpointInfo| group.slots.clone();
-        let spans = self
-            .groups
-            .values()
-            .flat_map(|group| of(group).into_iter().map(move |(first, last)| (first, last, group)));
-        let mut spans: Vec<_> = spans.collect();
+    fn spans(&self) -> Vec<(Slot, Slot, GroupId)> {
+        let mut spans = Vec::new();
+        for (&group, info) in &self.groups {
+            spans.extend(info.slots.iter().map(|&(first, last)| (first, last, group)));
+        }
         spans.sort_by_key(|(first, ..)| *first);
         spans
     }
@@ -294,13 +315,11 @@ impl ClusterCheckpoint {
     /// Sends all pages in order of slot.
     async fn read(self, pages: &mpsc::Sender<Result<BackupPage>>) {
         for (first, last, group) in self.spans() {
-            let group_id =
-                self.groups.iter().find(|(_, other)| std::ptr::eq(*other, group)).map_or(0, |(id, _)| *id);
             let mut from = Some(Position::start_of(first));
             while let Some(start) = from {
-                let request = PageRequest { checkpoint: (self.id, group_id), from: start, last };
+                let request = PageRequest { checkpoint: (self.id, group), from: start, last };
                 let (started, before) = (Instant::now(), self.backups.requests.entries_written());
-                let page = self.backups.checkpoint_page(group.node, request).await;
+                let page = self.backups.checkpoint_page(self.groups[&group].node, request).await;
                 from = page.as_ref().ok().and_then(|page| page.next);
                 if pages.send(page).await.is_err() {
                     return;
@@ -318,37 +337,12 @@ impl Drop for ClusterCheckpoint {
     fn drop(&mut self) {
         let admin = self.backups.admin.clone();
         let id = self.id;
-        let nodes: std::collections::BTreeSet<NodeId> =
-            self.groups.values().map(|group| group.node).collect();
+        let nodes: BTreeSet<NodeId> = self.groups.values().map(|group| group.node).collect();
         tokio::spawn(async move {
             let request = AdminRequest::ReleaseCheckpoint { id };
             // Best effort: unreleased checkpoints expire.
             join_all(nodes.into_iter().map(|node| admin.call_node::<()>(node, &request, ADMIN_RPC_TIMEOUT)))
                 .await;
         });
-    }
-}
-
-impl Backups {
-    async fn checkpoint_page(&self, node: NodeId, request: PageRequest) -> Result<BackupPage> {
-        if self.storage.is_draining() {
-            return Err(Error::of_read(ErrorKind::NotReady, "the node is stopping"));
-        }
-        if node == self.storage.id {
-            return self.storage.checkpoints.page(request).await;
-        }
-        let body = wire::encode(|out| put_value(out, &request));
-        let response = self
-            .storage
-            .transport
-            .call(node, Lane::Bulk, rpc::CHECKPOINT_PAGE, body, BACKUP_PAGE_TIMEOUT)
-            .await;
-        let lost = |error: CallError| Error::of_read(ErrorKind::NoLeader, format!("node {node}: {error}"));
-        let response = rpc::forwarded(response.map_err(lost)?, page);
-        match response.map_err(|error| Error::of_read(ErrorKind::Internal, error.to_string()))? {
-            Ok(page) => Ok(page),
-            Err(rpc::Declined::Error(error)) => Err(error),
-            Err(rpc::Declined::NotLeader(_)) => Err(Error::of_read(ErrorKind::Internal, "no page")),
-        }
     }
 }

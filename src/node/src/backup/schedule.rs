@@ -9,7 +9,9 @@ use quorate_util::clock::wall_ms;
 use tokio::time::{Instant, sleep};
 
 use super::Backups;
-use crate::backup::repository::{BackupResult, BackupSchedule, BackupStorage, SavedBackup, expired, save};
+use crate::backup::repository::{
+    BackupResult, BackupSchedule, BackupStorage, BackupStorageError, SavedBackup, expired, save,
+};
 use crate::limits::{BACKUP_CHECK_INTERVAL, BACKUP_RETRY_PAUSE, REQUEST_TIMEOUT_DEFAULT};
 use crate::metadata::META_GROUP;
 use crate::metadata::store::MetadataChange;
@@ -55,8 +57,7 @@ impl Backups {
         let since = full.filter(|full| wall_ms().saturating_sub(full.head.taken_ms) < schedule.full_every_ms);
         let backup_stream =
             self.start(since.map(|full| full.head.clone()), Instant::now() + REQUEST_TIMEOUT_DEFAULT).await;
-        let backup_stream = backup_stream
-            .map_err(|error| crate::backup::repository::BackupStorageError::Cluster(error.detail))?;
+        let backup_stream = backup_stream.map_err(|error| BackupStorageError::Cluster(error.detail))?;
         let frames =
             stream::unfold(backup_stream, |mut backup| async { Some((Ok(backup.next().await?), backup)) });
         let saved = save(&destination, Box::pin(frames)).await?;

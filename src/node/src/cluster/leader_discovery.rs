@@ -30,24 +30,14 @@ pub(crate) struct LedGroup {
 }
 
 pub(crate) struct LeaderDiscovery {
-    storage: Arc<Storage>,
-    requests: Arc<Requests>,
-    metadata: Arc<MetadataStore>,
-    admin: Arc<AdminClient>,
-    loads: Arc<GroupLoads>,
+    pub(super) storage: Arc<Storage>,
+    pub(super) requests: Arc<Requests>,
+    pub(super) metadata: Arc<MetadataStore>,
+    pub(super) admin: Arc<AdminClient>,
+    pub(super) loads: Arc<GroupLoads>,
 }
 
 impl LeaderDiscovery {
-    pub(super) fn new(
-        storage: Arc<Storage>,
-        requests: Arc<Requests>,
-        metadata: Arc<MetadataStore>,
-        admin: Arc<AdminClient>,
-        loads: Arc<GroupLoads>,
-    ) -> Self {
-        Self { storage, requests, metadata, admin, loads }
-    }
-
     pub(super) fn led_groups(&self) -> Vec<LedGroup> {
         let leading = self.storage.replicas.all().into_iter().filter(|replica| replica.leads());
         let led = leading.filter_map(|replica| {

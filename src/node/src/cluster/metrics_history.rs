@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use quorate_common::api_types::{HistoryView, PeriodView};
 use quorate_common::error::Result;
+use quorate_common::metrics::REQUEST_BUCKETS_US;
 use quorate_util::clock::wall_ms;
 
 use crate::limits::{HISTORY_PERIOD, HISTORY_PERIODS, VIEW_TIMEOUT};
@@ -74,7 +75,7 @@ impl MetricsHistory {
             .keys()
             .map(|&node| self.admin.call_node::<Vec<PeriodView>>(node, &AdminRequest::History, VIEW_TIMEOUT));
         let nodes = join_all(requests).await.into_iter().flatten().collect();
-        let latency_bounds_us = self.requests.operations.latency_bounds_us().to_vec();
+        let latency_bounds_us = REQUEST_BUCKETS_US.to_vec();
         Ok(HistoryView { period_ms: PERIOD_MS, latency_bounds_us, periods: sum_periods(nodes) })
     }
 

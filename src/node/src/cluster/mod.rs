@@ -142,13 +142,13 @@ impl Cluster {
                 rebalancer: rebalancer.clone(),
                 reconcile_soon: reconcile_soon.clone(),
             });
-            let leaders = Arc::new(LeaderDiscovery::new(
-                storage.clone(),
-                requests.clone(),
-                metadata.clone(),
-                admin.clone(),
-                loads.clone(),
-            ));
+            let leaders = Arc::new(LeaderDiscovery {
+                storage: storage.clone(),
+                requests: requests.clone(),
+                metadata: metadata.clone(),
+                admin: admin.clone(),
+                loads: loads.clone(),
+            });
             let monitor = Arc::new(NodeMonitor::new(storage.clone(), requests.clone(), admin.clone()));
             let history = Arc::new(MetricsHistory::new(
                 storage.clone(),
@@ -156,16 +156,20 @@ impl Cluster {
                 admin.clone(),
                 loads.clone(),
             ));
-            let quotas =
-                Arc::new(Quotas::new(storage.clone(), requests.clone(), metadata.clone(), admin.clone()));
-            let status = Arc::new(Status::new(
-                storage.clone(),
-                requests.clone(),
-                metadata.clone(),
-                admin.clone(),
-                me.clone(),
-                security.clone(),
-            ));
+            let quotas = Arc::new(Quotas {
+                storage: storage.clone(),
+                requests: requests.clone(),
+                metadata: metadata.clone(),
+                admin: admin.clone(),
+            });
+            let status = Arc::new(Status {
+                storage: storage.clone(),
+                requests: requests.clone(),
+                metadata: metadata.clone(),
+                admin: admin.clone(),
+                me: me.clone(),
+                security: security.clone(),
+            });
             let backups = Arc::new(Backups::new(
                 storage.clone(),
                 requests.clone(),
@@ -205,12 +209,12 @@ impl Cluster {
         match request {
             AdminRequest::Node => json_response(&self.status.own_view()),
             AdminRequest::Addresses(sender) => json_response(&self.addresses.handle_address_query(&sender)),
-            AdminRequest::Reads { group, report: news } => {
-                self.storage.replica(group)?.record_remote_reads(news);
+            AdminRequest::Reads { group, report } => {
+                self.storage.replica(group)?.record_remote_reads(report);
                 json_response(&())
             }
-            AdminRequest::Frequencies { group, chunk: part } => {
-                json_response(&self.storage.replica(group)?.merge_frequencies(&part))
+            AdminRequest::Frequencies { group, chunk } => {
+                json_response(&self.storage.replica(group)?.merge_frequencies(&chunk))
             }
             AdminRequest::AwaitElements { group, keys, waited_ms, tried_ms } => {
                 self.blocked_keys.await_for_peer(group, keys, [waited_ms, tried_ms]).await;
@@ -220,8 +224,8 @@ impl Cluster {
                 self.requests.pause_txns(Duration::from_millis(ms).min(TXNS_PAUSE_MAX));
                 json_response(&())
             }
-            AdminRequest::Checkpoint { group, id, base_versions: known } => {
-                json_response(&self.backups.checkpoint_local(group, id, known).await?)
+            AdminRequest::Checkpoint { group, id, base_versions } => {
+                json_response(&self.backups.checkpoint_local(group, id, base_versions).await?)
             }
             AdminRequest::SettledSince { group, version } => {
                 json_response(&self.backups.is_settled_since(group, version).await?)

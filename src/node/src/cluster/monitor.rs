@@ -5,18 +5,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use quorate_base::blocking;
-use quorate_base::{GroupId, NodeId};
+use quorate_base::{GroupId, NodeId, blocking};
 use quorate_common::api_types::NodeView;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::Group;
 use tokio::time::Instant;
 
-use crate::limits::MEMORY_RELEASE_BYTES_MAX;
-use crate::limits::MEMORY_RELEASE_BYTES_MIN;
-use crate::limits::MEMORY_RELEASE_DIVISOR;
-use crate::limits::RECONCILE_INTERVAL;
-use crate::limits::{LEADERSHIP_TRANSFER_TIMEOUT, PEER_DISKS_INTERVAL, VIEW_TIMEOUT};
+use crate::limits::{
+    LEADERSHIP_TRANSFER_TIMEOUT, MEMORY_RELEASE_BYTES_MAX, MEMORY_RELEASE_BYTES_MIN, MEMORY_RELEASE_DIVISOR,
+    PEER_DISKS_INTERVAL, RECONCILE_INTERVAL, VIEW_TIMEOUT,
+};
 use crate::metadata::META_GROUP;
 use crate::routing::Requests;
 use crate::rpc::AdminRequest;

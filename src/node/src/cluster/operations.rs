@@ -12,11 +12,9 @@ use quorate_util::clock::wall_ms;
 use tokio::time::Instant;
 
 use crate::limits::{OPERATION_ABANDONED, OPERATION_HEARTBEAT, OPERATION_POLL, OPERATOR_SILENT_MAX};
-use crate::metadata::store::MetadataChange;
-use crate::metadata::store::MetadataStore;
+use crate::metadata::store::{MetadataChange, MetadataStore};
 use crate::metadata::{ClusterMetadata, SLOT_MIGRATION_KINDS};
-use crate::storage::Storage;
-use crate::storage::random_id;
+use crate::storage::{Storage, random_id};
 
 /// Length of the operation id prefix that identifies the process that started the operation.
 const RUN_ID_CHARS: usize = 16;
@@ -69,12 +67,7 @@ impl Operations {
     }
 
     pub(crate) async fn record(&self, operation: Operation) -> Result<()> {
-        self.metadata
-            .update(|metadata| {
-                metadata.record(operation.clone());
-                Ok(MetadataChange::Write(()))
-            })
-            .await
+        self.metadata.modify(|metadata| metadata.record(operation.clone())).await
     }
 
     /// Runs `work` while periodically refreshing the operation's record, so that it is not considered

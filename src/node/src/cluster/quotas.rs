@@ -27,22 +27,13 @@ use crate::storage::Storage;
 const MEMORY_RESERVE_DIVISOR: u64 = 32;
 
 pub(crate) struct Quotas {
-    storage: Arc<Storage>,
-    requests: Arc<Requests>,
-    metadata: Arc<MetadataStore>,
-    admin: Arc<AdminClient>,
+    pub(super) storage: Arc<Storage>,
+    pub(super) requests: Arc<Requests>,
+    pub(super) metadata: Arc<MetadataStore>,
+    pub(super) admin: Arc<AdminClient>,
 }
 
 impl Quotas {
-    pub(super) fn new(
-        storage: Arc<Storage>,
-        requests: Arc<Requests>,
-        metadata: Arc<MetadataStore>,
-        admin: Arc<AdminClient>,
-    ) -> Self {
-        Self { storage, requests, metadata, admin }
-    }
-
     pub(crate) async fn enforce(self: Arc<Self>) {
         let mut changed = self.metadata.subscribe();
         let this = &*self;

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use futures_util::future::join_all;
 use quorate_base::NodeId;
 use quorate_common::error::Result;
 use quorate_group::limits::CAUGHT_UP_LAG;
@@ -12,6 +13,7 @@ use quorate_group::{Batch, Group};
 use quorate_state::command::{AssignSlots, Command, SetTtlPolicies};
 use quorate_state::map::SlotSet;
 use tokio::sync::Notify;
+use tokio::time::timeout;
 
 use crate::cluster::operations::Operations;
 use crate::limits::{ADMIN_RPC_TIMEOUT, LEADERSHIP_TRANSFER_TIMEOUT, RECONCILE_INTERVAL};
@@ -25,7 +27,6 @@ use crate::migration::Migration;
 use crate::placement::rebalance::Rebalancer;
 use crate::placement::{MetaGroup, NodeTrust, VoteChange};
 use crate::recovery::forced_start::finish_forced_recovery;
-use crate::rpc::AdminRequest;
 use crate::rpc::admin::AdminClient;
 use crate::storage::Storage;
 
@@ -95,17 +96,14 @@ impl Reconciler {
     /// Assigns the initial slots to each group that this node leads. From then on the groups' logs decide
     /// ownership, and the slot table follows.
     async fn assign_slots(&self, metadata: &ClusterMetadata) {
-        let outdated = |group: &Arc<Group>| {
-            group.id() != META_GROUP && group.leads() && group.map().read().owned().0 == 0
-        };
-        let groups = self.storage.replicas.all().into_iter().filter(outdated);
-        futures_util::future::join_all(groups.map(async |group| {
+        let outdated = |group: &Arc<Group>| group.leads() && group.map().read().owned().0 == 0;
+        let groups = self.storage.data_groups().filter(outdated);
+        join_all(groups.map(async |group| {
             let ranges = metadata.slots.iter().filter(|range| range.group == group.id());
             let slots: SlotSet = ranges.flat_map(|range| range.first..=range.last).collect();
             let assign = Command::AssignSlots(AssignSlots { epoch: 1, slots });
             // Without a quorum the proposal would hang. It is idempotent, so the next round can repeat it.
-            let assigned =
-                tokio::time::timeout(ADMIN_RPC_TIMEOUT, group.propose(Batch::new(&[assign]))).await;
+            let assigned = timeout(ADMIN_RPC_TIMEOUT, group.propose(Batch::new(&[assign]))).await;
             tracing::debug!(group = group.id(), ?assigned, "slots assigned");
         }))
         .await;
@@ -114,15 +112,12 @@ impl Reconciler {
     /// Replicates the namespaces' TTL policies to each group that this node leads.
     async fn set_ttl_policies(&self, metadata: &ClusterMetadata) {
         let policies = metadata.ttl_policies();
-        let outdated = |group: &Arc<Group>| {
-            group.id() != META_GROUP
-                && group.leads()
-                && *group.map().read().keyspace().ttl_policies() != policies
-        };
-        let groups = self.storage.replicas.all().into_iter().filter(outdated);
-        futures_util::future::join_all(groups.map(async |group| {
+        let outdated =
+            |group: &Arc<Group>| group.leads() && *group.map().read().keyspace().ttl_policies() != policies;
+        let groups = self.storage.data_groups().filter(outdated);
+        join_all(groups.map(async |group| {
             let set = Command::SetTtlPolicies(SetTtlPolicies { policies: policies.clone() });
-            let written = tokio::time::timeout(ADMIN_RPC_TIMEOUT, group.propose(Batch::new(&[set]))).await;
+            let written = timeout(ADMIN_RPC_TIMEOUT, group.propose(Batch::new(&[set]))).await;
             tracing::debug!(group = group.id(), ?written, "TTL policies set");
         }))
         .await;
@@ -151,7 +146,7 @@ impl Reconciler {
         }
         let started = |node: &&NodeId| metadata.nodes[node].store.is_some();
         if let Some(&node) = metadata.nodes.keys().filter(started).find(|node| !known(node)) {
-            let added = tokio::time::timeout(ADMIN_RPC_TIMEOUT, meta.add_learner(node)).await;
+            let added = timeout(ADMIN_RPC_TIMEOUT, meta.add_learner(node)).await;
             tracing::info!(node, ?added, "node added to the meta group");
             // After a failure, wait for the next round instead of retrying immediately.
             if matches!(added, Ok(Ok(()))) {
@@ -178,8 +173,8 @@ impl Reconciler {
         }
         let Some((change, reason)) = placed.next_change() else { return };
         let changed = match change {
-            VoteChange::Promote(node) => tokio::time::timeout(ADMIN_RPC_TIMEOUT, meta.promote(node)).await,
-            VoteChange::Demote(node) => tokio::time::timeout(ADMIN_RPC_TIMEOUT, meta.demote(node)).await,
+            VoteChange::Promote(node) => timeout(ADMIN_RPC_TIMEOUT, meta.promote(node)).await,
+            VoteChange::Demote(node) => timeout(ADMIN_RPC_TIMEOUT, meta.demote(node)).await,
         };
         tracing::info!(?change, reason, ?changed, "changing the voters of the meta group");
     }
@@ -193,13 +188,11 @@ impl Reconciler {
             return;
         }
         let removed = if votes {
-            tokio::time::timeout(ADMIN_RPC_TIMEOUT, meta.remove_voter(gone)).await
+            timeout(ADMIN_RPC_TIMEOUT, meta.remove_voter(gone)).await
         } else {
-            tokio::time::timeout(ADMIN_RPC_TIMEOUT, meta.remove_learner(gone)).await
+            timeout(ADMIN_RPC_TIMEOUT, meta.remove_learner(gone)).await
         };
         tracing::info!(node = gone, ?removed, "removed node taken out of the meta group");
-        // Best effort: an unreachable node detects its removal later.
-        let _: Result<()> =
-            self.admin.call_node(gone, &AdminRequest::Retire { group: META_GROUP }, ADMIN_RPC_TIMEOUT).await;
+        self.admin.notify_removed(gone, META_GROUP).await;
     }
 }

@@ -3,19 +3,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_base::GroupId;
-use quorate_base::NodeId;
 use quorate_base::key::DEFAULT_NAMESPACE;
 use quorate_base::slot::Slot;
+use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::*;
 use quorate_common::error::{Error, Result};
 use quorate_common::namespace::EvictionPolicy;
-use quorate_group::ChangeError;
-use quorate_group::Group;
 use quorate_group::limits::CAUGHT_UP_LAG;
+use quorate_group::{ChangeError, Group};
 use quorate_net::tls::Security;
-use quorate_net::transport::Health;
-use quorate_net::transport::PeerState;
+use quorate_net::transport::{Health, PeerState};
 use quorate_util::clock;
 use tokio::time::Instant;
 
@@ -30,27 +27,16 @@ use crate::storage::Storage;
 
 /// Reports the state of this node and of the cluster.
 pub struct Status {
-    storage: Arc<Storage>,
-    requests: Arc<Requests>,
-    metadata: Arc<MetadataStore>,
-    admin: Arc<AdminClient>,
+    pub(super) storage: Arc<Storage>,
+    pub(super) requests: Arc<Requests>,
+    pub(super) metadata: Arc<MetadataStore>,
+    pub(super) admin: Arc<AdminClient>,
     /// This node's advertised addresses.
-    me: MemberSpec,
-    security: Security,
+    pub(super) me: MemberSpec,
+    pub(super) security: Security,
 }
 
 impl Status {
-    pub(super) fn new(
-        storage: Arc<Storage>,
-        requests: Arc<Requests>,
-        metadata: Arc<MetadataStore>,
-        admin: Arc<AdminClient>,
-        me: MemberSpec,
-        security: Security,
-    ) -> Self {
-        Self { storage, requests, metadata, admin, me, security }
-    }
-
     pub(crate) fn own_view(&self) -> NodeView {
         let groups = self.storage.replicas.all();
         let disk = self.storage.disk.state();
@@ -178,18 +164,18 @@ impl Status {
     /// Returns whether this node can serve, with the result of each check.
     pub fn ready(&self) -> ReadyView {
         let groups = self.storage.replicas.all();
-        let behind = |test: &dyn Fn(&Group) -> bool| {
-            let those: Vec<u32> =
+        let check = |name: &str, ok, detail: String| ReadyCheck { name: name.into(), ok, detail };
+        let check_groups = |name: &str, test: &dyn Fn(&Group) -> bool| {
+            let failing: Vec<u32> =
                 groups.iter().filter(|group| !test(group)).map(|group| group.id()).collect();
-            (
-                those.is_empty(),
-                if those.is_empty() { "all groups".to_owned() } else { format!("not {those:?}") },
-            )
+            let detail =
+                if failing.is_empty() { "all groups".to_owned() } else { format!("not {failing:?}") };
+            check(name, failing.is_empty(), detail)
         };
-        let (led, led_detail) = behind(&|group| group.leader().is_some());
-        let (near, near_detail) = behind(&|group| group.caught_up_within(CAUGHT_UP_LAG));
-        let (owning, owning_detail) =
-            behind(&|group| group.id() == META_GROUP || group.map().read().owned().0 > 0);
+        let leaders = check_groups("leaders", &|group| group.leader().is_some());
+        let caught_up = check_groups("caught-up", &|group| group.caught_up_within(CAUGHT_UP_LAG));
+        let slots =
+            check_groups("slots", &|group| group.id() == META_GROUP || group.map().read().owned().0 > 0);
         let member = self.metadata.get().is_some();
         let member_detail = match (member, self.storage.cluster_id()) {
             (true, _) => "in a cluster",
@@ -201,12 +187,11 @@ impl Status {
         let repairs: Vec<String> =
             waiting.iter().filter_map(|need| self.storage.replicas.repair_of(need.group)).collect();
         let tasks = self.tasks_check(&groups);
-        let check = |name: &str, ok, detail: String| ReadyCheck { name: name.into(), ok, detail };
         let checks = vec![
             check("member", member, member_detail.into()),
-            check("leaders", led, led_detail),
-            check("caught-up", near, near_detail),
-            check("slots", owning, owning_detail),
+            leaders,
+            caught_up,
+            slots,
             check(
                 "repair",
                 repairs.is_empty(),
@@ -260,6 +245,60 @@ impl Status {
             return Ok(self.storage.replica(group).map_err(Error::without_outcome)?.view(digest));
         }
         self.group_view(group, digest).await
+    }
+
+    /// Returns which node leads which slots, for cluster-aware clients. It is built from local knowledge and may
+    /// be slightly stale; a node that no longer leads redirects the client. Fails with `not-ready` outside a cluster.
+    pub fn topology(&self) -> Result<Topology> {
+        let metadata = self.requests.require_metadata().map_err(Error::without_outcome)?;
+        let groups: BTreeMap<GroupId, (Option<NodeId>, Vec<NodeId>)> = metadata
+            .groups
+            .keys()
+            .map(|&group| (group, self.leader_and_replicas(&metadata, group)))
+            .collect();
+        let range = |range: &SlotRange| {
+            let (leader, replicas) = groups.get(&range.group).cloned().unwrap_or_default();
+            let contact = leader.or_else(|| self.fallback_contact(&replicas));
+            ServedSlots { from: range.first, to: range.last, group: range.group, leader, contact, replicas }
+        };
+        let slots = metadata.slots.iter().map(range).collect();
+        let nodes = metadata.nodes.iter().map(|(&id, member)| (id, member.spec(id))).collect();
+        let others = metadata.nodes.keys().filter(|&&node| node != self.storage.id);
+        let health = others.filter_map(|&node| Some((node, self.health_of(node)?))).collect();
+        Ok(Topology { epoch: metadata.epoch, me: self.storage.id, nodes, slots, health })
+    }
+
+    fn health_of(&self, node: NodeId) -> Option<PeerHealth> {
+        let ago = self.storage.transport.last_contact(node);
+        let contact_ms = ago.map_or(0, |ago| clock::wall_ms().saturating_sub(ago.as_millis() as u64));
+        Some(PeerHealth { state: self.storage.transport.health(node)?.state, contact_ms })
+    }
+
+    /// Returns the voter to contact while there is no leader: this node if it is a voter, or else one that
+    /// appears alive.
+    fn fallback_contact(&self, voters: &[NodeId]) -> Option<NodeId> {
+        let living = || voters.iter().find(|&&node| !self.requests.is_unresponsive(node));
+        voters.iter().find(|&&node| node == self.storage.id).or_else(living).or(voters.first()).copied()
+    }
+
+    /// Returns a group's leader and its other voters, from the local replica if there is one, or else from
+    /// the leader cache and the metadata.
+    fn leader_and_replicas(
+        &self,
+        metadata: &ClusterMetadata,
+        group: GroupId,
+    ) -> (Option<NodeId>, Vec<NodeId>) {
+        let own = self.storage.replicas.get(group).map(|replica| replica.summary());
+        let leader = own.as_ref().and_then(|own| own.leader).or_else(|| self.requests.living_leader(group));
+        if own.is_none() {
+            self.requests.request_leader_refresh();
+        }
+        let placed = || metadata.groups.get(&group).into_iter().flatten().copied().collect();
+        let voters: Vec<NodeId> =
+            own.map(|own| own.voters).filter(|voters| !voters.is_empty()).unwrap_or_else(placed);
+        let known = |node: &NodeId| metadata.nodes.contains_key(node);
+        let replicas = voters.into_iter().filter(|node| Some(*node) != leader && known(node)).collect();
+        (leader.filter(known), replicas)
     }
 }
 
@@ -333,60 +372,4 @@ pub struct ServedSlots {
     pub contact: Option<NodeId>,
     /// The voters of the group except the leader.
     pub replicas: Vec<NodeId>,
-}
-
-impl Status {
-    /// Returns which node leads which slots, for cluster-aware clients. It is built from local knowledge and may
-    /// be slightly stale; a node that no longer leads redirects the client. Fails with `not-ready` outside a cluster.
-    pub fn topology(&self) -> Result<Topology> {
-        let metadata = self.requests.require_metadata().map_err(Error::without_outcome)?;
-        let groups: BTreeMap<GroupId, (Option<NodeId>, Vec<NodeId>)> = metadata
-            .groups
-            .keys()
-            .map(|&group| (group, self.leader_and_replicas(&metadata, group)))
-            .collect();
-        let range = |range: &SlotRange| {
-            let (leader, replicas) = groups.get(&range.group).cloned().unwrap_or_default();
-            let contact = leader.or_else(|| self.fallback_contact(&replicas));
-            ServedSlots { from: range.first, to: range.last, group: range.group, leader, contact, replicas }
-        };
-        let slots = metadata.slots.iter().map(range).collect();
-        let nodes = metadata.nodes.iter().map(|(&id, member)| (id, member.spec(id))).collect();
-        let others = metadata.nodes.keys().filter(|&&node| node != self.storage.id);
-        let health = others.filter_map(|&node| Some((node, self.health_of(node)?))).collect();
-        Ok(Topology { epoch: metadata.epoch, me: self.storage.id, nodes, slots, health })
-    }
-
-    fn health_of(&self, node: NodeId) -> Option<PeerHealth> {
-        let ago = self.storage.transport.last_contact(node);
-        let contact_ms = ago.map_or(0, |ago| clock::wall_ms().saturating_sub(ago.as_millis() as u64));
-        Some(PeerHealth { state: self.storage.transport.health(node)?.state, contact_ms })
-    }
-
-    /// Returns the voter to contact while there is no leader: this node if it is a voter, or else one that
-    /// appears alive.
-    fn fallback_contact(&self, voters: &[NodeId]) -> Option<NodeId> {
-        let living = || voters.iter().find(|&&node| !self.requests.is_unresponsive(node));
-        voters.iter().find(|&&node| node == self.storage.id).or_else(living).or(voters.first()).copied()
-    }
-
-    /// Returns a group's leader and its other voters, from the local replica if there is one, or else from
-    /// the leader cache and the metadata.
-    fn leader_and_replicas(
-        &self,
-        metadata: &ClusterMetadata,
-        group: GroupId,
-    ) -> (Option<NodeId>, Vec<NodeId>) {
-        let own = self.storage.replicas.get(group).map(|replica| replica.summary());
-        let leader = own.as_ref().and_then(|own| own.leader).or_else(|| self.requests.living_leader(group));
-        if own.is_none() {
-            self.requests.request_leader_refresh();
-        }
-        let placed = || metadata.groups.get(&group).into_iter().flatten().copied().collect();
-        let voters: Vec<NodeId> =
-            own.map(|own| own.voters).filter(|voters| !voters.is_empty()).unwrap_or_else(placed);
-        let known = |node: &NodeId| metadata.nodes.contains_key(node);
-        let replicas = voters.into_iter().filter(|node| Some(*node) != leader && known(node)).collect();
-        (leader.filter(known), replicas)
-    }
 }

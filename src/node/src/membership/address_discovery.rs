@@ -18,16 +18,15 @@ use quorate_common::api_types::MemberSpec;
 use quorate_util::random;
 use serde::{Deserialize, Serialize};
 
-use crate::limits::ORPHAN_CHECK_AFTER;
-use crate::limits::{ADDRESS_DISCOVERY_INTERVAL, ADDRESS_DISCOVERY_INTERVAL_MAX, PROBE_TIMEOUT};
+use crate::limits::{
+    ADDRESS_DISCOVERY_INTERVAL, ADDRESS_DISCOVERY_INTERVAL_MAX, ORPHAN_CHECK_AFTER, PROBE_TIMEOUT,
+};
 use crate::metadata::ClusterMetadata;
-use crate::metadata::store::MetadataChange;
-use crate::metadata::store::MetadataStore;
+use crate::metadata::store::{MetadataChange, MetadataStore};
 use crate::rpc;
 use crate::rpc::admin::AdminClient;
 use crate::rpc::{AdminRequest, JsonResponse};
-use crate::storage::Storage;
-use crate::storage::{Addresses, ClusterMembership};
+use crate::storage::{Addresses, ClusterMembership, Storage};
 
 /// The peer addresses known to one member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

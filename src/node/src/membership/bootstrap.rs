@@ -12,9 +12,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use parking_lot::Mutex;
-use quorate_base::NodeId;
-use quorate_base::blocking;
 use quorate_base::key::DEFAULT_NAMESPACE;
+use quorate_base::{NodeId, blocking};
 use quorate_common::api_types::MemberSpec;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::limits::NODES_MAX;
@@ -26,18 +25,13 @@ use tokio::time::Instant;
 
 use super::conflict;
 use crate::limits::{BOOTSTRAP_PROMISE, JOIN_TIMEOUT, META_TIMEOUT, PROBE_INTERVAL, PROBE_TIMEOUT};
-use crate::metadata::META_GROUP;
-use crate::metadata::store::MetadataChange;
-use crate::metadata::store::MetadataStore;
-use crate::metadata::{BootstrapPlan, Member};
+use crate::metadata::store::{MetadataChange, MetadataStore};
+use crate::metadata::{BootstrapPlan, META_GROUP, Member};
 use crate::rpc;
 use crate::rpc::admin::json_response;
 use crate::rpc::{Applicant, JoinResponse, JsonResponse, Objection, ProbeResponse};
-use crate::start_progress::StartPhase;
-use crate::start_progress::StartProgress;
-use crate::storage::NodeIdentity;
-use crate::storage::Storage;
-use crate::storage::{ClusterMembership, random_id};
+use crate::start_progress::{StartPhase, StartProgress};
+use crate::storage::{ClusterMembership, NodeIdentity, Storage, random_id};
 
 /// Makes this node a member of a cluster, and admits other nodes.
 pub struct Bootstrap {
@@ -290,8 +284,7 @@ impl Bootstrap {
         }
         let request = rpc::json(&self.applicant());
         let response = self.storage.transport.call_addr(seed, rpc::JOIN, request, JOIN_TIMEOUT).await;
-        let result: Option<rpc::JsonResponse> =
-            response.ok().and_then(|response| rpc::from_json(&response).ok());
+        let result: Option<JsonResponse> = response.ok().and_then(|response| rpc::from_json(&response).ok());
         match result {
             Some(Ok(joined)) => {
                 let joined: JoinResponse =
@@ -300,7 +293,7 @@ impl Bootstrap {
                 let peers = joined.peers.into_iter().collect();
                 self.enter(ClusterMembership { cluster_id: joined.cluster_id, bootstrap: None, peers })?;
             }
-            Some(Err(error)) if error.kind == quorate_common::error::ErrorKind::Conflict => {
+            Some(Err(error)) if error.kind == ErrorKind::Conflict => {
                 anyhow::bail!("the cluster at {seed} refuses this node: {}", error.detail)
             }
             Some(Err(error)) => tracing::warn!(%error, seed, "join request failed; will retry"),
@@ -446,19 +439,17 @@ impl Bootstrap {
         let Some(cluster) = identity.cluster else { return Ok(()) };
         self.enter(cluster.clone())?;
         let deps = self.storage.replicas.deps().clone();
-        let mut groups = deps.log.groups();
-        groups.extend(deps.snapshots.groups());
-        groups.push(META_GROUP);
-        groups.sort_unstable();
-        groups.dedup();
+        let mut stored = BTreeSet::from([META_GROUP]);
+        stored.extend(deps.log.groups());
+        stored.extend(deps.snapshots.groups());
         // Groups that this node has left have no state. They are opened on demand if a leader contacts them
         // again.
-        let left: Vec<_> = groups
-            .iter()
-            .map(|&group| self.storage.replicas.has_left(group))
-            .collect::<anyhow::Result<_>>()?;
-        let mut left = left.into_iter();
-        groups.retain(|_| left.next() == Some(false));
+        let mut groups = Vec::new();
+        for group in stored {
+            if !self.storage.replicas.has_left(group)? {
+                groups.push(group);
+            }
+        }
         let all = groups.len();
         progress.at(StartPhase::Groups(0, all));
         self.storage.replicas.open_all(groups, |opened| progress.at(StartPhase::Groups(opened, all))).await?;

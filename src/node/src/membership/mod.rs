@@ -19,17 +19,16 @@ use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::limits::VOTER_ACKED_WITHIN;
 use quorate_group::{ChangeError, Group, LeadershipProof};
 use quorate_state::command::Condition;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::GroupChange;
 use crate::cluster::operations::Operations;
 use crate::limits::{
     ADMIN_RPC_TIMEOUT, CATCH_UP_TIMEOUT, LEADERSHIP_TRANSFER_TIMEOUT, META_REMOVAL_TIMEOUT, OPERATION_POLL,
 };
-use crate::metadata::store::MetadataChange;
-use crate::metadata::store::MetadataStore;
-use crate::metadata::store::unknown_group;
+use crate::metadata::store::{MetadataChange, MetadataStore, unknown_group};
 use crate::metadata::{ClusterMetadata, META_GROUP};
+use crate::routing::router::millis_until;
 use crate::rpc::AdminRequest;
 use crate::rpc::admin::AdminClient;
 use crate::storage::Storage;
@@ -119,8 +118,7 @@ impl Membership {
             return Err(unknown_group(group));
         }
         if !metadata.nodes.contains_key(&change.node()) {
-            let detail = format!("no node {} in this cluster", change.node());
-            return Err(Error::not_applied(ErrorKind::UnknownMember, detail));
+            return Err(unknown_member(change.node()));
         }
         self.admin.query_leader(group, &AdminRequest::Change { group, change, reason }).await
     }
@@ -140,13 +138,8 @@ impl Membership {
             replica.may_remove_voter(node).await.map_err(|error| change_error(group, error))?;
             if node == self.storage.id {
                 // The next leader executes the removal. This error makes the caller retry there.
-                if replica
-                    .transfer_leadership(
-                        LEADERSHIP_TRANSFER_TIMEOUT,
-                        &self.admin.nodes_with_free_space().await,
-                    )
-                    .await
-                {
+                let transferees = self.admin.nodes_with_free_space().await;
+                if replica.transfer_leadership(LEADERSHIP_TRANSFER_TIMEOUT, &transferees).await {
                     return Err(change_error(group, ChangeError::NotLeader(None)));
                 }
             }
@@ -181,7 +174,7 @@ impl Membership {
     async fn execute_change(&self, replica: &Arc<Group>, change: GroupChange) -> Result<(), ChangeError> {
         let node = change.node();
         let catch_up = async {
-            tokio::time::timeout(CATCH_UP_TIMEOUT, replica.add_learner(node)).await.unwrap_or_else(|_| {
+            timeout(CATCH_UP_TIMEOUT, replica.add_learner(node)).await.unwrap_or_else(|_| {
                 Err(ChangeError::TimedOut(format!("node {node} did not catch up in time")))
             })
         };
@@ -197,11 +190,7 @@ impl Membership {
         }
         self.record_replica(replica.id(), change).await.map_err(|e| ChangeError::Unknown(e.to_string()))?;
         if !change.adds() {
-            // Best effort: an unreachable node detects its removal later.
-            let _: Result<()> = self
-                .admin
-                .call_node(node, &AdminRequest::Retire { group: replica.id() }, ADMIN_RPC_TIMEOUT)
-                .await;
+            self.admin.notify_removed(node, replica.id()).await;
         }
         Ok(())
     }
@@ -228,8 +217,7 @@ impl Membership {
         join_all(halfway.map(async |group| {
             let Some(_changing) = self.changing.try_lock(group.id()) else { return };
             // Every node keeps a replica of the meta group.
-            let ended =
-                tokio::time::timeout(ADMIN_RPC_TIMEOUT, group.leave_joint(group.id() == META_GROUP)).await;
+            let ended = timeout(ADMIN_RPC_TIMEOUT, group.leave_joint(group.id() == META_GROUP)).await;
             tracing::info!(group = group.id(), ?ended, "completing an interrupted joint-consensus change");
         }))
         .await;
@@ -241,7 +229,7 @@ impl Membership {
         let wrong =
             self.storage.data_groups().filter(|group| group.leads() && corrected(metadata, group).is_some());
         join_all(wrong.map(async |group| {
-            let recorded = tokio::time::timeout(ADMIN_RPC_TIMEOUT, self.record_replicas(&group)).await;
+            let recorded = timeout(ADMIN_RPC_TIMEOUT, self.record_replicas(&group)).await;
             tracing::debug!(group = group.id(), ?recorded, "replicas recorded");
         }))
         .await;
@@ -274,10 +262,7 @@ impl Membership {
         }
         // A node that is already removed is accepted, so that a new request completes an interrupted removal.
         if !metadata.nodes.contains_key(&node) && !metadata.removed.contains(&node) {
-            return Err(Error::not_applied(
-                ErrorKind::UnknownMember,
-                format!("no node {node} in this cluster"),
-            ));
+            return Err(unknown_member(node));
         }
         if metadata.nodes.len() == 1 && metadata.nodes.contains_key(&node) {
             let detail = format!("node {node} is the last one");
@@ -399,7 +384,7 @@ impl Membership {
     /// Moves a group's leadership to one of its voters and waits until that voter leads.
     pub async fn transfer_leader(&self, group: GroupId, to: NodeId, deadline: Instant) -> Result<()> {
         self.metadata.check_group(group)?;
-        let timeout_ms = deadline.saturating_duration_since(Instant::now()).as_millis() as u64;
+        let timeout_ms = millis_until(deadline);
         self.admin.call_leader(group, &AdminRequest::Transfer { group, to, timeout_ms }, deadline).await
     }
 
@@ -458,6 +443,10 @@ fn is_host_port(address: &str) -> bool {
     address.rsplit_once(':').is_some_and(|(host, port)| {
         !host.is_empty() && !host.contains('@') && port.parse::<u16>().is_ok_and(|p| p > 0)
     })
+}
+
+pub(crate) fn unknown_member(node: NodeId) -> Error {
+    Error::not_applied(ErrorKind::UnknownMember, format!("no node {node} in this cluster"))
 }
 
 pub(crate) fn conflict(detail: String) -> Error {

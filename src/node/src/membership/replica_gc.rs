@@ -22,8 +22,7 @@ use quorate_group::Group;
 use tokio::time::Instant;
 
 use crate::limits::{ADMIN_RPC_TIMEOUT, ORPHAN_CHECK_AFTER};
-use crate::metadata::ClusterMetadata;
-use crate::metadata::META_GROUP;
+use crate::metadata::{ClusterMetadata, META_GROUP};
 use crate::rpc::AdminRequest;
 use crate::rpc::admin::AdminClient;
 use crate::storage::Storage;

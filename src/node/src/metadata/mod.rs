@@ -258,6 +258,11 @@ impl ClusterMetadata {
         SlotTable::from_ranges(self.slots.iter().copied()).unwrap_or_default()
     }
 
+    /// Returns the slot table in which all eligible groups have equal shares.
+    pub(crate) fn balanced_table(&self) -> SlotTable {
+        self.table().balanced_among(&self.groups_with_slots())
+    }
+
     /// Records a slot migration. `groups` and `epochs` are the source and the destination, and their slot
     /// epochs afterwards. Returns `false` and changes nothing if a newer epoch is already recorded for
     /// either.

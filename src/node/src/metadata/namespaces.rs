@@ -6,10 +6,8 @@ use std::sync::Arc;
 use quorate_base::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
 use quorate_common::api_types::NamespaceView;
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::namespace::KeyspaceEventFlags;
-use quorate_common::namespace::NamespaceSettings;
+use quorate_common::namespace::{KeyspaceEventFlags, NamespaceSettings};
 use quorate_state::map::TtlPolicies;
-use quorate_util::outcome::Outcome;
 use tokio::time::Instant;
 
 use super::ClusterMetadata;
@@ -17,8 +15,8 @@ use super::store::MetadataChange;
 use crate::Scope;
 use crate::limits::{METADATA_APPLY_TIMEOUT, NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX};
 use crate::metadata::store::MetadataStore;
-use crate::routing::KeyCount;
-use crate::routing::Requests;
+use crate::routing::router::partly_applied;
+use crate::routing::{KeyCount, Requests};
 
 /// The namespaces and their settings.
 pub struct Namespaces {
@@ -74,10 +72,9 @@ impl Namespaces {
             return Err(Error::not_applied(ErrorKind::InvalidValue, "the namespace `default` always exists"));
         }
         self.requests.flush(Some(id), Scope::All, deadline).await?;
-        let removed = self.metadata.update(|metadata| {
+        let removed = self.metadata.modify(|metadata| {
             metadata.settings.remove(&id);
             metadata.namespaces.retain(|_, other| *other != id);
-            Ok(MetadataChange::Write(()))
         });
         removed.await.map_err(partly_applied)?;
         // Some keys may have been written before the name was gone.
@@ -124,11 +121,6 @@ fn create(metadata: &mut ClusterMetadata, name: &str) -> Result<NamespaceId> {
     metadata.namespaces_created += 1;
     metadata.namespaces.insert(name.to_owned(), id);
     Ok(id)
-}
-
-/// Marks the outcome as unknown, because the removal was partly applied.
-fn partly_applied(error: Error) -> Error {
-    Error { outcome: Some(Outcome::Unknown), ..error }
 }
 
 fn unknown() -> Error {

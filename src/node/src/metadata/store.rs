@@ -9,7 +9,6 @@ use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::{Batch, GroupQuery};
 use quorate_state::command::{Command, Condition, Content, Expiry, Rejection, Reply, Set};
 use quorate_state::map::{Entry, Lookup, TtlMap, ValuePart};
-use quorate_util::outcome::Outcome;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
@@ -17,8 +16,8 @@ use tokio::time::Instant;
 
 use super::{ClusterMetadata, META_GROUP};
 use crate::limits::{META_CONFLICTS_MAX, META_POLL, META_TIMEOUT};
-use crate::routing::MetadataReceiver;
-use crate::routing::Requests;
+use crate::routing::router::nothing_written;
+use crate::routing::{MetadataReceiver, Requests};
 use crate::rpc::GroupRead;
 use crate::storage::Storage;
 
@@ -106,6 +105,15 @@ impl MetadataStore {
             ErrorKind::OperationRunning,
             "too many concurrent changes to the cluster metadata; try again",
         ))
+    }
+
+    /// Like [`Self::update`], for a change that cannot fail and is always written.
+    pub(crate) async fn modify(&self, change: impl Fn(&mut ClusterMetadata)) -> Result<()> {
+        self.update(move |metadata| {
+            change(metadata);
+            Ok(MetadataChange::Write(()))
+        })
+        .await
     }
 
     pub(crate) async fn write(&self, metadata: &ClusterMetadata, condition: Condition) -> Result<bool> {
@@ -200,9 +208,4 @@ pub(crate) fn unknown_group(group: GroupId) -> Error {
         _ => format!("no group {group} in this cluster"),
     };
     Error::not_applied(ErrorKind::UnknownGroup, detail)
-}
-
-/// Marks the error of a read as not applied: nothing is written before the read.
-pub(super) fn nothing_written(error: Error) -> Error {
-    Error { outcome: Some(Outcome::NotApplied), ..error }
 }

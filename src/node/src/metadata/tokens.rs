@@ -19,13 +19,15 @@ use quorate_state::map::Lookup;
 use quorate_util::{clock, random};
 use tokio::time::sleep;
 
-use super::store::{nothing_written, parse, to_json, tokens_key};
+use super::store::{parse, to_json, tokens_key};
 use crate::limits::{
     META_CONFLICTS_MAX, TOKEN_NAME_BYTES_MAX, TOKEN_RULES_MAX, TOKENS_BYTES_MAX, TOKENS_CONFIRM_INTERVAL,
     TOKENS_RETRY,
 };
+use crate::membership::conflict;
 use crate::metadata::store::MetadataStore;
 use crate::routing::Requests;
+use crate::routing::router::nothing_written;
 
 /// The properties of a token to create.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -92,6 +94,7 @@ impl Tokens {
     pub async fn create(&self, request: TokenRequest) -> Result<(Token, Secret)> {
         let (token, secret) =
             self.validate(request)?.issue(random::bits64(), &secret_bytes(), clock::wall_ms());
+        let refused = |error: TokenRegistryError| conflict(error.to_string());
         self.change_tokens(|registry| registry.add(token.clone()).map_err(refused)).await?;
         Ok((token, secret))
     }
@@ -114,7 +117,8 @@ impl Tokens {
             if json.len() > TOKENS_BYTES_MAX {
                 return Err(conflict("the token registry is too large; delete some tokens".into()));
             }
-            if self.write_tokens(json, version).await? {
+            let condition = if version == 0 { Condition::Absent } else { Condition::Version(version) };
+            if self.metadata.write_entry(tokens_key(), json, condition).await? {
                 if let Err(error) = self.confirm_tokens_once().await {
                     tracing::debug!(%error, "tokens updated, but the local copy could not be refreshed yet");
                 }
@@ -151,11 +155,6 @@ impl Tokens {
     async fn read_tokens(&self) -> Result<(TokenRegistry, u64)> {
         let entry = self.metadata.read_entry(tokens_key()).await?;
         entry.map_or_else(|| Ok(Default::default()), |entry| Ok((parse(&entry)?, entry.version)))
-    }
-
-    async fn write_tokens(&self, json: Vec<u8>, version: u64) -> Result<bool> {
-        let condition = if version == 0 { Condition::Absent } else { Condition::Version(version) };
-        self.metadata.write_entry(tokens_key(), json, condition).await
     }
 
     pub(crate) fn learn_tokens(&self, found: Option<Lookup>) {
@@ -200,14 +199,6 @@ fn is_name(text: &str) -> bool {
 
 fn invalid(detail: String) -> Error {
     Error::not_applied(ErrorKind::InvalidValue, detail)
-}
-
-fn conflict(detail: String) -> Error {
-    Error::not_applied(ErrorKind::Conflict, detail)
-}
-
-fn refused(error: TokenRegistryError) -> Error {
-    conflict(error.to_string())
 }
 
 #[cfg(test)]

@@ -112,10 +112,6 @@ impl OperationMetrics {
         self.latency[protocol as usize][kind as usize].observe(elapsed.as_secs_f64());
     }
 
-    pub(crate) fn latency_bounds_us(&self) -> &'static [u64] {
-        &REQUEST_BUCKETS_US
-    }
-
     /// Returns the operations by protocol, those of them that failed, and the calls by their duration.
     pub(crate) fn sums(&self) -> PeriodView {
         let [http, resp] = Protocol::ALL.map(|protocol| self.tables[protocol as usize].sums());

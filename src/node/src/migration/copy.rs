@@ -26,6 +26,7 @@ use crate::limits::{
     migration_idle_step_bytes,
 };
 use crate::routing::Requests;
+use crate::routing::router::nothing_written;
 use crate::txn::resolver::DecidedTxn;
 
 /// The result of a migration step: the slots that changed owner.
@@ -39,7 +40,7 @@ pub(crate) struct MigratedSlots {
 /// The position of the next keys to copy, or `None` when all have been read.
 type UnreadKeys = Option<Position>;
 
-/// The destination group of a migration in progress.
+/// The destination group of a migration in progress. Nothing is decided until the commit is sent to it.
 struct Destination<'a> {
     requests: &'a Requests,
     group: GroupId,
@@ -191,7 +192,7 @@ impl<'a> Destination<'a> {
         confirmed.map_err(|error| Error::not_applied(ErrorKind::NoLeader, error.to_string()))?;
         let begins = Some(followed.slots().clone());
         let begin = Command::CopySlots(CopySlots { id, start: begins, keys: Vec::new() });
-        destination.apply(begin).await.map_err(not_applied)?;
+        destination.apply(begin).await.map_err(nothing_written)?;
         destination.compare_clocks(followed.replica()).await?;
         Ok(destination)
     }
@@ -203,7 +204,7 @@ impl<'a> Destination<'a> {
         for _ in 0..CLOCKS_COMPARED_MAX {
             let sent_at = Instant::now();
             let nothing = CopySlots { id: self.id, start: None, keys: Vec::new() };
-            self.apply(Command::CopySlots(nothing)).await.map_err(not_applied)?;
+            self.apply(Command::CopySlots(nothing)).await.map_err(nothing_written)?;
             if sent_at.elapsed() < shortest {
                 shortest = sent_at.elapsed();
                 self.ahead_ms = self.time_ms.wrapping_sub(owner.now_ms()) as i64 - 1;
@@ -244,7 +245,7 @@ impl<'a> Destination<'a> {
 
     /// Sends one chunk and returns the destination's group time.
     async fn send(&self, chunk: Batch) -> Result<u64> {
-        Ok(self.apply_batch(chunk).await.map_err(not_applied)?.1)
+        Ok(self.apply_batch(chunk).await.map_err(nothing_written)?.1)
     }
 
     /// Sends all keys of the slots and returns the destination's group time. Reading and sending are
@@ -373,9 +374,4 @@ fn refused(group: GroupId, rejection: &Rejection) -> Error {
 
 fn tracking_lost() -> Error {
     Error::not_applied(ErrorKind::Conflict, "the slots changed too much while they were copied; try again")
-}
-
-/// Nothing is decided until the commit is sent to the destination.
-fn not_applied(error: Error) -> Error {
-    Error { outcome: Some(Outcome::NotApplied), ..error }
 }

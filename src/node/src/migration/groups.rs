@@ -11,7 +11,6 @@ use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::{Operation, OperationState};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::Batch;
-use quorate_net::transport::PeerState;
 use quorate_state::command::{AssignSlots, Command, Reply};
 use quorate_state::map::SlotSet;
 use tokio::time::{Instant, sleep};
@@ -21,8 +20,7 @@ use crate::GroupChange;
 use crate::limits::{ADMIN_RPC_TIMEOUT, CATCH_UP_TIMEOUT, GROUPS_ADDED_MAX, OPERATION_POLL};
 use crate::membership::conflict;
 use crate::metadata::ClusterMetadata;
-use crate::metadata::store::MetadataChange;
-use crate::metadata::store::unknown_group;
+use crate::metadata::store::{MetadataChange, unknown_group};
 use crate::placement::{NodeTrust, PlacedGroup, PlacedNode, Placement};
 
 impl Migration {
@@ -44,11 +42,7 @@ impl Migration {
                 }
                 migration.add_group().await?;
             }
-            migration
-                .migrate_until(&started, |metadata| {
-                    metadata.table().balanced_among(&metadata.groups_with_slots())
-                })
-                .await?;
+            migration.migrate_until(&started, |metadata| metadata.balanced_table()).await?;
             migration.all_have_slots().await
         });
         Ok(operation)
@@ -101,14 +95,10 @@ impl Migration {
 
     /// Returns the current replica placement, treating every reachable node as eligible for replicas.
     fn current_placement(&self, metadata: &ClusterMetadata) -> Placement {
-        let is_alive = |node: NodeId| {
-            let health = self.storage.transport.health(node);
-            node == self.storage.id || health.is_some_and(|health| health.state == PeerState::Alive)
-        };
         let trust = |node: NodeId| {
             if metadata.drained.contains(&node) {
                 NodeTrust::Lost
-            } else if is_alive(node) && metadata.may_join_groups(node) {
+            } else if self.storage.is_alive(node) && metadata.may_join_groups(node) {
                 NodeTrust::Stable
             } else {
                 NodeTrust::Suspect
@@ -190,7 +180,7 @@ impl Migration {
                 self.migrate_until(operation, others).await?;
             }
         }
-        self.forget_group(group).await
+        self.metadata.modify(|metadata| metadata.forget_group(group)).await
     }
 
     /// Closes a group to new slots. Returns `false` if it still owns some, or stores a transaction decision
@@ -200,15 +190,6 @@ impl Migration {
         let deadline = Instant::now() + ADMIN_RPC_TIMEOUT;
         let response = self.requests.write_group(group, Batch::new(&[close]), deadline).await?;
         Ok(response.replies == [Reply::Done])
-    }
-
-    async fn forget_group(&self, group: GroupId) -> Result<()> {
-        self.metadata
-            .update(|metadata| {
-                metadata.forget_group(group);
-                Ok(MetadataChange::Write(()))
-            })
-            .await
     }
 
     /// Returns whether a new group lost its first voter before gaining a second. Such a group has never owned

@@ -15,21 +15,19 @@ use quorate_base::slot::SLOTS;
 use quorate_common::api_types::Operation;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::{Group, LeadershipProof};
+use quorate_state::command::Condition;
 use quorate_state::map::{SlotSet, SlotSpan};
-use quorate_util::outcome::Outcome;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::operations::Operations;
 use crate::limits::{ADMIN_RPC_TIMEOUT, MIGRATION_RETRY_PAUSE, MIGRATION_TIMEOUT};
-use crate::membership::GroupLocks;
-use crate::membership::Membership;
+use crate::membership::{GroupLocks, Membership, conflict};
 use crate::metadata::ClusterMetadata;
-use crate::metadata::store::MetadataChange;
-use crate::metadata::store::MetadataStore;
-use crate::metadata::store::unknown_group;
+use crate::metadata::store::{MetadataChange, MetadataStore, unknown_group};
+use crate::migration::copy::MigratedSlots;
 use crate::ring::SlotTable;
-use crate::routing::MigratedSlots;
 use crate::routing::Requests;
+use crate::routing::router::partly_applied;
 use crate::rpc::AdminRequest;
 use crate::rpc::admin::AdminClient;
 use crate::storage::Storage;
@@ -110,10 +108,7 @@ impl Migration {
             let progress = progress(moved, table.distance(&target) as u32, started.elapsed());
             let detail = format!("{progress}; now from group {from} to group {to}");
             if !self.operations.refresh(&operation.id, Some(&detail)).await? {
-                return Err(Error::not_applied(
-                    ErrorKind::Conflict,
-                    format!("cancelled; {moved} slots moved"),
-                ));
+                return Err(conflict(format!("cancelled; {moved} slots moved")));
             }
             let request = AdminRequest::MigrateSlots { group: from, to, slots: slots.spans() };
             match self.admin.call_leader::<u32>(from, &request, Instant::now() + MIGRATION_TIMEOUT).await {
@@ -165,7 +160,7 @@ impl Migration {
                 Ok(MetadataChange::write_if(is_new, ()))
             })
             .await
-            .map_err(|error| Error { outcome: Some(Outcome::Unknown), ..error })?;
+            .map_err(partly_applied)?;
         Ok(slots.len() as u32)
     }
 
@@ -200,8 +195,7 @@ impl Migration {
             (epoch, owned.clone())
         };
         if epoch > 0 && metadata.record_owned_slots(group.id(), epoch, &owned) {
-            let condition = quorate_state::command::Condition::Version(version);
-            self.metadata.write(&metadata, condition).await?;
+            self.metadata.write(&metadata, Condition::Version(version)).await?;
         }
         Ok(())
     }

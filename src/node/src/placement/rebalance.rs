@@ -7,13 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use parking_lot::Mutex;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::{MoveView, Operation, OperationState, RebalanceView};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::limits::CAUGHT_UP_LAG;
-use quorate_net::transport::PeerState;
 use quorate_util::clock::{boot_ms, wall_ms};
 use tokio::time::{Instant, sleep};
 
@@ -23,9 +22,8 @@ use crate::cluster::operations::Operations;
 use crate::limits::{
     LEADERS_PAUSE, LEADERSHIP_TRANSFER_TIMEOUT, REBALANCE_IDLE_INTERVAL, REBALANCE_INTERVAL, REBALANCE_PAUSE,
 };
-use crate::membership::Membership;
-use crate::metadata::store::MetadataChange;
-use crate::metadata::store::MetadataStore;
+use crate::membership::{Membership, unknown_member};
+use crate::metadata::store::{MetadataChange, MetadataStore};
 use crate::metadata::{ClusterMetadata, META_GROUP, SLOT_MIGRATION_KINDS};
 use crate::migration::Migration;
 use crate::placement::load_stats::GroupLoads;
@@ -96,7 +94,7 @@ impl Rebalancer {
         let (mut pause, mut balanced) = (REBALANCE_INTERVAL, None);
         loop {
             sleep(std::mem::replace(&mut pause, REBALANCE_INTERVAL)).await;
-            let is_meta_leader = self.storage.replicas.get(META_GROUP).is_some_and(|meta| meta.leads());
+            let is_meta_leader = self.storage.leads(META_GROUP);
             let Some(metadata) = self.metadata.get().filter(|_| is_meta_leader) else {
                 self.uptimes.lock().clear();
                 continue;
@@ -121,9 +119,7 @@ impl Rebalancer {
         let (mut uptimes, now_ms) = (self.uptimes.lock(), boot_ms());
         uptimes.retain(|node, _| metadata.nodes.contains_key(node));
         for &node in metadata.nodes.keys() {
-            let health = self.storage.transport.health(node);
-            let is_up =
-                node == self.storage.id || health.is_some_and(|health| health.state == PeerState::Alive);
+            let is_up = self.storage.is_alive(node);
             uptimes.entry(node).or_insert_with(|| Uptime::new(is_up, now_ms)).record(is_up, now_ms);
         }
     }
@@ -140,14 +136,11 @@ impl Rebalancer {
         {
             return self.spread_slots().await.map(|_| REBALANCE_INTERVAL);
         }
-        let moved = self.move_leaders(placement.leader_moves()).await;
-        Ok(moved.map_or_else(
-            |error| {
-                tracing::info!(%error, "leadership transfer failed");
-                LEADERS_PAUSE
-            },
-            |()| REBALANCE_INTERVAL,
-        ))
+        if let Err(error) = self.move_leaders(placement.leader_moves()).await {
+            tracing::info!(%error, "leadership transfer failed");
+            return Ok(LEADERS_PAUSE);
+        }
+        Ok(REBALANCE_INTERVAL)
     }
 
     async fn spread_slots(&self) -> Result<Operation> {
@@ -155,23 +148,16 @@ impl Rebalancer {
         let reason = Some(UNEVEN_SLOTS.to_owned());
         let operation = Operation { reason, ..self.operations.create("move-slots", None, None) };
         // Pausing the rebalancer also stops this migration.
-        self.migration
-            .start_migration(operation, |metadata| {
-                if metadata.rebalances {
-                    metadata.table().balanced_among(&metadata.groups_with_slots())
-                } else {
-                    metadata.table()
-                }
-            })
-            .await
+        let target = |metadata: &ClusterMetadata| {
+            if metadata.rebalances { metadata.balanced_table() } else { metadata.table() }
+        };
+        self.migration.start_migration(operation, target).await
     }
 
     async fn placement(&self, metadata: &ClusterMetadata) -> Placement {
-        let (mut with_free_space, led) = futures_util::future::join(
-            self.admin.nodes_with_free_space(),
-            self.admin.query_led_groups(metadata.nodes.keys()),
-        )
-        .await;
+        let (mut with_free_space, led) =
+            join(self.admin.nodes_with_free_space(), self.admin.query_led_groups(metadata.nodes.keys()))
+                .await;
         if !self.storage.is_draining() && self.storage.disk.state().full.is_none() {
             with_free_space.insert(self.storage.id);
         }
@@ -309,8 +295,7 @@ impl Rebalancer {
     pub async fn drain_member(&self, node: NodeId, drained: bool) -> Result<()> {
         self.metadata.update(|metadata| {
             if !metadata.nodes.contains_key(&node) {
-                let detail = format!("no node {node} in this cluster");
-                return Err(Error::not_applied(ErrorKind::UnknownMember, detail));
+                return Err(unknown_member(node));
             }
             if drained && !metadata.rebalances {
                 let detail = "rebalancing is paused; run `quorate rebalance resume` first";

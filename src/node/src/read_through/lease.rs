@@ -199,21 +199,19 @@ impl Node {
         token: FillToken,
         deadline: Instant,
     ) -> Result<WriteOk> {
-        let refused = |error: Error| {
-            let detail = "the fill lease is no longer valid: the key has changed since the miss, or the fetch took \
-                 too long";
-            Error { detail: detail.into(), ..error }
-        };
+        let detail = "the fill lease is no longer valid: the key has changed since the miss, or the fetch took \
+                      too long";
         let written =
             self.write_fenced(commands, &Fence { lock: key.fill_lease(), number: token }, deadline).await;
         let written = match written {
-            Err(error) if error.kind == ErrorKind::VersionMismatch => return Err(refused(error)),
+            Err(error) if error.kind == ErrorKind::VersionMismatch => {
+                return Err(Error { detail: detail.into(), ..error });
+            }
             written => written?,
         };
         match written.reply {
             Reply::Rejected(Rejection::VersionMismatch { .. }) => {
-                let error = Error::not_applied(ErrorKind::VersionMismatch, "");
-                Err(refused(error).group(written.group))
+                Err(Error::not_applied(ErrorKind::VersionMismatch, detail).group(written.group))
             }
             _ => Ok(written),
         }

@@ -155,8 +155,7 @@ impl Node {
     async fn load_one(&self, key: &Key, deadline: Instant) -> Result<LoadedKey> {
         let Some(settings) = self.loader_of(key.namespace()) else { return Ok(LoadedKey::Unchanged) };
         let loader = self.inner.loaders.with(key.namespace(), settings);
-        let (consistency, part) = (Consistency::Linearizable, ValuePart::Metadata);
-        let read = Read { key: key.clone(), consistency, max_staleness: None, part };
+        let read = Read::new(key.clone(), Consistency::Linearizable, ValuePart::Metadata);
         let open_for = loader.breaker.lock().open_for(Instant::now());
         if let Some(open_for) = open_for {
             let is_there = self.read(read, deadline).await?.entry.is_some();

@@ -14,8 +14,7 @@ use tokio::time::timeout;
 
 use crate::limits::ADMIN_RPC_TIMEOUT;
 use crate::metadata::ClusterMetadata;
-use crate::metadata::store::MetadataChange;
-use crate::metadata::store::MetadataStore;
+use crate::metadata::store::{MetadataChange, MetadataStore};
 use crate::ring::SlotTable;
 use crate::storage::Storage;
 
@@ -29,11 +28,10 @@ pub(crate) async fn finish_forced_recovery(
     if let Some(cluster_id) = storage.cluster_id().filter(|id| *id != metadata.cluster_id) {
         let local_groups: BTreeSet<GroupId> = storage.data_groups().map(|group| group.id()).collect();
         let leave = |metadata: &mut ClusterMetadata| {
-            let is_done = metadata.cluster_id == cluster_id;
-            let leave = |metadata: &mut ClusterMetadata| {
-                MetadataChange::Write(metadata.force_single_node(storage.id, &cluster_id, &local_groups))
-            };
-            Ok(if is_done { MetadataChange::Keep(Vec::new()) } else { leave(metadata) })
+            if metadata.cluster_id == cluster_id {
+                return Ok(MetadataChange::Keep(Vec::new()));
+            }
+            Ok(MetadataChange::Write(metadata.force_single_node(storage.id, &cluster_id, &local_groups)))
         };
         let lost = store.update(leave).await?;
         tracing::warn!(
@@ -75,12 +73,7 @@ async fn repair_slot_ownership(
             return Err(not_ready());
         }
     }
-    store
-        .update(|metadata| {
-            metadata.has_lost_quorum = false;
-            Ok(MetadataChange::Write(()))
-        })
-        .await
+    store.modify(|metadata| metadata.has_lost_quorum = false).await
 }
 
 /// Returns the slots that each group should own. A slot with exactly one owner stays there; the slot table

@@ -14,7 +14,7 @@ use quorate_util::outcome::Outcome;
 use tokio::time::{Instant, sleep};
 
 use super::keyspace::QueryRange;
-use super::router::moving;
+use super::router::partly_applied;
 use crate::limits::ROUTE_PAUSE;
 use crate::{Requests, Scope};
 
@@ -74,10 +74,7 @@ impl Requests {
                 }
             }
             let Some(group) = moves else { return Ok(()) };
-            if let Some(error) = moving(group, deadline) {
-                return Err(error);
-            }
-            self.await_table().await;
+            self.await_move(group, deadline).await?;
         }
     }
 
@@ -113,7 +110,7 @@ impl Requests {
 /// Returns the error for a request that failed with these slots left. The outcome is unknown if any slot was
 /// already cleared.
 fn clear_error(error: Error, left: &SlotSet) -> Error {
-    if *left == SlotSet::all() { error } else { Error { outcome: Some(Outcome::Unknown), ..error } }
+    if *left == SlotSet::all() { error } else { partly_applied(error) }
 }
 
 /// Collects the results of a change to several groups. If only some failed, the outcome is unknown.
@@ -128,7 +125,7 @@ fn all_or_unknown<T>(outcomes: Vec<Result<T>>) -> Result<Vec<T>> {
     match failed.into_iter().next() {
         None => Ok(succeeded),
         Some(error) if certain => Err(error),
-        Some(error) => Err(Error { outcome: Some(Outcome::Unknown), ..error }),
+        Some(error) => Err(partly_applied(error)),
     }
 }
 

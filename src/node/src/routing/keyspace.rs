@@ -18,7 +18,6 @@ use quorate_state::map::{Entry, KeyPage, Position, ScanRequest, SlotSpan, Usage}
 use quorate_util::random;
 use tokio::time::Instant;
 
-use super::router::{millis_until, moving};
 use crate::Requests;
 use crate::limits::{RANDOM_SAMPLE, SCAN_GROUPS_MAX, SCAN_ROUNDS_MAX, SCAN_WIDENING};
 use crate::metadata::ClusterMetadata;
@@ -229,8 +228,7 @@ impl Requests {
         loop {
             let plan = self.plan_query(range)?;
             let reads = plan.groups.iter().map(|(&group, slots)| {
-                let (timeout_ms, query) = (millis_until(deadline), query(slots, plan.groups.len()));
-                let read = GroupRead { group, consistency, follower: None, timeout_ms, query };
+                let read = GroupRead::new(group, consistency, query(slots, plan.groups.len()), deadline);
                 async move { Ok::<_, Error>((group, self.read_group(read, deadline).await?)) }
             });
             let seen = try_join_all(reads).await?;
@@ -238,10 +236,7 @@ impl Requests {
             else {
                 return Ok((seen.into_iter().map(|(_, seen)| seen).collect(), plan.end));
             };
-            if let Some(error) = moving(*group, deadline) {
-                return Err(error.without_outcome());
-            }
-            self.await_table().await;
+            self.await_move(*group, deadline).await.map_err(Error::without_outcome)?;
         }
     }
 

@@ -32,16 +32,13 @@ use stale_read::MonotonicReads;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-pub use crate::backup::import::ImportCounts;
 use crate::limits::ROUTE_PAUSE;
 use crate::metadata::ClusterMetadata;
 use crate::metrics::{Lookups, OperationMetrics};
-pub(crate) use crate::migration::copy::MigratedSlots;
 use crate::storage::Storage;
 use crate::txn::consistent_read::KnownVersions;
 use crate::txn::resolver::ResolverQueue;
 use crate::watch::WatchDispatcher;
-pub use crate::watch::{DeliveredChange, GroupChanges, WatchCursor, WatchEvent, WatchSpec, Watcher};
 
 /// Receives the local copy of the cluster metadata, which is `None` until the first one arrives.
 pub(crate) type MetadataReceiver = watch::Receiver<Option<Arc<ClusterMetadata>>>;

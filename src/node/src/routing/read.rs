@@ -17,7 +17,7 @@ use quorate_state::map::{Lookup, ValuePart};
 use tokio::time::{Instant, timeout_at};
 
 use super::Requests;
-use super::router::{millis_until, moving, proof, should_reroute};
+use super::router::{moving, proof, should_reroute};
 use crate::limits::{NO_LEADER_RETRY_AFTER_MS, READ_ATTEMPT_MAX, READ_BATCH_BYTES_MAX};
 use crate::rpc::{GroupRead, GroupResponse};
 use crate::{Read, ReadOk};
@@ -111,8 +111,7 @@ impl Requests {
             trace::record(|stats| stats.group = Some(group));
             return Ok(GroupResponse { reading, staleness_ms: None });
         }
-        let timeout_ms = millis_until(deadline);
-        self.read_group(GroupRead { group, consistency, follower: None, timeout_ms, query }, deadline).await
+        self.read_group(GroupRead::new(group, consistency, query, deadline), deadline).await
     }
 }
 

@@ -14,6 +14,7 @@ use quorate_group::{Batch, Follower, LeadershipProof, ProposeError, ReadIndexErr
 use quorate_net::limits::PROPOSAL_BYTES_MAX;
 use quorate_net::transport::{CallError, Lane};
 use quorate_state::command::Replies;
+use quorate_util::outcome::Outcome;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout_at};
 use tracing::Instrument as _;
@@ -303,7 +304,7 @@ fn confirmed<T>(group: GroupId, read: Result<Result<T, ReadIndexError>, Elapsed>
 }
 
 fn ended<T>(error: Error) -> Attempt<T> {
-    if mutant!(RetryProposed) && error.outcome == Some(quorate_util::outcome::Outcome::Unknown) {
+    if mutant!(RetryProposed) && error.outcome == Some(Outcome::Unknown) {
         return Attempt::Unavailable(error.detail);
     }
     Attempt::Finished(Err(error))
@@ -362,6 +363,16 @@ pub(crate) fn moving(group: GroupId, deadline: Instant) -> Option<Error> {
     let detail = format!("group {group} does not own the key's slot yet or any more");
     let error = Error::not_applied(ErrorKind::Moving, detail).group(group);
     (Instant::now() + ROUTE_PAUSE >= deadline).then(|| error.retry_after_ms(NO_LEADER_RETRY_AFTER_MS))
+}
+
+/// Marks an error as not applied, because it occurred before anything was written.
+pub(crate) fn nothing_written(error: Error) -> Error {
+    Error { outcome: Some(Outcome::NotApplied), ..error }
+}
+
+/// Marks the outcome as unknown, because other parts of the request may have been applied.
+pub(crate) fn partly_applied(error: Error) -> Error {
+    Error { outcome: Some(Outcome::Unknown), ..error }
 }
 
 pub(crate) fn should_reroute(error: &Error, deadline: Instant) -> bool {

@@ -1,16 +1,12 @@
 //! The client of admin RPCs: infrequent JSON requests to a specific node or to a group's leader.
 
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::sync::Weak;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use quorate_base::{GroupId, NodeId};
-use quorate_common::api_types::GroupView;
-use quorate_common::api_types::NodeView;
+use quorate_common::api_types::{GroupView, NodeView};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_net::transport::{CallError, Lane};
 use quorate_util::outcome::Outcome;
@@ -20,12 +16,10 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use crate::cluster::leader_discovery::LedGroup;
-use crate::limits::ADMIN_RPC_TIMEOUT;
-use crate::limits::LEADERS_INTERVAL;
-use crate::limits::ROUTE_PAUSE;
-use crate::limits::VIEW_TIMEOUT;
+use crate::limits::{ADMIN_RPC_TIMEOUT, LEADERS_INTERVAL, ROUTE_PAUSE, VIEW_TIMEOUT};
 use crate::metadata::META_GROUP;
 use crate::routing::Requests;
+use crate::routing::router::{left, nothing_written};
 use crate::rpc;
 use crate::rpc::{AdminRequest, JsonResponse};
 use crate::storage::Storage;
@@ -79,10 +73,9 @@ impl AdminClient {
         deadline: Instant,
     ) -> Result<T> {
         loop {
-            let response = match self.leader_or_any_replica(group) {
-                Some(node) => {
-                    self.call_node(node, request, deadline.saturating_duration_since(Instant::now())).await
-                }
+            let target = self.requests.presumed_leader(group).or_else(|| self.any_replica(group));
+            let response = match target {
+                Some(node) => self.call_node(node, request, left(deadline)).await,
                 None => Err(Error::not_applied(ErrorKind::NoLeader, format!("group {group} has no leader"))),
             };
             match response {
@@ -101,10 +94,6 @@ impl AdminClient {
         request: &AdminRequest,
     ) -> Result<T> {
         self.call_leader(group, request, Instant::now() + ADMIN_RPC_TIMEOUT).await
-    }
-
-    fn leader_or_any_replica(&self, group: GroupId) -> Option<NodeId> {
-        self.requests.presumed_leader(group).or_else(|| self.any_replica(group))
     }
 
     fn last_known_peers(&self) -> Vec<NodeId> {
@@ -129,7 +118,13 @@ impl AdminClient {
 
     pub(crate) async fn view_from_leader(&self, group: GroupId) -> Result<GroupView> {
         let view = self.query_leader(group, &AdminRequest::LedGroup { group, digest: false }).await;
-        view.map_err(|error| Error { outcome: Some(Outcome::NotApplied), ..error })
+        view.map_err(nothing_written)
+    }
+
+    /// Tells a node that it was removed from a group. Best effort: an unreachable node detects its removal
+    /// later.
+    pub(crate) async fn notify_removed(&self, node: NodeId, group: GroupId) {
+        let _: Result<()> = self.call_node(node, &AdminRequest::Retire { group }, ADMIN_RPC_TIMEOUT).await;
     }
 
     /// Returns the other nodes that are reachable, are not shutting down and have free disk space.

@@ -13,6 +13,9 @@ use quorate_state::map::{
     KeyPage, SlotSpan, entry, lookup, part, put_entry, put_lookup, put_part, slot_spans,
 };
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use crate::routing::router::millis_until;
 
 /// A key to read, or a reference to one.
 pub(crate) trait ToRead: Borrow<Key> + Serialize + Clone + Send + Sync {}
@@ -29,6 +32,17 @@ pub(crate) struct GroupRead<K = Key> {
     pub(crate) follower: Option<Follower>,
     pub(crate) timeout_ms: u64,
     pub(crate) query: GroupQuery<K>,
+}
+
+impl<K> GroupRead<K> {
+    pub(crate) fn new(
+        group: GroupId,
+        consistency: Consistency,
+        query: GroupQuery<K>,
+        deadline: Instant,
+    ) -> Self {
+        Self { group, consistency, follower: None, timeout_ms: millis_until(deadline), query }
+    }
 }
 
 /// The response to a [`GroupRead`]. A local read also reports its maximum staleness, if known.

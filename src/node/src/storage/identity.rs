@@ -105,34 +105,29 @@ impl IdentityFile {
             // Never discard the bootstrap plan.
             membership.bootstrap = membership.bootstrap.or_else(|| known.bootstrap.clone());
         }
-        // Persist first, so that the node never acts on state that a restart would lose.
-        let identity = NodeIdentity { cluster: Some(membership), ..self.identity.clone() };
-        self.save(&identity)?;
-        self.identity = identity;
-        Ok(())
+        self.set(NodeIdentity { cluster: Some(membership), ..self.identity.clone() })
     }
 
     /// Durably assigns the disk to a new cluster and forgets all peers.
     pub(crate) fn reset_cluster(&mut self, cluster_id: String) -> anyhow::Result<()> {
         let cluster = ClusterMembership { cluster_id, bootstrap: None, peers: BTreeMap::new() };
-        let identity = NodeIdentity { cluster: Some(cluster), ..self.identity.clone() };
-        self.save(&identity)?;
-        self.identity = identity;
-        Ok(())
+        self.set(NodeIdentity { cluster: Some(cluster), ..self.identity.clone() })
     }
 
     /// Durably records the end of a group's log before it is cleared.
     pub(crate) fn set_floor(&mut self, group: GroupId, floor: LogFloor) -> anyhow::Result<()> {
         let mut identity = self.identity.clone();
         identity.floors.insert(group, floor);
-        self.save(&identity)?;
-        self.identity = identity;
-        Ok(())
+        self.set(identity)
     }
 
     /// Replaces the operator's repairs. The change is durable on return.
     pub(crate) fn set_repairs(&mut self, repairs: ManualRepairs) -> anyhow::Result<()> {
-        let identity = NodeIdentity { repairs, ..self.identity.clone() };
+        self.set(NodeIdentity { repairs, ..self.identity.clone() })
+    }
+
+    /// Persists first, so that the node never acts on state that a restart would lose.
+    fn set(&mut self, identity: NodeIdentity) -> anyhow::Result<()> {
         self.save(&identity)?;
         self.identity = identity;
         Ok(())

@@ -17,7 +17,7 @@ use quorate_base::{GroupId, NodeId};
 use quorate_common::config::Config;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::{Group, GroupDeps, SnapshotReceiver};
-use quorate_net::transport::Transport;
+use quorate_net::transport::{PeerState, Transport};
 pub(crate) use replicas::Replicas;
 use snapshots::Snapshots;
 use tokio::sync::{Notify, watch};
@@ -154,6 +154,11 @@ impl Storage {
         let file = self.identity.lock();
         let known = file.identity.cluster.iter().flat_map(|cluster| &cluster.peers);
         known.filter(|(node, _)| **node != self.id).map(|(&node, addr)| (node, addr.clone())).collect()
+    }
+
+    /// Returns whether a node is this one, or a peer that is known to be alive.
+    pub(crate) fn is_alive(&self, node: NodeId) -> bool {
+        node == self.id || self.transport.health(node).is_some_and(|health| health.state == PeerState::Alive)
     }
 
     pub(crate) fn unreachable_peers(&self) -> Addresses {

@@ -19,7 +19,6 @@ use tokio::time::Instant;
 
 use crate::limits::CONSISTENT_READ_ATTEMPTS_MAX;
 use crate::routing::Requests;
-use crate::routing::router::millis_until;
 use crate::rpc::GroupRead;
 use crate::{Read, ReadOk, WriteOk};
 
@@ -85,9 +84,7 @@ impl Requests {
             groups.entry(self.group_of(key.slot())?).or_default().push((key, *condition));
         }
         let checks = groups.into_iter().map(async |(group, keys)| {
-            let (consistency, timeout_ms) = (Consistency::Linearizable, millis_until(deadline));
-            let query = GroupQuery::Compare(keys);
-            let read = GroupRead { group, consistency, follower: None, timeout_ms, query };
+            let read = GroupRead::new(group, Consistency::Linearizable, GroupQuery::Compare(keys), deadline);
             let response = self.read_group(read, deadline).await;
             response.map(|response| response.reading.output == QueryOutput::Compared(true))
         });

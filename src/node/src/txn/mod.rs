@@ -34,7 +34,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::limits::ROUTE_PAUSE;
 use crate::routing::Requests;
-use crate::routing::router::{millis_until, moving, should_reroute};
+use crate::routing::router::{moving, nothing_written, should_reroute};
 use crate::rpc::GroupRead;
 use crate::{Read, ReadOk, WriteOk};
 
@@ -291,7 +291,7 @@ impl Requests {
     }
 
     /// Waits briefly for a group's slot migration to finish.
-    async fn await_move(&self, group: GroupId, deadline: Instant) -> Result<()> {
+    pub(crate) async fn await_move(&self, group: GroupId, deadline: Instant) -> Result<()> {
         if let Some(error) = moving(group, deadline) {
             return Err(error);
         }
@@ -306,15 +306,12 @@ impl Requests {
         if own.max(known) > 0 {
             return Ok(own.max(known));
         }
-        let (consistency, timeout_ms) = (Consistency::Linearizable, millis_until(deadline));
         let query = GroupQuery::<Key>::Keys(Vec::new());
-        let read = GroupRead { group, consistency, follower: None, timeout_ms, query };
+        let read = GroupRead::new(group, Consistency::Linearizable, query, deadline);
         let response = self.read_group(read, deadline).await;
         response.map(|response| response.reading.time_ms).map_err(not_applied)
     }
-}
 
-impl Requests {
     /// Executes a command optimistically: reads its keys, runs it on a scratch map, and commits the resulting
     /// writes if the keys are unchanged. Retries on conflict.
     async fn commit_optimistically(&self, command: &Command, deadline: Instant) -> Result<WriteOk> {
@@ -353,14 +350,11 @@ impl Requests {
         keys: Vec<&Key>,
         deadline: Instant,
     ) -> Result<(DryRun, Vec<(Key, Condition)>)> {
-        let (consistency, max_staleness, part) = (Consistency::Linearizable, None, ValuePart::Full);
         let mut keys: Vec<Key> = keys.into_iter().cloned().collect();
         keys.sort_unstable();
         keys.dedup();
-        let reads: Vec<Read> = keys
-            .iter()
-            .map(|key| Read { key: key.clone(), consistency, max_staleness, part: part.clone() })
-            .collect();
+        let read = |key: &Key| Read::new(key.clone(), Consistency::Linearizable, ValuePart::Full);
+        let reads: Vec<Read> = keys.iter().map(read).collect();
         let found = self.read_many(&reads, deadline).await.into_iter().collect::<Result<Vec<ReadOk>>>();
         let found = found.map_err(not_applied)?;
         let ttl_policies = self.metadata().map(|metadata| metadata.ttl_policies()).unwrap_or_default();
@@ -393,7 +387,7 @@ fn not_applied(mut error: Error) -> Error {
     if error.outcome == Some(Outcome::Unknown) {
         error.detail = "nothing was changed, because one of the groups did not respond in time".to_owned();
     }
-    Error { outcome: Some(Outcome::NotApplied), ..error }
+    nothing_written(error)
 }
 
 /// Merges the groups' replies into command order, converting their times to the decider's group time.

@@ -167,6 +167,18 @@ impl DispatcherState {
         self.confirmed_every = shortest.unwrap_or(WATCH_CONFIRMED_EVERY);
         !(self.one.is_empty() && self.prefixes.is_empty())
     }
+
+    fn add(&mut self, keys: WatchedKeys, inbox: &Arc<Inbox>) {
+        self.confirmed_every = self.confirmed_every.min(inbox.confirmed_every);
+        let (all, bytes) = match keys {
+            WatchedKeys::One(key) => (&mut self.one, key),
+            WatchedKeys::Prefix(prefix) => {
+                self.lengths.insert(prefix.len());
+                (&mut self.prefixes, prefix)
+            }
+        };
+        all.entry(bytes).or_default().push(Arc::downgrade(inbox));
+    }
 }
 
 impl WatchDispatcher {
@@ -230,20 +242,6 @@ impl WatchDispatcher {
     fn end(&self) {
         let state = std::mem::take(&mut *self.state.lock());
         state.all().for_each(|inbox| inbox.close());
-    }
-}
-
-impl DispatcherState {
-    fn add(&mut self, keys: WatchedKeys, inbox: &Arc<Inbox>) {
-        self.confirmed_every = self.confirmed_every.min(inbox.confirmed_every);
-        let (all, bytes) = match keys {
-            WatchedKeys::One(key) => (&mut self.one, key),
-            WatchedKeys::Prefix(prefix) => {
-                self.lengths.insert(prefix.len());
-                (&mut self.prefixes, prefix)
-            }
-        };
-        all.entry(bytes).or_default().push(Arc::downgrade(inbox));
     }
 }
 

@@ -24,7 +24,7 @@ pub(crate) async fn publish_keyspace_events(
     loop {
         let events = feed.take().await;
         let Some(metadata) = requests.metadata() else { continue };
-        let is_led = |group| requests.storage.replicas.get(group).is_some_and(|replica| replica.leads());
+        let is_led = |group| requests.storage.leads(group);
         let led = events.into_iter().filter(|(group, _)| is_led(*group)).flat_map(|(_, events)| events);
         let mut messages = Vec::new();
         for event in led {

@@ -18,7 +18,6 @@ use tokio::time::Instant;
 
 use super::WatchCursor;
 use crate::routing::Requests;
-use crate::routing::router::millis_until;
 use crate::rpc::GroupRead;
 
 /// A change, with its group and position.
@@ -145,9 +144,7 @@ pub(super) async fn read_page(
     consistency: Consistency,
     deadline: Instant,
 ) -> Result<Option<ChangesPage>> {
-    let query = GroupQuery::Changes(request);
-    let read: GroupRead =
-        GroupRead { group, consistency, follower: None, timeout_ms: millis_until(deadline), query };
+    let read: GroupRead = GroupRead::new(group, consistency, GroupQuery::Changes(request), deadline);
     match requests.read_group(read, deadline).await?.reading.output {
         QueryOutput::Changes(page) => Ok(page),
         _ => {

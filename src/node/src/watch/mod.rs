@@ -312,9 +312,7 @@ impl Watcher {
         let (indexes, reads): (Vec<usize>, Vec<Read>) = (0..)
             .zip(chunk.iter())
             .filter_map(|(index, delivered)| Some((index, key(delivered)?)))
-            .map(|(index, key)| {
-                (index, Read { key, consistency, max_staleness: None, part: ValuePart::Full })
-            })
+            .map(|(index, key)| (index, Read::new(key, consistency, ValuePart::Full)))
             .unzip();
         if reads.is_empty() {
             return Ok(());

@@ -12,12 +12,18 @@ use crate::protocol::Value;
 /// A plan, or the command's error reply.
 pub(super) type PlanResult = Result<Plan, Value>;
 
-pub(super) fn syntax_error() -> Value {
+/// `ERR syntax error`.
+pub fn syntax_error() -> Value {
     Value::err("syntax error")
 }
 
 pub(super) fn arity_error(command: &str) -> Value {
     Value::err(format_args!("wrong number of arguments for '{command}' command"))
+}
+
+pub(super) fn unknown_subcommand(command: &str, subcommand: &[u8]) -> Value {
+    let subcommand = String::from_utf8_lossy(subcommand);
+    Value::err(format_args!("unknown subcommand '{subcommand}'. Try {command} HELP."))
 }
 
 /// `ERR string exceeds maximum allowed size (proto-max-bulk-len)`.
@@ -109,13 +115,6 @@ pub(super) fn write_one(command: Command, to_reply: impl FnOnce(Reply) -> Value 
         None => unexpected_reply(),
     });
     Plan::Write { commands: Few::from([command]), builder }
-}
-
-pub(super) fn count_found(keys: Few<Key>) -> Plan {
-    let builder = ReadReplyBuilder::new(|_, found| {
-        Value::count(found.iter().filter(|found| found.entry.is_some()).count())
-    });
-    Plan::Read { keys, part: ValuePart::Metadata, builder }
 }
 
 pub(super) fn fallback_reply(reply: Reply) -> Value {

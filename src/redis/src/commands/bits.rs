@@ -4,14 +4,13 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use quorate_base::key::Key;
 use quorate_state::map::IndexRange;
 
 use super::args::{
     PlanResult, at_least, exactly, integer, is_keyword, key, parse_integer, read_value, syntax_error,
 };
 use super::spec::{DataCommand, GROW, KeyPositions, READ, READ_FAST, Spec};
-use crate::plan::{Context, Plan, StepsPlan};
+use crate::plan::{Context, StepsPlan};
 use crate::protocol::Value;
 
 pub(super) const COMMANDS: &[DataCommand] = &[
@@ -120,11 +119,7 @@ fn bitpos(context: &Context, args: &[Bytes]) -> PlanResult {
     let range = range.to_vec();
     // A missing key is treated as an infinite string of zeros.
     let absent = Value::Int(if bit { -1 } else { 0 });
-    Ok(bitpos_plan(name, absent, bit, range))
-}
-
-fn bitpos_plan(name: Key, absent: Value, bit: bool, range: Vec<Bytes>) -> Plan {
-    read_value(name, absent, move |value| position_in(&value, bit, &range).unwrap_or_else(|error| error))
+    Ok(read_value(name, absent, move |value| position_in(&value, bit, &range).unwrap_or_else(|error| error)))
 }
 
 fn position_in(value: &[u8], bit: bool, range: &[Bytes]) -> Result<Value, Value> {

@@ -10,7 +10,7 @@ use super::args::{
     too_long, write_one,
 };
 use super::spec::{DataCommand, GROW, KeyPositions, Property, READ, Spec};
-use crate::plan::{Context, Plan};
+use crate::plan::Context;
 use crate::protocol::Value;
 
 pub(super) const COMMANDS: &[DataCommand] = &[
@@ -53,27 +53,22 @@ impl RestoreOptions {
     fn parse(mut rest: &[Bytes]) -> Result<Self, Value> {
         let mut options = Self::default();
         while let [arg, after @ ..] = rest {
-            rest = match after {
-                _ if is_keyword(arg, "replace") => {
-                    options.replaces = true;
-                    after
-                }
-                _ if is_keyword(arg, "absttl") => {
-                    options.is_absolute = true;
-                    after
-                }
+            rest = after;
+            match after {
+                _ if is_keyword(arg, "replace") => options.replaces = true,
+                _ if is_keyword(arg, "absttl") => options.is_absolute = true,
                 [seconds, after @ ..] if is_keyword(arg, "idletime") && !options.has_frequency => {
                     options.has_idle_time = true;
                     parse_in_range(seconds, i64::MAX, "Invalid IDLETIME value, must be >= 0")?;
-                    after
+                    rest = after;
                 }
                 [frequency, after @ ..] if is_keyword(arg, "freq") && !options.has_idle_time => {
                     options.has_frequency = true;
                     parse_in_range(frequency, 255, "Invalid FREQ value, must be >= 0 and <= 255")?;
-                    after
+                    rest = after;
                 }
                 _ => return Err(syntax_error()),
-            };
+            }
         }
         Ok(options)
     }
@@ -104,7 +99,11 @@ fn restore(context: &Context, args: &[Bytes]) -> PlanResult {
         (_, 0) => Command::Delete(Delete { key, condition }),
         _ => Command::Set(Set { key, value, content, expiry: Expiry::AfterMs(remaining_ms), condition }),
     };
-    Ok(plan_restore(command))
+    Ok(write_one(command, |reply| match reply {
+        Reply::Written(_) | Reply::Deleted { .. } => Value::OK,
+        Reply::Rejected(Rejection::VersionMismatch { .. }) => busy(),
+        reply => fallback_reply(reply),
+    }))
 }
 
 fn parse_ttl_and_value(context: &Context, ttl: &[u8], dump: &Bytes) -> Result<(u64, Content, Bytes), Value> {
@@ -118,12 +117,4 @@ fn parse_ttl_and_value(context: &Context, ttl: &[u8], dump: &Bytes) -> Result<(u
 
 fn busy() -> Value {
     Value::Error("BUSYKEY Target key name already exists.".to_owned())
-}
-
-fn plan_restore(command: Command) -> Plan {
-    write_one(command, |reply| match reply {
-        Reply::Written(_) | Reply::Deleted { .. } => Value::OK,
-        Reply::Rejected(Rejection::VersionMismatch { .. }) => busy(),
-        reply => fallback_reply(reply),
-    })
 }

@@ -12,41 +12,25 @@ use crate::protocol::Value;
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("generic", "expire", -3, WRITE_FAST, KeyPositions::ONE)
         .docs("1.0.0", "O(1)", "Set a key's time to live in seconds.")
-        .planned_by(expire),
+        .planned_by(|context, args| expire_in(context, args, ExpiryFormat::Ex, "expire")),
     Spec::new("generic", "pexpire", -3, WRITE_FAST, KeyPositions::ONE)
         .docs("2.6.0", "O(1)", "Set a key's time to live in milliseconds.")
-        .planned_by(pexpire),
+        .planned_by(|context, args| expire_in(context, args, ExpiryFormat::Px, "pexpire")),
     Spec::new("generic", "expireat", -3, WRITE_FAST, KeyPositions::ONE)
         .docs("1.2.0", "O(1)", "Set a key's expiry as a Unix timestamp in seconds.")
         .differs(
             "The timestamp is converted to a TTL once, using the wall clock of the node that receives the \
              command.",
         )
-        .planned_by(expireat),
+        .planned_by(|context, args| expire_in(context, args, ExpiryFormat::ExAt, "expireat")),
     Spec::new("generic", "pexpireat", -3, WRITE_FAST, KeyPositions::ONE)
         .docs("2.6.0", "O(1)", "Set a key's expiry as a Unix timestamp in milliseconds.")
         .differs(
             "The timestamp is converted to a TTL once, using the wall clock of the node that receives the \
              command.",
         )
-        .planned_by(pexpireat),
+        .planned_by(|context, args| expire_in(context, args, ExpiryFormat::PxAt, "pexpireat")),
 ];
-
-fn expire(context: &Context, args: &[Bytes]) -> PlanResult {
-    expire_in(context, args, ExpiryFormat::Ex, "expire")
-}
-
-fn pexpire(context: &Context, args: &[Bytes]) -> PlanResult {
-    expire_in(context, args, ExpiryFormat::Px, "pexpire")
-}
-
-fn expireat(context: &Context, args: &[Bytes]) -> PlanResult {
-    expire_in(context, args, ExpiryFormat::ExAt, "expireat")
-}
-
-fn pexpireat(context: &Context, args: &[Bytes]) -> PlanResult {
-    expire_in(context, args, ExpiryFormat::PxAt, "pexpireat")
-}
 
 fn expire_in(context: &Context, args: &[Bytes], form: ExpiryFormat, command: &str) -> PlanResult {
     let ([name, amount], options) = at_least(args)?;

@@ -248,7 +248,7 @@ fn pfcount(context: &Context, args: &[Bytes]) -> PlanResult {
                 Err(error) => return error,
             }
         }
-        Value::Int(i64::try_from(merged.estimate()).unwrap_or(i64::MAX))
+        Value::count(merged.estimate())
     });
     Ok(Plan::Read { keys: keys(context, args)?, part: ValuePart::Full, builder })
 }

@@ -5,14 +5,14 @@ use bytes::Bytes;
 use quorate_base::key::NamespaceId;
 use quorate_common::Few;
 use quorate_state::command::{Command, Condition, Content, Copy, Delete, Rejection, Rename, Reply};
-use quorate_state::map::Entry;
+use quorate_state::map::{Entry, ValuePart};
 
 use super::args::{
-    PlanResult, at_least, count_found, exactly, fallback_reply, is_keyword, key, keys, read_metadata,
-    small_integer, syntax_error, write_one,
+    PlanResult, at_least, exactly, fallback_reply, is_keyword, key, keys, read_metadata, small_integer,
+    syntax_error, write_one,
 };
 use super::spec::{DataCommand, GROW, KeyPositions, READ_FAST, Spec, WRITE, WRITE_FAST};
-use crate::plan::{Applied, Context, Plan, WriteReplyBuilder};
+use crate::plan::{Applied, Context, Plan, ReadReplyBuilder, WriteReplyBuilder};
 use crate::protocol::Value;
 
 pub(super) const COMMANDS: &[DataCommand] = &[
@@ -36,10 +36,10 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         .planned_by(key_type),
     Spec::new("generic", "rename", 3, WRITE, KeyPositions::TWO)
         .docs("1.0.0", "O(1)", "Rename a key.")
-        .planned_by(rename),
+        .planned_by(|context, args| rename_with(context, args, false)),
     Spec::new("generic", "renamenx", 3, WRITE_FAST, KeyPositions::TWO)
         .docs("1.0.0", "O(1)", "Rename a key if the new name does not exist.")
-        .planned_by(renamenx),
+        .planned_by(|context, args| rename_with(context, args, true)),
     Spec::new("generic", "move", 3, WRITE_FAST, KeyPositions::ONE)
         .docs("1.0.0", "O(1)", "Move a key to another database.")
         .planned_by(move_to),
@@ -68,7 +68,10 @@ fn deleted(applied: Few<Applied>) -> Value {
 
 /// Plans `EXISTS` and `TOUCH`, which are the same here because accesses are not recorded.
 fn exists(context: &Context, args: &[Bytes]) -> PlanResult {
-    keys(context, args).map(count_found)
+    let builder = ReadReplyBuilder::new(|_, found| {
+        Value::count(found.iter().filter(|found| found.entry.is_some()).count())
+    });
+    Ok(Plan::Read { keys: keys(context, args)?, part: ValuePart::Metadata, builder })
 }
 
 fn key_type(context: &Context, args: &[Bytes]) -> PlanResult {
@@ -83,14 +86,6 @@ pub fn type_of(entry: Option<&Entry>) -> &'static str {
         Some(Content::Collection(collection)) => collection.kind().name(),
         Some(_) => "string",
     }
-}
-
-fn rename(context: &Context, args: &[Bytes]) -> PlanResult {
-    rename_with(context, args, false)
-}
-
-fn renamenx(context: &Context, args: &[Bytes]) -> PlanResult {
-    rename_with(context, args, true)
 }
 
 fn rename_with(context: &Context, args: &[Bytes], if_absent: bool) -> PlanResult {
@@ -112,11 +107,7 @@ fn move_to(context: &Context, args: &[Bytes]) -> PlanResult {
         return Err(Value::err("source and destination objects are the same"));
     }
     let (from, to) = (key(context, name)?, key(&target, name)?);
-    Ok(write_one(Command::Rename(Rename { from, to, if_absent: true }), |reply| match reply {
-        Reply::Written(_) => Value::Int(1),
-        Reply::Rejected(Rejection::Missing | Rejection::ConditionNotMet) => Value::Int(0),
-        reply => fallback_reply(reply),
-    }))
+    Ok(write_one(Command::Rename(Rename { from, to, if_absent: true }), written_flag))
 }
 
 fn copy(context: &Context, args: &[Bytes]) -> PlanResult {
@@ -141,11 +132,15 @@ fn copy(context: &Context, args: &[Bytes]) -> PlanResult {
         return Err(Value::err("source and destination objects are the same"));
     }
     let (from, to) = (key(context, from)?, key(&target, to)?);
-    Ok(write_one(Command::Copy(Copy { from, to, replace }), |reply| match reply {
+    Ok(write_one(Command::Copy(Copy { from, to, replace }), written_flag))
+}
+
+fn written_flag(reply: Reply) -> Value {
+    match reply {
         Reply::Written(_) => Value::Int(1),
         Reply::Rejected(Rejection::Missing | Rejection::ConditionNotMet) => Value::Int(0),
         reply => fallback_reply(reply),
-    }))
+    }
 }
 
 fn database(context: &Context, arg: &[u8]) -> Result<NamespaceId, Value> {

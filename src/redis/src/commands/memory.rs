@@ -2,7 +2,10 @@
 
 use bytes::Bytes;
 
-use super::args::{PlanResult, arity_error, at_least, integer, is_keyword, key, read_metadata, syntax_error};
+use super::args::{
+    PlanResult, arity_error, at_least, integer, is_keyword, key, read_metadata, syntax_error,
+    unknown_subcommand,
+};
 use super::spec::{DataCommand, KeyPositions, NO_FLAGS, READ, Spec};
 use crate::plan::{Context, Plan};
 use crate::protocol::Value;
@@ -19,11 +22,7 @@ const SUBCOMMANDS: [Spec; 2] = [
         .differs(
             "Counts only the bytes of the key and value. See `GET /metrics` for the node's total memory.",
         ),
-    Spec::new("server", "memory|help", 2, NO_FLAGS, KeyPositions::NONE).docs(
-        "4.0.0",
-        "O(1)",
-        "List the subcommands.",
-    ),
+    Spec::help("server", "memory|help", "4.0.0"),
 ];
 
 const HELP: [&str; 3] = [
@@ -46,10 +45,7 @@ fn memory(context: &Context, args: &[Bytes]) -> PlanResult {
             Ok(Plan::Immediate(Value::Array(HELP.into_iter().map(Value::Simple).collect())))
         }
         (arg, _) if is_keyword(arg, "help") => Err(arity_error("memory|help")),
-        (other, _) => {
-            let other = String::from_utf8_lossy(other);
-            Err(Value::err(format_args!("unknown subcommand '{other}'. Try MEMORY HELP.")))
-        }
+        (other, _) => Err(unknown_subcommand("MEMORY", other)),
     }
 }
 

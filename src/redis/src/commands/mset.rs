@@ -1,11 +1,11 @@
 //! `MSET` and `MSETNX`: set several keys atomically.
 
 use bytes::Bytes;
-use quorate_base::key::Key;
 use quorate_base::limits::TXN_COMMANDS_MAX;
-use quorate_state::command::{Command, Condition, Content, Expiry, Rejection, Reply, Set};
+use quorate_state::command::{Command, Condition, Expiry, Rejection, Reply};
 
 use super::args::{PlanResult, arity_error, fallback_reply, key, value, write_one};
+use super::set::write_command;
 use super::spec::{DataCommand, GROW, KeyPositions, Property, Spec};
 use super::txn::transaction;
 use crate::plan::Context;
@@ -41,14 +41,8 @@ fn msetnx(context: &Context, args: &[Bytes]) -> PlanResult {
 
 fn pairs(context: &Context, args: &[Bytes], command: &str) -> Result<Vec<Command>, Value> {
     let (pairs, []) = args.as_chunks() else { return Err(arity_error(command)) };
+    let set = |key, value| write_command(key, value, Expiry::Default, Condition::None);
     pairs.iter().map(|[name, bytes]| Ok(set(key(context, name)?, value(context, bytes)?))).collect()
-}
-
-fn set(key: Key, value: Bytes) -> Command {
-    let content = Content::Octets;
-    let expiry = Expiry::Default;
-    let condition = Condition::None;
-    Command::Set(Set { key, value, content, expiry, condition })
 }
 
 fn all_set(reply: Reply, success: Value) -> Value {

@@ -6,7 +6,9 @@ use quorate_base::key::Key;
 use quorate_state::command::Content;
 use quorate_state::map::{Entry, ValuePart};
 
-use super::args::{PlanResult, arity_error, at_least, is_keyword, key, parse_integer, read_metadata};
+use super::args::{
+    PlanResult, arity_error, at_least, is_keyword, key, parse_integer, read_metadata, unknown_subcommand,
+};
 use super::spec::{DataCommand, KeyPositions, NO_FLAGS, READ, Spec};
 use crate::plan::{Context, Plan};
 use crate::protocol::Value;
@@ -32,11 +34,7 @@ const SUBCOMMANDS: [Spec; 5] = [
     Spec::new("generic", "object|freq", 3, READ, KeyPositions::SECOND)
         .docs("4.0.0", "O(1)", "Get the access frequency of a key.")
         .differs("Returns an error: accesses are not recorded."),
-    Spec::new("generic", "object|help", 2, NO_FLAGS, KeyPositions::NONE).docs(
-        "6.2.0",
-        "O(1)",
-        "List the subcommands.",
-    ),
+    Spec::help("generic", "object|help", "6.2.0"),
 ];
 
 /// The longest string for which Redis uses the `embstr` encoding, in bytes.
@@ -73,10 +71,7 @@ fn object(context: &Context, args: &[Bytes]) -> PlanResult {
         }
         arg if is_keyword(arg, "help") && rest.is_empty() => Ok(Plan::Immediate(help())),
         arg if is_keyword(arg, "help") => Err(arity_error("object|help")),
-        other => {
-            let other = String::from_utf8_lossy(other);
-            Err(Value::err(format_args!("unknown subcommand '{other}'. Try OBJECT HELP.")))
-        }
+        other => Err(unknown_subcommand("OBJECT", other)),
     }
 }
 

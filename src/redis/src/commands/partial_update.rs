@@ -4,10 +4,11 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use quorate_base::key::Key;
-use quorate_state::command::{Command, Condition, Content, Expiry, Reply, Set, SetBit, SetRange};
+use quorate_state::command::{Command, Condition, Expiry, Reply, SetBit, SetRange};
 
 use super::args::{PlanResult, exactly, fallback_reply, integer, key, parse_integer, write_one};
 use super::bits::bit_offset;
+use super::set::write_command;
 use super::spec::{DataCommand, GROW, GROW_FAST, KeyPositions, Spec};
 use super::txn::read_string_then;
 use crate::plan::{Context, Plan, StepCall};
@@ -39,11 +40,7 @@ fn append(context: &Context, args: &[Bytes]) -> PlanResult {
 
 /// Plans an `APPEND` of the empty string, which creates the key if it is missing.
 fn append_nothing(key: Key) -> Plan {
-    let value = Bytes::new();
-    let content = Content::Octets;
-    let expiry = Expiry::Default;
-    let condition = Condition::Absent;
-    let create = Command::Set(Set { key: key.clone(), value, content, expiry, condition });
+    let create = write_command(key.clone(), Bytes::new(), Expiry::Default, Condition::Absent);
     read_string_then(key, create, |before, _| Value::count(before.map_or(0, |entry| entry.value.len())))
 }
 
@@ -57,14 +54,10 @@ fn setrange(context: &Context, args: &[Bytes]) -> PlanResult {
 
 fn length_after(command: Command) -> Plan {
     write_one(command, |reply| match reply {
-        Reply::Written(written) => length(written.len),
-        Reply::Length(len) => length(len),
+        Reply::Written(written) => Value::count(written.len),
+        Reply::Length(len) => Value::count(len),
         reply => fallback_reply(reply),
     })
-}
-
-fn length(len: u64) -> Value {
-    Value::Int(i64::try_from(len).unwrap_or(i64::MAX))
 }
 
 fn setbit(context: &Context, args: &[Bytes]) -> PlanResult {

@@ -26,11 +26,11 @@ pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("string", "setex", 4, GROW, KeyPositions::ONE)
         .with(&[Property::AsyncAck])
         .docs("2.0.0", "O(1)", "Set a key with a time to live in seconds.")
-        .planned_by(setex),
+        .planned_by(|context, args| set_with_ttl(context, args, ExpiryFormat::Ex, "setex")),
     Spec::new("string", "psetex", 4, GROW, KeyPositions::ONE)
         .with(&[Property::AsyncAck])
         .docs("2.6.0", "O(1)", "Set a key with a time to live in milliseconds.")
-        .planned_by(psetex),
+        .planned_by(|context, args| set_with_ttl(context, args, ExpiryFormat::Px, "psetex")),
     Spec::new("string", "getset", 3, GROW_FAST, KeyPositions::ONE)
         .docs("1.0.0", "O(1)", "Set a key and return its previous value.")
         .planned_by(getset),
@@ -111,14 +111,6 @@ fn setnx(context: &Context, args: &[Bytes]) -> PlanResult {
     Ok(write_one(command, |reply| conditional_reply(reply, Value::Int(1), Value::Int(0))))
 }
 
-fn setex(context: &Context, args: &[Bytes]) -> PlanResult {
-    set_with_ttl(context, args, ExpiryFormat::Ex, "setex")
-}
-
-fn psetex(context: &Context, args: &[Bytes]) -> PlanResult {
-    set_with_ttl(context, args, ExpiryFormat::Px, "psetex")
-}
-
 fn set_with_ttl(context: &Context, args: &[Bytes], form: ExpiryFormat, command: &str) -> PlanResult {
     let [name, amount, bytes] = exactly(args)?;
     let expiry = Expiry::JitteredMs(form.positive_ttl_ms(context, amount, command)?);
@@ -137,7 +129,7 @@ fn getset(context: &Context, args: &[Bytes]) -> PlanResult {
 }
 
 /// Builds the store command for a write: a delete if the value would expire immediately.
-fn write_command(key: Key, value: Bytes, expiry: Expiry, condition: Condition) -> Command {
+pub(super) fn write_command(key: Key, value: Bytes, expiry: Expiry, condition: Condition) -> Command {
     match expiry {
         Expiry::JitteredMs(0) => Command::Delete(Delete { key, condition }),
         expiry => Command::Set(Set { key, value, content: Content::Octets, expiry, condition }),

@@ -179,6 +179,11 @@ impl Spec {
         }
     }
 
+    /// Creates the spec of a `HELP` subcommand.
+    pub const fn help(group: &'static str, name: &'static str, since: &'static str) -> Self {
+        Self::new(group, name, 2, NO_FLAGS, KeyPositions::NONE).docs(since, "O(1)", "List the subcommands.")
+    }
+
     /// Sets the Redis version that introduced the command, its complexity and its summary.
     pub const fn docs(self, since: &'static str, complexity: &'static str, summary: &'static str) -> Self {
         Self { since, complexity, summary, ..self }

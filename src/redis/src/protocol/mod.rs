@@ -146,8 +146,8 @@ impl Value {
         }
     }
 
-    /// Returns a length or a count as an integer.
-    pub fn count(count: usize) -> Self {
-        Self::Int(i64::try_from(count).unwrap_or(i64::MAX))
+    /// Returns a length, a count or an id as an integer, which saturates.
+    pub fn count(count: impl TryInto<i64>) -> Self {
+        Self::Int(count.try_into().unwrap_or(i64::MAX))
     }
 }

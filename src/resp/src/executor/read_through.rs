@@ -6,7 +6,6 @@ use quorate_net::auth::Verb;
 use quorate_node::limits::CONCURRENT_LOADS_MAX;
 use quorate_node::{LoadedKey, Read, ReadOk};
 use quorate_redis::commands::spec::Property;
-use quorate_redis::errors;
 use quorate_redis::protocol::Value;
 use quorate_redis::protocol::parse::Frame;
 
@@ -46,10 +45,7 @@ impl Executor<'_> {
         }
         let failed = loaded.iter().position(Result::is_err);
         match failed.map(|failed| ends.partition_point(|end| *end <= failed)) {
-            Some(0) => Err(loaded
-                .into_iter()
-                .find_map(Result::err)
-                .map_or(Value::Null, |error| errors::to_reply(&error))),
+            Some(0) => Err(loaded.into_iter().find_map(Result::err).map_or(Value::Null, Value::from)),
             Some(before) => Ok(before),
             None => Ok(ends.len()),
         }

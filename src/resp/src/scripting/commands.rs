@@ -7,7 +7,6 @@ use quorate_net::auth::{Caller, Denied};
 use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
 use quorate_redis::commands::args::{is_keyword, parse_integer};
 use quorate_redis::commands::spec::DataCommand;
-use quorate_redis::errors;
 use quorate_redis::lua::{Script, ScriptCall, sha1_hex};
 use quorate_redis::plan::Context;
 use quorate_redis::protocol::Value;
@@ -91,9 +90,8 @@ pub(crate) async fn transaction(
     for &(context, frame) in queued {
         let work = match command_table::find(&frame[0]).map(|known| known.kind) {
             Some(CommandKind::Server(ServerCommand::Eval(variant))) => {
-                timeout_at(deadline, script_step(call, variant, &frame[1..]))
-                    .await
-                    .map_err(|_| timed_out())?
+                let script = timeout_at(deadline, script_call(call, variant, &frame[1..])).await;
+                script.map_err(|_| timed_out())?.map_or_else(StepWork::Ready, StepWork::Script)
             }
             Some(CommandKind::Data(command)) => StepWork::Data(command, frame[1..].to_vec()),
             _ => StepWork::Ready(Value::OK),
@@ -110,13 +108,6 @@ fn job(call: &Call<'_>, caller: Result<Caller, Denied>, steps: Vec<JobStep>) -> 
     let slot = if call.session.listener_kind == ListenerKind::Cluster { slot } else { None };
     let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
     ScriptJob { actor: Actor { caller, slot }, steps, watched: Vec::new(), is_transaction: false, deadline }
-}
-
-async fn script_step(call: &Call<'_>, variant: EvalVariant, arguments: &[Bytes]) -> StepWork {
-    match script_call(call, variant, arguments).await {
-        Ok(script) => StepWork::Script(script),
-        Err(error) => StepWork::Ready(error),
-    }
 }
 
 async fn script_call(
@@ -153,7 +144,7 @@ async fn script_by_sha(call: &Call<'_>, sha: &[u8]) -> Result<Arc<Script>, Value
     if let Some(known) = call.shared.scripts.cached(&sha) {
         return Ok(known);
     }
-    let text = call.node.scripts().get(&sha).await.map_err(|error| errors::to_reply(&error))?;
+    let text = call.node.scripts().get(&sha).await?;
     let script = Arc::new(Script::parse(&text.ok_or_else(no_script)?)?);
     call.shared.scripts.add_to_cache(&script);
     Ok(script)
@@ -194,8 +185,7 @@ pub(crate) async fn script(call: &Call<'_>) -> Value {
 async fn load(call: &Call<'_>, text: &Bytes) -> Result<Value, Value> {
     let script = Arc::new(Script::parse(text)?);
     call.shared.scripts.check(call.node, script.clone()).await?;
-    let loaded = call.node.scripts().load(&script.sha, Bytes::copy_from_slice(text)).await;
-    loaded.map_err(|error| errors::to_reply(&error))?;
+    call.node.scripts().load(&script.sha, Bytes::copy_from_slice(text)).await?;
     call.shared.scripts.add_to_cache(&script);
     Ok(Value::Bulk(script.sha.clone().into()))
 }
@@ -206,9 +196,7 @@ async fn exist(call: &Call<'_>, shas: &[Bytes]) -> Result<Value, Value> {
         let is_loaded = match parse_sha(sha) {
             None => false,
             Some(sha) if call.shared.scripts.cached(&sha).is_some() => true,
-            Some(sha) => {
-                call.node.scripts().get(&sha).await.map_err(|error| errors::to_reply(&error))?.is_some()
-            }
+            Some(sha) => call.node.scripts().get(&sha).await?.is_some(),
         };
         flags.push(Value::flag(is_loaded));
     }
@@ -216,7 +204,7 @@ async fn exist(call: &Call<'_>, shas: &[Bytes]) -> Result<Value, Value> {
 }
 
 async fn flush(call: &Call<'_>) -> Result<Value, Value> {
-    call.node.scripts().flush().await.map_err(|error| errors::to_reply(&error))?;
+    call.node.scripts().flush().await?;
     call.shared.scripts.clear_cache();
     Ok(Value::OK)
 }

@@ -15,12 +15,12 @@ use quorate_common::config::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_net::auth::{Caller, Denied};
 use quorate_node::{ChannelMessage, Node, Read};
+use quorate_redis::commands;
 use quorate_redis::commands::collections::script_rejection;
 use quorate_redis::commands::spec::{DataCommand, Spec};
 use quorate_redis::lua::{LimitExceeded, ScriptHost};
 use quorate_redis::plan::{Applied, Context, Plan, PopPlan, ReadResult};
 use quorate_redis::protocol::Value;
-use quorate_redis::{commands, errors};
 use quorate_state::budget::ReplyBudget;
 use quorate_state::command::{Access, Command, Condition, Rejection, Reply, Txn};
 use quorate_state::map::{DryRun, Entry, ValuePart};
@@ -171,7 +171,7 @@ impl Overlay {
         let found = self.node.read_consistent(reads.collect(), self.deadline).await;
         self.read_requests += 1;
         for (key, found) in keys.into_iter().zip(found) {
-            let found = found.map_err(|error| errors::to_reply(&error))?;
+            let found = found?;
             self.read_set.push((key.clone(), found.unchanged()));
             // A stale read reports the time of the last log entry, which may be a second old.
             let now_ms = found.time_ms.max(self.node.time_of(found.group));

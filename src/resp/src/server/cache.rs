@@ -13,7 +13,7 @@ use quorate_net::auth::Verb;
 use quorate_net::limits::REQUEST_TIMEOUT_MAX;
 use quorate_node::limits::{IDEMPOTENCY_KEY_BYTES_MAX, REQUEST_TIMEOUT_DEFAULT};
 use quorate_node::{FillLease, FillOptions, FillToken, IdempotencyKey, Read, WriteOk};
-use quorate_redis::commands::args::{is_keyword, too_long};
+use quorate_redis::commands::args::{is_keyword, syntax_error, too_long};
 use quorate_redis::errors;
 use quorate_redis::plan::{Applied, Plan};
 use quorate_redis::protocol::Value;
@@ -96,12 +96,8 @@ impl CacheOptions {
 
 /// `CACHE.GET key [FILL ms [WAIT ms] [REFRESH ms]]`: returns the value. With `FILL`, returns the value and a
 /// fill token. The token is null if another client has the fill lease, and 0 if there is nothing to fetch.
-pub(super) async fn get(call: &mut Call<'_>) -> Value {
-    let [key, options @ ..] = call.arguments else { return syntax_error() };
-    read(call, key, options).await.unwrap_or_else(|error| error)
-}
-
-async fn read(call: &mut Call<'_>, key: &Bytes, options: &[Bytes]) -> Result<Value, Value> {
+pub(super) async fn get(call: &mut Call<'_>) -> Result<Value, Value> {
+    let [key, options @ ..] = call.arguments else { return Err(syntax_error()) };
     let CacheOptions { fill_ms, wait_ms, refresh_ms, .. } = CacheOptions::parse(options, GET_OPTIONS)?;
     if fill_ms.is_none() && !options.is_empty() {
         return Err(syntax_error());
@@ -114,16 +110,14 @@ async fn read(call: &mut Call<'_>, key: &Bytes, options: &[Bytes]) -> Result<Val
     let read = Read { key, consistency, max_staleness: None, part };
     let wait_until = Instant::now() + Duration::from_millis(wait_ms.unwrap_or(0));
     let deadline = wait_until + REQUEST_TIMEOUT_DEFAULT;
-    let found = match fill_ms.map(Duration::from_millis) {
-        Some(within) => {
+    let (found, lease) = match fill_ms.map(Duration::from_millis) {
+        Some(lease_ttl) => {
             let refresh = Duration::from_millis(refresh_ms.unwrap_or(0));
-            call.node
-                .read_or_fill(read, FillOptions { lease_ttl: within, wait_until, refresh }, deadline)
-                .await
+            let options = FillOptions { lease_ttl, wait_until, refresh };
+            call.node.read_or_fill(read, options, deadline).await?
         }
-        None => call.node.read(read, deadline).await.map(|found| (found, FillLease::Busy)),
+        None => (call.node.read(read, deadline).await?, FillLease::Busy),
     };
-    let (found, lease) = found.map_err(|error| errors::to_reply(&error))?;
     let value = match found.entry {
         None => Value::Null,
         Some(entry) if matches!(entry.content, Content::Collection(_)) => return Err(wrong_type()),
@@ -139,12 +133,8 @@ async fn read(call: &mut Call<'_>, key: &Bytes, options: &[Bytes]) -> Result<Val
 
 /// `CACHE.SET key value [PX ms] [FILL token] [TAGS count tag …]`: returns `OK`, or null if the key has
 /// changed since the fill token was issued.
-pub(super) async fn set(call: &mut Call<'_>) -> Value {
-    let [key, value, options @ ..] = call.arguments else { return syntax_error() };
-    write(call, key, value, options).await.unwrap_or_else(|error| error)
-}
-
-async fn write(call: &mut Call<'_>, key: &Bytes, value: &Bytes, options: &[Bytes]) -> Result<Value, Value> {
+pub(super) async fn set(call: &mut Call<'_>) -> Result<Value, Value> {
+    let [key, value, options @ ..] = call.arguments else { return Err(syntax_error()) };
     let CacheOptions { px_ms, token, tags, .. } = CacheOptions::parse(options, SET_OPTIONS)?;
     if value.len() > call.context.value_bytes_max {
         return Err(too_long());
@@ -162,16 +152,13 @@ async fn write(call: &mut Call<'_>, key: &Bytes, value: &Bytes, options: &[Bytes
 
 /// `CACHE.ABSENT key PX ms [FILL token]`: records that the key does not exist at the origin. Returns `OK`, or
 /// null if the key has changed since the fill token was issued.
-pub(super) async fn absent(call: &mut Call<'_>) -> Value {
-    let [key, options @ ..] = call.arguments else { return syntax_error() };
-    let result = async {
-        let CacheOptions { px_ms, token, .. } = CacheOptions::parse(options, ABSENT_OPTIONS)?;
-        let ttl_ms = px_ms.ok_or_else(syntax_error)?;
-        let key = authorized_key(call, key, &[Verb::Write])?;
-        let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
-        Ok(write_reply(call.node.write_absent(&key, ttl_ms, token, deadline).await))
-    };
-    result.await.unwrap_or_else(|error: Value| error)
+pub(super) async fn absent(call: &mut Call<'_>) -> Result<Value, Value> {
+    let [key, options @ ..] = call.arguments else { return Err(syntax_error()) };
+    let CacheOptions { px_ms, token, .. } = CacheOptions::parse(options, ABSENT_OPTIONS)?;
+    let ttl_ms = px_ms.ok_or_else(syntax_error)?;
+    let key = authorized_key(call, key, &[Verb::Write])?;
+    let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
+    Ok(write_reply(call.node.write_absent(&key, ttl_ms, token, deadline).await))
 }
 
 /// `CACHE.INVALIDATE TAG tag …` or `CACHE.INVALIDATE PREFIX prefix`: invalidates all keys with one of the
@@ -201,12 +188,8 @@ pub(super) async fn invalidate(call: &mut Call<'_>) -> Value {
 
 /// `CACHE.ONCE name command [argument …]`: executes the command unless it was already executed with the
 /// idempotency key `name`. A retry gets the reply of the first execution.
-pub(super) async fn once(call: &mut Call<'_>) -> Value {
-    let [name, args @ ..] = call.arguments else { return syntax_error() };
-    write_once(call, name, args).await.unwrap_or_else(|error| error)
-}
-
-async fn write_once(call: &mut Call<'_>, name: &Bytes, args: &[Bytes]) -> Result<Value, Value> {
+pub(super) async fn once(call: &mut Call<'_>) -> Result<Value, Value> {
+    let [name, args @ ..] = call.arguments else { return Err(syntax_error()) };
     if name.is_empty() || name.len() > IDEMPOTENCY_KEY_BYTES_MAX {
         return Err(Value::err(format_args!(
             "the idempotency key must have 1 to {IDEMPOTENCY_KEY_BYTES_MAX} bytes"
@@ -230,7 +213,7 @@ async fn write_once(call: &mut Call<'_>, name: &Bytes, args: &[Bytes]) -> Result
     let name = name.to_vec();
     let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
     let done = call.node.write_idempotent(command, &IdempotencyKey { caller, name }, deadline).await;
-    let WriteOk { reply, time_ms, .. } = done.map_err(|error| errors::to_reply(&error))?;
+    let WriteOk { reply, time_ms, .. } = done?;
     Ok(builder.build(&call.context, Few::from([Applied { reply, time_ms }])))
 }
 
@@ -251,10 +234,6 @@ fn authorized_key(call: &mut Call<'_>, key: &Bytes, verbs: &[Verb]) -> Result<Ke
     } else {
         Err(Value::Error(acl::NO_KEY.to_owned()))
     }
-}
-
-fn syntax_error() -> Value {
-    Value::err("syntax error")
 }
 
 fn out_of_range() -> Value {

@@ -7,7 +7,7 @@ use quorate_common::config::ParseConsistencyError;
 use quorate_redis::commands::args::is_keyword;
 use quorate_redis::protocol::Value;
 
-use super::{Call, help, number, subcommand_error, tracking};
+use super::{Call, flatten, help, number, subcommand_error, tracking};
 use crate::clients::RespClient;
 use crate::limits::RESP_NAME_BYTES_MAX;
 use crate::session::ReplyMode;
@@ -64,14 +64,14 @@ pub(super) async fn run(call: &mut Call<'_>) -> Option<Value> {
     let name = subcommand.to_ascii_lowercase();
     Some(match (name.as_slice(), arguments) {
         (b"reply", [mode]) => return set_reply_mode(call, mode),
-        (b"id", []) => Value::Int(i64::try_from(call.session.client.id).unwrap_or(i64::MAX)),
+        (b"id", []) => Value::count(call.session.client.id),
         (b"info", []) => Value::Verbatim(call.session.client.info_line()),
         (b"list", filter) => list(call, filter),
         (b"getname", []) => {
             Value::bulk_or_null(Some(call.session.client.name.lock().clone()).filter(|name| !name.is_empty()))
         }
-        (b"setname", [name]) => set_name(call, name),
-        (b"setinfo", [option, value]) => set_info(call, option, value),
+        (b"setname", [name]) => flatten(set_name(call, name)),
+        (b"setinfo", [option, value]) => flatten(set_info(call, option, value)),
         (b"consistency", []) => Value::text(call.session.consistency.name()),
         (b"consistency", [level]) => consistency(call, level),
         (b"no-evict" | b"no-touch", [on]) if is_keyword(on, "on") || is_keyword(on, "off") => Value::OK,
@@ -81,7 +81,7 @@ pub(super) async fn run(call: &mut Call<'_>) -> Option<Value> {
         (b"tracking", [on, options @ ..]) => tracking::track(call, on, options).await,
         (b"trackinginfo", []) => tracking::info(call),
         (b"caching", [mode]) => tracking::caching(call, mode),
-        (b"kill", filter @ [_, ..]) => kill(call, filter),
+        (b"kill", filter @ [_, ..]) => flatten(kill(call, filter)),
         (b"unblock", [id]) => unblock(call, id, Value::NullArray),
         (b"unblock", [id, mode]) if is_keyword(mode, "timeout") => unblock(call, id, Value::NullArray),
         (b"unblock", [id, mode]) if is_keyword(mode, "error") => {
@@ -111,34 +111,28 @@ fn set_reply_mode(call: &mut Call<'_>, mode: &[u8]) -> Option<Value> {
     (replies == ReplyMode::On).then_some(Value::OK)
 }
 
-fn set_name(call: &Call<'_>, requested: &Bytes) -> Value {
-    match parse_name(requested) {
-        Ok(name) => {
-            *call.session.client.name.lock() = name;
-            Value::OK
-        }
-        Err(error) => error,
-    }
+fn set_name(call: &Call<'_>, requested: &Bytes) -> Result<Value, Value> {
+    *call.session.client.name.lock() = parse_name(requested)?;
+    Ok(Value::OK)
 }
 
-fn set_info(call: &Call<'_>, option: &[u8], value: &Bytes) -> Value {
+fn set_info(call: &Call<'_>, option: &[u8], value: &Bytes) -> Result<Value, Value> {
     let index = match option {
         option if is_keyword(option, "lib-name") => 0,
         option if is_keyword(option, "lib-ver") => 1,
         _ => {
             let option = crate::reply::quoted(option);
-            return Value::err(format_args!("Unrecognized option '{option}'"));
+            return Err(Value::err(format_args!("Unrecognized option '{option}'")));
         }
     };
     if !is_valid_name(value) {
         let option = crate::reply::quoted(option).to_ascii_lowercase();
-        return Value::err(format_args!("{option} cannot contain spaces, newlines or special characters."));
+        return Err(Value::err(format_args!(
+            "{option} cannot contain spaces, newlines or special characters."
+        )));
     }
-    if is_name_too_long(value) {
-        return too_long();
-    }
-    call.session.client.library.lock()[index] = Bytes::copy_from_slice(value);
-    Value::OK
+    call.session.client.library.lock()[index] = parse_name(value)?;
+    Ok(Value::OK)
 }
 
 fn consistency(call: &mut Call<'_>, level: &[u8]) -> Value {
@@ -214,23 +208,11 @@ struct KillFilter {
     skip_me: bool,
 }
 
-fn kill(call: &mut Call<'_>, args: &[Bytes]) -> Value {
-    let old_form = args.len() == 1;
-    let filter = if old_form {
-        Ok(KillFilter { addr: Some(crate::reply::quoted(&args[0]).into_owned()), ..KillFilter::default() })
-    } else {
-        parse_kill_filter(args)
-    };
-    let filter = match filter {
-        Ok(filter) => filter,
-        Err(value) => return value,
-    };
-    let killed = kill_matching(call, &filter);
-    match (old_form, killed) {
-        (true, 0) => Value::err("No such client"),
-        (true, _) => Value::OK,
-        (false, killed) => Value::Int(killed),
-    }
+fn kill(call: &mut Call<'_>, args: &[Bytes]) -> Result<Value, Value> {
+    // The old form has only an address.
+    let [addr] = args else { return Ok(Value::Int(kill_matching(call, &parse_kill_filter(args)?))) };
+    let filter = KillFilter { addr: Some(crate::reply::quoted(addr).into_owned()), ..KillFilter::default() };
+    if kill_matching(call, &filter) == 0 { Err(Value::err("No such client")) } else { Ok(Value::OK) }
 }
 
 fn parse_kill_filter(mut args: &[Bytes]) -> Result<KillFilter, Value> {
@@ -284,20 +266,14 @@ fn is_valid_name(name: &[u8]) -> bool {
     name.iter().all(u8::is_ascii_graphic)
 }
 
-/// Names have a limit because every connection keeps them and shows them to all clients.
-fn is_name_too_long(name: &[u8]) -> bool {
-    name.len() > RESP_NAME_BYTES_MAX
-}
-
 pub(super) fn parse_name(name: &Bytes) -> Result<Bytes, Value> {
     match name {
         name if !is_valid_name(name) => Err(Value::err(BAD_NAME)),
-        name if is_name_too_long(name) => Err(too_long()),
+        // Names have a limit because every connection keeps them and shows them to all clients.
+        name if name.len() > RESP_NAME_BYTES_MAX => {
+            Err(Value::err(format_args!("names are at most {RESP_NAME_BYTES_MAX} bytes long")))
+        }
         // Copied, because the argument shares the buffer it was read into.
         name => Ok(Bytes::copy_from_slice(name)),
     }
-}
-
-fn too_long() -> Value {
-    Value::err(format_args!("names are at most {RESP_NAME_BYTES_MAX} bytes long"))
 }

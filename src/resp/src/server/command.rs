@@ -1,7 +1,7 @@
 //! `COMMAND` and `ACL`: introspection, based on the command table and Redis's command metadata.
 
 use bytes::Bytes;
-use quorate_redis::commands::args::is_keyword;
+use quorate_redis::commands::args::{is_keyword, syntax_error};
 use quorate_redis::commands::glob::Glob;
 use quorate_redis::commands::spec::Spec;
 use quorate_redis::protocol::Value;
@@ -127,7 +127,7 @@ fn list(filter: &[Bytes]) -> Value {
             in_category(category).unwrap_or_default()
         }
         [arg, kind, _] if is_keyword(arg, "filterby") && is_keyword(kind, "module") => Vec::new(),
-        _ => return Value::err("syntax error"),
+        _ => return syntax_error(),
     };
     Value::Array(selected.into_iter().map(Value::text).collect())
 }
@@ -178,9 +178,7 @@ const ACL_HELP: &[&str] = &[
 
 /// `ACL CAT|WHOAMI|HELP`. Users and permissions are defined by tokens, which `quorate token` manages.
 pub(super) fn acl(call: &Call<'_>) -> Value {
-    let Some((subcommand, arguments)) = call.arguments.split_first() else {
-        return Value::err("syntax error");
-    };
+    let Some((subcommand, arguments)) = call.arguments.split_first() else { return syntax_error() };
     match (subcommand.to_ascii_lowercase().as_slice(), arguments) {
         (b"whoami", []) => Value::Bulk(Bytes::from(call.session.user().to_owned())),
         (b"cat", []) => Value::Array(command_info::CATEGORIES.map(Value::text).to_vec()),

@@ -9,9 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_common::limits::SLOW_KEPT_MAX;
 use quorate_common::namespace::{EvictionPolicy, KeyspaceEventFlags};
-use quorate_redis::commands::args::is_keyword;
+use quorate_redis::commands::args::{is_keyword, syntax_error};
 use quorate_redis::commands::glob::Glob;
-use quorate_redis::errors;
 use quorate_redis::protocol::Value;
 
 use super::{Call, help, number, subcommand_error};
@@ -37,9 +36,7 @@ const TRACKED_MAX: &str = "tracking-table-max-keys";
 const EVENTS: &str = "notify-keyspace-events";
 
 pub(super) async fn run(call: &Call<'_>) -> Value {
-    let Some((subcommand, arguments)) = call.arguments.split_first() else {
-        return Value::err("syntax error");
-    };
+    let Some((subcommand, arguments)) = call.arguments.split_first() else { return syntax_error() };
     let name = subcommand.to_ascii_lowercase();
     match (name.as_slice(), arguments) {
         (b"get", [_, ..]) => get(&table(call), arguments),
@@ -152,7 +149,7 @@ async fn set(call: &Call<'_>, pairs: &[Bytes]) -> Result<(), Value> {
                 }
             }
         });
-        changed.await.map_err(|error| errors::to_reply(&error))?;
+        changed.await?;
     }
     let slow = call.node.slow_log();
     for change in changes {
@@ -170,7 +167,7 @@ async fn set(call: &Call<'_>, pairs: &[Bytes]) -> Result<(), Value> {
 fn parse_changes(table: &SettingTable, pairs: &[Bytes]) -> Result<Vec<SettingChange>, Value> {
     let mut changes = Vec::new();
     for pair in pairs.chunks(2) {
-        let [name, value] = pair else { return Err(Value::err("syntax error")) };
+        let [name, value] = pair else { return Err(syntax_error()) };
         let Some((name, current)) = table.iter().find(|(known, _)| is_keyword(name, known)) else {
             let name = quoted(name);
             return Err(Value::err(format_args!(
@@ -181,12 +178,10 @@ fn parse_changes(table: &SettingTable, pairs: &[Bytes]) -> Result<Vec<SettingCha
             SLOWER_THAN => changes.push(SettingChange::SlowerThan(
                 u64::try_from(parse_in_range(name, value, -1, i64::MAX)?).ok().map(Duration::from_micros),
             )),
-            SLOWLOG_MAX_LEN => changes.push(SettingChange::SlowlogMaxLen(parse_in_range(
-                name,
-                value,
-                0,
-                SLOW_KEPT_MAX as i64,
-            )? as usize)),
+            SLOWLOG_MAX_LEN => {
+                let max_len = parse_in_range(name, value, 0, SLOW_KEPT_MAX as i64)? as usize;
+                changes.push(SettingChange::SlowlogMaxLen(max_len));
+            }
             TRACKED_MAX => {
                 let keys_max = parse_in_range(name, value, 1, TRACKED_KEYS_CEILING as i64)? as usize;
                 changes.push(SettingChange::TrackedMax(keys_max));

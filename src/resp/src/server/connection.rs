@@ -11,7 +11,7 @@ use quorate_redis::plan::Context;
 use quorate_redis::protocol::Value;
 use quorate_redis::protocol::encode::RespVersion;
 
-use super::{Call, client, cluster, number};
+use super::{Call, client, cluster, info, number};
 use crate::acl;
 use crate::session::{ListenerKind, USER_DEFAULT};
 
@@ -23,10 +23,6 @@ const NO_PASSWORD: &str = "AUTH <password> called without any password configure
 const NO_AUTH_HELLO: &str = "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO AUTH \
                              <user> <pass> option can be used to authenticate the client and select the RESP protocol \
                              version at the same time";
-
-pub(super) fn ok(_: &Call<'_>) -> Value {
-    Value::OK
-}
 
 pub(crate) fn ping(arguments: &[Bytes]) -> Value {
     match arguments {
@@ -55,14 +51,9 @@ pub(super) fn reset(call: &mut Call<'_>) -> Value {
     Value::Simple("RESET")
 }
 
-pub(super) fn select(call: &mut Call<'_>) -> Value {
-    match parse_select(&call.context, call.arguments) {
-        Ok(namespace) => {
-            call.session.select(namespace);
-            Value::OK
-        }
-        Err(error) => error,
-    }
+pub(super) fn select(call: &mut Call<'_>) -> Result<Value, Value> {
+    call.session.select(parse_select(&call.context, call.arguments)?);
+    Ok(Value::OK)
 }
 
 pub(crate) fn parse_select(context: &Context, arguments: &[Bytes]) -> Result<NamespaceId, Value> {
@@ -120,13 +111,6 @@ fn sign_in(call: &mut Call<'_>, user: Option<&Bytes>, token: &[u8]) -> Result<()
     Ok(())
 }
 
-pub(super) fn hello(call: &mut Call<'_>) -> Value {
-    match parse_hello_options(call.arguments).and_then(|options| apply_hello_options(call, options)) {
-        Ok(()) => hello_reply(call),
-        Err(value) => value,
-    }
-}
-
 /// The options of a `HELLO`. They include a secret, so this type does not implement `Debug`.
 #[derive(Default)]
 struct HelloOptions {
@@ -135,8 +119,9 @@ struct HelloOptions {
     name: Option<Bytes>,
 }
 
-/// Applies all options of a `HELLO`, or none of them.
-fn apply_hello_options(call: &mut Call<'_>, hello: HelloOptions) -> Result<(), Value> {
+/// `HELLO`: applies all of its options, or none of them.
+pub(super) fn hello(call: &mut Call<'_>) -> Result<Value, Value> {
+    let hello = parse_hello_options(call.arguments)?;
     if let Some((user, token)) = &hello.user {
         sign_in(call, Some(user), token)?;
     } else if call.node.authenticator().is_enabled() && call.session.grant.is_none() {
@@ -148,7 +133,7 @@ fn apply_hello_options(call: &mut Call<'_>, hello: HelloOptions) -> Result<(), V
     if let Some(name) = hello.name {
         *call.session.client.name.lock() = name;
     }
-    Ok(())
+    Ok(hello_reply(call))
 }
 
 fn parse_hello_options(arguments: &[Bytes]) -> Result<HelloOptions, Value> {
@@ -180,18 +165,13 @@ fn parse_hello_options(arguments: &[Bytes]) -> Result<HelloOptions, Value> {
 }
 
 fn hello_reply(call: &Call<'_>) -> Value {
-    let mode = match call.session.listener_kind {
-        ListenerKind::Standalone => "standalone",
-        ListenerKind::Cluster => "cluster",
-    };
     let role = if cluster::master(call).is_some() { "replica" } else { "master" };
-    let id = i64::try_from(call.session.client.id).unwrap_or(i64::MAX);
     Value::Map(vec![
         (Value::text("server"), Value::text("redis")),
         (Value::text("version"), Value::text(HELLO_VERSION)),
         (Value::text("proto"), Value::Int(call.session.protocol.number())),
-        (Value::text("id"), Value::Int(id)),
-        (Value::text("mode"), Value::text(mode)),
+        (Value::text("id"), Value::count(call.session.client.id)),
+        (Value::text("mode"), Value::text(info::mode(call))),
         (Value::text("role"), Value::text(role)),
         (Value::text("modules"), Value::Array(Vec::new())),
     ])

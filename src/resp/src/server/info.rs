@@ -77,7 +77,7 @@ fn line(name: &str, value: impl Display) -> String {
     format!("{name}:{value}")
 }
 
-fn mode(call: &Call<'_>) -> &'static str {
+pub(super) fn mode(call: &Call<'_>) -> &'static str {
     match call.session.listener_kind {
         ListenerKind::Standalone => "standalone",
         ListenerKind::Cluster => "cluster",

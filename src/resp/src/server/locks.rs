@@ -9,8 +9,7 @@ use quorate_net::auth::Verb;
 use quorate_net::limits::REQUEST_TIMEOUT_MAX;
 use quorate_node::limits::{LOCK_OWNER_BYTES_MAX, REQUEST_TIMEOUT_DEFAULT};
 use quorate_node::{LockAcquisition, LockResult, lock_key};
-use quorate_redis::commands::args::is_keyword;
-use quorate_redis::errors;
+use quorate_redis::commands::args::{is_keyword, syntax_error};
 use quorate_redis::protocol::Value;
 use tokio::time::Instant;
 
@@ -18,45 +17,35 @@ use super::{Call, millis};
 use crate::acl;
 
 /// `LOCK.ACQUIRE name owner ms [WAIT ms]`: returns the fencing token, or null if another owner has the lock.
-pub(super) async fn acquire(call: &mut Call<'_>) -> Value {
-    let [name, owner, ttl, options @ ..] = call.arguments else { return Value::err("syntax error") };
+pub(super) async fn acquire(call: &mut Call<'_>) -> Result<Value, Value> {
+    let [name, owner, ttl, options @ ..] = call.arguments else { return Err(syntax_error()) };
     let wait = match options {
         [] => Some(0),
         [arg, wait] if is_keyword(arg, "wait") => millis(wait, 0, REQUEST_TIMEOUT_MAX.as_millis() as u64),
-        _ => return Value::err("syntax error"),
+        _ => return Err(syntax_error()),
     };
     let (Some(ttl_ms), Some(wait_ms)) = (millis(ttl, 1, TTL_MS_MAX), wait) else {
-        return Value::err("value is not an integer or out of range");
+        return Err(Value::err("value is not an integer or out of range"));
     };
-    let (key, owner) = match lock_of(call, name, owner) {
-        Ok(lock) => lock,
-        Err(error) => return error,
-    };
+    let (key, owner) = lock_of(call, name, owner)?;
     let wait_until = Instant::now() + Duration::from_millis(wait_ms);
     let request = LockAcquisition { key, owner, ttl_ms, wait_until };
-    match call.node.acquire_lock(&request, wait_until + REQUEST_TIMEOUT_DEFAULT).await {
-        Ok(LockResult::Acquired(lock)) => Value::Int(lock.fence as i64),
-        Ok(LockResult::Busy(_)) => Value::Null,
-        Err(error) => errors::to_reply(&error),
-    }
+    Ok(match call.node.acquire_lock(&request, wait_until + REQUEST_TIMEOUT_DEFAULT).await? {
+        LockResult::Acquired(lock) => Value::Int(lock.fence as i64),
+        LockResult::Busy(_) => Value::Null,
+    })
 }
 
 /// `LOCK.RELEASE name owner`: returns whether this owner had the lock.
-pub(super) async fn release(call: &mut Call<'_>) -> Value {
-    let [name, owner] = call.arguments else { return Value::err("syntax error") };
-    let (key, owner) = match lock_of(call, name, owner) {
-        Ok(lock) => lock,
-        Err(error) => return error,
-    };
-    match call.node.release_lock(&key, &owner, Instant::now() + REQUEST_TIMEOUT_DEFAULT).await {
-        Ok(released) => Value::Int(released.into()),
-        Err(error) => errors::to_reply(&error),
-    }
+pub(super) async fn release(call: &mut Call<'_>) -> Result<Value, Value> {
+    let [name, owner] = call.arguments else { return Err(syntax_error()) };
+    let (key, owner) = lock_of(call, name, owner)?;
+    Ok(Value::flag(call.node.release_lock(&key, &owner, Instant::now() + REQUEST_TIMEOUT_DEFAULT).await?))
 }
 
 /// Returns the key of a lock and the name of its owner, if the caller may write that key.
 fn lock_of(call: &mut Call<'_>, name: &[u8], owner: &Bytes) -> Result<(Key, String), Value> {
-    let key = lock_key(call.context.namespace, name).map_err(|error| errors::to_reply(&error))?;
+    let key = lock_key(call.context.namespace, name)?;
     let caller = acl::caller(call.node.authenticator(), call.session, &call.context);
     if !acl::is_key_allowed(&caller, Verb::Write, (&key).into()) {
         return Err(Value::Error(acl::NO_KEY.to_owned()));

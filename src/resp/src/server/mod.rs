@@ -99,15 +99,15 @@ pub(crate) fn transaction_rejection(spec: &'static Spec, arguments: &[Bytes]) ->
 pub(crate) async fn run(server: ServerCommand, call: &mut Call<'_>) -> Option<Value> {
     Some(match server {
         ServerCommand::Acl => command::acl(call),
-        ServerCommand::Asking => connection::ok(call),
+        ServerCommand::Asking => Value::OK,
         ServerCommand::Auth => connection::auth(call),
-        ServerCommand::CacheAbsent => cache::absent(call).await,
-        ServerCommand::CacheGet => cache::get(call).await,
+        ServerCommand::CacheAbsent => flatten(cache::absent(call).await),
+        ServerCommand::CacheGet => flatten(cache::get(call).await),
         ServerCommand::CacheInvalidate => cache::invalidate(call).await,
-        ServerCommand::CacheOnce => cache::once(call).await,
-        ServerCommand::CacheSet => cache::set(call).await,
+        ServerCommand::CacheOnce => flatten(cache::once(call).await),
+        ServerCommand::CacheSet => flatten(cache::set(call).await),
         ServerCommand::Client => return client::run(call).await,
-        ServerCommand::Cluster => cluster::run(call).await,
+        ServerCommand::Cluster => flatten(cluster::run(call).await),
         ServerCommand::Command => command::run(call),
         ServerCommand::Config => config::run(call).await,
         ServerCommand::Debug => admin::debug(call).await,
@@ -119,10 +119,10 @@ pub(crate) async fn run(server: ServerCommand, call: &mut Call<'_>) -> Option<Va
         }
         ServerCommand::Exec => transaction::exec(call).await,
         ServerCommand::Function => admin::function(call),
-        ServerCommand::Hello => connection::hello(call),
+        ServerCommand::Hello => flatten(connection::hello(call)),
         ServerCommand::Info => info::run(call).await,
-        ServerCommand::LockAcquire => locks::acquire(call).await,
-        ServerCommand::LockRelease => locks::release(call).await,
+        ServerCommand::LockAcquire => flatten(locks::acquire(call).await),
+        ServerCommand::LockRelease => flatten(locks::release(call).await),
         ServerCommand::Multi => transaction::multi(call),
         ServerCommand::Ping if call.session.is_resp2_subscriber() => connection::pong(call.arguments),
         ServerCommand::Ping => connection::ping(call.arguments),
@@ -133,7 +133,7 @@ pub(crate) async fn run(server: ServerCommand, call: &mut Call<'_>) -> Option<Va
         ServerCommand::Readwrite => connection::readonly(call, false),
         ServerCommand::Reset => connection::reset(call),
         ServerCommand::Script => commands::script(call).await,
-        ServerCommand::Select => connection::select(call),
+        ServerCommand::Select => flatten(connection::select(call)),
         ServerCommand::Slowlog => slowlog::run(call),
         ServerCommand::Spublish => pubsub::publish(call, true).await,
         ServerCommand::Subscribe(kind) => pubsub::subscribe(call, kind).await,
@@ -141,8 +141,13 @@ pub(crate) async fn run(server: ServerCommand, call: &mut Call<'_>) -> Option<Va
         ServerCommand::Unsubscribe(kind) => pubsub::unsubscribe(call, kind).await,
         ServerCommand::Unwatch => connection::unwatch(call),
         ServerCommand::Wait => admin::wait(call),
-        ServerCommand::Watch => transaction::watch(call).await,
+        ServerCommand::Watch => flatten(transaction::watch(call).await),
     })
+}
+
+/// Returns the reply of a command, whether it succeeded or failed.
+fn flatten(result: Result<Value, Value>) -> Value {
+    result.unwrap_or_else(|error| error)
 }
 
 fn number(arg: &Bytes) -> Option<i64> {

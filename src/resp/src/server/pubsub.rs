@@ -9,7 +9,7 @@ use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_varint};
 use quorate_base::key::Key;
 use quorate_common::tasks::YieldBudget;
 use quorate_node::{ChannelMessage, KeyEventMessage, Node};
-use quorate_redis::commands::args::is_keyword;
+use quorate_redis::commands::args::{is_keyword, syntax_error};
 use quorate_redis::commands::glob::Glob;
 use quorate_redis::protocol::Value;
 
@@ -98,7 +98,7 @@ fn confirmation(event: &'static str, name: Option<&Bytes>, count: usize) -> Valu
 
 /// `PUBLISH` and `SPUBLISH`. Returns the number of subscribers on all reachable nodes.
 pub(super) async fn publish(call: &Call<'_>, is_shard: bool) -> Value {
-    let [channel, text] = call.arguments else { return Value::err("syntax error") };
+    let [channel, text] = call.arguments else { return syntax_error() };
     let message = (channel.clone(), text.clone());
     Value::Int(publish_everywhere(call.node, &call.shared.broker, is_shard, &[message]).await as i64)
 }
@@ -170,9 +170,7 @@ pub(crate) fn handle_broadcast(shared: &RespShared, message: Bytes) -> Result<By
 
 /// `PUBSUB`: the subscriptions on all nodes.
 pub(super) async fn pubsub(call: &Call<'_>) -> Value {
-    let Some((subcommand, arguments)) = call.arguments.split_first() else {
-        return Value::err("syntax error");
-    };
+    let Some((subcommand, arguments)) = call.arguments.split_first() else { return syntax_error() };
     match (subcommand, arguments) {
         (arg, [] | [_]) if is_keyword(arg, "channels") => channels(call, TopicKind::Channel, arguments).await,
         (arg, [] | [_]) if is_keyword(arg, "shardchannels") => {

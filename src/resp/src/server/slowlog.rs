@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use quorate_common::trace::SlowLogEntry;
+use quorate_redis::commands::args::syntax_error;
 use quorate_redis::protocol::Value;
 
 use super::{Call, help, number, subcommand_error};
@@ -21,9 +22,7 @@ const HELP: &[&str] = &[
 
 pub(super) fn run(call: &Call<'_>) -> Value {
     let log = call.node.slow_log();
-    let Some((subcommand, arguments)) = call.arguments.split_first() else {
-        return Value::err("syntax error");
-    };
+    let Some((subcommand, arguments)) = call.arguments.split_first() else { return syntax_error() };
     match (subcommand.to_ascii_lowercase().as_slice(), arguments) {
         (b"get", []) => to_value(log.last(GET_DEFAULT)),
         (b"get", [count]) => match number(count) {
@@ -48,16 +47,15 @@ fn to_value(slow: Vec<SlowLogEntry>) -> Value {
 /// Formats an entry as Redis has since 4.0. Instead of the arguments it shows the first key or, if keys are
 /// not logged, their count and the length of the first.
 fn entry(slow: SlowLogEntry) -> Value {
-    let int = |number: u64| Value::Int(i64::try_from(number).unwrap_or(i64::MAX));
     let text = |text: String| Value::Bulk(Bytes::from(text));
     let keys = match slow.key {
         Some(key) => key,
         None => format!("{} keys, the first of {} bytes", slow.keys, slow.key_bytes),
     };
     Value::Array(vec![
-        int(slow.id),
-        int(slow.at_ms / 1000),
-        int((slow.took_ms * 1000.0) as u64),
+        Value::count(slow.id),
+        Value::count(slow.at_ms / 1000),
+        Value::count((slow.took_ms * 1000.0) as u64),
         Value::Array(vec![Value::text(slow.operation), text(keys)]),
         text(slow.request_id),
         Value::text(""),

@@ -5,79 +5,51 @@ use quorate_redis::commands::spec::{Permission, Property, Spec};
 
 use super::table::server_spec;
 
-const HELP: &str = "List the subcommands.";
+const fn client(name: &'static str, arity: i32, since: &'static str, summary: &'static str) -> Spec {
+    server_spec("connection", name, arity, since, summary)
+}
 
 pub(super) const ACL: &[Spec] = &[
     server_spec("server", "acl|cat", -2, "6.0.0", "List the command categories, or the commands in one.")
         .needs(Permission::Token),
-    server_spec("server", "acl|help", 2, "6.0.0", HELP),
+    Spec::help("server", "acl|help", "6.0.0"),
     server_spec("server", "acl|whoami", 2, "6.0.0", "Get the user of this connection's token.")
         .needs(Permission::Token),
 ];
 
 pub(super) const CLIENT: &[Spec] = &[
-    server_spec(
-        "connection",
-        "client|consistency",
-        -2,
-        "7.0.0",
-        "Get or set this connection's read consistency.",
-    )
-    .needs(Permission::Token)
-    .differs("Not in Redis. The levels are linearizable, lease and local."),
-    server_spec(
-        "connection",
-        "client|caching",
-        3,
-        "6.0.0",
-        "Enable or disable tracking of the keys of the next command.",
-    )
-    .needs(Permission::Token),
-    server_spec("connection", "client|getname", 2, "2.6.9", "Get the name of this connection.")
+    client("client|consistency", -2, "7.0.0", "Get or set this connection's read consistency.")
+        .needs(Permission::Token)
+        .differs("Not in Redis. The levels are linearizable, lease and local."),
+    client("client|caching", 3, "6.0.0", "Enable or disable tracking of the keys of the next command.")
         .needs(Permission::Token),
-    server_spec(
-        "connection",
+    client("client|getname", 2, "2.6.9", "Get the name of this connection.").needs(Permission::Token),
+    client(
         "client|getredir",
         2,
         "6.0.0",
         "Get the id of the client that receives this connection's invalidations.",
     )
     .needs(Permission::Token),
-    server_spec("connection", "client|help", 2, "5.0.0", HELP),
-    server_spec("connection", "client|id", 2, "5.0.0", "Get the id of this connection.")
-        .needs(Permission::Token),
-    server_spec("connection", "client|info", 2, "6.2.0", "Get information about this connection.")
-        .needs(Permission::Token),
-    server_spec("connection", "client|kill", -3, "2.4.0", "Close connections to this node."),
-    server_spec("connection", "client|list", -2, "2.4.0", "List the connections to this node."),
-    server_spec("connection", "client|no-evict", 3, "7.0.0", "Exempt this connection from client eviction.")
+    Spec::help("connection", "client|help", "5.0.0"),
+    client("client|id", 2, "5.0.0", "Get the id of this connection.").needs(Permission::Token),
+    client("client|info", 2, "6.2.0", "Get information about this connection.").needs(Permission::Token),
+    client("client|kill", -3, "2.4.0", "Close connections to this node."),
+    client("client|list", -2, "2.4.0", "List the connections to this node."),
+    client("client|no-evict", 3, "7.0.0", "Exempt this connection from client eviction.")
         .needs(Permission::Token)
         .differs("Accepted without effect: no client is exempt."),
-    server_spec(
-        "connection",
-        "client|no-touch",
-        3,
-        "7.2.0",
-        "Stop this connection's commands from updating key access times.",
-    )
-    .needs(Permission::Token)
-    .differs("Accesses are never recorded."),
-    server_spec(
-        "connection",
-        "client|reply",
-        3,
-        "3.2.0",
-        "Control whether this connection receives replies.",
-    )
-    .needs(Permission::Token)
-    .with(&[Property::NoMulti])
-    .differs("Not allowed in MULTI."),
-    server_spec("connection", "client|setinfo", 4, "7.2.0", "Set the name or version of the client library.")
+    client("client|no-touch", 3, "7.2.0", "Stop this connection's commands from updating key access times.")
+        .needs(Permission::Token)
+        .differs("Accesses are never recorded."),
+    client("client|reply", 3, "3.2.0", "Control whether this connection receives replies.")
+        .needs(Permission::Token)
+        .with(&[Property::NoMulti])
+        .differs("Not allowed in MULTI."),
+    client("client|setinfo", 4, "7.2.0", "Set the name or version of the client library.")
         .needs(Permission::Token),
-    server_spec("connection", "client|setname", 3, "2.6.9", "Set the name of this connection.")
-        .needs(Permission::Token),
-    server_spec(
-        "connection",
+    client("client|setname", 3, "2.6.9", "Set the name of this connection.").needs(Permission::Token),
+    client(
         "client|tracking",
         -3,
         "6.0.0",
@@ -91,16 +63,10 @@ pub(super) const CLIENT: &[Spec] = &[
              its declared keys are tracked. The REDIRECT target must be subscribed. With NOLOOP, a client \
              still receives invalidations for its own changes to elements of collections.",
     ),
-    server_spec("connection", "client|trackinginfo", 2, "6.2.0", "Get this connection's tracking settings.")
+    client("client|trackinginfo", 2, "6.2.0", "Get this connection's tracking settings.")
         .needs(Permission::Token),
-    server_spec(
-        "connection",
-        "client|unblock",
-        -3,
-        "5.0.0",
-        "Unblock a client that is blocked on this node.",
-    ),
-    server_spec("connection", "client|unpause", 2, "6.2.0", "Resume paused clients.")
+    client("client|unblock", -3, "5.0.0", "Unblock a client that is blocked on this node."),
+    client("client|unpause", 2, "6.2.0", "Resume paused clients.")
         .differs("Has no effect: clients are never paused."),
 ];
 
@@ -110,7 +76,7 @@ pub(super) const CLUSTER: &[Spec] = &[
         .needs(Permission::ReadNamespace),
     server_spec("cluster", "cluster|getkeysinslot", 4, "3.0.0", "Get keys from a slot.")
         .needs(Permission::ReadNamespace),
-    server_spec("cluster", "cluster|help", 2, "5.0.0", HELP),
+    Spec::help("cluster", "cluster|help", "5.0.0"),
     server_spec("cluster", "cluster|info", 2, "3.0.0", "Get a summary of the cluster's state.")
         .needs(Permission::Token),
     server_spec("cluster", "cluster|keyslot", 3, "3.0.0", "Get the slot of a key.").needs(Permission::Token),
@@ -154,7 +120,7 @@ pub(super) const COMMAND: &[Spec] = &[
     )
     .with(&[Property::UnlimitedArgs])
     .differs("As GETKEYS."),
-    server_spec("server", "command|help", 2, "5.0.0", HELP),
+    Spec::help("server", "command|help", "5.0.0"),
     server_spec("server", "command|info", -2, "2.8.13", "Get details of commands."),
     server_spec("server", "command|list", -2, "7.0.0", "List the names of commands."),
 ];
@@ -162,7 +128,7 @@ pub(super) const COMMAND: &[Spec] = &[
 pub(super) const CONFIG: &[Spec] = &[
     server_spec("server", "config|get", -3, "2.0.0", "Get the settings that match patterns.")
         .needs(Permission::Token),
-    server_spec("server", "config|help", 2, "5.0.0", HELP),
+    Spec::help("server", "config|help", "5.0.0"),
     server_spec("server", "config|resetstat", 2, "2.0.0", "Reset the statistics of INFO."),
     server_spec("server", "config|set", -4, "2.0.0", "Change settings.").differs(
         "slowlog-log-slower-than, slowlog-max-len and tracking-table-max-keys change on this node until it \
@@ -181,7 +147,7 @@ pub(super) const SCRIPT: &[Spec] = &[
         .needs(Permission::Scripting),
     server_spec("scripting", "script|flush", -2, "2.6.0", "Remove all scripts from the script cache.")
         .differs("Other nodes keep the scripts that they have run."),
-    server_spec("scripting", "script|help", 2, "5.0.0", HELP),
+    Spec::help("scripting", "script|help", "5.0.0"),
     server_spec("scripting", "script|kill", 2, "2.6.0", "Stop the running script.")
         .differs("Always returns NOTBUSY: a script is stopped automatically after 3 seconds."),
     server_spec("scripting", "script|load", 3, "2.6.0", "Load a script for EVALSHA.")
@@ -191,7 +157,7 @@ pub(super) const SCRIPT: &[Spec] = &[
 pub(super) const PUBSUB: &[Spec] = &[
     server_spec("pubsub", "pubsub|channels", -2, "2.8.0", "List the channels that have subscribers.")
         .needs(Permission::ListChannels),
-    server_spec("pubsub", "pubsub|help", 2, "6.2.0", HELP),
+    Spec::help("pubsub", "pubsub|help", "6.2.0"),
     server_spec("pubsub", "pubsub|numpat", 2, "2.8.0", "Count the patterns that have subscribers."),
     server_spec("pubsub", "pubsub|numsub", -2, "2.8.0", "Count the subscribers of channels.")
         .needs(Permission::CountSubscribers),
@@ -209,7 +175,7 @@ pub(super) const PUBSUB: &[Spec] = &[
 
 pub(super) const SLOWLOG: &[Spec] = &[
     server_spec("server", "slowlog|get", -2, "2.2.12", "Get the latest slow operations."),
-    server_spec("server", "slowlog|help", 2, "6.2.0", HELP),
+    Spec::help("server", "slowlog|help", "6.2.0"),
     server_spec("server", "slowlog|len", 2, "2.2.12", "Get the number of slow log entries."),
     server_spec("server", "slowlog|reset", 2, "2.2.12", "Clear the slow log."),
 ];

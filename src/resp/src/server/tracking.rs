@@ -86,30 +86,26 @@ async fn enable(call: &mut Call<'_>, options: TrackingOptions) -> Value {
 fn parse(call: &Call<'_>, mut args: &[Bytes]) -> Result<TrackingOptions, String> {
     let mut options = TrackingOptions::default();
     while let [arg, rest @ ..] = args {
-        args = match (arg, rest) {
-            (arg, [id, rest @ ..]) if is_keyword(arg, "redirect") => {
+        args = rest;
+        match rest {
+            _ if is_keyword(arg, "bcast") => options.broadcasts = true,
+            _ if is_keyword(arg, "optin") => options.opts_in = true,
+            _ if is_keyword(arg, "optout") => options.opts_out = true,
+            _ if is_keyword(arg, "noloop") => options.no_loop = true,
+            [id, rest @ ..] if is_keyword(arg, "redirect") => {
                 if options.redirect.is_some() {
                     return Err("A client can only redirect to a single other client".into());
                 }
                 options.redirect = Some(redirect_target(call, id)?);
-                rest
+                args = rest;
             }
-            (arg, [prefix, rest @ ..]) if is_keyword(arg, "prefix") => {
+            [prefix, rest @ ..] if is_keyword(arg, "prefix") => {
                 // Copied, because the argument shares the buffer it was read into.
                 options.prefixes.push(Bytes::copy_from_slice(prefix));
-                rest
+                args = rest;
             }
-            (arg, rest) => {
-                match arg {
-                    arg if is_keyword(arg, "bcast") => options.broadcasts = true,
-                    arg if is_keyword(arg, "optin") => options.opts_in = true,
-                    arg if is_keyword(arg, "optout") => options.opts_out = true,
-                    arg if is_keyword(arg, "noloop") => options.no_loop = true,
-                    _ => return Err("syntax error".into()),
-                }
-                rest
-            }
-        };
+            _ => return Err("syntax error".into()),
+        }
     }
     Ok(options)
 }

@@ -393,7 +393,7 @@ impl TrackerState {
         let is_unsure = confirmed.is_none_or(|at| at.elapsed() > TRACKING_WITHIN);
         for client in self.clients.values() {
             if is_unsure || client.mailbox.stalled_for() > TRACKING_WITHIN {
-                client.mailbox.close();
+                client.mailbox.client.close();
                 if let Some(redirect) = &client.redirect {
                     redirect.close();
                 }

@@ -214,8 +214,8 @@ impl Tracking {
             None => None,
             Some(redirect) if redirect.has_permissions_of(client) && broker.redirect(redirect, keys) => None,
             Some(redirect) => {
-                let id = i64::try_from(redirect.id).unwrap_or(i64::MAX);
-                let broken = Value::Push(vec![Value::text("tracking-redir-broken"), Value::Int(id)]);
+                let broken =
+                    Value::Push(vec![Value::text("tracking-redir-broken"), Value::count(redirect.id)]);
                 (protocol == RespVersion::Resp3).then_some(broken)
             }
         }

@@ -308,23 +308,22 @@ pub(crate) fn parse_count(argument: &[u8]) -> Result<usize, Rejection> {
 }
 
 pub(crate) fn parse_id_range(start: &[u8], end: &[u8]) -> Result<(StreamId, StreamId), Rejection> {
+    let parse = |text: &[u8], seq: u64| StreamId::parse(text, seq).ok_or_else(invalid_id);
     let start = match start {
         b"-" => StreamId::ZERO,
         b"+" => StreamId::MAX,
-        [b'(', id @ ..] => StreamId::parse(id, 0)
-            .ok_or_else(invalid_id)?
-            .next()
-            .ok_or_else(|| redis_error("invalid start ID for the interval"))?,
-        id => StreamId::parse(id, 0).ok_or_else(invalid_id)?,
+        [b'(', id @ ..] => {
+            parse(id, 0)?.next().ok_or_else(|| redis_error("invalid start ID for the interval"))?
+        }
+        id => parse(id, 0)?,
     };
     let end = match end {
         b"-" => StreamId::ZERO,
         b"+" => StreamId::MAX,
-        [b'(', id @ ..] => StreamId::parse(id, u64::MAX)
-            .ok_or_else(invalid_id)?
-            .previous()
-            .ok_or_else(|| redis_error("invalid end ID for the interval"))?,
-        id => StreamId::parse(id, u64::MAX).ok_or_else(invalid_id)?,
+        [b'(', id @ ..] => {
+            parse(id, u64::MAX)?.previous().ok_or_else(|| redis_error("invalid end ID for the interval"))?
+        }
+        id => parse(id, u64::MAX)?,
     };
     Ok((start, end))
 }

@@ -73,7 +73,7 @@ fn xgroup(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) ->
             [] => Err(syntax_error()),
         };
     }
-    let group = stream.group_mut(name).ok_or_else(|| state_error(NO_GROUP))?;
+    let group = stream.group_mut(name)?;
     match rest {
         [last] | [last, _, _] if is_keyword(subcommand, "setid") => {
             group.last_delivered = match &last[..] {
@@ -145,7 +145,7 @@ fn xreadgroup(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyB
     let (now_ms, arguments) = take_time(arguments)?;
     let [name, consumer, from, count, no_ack] = exactly(arguments)?;
     let count = parse_count(count)?;
-    let group = stream.group(name).ok_or_else(|| state_error(NO_GROUP))?;
+    let group = stream.group(name)?;
     if from == "$" {
         return Err(redis_error(
             "The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by \
@@ -167,7 +167,7 @@ fn xreadgroup(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyB
     if entries.is_empty() {
         return Ok(CollectionReply::Null);
     }
-    let group = stream.group_mut(name).ok_or_else(|| state_error(NO_GROUP))?;
+    let group = stream.group_mut(name)?;
     group.touch_consumer(consumer, now_ms);
     for id in &ids {
         group.last_delivered = *id;
@@ -191,7 +191,7 @@ fn redeliver(
     now_ms: u64,
     budget: &mut ReplyBudget,
 ) -> CommandResult {
-    let group = stream.group(name).ok_or_else(|| state_error(NO_GROUP))?;
+    let group = stream.group(name)?;
     let (mut replies, mut delivered) = (Vec::new(), Vec::new());
     for entry in group.pending_from(start).filter(|entry| entry.consumer == consumer).take(count) {
         let Some(found) = stream.get(entry.id) else {
@@ -208,7 +208,7 @@ fn redeliver(
             ..entry
         });
     }
-    let group = stream.group_mut(name).ok_or_else(|| state_error(NO_GROUP))?;
+    let group = stream.group_mut(name)?;
     group.touch_consumer(consumer, now_ms);
     for entry in &delivered {
         group.insert(entry);
@@ -218,7 +218,7 @@ fn redeliver(
 
 fn xack(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     let [name, ids @ ..] = arguments else { return Err(syntax_error()) };
-    let Some(group) = stream.group_mut(name) else { return Ok(CollectionReply::Int(0)) };
+    let Ok(group) = stream.group_mut(name) else { return Ok(CollectionReply::Int(0)) };
     let ids = ids.iter().map(|text| id(text)).collect::<Result<Vec<_>, _>>()?;
     Ok(CollectionReply::count(ids.into_iter().filter(|id| group.remove(*id)).count()))
 }
@@ -269,9 +269,8 @@ impl ClaimOptions {
                 }
                 [option, ..] => {
                     let option = String::from_utf8_lossy(&option[..option.len().min(QUOTED_BYTES_MAX)]);
-                    return Err(Rejection::InvalidArgument(
-                        format!("Unrecognized XCLAIM option '{option}'").into(),
-                    ));
+                    let message = format!("Unrecognized XCLAIM option '{option}'");
+                    return Err(Rejection::InvalidArgument(message.into()));
                 }
             };
         }
@@ -281,11 +280,11 @@ impl ClaimOptions {
 fn xclaim(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
     let (now_ms, arguments) = take_time(arguments)?;
     let [name, consumer, idle, rest @ ..] = arguments else { return Err(syntax_error()) };
-    stream.group(name).ok_or_else(|| state_error(NO_GROUP))?;
+    stream.group(name)?;
     let idle_ms = u64::try_from(integer_or(idle, "Invalid min-idle-time argument for XCLAIM")?).unwrap_or(0);
     let ids: Vec<StreamId> = rest.iter().map_while(|text| StreamId::parse(text, 0)).collect();
     let options = ClaimOptions::parse(&rest[ids.len()..], now_ms)?;
-    let group = stream.group_mut(name).ok_or_else(|| state_error(NO_GROUP))?;
+    let group = stream.group_mut(name)?;
     if let Some(last) = options.last.filter(|last| *last > group.last_delivered) {
         group.last_delivered = last;
     }
@@ -308,7 +307,7 @@ fn claim(
     budget: &mut ReplyBudget,
 ) -> Result<Option<CollectionReply>, Rejection> {
     let found = stream.get(id);
-    let group = stream.group_mut(name).ok_or_else(|| state_error(NO_GROUP))?;
+    let group = stream.group_mut(name)?;
     let pending = group.get(id);
     let Some(found) = found else {
         group.remove(id);
@@ -326,12 +325,8 @@ fn claim(
     let delivered_ms = options.delivered_ms.unwrap_or(now_ms);
     // Each pending entry stores the name of its consumer.
     budget.charge(consumer.len())?;
-    group.insert(&PendingEntry {
-        id,
-        delivered_ms,
-        delivery_count,
-        consumer: Bytes::copy_from_slice(consumer),
-    });
+    let consumer_name = Bytes::copy_from_slice(consumer);
+    group.insert(&PendingEntry { id, delivered_ms, delivery_count, consumer: consumer_name });
     group.touch_consumer(consumer, now_ms);
     Ok(Some(if options.only_ids { id_reply(id) } else { entry_reply(found, budget)? }))
 }
@@ -357,7 +352,7 @@ fn xautoclaim(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyB
             _ => return Err(syntax_error()),
         };
     }
-    let group = stream.group(name).ok_or_else(|| state_error(NO_GROUP))?;
+    let group = stream.group(name)?;
     let scanned: Vec<_> = group.pending_from(start).take(count.saturating_mul(PENDING_SCANNED)).collect();
     let (mut next, mut claimed, mut deleted) = (StreamId::ZERO, Vec::new(), Vec::new());
     for entry in &scanned {
@@ -374,10 +369,10 @@ fn xautoclaim(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyB
     if next == StreamId::ZERO
         && let Some(last) = scanned.last().filter(|_| scanned.len() == count.saturating_mul(PENDING_SCANNED))
     {
-        let group = stream.group(name).ok_or_else(|| state_error(NO_GROUP))?;
+        let group = stream.group(name)?;
         next = last.id.next().and_then(|next| group.pending_from(next).next()).map_or(next, |entry| entry.id);
     }
-    Ok(CollectionReply::List(vec![
+    Ok(CollectionReply::list([
         id_reply(next),
         CollectionReply::List(claimed),
         CollectionReply::List(deleted),
@@ -388,7 +383,7 @@ fn xpending(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget)
     let (now_ms, arguments) = take_time(arguments)?;
     let [name, rest @ ..] = arguments else { return Err(syntax_error()) };
     let (idle_ms, rest) = match rest {
-        [] => return pending_summary(stream.group(name).ok_or_else(|| state_error(NO_GROUP))?, budget),
+        [] => return pending_summary(stream.group(name)?, budget),
         _ if !(3..=6).contains(&rest.len()) => return Err(syntax_error()),
         [option, idle, rest @ ..] if is_keyword(option, "idle") => {
             (u64::try_from(integer(idle)?).unwrap_or(0), rest)
@@ -398,7 +393,7 @@ fn xpending(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget)
     let [start, end, count, rest @ ..] = rest else { return Err(syntax_error()) };
     let (count, consumer) = (usize::try_from(integer(count)?).unwrap_or(0), rest.first());
     let (start, end) = parse_id_range(start, end)?;
-    let group = stream.group(name).ok_or_else(|| state_error(NO_GROUP))?;
+    let group = stream.group(name)?;
     let idle = |entry: &PendingEntry| now_ms.saturating_sub(entry.delivered_ms);
     let is_match =
         |entry: &PendingEntry| idle(entry) >= idle_ms && consumer.is_none_or(|name| entry.consumer == *name);
@@ -408,12 +403,8 @@ fn xpending(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget)
         budget.charge(PENDING_REPLY_BYTES + entry.consumer.len())?;
         let [idle, delivery_count] =
             [idle(&entry), entry.delivery_count].map(|number| CollectionReply::count(number as usize));
-        replies.push(CollectionReply::List(vec![
-            id_reply(entry.id),
-            CollectionReply::Bytes(entry.consumer),
-            idle,
-            delivery_count,
-        ]));
+        let consumer = CollectionReply::Bytes(entry.consumer);
+        replies.push(CollectionReply::list([id_reply(entry.id), consumer, idle, delivery_count]));
     }
     Ok(CollectionReply::List(replies))
 }
@@ -425,22 +416,14 @@ fn pending_summary(group: &ConsumerGroup, budget: &mut ReplyBudget) -> CommandRe
         ends = Some((ends.map_or(entry.id, |(first, _)| first), entry.id));
     }
     let Some((first, last)) = ends else {
-        let none = || CollectionReply::Null;
-        return Ok(CollectionReply::List(vec![
-            CollectionReply::Int(0),
-            none(),
-            none(),
-            CollectionReply::NullArray,
-        ]));
+        use CollectionReply::{Int, Null, NullArray};
+        return Ok(CollectionReply::list([Int(0), Null, Null, NullArray]));
     };
     for name in counts.keys() {
         budget.charge(PENDING_REPLY_BYTES + name.len())?;
     }
     let consumer = |(name, count): (Bytes, usize)| {
-        CollectionReply::List(vec![
-            CollectionReply::Bytes(name),
-            CollectionReply::Bytes(count.to_string().into()),
-        ])
+        CollectionReply::list([name, Bytes::from(count.to_string())].map(CollectionReply::Bytes))
     };
     let consumers = CollectionReply::List(counts.into_iter().map(consumer).collect());
     let count = CollectionReply::count(group.pending.len());

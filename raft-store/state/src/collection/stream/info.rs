@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
-use super::entries::{entry_replies, entry_reply, id_reply, parse_count, state_error, take_time};
-use super::groups::{NO_GROUP, PENDING_REPLY_BYTES, subcommand_syntax};
+use super::entries::{entry_replies, entry_reply, id_reply, parse_count, take_time};
+use super::groups::{PENDING_REPLY_BYTES, subcommand_syntax};
 use super::{ConsumerGroup, EntryStream, StreamId};
 use crate::budget::ReplyBudget;
 use crate::collection::arguments::{integer, is_keyword, syntax_error};
@@ -35,20 +35,17 @@ fn xinfo(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) ->
                 && is_keyword(full, "full")
                 && is_keyword(option, "count") =>
         {
-            full_stream_info(
-                stream,
-                if integer(count)? < 0 { INFO_ENTRIES } else { parse_count(count)? },
-                budget,
-            )?
+            let count = if integer(count)? < 0 { INFO_ENTRIES } else { parse_count(count)? };
+            full_stream_info(stream, count, budget)?
         }
         [subcommand] if is_keyword(subcommand, "groups") => {
             for group in &stream.groups {
                 budget.charge(DESCRIPTION_BYTES + group.name.len())?;
             }
-            list(stream.groups.iter().map(|group| fields(group_info(stream, group))))
+            CollectionReply::list(stream.groups.iter().map(|group| fields(group_info(stream, group))))
         }
         [subcommand, name] if is_keyword(subcommand, "consumers") => {
-            consumers(stream.group(name).ok_or_else(|| state_error(NO_GROUP))?, now_ms, budget)?
+            consumers(stream.group(name)?, now_ms, budget)?
         }
         [subcommand, ..] => return Err(subcommand_syntax("XINFO", subcommand)),
         [] => return Err(syntax_error()),
@@ -60,10 +57,6 @@ type InfoFields = Vec<(&'static str, CollectionReply)>;
 fn fields(info: InfoFields) -> CollectionReply {
     let name = |name: &'static str| CollectionReply::Bytes(Bytes::from_static(name.as_bytes()));
     CollectionReply::Map(info.into_iter().map(|(field, value)| (name(field), value)).collect())
-}
-
-fn list(elements: impl Iterator<Item = CollectionReply>) -> CollectionReply {
-    CollectionReply::List(elements.collect())
 }
 
 fn number(number: u64) -> CollectionReply {
@@ -156,9 +149,8 @@ fn full_stream_info(stream: &EntryStream, count: usize, budget: &mut ReplyBudget
         for entry in group.pending_from(StreamId::ZERO).take(count) {
             budget.charge(PENDING_REPLY_BYTES + entry.consumer.len())?;
             let (id, consumer) = (id_reply(entry.id), CollectionReply::Bytes(entry.consumer));
-            pending.push(list(
-                [id, consumer, number(entry.delivered_ms), number(entry.delivery_count)].into_iter(),
-            ));
+            let row = [id, consumer, number(entry.delivered_ms), number(entry.delivery_count)];
+            pending.push(CollectionReply::list(row));
         }
         let consumers =
             sorted_consumers(group).map(|(name, seen)| full_consumer_info(group, name, seen, count, budget));
@@ -189,9 +181,8 @@ fn full_consumer_info(
     let mut pending = Vec::new();
     for entry in group.pending_from(StreamId::ZERO).filter(|entry| entry.consumer == name).take(count) {
         budget.charge(PENDING_REPLY_BYTES)?;
-        pending.push(list(
-            [id_reply(entry.id), number(entry.delivered_ms), number(entry.delivery_count)].into_iter(),
-        ));
+        let row = [id_reply(entry.id), number(entry.delivered_ms), number(entry.delivery_count)];
+        pending.push(CollectionReply::list(row));
     }
     Ok(fields(vec![
         ("name", CollectionReply::copy(name, budget)?),

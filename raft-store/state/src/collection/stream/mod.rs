@@ -9,8 +9,11 @@ use std::fmt;
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_varint};
 
+use self::entries::state_error;
+use self::groups::NO_GROUP;
 use super::dict::Dict;
 use super::paged_list::PagedList;
+use crate::command::Rejection;
 
 pub(crate) const ID_BYTES: usize = 2 * size_of::<u64>();
 
@@ -190,12 +193,12 @@ impl EntryStream {
         exists
     }
 
-    pub(super) fn group(&self, name: &[u8]) -> Option<&ConsumerGroup> {
-        self.groups.iter().find(|group| group.name == name)
+    pub(super) fn group(&self, name: &[u8]) -> Result<&ConsumerGroup, Rejection> {
+        self.groups.iter().find(|group| group.name == name).ok_or_else(|| state_error(NO_GROUP))
     }
 
-    pub(super) fn group_mut(&mut self, name: &[u8]) -> Option<&mut ConsumerGroup> {
-        self.groups.iter_mut().find(|group| group.name == name)
+    pub(super) fn group_mut(&mut self, name: &[u8]) -> Result<&mut ConsumerGroup, Rejection> {
+        self.groups.iter_mut().find(|group| group.name == name).ok_or_else(|| state_error(NO_GROUP))
     }
 
     pub(super) fn lists(&self) -> impl Iterator<Item = &PagedList> {
@@ -219,32 +222,20 @@ impl EntryStream {
 
     pub(super) fn decode(input: &mut Decoder) -> Result<Self, DecodeError> {
         let id = |input: &mut Decoder| Ok(StreamId::from_item(&input.take(ID_BYTES)?));
-        let (last, deleted, added) = (id(input)?, id(input)?, input.varint()?);
+        let (last_id, max_deleted_id, entries_added) = (id(input)?, id(input)?, input.varint()?);
         let mut groups = Vec::new();
         for _ in 0..input.count()? {
             // A shared name would keep the whole input buffer in memory.
-            let (name, last) = (Bytes::copy_from_slice(&input.bytes()?), id(input)?);
+            let (name, last_delivered) = (Bytes::copy_from_slice(&input.bytes()?), id(input)?);
             let consumers = Dict { is_hashed: input.bool()?, ..Dict::default() };
-            groups.push(ConsumerGroup {
-                name,
-                last_delivered: last,
-                pending: PagedList::default(),
-                consumers,
-            });
+            groups.push(ConsumerGroup { name, last_delivered, pending: PagedList::default(), consumers });
         }
         let entries = PagedList::decode(input)?;
         for group in &mut groups {
             group.pending = PagedList::decode(input)?;
             group.consumers.items = PagedList::decode(input)?;
         }
-        Ok(Self {
-            entries,
-            last_id: last,
-            max_deleted_id: deleted,
-            entries_added: added,
-            groups,
-            is_absent: false,
-        })
+        Ok(Self { entries, last_id, max_deleted_id, entries_added, groups, is_absent: false })
     }
 }
 

@@ -10,7 +10,7 @@ use crate::collection::arguments::{
     positive, redis_error, syntax_error,
 };
 use crate::collection::call::{CollectionCommand, CommandResult, Handler};
-use crate::collection::{CollectionReply, SortedSet};
+use crate::collection::{CollectionReply, Dict, SortedSet, hash};
 use crate::command::Rejection;
 
 pub(crate) const COMMANDS: &[CollectionCommand] = &[
@@ -456,22 +456,15 @@ fn zrandmember(set: &SortedSet, arguments: &[Bytes], budget: &mut ReplyBudget) -
 fn zscan(set: &SortedSet, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
     let mut render = |member: &[u8]| Ok(vec![CollectionReply::copy(member, budget)?, score_of(set, member)]);
     match &set.scores {
-        Some(scores) => crate::collection::hash::scan(scores, arguments, |(member, _)| render(member)),
+        Some(scores) => hash::scan(scores, arguments, |(member, _)| render(member)),
         None => {
             let mut members = Vec::new();
             for (_, member) in set.iter() {
                 members.extend(render(member)?);
             }
             // Still validate the arguments.
-            crate::collection::hash::scan(
-                &crate::collection::Dict::default(),
-                arguments,
-                |_| Ok(Vec::new()),
-            )?;
-            Ok(CollectionReply::List(vec![
-                CollectionReply::Bytes("0".into()),
-                CollectionReply::List(members),
-            ]))
+            hash::scan(&Dict::default(), arguments, |_| Ok(Vec::new()))?;
+            Ok(CollectionReply::list([CollectionReply::Bytes("0".into()), CollectionReply::List(members)]))
         }
     }
 }

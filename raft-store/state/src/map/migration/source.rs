@@ -10,9 +10,7 @@ use quorate_base::slot::{SLOTS, Slot};
 use quorate_base::{GroupId, mutant};
 
 use crate::command::{Rejection, TxnId};
-use crate::map::{
-    CopiedKey, KeyLocation, Keyspace, Position, SlotSet, SlotTable, Slots, Transactions, hash_of,
-};
+use crate::map::{CopiedKey, KeyLocation, Keyspace, Position, SlotSet, SlotTable, Slots, Transactions};
 
 /// A read-only view of the stored entries, including expired ones, for copying them to another group.
 #[derive(Debug, Clone, Copy)]
@@ -33,19 +31,15 @@ impl<'a> MigrationSource<'a> {
     ) -> (Vec<CopiedKey>, Option<Position>) {
         let (mut chunk, mut size, mut last) = (Vec::new(), 0, None);
         let mut buffer = BytesMut::with_capacity(bytes.min(2 * BATCH_BYTES_TARGET));
-        let tables = (from.slot..SLOTS).filter(|slot| slots.contains(*slot));
-        for (slot, table) in tables.filter_map(|slot| Some((slot, self.0.table(slot)?))) {
-            let hash = if slot == from.slot { from.hash } else { 0 };
-            for found in table.iter_from(hash) {
-                let position = Position { slot, hash: hash_of(found.record.key) };
-                if size >= bytes && last != Some(position) {
-                    return (chunk, Some(position));
-                }
-                let copied = CopiedKey::of(&found, &mut buffer);
-                size += copied.bytes();
-                last = Some(position);
-                chunk.push(copied);
+        let slots = (from.slot..SLOTS).filter(|slot| slots.contains(*slot));
+        for (position, found) in self.0.entries(slots, from) {
+            if size >= bytes && last != Some(position) {
+                return (chunk, Some(position));
             }
+            let copied = CopiedKey::of(&found, &mut buffer);
+            size += copied.bytes();
+            last = Some(position);
+            chunk.push(copied);
         }
         (chunk, None)
     }

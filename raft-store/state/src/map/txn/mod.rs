@@ -141,10 +141,8 @@ impl GroupTxns {
         let mut newly_locked = Vec::new();
         for LockedKey { key, is_present, change, .. } in &txn.keys {
             let is_hidden = change.is_some() && !mutant!(SeePrepared) || txn.has_flushed(key);
-            let holder = LockHolder {
-                id,
-                lock: KeyLock { is_hidden, is_present: *is_present, since_ms: txn.since_ms },
-            };
+            let lock = KeyLock { is_hidden, is_present: *is_present, since_ms: txn.since_ms };
+            let holder = LockHolder { id, lock };
             let location = KeyLocation::of(key);
             let bucket = self.locks.entry((location.slot, location.hash)).or_default();
             match bucket.iter_mut().find(|(locked, _)| locked == key) {
@@ -230,17 +228,12 @@ impl Transactions {
     ) -> Result<(), Rejection> {
         let view = KeyView::new(keyspace, self, invalidations);
         let lock_key = |key: &Key| {
-            let (before, after) =
-                (keyspace.stored(KeyLocation::of(key)), scratch.stored(KeyLocation::of(key)));
+            let at = KeyLocation::of(key);
+            let (before, after) = (keyspace.stored(at), scratch.stored(at));
             let version = |entry: &Option<Entry>| entry.as_ref().map(|entry| entry.version);
             let change = (version(&after) != version(&before)).then_some(after);
-            let is_lock = change.is_some() && scratch.is_lock(KeyLocation::of(key));
-            LockedKey {
-                key: key.detached(),
-                is_present: view.visible(KeyLocation::of(key)).is_some(),
-                change,
-                is_lock,
-            }
+            let is_lock = change.is_some() && scratch.is_lock(at);
+            LockedKey { key: key.detached(), is_present: view.visible(at).is_some(), change, is_lock }
         };
         // Keys that are only read are locked too. Otherwise they could change before the commit, and the
         // transaction would not be serializable.
@@ -251,8 +244,7 @@ impl Transactions {
         }
         let (since_ms, flushed) = (keyspace.time_ms(), BTreeSet::new());
         let txn = PreparedTxn { coordinator, since_ms, keys, flushed, slots: None };
-        let others = self.shared.iter().flat_map(|txns| txns.prepared.values());
-        let (bytes, prepared_bytes) = (txn.bytes(), others.map(PreparedTxn::bytes).sum::<usize>());
+        let (bytes, prepared_bytes) = (txn.bytes(), self.prepared().map(PreparedTxn::bytes).sum::<usize>());
         // A single collection may be larger than the limit. It must stay writable, so it is prepared alone.
         let changed = txn.keys.iter().filter_map(|locked| locked.change.as_ref()?.as_ref());
         let largest_collection =
@@ -321,8 +313,8 @@ impl Transactions {
                 let Some(entry) = change else { continue };
                 keyspace.record_tombstone(key.slot(), version);
                 match &entry {
-                    Some(entry) => events.emit_write(KeyLocation::of(&key), &entry.content),
-                    None => events.emit(KeyLocation::of(&key), EventClass::Generic, "del"),
+                    Some(entry) => events.emit_write(&key, &entry.content),
+                    None => events.emit(&key, EventClass::Generic, "del"),
                 }
                 self.apply_intent(&key, entry, is_lock, keyspace, invalidations);
             }
@@ -356,11 +348,10 @@ impl Transactions {
 
     /// Records a flush for locked keys. They are hidden from now on, and removed once they are unlocked.
     pub(super) fn flush_locked(&mut self, namespace: Option<NamespaceId>, slots: &SlotSet) {
-        let mut prepared = self.shared.iter().flat_map(|txns| txns.prepared.values());
         let is_flushed = |key: &Key| {
             slots.contains(key.slot()) && namespace.is_none_or(|namespace| namespace == key.namespace())
         };
-        if !prepared.any(|txn| txn.keys.iter().any(|locked| is_flushed(&locked.key))) {
+        if !self.prepared().any(|txn| txn.keys.iter().any(|locked| is_flushed(&locked.key))) {
             return;
         }
         let txns = self.make_mut();
@@ -454,6 +445,10 @@ impl Transactions {
         self.shared.is_none()
     }
 
+    fn prepared(&self) -> impl Iterator<Item = &PreparedTxn> {
+        self.shared.iter().flat_map(|txns| txns.prepared.values())
+    }
+
     fn is_prepared(&self, id: TxnId) -> bool {
         self.shared.as_ref().is_some_and(|txns| txns.prepared.contains_key(&id))
     }
@@ -464,8 +459,7 @@ impl Transactions {
     }
 
     pub(super) fn outgoing_slots(&self) -> impl Iterator<Item = &SlotSet> {
-        let prepared = self.shared.iter().flat_map(|txns| txns.prepared.values());
-        prepared.filter_map(|txn| txn.slots.as_ref())
+        self.prepared().filter_map(|txn| txn.slots.as_ref())
     }
 
     /// Returns whether any key is locked by a transaction.
@@ -503,8 +497,7 @@ impl Transactions {
 
     /// Returns the locked keys, each with the entry of its write intent, if any.
     pub(super) fn locked_keys(&self) -> impl Iterator<Item = (&Key, Option<&Entry>)> {
-        let prepared = self.shared.iter().flat_map(|txns| txns.prepared.values());
-        prepared
+        self.prepared()
             .flat_map(|txn| &txn.keys)
             .map(|locked| (&locked.key, locked.change.as_ref().and_then(Option::as_ref)))
     }
@@ -515,8 +508,7 @@ impl Transactions {
 
     /// Returns the group time (ms) when the oldest undecided transaction with pending writes was prepared.
     pub fn undecided_since_any(&self) -> Option<u64> {
-        let prepared = self.shared.iter().flat_map(|txns| txns.prepared.values());
-        prepared.filter(|txn| txn.hides_keys()).map(|txn| txn.since_ms).min()
+        self.prepared().filter(|txn| txn.hides_keys()).map(|txn| txn.since_ms).min()
     }
 
     /// Returns the version at which a cross-group transaction last committed here. After a restore, it is at

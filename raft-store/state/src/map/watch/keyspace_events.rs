@@ -6,7 +6,7 @@ use quorate_base::key::Key;
 
 use crate::collection::{CollectionCall, CollectionKind};
 use crate::command::{Command, Content, Expiry, Set, SetRange};
-use crate::map::{KeyLocation, KeyView};
+use crate::map::{KeyLocation, KeyRef, KeyView};
 
 /// A keyspace event.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,9 +75,9 @@ impl KeyEvents {
         self.0.is_some()
     }
 
-    pub(crate) fn emit(&mut self, at: KeyLocation<'_>, class: EventClass, name: &'static str) {
+    pub(crate) fn emit<'k>(&mut self, key: impl Into<KeyRef<'k>>, class: EventClass, name: &'static str) {
         if let Some(events) = &mut self.0 {
-            events.push(KeyEvent { key: at.key.to_key(), class, name });
+            events.push(KeyEvent { key: KeyRef::to_key(key.into()), class, name });
         }
     }
 
@@ -86,34 +86,30 @@ impl KeyEvents {
         let generic = EventClass::Generic;
         match command {
             Command::Set(set) => self.emit_set(set),
-            Command::Append(append) => self.emit(KeyLocation::of(&append.key), EventClass::String, "append"),
+            Command::Append(append) => self.emit(&append.key, EventClass::String, "append"),
             Command::SetRange(range) if range.offset == SetRange::AT_END => {
-                self.emit(KeyLocation::of(&range.key), EventClass::String, "append");
+                self.emit(&range.key, EventClass::String, "append");
             }
-            Command::SetRange(range) => {
-                self.emit(KeyLocation::of(&range.key), EventClass::String, "setrange")
-            }
-            Command::SetBit(bit) => self.emit(KeyLocation::of(&bit.key), EventClass::String, "setbit"),
-            Command::Incr(incr) => self.emit(KeyLocation::of(&incr.key), EventClass::String, "incrby"),
-            Command::IncrFloat(incr) => {
-                self.emit(KeyLocation::of(&incr.key), EventClass::String, "incrbyfloat")
-            }
-            Command::Delete(delete) => self.emit(KeyLocation::of(&delete.key), generic, "del"),
+            Command::SetRange(range) => self.emit(&range.key, EventClass::String, "setrange"),
+            Command::SetBit(bit) => self.emit(&bit.key, EventClass::String, "setbit"),
+            Command::Incr(incr) => self.emit(&incr.key, EventClass::String, "incrby"),
+            Command::IncrFloat(incr) => self.emit(&incr.key, EventClass::String, "incrbyfloat"),
+            Command::Delete(delete) => self.emit(&delete.key, generic, "del"),
             Command::Expire(expire) => self.emit_or_del(&expire.key, "expire", keys),
             Command::Touch(touch) => self.emit_or_del(&touch.key, "expire", keys),
-            Command::Persist(persist) => self.emit(KeyLocation::of(&persist.key), generic, "persist"),
+            Command::Persist(persist) => self.emit(&persist.key, generic, "persist"),
             Command::Rename(rename) => {
-                self.emit(KeyLocation::of(&rename.from), generic, "rename_from");
-                self.emit(KeyLocation::of(&rename.to), generic, "rename_to");
+                self.emit(&rename.from, generic, "rename_from");
+                self.emit(&rename.to, generic, "rename_to");
             }
-            Command::Copy(copy) => self.emit(KeyLocation::of(&copy.to), generic, "copy_to"),
+            Command::Copy(copy) => self.emit(&copy.to, generic, "copy_to"),
             Command::OnCollection(on) => {
                 let class = EventClass::Collection(on.call.command.kind());
                 if let Some(name) = event_name(&on.call) {
-                    self.emit(KeyLocation::of(&on.key), class, name);
+                    self.emit(&on.key, class, name);
                 }
                 if keys.visible(KeyLocation::of(&on.key)).is_none() {
-                    self.emit(KeyLocation::of(&on.key), generic, "del");
+                    self.emit(&on.key, generic, "del");
                 }
             }
             // The other commands affect the group itself, or consist of nested commands.
@@ -122,15 +118,15 @@ impl KeyEvents {
     }
 
     fn emit_set(&mut self, set: &Set) {
-        self.emit_write(KeyLocation::of(&set.key), &set.content);
+        self.emit_write(&set.key, &set.content);
         if matches!(set.expiry, Expiry::AfterMs(_) | Expiry::JitteredMs(_)) {
-            self.emit(KeyLocation::of(&set.key), EventClass::Generic, "expire");
+            self.emit(&set.key, EventClass::Generic, "expire");
         }
     }
 
-    pub(crate) fn emit_write(&mut self, at: KeyLocation<'_>, content: &Content) {
+    pub(crate) fn emit_write(&mut self, key: &Key, content: &Content) {
         let Content::Collection(collection) = content else {
-            return self.emit(at, EventClass::String, "set");
+            return self.emit(key, EventClass::String, "set");
         };
         let name = match collection.kind() {
             CollectionKind::Hash => "hset",
@@ -139,12 +135,12 @@ impl KeyEvents {
             CollectionKind::SortedSet => "zadd",
             CollectionKind::Stream => "xadd",
         };
-        self.emit(at, EventClass::Collection(collection.kind()), name);
+        self.emit(key, EventClass::Collection(collection.kind()), name);
     }
 
     fn emit_or_del(&mut self, key: &Key, name: &'static str, keys: KeyView<'_>) {
         let name = if keys.visible(KeyLocation::of(key)).is_some() { name } else { "del" };
-        self.emit(KeyLocation::of(key), EventClass::Generic, name);
+        self.emit(key, EventClass::Generic, name);
     }
 }
 

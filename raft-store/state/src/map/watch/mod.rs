@@ -54,9 +54,7 @@ impl ChangeFeed {
         if self.buffer.capacity() < NAMESPACE_BYTES + key.user_key().len() {
             self.buffer = BytesMut::with_capacity(KEY_BUFFER_BYTES);
         }
-        self.buffer.extend_from_slice(&key.namespace().to_be_bytes());
-        self.buffer.extend_from_slice(key.user_key());
-        Key::from_stored(self.buffer.split().freeze()).expect("a stored key has a valid length")
+        key.to_key_in(&mut self.buffer)
     }
 }
 

@@ -75,7 +75,7 @@ pub(super) const ROOT_TOKEN_FILE: Setting = Setting {
     default: None,
     help: "File containing the root token, which has all permissions and creates other tokens; the same on \
          every node",
-    apply: |s, t| assign(&mut s.node.root_token_file, text(t).map(|file| Some(file.into()))),
+    apply: |s, t| assign(&mut s.node.root_token_file, path(t)),
 };
 pub(super) const METRICS_OPEN: Setting = Setting {
     name: "metrics-open",

@@ -17,26 +17,14 @@ const COMPLEXITY: &str = "O(1) per call, O(N) for all N elements";
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("hash", "hscan", -3, READ, KeyPositions::ONE)
         .docs("2.8.0", COMPLEXITY, "Iterate over the fields and values of a hash.")
-        .planned_by(hscan),
+        .planned_by(|context, args| scan("hscan", 2, context, args)),
     Spec::new("set", "sscan", -3, READ, KeyPositions::ONE)
         .docs("2.8.0", COMPLEXITY, "Iterate over the members of a set.")
-        .planned_by(sscan),
+        .planned_by(|context, args| scan("sscan", 1, context, args)),
     Spec::new("sorted-set", "zscan", -3, READ, KeyPositions::ONE)
         .docs("2.8.0", COMPLEXITY, "Iterate over the members and scores of a sorted set.")
-        .planned_by(zscan),
+        .planned_by(|context, args| scan("zscan", 2, context, args)),
 ];
-
-fn hscan(context: &Context, args: &[Bytes]) -> PlanResult {
-    scan("hscan", 2, context, args)
-}
-
-fn sscan(context: &Context, args: &[Bytes]) -> PlanResult {
-    scan("sscan", 1, context, args)
-}
-
-fn zscan(context: &Context, args: &[Bytes]) -> PlanResult {
-    scan("zscan", 2, context, args)
-}
 
 /// Each element occupies `step` values of the reply; the pattern is matched against the first.
 fn scan(name: &str, step: usize, context: &Context, args: &[Bytes]) -> PlanResult {
@@ -56,9 +44,7 @@ fn scan(name: &str, step: usize, context: &Context, args: &[Bytes]) -> PlanResul
         }
     };
     let call = call(name, vec![cursor.to_string().into(), count.to_string().into()])?;
-    Ok(plan_read(key, call, move |reply| {
-        scores_as_strings(matching(to_value(reply), step, pattern.as_ref()))
-    }))
+    Ok(plan_read(key, call, move |reply| page_reply(to_value(reply), step, pattern.as_ref())))
 }
 
 fn parse_options(options: &[Bytes]) -> Result<(usize, Option<Glob>), Value> {
@@ -74,27 +60,20 @@ fn parse_options(options: &[Bytes]) -> Result<(usize, Option<Glob>), Value> {
     Ok((count, pattern))
 }
 
-/// Formats the scores of a page as strings, as `ZSCAN` does even in RESP3.
-fn scores_as_strings(mut page: Value) -> Value {
+/// Keeps the elements of a page that match, and formats scores as strings, as `ZSCAN` does even in RESP3.
+fn page_reply(mut page: Value, step: usize, pattern: Option<&Glob>) -> Value {
     if let Value::Array(page) = &mut page
         && let Some(Value::Array(elements)) = page.get_mut(1)
     {
+        if let Some(pattern) = pattern {
+            let matches = |element: &[Value]| matches!(element.first(), Some(Value::Bulk(name)) if pattern.matches(name));
+            *elements = elements.chunks(step).filter(|element| matches(element)).flatten().cloned().collect();
+        }
         for element in elements {
             if let Value::Double(score) = element {
                 *element = Value::Bulk(double(*score).into());
             }
         }
-    }
-    page
-}
-
-fn matching(mut page: Value, step: usize, pattern: Option<&Glob>) -> Value {
-    if let (Some(pattern), Value::Array(page)) = (pattern, &mut page)
-        && let Some(Value::Array(elements)) = page.get_mut(1)
-    {
-        let matches =
-            |element: &[Value]| matches!(element.first(), Some(Value::Bulk(name)) if pattern.matches(name));
-        *elements = elements.chunks(step).filter(|element| matches(element)).flatten().cloned().collect();
     }
     page
 }

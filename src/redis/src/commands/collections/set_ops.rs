@@ -118,8 +118,7 @@ fn combine(sets: &[Dict], operation: SetOperation) -> Vec<&[u8]> {
             of_first.filter(|member| !others.iter().any(|set| set.contains(member))).collect()
         }
         SetOperation::Union => {
-            let mut all = BTreeSet::new();
-            all.extend(sets.iter().flat_map(|set| set.iter()).map(|(member, _)| member));
+            let all: BTreeSet<_> = sets.iter().flat_map(|set| set.iter()).map(|(member, _)| member).collect();
             all.into_iter().collect()
         }
     }

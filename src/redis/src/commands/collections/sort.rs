@@ -46,41 +46,33 @@ struct SortOptions {
 impl SortOptions {
     fn parse(mut rest: &[Bytes], may_store: bool) -> Result<Self, Value> {
         let mut options = Self::default();
-        loop {
-            rest = match rest {
-                [] => return Ok(options),
-                [arg, rest @ ..] if is_keyword(arg, "asc") => {
-                    options.is_descending = false;
-                    rest
-                }
-                [arg, rest @ ..] if is_keyword(arg, "desc") => {
-                    options.is_descending = true;
-                    rest
-                }
-                [arg, rest @ ..] if is_keyword(arg, "alpha") => {
-                    options.is_alpha = true;
-                    rest
-                }
-                [arg, start, count, rest @ ..] if is_keyword(arg, "limit") => {
+        while let [arg, after @ ..] = rest {
+            rest = after;
+            match after {
+                _ if is_keyword(arg, "asc") => options.is_descending = false,
+                _ if is_keyword(arg, "desc") => options.is_descending = true,
+                _ if is_keyword(arg, "alpha") => options.is_alpha = true,
+                [start, count, after @ ..] if is_keyword(arg, "limit") => {
                     options.limit = Some((integer(start)?, integer(count)?));
-                    rest
+                    rest = after;
                 }
-                [arg, pattern, rest @ ..] if is_keyword(arg, "by") => {
+                [pattern, after @ ..] if is_keyword(arg, "by") => {
                     options.by = Some(pattern.clone());
                     options.keeps_order |= !pattern.contains(&b'*');
-                    rest
+                    rest = after;
                 }
-                [arg, pattern, rest @ ..] if is_keyword(arg, "get") => {
+                [pattern, after @ ..] if is_keyword(arg, "get") => {
                     options.get.push(pattern.clone());
-                    rest
+                    rest = after;
                 }
-                [arg, target, rest @ ..] if may_store && is_keyword(arg, "store") => {
+                [target, after @ ..] if may_store && is_keyword(arg, "store") => {
                     options.target = Some(target.clone());
-                    rest
+                    rest = after;
                 }
                 _ => return Err(syntax_error()),
-            };
+            }
         }
+        Ok(options)
     }
 
     fn apply_limit<T>(&self, elements: Vec<T>) -> Vec<T> {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_state::collection::NO_GROUP;
 
 use super::super::args::{
-    PlanResult, arity_error, at_least, integer, is_keyword, parse_integer, syntax_error,
+    PlanResult, arity_error, at_least, integer, is_keyword, parse_integer, syntax_error, unknown_subcommand,
 };
 use super::super::spec::{
     DataCommand, GROW, GROW_FAST, KeyPositions, READ, READ_FAST, Spec, WRITE, WRITE_FAST,
@@ -105,22 +105,14 @@ const GROUP_SUBCOMMANDS: [Spec; 6] = [
     subcommand_spec("xgroup|destroy", 4, WRITE, "Delete a consumer group."),
     subcommand_spec("xgroup|createconsumer", 5, GROW, "Create a consumer."),
     subcommand_spec("xgroup|delconsumer", 5, WRITE, "Delete a consumer and its pending entries."),
-    Spec::new("stream", "xgroup|help", 2, &[], KeyPositions::NONE).docs(
-        "5.0.0",
-        "O(1)",
-        "List the subcommands.",
-    ),
+    Spec::help("stream", "xgroup|help", "5.0.0"),
 ];
 
 const INFO_SUBCOMMANDS: [Spec; 4] = [
     subcommand_spec("xinfo|stream", -3, READ, "Get information about a stream."),
     subcommand_spec("xinfo|groups", 3, READ, "List the consumer groups of a stream."),
     subcommand_spec("xinfo|consumers", 4, READ, "List the consumers of a group."),
-    Spec::new("stream", "xinfo|help", 2, &[], KeyPositions::NONE).docs(
-        "5.0.0",
-        "O(1)",
-        "List the subcommands.",
-    ),
+    Spec::help("stream", "xinfo|help", "5.0.0"),
 ];
 
 const GROUP_HELP: [&str; 11] = [
@@ -158,9 +150,7 @@ fn subcommand(
     let (arg, rest) = args.split_first().ok_or_else(syntax_error)?;
     let is_match = |spec: &&Spec| spec.name.split_once('|').is_some_and(|(_, own)| is_keyword(arg, own));
     let Some(spec) = all.iter().find(is_match) else {
-        let arg = String::from_utf8_lossy(arg);
-        let name = name.to_ascii_uppercase();
-        return Err(Value::err(format_args!("unknown subcommand '{arg}'. Try {name} HELP.")));
+        return Err(unknown_subcommand(&name.to_ascii_uppercase(), arg));
     };
     if !spec.accepts_arity(args.len() + 1) {
         return Err(arity_error(spec.name));
@@ -191,10 +181,10 @@ fn no_key_or_group(key: &[u8], group: &[u8]) -> String {
 /// Returns the plan with `message` in place of the store's `NOGROUP` error, which does not name the key and the group.
 fn with_group_error(plan: Plan, message: impl FnOnce() -> String + Send + 'static) -> Plan {
     match plan {
-        Plan::Read { keys, part: element, builder } => {
+        Plan::Read { keys, part, builder } => {
             let builder =
                 ReadReplyBuilder::new(|context, found| group_error(builder.build(context, found), message));
-            Plan::Read { keys, part: element, builder }
+            Plan::Read { keys, part, builder }
         }
         Plan::Write { commands, builder } => {
             let builder =

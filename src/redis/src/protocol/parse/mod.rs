@@ -14,6 +14,7 @@ mod inline;
 
 use bytes::{Buf, Bytes, BytesMut};
 
+use crate::commands::args::parse_integer;
 use crate::limits::{
     RESP_ANNOUNCED_ARGUMENTS_MAX, RESP_ANNOUNCED_BULK_BYTES_MAX, RESP_ARGUMENTS_MAX, RESP_LINE_BYTES_MAX,
     RESP_UNAUTHENTICATED_ARGUMENTS_MAX, RESP_UNAUTHENTICATED_BULK_BYTES_MAX, resp_command_bytes_max,
@@ -359,20 +360,9 @@ fn take_number(buffer: &mut BytesMut, end: usize, searched: &mut usize) -> Optio
         *searched = end;
         return None;
     }
-    let number = number(&buffer[1..end]);
+    let number = parse_integer(&buffer[1..end]);
     buffer.advance(end + LINE_END);
     Some(number)
-}
-
-/// Parses an integer as Redis does (`string2ll`): no plus sign, leading zeros or spaces.
-fn number(text: &[u8]) -> Option<i64> {
-    let digits = text.strip_prefix(b"-").unwrap_or(text);
-    let is_canonical = match digits {
-        [b'0'] => text.len() == 1,
-        [b'1'..=b'9', rest @ ..] => rest.iter().all(u8::is_ascii_digit),
-        _ => false,
-    };
-    if is_canonical { std::str::from_utf8(text).ok()?.parse().ok() } else { None }
 }
 
 #[cfg(test)]

@@ -8,7 +8,8 @@ use quorate_base::slot::{SLOTS, Slot, slot_of};
 use quorate_common::config::Consistency;
 use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
 use quorate_node::{Scan, Scope};
-use quorate_redis::errors;
+use quorate_redis::commands::args::syntax_error;
+use quorate_redis::commands::keyspace::matching;
 use quorate_redis::protocol::Value;
 use report::ClusterReport;
 use tokio::time::Instant;
@@ -47,28 +48,23 @@ pub(super) fn master(call: &Call<'_>) -> Option<(String, u16)> {
     report.master_of(topology.me).map(|master| report.address(master))
 }
 
-pub(super) async fn run(call: &Call<'_>) -> Value {
+pub(super) async fn run(call: &Call<'_>) -> Result<Value, Value> {
     if call.session.listener_kind == ListenerKind::Standalone {
-        return Value::err("This instance has cluster support disabled");
+        return Err(Value::err("This instance has cluster support disabled"));
     }
-    let Some((subcommand, arguments)) = call.arguments.split_first() else {
-        return Value::err("syntax error");
-    };
-    let topology = match call.shared.routes.current(call.node) {
-        Ok(topology) => topology,
-        Err(error) => return errors::to_reply(&error),
-    };
+    let (subcommand, arguments) = call.arguments.split_first().ok_or_else(syntax_error)?;
+    let topology = call.shared.routes.current(call.node)?;
     let report = ClusterReport { cluster: call.node.cluster_id().unwrap_or_default(), topology: &topology };
     let name = subcommand.to_ascii_lowercase();
-    match (name.as_slice(), arguments) {
+    Ok(match (name.as_slice(), arguments) {
         (b"slots", []) => report.slots(),
         (b"shards", []) => report.shards(),
         (b"nodes", []) => Value::Verbatim(report.nodes()),
         (b"info", []) => Value::Verbatim(report.info()),
         (b"myid", []) => Value::Bulk(report.id(topology.me).into()),
         (b"keyslot", [key]) => Value::Int(slot_of(key).into()),
-        (b"countkeysinslot", [slot]) => count_keys(call, slot).await,
-        (b"getkeysinslot", [slot, count]) => keys(call, slot, count).await,
+        (b"countkeysinslot", [slot]) => count_keys(call, slot).await?,
+        (b"getkeysinslot", [slot, count]) => keys(call, slot, count).await?,
         (b"replicas" | b"slaves", [node]) => report.replicas_of(node),
         (b"help", []) => help("CLUSTER", HELP),
         (
@@ -89,7 +85,7 @@ pub(super) async fn run(call: &Call<'_>) -> Value {
             ))
         }
         _ => subcommand_error("CLUSTER", subcommand),
-    }
+    })
 }
 
 fn slot(arg: &Bytes) -> Result<Slot, Value> {
@@ -97,38 +93,21 @@ fn slot(arg: &Bytes) -> Result<Slot, Value> {
     slot.ok_or_else(|| Value::err("Invalid slot"))
 }
 
-async fn count_keys(call: &Call<'_>, arg: &Bytes) -> Value {
-    let slot = match slot(arg) {
-        Ok(slot) => slot,
-        Err(value) => return value,
-    };
-    let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
-    match call.node.count(Scope::Slot(slot), deadline).await {
-        Ok(usage) => {
-            let keys = usage.get(&call.context.namespace).map_or(0, |usage| usage.keys);
-            Value::Int(i64::try_from(keys).unwrap_or(i64::MAX))
-        }
-        Err(error) => errors::to_reply(&error),
-    }
+async fn count_keys(call: &Call<'_>, arg: &Bytes) -> Result<Value, Value> {
+    let usage = call.node.count(Scope::Slot(slot(arg)?), Instant::now() + REQUEST_TIMEOUT_DEFAULT).await?;
+    Ok(Value::count(usage.get(&call.context.namespace).map_or(0, |usage| usage.keys)))
 }
 
-async fn keys(call: &Call<'_>, arg: &Bytes, count: &Bytes) -> Value {
-    let count = number(count).and_then(|count| usize::try_from(count).ok());
-    let (slot, limit) = match (slot(arg), count) {
-        (Ok(_), Some(0)) => return Value::Array(Vec::new()),
-        (Ok(slot), Some(count)) => (slot, count.min(SCAN_KEYS_MAX)),
-        (Err(value), _) => return value,
-        (_, None) => return Value::err("Invalid number of keys"),
+async fn keys(call: &Call<'_>, arg: &Bytes, count: &Bytes) -> Result<Value, Value> {
+    let scope = Scope::Slot(slot(arg)?);
+    let limit = match number(count).and_then(|count| usize::try_from(count).ok()) {
+        Some(0) => return Ok(Value::Array(Vec::new())),
+        Some(count) => count.min(SCAN_KEYS_MAX),
+        None => return Err(Value::err("Invalid number of keys")),
     };
     let namespace = call.context.namespace;
-    let scope = Scope::Slot(slot);
     let consistency = Consistency::Linearizable;
     let scan = Scan { namespace, scope, cursor: 0, limit, values: false, consistency };
-    match call.node.scan(scan, Instant::now() + REQUEST_TIMEOUT_DEFAULT).await {
-        Ok(page) => {
-            let key = |(key, _): (quorate_base::key::Key, _)| Bytes::copy_from_slice(key.user_key());
-            Value::Array(page.found.into_iter().map(key).map(Value::Bulk).collect())
-        }
-        Err(error) => errors::to_reply(&error),
-    }
+    let page = call.node.scan(scan, Instant::now() + REQUEST_TIMEOUT_DEFAULT).await?;
+    Ok(Value::Array(matching(None, page.found.into_iter().map(|(key, _)| key)).collect()))
 }
