@@ -99,8 +99,8 @@ async fn startup_loads_the_snapshot_and_then_later_entries() {
     assert_eq!(count(&mut machine).await, (Some("30".into()), Some(30)));
 }
 
-/// The entries are applied before openraft starts. openraft would apply them only after another node or an
-/// election confirms that they are committed.
+/// Committed entries are applied before openraft starts. openraft would apply them only after another node or
+/// an election confirms that they are committed.
 #[tokio::test]
 async fn startup_applies_entries_known_to_be_committed() {
     let dir = tempfile::tempdir().unwrap();

@@ -121,7 +121,7 @@ pub fn put_append(out: &mut Out, request: &AppendEntriesRequest<TypeConfig>) {
     request.entries.iter().for_each(|entry| put_entry(out, entry));
 }
 
-/// Returns the bytes of the commands in a request.
+/// Returns the total size in bytes of the command batches in an append-entries request.
 pub fn payload_bytes(request: &AppendEntriesRequest<TypeConfig>) -> usize {
     let bytes = request.entries.iter().map(|entry| match &entry.payload {
         Payload::Normal(packed) => packed.as_bytes().len(),

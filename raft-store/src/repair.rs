@@ -33,11 +33,11 @@ pub struct CommandAddress {
 pub struct KeyAddress {
     /// The group.
     pub group: GroupId,
-    /// The key.
+    /// The addressed key, including its namespace.
     pub key: Key,
 }
 
-/// The text is not an address. Contains the expected form.
+/// The error for text that is not a valid command or key address. Contains the expected form.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("expected {0}, as printed in the node's error message")]
 pub struct AddressError(&'static str);
@@ -99,7 +99,7 @@ impl CommandAddress {
         let Payload::Normal(packed) = entry.payload else { return Err(SkipError::NoCommand) };
         let command =
             packed.commands().nth(self.position).ok_or(SkipError::NoCommand)?.map_err(io::Error::from)?;
-        // A repaired leader may already have replicated the replacement.
+        // A repaired leader may already have replicated the no-op that replaces the command.
         if command == no_op() || is_skippable(self.group, &command) {
             Ok(Some(command))
         } else {
@@ -154,7 +154,7 @@ impl fmt::Display for KeyAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}:", self.group, self.key.namespace())?;
         for &byte in self.key.user_key() {
-            // The result needs no quotes in a shell.
+            // Percent-encode other bytes, so that the printed address needs no quotes in a shell.
             if byte.is_ascii_alphanumeric() || b"-_.:/".contains(&byte) {
                 write!(f, "{}", char::from(byte))?;
             } else {

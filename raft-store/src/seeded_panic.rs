@@ -1,4 +1,4 @@
-//! A command that stops every replica, for the test of the repair procedure.
+//! A test hook that makes a command panic on every replica, to test the repair procedure.
 
 use std::sync::LazyLock;
 

@@ -6,7 +6,7 @@ use quorate_state::command::{CommandBatch, Replies};
 
 use crate::Runtime;
 
-/// The types of a Quorate group.
+/// The openraft type configuration of Quorate's Raft groups.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TypeConfig;
 
@@ -35,7 +35,7 @@ impl openraft::RaftTypeConfig for TypeConfig {
 /// The term and the node of a leader. They are ordered, so that two candidates of one term do not block each
 /// other.
 pub type LeaderId = leader_id_adv::LeaderId<u64, NodeId>;
-/// A vote. A committed vote stands for a leader.
+/// A Raft vote. A committed vote means that a quorum has elected the candidate as leader.
 pub type Vote = openraft::impls::Vote<LeaderId>;
 /// The position of an entry in a group's log.
 pub type LogId = openraft::LogId<LeaderId>;

@@ -13,7 +13,7 @@ use quorate_base::simulation;
 use quorate_base::simulation::TestRng;
 use quorate_common::config::Config;
 use quorate_node::Node;
-use quorate_snapshots::faulty::{FaultySnapshots, FlushFault};
+use quorate_snapshots::fault_injection::{FaultySnapshots, FlushFault};
 use quorate_state::command::Victim;
 use quorate_state::map::SlotSet;
 use quorate_wal::Disk;

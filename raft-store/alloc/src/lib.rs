@@ -16,7 +16,7 @@
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod pool;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
-mod small;
+mod thread_cache;
 
 #[cfg(not(all(target_os = "linux", target_env = "gnu")))]
 pub use std::alloc::System as Allocator;
@@ -75,7 +75,7 @@ pub fn configure_malloc() {
 pub fn free_cached_blocks() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     {
-        small::free_cached();
+        thread_cache::free_cached();
         pool::free_unused();
     }
 }
@@ -108,7 +108,7 @@ pub fn trim_incrementally(mut free: impl FnMut() -> bool) {
         let more = free();
         #[cfg(all(target_os = "linux", target_env = "gnu"))]
         {
-            small::free_cached();
+            thread_cache::free_cached();
             glibc::malloc_trim(0);
         }
         if !more {

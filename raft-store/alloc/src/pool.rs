@@ -1,4 +1,4 @@
-//! The global allocator: glibc's `malloc`, with a pool of large blocks and a cache of [`small`] ones.
+//! The global allocator: glibc's `malloc`, with a pool of large blocks and a [`thread_cache`] of small ones.
 //!
 //! A large block has its own pages, so the kernel maps and zeroes them for every short-lived buffer. That
 //! cost a third of the CPU time of a restore. The pool keeps a few freed blocks for later requests of a
@@ -10,11 +10,12 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::ptr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::{LARGE_BLOCK_BYTES, glibc, small};
+use crate::{LARGE_BLOCK_BYTES, glibc, thread_cache};
 
 /// The maximum number of pooled blocks, and their maximum total size.
 const BLOCKS_MAX: usize = 32;
 const BYTES_MAX: usize = 24 << 20;
+/// The size in bytes of the largest block that may be pooled.
 const BLOCK_BYTES_MAX: usize = 4 << 20;
 /// A reused block is shrunk if it exceeds the request by more than 1/N, because it may store a long-lived
 /// value.
@@ -43,7 +44,7 @@ struct BlockPool {
     recently_used: bool,
 }
 
-/// This is the standard library's lock, because parking_lot's may allocate.
+/// The block pool. It uses the standard library's mutex, because parking_lot's may allocate.
 static POOL: Mutex<BlockPool> = Mutex::new(BlockPool::NONE);
 
 fn lock_pool() -> MutexGuard<'static, BlockPool> {
@@ -118,7 +119,7 @@ fn reuse(bytes: usize) -> Option<*mut u8> {
 /// The block must be from `malloc`, and not be used afterwards.
 #[cold]
 unsafe fn return_to_pool(start: *mut u8) {
-    // SAFETY: the caller guarantees it for this block, as earlier callers did for the pooled ones.
+    // SAFETY: callers guarantee that this block and the pooled ones are unused `malloc` blocks.
     unsafe {
         let block = PooledBlock { start, bytes: glibc::malloc_usable_size(start) };
         // The closure releases the lock before a block is freed.
@@ -137,12 +138,12 @@ pub(crate) fn free_unused() {
     }
     let BlockPool { blocks, count, .. } = std::mem::replace(&mut *pool, BlockPool::NONE);
     drop(pool);
-    // SAFETY: they are from `malloc`, and nothing else refers to them.
+    // SAFETY: the pooled blocks are from `malloc`, and nothing else refers to them.
     blocks[..count].iter().for_each(|block| unsafe { glibc::free(block.start) });
 }
 
 // SAFETY: blocks that need more alignment than `malloc` provides are handled entirely by `System`. All others
-// are from `malloc`, have at least the requested size as rounded by `small`, and are either in use or pooled,
+// are from `malloc`, have at least the requested size as rounded by `thread_cache`, and are either in use or pooled,
 // never both.
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
@@ -151,8 +152,8 @@ unsafe impl GlobalAlloc for Allocator {
             return unsafe { System.alloc(layout) };
         }
         let bytes = layout.size();
-        if bytes <= small::BYTES_MAX {
-            return small::allocate(bytes);
+        if bytes <= thread_cache::BYTES_MAX {
+            return thread_cache::allocate(bytes);
         }
         is_reused(bytes).then(|| reuse(bytes)).flatten().unwrap_or_else(|| glibc::malloc(bytes))
     }
@@ -164,7 +165,7 @@ unsafe impl GlobalAlloc for Allocator {
         }
         let bytes = layout.size();
         let Some(start) = is_reused(bytes).then(|| reuse(bytes)).flatten() else {
-            return glibc::calloc(small::rounded(bytes), 1);
+            return glibc::calloc(thread_cache::rounded(bytes), 1);
         };
         unsafe { start.write_bytes(0, bytes) };
         start
@@ -175,8 +176,8 @@ unsafe impl GlobalAlloc for Allocator {
         unsafe {
             if layout.align() > MALLOC_ALIGN {
                 System.dealloc(start, layout);
-            } else if layout.size() <= small::BYTES_MAX {
-                small::free(start, layout.size());
+            } else if layout.size() <= thread_cache::BYTES_MAX {
+                thread_cache::free(start, layout.size());
             } else if is_reused(layout.size()) {
                 return_to_pool(start);
             } else {
@@ -196,12 +197,12 @@ unsafe impl GlobalAlloc for Allocator {
             }
             // Copying is cheaper than mapping new pages or taking glibc's lock.
             let larger = match bytes {
-                _ if bytes <= small::rounded(layout.size()) => None,
-                ..=small::BYTES_MAX => Some(small::allocate(bytes)),
+                _ if bytes <= thread_cache::rounded(layout.size()) => None,
+                ..=thread_cache::BYTES_MAX => Some(thread_cache::allocate(bytes)),
                 _ => is_reused(bytes).then(|| reuse(bytes)).flatten(),
             };
             let Some(larger) = larger.filter(|larger| !larger.is_null()) else {
-                return glibc::realloc(start, small::rounded(bytes));
+                return glibc::realloc(start, thread_cache::rounded(bytes));
             };
             larger.copy_from_nonoverlapping(start, layout.size());
             self.dealloc(start, layout);
@@ -246,7 +247,7 @@ mod tests {
     }
 
     fn sizes() -> impl Strategy<Value = usize> {
-        prop_oneof![1..100_usize, 1..2 * small::BYTES_MAX, 1..3 * LARGE_BLOCK_BYTES]
+        prop_oneof![1..100_usize, 1..2 * thread_cache::BYTES_MAX, 1..3 * LARGE_BLOCK_BYTES]
     }
 
     proptest! {
@@ -279,7 +280,7 @@ mod tests {
                     }
                 };
                 if let Some((start, layout)) = blocks[at] {
-                    let needed = if layout.align() > MALLOC_ALIGN { bytes } else { small::rounded(bytes) };
+                    let needed = if layout.align() > MALLOC_ALIGN { bytes } else { thread_cache::rounded(bytes) };
                     let usable = unsafe { glibc::malloc_usable_size(start) };
                     prop_assert!(usable >= needed);
                     unsafe { start.write_bytes(at as u8 + 1, bytes) };

@@ -15,9 +15,9 @@ pub enum DecodeError {
     /// The input ended too early.
     #[error("unexpected end of input: {need} bytes needed, {have} available")]
     UnexpectedEnd {
-        /// Bytes needed.
+        /// The number of bytes that the decoder needed.
         need: usize,
-        /// Bytes left.
+        /// The number of bytes that were left in the input.
         have: usize,
     },
     /// An unknown tag, flag or format version.
@@ -42,7 +42,7 @@ pub enum DecodeError {
         /// The error that postcard reported.
         cause: postcard::Error,
     },
-    /// Bytes left over at the end.
+    /// This many bytes of input were left over after decoding.
     #[error("{0} trailing bytes after the end of the value")]
     Trailing(usize),
 }

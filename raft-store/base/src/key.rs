@@ -37,7 +37,7 @@ pub enum KeyError {
     #[error("key of {0} bytes exceeds the limit of {KEY_BYTES_MAX} bytes")]
     TooLong(usize),
     /// Stored or received bytes are too short to hold a namespace.
-    #[error("stored key without a namespace")]
+    #[error("a stored key has no namespace prefix")]
     Malformed,
 }
 
@@ -46,7 +46,7 @@ pub enum KeyError {
 pub struct Key(Bytes);
 
 impl Key {
-    /// Checks the user's bytes and copies them into an allocation of exactly their size.
+    /// Validates a user key and copies it into an allocation of exactly the required size.
     pub fn new(namespace: NamespaceId, user_key: &[u8]) -> Result<Self, KeyError> {
         check_user_key(user_key)?;
         let mut bytes = Vec::with_capacity(NAMESPACE_BYTES + user_key.len());
@@ -85,12 +85,12 @@ impl Key {
         NamespaceId::from_be_bytes([self.0[0], self.0[1]])
     }
 
-    /// Returns the user's bytes.
+    /// Returns the user key, without the namespace ID.
     pub fn user_key(&self) -> &[u8] {
         &self.0[NAMESPACE_BYTES..]
     }
 
-    /// Returns the slot. Only the user's bytes decide it, so a key has the same slot in every namespace.
+    /// Returns the hash slot. It depends only on the user key, so it is the same in every namespace.
     pub fn slot(&self) -> Slot {
         slot_of(self.user_key())
     }
@@ -101,7 +101,7 @@ impl Key {
     }
 }
 
-/// Checks whether the user's bytes may be a key.
+/// Checks that a user key is neither empty nor too long.
 pub fn check_user_key(user_key: &[u8]) -> Result<(), KeyError> {
     match user_key.len() {
         0 => Err(KeyError::Empty),

@@ -26,7 +26,8 @@ pub const IDEMPOTENCY_BYTES_MIN: u64 = 16 << 20;
 pub const IDEMPOTENCY_SHARE_DIVISOR: u64 = 8;
 /// The most pending invalidations in a group. Each is kept until all the keys that it covers are removed.
 pub const INVALIDATIONS_MAX: usize = 100_000;
-/// The most bytes of prefixes and tags in those invalidations. They are stored in the header of a snapshot.
+/// The most bytes of prefixes and tags in a group's pending invalidations. They are stored in the snapshot
+/// header.
 pub const INVALIDATIONS_BYTES_MAX: usize = 8 << 20;
 /// The most commands in one transaction, and the most keys that it watches.
 pub const TXN_COMMANDS_MAX: usize = 65_536;
@@ -67,9 +68,9 @@ pub const BATCH_COMMANDS_MAX: usize = 4096;
 pub const BATCH_BYTES_TARGET: usize = 1 << 20;
 /// An entry with at least this many commands is slow to apply, so the task yields after it.
 pub const LONG_ENTRY_COMMANDS: usize = 512;
-/// An entry with at least this many bytes is also slow to apply.
+/// A log entry of at least this many bytes is slow to apply, so the task yields after it.
 pub const LONG_ENTRY_BYTES: usize = 256 << 10;
-/// A received entry smaller than this is copied out of its read buffer.
+/// A received log entry with fewer bytes than this is copied out of its read buffer.
 pub const DETACHED_BYTES_MAX: usize = 16 << 10;
 /// Longest time to live, in milliseconds (100 years): larger ones are refused.
 pub const TTL_MS_MAX: u64 = 100 * 365 * 24 * 3600 * 1000;

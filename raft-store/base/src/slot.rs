@@ -14,7 +14,7 @@ pub fn slot_of(key: &[u8]) -> Slot {
     crc16(hash_tag(key).unwrap_or(key)) % SLOTS
 }
 
-/// Returns a hash tag of this slot. Two bytes are enough for all of them.
+/// Returns a hash tag that maps to this slot. Every slot has such a tag of two bytes.
 pub(crate) fn tag_of(slot: Slot) -> [u8; 2] {
     static TAGS: LazyLock<Box<[[u8; 2]]>> = LazyLock::new(|| {
         let mut tags = vec![[0; 2]; SLOTS.into()];

@@ -7,7 +7,7 @@ use quorate_base::limits::{SNAPSHOT_DISK_FACTOR_MAX, SNAPSHOT_DISK_SLACK_BYTES};
 use crate::{CurrentSnapshot, Result, SnapshotStore, StoreShared, StoreState};
 
 impl StoreState {
-    /// Returns the current changes that a volume recorded.
+    /// Returns the groups' current snapshot records that are stored in `volume`.
     fn current_in(&self, volume: u64) -> impl Iterator<Item = &CurrentSnapshot> {
         self.current.values().filter(move |current| current.volume == volume)
     }
@@ -46,7 +46,7 @@ impl StoreShared {
 
     fn close_idle(&self) -> Result<()> {
         let volumes: Vec<_> = self.state.lock().volumes.values().cloned().collect();
-        // There is one reference in the store's list, and one in this list.
+        // An idle volume has exactly two references: the store's and the one in `volumes`.
         volumes
             .iter()
             .filter(|volume| Arc::strong_count(volume) == 2)
@@ -70,7 +70,7 @@ impl StoreShared {
         let waste = |number: u64| {
             let live = self.state.lock().live_bytes(number);
             let waste = self.disk.bytes(Some(number)).unwrap_or(0).saturating_sub(live);
-            // A volume that is mostly needed is not worth a copy.
+            // Compact a volume only if it contains more garbage than live data.
             (waste > live).then_some((waste, number))
         };
         Ok(volumes.into_iter().filter_map(waste).max().map(|(_, number)| number))

@@ -36,7 +36,7 @@ use crate::directory::SPAWN_LOCK;
 /// The number of values in one leaf, sled's unit of reading and writing. It is small because the values are
 /// large.
 const LEAF_FANOUT: usize = 4;
-/// Fast: chunks are already compressed, and sled's compression cannot be turned off.
+/// A fast zstd level: chunks are already compressed, and sled's compression cannot be disabled.
 const ZSTD_LEVEL: i32 = -7;
 /// The slot utilisation that sled maintains in each file by relocating leaves. 0 disables relocation.
 const FILL_RATIO: f32 = 0.0;
@@ -177,8 +177,7 @@ impl Database for Sled {
         }
     }
 
-    /// Dropping the clones flushes. If nothing waits to be written, that flush does nothing, whatever failed
-    /// before.
+    /// Dropping sled's handles flushes. Without pending writes that flush is a no-op, even after an error.
     fn abandon(mut self: Box<Self>, dirty: bool) {
         let clones = mem::take(self.idle.get_mut());
         if dirty {

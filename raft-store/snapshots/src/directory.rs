@@ -45,7 +45,7 @@ const METADATA: &str = "metadata";
 const SLABS: &str = "slabs";
 
 const RESERVE: &str = "RESERVE";
-/// Opening a database with some tens of thousands of leaves writes this much.
+/// The size of the reserve file: what opening a database with tens of thousands of leaves writes.
 const RESERVE_BYTES: usize = 4 << 20;
 /// The number of attempts to take the lock before it counts as taken by another process. A child that other
 /// code started may hold it briefly.
@@ -93,7 +93,7 @@ impl SnapshotDir {
             Box::new(Sled::open(&unfinished)?).close()?;
             self.finish(&unfinished, &path)?;
         } else if !try_lock(&File::open(&path)?)? {
-            // No other process can hold this lock, so this process must have abandoned the database.
+            // No other process can hold the volume's lock, so this process abandoned the database.
             let unfinished = self.unfinished(volume)?;
             link(&path, &unfinished)?;
             let links = self.links.lock().get(&volume).copied().unwrap_or(1) + 1;
@@ -114,7 +114,7 @@ impl SnapshotDir {
         Ok(path)
     }
 
-    /// Makes a finished database valid, durably.
+    /// Syncs a newly built database directory and durably renames it to its final path.
     fn finish(&self, from: &Path, to: &Path) -> io::Result<()> {
         for part in [COOKIE, SLABS, METADATA, ""] {
             File::open(from.join(part))?.sync_all()?;
@@ -156,7 +156,7 @@ impl VolumeBackend for SnapshotDir {
         let context = || format!("opening {}", self.path(volume).display());
         let opened = opened.map_err(|error| SnapshotError::failed(context(), error))?;
         self.links.lock().entry(volume).or_insert(1);
-        // Without the reserve the next start on a full disk fails. Nothing fails before that.
+        // A missing reserve file is harmless until the next startup on a full disk, which fails.
         if let Err(error) = self.ensure_reserve() {
             tracing::debug!(%error, "cannot create the snapshot reserve file; the next startup needs free disk space");
         }
@@ -191,7 +191,7 @@ impl VolumeBackend for SnapshotDir {
             sync(&self.root)
         };
         move_there()
-            .map_err(|error| SnapshotError::failed(format!("making {}", destination.display()), error))?;
+            .map_err(|error| SnapshotError::failed(format!("creating {}", destination.display()), error))?;
         self.links.lock().remove(&volume);
         Ok(destination.display().to_string())
     }
@@ -265,7 +265,7 @@ fn bytes_in(path: &Path) -> io::Result<u64> {
     let mut bytes = 0;
     for entry in fs::read_dir(path)? {
         let entry = entry?;
-        // A database creates and removes files in its own thread.
+        // Files may vanish during the scan: sled creates and removes them in the background.
         bytes += match entry.metadata() {
             Ok(data) if data.is_dir() => bytes_in(&entry.path())?,
             Ok(data) => data.blocks() * 512,
@@ -325,7 +325,7 @@ fn check_version(cookie: &Path) -> io::Result<()> {
     match u16::from_le_bytes([body[0], body[1]]) {
         version if is_valid && version != COOKIE_VERSION => Err(io::Error::new(
             io::ErrorKind::Unsupported,
-            format!("it has the unknown format version {version}"),
+            format!("the snapshot database has the unknown format version {version}"),
         )),
         _ => Ok(()),
     }

@@ -26,7 +26,8 @@ pub(crate) trait VolumeBackend: Send + Sync {
     /// Opens a volume, and creates it if necessary. It contains everything that was flushed, and nothing that
     /// was not.
     fn open(&self, volume: u64) -> Result<Box<dyn Database>>;
-    /// Unlists a volume and frees the space of its chunks. Its database may still be open or abandoned.
+    /// Removes a volume from the list of volumes and frees the space of its chunks. Its database may still be
+    /// open or abandoned.
     fn empty(&self, volume: u64) -> io::Result<()>;
     /// Removes what is left of a volume that was emptied.
     fn remove(&self, volume: u64) -> io::Result<()>;
@@ -36,7 +37,7 @@ pub(crate) trait VolumeBackend: Send + Sync {
     fn free(&self) -> Option<u64>;
     /// Allocates `bytes` on the disk and frees them again. Fails if there is not enough space.
     fn probe_space(&self, bytes: u64) -> io::Result<()>;
-    /// Returns the bytes that the files of one volume, or of all, take.
+    /// Returns the size in bytes of one volume's files, or of all volumes' files for `None`.
     fn bytes(&self, volume: Option<u64>) -> io::Result<u64>;
     /// Returns the backend's name, for error messages.
     fn name(&self) -> String;
@@ -46,7 +47,7 @@ pub(crate) trait VolumeBackend: Send + Sync {
 pub(crate) struct SnapshotDisk {
     pub(crate) backend: Box<dyn VolumeBackend>,
     pub(crate) free_space: FreeSpace,
-    /// Why the store no longer reads or writes anything.
+    /// The error that permanently disabled the store's reads and writes, if any.
     closed: OnceLock<String>,
     /// The number of databases abandoned with unflushed writes. Each leaks its memory until the process
     /// exits.
@@ -126,7 +127,7 @@ impl SnapshotDisk {
         }
     }
 
-    /// Also records for all other users that the disk is full, or that the store no longer works.
+    /// Converts an I/O error, and records a full disk or a fatal write failure for the whole store.
     pub(crate) fn failed(&self, action: &str, wrote: bool, error: io::Error) -> SnapshotError {
         let error = SnapshotError::failed(format!("{action} in {}", self.backend.name()), error);
         match &error {

@@ -1,4 +1,4 @@
-//! The errors of stored snapshots.
+//! Errors from storing and reading snapshots.
 
 use std::path::PathBuf;
 use std::{fmt, io};
@@ -22,7 +22,7 @@ pub enum SnapshotError {
     Failed {
         /// The action that failed, with the chunk, snapshot, group and directory where known.
         context: String,
-        /// The error of the system.
+        /// The underlying I/O error.
         #[source]
         error: io::Error,
     },
@@ -33,7 +33,7 @@ pub enum SnapshotError {
     #[error("the snapshot database is closed after an earlier failure: {0}")]
     Closed(String),
     /// The group was closed. Its old instance can no longer change anything.
-    #[error("group {0} was closed meanwhile")]
+    #[error("group {0} was closed during the snapshot operation")]
     GroupClosed(GroupId),
     /// The snapshot was lost because its database has failed. It may be written again.
     #[error("{0} was lost: the database it was written to has failed")]
@@ -41,7 +41,7 @@ pub enum SnapshotError {
     /// A stored chunk is missing, corrupt or not the requested one.
     #[error("chunk {chunk} of {id} is corrupt: {reason}")]
     CorruptChunk {
-        /// The snapshot.
+        /// The ID of the snapshot that contains the corrupt chunk.
         id: SnapshotId,
         /// The index of the chunk in the snapshot.
         chunk: u32,
@@ -59,7 +59,7 @@ pub enum SnapshotError {
     /// A frame that another node sent is not the next one of its snapshot.
     #[error("the frame received as chunk {chunk} of group {group} is not usable: {reason}")]
     BadFrame {
-        /// The group.
+        /// The group whose snapshot was being received.
         group: GroupId,
         /// The index of the expected chunk.
         chunk: u32,
@@ -86,7 +86,7 @@ pub enum CorruptReason {
     #[error("it is missing")]
     Missing,
     /// The data does not begin with the expected magic number.
-    #[error("wrong magic")]
+    #[error("wrong magic number")]
     Magic,
     /// The data was written in a format version that this binary cannot read.
     #[error("unknown format version {0}")]
@@ -98,7 +98,7 @@ pub enum CorruptReason {
     #[error("it belongs to a different snapshot or position")]
     Misplaced,
     /// The compressed bytes cannot be decompressed.
-    #[error("it does not decompress")]
+    #[error("decompression failed")]
     Compression,
     /// The fields cannot be decoded.
     #[error(transparent)]

@@ -100,7 +100,7 @@ impl StoreFrame {
         seal(CHUNK, &body)
     }
 
-    /// Checks the seal. The caller compares `id` and `index` with the expected ones.
+    /// Decodes a frame and verifies its checksum. The caller must check `id` and `index`.
     pub(crate) fn decode(sealed: &Bytes) -> FrameResult<Self> {
         let mut input = unseal(CHUNK, sealed)?;
         let id = read_id(&mut input)?;
@@ -131,7 +131,7 @@ pub(crate) fn piece_key(id: SnapshotId, index: u32, piece: u32) -> Vec<u8> {
 /// A change of a group's current snapshot: to another one, or to none.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct StoreChange {
-    /// The number of the change. Of two changes of a group, the one with the greater number is the later.
+    /// The sequence number of the change. Within a group, a later change has a greater number.
     pub(crate) order: u64,
     pub(crate) group: GroupId,
     pub(crate) record: Option<SnapshotRecord>,

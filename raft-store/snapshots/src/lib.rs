@@ -29,7 +29,7 @@ mod directory;
 mod disk;
 mod error;
 #[cfg(any(test, feature = "simulation"))]
-pub mod faulty;
+pub mod fault_injection;
 mod frame;
 mod snapshot;
 mod space;
@@ -128,7 +128,7 @@ impl SnapshotStore {
 
     /// Opens the store on an in-memory disk with fault injection.
     #[cfg(any(test, feature = "simulation"))]
-    pub fn open_simulated(disk: &faulty::FaultySnapshots) -> Result<Self> {
+    pub fn open_simulated(disk: &fault_injection::FaultySnapshots) -> Result<Self> {
         Self::open_at(Box::new(disk.clone()))
     }
 

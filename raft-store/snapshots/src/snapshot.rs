@@ -28,7 +28,7 @@ pub struct SnapshotWriter {
     /// The chunks not yet written. A small snapshot is buffered completely, because it shares a volume with
     /// others.
     buffered: Vec<Vec<u8>>,
-    /// The volume of a large snapshot, which has its own.
+    /// The dedicated volume of a large snapshot. Small snapshots share a volume instead.
     volume: Option<Arc<Volume>>,
     /// The id that the received snapshot has at the node that sends it.
     source: Option<SnapshotId>,
@@ -269,9 +269,9 @@ pub struct LastIncluded {
 /// A snapshot's metadata: the last log entry that it includes, and opaque data of its owner.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SnapshotMetadata {
-    /// The last entry that is covered; `None` if the snapshot covers no entry.
+    /// The last log entry that the snapshot includes, or `None` if it includes none.
     pub last: Option<LastIncluded>,
-    /// The owner's data. The store does not interpret it.
+    /// Opaque data from the snapshot's creator. The snapshot store does not interpret it.
     pub extra: Bytes,
 }
 
@@ -285,7 +285,7 @@ impl SnapshotMetadata {
         out.extend_from_slice(&self.extra);
     }
 
-    /// Reads all the remaining bytes of `input`.
+    /// Decodes snapshot metadata, consuming all remaining bytes of `input`.
     pub(crate) fn read(input: &mut Decoder) -> std::result::Result<Self, DecodeError> {
         let last = input.option(|input| {
             Ok(LastIncluded { term: input.u64()?, node: input.u64()?, index: input.u64()? })

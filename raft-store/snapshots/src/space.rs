@@ -14,7 +14,7 @@ use quorate_base::limits::SNAPSHOT_RESERVED_SPACE_BYTES;
 use crate::Result;
 use crate::error::SnapshotError;
 
-/// At maximum backoff, one attempt in this many is allowed.
+/// At maximum backoff on a full disk, one write attempt in this many is allowed.
 const ATTEMPT_INTERVAL_MAX: u32 = 64;
 
 #[derive(Debug, Clone)]
@@ -29,7 +29,7 @@ enum Shortage {
 #[derive(Debug, Default)]
 pub(crate) struct FreeSpace {
     shortage: Mutex<Option<Shortage>>,
-    /// The number of consecutive attempts that seemed too large.
+    /// The number of consecutive write attempts whose estimated size exceeded the free space.
     too_large: AtomicU32,
 }
 
@@ -48,7 +48,7 @@ impl FreeSpace {
         let needed = with_reserve(bytes);
         match free {
             Some(free) if free < needed => {
-                Err(SnapshotError::Full(format!("{free} bytes are left where {needed} are needed")))
+                Err(SnapshotError::Full(format!("{free} bytes are free, but {needed} are needed")))
             }
             _ => Ok(()),
         }

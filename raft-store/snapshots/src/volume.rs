@@ -72,7 +72,7 @@ impl Volume {
         Ok(value)
     }
 
-    /// A corrupt record is logged and skipped, as if the change had never happened.
+    /// Returns the volume's records of snapshot changes. A corrupt record is logged and skipped.
     pub(crate) fn changes(&self) -> Result<Vec<StoreChange>> {
         let pairs = self.read(|database| database.pairs(frame::CHANGES))?;
         let mut changes = Vec::with_capacity(pairs.len());
@@ -231,7 +231,7 @@ impl Volume {
         })
     }
 
-    /// Closing releases about 80 file descriptors and the cache.
+    /// Closes the database unless it has unflushed writes, freeing about 80 file descriptors and its cache.
     pub(crate) fn close_if_flushed(&self) -> Result<()> {
         let mut state = self.state.write();
         if state.unflushed == 0 { self.close(&mut state) } else { Ok(()) }
@@ -246,7 +246,7 @@ impl Volume {
         if let Some(database) = state.database.take()
             && let Err(error) = database.close()
         {
-            // The only consequence is that the memory stays in use: the content is not needed.
+            // A failed close only leaks memory: the volume's data is no longer needed.
             tracing::warn!(volume = self.number, %error, "failed to close an obsolete snapshot database");
             self.disk.record_abandoned();
         }
@@ -261,7 +261,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::faulty::FaultySnapshots;
+    use crate::fault_injection::FaultySnapshots;
 
     #[test]
     fn reads_run_concurrently() {

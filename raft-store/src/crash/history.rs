@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use quorate_base::GroupId;
 use quorate_base::key::Key;
 use quorate_base::power_loss::TestRng;
-use quorate_snapshots::faulty::FaultySnapshots;
+use quorate_snapshots::fault_injection::FaultySnapshots;
 use quorate_state::command::{
     AssignSlots, BatchBuilder, Command, Condition, Content, Delete, Expiry, Incr, Set,
 };

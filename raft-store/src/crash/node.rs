@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use quorate_base::power_loss::{Power, TestRng};
 use quorate_snapshots::SnapshotStore;
-use quorate_snapshots::faulty::FaultySnapshots;
+use quorate_snapshots::fault_injection::FaultySnapshots;
 use quorate_wal::testing::FaultyDisk;
 use quorate_wal::{SharedLog, WalError, WalOptions};
 

@@ -9,10 +9,10 @@ use futures_util::stream::{self, Stream};
 
 use super::{GroupLog, RaftEntry};
 
-/// The result of one read.
+/// The result of reading one batch of log entries.
 type BatchResult = io::Result<Vec<RaftEntry>>;
 
-/// A read in flight.
+/// An in-flight read of the next batch of log entries.
 type Prefetch = MaybeDone<BoxFuture<'static, BatchResult>>;
 
 /// Streams the entries `range` of `log` in batches. They begin exactly at the start of the range, or with

@@ -39,7 +39,7 @@ const MEMBERSHIP: u8 = 2;
 pub struct GroupLog {
     log: SharedLog,
     group: GroupId,
-    /// The index of the last entry appended since the start.
+    /// The index of the last entry appended since this log was opened.
     submitted: watch::Sender<u64>,
     /// The commands that an operator has marked as skipped.
     skipped: Arc<[CommandAddress]>,
@@ -229,7 +229,7 @@ fn log_id(id: EntryId) -> LogId {
     LogId { leader_id: LeaderId::new(id.term, id.node), index: id.index }
 }
 
-/// Converts an entry to the type of the log. The payload of a normal entry is shared, not copied.
+/// Converts an openraft entry to a WAL entry. A normal entry's payload is shared, not copied.
 pub(crate) fn to_stored(entry: RaftEntry) -> LogEntry {
     let (kind, payload) = match entry.payload {
         Payload::Blank => (BLANK, Bytes::new()),
@@ -245,7 +245,7 @@ pub(crate) fn to_stored(entry: RaftEntry) -> LogEntry {
     LogEntry { id: entry_id(&entry.log_id), kind, payload }
 }
 
-/// Converts an entry of the log back.
+/// Converts a WAL entry to an openraft entry.
 ///
 /// # Errors
 /// If its payload does not decode.

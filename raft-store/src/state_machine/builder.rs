@@ -60,7 +60,7 @@ impl RaftSnapshotBuilder<TypeConfig> for GroupSnapshotBuilder {
             Err(error) if (error.is_retryable() || error.is_corruption()) && !forced => {
                 postpone(group, &snapshots, &error)
             }
-            // openraft sees no new snapshot, so the log after the current one is not purged.
+            // Report no new snapshot to openraft, so that it keeps the log after the current one.
             Err(SnapshotError::Invalid(invalid)) if !forced => {
                 tracing::error!(group, %invalid, "snapshot rejected and log retained; delete or overwrite the invalid key");
                 let current = postpone(group, &snapshots, &invalid.clone().into());
@@ -120,8 +120,8 @@ impl fmt::Debug for CommitGuard {
 }
 
 impl CommitGuard {
-    /// Closes the guard. Once this returns, no snapshot of the instance can become current. Waits for a
-    /// commit in progress, which blocks on the disk.
+    /// Closes the guard. Once this returns, no snapshot of this replica instance can become current. Waits
+    /// for a commit in progress, which blocks on the disk.
     pub fn close(&self) {
         *self.0.lock() = true;
     }

@@ -25,7 +25,7 @@ const READERS: u32 = 2;
 /// A map that is being loaded, and its snapshot metadata.
 pub(super) struct PendingInstall {
     meta: SnapshotMeta,
-    /// The last entry applied to the dropped map.
+    /// The last log entry applied to the old map, which was dropped for this install.
     after: Option<LogId>,
     map: oneshot::Receiver<TtlMap>,
 }
@@ -92,7 +92,7 @@ impl GroupStateMachine {
         Ok(())
     }
 
-    /// Returns whether the state comes from a snapshot that openraft may not know about yet.
+    /// Returns whether the state machine was loaded from a snapshot that openraft may not know yet.
     pub(super) fn is_ahead(&self) -> bool {
         self.pending_install.is_some()
             || (self.installed_through.is_some() && self.installed_through == self.last_applied())

@@ -60,17 +60,17 @@ impl fmt::Debug for SnapshotPin {
 }
 
 impl SnapshotPin {
-    /// Makes openraft get `snapshot` from now on. It must have been the current one of its group.
+    /// Pins `snapshot` as the one that openraft receives. It must have been its group's current one.
     pub fn set(&self, snapshot: StoredSnapshot) {
         *self.0.lock() = Some(snapshot);
     }
 
-    /// Makes openraft get the current snapshot again.
+    /// Unpins the snapshot, so that openraft receives the group's current snapshot again.
     pub fn clear(&self) {
         *self.0.lock() = None;
     }
 
-    /// Returns the snapshot that is set, if there is one.
+    /// Returns the pinned snapshot, if there is one.
     pub fn get(&self) -> Option<StoredSnapshot> {
         self.0.lock().clone()
     }

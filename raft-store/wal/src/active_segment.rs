@@ -15,7 +15,7 @@ pub(crate) struct ActiveSegment {
     pub(crate) file: Arc<dyn DiskFile>,
     pub(crate) offset: u64,
     size: u64,
-    /// The number of batches that this process wrote to it, and the offset of the first one.
+    /// The number of batches that this process wrote to the segment, and the first one's offset.
     batches: u64,
     start_offset: u64,
     /// The offset up to which the file is known to have been written, with batches or zeros.

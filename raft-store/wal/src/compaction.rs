@@ -13,7 +13,7 @@ use crate::record::{EntryId, LogPosition};
 pub(crate) struct Cursor {
     segment: u64,
     group: GroupId,
-    /// The entries below this index were examined.
+    /// Compaction has already examined the entries below this log index.
     index: u64,
 }
 

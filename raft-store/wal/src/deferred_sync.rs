@@ -32,13 +32,14 @@ impl Default for Boot {
 }
 
 impl Boot {
-    /// Returns the current boot, given the file names in the log directory.
+    /// Returns the current boot's identity, from `boot_id` and the log directory's file names.
     pub(crate) fn current(boot_id: u64, files: &[String]) -> Self {
         let failures = files.iter().filter(|name| name.ends_with(FAILED_SUFFIX)).count();
         NonZeroU64::new(boot_id.wrapping_add(failures as u64)).map(Self).unwrap_or_default()
     }
 
-    /// Ends this boot. Called when the log fails while acknowledged appends are still unsynced.
+    /// Records a failure so that the next open treats it as a reboot. Called when the log fails while
+    /// acknowledged appends are still unsynced.
     pub(crate) fn end(self, disk: &dyn Disk) {
         // The file needs no sync: only a reboot can lose it, and a reboot changes the boot id anyway.
         if let Err(error) = disk.create(&format!("{:016x}{FAILED_SUFFIX}", self.0)) {
@@ -48,7 +49,7 @@ impl Boot {
     }
 }
 
-/// The deferred-sync markers: each group that defers syncs, with the boot in which it started to.
+/// The deferred-sync markers: each group that defers syncs, with the boot in which it began deferring.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(crate) struct DeferringGroups(BTreeMap<GroupId, Boot>);
 

@@ -16,6 +16,7 @@ const LOCK_FILE: &str = "LOCK";
 pub trait Disk: Debug + Send + Sync {
     /// Creates an empty file. If a file of that name exists, it is emptied.
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
+    /// Opens a file for reading and writing.
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
     /// Renames a file. This is durable after [`Disk::sync_dir`].
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;

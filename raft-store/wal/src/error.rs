@@ -12,13 +12,13 @@ pub enum WalError {
     /// Another process, or another log of this process, has the directory open.
     #[error("the log directory {dir} is in use by another process")]
     Locked {
-        /// The directory.
+        /// The WAL directory that is locked.
         dir: String,
     },
     /// The file system failed.
     #[error("{file}: {source}")]
     Io {
-        /// The file or directory.
+        /// The file or directory on which the I/O operation failed.
         file: String,
         /// The error of the file system.
         source: io::Error,
@@ -46,15 +46,15 @@ pub enum WalError {
     /// A segment between two others is missing.
     #[error("log segment {file} is missing")]
     MissingSegment {
-        /// The file that should be there.
+        /// The name of the missing segment file.
         file: String,
     },
     /// All batches are valid, but a group's log has a gap.
     #[error("group {group}: entry {index} is missing from the log")]
     Hole {
-        /// The group.
+        /// The group whose log has the gap.
         group: GroupId,
-        /// The index of the entry.
+        /// The log index of the missing entry.
         index: u64,
     },
     /// The log was closed while operations were still waiting for disk space.

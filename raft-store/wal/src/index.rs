@@ -11,7 +11,7 @@ use bytes::Bytes;
 use quorate_base::GroupId;
 
 use crate::deferred_sync::DeferringGroups;
-use crate::entries::{Entries, Freed};
+use crate::entry_positions::{Entries, Freed};
 use crate::error::WalError;
 use crate::record::{Effect, EntryId, RECORD_BYTES_MAX};
 use crate::segment_usage::SegmentUsage;
@@ -25,7 +25,7 @@ pub(crate) struct GroupIndex {
     /// The entry positions by log index. During recovery, entries relocated by compaction may still be
     /// missing.
     pub(crate) entries: Entries,
-    /// The last entry known to be committed. The entry itself may be removed already, or not be here yet.
+    /// The last entry known to be committed. It may already be purged, or not yet be in the log.
     committed: Option<EntryId>,
 }
 

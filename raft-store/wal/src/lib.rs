@@ -37,8 +37,7 @@ mod background;
 mod compaction;
 mod deferred_sync;
 mod disk;
-mod driver;
-mod entries;
+mod entry_positions;
 mod error;
 mod frame;
 mod index;
@@ -48,6 +47,7 @@ mod manual_driver;
 mod options;
 mod preallocate;
 mod read;
+mod read_view;
 mod record;
 mod recover;
 mod segment;
@@ -56,8 +56,8 @@ mod segment_usage;
 mod space;
 mod state;
 mod stats;
-mod view;
 mod writer;
+mod writer_thread;
 
 #[cfg(any(test, feature = "simulation"))]
 pub mod testing;

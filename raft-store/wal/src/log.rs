@@ -14,7 +14,6 @@ use tokio::sync::{SemaphorePermit, oneshot};
 
 use crate::background::SegmentThread;
 use crate::disk::{Disk, FsDisk};
-use crate::driver::{Driver, LogShared};
 use crate::error::WalError;
 use crate::frame::parse_segment_name;
 use crate::options::WalOptions;
@@ -23,6 +22,7 @@ use crate::record::{EntryId, LogEntry};
 use crate::recover::{Recovered, recover};
 use crate::state::{Callback, LogChange, LogOperation, OnDurable, WalState, closed};
 use crate::stats::{GroupStats, WalHistograms, WalStats};
+use crate::writer_thread::{Driver, LogShared};
 
 /// A node's write-ahead log. Clones share the log, and dropping the last one closes it.
 #[derive(Clone)]
@@ -119,7 +119,7 @@ impl SharedLog {
         Self { inner: Arc::new(Inner { shared, has_thread: thread.is_some(), thread: Mutex::new(thread) }) }
     }
 
-    /// Returns all groups that the log knows, even if it has only a purge or a vote of them.
+    /// Returns all groups in the log, including those with only a purge record or a vote.
     pub fn groups(&self) -> Vec<GroupId> {
         let memory = self.memory();
         let mut groups: Vec<GroupId> = memory.view.groups.keys().copied().collect();
@@ -204,7 +204,7 @@ impl SharedLog {
     async fn submit_and_wait(&self, change: LogChange) -> io::Result<()> {
         let (saved, wait) = oneshot::channel();
         let done: OnDurable = Box::new(move |result| {
-            // The caller may be gone. The change is valid nevertheless.
+            // The caller may have stopped waiting for the result. The log change takes effect anyway.
             let _ = saved.send(result);
         });
         self.submit(change, Some(done)).await?;
@@ -234,7 +234,7 @@ impl SharedLog {
             memory.enqueue(LogOperation { change, done, charged, number: 0, enqueued_ns })?;
             memory.queue.len() == 1
         };
-        // The permits are returned once the operation is complete.
+        // The queue capacity permits are returned once the operation is complete.
         permit.into_iter().for_each(SemaphorePermit::forget);
         if is_first && self.inner.has_thread {
             // Group commit: let other ready groups enqueue their appends first, so that they share the

@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use crate::background::InlineSource;
 use crate::disk::Disk;
-use crate::driver::{Driver, LogShared};
 use crate::error::WalError;
 use crate::log::SharedLog;
 use crate::options::WalOptions;
 use crate::recover::recover;
 use crate::writer::Writer;
+use crate::writer_thread::{Driver, LogShared};
 
 /// Drives a log manually, in place of its threads. Dropping this value simulates a process crash: queued
 /// operations are never written.
@@ -30,8 +30,8 @@ impl fmt::Debug for LogSteps {
 }
 
 impl SharedLog {
-    /// Opens a log like [`Self::open_on`], but without threads. Only the steps write anything.
-    /// [`Self::close`] only ends the log for its callers; [`LogSteps::finish`] does the rest.
+    /// Opens a log like [`Self::open_on`], but without threads: it writes only when stepped manually.
+    /// [`Self::close`] only rejects further operations; [`LogSteps::finish`] completes the shutdown.
     pub fn open_stepped(disk: Arc<dyn Disk>, options: WalOptions) -> Result<(Self, LogSteps), WalError> {
         let options = options.clamped();
         let recovered = recover(&*disk, &options, &|_, _| ())?;

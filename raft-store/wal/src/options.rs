@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::view::CacheLimits;
+use crate::read_view::CacheLimits;
 
 /// The maximum size of one append in bytes. With `QUEUE_BYTES_CEILING`, it keeps a batch's length within 32
 /// bits.

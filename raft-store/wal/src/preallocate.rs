@@ -23,7 +23,7 @@ pub(crate) trait SegmentSource: Debug + Send {
     /// must directly follow the previous segment's. Fails if the segment cannot be created for any reason
     /// other than a full disk. `zeros` applies to segments created from now on.
     fn take(&mut self, segment: u64, bytes: u64, zeros: ZeroFill) -> io::Result<Option<Arc<dyn DiskFile>>>;
-    /// Accepts a segment that is no longer needed. Segments come in order.
+    /// Takes an obsolete segment for removal or recycling. Segments are retired oldest first.
     fn retire(&mut self, retired: Retired);
     /// Retries preallocating the next segment, for sources without a thread.
     #[cfg(any(test, feature = "simulation"))]
@@ -59,8 +59,8 @@ pub(crate) struct PreallocatorState {
 }
 
 impl Preallocator {
-    /// Creates the state. `ready` is the segment that was already prepared when the log was opened, if there
-    /// was one.
+    /// Creates the preallocator. `ready` is the segment that was already preallocated when the log was
+    /// opened, if any.
     pub(crate) fn new(ready: Option<Arc<dyn DiskFile>>) -> Self {
         Self {
             state: Mutex::new(PreallocatorState { ready, ..PreallocatorState::default() }),
@@ -131,7 +131,7 @@ impl Preallocator {
 }
 
 impl Preallocator {
-    /// Checks and requests under one lock, or a segment ready in between would be requested twice.
+    /// Takes the ready segment or requests it, under one lock so that it is never requested twice.
     pub(crate) fn take(
         &self,
         segment: u64,

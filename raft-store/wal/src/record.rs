@@ -64,7 +64,7 @@ pub(crate) struct LogPosition {
     pub(crate) len: u32,
 }
 
-/// The effect of a record.
+/// The change that a WAL record makes to the log's index.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Effect {
     /// An entry is stored at this position. It is either new or relocated by compaction.
@@ -85,7 +85,7 @@ pub(crate) enum Effect {
         group: GroupId,
         upto: EntryId,
     },
-    /// Everything of a group is removed except its vote.
+    /// All of a group's log state is removed, except its vote.
     Clear {
         group: GroupId,
     },
@@ -93,7 +93,7 @@ pub(crate) enum Effect {
         group: GroupId,
         id: EntryId,
     },
-    /// A group defers syncs during this boot, or no longer does.
+    /// Sets or clears the marker that a group defers syncs during a boot.
     Defers {
         group: GroupId,
         boot: Option<Boot>,

@@ -44,10 +44,10 @@ pub(crate) struct Recovered {
     pub(crate) files: BTreeMap<u64, Arc<dyn DiskFile>>,
     /// The salt of the log, and the segment to continue.
     pub(crate) segment_id: SegmentId,
-    /// The offset in that segment at which the next batch begins.
+    /// The offset in the last segment at which the next batch begins.
     pub(crate) offset: u64,
     pub(crate) next_batch: u64,
-    /// Whether the last batch is an empty one.
+    /// Whether the log is sealed, which means that its last batch is empty.
     pub(crate) sealed: bool,
     /// The preallocated, still empty segment after the last one, if it exists.
     pub(crate) prepared: Option<Arc<dyn DiskFile>>,
@@ -263,7 +263,7 @@ impl SegmentScan {
             } else if !head.follows_sync && self.last.is_some() && segment_id == self.segment_id {
                 self.strays.push(from + distance);
             } else {
-                // The first batch of a segment is never deferred, so it was synced too.
+                // A segment's first batch always follows a sync, so it also proves that this is corruption.
                 return Err(self.corruption_at(
                     segment_id.segment,
                     at,

@@ -35,8 +35,8 @@ pub(crate) struct SegmentPool {
     disk: Arc<dyn Disk>,
     salt: u64,
     segment_bytes: u64,
-    /// One spare is always allowed. More are kept only while there are fewer files than this, not counting
-    /// the next segment.
+    /// The file count, excluding the next segment, below which more than one obsolete segment is kept for
+    /// recycling. One is always allowed.
     files_max: usize,
     spares: Vec<String>,
 }
@@ -160,7 +160,7 @@ pub(crate) fn create(
     })
 }
 
-/// Recycles a spare of `bytes` as the segment `segment_id`.
+/// Reuses a spare (obsolete) segment file of size `bytes` as the segment `segment_id`.
 fn recycle(disk: &dyn Disk, spare: &str, segment_id: SegmentId, bytes: u64) -> io::Result<Arc<dyn DiskFile>> {
     let file = disk.open(spare)?;
     if file.size()? != bytes {
@@ -180,7 +180,7 @@ pub(crate) fn erase_batch_header(file: &dyn DiskFile, offset: u64) -> io::Result
     file.write_at(offset, &[0; BATCH_HEADER_BYTES][..len as usize])
 }
 
-/// Syncs after each chunk, so the log's own sync never waits for a whole segment of zeros.
+/// Zero-fills a range, syncing each chunk so the log's sync never waits for a segment of zeros.
 fn write_zeros(file: &dyn DiskFile, from: u64, to: u64) -> io::Result<()> {
     let zeros = vec![0; ZERO_FILL_CHUNK.min(to.saturating_sub(from) as usize)];
     let mut at = from;
@@ -193,7 +193,7 @@ fn write_zeros(file: &dyn DiskFile, from: u64, to: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Durable before the next segment is removed, so a crash never leaves a gap.
+/// Removes a segment durably before the next is removed, so a crash never leaves a gap.
 pub(crate) fn remove(disk: &dyn Disk, segment: u64) -> io::Result<()> {
     let name = segment_name(segment);
     disk.remove(&name).and_then(|()| disk.sync_dir()).map_err(io_context(format!("removing {name}")))

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_base::GroupId;
 
-use crate::entries::Freed;
+use crate::entry_positions::Freed;
 
 /// The bytes of live entries, by segment and then by group. A segment without live entries is not listed.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]

@@ -15,7 +15,7 @@ pub(crate) fn reserve(segment_bytes: u64) -> u64 {
 /// The operations that are waiting for disk space. Each operation is examined only once.
 #[derive(Default)]
 pub(crate) struct StalledQueue {
-    /// The operations in arrival order.
+    /// The operations that are waiting for disk space, in arrival order.
     operations: VecDeque<LogOperation>,
     /// The lowest stalled log index of each group. Only a purge below it may bypass the queue. If it is 0,
     /// nothing may.

@@ -13,16 +13,16 @@ use quorate_base::GroupId;
 
 use crate::deferred_sync::Boot;
 use crate::disk::DiskFile;
-use crate::entries::Entries;
+use crate::entry_positions::Entries;
 use crate::error::LogFailure;
 use crate::index::Index;
 use crate::options::{APPEND_BYTES_MAX, OPERATION_COST};
 use crate::read::EntryLocation;
+use crate::read_view::{CacheLimits, Cached, View};
 use crate::record::{Effect, EntryId, LogEntry, LogPosition, RECORD_BYTES_MAX};
 use crate::segment::Retired;
 use crate::space::StalledQueue;
 use crate::stats::{WalHistograms, WalStats};
-use crate::view::{CacheLimits, Cached, View};
 
 /// A callback that is called once: when an operation is durable, or when it has failed. It runs on the
 /// writer's thread, so it must not block.
@@ -56,7 +56,7 @@ impl Callback {
 impl Drop for Callback {
     fn drop(&mut self) {
         if let Some(done) = self.0.take() {
-            done(Err(io::Error::other("the log's thread has panicked; the write may or may not be durable")));
+            done(Err(io::Error::other("the log writer panicked; the write may or may not be durable")));
         }
     }
 }
@@ -119,7 +119,7 @@ pub(crate) struct LogOperation {
     pub(crate) done: Callback,
     /// The bytes that the operation was charged in the queue. They are returned when it is complete.
     pub(crate) charged: usize,
-    /// The number of the operation among all operations, from 1 on. [`WalState::enqueue`] sets it.
+    /// The operation's sequence number, starting at 1. [`WalState::enqueue`] sets it.
     pub(crate) number: u64,
     pub(crate) enqueued_ns: u64,
 }
@@ -135,7 +135,7 @@ pub(crate) struct WalState {
     pub(crate) queue: VecDeque<LogOperation>,
     pub(crate) stats: WalStats,
     pub(crate) histograms: WalHistograms,
-    /// The first failure. It is never reset.
+    /// The log's first failure. It is never reset.
     pub(crate) failure: Option<LogFailure>,
     /// Whether the log is closing. It accepts no new operations, but still writes those that wait.
     pub(crate) closing: bool,
@@ -194,7 +194,7 @@ impl WalState {
             LogChange::Truncate { group, from } => self.view.truncate(*group, *from, stored),
             LogChange::Purge { group, upto } => self.view.purge(*group, *upto, stored),
             LogChange::Clear { group } => self.view.clear(*group),
-            // These become visible once they are durable.
+            // Votes and recovery records become visible only once they are durable.
             LogChange::Vote { .. } | LogChange::Recovered { .. } => {}
         }
         Ok(())
@@ -335,6 +335,7 @@ pub(crate) struct Completions {
 }
 
 impl Completions {
+    /// Creates the results of `operations`. They are durable unless there was a `failure`.
     pub(crate) fn new(operations: VecDeque<LogOperation>, failure: Option<LogFailure>) -> Self {
         let charged = operations.iter().map(|operation| operation.charged).sum();
         let done = operations.into_iter().map(|operation| operation.done).collect();

@@ -9,7 +9,7 @@ use crate::state::WalState;
 pub struct GroupStats {
     /// The number of entries since the last purge.
     pub entries: u64,
-    /// The bytes that these entries take in segments.
+    /// The bytes that the group's unpurged entries take in segments.
     pub bytes: u64,
     /// The index of the first entry; `None` if there is none.
     pub first_index: Option<u64>,
@@ -22,8 +22,8 @@ pub struct GroupStats {
 pub struct WalStats {
     /// The number of segment files in use.
     pub segments: u64,
-    /// The bytes of these files at their configured size. A segment that was made larger for a large batch
-    /// takes more.
+    /// The bytes of the segment files in use, at their configured size. A segment that was enlarged for a
+    /// large batch takes more.
     pub disk_bytes: u64,
     /// The bytes of entries that no group has purged, in all segments.
     pub live_bytes: u64,
@@ -64,7 +64,7 @@ pub struct WalHistograms {
 
 impl Default for WalHistograms {
     fn default() -> Self {
-        // The last bound is 8.6 s.
+        // The largest bucket bound of the duration histograms is 8.6 s.
         let first_seconds = 16_384.0 * 1e-9;
         Self {
             sync: doubling_histogram(first_seconds),
@@ -75,7 +75,7 @@ impl Default for WalHistograms {
     }
 }
 
-/// Returns a histogram with 20 bounds that double from `first` on. The node names it when it is scraped.
+/// Returns a histogram with 20 bucket bounds, doubling from `first`. It is named when scraped.
 fn doubling_histogram(first: f64) -> Histogram {
     let bounds = (0..20).map(|power| first * f64::from(1 << power)).collect();
     let options = HistogramOpts::new("unnamed", "unnamed").buckets(bounds);
@@ -88,7 +88,7 @@ pub(crate) struct BatchStats {
     pub(crate) operations: usize,
     pub(crate) bytes: usize,
     pub(crate) relocated: usize,
-    /// The time of its sync, unless that was deferred.
+    /// The duration of the batch's sync in ns, or `None` if the sync was deferred.
     pub(crate) sync_ns: Option<u64>,
 }
 

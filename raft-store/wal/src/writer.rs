@@ -41,7 +41,7 @@ pub(crate) struct Writer {
     /// Whether the segment after the active one was zero-filled.
     next_zeros: ZeroFill,
     next_batch: u64,
-    /// Whether the last batch is an empty one.
+    /// Whether the log is sealed, which means that its last batch is empty.
     sealed: bool,
     /// When the oldest unsynced batch was written, by the log's clock.
     unsynced_since_ns: Option<u64>,
@@ -152,7 +152,7 @@ impl Writer {
         Ok((self.options.clock)().saturating_sub(started))
     }
 
-    /// Writes operations, and leaves in `operations` those that it wrote. The others wait.
+    /// Writes the operations that fit and leaves them in `operations`. The rest wait for disk space.
     fn write(&mut self, memory: &Mutex<WalState>, operations: &mut VecDeque<LogOperation>) -> io::Result<()> {
         let (moved, cursor) = self.entries_to_relocate(memory)?;
         let moved_bytes: usize = moved.iter().map(|(_, entry)| entry.stored_bytes()).sum();
@@ -229,7 +229,7 @@ impl Writer {
     /// Runs one compaction step. Returns whether it made progress.
     fn compact_step(&mut self, memory: &Mutex<WalState>) -> io::Result<bool> {
         let locked = memory.lock();
-        // Large entries may fill new segments less than half. Those must not be moved again and again.
+        // Large entries may leave new segments under half full, which must not cause endless compaction.
         let sparse_below = self.options.segment_bytes * locked.files.len() as u64 / SPARSE_DIVISOR;
         if locked.failure.is_some() || locked.index.live().total() >= sparse_below {
             return Ok(false);

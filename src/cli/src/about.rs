@@ -26,7 +26,7 @@ fn version_text(format: Format, commit: &str) -> String {
     }
 }
 
-/// The same as `GET /v1/openapi.json`, but needs no node.
+/// Prints the OpenAPI document of `GET /v1/openapi.json`, without needing a node.
 pub(crate) fn openapi(mut output: Output) -> Result<(), Failure> {
     Ok(output.bytes(quorate_http::openapi().as_bytes())?)
 }
@@ -35,7 +35,7 @@ const PROGRAM: &str = "quorate";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct CompletionArgs {
-    /// The shell
+    /// The shell to generate a completion script for
     #[arg(value_enum)]
     shell: CompletionShell,
 }

@@ -208,7 +208,7 @@ async fn create(mut session: ApiSession, storage: &BackupStorage, incremental: b
     ))?)
 }
 
-/// The backup is incremental if `since` names a full backup.
+/// Takes a backup, which is incremental if `since` names a full backup.
 pub(crate) async fn take_backup(
     client: &Client,
     storage: &BackupStorage,
@@ -248,7 +248,7 @@ async fn list(mut session: ApiSession, storage: &BackupStorage) -> Result<(), Fa
     Ok(session.output.line(&table.render())?)
 }
 
-/// Opens a backup, or the last one.
+/// Opens the backup called `name`, or the latest backup if `name` is `None`.
 async fn open(
     storage: &BackupStorage,
     name: Option<String>,
@@ -349,7 +349,7 @@ pub(crate) fn namespace_names(
     }
 }
 
-/// Namespaces that are already in use are left unchanged.
+/// Creates the backup's namespaces. Those that are already in use are left unchanged.
 pub(crate) async fn create_namespaces(
     session: &ApiSession,
     head: &BackupHead,

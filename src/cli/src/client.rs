@@ -19,7 +19,7 @@ use crate::error::{Exit, Failure, Subject, failure_of};
 /// The title of the failure when no endpoint accepted a connection.
 pub(crate) const UNREACHABLE: &str = "No node could be reached";
 
-/// A request, with the subject used for hints if it fails.
+/// An HTTP request and its subject, such as a key, which selects the hint shown on failure.
 #[derive(Debug, Clone)]
 pub(crate) struct CliRequest {
     request: ApiRequest,
@@ -71,7 +71,7 @@ impl CliResponse {
         serde_json::from_slice(&self.body).map_err(Failure::invalid_response)
     }
 
-    /// Returns the list in the body. It is the whole body or its field `name`.
+    /// Returns the JSON array in the response: either the whole body or its field `name`.
     pub(crate) fn rows<T: DeserializeOwned>(&self, name: &str) -> Result<Vec<T>, Failure> {
         let mut body: serde_json::Value = self.read()?;
         let rows = if body.is_array() { body } else { body[name].take() };

@@ -76,7 +76,7 @@ pub(crate) fn run(command: &ConfigCommand, mut output: Output) -> Result<(), Fai
             security(&settings)?;
             valid(output.format, settings.node.id)
         }
-        // Inconsistent settings are shown too, because that is when the user needs to see them.
+        // `config dump` also shows inconsistent settings, because the user needs them to fix the error.
         ConfigCommand::Dump(sources) => dump(output.format, &sources.read()?.1),
     };
     Ok(output.line(&text)?)
@@ -159,7 +159,7 @@ fn flag(setting: &'static Setting) -> Arg {
     let default = setting.default.map(|text| format!(" [default: {text}]")).unwrap_or_default();
     let help = format!("{}{default} [env: {}]", setting.help, setting.env());
     let arg = Arg::new(setting.name).long(setting.name).value_name(setting.value).help(help);
-    // The flag without a value means yes.
+    // A boolean flag given without a value means yes.
     let arg = if setting.value == YES_NO { arg.num_args(0..=1).default_missing_value("yes") } else { arg };
     if setting.name == "seeds" { arg.visible_alias("join") } else { arg }
 }

@@ -62,7 +62,7 @@ pub(crate) enum GroupCommand {
     Transfer {
         /// The group
         group: GroupId,
-        /// The voter
+        /// The voter that becomes the leader
         node: NodeId,
     },
     /// Take a snapshot of a group now
@@ -76,9 +76,9 @@ pub(crate) enum GroupCommand {
 pub(crate) enum SlotsCommand {
     /// Migrate a range of slots, with their keys, to a group
     Move {
-        /// The first slot
+        /// The first slot to migrate
         first: u16,
-        /// The last slot (inclusive)
+        /// The last slot to migrate (inclusive)
         last: u16,
         /// The destination group
         #[arg(long)]

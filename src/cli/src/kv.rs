@@ -112,10 +112,10 @@ pub(crate) struct SetArgs {
     /// TTL, such as 30s [default: the namespace's default TTL]
     #[arg(long, value_name = "TIME", value_parser = units::duration)]
     ttl: Option<Duration>,
-    /// Only if the key has this version
+    /// Set the key only if it has this version
     #[arg(long, value_name = "N", conflicts_with = "if_absent")]
     if_version: Option<u64>,
-    /// Only if the key is absent
+    /// Set the key only if it is absent
     #[arg(long)]
     if_absent: bool,
     /// The value is JSON, not text
@@ -172,7 +172,7 @@ fn set_body(value: Vec<u8>, is_json: bool, ttl: Option<Duration>) -> Result<Stri
 pub(crate) struct DelArgs {
     #[command(flatten)]
     key: KeyArgs,
-    /// Only if the key has this version
+    /// Delete the key only if it has this version
     #[arg(long, value_name = "N")]
     if_version: Option<u64>,
 }
@@ -234,7 +234,7 @@ struct TtlResponse {
     expires_in_ms: Option<u64>,
 }
 
-/// Prints the time left, with `--output raw` in milliseconds. Prints `never` for a key without a deadline.
+/// Prints a key's remaining TTL (in ms with `--output raw`), or `never` if the key does not expire.
 pub(crate) async fn ttl(mut session: ApiSession, args: TtlArgs) -> Result<(), Failure> {
     let request = args.key.request(Method::GET, session.consistency_query());
     let response = session.client.call(request).await?;

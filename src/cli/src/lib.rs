@@ -23,7 +23,7 @@ mod group;
 mod import;
 mod kv;
 pub mod limits;
-mod log;
+mod log_filter;
 mod member;
 mod mirror;
 mod namespace;
@@ -116,7 +116,7 @@ enum Subcommands {
     Token(token::TokenCommand),
     /// Show or change the log filter of a running node
     #[command(subcommand)]
-    Log(log::LogCommand),
+    Log(log_filter::LogCommand),
     /// Estimate the memory, disk and CPU needed for a data set and load
     Plan(capacity::PlanArgs),
     /// Check or repair the data directory of a stopped node
@@ -203,7 +203,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Subcommands::Rebalance(args) => run_with_session("rebalance", cli.global, rebalance::run, args),
         Subcommands::Namespace(command) => run_with_session("namespace", cli.global, namespace::run, command),
         Subcommands::Token(command) => run_with_session("token", cli.global, token::run, command),
-        Subcommands::Log(command) => run_with_session("log", cli.global, log::run, command),
+        Subcommands::Log(command) => run_with_session("log", cli.global, log_filter::run, command),
     }
 }
 

@@ -20,7 +20,7 @@ pub const IMPORT_FETCH_KEYS: usize = 500;
 pub const IMPORT_REPORTED_KEYS_MAX: usize = 20;
 /// How long an import waits for more of the replication stream when it knows that it is behind.
 pub const IMPORT_STREAM_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often a cut-over tries to get close to the source before it stops the writes there regardless.
+/// Maximum number of catch-up rounds before an import's cut-over stops writes at the source anyway.
 pub const IMPORT_CATCH_UP_ROUNDS_MAX: usize = 20;
 /// The number of keys of each namespace whose values a cut-over compares.
 pub const IMPORT_SAMPLE_KEYS: usize = 1000;

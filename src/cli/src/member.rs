@@ -147,8 +147,7 @@ async fn remove(mut session: ApiSession, ids: &[NodeId], drains: bool, yes: bool
     Ok(())
 }
 
-/// Adds the nodes that were already changed to a failure, and drops its `not_applied` outcome if there are
-/// any.
+/// Adds the list of already changed nodes to `failure`. If there are any, drops its `not_applied` outcome.
 fn with_changed_nodes(failure: Failure, changed: &[NodeId]) -> Failure {
     if changed.is_empty() {
         return failure;

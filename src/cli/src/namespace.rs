@@ -148,7 +148,7 @@ fn format_limit(max: Option<u64>, show: impl Fn(u64) -> String) -> String {
     max.map_or_else(|| "-".to_owned(), show)
 }
 
-/// Reads a time as milliseconds. 0 needs no unit.
+/// Parses a duration and returns it in milliseconds. `0` needs no unit.
 fn milliseconds(text: &str) -> Result<u64, String> {
     if text == "0" { Ok(0) } else { units::duration(text).map(|time| time.as_millis() as u64) }
 }

@@ -98,7 +98,8 @@ fn listed(operations: &[Operation], now_ms: u64) -> String {
     table.render()
 }
 
-/// The server waits for the result: it may be the node that leaves, and cannot be polled later.
+/// Starts an operation and lets the server wait for its result, because the serving node may be the one that
+/// leaves the cluster, and then cannot be polled.
 pub(crate) async fn run(session: &mut ApiSession, start: OperationStart) -> Result<(), Failure> {
     follow(session, start, SERVER_WAIT_MAX).await
 }

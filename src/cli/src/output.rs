@@ -79,7 +79,7 @@ pub(crate) fn progress_message(text: &str) {
     }
 }
 
-/// Masks URL credentials, so that no message can forget to. Errors have nowhere to be reported.
+/// Writes to stderr, always masking URL credentials. Write errors are ignored.
 pub(crate) fn stderr(text: &str) {
     let text = redact_urls_in(text);
     let mut err = io::stderr().lock();

@@ -12,7 +12,7 @@ use tracing::warn;
 
 use crate::error::{Exit, Failure};
 
-/// SIGTERM and SIGINT.
+/// The listeners for the termination signals, SIGTERM and SIGINT.
 #[derive(Debug)]
 pub(crate) struct Signals {
     terminate: tokio::signal::unix::Signal,
@@ -20,6 +20,7 @@ pub(crate) struct Signals {
 }
 
 impl Signals {
+    /// Installs handlers for SIGTERM and SIGINT, which would otherwise terminate the process.
     pub(crate) fn new() -> std::io::Result<Self> {
         Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
     }
@@ -38,7 +39,7 @@ impl Signals {
 /// thread, which lives as long as the process.
 pub(crate) fn exit_with_parent(parent: i32) -> Result<(), Failure> {
     set_parent_process_death_signal(Some(Signal::KILL)).map_err(std::io::Error::from)?;
-    // The parent may have died before the line above took effect.
+    // The parent may have died before the parent-death signal was set up.
     if getppid().map(|pid| pid.as_raw_nonzero().get()) == Some(parent) {
         return Ok(());
     }
@@ -46,11 +47,11 @@ pub(crate) fn exit_with_parent(parent: i32) -> Result<(), Failure> {
     Err(Failure::new(Exit::Error, "The parent is gone", detail))
 }
 
-/// Each connection is an open file, and the default limit may be too low for `connections`.
+/// Raises the open file limit to its maximum, because the default may be too low for `connections`.
 pub(crate) fn raise_open_file_limit(connections: usize) {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
-    // `None` means that there is no limit.
+    // A limit of `None` means that the number of open files is unlimited.
     let allowed = if raised.is_ok() { maximum } else { current };
     if let Some(allowed) = allowed.filter(|allowed| *allowed <= connections as u64) {
         warn!(allowed, connections, "the system allows fewer open files than --resp-connections needs");

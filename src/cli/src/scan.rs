@@ -76,7 +76,9 @@ fn lines(rows: Vec<PrintedRow>, format: Format) -> Result<Vec<u8>, Failure> {
                 );
                 lines.extend_from_slice(encoded.as_bytes());
             }
-            (None, None) => return Err(Failure::invalid_response("an entry without a key")),
+            (None, None) => {
+                return Err(Failure::invalid_response("the scan response has an entry without a key"));
+            }
         }
         lines.push(b'\n');
     }

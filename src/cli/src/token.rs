@@ -74,7 +74,7 @@ pub(crate) async fn run(session: ApiSession, command: TokenCommand) -> Result<()
     }
 }
 
-/// The response to creating a token: its id and its secret.
+/// The response to a token creation request: the new token's id and secret.
 #[derive(serde::Deserialize)]
 struct Created {
     id: String,
@@ -152,7 +152,7 @@ pub(crate) fn authorization(
 ) -> Result<Option<HeaderValue>, Failure> {
     let secret = match (file, variable) {
         (Some(file), _) => std::fs::read_to_string(file).map_err(|error| {
-            Failure::usage("The token cannot be read", format!("{}: {error}", file.display()))
+            Failure::usage("The token file cannot be read", format!("{}: {error}", file.display()))
         })?,
         (None, Some(variable)) => variable.into_string().map_err(|_| invalid_token())?,
         (None, None) => return Ok(None),

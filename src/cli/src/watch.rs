@@ -48,7 +48,7 @@ fn print(session: &mut ApiSession, name: &str, mut data: Value) -> Result<(), Fa
     Ok(())
 }
 
-/// Prints key and value as JSON, so that a key cannot contain a line break.
+/// Formats a change as one line. Key and value are JSON, so that they cannot break the line.
 fn line(name: &str, data: &Value) -> String {
     let key = text_or_base64(data, "key", "key_b64").unwrap_or_else(|| data.clone());
     match text_or_base64(data, "value", "value_b64") {

@@ -12,7 +12,7 @@ use quorate_client::{Client, ClientError, NearCache, NearCacheOptions, Put};
 
 /// How many users there are.
 const USERS: usize = 1000;
-/// How long reads are counted for.
+/// The duration of the read measurement.
 const MEASURED: Duration = Duration::from_secs(3);
 
 fn name_of(user: usize) -> String {
@@ -21,7 +21,7 @@ fn name_of(user: usize) -> String {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), ClientError> {
-    // Any of these nodes is enough.
+    // One reachable node is enough to connect.
     let client = Client::connect(["127.0.0.1:7070", "127.0.0.1:7071", "127.0.0.1:7072"])?;
     for user in 0..USERS {
         client.put(name_of(user), Put::new("Ann").expires_in(Duration::from_secs(600))).await?;

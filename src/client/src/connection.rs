@@ -41,7 +41,7 @@ pub enum PeerError {
 
 /// Sends requests to nodes. Implement it to use a custom transport.
 pub trait PeerClient: fmt::Debug + Send + Sync {
-    /// Sends a request once, to the node in its URI. The caller applies the timeout.
+    /// Sends a request to the node in its URI, without retries. The caller applies the timeout.
     fn send(&self, request: Request<Bytes>) -> BoxFuture<'_, Result<Response<ResponseBody>, PeerError>>;
 }
 

@@ -80,7 +80,7 @@ impl From<Vec<u8>> for EntryValue {
 /// An entry that was read.
 #[derive(Debug, Clone)]
 pub struct FetchedEntry {
-    /// The value.
+    /// The key's value.
     pub value: EntryValue,
     /// The key's version, which increases with each change.
     pub version: u64,
@@ -125,7 +125,7 @@ impl ReceivedEntry {
                 serde_json::from_str(value.get()).map_err(|error| invalid_entry(&error.to_string()))?,
             ),
             (Some(value), None) => EntryValue::Json(value),
-            // `null` is JSON, too.
+            // An entry without a value field has the JSON value `null`.
             (None, None) => EntryValue::Json(RawValue::NULL.to_owned()),
         };
         let expires_in = self.expires_in_ms.map(Duration::from_millis);
@@ -141,7 +141,7 @@ fn decoded(encoded: &RawValue) -> Result<Bytes, ClientError> {
 }
 
 fn invalid_entry(detail: &str) -> ClientError {
-    ClientError::Invalid(format!("the entry cannot be read: {detail}"))
+    ClientError::Invalid(format!("the entry in the response cannot be decoded: {detail}"))
 }
 
 /// A write of one key: its value, TTL, tags and conditions.

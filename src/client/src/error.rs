@@ -17,17 +17,17 @@ pub enum ClientError {
     Unreachable {
         /// The last node that was tried.
         endpoint: String,
-        /// The reason.
+        /// Why the connection failed.
         detail: String,
     },
     /// The request was sent, but no valid response arrived.
     #[error("{endpoint}: {detail}")]
     NoResponse {
-        /// The node.
+        /// The node to which the request was sent.
         endpoint: String,
-        /// What happened.
+        /// Why no valid response arrived.
         detail: String,
-        /// Whether it was a write, which may have been applied.
+        /// Whether the request was a write, which may have been applied.
         is_write: bool,
     },
     /// The cluster rejected the request.
@@ -42,7 +42,7 @@ pub enum ClientError {
 pub struct ProblemDetails {
     /// The HTTP status.
     pub status: u16,
-    /// The type, which ends in the name of the problem.
+    /// The problem type: a URI that ends in the name of the problem.
     pub r#type: String,
     /// A short summary of the problem.
     pub title: String,

@@ -65,7 +65,7 @@ pub use self::retry::{ApiRequest, ApiResponse};
 pub use self::router::{Router, SlotRouter};
 pub use self::watch::{ChangeEvent, ChangeStream, RawEvent, RemovalCause, WatchOptions};
 
-/// All characters except the unreserved ones of RFC 3986.
+/// The characters to percent-encode: all except the unreserved ones of RFC 3986.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 const NAMESPACE: &str = "default";
 const FENCE: HeaderName = HeaderName::from_static("x-quorate-fence");
@@ -73,8 +73,8 @@ const FILL: HeaderName = HeaderName::from_static("x-quorate-fill");
 /// The header that says whether the response came from the cache (RFC 9211).
 const CACHE_STATUS: HeaderName = HeaderName::from_static("cache-status");
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
-/// A node waits for a key or a lock for the request timeout divided by this, which leaves time to try another
-/// node.
+/// A node's wait for a key or lock is the request timeout divided by this number, which leaves the client
+/// time to try another node.
 const WAIT_DIVISOR: u32 = 8;
 const TIMEOUT: Duration = Duration::from_secs(5);
 

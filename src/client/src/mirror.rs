@@ -166,7 +166,7 @@ impl Mirror {
             {
                 saved = Instant::now();
                 let (key, to) = &self.cursor_key;
-                // If saving fails, the next mirror only repeats some work.
+                // If saving the cursor fails, a restarted mirror only repeats some work.
                 let _ = to.put(key, cursor).await;
             }
         }

@@ -34,8 +34,8 @@ const WATCH_RETRY_DELAY: Duration = Duration::from_secs(1);
 pub struct NearCacheOptions {
     /// Only keys with this prefix are cached. Others are always read from the cluster.
     pub prefix: String,
-    /// The maximum staleness of a read. Nodes confirm about once a second that nothing has changed, so well
-    /// below two seconds, unchanged entries have to be fetched again.
+    /// The maximum staleness of a read. Nodes confirm about once a second that nothing has changed, so with a
+    /// limit well below two seconds, even unchanged entries have to be fetched again.
     pub max_age: Duration,
     /// The memory limit for entries, in bytes.
     pub max_bytes: u64,
@@ -80,7 +80,7 @@ struct NearShared {
 struct NearEntry {
     found: Option<Arc<FetchedEntry>>,
     read_ns: u64,
-    /// When the key expires at the earliest.
+    /// The earliest time at which the key may expire, in ns on the boot clock.
     expires_ns: u64,
 }
 
@@ -183,8 +183,8 @@ impl NearShared {
     }
 
     fn read(&self, key: &[u8]) -> Option<NearRead> {
-        // Load this before the entry. Keys that changed before that time have been removed by now, so the
-        // entry cannot have missed such a change.
+        // Load `caught_up_ns` before the entry. Keys that changed before that time have been removed by now,
+        // so the entry cannot have missed such a change.
         let caught_up_ns = self.caught_up_ns.load(Acquire);
         let cached = self.entries.get(key)?;
         let age = self.check(&cached, caught_up_ns, boot_ns())?;

@@ -116,7 +116,7 @@ impl ApiRequest {
 /// A successful response of the HTTP API.
 #[derive(Debug, Clone)]
 pub struct ApiResponse {
-    /// The headers.
+    /// The response headers.
     pub headers: HeaderMap,
     /// The body as it was received.
     pub body: Bytes,
@@ -253,7 +253,7 @@ fn attempt_timeout(request: &ApiRequest, left: Duration, nodes_left: usize) -> D
     (left / u32::try_from(shares).unwrap_or(u32::MAX)).max(ATTEMPT_MIN)
 }
 
-/// Makes the node time out first, so that it reports the request's outcome.
+/// Adds a timeout to `path`, so that the node times out first and reports the request's outcome.
 fn with_timeout(path: &str, timeout: Duration) -> String {
     if !path.starts_with("/v1/") {
         return path.to_owned();

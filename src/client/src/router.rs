@@ -15,7 +15,7 @@ use crate::{ApiRequest, Client};
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 const REFRESH_DELAY_AFTER_FAILURE: Duration = Duration::from_millis(200);
 const SLOTS: u16 = 16_384;
-/// The hash of keys (Redis Cluster specification, "Key distribution model").
+/// The CRC16 that maps keys to slots (Redis Cluster specification, "Key distribution model").
 const SLOT_HASH: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
 
 /// Chooses the nodes to which a request is sent. Implement it for custom routing. Any node can serve any
@@ -29,7 +29,7 @@ pub trait Router: fmt::Debug + Send + Sync {
     fn failed(&self, _endpoint: &str) {}
 }
 
-/// Tries these nodes in this order.
+/// A router that always tries the listed nodes in order.
 impl Router for Vec<String> {
     fn endpoints(&self, _: Option<&[u8]>) -> Vec<String> {
         self.clone()

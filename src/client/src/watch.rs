@@ -25,7 +25,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const CONNECTION_LIFETIME: Duration = Duration::from_secs(20);
 /// The assumed maximum drift between two clocks: one part in this many.
 const CLOCK_DRIFT_PARTS: u64 = 100;
-/// How late `progress` may be before the connection counts as dead.
+/// How late a progress event may be before the connection counts as dead.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 const NS_PER_MS: u64 = 1_000_000;
 
@@ -69,7 +69,7 @@ pub enum ChangeEvent {
         key: Bytes,
         /// The version of the removal. A later write of the key has a larger version.
         version: u64,
-        /// The reason.
+        /// Why the key was removed.
         cause: RemovalCause,
     },
     /// All keys of the namespace in these slots were removed.
@@ -100,7 +100,7 @@ pub struct RawEvent {
     /// The event type, from the `event` field.
     pub name: String,
     pub(crate) id: String,
-    /// JSON.
+    /// The event's data, as JSON text.
     pub data: String,
 }
 
@@ -116,7 +116,7 @@ struct ReceivedChange {
     tag: Option<String>,
 }
 
-/// The data of `progress`.
+/// The data of a `progress` event.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct ReceivedProgress {

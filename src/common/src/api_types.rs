@@ -158,7 +158,7 @@ impl NodeView {
 pub struct NamespaceView {
     /// The namespace's name, or its database number for `SELECT`.
     pub name: String,
-    /// The settings that are set on this namespace itself.
+    /// The namespace's own settings, without inherited values.
     pub settings: NamespaceSettings,
     /// The effective eviction policy, inherited from the `default` namespace if unset.
     pub eviction: EvictionPolicy,
@@ -212,7 +212,7 @@ pub struct GroupView {
     pub log_bytes: Option<u64>,
     /// The replication progress of each replica. Only the leader reports it.
     pub replicas: Vec<ReplicaView>,
-    /// Group time, ms.
+    /// The group time (the replicated clock by which keys expire), in ms.
     pub time_ms: Option<u64>,
     /// The number of keys stored.
     pub items: Option<u64>,
@@ -227,7 +227,7 @@ pub struct GroupView {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ReplicaView {
-    /// The node.
+    /// The node that hosts the replica.
     pub node: NodeId,
     /// The highest log index known to be replicated to this replica.
     pub matched: Option<u64>,
@@ -245,7 +245,7 @@ pub struct SlotRange {
     pub first: u16,
     /// Last slot, inclusive.
     pub last: u16,
-    /// The group.
+    /// The group that owns the slots.
     pub group: GroupId,
 }
 
@@ -271,9 +271,9 @@ pub struct Operation {
     /// `add-voter`, `remove-voter`, `add-learner`, `remove-learner`, `remove-member`, `spread-leaders`, `add-groups`,
     /// `remove-group`, `move-slots`.
     pub kind: String,
-    /// The group concerned.
+    /// The group that the operation affects, if any.
     pub group: Option<GroupId>,
-    /// The node concerned.
+    /// The node that the operation affects, if any.
     pub node: Option<NodeId>,
     /// The node that executes the operation.
     pub by: Option<NodeId>,
@@ -304,9 +304,9 @@ pub struct RebalanceView {
     /// The planned moves, even while paused: up to 64 replica moves in order, then leadership transfers and
     /// slot migrations.
     pub next: Vec<MoveView>,
-    /// The nodes that are not in the plan yet, because they have been up for too short a time.
+    /// The nodes that are not in the rebalancing plan yet, because they came up too recently.
     pub settling: Vec<NodeId>,
-    /// The groups that are not in the plan, because they have no leader with a quorum.
+    /// The groups that are not in the rebalancing plan, because they have no leader with a quorum.
     pub leaderless: Vec<GroupId>,
 }
 
@@ -364,7 +364,7 @@ pub struct ReadyCheck {
     pub name: String,
     /// Whether the check passed.
     pub ok: bool,
-    /// Details of the result.
+    /// Details of the check's result.
     pub detail: String,
 }
 

@@ -20,11 +20,11 @@ use crate::limits::{
 };
 
 tokio::task_local! {
-    /// The account of the connection that the current task serves.
+    /// The memory account of the client connection that the current task serves.
     static CURRENT_CLIENT: Arc<ClientAccount>;
 }
 
-/// Returns an empty charge to the client that the current task serves, or `None` in a background task.
+/// Returns an empty memory charge for the current task's client, or `None` in a background task.
 pub fn current_client_buffer() -> Option<MemoryCharge> {
     CURRENT_CLIENT.try_with(ClientAccount::buffer).ok()
 }
@@ -97,7 +97,7 @@ impl ClientMemory {
         self.used() > self.limit() / 2
     }
 
-    /// Opens the account of a new connection.
+    /// Opens the memory account of a new client connection.
     pub fn open_account(self: &Arc<Self>) -> Arc<ClientAccount> {
         let account = self.shared_account();
         self.accounts.lock().insert(account.id, Arc::downgrade(&account));
@@ -145,13 +145,14 @@ pub struct ClientAccount {
     id: u64,
     /// The sum of all charges, including the shared memory that the client keeps alive.
     bytes: Mutex<usize>,
-    /// Changes only while `bytes` is locked, which keeps [`ClientMemory::releasing`] exact.
+    /// Whether the client is evicted. Changes only while `bytes` is locked, which keeps
+    /// [`ClientMemory::releasing`] exact.
     is_evicted: AtomicBool,
     waker: AtomicWaker,
 }
 
 impl ClientAccount {
-    /// Returns an empty charge for a buffer that grows and shrinks.
+    /// Returns an empty memory charge for a buffer that grows and shrinks.
     pub fn buffer(self: &Arc<Self>) -> MemoryCharge {
         MemoryCharge { account: self.clone(), own: 0, shared: 0 }
     }
@@ -170,7 +171,7 @@ impl ClientAccount {
         CURRENT_CLIENT.scope(self.clone(), work)
     }
 
-    /// Returns whether the connection must close.
+    /// Returns whether the client was evicted, so that its connection must close.
     pub fn is_evicted(&self) -> bool {
         self.is_evicted.load(Acquire)
     }

@@ -88,9 +88,9 @@ pub struct Error {
     pub detail: String,
     /// Whether the write may have been applied; `None` for reads.
     pub outcome: Option<Outcome>,
-    /// The group concerned.
+    /// The group in which the error occurred, if any.
     pub group: Option<GroupId>,
-    /// That group's leader, if known.
+    /// The leader of the affected group, if known.
     pub leader: Option<NodeId>,
     /// How long to wait before retrying, in ms.
     pub retry_after_ms: Option<u64>,
@@ -102,12 +102,12 @@ pub struct Error {
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 impl Error {
-    /// Returns an error after which it is certain that nothing was applied.
+    /// Creates an error with the outcome `not_applied`: the write certainly had no effect.
     pub fn not_applied(kind: ErrorKind, detail: impl Into<String>) -> Self {
         Self::new(kind, detail, Some(Outcome::NotApplied))
     }
 
-    /// Returns an error after which the write may have been applied.
+    /// Creates an error with the outcome `unknown`: the write may have been applied.
     pub fn unknown(kind: ErrorKind, detail: impl Into<String>) -> Self {
         Self::new(kind, detail, Some(Outcome::Unknown))
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 pub const LOADER_URL_BYTES_MAX: usize = 1024;
 /// How long a loader may take for a key unless its settings say otherwise.
 pub const LOAD_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
-/// The longest time that a loader may have for a key.
+/// The maximum configurable timeout of a read-through loader for fetching one key.
 pub const LOAD_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 /// Default TTL of a negative cache entry (a key that the origin does not have), in ms.
 pub const ABSENT_MS_DEFAULT: u64 = 1000;
@@ -21,7 +21,7 @@ pub const SLOW_KEPT_MAX: usize = 10_000;
 pub const SLOW_LINES_PER_SECOND_MAX: usize = 10;
 /// Maximum bytes of a slow operation's key that are logged, if keys may be logged.
 pub const SLOW_KEY_BYTES_MAX: usize = 128;
-/// Longest filter of the log, in bytes.
+/// Maximum length of the log filter, in bytes.
 pub const LOG_FILTER_BYTES_MAX: usize = 4 << 10;
 /// Minimum configurable shutdown timeout.
 pub const DRAIN_TIMEOUT_MIN: Duration = Duration::from_secs(1);
@@ -43,5 +43,5 @@ pub const CLIENT_MEMORY_UNIT_BYTES: usize = 4 << 10;
 pub const CLIENT_EVICTION_SLACK_DIVISOR: usize = 32;
 /// How often a read checks whether evicted clients have freed their buffers.
 pub const CLIENT_EVICTION_POLL: Duration = Duration::from_millis(1);
-/// The largest `sync-within`, ms.
+/// The maximum value of the `sync-within` setting, in ms.
 pub const SYNC_WITHIN_MS_MAX: u64 = 1000;

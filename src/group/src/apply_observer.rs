@@ -36,7 +36,7 @@ pub(crate) struct AppliedState {
     has_locked_keys: AtomicBool,
     /// Wakes the ticker when the earliest deadline moves earlier.
     pub(crate) deadline_closer: Notify,
-    /// Wakes the task that follows the map's content.
+    /// Wakes the task that waits for a change of the map's content.
     pub(crate) content_changed: Notify,
 }
 
@@ -75,7 +75,8 @@ impl AppliedState {
         self.snapshot_version.fetch_max(version, Ordering::AcqRel);
     }
 
-    /// A little too high if changes were applied while the snapshot was taken.
+    /// Returns the number of changes since the last snapshot. The count is slightly too high if changes were
+    /// applied while the snapshot was taken.
     pub(crate) fn changes_since_snapshot(&self) -> u64 {
         self.version().saturating_sub(self.snapshot_version.load(Ordering::Acquire))
     }
@@ -135,7 +136,7 @@ impl Progress {
         self.last().map(|id| id.index)
     }
 
-    /// Returns the node that led when the last applied entry was made.
+    /// Returns the leader that created the last applied entry.
     pub(crate) fn leader(&self) -> Option<NodeId> {
         self.0.borrow().map(|id| id.leader_id.node_id)
     }

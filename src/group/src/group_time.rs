@@ -25,7 +25,7 @@ use crate::propose::{Batch, Batcher};
 
 const UNSET: i64 = i64::MIN;
 
-/// Leader time as this replica knows it.
+/// This replica's estimate of the group leader's clock.
 #[derive(Debug)]
 pub(crate) struct GroupClock {
     offset: AtomicI64,
@@ -33,7 +33,8 @@ pub(crate) struct GroupClock {
     has_seen_leader: AtomicBool,
     /// The largest group time received.
     received_ms: AtomicU64,
-    /// This node's newest leadership whose first entry is applied. From then on its clock is the group's.
+    /// This node's latest leader id whose first entry is applied. From then on, this node's clock defines
+    /// group time.
     led: Mutex<Option<LeaderId>>,
 }
 
@@ -47,7 +48,7 @@ impl GroupClock {
         }
     }
 
-    /// Returns the leader time now, in ms, or 0 before any time was received.
+    /// Returns the estimated time on the leader's clock, in ms, or 0 before any time was received.
     pub(crate) fn now_ms(&self) -> u64 {
         match self.offset.load(Ordering::Acquire) {
             UNSET => 0,
@@ -55,8 +56,8 @@ impl GroupClock {
         }
     }
 
-    /// Returns whether this node may put its time into entries under its leadership `leader`. It may once
-    /// everything before that leadership is applied.
+    /// Returns whether this node, as leader `leader`, may timestamp entries with its own clock. It may once
+    /// all entries from earlier terms are applied.
     pub(crate) fn leads(&self, leader: &LeaderId) -> bool {
         *self.led.lock() >= Some(*leader)
     }
@@ -67,7 +68,7 @@ impl GroupClock {
         self.has_seen_leader.store(true, Ordering::Release);
     }
 
-    /// Makes this clock the group's. Called once everything before this leadership is applied to `map`.
+    /// Makes this clock the source of group time. Called once `map` has all entries from earlier terms.
     pub(crate) fn lead(&self, leader: &LeaderId, map: &TtlMap) {
         let recorded = Recorded { time_ms: map.time_ms(), wall_ms: map.wall_ms() };
         self.advance_to(recorded.resume_time(self.has_seen_leader.load(Ordering::Acquire), wall_ms()));
@@ -77,8 +78,8 @@ impl GroupClock {
         *led = (*led).max(Some(*leader));
     }
 
-    /// Sets the clock by the time of an applied entry of `leader`. An entry that did not move group time is
-    /// ignored: without a stamp of its own, it says nothing new. This node's own entries are ignored too,
+    /// Sets the clock from the timestamp of an applied entry of `leader`. An entry that did not advance group
+    /// time is ignored, because it has no timestamp of its own. This node's own entries are ignored too,
     /// since its clock is ahead of them.
     pub(crate) fn observe_entry(&self, leader: &LeaderId, time_ms: u64) {
         if time_ms > self.received_ms.fetch_max(time_ms, Ordering::AcqRel) && !self.leads(leader) {
@@ -118,7 +119,7 @@ impl Recorded {
     }
 }
 
-/// Proposes ticks while this replica leads and its map has deadlines. Never returns.
+/// Proposes ticks, which expire keys, while this replica leads and any key has a TTL. Never returns.
 pub(crate) async fn tick(leadership: Leadership, batcher: Batcher) {
     let applied = leadership.applied.clone();
     let mut earliest = Instant::now();

@@ -10,7 +10,7 @@ pub const PROPOSALS_QUEUED_MAX: usize = 16_384;
 pub const PROPOSAL_BYTES_QUEUED_MAX: usize = 256 << 20;
 /// Maximum number of entries that one group has in flight in Raft.
 pub const PROPOSALS_IN_FLIGHT_MAX: usize = 2;
-/// Maximum number of keys that one entry evicts. Removing them takes some milliseconds.
+/// Maximum number of keys that one log entry evicts. Removing them takes a few milliseconds.
 pub const EVICTED_PER_ENTRY_MAX: usize = 2048;
 /// Minimum number of keys sampled to select eviction victims.
 pub const EVICTION_SAMPLE: usize = 64;
@@ -49,7 +49,7 @@ pub const SMALL_QUEUE_DIVISOR: usize = 10;
 /// Keys that are probably locks are exempt from eviction while they use at most the total bytes divided by
 /// this number.
 pub const LOCK_EXEMPTION_DIVISOR: u64 = 10;
-/// Maximum number of scheduler yields for which an entry waits while commands keep arriving.
+/// Maximum number of times that the batcher yields to collect more commands for one log entry.
 pub const GROUP_COMMIT_YIELDS_MAX: usize = 4;
 /// With at least this many proposals in flight on a node, new ones wait for the next group commit.
 pub const GROUP_COMMIT_PROPOSALS_MIN: usize = 8;
@@ -57,7 +57,8 @@ pub const GROUP_COMMIT_PROPOSALS_MIN: usize = 8;
 pub const GROUP_COMMIT_WAIT_MAX: Duration = Duration::from_millis(5);
 /// The percentage of a group commit round's clients that the next round waits for.
 pub const GROUP_COMMIT_RETURNING_PERCENT: usize = 80;
-/// How long a group commit round waits for returning clients. Timer granularity adds up to a millisecond.
+/// How long a group commit round waits for the previous round's clients to write again. Timer granularity
+/// adds up to a millisecond.
 pub const GROUP_COMMIT_LINGER_MAX: Duration = Duration::from_micros(500);
 /// A group with this many queued bytes skips the group commit wait, since they justify an entry of their own.
 pub const GROUP_COMMIT_BYTES_MAX: usize = 256 << 10;
@@ -109,7 +110,7 @@ pub const SNAPSHOT_INSTALL_TIMEOUT: Duration = Duration::from_secs(120);
 pub const APPENDS_QUEUED_MAX: usize = 1024;
 /// How often a new leader checks whether it still leads, while it waits for its first entry to be applied.
 pub const LEADERSHIP_POLL: Duration = Duration::from_millis(50);
-/// Longest pause between two ticks of a group that holds deadlines. An expiry is noticed at most this late.
+/// Longest pause between two ticks of a group whose keys have TTLs. An expiry is noticed at most this late.
 pub const TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// Shortest pause between two ticks of a group. It applies while expired keys are left to remove.
 pub const TICK_PAUSE_MIN: Duration = Duration::from_millis(1);
@@ -129,17 +130,17 @@ pub const SNAPSHOT_REQUEST_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of committed entries that a replica may still have to apply, or a learner to receive, and
 /// count as caught up.
 pub const CAUGHT_UP_LAG: u64 = 100;
-/// Measured suspends shorter than this, in ms, are ignored: they may be the time between two clock readings.
-/// The value is far below the margin of the lease.
+/// System suspends measured as shorter than this, in ms, are ignored: they may be just the time between two
+/// clock readings. The value is far below the lease's safety margin.
 pub const SUSPEND_TOLERANCE_MS: u64 = 20;
 /// How long after the last lease read a leader keeps requesting leases. During that time, failover must wait
 /// for the lease to expire.
 pub const LEASE_DEMAND_DURATION: Duration = Duration::from_secs(2);
-/// Delay between the fast failover polls of successive voters.
+/// Delay between the pre-vote rounds of successive voters in a fast failover.
 pub const FAILOVER_STAGGER: Duration = Duration::from_millis(2);
-/// Initial delay before a voter repeats its failover poll. It doubles up to [`FAILOVER_RETRY_MAX`].
+/// Initial delay before a voter repeats its failover pre-vote. It doubles up to [`FAILOVER_RETRY_MAX`].
 pub const FAILOVER_RETRY_MIN: Duration = Duration::from_millis(3);
-/// Maximum delay before a voter repeats its failover poll.
+/// Maximum delay before a voter repeats its failover pre-vote.
 pub const FAILOVER_RETRY_MAX: Duration = Duration::from_millis(100);
 /// Returns the timeout of the first campaign after a leader failure, after which voters poll again. It
 /// depends on the minimum election timeout, given in ms, and doubles with each further term.
@@ -171,5 +172,5 @@ pub const RECOVERY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub const RECOVERY_POLL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Total size of the change buffers of all groups on a node, in bytes.
 pub const CHANGE_BUFFER_BYTES_MAX: usize = 8 << 20;
-/// Maximum number of changes in one page.
+/// Maximum number of changes in one page of the change feed.
 pub const CHANGES_PAGE_MAX: usize = 1024;

@@ -16,10 +16,10 @@ use crate::election::leadership::Leadership;
 use crate::limits::LEADERSHIP_POLL;
 use crate::propose::{Batch, Batcher};
 
-/// The repairs of one node. They are stored in its identity file.
+/// The manual repairs recorded for one node. They are stored in its identity file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ManualRepairs {
-    /// The commands in the log that are not applied.
+    /// The logged commands that are skipped instead of applied.
     pub skipped_commands: Vec<SkippedCommand>,
     /// The keys that are deleted if their values are invalid.
     pub removed_keys: Vec<RemovedKey>,
@@ -32,7 +32,7 @@ pub struct SkippedCommand(#[serde(with = "as_text")] pub CommandAddress);
 /// A key that is deleted if its value is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemovedKey {
-    /// Identifies the key.
+    /// The address of the key to delete.
     #[serde(with = "as_text")]
     pub address: KeyAddress,
     /// The replica's last log index at the time of the repair. Any later snapshot was validated, so it completes the repair.

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use crate::limits::{CAUGHT_UP_LAG, LEARNER_POLL, LEARNER_SILENT_MAX, TRANSFER_POLL, VOTER_ACKED_WITHIN};
 use crate::{Group, GroupDeps, ReadIndexError};
 
-/// The reason why a change was not made.
+/// The reason why a membership change or leadership transfer failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
     /// This node does not lead the group; nothing was proposed.
@@ -35,10 +35,10 @@ pub enum ChangeError {
     /// The node is not the kind of member that the change needs. Nothing was proposed.
     #[error("{0}")]
     NotAMember(String),
-    /// The change timed out. It may still complete.
+    /// The membership change or leadership transfer timed out. It may still complete.
     #[error("{0}")]
     TimedOut(String),
-    /// The change may have been made, completely or in part. Making it again completes it.
+    /// The membership change may have been applied, fully or in part. A retry completes it.
     #[error("{0}")]
     Unknown(String),
 }
@@ -123,7 +123,7 @@ impl Group {
         let healthy = self.healthy_voters(&metrics, VOTER_ACKED_WITHIN).len() + promoted;
         if healthy < majority(&voters) {
             return Err(ChangeError::WouldLoseQuorum(format!(
-                "with node {node}, group {} would have {} voters, {healthy} of them healthy, and needs {}",
+                "with node {node}, group {} would have {} voters, {healthy} of them healthy, and needs {} for a quorum",
                 self.id,
                 voters.len(),
                 majority(&voters),
@@ -212,7 +212,7 @@ impl Group {
         }
         if healthy_remaining < majority(&remaining) {
             return Err(ChangeError::WouldLoseQuorum(format!(
-                "without node {node}, group {} would have {} voters, {healthy_remaining} of them healthy, and needs {}",
+                "without node {node}, group {} would have {} voters, {healthy_remaining} of them healthy, and needs {} for a quorum",
                 self.id,
                 remaining.len(),
                 majority(&remaining),
@@ -235,7 +235,7 @@ impl Group {
         self.await_ack(node).await?;
         let paused = tokio::time::timeout_at(deadline, self.batcher.async_writes.pause()).await;
         let _paused = paused
-            .map_err(|_| ChangeError::TimedOut(format!("group {} still has writes to commit", self.id)))?;
+            .map_err(|_| ChangeError::TimedOut(format!("group {} timed out committing writes", self.id)))?;
         self.raft.trigger().transfer_leader(node).await.map_err(|e| ChangeError::Unknown(e.to_string()))?;
         while Instant::now() < deadline {
             if self.leader() == Some(node) && self.leadership.progress.leader() == Some(node) {

@@ -9,7 +9,7 @@ use quorate_state::map::{CopiedKey, SlotSet, TtlMap};
 
 use crate::Group;
 
-/// Slots that are being copied. While this exists, the replica tracks their dirty keys.
+/// The source side of a slot migration. While it exists, the replica tracks dirty keys.
 pub struct MigrationSource {
     replica: Arc<Group>,
     slots: SlotSet,
@@ -24,14 +24,14 @@ pub struct ReleasedSlots {
     pub epoch: u64,
     /// The source group's version.
     pub version: u64,
-    /// The slots from which keys were removed, each with the largest version among these.
+    /// The slots from which keys were removed, each with the largest version of its removed keys.
     pub removed: Vec<(Slot, u64)>,
     /// The invalidations in these slots whose entries may still be stored.
     pub invalidated: Vec<ImportInvalidations>,
 }
 
 impl MigrationSource {
-    /// Starts tracking the first of these slots, up to a total size of `bytes`.
+    /// Starts tracking dirty keys in the first slots of `slots`, up to a total size of `bytes`.
     pub fn begin(replica: &Arc<Group>, slots: &SlotSet, bytes: u64) -> Self {
         let mut map = replica.map.write();
         let slots = map.migration_source().first_slots(slots, bytes);

@@ -177,7 +177,7 @@ impl Group {
     }
 }
 
-/// openraft's first metrics say term 0, as if the stored vote were forgotten.
+/// Waits until openraft's metrics show the stored vote; at first they report term 0.
 async fn await_stored_vote(raft: &Raft, vote: Option<Vote>) -> anyhow::Result<()> {
     let term = vote.map_or(0, |vote| vote.leader_id.term);
     let started = raft.wait(None);

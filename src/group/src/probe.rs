@@ -15,11 +15,11 @@ use crate::{Group, GroupMetrics};
 /// The role that a replica itself thinks it has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
-    /// The replica has no vote.
+    /// The replica is a learner (a non-voting member).
     Learner,
-    /// The replica has a vote, and neither leads nor wants to.
+    /// The replica is a voter that is neither the leader nor a candidate.
     Follower,
-    /// The replica wants to lead.
+    /// The replica is campaigning to become the leader.
     Candidate,
     /// The replica leads.
     Leader,
@@ -27,14 +27,14 @@ pub enum Role {
     Stopping,
 }
 
-/// A vote, or the leadership it became.
+/// A replica's Raft vote, which identifies a leadership once a quorum has granted it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct VoteProbe {
     /// The term.
     pub term: u64,
     /// The node that got the vote.
     pub node: NodeId,
-    /// Whether a quorum granted it.
+    /// Whether a quorum granted the vote.
     pub committed: bool,
 }
 
@@ -43,7 +43,7 @@ pub struct VoteProbe {
 pub struct MembersProbe {
     /// The entry that set the configuration, or `None` if no entry has yet.
     pub set_by: Option<EntryId>,
-    /// The voters: two sets of them while they change.
+    /// The voters: one set, or two during joint consensus.
     pub voters: Vec<BTreeSet<NodeId>>,
     /// The members without a vote.
     pub learners: BTreeSet<NodeId>,

@@ -68,7 +68,7 @@ impl Group {
         self.leadership.with_metrics(|metrics| self.live_leader(metrics))
     }
 
-    /// Returns the numbers of commands in the entries that this replica proposed.
+    /// Returns a histogram of the number of commands per log entry that this replica proposed.
     pub fn entry_sizes(&self) -> &Histogram {
         self.batcher.sizes()
     }
@@ -94,7 +94,8 @@ impl Group {
 
     /// Waits until this replica knows a leader other than `other`. Never returns if the group has stopped.
     pub async fn await_other_leader(&self, other: Option<NodeId>) {
-        // The same source as that of `last_leader`: openraft's other metrics still name a leader whose core has failed.
+        // Use the same metrics as `last_leader`: openraft's other metrics still name a leader whose core has
+        // failed.
         let mut raft_state = self.raft.metrics();
         loop {
             let leader = led_by(&raft_state.borrow_watched());
@@ -222,7 +223,7 @@ impl Group {
         let metrics = self.metrics();
         let log = self.log.group_stats(self.id);
         let (applied, frozen, time_ms, stats) = {
-            // The index is published under the map's lock, so it belongs to what is read here.
+            // The applied index is published under the map's lock, so it matches the state read here.
             let map = self.map.read();
             (self.leadership.progress.index(), digest.then(|| map.freeze()), map.time_ms(), map.stats())
         };

@@ -17,7 +17,7 @@ use crate::problem::bad_request;
 
 const DETAIL_CHARS_MAX: usize = 200;
 
-/// A body that declares more than `bytes_max` is rejected without being read.
+/// Reads a request body. One that declares more than `bytes_max` is rejected unread.
 pub(crate) async fn read(body: Body, bytes_max: usize, deadline: Instant) -> Result<Bytes> {
     if body.size_hint().lower() > bytes_max as u64 {
         return Err(too_large(bytes_max));

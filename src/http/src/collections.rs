@@ -47,7 +47,7 @@ impl Serialize for CollectionView<'_> {
                 for (score, member) in set.iter() {
                     match score.is_finite() {
                         true => members.serialize_element(&(self.string(member), score))?,
-                        // JSON has no infinite numbers.
+                        // JSON cannot represent infinity, so an infinite score is written as a string.
                         false => members.serialize_element(&(self.string(member), score.to_string()))?,
                     }
                 }

@@ -12,12 +12,12 @@ use quorate_state::command::{Command, Condition, Delete};
 use quorate_state::map::ValuePart;
 use tokio::time::Instant;
 
-use crate::fields::WriteOperation;
 use crate::handlers::locks;
 use crate::middleware::auth;
 use crate::problem::{ApiResult, bad_request};
 use crate::query::Query;
 use crate::response::{NamespacedKey, ResponseMeta};
+use crate::write_request::WriteOperation;
 use crate::{AppState, etag, path, request_options, response};
 
 /// The header that requests a redirect to the leader instead of forwarding.
@@ -45,7 +45,7 @@ pub(crate) enum ReadOutcome {
 }
 
 impl KeyRequest {
-    /// Also authorises the caller. `known` lists the query parameters allowed besides `timeout`.
+    /// Parses and authorises a key request. `known` lists query parameters allowed besides `timeout`.
     pub(crate) fn parse(node: &Node, parts: &Parts, known: &[&str]) -> Result<Self> {
         let query = Query::parse(parts.uri.query(), &[&["timeout"], known].concat())?;
         let deadline = query.deadline()?;
@@ -150,7 +150,7 @@ pub(crate) async fn read_key(app: &AppState, parts: &Parts) -> Result<ReadOutcom
             app.node.read_or_fill(read, fill, request.deadline + wait).await?
         }
     };
-    // All uncached values have the same version, so it cannot validate the client's copy.
+    // All uncached values share one version, so an ETag cannot validate the client's copy.
     let known = known.filter(|_| found.entry.is_some());
     loaded.complete(&mut found);
     match &found.entry {

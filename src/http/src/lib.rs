@@ -17,7 +17,6 @@ mod body;
 mod collections;
 mod console;
 mod etag;
-mod fields;
 mod handlers;
 mod key_request;
 pub mod limits;
@@ -33,6 +32,7 @@ mod response;
 mod simulation;
 mod ttl;
 mod value;
+mod write_request;
 
 use std::sync::Arc;
 
@@ -78,7 +78,8 @@ impl AppState {
     }
 }
 
-/// Keys come from the undecoded path. An empty key is routed so that its handler can reject it.
+/// Builds the API router. Keys come from the undecoded path. An empty key is routed so that its handler can
+/// reject it.
 fn router(app: AppState) -> Router {
     let routes = routes();
     let guarded = match app.node.authenticator().is_enabled() {

@@ -45,7 +45,7 @@ fn namespace_of(text: &str) -> Result<String> {
     })
 }
 
-/// Returns `None` if a `%` is not followed by two hexadecimal digits. A `+` stays a `+`.
+/// Percent-decodes text, leaving `+` as is. Returns `None` if a `%` lacks two hex digits.
 pub(crate) fn decode(text: &str) -> Option<Vec<u8>> {
     let mut decoded = Vec::with_capacity(text.len());
     let mut bytes = text.bytes();

@@ -38,7 +38,7 @@ pub(crate) struct Problem<'a> {
     /// Whether the write may have taken effect. Absent for reads.
     #[serde(skip_serializing_if = "Option::is_none")]
     outcome: Option<Outcome>,
-    /// The group concerned.
+    /// The Raft group to which the error relates.
     #[serde(skip_serializing_if = "Option::is_none")]
     group: Option<GroupId>,
     /// The group's leader, or `null` if none is known. Present only if the error may be related to the

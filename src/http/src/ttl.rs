@@ -44,7 +44,7 @@ pub(crate) fn from_query(text: &str) -> Result<Expiry> {
     checked(ms).map(Expiry::JitteredMs)
 }
 
-/// An invalid `max-age` is rejected: ignoring it would store the entry without an expiry.
+/// Parses `max-age`. An invalid one is an error: ignoring it would store the entry with no expiry.
 pub(crate) fn from_cache_control(headers: &HeaderMap) -> Result<Option<Expiry>> {
     for value in headers.get_all(header::CACHE_CONTROL) {
         for directive in String::from_utf8_lossy(value.as_bytes()).split(',') {

@@ -75,7 +75,7 @@ pub(crate) enum ValueView<'a> {
     /// A JSON string.
     #[serde(rename = "value")]
     Text(&'a str),
-    /// Any other JSON.
+    /// A JSON value other than a string.
     #[serde(rename = "value")]
     Json(&'a RawValue),
     /// Bytes in base64.

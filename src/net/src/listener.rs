@@ -13,7 +13,7 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 /// cannot keep it open.
 const LAST_CLIENTS_MAX: usize = 4096;
 
-/// Waits for the next connection. `protocol` is its name in the log.
+/// Waits for the next connection. `protocol` names the listener in log messages.
 pub async fn accept(listener: &TcpListener, protocol: &'static str) -> TcpStream {
     // The warning is logged once per call, because a call retries many times a second.
     let mut warned = false;

@@ -104,7 +104,10 @@ impl Node {
     /// Executes one write on the leader of the key's group.
     pub async fn write(&self, command: Command, deadline: Instant) -> Result<WriteOk> {
         let written = self.write_many(&[command], deadline).await;
-        written.into_iter().next().unwrap_or_else(|| Err(Error::not_applied(ErrorKind::Internal, "no reply")))
+        written
+            .into_iter()
+            .next()
+            .unwrap_or_else(|| Err(Error::not_applied(ErrorKind::Internal, "the write returned no result")))
     }
 
     /// Executes independent writes. Writes to the same group are sent as one batch, in order.
@@ -138,7 +141,10 @@ impl Node {
     /// Executes one read.
     pub async fn read(&self, read: Read, deadline: Instant) -> Result<ReadOk> {
         let found = self.read_many(vec![read], deadline).await;
-        found.into_iter().next().unwrap_or_else(|| Err(Error::of_read(ErrorKind::Internal, "no result")))
+        found
+            .into_iter()
+            .next()
+            .unwrap_or_else(|| Err(Error::of_read(ErrorKind::Internal, "the read returned no result")))
     }
 
     /// Executes independent reads, batched by group.
@@ -146,7 +152,8 @@ impl Node {
         self.read_at_least(reads, usize::MAX, deadline).await
     }
 
-    /// Executes the reads of a pipeline. To limit its memory, those after the first `required` may fail with `too-large`.
+    /// Executes the reads of a pipeline. To limit memory use, reads after the first `required` may fail with
+    /// `too-large`.
     pub async fn read_at_least(
         &self,
         reads: Vec<Read>,
@@ -348,7 +355,7 @@ impl Node {
         sources.iter().fold(own, |text, collect| text + &collect())
     }
 
-    /// Returns the reports on the state of this node and of the cluster.
+    /// Returns the component that reports the state of this node and of the cluster.
     pub fn status(&self) -> &Status {
         &self.inner.cluster.status
     }
@@ -368,17 +375,17 @@ impl Node {
         &self.inner.cluster.scripts
     }
 
-    /// Returns the part that forms a new cluster.
+    /// Returns the component that bootstraps or joins a cluster.
     pub fn bootstrap(&self) -> &Arc<Bootstrap> {
         &self.inner.cluster.bootstrap
     }
 
-    /// Returns the part that changes members, replicas and leaders.
+    /// Returns the component that changes cluster members, replicas and leaders.
     pub fn membership(&self) -> &Arc<Membership> {
         &self.inner.cluster.membership
     }
 
-    /// Returns the part that migrates slots, and adds and removes groups.
+    /// Returns the component that migrates slots, and adds and removes groups.
     pub fn migration(&self) -> &Arc<Migration> {
         &self.inner.cluster.migration
     }
@@ -393,7 +400,7 @@ impl Node {
         &self.inner.cluster.operations
     }
 
-    /// Returns the part that takes and schedules backups.
+    /// Returns the component that takes and schedules backups.
     pub fn backups(&self) -> &Arc<Backups> {
         &self.inner.cluster.backups
     }
@@ -428,7 +435,7 @@ impl Node {
 pub struct CompletedRequest {
     /// The protocol of the request.
     pub protocol: Protocol,
-    /// The name of the operation in that protocol.
+    /// The name of the operation in the request's protocol.
     pub operation: &'static str,
     /// How long the request took.
     pub elapsed: Duration,

@@ -15,9 +15,9 @@ use crate::{Node, WriteOk};
 /// Identifies a request across retries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IdempotencyKey {
-    /// The caller's identity, which scopes the key.
+    /// The caller's identity, which scopes the idempotency key.
     pub caller: String,
-    /// The key chosen by the caller.
+    /// The idempotency key chosen by the caller.
     pub name: Vec<u8>,
 }
 

@@ -14,7 +14,7 @@ pub const NAMESPACES_MAX: usize = 10_000;
 pub const NAMESPACE_NAME_BYTES_MAX: usize = 64;
 /// How long readers fetch a key concurrently after its origin has forbidden caching it, in ms.
 pub const UNCACHEABLE_MS: u64 = 1000;
-/// How long a fetched value may take to be written.
+/// Timeout for storing a value that read-through has fetched from the origin.
 pub const LOAD_WRITE_WITHIN: Duration = Duration::from_secs(5);
 /// Maximum number of concurrent read-through fetches per namespace on one node. Further ones wait.
 pub const CONCURRENT_LOADS_MAX: usize = 64;
@@ -28,7 +28,7 @@ pub const ORIGIN_BACKOFF_MAX: Duration = Duration::from_secs(30);
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 /// How long a node waits for its peers to accept a published message.
 pub const BROADCAST_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a remote leader keeps a blocked client before the client's node repeats the request.
+/// How long a remote leader waits for a blocked client before the client's node repeats the request.
 pub const REMOTE_BLOCK_MAX: Duration = Duration::from_secs(5);
 /// Maximum number of commands of one transaction that wait for `EXEC`.
 pub const RESP_QUEUED_COMMANDS_MAX: usize = 10_000;
@@ -63,8 +63,7 @@ pub const CONSISTENT_READ_ATTEMPTS_MAX: usize = 3;
 pub const READ_ATTEMPT_MAX: Duration = Duration::from_secs(1);
 /// Maximum rounds of group queries for one scan page. The keys may be anywhere, and few may match the prefix.
 pub const SCAN_ROUNDS_MAX: usize = 32;
-/// Factor by which the number of slots searched for a page of a scan grows, if the previous ones did not fill
-/// it.
+/// Factor by which a scan widens its slot range when the slots so far did not fill the page.
 pub const SCAN_WIDENING: usize = 4;
 /// Maximum number of groups queried in parallel for one scan page. With more, the page covers only some of
 /// the slots.
@@ -105,7 +104,7 @@ pub const OPERATION_ABANDONED: Duration = Duration::from_secs(60);
 pub const OPERATOR_SILENT_MAX: Duration = Duration::from_secs(5);
 /// The length of a period in the history that nodes keep for charts.
 pub const HISTORY_PERIOD: Duration = Duration::from_secs(10);
-/// The number of these periods that a node remembers: an hour.
+/// The number of metrics history periods that a node keeps, which add up to one hour.
 pub const HISTORY_PERIODS: usize = 360;
 /// How often a node compares the actual state of the cluster with the intended one.
 pub const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
@@ -127,25 +126,24 @@ pub const MEMORY_RELEASE_BYTES_MIN: u64 = 8 << 20;
 /// A node releases freed memory to the OS once it reaches the memory in use divided by this number, clamped
 /// to `MEMORY_RELEASE_BYTES_MIN` and `MEMORY_RELEASE_BYTES_MAX`.
 pub const MEMORY_RELEASE_DIVISOR: u64 = 8;
-/// Freed memory, in bytes, that a node returns to the system in any case. Allocations wait meanwhile, for
-/// some milliseconds with this amount.
+/// Freed memory, in bytes, at which a node always releases it to the OS. Releasing this much blocks
+/// allocations for a few milliseconds.
 pub const MEMORY_RELEASE_BYTES_MAX: u64 = 64 << 20;
-/// Maximum log that a group with a large snapshot collects before the next one, as a multiple of
-/// `snapshot-log`.
+/// Maximum log size between snapshots of a large group, as a multiple of `snapshot-log`.
 pub const SNAPSHOT_LOG_TIMES_MAX: u64 = 4;
-/// Maximum number of groups of a node that may each have a whole `snapshot-log`. If there are more, they
-/// share what this many would have.
+/// Maximum number of groups on a node that each get the full `snapshot-log` budget. More groups share the
+/// total budget of this many.
 pub const SNAPSHOT_GROUPS_FULL: usize = 32;
 /// Number of changes after which a group takes a snapshot, however little log they take.
 /// [`SNAPSHOT_CHANGES_DIVISOR`] raises it for large groups.
 pub const SNAPSHOT_CHANGES: u64 = 500_000;
-/// A group may have as many changes before a snapshot as it holds entries, divided by this number, if that is
-/// more than [`SNAPSHOT_CHANGES`].
+/// A group takes a snapshot once its changes reach its key count divided by this number, if that is more than
+/// [`SNAPSHOT_CHANGES`].
 pub const SNAPSHOT_CHANGES_DIVISOR: u64 = 4;
 /// Maximum log that is kept for a follower while it receives a snapshot, as a multiple of the log that makes
 /// the next snapshot due.
 pub const SNAPSHOT_PINNED_LOG_FACTOR_MAX: u64 = 4;
-/// A node is being filled while its maps grow by this many bytes in a [`SNAPSHOT_CHECK_INTERVAL`].
+/// Map growth in bytes per [`SNAPSHOT_CHECK_INTERVAL`] at which a node counts as bulk-loading.
 pub const FILLING_BYTES_MIN: u64 = 8 << 20;
 /// A snapshot is not replaced for its age alone while the new log is smaller than the snapshot divided by
 /// this number.
@@ -157,7 +155,7 @@ pub const SNAPSHOT_RETRY_MAX: Duration = Duration::from_secs(60);
 pub const SNAPSHOT_STAGGER_STEPS: u32 = 16;
 /// Delay before a node repeats its request for a peer's snapshot.
 pub const REPAIR_RETRY: Duration = Duration::from_millis(500);
-/// Longest time a peer may take to send a snapshot for a repair. It gives up much earlier if no chunk arrives.
+/// Timeout for receiving a peer's snapshot for a repair. The transfer fails much earlier if no chunk arrives.
 pub const REPAIR_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How often a starting node logs its progress.
 pub const START_REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -168,7 +166,7 @@ pub const PEER_DISKS_INTERVAL: Duration = Duration::from_millis(500);
 /// Free space, in segments of the log, below which writes of clients are refused. Raft's own entries,
 /// snapshots and purges still need this space.
 pub const DISK_RESERVE_SEGMENTS: u64 = 2;
-/// Free space, in segments of the log, from which a full disk no longer counts as full.
+/// Free space, in log segments, at which a full disk accepts client writes again.
 pub const DISK_RESUME_SEGMENTS: u64 = 3;
 /// Maximum consecutive attempts to transfer one group's leadership away from a node with a full disk.
 pub const DISK_FULL_TRANSFERS_MAX: u32 = 5;
@@ -188,9 +186,9 @@ pub const WRITE_BATCH_REPLY_BYTES_MAX: usize = 32 << 20;
 pub const MEMORY_RESERVE_DIVISOR: u64 = 16;
 /// A leader measures the node's memory again as soon as one of its groups has grown by this many bytes.
 pub const MEMORY_REMEASURE_BYTES: u64 = 1 << 20;
-/// Longest time for which a local read waits for the first confirmation of its replica.
+/// How long a local read waits for a refresh when its replica's staleness is still unknown.
 pub const FIRST_REFRESH_MAX: Duration = Duration::from_millis(200);
-/// How often a node that holds no replica of the meta group yet checks for one.
+/// How often a node without a replica of the meta group checks whether one has been opened.
 pub const META_POLL: Duration = Duration::from_millis(20);
 /// How long the removal of a node waits until the leader of the meta group has removed it from that group.
 pub const META_REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -220,13 +218,14 @@ pub fn client_memory_default(memory_max: u64, value_bytes_max: usize) -> u64 {
     let for_values = CLIENT_MEMORY_VALUES_MIN * value_bytes_max as u64;
     (memory_max / CLIENT_MEMORY_DIVISOR).max(CLIENT_MEMORY_BYTES_MIN).max(for_values)
 }
-/// Maximum number of changes queued for a watcher. With more, it re-reads them from the change buffer.
+/// Maximum number of changes queued for a watcher. After an overflow, the watcher re-reads them from the
+/// change buffer.
 pub const WATCHER_QUEUE_MAX: usize = 4096;
-/// Maximum number of entries that are read for a watcher at once.
+/// Maximum number of values read in one batch for a watcher that requested values.
 pub const WATCHER_ENTRIES_AT_ONCE: usize = 16;
 /// How often a node confirms that its watchers have received every change.
 pub const WATCH_CONFIRMED_EVERY: Duration = Duration::from_secs(1);
-/// Timeout of that confirmation, during which watchers receive no new changes.
+/// Timeout for confirming that watchers have every change. They receive no new changes meanwhile.
 pub const WATCH_CONFIRMED_WITHIN: Duration = Duration::from_millis(250);
 /// Default interval of progress notifications to an idle watcher.
 pub const WATCH_PROGRESS_DEFAULT: Duration = Duration::from_secs(10);
@@ -238,13 +237,13 @@ pub const REBALANCE_IDLE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long leader balancing pauses after a failed leadership transfer. On a busy machine a transfer may time
 /// out, and its group is unavailable meanwhile.
 pub const LEADERS_PAUSE: Duration = Duration::from_secs(5);
-/// How long the replicas of a group stay after the move of one has failed.
+/// How long the rebalancer leaves a group's replicas in place after a failed replica move.
 pub const REBALANCE_PAUSE: Duration = Duration::from_secs(30);
 /// Groups with fewer operations than this in a [`HISTORY_PERIOD`], on average, count as equally busy.
 pub const BUSY_OPERATIONS: u64 = 10_000;
 /// Groups with fewer bytes than this, on average, count as equally large.
 pub const LARGE_BYTES: u64 = 256 << 20;
-/// Maximum number of moves of replicas that a plan shows.
+/// Maximum number of replica moves shown in a rebalancing plan.
 pub const PLANNED_MOVES_MAX: usize = 64;
 /// Maximum number of leaderships that move at once.
 pub const LEADERS_MOVED_MAX: usize = 32;
@@ -257,8 +256,8 @@ pub const SETTLED_AFTER_MAX: Duration = Duration::from_secs(300);
 pub const FLAP_WINDOW: Duration = Duration::from_secs(600);
 /// Maximum number of groups that one request adds.
 pub const GROUPS_ADDED_MAX: u32 = 64;
-/// Bytes migrated in one step, or one slot if that is larger. The destination must store them before it may
-/// evict them.
+/// Bytes migrated in one step, or one slot if that is larger. The destination group must store all of a
+/// step's keys before it may evict any.
 pub const MIGRATION_STEP_BYTES: u64 = 8 << 20;
 /// Returns the bytes migrated in one step while there are no client writes, for a node with this
 /// `memory-max`. Each step costs about ten sequential entries.
@@ -268,8 +267,8 @@ pub fn migration_idle_step_bytes(memory_max: u64) -> u64 {
 }
 /// Approximate bytes of keys that one log entry copies to the destination group.
 pub const MIGRATION_CHUNK_BYTES: usize = 512 << 10;
-/// The migration chunk size while there are no client writes. Such a chunk fills an entry, so it is not
-/// copied again to share one.
+/// The migration chunk size while there are no client writes. Such a chunk fills a log entry, so it is not
+/// copied again to be batched with other commands.
 pub const MIGRATION_IDLE_CHUNK_BYTES: usize = quorate_base::limits::BATCH_BYTES_TARGET / 4 * 5;
 /// Number of migration chunks in flight.
 pub const MIGRATION_CHUNKS_IN_FLIGHT: usize = 5;
@@ -293,15 +292,15 @@ pub const MIGRATION_RETRY_PAUSE: Duration = Duration::from_millis(200);
 pub const CONCURRENT_BACKUPS_MAX: usize = 4;
 /// How long a node keeps a backup checkpoint that is no longer being read.
 pub const CHECKPOINT_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long another node may take for a page of a backup.
+/// Timeout for fetching one backup page from another node.
 pub const BACKUP_PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of backup pages that are read ahead of the client.
 pub const BACKUP_PAGES_AHEAD: usize = 4;
 /// Shortest time between two scheduled backups.
 pub const BACKUP_EVERY_MIN: Duration = Duration::from_secs(10);
-/// Longest time between two scheduled backups, and for which they are kept.
+/// Maximum interval between scheduled backups, and maximum retention period.
 pub const BACKUP_TIME_MAX: Duration = Duration::from_secs(100 * 366 * 86_400);
-/// How often it is checked whether a scheduled backup is due.
+/// How often a node checks whether a scheduled backup is due.
 pub const BACKUP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause after a scheduled backup that failed.
 pub const BACKUP_RETRY_PAUSE: Duration = Duration::from_secs(60);

@@ -34,11 +34,11 @@ struct LockValue {
 /// The state of an acquired lock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LockInfo {
-    /// The current owner.
+    /// The current owner of the lock.
     pub owner: String,
     /// The fencing token, which increases with each new owner.
     pub fence: u64,
-    /// The remaining TTL in ms.
+    /// The lock's remaining TTL in ms.
     pub expires_in_ms: u64,
     version: u64,
 }
@@ -60,9 +60,9 @@ pub struct LockAcquisition {
     /// The requesting owner. If it already has the lock, the TTL is extended and the fencing token stays the
     /// same.
     pub owner: String,
-    /// The TTL in ms.
+    /// The lock's TTL in ms.
     pub ttl_ms: u64,
-    /// How long to wait while another owner has the lock.
+    /// The time until which to wait while another owner has the lock.
     pub wait_until: Instant,
 }
 
@@ -199,7 +199,7 @@ impl Node {
         let read = Read::new(key.clone(), Consistency::Linearizable, ValuePart::Full);
         // This is an internal read, so it bypasses the hit and miss counters.
         let found = self.inner.requests.read_many(&[read], deadline).await.into_iter().next();
-        let none = || Err(Error::of_read(ErrorKind::Internal, "no result"));
+        let none = || Err(Error::of_read(ErrorKind::Internal, "reading the lock returned no result"));
         let found = found.unwrap_or_else(none).map_err(nothing_written)?;
         let Some(entry) = &found.entry else { return Ok((found, None)) };
         let Ok(LockValue { owner, fence }) = serde_json::from_slice(&entry.value) else {

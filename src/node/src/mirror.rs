@@ -28,12 +28,12 @@ use tokio::time::Instant;
 use crate::limits::{MIRROR_TOMBSTONE_TTL, MIRROR_TRIES_MAX};
 use crate::{Node, Read, ReadOk};
 
-/// The name suffix of the namespace that stores the stamps.
+/// The name suffix of the namespace that stores stamps: the ranks of mirrored changes.
 const STAMPS: &str = ".mirror";
 /// The namespace in which mirrors store their cursors.
 pub const CURSORS: &str = "mirrors";
 
-/// Orders the states of a key for last-write-wins.
+/// The rank that orders a mirrored key's states across clusters, for last-write-wins.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct StateRank {
     /// The group time of the write, in ms. If it replaced a state from another cluster, it is at least one
@@ -50,7 +50,7 @@ pub struct StateRank {
 pub enum MirroredState {
     /// The key has this entry, as of this group time.
     Entry(StateRank, Entry, u64),
-    /// The key was deleted. The source's values up to this version are gone.
+    /// The key was deleted. The source cluster's values up to the given version are obsolete.
     Deleted(StateRank, u64),
     /// The key is absent since an unknown time. The receiver deletes its entry if it came from the source at
     /// or before this version, or has a lower rank.
@@ -69,20 +69,20 @@ pub struct KnownDeletion {
 /// The result of merging states from another cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct MergeCounts {
-    /// States that were applied.
+    /// The number of incoming key states that were applied.
     pub applied: usize,
-    /// States that were ignored because the local state is newer.
+    /// The number of incoming key states that were ignored because the local state is newer.
     pub stale: usize,
 }
 
-/// Records the rank of a state that came from another cluster.
+/// A stamp: the stored last-write-wins rank of a key state that came from another cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct MirrorStamp {
     rank: StateRank,
     change: StampedChange,
 }
 
-/// The change that was made along with a stamp.
+/// The change to a key that was applied along with its mirror stamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum StampedChange {
     Put = 0,
@@ -116,14 +116,14 @@ impl MirrorStamp {
     }
 }
 
-/// The results of reading a key's entry and its stamp.
+/// The results of reading a key's entry and its mirror stamp.
 struct EntryAndStamp<'a> {
     entry: &'a ReadOk,
     stamp: &'a ReadOk,
 }
 
 impl EntryAndStamp<'_> {
-    /// Returns whether both reads saw the same version of the group.
+    /// Returns whether the entry and its stamp were read at the same version of the group.
     fn is_consistent(&self) -> bool {
         (self.entry.group, self.entry.version) == (self.stamp.group, self.stamp.version)
     }
@@ -152,7 +152,7 @@ impl EntryAndStamp<'_> {
         MirrorStamp::read(&self.stamp.entry.as_ref()?.value)
     }
 
-    /// Returns whether the stamp is about the entry.
+    /// Returns whether the mirror stamp was written after the entry, and so describes it.
     fn is_stamped(&self) -> bool {
         let [entry, stamp] =
             [self.entry, self.stamp].map(|found| found.entry.as_ref().map(|entry| entry.version));
@@ -167,7 +167,7 @@ impl EntryAndStamp<'_> {
         }
     }
 
-    /// Returns the rank of a deletion, if it was made here.
+    /// Returns the last-write-wins rank of a deletion, if it originated in this cluster.
     fn deletion(&self, cluster: &Bytes, deleted: Option<KnownDeletion>) -> Option<StateRank> {
         let KnownDeletion { time_ms, version } = deleted?;
         let was_brought = self.stamp().is_some_and(|stamp| stamp.change == StampedChange::Deleted)
@@ -303,8 +303,9 @@ impl Node {
     }
 
     fn own_cluster(&self) -> Result<Bytes> {
-        let id =
-            self.cluster_id().ok_or_else(|| Error::not_applied(ErrorKind::NotReady, "no cluster yet"))?;
+        let id = self.cluster_id().ok_or_else(|| {
+            Error::not_applied(ErrorKind::NotReady, "this node has not joined a cluster yet")
+        })?;
         Ok(id.into())
     }
 
@@ -326,7 +327,7 @@ impl Node {
     }
 }
 
-/// How to handle an incoming state.
+/// How to merge a key's state received from another cluster.
 #[derive(Debug, PartialEq, Eq)]
 enum MergeStep {
     /// The incoming state is newer: apply it with this stamp.
@@ -380,7 +381,7 @@ fn command(
         None => found.entry.entry.as_ref().map(|entry| (entry, found.entry.time_ms)),
     };
     let left_ms = entry.map(|(entry, now_ms)| Some(entry.deadline?.saturating_sub(now_ms).max(1)));
-    // The stamp stays for a while after the key has gone.
+    // The mirror stamp outlives the key for a while, as a tombstone.
     let expiry = match left_ms {
         Some(None) => Expiry::Never,
         left_ms => Expiry::AfterMs(left_ms.flatten().unwrap_or(0) + MIRROR_TOMBSTONE_TTL.as_millis() as u64),
@@ -404,7 +405,7 @@ fn in_namespace(namespace: NamespaceId, key: &Bytes) -> Result<Key> {
 }
 
 fn no_result() -> Error {
-    Error::of_read(ErrorKind::Internal, "no result")
+    Error::of_read(ErrorKind::Internal, "the read returned no result")
 }
 
 fn put_rank(out: &mut Vec<u8>, rank: &StateRank) {
@@ -419,7 +420,7 @@ fn rank(input: &mut Decoder) -> Result<StateRank, DecodeError> {
 
 const FORMAT_VERSION: u8 = 1;
 
-/// Encodes states for another cluster.
+/// Encodes the states of mirrored keys for another cluster.
 pub fn encode_states(states: &[(Bytes, MirroredState)]) -> Vec<u8> {
     let mut out = vec![FORMAT_VERSION];
     for (key, state) in states {

@@ -22,7 +22,7 @@ pub struct JsonCommands {
     pub caller: Caller,
     /// The commands, each with its name first.
     pub commands: Vec<Vec<Bytes>>,
-    /// Whether they are one transaction.
+    /// Whether the commands run as one transaction.
     pub is_transaction: bool,
     /// Whether strings in the replies are base64-encoded.
     pub base64: bool,

@@ -21,7 +21,8 @@ use quorate_common::api_types::SlotRange;
 use quorate_state::map::SlotSet;
 use serde::{Deserialize, Serialize};
 
-/// Slots are rebalanced automatically once two groups differ by more than the fair share divided by this.
+/// Slots are rebalanced automatically once the slot counts of two groups differ by more than the fair share
+/// divided by this number.
 const UNEVEN_SHARE: usize = 4;
 
 /// The owner of each slot. Either all slots have an owner or, by default, none has.
@@ -32,11 +33,11 @@ pub struct SlotTable {
     ranges: Vec<SlotRange>,
 }
 
-/// The reason why ranges are not a slot table.
+/// The reason why a list of slot ranges is not a valid slot table.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SlotTableError {
     /// A range does not begin where the one before it ended, or ends before it begins.
-    #[error("the range {first}-{last} does not continue the table at slot {expected}")]
+    #[error("invalid slot range {first}-{last}: expected an ascending range that starts at slot {expected}")]
     Broken {
         /// First slot of the range.
         first: Slot,
@@ -46,16 +47,16 @@ pub enum SlotTableError {
         expected: Slot,
     },
     /// The ranges end before the last slot or go beyond it.
-    #[error("the ranges cover {0} slots of {SLOTS}")]
+    #[error("the slot ranges contain {0} slots, expected {SLOTS}")]
     Incomplete(u32),
 }
 
-/// The owner of each slot while arcs are redistributed. `None` means that the slot has no owner at the
-/// moment.
+/// The owner of each slot while arcs (contiguous slot ranges) are redistributed. `None` means that the slot
+/// has no owner at the moment.
 struct Arcs(Vec<Option<GroupId>>);
 
 impl Arcs {
-    /// Returns the arcs of one owner, or those without an owner.
+    /// Returns the arcs (contiguous slot ranges) of one owner, or those without an owner.
     fn of(&self, owner: Option<GroupId>) -> Vec<Range<usize>> {
         let mut end = 0;
         let arcs = self.0.chunk_by(|one, next| one == next).map(|arc| {

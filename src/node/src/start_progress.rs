@@ -23,10 +23,10 @@ use crate::limits::START_REPORT_INTERVAL;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StartPhase {
     Begin,
-    /// The node reads its log: the bytes read so far, and all bytes.
+    /// The node is reading its log. Contains the bytes read so far and the total.
     Log(u64, u64),
     Snapshots,
-    /// The groups load their snapshots: the groups loaded so far, and all groups.
+    /// The groups are loading their snapshots. Contains the number loaded so far and the total.
     Groups(usize, usize),
 }
 
@@ -41,7 +41,7 @@ impl fmt::Display for StartPhase {
     }
 }
 
-/// The progress of a starting node. The parts of the node write it, and the HTTP API reads it.
+/// The progress of a starting node, written by its components and read by the HTTP API.
 #[derive(Debug)]
 pub(crate) struct StartProgress {
     state: Mutex<(StartPhase, Instant)>,

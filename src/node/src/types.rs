@@ -13,14 +13,14 @@ use serde::{Deserialize, Serialize};
 /// A read of one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Read {
-    /// The key.
+    /// The key to read.
     pub key: Key,
     /// How fresh the result must be.
     pub consistency: Consistency,
     /// For `Local`: the maximum staleness allowed. If the replica may be staler, the read fails with
     /// `too-stale`.
     pub max_staleness: Option<Duration>,
-    /// The part of the value to return.
+    /// What to read: the whole value, only metadata, a byte range, or a collection command reply.
     pub part: ValuePart,
 }
 
@@ -67,7 +67,7 @@ pub struct WriteOk {
     pub group: GroupId,
     /// The group time at which the write was applied, in ms.
     pub time_ms: u64,
-    /// The reply of the group.
+    /// The reply to the write command.
     pub reply: Reply,
 }
 

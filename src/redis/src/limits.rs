@@ -43,7 +43,7 @@ pub const SCRIPT_TIME_MAX: Duration = Duration::from_secs(3);
 pub const SCRIPT_MEMORY_BYTES_MAX: usize = 128 << 20;
 /// Memory that Lua may keep on a thread between two scripts, in bytes.
 pub const SCRIPT_SPARE_BYTES_MAX: usize = 4 << 20;
-/// Maximum levels of tables in tables, and of calls in calls of the libraries.
+/// Maximum nesting depth of the Lua tables that a script returns as its reply.
 pub const SCRIPT_DEPTH_MAX: usize = 100;
 /// Longest line of `redis.log`, in bytes. The rest is truncated.
 pub const SCRIPT_LOG_BYTES_MAX: usize = 4 << 10;

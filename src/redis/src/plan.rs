@@ -37,10 +37,10 @@ pub struct Context {
 /// checked.
 pub type Planner = fn(&Context, &[Bytes]) -> Result<Plan, Value>;
 
-/// The operations that a command needs.
+/// The execution plan of a Redis command: the store operations that it needs.
 #[derive(Debug)]
 pub enum Plan {
-    /// No operation: this is the reply.
+    /// The command needs no store operation and replies with this value.
     Immediate(Value),
     /// Reads these keys, in order.
     Read {
@@ -48,7 +48,7 @@ pub enum Plan {
         keys: Few<Key>,
         /// The part of each value to read.
         part: ValuePart,
-        /// Builds the reply.
+        /// Builds the command's reply from the results of the reads.
         builder: ReadReplyBuilder,
     },
     /// Applies store commands, in order.
@@ -56,10 +56,10 @@ pub enum Plan {
         /// One or more independent commands, possibly for several groups. Changes that must be atomic form a
         /// single command, such as a `Txn`.
         commands: Few<Command>,
-        /// Builds the reply.
+        /// Builds the command's reply from the results of the writes.
         builder: WriteReplyBuilder,
     },
-    /// Pops from the first non-empty key. If all are empty, the value is the reply.
+    /// Pops from the first non-empty key. If all are empty, replies with the given `Value`.
     Pop(Few<PopPlan>, Value),
     /// A multi-step command, whose steps depend on each other.
     Steps(StepsPlan),
@@ -104,7 +104,7 @@ impl StepsPlan {
             charged = reply.charge(&mut budget);
             charged.map(|()| reply).map_err(Value::err)
         });
-        // A command may ignore the error of a step, but not this one: its result would be incomplete.
+        // A command may ignore a step's error, but an exceeded budget leaves its reply incomplete.
         charged.map_err(Value::err)?;
         let reply = reply?;
         reply.charge(&mut ReplyBudget::default()).map_err(Value::err)?;
@@ -162,7 +162,7 @@ impl<T> ReplyBuilder<T> {
         Self(Box::new(build))
     }
 
-    /// Builds the reply.
+    /// Builds the command's reply from the results of its reads or writes.
     pub fn build(self, context: &Context, results: Few<T>) -> Value {
         (self.0)(context, results)
     }

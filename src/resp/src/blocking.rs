@@ -24,7 +24,7 @@ pub(crate) struct BlockedCommand {
     blocked_at: Instant,
     attempted_at: Instant,
     deadline: Option<Instant>,
-    /// If set, the next attempt is the last, and this is the reply if it finds nothing.
+    /// If set, the next attempt is the last, and sends this reply if it finds no data.
     final_reply: Option<Value>,
 }
 

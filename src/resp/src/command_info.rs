@@ -40,9 +40,9 @@ pub(crate) struct KeySpec {
 /// The `begin_search` step of a key specification: where the keys start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BeginSearch {
-    /// At this argument index. The command name is argument 0.
+    /// The keys start at this argument index. The command name is argument 0.
     Index(i64),
-    /// After this keyword, which is searched for from the given index.
+    /// The keys start after this keyword, which is searched for from the given index.
     Keyword(&'static str, i64),
     Unknown,
 }

@@ -90,7 +90,7 @@ async fn keys(node: &Node, mut scan: Scan, pattern: &Glob) -> Result<Value> {
     }
 }
 
-/// The keys that matched so far.
+/// The keys that have matched a `KEYS` pattern so far.
 #[derive(Debug, Default)]
 struct Matched {
     keys: Vec<Value>,

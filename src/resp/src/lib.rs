@@ -17,14 +17,14 @@
 
 mod acl;
 mod blocking;
-mod clients;
+mod client_registry;
 #[cfg(test)]
 mod command_docs;
 mod command_info;
 mod command_table;
 mod connection;
 mod executor;
-mod json;
+mod json_commands;
 mod keyspace;
 pub mod limits;
 mod listener;
@@ -40,7 +40,7 @@ mod transaction;
 
 use std::sync::Arc;
 
-use clients::Clients;
+use client_registry::Clients;
 pub use command_info::changed_keys;
 use metrics::RespMetrics;
 use pubsub::Broker;

@@ -6,7 +6,8 @@ use quorate_net::limits::FRAME_BYTES_MAX;
 
 /// Shortest time between two warnings that a client spoke another protocol on a port of the Redis protocol.
 pub const RESP_WARNING_INTERVAL: Duration = Duration::from_secs(60);
-/// Maximum number of one connection's commands that are executed as a batch: as many as fit into one entry.
+/// Maximum number of one connection's commands that are executed as a batch: as many as fit into one Raft log
+/// entry.
 pub const RESP_BATCH_COMMANDS_MAX: usize = quorate_base::limits::BATCH_COMMANDS_MAX;
 /// Maximum number of one connection's multi-key writes in a batch. They may wait for each other, and share a
 /// deadline.
@@ -17,8 +18,8 @@ pub const RESP_RUN_WRITE_BYTES_MAX: usize = 8 << 20;
 pub const RESP_BATCH_BYTES_MAX: usize = 4 << 20;
 /// Bytes read from a connection at once.
 pub const RESP_READ_BYTES: usize = 16 << 10;
-/// Maximum read-ahead on a connection before its commands are executed, in bytes. Slightly less than one
-/// entry.
+/// Maximum read-ahead on a connection before its commands are executed, in bytes. Slightly less than one Raft
+/// log entry.
 pub const RESP_READ_AHEAD_BYTES_MAX: usize = quorate_base::limits::BATCH_BYTES_TARGET - RESP_READ_BYTES;
 /// Bytes of values after which a batch of `GET`s releases the map's lock, so that writes can proceed.
 pub const RESP_IN_PLACE_BYTES_MAX: usize = 256 << 10;
@@ -41,7 +42,7 @@ pub const RESP_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 pub const RESP_KEYS_BYTES_MAX: usize = 64 << 20;
 /// Longest `DEBUG SLEEP`.
 pub const RESP_DEBUG_SLEEP_MAX: Duration = Duration::from_secs(60);
-/// Time without data on a connection after which the system checks whether the client is still there.
+/// Idle time after which TCP keepalive probes check whether the client is still connected.
 pub const RESP_KEEPALIVE: Duration = Duration::from_secs(300);
 /// Maximum bytes of the commands of one transaction that wait for `EXEC`.
 pub const RESP_QUEUED_BYTES_MAX: usize = 64 << 20;

@@ -20,7 +20,7 @@ use quorate_redis::protocol::{Value, encode};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use crate::clients::RespClient;
+use crate::client_registry::RespClient;
 use crate::limits::{
     SUBSCRIBER_BYTES_MAX, SUBSCRIBER_MESSAGES_MAX, SUBSCRIBER_OUTPUT_BYTES_MAX, SUBSCRIPTIONS_MAX,
 };
@@ -65,7 +65,7 @@ struct MessagePayload {
     charge: MemoryCharge,
 }
 
-/// A message in a mailbox, with the charge to its recipient.
+/// A queued push message, with the memory charged to its recipient.
 type QueuedMessage = (PushMessage, MemoryCharge);
 
 impl PushMessage {
@@ -108,7 +108,7 @@ pub(crate) struct Mailbox {
     pub(crate) id: u64,
     messages: mpsc::Sender<QueuedMessage>,
     bytes: AtomicUsize,
-    /// Since when messages have been queued without the connection taking any.
+    /// The time since which messages have been queued without the connection dequeuing any.
     stalled_since: Mutex<Option<Instant>>,
     pub(crate) client: Arc<RespClient>,
 }
@@ -146,7 +146,7 @@ impl Mailbox {
 pub(crate) struct Broker {
     topics: Mutex<BTreeMap<Topic, Vec<Arc<Mailbox>>>>,
     next_id: AtomicU64,
-    /// The account for the payloads of queued messages.
+    /// The memory account to which the payloads of queued messages are charged.
     account: Arc<ClientAccount>,
 }
 
@@ -253,7 +253,7 @@ impl Subscriptions {
 
     /// Subscribes. Returns the number of subscriptions of this kind, or `None` if there are too many.
     pub(crate) fn add(&mut self, kind: TopicKind, name: &[u8]) -> Option<usize> {
-        // Copied, because the argument shares the buffer it was read into.
+        // The name is copied, because the argument would keep the whole read buffer alive.
         let topic = (kind, Bytes::copy_from_slice(name));
         if !self.topics.contains(&topic) {
             if self.topics.len() >= SUBSCRIPTIONS_MAX {
@@ -365,7 +365,7 @@ impl StreamedMessage {
         Self { remaining, _message: message, _charge }
     }
 
-    /// Writes the next chunk. Returns the message unless it is complete.
+    /// Writes the next chunk of the message. Returns the remainder, or `None` once it is complete.
     pub(crate) fn write_chunk(mut self, out: &mut BytesMut) -> Option<Self> {
         if self.remaining.len() <= SUBSCRIBER_OUTPUT_BYTES_MAX {
             self.write_remaining(out);

@@ -21,7 +21,7 @@ use quorate_util::{clock, random};
 
 use crate::acl::may_subscribe;
 use crate::blocking::BlockedCommand;
-use crate::clients::RespClient;
+use crate::client_registry::RespClient;
 use crate::command_table::CommandEntry;
 use crate::limits::{RESP_BATCH_COMMANDS_MAX, RESP_QUEUED_BYTES_MAX};
 use crate::pubsub::{Broker, PushMessage, Subscriptions};
@@ -57,7 +57,7 @@ pub(crate) type Watched = Vec<(Key, Condition)>;
 /// The commands between `MULTI` and `EXEC`.
 #[derive(Debug, Default)]
 pub(crate) struct QueuedCommands {
-    /// The commands, with their names.
+    /// The queued commands, each as its name and arguments.
     pub(crate) frames: Vec<Frame>,
     bytes: usize,
     /// Whether a command was rejected, so that `EXEC` will abort.
@@ -87,7 +87,7 @@ impl QueuedCommands {
 /// The state of one connection.
 #[derive(Debug)]
 pub(crate) struct Session {
-    /// The part of the state that other connections can see.
+    /// The part of the session state that other connections can see, as in `CLIENT LIST`.
     pub(crate) client: Arc<RespClient>,
     pub(crate) listener_kind: ListenerKind,
     /// The selected namespace, which Redis clients see as a database.
@@ -125,7 +125,7 @@ pub(crate) struct Session {
     state_charge: MemoryCharge,
     /// The number of watched keys when their memory was last computed, and that memory in bytes.
     watched_size: (usize, usize),
-    /// The same for `executed_ahead`.
+    /// The number of replies in `executed_ahead` when last measured, and their size in bytes.
     executed_size: (usize, usize),
     requires_token: bool,
     value_bytes_max: usize,
@@ -238,7 +238,7 @@ impl Session {
             self.watched_size = (self.watched.len(), bytes);
         }
         let executed = self.executed_ahead.len();
-        // Summing after each of these replies is sent would take quadratic time.
+        // Recomputing the total size after each saved reply is sent would take quadratic time.
         if executed == 0 || executed > self.executed_size.0 {
             self.executed_size.1 = self.executed_ahead.values().map(Value::bytes).sum();
         }
@@ -283,7 +283,8 @@ impl Session {
         self.client.queued.store(queued, Relaxed);
     }
 
-    /// RESP2 cannot tell messages from replies, so a subscriber may send only a few commands.
+    /// Returns whether this is a RESP2 connection with subscriptions. RESP2 cannot distinguish messages from
+    /// replies, so such a client may send only a few commands.
     pub(crate) fn is_resp2_subscriber(&self) -> bool {
         let is_subscribed =
             self.subscriptions.as_ref().is_some_and(|subscriptions| !subscriptions.is_empty());

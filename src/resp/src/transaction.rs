@@ -149,7 +149,8 @@ fn in_context(mut context: Context, frames: &[Frame]) -> Vec<(Context, &Frame)> 
     all
 }
 
-/// `RESTORE` can make the plans far larger than the queue, so the size is checked after each.
+/// Plans all queued commands. `RESTORE` can make the plans far larger than the queue, so their total size is
+/// checked after each command.
 async fn plan_all<'a>(
     queued: &[(Context, &'a Frame)],
 ) -> Result<(Vec<QueuedReply<'a>>, Vec<Command>), Value> {
@@ -187,13 +188,13 @@ fn plan_one<'a>(context: &Context, frame: &'a [Bytes], commands: &mut Vec<Comman
             commands.extend(keys.into_iter().map(|key| Command::Get(Get { key, part: part.clone() })));
             QueuedReply::Read(count, builder)
         }
-        // Its conditions apply to this command only, not to the whole transaction.
+        // This write's conditions must guard only this command, not the whole transaction.
         Ok(Plan::Write { commands: own, .. }) if own.iter().any(has_conditions) => QueuedReply::Steps,
         Ok(Plan::Write { commands: own, builder }) => {
             QueuedReply::Write(own.into_iter().map(|command| add(command, commands)).collect(), builder)
         }
         Ok(Plan::Steps(_) | Plan::Pop(..)) => QueuedReply::Steps,
-        // Such a command was already rejected when it was queued.
+        // A keyspace command was already rejected when it was queued.
         Ok(Plan::Keyspace(_)) => QueuedReply::Ready(Value::Error(ABORTED.to_owned())),
     }
 }
@@ -263,7 +264,7 @@ async fn build_replies(
     for (row, queued_reply) in pending {
         let command_reply = match queued_reply {
             QueuedReply::Ready(value) => value,
-            // Unreachable: the script path has replaced these with their replies.
+            // Unreachable: the script path has already replaced every `Steps` with its reply.
             QueuedReply::Steps => Value::Error(ABORTED.to_owned()),
             QueuedReply::Read(count, builder) => {
                 read_reply(&call.context, replies.by_ref().take(count), time_ms, builder)

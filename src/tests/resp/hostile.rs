@@ -120,7 +120,7 @@ async fn server_command_arguments_are_limited() {
     let long = "n".repeat(257);
     for command in ["CLIENT SETNAME", "HELLO 2 SETNAME", "CLIENT SETINFO LIB-NAME"] {
         let refused = redis.call(&format!("{command} {long}")).await;
-        assert_eq!(refused, "-ERR names are at most 256 bytes long", "{command}");
+        assert_eq!(refused, "-ERR client names are at most 256 bytes long", "{command}");
     }
     cluster.stop().await;
 }

@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 
 use super::Mutant;
 
-/// The environment variable that names the bug of a whole process.
+/// The environment variable that selects the mutant (seeded bug) for the whole process.
 pub const ENV_VAR: &str = "QUORATE_MUTANT";
 
 thread_local! {

@@ -16,7 +16,7 @@ macro_rules! catalogue {
             /// All mutants, ordered by number.
             pub const ALL: &[Self] = &[$(Self::$variant),+];
 
-            /// Returns the name used on the command line.
+            /// Returns the mutant's name, as used on the command line.
             pub fn name(self) -> &'static str {
                 match self {
                     $(Self::$variant => $name,)+

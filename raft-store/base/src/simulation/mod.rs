@@ -4,7 +4,7 @@
 //! on that thread uses the world's clocks and random numbers, and runs blocking work inline
 //! ([`crate::blocking`]). Tasks, channels and timers remain tokio's, whose clock the simulator pauses and
 //! advances. The disks are the fault-injecting ones from the store's own tests: `quorate_wal::testing` for
-//! the manually driven log, and `quorate_snapshots::faulty` for the snapshot store.
+//! the manually driven log, and `quorate_snapshots::fault_injection` for the snapshot store.
 //!
 //! Compiled only for tests and with the `simulation` feature, which no released binary enables. Outside a
 //! world, the feature changes nothing.

@@ -13,6 +13,7 @@ pub trait World {
     fn suspended_ms(&self) -> u64;
     /// Returns the wall clock in ms since the Unix epoch. It may jump.
     fn wall_ms(&self) -> u64;
+    /// Returns 64 random bits.
     fn random_u64(&self) -> u64;
 }
 
@@ -24,7 +25,7 @@ thread_local! {
 /// A guard that leaves the world when dropped.
 #[must_use = "the world is left when this is dropped"]
 pub struct WorldGuard {
-    /// How many worlds were entered before.
+    /// The number of simulated worlds that this thread had entered before this one.
     depth: usize,
     /// Makes the guard `!Send`: a world must be left on the thread that entered it.
     _not_send: PhantomData<*const ()>,

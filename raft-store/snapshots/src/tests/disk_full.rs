@@ -6,7 +6,7 @@ use std::io::ErrorKind::{Other, QuotaExceeded, StorageFull};
 use quorate_base::limits::{SNAPSHOT_ABANDONED_MAX, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_RESIDENT_BYTES_MAX};
 
 use super::*;
-use crate::faulty::FlushFault::{After, Before};
+use crate::fault_injection::FlushFault::{After, Before};
 
 fn memory() -> (TestBackend, FaultySnapshots, SnapshotStore) {
     let faulty = FaultySnapshots::default();

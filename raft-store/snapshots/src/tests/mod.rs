@@ -15,7 +15,7 @@ use bytes::Bytes;
 use quorate_base::limits::SNAPSHOT_UNFLUSHED_BYTES_MAX;
 use tempfile::TempDir;
 
-use crate::faulty::FaultySnapshots;
+use crate::fault_injection::FaultySnapshots;
 use crate::*;
 
 /// The storage of a store under test.

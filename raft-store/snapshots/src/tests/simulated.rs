@@ -1,7 +1,7 @@
 //! Tests of the in-memory snapshot disk that the simulator uses.
 
 use super::*;
-use crate::faulty::FlushFault;
+use crate::fault_injection::FlushFault;
 
 /// A store with one snapshot, and its disk.
 fn store_with_snapshot() -> (FaultySnapshots, SnapshotStore) {

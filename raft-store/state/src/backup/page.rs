@@ -25,7 +25,7 @@ pub struct BackupKey {
 /// A record of a backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BackupRecord {
-    /// A key.
+    /// A record that contains one key and its entry.
     Key(BackupKey),
     /// The entries of this slot with these versions are unchanged since the full backup.
     Unchanged(Slot, Vec<u64>),
@@ -88,7 +88,8 @@ fn put_unchanged(out: &mut Vec<u8>, slot: Slot, versions: &mut Vec<u64>) {
     }
 }
 
-/// Prepends the length. The buffer is not shrunk, so that the next page can reuse it.
+/// Compresses a page's records and prepends their length. The buffer is not shrunk, so that the next page can
+/// reuse it.
 fn compress(records: &[u8]) -> Bytes {
     let mut packed = vec![0; size_of::<u32>() + lz4_flex::block::get_maximum_output_size(records.len())];
     let (head, rest) = packed.split_at_mut(size_of::<u32>());
@@ -126,7 +127,7 @@ pub fn records(page: &[u8]) -> Result<Vec<BackupRecord>, DecodeError> {
 }
 
 impl BackupRecord {
-    /// Returns the slot.
+    /// Returns the hash slot that the record belongs to.
     pub fn slot(&self) -> Slot {
         match self {
             Self::Key(key) => key.copied.key.slot(),
@@ -150,7 +151,7 @@ impl Unchanged {
         known.sort_unstable();
     }
 
-    /// Takes an entry out, and returns whether it was there.
+    /// Removes the entry with this slot and version, and returns whether it was listed as unchanged.
     pub fn take(&mut self, slot: Slot, version: u64) -> bool {
         let Some(known) = self.slots.get_mut(&slot) else { return false };
         let found = known.binary_search(&version);
@@ -163,7 +164,7 @@ impl Unchanged {
         found.is_ok()
     }
 
-    /// Returns whether every entry was found.
+    /// Returns whether every entry listed as unchanged has been found in the full backup.
     pub fn is_empty(&self) -> bool {
         self.slots.is_empty()
     }

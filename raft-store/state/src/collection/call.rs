@@ -27,7 +27,7 @@ pub struct CollectionCommand {
     /// The lower-case name. It is persisted in the Raft log.
     pub name: &'static str,
     handler: Handler,
-    /// The argument that the planner must append to the client's.
+    /// The seed or timestamp, if any, that the proposing node must append to the client's arguments.
     pub implicit_argument: Option<ImplicitArgument>,
     /// How the command may increase memory use, if it is a write.
     growth: Growth,
@@ -86,7 +86,7 @@ impl CollectionCommand {
         }
     }
 
-    /// Marks a write that is allowed when memory is full, so that a queue that fills it can be drained.
+    /// Marks a write as allowed when memory is full, so that clients can still drain a queue.
     pub(super) const fn non_growing(self) -> Self {
         Self { growth: Growth::None, ..self }
     }
@@ -161,7 +161,7 @@ impl Eq for CollectionCommand {}
 /// A command and its arguments.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CollectionCall {
-    /// The command.
+    /// The command's entry in the command table.
     pub command: &'static CollectionCommand,
     /// The arguments after the key.
     pub arguments: Vec<Bytes>,

@@ -34,9 +34,9 @@ const CELL_SCAN_POINTS_MAX: usize = 16;
 /// A position on Earth, in degrees.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct GeoPosition {
-    /// East of Greenwich; negative to the west of it.
+    /// The longitude in degrees east of Greenwich; negative to the west.
     pub longitude: f64,
-    /// North of the equator; negative to the south of it.
+    /// The latitude in degrees north of the equator; negative to the south.
     pub latitude: f64,
 }
 
@@ -92,7 +92,7 @@ impl GeoPosition {
         2.0 * EARTH_RADIUS_M * chord.sqrt().asin()
     }
 
-    /// The last character is padding, because a score has only 52 bits.
+    /// Returns the geohash string. Its last character is padding, because a score has only 52 bits.
     fn geohash(self) -> Bytes {
         const ALPHABET: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
         let cell = self.cell(90.0);
@@ -124,7 +124,7 @@ impl Corner {
     }
 }
 
-/// The order of operations matches Redis, so the result matches to the last digit.
+/// Converts a cell index to degrees, with Redis's order of operations so that every digit matches.
 fn degrees(index: u64, cells: f64, max: f64) -> f64 {
     (index as f64 + cells) / f64::from(1 << STEPS) * (2.0 * max) - max
 }
@@ -241,7 +241,7 @@ impl GeoSearch<'_> {
 /// The arguments of a search.
 #[derive(Default)]
 struct GeoQuery {
-    /// `None` if the center is a member of a key that does not exist.
+    /// The search center, or `None` if it is given as a member of a key that does not exist.
     center: Option<GeoPosition>,
     is_from_member: bool,
     /// The shape of the area, and the length of its unit in metres.

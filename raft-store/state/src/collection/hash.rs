@@ -35,7 +35,7 @@ fn hmset(hash: &mut Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandRe
     put_all(hash, arguments, "hmset").map(|_| CollectionReply::Done)
 }
 
-/// Returns the number of new fields.
+/// Sets the field-value pairs in `arguments`, and returns the number of new fields.
 fn put_all(hash: &mut Dict, arguments: &[Bytes], command: &str) -> Result<usize, Rejection> {
     let (pairs, rest) = arguments.as_chunks::<2>();
     if !rest.is_empty() || pairs.is_empty() {

@@ -109,7 +109,7 @@ impl CollectionKind {
 }
 
 impl Collection {
-    /// Returns the type.
+    /// Returns the collection's type.
     pub fn kind(&self) -> CollectionKind {
         match self {
             Self::Hash(_) => CollectionKind::Hash,

@@ -21,7 +21,7 @@ use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_varint};
 
 /// A page is split when it exceeds this size, unless it contains a single item.
 const PAGE_BYTES_MAX: usize = if cfg!(test) { 40 } else { 1024 };
-/// A run is split when it has more pages than this.
+/// A run (a group of consecutive pages) is split when it has more pages than this.
 const RUN_PAGES_MAX: usize = if cfg!(test) { 4 } else { 256 };
 
 /// A list of byte strings, stored in pages. Clones share the pages (copy-on-write).
@@ -279,7 +279,7 @@ impl<T: AsRef<[u8]>> FromIterator<T> for PagedList {
     }
 }
 
-/// Builds [`PagedList`] from front to back.
+/// Builds a [`PagedList`] by appending items in order.
 #[derive(Debug, Default)]
 pub(crate) struct PagedListBuilder {
     bytes: Vec<u8>,

@@ -10,7 +10,7 @@ use crate::command::Rejection;
 /// A reply, or an element of an aggregate reply.
 #[derive(Debug, Clone, PartialEq)]
 pub enum CollectionReply {
-    /// `OK`.
+    /// The simple string reply `OK`.
     Done,
     /// A null bulk string.
     Null,
@@ -20,7 +20,7 @@ pub enum CollectionReply {
     Int(i64),
     /// A bulk string.
     Bytes(Bytes),
-    /// A score.
+    /// A double, such as a sorted set score.
     Double(f64),
     /// An array.
     List(Vec<Self>),
@@ -28,7 +28,7 @@ pub enum CollectionReply {
     Set(Vec<Self>),
     /// Fields and their values.
     Map(Vec<(Self, Self)>),
-    /// Pairs in order.
+    /// An ordered list of pairs, such as members with their scores.
     Pairs(Vec<(Self, Self)>),
     /// An error: the command was rejected.
     Rejected(Rejection),
@@ -58,13 +58,13 @@ impl CollectionReply {
         Self::Int(i64::try_from(count).unwrap_or(i64::MAX))
     }
 
-    /// Returns 1 or 0.
+    /// Returns a boolean as an integer reply: 1 for `true`, 0 for `false`.
     pub fn flag(is: bool) -> Self {
         Self::Int(is.into())
     }
 
     pub(crate) fn encode(&self) -> Bytes {
-        // Most replies are an integer, which fits exactly.
+        // Most replies are a single integer, so allocate exactly enough for one.
         let mut out = Vec::with_capacity(1 + size_of::<u64>());
         self.put(&mut out);
         out.into()

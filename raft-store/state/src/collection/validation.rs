@@ -15,7 +15,7 @@ use super::stream::{ConsumerGroup, EntryStream, ID_BYTES, StreamId};
 pub(crate) const PENDING_HEAD_BYTES: usize = ID_BYTES + 2 * size_of::<u64>();
 
 impl Collection {
-    /// Linear in the size of the collection, apart from dictionary lookups.
+    /// Checks the collection's invariants, in linear time apart from dictionary lookups.
     pub(crate) fn check(&self) -> Result<(), DecodeError> {
         if self.encoded_len() > VALUE_BYTES_CEILING {
             return Err(DecodeError::TooLarge(VALUE_BYTES_CEILING));
@@ -40,7 +40,8 @@ impl Collection {
 }
 
 impl EntryStream {
-    /// `XSETID` can lower the last ID below deleted, delivered and pending IDs, so those are not compared with it.
+    /// Checks the stream's invariants. Deleted, delivered and pending IDs may exceed the last ID, because
+    /// `XSETID` can lower it.
     pub(super) fn check(&self) -> Result<(), DecodeError> {
         let mut top = StreamId::ZERO;
         for item in self.entries.iter() {

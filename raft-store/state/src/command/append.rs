@@ -5,7 +5,7 @@ use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
 use quorate_base::key::Key;
 use quorate_base::limits::VALUE_BYTES_CEILING;
 
-use super::edit::uncompressed_value;
+use super::string_edit::uncompressed_value;
 use super::{
     Access, CommandCodec, CommandKind, Condition, Content, Growth, Rejection, Reply, content, put_content,
 };
@@ -15,21 +15,21 @@ use crate::map::{FoundRecord, KeyLocation, RecordValue, TtlMap};
 /// UTF-8 becomes octets. A new key gets the deadline of [`super::Expiry::Default`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Append {
-    /// The key.
+    /// The key whose value is appended to.
     pub key: Key,
     /// The bytes to append.
     pub suffix: Bytes,
     /// The content type if this command creates the key. `Json` is rejected as `WrongContent`.
     pub content: Content,
-    /// The maximum length of the resulting value, in bytes, in addition to `VALUE_BYTES_CEILING`. The limit
-    /// is part of the command because replicas may be configured differently.
+    /// The maximum length of the resulting value, in bytes. `VALUE_BYTES_CEILING` also applies. The limit is
+    /// part of the command because replicas may be configured differently.
     pub len_max: u64,
-    /// The precondition.
+    /// The precondition that the key must meet for the append to apply.
     pub condition: Condition,
 }
 
 impl Append {
-    /// Returns the content type of the result. Text remains text only if the suffix is valid UTF-8.
+    /// Returns the value's content type after the append. Text stays text only if the suffix is UTF-8.
     fn new_content(&self, current: Option<FoundRecord<'_>>) -> Result<Content, Rejection> {
         let content =
             current.map_or_else(|| self.content.clone(), |found| found.record.uncompressed_content());

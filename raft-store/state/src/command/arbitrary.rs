@@ -36,7 +36,7 @@ fn value() -> impl Strategy<Value = Bytes> {
     ]
 }
 
-/// Includes invalid media types: such a command can be encoded, but is rejected when it is applied.
+/// Generates content types, including invalid media types, which encode but are rejected at apply.
 pub(crate) fn content() -> impl Strategy<Value = Content> {
     prop_oneof![
         Just(Content::Octets),
@@ -62,7 +62,7 @@ fn tagged_content() -> impl Strategy<Value = Content> {
 fn stored() -> impl Strategy<Value = (Bytes, Content)> {
     (value(), tagged_content(), prop::bool::weighted(0.2)).prop_map(|(value, content, is_compressed)| {
         match is_compressed {
-            true => (compressed::compress(&value), Content::Compressed(Box::new(content))),
+            true => (value_compression::compress(&value), Content::Compressed(Box::new(content))),
             false => (value, content),
         }
     })
@@ -261,7 +261,7 @@ fn move_element() -> impl Strategy<Value = Command> {
     })
 }
 
-/// Returns a command on a stream that can succeed. The last argument of most is a time.
+/// Generates a stream command that can succeed. Most take a timestamp as their last argument.
 fn on_stream() -> impl Strategy<Value = Command> {
     const TIME: &str = "\u{1}\0\0\0\0\0\0\0";
     let few: [(&str, &[&str]); 7] = [

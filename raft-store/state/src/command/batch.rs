@@ -63,7 +63,7 @@ impl CommandBatch {
         self.0[0] & DEFERS_SYNC != 0
     }
 
-    /// Returns the leader's time when it proposed the entry, ms.
+    /// Returns the leader's group time when it proposed the entry, in ms.
     pub fn time_ms(&self) -> u64 {
         (&self.0[TIME_OFFSET..]).get_u64_le()
     }
@@ -78,7 +78,7 @@ impl CommandBatch {
         (&self.0[COUNT_OFFSET..]).get_u32_le() as usize
     }
 
-    /// Returns whether the entry is a bare tick, without commands.
+    /// Returns whether the batch has no commands, in which case it only advances group time.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -190,7 +190,7 @@ impl BatchBuilder {
         self.commands == 0
     }
 
-    /// The limits are soft: the command or forwarded batch that crosses them is still included.
+    /// Returns whether the batch is full. The limits are soft: the last addition may exceed them.
     #[cfg(test)]
     pub(crate) fn is_full(&self) -> bool {
         Self::is_full_at(self.len(), self.buffer.len())

@@ -12,7 +12,7 @@ use crate::map::{KeyLocation, RecordValue, TtlMap};
 /// collection. The deadline is preserved. The version changes only if the collection does.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OnCollection {
-    /// The key.
+    /// The key that stores the collection.
     pub key: Key,
     /// The command, with its arguments.
     pub call: CollectionCall,

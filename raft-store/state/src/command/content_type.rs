@@ -23,7 +23,7 @@ pub enum Content {
     /// The value is LZ4-compressed. Contains the content type of the uncompressed value, which is never
     /// `Compressed`.
     Compressed(Box<Self>),
-    /// The value has tags. Contains its content type, which is one of the first four.
+    /// The value has cache tags. Contains its content type: octets, JSON, text or another media type.
     Tagged(Box<Self>, Tags),
     /// A hash, list, set, sorted set or stream. The value bytes are empty. After a partial read, this is an
     /// empty collection of the same type.
@@ -92,7 +92,7 @@ impl Content {
         if let Self::Media(media) = self.base() { Some(media) } else { None }
     }
 
-    /// Returns the tag of the underlying content type, used in storage and on the wire.
+    /// Returns the byte that identifies the underlying content type in storage and on the wire.
     pub(crate) fn tag(&self) -> u8 {
         match self {
             Self::Octets | Self::Collection(_) => 0,

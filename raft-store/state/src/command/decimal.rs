@@ -20,7 +20,7 @@ const LEADING_ZEROS_MAX: i64 = 4949;
 const EXPONENT_MAX: i64 = 1 << 32;
 const _: () = assert!("-.".len() + FLOAT_INTEGER_DIGITS_MAX + DECIMALS <= FLOAT_TEXT_BYTES_MAX);
 
-/// ± digits × 10 ^ exponent.
+/// An arbitrary-precision decimal number: ± digits × 10 ^ exponent.
 #[derive(Debug)]
 struct Decimal {
     negative: bool,

@@ -9,9 +9,9 @@ use crate::map::{KeyLocation, Position, SlotSet, TtlMap, flush, revoke_fill_leas
 /// Remove a key. A missing key is not an error.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Delete {
-    /// The key.
+    /// The key to delete.
     pub key: Key,
-    /// The precondition.
+    /// The precondition that the key must meet to be deleted.
     pub condition: Condition,
 }
 
@@ -38,7 +38,7 @@ impl CommandKind for Delete {
 /// An entry chosen for eviction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Victim {
-    /// The position of its key.
+    /// The position of the victim's key in the map's scan order.
     pub position: Position,
     /// The entry's version, which is unique within the group.
     pub version: u64,
@@ -48,7 +48,7 @@ pub struct Victim {
 /// if a transaction has locked its key. The leader chooses the victims, so all replicas evict the same keys.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Evict {
-    /// The entries.
+    /// The entries to evict.
     pub victims: Vec<Victim>,
 }
 
@@ -69,13 +69,13 @@ impl CommandKind for Evict {
 pub struct Flush {
     /// The namespace, or `None` for all of them.
     pub namespace: Option<NamespaceId>,
-    /// The slots. An empty set means all slots that the group owns. If it does not own one of them, nothing
-    /// is removed.
+    /// The hash slots to flush. An empty set means all slots that the group owns. If it does not own one of
+    /// them, nothing is removed.
     pub slots: SlotSet,
 }
 
 impl Flush {
-    /// Returns the command for all slots of a group.
+    /// Returns a command that flushes `namespace` from all slots that the group owns.
     pub fn all_slots(namespace: Option<NamespaceId>) -> Self {
         Self { namespace, slots: SlotSet::none() }
     }

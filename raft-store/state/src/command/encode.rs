@@ -66,9 +66,9 @@ impl Encode for Command {
 /// An unconditional `SET` of octets without an explicit TTL: the most common cache write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SimpleSet<'a> {
-    /// The key.
+    /// The key to set.
     pub key: KeyRef<'a>,
-    /// Its new value.
+    /// The value to store under the key.
     pub value: &'a Bytes,
 }
 

@@ -10,9 +10,9 @@ use crate::map::{KeyLocation, TtlMap, ValuePart, part, put_part};
 /// Return the entry of a key ([`Reply::Found`]). Nothing changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Get {
-    /// The key.
+    /// The key to read.
     pub key: Key,
-    /// The part of its value to return.
+    /// What to read: the full value, only metadata, a byte range, or a collection command's reply.
     pub part: ValuePart,
 }
 
@@ -43,7 +43,7 @@ impl CommandKind for Get {
         };
         let entry = found.to_part(&self.part, &mut budget);
         map.budget = budget;
-        // A collection command has charged its reply element by element.
+        // Charge only value reads here: a collection command has already charged its reply.
         if matches!(self.part, ValuePart::Full | ValuePart::Range(_)) {
             map.budget.charge(entry.uncompressed_bytes())?;
         }

@@ -22,7 +22,7 @@ use crate::map::{Change, FoundRecord, KeyLocation, RecordValue, TtlMap};
 pub struct Idempotent {
     /// The internal key that stores the reply; see [`Key::idempotency_record`].
     pub reply_key: Key,
-    /// A digest of the request.
+    /// A digest of the request, to detect reuse of the idempotency key for a different request.
     pub request_digest: u128,
     /// The commands to execute.
     pub branch: Branch,

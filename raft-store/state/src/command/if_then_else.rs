@@ -19,7 +19,7 @@ pub struct Branch {
     /// The keys to compare, and the condition for each of them. The first branch is taken if all conditions
     /// hold.
     pub compared: Vec<(Key, Condition)>,
-    /// The commands to apply if all conditions hold. They must be key commands, so a branch cannot contain a
+    /// The commands to apply if all conditions hold. They may only access keys, so a branch cannot contain a
     /// transaction.
     pub then: Vec<Command>,
     /// The commands to apply if some condition does not hold.

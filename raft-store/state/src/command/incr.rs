@@ -20,7 +20,7 @@ pub struct Incr {
     pub by: i64,
     /// The number that an absent key counts as. If it is `None`, an absent key is rejected as `Missing`.
     pub init: Option<i64>,
-    /// The precondition.
+    /// The precondition that the key must meet to be incremented.
     pub condition: Condition,
 }
 

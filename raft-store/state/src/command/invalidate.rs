@@ -11,9 +11,9 @@ use crate::map::{SlotSet, TtlMap};
 /// Selects the keys to invalidate in a namespace.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Invalidation {
-    /// The keys with this prefix.
+    /// Invalidates the namespace's keys that begin with this prefix.
     Prefix(NamespaceId, #[serde(with = "byte_string")] Bytes),
-    /// The values with this tag.
+    /// Invalidates the namespace's keys whose values have this cache tag.
     Tag(NamespaceId, #[serde(with = "byte_string")] Bytes),
 }
 
@@ -60,7 +60,7 @@ impl CommandKind for Invalidate {
 pub struct ImportInvalidations {
     /// The slots.
     pub slots: SlotSet,
-    /// Each invalidation, with the source group's version at that time.
+    /// Each invalidation, with the source group's version when the invalidation was applied.
     pub invalidations: Vec<(Invalidation, u64)>,
 }
 

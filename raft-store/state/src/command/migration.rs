@@ -20,7 +20,7 @@ pub struct CopySlots {
     pub id: TxnId,
     /// The migrating slots, if this is the first chunk of the copy.
     pub start: Option<SlotSet>,
-    /// The keys. A key that was sent before is replaced.
+    /// The keys to stage, with their entries. A key that was staged before is replaced.
     pub keys: Vec<CopiedKey>,
 }
 
@@ -62,7 +62,7 @@ pub struct ReleaseSlots {
     pub id: TxnId,
     /// The destination group, which decides the transaction.
     pub coordinator: GroupId,
-    /// The slots. The group must own them all.
+    /// The hash slots to stop serving. The group must own them all.
     pub slots: SlotSet,
 }
 
@@ -85,11 +85,11 @@ pub struct AcquireSlots {
     pub id: TxnId,
     /// This group's time in ms from before the source stopped serving; see [`Decide`](super::Decide).
     pub start_ms: u64,
-    /// The source group.
+    /// The source group, from which the slots migrate.
     pub from: GroupId,
     /// The slots that the source released. Other staged slots are dropped.
     pub slots: SlotSet,
-    /// The source group's version. All later changes here get higher versions.
+    /// The source group's version. All later changes in the destination group get higher versions.
     pub version: u64,
     /// The tombstone versions: for each slot with removed keys, the highest version among them.
     pub removed: Vec<(Slot, u64)>,
@@ -179,7 +179,7 @@ impl CommandKind for AssignSlots {
 pub struct Import {
     /// Whether existing keys are overwritten.
     pub replaces: bool,
-    /// The keys. When overwriting, a key without an entry is deleted.
+    /// The keys to import. When overwriting, a key without an entry is deleted.
     pub keys: Vec<CopiedKey>,
 }
 

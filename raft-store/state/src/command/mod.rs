@@ -12,21 +12,19 @@ mod append;
 pub(crate) mod arbitrary;
 mod batch;
 mod collection;
-mod compressed;
 mod condition;
 mod content_type;
 mod decimal;
 mod delete;
-mod edit;
+mod dispatch;
 mod encode;
 mod expire;
-mod expiry;
+mod expiry_option;
 mod get;
 mod idempotency;
 mod if_then_else;
 mod incr;
 mod invalidate;
-mod kind;
 mod migration;
 mod move_element;
 mod rename;
@@ -34,34 +32,34 @@ mod reply;
 mod set;
 mod set_range;
 mod skip_versions;
+mod string_edit;
 mod tags;
 #[cfg(test)]
 mod tests;
 mod txn;
 mod txn_decision;
 mod txn_prepare;
+mod value_compression;
 
 pub use append::Append;
 pub use batch::{BatchBuilder, CommandBatch, decode_commands, encode_commands};
 pub use collection::OnCollection;
-pub use compressed::CompressionThreshold;
-pub(crate) use compressed::{decompress, uncompressed_len};
 pub use condition::Condition;
 pub use content_type::{Content, content, put_content};
 pub(crate) use decimal::sum as decimal_sum;
 pub use delete::{Delete, Evict, Flush, Victim};
+pub use dispatch::{Access, Growth};
+use dispatch::{CommandCodec, CommandKind, commands};
 pub use encode::{Encode, SimpleSet};
 pub use expire::{Expire, ExpireCondition, Persist, SetTtlPolicies, Touch};
-pub(crate) use expiry::DEADLINE_MS_MAX;
-pub use expiry::Expiry;
+pub(crate) use expiry_option::DEADLINE_MS_MAX;
+pub use expiry_option::Expiry;
 pub use get::Get;
 pub use idempotency::Idempotent;
 pub use if_then_else::Branch;
 pub(crate) use incr::parse_integer;
 pub use incr::{Incr, IncrFloat};
 pub use invalidate::{ImportInvalidations, Invalidate, Invalidation, PurgeInvalidations};
-pub use kind::{Access, Growth};
-use kind::{CommandCodec, CommandKind, commands};
 pub use migration::{AcquireSlots, AssignSlots, CopySlots, Import, ReleaseSlots};
 pub use move_element::{MoveElement, PushCommand};
 use quorate_base::codec::{DecodeError, Decoder, put_bytes};
@@ -77,28 +75,43 @@ pub use txn::Txn;
 pub use txn_decision::{Decide, Forget, Resolve};
 pub use txn_prepare::{Finish, Prepare, TxnId};
 pub(crate) use txn_prepare::{put_txn_id, txn_id};
+pub use value_compression::CompressionThreshold;
+pub(crate) use value_compression::{decompress, uncompressed_len};
 
 use crate::map::{KeyLocation, TtlMap};
 
 commands! {
+    /// Set a value.
     Set,
+    /// Delete a key.
     Delete,
+    /// Set a new TTL on an existing key.
     Touch,
+    /// Remove the deadline of an existing key.
     Persist,
+    /// Increment an integer.
     Incr,
+    /// Append bytes to a value.
     Append,
     /// Set which slots the group owns.
     AssignSlots,
     /// Apply commands atomically, with optimistic locking.
     Txn,
+    /// Return the entry of a key, within a transaction.
     Get,
     /// Set a key's TTL, subject to a condition on its current one.
     Expire,
+    /// Overwrite a byte range of a value.
     SetRange,
+    /// Set or clear one bit of a value.
     SetBit,
+    /// Increment a decimal number.
     IncrFloat,
+    /// Move a value to another key.
     Rename,
+    /// Write a key's value to another key.
     Copy,
+    /// Remove every key of a namespace.
     Flush,
     /// Compare keys, then apply one list of commands or the other.
     Branch,
@@ -112,8 +125,11 @@ commands! {
     Resolve,
     /// Two-phase commit: delete commit records that are no longer needed.
     Forget,
+    /// Evict keys to free memory.
     Evict,
+    /// Set the TTL policies of namespaces.
     SetTtlPolicies,
+    /// Execute a hash, list, set, sorted set or stream command.
     OnCollection,
     /// Move an element from one collection to another.
     MoveElement,
@@ -123,6 +139,7 @@ commands! {
     ReleaseSlots,
     /// Slot migration: take ownership of the staged slots in the destination.
     AcquireSlots,
+    /// Invalidate all keys with a prefix or a tag.
     Invalidate,
     /// Slot migration: import the source group's invalidations.
     ImportInvalidations,

@@ -69,7 +69,7 @@ pub struct Copy {
     pub from: Key,
     /// The key to write. Its slot belongs to the same group.
     pub to: Key,
-    /// Whether `to` may exist.
+    /// Whether an existing destination key is overwritten.
     pub replace: bool,
 }
 

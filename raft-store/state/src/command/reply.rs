@@ -21,13 +21,13 @@ pub enum Reply {
     Deleted {
         /// Whether there was anything to delete.
         deleted: bool,
-        /// The group's version when this was applied.
+        /// The group's version when the command was applied.
         version: u64,
     },
-    /// The group's own state was changed. Also the reply to a write that is acknowledged before it is
-    /// applied.
+    /// Success without a result: the reply to a command on the group itself, or to a write that is
+    /// acknowledged before it is applied.
     Done,
-    /// Nothing changed, for this reason.
+    /// The command was rejected for this reason, and changed nothing.
     Rejected(Rejection),
     /// The replies to the commands of a transaction, in order. They are never nested lists.
     Many(Vec<Self>),
@@ -35,12 +35,12 @@ pub enum Reply {
     Branched {
         /// Whether all conditions were met.
         succeeded: bool,
-        /// The replies.
+        /// The replies to the commands of the branch that was taken, in order.
         replies: Vec<Self>,
     },
     /// The entry of the key, or `None` if the key is absent or expired. Nothing changed.
     Found(Option<Box<Entry>>),
-    /// The old value of the bit.
+    /// The value that the bit had before `SETBIT`.
     Bit(bool),
     /// The length of the current value in bytes, or 0 if the key is absent. Nothing changed.
     Length(u64),
@@ -78,7 +78,7 @@ pub struct Written {
 /// The reason why a command was rejected. A rejected command changed nothing and will not take effect later.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum Rejection {
-    /// The command requires the key to exist.
+    /// The key does not exist, but the command requires it to.
     #[error("no such key")]
     Missing,
     /// The precondition failed.
@@ -315,7 +315,7 @@ fn all(input: &mut Decoder) -> Result<Vec<Reply>, DecodeError> {
     (0..input.count()?).map(|_| one(input)).collect()
 }
 
-/// Reads a reply that contains no other replies.
+/// Decodes a reply that contains no nested replies, given its tag byte.
 fn single(tag: u8, input: &mut Decoder) -> Result<Reply, DecodeError> {
     Ok(match tag {
         0 => Reply::Written(written(input)?),

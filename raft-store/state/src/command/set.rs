@@ -14,15 +14,15 @@ use crate::map::{Change, KeyLocation, RecordValue, Stamp, TtlMap};
 /// Write a value. An existing key keeps its creation time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Set {
-    /// The key.
+    /// The key to write.
     pub key: Key,
-    /// Its new value.
+    /// The value to store under the key.
     pub value: Bytes,
     /// The content type of the value.
     pub content: Content,
     /// The deadline that the key gets.
     pub expiry: Expiry,
-    /// The precondition.
+    /// The precondition that the key must meet to be written.
     pub condition: Condition,
 }
 

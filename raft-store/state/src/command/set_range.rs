@@ -5,7 +5,7 @@ use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
 use quorate_base::key::Key;
 use serde::{Deserialize, Serialize};
 
-use super::edit::{ValueEdit, uncompressed_value};
+use super::string_edit::{ValueEdit, uncompressed_value};
 use super::{Access, CommandCodec, CommandKind, Condition, Growth, Rejection, Reply};
 use crate::map::{KeyLocation, TtlMap};
 

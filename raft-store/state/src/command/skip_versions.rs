@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 use super::{CommandKind, Rejection, Reply};
 use crate::map::TtlMap;
 
-/// The counter resumes at a multiple of this. Thousands of skips still fit into an integer that JSON
-/// represents exactly.
+/// After a skip, the version counter resumes at a multiple of this. Thousands of skips still fit into an
+/// integer that JSON represents exactly.
 const STEP: u64 = 1 << 40;
-/// Far more changes than a group makes between two syncs.
+/// An upper bound on lost versions: far more changes than a group makes between two syncs.
 const LOST_MAX: u64 = 1 << 32;
 
 /// Skip versions after a majority of the group lost entries, through a power loss or permanently. Clients may
@@ -23,7 +23,7 @@ impl SkipVersions {
         (version + LOST_MAX).next_multiple_of(STEP)
     }
 
-    /// Returns the target of the last skip before `version`, or 0 if there was none.
+    /// Returns the version at which the last skip before `version` resumed, or 0 if there was none.
     pub fn before(version: u64) -> u64 {
         version - version % STEP
     }

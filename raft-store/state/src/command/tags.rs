@@ -10,6 +10,7 @@ use quorate_base::limits::TAGS_BYTES_MAX;
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct Tags(Bytes);
 
+/// A tag is empty or too long, or the tags exceed their total size limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "invalid tags: each tag must be 1 to 255 bytes long, and all tags of a value at most {TAGS_BYTES_MAX} \

@@ -22,7 +22,7 @@ use crate::map::{KeyLocation, TtlMap};
 pub struct Txn {
     /// The watched keys, and the condition for each of them.
     pub watched: Vec<(Key, Condition)>,
-    /// The commands to apply. They must be key commands, so transactions cannot be nested.
+    /// The commands to apply. They may only access keys, so transactions cannot be nested.
     pub commands: Vec<Command>,
 }
 

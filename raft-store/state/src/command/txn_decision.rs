@@ -73,7 +73,7 @@ impl CommandKind for Resolve {
 /// Delete the commit records of transactions that all participants have finished.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Forget {
-    /// The transaction IDs.
+    /// The IDs of the transactions whose commit records are deleted.
     pub ids: Vec<TxnId>,
 }
 

@@ -8,7 +8,7 @@ use quorate_base::key::Key;
 use quorate_base::limits::{BATCH_COMMANDS_MAX, ENTRY_BUDGET_BYTES, VALUE_BYTES_CEILING};
 use quorate_base::mutant;
 
-use super::expire::remove_expired;
+use super::active_expiry::remove_expired;
 use super::leaf::FoundRecord;
 use super::lookup::{PREFETCH_BATCH, PREFETCH_MIN};
 use super::migration::source::finish_release;

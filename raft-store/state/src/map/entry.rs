@@ -1,4 +1,4 @@
-//! Read selectors and results, and their wire encoding.
+//! The types that select what a read returns and carry its result, and their wire encoding.
 
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
@@ -18,12 +18,13 @@ pub enum ValuePart {
     Metadata,
     /// An inclusive byte range.
     Range(IndexRange),
-    /// The encoded reply of this read-only command on the key's collection; see `CollectionReply::decode`.
+    /// The read returns the encoded reply of this read-only collection command; see
+    /// `CollectionReply::decode`.
     Call(CollectionCall),
 }
 
 impl ValuePart {
-    /// Returns this part of a value.
+    /// Returns the bytes of `value` that this selector requests.
     pub fn of<'a>(&self, value: &'a [u8]) -> &'a [u8] {
         match self {
             Self::Full => value,
@@ -50,7 +51,7 @@ pub fn put_part(out: &mut Vec<u8>, part: &ValuePart) {
     }
 }
 
-/// Reads what [`put_part`] wrote.
+/// Decodes a value selector that [`put_part`] encoded.
 pub fn part(input: &mut Decoder) -> Result<ValuePart, DecodeError> {
     Ok(match input.u8()? {
         0 => ValuePart::Full,

@@ -12,7 +12,7 @@ use crate::command::Victim;
 pub struct EvictionCandidate {
     /// The entry's identity in [`crate::command::Evict`].
     pub victim: Victim,
-    /// The namespace of its key.
+    /// The namespace of the candidate's key.
     pub namespace: NamespaceId,
     /// The bytes that the entry takes, by the map's own accounting.
     pub bytes: u64,

@@ -11,10 +11,10 @@ use std::collections::VecDeque;
 
 use quorate_base::slot::{SLOTS, Slot};
 
-use super::hash::{KeyHash, KeyLocation};
+use super::key_hash::{KeyHash, KeyLocation};
 use crate::command::DEADLINE_MS_MAX;
 
-/// The most items in a run. An insert moves half of them on average.
+/// The most items in one sorted run of the expiry index. An insert moves half of them on average.
 const RUN_ITEMS_MAX: usize = if cfg!(test) { 8 } else { 256 };
 /// The number of items by which a run's memory grows and shrinks.
 const RUN_ITEMS_STEP: usize = RUN_ITEMS_MAX / 8;
@@ -82,7 +82,7 @@ impl ExpiryIndex {
         self.runs.front().map(|run| run.first.deadline_ms())
     }
 
-    /// Returns how many entries are expired at `now_ms`. This takes one step for each full run of them.
+    /// Returns how many entries are expired at `now_ms`. Each fully expired run costs one step.
     pub(crate) fn count_expired(&self, now_ms: u64) -> usize {
         let mut counted = 0;
         for (at, run) in self.runs.iter().enumerate() {
@@ -154,7 +154,8 @@ impl ExpiryIndex {
         taken
     }
 
-    /// Rebuilds the runs in one pass: joining them in place would move all later ones each time.
+    /// Keeps only the items that satisfy `keep`. Rebuilds the runs in one pass, because merging them in place
+    /// would move all later runs each time.
     pub(crate) fn retain(&mut self, keep: impl Fn(ExpiryItem) -> bool) {
         for run in std::mem::take(self).runs {
             run.items.into_iter().filter(|item| keep(*item)).for_each(|item| self.push(item));
@@ -173,12 +174,12 @@ impl ExpiryIndex {
         self.runs.iter().flat_map(|run| run.items.iter().copied())
     }
 
-    /// Returns the index of the last run that starts at or before `due`, or of the first run if none does.
+    /// Returns the index of the last run that starts at or before `item`, or 0 if none does.
     fn run_of(&self, item: ExpiryItem) -> usize {
         self.runs.partition_point(|run| run.first <= item).saturating_sub(1)
     }
 
-    /// Tidies the run at `at` after a removal, and merges it with a small neighbour.
+    /// Updates the run at `at` after a removal, and merges it with a small neighbour.
     fn rebalance(&mut self, at: usize) {
         if !self.runs[at].tidy() {
             self.runs.remove(at);
@@ -255,14 +256,14 @@ impl ExpiryRun {
         self.first = self.items[0];
     }
 
-    /// Keeps the lower half and returns the upper one.
+    /// Splits the run in two: keeps the lower half of the items and returns the upper half.
     fn split(&mut self) -> Self {
         let items = self.items.split_off(self.items.len() / 2);
         self.items.shrink_to(self.items.len() + RUN_ITEMS_STEP);
         Self { first: items[0], items }
     }
 
-    /// Repairs the run after items were removed. Returns `false` if it is empty.
+    /// Trims the run's capacity and updates `first` after removals. Returns `false` if it is empty.
     fn tidy(&mut self) -> bool {
         if self.items.capacity() > self.items.len() + 2 * RUN_ITEMS_STEP {
             self.items.shrink_to(self.items.len() + RUN_ITEMS_STEP);

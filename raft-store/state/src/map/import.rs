@@ -33,7 +33,7 @@ impl TtlMap {
         Ok(Reply::Imported { written, skipped })
     }
 
-    /// Checks that these entries can be stored. Returns the highest of their versions and the group's
+    /// Checks that the imported entries can be stored. Returns the highest of their versions and the group's
     /// version.
     fn check_import(&self, keys: &[CopiedKey], locations: &[KeyLocation<'_>]) -> Result<u64, Rejection> {
         let mut newest = self.keyspace.version();

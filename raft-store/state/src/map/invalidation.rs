@@ -41,7 +41,7 @@ struct SlotInvalidations {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct InvalidatedNames {
     prefixes: BTreeMap<Bytes, u64>,
-    /// The lengths of these prefixes.
+    /// The lengths of the invalidated prefixes.
     lengths: BTreeSet<usize>,
     tags: BTreeMap<Bytes, u64>,
     /// The total length of the prefixes and tags.
@@ -196,7 +196,7 @@ impl InvalidationTable {
         !self.is_empty() && self.covers(found, KeyLocation::from(found.record.key).slot)
     }
 
-    /// Checks that none of these tags of a key was invalidated after a version.
+    /// Checks that none of a key's given tags was invalidated after the given version.
     pub(crate) fn check_tags(
         &self,
         at: KeyLocation<'_>,

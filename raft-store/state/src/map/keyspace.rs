@@ -44,7 +44,7 @@ pub(crate) struct MapHeader {
     pub(crate) time_ms: u64,
     /// The leader's wall clock from the log entry that last moved group time, ms since 1970.
     pub(crate) wall_ms: u64,
-    /// The mutation counter.
+    /// The group's version counter, which mutations increment.
     pub(crate) version: u64,
     /// The number of expired keys removed or overwritten since the group was created.
     pub(crate) expired_total: u64,
@@ -91,12 +91,12 @@ impl Dropped {
 pub struct MapStats {
     /// The number of entries, including expired ones that are not removed yet.
     pub items: u64,
-    /// The bytes of these entries by the map's own accounting: the key, the value and the overhead of each
+    /// The bytes of all entries by the map's own accounting: the key, the value and the overhead of each
     /// entry, and the overhead of each slot in use.
     pub bytes: u64,
     /// The number of entries in `items` whose deadline has passed.
     pub expired_pending: u64,
-    /// The estimated share of `bytes` used by these expired entries, assuming the average entry size.
+    /// The estimated share of `bytes` used by expired entries, assuming the average entry size.
     pub expired_pending_bytes: u64,
     /// The number of expired keys removed or overwritten since the group was created.
     pub expired_total: u64,
@@ -227,7 +227,7 @@ impl Keyspace {
         self.header.version = version;
     }
 
-    /// Existing keys keep their deadlines until they are next written.
+    /// Sets the TTL policies. Existing keys keep their deadlines until they are next written.
     pub(crate) fn set_ttl_policies(&mut self, ttl_policies: TtlPolicies) {
         self.header.ttl_policies = ttl_policies;
     }

@@ -13,7 +13,7 @@ use quorate_base::key::NamespaceId;
 use quorate_base::slot::Slot;
 
 use super::expiry_index::ExpiryItem;
-use super::hash::{KeyHash, KeyRef, hash_of};
+use super::key_hash::{KeyHash, KeyRef, hash_of};
 use super::page::{PAGE_BYTES_MAX, Piece, RecordPage};
 use super::record::{LargeValue, Record};
 use super::{Entry, ValuePart, usage};
@@ -112,7 +112,7 @@ impl FoundRecord<'_> {
         self.record.to_entry(value, self.uncompressed_len(), content)
     }
 
-    /// Does the same as [`Self::to_part`] for an entry that holds this collection.
+    /// Like [`Self::to_part`], but for an entry whose value is the given collection.
     fn collection_part(
         self,
         collection: Cow<'_, Collection>,
@@ -232,13 +232,13 @@ impl Leaf {
         }
     }
 
-    /// Returns the index of the first record with the tag of `hash`, or the index where it would be. Reads
-    /// only the tags.
+    /// Returns the index of the first record with the hash fragment (tag) of `hash`, or where it would be.
+    /// Reads only the page's tags.
     pub(super) fn guess(&self, hash: KeyHash) -> usize {
         self.page.first_tagged(hash)
     }
 
-    /// Returns where the record at index `at` starts in its page. Reads only the ends.
+    /// Returns the page offset of the record at index `at`. Reads only the records' end offsets.
     pub(super) fn start(&self, at: usize) -> usize {
         self.page.start(at)
     }
@@ -306,7 +306,7 @@ impl Leaf {
         self.page.len() + next.page.len() <= PAGE_BYTES_MAX / 2
     }
 
-    /// Keeps about half of the bytes and returns the rest. The leaf must have at least two records.
+    /// Splits the leaf about in half by bytes and returns the upper half. Needs at least two records.
     pub(super) fn split(&mut self) -> Self {
         let (middle, count) = (self.page.middle(), self.count());
         let rank = if self.large.is_some() { self.rank(middle) } else { 0 };

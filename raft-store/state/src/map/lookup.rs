@@ -109,7 +109,7 @@ impl Slots {
         let starts: usize = records.iter().map(|(leaf, at)| leaf.start(*at)).sum();
         let edges = records.iter().filter_map(|(leaf, at)| leaf.edges(*at));
         let edges = edges.fold(0, |all, (first, last)| all ^ first ^ last);
-        // Without this, the compiler would see that nothing uses the results, and remove the reads.
+        // Without `black_box`, the compiler would remove the prefetching reads as unused.
         std::hint::black_box((roots, counts, starts, edges));
     }
 }

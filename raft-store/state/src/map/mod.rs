@@ -19,17 +19,18 @@
 //! Each part keeps its fields private, and takes the other parts that an operation needs as arguments. Reads
 //! go through the read-only [`KeyView`] and [`MigrationSource`].
 
+mod active_expiry;
 mod apply;
-mod builder;
+mod bulk_load;
+mod byte_range;
 mod entry;
 mod eviction;
-mod expire;
 mod expiry_index;
 mod fill_lease;
 mod flush;
-mod hash;
 mod import;
 mod invalidation;
+mod key_hash;
 mod keyspace;
 mod leaf;
 mod lookup;
@@ -39,13 +40,12 @@ mod model;
 #[cfg(feature = "mutants")]
 mod mutants;
 mod page;
-mod range;
 mod record;
 mod replay;
 mod scan;
 mod slot_set;
+mod slot_tree;
 mod slots;
-mod table;
 #[cfg(test)]
 mod tests;
 mod tombstone_versions;
@@ -56,16 +56,17 @@ mod validate;
 mod watch;
 
 pub(crate) use apply::Change;
-pub(crate) use builder::SlotsBuilder;
+pub(crate) use bulk_load::SlotsBuilder;
+pub use byte_range::IndexRange;
 pub use entry::{Entry, Lookup, ValuePart, entry, lookup, part, put_entry, put_lookup, put_part};
 pub use eviction::EvictionCandidate;
 pub(crate) use expiry_index::{ExpiryIndex, ExpiryItem};
 pub(crate) use fill_lease::revoke_fill_lease;
 pub(crate) use flush::flush;
-pub use hash::KeyRef;
-pub(crate) use hash::{KeyHash, KeyLocation, hash_of};
 pub use invalidation::InvalidationTable;
 pub(crate) use invalidation::{invalidated, put_invalidated};
+pub use key_hash::KeyRef;
+pub(crate) use key_hash::{KeyHash, KeyLocation, hash_of};
 pub(crate) use keyspace::MapHeader;
 pub use keyspace::{Dropped, Keyspace, MapStats};
 pub use leaf::FoundRecord;
@@ -76,13 +77,12 @@ pub use migration::source::{DirtyKeys, MigrationSource};
 pub use migration::{CopiedKey, copied_keys, put_copied, put_copied_keys};
 pub(crate) use migration::{IncomingMigration, copied};
 use quorate_base::key::Key;
-pub use range::IndexRange;
 pub(crate) use record::{Record, RecordValue, Stamp};
 pub use replay::ReplayEntry;
 pub use scan::{KeyPage, Position, ScanRequest, SlotSpan, slot_spans};
 pub use slot_set::{SlotSet, put_slot_set, slot_set};
+pub(crate) use slot_tree::SlotTable;
 pub(crate) use slots::Slots;
-pub(crate) use table::SlotTable;
 pub use ttl_policy::{JITTER_PERCENT_MAX, TtlPolicies, TtlPolicy};
 pub use txn::scratch::DryRun;
 pub use txn::{OverdueTxn, Transactions};

@@ -6,7 +6,7 @@ use super::record::{Record, RecordValue, Stamp, put_head};
 use super::{FrozenMap, KeyRef, SlotsBuilder, hash_of};
 
 impl FrozenMap {
-    /// Returns the map that a snapshot holds instead of this one when one of these bugs is active.
+    /// Returns the altered map that a snapshot stores when a seeded snapshot bug is active.
     pub fn mutated(mut self) -> Self {
         mutant!(SnapshotMissesLast => self.forget_newest());
         mutant!(SnapshotForgetsDeadlines => self.forget_deadlines());

@@ -17,15 +17,15 @@ use std::iter::repeat_n;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::hash::{KeyHash, KeyRef, hash_of};
+use super::key_hash::{KeyHash, KeyRef, hash_of};
 use super::record::{PAGED_RECORD_BYTES_MAX, Record, key_of};
 
 /// A page longer than this is split, so a write copies at most this much. A larger limit lowers the page
 /// overhead per entry.
 pub(super) const PAGE_BYTES_MAX: usize = if cfg!(test) { 160 } else { 4096 };
 
-/// The spare bytes of a page that was made because a record grew by no more than this. Other records of the
-/// page are likely to grow as well, above all when they are first modified.
+/// The spare bytes given to a page that is rebuilt because a record grew by at most this much. Its other
+/// records are likely to grow too, especially when they are first modified.
 const SPARE_BYTES: usize = 24;
 /// The most spare bytes that may be left when a record shrinks. If there would be more, a new page is made.
 const SPARE_BYTES_MAX: usize = 48;
@@ -36,7 +36,7 @@ const ALLOCATED_BYTES_STEP: usize = 16;
 const ALLOCATION_HEAD_BYTES: usize = 3 * size_of::<usize>();
 
 const COUNT_BYTES: usize = size_of::<u16>();
-/// The size of a record's directory entry in a page: its tag and its end offset.
+/// The size of a record's directory entry in a page: its hash fragment (tag) and end offset.
 const DIRECTORY_ENTRY_BYTES: usize = 2 * size_of::<u16>();
 // The largest page exists only for a moment: a full page and one more record.
 const _: () = assert!(PAGE_BYTES_MAX + PAGED_RECORD_BYTES_MAX + DIRECTORY_ENTRY_BYTES <= u16::MAX as usize);
@@ -45,7 +45,7 @@ const _: () = assert!(SPARE_BYTES + ALLOCATED_BYTES_STEP <= SPARE_BYTES_MAX);
 /// and end of that record, and the spare bytes.
 pub(super) const LOADED_EXTRA_BYTES_MAX: usize = DIRECTORY_ENTRY_BYTES + SPARE_BYTES + ALLOCATED_BYTES_STEP;
 
-/// A page. Cloning shares it.
+/// A page of encoded records in one allocation, which clones share.
 #[derive(Debug, Clone)]
 pub(super) struct RecordPage(Arc<[u8]>);
 
@@ -123,22 +123,22 @@ impl RecordPage {
         while from < to {
             let middle = from.midpoint(to);
             let other = self.key(middle);
-            // Most often this is the key itself, and hashing it would take longer than everything else here.
+            // `other` is usually the searched key, and hashing it would dominate the cost of the search.
             let is_before = other != key && (hash_of(other), other) < (hash, key);
             if is_before { from = middle + 1 } else { to = middle }
         }
         from
     }
 
-    /// Returns the range of records with the tag of `hash`. If there are none, the range is empty and begins
-    /// where they would be.
+    /// Returns the range of records with the hash fragment (tag) of `hash`. If there are none, the range is
+    /// empty and begins where they would be.
     fn tagged(&self, hash: KeyHash) -> Range<usize> {
         let from = self.first_tagged(hash);
         let same = self.tags()[from..].iter().take_while(|tag| **tag == tag_of(hash).to_le_bytes());
         from..from + same.count()
     }
 
-    /// Returns the index of the first record with the tag of `hash`, or the index where it would be.
+    /// Returns the index of the first record with the hash fragment of `hash`, or where it would be.
     pub(super) fn first_tagged(&self, hash: KeyHash) -> usize {
         self.tags().partition_point(|tag| u16::from_le_bytes(*tag) < tag_of(hash))
     }
@@ -150,7 +150,7 @@ impl RecordPage {
     /// Returns the index of a key's record, or as an error the index where it would be.
     pub(super) fn find(&self, hash: KeyHash, key: KeyRef<'_>) -> Result<usize, usize> {
         let tagged = self.tagged(hash);
-        // Most often the record is the only one with its tag.
+        // Usually no other record in the page has the same hash fragment (tag).
         if tagged.len() == 1 && self.key(tagged.start) == key {
             return Ok(tagged.start);
         }
@@ -227,7 +227,7 @@ impl Piece<'_> {
         }
     }
 
-    /// Writes where each record ends if the first one starts at `start`.
+    /// Writes the end offset of each record, given that the first record starts at `start`.
     fn put_ends(&self, out: &mut [u8], start: u16) {
         match self {
             Self::Range(page, range) => {
@@ -261,12 +261,12 @@ const _: () = assert!(PAGE_BYTES_MAX <= HEAD_BYTES_MAX);
 /// Builds a page from records that are added in order.
 #[derive(Debug)]
 pub(super) struct PageBuilder {
-    /// The tag and the end of each record.
+    /// The hash fragment (tag) and the end offset of each record.
     directory: Vec<([u8; 2], [u8; 2])>,
     /// The hash of the first record's key.
     first: KeyHash,
-    /// The page that is being built: [`HEAD_BYTES_MAX`] bytes, then the records. The page's head takes the
-    /// last of those first bytes.
+    /// The page being built: [`HEAD_BYTES_MAX`] reserved bytes, then the records. The page's head is written
+    /// at the end of the reserved bytes.
     bytes: Vec<u8>,
 }
 

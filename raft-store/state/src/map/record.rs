@@ -80,9 +80,9 @@ pub(crate) struct Record<'a> {
     pub(crate) is_compressed: bool,
     pub(crate) is_collection: bool,
     content_info: ContentInfo<'a>,
-    /// Everything before the value.
+    /// The encoded bytes of the record that precede its value.
     pub(crate) head: &'a [u8],
-    /// The bytes after the head. They begin with the value, if the value is stored here at all.
+    /// The bytes after the record's head. They begin with the value, unless it is stored out of line.
     pub(crate) after: &'a [u8],
 }
 
@@ -193,7 +193,7 @@ impl<'a> Record<'a> {
         tags_in(self.content_info.tags)
     }
 
-    /// `value` may be only a part of the value; `len` is the length of the whole.
+    /// Builds an entry from the record. `value` may be partial; `len` is the full value's length.
     pub(crate) fn to_entry(self, value: Bytes, len: u64, content: Content) -> Entry {
         let Stamp { version, deadline, created_ms, modified_ms, .. } = self.stamp;
         Entry { value, len, content, version, deadline, created_ms, modified_ms }
@@ -207,7 +207,7 @@ pub(super) fn key_of(bytes: &[u8]) -> KeyRef<'_> {
 /// A value to be stored in the map.
 #[derive(Debug)]
 pub(crate) enum RecordValue<'a> {
-    /// Copied, so that they do not keep a larger buffer alive.
+    /// Borrowed bytes. The map copies them, so that they do not keep a larger buffer alive.
     Borrowed(&'a [u8]),
     /// Bytes in an allocation of exactly their size. The map shares it if the value is large.
     Owned(Bytes),
@@ -223,7 +223,7 @@ pub(crate) enum LargeValue {
 }
 
 impl RecordValue<'_> {
-    /// No bytes: the content is the value.
+    /// An empty placeholder for when the entry's `Content`, such as a collection, is the value.
     pub(crate) const NONE: Self = Self::Borrowed(&[]);
 
     pub(super) fn of_content(self, content: &Content) -> Self {

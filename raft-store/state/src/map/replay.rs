@@ -14,13 +14,13 @@ use quorate_base::key::FILL_LEASES;
 use quorate_base::slot::Slot;
 
 use super::fill_lease::has_fill_leases;
-use super::hash::KeyHash;
+use super::key_hash::KeyHash;
 use super::keyspace::{DeadlineChange, store};
 use super::lookup::PREFETCH_BATCH;
 use super::{Change, KeyLocation, KeyRef, Keyspace, Slots, Stamp, TtlMap};
 use crate::command::{Command, CommandBatch, Expiry, Set};
 
-/// The shortest run for which a second thread is worthwhile.
+/// The fewest consecutive replayed writes for which a second thread is worthwhile.
 const PARALLEL_WRITES_MIN: usize = if cfg!(test) { 4 } else { 1024 };
 
 /// A log entry that is decoded for replay.
@@ -28,13 +28,13 @@ const PARALLEL_WRITES_MIN: usize = if cfg!(test) { 4 } else { 1024 };
 pub struct ReplayEntry {
     entry: CommandBatch,
     commands: Vec<Command>,
-    /// The slot and hash of each key, if all commands are sets that always succeed.
+    /// The slot and hash of each key, if all commands are `Set` commands that always succeed.
     locations: Option<Vec<(Slot, KeyHash)>>,
-    /// The shortest time to live that the sets give a key, ms.
+    /// The shortest TTL that the log entry's `Set` commands give a key, in ms.
     ttl_min_ms: u64,
 }
 
-/// A set that waits until its run is complete.
+/// A replayed `Set` command, buffered until its run of consecutive writes is applied.
 struct Write<'a> {
     at: KeyLocation<'a>,
     set: &'a Set,
@@ -49,8 +49,8 @@ impl TtlMap {
         self.replay_observed(entries, |_, _| ());
     }
 
-    /// Does the same as [`Self::replay`], and calls `observe` like [`Self::apply_observed`], with the index of the entry in front.
-    /// Sets that are applied in parallel are not reported.
+    /// Does the same as [`Self::replay`], and calls `observe` like [`Self::apply_observed`], with the entry's
+    /// index as the first argument. `Set` commands applied in parallel are not reported.
     pub fn replay_observed(
         &mut self,
         entries: &[ReplayEntry],
@@ -76,7 +76,7 @@ impl TtlMap {
         self.next_deadline().unwrap_or(u64::MAX)
     }
 
-    /// Returns whether a log entry consists only of sets that will succeed.
+    /// Returns whether a log entry consists only of `Set` commands that will succeed.
     fn can_parallelise(&self, decoded: &ReplayEntry) -> bool {
         let has_leases = has_fill_leases(&self.keyspace);
         if self.txns.has_locked_keys()
@@ -93,7 +93,8 @@ impl TtlMap {
             .is_some_and(|locations| locations.iter().all(|(slot, _)| owned.contains(*slot)))
     }
 
-    /// Adds the sets of a log entry to a run, and updates the map's header as if they were already applied.
+    /// Adds a log entry's `Set` commands to a run of buffered writes, and updates the map's header as if they
+    /// were already applied.
     fn add_to_run<'a>(&mut self, decoded: &'a ReplayEntry, run: &mut Vec<Write<'a>>) {
         self.keyspace.advance(decoded.entry.time_ms(), decoded.entry.wall_ms());
         let now_ms = self.keyspace.time_ms();

@@ -68,7 +68,7 @@ pub struct ScanRequest {
     /// The bytes of keys and values to return, up to [`SCAN_BYTES_MAX`]. The first value is returned whatever
     /// its size.
     pub bytes: usize,
-    /// Whether to return the entries as well.
+    /// Whether the scan returns each key's entry, including its value, as well as the key.
     pub values: bool,
 }
 
@@ -97,7 +97,7 @@ impl Position {
         Self { slot, hash }
     }
 
-    /// Returns the next position.
+    /// Returns the scan position that directly follows this one.
     pub fn after(self) -> Self {
         match self.hash.checked_add(1) {
             Some(hash) => Self { hash, ..self },
@@ -110,7 +110,7 @@ impl Position {
         Self { slot: key.slot(), hash: hash_of(key.into()) }
     }
 
-    /// Returns the slot.
+    /// Returns the hash slot of this scan position.
     pub fn slot(self) -> Slot {
         self.slot
     }
@@ -210,7 +210,7 @@ impl ScanRequest {
     }
 }
 
-/// A page that is being filled.
+/// A page of scan results that is being filled.
 #[derive(Debug, Default)]
 struct ScanPageBuilder {
     page: KeyPage,
@@ -221,8 +221,8 @@ struct ScanPageBuilder {
 }
 
 impl ScanPageBuilder {
-    /// Returns whether the page ends before this entry. It does if it is full, and the last visited entry has
-    /// another position.
+    /// Returns whether the scan page ends before this entry: the page is full, and the last visited entry has
+    /// a different position.
     fn is_full_before(&self, position: Position, request: &ScanRequest, next: &FoundRecord<'_>) -> bool {
         let full = self.page.found.len() >= request.limit.clamp(1, SCAN_KEYS_MAX)
             || self.visited >= SCAN_VISITED_MAX

@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use quorate_base::slot::{SLOTS, Slot};
 
-use super::hash::{KeyHash, KeyRef};
+use super::key_hash::{KeyHash, KeyRef};
 use super::leaf::{EntrySummary, FoundRecord, NewEntry};
-use super::table::SlotTable;
+use super::slot_tree::SlotTable;
 use super::tombstone_versions::TombstoneVersions;
 use super::usage::{SLOT_OVERHEAD_BYTES, UsageByNamespace};
 
@@ -29,7 +29,7 @@ struct SlotPage {
 /// All entries of a map.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Slots {
-    /// Empty until the first entry comes, then [`PAGES`] long.
+    /// The pages of slot tables: empty until the first entry is stored, then [`PAGES`] long.
     pages: Vec<Option<Arc<SlotPage>>>,
     totals: Totals,
 }
@@ -192,7 +192,7 @@ impl Slots {
         })
     }
 
-    /// Keeps no table, so those that the map has copied since the freeze are freed on the way.
+    /// Consumes the slots and yields their tables, so those copied since the freeze are freed early.
     pub(crate) fn into_tables(self) -> impl Iterator<Item = Arc<SlotTable>> + Send + use<> {
         self.pages.into_iter().flatten().flat_map(|page| Arc::unwrap_or_clone(page).tables).flatten()
     }

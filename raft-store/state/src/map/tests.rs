@@ -8,7 +8,7 @@ use quorate_base::limits::{
     EXPIRED_REMOVED_PER_ENTRY,
 };
 
-use super::expire::expiry_budget;
+use super::active_expiry::expiry_budget;
 use super::model::Model;
 use super::*;
 use crate::command::arbitrary::{cases, commands, keys, packed};

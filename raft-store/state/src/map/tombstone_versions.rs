@@ -11,9 +11,9 @@ use super::slots::PAGE_SLOTS;
 /// memory, 8 bytes each.
 #[derive(Debug, Clone, Default)]
 pub(super) struct TombstoneVersions {
-    /// A bitmap of the indexes that have a version.
+    /// A bitmap of the slots in the page that have a tombstone version.
     bitmap: u64,
-    /// The versions of those indexes, in order.
+    /// The tombstone versions of the slots that are set in `bitmap`, in slot order.
     versions: Vec<u64>,
 }
 
@@ -43,7 +43,7 @@ impl TombstoneVersions {
         self.bitmap & (1 << index) != 0
     }
 
-    /// Returns the number of lower indexes that have a version.
+    /// Returns the number of slots before `index` in the page that have a tombstone version.
     fn rank(&self, index: usize) -> usize {
         (self.bitmap & ((1 << index) - 1)).count_ones() as usize
     }

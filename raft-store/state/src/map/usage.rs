@@ -23,13 +23,13 @@ use super::record::{INLINE_VALUE_BYTES_MAX, Record};
 pub struct Usage {
     /// The number of entries, including expired ones that are not removed yet.
     pub keys: u64,
-    /// The bytes of these entries by the map's own accounting.
+    /// The total size of the entries in bytes, by the map's own accounting.
     pub bytes: u64,
     /// The bytes used by entries that are probably distributed locks.
     pub lock_bytes: u64,
-    /// The number of these entries that have a deadline.
+    /// The number of entries that have a deadline.
     pub expiring: u64,
-    /// The sum of these deadlines, ms of group time.
+    /// The sum of the entries' deadlines, in ms of group time.
     pub deadlines_ms: u128,
 }
 

@@ -12,7 +12,7 @@ impl TtlMap {
     /// Checks that the tables, expiry index, usage totals and header are consistent. Returns the first
     /// violation.
     pub fn validate(&self) -> Result<(), &'static str> {
-        // Looking through all slots takes longer than everything else here, so it is done once.
+        // Scanning all slots is the slowest part of validation, so collect the tables once.
         let tables: Vec<_> = self.keyspace.slots().tables().collect();
         let used = used_slots(self.keyspace.owned(), &self.txns, &self.incoming);
         tables.iter().try_for_each(|(slot, table)| self.validate_table(*slot, table))?;

@@ -129,7 +129,7 @@ fn add_scored(
     if score.is_nan() || set.score(member).is_some() {
         return Err(DecodeError::Invalid("sorted set: a score is NaN or a member is duplicate"));
     }
-    // A sorted set of any significant size stores each member twice: in its order and in its dictionary.
+    // A large sorted set stores each member twice: in its score order and in its dictionary.
     budget.store(2 * (member.len() + size_of::<f64>()))?;
     set.insert(member, score);
     Ok(())

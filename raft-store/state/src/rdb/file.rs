@@ -12,11 +12,11 @@ use super::{DecodeBudget, FieldDeadlines, RdbValue, skip, update_checksum};
 /// A key in an RDB file.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RdbKey {
-    /// The database.
+    /// The number of the Redis database that contains the key.
     pub database: u32,
-    /// The key.
+    /// The name of the key.
     pub key: Bytes,
-    /// Its value.
+    /// The key's decoded value.
     pub value: RdbValue,
     /// The key's deadline, in Unix milliseconds.
     pub deadline_ms: Option<u64>,
@@ -28,15 +28,15 @@ pub struct RdbKey {
 /// An item in an RDB file.
 #[derive(Debug, Clone, PartialEq)]
 pub enum RdbItem {
-    /// A key.
+    /// A key that was decoded successfully, with its value.
     Key(Box<RdbKey>),
     /// A key whose value is invalid or too large. The reader can continue after it.
     Invalid {
-        /// The database.
+        /// The number of the Redis database that contains the invalid key.
         database: u32,
-        /// The key.
+        /// The name of the key whose value is invalid.
         key: Bytes,
-        /// The reason.
+        /// The reason why the value could not be decoded.
         error: DecodeError,
     },
     /// An unsupported item that was skipped, such as a function library. Contains its description.
@@ -104,7 +104,7 @@ pub struct RdbReader {
 }
 
 impl RdbReader {
-    /// Adds the next bytes.
+    /// Adds the next chunk of the RDB file to the reader's input.
     pub fn push(&mut self, bytes: Bytes) {
         self.chunks_len += bytes.len();
         self.chunks.push(bytes);

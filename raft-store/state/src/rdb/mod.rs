@@ -216,7 +216,7 @@ struct DecodeBudget {
 }
 
 impl DecodeBudget {
-    /// Charges a compressed string by its declared length.
+    /// Charges the decode budget for a compressed string, by its declared uncompressed length.
     fn decompress(&mut self, bytes: usize) -> Result<(), DecodeError> {
         self.decompressed = self.decompressed.saturating_add(bytes);
         if bytes > VALUE_BYTES_CEILING || self.decompressed > DUMP_DECOMPRESSED_BYTES_MAX {
@@ -225,7 +225,8 @@ impl DecodeBudget {
         Ok(())
     }
 
-    /// Charges an element that the value stores, and one byte for its length. The exact size is checked at the end.
+    /// Charges the decode budget for a stored element, plus one byte for its length. The value's exact size
+    /// is checked at the end.
     fn store(&mut self, bytes: usize) -> Result<(), DecodeError> {
         self.stored = self.stored.saturating_add(bytes + 1);
         if self.stored > VALUE_BYTES_CEILING {

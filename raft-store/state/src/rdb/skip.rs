@@ -28,7 +28,7 @@ pub(super) fn value(value_type: u8, is_valkey: bool, input: &mut Decoder) -> Ski
         }),
         value_type::SORTED_SET_TEXT => each(input, |input| {
             skip_string(input)?;
-            // The three largest lengths stand for NaN and the infinities.
+            // A score's length byte of 253, 254 or 255 means NaN or an infinity, and no text follows.
             let len = input.u8()?;
             input.take(if len < 253 { len.into() } else { 0 }).map(drop)
         }),
@@ -56,7 +56,7 @@ pub(super) fn value(value_type: u8, is_valkey: bool, input: &mut Decoder) -> Ski
     }
 }
 
-/// Follows the layout that `stream::read` decodes.
+/// Skips a stream value, following the layout that `stream::read` decodes.
 fn stream(value_type: u8, input: &mut Decoder) -> Skipped {
     let (stream_counters, group_counters) = if value_type == value_type::STREAM { (3, 2) } else { (8, 3) };
     each(input, pair)?;

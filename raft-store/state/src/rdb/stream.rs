@@ -66,7 +66,7 @@ fn read_entries(
 ) -> Result<(), DecodeError> {
     let integer = |node: &mut PackedElements| parse_integer(&node.required_element()?).ok_or(INVALID);
     let all = integer(&mut node)?.checked_add(integer(&mut node)?).ok_or(INVALID)?;
-    // The node itself limits the size of these names. They are charged for each entry that stores them.
+    // The listpack's size bounds the master field names. They are charged per entry that stores them.
     let mut names = PagedListBuilder::default();
     for _ in 0..integer(&mut node)? {
         names.push(&node.required_element()?);

@@ -36,7 +36,8 @@ pub(super) fn number(input: &mut Decoder) -> Result<u64, DecodeError> {
     }
 }
 
-/// Checked against the remaining input (a byte per item), so it is safe to allocate for.
+/// Reads an item count. It is checked against the remaining input (one byte per item), so it is safe to
+/// allocate for.
 pub(super) fn count(input: &mut Decoder) -> Result<usize, DecodeError> {
     let count = usize::try_from(number(input)?).map_err(|_| DecodeError::Invalid("count"))?;
     let have = input.remaining();

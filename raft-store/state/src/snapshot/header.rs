@@ -10,7 +10,7 @@ use crate::map::{
 
 pub(super) const FORMAT_NAME: &str = "snapshot format";
 const MAGIC: &[u8; 4] = b"QMAP";
-/// The version of the chunks and of the records in them.
+/// The snapshot format version, which covers the chunks and the records in them.
 const FORMAT: u8 = 8;
 
 /// Everything in a snapshot except the entries.
@@ -73,7 +73,7 @@ pub(super) fn decode(mut input: Decoder) -> Result<Header, DecodeError> {
     Ok(Header { head, items, removed, txns, incoming, invalidations, used })
 }
 
-/// Reads the versions of removed keys. `newest` is the version of the map.
+/// Reads the tombstone version of each slot. `newest` is the version of the map.
 fn removed(input: &mut Decoder, newest: u64) -> Result<Vec<(Slot, u64)>, DecodeError> {
     let one = |input: &mut Decoder| Ok((input.varint()?, input.varint()?));
     let removed: Vec<(u64, u64)> = (0..input.count()?).map(|_| one(input)).collect::<Result<_, _>>()?;

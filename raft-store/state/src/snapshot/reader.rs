@@ -88,7 +88,7 @@ fn split_into_tasks<E: From<DecodeError>>(
     Ok(tasks)
 }
 
-/// Fails if the entry count differs from the header's.
+/// Merges the loaded slot ranges into a map. Fails if the entry count differs from the header's.
 fn merge_into_map(header: Header, parts: Vec<(Slots, Vec<ExpiryItem>)>) -> Result<TtlMap, DecodeError> {
     let Header { head, items, removed, txns, incoming, invalidations, .. } = header;
     let mut parts = parts.into_iter();

@@ -15,7 +15,7 @@ pub enum InvalidSnapshot {
     /// The value of one key is invalid.
     #[error("key \"{}\" in namespace {}: {error}", key.user_key().escape_ascii(), key.namespace())]
     Value {
-        /// The key.
+        /// The key whose value is invalid.
         key: Key,
         /// The violated invariant.
         error: DecodeError,
@@ -32,7 +32,7 @@ impl InvalidSnapshot {
     }
 }
 
-/// Receives the chunks of a snapshot in order.
+/// Validates a snapshot from its chunks, which must be supplied in order.
 #[derive(Debug)]
 pub struct SnapshotValidator<'a> {
     exempt: &'a [Key],

@@ -1,13 +1,13 @@
 //! An in-memory disk with fault injection. It can fail or lose power at any operation, and a crash loses
 //! unsynced writes the way real disks do.
 
-mod content;
+mod faulty_file;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
-use content::Content;
+use faulty_file::Content;
 use parking_lot::Mutex;
 use quorate_base::power_loss::Power;
 pub use quorate_base::power_loss::TestRng;
@@ -48,7 +48,7 @@ struct FaultyFile {
 }
 
 impl FaultyDisk {
-    /// Connects the disk to a power supply, which other disks may share.
+    /// Connects the disk to a simulated power supply, which other disks may share.
     #[cfg(any(test, feature = "simulation"))]
     pub fn with_power(self, power: Power) -> Self {
         self.0.lock().power = power;

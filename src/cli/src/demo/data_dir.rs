@@ -41,8 +41,8 @@ impl DemoDir {
         }
     }
 
-    /// Removes a temporary directory, unless nodes that the user restarted still use it. Returns the text for
-    /// the user.
+    /// Removes a temporary directory, unless nodes that the user restarted still use it. Returns the message
+    /// to print.
     pub(super) fn close(self, plan: &DemoPlan, left: &[NodeId]) -> String {
         let path = self.path().to_owned();
         if let Some(first) = left.first() {

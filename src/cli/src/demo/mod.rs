@@ -4,10 +4,10 @@
 //! ([`processes`]). A node that dies is reported, and the user decides whether to restart it.
 
 mod data_dir;
+mod messages;
 mod plan;
 mod processes;
-mod text;
-mod watch;
+mod status_line;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -17,9 +17,9 @@ use plan::DemoPlan;
 use processes::Children;
 use quorate_base::NodeId;
 use quorate_net::tls::Dialer;
+use status_line::StatusLine;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
-use watch::StatusLine;
 
 use crate::client::{ApiClient, TlsFlags};
 use crate::error::Failure;
@@ -113,7 +113,7 @@ async fn supervise(
     started: Instant,
 ) -> Result<(), Failure> {
     become_ready(plan, children).await?;
-    output.line(&text::introduction(plan, &children.pids(), dir, started.elapsed()))?;
+    output.line(&messages::introduction(plan, &children.pids(), dir, started.elapsed()))?;
     watch(plan, children, output).await
 }
 
@@ -124,12 +124,12 @@ async fn become_ready(plan: &DemoPlan, children: &mut Children) -> Result<(), Fa
     for node in &plan.nodes {
         progress_message(&format!("Waiting for node {} …", node.id));
         let client = ApiClient::new(vec![node.endpoint()], QUERY_TIMEOUT, dialer.clone());
-        while !watch::is_ready(&client).await {
+        while !status_line::is_ready(&client).await {
             if let Some(death) = children.reap().first() {
-                return Err(text::died_early(plan, death));
+                return Err(messages::died_early(plan, death));
             }
             if Instant::now() > deadline {
-                return Err(text::not_ready(node, READY_TIMEOUT));
+                return Err(messages::not_ready(node, READY_TIMEOUT));
             }
             sleep(READY_POLL).await;
         }
@@ -146,7 +146,7 @@ async fn watch(plan: &DemoPlan, children: &mut Children, output: &mut Output) ->
     loop {
         for death in children.reap() {
             status.clear();
-            output.line(&text::death(plan, &death))?;
+            output.line(&messages::death(plan, &death))?;
         }
         tokio::select! {
             _ = deaths.recv() => {}

@@ -15,10 +15,10 @@ const LOG_SEGMENT: &str = "16MiB";
 
 /// The ports of node 1: for HTTP, for peers, for the Redis protocol, and for clients of Redis Cluster.
 pub(super) type Ports = [u16; 4];
-/// The flags of `demo` that choose these ports.
+/// The `quorate demo` flags that set the HTTP, peer, Redis and Redis Cluster ports.
 const PORT_FLAGS: [&str; 4] = ["--http-port", "--peer-port", "--resp-port", "--resp-cluster-port"];
 
-/// One node of the plan.
+/// The planned configuration of one demo node.
 #[derive(Debug, Clone)]
 pub(super) struct NodePlan {
     pub(super) id: NodeId,
@@ -66,7 +66,7 @@ impl DemoPlan {
         check_no_overlap(&ports, count)?;
         let nodes: Option<Vec<NodePlan>> = (0..count).map(|i| node(dir, i, ports)).collect();
         let nodes = nodes
-            .ok_or_else(|| Failure::usage("No such port", "the last node's port would be past 65535"))?;
+            .ok_or_else(|| Failure::usage("Port out of range", "the last node's port would be past 65535"))?;
         Ok(Self { nodes, program: std::env::current_exe()?, certs: None, groups, ports })
     }
 
@@ -181,7 +181,7 @@ fn count(requested: Option<u16>, found: u16, dir: &Path) -> Result<u16, Failure>
         (requested, 0) => Ok(requested.unwrap_or(NODES_DEFAULT)),
         (Some(requested), found) if requested != found => {
             let detail = format!("{} holds a cluster of {found} nodes, not {requested}", dir.display());
-            Err(Failure::usage("Another cluster is there", detail)
+            Err(Failure::usage("The data directory contains a cluster of another size", detail)
                 .hint(format!("quorate demo --data-dir {}", quote(&dir.display().to_string()))))
         }
         (_, found) => Ok(found),
@@ -248,7 +248,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let with = |ports| DemoPlan::new(dir.path(), None, None, ports).map(|_| ()).map_err(|f| f.title);
         assert_eq!(with([7070, 7072, 7270, 7370]), Err("The ports overlap".into()));
-        assert_eq!(with([65_534, 7170, 7270, 7370]), Err("No such port".into()));
+        assert_eq!(with([65_534, 7170, 7270, 7370]), Err("Port out of range".into()));
         assert_eq!(with([7070, 7170, 7270, 7171]), Err("The ports overlap".into()));
         assert_eq!(with([7070, 7073, 7076, 7079]), Ok(()));
     }

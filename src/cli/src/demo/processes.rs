@@ -36,7 +36,7 @@ impl NodeExit {
     }
 }
 
-/// The running processes.
+/// The running node processes of a demo.
 #[derive(Debug)]
 pub(super) struct Children {
     running: Vec<(NodeId, Child)>,
@@ -80,7 +80,7 @@ impl Children {
         self.kill();
     }
 
-    /// Errors are ignored, because they mean that a process has already ended.
+    /// Kills all node processes. Errors are ignored: they mean that a process has already ended.
     pub(super) fn kill(&mut self) {
         for (_, mut child) in self.running.drain(..) {
             let _ = child.kill();

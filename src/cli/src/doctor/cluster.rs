@@ -14,13 +14,14 @@ const LAG_MAX: u64 = 10_000;
 const DISK_FREE_MIN: u64 = 1 << 30;
 /// The percentage of the memory limit above which a node counts as nearly full.
 const MEMORY_USED_MAX: u64 = 80;
-/// The same for a node with an eviction policy. Above it, eviction is not freeing enough memory.
+/// The nearly-full threshold, in percent of the memory limit, for a node with an eviction policy. Above it,
+/// eviction is not freeing enough memory.
 const EVICTING_MEMORY_USED_MAX: u64 = 98;
 /// The largest clock skew between nodes that is not reported, in ms. It is generous, because it includes the
 /// responses' network latency.
 const CLOCKS_APART_MAX_MS: u64 = 1_000;
 
-/// A node may take this many times the memory that is planned for its keys.
+/// A node's memory may reach this multiple of the `quorate plan` estimate without being reported.
 const PLANNED_FACTOR_MAX: u64 = 2;
 const CERTIFICATE_DAYS_MIN: i64 = 14;
 const DAY_MS: i64 = 86_400_000;

@@ -1,8 +1,8 @@
-//! The subject of a request, and shell quoting for suggested commands.
+//! The subject of a request, such as a key, and shell quoting for suggested commands.
 
 pub(crate) const NAMESPACE_DEFAULT: &str = "default";
 
-/// The subject of a request. It decides which command is suggested after a failure.
+/// The resource that a request is about. It selects the command suggested after a failure.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Subject {
     Key(KeyName),
@@ -27,12 +27,12 @@ impl KeyName {
         format!("{ns}{end_of_flags}{}", quote(&self.key))
     }
 
-    /// Returns the arguments that read the key.
+    /// Returns the `quorate` arguments for a suggested command that reads the key.
     pub(crate) fn get(&self) -> String {
         format!("get --output json {}", self.arguments())
     }
 
-    /// Returns the arguments that set the key.
+    /// Returns the `quorate` arguments for a suggested command that sets the key.
     pub(crate) fn set(&self) -> String {
         format!("set {} VALUE", self.arguments())
     }

@@ -52,9 +52,9 @@ pub(crate) struct Failure {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Hint {
     Text(String),
-    /// `quorate` with these arguments, for the same cluster.
+    /// Suggests running `quorate` with these arguments against the same cluster.
     Command(String),
-    /// The help of the command that failed.
+    /// Suggests reading the help of the command that failed.
     Help,
 }
 

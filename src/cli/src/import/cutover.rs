@@ -16,9 +16,9 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::imported_keys::key_id;
+use super::live_redis::RunningImport;
 use super::psync::ReplicationStream;
-use super::redis::RedisReply;
-use super::replica::RunningImport;
+use super::redis_client::RedisReply;
 use super::validate::describe;
 use crate::error::{Exit, Failure};
 use crate::limits::{
@@ -28,11 +28,11 @@ use crate::limits::{
 use crate::output::stderr;
 use crate::process::Signals;
 
-/// A Redis that requires this many replicas refuses all writes.
+/// A `min-replicas-to-write` value so high that the source Redis refuses all writes.
 const REPLICAS_NEVER: &str = "1000000";
 const MIN_REPLICAS: &str = "min-slaves-to-write";
 const MAX_LAG: &str = "min-slaves-max-lag";
-/// This many changed keys are imported in a fraction of a second, so writes can stop.
+/// A backlog of this many changed keys imports in under a second, so cut-over can stop writes.
 const FEW_KEYS: usize = 4 * IMPORT_FETCH_KEYS;
 
 /// The result of a successful cut-over.
@@ -62,7 +62,7 @@ impl fmt::Display for CutOverReport {
     }
 }
 
-/// The comparison of one namespace.
+/// The comparison of one namespace between the source Redis and the cluster at cut-over.
 struct NamespaceComparison<'a> {
     namespace: &'a str,
     /// Whether the namespace has a maximum TTL, so that TTLs may differ.
@@ -94,7 +94,7 @@ impl RunningImport<'_, '_> {
         if max_lag == "0" && writable != "0" {
             undo += &format!(", then CONFIG SET {MAX_LAG} 0");
         }
-        // Printed first, because this process may be killed while the Redis is read-only.
+        // Print the undo command first: this process may be killed while the source is read-only.
         stderr(&format!("Stopping writes on {}. To undo that, send it: {undo}\n", self.address));
         let mut report = CutOverReport { source: self.address.to_string(), undo, ..CutOverReport::default() };
         let (started, mut signals) = (Instant::now(), Signals::new()?);
@@ -129,7 +129,7 @@ impl RunningImport<'_, '_> {
         report: &mut CutOverReport,
     ) -> Result<(), Failure> {
         if max_lag == "0" {
-            // A lag of 0 disables the other setting.
+            // A `min-replicas-max-lag` of 0 would disable `min-replicas-to-write`.
             self.set(MAX_LAG, "10").await?;
         }
         self.set(MIN_REPLICAS, REPLICAS_NEVER).await?;

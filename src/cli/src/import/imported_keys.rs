@@ -20,7 +20,7 @@ use crate::client::{read_failed, write_failed};
 use crate::error::{Exit, Failure};
 use crate::limits::{IMPORT_LEDGER_CHUNK_BYTES, IMPORT_LEDGER_CHUNK_COST, IMPORT_LEDGER_SLACK};
 
-/// The namespace of all ledgers.
+/// The namespace of the import ledgers, which record the keys that each import wrote.
 const IMPORTS: &str = "imports";
 /// The first byte of a chunk that adds keys, and of one that removes keys. The namespace, a zero byte and the ids follow.
 const ADD: u8 = b'+';
@@ -35,7 +35,7 @@ pub(super) fn key_id(key: &[u8]) -> KeyId {
     KeyId::from_le_bytes(id)
 }
 
-/// The stored head of a ledger.
+/// The stored header of an import ledger, which records the keys that an import wrote.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 struct LedgerHead {
     generation: u64,
@@ -45,7 +45,7 @@ struct LedgerHead {
     database: Option<u32>,
 }
 
-/// The ledger of one source.
+/// The record, stored in the cluster, of the keys imported from one source.
 pub(super) struct ImportLedger {
     client: Client,
     prefix: String,
@@ -81,7 +81,8 @@ impl ImportLedger {
         }
     }
 
-    /// Creates the namespace if necessary, and stores the head. Must be called before the first change.
+    /// Creates the ledger's namespace if necessary, and stores its header. Must be called before the first
+    /// change.
     pub(super) async fn open_for_writing(&mut self, value_bytes_max: usize) -> Result<(), Failure> {
         self.chunk_bytes_max = IMPORT_LEDGER_CHUNK_BYTES.min(value_bytes_max);
         // If a chunk were evicted, the import could no longer update the keys that it records.
@@ -97,7 +98,7 @@ impl ImportLedger {
         self.head.offset.clone().filter(|_| self.head.database == database)
     }
 
-    /// Stores the offset. `None` makes the next run copy everything.
+    /// Stores the replication offset to resume from. `None` makes the next import copy everything.
     pub(super) async fn save_offset(
         &mut self,
         offset: Option<ReplicationPosition>,
@@ -124,7 +125,7 @@ impl ImportLedger {
         self.append(ADD, namespace, ids).await
     }
 
-    /// Removes keys that were deleted.
+    /// Removes deleted keys from the ledger of imported keys.
     pub(super) async fn remove(&mut self, namespace: &str, ids: &[KeyId]) -> Result<(), Failure> {
         self.append(REMOVE, namespace, ids).await
     }
@@ -139,7 +140,7 @@ impl ImportLedger {
         self.remove(namespace, &removed).await
     }
 
-    /// Makes the keys of these namespaces the cluster's own. A ledger without keys is deleted.
+    /// Stops tracking the keys of these namespaces as imported. A ledger without keys is deleted.
     pub(super) async fn release(&mut self, namespaces: &BTreeSet<String>) -> Result<(), Failure> {
         self.head.offset = None;
         self.keys.retain(|namespace, _| !namespaces.contains(namespace));
@@ -164,7 +165,7 @@ impl ImportLedger {
         Ok(())
     }
 
-    /// Applies a chunk. Returns `None` if it is malformed.
+    /// Applies a stored chunk of added or removed key ids. Returns `None` if it is malformed.
     fn replay(&mut self, chunk: &[u8]) -> Option<()> {
         let (&operation, rest) = chunk.split_first()?;
         let (namespace, ids) = rest.split_at(rest.iter().position(|byte| *byte == 0)?);
@@ -188,7 +189,7 @@ impl ImportLedger {
 
     async fn compact(&mut self) -> Result<(), Failure> {
         let (old, new) = (self.head.generation, self.head.generation + 1);
-        // A compaction that was killed may have left chunks.
+        // An interrupted ledger compaction may have left chunks of the new generation.
         self.delete_generation(new).await?;
         let (mut chunks, mut logged_ids) = (0, 0);
         for (namespace, ids) in &self.keys {

@@ -17,7 +17,7 @@ use serde_json::value::RawValue;
 
 use super::rdb::entry;
 
-/// One line.
+/// One line of JSON input, which describes one key.
 #[derive(Debug, Deserialize)]
 struct Line<'a> {
     key: Option<String>,

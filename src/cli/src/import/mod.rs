@@ -7,11 +7,11 @@
 mod cutover;
 mod imported_keys;
 mod json;
+mod live_redis;
 mod psync;
 mod rdb;
-mod redis;
+mod redis_client;
 mod redis_reader;
-mod replica;
 mod sender;
 mod source;
 mod target;
@@ -154,11 +154,11 @@ impl Importer<'_> {
         let args = self.args;
         let scheme = args.source.split_once("://").map(|(scheme, _)| scheme);
         if matches!(scheme, Some("redis" | "rediss")) {
-            return replica::run(session, self).await;
+            return live_redis::run(session, self).await;
         }
         if args.follow || args.cut_over {
             let detail = "--follow and --cut-over need a running Redis, redis://HOST";
-            return Err(Failure::usage("Nothing to follow", detail));
+            return Err(Failure::usage("The import source is not a Redis server", detail));
         }
         if matches!(scheme, Some("http" | "https")) {
             self.import_cluster(session).await?;
@@ -171,10 +171,11 @@ impl Importer<'_> {
     /// Copies a point-in-time backup of another cluster.
     async fn import_cluster(&mut self, session: &ApiSession) -> Result<(), Failure> {
         let args = self.args;
-        // Credentials are rejected anyway. Masking them first keeps a comma in a password from splitting it.
+        // URL credentials are rejected anyway. Mask them first, so a comma cannot split a password.
         let endpoints: Result<Vec<_>, _> = redact_url(&args.source).split(',').map(parse_endpoint).collect();
-        let endpoints = endpoints.map_err(|error| Failure::usage("Invalid cluster address", error))?;
-        // With a local copy, the other cluster does not wait for this one.
+        let endpoints = endpoints
+            .map_err(|error| Failure::usage("Invalid HTTP address of the cluster to import from", error))?;
+        // Download the backup first, so that the source cluster does not wait for the import.
         let directory = tempfile::tempdir()?;
         let storage = BackupStorage::Dir(directory.path().to_owned());
         let saved = backup::take_backup(&session.client.inner_at(endpoints), &storage, None).await?;
@@ -220,8 +221,11 @@ impl Importer<'_> {
         let source = match first.first() {
             Some(b'R' | b'V') => KeySource::Dump { path, mapping: &mapping, field_ttl: args.field_ttl },
             Some(b'Q') => {
-                return Err(Failure::usage("This is a backup", "restore it from its directory or bucket")
-                    .hint("quorate backup restore --help"));
+                return Err(Failure::usage(
+                    "Cannot import a Quorate backup file",
+                    "restore it from its directory or bucket",
+                )
+                .hint("quorate backup restore --help"));
             }
             Some(b'*') => {
                 return Err(Failure::usage("This file contains Redis commands", "send them with redis-cli")
@@ -243,7 +247,7 @@ impl Importer<'_> {
         }
     }
 
-    /// Reads the whole source without writing. Returns whether to write it, which a dry run does not.
+    /// Reads the whole source without writing. Returns whether to import it: `false` for a dry run.
     async fn validate(&mut self, source: &KeySource<'_>) -> Result<bool, Failure> {
         let survey = source.survey(&mut self.checker, self.args.dry_run).await?;
         if !self.args.dry_run {

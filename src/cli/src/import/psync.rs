@@ -15,7 +15,7 @@ use tempfile::NamedTempFile;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::redis::{RedisAddress, RedisConnection, RedisReply, RedisSession, command};
+use super::redis_client::{RedisAddress, RedisConnection, RedisReply, RedisSession, command};
 use crate::error::{Exit, Failure};
 use crate::output::progress_message;
 
@@ -47,7 +47,7 @@ pub(super) struct PendingChanges {
     pub(super) is_all_flushed: bool,
     /// The replication offset up to which the changes are included.
     pub(super) offset: u64,
-    /// The database that is selected at that offset.
+    /// The Redis database that the replication stream has selected at `offset`.
     pub(super) database: u32,
 }
 
@@ -83,7 +83,7 @@ pub(super) struct ReplicationStream {
 }
 
 impl ReplicationStream {
-    /// Resumes from `from` if that position is still in the replication backlog.
+    /// Connects as a replica. Resumes at `from` if that position is still in the replication backlog.
     pub(super) async fn attach(
         address: &RedisAddress,
         from: Option<&ReplicationPosition>,
@@ -213,7 +213,7 @@ struct FeedReader {
     redis: RedisConnection,
     /// The connection for `COMMAND GETKEYS`.
     lookups: RedisSession,
-    /// The commands of the last read whose keys only the Redis knows, each with its database.
+    /// The newly read commands whose keys need `COMMAND GETKEYS`, each with its database.
     unknown: Vec<(u32, Vec<Bytes>)>,
     shared: Arc<Shared>,
     database: u32,

@@ -7,7 +7,7 @@ use quorate_state::map::CopiedKey;
 use quorate_state::rdb::{RdbKey, RdbValue};
 use quorate_util::clock::wall_ms;
 
-use super::redis::{RedisReply, RedisSession, command, refused_by_redis};
+use super::redis_client::{RedisReply, RedisSession, command, refused_by_redis};
 use super::source::{DatabaseMapping, name_collision};
 use super::validate::{KeyChecker, describe};
 use super::{FieldTtl, rdb};

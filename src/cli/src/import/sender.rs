@@ -117,12 +117,12 @@ impl KeySender {
         }
     }
 
-    /// Adds a key. Waits if too many requests are in flight.
+    /// Queues a key for sending. Waits if too many requests are in flight.
     pub(crate) async fn put(&mut self, namespace: &str, key: CopiedKey) -> Result<(), Failure> {
         self.put_as(namespace, key, self.replaces).await
     }
 
-    /// Adds a key, and chooses for this key alone whether it replaces an existing one.
+    /// Queues a key for sending, with its own choice of whether it replaces an existing key.
     pub(super) async fn put_as(
         &mut self,
         namespace: &str,
@@ -157,7 +157,7 @@ impl KeySender {
         self.counts.expired += more.expired;
     }
 
-    /// A failure reports the outcome of the entire command, not that of the last request.
+    /// Finishes sending. A failure reports the entire command's outcome, not the last request's.
     pub(crate) async fn finish<T>(&mut self, result: Result<T, Failure>) -> Result<(T, SentCounts), Failure> {
         let mut failure = match result {
             Ok(value) => match self.flush().await {
@@ -167,7 +167,7 @@ impl KeySender {
             Err(failure) => failure,
         };
         while !self.in_flight.is_empty() {
-            // The requests in flight are needed for the count. Only the first failure is reported.
+            // Await the requests in flight to count their keys. Only the first failure is reported.
             let _ = self.wait_for_in_flight(0).await;
         }
         if self.counts.written > 0 {
@@ -227,7 +227,7 @@ impl KeySender {
     }
 }
 
-/// Sends a request with this many keys. Also returns whether an attempt had an unknown outcome.
+/// Sends a batch of `keys` keys. Also returns whether any attempt had an unknown outcome.
 async fn send_batch(
     client: Client,
     request: ApiRequest,
@@ -241,7 +241,7 @@ async fn send_batch(
     )
 }
 
-/// Only for idempotent requests. Also returns whether an attempt had an unknown outcome.
+/// Sends an idempotent request with retries. Also returns whether any attempt's outcome is unknown.
 pub(super) async fn call_with_retries(
     client: &Client,
     request: &ApiRequest,

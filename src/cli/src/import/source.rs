@@ -21,7 +21,7 @@ use crate::output::stderr;
 /// Maps the databases of a Redis to namespaces.
 #[derive(Debug, Clone)]
 pub(super) struct DatabaseMapping {
-    /// The namespace for all databases. Without it, each database goes to the namespace with its number.
+    /// The target namespace for all databases. If `None`, database N is imported into namespace N.
     pub(super) namespace: Option<String>,
     /// The only database to import, if the URL names one.
     pub(super) only: Option<u32>,
@@ -77,7 +77,7 @@ enum SourceItem<'a> {
     Unsupported(&'static str),
 }
 
-/// The result of the first pass.
+/// The result of an import's first pass, which validates and counts the source's keys.
 #[derive(Debug, Default)]
 pub(super) struct SourceSurvey {
     /// The number of valid keys that have not expired.
@@ -146,7 +146,7 @@ impl KeySource<'_> {
                     None => return take(namespace, key).await,
                 },
             };
-            // The file may have changed since the first pass.
+            // The source file may have changed since the validation pass.
             checker.report(problem);
             checker.require_valid()
         })
@@ -189,7 +189,7 @@ async fn each_of_dump(
     field_ttl: Option<FieldTtl>,
     mut take: impl AsyncFnMut(SourceItem<'_>) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    // The first database of each name. Names can collide only if databases share a namespace.
+    // The first database in which each key name occurs. Names collide only in a shared namespace.
     let mut databases: BTreeMap<KeyId, u32> = BTreeMap::new();
     let now_ms = wall_ms();
     rdb::for_each_item(path, async |item| {

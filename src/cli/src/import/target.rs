@@ -113,7 +113,7 @@ impl ImportTarget {
                 match result["status"].as_u64() {
                     Some(200) => entries.push(Some(result)),
                     Some(NOT_FOUND) => entries.push(None),
-                    // The next request starts with this key.
+                    // The response is full, so the next request starts with this key.
                     Some(TOO_LARGE) => break,
                     _ => {
                         return Err(Failure::new(

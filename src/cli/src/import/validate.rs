@@ -22,7 +22,7 @@ pub(super) struct KeyChecker {
     /// The cluster's `--value-max`, requested when the first key is checked.
     value_bytes_max: Option<usize>,
     skips_invalid: bool,
-    /// Hashes of the problems so far, so that a key that is read again counts once.
+    /// Hashes of the problems reported so far, so that an invalid key that is read again counts once.
     problems: BTreeSet<KeyId>,
     first_problem: Option<String>,
 }
@@ -63,7 +63,7 @@ impl KeyChecker {
         }
     }
 
-    /// Records an invalid key. The first ones are printed, with or without a terminal.
+    /// Records an invalid key. The first few problems are printed, even without a terminal.
     pub(super) fn report(&mut self, problem: String) {
         if !self.problems.insert(key_id(problem.as_bytes())) {
             return;

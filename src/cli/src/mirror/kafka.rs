@@ -38,7 +38,7 @@ pub(super) struct KafkaMirror {
     partitions: Vec<PartitionClient>,
 }
 
-/// What a record needs of an event or an entry.
+/// The fields of a change event or an entry that are needed to build a Kafka record.
 #[derive(Deserialize)]
 struct RecordFields {
     key: Option<String>,
@@ -124,7 +124,7 @@ impl KafkaMirror {
         Ok(needs_full_copy)
     }
 
-    /// Writes a page of entries. Returns the cursor of the next one.
+    /// Writes one page of the full copy to Kafka. Returns the cursor of the next page.
     async fn write_page(&self, cursor: &str) -> Result<Option<String>, Failure> {
         let (namespace, prefix) =
             (encode(self.from.namespace_name().as_bytes()), encode(self.prefix.as_bytes()));

@@ -12,7 +12,8 @@ use crate::output::{Output, confirm_unless};
 const NEXT_STEP: &str =
     "Run the same command on every other node with a replica of the group, then start the nodes.";
 
-/// Prints each command before it is applied. If the process runs out of memory or hangs, the last line names the cause.
+/// Replays a group's log, printing each command before it is applied. If the process runs out of memory or
+/// hangs, the last line names the cause.
 pub(super) async fn replay(args: &RepairArgs, group: GroupId, mut output: Output) -> Result<(), Failure> {
     let node = OfflineNode::open(&args.data_dir).await.map_err(failed)?;
     let last_index = node.last_index(group).await.map_err(failed)?;

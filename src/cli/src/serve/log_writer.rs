@@ -12,11 +12,11 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 /// The number of bytes that a writable pipe accepts without blocking.
 const PIPE_CHUNK_BYTES: usize = 4096;
-/// How long to wait before dropping the first line, in ns, in case the reader just has not been scheduled
-/// yet.
+/// How long to wait for a full pipe before dropping the first log line, in ns. The pipe's reader may just not
+/// have been scheduled yet.
 const FIRST_DROP_WAIT_NS: i64 = 10_000_000;
 
-/// Writes lines. Each call of `write` passes one line.
+/// Writes log lines. Each call of `write` must pass exactly one line.
 #[derive(Debug)]
 pub(super) struct LogWriter<W> {
     to: W,

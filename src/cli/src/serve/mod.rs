@@ -1,7 +1,7 @@
 //! `quorate serve`: runs one node in this process, until a signal stops it.
 
-mod log;
 mod log_writer;
+mod logging;
 #[cfg(feature = "otlp")]
 mod otlp;
 mod resp;
@@ -46,7 +46,7 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
     let security = crate::config::security(&settings)?;
     quorate_alloc::configure_malloc();
     let runtime = process::runtime(settings.threads)?;
-    let exporter = log::start(&settings, runtime.handle())?;
+    let exporter = logging::start(&settings, runtime.handle())?;
     process::raise_open_file_limit(settings.node.resp_connections);
     let data_dir = settings.node.data_dir.clone();
     let budget = ShutdownBudget::within(Duration::from_millis(settings.drain_timeout));
@@ -129,7 +129,7 @@ fn warn_exposed(config: &Config) {
 struct CertificateWatcher(AbortHandle);
 
 impl CertificateWatcher {
-    /// Starts to watch the files. Without certificates it only handles the signal.
+    /// Starts watching the certificate files. Without certificates, it only handles SIGHUP.
     ///
     /// # Errors
     /// Fails if the signal cannot be handled.

@@ -23,7 +23,7 @@ use tokio::time::timeout;
 use tracing_subscriber::Layer as _;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 
-use super::log::Sink;
+use super::logging::Sink;
 use crate::error::Failure;
 use crate::limits::{OTLP_RESPONSE_BYTES_MAX, OTLP_TIMEOUT};
 
@@ -52,7 +52,7 @@ pub(super) fn start(endpoint: &str, node: u64, runtime: &Handle) -> Result<(Expo
 }
 
 impl Exporter {
-    /// Spans that cannot be sent within `OTLP_TIMEOUT` are lost.
+    /// Stops the exporter. Spans that cannot be sent within `OTLP_TIMEOUT` are lost.
     pub(super) async fn stop(self) {
         let stop = move || self.0.shutdown_with_timeout(OTLP_TIMEOUT);
         match timeout(OTLP_TIMEOUT, blocking::run(stop)).await {

@@ -61,7 +61,7 @@ impl RespListeners {
             let (resp, mut stopping) = (resp.clone(), stopping.clone());
             let listener = ClientListener::new(listener, security.clients());
             listeners.spawn(async move {
-                // If the sender was dropped, the listener stops too.
+                // The listener also stops if the sender of the stop signal was dropped.
                 let stopped = async { drop(stopping.wait_for(|stop| *stop).await) };
                 resp.serve_with_grace_period(listener, port_kind, stopped, grace_period).await
             });

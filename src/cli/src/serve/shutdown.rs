@@ -69,7 +69,7 @@ pub(super) async fn serve_until_stopped(
     node.drain();
     tokio::spawn(exit_on_second_signal(signals));
     let ClientListeners { http, stop_http, resp } = clients;
-    // If the listener has failed, the receiver is gone.
+    // Sending the stop signal fails only if the HTTP listener has already failed.
     let _ = stop_http.send(());
     let http = async { if let Some(served) = served { served } else { http.await } };
     let (served, ()) = tokio::join!(http, resp.stop());

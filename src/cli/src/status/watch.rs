@@ -40,7 +40,7 @@ async fn poll_cluster(session: &ApiSession) -> Observation {
     }
 }
 
-/// The result of one query.
+/// The result of one poll of the cluster's status.
 enum Observation {
     Cluster(Box<ClusterView>),
     Unavailable(String),
@@ -80,7 +80,7 @@ fn summary(cluster: &ClusterView) -> String {
     render(cluster).lines().next().unwrap_or_default().to_owned()
 }
 
-/// Sizes and counts are left out, because they always change.
+/// Lists the changes between two cluster views, except sizes and counts, which always change.
 fn changes(before: &ClusterView, now: &ClusterView) -> Vec<String> {
     let mut lines = Vec::new();
     if before.epoch != now.epoch {

@@ -26,7 +26,7 @@ pub enum LoadError {
     Syntax {
         /// The file.
         path: PathBuf,
-        /// The position and the reason.
+        /// The TOML syntax error, with its position.
         source: toml::de::Error,
     },
     /// The file has an unknown key.
@@ -42,7 +42,7 @@ pub enum LoadError {
     /// A value is invalid.
     #[error("{from}: {reason}")]
     Value {
-        /// The flag, variable or key.
+        /// The flag, environment variable or file key that supplied the value.
         from: String,
         /// What is wrong with the value.
         reason: String,
@@ -136,7 +136,7 @@ fn apply(
     from: impl FnOnce() -> String,
 ) -> Result<(), LoadError> {
     setting.apply(settings, text).map_err(|reason| {
-        // The message quotes the value, or a part of it. The masked value is invalid for the same reason.
+        // The error quotes the value, so parse it again with credentials masked. It fails the same way.
         let masked = setting.apply(&mut Settings::default(), &redact_url(text));
         LoadError::Value { from: from(), reason: masked.err().unwrap_or(reason) }
     })

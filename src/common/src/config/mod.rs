@@ -102,7 +102,7 @@ pub struct Config {
     pub value_max: usize,
     /// Size of a segment of the log, in bytes.
     pub log_segment: u64,
-    /// Bytes of log after which a group takes a snapshot.
+    /// A group takes a snapshot after this many bytes of new log entries.
     pub snapshot_log: u64,
     /// Seconds after which a group with new entries takes a snapshot.
     pub snapshot_interval: u64,
@@ -110,7 +110,7 @@ pub struct Config {
     pub snapshot_rate: u64,
     /// Heartbeat interval, ms.
     pub heartbeat: u64,
-    /// Shortest election timeout, ms; the lease is as long as the longest.
+    /// The minimum election timeout, in ms. The lease lasts as long as the maximum election timeout.
     pub election_min: u64,
     /// Longest election timeout, ms.
     pub election_max: u64,

@@ -12,7 +12,7 @@ use super::Config;
 /// The PEM files of one certificate and of the CAs that it trusts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// The certificate, followed by the intermediate ones.
+    /// The PEM file with the certificate, followed by any intermediate certificates.
     pub cert: PathBuf,
     /// The private key of the certificate.
     pub key: PathBuf,

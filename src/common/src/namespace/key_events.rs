@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 /// The classes of events, in Redis's order. `A` stands for all of them.
 const CLASSES: &str = "g$lshzxetd";
-/// The two kinds of channels, and the class of new keys, which `A` leaves out.
+/// The flags that `A` does not include: `K` and `E` (the channel kinds) and `n` (new keys).
 const OTHERS: &str = "KEn";
 
 /// The `notify-keyspace-events` flags: event classes, plus `K` and `E` for the keyspace and keyevent

@@ -34,7 +34,7 @@ pub enum LogFilterError {
 
 /// Registers the initial `filter` and the callback that changes it. Only the first call has an effect.
 pub fn register(filter: &str, change: impl Fn(&str) -> Result<(), String> + Send + Sync + 'static) {
-    // Logging is initialised only once per process.
+    // Logging is initialised only once per process, so a second registration is ignored.
     let _ = CONTROL.set(FilterControl { filter: Mutex::new(filter.to_owned()), change: Box::new(change) });
 }
 

@@ -34,7 +34,7 @@ impl Injector for SpanFields {
 /// Makes a new span part of the trace that `traceparent` names.
 pub(super) fn adopt(span: &Span, traceparent: &str) {
     let fields = SpanFields(BTreeMap::from([(TRACEPARENT.to_owned(), traceparent.to_owned())]));
-    // This fails for a span that is not exported, which belongs to no trace.
+    // Setting the parent fails only for a span that is not exported, which belongs to no trace.
     let _ = span.set_parent(TraceContextPropagator::new().extract(&fields));
 }
 

@@ -64,7 +64,7 @@ impl AccessKind {
 pub struct RequestTimings {
     /// The time until the commands were batched into a log entry, if this node leads the group.
     pub queued: Duration,
-    /// The time from then until the entry was applied.
+    /// The time from batching the commands until their log entry was applied.
     pub applied: Duration,
     /// The time until leadership was confirmed for a read (read index), if this node leads the group.
     pub read_index: Duration,
@@ -77,7 +77,7 @@ pub struct RequestTimings {
 pub struct RequestStats {
     /// The kind of access, or `None` if the request accessed no group.
     pub kind: Option<AccessKind>,
-    /// The number of keys.
+    /// The number of keys that the request accessed.
     pub keys: usize,
     /// The length of the first key, in bytes.
     pub key_bytes: usize,
@@ -104,7 +104,7 @@ pub struct RequestContext {
     protocol: Protocol,
     trace: Option<Arc<RequestTrace>>,
     stats: Cell<RequestStats>,
-    /// The first key. Recorded only if keys may be logged.
+    /// The request's first key. Recorded only if keys may be logged.
     key: Option<RefCell<Vec<u8>>>,
 }
 

@@ -85,7 +85,7 @@ impl SlowLogEntry {
         }
     }
 
-    /// Adds the key to the record.
+    /// Adds the operation's first key to the slow log entry.
     pub fn with_key(mut self, key: Option<Vec<u8>>) -> Self {
         let printable = |key: Vec<u8>| key[..key.len().min(SLOW_KEY_BYTES_MAX)].escape_ascii().to_string();
         self.key = key.map(printable);

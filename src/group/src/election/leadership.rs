@@ -48,7 +48,7 @@ impl Leadership {
     }
 
     pub(crate) fn has_core_stopped(&self) -> bool {
-        // A wait for the next change fails at once if the sender is gone. The first wait may report an unseen change.
+        // `changed()` fails at once if openraft's core has stopped. Try twice: a change may be pending.
         let mut metrics = self.raft_state.clone();
         (0..2).any(|_| matches!(metrics.changed().now_or_never(), Some(Err(_))))
     }
@@ -72,15 +72,14 @@ impl Leadership {
         }
     }
 
-    /// Returns this node's leadership, and how long ago the newest append was sent that a quorum has
-    /// acknowledged under it. Both are as openraft last published them.
+    /// Returns this node's leader id, and the time since it sent the newest append that a quorum has
+    /// acknowledged in that term. Both come from openraft's latest metrics.
     pub(crate) fn acknowledged(&self) -> Option<(LeaderId, Duration)> {
         let raft_state = self.raft_state.borrow_watched();
         let Vote { leader_id, committed } = raft_state.vote;
         let leads =
             committed && leader_id.node_id == raft_state.id && raft_state.state == ServerState::Leader;
-        // openraft publishes a vote only once it is on disk. The acknowledgements may already belong to a
-        // later one.
+        // openraft publishes a vote only once it is on disk, so the acknowledgements may be for a later term.
         let leads = leads && leader_id.term == raft_state.current_term;
         Some((leader_id, raft_state.last_quorum_acked.filter(|_| leads)?.elapsed()))
     }
@@ -93,8 +92,8 @@ impl Leadership {
         })
     }
 
-    /// Returns this node's leadership once every entry before it is applied. From then on this node's clock
-    /// is the group's.
+    /// Returns this node's leader id once all entries from earlier terms are applied. From then on, this
+    /// node's clock defines group time.
     pub(crate) async fn established(&self) -> Result<LeaderId, NotLeader> {
         loop {
             let leader = self.current()?;

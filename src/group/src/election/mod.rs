@@ -54,9 +54,9 @@ use crate::{GroupMetrics, Raft, metrics_of};
 /// The pre-vote request that a voter sends to the others before it campaigns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Poll {
-    /// The leadership whose leader appears to be down.
+    /// The id (term and node) of the leader that appears to be down.
     pub(crate) leader: LeaderId,
-    /// The last log entry of the polling voter.
+    /// The last log id of the voter that sends the pre-vote request.
     pub(crate) last: Option<LogId>,
 }
 
@@ -104,9 +104,9 @@ impl Election {
         }
     }
 
-    /// Returns how long this voter waits before it polls. A different voter goes first in each group, so
-    /// voters do not all campaign at once and no node ends up leading everything. The delay is deterministic,
-    /// so the order in which groups detect the failure does not matter.
+    /// Returns how long this voter waits before it requests pre-votes. A different voter goes first in each
+    /// group, so voters do not all campaign at once and no node ends up leading everything. The delay is
+    /// deterministic, so the order in which groups detect the failure does not matter.
     fn stagger(&self, leader: LeaderId) -> Duration {
         let metrics = metrics_of(&self.raft);
         let candidates = metrics.membership_config.voter_ids().filter(|voter| *voter != leader.node_id);
@@ -135,7 +135,7 @@ impl Election {
         }
     }
 
-    /// Returns the last leadership if its node appears to be down and no leader has been elected since.
+    /// Returns the last leader if it appears to be down and no other has been elected since.
     pub(crate) fn lost_leader(&self) -> Option<LostLeader> {
         let lost_leader = self.seen().lost_leader();
         lost_leader.filter(|lost_leader| self.is_gone(lost_leader.leader.node_id))
@@ -159,8 +159,8 @@ impl Election {
         votes && self.is_log_complete()
     }
 
-    /// Returns whether this replica's log is at least as up to date as any that it has had, so that it may
-    /// lead.
+    /// Returns whether this replica's log is at least as up to date as it has ever been, so that the replica
+    /// may become leader.
     pub(crate) fn is_log_complete(&self) -> bool {
         self.recovery.may_campaign() && self.floor.is_none_or(|floor| self.progress.is_at(floor))
     }
@@ -171,7 +171,7 @@ impl Election {
         self.recovery.may_vote_for(last) && last.map(LogFloor::from) >= self.floor
     }
 
-    /// Polls the other voters. Returns whether a majority of each configuration would vote for this replica.
+    /// Runs a pre-vote. Returns whether a majority of each configuration would vote for this replica.
     async fn wins_poll(&self, leader: LeaderId) -> bool {
         let Ok(last) = self.last_log().await else { return false };
         let metrics = metrics_of(&self.raft);
@@ -207,7 +207,7 @@ impl Election {
         self.raft.with_raft_state(|state: &RaftState<TypeConfig>| state.log_ids.last().copied()).await
     }
 
-    /// Campaigns, unless a lease is promised or the vote has changed.
+    /// Starts an election, unless this replica has promised a leader a lease or its vote has changed.
     pub(crate) async fn campaign(&self, lost_leader: LostLeader) {
         let Some(_permit) = self.promises.permit_vote() else { return };
         let LostLeader { leader, vote, .. } = lost_leader;
@@ -225,7 +225,7 @@ impl Election {
             tracing::debug!(group, %error, "could not start an election");
         }
         let moved_on = |metrics: &GroupMetrics| metrics.vote != vote;
-        // The vote may also stay the same, since openraft may be stopping.
+        // Ignore a failed wait: the vote may never change if openraft is stopping.
         let _ = self.raft.wait(Some(self.response_timeout)).metrics(moved_on, "a vote of its own").await;
     }
 
@@ -240,7 +240,7 @@ impl Election {
         self.raft.with_raft_state(|_| ()).await
     }
 
-    /// Returns whether this voter also sees the leader as down and would vote for the polling replica.
+    /// Returns whether this voter also sees the leader as down and would grant the pre-vote.
     pub(crate) async fn would_follow(&self, poll: &Poll) -> bool {
         let agrees = self
             .lost_leader()
@@ -294,23 +294,23 @@ pub(crate) struct LastLeader {
     /// The timeout of the first campaign after a leader failure.
     campaign_timeout: Duration,
     vote: Vote,
-    /// The time at which that vote was first seen.
+    /// The time at which the current `vote` was first seen.
     since: Instant,
-    /// The last leadership of another node that the replica followed.
+    /// The id of the last leader on another node that this replica followed.
     followed: Option<LeaderId>,
 }
 
-/// A leadership that needs a successor if its leader is gone.
+/// The last known leader, which needs a successor if it is down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LostLeader {
     pub(crate) leader: LeaderId,
-    /// The replica's vote: for that leadership itself, or for a later candidate.
+    /// The replica's current vote: for the lost leader itself, or for a later candidate.
     pub(crate) vote: Vote,
     pub(crate) retry_at: Instant,
 }
 
 impl LostLeader {
-    /// Returns whether no campaign that may still succeed is in progress.
+    /// Returns whether a campaign may start, because no other one that may still succeed is running.
     pub(crate) fn allows_campaign(&self) -> bool {
         self.retry_at <= Instant::now()
     }

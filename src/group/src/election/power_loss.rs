@@ -41,11 +41,12 @@ use crate::{Batch, Group, metrics_of};
 /// How a replica participates in elections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Voting {
-    /// It has lost nothing that matters.
+    /// The replica votes and campaigns normally, because it has lost nothing that matters.
     Normal,
-    /// It neither votes nor campaigns.
+    /// The replica neither votes nor campaigns.
     Abstains,
-    /// It votes only for a log that reaches `longest`, and campaigns only if its own log does.
+    /// The replica votes only for a candidate whose log reaches `longest`, and campaigns only if its own log
+    /// does.
     ForLongest { longest: Option<LogId>, is_own: bool, majority_lost_entries: bool },
 }
 
@@ -61,7 +62,7 @@ pub struct Recovery {
     voting: watch::Sender<Voting>,
     /// The last term in which a voter reported, with its vote, that a majority may have lost entries.
     loss_term: AtomicU64,
-    /// How often this replica has become leader after such a loss.
+    /// How many times this replica has become leader after a majority may have lost entries.
     losses: AtomicU64,
     /// Whether this replica has committed entries that its group has lost.
     has_diverged: AtomicBool,
@@ -78,7 +79,7 @@ impl Recovery {
         }
     }
 
-    /// Returns whether the replica is recovering.
+    /// Returns whether the replica is recovering from a power loss.
     pub fn is_in_progress(&self) -> bool {
         *self.voting.borrow() != Voting::Normal
     }
@@ -97,7 +98,7 @@ impl Recovery {
     }
 
     pub(crate) async fn await_may_campaign(&self) {
-        // The sender is part of `self`, so this cannot fail.
+        // The wait cannot fail, because `self` owns the channel's sender.
         let _ = self.voting.subscribe().wait_for(Voting::may_campaign).await;
     }
 
@@ -156,7 +157,8 @@ impl Leadership {
             return self.recovery.has_diverged();
         }
         if self.current().is_ok() {
-            // A leader steps down first, so that it commits nothing after the comparison.
+            // If this replica leads, it steps down first, so that it commits nothing after the divergence
+            // check.
             let only_vote =
                 AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
             let _ = self.raft.append_entries(only_vote).await;
@@ -176,7 +178,7 @@ impl Leadership {
 /// A voter's response to a recovering replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct VoterReport {
-    /// Whether it is the leader and has committed a synced entry since it received the request.
+    /// Whether the voter is the leader and has committed a synced entry since it received the request.
     has_synced: bool,
     is_recovering: bool,
     last: Option<LogId>,
@@ -243,7 +245,7 @@ impl Election {
             }
             sleep(RECOVERY_POLL_INTERVAL).await;
         }
-        // A log that fails stops its node.
+        // An error needs no handling here, because a log failure stops the node.
         if log.mark_recovered(group).await.is_ok() {
             self.recovery.voting.send_replace(Voting::Normal);
             tracing::info!(group, "this replica has recovered");
@@ -269,7 +271,7 @@ impl Election {
     }
 }
 
-/// Returns the nodes that are recovering, or those that are not.
+/// Returns the nodes whose reported `is_recovering` flag equals `recover`.
 fn nodes_that(recover: bool, reports: &BTreeMap<NodeId, VoterReport>) -> BTreeSet<NodeId> {
     reports.iter().filter(|(_, report)| report.is_recovering == recover).map(|(node, _)| *node).collect()
 }
@@ -278,7 +280,7 @@ fn is_majority_recovering(voters: &[BTreeSet<NodeId>], reports: &BTreeMap<NodeId
     voters.chunks(1).any(|voters| is_majority(&nodes_that(true, reports), voters))
 }
 
-/// Decides from the reports how `node` may vote. Returns `None` if it must keep abstaining.
+/// Decides from the voters' reports how the recovering `node` may vote. `None`: it keeps abstaining.
 fn decide_voting(
     node: NodeId,
     voters: &[BTreeSet<NodeId>],

@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 /// Cells per bucket: 64 bytes, one CPU cache line.
 const BUCKET_CELLS: usize = 8;
 const CHUNK_BUCKETS: usize = 1024;
-/// Cells per live key. The second one leaves space to remember as many evicted keys.
+/// Frequency table cells per live key. The second cell leaves space for as many evicted keys.
 const CELLS_PER_KEY: usize = 2;
 const READS_MAX: u8 = 63;
 const TIME_BITS: u32 = 20;
@@ -47,21 +47,21 @@ pub(super) enum QueueState {
 pub(super) struct Usage {
     pub(super) state: QueueState,
     pub(super) reads: u8,
-    /// The number of changes to the group since the key entered its state.
+    /// The number of changes to the group since the key entered its current S3-FIFO queue.
     pub(super) queued_for: u64,
     /// The number of changes to the group since the key was last read.
     pub(super) unused_for: u64,
 }
 
-/// A chunk of one replica's table, for another replica of the group.
+/// A chunk of one replica's access frequency table, sent to another replica of the group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FrequencyChunk {
-    /// The number of keys for which the table was made. Its size follows from that.
+    /// The number of keys for which the sender's frequency table was sized.
     pub(super) keys: usize,
     pub(super) chunk: usize,
-    /// The group's version at that replica.
+    /// The group's version (its change count) at the sending replica.
     version: u64,
-    /// Empty if the chunk has no key.
+    /// The chunk's packed cells. Empty if the chunk contains no key.
     cells: Vec<u64>,
 }
 
@@ -199,7 +199,7 @@ fn coldness(cell: &AtomicU64, time: u32) -> (bool, bool, u32) {
     }
 }
 
-/// The decoded fields of a cell.
+/// The decoded fields of one key's cell in the access frequency table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct CellFields {
     tag: u16,
@@ -226,7 +226,7 @@ impl CellFields {
         (false, is_gone, since(if is_gone { self.queued } else { self.used }, time))
     }
 
-    /// Merges two replicas' cells for one key. The state that was entered last wins.
+    /// Merges two replicas' cells for one key. The most recently entered S3-FIFO queue wins.
     fn merged(self, other: Self, time: u32) -> Self {
         let (newer, older) =
             if since(self.queued, time) <= since(other.queued, time) { (self, other) } else { (other, self) };
@@ -235,7 +235,7 @@ impl CellFields {
         Self { reads, used, ..newer }
     }
 
-    /// Returns the bits, which are never [`EMPTY`].
+    /// Packs the fields into a cell's 64 bits, which never equal [`EMPTY`].
     fn bits(self) -> u64 {
         let state = match self.state {
             QueueState::New => 1,

@@ -16,7 +16,7 @@ use quorate_state::map::{EvictionCandidate, Position, TtlMap};
 
 use crate::limits::{EVICTED_PER_ENTRY_MAX, IDLE_SCAN_BATCH_MIN, IDLE_SCAN_DIVISOR, READ_REPORT_KEYS_MAX};
 
-/// Filters per idle timeout: the four completed quarters and the current one.
+/// Bloom filters per idle timeout: one for each of the last four quarters, and the current one.
 const TABLES: usize = 5;
 const BITS_PER_KEY: usize = 16;
 const WORDS_MIN: usize = 64;
@@ -32,7 +32,7 @@ impl BloomFilter {
         Self((0..words).map(|_| AtomicU64::new(0)).collect())
     }
 
-    /// Returns the two bits of a position: for each, its word and its mask.
+    /// Returns the two Bloom filter bits of a key position, each as a word and a mask.
     fn bits_for(&self, position: Position) -> [(&AtomicU64, u64); 2] {
         let mixed = super::frequency::mix(position.to_number());
         [mixed, mixed.rotate_left(32)].map(|bits| {
@@ -41,7 +41,7 @@ impl BloomFilter {
         })
     }
 
-    /// Adds a position. Returns whether it was not there.
+    /// Adds a key position to the filter. Returns whether it was absent before.
     fn add(&self, position: Position) -> bool {
         let set = |(word, mask): (&AtomicU64, u64)| {
             word.load(Ordering::Relaxed) & mask == 0 && word.fetch_or(mask, Ordering::Relaxed) & mask == 0
@@ -54,14 +54,14 @@ impl BloomFilter {
     }
 }
 
-/// The reads in one namespace.
+/// Tracks which keys of one namespace were read recently, for idle-key eviction.
 #[derive(Debug)]
 struct NamespaceReads {
     idle_ms: u64,
-    /// Since when all reads are known, in group time (ms).
+    /// The group time since which all reads have been recorded, in ms.
     since_ms: u64,
     rotated_ms: u64,
-    /// The newest one first.
+    /// The Bloom filters of the keys that were read, newest first.
     tables: VecDeque<Arc<BloomFilter>>,
 }
 
@@ -70,7 +70,7 @@ impl NamespaceReads {
         Self { idle_ms, since_ms: now_ms, rotated_ms: 0, tables: VecDeque::new() }
     }
 
-    /// Starts a new filter if the current one has covered its quarter.
+    /// Starts a new Bloom filter once the current one has covered a quarter of the idle timeout.
     fn rotate(&mut self, now_ms: u64, keys: u64) {
         if self.tables.is_empty()
             || now_ms.saturating_sub(self.rotated_ms) >= self.idle_ms / (TABLES as u64 - 1)
@@ -83,7 +83,7 @@ impl NamespaceReads {
 
     fn is_idle(&self, one: &EvictionCandidate, now_ms: u64) -> bool {
         let is_old = one.modified_ms.max(self.since_ms) + self.idle_ms <= now_ms;
-        // Locks are never read, but their owners still rely on them.
+        // Locks never count as idle: they are never read, but their owners still rely on them.
         is_old && !one.is_lock && !self.tables.iter().any(|table| table.has(one.victim.position))
     }
 }
@@ -92,11 +92,11 @@ impl NamespaceReads {
 /// too many.
 pub type ReadReport = BTreeMap<NamespaceId, Option<Vec<u64>>>;
 
-/// The reads in all of a group's namespaces that have an idle timeout.
+/// Tracks recently read keys in all of a group's namespaces that have an idle timeout.
 #[derive(Debug, Default)]
 pub(crate) struct IdleReads {
     namespaces: RwLock<BTreeMap<NamespaceId, NamespaceReads>>,
-    /// The keys newly added to the current filters since the last report.
+    /// The keys added to the current Bloom filters since the last read report to the leader.
     report: Mutex<ReadReport>,
     /// Where the next search for idle keys begins.
     next: Mutex<Position>,
@@ -149,7 +149,7 @@ impl IdleReads {
         report
     }
 
-    /// Records that a report was lost. The next report then says that any key may have been read.
+    /// Records that a read report to the leader was lost. The next one then marks all keys as read.
     pub(crate) fn record_lost(&self, report: &ReadReport) {
         self.report.lock().extend(report.keys().map(|namespace| (*namespace, None)));
     }
@@ -162,7 +162,7 @@ impl IdleReads {
                         self.add(namespace, position);
                     })
                 }
-                // The positions are unknown, so all keys count as read.
+                // The report does not list which keys were read, so all keys count as read.
                 None => {
                     let mut namespaces = self.namespaces.write();
                     namespaces.get_mut(&namespace).into_iter().for_each(|reads| reads.since_ms = now_ms);

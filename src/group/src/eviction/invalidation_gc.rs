@@ -20,7 +20,7 @@ struct SweepState {
     pass: Option<SweepPass>,
     /// The start of a scan that found nothing. Invalidations from before it can be dropped.
     clean: Option<SweepStart>,
-    /// The version of the last invalidation that such a scan covered.
+    /// The version of the last invalidation covered by a scan that found no invalidated keys.
     swept: u64,
 }
 
@@ -28,8 +28,8 @@ struct SweepState {
 #[derive(Debug)]
 struct SweepPass {
     begin: SweepStart,
-    /// The version of the last invalidation when the scan started. One migrated from another group exceeds
-    /// the map's own version until its slots arrive, which may never happen.
+    /// The version of the last invalidation when the scan started. An invalidation migrated from another
+    /// group exceeds the map's own version until its slots arrive, which may never happen.
     last_invalidated: u64,
     from: Position,
     has_found: bool,
@@ -43,7 +43,7 @@ struct SweepStart {
     at: Instant,
 }
 
-/// The result of one scan step.
+/// The result of one step of the scan for invalidated keys.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum SweepStep {
     Apply(Command),
@@ -52,7 +52,7 @@ pub(crate) enum SweepStep {
 }
 
 impl Sweep {
-    /// Discards all progress. Called while the replica is not the leader.
+    /// Discards the progress of the scan for invalidated keys. Called while the replica is not the leader.
     pub(super) fn reset(&self) {
         *self.0.lock() = SweepState::default();
     }
@@ -66,7 +66,7 @@ impl Sweep {
         if let Some(SweepStart { version, epoch, .. }) =
             state.clean.take_if(|clean| now.duration_since(clean.at) >= INVALIDATION_RETENTION)
         {
-            // If the group keeps them, because slots have moved, another search follows.
+            // If the purge keeps the invalidations because slots have migrated, another scan follows.
             state.swept = 0;
             return SweepStep::Apply(Command::PurgeInvalidations(PurgeInvalidations { version, epoch }));
         }

@@ -25,7 +25,7 @@ pub(super) struct Candidate {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct EvictionContext<'a> {
     pub(super) frequency: &'a FrequencyTable,
-    /// The group's version.
+    /// The group's version, which counts the changes to its map.
     pub(super) version: u64,
     pub(super) keys: u64,
     /// Whether locks are exempt from eviction, because their total size is small.
@@ -46,8 +46,8 @@ impl Candidate {
                 }
                 with(QueueState::New)
             }
-            // The key was written again after its eviction. If that was soon, promote it (an S3-FIFO ghost
-            // hit).
+            // The key was written again after its eviction. If that was soon after, promote it (an S3-FIFO
+            // ghost hit).
             Some(Usage { state: QueueState::Evicted, queued_for, .. }) => {
                 with(if queued_for - written_for <= now.keys { QueueState::Main } else { QueueState::New })
             }
@@ -94,7 +94,7 @@ pub(super) fn choose(
     }
 }
 
-/// Returns the first candidates in `order`, up to the excess and the limit per entry.
+/// Returns the first candidates in `order` that cover the excess, up to the eviction limit per log entry.
 fn in_order(
     mut candidates: Vec<Candidate>,
     now: EvictionContext<'_>,

@@ -34,7 +34,7 @@ pub(crate) struct AsyncWrites {
 
 #[derive(Debug, Default)]
 struct Backlog {
-    /// The number of `sync` batches and leadership transfers in flight.
+    /// The number of `sync` batches and leadership transfers in flight, which block early acks.
     barriers: usize,
     /// When the newest applied batch was accepted, unless a batch has failed since.
     applied_until: Option<Instant>,
@@ -50,7 +50,7 @@ enum TicketKind {
     /// Prevents later writes from being acknowledged early.
     Barrier,
     Waits,
-    /// Acknowledged early, which brought `acked_bytes` to `upto`.
+    /// A batch acknowledged before it was applied, which raised `acked_bytes` to `upto`.
     Acknowledged {
         upto: u64,
         commands: u32,

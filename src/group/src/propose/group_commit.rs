@@ -30,17 +30,17 @@ pub struct GroupCommit {
 #[derive(Debug, Default)]
 struct CommitRound {
     number: u64,
-    /// Its proposals that are not applied yet, and the most that there have been.
+    /// The number of unapplied proposals in this group commit round; `size` is its peak.
     in_flight: usize,
     size: usize,
     /// The number of proposals still expected from clients that got their replies in this round.
     expected: usize,
-    /// The deadline for both waits.
+    /// The deadline for waiting on the round's in-flight and expected proposals.
     until: Option<Instant>,
     arrivals: u64,
 }
 
-/// An entry's membership in a round, which ends when this is dropped.
+/// A log entry's membership in a group commit round. Dropping the ticket ends it.
 pub(crate) struct RoundTicket {
     group_commit: Arc<GroupCommit>,
     number: u64,

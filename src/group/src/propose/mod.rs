@@ -163,12 +163,12 @@ pub(crate) struct Batcher {
 
 const ENTRY_COMMANDS_BUCKETS: [f64; 8] = [1.0, 4.0, 16.0, 64.0, 256.0, 1024.0, 4096.0, 16384.0];
 
-/// The size of the queue.
+/// The size of the proposal queue.
 #[derive(Debug)]
 struct Queued {
     commands: AtomicUsize,
     bytes: AtomicUsize,
-    /// The numbers of commands in the entries that were packed.
+    /// A histogram of the number of commands per packed log entry.
     sizes: Histogram,
 }
 
@@ -199,7 +199,7 @@ impl Batcher {
         self.queue.is_closed()
     }
 
-    /// The commands are applied in order within one entry, with no others between them.
+    /// Proposes a batch. Its commands are applied consecutively, in order, in one log entry.
     pub(crate) async fn propose(&self, batch: Batch) -> ProposeResult {
         let (count, bytes) = (batch.count as usize, batch.commands.len());
         if bytes > PROPOSAL_BYTES_MAX {
@@ -230,7 +230,7 @@ impl Batcher {
         outcome
     }
 
-    /// Returns the numbers of commands in the entries that this replica proposed, without ticks.
+    /// Returns a histogram of commands per log entry proposed by this replica, excluding ticks.
     pub(crate) fn sizes(&self) -> &Histogram {
         &self.queued.sizes
     }

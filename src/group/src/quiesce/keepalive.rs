@@ -75,7 +75,7 @@ fn quiesced_by_peer(
 async fn send(transport: Transport, node: NodeId, led: LedGroups, groups: Vec<Arc<Group>>, lease_ms: u64) {
     let body = wire::encode(|out| put_value(out, &led));
     let call = transport.call(node, Lane::Control, wire::KEEPALIVE, body, keepalive_interval(lease_ms));
-    // Errors need no handling: a node that did not receive the keepalive notices that it is missing.
+    // A failed keepalive needs no handling: the peer detects the missing keepalive itself.
     let Ok(response) = call.await else { return };
     match wire::decode(response, Decoder::value::<Vec<GroupId>>) {
         Ok(refused) => {

@@ -32,7 +32,7 @@ pub(crate) struct Quiescer {
     enabled: bool,
     /// Whether there was a request to the group since the last check.
     used: AtomicBool,
-    /// Whether the phase is not [`QuiescePhase::Awake`]. With this, a request to an awake group needs no lock.
+    /// Whether the phase is not [`QuiescePhase::Awake`]. Lets requests to an awake group skip the lock.
     settled: AtomicBool,
     /// Whether this replica has been a quiesced leader since a quorum last confirmed it.
     unconfirmed: AtomicBool,
@@ -150,6 +150,7 @@ impl Quiescer {
         self.state.lock().keepalive(node, term)
     }
 
+    /// Returns whether this replica is quiesced, so that openraft's timers are stopped.
     pub(crate) fn is_quiesced(&self) -> bool {
         self.is_settled() && self.state.lock().is_quiesced()
     }

@@ -52,7 +52,7 @@ pub(crate) struct Observation {
 pub(crate) struct QuiesceMachine {
     after: Duration,
     phase: QuiescePhase,
-    /// The time at which the replica last woke. Each check that finds a new request counts as that too.
+    /// When the replica last woke, or a quiescence check last found a new request.
     used: Instant,
     /// The last period as a quiesced leader: its start, and its end if it is over.
     quiesced: Option<(Instant, Option<Instant>)>,

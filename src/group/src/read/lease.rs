@@ -146,7 +146,7 @@ pub(crate) fn read_age(lease: Duration) -> Duration {
 pub(crate) struct LeaderLease {
     pub(crate) lease: Duration,
     pub(crate) demand: Arc<LeaseDemand>,
-    /// Counts from the start of the last round in which a quorum confirmed this leader.
+    /// Detects a machine suspend since the start of the last quorum round that confirmed this leader.
     pub(crate) suspend_detector: SuspendDetector,
 }
 
@@ -279,7 +279,7 @@ impl LeaseDemand {
         self.0.lock().since == Some(since)
     }
 
-    /// Must be called before any voter learns of the transfer.
+    /// Records a leadership transfer. Must be called before any voter learns of it.
     pub(crate) fn record_transfer(&self, leader: LeaderId) {
         let mut state = self.0.lock();
         state.transferred = state.transferred.max(Some(leader));

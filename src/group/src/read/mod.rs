@@ -37,7 +37,7 @@ use crate::election::leadership::NotLeader;
 use crate::limits::READS_QUEUED_MAX;
 use crate::{Group, Raft};
 
-/// The reason why a round gave no read index. Nothing was read.
+/// The reason why no read index could be obtained. Nothing was read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadIndexError {
     /// This node does not lead the group.
@@ -46,7 +46,7 @@ pub enum ReadIndexError {
     /// No quorum confirmed the leader.
     #[error("no quorum confirmed the leader: {0}")]
     NoQuorum(String),
-    /// Too many reads wait.
+    /// Too many reads are already waiting for a read index.
     #[error("too many reads are waiting")]
     QueueFull,
 }
@@ -55,11 +55,11 @@ pub enum ReadIndexError {
 /// a quorum round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LeadershipProof {
-    /// A quorum round.
+    /// Confirm the leadership with a round of heartbeats to a quorum.
     Quorum,
     /// The leader's lease, while it is certainly valid.
     Lease,
-    /// The voter that sent the request follows the leader.
+    /// Count the requesting voter, which follows this leader, towards the quorum.
     Follower(Follower),
 }
 
@@ -71,7 +71,7 @@ impl Group {
     pub async fn confirm(&self, proof: LeadershipProof) -> Result<(), ReadIndexError> {
         let (lease, requested_at) = (proof == LeadershipProof::Lease, Instant::now());
         if proof != LeadershipProof::Quorum {
-            // A round does this itself.
+            // A quorum round itself waits for asynchronously acknowledged writes to settle.
             self.batcher.async_writes.await_settled().await;
         }
         let proven = match proof {
@@ -129,7 +129,7 @@ impl Group {
     }
 }
 
-/// Whether a round may rely on the lease.
+/// Whether a read index round may rely on the leader lease.
 #[derive(Debug, Clone)]
 pub(crate) enum Confirm {
     /// Always run a quorum round.
@@ -207,8 +207,8 @@ async fn confirmed(raft: &Raft, confirm: &Confirm) -> ReadIndexResult {
         // Appends sent before `since` may not have requested a lease.
         let age = read_age(*lease).min(since.elapsed());
         let within_lease = LinearizerOption::new(Some(age), false).with_wait_timeout(Duration::ZERO);
-        // Both are checked after the lease, so that they cover everything that happened before and during
-        // that check.
+        // Suspends and gaps in lease requests are checked after the lease, so that these checks cover
+        // everything that happened before and during the lease check.
         if let Ok(index) = read_index(raft, within_lease).await
             && awake.no_suspend_since()
             && demand.is_unbroken(since)
@@ -253,7 +253,7 @@ pub(crate) struct LeaderView {
     /// The leader this replica follows, or the candidate it voted for last.
     leader: LeaderId,
     leads: bool,
-    /// The voters: two sets of them while they change.
+    /// The voters: one set, or two during joint consensus.
     voters: Arc<Vec<BTreeSet<NodeId>>>,
     /// The last index known to be committed. Other replicas may have applied as much, and show it in local
     /// reads.

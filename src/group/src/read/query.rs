@@ -30,7 +30,7 @@ pub enum GroupQuery<K = Key> {
     Count(Vec<SlotSpan>),
     /// Whether all these keys meet their conditions.
     Compare(Vec<(K, Condition)>),
-    /// The next changes.
+    /// A query for the next page of the group's change feed.
     Changes(ChangesAfter),
 }
 
@@ -50,7 +50,7 @@ pub struct QueryResult {
 /// The result of a query, by its kind.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum QueryOutput {
-    /// The entries, in the order of their keys.
+    /// The lookup results, in the order of the requested keys.
     Keys(Vec<Lookup>),
     /// A page of a scan.
     Page(KeyPage),
@@ -58,9 +58,9 @@ pub enum QueryOutput {
     Count(BTreeMap<NamespaceId, Usage>),
     /// Whether all conditions hold.
     Compared(bool),
-    /// Changes, or `None` if some of them have been compacted.
+    /// A page of the change feed, or `None` if some requested changes have been compacted.
     Changes(Option<ChangesPage>),
-    /// The group does not own all of the slots of a page or a count.
+    /// The group does not own all the slots that a scan or count query covers.
     NotOwner,
 }
 
@@ -78,7 +78,7 @@ impl QueryOutput {
 /// The outcome of one attempt to execute a query on the leader.
 enum ReadAttempt {
     Ready(QueryResult),
-    /// Only a tick shows whether one of the keys has expired.
+    /// Only a tick (an empty entry that advances group time) shows whether a key has expired.
     NeedsTick,
     /// One of the keys has a write intent of an unresolved cross-group transaction.
     Undecided,
@@ -103,7 +103,7 @@ impl Group {
         proof: LeadershipProof,
     ) -> Result<QueryResult, ReadIndexError> {
         self.confirm(proof).await?;
-        // All reads of a round resume at the same time.
+        // All reads that share a read index round resume here at the same time.
         wait_for_evictions().await;
         let now_ms = self.now_ms();
         loop {
@@ -176,7 +176,7 @@ impl Group {
     fn record_reads(&self, map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, output: &QueryOutput) {
         self.count_lookups(match query {
             GroupQuery::Keys(keys) => keys.len(),
-            // The node itself polls for changes continuously.
+            // Change feed queries are not counted as load: the node itself issues them continuously.
             GroupQuery::Changes(_) => 0,
             _ => 1,
         });

@@ -30,11 +30,11 @@ pub(crate) type AppendStream<'s> = BoxStream<'s, Rpc<StreamAppendResult<TypeConf
 pub(crate) struct RequestRange {
     prev: Option<LogId>,
     last: Option<LogId>,
-    /// Whether a later request ends at `last` too.
+    /// Whether a later append request also ends at the entry `last`.
     repeated: Arc<AtomicBool>,
 }
 
-/// The newest request of a stream.
+/// The newest append request of a replication stream.
 #[derive(Debug, Default)]
 pub(crate) struct LastRequest {
     last: Option<LogId>,
@@ -42,7 +42,7 @@ pub(crate) struct LastRequest {
 }
 
 impl LastRequest {
-    /// Must be called for each request as openraft makes it, in that order.
+    /// Returns an append's entry range. Call it for each request, in openraft's order.
     pub(crate) fn range(&mut self, request: &AppendEntriesRequest<TypeConfig>) -> RequestRange {
         let prev = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id).or(prev);
@@ -86,7 +86,7 @@ fn result_of(result: AppendResult) -> (Option<Rpc<StreamAppendResult<TypeConfig>
         AppendEntriesResponse::HigherVote(vote) => Ok(Err(StreamAppendError::HigherVote(vote))),
         AppendEntriesResponse::Conflict => match prev {
             Some(prev) => Ok(Err(StreamAppendError::Conflict(prev))),
-            None => Err(malformed(DecodeError::Invalid("conflict at the start of the log"))),
+            None => Err(malformed(DecodeError::Invalid("append response: conflict at the log start"))),
         },
     };
     (Some(failure), true)

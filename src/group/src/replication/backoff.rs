@@ -25,7 +25,7 @@ pub(crate) async fn until_back(transport: &Transport, node: NodeId) {
             }
         }
     };
-    // The next attempt shows whether it is back.
+    // Ignore the timeout: the next attempt shows whether the node is reachable again.
     let _ = timeout(down_for.clamp(RECONNECT_BACKOFF, RECONNECT_BACKOFF_MAX), back).await;
 }
 

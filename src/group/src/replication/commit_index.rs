@@ -34,7 +34,7 @@ where
         let ended = input.size_hint() == (0, Some(0));
         if let Some((polled_at, last)) = before.filter(|_| !ended) {
             let entries = submitted.wait_for(|&newest| newest > last);
-            // Continue in any case: after the timeout, and also if the log is closed.
+            // Pull the next request even if the wait timed out or the log is closed.
             let _ = timeout_at(polled_at + COMMIT_DELAY_MAX, entries).await;
         }
         let request = input.next().await?;

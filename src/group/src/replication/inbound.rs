@@ -45,7 +45,7 @@ pub(crate) struct Inbound {
 struct LastAppend {
     leader: LeaderId,
     at: Instant,
-    /// The last entry that its leader reported as committed.
+    /// The last entry that the append's sender reported as committed.
     committed: Option<LogId>,
 }
 

@@ -52,7 +52,7 @@ type Pinned<'s, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 's>>;
 #[derive(Debug, Default)]
 pub struct AppendTimes(Mutex<BTreeMap<NodeId, Arc<FollowerAppends>>>);
 
-/// The appends to one follower, of all groups that are led here.
+/// The state of the appends to one follower, shared by all groups that this node leads.
 #[derive(Debug)]
 struct FollowerAppends {
     counts: Mutex<PeerAppends>,
@@ -79,7 +79,7 @@ impl FollowerAppends {
     }
 }
 
-/// The appends to one follower.
+/// Latency and failure statistics of the appends to one follower.
 #[derive(Debug, Clone)]
 pub struct PeerAppends {
     /// Latencies of the appends that got a response, in seconds. Empty appends are excluded, since they do not
@@ -94,7 +94,7 @@ impl AppendTimes {
         self.0.lock().entry(node).or_default().clone()
     }
 
-    /// Returns the appends to every follower.
+    /// Returns the append statistics of every follower.
     pub fn all(&self) -> BTreeMap<NodeId, PeerAppends> {
         self.0.lock().iter().map(|(node, appends)| (*node, appends.counts.lock().clone())).collect()
     }
@@ -147,7 +147,7 @@ pub(crate) struct GroupClient {
     network: Arc<GroupNetwork>,
     target: NodeId,
     appends: Arc<FollowerAppends>,
-    /// Whether it sends heartbeats, which must not wait for anything.
+    /// Whether this client sends heartbeats, which must not wait for anything.
     heartbeats: bool,
 }
 
@@ -305,7 +305,8 @@ impl RaftNetworkV2<TypeConfig> for GroupClient {
         request: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<TransferLeaderResponse<TypeConfig>> {
-        // This comes first: a voter that receives the request may elect another leader at once, whatever it has promised.
+        // Record the transfer before sending it: a voter that receives the request may elect another leader
+        // at once, whatever lease it has promised.
         self.network.demand.record_transfer(request.from_leader().leader_id);
         let put = |out: &mut Vec<u8>| {
             messages::put_vote(out, request.from_leader());

@@ -21,7 +21,7 @@ use quorate_snapshots::StoredSnapshot;
 use raft_store::types::SnapshotMeta;
 use raft_store::{messages, snapshot_meta};
 
-/// Append entries.
+/// The service id of Raft's AppendEntries RPC.
 pub const APPEND: Service = 1;
 pub(crate) const VOTE: Service = 2;
 pub(crate) const PRE_VOTE: Service = 3;
@@ -39,7 +39,7 @@ pub const KEEPALIVE: Service = 9;
 
 pub(crate) const RECOVER: Service = 10;
 
-/// Returns whether a service is one of a group's own.
+/// Returns whether a peer RPC service belongs to a group's Raft protocol.
 pub fn is_raft(service: Service) -> bool {
     (APPEND..=POLL).contains(&service) || service == RECOVER
 }
@@ -119,7 +119,7 @@ impl AppendFlags {
     }
 }
 
-/// Returns a body that starts with the number of the group it is for.
+/// Encodes a peer message body, prefixed with the id of its destination group.
 pub fn body(group: GroupId, put: impl FnOnce(&mut Vec<u8>)) -> Bytes {
     let mut out = Vec::with_capacity(256);
     put_u32(&mut out, group);
@@ -127,14 +127,14 @@ pub fn body(group: GroupId, put: impl FnOnce(&mut Vec<u8>)) -> Bytes {
     out.into()
 }
 
-/// Returns a body without a group number.
+/// Encodes a peer message body without a group id prefix.
 pub fn encode(put: impl FnOnce(&mut Vec<u8>)) -> Bytes {
     let mut out = Vec::with_capacity(64);
     put(&mut out);
     out.into()
 }
 
-/// Reads a whole body.
+/// Decodes an entire peer message body.
 pub fn decode<T>(
     body: Bytes,
     read: impl FnOnce(&mut Decoder) -> Result<T, DecodeError>,

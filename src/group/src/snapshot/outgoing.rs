@@ -22,10 +22,10 @@ use crate::limits::SNAPSHOT_RESUME_WITHIN;
 #[derive(Debug)]
 struct PinnedSnapshot {
     snapshot: StoredSnapshot,
-    /// The followers that are still receiving it.
+    /// The followers that are still receiving the pinned snapshot.
     to: BTreeSet<NodeId>,
-    /// The followers that have all of it and now receive entries, each with the last index that it is known
-    /// to have.
+    /// The followers that have the whole snapshot and now receive log entries, each with the last index that
+    /// it is known to have.
     behind: BTreeMap<NodeId, u64>,
     /// When a chunk or a later entry was last delivered, or when the transfer first started. A restart does
     /// not count as progress.

@@ -33,7 +33,7 @@ enum Message {
     End { stream: u32, vote: Vote },
 }
 
-/// A handle to one group's receiver.
+/// A handle to one group's snapshot receiver.
 #[derive(Debug)]
 pub struct SnapshotReceiver {
     queue: mpsc::Sender<(Message, Responder)>,
@@ -81,7 +81,7 @@ fn message(service: Service, input: &mut Decoder) -> Result<Message, DecodeError
     })
 }
 
-/// The stream in progress, or the last interrupted one.
+/// The incoming snapshot transfer in progress, or the last interrupted one.
 struct SnapshotStream {
     /// A number that changes each time the sender begins. It shows which messages belong to an earlier
     /// attempt.
@@ -92,7 +92,7 @@ struct SnapshotStream {
 
 enum StreamContent {
     Partial(SnapshotWriter),
-    /// Kept until the stream is dropped, since the final response may be lost.
+    /// A fully received snapshot, kept until the stream is dropped: the final response may be lost.
     Complete(StoredSnapshot),
 }
 
@@ -189,7 +189,7 @@ impl ReceiveWorker {
         let Some(SnapshotStream { offer, content: StreamContent::Partial(mut writer), .. }) =
             self.stream.take()
         else {
-            anyhow::bail!("chunk {index} is one too many");
+            anyhow::bail!("received chunk {index} after the last chunk of the snapshot");
         };
         let write = move || writer.put_raw(&frame).map(|()| writer);
         let content = StreamContent::Partial(blocking::run(write).await??);

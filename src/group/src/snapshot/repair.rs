@@ -55,7 +55,8 @@ pub struct NeedsSnapshot {
     pub at_least: u64,
     /// Whether there is a snapshot that is corrupt. It stays until a peer has offered another one.
     pub corrupt: bool,
-    /// Whether that snapshot is intact but does not load. It stays until a peer's snapshot has been received and validated.
+    /// Whether the local snapshot is intact but does not load. It stays until a peer's snapshot has been
+    /// received and validated.
     pub(crate) invalid: bool,
     pub(crate) why: String,
 }

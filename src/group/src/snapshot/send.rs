@@ -37,12 +37,12 @@ pub struct SnapshotThrottle {
     /// Locked by the stream that is reading a chunk and waiting for its share.
     reading: AsyncMutex<()>,
     in_flight: Arc<Semaphore>,
-    /// When everything that was let through so far is paid for.
+    /// When the rate limit will have covered all snapshot bytes admitted so far.
     paid_at: Mutex<Instant>,
 }
 
 impl SnapshotThrottle {
-    /// Lets `bytes_per_s` through each second, which must be at least 1.
+    /// Creates a throttle that admits `bytes_per_s` bytes per second, which must be at least 1.
     pub fn new(bytes_per_s: u64) -> Self {
         let (reading, in_flight) =
             (AsyncMutex::new(()), Arc::new(Semaphore::new(SNAPSHOT_BYTES_IN_FLIGHT_MAX)));
@@ -142,7 +142,7 @@ impl SnapshotSender {
         let response = self.call(wire::SNAPSHOT_BEGIN, |out| offer.put(out), SNAPSHOT_CHUNK_TIMEOUT).await?;
         Ok(wire::decode(response, |input| {
             let (stream, next) = (input.u32()?, input.u32()?);
-            if next > offer.chunks { Err(DecodeError::Invalid("next chunk")) } else { Ok((stream, next)) }
+            if next > offer.chunks { Err(DecodeError::Invalid("chunk index")) } else { Ok((stream, next)) }
         })?)
     }
 

@@ -28,9 +28,9 @@ type QueuePosition = (Instant, u64);
 /// Timestamps of a blocked client.
 #[derive(Debug, Clone, Copy)]
 pub struct WaitingTime {
-    /// When it first blocked.
+    /// When the client first blocked.
     pub since: Instant,
-    /// When it last tried to pop an element.
+    /// When the blocked client last tried to pop an element.
     pub last_attempt: Instant,
 }
 
@@ -39,7 +39,7 @@ pub struct WaitingTime {
 pub(crate) struct BlockedKeys {
     keys: Mutex<BTreeMap<Key, BlockedKey>>,
     has_keys: AtomicBool,
-    /// Notified when one of them may have changed.
+    /// Notified when a key on which clients are blocked may have changed.
     changed: Notify,
     last_id: AtomicU64,
 }

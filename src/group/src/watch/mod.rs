@@ -24,7 +24,7 @@ use crate::limits::{CHANGE_BUFFER_BYTES_MAX, CHANGES_PAGE_MAX};
 /// The position of a change in a group's log, or a position between two changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct ChangePosition {
-    /// The index of the entry, as `index_of` counts it.
+    /// The position index of the log entry, as computed by `index_of`.
     pub index: u64,
     /// The number of the change in the entry.
     pub item: u32,
@@ -68,7 +68,7 @@ impl WatchedKeys {
             (ChangeKind::Flushed(Some(namespace), _), _) => {
                 watched.is_empty() || watched.starts_with(&namespace.to_be_bytes())
             }
-            // A prefix is part of key names, so a watcher of other keys must not see it.
+            // An invalidated prefix reveals part of key names, so watchers of other keys must not see it.
             (ChangeKind::Invalidated(Invalidation::Prefix(namespace, prefix), _), _) => {
                 let prefix = [&namespace.to_be_bytes()[..], prefix].concat();
                 watched.starts_with(&prefix) || matches!(self, Self::Prefix(_)) && prefix.starts_with(watched)
@@ -102,7 +102,7 @@ pub struct PositionedChange {
     pub change: ChangeRecord,
 }
 
-/// The changes up to `end`.
+/// One page of a group's change feed, up to the position `end`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangesPage {
     /// The changes of the watched keys, oldest first.

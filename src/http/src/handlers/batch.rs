@@ -17,7 +17,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 use tokio::time::Instant;
 
-use crate::fields::OperationFields;
 use crate::key_request::resolve_key;
 use crate::limits::BATCH_OPERATIONS_MAX;
 use crate::middleware::auth;
@@ -25,11 +24,12 @@ use crate::problem::{ApiResult, Problem, bad_request};
 use crate::query::Query;
 use crate::response::{Body, KeyResponse, NamespacedKey, ResponseMeta, json};
 use crate::value::decode_base64;
+use crate::write_request::OperationFields;
 use crate::{AppState, body, request_options, response};
 
 const NAMESPACE_DEFAULT: &str = "default";
 
-/// The body of the request.
+/// The request body of `POST /v1/batch`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct BatchBody<'a> {
@@ -37,7 +37,7 @@ struct BatchBody<'a> {
     operations: Vec<&'a RawValue>,
 }
 
-/// One valid operation.
+/// One validated operation of a batch request.
 pub(crate) enum BatchOperation {
     Read(NamespacedKey, Read),
     Write(NamespacedKey, Command),
@@ -59,7 +59,7 @@ impl BatchOperation {
     }
 }
 
-/// The result of one successful operation.
+/// The result of one successful operation of a batch request.
 #[derive(Serialize)]
 struct Item<'a> {
     status: u16,
@@ -69,7 +69,7 @@ struct Item<'a> {
     body: Body<'a>,
 }
 
-/// The response body.
+/// The response body of `POST /v1/batch`.
 #[derive(Serialize)]
 struct Results {
     results: Vec<Box<RawValue>>,
@@ -149,7 +149,7 @@ fn condition(fields: &OperationFields<'_>) -> Result<Condition> {
     }
 }
 
-/// Executes the operations in runs of the same kind. Returns one result per operation, in order.
+/// Executes a batch, grouping consecutive operations of one kind. Returns their results in order.
 async fn run_all(
     app: &AppState,
     operations: Vec<Result<BatchOperation>>,
@@ -170,7 +170,7 @@ async fn run_all(
     Ok(results)
 }
 
-/// The kind of the operations in a run.
+/// The kind shared by consecutive batch operations that are executed as one run.
 #[derive(PartialEq, Eq)]
 enum OperationKind {
     Read,

@@ -1,4 +1,5 @@
-//! `/v1/cluster/groups` and `/v1/cluster/slots`: the groups, their slots, voters, learners, leaders and snapshots.
+//! `/v1/cluster/groups` and `/v1/cluster/slots`: the Raft groups, their slots, voters, learners, leaders and
+//! snapshots.
 
 use axum::Json;
 use axum::extract::{Request, State};
@@ -46,17 +47,17 @@ fn one() -> u32 {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct MoveSlotsBody {
-    /// The first slot.
+    /// The first slot of the range to migrate.
     #[cfg_attr(test, schema(value_type = u16, maximum = 16383))]
     first: Slot,
-    /// The last slot (inclusive).
+    /// The last slot of the range to migrate (inclusive).
     #[cfg_attr(test, schema(value_type = u16, maximum = 16383))]
     last: Slot,
     /// The destination group.
     to: GroupId,
 }
 
-/// The groups.
+/// A response that lists the cluster's Raft groups.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Groups {

@@ -43,7 +43,7 @@ pub(crate) async fn readyz_starting(State(state): State<StartupState>, request: 
     readiness(verbose, &state.starting.ready())
 }
 
-/// Rejects all other requests during startup.
+/// Rejects a request to any endpoint that is unavailable while the node is starting.
 pub(crate) async fn starting(State(state): State<StartupState>) -> ApiError {
     let view = state.starting.ready();
     Error { outcome: Some(Outcome::NotApplied), ..not_ready(&view) }.into()

@@ -7,18 +7,18 @@ use quorate_net::auth::Verb;
 use quorate_state::command::{Invalidation, Tags};
 use serde::{Deserialize, Serialize};
 
-use crate::fields::non_null;
 use crate::middleware::auth;
 use crate::problem::{ApiResult, bad_request, invalid_value};
 use crate::query::Query;
 use crate::response::json;
+use crate::write_request::non_null;
 use crate::{AppState, body};
 
-/// The body of the request.
+/// The request body of `POST /v1/invalidate`.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct InvalidateBody {
-    /// The namespace.
+    /// The namespace in which to invalidate keys.
     #[serde(default = "default_namespace")]
     ns: String,
     /// Invalidate the values that have any of these tags.

@@ -4,10 +4,10 @@ use axum::extract::{Request, State};
 use axum::http::StatusCode;
 
 use super::scan;
-use crate::fields::{OperationFields, WriteOperation};
 use crate::key_request::{KeyRequest, ReadOutcome, read_key};
 use crate::problem::ApiResult;
 use crate::response::{ResponseMeta, hit_headers, json_with};
+use crate::write_request::{OperationFields, WriteOperation};
 use crate::{AppState, body, etag, path, response};
 
 pub(crate) async fn scan(State(app): State<AppState>, request: Request) -> ApiResult {

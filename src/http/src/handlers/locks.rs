@@ -25,7 +25,7 @@ const FENCE: HeaderName = HeaderName::from_static("x-quorate-fence");
 const NAMESPACE_SEGMENT: usize = 2;
 const NAME_SEGMENT: usize = 3;
 
-/// The body of `PUT`.
+/// The request body of `PUT /v1/locks/{ns}/{name}`.
 #[derive(Debug, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -75,7 +75,7 @@ impl LockRequest {
         let namespace = node.namespace(&text(NAMESPACE_SEGMENT).ok_or_else(unknown)?)?;
         let name = text(NAME_SEGMENT);
         let name =
-            name.ok_or_else(|| Error::not_applied(ErrorKind::BadKey, "the name is not valid UTF-8"))?;
+            name.ok_or_else(|| Error::not_applied(ErrorKind::BadKey, "the lock name is not valid UTF-8"))?;
         let key = lock_key(namespace, name.as_bytes())?;
         auth::caller(node, &parts.extensions)?.check_key(auth::verb(&parts.method), &key)?;
         Ok(Self { key, name, query })

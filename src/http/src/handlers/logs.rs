@@ -13,7 +13,7 @@ use crate::problem::ApiResult;
 use crate::response::json;
 use crate::{AppState, body};
 
-/// The filter in use; also the body of `PUT`.
+/// The log filter in use; also the request body of `PUT /v1/log`.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]

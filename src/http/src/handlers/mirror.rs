@@ -13,13 +13,13 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::operations::text_segment;
-use crate::fields::non_null;
 use crate::limits::BATCH_OPERATIONS_MAX;
 use crate::middleware::auth;
 use crate::problem::ApiResult;
 use crate::query::Query;
 use crate::response::json;
 use crate::value::decode_base64;
+use crate::write_request::non_null;
 use crate::{AppState, body};
 
 const NAMESPACE_SEGMENT: usize = 2;
@@ -120,7 +120,7 @@ pub(crate) fn parse_namespace_request(
 ) -> Result<(String, Query, Instant)> {
     let name = text_segment(request.uri(), NAMESPACE_SEGMENT);
     let invalid_name =
-        || Error::not_applied(ErrorKind::UnknownNamespace, "the name is not percent-encoded UTF-8");
+        || Error::not_applied(ErrorKind::UnknownNamespace, "the namespace is not percent-encoded UTF-8");
     let name = name.ok_or_else(invalid_name)?;
     let query = Query::parse(request.uri().query(), known)?;
     let deadline = query.deadline()?;

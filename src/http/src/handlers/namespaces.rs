@@ -61,6 +61,6 @@ pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> Api
 fn name(request: &Request) -> Result<String> {
     let name = text_segment(request.uri(), NAME_SEGMENT);
     name.ok_or_else(|| {
-        Error::not_applied(ErrorKind::UnknownNamespace, "the name is not percent-encoded UTF-8")
+        Error::not_applied(ErrorKind::UnknownNamespace, "the namespace is not percent-encoded UTF-8")
     })
 }

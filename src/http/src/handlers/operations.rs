@@ -29,7 +29,7 @@ pub(crate) struct AdminRequest {
     pub(crate) deadline: Instant,
 }
 
-/// The operations.
+/// A response that lists the long-running admin operations.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Operations {
@@ -45,7 +45,7 @@ impl AdminRequest {
         Ok(Self { query, deadline })
     }
 
-    /// After a timeout the outcome is unknown, because the work may continue.
+    /// Runs an admin call until the deadline. On timeout its outcome is unknown: it may continue.
     pub(crate) async fn with_deadline<T>(&self, call: impl Future<Output = Result<T>>) -> Result<T> {
         let late = |_| Error::unknown(ErrorKind::Timeout, "timed out waiting for the cluster");
         timeout_at(self.deadline, call).await.map_err(late)?

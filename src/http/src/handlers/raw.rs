@@ -12,12 +12,12 @@ use quorate_state::map::{Entry, ValuePart};
 use quorate_util::outcome::Outcome;
 
 use crate::collections::CollectionView;
-use crate::fields::WriteOperation;
 use crate::key_request::{KeyRequest, ReadOutcome, read_key};
 use crate::problem::ApiResult;
 use crate::query::Query;
 use crate::response::{ascii, hit_headers, remaining_ms};
 use crate::value::{HttpValue, content_type};
+use crate::write_request::WriteOperation;
 use crate::{AppState, body, etag, ttl};
 
 const TYPE: HeaderName = HeaderName::from_static("x-quorate-type");
@@ -64,7 +64,7 @@ async fn current_tags(app: &AppState, key_request: &KeyRequest, condition: Condi
     Ok(entry.and_then(|entry| entry.content.tags().cloned()).unwrap_or_default())
 }
 
-/// The encoding is not stored, so reads would return the encoded bytes without it.
+/// Rejects any `Content-Encoding` but `identity`: it is not stored, so reads could not report it.
 fn reject_content_encoding(headers: &HeaderMap) -> Result<()> {
     let identity = |value: &HeaderValue| value.as_bytes().trim_ascii().eq_ignore_ascii_case(b"identity");
     if headers.get_all(header::CONTENT_ENCODING).iter().all(identity) {

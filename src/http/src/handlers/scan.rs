@@ -23,7 +23,7 @@ use crate::response::{EntryDetails, EntryRow, freshness_headers, json};
 /// The first byte of a cursor: its format version.
 const CURSOR_FORMAT: u8 = 1;
 
-/// The response body.
+/// The response body of a key scan (`GET /v1/kv/{ns}`).
 #[derive(Serialize)]
 struct ScanBody<'a> {
     ns: &'a str,
@@ -70,7 +70,7 @@ fn limit(query: &Query) -> Result<usize> {
 
 fn encode_cursor(position: u64) -> String {
     let mut bytes = position.to_be_bytes();
-    // A position has 46 bits, so the first byte is free.
+    // A scan position has 46 bits, so the first byte is free for the cursor format.
     bytes[0] = CURSOR_FORMAT;
     BASE64_URL.encode(bytes)
 }

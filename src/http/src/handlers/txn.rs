@@ -16,15 +16,15 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::batch::{self, BatchOperation};
-use crate::fields::non_null;
 use crate::limits::BATCH_OPERATIONS_MAX;
 use crate::middleware::auth;
 use crate::problem::{ApiError, ApiResult, bad_request};
 use crate::query::Query;
 use crate::response::{NamespacedKey, ResponseMeta, json, rejection_error};
+use crate::write_request::non_null;
 use crate::{AppState, body, request_options};
 
-/// The body of the request.
+/// The request body of an HTTP transaction.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct TxnRequest<'a> {
@@ -52,7 +52,7 @@ struct Comparison {
     present: Option<bool>,
 }
 
-/// The response body.
+/// The response body of an HTTP transaction.
 #[derive(Serialize)]
 struct TxnResponse {
     succeeded: bool,

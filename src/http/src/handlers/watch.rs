@@ -42,7 +42,7 @@ const EVENT_STREAM: HeaderValue = HeaderValue::from_static("text/event-stream");
 struct ChangedKey<'a> {
     #[serde(flatten)]
     row: EntryRow<'a>,
-    /// The version, unless it is among the details of the entry.
+    /// The key's version, unless the event's entry details already include it.
     #[serde(skip_serializing_if = "Option::is_none")]
     version: Option<u64>,
     /// The group time of the change.
@@ -77,12 +77,12 @@ impl InvalidatedName {
     }
 }
 
-/// The data of `progress`.
+/// The data of a `progress` event in a watch stream.
 #[derive(Debug, Serialize)]
 struct ProgressView {
     /// Milliseconds since the instant up to which all changes have been delivered.
     age_ms: u64,
-    /// That instant, in milliseconds relative to the arrival of the request.
+    /// The instant up to which all changes were delivered, in ms relative to the request's arrival.
     at_ms: i64,
 }
 

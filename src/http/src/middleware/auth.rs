@@ -24,22 +24,22 @@ const BEARER: &str = "bearer";
 /// The permission that an endpoint requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RouteAccess {
-    /// No permission.
+    /// The endpoint requires no permission.
     Open,
     /// No permission, except for `?verbose`, which requires `admin` or `metrics`.
     Health,
-    /// `metrics`, unless the node's metrics are configured to be public.
+    /// Requires the `metrics` permission, unless the node's metrics are configured to be public.
     Metrics,
-    /// `admin`.
+    /// The endpoint requires the `admin` permission.
     Admin,
-    /// `read` or `write` on the keys in the path, query or body.
+    /// Requires `read` or `write` permission on the keys in the path, query or body.
     Keys,
 }
 
 /// An endpoint: its route pattern, its methods, and the permission it requires.
 pub type Endpoint = (&'static str, &'static [&'static str], RouteAccess);
 
-/// Every endpoint.
+/// Every HTTP endpoint, with its methods and required permission.
 pub const ENDPOINTS: &[Endpoint] = &[
     ("/v1/kv/{ns}", &["GET", "HEAD"], RouteAccess::Keys),
     ("/v1/kv/{ns}/", &["GET", "HEAD", "PUT", "PATCH", "DELETE"], RouteAccess::Keys),
@@ -160,7 +160,7 @@ fn authorize(node: &Node, request: &Request) -> Result<Option<Caller>, Denied> {
     Ok(Some(caller))
 }
 
-/// Unlisted endpoints require `admin`, so none is public by accident.
+/// Returns the permission an endpoint needs: `admin` if unlisted, so none is public by accident.
 fn required_access(path: &str, method: &Method) -> RouteAccess {
     let known = |(pattern, methods, _): &&Endpoint| {
         methods.contains(&method.as_str()) && matches_pattern(pattern, path)
@@ -189,7 +189,7 @@ fn credential(headers: &HeaderMap) -> Option<&[u8]> {
     Some(token.trim_ascii())
 }
 
-/// Fails if authentication is enabled and the middleware did not set a caller.
+/// Returns the request's caller. Fails if authentication is on and the middleware set none.
 pub(crate) fn caller(node: &Node, extensions: &Extensions) -> Result<Caller> {
     if !node.authenticator().is_enabled() {
         return Ok(Caller::Trusted);

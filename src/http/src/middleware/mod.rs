@@ -43,7 +43,7 @@ impl InstrumentedRouter {
         self.node.as_ref().is_some_and(|node| node.config().log_keys)
     }
 
-    /// Errors are rendered here, because only here are both the request id and the error known.
+    /// Handles a request and renders any error, since only here are request id and error both known.
     pub(crate) async fn handle(&self, request: Request) -> Response {
         let started = Instant::now();
         let id = RequestId::from_headers(request.headers());

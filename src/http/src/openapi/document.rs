@@ -48,7 +48,7 @@ impl Document {
         schemas::reference(&T::name())
     }
 
-    /// Adds the response for the problems of one status. Returns a reference to it.
+    /// Adds the OpenAPI response for the errors of one HTTP status. Returns a reference to it.
     pub(super) fn problems(&mut self, status: u16, kinds: &[ErrorKind]) -> Value {
         let (name, response) = problems::response(status, kinds);
         let reference = json!({ "$ref": format!("#/components/responses/{name}") });
@@ -56,7 +56,7 @@ impl Document {
         reference
     }
 
-    /// Adds examples of these problems.
+    /// Adds an example error response to the OpenAPI document for each of `kinds`.
     pub(super) fn add_examples(&mut self, kinds: &[ErrorKind]) {
         self.examples.extend(kinds.iter().map(|kind| problems::example(*kind)));
     }

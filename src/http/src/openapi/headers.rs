@@ -108,7 +108,7 @@ pub(super) fn references(headers: &[&HeaderSpec]) -> Value {
     Value::Object(headers.iter().chain(&[&REQUEST_ID]).map(reference).collect())
 }
 
-/// Returns the headers of problems with this status.
+/// Returns the headers of error responses with this HTTP status.
 pub(super) fn for_error_status(status: u16) -> &'static [&'static HeaderSpec] {
     match status {
         404 => &[&FILL],

@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 use super::{headers, schemas};
 use crate::problem::{Problem, describe, type_of};
 
-/// The media type of problems.
+/// The media type of error responses (RFC 9457 problem details).
 pub(super) const MEDIA_TYPE: &str = "application/problem+json";
 
 /// Errors that any key operation can return.
@@ -53,7 +53,7 @@ pub(super) fn response(status: u16, kinds: &[ErrorKind]) -> (String, Value) {
     (format!("{status}-{}", names.join(".")), described)
 }
 
-/// Returns the body of the response for these kinds of problems.
+/// Returns the OpenAPI content of the error response for these error kinds.
 pub(super) fn content(status: u16, kinds: &[ErrorKind]) -> Value {
     let types: Vec<_> = kinds.iter().map(|kind| type_of(*kind)).collect();
     let examples: Map<_, _> = kinds.iter().map(|kind| example_of(*kind)).collect();
@@ -66,7 +66,7 @@ fn example_of(kind: ErrorKind) -> (String, Value) {
     (name.to_owned(), json!({ "$ref": format!("#/components/examples/{name}") }))
 }
 
-/// Returns an example of a problem, with its name.
+/// Returns an example error response for `kind`, with the example's name.
 pub(super) fn example(kind: ErrorKind) -> (String, Value) {
     let (_, name, title) = describe(kind);
     let error = Error::of_read(kind, title);

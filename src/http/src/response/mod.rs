@@ -64,7 +64,7 @@ pub(crate) enum Body<'a> {
     Deleted {
         /// Whether the key existed.
         deleted: bool,
-        /// The group's version.
+        /// The version of the Raft group's state after the delete.
         version: u64,
     },
 }
@@ -257,7 +257,7 @@ pub(crate) fn not_modified(read: &ReadOk, entry: &Entry, lease: FillLease) -> Re
     (StatusCode::NOT_MODIFIED, hit_headers(read, entry, lease)).into_response()
 }
 
-/// Includes a fill token if the client was granted a lease to refresh the entry.
+/// Builds the headers of a cache hit, with a fill token if the client got a refresh lease.
 pub(crate) fn hit_headers(read: &ReadOk, entry: &Entry, lease: FillLease) -> HeaderMap {
     let mut headers = ResponseMeta::from_read(read).headers();
     headers.insert(header::ETAG, etag::from_version(entry.version));

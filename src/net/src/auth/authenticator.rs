@@ -22,7 +22,7 @@ use crate::limits::{TOKEN_BYTES_MAX, TOKENS_UNCONFIRMED_MAX};
 /// Sentinel for "the registry has never been confirmed".
 const NEVER: u64 = u64::MAX;
 
-/// The time at which a decision is made.
+/// The time at which an authentication decision is made, by wall clock and monotonic clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Now {
     /// Wall-clock time in ms since the Unix epoch, used for token expiry.

@@ -164,7 +164,7 @@ fn permits(grant: &Grant, command: &Command) -> bool {
     let write = |key: &Key| grant.allows_key(Verb::Write, key);
     let has_nested = matches!(command, Command::Txn(_) | Command::Branch(_));
     if command.key().is_none() && !has_nested {
-        // The command is about the group itself, or names no key.
+        // A command on the group itself, or one without a key, requires the `admin` permission.
         return grant.allows_cluster(Verb::Admin);
     }
     let own = command.own_keys().all(|(key, access)| match access {

@@ -9,12 +9,13 @@ use std::net::IpAddr;
 
 use crate::limits::{AUTH_ADDRESSES_MAX, AUTH_FAILURE_WINDOW, AUTH_FAILURES_MAX};
 
+/// How long a failed authentication attempt counts towards the limit, in ms.
 const FAILURE_WINDOW_MS: u64 = AUTH_FAILURE_WINDOW.as_millis() as u64;
 /// The network part of an IPv6 address. Providers give one customer a whole network of this size, so it
 /// counts as one address.
 const IPV6_NETWORK: u128 = !0 << 64;
 
-/// The recent failures of all addresses.
+/// A rate limiter for failed authentication attempts, per client IP address.
 #[derive(Debug, Default)]
 pub(super) struct Limiter {
     /// The time at which the last failure of each address will be forgotten, in ms. Holds at most

@@ -16,15 +16,15 @@ const OTHERS: u32 = 0o007;
 #[derive(Debug, thiserror::Error)]
 pub enum RootTokenError {
     /// The file cannot be read.
-    #[error("it cannot be read: {0}")]
+    #[error("the file cannot be read: {0}")]
     Io(#[from] io::Error),
     /// All users of the machine can read or change the file.
-    #[error("it is accessible to all users (mode {0:o}); run chmod 600 on it")]
+    #[error("the file is accessible to all users (mode {0:o}); run chmod 600 on it")]
     OpenToOthers(u32),
     /// The content of the file is not a token.
     #[error(
-        "it must contain one line of {ROOT_TOKEN_BYTES_MIN} to {TOKEN_BYTES_MAX} visible ASCII characters, \
-         such as the output of `head -c 32 /dev/urandom | base64`"
+        "the file must contain one line of {ROOT_TOKEN_BYTES_MIN} to {TOKEN_BYTES_MAX} visible ASCII \
+         characters, such as the output of `head -c 32 /dev/urandom | base64`"
     )]
     Malformed,
 }

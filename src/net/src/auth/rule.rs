@@ -15,7 +15,7 @@ use crate::limits::TOKEN_RULE_BYTES_MAX;
 /// The name that stands for every namespace, including future ones.
 const EVERY: &str = "*";
 
-/// A kind of access.
+/// A kind of access that a token's rule can allow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Verb {
@@ -87,29 +87,29 @@ impl Keys {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rule {
     verbs: BTreeSet<Verb>,
-    /// The keys, if the verbs are about keys.
+    /// The keys that the rule covers, if its verbs apply to keys.
     on: Option<Keys>,
     /// The glob pattern of the channels, if the verbs are about channels.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     channels: Option<String>,
 }
 
-/// The reason why a text is not a rule.
+/// The reason why a token's access rule cannot be parsed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RuleError {
-    /// The text is too long.
-    #[error("a rule has at most {TOKEN_RULE_BYTES_MAX} bytes")]
+    /// The rule text is too long.
+    #[error("the rule exceeds the limit of {TOKEN_RULE_BYTES_MAX} bytes")]
     TooLong,
-    /// The text has a word that is not a verb where a verb belongs.
+    /// The rule has an unknown word where a verb such as `read` is expected.
     #[error("unknown verb `{0}`: expected read, write, publish, subscribe, admin or metrics")]
     NoVerb(String),
-    /// The text mixes verbs about keys with verbs about the cluster, or gives keys to the latter.
+    /// The rule mixes key verbs with cluster verbs, or specifies keys for cluster verbs.
     #[error("admin and metrics apply to the whole cluster: give them a rule without `on`")]
     Mixed,
-    /// The text does not name the keys.
+    /// The rule has key verbs but does not specify which keys they apply to.
     #[error("read and write need `on NAMESPACE`, such as `read,write on default prefix user:`")]
     NoKeys,
-    /// The text names no channels, or mixes verbs about channels with others.
+    /// The rule names no channels, or mixes channel verbs with other verbs.
     #[error(
         "publish and subscribe need a rule of their own with `on channels PATTERN`, such as `publish,subscribe on channels news.*`"
     )]

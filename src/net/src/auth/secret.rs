@@ -18,7 +18,7 @@ impl Secret {
         Self(text.into())
     }
 
-    /// Returns the text itself, for its owner.
+    /// Returns the secret as unredacted text.
     pub fn expose(&self) -> &str {
         &self.0
     }

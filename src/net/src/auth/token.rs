@@ -52,7 +52,7 @@ pub struct NewToken {
 }
 
 impl NewToken {
-    /// Makes the token. Also returns the text that its holder sends. `id` and `secret` must be random.
+    /// Creates the token and its credential string for the client. `id` and `secret` must be random.
     pub fn issue(self, id: u64, secret: &[u8; TOKEN_SECRET_BYTES], created_ms: u64) -> (Token, Secret) {
         let Self { name, user, allow, expires_ms, operations_per_second } = self;
         let (id, digest) = (format!("{id:016x}"), Digest::of(secret));

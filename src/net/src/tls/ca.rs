@@ -8,12 +8,12 @@ use rcgen::{
     KeyPair, KeyUsagePurpose, SerialNumber,
 };
 
-/// The time in which a certificate is valid, in s since 1970.
+/// The validity period of a certificate, in seconds since the Unix epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Validity {
-    /// The start of that time.
+    /// The start of the certificate's validity period.
     pub not_before_s: u64,
-    /// The end of that time.
+    /// The end of the certificate's validity period.
     pub not_after_s: u64,
 }
 
@@ -30,7 +30,7 @@ pub enum Purpose {
 pub struct Issued {
     /// The certificate.
     pub certificate: String,
-    /// Its private key.
+    /// The certificate's private key, in PEM form.
     pub key: String,
 }
 

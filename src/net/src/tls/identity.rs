@@ -13,7 +13,7 @@ use super::files::Contents;
 use super::metrics::{Reload, TlsMetrics};
 use super::{TlsError, rustls_config};
 
-/// The other ends to which a certificate is shown.
+/// The parties to which a certificate is presented: clients or peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Audience {
     /// Clients of HTTP and of the Redis protocol.
@@ -31,7 +31,7 @@ impl Audience {
     }
 }
 
-/// The content of the files, and the configurations made from it.
+/// The content of the TLS files, and the rustls configurations built from it.
 #[derive(Debug)]
 struct CurrentIdentity {
     contents: Contents,
@@ -47,13 +47,13 @@ pub struct Identity {
     audience: Audience,
     files: TlsFiles,
     current: RwLock<Arc<CurrentIdentity>>,
-    /// The reason why the present files are not used. It is kept so that it is logged only once.
+    /// Why the current TLS files were rejected. Kept so that the reason is logged only once.
     refused: Mutex<Option<String>>,
     pub(super) metrics: Arc<TlsMetrics>,
 }
 
 impl Identity {
-    /// Reads the files.
+    /// Loads an identity from its TLS files.
     ///
     /// # Errors
     /// A file cannot be read, or the files do not match.

@@ -86,7 +86,7 @@ async fn refuse(mut tcp: TcpStream, message: &[u8]) {
         }
         std::io::Result::Ok(())
     };
-    // The result does not matter: either the client has left, or its time is up.
+    // A failure to send or drain is ignored: the client has disconnected or timed out.
     let _ = timeout(TLS_LINGER_TIMEOUT, send_and_drain).await;
 }
 

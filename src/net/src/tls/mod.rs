@@ -8,12 +8,12 @@
 //! - A handshake fails if the certificate is expired, is signed by an unknown CA, is for another name, or is
 //!   a client certificate where a node is expected.
 
-mod acceptor;
 pub mod ca;
 pub mod certificate;
 mod context;
 mod dialer;
 mod files;
+mod handshake;
 mod identity;
 mod listener;
 mod metrics;
@@ -25,9 +25,9 @@ use std::path::PathBuf;
 
 use tokio::net::TcpStream;
 
-pub(crate) use self::acceptor::AcceptError;
 pub use self::context::Security;
 pub use self::dialer::Dialer;
+pub(crate) use self::handshake::AcceptError;
 pub use self::identity::Identity;
 pub use self::listener::{ClientAcceptor, ClientListener, HTTP_PLAINTEXT_ERROR, RESP_PLAINTEXT_ERROR};
 pub use self::metrics::Port;
@@ -44,7 +44,7 @@ pub enum TlsError {
     Read {
         /// The file.
         path: PathBuf,
-        /// The error of the system.
+        /// The I/O error from reading the file.
         source: std::io::Error,
     },
     /// The content of a file is not what it should be.

@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 
 use super::TlsStream;
 
-/// One connection.
+/// A client connection, with or without TLS.
 #[derive(Debug)]
 pub enum Stream {
     /// An unencrypted connection.

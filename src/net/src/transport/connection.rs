@@ -231,7 +231,7 @@ impl Pack {
         }
     }
 
-    /// Moves the copied bytes to the chunks.
+    /// Moves the buffer of copied small writes to the queue of chunks to send.
     fn seal(&mut self) {
         if !self.small.is_empty() {
             self.chunks.push_back(self.small.split().freeze());

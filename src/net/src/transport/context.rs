@@ -24,7 +24,7 @@ pub(super) struct TransportContext {
     pub(super) counters: Counters,
     pub(super) task_monitor: TaskMonitor,
     pub(super) heartbeat: Duration,
-    /// The number of changes of peers' states.
+    /// A counter that increases whenever a peer's health state changes.
     health: watch::Sender<u64>,
     cluster: OnceLock<u128>,
     started: Instant,
@@ -108,7 +108,7 @@ impl TransportContext {
     }
 }
 
-/// Waits until the value is `true` or the sender is dropped.
+/// Waits until the stop signal is `true` or its sender is dropped.
 pub(super) async fn stopped(stop: &mut watch::Receiver<bool>) {
     let _ = stop.wait_for(|stop| *stop).await;
 }

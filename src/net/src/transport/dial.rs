@@ -12,7 +12,7 @@ use super::frame::{FrameKind, PeerFrame};
 use super::handshake::{HandshakeError, Hello, Welcome};
 use super::net::PeerStream;
 use super::options::HELLO_BYTES_MAX;
-use super::pending::result_of;
+use super::pending_calls::result_of;
 use super::{CallError, Service};
 use crate::limits::FRAME_BYTES_MAX;
 

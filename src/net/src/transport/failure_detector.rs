@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::context::{LastContact, TransportContext};
-use super::health::{Health, PeerState};
+use super::failure_detector_state::{Health, PeerState};
 use super::shared::TransportShared;
 
 /// The failure detector of one peer. All connections of the peer share it.
@@ -18,7 +18,7 @@ pub(super) struct FailureDetector {
     last_contact: LastContact,
     /// Whether anything was received in the current heartbeat interval.
     fresh: AtomicBool,
-    /// Whether the state is `Alive`. With it a read from the connection needs no lock.
+    /// Whether the peer's state is `Alive`. Lets reads from the connection skip the lock.
     alive: AtomicBool,
     health: Mutex<Health>,
 }
@@ -38,6 +38,7 @@ impl FailureDetector {
         *self.health.lock()
     }
 
+    /// Returns the time since anything was received, or `None` if nothing ever was.
     pub(super) fn silent_for(&self, context: &TransportContext) -> Option<Duration> {
         self.last_contact.ago(context)
     }

@@ -55,7 +55,7 @@ pub(super) struct PeerFrame {
     pub(super) body: Bytes,
 }
 
-/// The error of bytes that are not a frame.
+/// The reason why received bytes are not a valid frame.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum FrameError {
     #[error("a frame of {bytes} bytes, at most {max} are allowed")]

@@ -26,13 +26,13 @@ const SUPPORTED_VERSIONS: RangeInclusive<u16> = PROTOCOL_VERSION - 1..=PROTOCOL_
 pub(super) enum HandshakeError {
     #[error("not a Quorate peer")]
     Magic,
-    #[error("protocol version {theirs}, this node understands {SUPPORTED_VERSIONS:?}")]
+    #[error("protocol version {theirs} is not supported; this node supports {SUPPORTED_VERSIONS:?}")]
     Version { theirs: u16 },
-    #[error("cluster {theirs:032x}, this node belongs to {ours:032x}")]
+    #[error("cluster id mismatch: got {theirs:032x}, but this node belongs to {ours:032x}")]
     Cluster { theirs: u128, ours: u128 },
-    #[error("this is node {is}, not node {expected}")]
+    #[error("the address belongs to node {is}, not node {expected}")]
     Node { is: NodeId, expected: NodeId },
-    #[error("malformed hello")]
+    #[error("malformed handshake message")]
     Malformed,
 }
 

@@ -30,8 +30,8 @@ pub(super) async fn accept_all(
         let stream = match listener.accept().await {
             Ok(stream) => stream,
             Err(error) => {
-                // The usual reason is that there are no file descriptors left. An immediate retry would only
-                // waste CPU time.
+                // Accepting usually fails for lack of file descriptors. An immediate retry would only waste
+                // CPU time.
                 tracing::warn!(%error, "cannot accept a peer");
                 tokio::time::sleep(backoff).await;
                 backoff = (backoff * 2).min(BACKOFF_MAX);

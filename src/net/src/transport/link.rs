@@ -25,13 +25,13 @@ use super::failure_detector::FailureDetector;
 use super::frame::{FrameKind, PeerFrame};
 use super::handshake::{Hello, PROTOCOL_VERSION};
 use super::options::{BACKOFF_MAX, BACKOFF_MIN};
-use super::pending::{CallResult, Pending, result_of};
-use super::queue::SendQueue;
+use super::pending_calls::{CallResult, Pending, result_of};
+use super::send_queue::SendQueue;
 use super::stats::PeerStats;
 use super::{CallError, Lane, Service};
 use crate::limits::{PEER_QUEUE_BYTES_MAX, PEER_QUEUE_MESSAGES_MAX};
 
-/// One lane to one peer.
+/// The outbound connection to one peer for one lane (traffic class).
 #[derive(Debug)]
 pub(super) struct Link {
     context: Arc<TransportContext>,
@@ -70,7 +70,7 @@ impl Link {
         state.last_used = Instant::now();
         let dial = match &state.phase {
             LinkPhase::Down(error) => return Err(error.clone()),
-            LinkPhase::Closed => return Err(CallError::NotSent("the peer was removed or moved".into())),
+            LinkPhase::Closed => return Err(CallError::NotSent("the link to the peer is closed".into())),
             LinkPhase::Idle => true,
             LinkPhase::Dialling | LinkPhase::Connected => false,
         };
@@ -90,7 +90,7 @@ impl Link {
         body: Bytes,
     ) -> Result<WaitingCall, CallError> {
         let call = state.last_call + 1;
-        let full = || CallError::NotSent(format!("queue full towards node {}", self.node));
+        let full = || CallError::NotSent(format!("the send queue for node {} is full", self.node));
         if state.pending.len() >= PEER_QUEUE_MESSAGES_MAX {
             return Err(full());
         }
@@ -314,7 +314,7 @@ impl WaitingCall {
         let result = tokio::time::timeout(timeout, &mut self.result).await;
         self.done = result.is_ok();
         match result {
-            Ok(result) => result.unwrap_or_else(|_| Err(CallError::Lost("the link is gone".into()))),
+            Ok(result) => result.unwrap_or_else(|_| Err(CallError::Lost("the peer link was closed".into()))),
             Err(_) => self.timed_out(),
         }
     }
@@ -324,8 +324,8 @@ impl WaitingCall {
         let was_sent = self.link.state.lock().pending.cancel(self.call);
         match was_sent {
             Some(true) => Err(CallError::Lost("response timed out".into())),
-            Some(false) => Err(CallError::NotSent("not sent in time".into())),
-            // The result arrived just as the time ran out.
+            Some(false) => Err(CallError::NotSent("timed out in the send queue".into())),
+            // The call's result arrived just as its timeout expired.
             None => {
                 self.result.try_recv().unwrap_or_else(|_| Err(CallError::Lost("response timed out".into())))
             }

@@ -16,9 +16,9 @@ mod connection;
 mod context;
 mod dial;
 mod failure_detector;
+pub mod failure_detector_state;
 mod frame;
 mod handshake;
-pub mod health;
 mod inbound;
 mod link;
 #[cfg(feature = "simulation")]
@@ -26,9 +26,9 @@ pub mod memory_net;
 mod net;
 mod options;
 mod peers;
-mod pending;
-mod queue;
+mod pending_calls;
 mod responder;
+mod send_queue;
 mod shared;
 #[cfg(feature = "simulation")]
 mod simulated;
@@ -45,9 +45,9 @@ use quorate_base::NodeId;
 use quorate_common::tasks::TaskMonitor;
 use tokio::sync::watch;
 
+pub use self::failure_detector_state::{Evidence, Health, PeerState};
 use self::frame::HEADER_BYTES;
 use self::handshake::{Hello, PROTOCOL_VERSION};
-pub use self::health::{Evidence, Health, PeerState};
 pub use self::net::Net;
 use self::options::Tuning;
 pub use self::responder::Responder;

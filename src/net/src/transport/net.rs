@@ -15,7 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 use super::simulated::{SimulatedListener, SimulatedNet, SimulatedStream};
 use crate::tls::{AcceptError, Identity, Port, TlsStream};
 
-/// A network.
+/// The network on which the peer transport runs: TCP, TLS or simulated.
 #[derive(Debug, Clone, Default)]
 pub enum Net {
     /// TCP.
@@ -105,7 +105,7 @@ impl PeerStream {
     pub(super) fn set_nodelay(&self) -> io::Result<()> {
         match self {
             Self::Tcp(tcp) => tcp.set_nodelay(true),
-            // This was done before the handshake, which consists of small writes.
+            // `TCP_NODELAY` was already set before the TLS handshake, which consists of small writes.
             Self::Tls(_) => Ok(()),
             #[cfg(feature = "simulation")]
             Self::Simulated(_) => Ok(()),

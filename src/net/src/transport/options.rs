@@ -32,7 +32,7 @@ pub(super) const WRITE_BATCH_BYTES: usize = 1 << 20;
 pub(super) const COPY_BYTES_MAX: usize = 16 << 10;
 pub(super) const READ_BUFFER_BYTES: usize = 64 << 10;
 
-/// The values that tests make smaller.
+/// The transport's timeouts and inbound connection limit, which tests can lower.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Tuning {
     pub(super) dial: Duration,

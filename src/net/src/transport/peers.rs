@@ -1,4 +1,4 @@
-//! The known peers, each with its two lanes.
+//! The known peers, each with its two lanes (separate connections).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use quorate_base::NodeId;
 
 use super::context::TransportContext;
 use super::failure_detector::FailureDetector;
-use super::health::Health;
+use super::failure_detector_state::Health;
 use super::link::Link;
 use super::stats::PeerStats;
 use super::{CallError, Lane};

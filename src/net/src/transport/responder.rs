@@ -10,8 +10,8 @@ use tokio::sync::{Notify, oneshot};
 use super::CallError;
 use super::connection::CloseReason;
 use super::frame::{FrameKind, PeerFrame};
-use super::pending::CallResult;
-use super::queue::SendQueue;
+use super::pending_calls::CallResult;
+use super::send_queue::SendQueue;
 use crate::limits::{FRAME_BYTES_MAX, PEER_QUEUE_BYTES_MAX, PEER_QUEUE_MESSAGES_MAX};
 
 /// The handle for responding to one call, now or later, from any task. If it is dropped unused, the caller
@@ -28,7 +28,7 @@ enum Route {
 }
 
 impl Responder {
-    /// Returns the handle for a call of this node to itself.
+    /// Returns a responder for an RPC that this node makes to itself.
     pub fn here(result: oneshot::Sender<CallResult>) -> Self {
         Self { route: Some(Route::Here(result)) }
     }

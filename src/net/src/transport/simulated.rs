@@ -13,6 +13,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 /// The access of one node to a simulated network.
 pub trait SimulatedNet: Debug + Send + Sync {
+    /// Connects to the listener at `addr`, such as `10.0.0.1:4200`. Waits until the connection is accepted or
+    /// refused.
     fn connect(&self, addr: &str) -> BoxFuture<'static, io::Result<Box<dyn SimulatedStream>>>;
     /// Listens at `addr`, until the listener is dropped.
     ///
@@ -25,11 +27,11 @@ pub trait SimulatedNet: Debug + Send + Sync {
 pub trait SimulatedListener: Send {
     /// Returns the address to which peers connect.
     fn local_addr(&self) -> SocketAddr;
-    /// Waits for the next connection. Dropping the future loses none.
+    /// Waits for the next connection. Dropping the future does not lose a connection.
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Box<dyn SimulatedStream>>>;
 }
 
-/// One end of a connection; dropping it closes it.
+/// One end of a simulated connection. Dropping the stream closes the connection.
 pub trait SimulatedStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> SimulatedStream for T {}

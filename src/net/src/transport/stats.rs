@@ -37,7 +37,7 @@ pub struct TransportStats {
 pub struct EventLoopLag {
     /// The delay of each tick, in seconds.
     pub histogram: Histogram,
-    /// The largest delay.
+    /// The largest delay of any heartbeat tick.
     pub max: Duration,
 }
 
@@ -57,9 +57,9 @@ impl EventLoopLag {
 /// The present state of one lane to one peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerStats {
-    /// The peer.
+    /// The id of the peer.
     pub node: NodeId,
-    /// The lane.
+    /// The lane (connection to the peer) that these statistics describe.
     pub lane: Lane,
     /// Whether the lane is connected.
     pub connected: bool,

@@ -18,9 +18,9 @@ use crate::txn::contention_timeout;
 /// The result of an import. Entries that had already expired are not counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ImportCounts {
-    /// Keys that were written or removed.
+    /// The number of keys that the import wrote or removed.
     pub written: u64,
-    /// Existing keys that were left unchanged.
+    /// The number of existing keys that the import left unchanged.
     pub existing: u64,
 }
 

@@ -62,7 +62,7 @@ struct ClusterCheckpoint {
 #[derive(Debug)]
 pub struct BackupStream {
     writer: BackupWriter,
-    /// The first frame, until it is returned.
+    /// The backup's header frame, until the stream has returned it.
     head: Option<Bytes>,
     pages: Option<mpsc::Receiver<Result<BackupPage>>>,
     keys: u64,

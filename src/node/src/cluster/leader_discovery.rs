@@ -96,7 +96,7 @@ impl LeaderDiscovery {
     }
 }
 
-/// If several nodes claim leadership, the highest term wins.
+/// Returns a group's leader from the nodes' reports. If several claim it, the highest term wins.
 pub(crate) fn leader_of(
     group: GroupId,
     responses: &BTreeMap<NodeId, Vec<LedGroup>>,

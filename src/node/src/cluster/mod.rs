@@ -1,12 +1,12 @@
-//! Cluster management, as a composition of parts that own their state. Each part uses only parts that are
-//! created before it in [`Cluster::new`]. The one way back is an admin request, which may address this node.
+//! Cluster management, composed of components that own their state. Each uses only components created before
+//! it in [`Cluster::new`]. The only exception is an admin request, which may address this node.
 
 pub(crate) mod leader_discovery;
 pub(crate) mod metrics_history;
-mod monitor;
 pub(crate) mod operations;
 mod quotas;
 mod reconcile;
+mod resource_monitor;
 pub(crate) mod status;
 
 use std::sync::{Arc, Weak};
@@ -23,10 +23,10 @@ use tokio::time::Instant;
 
 use self::leader_discovery::LeaderDiscovery;
 use self::metrics_history::MetricsHistory;
-use self::monitor::NodeMonitor;
 use self::operations::Operations;
 use self::quotas::Quotas;
 use self::reconcile::Reconciler;
+use self::resource_monitor::NodeMonitor;
 use self::status::Status;
 use crate::backup::Backups;
 use crate::limits::TXNS_PAUSE_MAX;
@@ -49,7 +49,7 @@ use crate::rpc::{AdminRequest, JsonResponse};
 use crate::storage::Storage;
 use crate::watch::blocked_keys::BlockedKeys;
 
-/// The parts that manage the cluster on this node.
+/// The components that manage the cluster on this node.
 pub(crate) struct Cluster {
     storage: Arc<Storage>,
     requests: Arc<Requests>,

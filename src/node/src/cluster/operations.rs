@@ -25,7 +25,7 @@ pub struct Operations {
     metadata: Arc<MetadataStore>,
     /// Prefix of the ids of operations started by this process.
     run_id: String,
-    /// The last refresh of each running operation, and the time at which this node saw it.
+    /// The last heartbeat of each running admin operation, and when this node saw it.
     seen: Mutex<BTreeMap<String, (u64, Instant)>>,
 }
 

@@ -119,7 +119,7 @@ impl Quotas {
     }
 }
 
-/// How much of the cluster's memory each group may use.
+/// The data for computing each group's share of the cluster's memory.
 struct Shares<'a> {
     metadata: &'a ClusterMetadata,
     slots: BTreeMap<GroupId, u64>,
@@ -128,7 +128,7 @@ struct Shares<'a> {
 }
 
 impl<'a> Shares<'a> {
-    /// `memory_max` contains the memory limit of each node for which it is known.
+    /// Computes the memory shares. `memory_max` has each node's memory limit, where known.
     fn of(metadata: &'a ClusterMetadata, memory_max: &BTreeMap<NodeId, u64>) -> Self {
         let mut slots: BTreeMap<GroupId, u64> = BTreeMap::new();
         for range in &metadata.slots {
@@ -173,7 +173,7 @@ fn keys_bytes_max(memory_max: u64) -> u64 {
     memory_max - log_memory_max(memory_max) - memory_max / MEMORY_RESERVE_DIVISOR
 }
 
-/// Returns `part / of` of `max`, but at least 1.
+/// Returns `max * part / of`, but at least 1.
 fn share(max: u64, part: u64, of: u64) -> u64 {
     (u128::from(max) * u128::from(part) / u128::from(of.max(1))).max(1) as u64
 }

@@ -41,7 +41,7 @@ pub(crate) struct Reconciler {
     pub(super) replica_gc: Arc<ReplicaGc>,
     pub(super) migration: Arc<Migration>,
     pub(super) rebalancer: Arc<Rebalancer>,
-    /// Starts the next round of reconciliation early.
+    /// A signal that starts the next round of reconciliation early.
     pub(super) reconcile_soon: Arc<Notify>,
 }
 
@@ -182,7 +182,7 @@ impl Reconciler {
     /// Removes a former cluster member from the meta group and notifies it.
     async fn remove_from_meta_group(&self, meta: &Arc<Group>, gone: NodeId, votes: bool) {
         if gone == self.storage.id {
-            // The next leader removes this node.
+            // This node is the one being removed: transfer leadership so the next leader does it.
             meta.transfer_leadership(LEADERSHIP_TRANSFER_TIMEOUT, &self.admin.nodes_with_free_space().await)
                 .await;
             return;

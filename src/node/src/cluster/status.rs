@@ -69,7 +69,7 @@ impl Status {
             .is_some_and(|metadata| metadata.eviction_of(DEFAULT_NAMESPACE) != EvictionPolicy::None)
     }
 
-    /// The snapshot size is cached, because the snapshot store may block on I/O.
+    /// Returns this node's disk usage. The snapshot size is cached, as the store may block on I/O.
     fn disk_bytes(&self) -> u64 {
         self.storage.replicas.deps().log.stats().disk_bytes + self.storage.snapshots.disk_bytes()
     }
@@ -359,11 +359,11 @@ pub struct PeerHealth {
 /// A range of slots that belong to one group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServedSlots {
-    /// The first slot.
+    /// The first slot of the range.
     pub from: Slot,
-    /// The last slot, inclusive.
+    /// The last slot of the range, inclusive.
     pub to: Slot,
-    /// The group of these slots.
+    /// The group that owns this slot range.
     pub group: GroupId,
     /// The group's leader, if it is known and responsive.
     pub leader: Option<NodeId>,

@@ -31,9 +31,9 @@ use crate::storage::{Addresses, ClusterMembership, Storage};
 /// The peer addresses known to one member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct AddressReport {
-    /// The sender.
+    /// The node that sent this address report.
     of: NodeId,
-    /// Its own address, and the last known addresses of the others.
+    /// The sender's own address, and the last known addresses of the other members.
     nodes: Addresses,
 }
 

@@ -39,7 +39,7 @@ pub struct Bootstrap {
     metadata: Arc<MetadataStore>,
     /// This node's advertised addresses.
     me: MemberSpec,
-    /// Starts the next round of reconciliation early.
+    /// A signal that starts the next round of reconciliation early.
     reconcile_soon: Arc<Notify>,
     /// The tasks that are aborted when the node stops.
     tasks: Arc<Mutex<Vec<AbortHandle>>>,
@@ -228,7 +228,8 @@ impl Bootstrap {
         self.tasks.lock().extend(tasks);
     }
 
-    /// Retries until accepted or the cluster runs, so that a coordinator crash leaves no node out.
+    /// Sends the bootstrap plan to a node until it is accepted or the cluster is running, so that a
+    /// coordinator crash leaves no node out.
     async fn announce_bootstrap_to(self: Arc<Self>, node: NodeId, addr: String, plan: BootstrapPlan) {
         loop {
             match self.request_consent(&addr, rpc::BOOTSTRAP_COMMIT, rpc::json(&plan)).await {
@@ -276,7 +277,8 @@ impl Bootstrap {
         }
     }
 
-    /// Can fail if `seed` is partitioned or was removed without knowing it; the caller tries another.
+    /// Joins the cluster through `seed`. Can fail if the seed is partitioned or was removed without knowing
+    /// it; the caller then tries another.
     async fn join(&self, seed: &str) -> anyhow::Result<()> {
         if self.storage.cluster_id().is_some() {
             // Meanwhile this node has joined through another seed or received a bootstrap plan.

@@ -123,7 +123,7 @@ impl Membership {
         self.admin.query_leader(group, &AdminRequest::Change { group, change, reason }).await
     }
 
-    /// Invalid changes are rejected immediately; valid ones run in the background.
+    /// Starts a membership change on the leader, in the background. Invalid changes fail at once.
     pub(crate) async fn change_group_local(
         self: &Arc<Self>,
         group: GroupId,
@@ -216,7 +216,7 @@ impl Membership {
             self.storage.replicas.all().into_iter().filter(|group| group.leads() && group.is_joint());
         join_all(halfway.map(async |group| {
             let Some(_changing) = self.changing.try_lock(group.id()) else { return };
-            // Every node keeps a replica of the meta group.
+            // In the meta group, demoted voters stay as learners: every node keeps a replica.
             let ended = timeout(ADMIN_RPC_TIMEOUT, group.leave_joint(group.id() == META_GROUP)).await;
             tracing::info!(group = group.id(), ?ended, "completing an interrupted joint-consensus change");
         }))
@@ -315,7 +315,7 @@ impl Membership {
         Err(Error::unknown(ErrorKind::Timeout, detail).group(META_GROUP))
     }
 
-    /// Retries for a while, because a new leader may not have contacted every voter yet.
+    /// Waits briefly until removing `node` is safe: a new leader may not have reached all voters.
     async fn await_removable(&self, group: GroupId, node: NodeId) -> Result<()> {
         let until = Instant::now() + VOTER_ACKED_WITHIN;
         loop {
@@ -394,7 +394,8 @@ impl Membership {
     }
 }
 
-/// Learners that the metadata does not list are still catching up, and are left out.
+/// Returns a group's actual replicas if the metadata differs. Unlisted learners are still catching up, and
+/// are left out.
 fn corrected(metadata: &ClusterMetadata, group: &Group) -> Option<BTreeSet<NodeId>> {
     let (named, mut replicas) = (metadata.groups.get(&group.id())?, group.voters());
     if *named != replicas {

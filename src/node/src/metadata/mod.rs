@@ -180,7 +180,7 @@ impl ClusterMetadata {
         self.setting_of(namespace, |settings| settings.eviction).unwrap_or_default()
     }
 
-    /// Never inherited: each namespace must opt in to weaker durability.
+    /// Returns a namespace's replication mode. Weaker durability is opt-in and never inherited.
     pub(crate) fn replication_of(&self, namespace: NamespaceId) -> ReplicationMode {
         self.settings.get(&namespace).and_then(|settings| settings.replication).unwrap_or_default()
     }
@@ -297,7 +297,7 @@ impl ClusterMetadata {
         true
     }
 
-    /// Removes a group that has been closed to new slots.
+    /// Removes a group from the metadata, after it has been closed to new slots.
     pub(crate) fn forget_group(&mut self, group: GroupId) {
         self.groups.remove(&group);
         self.slot_epochs.remove(&group);
@@ -330,7 +330,7 @@ impl ClusterMetadata {
         is_allowed.then_some(group)
     }
 
-    /// Returns `false` and changes nothing if a migration is already running.
+    /// Records a new slot migration. Returns `false` and changes nothing if one is running.
     pub(crate) fn begin_migration(&mut self, operation: &Operation) -> bool {
         let is_free = !self.running().any(|known| SLOT_MIGRATION_KINDS.contains(&&*known.kind));
         if is_free {
@@ -381,7 +381,7 @@ impl ClusterMetadata {
         self.slots.get(at).filter(|range| range.first <= slot).map(|range| range.group)
     }
 
-    /// If the list is full, the oldest finished operation is dropped.
+    /// Records an admin operation. If the history is full, the oldest finished one is dropped.
     pub(crate) fn record(&mut self, operation: Operation) {
         match self.operations.iter_mut().find(|known| known.id == operation.id) {
             Some(known) => *known = operation,

@@ -77,7 +77,7 @@ impl Namespaces {
             metadata.namespaces.retain(|_, other| *other != id);
         });
         removed.await.map_err(partly_applied)?;
-        // Some keys may have been written before the name was gone.
+        // Flush again: keys may have been written before the namespace's name was removed.
         self.requests.flush(Some(id), Scope::All, deadline).await.map_err(partly_applied)
     }
 

@@ -28,7 +28,8 @@ fn key() -> Key {
     Key::new(SYSTEM, b"cluster").expect("the key has a valid length")
 }
 
-/// Tokens are kept apart from the metadata: they change independently and must not be displayed.
+/// Returns the key of the access tokens. They are stored apart from the cluster metadata because they change
+/// independently and must not be displayed.
 pub(super) fn tokens_key() -> Key {
     Key::new(SYSTEM, b"tokens").expect("the key has a valid length")
 }
@@ -126,7 +127,10 @@ impl MetadataStore {
         match self.execute(Command::Set(set)).await? {
             Reply::Written(_) => Ok(true),
             Reply::Rejected(Rejection::VersionMismatch { .. }) => Ok(false),
-            other => Err(Error::unknown(ErrorKind::Internal, format!("unexpected reply {other:?}"))),
+            other => Err(Error::unknown(
+                ErrorKind::Internal,
+                format!("unexpected reply to a metadata write: {other:?}"),
+            )),
         }
     }
 
@@ -170,6 +174,7 @@ impl MetadataStore {
         if known { Ok(()) } else { Err(unknown_group(group)) }
     }
 
+    /// Reads the latest metadata before a change. A failure is reported as not applied.
     pub(crate) async fn read_for_update(&self) -> Result<ClusterMetadata> {
         Ok(self.read().await.map_err(nothing_written)?.0)
     }

@@ -34,7 +34,7 @@ use crate::routing::router::nothing_written;
 pub struct TokenRequest {
     /// The token's name: 1 to `TOKEN_NAME_BYTES_MAX` letters, digits and `-_.@`.
     pub name: String,
-    /// The Redis user name, in the same format. Defaults to the token's name.
+    /// The Redis user name, in the same format as the token's name, which is also the default.
     pub user: Option<String>,
     /// Between 1 and `TOKEN_RULES_MAX` permission rules, in the syntax of [`Rule::parse`].
     pub allow: Vec<String>,

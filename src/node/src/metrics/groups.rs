@@ -55,7 +55,7 @@ fn states(groups: &[Arc<Group>], scrape: &mut Scrape) {
     gauge("quorate_group_log_bytes", "Bytes of log retained for the group.", |view| view.log_bytes);
 
     let sizes = groups.iter().map(|group| (group.id(), group.entry_sizes()));
-    // A replica that never led has no sizes.
+    // A replica that has never been leader has no samples of log entry sizes.
     let sizes = sizes.filter(|(_, sizes)| sizes.get_sample_count() > 0);
     let help = "Commands per log entry, reported by current and former leaders.";
     scrape.histogram("quorate_group_entry_commands", help).by("group", sizes);

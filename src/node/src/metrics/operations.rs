@@ -24,7 +24,7 @@ use crate::{Read, ReadOk, WriteOk};
 
 /// The protocol labels. `none` is for internal requests.
 const PROTOCOLS: [&str; 3] = ["http", "resp", "none"];
-/// The names of the consistencies, in the order of [`Consistency`].
+/// The label values of the consistency levels, in the order of [`Consistency`].
 const CONSISTENCIES: [&str; 3] = ["linearizable", "lease", "local"];
 const FOUND: [&str; 3] = ["hit", "miss", "failed"];
 const SCANNED: [&str; 2] = ["done", "failed"];
@@ -112,7 +112,7 @@ impl OperationMetrics {
         self.latency[protocol as usize][kind as usize].observe(elapsed.as_secs_f64());
     }
 
-    /// Returns the operations by protocol, those of them that failed, and the calls by their duration.
+    /// Returns the operation counts by protocol, the failure counts, and the call latencies.
     pub(crate) fn sums(&self) -> PeriodView {
         let [http, resp] = Protocol::ALL.map(|protocol| self.tables[protocol as usize].sums());
         let mut latency = vec![0; REQUEST_BUCKETS_US.len() + 1];
@@ -143,7 +143,7 @@ impl OperationMetrics {
 }
 
 impl ProtocolTable {
-    /// Returns the number of operations, and of those that failed.
+    /// Returns the total number of operations and the number of failed ones.
     fn sums(&self) -> (u64, u64) {
         let sum = |counts: &[AtomicU64]| counts.iter().map(|count| count.load(Relaxed)).sum::<u64>();
         let reads = self.reads.iter().map(|counts| (sum(counts), sum(&counts[2..])));

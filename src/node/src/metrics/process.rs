@@ -35,7 +35,8 @@ fn cpu_seconds() -> Option<f64> {
     Some(ticks as f64 / clock_ticks_per_second() as f64)
 }
 
-/// The command name may contain anything, so the fields begin after the last `)`.
+/// Parses the CPU time from `/proc/self/stat`. The command name may contain anything, so the fields begin
+/// after the last `)`.
 fn cpu_ticks(stat: &str) -> Option<u64> {
     let (_, fields) = stat.rsplit_once(')')?;
     let mut spent = fields.split_whitespace().skip(USER_TICKS).map(str::parse::<u64>);

@@ -346,7 +346,8 @@ fn encoded(id: TxnId, keys: Vec<CopiedKey>) -> Batch {
     Batch::new(&[Command::CopySlots(CopySlots { id, start: None, keys })])
 }
 
-/// Retries for a while if transactions have locked keys in all of the slots.
+/// Makes the source group stop serving the migrating slots. Retries for a while if transactions have locked
+/// keys in all of them.
 async fn release_slots(followed: &MigrationSource, to: GroupId, id: TxnId) -> Result<()> {
     let replica = followed.replica();
     let give = Command::ReleaseSlots(ReleaseSlots { id, coordinator: to, slots: followed.slots().clone() });

@@ -81,7 +81,7 @@ impl Migration {
             match self.current_placement(&metadata).missing_replica(group).filter(|_| is_led) {
                 None if is_led => return Ok(()),
                 Some(node) => match self.await_change(group, GroupChange::AddVoter(node)).await {
-                    // The previous change is just finishing.
+                    // The group's previous membership change is still finishing, so retry.
                     Err(error) if error.kind == ErrorKind::OperationRunning && Instant::now() < until => {
                         sleep(OPERATION_POLL).await;
                     }
@@ -121,7 +121,7 @@ impl Migration {
         }
     }
 
-    /// A group that has ever owned slots is never initialised again.
+    /// Initialises newly added groups. A group that has ever owned slots is never reinitialised.
     pub(crate) async fn initialize_new_groups(&self, metadata: &ClusterMetadata) {
         let alone = BTreeSet::from([self.storage.id]);
         let new = metadata.groups.iter().filter(|(group, _)| !metadata.slot_epochs.contains_key(group));

@@ -9,7 +9,7 @@ use quorate_base::NodeId;
 use super::{NodeTrust, PlacedNode};
 use crate::limits::{META_VOTERS_MAX, META_VOTERS_TARGET};
 
-/// With fewer zones, one of them has half of the votes whatever is done.
+/// Minimum number of zones for spreading voters. With fewer, one always has at least half the votes.
 const ZONES_MIN: usize = 3;
 
 /// The meta group, as its leader sees it.
@@ -71,7 +71,8 @@ impl MetaGroup {
         voters.iter().all(|&node| 2 * self.voters_in_zone(node, voters) < voters.len())
     }
 
-    /// Returns a change after which the zone with most votes has a smaller share of them, if its loss would cost the quorum.
+    /// If losing the zone with the most voters would lose the quorum, returns a voter change that reduces
+    /// that zone's share.
     fn spread(&self, voters: &[NodeId]) -> Option<VoteChange> {
         let stable = voters.iter().chain(&self.caught_up).filter(|&&node| self.is_stable(node));
         let zones: BTreeSet<_> = stable.map(|&node| self.zone(node)).collect();

@@ -334,7 +334,7 @@ impl Rebalancer {
     }
 }
 
-/// During a slot migration, which can take hours, only repairs are made.
+/// Returns the next replica move. During a slot migration, which can take hours, only repairs are made.
 fn next_replica(metadata: &ClusterMetadata, placement: &mut Placement, now_ms: u64) -> Option<Move> {
     if metadata.running().any(|operation| !SLOT_MIGRATION_KINDS.contains(&operation.kind.as_str())) {
         return None;

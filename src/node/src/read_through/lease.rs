@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use crate::limits::UNCACHEABLE_MS;
 use crate::{Fence, LockAcquisition, Node, Read, ReadOk, WriteOk};
 
-/// The owner of the fill lease while the key is known to be missing at the origin.
+/// The placeholder owner of a fill lease that marks a key as missing at the origin.
 const ABSENT: &str = "absent";
 /// The owner of the fill lease while the origin's responses are known to be uncacheable. Readers then fetch concurrently instead of
 /// waiting for each other, like Varnish's hit-for-pass.
@@ -172,7 +172,7 @@ impl Node {
     ) -> Result<WriteOk> {
         let (owner, wait_until) = (owner.to_owned(), deadline);
         let absent = LockAcquisition { key: key.fill_lease(), owner, ttl_ms, wait_until };
-        // 0 is never issued as a token.
+        // Use 0 for the marker, because 0 is never issued as a fill token.
         let marker = absent.set(0)?;
         let delete = Command::Delete(Delete { key: key.clone(), condition: Condition::None });
         let both = vec![delete, Command::Set(Set { condition: Condition::None, ..marker })];

@@ -73,7 +73,7 @@ impl LoadedKey {
 pub(crate) struct Loaders {
     fetcher: Fetcher,
     all: Mutex<BTreeMap<NamespaceId, Arc<Loader>>>,
-    /// Fetch counts by result: found, absent and failed.
+    /// The number of origin fetches by result: found, absent and failed.
     fetch_counts: [AtomicU64; 3],
 }
 

@@ -28,10 +28,10 @@ pub(super) struct OriginResponse {
 }
 
 impl Fetcher {
-    /// Fetches a key.
+    /// Fetches a key from its origin.
     ///
     /// # Errors
-    /// A human-readable reason.
+    /// A human-readable reason why the fetch failed.
     pub(super) async fn fetch(
         &self,
         settings: &LoaderSettings,
@@ -83,7 +83,8 @@ fn expiry(headers: &HeaderMap) -> Option<Expiry> {
     }
 }
 
-/// An invalid age is 0, so that the response is stale (RFC 9111, section 4.2.1).
+/// Parses a `Cache-Control` age into ms. An invalid age is 0, so that the response is stale (RFC 9111,
+/// section 4.2.1).
 fn age_ms(argument: &str) -> u64 {
     let digits = argument.trim().trim_matches('"');
     if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {

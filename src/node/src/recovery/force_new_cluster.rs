@@ -16,11 +16,11 @@ use crate::metadata::META_GROUP;
 use crate::metadata::store::metadata_in;
 use crate::storage::identity::{IdentityFile, random_id};
 
-/// The data of a stopped node.
+/// The data of a stopped node from which a new cluster is forced after quorum loss.
 #[derive(Debug)]
 pub struct Survivor {
     disk: OfflineNode,
-    /// The groups that the node stores, each with the end of its replica.
+    /// The groups that the node stores, each with the position at which its replica ends.
     pub groups: Vec<(GroupId, ReplicaEnd)>,
 }
 

@@ -17,6 +17,7 @@ use rustix::io::Errno;
 
 use crate::storage::identity::IdentityFile;
 
+/// The reason why a node can never start again with the log it has.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the log in {} is lost: {why}. Votes and writes that this node acknowledged may be gone with it, so it must not \
@@ -37,7 +38,7 @@ pub struct LostNode {
     pub node: NodeId,
     /// The last addresses known to this node at which the other nodes of the cluster listen for peers.
     pub peers: BTreeMap<NodeId, String>,
-    /// The corruption found in its log.
+    /// The corruption found in the node's log.
     pub lost: LostLog,
 }
 

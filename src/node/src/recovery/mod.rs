@@ -32,10 +32,10 @@ pub struct OfflineNode {
 }
 
 impl OfflineNode {
-    /// Opens the directory.
+    /// Opens a stopped node's data directory.
     ///
     /// # Errors
-    /// If it belongs to no member of a cluster or is in use, or if its log is corrupt.
+    /// If the directory does not belong to a cluster member or is in use, or if its log is corrupt.
     pub async fn open(data_dir: &Path) -> anyhow::Result<Self> {
         let identity = IdentityFile::read(data_dir)?;
         let identity =

@@ -87,7 +87,7 @@ impl Storage {
         match rpc::forwarded(response?, Decoder::u64)? {
             Ok(last_index) => Ok(last_index),
             Err(Declined::Error(error)) => Err(anyhow::anyhow!(error.detail)),
-            Err(Declined::NotLeader(_)) => Err(anyhow::anyhow!("it has no replica")),
+            Err(Declined::NotLeader(_)) => Err(anyhow::anyhow!("the peer has no replica of the group")),
         }
     }
 

@@ -25,7 +25,7 @@ use crate::rpc::Declined;
 pub(crate) struct FullPeers(Mutex<BTreeSet<NodeId>>);
 
 impl FullPeers {
-    /// Counts the `voters` that are not known to be full.
+    /// Counts the `voters` whose disks are not known to be full.
     fn with_free_space(&self, voters: &BTreeSet<NodeId>) -> usize {
         voters.difference(&self.0.lock()).count()
     }
@@ -60,7 +60,7 @@ impl Requests {
         self.check_log(replica.id())
     }
 
-    /// Refuses everything once the log has failed: the node steps down and stops.
+    /// Rejects all requests once the log has failed, while the node steps down and stops.
     pub(super) fn check_log(&self, group: GroupId) -> Result<(), Declined> {
         if !self.storage.log_failed.load(Ordering::Acquire) {
             return Ok(());

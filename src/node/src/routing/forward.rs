@@ -55,7 +55,8 @@ impl Forwarder {
         Self { transport, queues: Mutex::default() }
     }
 
-    /// Completes by the deadline, and may time out up to [`FORWARDED_DEADLINES_WITHIN`] earlier.
+    /// Forwards a write to another node. Completes by the deadline, and may time out up to
+    /// [`FORWARDED_DEADLINES_WITHIN`] earlier.
     pub(crate) async fn write(
         &self,
         node: NodeId,

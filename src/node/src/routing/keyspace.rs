@@ -37,7 +37,7 @@ pub enum Scope {
 /// A request for the next page of a scan of a namespace's keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Scan {
-    /// The namespace.
+    /// The namespace to scan.
     pub namespace: NamespaceId,
     /// The slots to scan.
     pub scope: Scope,
@@ -46,7 +46,7 @@ pub struct Scan {
     pub cursor: u64,
     /// The number of keys to return, from 1 to `SCAN_KEYS_MAX`. There may be more if keys share a position.
     pub limit: usize,
-    /// Whether to return the entries as well.
+    /// Whether to return each key's entry (value and metadata) as well as the key.
     pub values: bool,
     /// How fresh each page must be.
     pub consistency: Consistency,
@@ -73,11 +73,11 @@ pub struct ScanPage {
 pub struct KeyCount {
     /// The number of all keys, including expired ones that are not removed yet.
     pub keys: u64,
-    /// The bytes of these keys in memory, with their values.
+    /// The memory used by the namespace's keys and values, in bytes.
     pub bytes: u64,
-    /// The number of keys with a deadline.
+    /// The number of keys that have a TTL.
     pub expiring: u64,
-    /// The average time until these deadlines, in ms.
+    /// The average remaining TTL of the keys that have one, in ms.
     pub ttl_ms: u64,
 }
 
@@ -183,7 +183,7 @@ impl Requests {
         let slot = first.slot();
         let within = Position::within(slot, random::bits64() as u32);
         let mut some = self.some_keys(namespace, Scope::Slot(slot), within, RANDOM_SAMPLE, deadline).await?;
-        // These keys may all have been removed since.
+        // The slot's keys may all have been removed since the first key was found.
         if some.is_empty() {
             return Ok(Some(first));
         }
@@ -266,7 +266,7 @@ impl QueryRange {
     }
 }
 
-/// A page that is being filled.
+/// A scan page that is being filled.
 #[derive(Debug, Default)]
 struct PageBuilder {
     rows: Vec<ScannedKey>,

@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 
 use super::Requests;
 
-/// The leaders of groups without a replica here.
+/// The cached leaders of groups that have no replica on this node.
 #[derive(Debug, Default)]
 pub(super) struct LeaderCache {
     all: Mutex<BTreeMap<GroupId, NodeId>>,

@@ -52,7 +52,7 @@ pub(crate) struct Requests {
     metadata: MetadataReceiver,
     forwarder: Forwarder,
     leaders: LeaderCache,
-    /// The newest states that local reads through this node have returned.
+    /// The newest state of each group that local reads have returned, to keep them monotonic.
     monotonic: MonotonicReads,
     pub(crate) resolved: ResolverQueue,
     /// When a slot migration last saw no other writes to the log. Cleared when it sees any.

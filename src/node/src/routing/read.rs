@@ -26,7 +26,8 @@ use crate::{Read, ReadOk};
 type ReadResults = Vec<Option<Result<ReadOk>>>;
 
 impl Requests {
-    /// Reads that were misrouted or did not fit into a response are retried until the deadline.
+    /// Executes reads. Those that were misrouted or did not fit into a response are retried until the
+    /// deadline.
     pub(crate) async fn read_many(&self, reads: &[Read], deadline: Instant) -> Vec<Result<ReadOk>> {
         self.read_at_least(reads, reads.len(), deadline).await
     }
@@ -63,7 +64,7 @@ impl Requests {
                 self.await_table().await;
             }
             missing = left;
-            // The results stay in memory during the next round trip.
+            // Charge the results so far to the client's buffer: they stay in memory during retries.
             let bytes = result_bytes(&results);
             charge = charge.or_else(current_client_buffer);
             if let Some(charge) = &mut charge {

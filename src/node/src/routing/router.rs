@@ -38,7 +38,8 @@ pub(crate) enum Attempt<T> {
 }
 
 impl Requests {
-    /// Rejects oversized batches: they fit into no frame, so the leader would appear unreachable.
+    /// Routes a batch of writes to a group's leader. Rejects oversized batches: they fit into no frame, so
+    /// the leader would appear unreachable.
     pub(crate) async fn write_group(
         &self,
         group: GroupId,
@@ -120,7 +121,7 @@ impl Requests {
         }
     }
 
-    /// Waits a moment, or until this node's replica knows another leader than `before`.
+    /// Waits briefly, or until the local replica learns of a leader other than `before`.
     async fn pause_for_leader(&self, group: GroupId, before: Option<NodeId>) {
         let pause = tokio::time::sleep(ROUTE_PAUSE);
         match self.storage.replicas.get(group) {
@@ -251,7 +252,7 @@ impl Requests {
         replica.follows(leader).await
     }
 
-    /// Reads at this node's own replica. It must lead, unless the read is local.
+    /// Reads from the local replica, which must be the leader unless the consistency is `local`.
     pub(crate) async fn read_from_replica(
         &self,
         read: &GroupRead<impl ToRead>,
@@ -353,7 +354,7 @@ fn no_leader(group: GroupId, last_seen: &str) -> Error {
 /// Returns the error for commands that were proposed but timed out or lost their leader.
 fn unknown(group: GroupId, deadline: Instant, why: String) -> Error {
     let kind = if Instant::now() >= deadline { ErrorKind::Timeout } else { ErrorKind::NoLeader };
-    Error::unknown(kind, format!("group {group} may or may not have applied this: {why}"))
+    Error::unknown(kind, format!("group {group} may or may not have applied this write: {why}"))
         .group(group)
         .retry_after_ms(NO_LEADER_RETRY_AFTER_MS)
 }

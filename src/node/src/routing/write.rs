@@ -24,13 +24,13 @@ use crate::{Few, WriteOk};
 /// The results in request order. `None` means that the write must still be sent or retried.
 type WriteResults = Vec<Option<Result<WriteOk>>>;
 
-/// The writes of one group.
+/// The writes of a request that go to one group.
 struct GroupWrites {
     group: GroupId,
     indexes: Few<usize>,
     /// For each message sent, its number of writes and its response.
     responses: Few<(usize, Result<Replies>)>,
-    /// Whether the group did not own a slot.
+    /// Whether a write was misrouted because the group did not own its slot.
     is_moving: bool,
 }
 
@@ -54,7 +54,7 @@ impl Requests {
             let last = groups.pop();
             let others =
                 groups.into_iter().map(|group| self.write_in_order(group, writes, weakest, deadline));
-            // Most requests involve one group, which needs no join.
+            // Most requests involve one group, so there are no concurrent futures to join.
             let (completed, crossed): (Few<_>, _) = match last {
                 Some(only) if others.len() == 0 && !crosses => {
                     (smallvec![self.write_in_order(only, writes, weakest, deadline).await], Vec::new())

@@ -33,7 +33,7 @@ pub(crate) trait AdminHandler: Send + Sync {
 pub(crate) struct AdminClient {
     storage: Arc<Storage>,
     requests: Arc<Requests>,
-    /// Weak, because the handler owns the parts that use this client.
+    /// The local admin handler. Weak, because it owns the components that use this client.
     local: Weak<dyn AdminHandler>,
 }
 
@@ -121,7 +121,7 @@ impl AdminClient {
         view.map_err(nothing_written)
     }
 
-    /// Tells a node that it was removed from a group. Best effort: an unreachable node detects its removal
+    /// Notifies a node that it was removed from a group. Best effort: an unreachable node detects its removal
     /// later.
     pub(crate) async fn notify_removed(&self, node: NodeId, group: GroupId) {
         let _: Result<()> = self.call_node(node, &AdminRequest::Retire { group }, ADMIN_RPC_TIMEOUT).await;

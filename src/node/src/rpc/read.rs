@@ -56,7 +56,8 @@ pub(crate) struct GroupResponse {
 #[derive(Deserialize)]
 struct CountedSlots(#[serde(deserialize_with = "slot_spans")] Vec<SlotSpan>);
 
-/// Tagged by hand: a derived decoder cannot share the message's buffer with arguments and values.
+/// Encodes a read request. The variant tags are written by hand, because a derived decoder cannot share the
+/// message's buffer with arguments and values.
 pub(crate) fn put_read(read: &GroupRead<impl ToRead>, trace: Option<&RequestTrace>) -> Bytes {
     super::forward(trace, |out| {
         put_value(out, &(read.group, read.consistency, read.follower, read.timeout_ms));

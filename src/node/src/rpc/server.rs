@@ -52,7 +52,7 @@ impl NodeInner {
             rpc::JOIN => {
                 respond_json(responder, cluster.bootstrap.clone().handle_join(rpc::from_json(&body)?))
             }
-            // Everything else is for members of this node's cluster only.
+            // All other RPC services are restricted to members of this node's cluster.
             _ if !from.member => {
                 tracing::debug!(peer = from.node, service, "ignored a call from a non-member")
             }
@@ -152,7 +152,7 @@ impl NodeInner {
         Ok(())
     }
 
-    /// Runs a forwarded script. An empty response makes the sender run it instead.
+    /// Runs a forwarded script. An empty response makes the sender run the script itself.
     fn serve_script(&self, message: Bytes, responder: Responder) {
         let Some(redis) = self.redis.lock().clone() else { return responder.send(Bytes::new()) };
         tokio::spawn(async move { responder.send(redis.run_script(message).await) });

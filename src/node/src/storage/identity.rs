@@ -15,10 +15,11 @@ use serde::{Deserialize, Serialize};
 use crate::metadata::BootstrapPlan;
 
 const FILE: &str = "node.json";
-/// Also raised when the commands in the log change their meaning, because replicas would replay them differently.
+/// The data directory's format version. Also increased when the commands in the log change their meaning,
+/// because replicas would replay them differently.
 const FORMAT: u32 = 3;
 
-/// The content of the file.
+/// The contents of the node's identity file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NodeIdentity {
     format: u32,
@@ -43,7 +44,7 @@ pub(crate) struct ClusterMembership {
     pub(crate) peers: BTreeMap<NodeId, String>,
 }
 
-/// The identity, and the path of its file.
+/// The node's identity, and the path of the file that stores it.
 #[derive(Debug)]
 pub(crate) struct IdentityFile {
     path: PathBuf,
@@ -61,7 +62,8 @@ impl IdentityFile {
         read.with_context(|| format!("reading {}", path.display()))
     }
 
-    /// The file is created with the data directory, so that must have been removed or unmounted.
+    /// Returns whether the identity file is missing, which means that the data directory was removed or
+    /// unmounted.
     pub(crate) fn is_gone(data_dir: &Path) -> bool {
         fs::symlink_metadata(data_dir.join(FILE)).is_err_and(|error| error.kind() == ErrorKind::NotFound)
     }
@@ -126,7 +128,7 @@ impl IdentityFile {
         self.set(NodeIdentity { repairs, ..self.identity.clone() })
     }
 
-    /// Persists first, so that the node never acts on state that a restart would lose.
+    /// Updates the identity, on disk first, so the node never acts on state that a restart loses.
     fn set(&mut self, identity: NodeIdentity) -> anyhow::Result<()> {
         self.save(&identity)?;
         self.identity = identity;
@@ -137,8 +139,8 @@ impl IdentityFile {
         self.replace_atomically(identity).with_context(|| format!("writing {}", self.path.display()))
     }
 
-    /// Writes a new file next to the old one and renames it over the old one. After a crash, one of the two
-    /// is there.
+    /// Replaces the identity file atomically, by renaming a new file over it. After a crash, either the old
+    /// or the new file exists.
     fn replace_atomically(&self, identity: &NodeIdentity) -> anyhow::Result<()> {
         let new = self.path.with_extension("new");
         let mut file = File::create(&new)?;

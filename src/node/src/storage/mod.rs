@@ -1,16 +1,16 @@
 //! The storage of this node: its replicas of groups, their disk and snapshots, and the identity of the node.
 
-mod disk;
+mod disk_monitor;
 pub(crate) mod identity;
 mod replicas;
 pub mod snapshot_policy;
-mod snapshots;
+mod snapshot_scheduler;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-pub(crate) use disk::{DiskMonitor, free_bytes};
+pub(crate) use disk_monitor::{DiskMonitor, free_bytes};
 pub(crate) use identity::{ClusterMembership, IdentityFile, NodeIdentity, random_id};
 use parking_lot::Mutex;
 use quorate_base::{GroupId, NodeId};
@@ -19,7 +19,7 @@ use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::{Group, GroupDeps, SnapshotReceiver};
 use quorate_net::transport::{PeerState, Transport};
 pub(crate) use replicas::Replicas;
-use snapshots::Snapshots;
+use snapshot_scheduler::Snapshots;
 use tokio::sync::{Notify, watch};
 
 use crate::backup::Checkpoints;

@@ -33,7 +33,8 @@ pub(crate) struct Replicas {
 }
 
 impl Replicas {
-    /// `deps` has locked the disk, so no earlier process still has a group open.
+    /// Creates the replica registry. `deps` has locked the disk, so no earlier process still has a group
+    /// open.
     pub(crate) fn new(deps: GroupDeps, floors: BTreeMap<GroupId, LogFloor>) -> Self {
         Self {
             deps,
@@ -60,11 +61,12 @@ impl Replicas {
         self.groups.read().values().cloned().collect()
     }
 
+    /// Returns whether the node is stopping. If so, no group opens any more.
     pub(crate) fn is_stopping(&self) -> bool {
         self.stopping.load(Ordering::Acquire)
     }
 
-    /// A group that needs a peer's snapshot stays closed until it has been repaired.
+    /// Opens a group. One that needs a peer's snapshot stays closed until it has been repaired.
     pub(crate) async fn open(&self, id: GroupId) -> anyhow::Result<Arc<Group>> {
         let _changing = self.changing.lock().await;
         anyhow::ensure!(!self.is_stopping(), "the node is stopping");
@@ -173,7 +175,8 @@ impl Replicas {
     ) -> anyhow::Result<()> {
         let _changing = self.changing.lock().await;
         anyhow::ensure!(!self.is_stopping(), "the node is stopping");
-        // A replica with a floor has had data before, and may return only when its group's leader adds it.
+        // A replica with a floor (the end of a deleted log) has had data before, and may return only when its
+        // group's leader adds it.
         let blank = |group: &Arc<Group>| group.is_empty() && self.floor(id).is_none();
         let Some(group) = self.get(id).filter(blank) else { return Ok(()) };
         self.groups.write().remove(&id);
@@ -186,7 +189,7 @@ impl Replicas {
         Ok(())
     }
 
-    /// The data stays on disk, so that votes and acknowledged entries survive until it opens again.
+    /// Closes a replica. Its data stays on disk, so votes and acknowledged entries survive.
     pub(crate) async fn close(&self, id: GroupId) {
         let _changing = self.changing.lock().await;
         let group = self.groups.write().remove(&id);

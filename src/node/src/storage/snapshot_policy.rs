@@ -36,7 +36,7 @@ pub struct Policy {
     log: u64,
     /// The number of changes after which a group with a small map takes a snapshot.
     changes: u64,
-    /// The time after which a group takes a snapshot, if enough of its log is new.
+    /// The time after which a group takes a snapshot, if its log has grown enough since the last.
     interval: Duration,
 }
 
@@ -44,20 +44,20 @@ pub struct Policy {
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct GroupStats {
     pub(crate) log_bytes: u64,
-    /// The approximate bytes of its log after the snapshot.
+    /// The approximate bytes of log written since the group's last snapshot.
     pub(crate) new_bytes: u64,
-    /// The approximate number of changes after its snapshot.
+    /// The approximate number of changes since the group's last snapshot.
     pub(crate) changes: u64,
     pub(crate) items: u64,
     pub(crate) grown_bytes: u64,
-    /// The bytes of its snapshot, or 0 if it has none.
+    /// The size of the group's snapshot in bytes, or 0 if it has none.
     pub(crate) snapshot_bytes: u64,
-    /// The time since its last snapshot was taken or tried.
+    /// The time since the group's last snapshot was taken or attempted.
     pub(crate) waited: Duration,
-    /// The number of failures since its last snapshot was taken.
+    /// The number of failed snapshot attempts since the group's last successful one.
     pub(crate) failures: u32,
-    /// Whether a follower is receiving its snapshot. If so, a new snapshot would not allow any log to be
-    /// purged.
+    /// Whether a follower is receiving the group's snapshot. If so, a new snapshot would not allow any log to
+    /// be purged.
     pub(crate) in_flight: bool,
     /// Whether the node is being bulk-loaded.
     pub(crate) filling: bool,
@@ -99,7 +99,7 @@ impl Policy {
         usual.saturating_mul(SNAPSHOT_PINNED_LOG_FACTOR_MAX).max(usual.saturating_add(stats.grown_bytes))
     }
 
-    /// `None` if the group needs no snapshot. The group with the largest number comes first.
+    /// Returns how urgently a group needs a snapshot (highest first), or `None` if it needs none.
     pub(crate) fn urgency(&self, stats: &GroupStats) -> Option<f64> {
         let paused = stats.failures > 0 && stats.waited < pause_after(stats.failures);
         // The map in memory is intact, and everything that needs the snapshot is blocked until it is

@@ -15,7 +15,7 @@ use quorate_common::config::consistency::Consistency;
 use quorate_common::error::Result;
 use quorate_group::probe::Role;
 use quorate_net::transport::memory_net::MemoryNet;
-use quorate_snapshots::faulty::FaultySnapshots;
+use quorate_snapshots::fault_injection::FaultySnapshots;
 use quorate_snapshots::{SnapshotMetadata, SnapshotStore};
 use quorate_wal::testing::FaultyDisk;
 use quorate_wal::{LogSteps, SharedLog};

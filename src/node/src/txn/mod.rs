@@ -78,7 +78,7 @@ impl Requests {
                 Command::MoveElement(moved) => self.move_element(moved, deadline).await,
                 other => self.commit_optimistically(other, deadline).await,
             };
-            // After a slot migration a different branch may apply, so choose again on retry.
+            // A slot migration may change which execution path applies, so choose again on retry.
             if !result.as_ref().is_err_and(|error| should_reroute(error, deadline)) {
                 return result;
             }
@@ -93,7 +93,7 @@ impl Requests {
         loop {
             let (from, to) = (self.group_of(moved.from.slot())?, self.group_of(moved.to.slot())?);
             if from == to {
-                // A slot has moved.
+                // After a slot migration, both keys are now in the same group.
                 return self.write_one(Command::MoveElement(moved.clone()), deadline).await;
             }
             let take =
@@ -122,7 +122,8 @@ impl Requests {
 
     async fn write_one(&self, command: Command, deadline: Instant) -> Result<WriteOk> {
         let written = Box::pin(self.write_many(&[command], ReplicationMode::Sync, deadline)).await.pop();
-        written.unwrap_or_else(|| Err(Error::not_applied(ErrorKind::Internal, "no reply")))
+        written
+            .unwrap_or_else(|| Err(Error::not_applied(ErrorKind::Internal, "the write returned no result")))
     }
 
     fn is_in_one_group(&self, command: &Command) -> bool {
@@ -156,7 +157,7 @@ impl Requests {
         }
         for (index, command) in txn.commands.iter().enumerate() {
             let group = self.group_of_keys(command.keys().map(Key::slot))?.ok_or_else(|| {
-                Error::not_applied(ErrorKind::Moving, "slots of the keys have just moved; try again")
+                Error::not_applied(ErrorKind::Moving, "a key's slot has just migrated; try again")
             })?;
             let share = shares.entry(group).or_default();
             share.commands.push(command.compressed(&from).unwrap_or_else(|| command.clone()));
@@ -165,8 +166,9 @@ impl Requests {
         Ok(shares)
     }
 
-    /// Runs one attempt of two-phase commit: prepares the participants, then commits at the decider. `last`
-    /// builds the decider's share from the participants' replies, or aborts with a reply of its own.
+    /// Runs one attempt of two-phase commit: prepares the participants, then commits at the decider (the
+    /// group that stores the decision). `last` builds the decider's share from the participants' replies, or
+    /// aborts with a reply of its own.
     async fn attempt(
         &self,
         shares: BTreeMap<GroupId, GroupShare>,
@@ -195,7 +197,7 @@ impl Requests {
                 return attempt;
             }
         };
-        // Each group has charged only its own share of the reply.
+        // Check the total reply size: each group has counted only its own share.
         let replies = responses.iter().flat_map(|(_, share)| &share.replies);
         if replies.map(Reply::data_bytes).sum::<usize>() > REPLY_BYTES_MAX {
             resolve(false);
@@ -234,12 +236,12 @@ impl Requests {
         }
     }
 
-    /// Pauses new attempts, so that a backup can checkpoint all groups consistently.
+    /// Pauses new cross-group transactions, so that a backup can checkpoint groups consistently.
     pub(crate) fn pause_txns(&self, pause: Duration) {
         *self.txns_pause.lock() = Some(Instant::now() + pause);
     }
 
-    /// Prepares all groups except the decider, concurrently or in ascending order.
+    /// Prepares all groups except the one that decides the commit, concurrently or in ascending order.
     async fn prepare(
         &self,
         id: TxnId,
@@ -375,7 +377,7 @@ fn choose_branch(scratch: &mut DryRun, branch: &Branch) -> (bool, Vec<Command>) 
     (succeeded, if succeeded { branch.then.clone() } else { branch.otherwise.clone() })
 }
 
-/// No decision was requested, so the transaction will abort and is not applied.
+/// Marks a failed attempt as not applied: no commit was requested, so the transaction aborts.
 fn aborted(attempt: Attempt) -> Attempt {
     match attempt {
         Attempt::Finished(Err(error)) => Attempt::Finished(Err(not_applied(error))),

@@ -14,7 +14,7 @@ use quorate_group::ChangePosition;
 use sha2::{Digest, Sha256};
 
 const FORMAT: u8 = 1;
-/// The size of the format version and cluster checksum.
+/// The size in bytes of an encoded cursor's header: format version and cluster checksum.
 const CLUSTER_BYTES: usize = 5;
 const POSITION_BYTES: usize = 12;
 

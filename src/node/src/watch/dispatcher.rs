@@ -36,7 +36,7 @@ const WATCH_POLL: Duration = Duration::from_millis(50);
 #[derive(Debug, Default)]
 pub(super) struct ChangeBatch {
     pub(super) changes: Vec<SourcedChange>,
-    /// The encoded events without values, cached by the first watcher for those in step with it.
+    /// The encoded events without values, cached by the first watcher for others at the same cursor.
     pub(super) text: OnceLock<Bytes>,
 }
 
@@ -108,11 +108,11 @@ pub(crate) struct WatchDispatcher {
 struct DispatcherState {
     /// The position up to which the inboxes are filled. `None` while the dispatcher is not running.
     cursor: Option<WatchCursor>,
-    /// When it was last confirmed that nothing was missing.
+    /// When the dispatcher last confirmed with the leaders that it had missed no change.
     confirmed: Option<Instant>,
     one: BTreeMap<Vec<u8>, Vec<Weak<Inbox>>>,
     prefixes: BTreeMap<Vec<u8>, Vec<Weak<Inbox>>>,
-    /// The lengths of the prefixes.
+    /// The lengths of the watched key prefixes.
     lengths: BTreeSet<usize>,
     confirmed_every: Duration,
 }

@@ -96,8 +96,8 @@ impl ChangeMerger {
         Ok(Some(pages))
     }
 
-    /// Merges as many changes as the ordering allows. Returns `None` if that needs the changes of a removed
-    /// group.
+    /// Merges the changes of several groups as far as their ordering allows. Returns `None` if that needs the
+    /// changes of a removed group.
     fn merge(&mut self, mut pages: BTreeMap<GroupId, UnorderedPage>) -> Option<Vec<SourcedChange>> {
         let mut changes = Vec::new();
         loop {

@@ -61,7 +61,7 @@ pub struct DeliveredChange {
 }
 
 impl DeliveredChange {
-    /// Returns the change.
+    /// Returns the record that describes this change.
     pub fn change(&self) -> &ChangeRecord {
         &self.sourced().change
     }
@@ -107,7 +107,7 @@ pub enum WatchEvent {
     Reset,
 }
 
-/// A subscription to the changes of some keys.
+/// A watch: a subscription to the changes of a key, a prefix or all namespaces.
 pub struct Watcher {
     requests: Arc<Requests>,
     keys: WatchedKeys,
@@ -115,7 +115,7 @@ pub struct Watcher {
     /// The position of the last delivered event. `None` before the watch has started.
     cursor: Option<WatchCursor>,
     phase: WatchPhase,
-    /// Batches whose entries must still be read, and how many changes of the first are done.
+    /// Change batches whose values must still be read, and how many changes of the first are done.
     waiting: (VecDeque<Arc<ChangeBatch>>, usize),
     ready: VecDeque<DeliveredChange>,
     /// The cursor to adopt once the buffered changes have been delivered.
@@ -125,14 +125,14 @@ pub struct Watcher {
     progress: Option<Instant>,
     /// Whether changes were lost to compaction, so that a reset is due.
     has_missed: bool,
-    /// Whether all events come from the inbox. The cursor is then the same for all watchers of these keys, so
-    /// they can share encoded events.
+    /// Whether all events come from the watcher's queue of live changes. The cursor is then the same for all
+    /// watchers of these keys, so they can share encoded events.
     is_in_step: bool,
 }
 
 enum WatchPhase {
     New,
-    /// The watcher is catching up to this cursor, at which its inbox starts.
+    /// The watcher reads past changes up to this cursor, where its queue of live changes starts.
     CatchingUp(Arc<Inbox>, WatchCursor, ChangeMerger),
     Live(Arc<Inbox>),
 }
@@ -267,7 +267,7 @@ impl Watcher {
             next = self.next_ready();
         }
         let text = Bytes::from(out);
-        // Another watcher may have set it first; both encodings are valid.
+        // Another watcher may have cached its encoding of the batch first; both are valid.
         shared.map(|batch| batch.text.set(text.clone()));
         Ok(text)
     }
@@ -297,8 +297,8 @@ impl Watcher {
         self.ready.extend(chunk);
     }
 
-    /// Reads the missing entries. Truncates the chunk if they exceed the size limit. Fails if a group has no
-    /// leader.
+    /// Reads the entries of the changed keys in a chunk of changes. Truncates the chunk if the entries exceed
+    /// the size limit. Fails if a group has no leader.
     async fn add_entries(
         &self,
         chunk: &mut Vec<DeliveredChange>,

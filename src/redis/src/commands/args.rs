@@ -31,7 +31,7 @@ pub fn too_long() -> Value {
     Value::err("string exceeds maximum allowed size (proto-max-bulk-len)")
 }
 
-/// Arity was already checked, so a mismatch is a bug in the command table.
+/// Returns exactly `N` arguments. Arity was already checked, so a mismatch is a command table bug.
 pub(super) fn exactly<const N: usize>(args: &[Bytes]) -> Result<&[Bytes; N], Value> {
     args.try_into().map_err(|_| Value::err("wrong number of arguments"))
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::args::{
     PlanResult, at_least, integer, is_keyword, key, parse_integer, read_value, syntax_error, too_long,
 };
-use super::bits::READ_BYTES_MAX;
+use super::bitmap::READ_BYTES_MAX;
 use super::partial_update::write_diff;
 use super::spec::{DataCommand, GROW, KeyPositions, READ_FAST, Spec};
 use crate::plan::{Context, StepsPlan};
@@ -58,7 +58,7 @@ impl BitField {
         self.wrapped(bits)
     }
 
-    /// Writes the field. `value` must be long enough.
+    /// Writes `number` into this bit field of `value`, which must be long enough.
     fn put(self, value: &mut [u8], number: i128) {
         for bit_index in 0..self.bits {
             let at = (self.offset + bit_index) / 8;
@@ -153,7 +153,7 @@ impl FieldOp {
         }
     }
 
-    /// Returns the length that the value needs, in bytes.
+    /// Returns the string length that this `BITFIELD` subcommand needs, in bytes.
     fn len(&self) -> usize {
         let BitField { offset, bits, .. } = self.field();
         if let Self::Get(_) = self { 0 } else { (offset + bits).div_ceil(8) }

@@ -15,6 +15,7 @@ pub(super) enum ExpiryFormat {
     Ex,
     Px,
     ExAt,
+    /// Unix timestamp in milliseconds.
     PxAt,
 }
 

@@ -15,7 +15,7 @@ use crate::protocol::Value;
 /// escapes the next byte.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Glob {
-    /// One more than there are runs of stars, or none if the pattern exceeds a limit.
+    /// The pieces of the pattern between runs of `*`. Empty if the pattern exceeds a limit.
     segments: Vec<GlobSegment>,
 }
 

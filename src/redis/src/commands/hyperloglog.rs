@@ -30,11 +30,11 @@ pub(super) const COMMANDS: &[DataCommand] = &[
 /// The number of hash bits that select an element's register.
 const INDEX_BITS: u32 = 14;
 const REGISTERS: usize = 1 << INDEX_BITS;
-/// The remaining hash bits. A register stores the highest rank seen: the position of the first set bit among
-/// them.
+/// The number of hash bits left after the register index. A register stores the highest rank seen: the
+/// position of the first set bit among these bits.
 const RANK_BITS: u32 = 64 - INDEX_BITS;
 
-/// A value starts with these bytes, followed by the encoding byte and 11 more header bytes.
+/// A HyperLogLog starts with these bytes, followed by the encoding byte and 11 more header bytes.
 const MAGIC: &[u8] = b"HYLL";
 const HEADER_BYTES: usize = 16;
 /// The dense encoding: 6 bits per register.
@@ -58,7 +58,7 @@ impl Registers {
         Self { values: vec![0; REGISTERS], is_dense: false }
     }
 
-    /// Decodes a value. An empty value represents a missing key.
+    /// Decodes a stored HyperLogLog. An empty value represents a missing key.
     fn decode(value: &[u8]) -> Result<Self, Value> {
         let invalid = || Value::Error("WRONGTYPE Key is not a valid HyperLogLog string value.".to_owned());
         if value.is_empty() {

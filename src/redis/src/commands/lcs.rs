@@ -19,7 +19,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[Spec::new("string", "lcs", -3, REA
     .differs("N*M is limited to 4 Mi.")
     .planned_by(lcs)];
 
-/// The options of the command.
+/// The options of `LCS`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct LcsOptions {
     len: bool,
@@ -122,7 +122,7 @@ impl<'a> LcsTable<'a> {
         self.lens[i * (self.b.len() + 1) + j] as usize
     }
 
-    /// From last to first. Among several longest subsequences, picks the same one as Redis.
+    /// Returns the contiguous matches, last to first, of the longest subsequence that Redis picks.
     fn runs(&self) -> Vec<LcsMatch> {
         let mut i = self.a.len();
         let mut j = self.b.len();

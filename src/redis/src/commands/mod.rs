@@ -7,7 +7,7 @@
 
 pub mod args;
 mod bitfield;
-mod bits;
+mod bitmap;
 pub mod collections;
 mod dump;
 mod expire;
@@ -39,7 +39,7 @@ const FAMILIES: &[&[DataCommand]] = &[
     mset::COMMANDS,
     incr::COMMANDS,
     partial_update::COMMANDS,
-    bits::COMMANDS,
+    bitmap::COMMANDS,
     bitfield::COMMANDS,
     hyperloglog::COMMANDS,
     lcs::COMMANDS,

@@ -23,7 +23,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
 
 fn mset(context: &Context, args: &[Bytes]) -> PlanResult {
     let mut pairs = pairs(context, args, "mset")?;
-    // One pair needs no transaction.
+    // A single key-value pair needs no transaction.
     match pairs.len() {
         1 => Ok(write_one(pairs.remove(0), |reply| all_set(reply, Value::OK))),
         _ => Ok(transaction(Vec::new(), pairs, |reply| all_set(reply, Value::OK))),
@@ -47,7 +47,7 @@ fn pairs(context: &Context, args: &[Bytes], command: &str) -> Result<Vec<Command
 
 fn all_set(reply: Reply, success: Value) -> Value {
     match reply {
-        // Each value is within its limit, so there are too many of them.
+        // Each value is within the size limit, so `TooLarge` means too many keys.
         Reply::Rejected(Rejection::TooLarge) => {
             Value::err(format_args!("too many keys: at most {TXN_COMMANDS_MAX} can be set atomically"))
         }

@@ -7,7 +7,7 @@ use quorate_base::key::Key;
 use quorate_state::command::{Command, Condition, Expiry, Reply, SetBit, SetRange};
 
 use super::args::{PlanResult, exactly, fallback_reply, integer, key, parse_integer, write_one};
-use super::bits::bit_offset;
+use super::bitmap::bit_offset;
 use super::set::write_command;
 use super::spec::{DataCommand, GROW, GROW_FAST, KeyPositions, Spec};
 use super::txn::read_string_then;
@@ -76,7 +76,7 @@ fn setbit(context: &Context, args: &[Bytes]) -> PlanResult {
     }))
 }
 
-/// The maximum number of ranges written separately. Above it, the whole value is replaced.
+/// The maximum number of `SETRANGE` writes per update. With more, the whole value is replaced.
 const RANGES_MAX: usize = 16;
 /// Changed bytes at most this far apart are merged into one range.
 const GAP_MAX: usize = 16;

@@ -36,7 +36,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         .planned_by(getset),
 ];
 
-/// The options after the key and the value.
+/// The options of `SET`, which follow the key and the value.
 #[derive(Debug, Default)]
 struct SetOptions {
     condition: Condition,

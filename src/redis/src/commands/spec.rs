@@ -15,9 +15,9 @@ pub struct Spec {
     pub arity: i32,
     /// Flags such as `write`, `readonly`, `denyoom` and `fast`.
     pub flags: &'static [&'static str],
-    /// The positions of its keys.
+    /// The positions of the command's key arguments.
     pub keys: KeyPositions,
-    /// The group of commands it belongs to, such as `string`, `generic` or `bitmap`.
+    /// The command's documentation group, such as `string`, `generic` or `bitmap`.
     pub group: &'static str,
     /// The Redis version that introduced the command.
     pub since: &'static str,
@@ -27,70 +27,73 @@ pub struct Spec {
     pub complexity: &'static str,
     /// How Quorate's behaviour differs from Redis's, if it does.
     pub differs: Option<&'static str>,
-    /// Its subcommands.
+    /// The specs of the command's subcommands.
     pub subcommands: &'static [Spec],
     /// How the server treats the command. Unlike `flags`, these are not reported to clients.
     pub properties: &'static [Property],
-    /// The permission that it needs. Without one, a subcommand needs that of its command, and a command needs `admin`.
+    /// The required permission. If `None`, a subcommand inherits its command's, and a command needs `admin`.
     pub permission: Option<Permission>,
 }
 
 /// A way in which the server treats a command specially.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Property {
-    /// Is executed immediately inside `MULTI` instead of being queued.
+    /// The command is executed immediately inside `MULTI` instead of being queued.
     BypassesQueue,
-    /// Is rejected inside `MULTI`. `EXEC` returns exactly one reply per command, so a queued command must not
-    /// disable replies, have several, or wait.
+    /// The command is rejected inside `MULTI`. `EXEC` returns exactly one reply per command, so a queued
+    /// command must not disable replies, have several, or wait.
     NoMulti,
-    /// Is allowed on a RESP2 connection that has subscriptions.
+    /// The command is allowed on a RESP2 connection that has subscriptions.
     SubscriberMode,
-    /// Changes connection state that later commands depend on.
+    /// The command changes connection state that later commands depend on.
     Stateful,
-    /// Is exempt from the limit on the arguments of server commands, because its cost is linear in their number.
+    /// The command is exempt from the argument limit of server commands, because its cost is linear in the
+    /// number of arguments.
     UnlimitedArgs,
-    /// Is a server command that may change keys, all of which are among its arguments.
+    /// A server command that may change keys, all of which are among its arguments.
     WritesNamedKeys,
-    /// Is a server command that may change any key.
+    /// A server command that may change any key.
     WritesAnyKey,
-    /// May be acknowledged before it is applied, in a namespace with asynchronous replication.
+    /// The write may be acknowledged before it is applied, if replication is asynchronous.
     AsyncAck,
-    /// Fetches missing keys from the origin, in a namespace with a loader.
+    /// The command fetches missing keys from the origin, in a namespace with a loader.
     ReadThrough,
-    /// Can take as long to plan as decoding the largest value, even if the request is short.
+    /// Planning the command can take as long as decoding the largest value, even if the request is short.
     SlowToPlan,
 }
 
 /// The permission that a command needs, before the keys of its plan are checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Permission {
-    /// None: clients authenticate or disconnect with this command.
+    /// Needs no permission: clients authenticate or disconnect with this command.
     Nothing,
-    /// Any token. The command affects only its own connection and reveals nothing about other clients.
+    /// Needs any valid token. The command affects only its own connection and reveals nothing about other
+    /// clients.
     Token,
-    /// `admin`.
+    /// Needs the `admin` permission.
     Admin,
-    /// A rule for some key, or `admin`. The keys are checked once the arguments are parsed.
+    /// Needs an ACL rule for any key, or `admin`. The command's keys are checked after parsing.
     Data,
-    /// A rule for some key or channel.
+    /// Needs an ACL rule for at least one key or channel.
     Scripting,
-    /// The same, and `read` or `write` for each declared key. The commands of the script are checked as it runs.
+    /// Needs an ACL rule for some key or channel, and `read` or `write` for each declared key. The commands
+    /// of the script are checked as it runs.
     ScriptKeys,
-    /// `read` for every argument.
+    /// Needs `read` permission for every argument, each of which is a key.
     ReadArguments,
-    /// `read` for some key. Invalidations are filtered key by key.
+    /// Needs `read` permission for at least one key. Invalidations are filtered key by key.
     ReadSome,
-    /// `read` for the whole namespace.
+    /// Needs `read` permission for the whole namespace.
     ReadNamespace,
-    /// `publish` for the first argument.
+    /// Needs `publish` permission for the channel in the first argument.
     Publish,
-    /// `subscribe` for every argument.
+    /// Needs `subscribe` permission for every argument, each of which is a channel.
     SubscribeChannels,
-    /// `subscribe` for every argument, which is a pattern.
+    /// Needs `subscribe` permission for every argument, each of which is a channel pattern.
     SubscribePatterns,
-    /// A rule for some channel, or `admin`. The reply is filtered channel by channel.
+    /// Needs an ACL rule for at least one channel, or `admin`. The reply is filtered per channel.
     ListChannels,
-    /// A rule for every argument after the subcommand, or `admin`.
+    /// Needs an ACL rule for every channel named after the subcommand, or `admin`.
     CountSubscribers,
 }
 
@@ -124,24 +127,24 @@ pub struct KeyPositions {
 impl KeyPositions {
     /// No argument is a key.
     pub const NONE: Self = Self::new(0, 0, 0);
-    /// The first argument.
+    /// The first argument is the only key.
     pub const ONE: Self = Self::new(1, 1, 1);
-    /// The second argument, after a subcommand.
+    /// The only key is the second argument, after a subcommand.
     pub const SECOND: Self = Self::new(2, 2, 1);
-    /// The first two arguments.
+    /// The first two arguments are keys.
     pub const TWO: Self = Self::new(1, 2, 1);
-    /// Every argument.
+    /// Every argument is a key.
     pub const ALL: Self = Self::new(1, -1, 1);
-    /// Every argument but the first.
+    /// Every argument but the first is a key.
     pub const ALL_BUT_FIRST: Self = Self::new(2, -1, 1);
-    /// Every other argument.
+    /// The arguments are key-value pairs, as in `MSET`.
     pub const PAIRS: Self = Self::new(1, -1, 2);
     /// The second argument is `numkeys`, and the keys follow it.
     pub const NUMKEYS_SECOND: Self = Self::new(3, Self::LAST_FROM_NUMKEYS, 1);
     /// The first argument is `numkeys`, and the keys follow it.
     pub const NUMKEYS_FIRST: Self = Self::new(2, Self::LAST_FROM_NUMKEYS, 1);
 
-    /// The first half of the arguments after `STREAMS` (`XREAD`).
+    /// The keys are the first half of the arguments after `STREAMS` (`XREAD`).
     pub const STREAMS: Self = Self::new(-1, 0, 1);
     /// Like `STREAMS`, but the search skips `GROUP group consumer` (`XREADGROUP`).
     pub const STREAMS_OF_GROUP: Self = Self::new(-4, 0, 1);
@@ -189,7 +192,7 @@ impl Spec {
         Self { since, complexity, summary, ..self }
     }
 
-    /// Adds how the command differs from Redis.
+    /// Sets the note on how the command differs from Redis.
     pub const fn differs(self, difference: &'static str) -> Self {
         Self { differs: Some(difference), ..self }
     }

@@ -7,7 +7,7 @@ pub struct UnsupportedFamily {
     pub name: &'static str,
     /// The names of the commands, in lower case.
     pub commands: &'static [&'static str],
-    /// Why they are not supported.
+    /// The reason why the commands of this family are not supported.
     pub reason: &'static str,
 }
 

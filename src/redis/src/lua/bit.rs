@@ -2,7 +2,7 @@
 
 use mlua::{Lua, Table};
 
-use super::library::{LuaCall, function};
+use super::library_helpers::{LuaCall, function};
 
 /// Returns the library `bit`.
 ///
@@ -43,7 +43,7 @@ fn bits(call: &LuaCall, at: usize) -> mlua::Result<u32> {
     Ok((call.number(at)? + ALIGN).to_bits() as u32)
 }
 
-/// Folds all arguments, last to first. The order only affects which error is reported.
+/// Combines all arguments with `apply`, last to first. The order only affects error reporting.
 fn fold(call: &LuaCall, apply: fn(u32, u32) -> u32) -> mlua::Result<i32> {
     let mut result = bits(call, 1)?;
     for at in (2..=call.count()).rev() {

@@ -6,7 +6,7 @@
 mod bit;
 mod convert;
 mod json;
-mod library;
+mod library_helpers;
 mod msgpack;
 mod patterns;
 mod redis;

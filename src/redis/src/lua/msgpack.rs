@@ -3,7 +3,7 @@
 
 use mlua::{Lua, LuaString, MultiValue, Table, Value};
 
-use super::library::{LuaCall, LuaOutput, RESULTS_MAX, WorkCounter, function, to_integer};
+use super::library_helpers::{LuaCall, LuaOutput, RESULTS_MAX, WorkCounter, function, to_integer};
 
 /// The maximum nesting depth when packing. As in Redis, deeper tables become `nil`.
 const PACK_DEPTH_MAX: usize = 16;
@@ -159,7 +159,7 @@ fn unpack(call: &LuaCall, limit: i64, offset: i64) -> mlua::Result<MultiValue> {
     Ok(values.into())
 }
 
-/// The bytes that are still to be unpacked.
+/// The MessagePack input that has not been unpacked yet.
 struct PackedInput<'a> {
     call: &'a LuaCall<'a>,
     rest: &'a [u8],

@@ -8,7 +8,7 @@ use std::cell::Cell;
 
 use mlua::{Function, Lua, LuaString, MultiValue, Table, Value};
 
-use super::library::{LuaCall, LuaOutput, WorkCounter, function, raise, type_name, until_nul};
+use super::library_helpers::{LuaCall, LuaOutput, WorkCounter, function, raise, type_name, until_nul};
 use super::vm::check_deadline;
 
 const CAPTURES_MAX: usize = 32;
@@ -46,7 +46,7 @@ pub(super) fn install(lua: &Lua, string: &Table) -> mlua::Result<()> {
     let iterate: Function = lua.load(GMATCH).set_name("=gmatch").call(step)?;
     let gmatch = function(lua, move |call| iterate.call::<Function>((call.string(1)?, call.string(2)?)))?;
     string.set("gmatch", &gmatch)?;
-    // Its name in Lua 5.0.
+    // `gfind` is the Lua 5.0 name of `gmatch`.
     string.set("gfind", gmatch)?;
     let call = lua.load(CALL).set_name("=gsub").eval()?;
     let index = lua.load(INDEX).set_name("=gsub").eval()?;
@@ -196,7 +196,7 @@ struct Capture {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Extent {
-    /// The closing parenthesis has not been reached yet.
+    /// The capture's closing parenthesis has not been reached yet.
     Open,
     /// `()`, a position capture.
     Position,
@@ -210,7 +210,7 @@ type Offsets = (usize, usize);
 enum Backtrack {
     Uncapture,
     Reopen(usize),
-    /// Resume from this state.
+    /// Resume matching at these offsets into the text and the pattern.
     From(Offsets),
     /// Make the greedy item before `rest` match one byte less, down to offset `least`.
     Shorter {
@@ -506,7 +506,7 @@ impl<'a> Matcher<'a> {
 }
 
 impl Callbacks {
-    /// Calls a function of the script. `output_bytes` is what this call of `gsub` has built.
+    /// Calls a script's function for `gsub`. `output_bytes` is the size of the output so far.
     fn call(
         &self,
         lua: &Lua,
@@ -514,7 +514,7 @@ impl Callbacks {
         args: Vec<Value>,
         output_bytes: usize,
     ) -> mlua::Result<Value> {
-        // The arguments may be long captures, and the function may be one that counts no instructions.
+        // Captures may be long, and a C function does not trigger the instruction hook.
         check_deadline(lua)?;
         let args =
             [&self.call, function].map(|function| Value::Function(function.clone())).into_iter().chain(args);
@@ -544,7 +544,8 @@ fn is_in_set(byte: u8, set: &[u8]) -> bool {
     }
 }
 
-/// An upper-case class is the complement, and any other character matches itself.
+/// Returns whether `byte` is in a Lua pattern class such as `%a`. An upper-case class is the complement, and
+/// any other character matches itself.
 fn is_in_class(byte: u8, class: u8) -> bool {
     let is_in = match class.to_ascii_lowercase() {
         b'a' => byte.is_ascii_alphabetic(),

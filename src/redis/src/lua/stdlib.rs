@@ -5,7 +5,7 @@
 
 use mlua::{Function, Lua, LuaString, Table, Value};
 
-use super::library::{LuaCall, function, number, type_name};
+use super::library_helpers::{LuaCall, function, number, type_name};
 
 /// Parsing a string of up to this many bytes as a number is quick.
 const SHORT_STRING_BYTES: usize = 1000;
@@ -56,7 +56,7 @@ fn from_codes(call: &LuaCall) -> mlua::Result<LuaString> {
 
 /// `string.format`: calls the C version once it is certain to be quick enough.
 fn format(call: &LuaCall, original: &Function) -> mlua::Result<Value> {
-    // If parsing all long arguments fits into the time limit here, the C version needs no longer for it.
+    // If parsing the long arguments meets the time limit here, it is as quick in C's `format`.
     for argument in call.args.iter().skip(1) {
         if matches!(argument, Value::String(text) if text.as_bytes().len() > SHORT_STRING_BYTES) {
             number(call.lua, argument)?;
@@ -67,7 +67,7 @@ fn format(call: &LuaCall, original: &Function) -> mlua::Result<Value> {
     if succeeded {
         return Ok(result);
     }
-    // Called through `pcall`, the C version knows neither its name nor the line of the script.
+    // Under `pcall`, errors of C's `format` lack the function name and the script's line.
     let message = result.to_string()?;
     Err(match bad_argument(&message) {
         Some((at, reason)) => call.argument_error(at, reason),

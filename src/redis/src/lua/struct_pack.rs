@@ -7,7 +7,7 @@
 
 use mlua::{Lua, LuaString, MultiValue, Table, Value};
 
-use super::library::{LuaCall, LuaOutput, RESULTS_MAX, function, number, to_integer, until_nul};
+use super::library_helpers::{LuaCall, LuaOutput, RESULTS_MAX, function, number, to_integer, until_nul};
 
 const INTEGER_BYTES_MAX: usize = 32;
 /// The alignment selected by `!` without a number.
@@ -187,7 +187,7 @@ impl FormatItem {
             b'c' => {
                 let text = call.bytes(at)?;
                 let size = if self.size == 0 { text.len() } else { self.size };
-                // Redis reports the index of the next argument.
+                // Like Redis, the "string too short" error names the next argument's index.
                 output
                     .add(text.get(..size).ok_or_else(|| call.argument_error(at + 1, "string too short"))?)?;
             }
@@ -232,7 +232,7 @@ impl FormatItem {
         Ok(self.size)
     }
 
-    /// Returns the lowest 8 bytes of an integer.
+    /// Decodes an unsigned integer from `data`, keeping only its lowest 8 bytes.
     fn unsigned(&self, data: &[u8]) -> u64 {
         let append = |number: u64, byte: &u8| number << 8 | u64::from(*byte);
         let bytes = data.iter().take(self.size);
@@ -254,7 +254,7 @@ fn take_size(call: &LuaCall, values: &mut Vec<Value>) -> mlua::Result<usize> {
     Ok(to_unsigned(size) as usize)
 }
 
-/// Converts a number as C does on x86-64.
+/// Converts a double to an unsigned 64-bit integer as C does on x86-64.
 fn to_unsigned(number: f64) -> u64 {
     const HALF: f64 = (1_u64 << 63) as f64;
     if number >= HALF {

@@ -4,7 +4,7 @@
 
 use mlua::{Function, Lua, LuaString, Table};
 
-use super::{bit, json, library, msgpack, patterns, struct_pack};
+use super::{bit, json, library_helpers, msgpack, patterns, struct_pack};
 
 /// Lua code that formats the result of an expression.
 const SHOW: &str = include_str!("tests/transcripts/show.lua");
@@ -26,7 +26,7 @@ fn new_vm() -> mlua::Result<Lua> {
         return function(...) return pass(pcall(...)) end";
     let pcall: Function = lua
         .load(pcall)
-        .call((globals.get::<Function>("pcall")?, lua.create_function(library::caught_value)?))?;
+        .call((globals.get::<Function>("pcall")?, lua.create_function(library_helpers::caught_value)?))?;
     globals.set("pcall", pcall)?;
     Ok(lua)
 }

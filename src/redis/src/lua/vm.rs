@@ -13,7 +13,9 @@ use mlua::{Function, HookTriggers, Lua, LuaOptions, LuaString, RegistryKey, StdL
 use quorate_state::budget::{ReplyBudget, ReplyTooLarge};
 use tokio::time::Instant;
 
-use super::{Script, ScriptCall, bit, convert, json, library, msgpack, patterns, redis, stdlib, struct_pack};
+use super::{
+    Script, ScriptCall, bit, convert, json, library_helpers, msgpack, patterns, redis, stdlib, struct_pack,
+};
 use crate::limits::{SCRIPT_MEMORY_BYTES_MAX, SCRIPT_SPARE_BYTES_MAX, SCRIPT_TIME_MAX, SCRIPTS_COMPILED_MAX};
 use crate::protocol::Value;
 use crate::protocol::encode::RespVersion;
@@ -21,7 +23,7 @@ use crate::protocol::encode::RespVersion;
 const SANDBOX: &str = include_str!("sandbox.lua");
 /// The chunk name of a script in error messages, as in Redis.
 const SCRIPT_NAME: &str = "@user_script";
-/// Small, because one instruction may process all of a script's memory.
+/// Lua instructions between time limit checks. Few, as one may process all of a script's memory.
 const INSTRUCTIONS_PER_TIME_CHECK: u32 = 50;
 /// The maximum number of values that `unpack` returns, as in Redis.
 const UNPACKED_MAX: i64 = 8_000;
@@ -51,11 +53,12 @@ struct ScriptDeadline(Instant);
 /// A sandboxed Lua VM with its cache of compiled scripts.
 struct Vm {
     lua: Lua,
-    /// Compiles a text in pieces, so that the time limit can interrupt the compiler.
+    /// The Lua function that compiles a script in pieces, so that the time limit can interrupt it.
     compile: Function,
-    /// Calls a script in a fresh environment.
+    /// The Lua function that calls a script in a fresh environment.
     run: Function,
-    /// By SHA-1. In Lua's registry, because Rust can reference only about 8,000 Lua values.
+    /// The compiled scripts by SHA-1. They are stored in Lua's registry, because Rust can reference only
+    /// about 8,000 Lua values.
     compiled: BTreeMap<String, RegistryKey>,
 }
 
@@ -72,7 +75,7 @@ pub enum LimitExceeded {
         SCRIPT_TIME_MAX.as_secs()
     )]
     Time,
-    /// The replies are too large.
+    /// The replies of the script or transaction exceed their size limit.
     #[error(transparent)]
     Reply(#[from] ReplyTooLarge),
 }
@@ -223,7 +226,7 @@ fn sandbox_imports(lua: &Lua) -> mlua::Result<Table> {
     let imports = lua.create_table()?;
     imports.set("call", lua.create_function(call)?)?;
     imports.set("failed", lua.create_function(error_handler)?)?;
-    imports.set("raised", lua.create_function(library::caught_value)?)?;
+    imports.set("raised", lua.create_function(library_helpers::caught_value)?)?;
     imports.set("check_time", lua.create_function(|lua, ()| check_deadline(lua))?)?;
     imports.set("list_max", LIST_MAX)?;
     imports.set("results_max", UNPACKED_MAX)?;
@@ -268,7 +271,7 @@ fn call(lua: &Lua, (arguments, count): (Table, usize)) -> mlua::Result<(mlua::Va
 /// The error handler: builds a table with the message and line number of the error that ended a script.
 fn error_handler(lua: &Lua, error: mlua::Value) -> mlua::Result<Table> {
     let line = (1..20).find_map(|level| lua.inspect_stack(level, script_line).flatten());
-    let text = match &library::caught_value(lua, error)? {
+    let text = match &library_helpers::caught_value(lua, error)? {
         mlua::Value::Table(table) => {
             table.raw_get::<Option<LuaString>>("err")?.map(|text| text.to_string_lossy())
         }
@@ -281,7 +284,7 @@ fn error_handler(lua: &Lua, error: mlua::Value) -> mlua::Result<Table> {
     Ok(failure)
 }
 
-/// Returns the current line of a function, if that belongs to the script.
+/// Returns the current line of a stack frame, or `None` if the frame is not in the script.
 fn script_line(frame: &mlua::debug::Debug) -> Option<usize> {
     let is_script = frame.source().source.is_some_and(|source| source == SCRIPT_NAME);
     if is_script { frame.current_line() } else { None }

@@ -23,7 +23,7 @@ pub enum RespVersion {
 }
 
 impl RespVersion {
-    /// Returns the number of the version.
+    /// Returns the RESP version number: 2 or 3.
     pub fn number(self) -> i64 {
         match self {
             Self::Resp2 => 2,
@@ -104,7 +104,7 @@ fn length(out: &mut impl BufMut, kind: u8, len: usize) {
     header(out, kind, i64::try_from(len).unwrap_or(i64::MAX));
 }
 
-/// Line breaks in the text are replaced, because they would start another reply.
+/// Appends a one-line reply. Line breaks in `text` are replaced, as they would start another reply.
 fn line(out: &mut BytesMut, kind: u8, text: &[u8]) {
     out.put_u8(kind);
     let start = out.len();

@@ -140,13 +140,13 @@ impl Value {
             Self::Map(pairs) | Self::Pairs(pairs) | Self::Named(pairs) => pairs
                 .iter()
                 .try_for_each(|(key, value)| key.charge(budget).and_then(|()| value.charge(budget))),
-            // The store does not charge a score, which always accompanies a member.
+            // A double is a score, which always accompanies a member. As in the store, it is free.
             Self::Double(_) => Ok(()),
             Self::Simple(_) | Self::Int(_) | Self::Null | Self::NullArray | Self::Bool(_) => budget.charge(0),
         }
     }
 
-    /// Returns a length, a count or an id as an integer, which saturates.
+    /// Returns a length, count or id as an integer reply, saturating at `i64::MAX`.
     pub fn count(count: impl TryInto<i64>) -> Self {
         Self::Int(count.try_into().unwrap_or(i64::MAX))
     }

@@ -83,7 +83,8 @@ pub(crate) fn check_command(
     })
 }
 
-/// A subscriber sends no commands, so its token is checked before each message.
+/// Returns whether a subscriber may still receive messages. It sends no commands, so its token is checked
+/// before each message.
 pub(crate) fn may_receive(authenticator: &Authenticator, session: &Session) -> bool {
     let is_valid = |grant: &Arc<Grant>| authenticator.recheck(grant, now(clock::wall_ms())).is_ok();
     !authenticator.is_enabled() || session.grant.as_ref().is_some_and(is_valid)
@@ -166,7 +167,7 @@ fn command_denied(spec: &Spec, arguments: &[Bytes]) -> Value {
     let name = match arguments.first() {
         Some(arg) if !spec.subcommands.is_empty() => match spec.subcommand(arg) {
             Some(subcommand) => subcommand.name,
-            // Client libraries probe for newer subcommands and expect this error.
+            // Client libraries probe for newer subcommands and expect an "unknown subcommand" error.
             None => return unknown_subcommand(&spec.name.to_ascii_uppercase(), arg),
         },
         _ => spec.name,

@@ -82,12 +82,13 @@ fn declared_keys(arguments: &[Bytes]) -> impl Iterator<Item = &Bytes> {
 /// The prefixes of the channels on which the server sends keyspace notifications and invalidations.
 const SERVER_CHANNELS: [&[u8]; 3] = [b"__keyspace@", b"__keyevent@", b"__redis__:"];
 
-/// No rule allows the server's channels: subscribers trust them.
+/// Returns whether the caller may publish. Server channels are never allowed: subscribers trust them.
 fn may_publish(caller: &Caller, channel: &[u8]) -> bool {
     caller.rules().is_none() || !is_server_channel(channel) && allows(caller, Verb::Publish, channel)
 }
 
-/// As in Redis, a pattern must equal that of a rule, unless a rule allows all channels.
+/// Returns whether the caller may subscribe. As in Redis, a pattern must equal that of an ACL rule, unless a
+/// rule allows all channels.
 pub(crate) fn may_subscribe(caller: &Caller, kind: TopicKind, name: &[u8]) -> bool {
     match kind {
         TopicKind::Channel | TopicKind::Shard => allows(caller, Verb::Subscribe, name),

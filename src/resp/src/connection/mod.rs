@@ -32,7 +32,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::blocking::BlockedCommand;
-use crate::clients::RespClient;
+use crate::client_registry::RespClient;
 use crate::limits::{
     RESP_BATCH_BYTES_MAX, RESP_BATCH_COMMANDS_MAX, RESP_LINGER_TIMEOUT, RESP_OUTPUT_BYTES_MAX,
     RESP_OUTPUT_PAUSE_BYTES, RESP_OUTPUT_PAUSE_TIMEOUT, RESP_POOLED_BUFFER_BYTES_MAX,
@@ -54,7 +54,7 @@ enum CloseReason {
     ByCommand,
     /// The client does not read its replies.
     Stalled,
-    /// The buffers of all clients exceed their limit, and those of this one are among the largest.
+    /// Client buffers exceed their total memory limit, and this client's are among the largest.
     Evicted,
 }
 
@@ -129,7 +129,8 @@ enum Signal {
     Stop,
 }
 
-/// Lives as long as the connection, which avoids subscribing again for every wait.
+/// Waits for a control signal. The future lives as long as the connection, which avoids subscribing again for
+/// every wait.
 async fn next_signal(client: &RespClient, mut stopping: watch::Receiver<bool>) -> Signal {
     tokio::select! {
         () = client.killed() => Signal::Kill,
@@ -206,7 +207,7 @@ impl Connection {
         (frames, None)
     }
 
-    /// Charges the commands of a batch and the incomplete command after them.
+    /// Accounts for the memory of a batch's commands and of the incomplete command after them.
     fn charge_arguments(&mut self, frames: &[Frame]) {
         let (mut count, mut bytes) = self.parser.stored_arguments();
         let mut batch_bytes = 0;
@@ -350,7 +351,7 @@ impl Connection {
         self.send()
     }
 
-    /// Sends what can be sent without waiting.
+    /// Writes as much buffered output to the socket as possible without waiting.
     fn send(&mut self) -> Result<(), CloseReason> {
         // Invalidation messages queue behind unread replies, so a tracking client gets a shorter write
         // timeout.
@@ -552,7 +553,7 @@ fn reject_http(frame: Option<Frame>) -> Result<Option<Frame>, ProtocolError> {
     }
 }
 
-/// The reason why a wait ended.
+/// The event that ended a connection's wait.
 enum Ready {
     Signal(Signal),
     Writable,

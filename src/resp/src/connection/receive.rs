@@ -45,7 +45,7 @@ pub(super) fn poll_receive(
         let mut total = 0;
         loop {
             let received = match pin!(stream.read(scratch)).poll(cx) {
-                // The next read returns the end or the error again.
+                // Return the bytes read so far. The next read reports any EOF or error again.
                 Poll::Pending | Poll::Ready(Err(_)) if total > 0 => break,
                 received => ready!(received)?,
             };
@@ -60,7 +60,8 @@ pub(super) fn poll_receive(
     })
 }
 
-/// Closing a socket with unread input resets the connection, which can destroy the last reply.
+/// Discards remaining input before closing. Closing a socket with unread input resets the connection, which
+/// can destroy the last reply.
 pub(super) async fn linger(stream: &mut Stream) {
     let mut scratch = vec![0; RESP_READ_BYTES];
     let discard = async {
@@ -72,6 +73,6 @@ pub(super) async fn linger(stream: &mut Stream) {
             }
         }
     };
-    // A disconnect and a timeout are handled alike.
+    // The connection closes whether the client disconnects or the timeout expires.
     let _ = timeout(RESP_LINGER_TIMEOUT, discard).await;
 }

@@ -22,7 +22,7 @@ use crate::session::{ReplyMode, Session};
 pub(super) const GET: &str = "get";
 
 /// Executes as many leading `GET`s of `frames` as possible, or none if they are followed by other reads that
-/// would share their run. Returns the number executed and their request statistics.
+/// could be batched with them. Returns the number executed and their request statistics.
 pub(super) async fn execute(
     node: &Node,
     session: &Session,

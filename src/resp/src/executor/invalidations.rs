@@ -36,7 +36,7 @@ impl Executor<'_> {
     }
 }
 
-/// Writes the invalidations for a run whose replies start at offset `replies_at` of `out`.
+/// Writes the invalidations for a command run whose replies start at `replies_at` in `out`.
 pub(super) async fn write_invalidations(
     shared: &RespShared,
     node: &Node,
@@ -59,7 +59,7 @@ pub(super) async fn write_invalidations(
         // Moves the invalidations in front of the run's replies.
         out[replies_at..].rotate_right(message_bytes);
         if is_redirected {
-            // Lets the other connection send the invalidations first.
+            // Lets the `REDIRECT` target send the invalidations before these replies.
             tokio::task::yield_now().await;
         }
     }

@@ -8,7 +8,7 @@ mod get_fast_path;
 mod invalidations;
 mod prepare;
 mod read_through;
-mod scripts;
+mod script_batch;
 mod set_fast_path;
 mod unbatched;
 
@@ -45,7 +45,7 @@ use crate::server::ServerCommand;
 use crate::session::{ReplyMode, Session};
 use crate::{RespShared, acl, command_table};
 
-/// The remaining work for one command of a run.
+/// The work that remains to build the reply of one command in a run of pipelined commands.
 enum Step {
     Ready(Value),
     Rejected(Value),
@@ -58,7 +58,7 @@ enum Step {
 
 /// A command that has been validated and planned. All variants but `Step` are executed alone.
 enum PreparedCommand {
-    /// A command that may share a run with others.
+    /// A command that may be batched with adjacent commands into one request.
     Step(Step, Few<(Key, ValuePart)>, Few<Command>),
     Server(ServerCommand),
     Keyspace(KeyspaceOp),
@@ -151,7 +151,7 @@ pub(crate) async fn execute_run(
             uncached: BTreeMap::new(),
         };
         let (next, stats, key) = {
-            // Pinned here, the future is not moved through all the layers around it.
+            // Pinning the future here avoids moving it through each enclosing future.
             let work = pin!(executor.advance(frames, at, out));
             trace::with_context(request, work).await
         };

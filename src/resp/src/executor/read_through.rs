@@ -51,7 +51,7 @@ impl Executor<'_> {
         }
     }
 
-    /// Returns the uncached values for these reads, with their indexes.
+    /// Returns the fetched but uncacheable values for these reads, each with its read's index.
     pub(super) fn uncached_for(&self, reads: &[Read]) -> UncachedValues {
         let mut values = Vec::new();
         if !self.uncached.is_empty() {
@@ -76,7 +76,7 @@ impl Executor<'_> {
 pub(super) struct UncachedValues(Vec<(usize, LoadedKey)>);
 
 impl UncachedValues {
-    /// Puts the values into the reads that missed.
+    /// Fills in the uncacheable origin values as the results of the reads that missed.
     pub(super) fn complete(self, found: &mut [quorate_common::error::Result<ReadOk>]) {
         for (index, value) in self.0 {
             if let Some(Ok(found)) = found.get_mut(index) {

@@ -81,7 +81,7 @@ impl Executor<'_> {
         Ok(frame)
     }
 
-    /// The keys are read first, so that a missing key costs no log entry.
+    /// Pops from the first non-empty key. Reads the keys first, so a missing key costs no log entry.
     async fn pop(&self, pops: Few<PopPlan>, empty_reply: Value) -> Value {
         let keys = pops.iter().filter_map(|pop| pop.command.key());
         let reads = keys.map(|key| self.read(key.clone(), ValuePart::Metadata)).collect();

@@ -33,7 +33,7 @@ struct CommandCounters {
 pub(crate) struct RespMetrics {
     /// Counters indexed like the command table, plus a last entry for unknown commands.
     rows: Vec<CommandCounters>,
-    /// Each command is counted with the latency of its batch.
+    /// The command latency histogram. Each command is counted with the latency of its batch.
     latency: Histogram,
     /// Error counts by error code. Scripts can invent codes, so their number is limited.
     errors: Mutex<BTreeMap<String, u64>>,

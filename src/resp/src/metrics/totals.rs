@@ -24,8 +24,8 @@ pub(crate) struct Totals {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct CommandStats {
     pub(crate) calls: u64,
-    /// The total latency of these calls, from start to reply. In a batch, every command counts the latency of
-    /// the whole batch.
+    /// The total latency of the command's calls, from start to reply. In a batch, every command counts the
+    /// latency of the whole batch.
     pub(crate) total_us: u64,
     pub(crate) rejected: u64,
     /// How many of the `calls` returned an error.

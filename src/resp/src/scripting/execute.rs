@@ -31,7 +31,7 @@ pub(super) fn batch(
         let mut aborted = None;
         for steps in job.steps.chunks(steps_per_limit) {
             if reply_bytes > SCRIPT_BATCH_REPLY_BYTES_MAX {
-                // No client sees this error: the caller executes the commands one at a time instead.
+                // No client sees this error: the batch's commands are retried one at a time instead.
                 return Err(Value::err("the replies are too large for one batch"));
             }
             let mut budget = ReplyBudget::default();
@@ -57,7 +57,7 @@ pub(super) fn batch(
     Ok((overlay, all))
 }
 
-/// Executes steps that share their limits. If they exceed one, all their changes are rolled back.
+/// Executes steps under one time limit and reply budget. Exceeding either rolls all of them back.
 fn within_limits(
     job: &ScriptJob,
     steps: &[JobStep],

@@ -57,7 +57,7 @@ enum ForwardedStep {
 struct ForwardedScript {
     is_read_only: bool,
     sha: String,
-    /// The text, if the other node did not know the script.
+    /// The script's source, sent only if the receiving node did not know its SHA-1.
     text: Option<Bytes>,
     keys: Vec<Bytes>,
     arguments: Vec<Bytes>,
@@ -117,7 +117,7 @@ pub(super) async fn run(
     None
 }
 
-/// Decodes the replies of the first steps. There is at least one.
+/// Decodes the replies of the forwarded steps that were executed: a non-empty prefix of them.
 fn decode_replies(response: Bytes) -> Result<Vec<Value>, DecodeError> {
     let mut input = Decoder::new(response);
     let mut replies = vec![Value::encoded(input.bytes()?)];

@@ -44,7 +44,7 @@ pub(super) struct Actor {
     pub(super) slot: Option<Slot>,
 }
 
-/// A point to which an overlay can be rolled back.
+/// A point to which the buffered writes of a script or transaction can be rolled back.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Savepoint {
     commands: usize,
@@ -185,7 +185,7 @@ impl Overlay {
         Ok(())
     }
 
-    /// Prevents the commit. Returns the reason.
+    /// Marks the attempt as failed, so that nothing is committed. Returns `reason`.
     fn fail(&mut self, reason: Value) -> Value {
         self.failed.get_or_insert(reason).clone()
     }
@@ -406,7 +406,7 @@ impl Overlay {
 
 impl ScriptHost for Overlay {
     fn call(&mut self, args: &[Bytes]) -> Value {
-        // Lua would convert a panic into an error that the script can catch, and then commit half of a command.
+        // Catch panics: Lua would let the script catch one as an error and commit half a command.
         match catch_unwind(AssertUnwindSafe(|| self.dispatch(args))) {
             Ok(result) => result.unwrap_or_else(|error| error),
             Err(_) => self.fail(panicked()),

@@ -31,7 +31,7 @@ use crate::limits::{
     SCRIPT_BATCH_MAX, SCRIPT_BATCH_REPLY_BYTES_MAX, SCRIPTS_KNOWN_BYTES_MAX, SCRIPTS_WAITING_MAX,
 };
 
-/// One command of a job.
+/// One command or script call within a job of the script scheduler.
 #[derive(Clone)]
 pub(super) struct JobStep {
     pub(super) context: Context,

@@ -21,7 +21,7 @@ type ThreadWork = Box<dyn FnOnce() + Send>;
 #[derive(Debug, Default)]
 pub(super) struct WorkerPool(OnceLock<Sender<ThreadWork>>);
 
-/// The reason why work has no result.
+/// The reason why a task on the script worker pool returned no result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum WorkerError {
     Panicked,

@@ -8,7 +8,7 @@ use quorate_redis::commands::args::is_keyword;
 use quorate_redis::protocol::Value;
 
 use super::{Call, flatten, help, number, subcommand_error, tracking};
-use crate::clients::RespClient;
+use crate::client_registry::RespClient;
 use crate::limits::RESP_NAME_BYTES_MAX;
 use crate::session::ReplyMode;
 
@@ -209,7 +209,7 @@ struct KillFilter {
 }
 
 fn kill(call: &mut Call<'_>, args: &[Bytes]) -> Result<Value, Value> {
-    // The old form has only an address.
+    // The old form, `CLIENT KILL addr`, takes only an address.
     let [addr] = args else { return Ok(Value::Int(kill_matching(call, &parse_kill_filter(args)?))) };
     let filter = KillFilter { addr: Some(crate::reply::quoted(addr).into_owned()), ..KillFilter::default() };
     if kill_matching(call, &filter) == 0 { Err(Value::err("No such client")) } else { Ok(Value::OK) }
@@ -271,9 +271,9 @@ pub(super) fn parse_name(name: &Bytes) -> Result<Bytes, Value> {
         name if !is_valid_name(name) => Err(Value::err(BAD_NAME)),
         // Names have a limit because every connection keeps them and shows them to all clients.
         name if name.len() > RESP_NAME_BYTES_MAX => {
-            Err(Value::err(format_args!("names are at most {RESP_NAME_BYTES_MAX} bytes long")))
+            Err(Value::err(format_args!("client names are at most {RESP_NAME_BYTES_MAX} bytes long")))
         }
-        // Copied, because the argument shares the buffer it was read into.
+        // The name is copied, because the argument would keep the whole read buffer alive.
         name => Ok(Bytes::copy_from_slice(name)),
     }
 }

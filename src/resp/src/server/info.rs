@@ -122,7 +122,8 @@ fn memory(call: &Call<'_>, _: &Totals) -> InfoLines {
     ]
 }
 
-/// Returns fixed values: a loading node replies `LOADING` to every command, and every write is logged.
+/// Returns the `Persistence` section of `INFO`. Its values are fixed: a loading node replies `LOADING` to
+/// every command, and every write is logged.
 fn persistence(_: &Call<'_>, _: &Totals) -> InfoLines {
     vec![line("loading", 0), line("aof_enabled", 1)]
 }

@@ -1,22 +1,22 @@
 //! Connection and server commands: their dispatch and shared helpers.
 
-mod admin;
 mod cache;
 mod client;
 mod cluster;
-mod command;
 mod config;
 pub(crate) mod connection;
 mod info;
+mod introspection;
 mod locks;
+mod misc_commands;
 pub(crate) mod pubsub;
 mod slowlog;
 mod subcommands;
 mod table;
 mod tracking;
 
-pub(crate) use admin::time;
 use bytes::Bytes;
+pub(crate) use misc_commands::time;
 use quorate_node::Node;
 use quorate_redis::commands::spec::{Property, Spec};
 use quorate_redis::plan::Context;
@@ -98,7 +98,7 @@ pub(crate) fn transaction_rejection(spec: &'static Spec, arguments: &[Bytes]) ->
 /// Executes a server command. Returns `None` if it has no reply.
 pub(crate) async fn run(server: ServerCommand, call: &mut Call<'_>) -> Option<Value> {
     Some(match server {
-        ServerCommand::Acl => command::acl(call),
+        ServerCommand::Acl => introspection::acl(call),
         ServerCommand::Asking => Value::OK,
         ServerCommand::Auth => connection::auth(call),
         ServerCommand::CacheAbsent => flatten(cache::absent(call).await),
@@ -108,9 +108,9 @@ pub(crate) async fn run(server: ServerCommand, call: &mut Call<'_>) -> Option<Va
         ServerCommand::CacheSet => flatten(cache::set(call).await),
         ServerCommand::Client => return client::run(call).await,
         ServerCommand::Cluster => flatten(cluster::run(call).await),
-        ServerCommand::Command => command::run(call),
+        ServerCommand::Command => introspection::run(call),
         ServerCommand::Config => config::run(call).await,
-        ServerCommand::Debug => admin::debug(call).await,
+        ServerCommand::Debug => misc_commands::debug(call).await,
         ServerCommand::Discard => transaction::discard(call),
         ServerCommand::Echo => connection::echo(call.arguments),
         ServerCommand::Eval(variant) => {
@@ -118,7 +118,7 @@ pub(crate) async fn run(server: ServerCommand, call: &mut Call<'_>) -> Option<Va
             commands::eval_batch(call, &sent).await.pop().unwrap_or(Value::Null)
         }
         ServerCommand::Exec => transaction::exec(call).await,
-        ServerCommand::Function => admin::function(call),
+        ServerCommand::Function => misc_commands::function(call),
         ServerCommand::Hello => flatten(connection::hello(call)),
         ServerCommand::Info => info::run(call).await,
         ServerCommand::LockAcquire => flatten(locks::acquire(call).await),
@@ -137,10 +137,10 @@ pub(crate) async fn run(server: ServerCommand, call: &mut Call<'_>) -> Option<Va
         ServerCommand::Slowlog => slowlog::run(call),
         ServerCommand::Spublish => pubsub::publish(call, true).await,
         ServerCommand::Subscribe(kind) => pubsub::subscribe(call, kind).await,
-        ServerCommand::Time => admin::time(call.context.wall_ms),
+        ServerCommand::Time => misc_commands::time(call.context.wall_ms),
         ServerCommand::Unsubscribe(kind) => pubsub::unsubscribe(call, kind).await,
         ServerCommand::Unwatch => connection::unwatch(call),
-        ServerCommand::Wait => admin::wait(call),
+        ServerCommand::Wait => misc_commands::wait(call),
         ServerCommand::Watch => flatten(transaction::watch(call).await),
     })
 }

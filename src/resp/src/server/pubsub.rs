@@ -58,10 +58,10 @@ pub(super) async fn subscribe(call: &mut Call<'_>, kind: TopicKind) -> Value {
         replies.push(match subscriptions.add(kind, name) {
             Some(count) => confirmation(confirmation_names(kind).0, Some(name), count),
             None => Value::err(format_args!(
-                "a connection has at most {SUBSCRIPTIONS_MAX} subscriptions; use another connection"
+                "the limit of {SUBSCRIPTIONS_MAX} subscriptions per connection is reached; use another connection"
             )),
         });
-        // The session charges the new subscriptions only after the command.
+        // Charge the memory now: the session accounts for subscriptions only after the command.
         charge.set(subscriptions.bytes() - bytes_before);
         time_slice.yield_if_exhausted().await;
     }

@@ -9,7 +9,7 @@ use quorate_redis::protocol::Value;
 use tokio::time::timeout;
 
 use super::{Call, number};
-use crate::clients::RespClient;
+use crate::client_registry::RespClient;
 use crate::pubsub::Subscriptions;
 use crate::session::ARGUMENT_BYTES;
 use crate::tracking::TrackingClient;
@@ -100,7 +100,7 @@ fn parse(call: &Call<'_>, mut args: &[Bytes]) -> Result<TrackingOptions, String>
                 args = rest;
             }
             [prefix, rest @ ..] if is_keyword(arg, "prefix") => {
-                // Copied, because the argument shares the buffer it was read into.
+                // The prefix is copied, because the argument would keep the whole read buffer alive.
                 options.prefixes.push(Bytes::copy_from_slice(prefix));
                 args = rest;
             }

@@ -32,7 +32,7 @@ use table::{CachedKeyState, CachingClients, TrackedKeys};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use crate::clients::RespClient;
+use crate::client_registry::RespClient;
 use crate::limits::{
     TRACKED_KEYS_MAX, TRACKING_CHECK_INTERVAL, TRACKING_CONFIRMED_EVERY, TRACKING_MEMORY_DIVISOR,
     TRACKING_WITHIN,
@@ -96,7 +96,7 @@ pub(crate) struct Tracker {
 #[derive(Debug)]
 struct TrackerState {
     memory: Arc<ClientMemory>,
-    /// The changes up to here have been processed, by the background task or by [`Tracker::catch_up`].
+    /// The feed position up to which the background task or [`Tracker::catch_up`] has processed changes.
     cursor: WatchCursor,
     is_feed_running: bool,
     keys_max: usize,
@@ -289,7 +289,7 @@ impl TrackerState {
         self.clients.insert(client_id, client);
     }
 
-    /// Queues the invalidations for those of these changes that have not been processed yet.
+    /// Queues the invalidations for `changes`, skipping those that were already processed.
     fn process(&mut self, changes: impl IntoIterator<Item = DeliveredChange>) {
         let mut invalidated = InvalidatedKeys::new();
         for delivered in changes {

@@ -14,7 +14,7 @@ use quorate_redis::protocol::parse::Frame;
 use quorate_state::command::Reply;
 
 use super::{TrackedAccess, Tracker};
-use crate::clients::RespClient;
+use crate::client_registry::RespClient;
 use crate::command_table;
 use crate::command_table::{CommandEntry, CommandKind};
 use crate::pubsub::Broker;
@@ -25,13 +25,13 @@ pub(crate) const INVALIDATIONS: &str = "__redis__:invalidate";
 /// Which reads a connection tracks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TrackingMode {
-    /// All reads.
+    /// Tracks all reads.
     Always,
-    /// Only reads that follow `CLIENT CACHING YES`.
+    /// Tracks only reads that follow `CLIENT CACHING YES`.
     OptIn,
-    /// All reads except those that follow `CLIENT CACHING NO`.
+    /// Tracks all reads except those that follow `CLIENT CACHING NO`.
     OptOut,
-    /// No reads: the client receives invalidations for all keys with given prefixes.
+    /// Tracks no reads: the client receives invalidations for all keys with given prefixes.
     Broadcast,
 }
 
@@ -62,7 +62,7 @@ enum WrittenKeys {
     /// The commands do not write, or the client wants no invalidations for its own writes.
     #[default]
     None,
-    /// At most these keys.
+    /// The client's commands may change these cached keys and no others.
     Some(Vec<Key>),
     Any,
 }
@@ -184,7 +184,7 @@ impl Tracking {
     ) {
         for (key, reply) in replies {
             if let Some(key) = key {
-                // Otherwise the version of a later write would count for a read that found nothing.
+                // Record 0 for a read that found nothing, or a later write's version would be used.
                 self.record_version(key.user_key(), version_of(reply).unwrap_or(0));
             }
         }
@@ -222,7 +222,7 @@ impl Tracking {
     }
 }
 
-/// Returns whether two commands can be in one run: both read data, both write data, or both call scripts.
+/// Returns whether two commands can be batched: both read data, both write data, or both call scripts.
 fn share_a_run((first, next): (&CommandEntry, &CommandEntry)) -> bool {
     match (first.kind, next.kind) {
         (CommandKind::Data(_), CommandKind::Data(_)) => first.spec.writes() == next.spec.writes(),

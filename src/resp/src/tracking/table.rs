@@ -111,7 +111,7 @@ impl TrackedKeys {
         self.keys.get(key)?.get(client_id)
     }
 
-    /// Returns the key after this one, or the first key.
+    /// Returns the tracked key that follows `key` in sort order, or the first tracked key.
     pub(super) fn next_after(&self, key: Option<&[u8]>) -> Option<Bytes> {
         let after = key.and_then(|key| self.keys.range::<[u8], _>((Excluded(key), Unbounded)).next());
         after.or_else(|| self.keys.first_key_value()).map(|(key, _)| key.clone())

@@ -86,9 +86,9 @@ fn xadd(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) -> C
 /// The ID argument of `XADD`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum NewId {
-    /// `*`
+    /// `*`: generate the ID from the current time.
     Now,
-    /// `ms-*`
+    /// `ms-*`: use this timestamp and generate the sequence number.
     NextIn(u64),
     Exact(StreamId),
 }
@@ -131,7 +131,7 @@ struct TrimOptions {
     is_approximate: bool,
     /// The most entries to remove; 0 means no limit.
     limit: Option<usize>,
-    /// `NOMKSTREAM`.
+    /// Whether `NOMKSTREAM` was given, so that `XADD` does not create a missing stream.
     must_exist: bool,
 }
 

@@ -84,7 +84,7 @@ pub struct EntryStream {
     /// The largest id that `XDEL` deleted. Trimming does not count.
     pub(crate) max_deleted_id: StreamId,
     pub(crate) entries_added: u64,
-    /// The groups, in order of their names.
+    /// The consumer groups, sorted by name.
     pub(crate) groups: Vec<ConsumerGroup>,
     /// Whether this value stands in for a key that does not exist. Unlike the other types, a stream exists without
     /// elements, so its contents cannot show that. Never true for a stored stream.
@@ -152,7 +152,7 @@ impl EntryStream {
         let mut item = id.to_bytes().to_vec();
         fields.encode(&mut item);
         self.entries.insert(self.entries.len(), &item);
-        // RESTORE can set the counter to any value.
+        // `RESTORE` can set `entries_added` to any value, so the increment must not overflow.
         (self.last_id, self.entries_added, self.is_absent) =
             (id, self.entries_added.saturating_add(1), false);
     }
@@ -225,7 +225,7 @@ impl EntryStream {
         let (last_id, max_deleted_id, entries_added) = (id(input)?, id(input)?, input.varint()?);
         let mut groups = Vec::new();
         for _ in 0..input.count()? {
-            // A shared name would keep the whole input buffer in memory.
+            // Copy the group name: a shared slice would keep the whole input buffer in memory.
             let (name, last_delivered) = (Bytes::copy_from_slice(&input.bytes()?), id(input)?);
             let consumers = Dict { is_hashed: input.bool()?, ..Dict::default() };
             groups.push(ConsumerGroup { name, last_delivered, pending: PagedList::default(), consumers });

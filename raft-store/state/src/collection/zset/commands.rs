@@ -226,7 +226,7 @@ fn zrevrank(set: &SortedSet, arguments: &[Bytes], _: &mut ReplyBudget) -> Comman
     Ok(set.rank(member).map_or(CollectionReply::Null, |rank| CollectionReply::count(set.len() - 1 - rank)))
 }
 
-/// How a range is specified.
+/// Whether a sorted set range is given by rank, by score or lexicographically.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RangeBy {
     Rank,
@@ -462,7 +462,7 @@ fn zscan(set: &SortedSet, arguments: &[Bytes], budget: &mut ReplyBudget) -> Comm
             for (_, member) in set.iter() {
                 members.extend(render(member)?);
             }
-            // Still validate the arguments.
+            // Validate the cursor and count, although a small set is returned in one page.
             hash::scan(&Dict::default(), arguments, |_| Ok(Vec::new()))?;
             Ok(CollectionReply::list([CollectionReply::Bytes("0".into()), CollectionReply::List(members)]))
         }

@@ -22,7 +22,7 @@ pub struct SortedSet {
     pub(super) scores: Option<Dict>,
 }
 
-/// A member and its score.
+/// A score and the sorted set member that has it.
 pub type Scored<'a> = (f64, &'a [u8]);
 
 impl SortedSet {
@@ -171,6 +171,7 @@ fn decode_item(item: &[u8]) -> Scored<'_> {
     item.split_first_chunk().map_or((0.0, &[]), |(score, member)| (decode_score(*score), member))
 }
 
+/// Encodes a score so that byte order equals numeric order. Negative zero becomes zero.
 fn encode_score(score: f64) -> [u8; SCORE_BYTES] {
     let bits = (score + 0.0).to_bits();
     let ordered = if bits >> 63 == 0 { bits | 1 << 63 } else { !bits };

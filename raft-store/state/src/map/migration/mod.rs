@@ -39,10 +39,10 @@ const ENTRY_EXTRA_BYTES: usize = 48;
 /// A key that is copied to another group, or to and from a backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CopiedKey {
-    /// The key.
+    /// The key that is copied.
     pub key: Key,
-    /// Its entry, or `None` if it was removed since it was copied. Times are in the destination's group time,
-    /// or in Unix milliseconds in a backup.
+    /// The key's entry, or `None` if the key was removed since it was copied. Times are in the destination's
+    /// group time, or in Unix milliseconds in a backup.
     pub entry: Option<Entry>,
     /// Whether the entry is probably a client's distributed lock.
     pub is_lock: bool,
@@ -184,7 +184,7 @@ impl IncomingMigration {
         Ok(keyspace.set_owned(all))
     }
 
-    /// Drops the keys staged for this transaction, or for any if `id` is `None`.
+    /// Drops the keys staged for migration `id`, or for any migration if `id` is `None`.
     pub(super) fn drop_staged(&mut self, id: Option<TxnId>, keyspace: &mut Keyspace) {
         if let Some(incoming) = self.0.take_if(|incoming| id.is_none_or(|id| incoming.id == id)) {
             keyspace.discard(&incoming.slots);

@@ -111,7 +111,7 @@ impl DirtyKeys {
     }
 }
 
-/// Stops serving those of the slots that have no locked key, until the migration is decided. Returns the
+/// Stops serving the given slots, except those with a locked key, until the migration is decided. Returns the
 /// new epoch.
 pub(crate) fn release_slots(
     id: TxnId,

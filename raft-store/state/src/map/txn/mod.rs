@@ -33,7 +33,7 @@ use quorate_base::limits::{
 use quorate_base::slot::Slot;
 use quorate_base::{GroupId, mutant};
 
-use super::hash::KeyHash;
+use super::key_hash::KeyHash;
 use super::{
     Entry, EventClass, InvalidationTable, KeyEvents, KeyLocation, KeyRef, KeyView, Keyspace, SlotSet,
     revoke_fill_lease,
@@ -207,9 +207,10 @@ impl GroupTxns {
 /// and decisions.
 #[derive(Debug, Clone, Default)]
 pub struct Transactions {
-    /// Shared with frozen copies. It is `None` when empty, so that the usual key command checks only one pointer.
+    /// The transaction state, shared with frozen copies. It is `None` when empty, so that the usual key
+    /// command checks only one pointer.
     shared: Option<Arc<GroupTxns>>,
-    /// See [`Self::last_commit`]. Snapshots do not store it.
+    /// The version that [`Self::last_commit`] returns. Snapshots do not store it.
     last_commit: u64,
 }
 
@@ -290,7 +291,7 @@ impl Transactions {
         Ok(())
     }
 
-    /// If the transaction is a migration, returns the slots that it released.
+    /// Commits or rolls back a prepared transaction. For a migration, returns the released slots.
     pub(super) fn finish(
         &mut self,
         id: TxnId,

@@ -14,7 +14,7 @@ use crate::map::{
 };
 
 impl TtlMap {
-    /// Copies the keys' transaction locks too, so locked keys still do not expire.
+    /// Copies these keys to a scratch map with their transaction locks, so locked keys do not expire.
     pub(crate) fn scratch_copy(&self, keys: &BTreeSet<&Key>) -> Self {
         let mut copy = Self::from_frozen(FrozenMap {
             header: self.keyspace.header().clone(),
@@ -38,7 +38,7 @@ impl TtlMap {
     }
 }
 
-/// Adds an entry that was read, maybe from another map.
+/// Adds a previously read entry, possibly from another map, to a scratch keyspace.
 fn add_read(keyspace: &mut Keyspace, key: &Key, entry: &Entry) {
     keyspace.raise_version(entry.version);
     keyspace.put_entry(KeyLocation::of(key), entry.clone(), false, false);
@@ -49,11 +49,11 @@ fn add_read(keyspace: &mut Keyspace, key: &Key, entry: &Entry) {
 #[derive(Debug)]
 pub struct DryRun {
     map: TtlMap,
-    /// The keys that were added, each with its entry as it was then.
+    /// The keys added to the dry run, each with its entry before any command ran.
     read: BTreeMap<Key, Option<Entry>>,
     /// The commands that succeeded, in order.
     executed: Vec<Command>,
-    /// The bytes that the commands on each key have charged to their budgets.
+    /// The bytes that the commands on each key have charged to their reply budgets.
     charged: BTreeMap<Key, usize>,
 }
 
@@ -70,7 +70,7 @@ impl DryRun {
         }
     }
 
-    /// Returns the time, ms.
+    /// Returns the dry run's frozen time, in ms.
     pub fn time_ms(&self) -> u64 {
         self.map.time_ms()
     }
@@ -80,7 +80,7 @@ impl DryRun {
         self.map.bytes()
     }
 
-    /// Returns whether a key was added.
+    /// Returns whether a key was added to the dry run.
     pub fn has(&self, key: &Key) -> bool {
         self.read.contains_key(key)
     }
@@ -109,7 +109,7 @@ impl DryRun {
         }
         if !matches!(reply, Reply::Rejected(_)) {
             match command {
-                // It is logged as two commands, each about one key.
+                // An element move is recorded as a pop and a push, so that each command has one key.
                 Command::MoveElement(moved) => {
                     self.executed.push(moved.pop_command());
                     self.executed.extend(moved.push_command(&reply).map(|(_, push)| push));
@@ -212,7 +212,8 @@ impl DryRun {
         commands
     }
 
-    /// Returns the command that writes a key as a lock, if it became one here. Only a write with `Condition::Absent` marks a lock.
+    /// Returns the command that writes a key as a distributed lock, if the dry run made it one. Only a write
+    /// with `Condition::Absent` marks a lock.
     fn lock(&self, key: &Key) -> Option<Command> {
         let at = KeyLocation::of(key);
         if !self.map.keyspace.is_lock(at) {

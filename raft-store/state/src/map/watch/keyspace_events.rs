@@ -11,7 +11,7 @@ use crate::map::{KeyLocation, KeyRef, KeyView};
 /// A keyspace event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyEvent {
-    /// The key.
+    /// The key that the keyspace event is about.
     pub key: Key,
     /// The class of the event.
     pub class: EventClass,

@@ -58,7 +58,7 @@ fn errors_name_their_source() {
     );
     assert!(message("groups =", &[], &[]).contains("is not TOML"));
     assert!(message("", &[("QUORATE_HTTP", "here")], &[]).starts_with("QUORATE_HTTP: `here`"));
-    assert!(message("", &[], &[("log-segment", "big")]).starts_with("--log-segment: `big`"));
+    assert!(message("", &[], &[("log-segment", "big")]).starts_with("--log-segment: invalid size \"big\""));
     let missing = load(Some(Path::new("/nowhere/q.toml")), source(&[]), source(&[])).unwrap_err();
     assert!(missing.to_string().starts_with("cannot read the configuration file /nowhere/q.toml"));
 }

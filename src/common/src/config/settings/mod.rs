@@ -3,19 +3,19 @@
 //! The flag (`--data-dir`), the key in the file (`data-dir`) and the environment variable
 //! (`QUORATE_DATA_DIR`) are all derived from the same name, so they always match.
 
+mod parsers;
 mod process;
-mod read;
 mod security;
 
-pub use process::{LogFormat, Settings};
-use read::{
+use parsers::{
     address, address_or_none, assign, host_port, list, narrow_size, number, text, whole_seconds, yes_no,
 };
+pub use process::{LogFormat, Settings};
 
 use super::consistency::ParseConsistencyError;
 use super::units::{duration_ms, size};
 
-/// One setting.
+/// The definition of one `serve` setting.
 #[derive(Debug, Clone, Copy)]
 pub struct Setting {
     /// The name, in kebab case.
@@ -30,7 +30,7 @@ pub struct Setting {
 }
 
 impl Setting {
-    /// The environment variable of the same name.
+    /// Returns the name of the setting's environment variable.
     pub fn env(&self) -> String {
         format!("QUORATE_{}", self.name.replace('-', "_").to_ascii_uppercase())
     }

@@ -1,7 +1,7 @@
 //! The parsed settings of the node and of its process.
 
 use super::Setting;
-use super::read::{assign, drain_timeout, http_url, log_format, number, text, yes_no};
+use super::parsers::{assign, drain_timeout, http_url, log_format, number, text, yes_no};
 use crate::config::Config;
 use crate::config::units::duration_ms;
 

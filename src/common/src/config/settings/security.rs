@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::Setting;
-use super::read::{assign, host_names, text, yes_no};
+use super::parsers::{assign, host_names, text, yes_no};
 
 const fn file(
     name: &'static str,

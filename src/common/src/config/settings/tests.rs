@@ -1,6 +1,6 @@
 //! Tests of the setting definitions and their parsers.
 
-use super::read::{drain_timeout, http_url};
+use super::parsers::{drain_timeout, http_url};
 use super::*;
 use crate::config::Config;
 
@@ -36,9 +36,9 @@ fn lists_and_addresses() {
 
 #[test]
 fn allowed_hosts_reject_ports() {
-    assert_eq!(read::host_names("Cache.Example, *.a_b-c,*,").unwrap(), ["cache.example", "*.a_b-c", "*"]);
+    assert_eq!(parsers::host_names("Cache.Example, *.a_b-c,*,").unwrap(), ["cache.example", "*.a_b-c", "*"]);
     for bad in ["cache:7070", "http://cache", "*cache", "a*.b", "caché"] {
-        assert!(read::host_names(bad).is_err(), "{bad}");
+        assert!(parsers::host_names(bad).is_err(), "{bad}");
     }
 }
 

@@ -14,7 +14,7 @@ use crate::openapi::problems::{BODY_ERRORS, COMMON_ERRORS};
 
 const TAG: &str = "backup";
 
-/// Describes these paths.
+/// Adds the backup and import endpoints to the OpenAPI document.
 pub(super) fn add(document: &mut Document) {
     let (head, imported) = (document.schema::<BackupHead>(), document.schema::<ImportedView>());
     let backup = base_operation("backUp", "Stream a point-in-time backup of all keys")

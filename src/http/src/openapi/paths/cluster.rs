@@ -16,7 +16,7 @@ use crate::openapi::problems::{ADMIN_ERRORS, BODY_ERRORS};
 
 const TAG: &str = "cluster";
 
-/// Describes these paths.
+/// Adds the cluster, membership and `/v1/operations` endpoints to the OpenAPI document.
 pub(super) fn add(document: &mut Document) {
     let cluster = document.schema::<ClusterView>();
     let show = admin(TAG, "showCluster", "Show the cluster").json_response(200, "The cluster", &[], cluster);

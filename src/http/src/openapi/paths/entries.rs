@@ -29,7 +29,7 @@ const FOUND: &[&HeaderSpec] = &[&GROUP, &TIME, &CONSISTENT, &STALENESS, &ETAG, &
 const FOUND_RAW: &[&HeaderSpec] =
     &[&GROUP, &TIME, &CONSISTENT, &STALENESS, &ETAG, &CACHE_STATUS, &FILL, &CACHED, &AGE, &NOSNIFF, &TYPE];
 
-/// Describes these paths.
+/// Adds the single-key `/v1/kv` and `/v1/raw` endpoints to the OpenAPI document.
 pub(super) fn add(document: &mut Document) {
     let get = read("getEntry", "Read an entry").json_response(200, "The entry", FOUND, reference("Entry"));
     document.add("head", KV, get.clone().head("headEntry", "Read an entry's headers"));
@@ -95,7 +95,7 @@ fn set_example() -> Value {
     json!({ "value": { "name": "Ann" }, "ttl_ms": 30_000, "tags": ["team:7"] })
 }
 
-/// Links a set to its follow-up operations: reading, modifying and deleting the same key.
+/// Adds OpenAPI links from a `set` operation to reading, modifying and deleting the same key.
 fn linked(set: OperationSpec) -> OperationSpec {
     let same = json!({ "ns": "$request.path.ns", "key": "$request.path.key" });
     let link = |set: OperationSpec, to| set.link(201, to, same.clone()).link(200, to, same.clone());

@@ -17,7 +17,7 @@ use crate::openapi::problems::BODY_ERRORS;
 
 const TAG: &str = "groups";
 
-/// Describes these paths.
+/// Adds the group and slot endpoints to the OpenAPI document.
 pub(super) fn add(document: &mut Document) {
     let (all, view) = (document.schema::<Groups>(), document.schema::<GroupView>());
     let list = admin(TAG, "listGroups", "List the groups").json_response(200, "The groups", &[], all);

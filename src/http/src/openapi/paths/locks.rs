@@ -13,7 +13,7 @@ use crate::openapi::problems::{BODY_ERRORS, COMMON_ERRORS};
 
 const LOCK: &str = "/v1/locks/{ns}/{name}";
 
-/// Describes this path.
+/// Adds the lock endpoints to the OpenAPI document.
 pub(super) fn add(document: &mut Document) {
     let (taken, view) = (document.schema::<LockBody>(), document.schema::<LockView>());
     let get = lock("getLock", "Show a lock and its owner")

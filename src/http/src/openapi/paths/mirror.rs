@@ -14,7 +14,7 @@ use crate::openapi::schemas::reference;
 
 const TAG: &str = "mirror";
 
-/// Describes these paths.
+/// Adds the `/v1/mirror` endpoints to the OpenAPI document.
 pub(super) fn add(document: &mut Document) {
     let (cluster, merged) = (document.schema::<MirrorView>(), document.schema::<MergedView>());
     let show =

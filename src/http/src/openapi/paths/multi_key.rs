@@ -18,7 +18,7 @@ use crate::openapi::schemas::reference;
 
 const TAG: &str = "entries";
 
-/// Describes these paths.
+/// Adds the multi-key endpoints to the OpenAPI document.
 pub(super) fn add(document: &mut Document) {
     document.add("get", "/v1/kv/{ns}", scan());
     document.add("get", "/v1/watch/{ns}", watch());

@@ -12,7 +12,7 @@ use crate::openapi::problems::BODY_ERRORS;
 
 const TAG: &str = "namespaces";
 
-/// Describes these paths.
+/// Adds the `/v1/namespaces` endpoints to the OpenAPI document.
 pub(super) fn add(document: &mut Document) {
     let (all, one) = (document.schema::<Namespaces>(), document.schema::<NamespaceView>());
     let list = admin(TAG, "listNamespaces", "List the namespaces with their settings and usage")

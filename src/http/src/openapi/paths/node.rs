@@ -13,7 +13,7 @@ use crate::openapi::problems::BODY_ERRORS;
 
 const TAG: &str = "node";
 
-/// Describes these paths.
+/// Adds the health, metrics, log and `/v1/openapi.json` endpoints to the OpenAPI document.
 pub(super) fn add(document: &mut Document) {
     let live = OperationSpec::new(TAG, "live", "Liveness probe; needs no quorum").response(
         200,

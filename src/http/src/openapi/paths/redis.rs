@@ -9,7 +9,7 @@ use crate::openapi::problems::{BODY_ERRORS, COMMON_ERRORS};
 
 const TAG: &str = "redis";
 
-/// Describes these paths.
+/// Adds the Redis command endpoints to the OpenAPI document.
 pub(super) fn add(document: &mut Document) {
     let command =
         json!({ "type": "array", "minItems": 1, "items": { "type": ["string", "number", "boolean"] } });

@@ -11,7 +11,7 @@ use crate::openapi::problems::BODY_ERRORS;
 
 const TAG: &str = "tokens";
 
-/// Describes these paths.
+/// Adds the `/v1/tokens` endpoints to the OpenAPI document.
 pub(super) fn add(document: &mut Document) {
     let (all, one) = (document.schema::<Tokens>(), document.schema::<TokenView>());
     let list = admin(TAG, "listTokens", "List the tokens, without their secrets").json_response(

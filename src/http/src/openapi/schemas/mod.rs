@@ -12,7 +12,7 @@ use crate::limits::BATCH_OPERATIONS_MAX;
 /// Matches canonical, padded base64.
 const BASE64: &str = "^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/][AQgw]==|[A-Za-z0-9+/]{2}[AEIMQUYcgkosw048]=)?$";
 
-/// Exactly one of two fields.
+/// A pair of field names, of which a JSON object must have exactly one.
 type Either = [&'static str; 2];
 const ONE_KEY: Either = ["key", "key_b64"];
 const ONE_VALUE: Either = ["value", "value_b64"];
@@ -28,7 +28,7 @@ pub(super) fn hand_written() -> impl Iterator<Item = (&'static str, Value)> {
     responses::all().into_iter().chain(requests::all())
 }
 
-/// An object with these fields, and exactly one of each pair.
+/// Returns the schema of an object with `properties` and exactly one field of each of `pairs`.
 fn object(required: &[&str], properties: Value, pairs: &[Either]) -> Value {
     let one = |[a, b]: &Either| json!({ "oneOf": [{ "required": [a] }, { "required": [b] }] });
     let mut object = json!({ "type": "object", "properties": properties });

@@ -7,7 +7,7 @@ use super::{
     namespace, reference, ttl,
 };
 
-/// The schemas, by their names.
+/// Returns the JSON schemas of request bodies, with their names.
 pub(super) fn all() -> [(&'static str, Value); 7] {
     [
         (
@@ -36,7 +36,7 @@ fn mirrored_key() -> Value {
     closed(&["key_b64"], own, &[])
 }
 
-/// One `op` with the fields it takes.
+/// The schema of one write operation: its `op` name and the fields it accepts.
 struct Edit {
     op: &'static str,
     required: &'static [&'static str],
@@ -49,13 +49,13 @@ impl Edit {
         Self { op, required: &[], own, pairs: &[] }
     }
 
-    /// The schema as the body of a single-key request.
+    /// Returns this operation's schema as the body of a single-key request.
     fn as_body(&self) -> Value {
         let op = json!({ "op": { "const": self.op } });
         closed(&[&["op"][..], self.required].concat(), fields(&[op, self.own.clone()]), self.pairs)
     }
 
-    /// The schema as an operation of a batch or transaction, which includes its key.
+    /// Returns this operation's schema for a batch or transaction, where it includes its key.
     fn as_batch_operation(&self) -> Value {
         let op = json!({ "op": { "const": self.op } });
         let all = fields(&[op, namespace(), name(), self.own.clone()]);

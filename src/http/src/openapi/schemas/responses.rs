@@ -6,7 +6,7 @@ use super::{
     ONE_KEY, ONE_VALUE, array, content, count, fields, name, namespace, object, reference, remaining_ttl,
 };
 
-/// The schemas, by their names.
+/// Returns the JSON schemas of response bodies, with their names.
 pub(super) fn all() -> [(&'static str, Value); 7] {
     [
         ("Entry", entry()),

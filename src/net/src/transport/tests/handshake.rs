@@ -41,7 +41,7 @@ async fn another_cluster_is_refused_by_the_caller() {
 async fn a_node_with_another_id_is_refused() {
     let (one, two) = pair(echo()).await;
     introduce(&one, 3, &two);
-    refused(call(&one, 3, "x").await, "this is node 2, not node 3");
+    refused(call(&one, 3, "x").await, "the address belongs to node 2, not node 3");
 }
 
 #[tokio::test]

@@ -80,14 +80,14 @@ impl DirWriter {
     }
 
     pub(super) async fn write(&mut self, chunk: Bytes) -> io::Result<()> {
-        let mut file = self.file.take().ok_or_else(|| io::Error::other("an earlier write failed"))?;
+        let mut file = self.file.take().ok_or_else(|| io::Error::other("an earlier backup write failed"))?;
         self.file = Some(run(move || file.write_all(&chunk).map(|()| file)).await?);
         Ok(())
     }
 
     /// Syncs the file, renames it to its final name, and syncs the directory.
     pub(super) async fn finish(mut self) -> io::Result<()> {
-        let file = self.file.take().ok_or_else(|| io::Error::other("an earlier write failed"))?;
+        let file = self.file.take().ok_or_else(|| io::Error::other("an earlier backup write failed"))?;
         let unfinished = self.path.clone();
         run(move || {
             file.sync_all()?;
@@ -102,7 +102,7 @@ impl DirWriter {
 
 impl Drop for DirWriter {
     fn drop(&mut self) {
-        // After `finish` there is no such file.
+        // Delete the temporary file. If `finish` has renamed it, this does nothing.
         let path = std::mem::take(&mut self.path);
         blocking::spawn(move || drop(fs::remove_file(path)));
     }

@@ -24,7 +24,7 @@ pub struct BackupKeys {
     newer: OpenBackup,
     /// The full backup that this one is based on, and the keys that are unchanged since then.
     base: Option<(OpenBackup, Unchanged)>,
-    /// `newer` has been read completely up to this slot, exclusive.
+    /// The first slot for which the `newer` backup has not been read completely.
     through: Slot,
     found: VecDeque<BackupKey>,
     count: u64,

@@ -32,7 +32,8 @@ impl From<object_store::Error> for BackupStorageError {
 }
 
 impl Bucket {
-    /// Takes `s3://BUCKET/PATH`. Region, credentials and endpoint come from the AWS environment.
+    /// Opens the bucket at `s3://BUCKET/PATH`. Region, credentials and endpoint come from the AWS
+    /// environment.
     pub(super) fn new(address: &str) -> BackupResult<Self> {
         let store = AmazonS3Builder::from_env().with_url(address).build()?;
         let path = address.trim_start_matches("s3://").split_once('/').map_or("", |(_, path)| path);

@@ -19,7 +19,7 @@ const BUCKET: &str = "s3://";
 pub enum BackupStorage {
     /// A local directory.
     Dir(PathBuf),
-    /// A bucket.
+    /// An S3 or S3-compatible bucket.
     #[cfg(feature = "s3")]
     Bucket(Bucket),
 }
@@ -27,9 +27,9 @@ pub enum BackupStorage {
 /// A backup that was found in storage.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredBackup {
-    /// The file name.
+    /// The backup's file name.
     pub name: String,
-    /// The size in bytes.
+    /// The backup's size in bytes.
     pub bytes: u64,
     /// The backup's header.
     pub head: BackupHead,
@@ -68,7 +68,7 @@ impl BackupStorage {
         return Bucket::new(address).map(Self::Bucket);
         #[cfg(not(feature = "s3"))]
         Err(BackupStorageError::Storage(
-            "for s3://BUCKET/PATH, build with: cargo build --release --features s3".into(),
+            "this binary has no S3 support; for s3://BUCKET/PATH, build with: cargo build --release --features s3".into(),
         ))
     }
 
@@ -115,7 +115,7 @@ impl BackupStorage {
     /// Deletes a backup.
     ///
     /// # Errors
-    /// If there is none of that name, or if it cannot be deleted.
+    /// If no backup has that name, or if the backup cannot be deleted.
     pub async fn remove(&self, name: &str) -> BackupResult<()> {
         match self {
             Self::Dir(path) => Ok(local::remove(path, name).await?),

@@ -13,9 +13,9 @@ use super::{BackupEnd, BackupHead, BackupResult, BackupStorage, BackupStorageErr
 /// A backup that was written.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SavedBackup {
-    /// The file name.
+    /// The backup's file name.
     pub name: String,
-    /// The size in bytes.
+    /// The backup's size in bytes.
     pub bytes: u64,
     /// The total number of keys, including the unchanged ones in the base backup.
     pub keys: u64,

@@ -4,13 +4,13 @@
 //! log, so most are only described here. Commands on several collections are composed of them.
 
 mod blocking;
+mod command_table;
 mod geo;
 mod move_element;
 mod scan;
 mod set_ops;
 mod sort;
 mod streams;
-mod table;
 mod zset_ops;
 
 pub use blocking::{block_timeout, script_rejection};
@@ -32,20 +32,20 @@ use crate::protocol::Value;
 
 pub(super) const FAMILIES: &[&[DataCommand]] = &[
     blocking::COMMANDS,
-    table::HASH,
-    table::LIST,
+    command_table::HASH,
+    command_table::LIST,
     move_element::COMMANDS,
     geo::COMMANDS,
     scan::COMMANDS,
-    table::SET,
+    command_table::SET,
     sort::COMMANDS,
-    table::SORTED_SET,
+    command_table::SORTED_SET,
     zset_ops::COMMANDS,
     streams::COMMANDS,
     set_ops::COMMANDS,
 ];
 
-/// Looks up an internal step, which clients cannot call directly.
+/// Looks up an internal command that only multi-step commands may call, not clients.
 pub(super) fn find_step(name: &str) -> Option<&'static DataCommand> {
     streams::STEPS.iter().chain(geo::STEPS).find(|step| step.spec.name == name)
 }

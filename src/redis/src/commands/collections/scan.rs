@@ -26,7 +26,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         .planned_by(|context, args| scan("zscan", 2, context, args)),
 ];
 
-/// Each element occupies `step` values of the reply; the pattern is matched against the first.
+/// Plans a collection scan. Each element is `step` reply values; `MATCH` tests the first of them.
 fn scan(name: &str, step: usize, context: &Context, args: &[Bytes]) -> PlanResult {
     let ([name_of_key, cursor], options) = at_least(args)?;
     let cursor = parse_cursor(cursor)?;

@@ -40,7 +40,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         .planned_by(|_, args| plan_store("sdiff", args)),
 ];
 
-/// How sets are combined.
+/// A set operation: union, intersection or difference.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SetOperation {
     Intersection,

@@ -129,7 +129,7 @@ fn load_elements(call: &mut StepCall<'_>, key: Bytes, options: &SortOptions) -> 
         _ => return Err(wrong_type()),
     });
     if kind == Value::Simple("set") {
-        // A set has no order. Redis uses this one when it stores the result or runs a script.
+        // A set has no order. Redis sorts it lexicographically for `STORE` and in scripts.
         elements.sort_unstable();
     }
     if options.keeps_order && options.is_descending {
@@ -138,7 +138,7 @@ fn load_elements(call: &mut StepCall<'_>, key: Bytes, options: &SortOptions) -> 
     Ok(elements)
 }
 
-/// Like Redis's `strtod`: skips leading blanks, stops at a NUL byte and reads nothing as 0.
+/// Parses a `SORT` weight like `strtod`: skips leading blanks, stops at NUL, reads "" as 0.
 fn parse_weight(text: &[u8]) -> Option<f64> {
     match text.split(|byte| *byte == 0).next().unwrap_or_default() {
         b"" => Some(0.0),

@@ -167,7 +167,7 @@ fn subcommand(
     }))
 }
 
-/// Plans a command whose arguments begin with a key and a group.
+/// Plans a command whose arguments begin with a stream key and a consumer group.
 fn on_group(name: &str, context: &Context, args: &[Bytes]) -> PlanResult {
     let [key, group] = at_least(args)?.0.clone();
     Ok(with_group_error(plan(name, context, args)?, move || no_key_or_group(&key, &group)))
@@ -205,7 +205,7 @@ fn group_error(reply: Value, message: impl FnOnce() -> String) -> Value {
 /// The arguments of `XREAD` and `XREADGROUP`.
 #[derive(Debug, Default)]
 struct StreamArguments {
-    /// The group and the consumer.
+    /// The consumer group and consumer names of `XREADGROUP`.
     group: Option<[Bytes; 2]>,
     count: i64,
     /// Whether parsing reached a `BLOCK` option, valid or not.
@@ -327,7 +327,7 @@ fn plan_xread(args: &[Bytes], is_xreadgroup: bool) -> PlanResult {
 /// Executes `XREAD` for one stream. Returns null if it has no entries after `id`.
 fn read_stream(call: &mut StepCall<'_>, key: Bytes, id: Bytes, count: Bytes) -> Result<Value, Value> {
     if id == "$" || id == ">" {
-        // Only checks the type: no entry is added while the command executes.
+        // `XLEN` only checks the key's type: no entry is added while `XREAD` executes.
         call("xlen", vec![key])?;
         if id == ">" {
             return Err(Value::err(

@@ -60,7 +60,7 @@ enum Aggregate {
 impl Aggregate {
     fn apply(self, one: f64, other: f64) -> f64 {
         match self {
-            // Opposite infinities cancel each other.
+            // As in Redis, the sum of `+inf` and `-inf` is 0.
             Self::Sum if (one + other).is_nan() => 0.0,
             Self::Sum => one + other,
             Self::Min => one.min(other),
@@ -69,7 +69,7 @@ impl Aggregate {
     }
 }
 
-/// The options that follow the keys.
+/// The options after the keys of `ZUNION`, `ZINTER`, `ZDIFF` and their variants.
 #[derive(Debug, Default)]
 struct CombineOptions {
     weights: Vec<f64>,

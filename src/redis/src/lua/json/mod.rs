@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use mlua::{Function, IntoLuaMulti, Lua, LuaString, Table, Value};
 
 use self::decode::decode;
-use super::library::{LuaCall, LuaOutput, function, type_name};
+use super::library_helpers::{LuaCall, LuaOutput, function, type_name};
 
 /// The hard limit on nesting depth, regardless of a script's settings. In Redis, Lua's stack overflows at
 /// 4,000.
@@ -26,13 +26,13 @@ pub(super) struct JsonSettings {
     sparse_safe: i32,
     encode_depth: i32,
     decode_depth: i32,
-    /// The significant digits of a number.
+    /// The number of significant digits with which `cjson.encode` writes numbers.
     precision: i32,
     /// How `nan` and `inf` are encoded: 0 fails, 1 writes them as they are, 2 writes `null`.
     encode_invalid: usize,
-    /// Whether `nan`, `inf`, `0x10`, `+1` and `01` are numbers.
+    /// Whether `cjson.decode` accepts `nan`, `inf`, `0x10`, `+1` and `01` as numbers.
     decode_invalid: usize,
-    /// Has no effect here.
+    /// The `encode_keep_buffer` setting of `cjson`, which has no effect in Quorate.
     keep_buffer: usize,
 }
 
@@ -164,7 +164,7 @@ fn encode(call: &LuaCall) -> mlua::Result<LuaString> {
 
 struct Encoder<'a> {
     call: &'a LuaCall<'a>,
-    /// Lua's `next`. An iterator of Rust would borrow its table, which `open` has to own.
+    /// Lua's `next` function. A Rust iterator would borrow its table, which `open` must own.
     next: &'a Function,
     settings: JsonSettings,
     output: LuaOutput<'a>,
@@ -180,7 +180,7 @@ enum OpenTable {
 }
 
 impl Encoder<'_> {
-    /// Writes a value. A table is only opened.
+    /// Writes a value as JSON. For a table, writes only the opening; its items follow later.
     fn value(&mut self, value: &Value) -> mlua::Result<()> {
         match value {
             Value::Nil => self.output.add(b"null"),
@@ -215,7 +215,7 @@ impl Encoder<'_> {
         }
     }
 
-    /// Returns the length of a table that is an array. For others it is not positive.
+    /// Returns the length of a Lua table that is an array, or at most 0 for any other table.
     fn array_length(&mut self, table: &Table) -> mlua::Result<i32> {
         let (mut length, mut items) = (0, 0_i32);
         for pair in table.pairs::<Value, Value>() {

@@ -29,8 +29,8 @@ pub(super) fn find(buffer: &[u8], limits: &Limits) -> Option<CompleteCommand> {
 }
 
 impl CompleteCommand {
-    /// Takes the command into `arguments`, which is empty. The arguments share the buffer, so code that keeps
-    /// one for longer than its batch of commands must copy it.
+    /// Moves the command from `buffer` into the empty frame `arguments`. The arguments share the buffer, so
+    /// code that keeps one for longer than its batch of commands must copy it.
     pub(super) fn take(self, buffer: &mut BytesMut, mut arguments: Frame) -> Frame {
         let command = buffer.split_to(self.end).freeze();
         arguments.reserve_exact(self.count);

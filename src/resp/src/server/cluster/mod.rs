@@ -1,6 +1,6 @@
 //! `CLUSTER`: describes nodes and slots to clients of Redis Cluster.
 
-mod report;
+mod topology;
 
 use bytes::Bytes;
 use quorate_base::limits::SCAN_KEYS_MAX;
@@ -11,8 +11,8 @@ use quorate_node::{Scan, Scope};
 use quorate_redis::commands::args::syntax_error;
 use quorate_redis::commands::keyspace::matching;
 use quorate_redis::protocol::Value;
-use report::ClusterReport;
 use tokio::time::Instant;
+use topology::ClusterReport;
 
 use super::{Call, help, number, subcommand_error};
 use crate::session::ListenerKind;

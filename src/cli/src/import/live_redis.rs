@@ -17,7 +17,7 @@ use super::Importer;
 use super::cutover::CutOverReport;
 use super::imported_keys::{ImportLedger, KeyId, key_id};
 use super::psync::{PendingChanges, ReplicationPosition, ReplicationStream};
-use super::redis::{RedisAddress, RedisSession};
+use super::redis_client::{RedisAddress, RedisSession};
 use super::redis_reader::LiveSource;
 use super::sender::SentCounts;
 use super::source::{DatabaseMapping, KeySource};
@@ -84,7 +84,7 @@ impl RunningImport<'_, '_> {
         }
         let result = self.replicate(&feed).await;
         if result.is_err() && feed.needs_full_copy() {
-            // Resuming would stop at the same command again.
+            // Resuming would fail at the same replicated command, so force a full copy next time.
             self.save_offset(None).await?;
         }
         result
@@ -111,8 +111,9 @@ impl RunningImport<'_, '_> {
         let namespaces = self.importer.target.namespaces().await?;
         for namespace in self.imported_namespaces() {
             let keys = namespaces.get(&namespace).map_or(0, |view| view.keys);
-            // Keys are missing here if they were flushed or evicted, but also if they just expired. That is normal in a cache, and
-            // a cut-over finds out which it was, so --follow and --cut-over start again only if all keys are missing.
+            // Imported keys are missing from the cluster if they were flushed or evicted, but also if they
+            // just expired. That is normal in a cache, and a cut-over finds out which it was, so --follow and
+            // --cut-over start again only if all keys are missing.
             let expected = if args.follow || args.cut_over { 1 } else { self.ledger.count(&namespace) };
             if keys < expected {
                 return Ok(None);
@@ -186,8 +187,8 @@ impl RunningImport<'_, '_> {
         sender.flush().await.map(drop)
     }
 
-    /// Compares a namespace with the ids in a dump. Removes the cluster's own keys from `ids`, and deletes the imported keys that
-    /// are not in the dump. Returns the number of those.
+    /// Compares a namespace with the key ids in a dump. Removes keys that were not imported from `ids`, and
+    /// deletes the imported keys that are not in the dump. Returns the number deleted.
     async fn reconcile(&mut self, namespace: &str, ids: &mut BTreeSet<KeyId>) -> Result<u64, Failure> {
         let args = self.importer.args;
         let (mut scan, mut deleted) = (self.importer.target.scan(namespace), 0);
@@ -222,7 +223,7 @@ impl RunningImport<'_, '_> {
     }
 
     async fn delete(&mut self, namespace: &str, key: &[u8]) -> Result<(), Failure> {
-        // An invalid name was never written.
+        // A key with an invalid name was never imported, so there is nothing to delete.
         let Ok(key) = Key::new(DEFAULT_NAMESPACE, key) else { return Ok(()) };
         self.importer.sender.put_as(namespace, CopiedKey { key, entry: None, is_lock: false }, true).await
     }
@@ -312,7 +313,7 @@ impl RunningImport<'_, '_> {
         self.ledger.retain(namespace, &seen).await
     }
 
-    /// Gives distinct keys their current value at the source.
+    /// Copies the current value of each key from the source Redis. The keys must be distinct.
     async fn copy_keys(&mut self, namespace: &str, keys: &[Bytes]) -> Result<(), Failure> {
         let replaces = self.importer.args.replace;
         for keys in keys.chunks(IMPORT_FETCH_KEYS) {

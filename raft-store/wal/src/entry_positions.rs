@@ -32,7 +32,7 @@ impl EntrySlot {
     }
 }
 
-/// The bytes that are no longer live, by segment. A segment may occur several times.
+/// The bytes that are no longer live, as (segment, bytes) pairs. A segment may occur repeatedly.
 pub(crate) type Freed = Vec<(u64, u64)>;
 
 fn free(freed: &mut Freed, slot: EntrySlot) {

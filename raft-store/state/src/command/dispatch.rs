@@ -72,7 +72,7 @@ pub(super) trait CommandCodec: Sized {
     /// Appends the command's fields.
     fn put(&self, out: &mut Vec<u8>);
 
-    /// Reads what [`Self::put`] wrote.
+    /// Decodes the command's fields, as written by [`Self::put`].
     fn read(input: &mut Decoder) -> Result<Self, DecodeError>;
 }
 
@@ -178,7 +178,7 @@ impl Command {
         }
     }
 
-    /// Accepts only keyed commands, which nest no others, so bad input cannot overflow the stack.
+    /// Decodes nested commands. They cannot nest others, so bad input cannot overflow the stack.
     pub(super) fn read_nested(input: &mut Decoder) -> Result<Vec<Self>, DecodeError> {
         (0..input.count()?).map(|_| Self::read_any(input, true)).collect()
     }

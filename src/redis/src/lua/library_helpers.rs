@@ -34,7 +34,7 @@ pub(super) fn function<R: IntoLuaMulti>(
 pub(super) struct LuaCall<'a> {
     pub(super) lua: &'a Lua,
     pub(super) args: MultiValue,
-    /// The stack level whose source location errors report.
+    /// The Lua stack level whose source location appears in error messages.
     pub(super) caller_level: usize,
 }
 
@@ -48,10 +48,10 @@ impl<'a> LuaCall<'a> {
         self.args.get(at - 1).unwrap_or(&Value::Nil)
     }
 
-    /// Returns a string, or the text of a number.
+    /// Returns argument `at` as a string, converting a number to text.
     ///
     /// # Errors
-    /// Fails if the argument is neither.
+    /// Fails if the argument is neither a string nor a number.
     pub(super) fn string(&self, at: usize) -> mlua::Result<LuaString> {
         match self.value(at) {
             Value::String(text) => Ok(text.clone()),
@@ -68,7 +68,7 @@ impl<'a> LuaCall<'a> {
     /// Fails if the argument is neither a string nor a number.
     pub(super) fn bytes(&self, at: usize) -> mlua::Result<BorrowedBytes> {
         match self.value(at) {
-            // The usual case, without another reference to the string.
+            // Fast path: a string argument needs no additional Lua reference.
             Value::String(text) => Ok(text.as_bytes()),
             _ => Ok(self.string(at)?.as_bytes()),
         }
@@ -82,7 +82,7 @@ impl<'a> LuaCall<'a> {
         number(self.lua, self.value(at))?.ok_or_else(|| self.type_error(at, "number"))
     }
 
-    /// Returns a number without its fraction.
+    /// Returns argument `at` as an integer, truncating any fraction.
     ///
     /// # Errors
     /// Fails if the argument is not a number.
@@ -145,7 +145,7 @@ pub(super) fn number(lua: &Lua, value: &Value) -> mlua::Result<Option<f64>> {
         Value::Integer(number) => Ok(Some(*number as f64)),
         Value::Number(number) => Ok(Some(*number)),
         Value::String(_) => {
-            // The string may have millions of digits.
+            // Check the time limit first: parsing a string with millions of digits is slow.
             check_deadline(lua)?;
             lua.coerce_number(value.clone())
         }
@@ -179,7 +179,7 @@ pub(super) struct WorkCounter<'a> {
 }
 
 impl WorkCounter<'_> {
-    /// Counts work.
+    /// Counts `steps` of work, and periodically checks the time limit.
     ///
     /// # Errors
     /// Fails if the script has exceeded its time limit.

@@ -35,7 +35,7 @@ pub(super) fn remove_expired(
     if pending == 0 {
         return;
     }
-    // The leaf of an entry can be found without its key.
+    // Slot and hash are enough to locate an entry's page for prefetching; the key is not needed.
     let locate =
         |item: &ExpiryItem| Some(KeyLocation { slot: item.slot(), hash: item.hash(), key: KeyRef::FIRST });
     for chunk in keyspace.take_expired(expiry_budget(pending, commands)).chunks(PREFETCH_BATCH) {
@@ -73,8 +73,7 @@ fn remove_expired_item(
     }
 }
 
-/// Returns how many expired entries one applied log entry of `commands` commands removes while `pending` are
-/// expired.
+/// Returns how many of the `pending` expired keys a log entry with `commands` commands removes.
 pub(super) fn expiry_budget(pending: usize, commands: usize) -> usize {
     let share = (pending / EXPIRED_PENDING_SHARE).min(EXPIRED_PENDING_REMOVED_MAX);
     EXPIRED_REMOVED_PER_ENTRY + commands * EXPIRED_REMOVED_PER_COMMAND + share

@@ -80,7 +80,7 @@ impl Driver {
         self.shutdown(&mut writer);
     }
 
-    /// Runs one step of idle maintenance: compacts old segments, and seals the log once compaction is done.
+    /// Runs one step of idle maintenance: compacts old segments, then seals the log with an empty batch.
     pub(crate) fn idle_step(&self, writer: &mut Writer) -> Completions {
         self.complete(writer.compact(&self.0.memory));
         if writer.is_compacting() { Completions::default() } else { writer.seal(&self.0.memory) }
@@ -141,7 +141,7 @@ impl Drop for Driver {
         self.0.space.close();
         if std::thread::panicking() {
             let mut memory = self.0.memory.lock();
-            let waiting = memory.fail(&io::Error::other("the log's thread has panicked"));
+            let waiting = memory.fail(&io::Error::other("the log writer panicked"));
             let failure = memory.failure.clone();
             drop(memory);
             Completions::new(waiting, failure).complete();

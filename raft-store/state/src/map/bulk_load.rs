@@ -3,16 +3,15 @@
 
 use quorate_base::slot::Slot;
 
-use super::hash::KeyHash;
+use super::key_hash::KeyHash;
 use super::leaf::Leaf;
 use super::page::{LOADED_EXTRA_BYTES_MAX, PAGE_BYTES_MAX, PageBuilder};
 use super::record::{LargeValue, Record, RecordValue};
+use super::slot_tree::SlotTable;
 use super::slots::Slots;
-use super::table::SlotTable;
 use super::usage::{self, UsageByNamespace};
 
-/// A page is closed before it grows past this, so that the first writes to a loaded map do not have to split
-/// it.
+/// Bulk loading fills a page to at most this many bytes, so that the first writes need not split it.
 const FILL_BYTES: usize = PAGE_BYTES_MAX / 16 * if cfg!(test) { 11 } else { 13 };
 const _: () = assert!(FILL_BYTES + LOADED_EXTRA_BYTES_MAX <= PAGE_BYTES_MAX);
 

@@ -62,7 +62,8 @@ impl fmt::Debug for DiskMonitor {
 }
 
 impl DiskMonitor {
-    /// `probe` measures the free space. The reserve is proportional to the log segment size.
+    /// Creates a disk monitor. `probe` measures the free space. The reserve is proportional to the log
+    /// segment size.
     pub(crate) fn new(config: &Config, probe: Probe) -> Self {
         Self {
             dir: config.data_dir.clone(),
@@ -94,7 +95,7 @@ impl DiskMonitor {
         *state = DiskState { free_bytes, full };
     }
 
-    /// Writes would not reveal a missing data directory, because its files are still open.
+    /// Checks that the data directory exists. Writes to its open files would not reveal its loss.
     fn check_data_dir(&self) -> Result<(), String> {
         let dir = self.dir.display();
         match IdentityFile::is_gone(&self.dir) {

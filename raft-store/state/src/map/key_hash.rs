@@ -25,7 +25,7 @@ impl<'a> KeyRef<'a> {
     /// A key that comes before all other keys with the same hash.
     pub(crate) const FIRST: Self = Self { namespace: 0, user_key: &[] };
 
-    /// Checks the user's bytes, and borrows them.
+    /// Validates a key's bytes and borrows them.
     ///
     /// # Errors
     /// Fails in the same cases as [`Key::new`].
@@ -44,7 +44,7 @@ impl<'a> KeyRef<'a> {
         self.namespace
     }
 
-    /// Returns the user's bytes.
+    /// Returns the key's bytes as the client gave them, without the namespace.
     pub fn user_key(&self) -> &'a [u8] {
         self.user_key
     }

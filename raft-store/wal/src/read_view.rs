@@ -16,12 +16,12 @@ use std::ops::Range;
 
 use quorate_base::GroupId;
 
-use crate::entries::Entries;
+use crate::entry_positions::Entries;
 use crate::index::Index;
 use crate::record::{EntryId, LogEntry};
 use crate::stats::GroupStats;
 
-/// The number of stale operations allowed in the eviction queue before it is swept.
+/// The number of stale operations allowed in the cache's eviction queue before they are removed.
 const EVICTION_SLACK: usize = 64;
 /// The memory overhead of a cached entry in bytes: its queue slot, the payload's reference count, and
 /// allocator overhead.
@@ -42,7 +42,7 @@ impl Cached {
     }
 }
 
-/// An operation that has payloads in memory.
+/// An append operation whose entries have payloads in the cache.
 #[derive(Debug, Clone, Copy)]
 struct Appended {
     operation: u64,
@@ -66,7 +66,7 @@ pub(crate) struct GroupEntries {
     pub(crate) purged: Option<EntryId>,
     /// The indexes of the entries that are on disk only.
     stored: Range<u64>,
-    /// The entries that are in memory. They follow those on disk only.
+    /// The entries cached in memory. They follow the entries that are only on disk.
     cached: VecDeque<Cached>,
     bytes: u64,
     /// The last committed entry, if no batch has recorded it yet.
@@ -113,7 +113,7 @@ impl GroupEntries {
         start.max(self.stored.start)..end.min(self.stored.end)
     }
 
-    /// Returns the entries in `start..end` that are in memory. They follow those on disk only.
+    /// Returns the cached entries in `start..end`. They follow the entries that are only on disk.
     pub(crate) fn cached(&self, start: u64, end: u64) -> impl Iterator<Item = &Cached> {
         let from = self.cached_below(start);
         self.cached.range(from..self.cached_below(end).max(from))
@@ -209,7 +209,7 @@ impl View {
         Ok(())
     }
 
-    /// `entries` are the group's entries on disk.
+    /// Removes a group's entries from index `from` on. `entries` are its entries on disk.
     pub(crate) fn truncate(&mut self, group: GroupId, from: u64, entries: Option<&Entries>) {
         let view = self.groups.entry(group).or_default();
         let removed = view.cached.split_off(view.cached_below(from));
@@ -219,7 +219,8 @@ impl View {
         self.account_removed(group, removed);
     }
 
-    /// `upto` may lie after the last entry. `entries` are the group's entries on disk.
+    /// Purges a group's entries up to `upto`, which may lie after the last entry. `entries` are the group's
+    /// entries on disk.
     pub(crate) fn purge(&mut self, group: GroupId, upto: EntryId, entries: Option<&Entries>) {
         let view = self.groups.entry(group).or_default();
         if view.purged.is_some_and(|purged| purged.index >= upto.index) {

@@ -24,7 +24,7 @@ type Key = (u64, Vec<u8>);
 /// The way in which a flush fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FlushFault {
-    /// Nothing of the flush is durable.
+    /// The flush fails before any of its writes become durable.
     Before(io::ErrorKind),
     /// The whole flush is durable, but it still returns an error.
     After(io::ErrorKind),
@@ -58,7 +58,7 @@ impl MemoryDiskState {
     }
 }
 
-/// The disk below a snapshot store, which tests and simulators can control. Clones are the same disk.
+/// An in-memory disk for a snapshot store, with fault injection. Clones share the same disk.
 #[derive(Debug, Clone, Default)]
 pub struct FaultySnapshots(pub(crate) Arc<Mutex<MemoryDiskState>>);
 

@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use node::{TableNode, remaining_leaves};
 
-use super::hash::{KeyHash, KeyRef};
+use super::key_hash::{KeyHash, KeyRef};
 use super::leaf::{EntrySummary, FoundRecord, Leaf, NewEntry};
 use super::usage::UsageByNamespace;
 
@@ -142,7 +142,7 @@ impl SlotTable {
         self.root.validate()?;
         let firsts: Vec<_> = self.leaves().map(Leaf::first).collect();
         let lasts = self.leaves().map(|leaf| leaf.at(leaf.count() - 1).record.key);
-        let lasts = lasts.map(|key| (super::hash::hash_of(key), key));
+        let lasts = lasts.map(|key| (super::key_hash::hash_of(key), key));
         let ordered = lasts.zip(&firsts[1.min(firsts.len())..]).all(|(last, next)| last < *next);
         if ordered { Ok(()) } else { Err("leaves are out of order") }
     }

@@ -20,7 +20,7 @@ use crate::command_table;
 /// Sentinel for a connection that has not sent a command yet.
 const NO_COMMAND: usize = usize::MAX;
 
-/// One connection.
+/// The state of one client connection that other connections can see.
 #[derive(Debug)]
 pub(crate) struct RespClient {
     /// The connection id, unique for the lifetime of the process.

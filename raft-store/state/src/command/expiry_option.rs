@@ -5,12 +5,12 @@ use serde::{Deserialize, Serialize};
 /// The deadline of a written key. It is capped by the namespace's maximum TTL ([`crate::map::TtlPolicy`]).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum Expiry {
-    /// The namespace's default TTL, if it has one.
+    /// The key expires after the namespace's default TTL, if there is one.
     #[default]
     Default,
     /// No deadline: the key never expires.
     Never,
-    /// The group time when the command is applied, plus this many milliseconds.
+    /// The key expires this many milliseconds of group time after the command is applied.
     AfterMs(u64),
     /// Like `AfterMs`, but shortened by the namespace's TTL jitter. A conditional command gets no jitter,
     /// because its key may be a lock.

@@ -40,7 +40,7 @@ impl StatusLine {
         Self { any: ApiClient::new(endpoints, timeout, tls), each, is_live: on_terminal(), last: None }
     }
 
-    /// Queries the cluster and writes the line. Does nothing without a terminal.
+    /// Queries the cluster and redraws the status line. Does nothing without a terminal.
     pub(super) async fn refresh(&mut self) {
         if !self.is_live {
             return;
@@ -64,7 +64,7 @@ impl StatusLine {
     async fn keys(&self) -> Option<u64> {
         let response = self.any.call(CliRequest::get("/v1/cluster/groups")).await.ok()?;
         let groups: Vec<GroupView> = response.rows("groups").ok()?;
-        // The entries of the meta group are not the user's.
+        // Skip the meta group (group 0), whose entries are not user keys.
         groups.iter().filter(|group| group.summary.id != 0).map(|group| group.items).sum()
     }
 

@@ -8,11 +8,11 @@ use tokio::sync::Notify;
 use super::frame::{FrameKind, PeerFrame};
 use super::options::WRITE_BATCH_BYTES;
 
-/// The error of a full queue.
+/// The error returned when the send queue is full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Full;
 
-/// The frames in the order in which they will be written.
+/// The queue of outgoing frames, in the order in which they will be written.
 #[derive(Debug)]
 pub(super) struct SendQueue {
     frames: VecDeque<PeerFrame>,

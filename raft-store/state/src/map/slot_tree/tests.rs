@@ -6,7 +6,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_base::key::Key;
 
-use super::super::hash::hash_of;
+use super::super::key_hash::hash_of;
 use super::super::record::{RecordValue, Stamp, put_head};
 use super::super::{Record, usage};
 use super::*;

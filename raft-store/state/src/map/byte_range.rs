@@ -5,9 +5,9 @@ use std::ops::Range;
 /// An inclusive range as a client specifies it, for example in `GETRANGE`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct IndexRange {
-    /// The first position.
+    /// The index at which the range starts. A negative index counts from the end.
     pub start: i64,
-    /// The last position.
+    /// The index at which the range ends, inclusive. A negative index counts from the end.
     pub end: i64,
 }
 

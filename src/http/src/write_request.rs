@@ -67,7 +67,7 @@ pub(crate) enum WriteOperation {
     Delete,
     /// Increment the value by the first number. The second is the initial value if the key is absent.
     Incr(i64, Option<i64>),
-    /// Append to the value. The result may have at most this many bytes.
+    /// Append to the value. The number is the maximum length of the new value, in bytes.
     Append(HttpValue, usize),
     /// Set a new time to live, in ms.
     Touch(u64),
@@ -97,7 +97,7 @@ impl<'a> OperationFields<'a> {
                 self.allow_only(&["absent", "ttl_ms"])?;
                 ttl::required(self.ttl_ms).map(Some)
             }
-            Some(false) => Err(bad_request("absent must be true or omitted")),
+            Some(false) => Err(bad_request("the field absent must be true or omitted")),
         }
     }
 
@@ -116,7 +116,7 @@ impl<'a> OperationFields<'a> {
         }
     }
 
-    /// `others` lists the fields allowed in addition to those of the operation.
+    /// Parses a write operation. `others` lists the fields allowed besides the operation's own.
     pub(crate) fn write_operation(&self, others: &[&str], value_bytes_max: usize) -> Result<WriteOperation> {
         let op = self.op.as_deref().ok_or_else(|| bad_request("op is required"))?;
         let own: &[&str] = match op {

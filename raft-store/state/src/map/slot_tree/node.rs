@@ -6,7 +6,7 @@ use std::slice;
 use std::sync::Arc;
 
 use super::{CHILDREN_MAX, Child, TableBranch};
-use crate::map::hash::{KeyHash, KeyRef};
+use crate::map::key_hash::{KeyHash, KeyRef};
 use crate::map::leaf::Leaf;
 
 #[derive(Debug, Clone)]
@@ -70,7 +70,7 @@ impl TableNode {
                 let last = left.children.len() - 1;
                 let left = Arc::make_mut(left);
                 left.children.extend_from_slice(&right.children);
-                // The children at the boundary have just become neighbours.
+                // The two merged branches' boundary children are now siblings, so rebalance them.
                 left.rebalance(last);
             }
             _ => unreachable!("neighbours are equally deep"),

@@ -141,7 +141,7 @@ fn position_in(value: &[u8], bit: bool, range: &[Bytes]) -> Result<Value, Value>
     };
     Ok(match find_bit(value, unit.bits(range), bit) {
         Some(at) => Value::count(at),
-        // If the range has no end, zeros follow the value.
+        // If the range has no end, the value counts as padded with zero bits.
         None if !bit && end.is_none() => Value::count(value.len() * 8),
         None => Value::Int(-1),
     })

@@ -154,7 +154,7 @@ impl RedisConnection {
     pub(super) async fn receive(&mut self) -> io::Result<()> {
         self.buffer.reserve(READ_BYTES);
         match self.stream.read_buf(&mut self.buffer).await? {
-            0 => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the Redis ended the connection")),
+            0 => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "Redis closed the connection")),
             _ => Ok(()),
         }
     }
@@ -227,7 +227,7 @@ impl RedisSession {
         only_reply(self.pipeline(&[command(arguments)]).await?)
     }
 
-    /// If the future is dropped, so is the connection with its unread replies.
+    /// Pipelines commands. Dropping the future drops the connection with its unread replies.
     pub(super) async fn pipeline(&mut self, commands: &[Vec<Bytes>]) -> Result<Vec<RedisReply>, Failure> {
         if let Some(mut connection) = self.connection.take()
             && let Ok(replies) = connection.pipeline(commands).await

@@ -43,11 +43,11 @@ use crate::limits::{FILLING_BYTES_MIN, SNAPSHOT_CHECK_INTERVAL, SNAPSHOT_STAGGER
 /// The last snapshot of one group.
 #[derive(Debug, Clone, Copy)]
 struct LastSnapshot {
-    /// The time at which it was taken, or at which the last attempt failed.
+    /// When the snapshot was taken, or when the last attempt failed.
     at: Instant,
     failures: u32,
     took: Duration,
-    /// The smallest size of the map since then.
+    /// The smallest size of the group's map since the last snapshot, in bytes.
     map_bytes_min: u64,
 }
 
@@ -74,7 +74,8 @@ impl Snapshots {
         *taken
     }
 
-    /// `map_bytes` is the size at the start. Later writes are in the log, so they count as growth.
+    /// Records a successful snapshot. `map_bytes` is the map's size when it began; later writes are in the
+    /// log, so they count as growth.
     pub(crate) fn succeeded(&self, group: GroupId, took: Duration, map_bytes: u64) {
         if let Some(taken) = self.taken.lock().get_mut(&group) {
             *taken = LastSnapshot { at: Instant::now(), failures: 0, took, map_bytes_min: map_bytes };
@@ -132,7 +133,8 @@ impl Storage {
         self.snapshots.taken.lock().retain(|id, _| open.contains(id));
     }
 
-    /// Also stops retaining the log for a slow follower if it has grown too long.
+    /// Collects a group's inputs to the snapshot policy. Also stops retaining the log for a slow follower if
+    /// the log has grown too long.
     fn group_stats(&self, group: &Group, policy: &Policy, filling: bool) -> GroupStats {
         let spread = Duration::from_secs(self.config.snapshot_interval)
             * (group.id() % SNAPSHOT_STAGGER_STEPS)
@@ -184,7 +186,7 @@ impl Storage {
         self.snapshots.bytes.lock().get(&group).copied().unwrap_or(0)
     }
 
-    /// Runs off the async threads, because the store may wait for a write to end.
+    /// Measures the snapshot sizes off the async threads, since the store may block on a write.
     async fn measure_snapshots(&self) {
         let store = self.replicas.deps().snapshots.clone();
         let measure = move || {
@@ -221,7 +223,7 @@ impl Storage {
     }
 }
 
-/// Shrinking maps, such as a migration's source, are ignored.
+/// Returns the maps' total growth in bytes. Shrinking maps, such as a migration's source, are ignored.
 fn grown(before: &BTreeMap<GroupId, u64>, now: &BTreeMap<GroupId, u64>) -> u64 {
     now.iter().filter_map(|(group, bytes)| bytes.checked_sub(*before.get(group)?)).sum()
 }

@@ -24,7 +24,7 @@ pub(crate) fn compress(uncompressed: &[u8]) -> Bytes {
     lz4_flex::block::compress_prepend_size(uncompressed).into()
 }
 
-/// Returns the uncompressed length from the prefix, without validating the data.
+/// Returns a compressed value's original length from its prefix, without validating the data.
 pub(crate) fn uncompressed_len(compressed: &[u8]) -> Result<usize, DecodeError> {
     let len = compressed.first_chunk().map(|len| u32::from_le_bytes(*len) as usize);
     len.filter(|len| *len <= VALUE_BYTES_CEILING).ok_or(DecodeError::Invalid("compressed value"))

@@ -12,7 +12,7 @@ use crate::map::{FoundRecord, KeyLocation, RecordValue, Stamp, TtlMap};
 pub(super) struct ValueEdit {
     pub(super) bytes: Vec<u8>,
     content: Content,
-    /// The stamp of the key's entry, if the key exists.
+    /// The version and timestamps of the key's current entry, if the key exists.
     current: Option<Stamp>,
     /// The stored size of the value before the edit.
     stored_len: usize,

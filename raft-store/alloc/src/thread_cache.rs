@@ -84,7 +84,7 @@ impl FreeLists {
     fn clear(&self) {
         for class in 0..SIZE_CLASSES {
             while let Some(start) = self.take(class) {
-                // SAFETY: it is from `malloc`, and nothing else refers to it.
+                // SAFETY: the cached block is from `malloc`, and nothing else refers to it.
                 unsafe { glibc::free(start) };
             }
         }

@@ -39,7 +39,7 @@ impl PeerState {
     }
 }
 
-/// The evidence for a state.
+/// The evidence on which a peer's health state is based.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Evidence {
     /// Nothing was ever received from the node.

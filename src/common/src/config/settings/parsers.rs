@@ -80,7 +80,7 @@ pub(super) fn http_url(text: &str) -> Result<String, String> {
     }
 }
 
-/// Returns milliseconds. A bare number means seconds.
+/// Parses the shutdown timeout and returns it in ms. A bare number means seconds.
 pub(super) fn drain_timeout(text: &str) -> Result<u64, String> {
     let ms = duration_ms(text, Some(1_000))?;
     let range = DRAIN_TIMEOUT_MIN..=DRAIN_TIMEOUT_MAX;
