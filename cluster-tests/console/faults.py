@@ -46,7 +46,7 @@ def check_serving_node_dies(fixture):
     first.restart()
     page.wait("document.getElementById('banner').hidden", "the banner to disappear")
     user.click("Scan")
-    user.wait_for_text("all there are.")
+    user.wait_for_text(" in total.")
     user.navigate("overview")
     user.wait_for_text("This node is reachable again.")
     assert page.run("window.marked"), "the page was reloaded"

@@ -93,7 +93,8 @@ impl SnapshotDir {
             Box::new(Sled::open(&unfinished)?).close()?;
             self.finish(&unfinished, &path)?;
         } else if !try_lock(&File::open(&path)?)? {
-            // No other process can hold the volume's lock, so this process abandoned the database.
+            // The volume is still locked. This process has the store's lock, so the holder must be a database
+            // that it left open after a failure. Hard-link the files into a new directory and open that.
             let unfinished = self.unfinished(volume)?;
             link(&path, &unfinished)?;
             let links = self.links.lock().get(&volume).copied().unwrap_or(1) + 1;

@@ -234,7 +234,7 @@ impl SharedLog {
             memory.enqueue(LogOperation { change, done, charged, number: 0, enqueued_ns })?;
             memory.queue.len() == 1
         };
-        // The queue capacity permits are returned once the operation is complete.
+        // Forget the queue permits so that they stay taken. Completing the operation adds them back.
         permit.into_iter().for_each(SemaphorePermit::forget);
         if is_first && self.inner.has_thread {
             // Group commit: let other ready groups enqueue their appends first, so that they share the

@@ -11,7 +11,7 @@ const SLOTS = 16_384;
 const NEW_GROUPS = [1, 2, 3, 4, 6, 8, 12, 16, 32];
 
 const isReachable = (id) => state.cluster.nodes.some((node) => node.id === id && node.state !== 'down');
-const nodeOptions = (ids) => ids.map((id) => [String(id), isReachable(id) ? `node ${id}` : `node ${id} (is unreachable)`]);
+const nodeOptions = (ids) => ids.map((id) => [String(id), isReachable(id) ? `node ${id}` : `node ${id} (unreachable)`]);
 const majority = (voters) => Math.floor(voters / 2) + 1;
 
 function quorumLine(before, after) {

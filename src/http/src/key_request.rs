@@ -18,7 +18,7 @@ use crate::problem::{ApiResult, bad_request};
 use crate::query::Query;
 use crate::response::{NamespacedKey, ResponseMeta};
 use crate::write_request::WriteOperation;
-use crate::{AppState, etag, path, request_options, response};
+use crate::{AppState, etag, fill_lease, idempotency, path, response};
 
 /// The header that requests a redirect to the leader instead of forwarding.
 const ROUTE: HeaderName = HeaderName::from_static("x-quorate-route");
@@ -56,8 +56,8 @@ impl KeyRequest {
         let fence = locks::fence(&parts.headers, target.key.namespace())?;
         fence.iter().try_for_each(|fence| caller.check_key(Verb::Read, &fence.lock))?;
         let (fill, idempotency_key) = (
-            request_options::parse_fill_token(&parts.headers)?,
-            request_options::parse_idempotency_key(&parts.headers, &caller)?,
+            fill_lease::parse_fill_token(&parts.headers)?,
+            idempotency::parse_idempotency_key(&parts.headers, &caller)?,
         );
         Ok(Self { target, query, deadline, caller, fence, fill, idempotency_key })
     }
@@ -111,9 +111,10 @@ impl KeyRequest {
     /// Deletes the key and records for `ttl_ms` that it is absent at the origin (negative caching).
     pub(crate) async fn write_absent(self, app: &AppState, ttl_ms: u64, condition: Condition) -> ApiResult {
         if self.fence.is_some() || self.idempotency_key.is_some() || condition != Condition::None {
-            return Err(
-                bad_request("marking a key as absent allows no condition other than X-Quorate-Fill").into()
-            );
+            return Err(bad_request(
+                "marking a key as absent allows no precondition, lock fence or Idempotency-Key",
+            )
+            .into());
         }
         let command = Command::Delete(Delete { key: self.target.key.clone(), condition });
         self.caller.check_command(&command)?;
@@ -132,7 +133,7 @@ pub(crate) async fn read_key(app: &AppState, parts: &Parts) -> Result<ReadOutcom
     }
     let mut read =
         Read { key: request.target.key.clone(), consistency, max_staleness, part: ValuePart::Full };
-    let fill_request = request_options::parse_fill_options(&request.query)?;
+    let fill_request = fill_lease::parse_fill_options(&request.query)?;
     let mut loaded = LoadedKey::Unchanged;
     if fill_request.is_none() && app.node.has_loader(request.target.key.namespace()) {
         let mut results = app.node.load(std::slice::from_ref(&request.target.key), request.deadline).await;

@@ -17,7 +17,9 @@ mod body;
 mod collections;
 mod console;
 mod etag;
+mod fill_lease;
 mod handlers;
+mod idempotency;
 mod key_request;
 pub mod limits;
 mod listener;
@@ -26,7 +28,6 @@ mod openapi;
 mod path;
 mod problem;
 mod query;
-mod request_options;
 mod response;
 #[cfg(feature = "simulation")]
 mod simulation;

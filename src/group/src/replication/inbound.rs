@@ -18,7 +18,7 @@ use raft_store::types::{LeaderId, LogId, Payload, RaftEntry, TypeConfig};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::append_order::Pipeline;
+use super::append_pipeline::Pipeline;
 use super::wire::{self, AppendFlags};
 use crate::election::leadership::Leadership;
 use crate::election::{Election, Poll};

@@ -13,7 +13,7 @@
 //! | sends heartbeats per group | A thousand idle groups send 40,000 messages a second | Quiesce idle groups and send one keepalive per node | the group's quiescence tests |
 
 pub(crate) mod acknowledgements;
-pub(crate) mod append_order;
+pub(crate) mod append_pipeline;
 pub(crate) mod backoff;
 pub(crate) mod commit_index;
 pub(crate) mod inbound;

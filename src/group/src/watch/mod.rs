@@ -31,9 +31,9 @@ pub struct ChangePosition {
 }
 
 impl ChangePosition {
-    /// Returns the position index of the entry at `log_index`, after which the map had `version`. A log that
-    /// has lost entries reuses their indexes; positions then skip ahead with the versions, so that earlier
-    /// positions count as compacted.
+    /// Returns the `index` of the log entry at `log_index`, given the map's `version` after that entry. Log
+    /// indexes are reused after a majority loses entries, and versions then skip ahead. Adding that skip
+    /// makes watch positions from before the loss count as compacted.
     pub(crate) fn index_of(log_index: u64, version: u64) -> u64 {
         log_index + SkipVersions::before(version)
     }

@@ -25,7 +25,7 @@ use crate::query::Query;
 use crate::response::{Body, KeyResponse, NamespacedKey, ResponseMeta, json};
 use crate::value::decode_base64;
 use crate::write_request::OperationFields;
-use crate::{AppState, body, request_options, response};
+use crate::{AppState, body, idempotency, response};
 
 const NAMESPACE_DEFAULT: &str = "default";
 
@@ -80,7 +80,7 @@ pub(crate) async fn batch(State(app): State<AppState>, request: Request) -> ApiR
     let query = Query::parse(parts.uri.query(), &["timeout", "consistency", "max_staleness"])?;
     let deadline = query.deadline()?;
     query.freshness()?;
-    request_options::reject_idempotency_key(&parts.headers)?;
+    idempotency::reject_idempotency_key(&parts.headers)?;
     let caller = auth::caller(&app.node, &parts.extensions)?;
     let text = body::read_json(&parts.headers, body, app.body_bytes_max(), deadline).await?;
     let batch: BatchBody<'_> = body::object(&text)?;

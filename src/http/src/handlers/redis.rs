@@ -13,7 +13,7 @@ use crate::middleware::auth;
 use crate::problem::{ApiResult, bad_request};
 use crate::query::Query;
 use crate::response::json_with;
-use crate::{AppState, body, request_options};
+use crate::{AppState, body, idempotency};
 
 const ENCODING: &str = "upstash-encoding";
 
@@ -41,7 +41,7 @@ async fn execute(
 ) -> Result<Vec<Value>> {
     let (parts, body) = request.into_parts();
     let deadline = Query::parse(parts.uri.query(), &["timeout"])?.deadline()?;
-    request_options::reject_idempotency_key(&parts.headers)?;
+    idempotency::reject_idempotency_key(&parts.headers)?;
     let caller = auth::caller(&app.node, &parts.extensions)?;
     let text = body::read_json(&parts.headers, body, app.body_bytes_max(), deadline).await?;
     let body = serde_json::from_slice(&text).map_err(|error| bad_request(format!("bad JSON: {error}")))?;

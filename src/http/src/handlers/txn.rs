@@ -22,7 +22,7 @@ use crate::problem::{ApiError, ApiResult, bad_request};
 use crate::query::Query;
 use crate::response::{NamespacedKey, ResponseMeta, json, rejection_error};
 use crate::write_request::non_null;
-use crate::{AppState, body, request_options};
+use crate::{AppState, body, idempotency};
 
 /// The request body of an HTTP transaction.
 #[derive(Deserialize)]
@@ -76,7 +76,7 @@ pub(crate) async fn txn(State(app): State<AppState>, request: Request) -> ApiRes
     let command = Branch { compared, then: commands(&then), otherwise: commands(&otherwise) };
     let command = Command::Branch(command);
     caller.check_command(&command)?;
-    let result = match request_options::parse_idempotency_key(&parts.headers, &caller)? {
+    let result = match idempotency::parse_idempotency_key(&parts.headers, &caller)? {
         Some(name) => app.node.write_idempotent(command, &name, deadline).await?,
         None => app.node.write(command, deadline).await?,
     };

@@ -15,8 +15,8 @@ use quorate_state::map::Entry;
 use serde::{Serialize, Serializer};
 
 use crate::etag;
+use crate::fill_lease::FILL;
 use crate::problem::ApiResult;
-use crate::request_options::FILL;
 
 const GROUP: HeaderName = HeaderName::from_static("x-quorate-group");
 const CONSISTENCY: HeaderName = HeaderName::from_static("x-quorate-consistency");

@@ -104,7 +104,7 @@ pub enum RuleError {
     #[error("unknown verb `{0}`: expected read, write, publish, subscribe, admin or metrics")]
     NoVerb(String),
     /// The rule mixes key verbs with cluster verbs, or specifies keys for cluster verbs.
-    #[error("admin and metrics apply to the whole cluster: give them a rule without `on`")]
+    #[error("admin and metrics apply to the whole cluster: give them a rule with no other verb or namespace")]
     Mixed,
     /// The rule has key verbs but does not specify which keys they apply to.
     #[error("read and write need `on NAMESPACE`, such as `read,write on default prefix user:`")]

@@ -68,7 +68,7 @@ impl TransportShared {
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
         let handler = self.handler.lock().clone();
-        let handler = handler.ok_or_else(|| CallError::NotSent("this node is not accepting RPCs".into()))?;
+        let handler = handler.ok_or_else(|| CallError::NotSent("this node has no RPC handler yet".into()))?;
         let (result_tx, result) = oneshot::channel();
         let member = self.context.cluster() != 0;
         let from = CallOrigin { node: self.context.node, member, connection: 0 };

@@ -45,7 +45,8 @@ pub enum Property {
     NoMulti,
     /// The command is allowed on a RESP2 connection that has subscriptions.
     SubscriberMode,
-    /// The command changes connection state that later commands depend on.
+    /// The command changes connection state that later commands depend on. If it is rejected for a transient
+    /// reason, the connection is closed.
     Stateful,
     /// The command is exempt from the argument limit of server commands, because its cost is linear in the
     /// number of arguments.

@@ -28,7 +28,7 @@ async fn main() -> Outcome<()> {
     let address = format!("redis://127.0.0.1:{port}");
     if mode == "cluster" {
         let client = ClusterClientBuilder::new([address])
-            .backtrack_stack(RETRIES)
+            .retries(RETRIES)
             .max_retry_wait(PAUSE_MAX.as_millis() as u64)
             .response_timeout(RESPONSE_TIMEOUT)
             .build()?;

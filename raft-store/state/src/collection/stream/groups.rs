@@ -139,8 +139,8 @@ fn create(stream: &mut EntryStream, name: &Bytes, last: StreamId) -> CommandResu
     Ok(CollectionReply::Done)
 }
 
-/// The single-stream step of `XREADGROUP`. Arguments: group, consumer, ID or `>`, count (0 for no limit), and
-/// the `NOACK` flag. The reply is null if there are no new entries.
+/// The single-stream step of `XREADGROUP`. Arguments: the time, group, consumer, ID or `>`, count (0 for no
+/// limit), and the `NOACK` flag. The reply is null if there are no new entries.
 fn xreadgroup(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
     let (now_ms, arguments) = take_time(arguments)?;
     let [name, consumer, from, count, no_ack] = exactly(arguments)?;
