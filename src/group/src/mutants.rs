@@ -2,7 +2,7 @@
 
 use openraft::Instant as _;
 use quorate_base::mutant;
-use quorate_state::command::CommandBatch;
+use quorate_state::command::{CommandBatch, Reply};
 use quorate_state::map::{Lookup, TtlMap};
 use quorate_util::clock::wall_ms;
 use raft_store::SharedMap;
@@ -36,6 +36,11 @@ impl Ahead {
             _ => self.0.insert((leader, TtlMap::from_frozen(map.read().freeze()))),
         };
         match ahead.apply(entry) {
+            // Rejections wait for the commit. A caller that reads the real map and retries would otherwise
+            // spin without letting simulated time pass.
+            Ok(replies) if replies.replies.iter().any(|reply| matches!(reply, Reply::Rejected(_))) => {
+                return waiters;
+            }
             Ok(replies) => send_results(Ok(replies), waiters),
             Err(_) => return waiters,
         }

@@ -76,14 +76,14 @@ impl StartProgress {
     async fn report(&self) -> std::convert::Infallible {
         loop {
             tokio::time::sleep(START_REPORT_INTERVAL).await;
-            tracing::info!(at = %self.phase(), "starting");
+            tracing::info!(phase = %self.phase(), "still starting");
         }
     }
 }
 
 fn report_end(phase: StartPhase, took: Duration) {
     if phase != StartPhase::Begin {
-        tracing::info!(took_ms = took.as_millis() as u64, "start: {phase}");
+        tracing::info!(%phase, took_ms = took.as_millis() as u64, "startup phase finished");
     }
 }
 
