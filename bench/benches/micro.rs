@@ -9,7 +9,7 @@ use divan::Bencher;
 use divan::counter::ItemsCount;
 use quorate_base::key::{DEFAULT_NAMESPACE, Key};
 use quorate_base::slot::slot_of;
-use quorate_node::ring::SlotTable;
+use quorate_node::slot_ring::SlotTable;
 use quorate_state::command::{BatchBuilder, Command, CommandBatch, Condition, Content, Expiry, Set};
 use quorate_state::map::TtlMap;
 

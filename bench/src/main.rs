@@ -4,9 +4,9 @@
 //! a given rate). Each protocol implements [`driver::Driver`], so all share the same load, timing and
 //! reports. [`store`] needs no server.
 
-mod constant;
 mod driver;
 mod failover;
+mod http_baseline;
 mod load;
 mod ratios;
 mod report;
@@ -17,8 +17,8 @@ use std::io::Write;
 
 use clap::Parser;
 
-use crate::constant::ConstantArguments;
 use crate::failover::FailoverArguments;
+use crate::http_baseline::ConstantArguments;
 use crate::load::arguments::LoadArguments;
 use crate::ratios::RatioArguments;
 use crate::store::StoreCommand;
@@ -51,7 +51,7 @@ fn main() -> anyhow::Result<()> {
             let table = ratios::run(&arguments)?;
             Ok(std::io::stdout().lock().write_all(table.as_bytes())?)
         }
-        Arguments::Constant(arguments) => constant::run(&arguments),
+        Arguments::Constant(arguments) => http_baseline::run(&arguments),
         Arguments::Failover(arguments) => failover::run(&arguments),
         Arguments::Load(load) => report::write(&load, &driver::run(&load)?),
         Arguments::Store { command, json } => store::run(command, json),

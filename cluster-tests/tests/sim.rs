@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use quorate_sim::profiles::Profile;
-use quorate_sim::sweep::Sweep;
+use quorate_sim::seed_sweep::Sweep;
 use quorate_sim::{Options, run_in_subprocess};
 
 /// Simulated seconds of fault injection per run.

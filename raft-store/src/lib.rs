@@ -25,13 +25,13 @@ pub mod messages;
 #[cfg(feature = "mutants")]
 mod mutants;
 #[cfg(any(test, feature = "simulation"))]
+mod panic_injection;
+#[cfg(any(test, feature = "simulation"))]
 mod random;
 pub mod recovery;
 pub mod repair;
 #[cfg(any(test, feature = "simulation"))]
 mod runtime;
-#[cfg(any(test, feature = "simulation"))]
-mod seeded_panic;
 mod state_machine;
 pub mod types;
 

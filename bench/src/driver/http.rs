@@ -3,7 +3,7 @@
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 
-use super::stream::{Protocol, StreamConnection};
+use super::pipelining::{Protocol, StreamConnection};
 use super::target::Endpoints;
 use super::{Driver, Reply, Request};
 use crate::load::arguments::Consistency;

@@ -3,7 +3,7 @@
 use anyhow::{Context, bail, ensure};
 
 use super::http::find;
-use super::stream::{Protocol, StreamConnection};
+use super::pipelining::{Protocol, StreamConnection};
 use super::target::Endpoints;
 use super::{Driver, Reply, Request};
 use crate::load::keys::Shape;

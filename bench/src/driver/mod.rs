@@ -1,12 +1,12 @@
 //! Protocol drivers for the load generator. A driver opens connections, and a connection executes batches of
-//! requests. A protocol over a plain byte stream is implemented as a [`stream::Protocol`] codec on a
-//! [`stream::StreamConnection`].
+//! requests. A protocol over a plain byte stream is implemented as a [`pipelining::Protocol`] codec on a
+//! [`pipelining::StreamConnection`].
 
 pub(crate) mod etcd;
 pub(crate) mod http;
 pub(crate) mod memcached;
+pub(crate) mod pipelining;
 pub(crate) mod resp;
-pub(crate) mod stream;
 pub(crate) mod target;
 
 use std::future::Future;

@@ -26,7 +26,7 @@ use self::downtime::{Downtime, quantile};
 use self::network::Network;
 use self::nodes::Nodes;
 use crate::load::arguments::duration;
-use crate::store::table::{self, Table};
+use crate::store::result_table::{self, Table};
 
 /// The successful writes that each client needs before a fault, as a warm-up.
 const WARM_SUCCESSES: usize = 50;
@@ -114,7 +114,7 @@ pub(crate) fn run(arguments: &FailoverArguments) -> anyhow::Result<()> {
     let columns = ["fault", "by", "normal_max", "service_p50", "service_p99", "client_p50", "client_p99"];
     let mut table = Table::new(title, columns);
     runtime.block_on(LocalSet::new().run_until(measure_all(arguments, &mut table)))?;
-    table::print(&[table], arguments.json)
+    result_table::print(&[table], arguments.json)
 }
 
 async fn measure_all(arguments: &FailoverArguments, table: &mut Table) -> anyhow::Result<()> {

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use super::network::Network;
 use crate::driver::http::Head;
 use crate::driver::target::Endpoint;
-use crate::store::process::scratch;
+use crate::store::os_helpers::scratch;
 
 /// How many there are.
 pub(super) const NODES: u64 = 3;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
-use super::inserted::Inserted;
+use super::insert_key_allocator::Inserted;
 use super::mix::{Distribution, Kind, Mix};
 use super::zipf::{Zipf, scramble};
 use crate::driver::Request;

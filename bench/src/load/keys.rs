@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::store::fill::{self, mix};
+use crate::store::test_data::{self, mix};
 
 /// Digits of the largest number.
 const DIGITS_MAX: usize = 20;
@@ -23,7 +23,7 @@ pub(crate) struct Shape {
 impl Shape {
     /// Creates keys of `key_bytes` and values of `value_bytes`, generated from `seed`.
     pub(crate) fn new(key_bytes: usize, value_bytes: usize, seed: u64) -> Self {
-        Self { key_bytes, value_bytes, text: fill::value(seed, TEXT_BYTES + value_bytes) }
+        Self { key_bytes, value_bytes, text: test_data::value(seed, TEXT_BYTES + value_bytes) }
     }
 
     /// The value of key number `n`, which hardly any other key has.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::arguments::LoadArguments;
-use super::cost::Cost;
+use super::cpu_cost::Cost;
 use super::generator::Workload;
 use super::progress::Progress;
 use super::recorder::Recorder;

@@ -3,13 +3,13 @@
 
 pub(crate) mod arguments;
 mod arrivals;
-pub(crate) mod cost;
-mod fill;
+pub(crate) mod cpu_cost;
 mod generator;
-mod inserted;
+mod insert_key_allocator;
 pub(crate) mod keys;
 mod measure;
 pub(crate) mod mix;
+mod prefill;
 mod progress;
 pub(crate) mod recorder;
 pub(crate) mod series;
@@ -45,7 +45,7 @@ pub(crate) fn run<D: Driver>(driver: &D, load: &LoadArguments) -> anyhow::Result
     if mix.reads() && !load.no_fill {
         progress.show("writing the keys that will be read");
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(fill::fill(driver, load.keys))?;
+        runtime.block_on(prefill::fill(driver, load.keys))?;
     }
     let choice = Arc::new(Workload::new(mix, load.distribution(), load.keys, load.zipf_theta));
     load.rates().into_iter().map(|rate| measure::measure(driver, load, rate, &choice, &progress)).collect()

@@ -7,7 +7,7 @@ use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
 use crate::load::arguments::{Label, LoadArguments};
-use crate::load::cost::Cost;
+use crate::load::cpu_cost::Cost;
 use crate::load::mix::Kind;
 use crate::load::recorder::{Counted, histogram};
 use crate::load::series::Sample;

@@ -15,12 +15,12 @@ use quorate_state::snapshot;
 use quorate_state::snapshot::ChunkWriter;
 use serde_json::json;
 
-use super::drive::{Driver, Samples};
-use super::fill::{FILL_BATCH, mix, packed, set, shuffled};
-use super::process::scratch;
+use super::os_helpers::scratch;
 use super::replica::{Replica, open_log, open_snapshots, runtime};
+use super::result_table::{QUANTILES, Table, quantiles};
 use super::size::mib;
-use super::table::{QUANTILES, Table, quantiles};
+use super::test_data::{FILL_BATCH, mix, packed, set, shuffled};
+use super::write_loop::{Driver, Samples};
 
 /// When the first key expires, ms of group time after the filling.
 const FIRST_DUE_MS: u64 = 2_000;
@@ -160,11 +160,11 @@ impl ExpiryArguments {
     fn replay(&self, proposed: &[CommandBatch]) -> anyhow::Result<[u64; 2]> {
         let mut second = TtlMap::owning_all();
         let (first_half, second_half) = proposed.split_at(proposed.len() / 2);
-        super::fill::apply(&mut second, self.filling().chain(first_half.iter().cloned()))?;
+        super::test_data::apply(&mut second, self.filling().chain(first_half.iter().cloned()))?;
         let chunks: Vec<_> = ChunkWriter::new(second.freeze()).collect();
         let mut third = snapshot::read_all(1, &chunks).context("the snapshot taken half-way")?;
         for map in [&mut second, &mut third] {
-            super::fill::apply(map, second_half.iter().cloned())?;
+            super::test_data::apply(map, second_half.iter().cloned())?;
         }
         Ok([second.digest(), third.digest()])
     }

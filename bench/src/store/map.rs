@@ -10,8 +10,8 @@ use quorate_state::map::{Lookup, TtlMap};
 use rustix::time::{ClockId, clock_gettime};
 use serde_json::json;
 
-use super::fill::{FILL_BATCH, apply, delete, key, mix, packed, set, shuffled};
-use super::table::Table;
+use super::result_table::Table;
+use super::test_data::{FILL_BATCH, apply, delete, key, mix, packed, set, shuffled};
 
 /// Commands in the larger entries.
 const LARGE_BATCH: u64 = 64;

@@ -10,9 +10,9 @@ use quorate_state::map::TtlMap;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::fill::{FILL_BATCH, KEY_BYTES, apply, mix, packed, set, shuffled};
-use super::process::{in_child, settled_bytes};
-use super::table::Table;
+use super::os_helpers::{in_child, settled_bytes};
+use super::result_table::Table;
+use super::test_data::{FILL_BATCH, KEY_BYTES, apply, mix, packed, set, shuffled};
 
 /// Times every key is overwritten after the filling.
 const CHURN_ROUNDS: u64 = 2;
@@ -166,7 +166,7 @@ fn rows(table: &mut Table, keys: u64, deadlines: Deadlines, one: &Measurement, b
 /// Runs one measurement in this process and prints it as JSON.
 pub(crate) fn run_one(arguments: &OneArguments) -> anyhow::Result<()> {
     let measured = measure(arguments, settled_bytes)?;
-    super::table::print_json(&measured)
+    super::result_table::print_json(&measured)
 }
 
 /// Fills and churns a map, using `resident` to measure the process's memory.

@@ -1,21 +1,21 @@
 //! In-process benchmarks of the storage layer: memory, CPU time, pauses and disk usage. They need no server.
 
-mod drive;
 mod expiry;
-pub(crate) mod fill;
 mod latency;
 mod log;
 mod map;
 mod memory;
-pub(crate) mod process;
+pub(crate) mod os_helpers;
 mod replica;
+pub(crate) mod result_table;
 mod size;
 mod snapshot;
-mod start;
-pub(crate) mod table;
+mod startup;
+pub(crate) mod test_data;
 #[cfg(test)]
 mod tests;
 mod timed_disk;
+mod write_loop;
 
 use clap::Subcommand;
 
@@ -32,10 +32,10 @@ pub(crate) enum StoreCommand {
     /// Pause, write latency, memory and disk usage during a snapshot.
     Snapshot(snapshot::SnapshotArguments),
     /// Startup time: opening the log and snapshots and loading all maps.
-    Start(start::StartArguments),
+    Start(startup::StartArguments),
     /// One measurement of `start`, in its own process.
     #[command(hide = true)]
-    StartOne(start::OneArguments),
+    StartOne(startup::OneArguments),
     /// Write latency while many keys expire at once.
     Expiry(expiry::ExpiryArguments),
     /// Append latency and throughput of the write-ahead log.
@@ -49,10 +49,10 @@ pub(crate) fn run(command: StoreCommand, json: bool) -> anyhow::Result<()> {
         StoreCommand::MemoryOne(arguments) => return memory::run_one(&arguments),
         StoreCommand::Map(arguments) => map::run(&arguments)?,
         StoreCommand::Snapshot(arguments) => snapshot::run(&arguments)?,
-        StoreCommand::Start(arguments) => start::run(&arguments)?,
-        StoreCommand::StartOne(arguments) => return start::run_one(&arguments),
+        StoreCommand::Start(arguments) => startup::run(&arguments)?,
+        StoreCommand::StartOne(arguments) => return startup::run_one(&arguments),
         StoreCommand::Expiry(arguments) => expiry::run(&arguments)?,
         StoreCommand::Log(arguments) => log::run(&arguments)?,
     };
-    table::print(&tables, json)
+    result_table::print(&tables, json)
 }

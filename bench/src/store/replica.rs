@@ -19,7 +19,7 @@ use quorate_wal::{SharedLog, WalOptions};
 use raft_store::types::{LeaderId, LogId, Payload, RaftEntry};
 use raft_store::{GroupLog, GroupSnapshotBuilder, GroupStateMachine, SharedMap, SnapshotPreloads};
 
-use super::process::clock_ns;
+use super::os_helpers::clock_ns;
 
 /// The term and node id of all entries.
 const LEADER: (u64, u64) = (1, 1);

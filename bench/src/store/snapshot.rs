@@ -12,12 +12,12 @@ use quorate_snapshots::StoredSnapshot;
 use quorate_state::command::{Command, Expiry};
 use serde_json::{Value, json};
 
-use super::drive::{Driver, Samples};
-use super::fill::{FILL_BATCH, KEY_BYTES, mix, packed, set, shuffled};
-use super::process::{MemoryPeak, disk_bytes, resident_bytes, scratch};
+use super::os_helpers::{MemoryPeak, disk_bytes, resident_bytes, scratch};
 use super::replica::{Replica, build, open_log, open_snapshots, runtime};
+use super::result_table::{QUANTILES, Table, quantiles};
 use super::size::mib;
-use super::table::{QUANTILES, Table, quantiles};
+use super::test_data::{FILL_BATCH, KEY_BYTES, mix, packed, set, shuffled};
+use super::write_loop::{Driver, Samples};
 
 /// Arguments of `store snapshot`.
 #[derive(Debug, Args)]

@@ -39,19 +39,19 @@ fn a_snapshot_is_measured_at_each_rate() {
     assert!(raw > 3000.0 * 116.0, "{raw} bytes of chunks");
 }
 
-fn start_arguments(dir: Option<std::path::PathBuf>) -> start::StartArguments {
-    start::StartArguments {
+fn start_arguments(dir: Option<std::path::PathBuf>) -> startup::StartArguments {
+    startup::StartArguments {
         bytes: 232_000,
         value_bytes: vec![100],
-        tail: start::Tail::Bytes(30_000),
+        tail: startup::Tail::Bytes(30_000),
         groups: 2,
         parallel: false,
         dir,
     }
 }
 
-fn start_in(dir: &Path, parallel: bool) -> (start::Phases, Vec<replica::Replica>) {
-    start::measure(&start::OneArguments { data_dir: dir.to_owned(), parallel }).unwrap()
+fn start_in(dir: &Path, parallel: bool) -> (startup::Phases, Vec<replica::Replica>) {
+    startup::measure(&startup::OneArguments { data_dir: dir.to_owned(), parallel }).unwrap()
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn a_start_loads_every_group_and_its_tail() {
         assert_eq!((phases.items, phases.entries), (2000, 128));
         // Every command of snapshot and tail took one version.
         let versions: u64 = replicas.iter().map(|replica| replica.map().read().version()).sum();
-        assert_eq!(versions, 2000 + 128 * fill::FILL_BATCH);
+        assert_eq!(versions, 2000 + 128 * test_data::FILL_BATCH);
     }
 }
 
@@ -72,12 +72,12 @@ fn due_tail_matches_the_snapshot_policy() {
     let config = quorate_common::config::Config::default();
     let interval = Duration::from_secs(config.snapshot_interval);
     let policy = Policy::new(config.snapshot_log, interval, 3);
-    let due = start::Tail::read("due").unwrap();
+    let due = startup::Tail::read("due").unwrap();
     for (snapshot_bytes, items) in [(0, 0), (300 << 20, 3_200_000), (1 << 40, 1 << 30)] {
         let expected = (policy.threshold(snapshot_bytes), policy.changes(items));
         assert_eq!(due.of_group(3, snapshot_bytes, items), expected);
     }
-    assert_eq!(start::Tail::read("3k").unwrap().of_group(3, 0, 0), (1 << 10, u64::MAX));
+    assert_eq!(startup::Tail::read("3k").unwrap().of_group(3, 0, 0), (1 << 10, u64::MAX));
 }
 
 #[test]

@@ -18,16 +18,15 @@ mod deadline;
 pub mod edn;
 pub mod generate;
 #[cfg(test)]
-mod generated;
+mod generated_history_tests;
 pub mod history;
-pub mod losses;
-pub mod minimal;
+#[cfg(test)]
+mod history_builder;
+pub mod minimise;
 pub mod model;
-mod observed;
+mod observed_values;
 pub mod order;
 pub mod register;
-#[cfg(test)]
-mod sample;
 pub mod search;
 #[cfg(test)]
 mod tests;
@@ -35,6 +34,7 @@ pub mod timeline;
 pub mod transactions;
 pub mod unique_set;
 mod verdict;
+pub mod write_loss_window;
 
 use std::collections::BTreeMap;
 use std::num::NonZero;

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use crate::deadline::{Deadline, EffectTime};
 use crate::history::{Expect, Expires, Input, Operation, Outcome, Output, Seen};
 use crate::model::Model;
-use crate::observed::Observed;
+use crate::observed_values::Observed;
 
 /// The register model, parameterised by its initial value.
 #[derive(Debug, Clone, Default)]

@@ -6,7 +6,7 @@ use quorate_redis::protocol::encode::RespVersion;
 use quorate_redis::protocol::parse::{Limits, Parser};
 use quorate_test_resp::Value;
 
-use crate::server::{Server, VALUE_BYTES_MAX};
+use crate::mock_server::{Server, VALUE_BYTES_MAX};
 
 /// Maximum number of commands executed per input.
 const COMMANDS_MAX: usize = 64;

@@ -25,7 +25,7 @@
 //! ```
 
 pub mod connection;
+pub mod mock_server;
 pub mod mutate;
 pub mod pipeline;
 pub mod seeds;
-pub mod server;

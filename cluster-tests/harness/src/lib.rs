@@ -10,7 +10,7 @@
 //! - [`nemesis`]: seeded rounds that combine all these faults;
 //! - [`http`], [`client`]: an HTTP client that classifies every response as `ok`, `fail` or `unknown`;
 //! - [`admin`]: cluster status queries and membership changes;
-//! - [`workload`]: concurrent clients that record a history until stopped; [`drive`] runs them without
+//! - [`workload`]: concurrent clients that record a history until stopped; [`fault_free_run`] runs them without
 //!   faults;
 //! - [`report`]: human-readable fault timelines and run summaries.
 //!
@@ -22,15 +22,15 @@ pub mod client;
 pub mod cluster;
 pub mod crash;
 pub mod disk;
-pub mod drive;
+pub mod fault_free_run;
 pub mod http;
-pub mod lists;
+pub mod list_txn_workload;
 pub mod memory;
 pub mod nemesis;
 pub mod netns;
 pub mod ports;
 pub mod process;
-pub mod queues;
+pub mod queue_workload;
 pub mod report;
 pub mod scenario;
 pub mod seed;

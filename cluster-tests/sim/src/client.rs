@@ -12,8 +12,8 @@ use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 
 use crate::clock::MS;
-use crate::keys;
-use crate::keys::OperationGenerator;
+use crate::operation_generator;
+use crate::operation_generator::OperationGenerator;
 use crate::plan::Plan;
 use crate::request::OperationResult;
 use crate::seed::Seed;
@@ -116,9 +116,9 @@ impl Client {
     }
 
     fn record(&mut self, waiting: Waiting, results: Vec<OperationResult>) -> Vec<Operation> {
-        let process = self.process * keys::PROCESSES_STEP + waiting.starts;
+        let process = self.process * operation_generator::PROCESSES_STEP + waiting.starts;
         if results.iter().any(|one| one.outcome == Outcome::Unknown) {
-            self.process += keys::PROCESSES_STEP;
+            self.process += operation_generator::PROCESSES_STEP;
         }
         let (id, node, call_ns) = (self.id, waiting.node, waiting.called_ns);
         let operation = |((key, input), one): ((String, Input), OperationResult)| {

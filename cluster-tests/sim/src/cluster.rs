@@ -21,7 +21,7 @@ use crate::machine::Machine;
 use crate::net::{SimNetwork, address};
 use crate::plan::Plan;
 use crate::read_through::OriginWorkload;
-use crate::replication::LossWorkload;
+use crate::replication_modes::LossWorkload;
 use crate::seed::Seed;
 use crate::trace::Trace;
 use crate::transactions::TxnClients;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_base::key::{Key, NamespaceId};
-use quorate_common::config::consistency::Consistency;
+use quorate_common::config::read_consistency::Consistency;
 use quorate_common::namespace::{EvictionPolicy, NamespaceSettings};
 use quorate_node::{Node, Read};
 use quorate_state::command::{Command, Condition, Content, Expiry, Set};

@@ -2,7 +2,7 @@
 //! TigerBeetle.
 //!
 //! [`run`] simulates one cluster from a seed and [`Options`], and returns an [`Outcome`] with any
-//! [`Violation`]s. [`sweep`] runs many seeds.
+//! [`Violation`]s. [`seed_sweep`] runs many seeds.
 //!
 //! **Real**: the node, with its groups, openraft, routing, bootstrap, membership, snapshots and expiry; the
 //! transport, with its frames, links and queues; the log, the maps and the snapshot store, with their formats
@@ -30,7 +30,6 @@ mod eviction_workload;
 mod fast_path;
 mod faults;
 pub mod invariants;
-mod keys;
 mod liveness;
 mod machine;
 #[cfg(feature = "mutants")]
@@ -38,19 +37,20 @@ pub mod mutants;
 mod near_cache;
 pub mod net;
 mod observer;
+mod operation_generator;
 mod outcome;
 mod panics;
 pub mod plan;
-mod probe;
 mod process;
 pub mod profiles;
 mod read_through;
-mod replication;
+mod replica_probe;
+mod replication_modes;
 mod request;
 mod run;
 pub mod seed;
+pub mod seed_sweep;
 mod subprocess;
-pub mod sweep;
 pub mod trace;
 mod transactions;
 

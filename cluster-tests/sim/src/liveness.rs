@@ -17,7 +17,7 @@ use crate::plan::Fault;
 use crate::request::{OperationResult, execute};
 use crate::run::Run;
 use crate::transactions::check_unlocked;
-use crate::{eviction_check, keys, read_through, replication, request};
+use crate::{eviction_check, operation_generator, read_through, replication_modes, request};
 
 /// The time limit for each step, in simulated ns. It exceeds the product's own timeouts: an unresponsive
 /// learner is abandoned after 15 s, and a leaderless replica queries its peers after 10 s.
@@ -37,7 +37,7 @@ const CLIENT: u64 = 999;
 pub(crate) fn check(run: &mut Run) -> Result<(), Violation> {
     run.until("every node runs", WITHIN_NS, Cluster::all_started)?;
     run.until("every group has a leader", WITHIN_NS, has_leaders)?;
-    let names = keys::for_each_group(run.cluster.plan.groups);
+    let names = operation_generator::for_each_group(run.cluster.plan.groups);
     for number in run.cluster.numbers(|machine| machine.node().is_some()) {
         for name in &names {
             let write = Input::Set { value: format!("probe-{number}"), ttl_ms: None };
@@ -47,12 +47,12 @@ pub(crate) fn check(run: &mut Run) -> Result<(), Violation> {
     run.until("replicas converge", WITHIN_NS, Cluster::converged)?;
     run.until("every node can serve", WITHIN_NS, Cluster::all_ready)?;
     let numbers = run.cluster.numbers(|machine| machine.node().is_some());
-    for (nth, name) in keys::all(&run.cluster.plan).into_iter().enumerate() {
+    for (nth, name) in operation_generator::all(&run.cluster.plan).into_iter().enumerate() {
         let read = Input::Get(Consistency::Linearizable);
         retry_until_ok(run, numbers[nth % numbers.len()], &name, &read)?;
     }
     eviction_check::check(run)?;
-    replication::check(run, numbers[0])?;
+    replication_modes::check(run, numbers[0])?;
     read_through::check(run)?;
     check_unlocked(run)?;
     check_deadline(run, numbers[0])

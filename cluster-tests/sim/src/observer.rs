@@ -11,7 +11,7 @@ use crate::machine::Machine;
 use crate::outcome::Violation;
 use crate::plan::{DurabilityMode, Plan};
 use crate::transactions::ListNames;
-use crate::{keys, request};
+use crate::{operation_generator, request};
 
 /// Entries of a log that are compared at once, backwards, until a known one is found.
 const STRIDE: u64 = 64;
@@ -45,7 +45,9 @@ pub(crate) struct ReplicaObserver {
 impl ReplicaObserver {
     /// Creates an observer with the invariants that apply to the plan.
     pub(crate) fn new(plan: &Plan) -> Self {
-        let names = keys::all(plan).into_iter().chain(keys::for_each_group(plan.groups));
+        let names = operation_generator::all(plan)
+            .into_iter()
+            .chain(operation_generator::for_each_group(plan.groups));
         let names = names.chain(ListNames::new(plan).until(0));
         let invariants = if plan.durability == DurabilityMode::Blackout {
             Invariants::despite_losses()

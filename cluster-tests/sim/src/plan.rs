@@ -10,7 +10,7 @@ use rand::seq::IndexedRandom;
 
 use crate::clock::{MS, SECOND};
 use crate::net::Link;
-pub use crate::replication::DurabilityMode;
+pub use crate::replication_modes::DurabilityMode;
 use crate::seed::Seed;
 
 /// A kind of fault in the simulator.

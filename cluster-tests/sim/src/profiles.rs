@@ -24,6 +24,9 @@ pub enum Profile {
     Refusals,
     /// Voters that restart immediately, while the leader is isolated and a candidate is campaigning.
     Restarts,
+    /// Frequent power loss on a majority, while clients write with pauses, so that the last write before the
+    /// failure is usually an acknowledged one.
+    PowerLoss,
     /// Membership changes during network partitions.
     Members,
     /// Very frequent snapshots, and restarts from them.
@@ -55,6 +58,7 @@ impl Profile {
             Self::Elections => "elections",
             Self::Refusals => "refusals",
             Self::Restarts => "restarts",
+            Self::PowerLoss => "power-loss",
             Self::Members => "members",
             Self::Snapshots => "snapshots",
             Self::Quiescence => "quiescence",
@@ -124,6 +128,16 @@ impl Plan {
             Profile::Restarts => {
                 Self { faults: vec![Fault::ForgetfulVoter], fault_interval_ns: 2000 * MS, ..quick }
             }
+            Profile::PowerLoss => Self {
+                faults: vec![Fault::PowerLossMany],
+                timing_ms: [20, 100, 200],
+                clients: 4,
+                pause_ns: 40 * MS,
+                fault_interval_ns: 400 * MS,
+                fault_duration_ns: 100 * MS,
+                link,
+                ..three
+            },
             Profile::Members => {
                 let faults =
                     vec![Fault::Members, Fault::Members, Fault::Halves, Fault::IsolateLeader, Fault::Kill];
@@ -260,6 +274,7 @@ mod tests {
             Profile::Slots,
             Profile::Origin,
             Profile::Restarts,
+            Profile::PowerLoss,
             Profile::Members,
             Profile::Snapshots,
             Profile::Quiescence,

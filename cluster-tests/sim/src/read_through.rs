@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_base::key::{Key, NamespaceId};
 use quorate_base::limits::IDEMPOTENCY_TTL_MS;
-use quorate_common::config::consistency::Consistency;
+use quorate_common::config::read_consistency::Consistency;
 use quorate_node::{
     Fence, FillLease, FillOptions, IdempotencyKey, LockAcquisition, LockResult, Node, Read, lock_key,
 };

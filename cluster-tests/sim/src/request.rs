@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_base::key::{DEFAULT_NAMESPACE, Key};
 use quorate_base::limits::VALUE_BYTES_CEILING;
 use quorate_checker::history::{Consistency, Expect, Input, Outcome, Output, Seen};
-use quorate_common::config::consistency::Consistency as Fresh;
+use quorate_common::config::read_consistency::Consistency as Fresh;
 use quorate_common::error::Error;
 use quorate_node::{Node, Read, ReadOk, WriteOk};
 use quorate_state::command::{

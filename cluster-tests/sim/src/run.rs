@@ -16,7 +16,7 @@ use crate::outcome::{Options, Violation};
 use crate::plan::{Fault, Plan};
 use crate::seed::Seed;
 use crate::trace::Trace;
-use crate::{liveness, panics, replication};
+use crate::{liveness, panics, replication_modes};
 
 /// The time limit for a fault-free bootstrap, in simulated ns.
 const BOOTSTRAP_TIMEOUT_NS: u64 = 30 * SECOND;
@@ -42,7 +42,7 @@ impl Run {
     /// Runs all phases and returns the first violation.
     pub(crate) fn run_all_phases(&mut self) -> Result<(), Violation> {
         self.bootstrap()?;
-        replication::configure(self)?;
+        replication_modes::configure(self)?;
         let until_ns = self.cluster.now_ns + self.cluster.plan.fault_phase_ns;
         while self.cluster.now_ns < until_ns {
             self.nemesis.tick(&mut self.cluster);

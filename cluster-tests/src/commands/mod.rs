@@ -10,7 +10,7 @@ use anyhow::{anyhow, bail, ensure};
 use clap::ValueEnum;
 use quorate_harness::cluster::Storage;
 use quorate_harness::crash::plan::{FaultKind, Plan};
-use quorate_harness::drive::WorkloadRun;
+use quorate_harness::fault_free_run::WorkloadRun;
 use quorate_harness::nemesis::Until;
 use quorate_harness::scenario::Scenario;
 use quorate_harness::workload::{Mix, Protocol};

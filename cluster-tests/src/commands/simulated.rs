@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use quorate_checker::{edn, history};
 use quorate_sim::profiles::Profile;
-use quorate_sim::sweep::Sweep;
-use quorate_sim::{self, sweep};
+use quorate_sim::seed_sweep::Sweep;
+use quorate_sim::{self, seed_sweep};
 
 /// Simulations.
 #[derive(Debug, clap::Args)]
@@ -65,7 +65,7 @@ impl Sim {
                 out,
                 "seed {seed}: {simulated_s:.3} simulated s, {operations} operations, trace {trace_hash:016x}"
             )?;
-            sweep::report(&outcome, &options, &keep, out)?;
+            seed_sweep::report(&outcome, &options, &keep, out)?;
             return Ok(passed);
         }
         let seeds = self.seeds.unwrap_or_default();

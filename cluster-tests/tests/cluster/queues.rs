@@ -3,7 +3,7 @@
 use quorate_checker::history::Outcome;
 use quorate_harness::admin;
 use quorate_harness::cluster::{Options, with_cluster};
-use quorate_harness::queues::QueueClients;
+use quorate_harness::queue_workload::QueueClients;
 use quorate_harness::workload::Protocol;
 
 use crate::support::FAILOVER_MAX;

@@ -4,7 +4,7 @@ use quorate_base::slot::SLOTS;
 use quorate_checker::history::{Input, Outcome, Output};
 use quorate_harness::client::RespClient;
 use quorate_harness::cluster::{Cluster, Options, with_cluster};
-use quorate_harness::lists::ListClients;
+use quorate_harness::list_txn_workload::ListClients;
 use quorate_harness::workload::{Protocol, Workload};
 use quorate_harness::{admin, wait};
 

@@ -21,7 +21,7 @@ pub enum DecodeError {
         have: usize,
     },
     /// An unknown tag, flag or format version.
-    #[error("unknown {what}: {value}")]
+    #[error("cannot decode the data: unknown {what} code {value} (corrupt, or an unsupported format)")]
     Unknown {
         /// The name of the field that was being decoded.
         what: &'static str,

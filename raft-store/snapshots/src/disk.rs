@@ -13,8 +13,8 @@ use quorate_base::limits::{
 
 use crate::Result;
 use crate::database::Database;
+use crate::disk_full::{FreeSpace, with_reserve};
 use crate::error::SnapshotError;
-use crate::space::{FreeSpace, with_reserve};
 
 /// The memory limits are halved each time a database is abandoned, at most this many times.
 const HALVINGS_MAX: u32 = 3;

@@ -36,7 +36,7 @@ pub enum SnapshotError {
     #[error("group {0} was closed during the snapshot operation")]
     GroupClosed(GroupId),
     /// The snapshot was lost because its database has failed. It may be written again.
-    #[error("{0} was lost: the database it was written to has failed")]
+    #[error("{0} was lost: the snapshot database it was written to has failed")]
     Lost(SnapshotId),
     /// A stored chunk is missing, corrupt or not the requested one.
     #[error("chunk {chunk} of {id} is corrupt: {reason}")]

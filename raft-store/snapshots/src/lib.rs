@@ -27,12 +27,12 @@ mod compaction;
 mod database;
 mod directory;
 mod disk;
+mod disk_full;
 mod error;
 #[cfg(any(test, feature = "simulation"))]
 pub mod fault_injection;
 mod frame;
 mod snapshot;
-mod space;
 #[cfg(test)]
 mod tests;
 mod volume;

@@ -58,5 +58,5 @@ async fn start_prefetch(log: GroupLog, range: Range<u64>, bytes_max: u64) -> Pre
 async fn finish_prefetch(mut batch: Prefetch) -> BatchResult {
     (&mut batch).await;
     let read = std::pin::Pin::new(&mut batch).take_output();
-    read.unwrap_or_else(|| Err(io::Error::other("a prefetched log batch was taken twice")))
+    read.unwrap_or_else(|| Err(io::Error::other("internal error: a prefetched log batch was taken twice")))
 }

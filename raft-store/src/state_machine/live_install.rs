@@ -82,7 +82,8 @@ impl GroupStateMachine {
         let Some(pending) = &mut self.pending_install else { return Ok(()) };
         let Ok(map) = (&mut pending.map).await else {
             return Err(self.corrupt(format_args!(
-                "the state was dropped to install a snapshot that could not be read"
+                "the replica has no in-memory state: it was dropped to install a snapshot that could not be \
+                 read"
             )));
         };
         if let Some(PendingInstall { meta, .. }) = self.pending_install.take() {

@@ -13,12 +13,12 @@
 //! - A full disk or a corrupt snapshot does not make it fail. New snapshots are postponed, and an install
 //!   waits.
 
-mod builder;
 mod install;
 mod live_install;
 mod panics;
 mod restore;
 mod snapshot;
+mod snapshot_builder;
 #[cfg(test)]
 mod tests;
 
@@ -27,7 +27,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::{fmt, io};
 
-pub use builder::{CommitGuard, GroupSnapshotBuilder};
 use futures_util::{Stream, TryStreamExt as _};
 pub use live_install::LiveInstall;
 use live_install::PendingInstall;
@@ -46,6 +45,7 @@ use quorate_state::map::{ChangeRecord, Dropped, KeyEvent, TtlMap};
 use quorate_state::snapshot::InvalidSnapshot;
 pub use restore::{SnapshotPreloads, replay_offline};
 pub use snapshot::{SnapshotPin, snapshot_meta, stored_meta};
+pub use snapshot_builder::{CommitGuard, GroupSnapshotBuilder};
 use tokio::sync::watch;
 
 use crate::types::*;
@@ -173,7 +173,10 @@ impl GroupStateMachine {
     fn apply_entry(&mut self, entry: RaftEntry) -> io::Result<Replies> {
         let log_id = entry.log_id;
         if Some(log_id) <= self.last_applied() {
-            return Err(self.corrupt(format_args!("entry {log_id} is not after the last applied one")));
+            return Err(self.corrupt(format_args!(
+                "cannot apply log entry {log_id}: it is not after the last \
+                applied one"
+            )));
         }
         match entry.payload {
             Payload::Normal(packed) => return self.apply_packed(log_id, &packed),

@@ -29,7 +29,7 @@ impl ApplyTracker {
         self.current =
             Some((address, Command::NAMES[command.kind_index()], is_skippable(self.group, command)));
         #[cfg(any(test, feature = "simulation"))]
-        crate::seeded_panic::seeded_panic(command);
+        crate::panic_injection::seeded_panic(command);
     }
 }
 

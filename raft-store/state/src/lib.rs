@@ -4,7 +4,7 @@
 //! [`command::Reply`] for each. Reads use [`map::TtlMap::get`]. [`map::TtlMap::freeze`] returns a cheap
 //! copy-on-write view, which [`snapshot`] encodes while the map keeps changing.
 //!
-//! [`collection`] implements the Redis collection types, [`budget`] limits the size of replies, [`backup`] is
+//! [`collection`] implements the Redis collection types, [`reply_budget`] limits the size of replies, [`backup`] is
 //! the format of backups, and [`rdb`] is Redis's dump format.
 //!
 //! This crate has no clock, randomness or I/O, and knows nothing of Raft. Time is data in the log, so the
@@ -13,9 +13,9 @@
 #![forbid(unsafe_code)]
 
 pub mod backup;
-pub mod budget;
 pub mod collection;
 pub mod command;
 pub mod map;
 pub mod rdb;
+pub mod reply_budget;
 pub mod snapshot;

@@ -33,10 +33,10 @@
 #![forbid(unsafe_code)]
 
 mod active_segment;
-mod background;
 mod compaction;
 mod deferred_sync;
 mod disk;
+mod disk_full;
 mod entry_positions;
 mod error;
 mod frame;
@@ -52,8 +52,8 @@ mod record;
 mod recover;
 mod segment;
 mod segment_reader;
+mod segment_thread;
 mod segment_usage;
-mod space;
 mod state;
 mod stats;
 mod writer;

@@ -12,7 +12,6 @@ use parking_lot::Mutex;
 use quorate_base::{GroupId, blocking};
 use tokio::sync::{SemaphorePermit, oneshot};
 
-use crate::background::SegmentThread;
 use crate::disk::{Disk, FsDisk};
 use crate::error::WalError;
 use crate::frame::parse_segment_name;
@@ -20,6 +19,7 @@ use crate::options::WalOptions;
 use crate::read::{EntryLocation, load_all};
 use crate::record::{EntryId, LogEntry};
 use crate::recover::{Recovered, recover};
+use crate::segment_thread::SegmentThread;
 use crate::state::{Callback, LogChange, LogOperation, OnDurable, WalState, closed};
 use crate::stats::{GroupStats, WalHistograms, WalStats};
 use crate::writer_thread::{Driver, LogShared};

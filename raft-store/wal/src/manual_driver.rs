@@ -4,12 +4,12 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crate::background::InlineSource;
 use crate::disk::Disk;
 use crate::error::WalError;
 use crate::log::SharedLog;
 use crate::options::WalOptions;
 use crate::recover::recover;
+use crate::segment_thread::InlineSource;
 use crate::writer::Writer;
 use crate::writer_thread::{Driver, LogShared};
 

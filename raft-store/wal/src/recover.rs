@@ -219,7 +219,12 @@ impl SegmentScan {
             ));
         }
         if self.last.is_some() && frame.batch != self.next_batch {
-            return Err(self.corruption_at(self.segment_id.segment, self.offset, "a batch is missing here"));
+            return Err(self.corruption_at(
+                self.segment_id.segment,
+                self.offset,
+                "a batch is missing here: the \
+                sequence numbers of the log's write batches have a gap",
+            ));
         }
         let index = &mut self.index;
         let apply = |effect| {
@@ -267,7 +272,7 @@ impl SegmentScan {
                 return Err(self.corruption_at(
                     segment_id.segment,
                     at,
-                    "invalid batch followed by a later batch",
+                    "invalid batch followed by a later batch, so it is not a torn final write",
                 ));
             }
             self.broken.get_or_insert((segment_id.segment, at));
@@ -278,7 +283,12 @@ impl SegmentScan {
     fn finish(&self) -> Result<(), WalError> {
         // A torn batch has the number `next_batch`. A higher number means that durable batches are missing.
         if self.newest > self.next_batch {
-            return Err(self.corruption_at(self.segment_id.segment, self.offset, "a batch is missing here"));
+            return Err(self.corruption_at(
+                self.segment_id.segment,
+                self.offset,
+                "a batch is missing here: the \
+                sequence numbers of the log's write batches have a gap",
+            ));
         }
         if self.last.is_none() && self.oldest != FIRST_SEGMENT {
             return Err(corrupt(self.oldest, HEADER_BYTES, "the oldest segment has no valid batch"));

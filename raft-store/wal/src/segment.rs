@@ -164,7 +164,11 @@ pub(crate) fn create(
 fn recycle(disk: &dyn Disk, spare: &str, segment_id: SegmentId, bytes: u64) -> io::Result<Arc<dyn DiskFile>> {
     let file = disk.open(spare)?;
     if file.size()? != bytes {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "the configured segment size has changed"));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidInput,
+            "cannot reuse a log segment file: the \
+            configured segment size has changed",
+        ));
     }
     file.write_at(0, &header(segment_id))?;
     erase_batch_header(&*file, HEADER_BYTES as u64)?;

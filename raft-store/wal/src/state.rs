@@ -13,6 +13,7 @@ use quorate_base::GroupId;
 
 use crate::deferred_sync::Boot;
 use crate::disk::DiskFile;
+use crate::disk_full::StalledQueue;
 use crate::entry_positions::Entries;
 use crate::error::LogFailure;
 use crate::index::Index;
@@ -21,7 +22,6 @@ use crate::read::EntryLocation;
 use crate::read_view::{CacheLimits, Cached, View};
 use crate::record::{Effect, EntryId, LogEntry, LogPosition, RECORD_BYTES_MAX};
 use crate::segment::Retired;
-use crate::space::StalledQueue;
 use crate::stats::{WalHistograms, WalStats};
 
 /// A callback that is called once: when an operation is durable, or when it has failed. It runs on the

@@ -26,7 +26,7 @@ use crate::recover::Recovered;
 use crate::segment::ZeroFill;
 use crate::state::{Completions, LogChange, LogOperation, WalState};
 use crate::stats::BatchStats;
-use crate::{compaction, frame, space};
+use crate::{compaction, disk_full, frame};
 
 /// An old segment is compacted once less than 1/N of it is live.
 const SPARSE_DIVISOR: u64 = 4;
@@ -293,7 +293,7 @@ impl Writer {
     /// Switches to the next segment unless records of `bytes` fit into the active one. Returns `false` if
     /// they do not fit and the next segment is not ready.
     fn ensure_space(&mut self, bytes: usize, memory: &Mutex<WalState>) -> io::Result<bool> {
-        if self.active.fits(self.batch_bytes(bytes, memory), space::reserve(self.options.segment_bytes)) {
+        if self.active.fits(self.batch_bytes(bytes, memory), disk_full::reserve(self.options.segment_bytes)) {
             return Ok(true);
         }
         let segment = self.active.segment_id.segment + 1;
@@ -301,7 +301,7 @@ impl Writer {
             return Err(io::Error::other("the log has run out of segment numbers"));
         }
         let needed = HEADER_BYTES + BATCH_HEADER_BYTES + checkpoint_bytes(memory) + bytes + ALIGN;
-        let needed = needed as u64 + space::reserve(self.options.segment_bytes);
+        let needed = needed as u64 + disk_full::reserve(self.options.segment_bytes);
         let later_zeros = self.active.next_zeros();
         let Some(file) = self.source.take(segment, needed, later_zeros)? else { return Ok(false) };
         // Recovery relies on the old segment being durable before the first batch of the new one is written.

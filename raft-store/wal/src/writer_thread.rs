@@ -128,7 +128,7 @@ impl Driver {
         if waiting.is_empty() {
             return;
         }
-        let reason = self.0.supply.full().unwrap_or_else(|| "the next segment was not ready".to_owned());
+        let reason = self.0.supply.full().unwrap_or_else(|| "the next log segment was not ready".to_owned());
         memory.unwritten = Some(reason.clone());
         drop(memory);
         let error = io::Error::new(io::ErrorKind::StorageFull, WalError::Full(reason));

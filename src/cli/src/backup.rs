@@ -20,12 +20,12 @@ use quorate_util::clock::wall_ms;
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::client::{CliRequest, read_failed, write_failed};
+use crate::api_client::{CliRequest, read_failed, write_failed};
+use crate::command_context::ApiSession;
 use crate::error::{Exit, Failure, Subject};
 use crate::import::{KeySender, SentCounts, print_restore_result};
 use crate::output::{Format, progress_message};
-use crate::session::ApiSession;
-use crate::table::{Table, format_bytes};
+use crate::text_format::{Table, format_bytes};
 
 const SCHEDULE: &str = "/v1/backup/schedule";
 
@@ -255,8 +255,9 @@ async fn open(
 ) -> Result<(String, BackupHead, BackupKeys), Failure> {
     let all = storage.list().await?;
     let name = name.or_else(|| all.last().map(|backup| backup.name.clone()));
-    let name = name
-        .ok_or_else(|| Failure::new(Exit::NotFound, "There is no backup", "this location contains none"))?;
+    let name = name.ok_or_else(|| {
+        Failure::new(Exit::NotFound, "There is no backup", "the backup location contains no backups")
+    })?;
     let (head, keys) = BackupKeys::open(storage, &all, &name).await?;
     Ok((name, head, keys))
 }
@@ -277,7 +278,7 @@ async fn restore(
     name: Option<String>,
     options: &RestoreArgs,
 ) -> Result<SentCounts, Failure> {
-    // Verify the entire backup first, so that a damaged one writes nothing.
+    // Verify the entire backup first, so that a corrupt one writes nothing.
     let (name, head, keys) = open(storage, name).await?;
     keys.check().await?;
     progress_message(&format!("{name} is intact; writing its keys"));

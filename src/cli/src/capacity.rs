@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use crate::error::Failure;
 use crate::output::{Format, Output};
-use crate::table::format_bytes;
+use crate::text_format::format_bytes;
 
 /// The overhead of an entry beyond its key and value, in bytes: its record and its index in a page.
 const ENTRY_EXTRA_BYTES: u64 = 30;

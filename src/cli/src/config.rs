@@ -14,10 +14,10 @@ use quorate_common::config::validation::problems;
 use quorate_net::tls::Security;
 use serde_json::json;
 
-use crate::client::unusable_tls_files;
+use crate::api_client::unusable_tls_files;
 use crate::error::Failure;
 use crate::output::{Format, Output};
-use crate::table::Table;
+use crate::text_format::Table;
 
 /// Where the settings of a node come from, besides the environment.
 #[derive(Debug, clap::Args)]

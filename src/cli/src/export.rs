@@ -14,9 +14,9 @@ use quorate_state::command::Content;
 use quorate_state::map::{CopiedKey, Entry};
 use quorate_state::rdb::RdbValue;
 
-use crate::client::read_failed;
+use crate::api_client::read_failed;
+use crate::command_context::ApiSession;
 use crate::error::{Exit, Failure, NAMESPACE_DEFAULT};
-use crate::session::ApiSession;
 
 /// The output format of an export.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
@@ -88,8 +88,9 @@ fn namespace_id(name: &str, head: &BackupHead) -> Result<NamespaceId, Failure> {
 }
 
 fn write(out: &mut Vec<u8>, format: ExportFormat, copied: CopiedKey) -> Result<(), Failure> {
-    let damaged =
-        |error: &dyn std::fmt::Display| Failure::new(Exit::Error, "A value is damaged", error.to_string());
+    let damaged = |error: &dyn std::fmt::Display| {
+        Failure::new(Exit::Error, "A stored value is corrupt", error.to_string())
+    };
     let Some(entry) = copied.entry else { return Ok(()) };
     let entry = entry.decompressed().map_err(|error| damaged(&error))?;
     match format {

@@ -6,14 +6,14 @@ use quorate_common::api_types::GroupView;
 use quorate_node::limits::GROUPS_ADDED_MAX;
 use serde_json::json;
 
-use crate::client::CliRequest;
+use crate::api_client::CliRequest;
+use crate::command_context::ApiSession;
 use crate::error::{Failure, Subject};
 use crate::operation;
 use crate::operation::OperationStart;
 use crate::output::{confirm, needs_confirmation};
-use crate::session::ApiSession;
 use crate::status::{or_unknown, summary};
-use crate::table::{Table, format_bytes, format_optional, ids};
+use crate::text_format::{Table, format_bytes, format_optional, ids};
 
 const GROUPS: &str = "/v1/cluster/groups";
 const SLOTS: &str = "/v1/cluster/slots";

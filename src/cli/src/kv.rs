@@ -12,10 +12,10 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
-use crate::client::CliRequest;
+use crate::api_client::CliRequest;
+use crate::command_context::ApiSession;
 use crate::error::{Exit, Failure, KeyName, NAMESPACE_DEFAULT, Subject};
 use crate::output::{Format, progress_message};
-use crate::session::ApiSession;
 
 /// A key and its namespace.
 #[derive(Debug, Clone, clap::Args)]

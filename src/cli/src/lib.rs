@@ -10,10 +10,10 @@
 
 #![forbid(unsafe_code)]
 
-mod about;
+mod api_client;
 mod backup;
 mod capacity;
-mod client;
+mod command_context;
 mod config;
 mod demo;
 mod doctor;
@@ -29,16 +29,16 @@ mod mirror;
 mod namespace;
 mod operation;
 mod output;
-mod process;
+mod process_setup;
 mod rebalance;
 mod repair;
 mod scan;
 mod serve;
-mod session;
 mod status;
-mod table;
+mod text_format;
 mod tls;
 mod token;
+mod version_and_docs;
 mod watch;
 
 use std::ffi::OsString;
@@ -46,10 +46,10 @@ use std::process::ExitCode;
 
 use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory, Parser, Subcommand};
+use command_context::{ApiSession, GlobalArgs};
 use error::{Exit, Failure};
 use output::Output;
 use quorate_util::redact::redact_url;
-use session::{ApiSession, GlobalArgs};
 
 /// A strongly consistent, sharded cache: Raft-replicated TTL maps over HTTP JSON.
 #[derive(Debug, Parser)]
@@ -130,9 +130,9 @@ enum Subcommands {
     #[command(subcommand)]
     Tls(tls::TlsCommand),
     /// Print the completion script for a shell
-    Completion(about::CompletionArgs),
+    Completion(version_and_docs::CompletionArgs),
     /// Print the manual page, or write one for each command
-    Man(about::ManArgs),
+    Man(version_and_docs::ManArgs),
     /// Print the description of the HTTP API (OpenAPI 3.1)
     Openapi,
     /// Print version and commit
@@ -174,12 +174,12 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Subcommands::Demo(args) => block_on(demo::run(args, output)),
         Subcommands::Plan(args) => capacity::run(&args, output),
         Subcommands::Repair(args) => repair::run(&args, output),
-        Subcommands::Openapi => about::openapi(output),
-        Subcommands::Version => about::version(output),
+        Subcommands::Openapi => version_and_docs::openapi(output),
+        Subcommands::Version => version_and_docs::version(output),
         Subcommands::Config(command) => config::run(&command, output),
         Subcommands::Tls(command) => tls::run(&command, output),
-        Subcommands::Completion(args) => about::completion(&args, Cli::command(), &mut output),
-        Subcommands::Man(args) => about::man(&args, Cli::command(), &mut output),
+        Subcommands::Completion(args) => version_and_docs::completion(&args, Cli::command(), &mut output),
+        Subcommands::Man(args) => version_and_docs::man(&args, Cli::command(), &mut output),
         Subcommands::Doctor(args) => run_with_session("doctor", cli.global, doctor::run, args),
         Subcommands::Get(args) => run_with_session("get", cli.global, kv::get, args),
         Subcommands::Set(args) => run_with_session("set", cli.global, kv::set, args),

@@ -6,9 +6,9 @@ use quorate_client::parse_endpoint;
 use quorate_common::api_types::NodeView;
 use serde_json::{Value, json};
 
-use crate::client::{ApiClient, CliRequest};
+use crate::api_client::{ApiClient, CliRequest};
+use crate::command_context::ApiSession;
 use crate::error::{Exit, Failure, Subject};
-use crate::session::ApiSession;
 
 const LOG: &str = "/v1/log";
 

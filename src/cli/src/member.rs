@@ -9,11 +9,11 @@ use quorate_util::outcome::Outcome;
 use serde_json::json;
 use tokio::time::sleep;
 
-use crate::client::CliRequest;
+use crate::api_client::CliRequest;
+use crate::command_context::ApiSession;
 use crate::error::{Exit, Failure, Subject};
 use crate::operation::OperationStart;
 use crate::output::{confirm, needs_confirmation};
-use crate::session::ApiSession;
 use crate::{operation, status};
 
 const MEMBERS: &str = "/v1/cluster/members";

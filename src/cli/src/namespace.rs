@@ -9,11 +9,11 @@ use quorate_common::namespace::{
 };
 use quorate_util::redact::redact_url;
 
-use crate::client::CliRequest;
+use crate::api_client::CliRequest;
+use crate::command_context::ApiSession;
 use crate::error::{Failure, Subject};
 use crate::output::confirm_unless;
-use crate::session::ApiSession;
-use crate::table::{Table, format_bytes};
+use crate::text_format::{Table, format_bytes};
 
 const NAMESPACES: &str = "/v1/namespaces";
 

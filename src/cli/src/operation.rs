@@ -10,11 +10,11 @@ use quorate_util::clock::wall_ms;
 use quorate_util::outcome::Outcome;
 use tokio::time::sleep;
 
-use crate::client::{CliRequest, CliResponse};
+use crate::api_client::{CliRequest, CliResponse};
+use crate::command_context::ApiSession;
 use crate::error::{Exit, Failure, Subject};
 use crate::output::Format;
-use crate::session::ApiSession;
-use crate::table::{Table, format_optional};
+use crate::text_format::{Table, format_optional};
 
 const OPERATIONS: &str = "/v1/operations";
 const SERVER_WAIT_MAX: Duration = Duration::from_secs(30);

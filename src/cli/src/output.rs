@@ -7,7 +7,7 @@ use clap::ValueEnum;
 use quorate_util::outcome::Outcome;
 use quorate_util::redact::redact_urls_in;
 
-use crate::client::CliResponse;
+use crate::api_client::CliResponse;
 use crate::error::{Exit, Failure};
 
 /// How results are written.

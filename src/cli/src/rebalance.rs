@@ -8,11 +8,11 @@ use quorate_common::api_types::RebalanceView;
 use serde_json::json;
 use tokio::time::sleep;
 
-use crate::client::CliRequest;
+use crate::api_client::CliRequest;
+use crate::command_context::ApiSession;
 use crate::error::{Exit, Failure, Subject};
 use crate::output::Format;
-use crate::session::ApiSession;
-use crate::table::{Table, format_optional, ids};
+use crate::text_format::{Table, format_optional, ids};
 
 const REBALANCE: &str = "/v1/cluster/rebalance";
 const POLL: Duration = Duration::from_millis(500);

@@ -6,11 +6,11 @@ use quorate_http::limits::SCAN_LIMIT_MAX;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::client::CliRequest;
+use crate::api_client::CliRequest;
+use crate::command_context::ApiSession;
 use crate::error::{Failure, NAMESPACE_DEFAULT};
 use crate::kv::encode;
 use crate::output::{Format, progress_message};
-use crate::session::ApiSession;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ScanArgs {

@@ -13,11 +13,11 @@ use quorate_net::auth::Secret;
 use quorate_net::limits::TOKEN_BYTES_MAX;
 use quorate_util::clock;
 
-use crate::client::CliRequest;
+use crate::api_client::CliRequest;
+use crate::command_context::ApiSession;
 use crate::error::{Exit, Failure, Subject};
 use crate::output::{Format, confirm, needs_confirmation, progress_message};
-use crate::session::ApiSession;
-use crate::table::Table;
+use crate::text_format::Table;
 
 const TOKENS: &str = "/v1/tokens";
 /// There is no flag for the token, because other users can see a process's arguments.

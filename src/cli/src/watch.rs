@@ -5,10 +5,10 @@ use base64::engine::general_purpose::STANDARD;
 use quorate_client::WatchOptions;
 use serde_json::Value;
 
-use crate::client::read_failed;
+use crate::api_client::read_failed;
+use crate::command_context::ApiSession;
 use crate::error::{Failure, NAMESPACE_DEFAULT};
 use crate::output::{Format, progress_message};
-use crate::session::ApiSession;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct WatchArgs {

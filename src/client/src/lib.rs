@@ -31,10 +31,10 @@
 
 #![forbid(unsafe_code)]
 
-mod connection;
 mod endpoint;
 mod entry;
 mod error;
+mod http_transport;
 mod locks;
 mod mirror;
 mod near_cache;
@@ -53,10 +53,10 @@ pub use quorate_util::outcome::Outcome;
 use serde::Deserialize;
 use serde_json::json;
 
-pub use self::connection::{HttpPeers, PeerClient, PeerError, ResponseBody};
 pub use self::endpoint::{ENDPOINT_DEFAULT, parse as parse_endpoint};
 pub use self::entry::{EntryValue, FetchedEntry, Put, PutResult, decode_key};
 pub use self::error::{ClientError, ProblemDetails};
+pub use self::http_transport::{HttpPeers, PeerClient, PeerError, ResponseBody};
 pub use self::locks::OwnedLock;
 pub use self::mirror::{Mirror, MirrorStats};
 pub use self::near_cache::{NearCache, NearCacheOptions, NearRead};

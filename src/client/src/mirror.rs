@@ -114,7 +114,9 @@ impl Mirror {
     pub async fn new(from: Client, to: Client, prefix: &str) -> Result<Self, ClientError> {
         let (source, target) = (cluster(&from).await?, cluster(&to).await?);
         if source.cluster_id == target.cluster_id {
-            return Err(ClientError::Invalid("the source and the destination are the same cluster".into()));
+            return Err(ClientError::Invalid(
+                "cannot mirror: the source and the destination are the same cluster".into(),
+            ));
         }
         let cursor_key = format!("{}/{}/{prefix}", source.cluster_id, from.namespace);
         let cursor_key = (cursor_key, to.namespace(&target.cursors));

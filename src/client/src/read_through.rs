@@ -38,7 +38,7 @@ pub enum OriginError<E> {
     #[error(transparent)]
     Client(ClientError),
     /// Fetching the key from the origin failed.
-    #[error("the key could not be loaded")]
+    #[error("read-through failed: the loader could not fetch the key from the origin")]
     Load(#[source] E),
 }
 

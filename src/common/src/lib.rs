@@ -10,7 +10,7 @@
 //! | [`metrics`] | Metrics in the Prometheus text format |
 //! | [`trace`] | Request tracing, the slow log and the log filter |
 //! | [`client_memory`], [`rate_limit`] | Limits on the memory and the request rate of clients |
-//! | [`tasks`] | Supervision of long-lived tasks, and cooperative yielding |
+//! | [`task_supervision`] | Supervision of long-lived tasks, and cooperative yielding |
 //!
 //! Create an error with [`error::Error::not_applied`] only if the request certainly had no effect, because
 //! clients then retry it. Otherwise use [`error::Error::unknown`]. To add a setting, add a field to
@@ -29,7 +29,7 @@ pub mod limits;
 pub mod metrics;
 pub mod namespace;
 pub mod rate_limit;
-pub mod tasks;
+pub mod task_supervision;
 pub mod trace;
 
 /// A list that stores a single item without allocating.

@@ -32,13 +32,13 @@ mod membership;
 mod migration;
 #[cfg(feature = "mutants")]
 mod mutants;
-mod open;
-#[cfg(feature = "simulation")]
-pub mod probe;
+mod open_replica;
 mod propose;
 mod quiesce;
 mod read;
 pub mod replication;
+#[cfg(feature = "simulation")]
+pub mod simulation_probe;
 mod snapshot;
 mod status;
 #[cfg(test)]
@@ -57,18 +57,16 @@ pub use eviction::{FrequencyChunk, GroupNamespaceQuota, GroupQuotas, HotKeys, Re
 pub use manual_repair::{ManualRepairs, RemovedKey, SkippedCommand};
 pub use membership::{ChangeError, LogFloor, clear, stored_log_end};
 pub use migration::{MigrationSource, ReleasedSlots};
-pub use open::settings;
+pub use open_replica::settings;
 use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
-#[cfg(feature = "simulation")]
-pub use probe::{GroupProbe, MembersProbe, Role, VoteProbe};
 use propose::Batcher;
 pub use propose::{Batch, ProposeError};
 pub use quiesce::keepalive::{receive_keepalive, send_keepalives};
 use quorate_base::codec::DecodeError;
 use quorate_base::key::Key;
 use quorate_base::{GroupId, NodeId, mutant};
-use quorate_common::tasks::TaskMonitor;
+use quorate_common::task_supervision::TaskMonitor;
 use quorate_net::transport::{Responder, Service, Transport};
 use quorate_snapshots::SnapshotStore;
 use quorate_state::command::{Command, Decide, Prepare, Replies, decode_commands};
@@ -78,16 +76,18 @@ use quorate_wal::SharedLog;
 use raft_store::types::TypeConfig;
 use raft_store::{CommitGuard, GroupStateMachine, SharedMap, SnapshotPreloads};
 use read::lease::LeaderLease;
-pub use read::query::{GroupQuery, QueryOutput, QueryResult};
+pub use read::replica_query::{GroupQuery, QueryOutput, QueryResult};
 pub use read::{Follower, LeadershipProof, ReadIndexError};
 use read::{LeaderView, ReadRounds, Rounds};
 use replication::inbound::Inbound;
 pub use replication::network::AppendTimes;
 use replication::wire;
-use snapshot::outgoing::OutgoingSnapshot;
+#[cfg(feature = "simulation")]
+pub use simulation_probe::{GroupProbe, MembersProbe, Role, VoteProbe};
 pub use snapshot::receive::{Destination, SnapshotReceiver};
 pub use snapshot::repair::{NeedsSnapshot, Repair, inspect_snapshot};
 pub use snapshot::send::SnapshotThrottle;
+use snapshot::transfer_pin::OutgoingSnapshot;
 pub use status::{ReplicaProgress, ReplicationStatus};
 use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;

@@ -10,7 +10,7 @@ use raft_store::types::LeaderId;
 
 use crate::propose::{Waiters, send_results};
 use crate::read::Confirm;
-use crate::read::query::deadline_of;
+use crate::read::replica_query::deadline_of;
 use crate::{Raft, metrics_of};
 
 /// The map as it will be if everything this leadership proposed is committed.

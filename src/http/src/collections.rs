@@ -4,7 +4,7 @@ use quorate_state::collection::Collection;
 use serde::Serialize;
 use serde::ser::{SerializeSeq, Serializer};
 
-use crate::value::{ValueView, encode_base64};
+use crate::value_encoding::{ValueView, encode_base64};
 
 /// A collection, and whether all its strings are UTF-8. If not, all are written in base64.
 #[derive(Debug)]

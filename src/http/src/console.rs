@@ -64,8 +64,8 @@ async fn file(Path(name): Path<String>, headers: HeaderMap) -> ApiResult {
 
 fn serve_file(name: &str, request_headers: &HeaderMap) -> ApiResult {
     let found = FILES.iter().find(|(known, _)| *known == name);
-    let &(name, bytes) =
-        found.ok_or_else(|| Error::of_read(ErrorKind::NotFound, "the console has no such file"))?;
+    let &(name, bytes) = found
+        .ok_or_else(|| Error::of_read(ErrorKind::NotFound, "the web console has no file at this path"))?;
     let tag = ascii(format!("\"{:016x}\"", fingerprint(bytes)));
     let known = request_headers.get_all(header::IF_NONE_MATCH).iter().any(|tags| matches_etag(tags, &tag));
     let mut response = if known {

@@ -10,7 +10,7 @@ use quorate_node::{FillOptions, FillToken};
 use tokio::time::Instant;
 
 use crate::problem::bad_request;
-use crate::query::Query;
+use crate::query_string::Query;
 
 /// The header that carries the fill token, both in the response that grants a lease and in the write that
 /// completes it.
@@ -24,7 +24,10 @@ pub(crate) fn parse_fill_options(query: &Query) -> Result<Option<(FillOptions, D
     let Some(within) = query.wait("fill")? else {
         let has_fill_options = query.get("wait").or(query.get("refresh")).is_some();
         return if has_fill_options {
-            Err(bad_request("wait and refresh require the fill parameter"))
+            Err(bad_request(
+                "the query parameters `wait` and `refresh` are only valid with `fill`, which \
+                requests a lease to fetch a missing key",
+            ))
         } else {
             Ok(None)
         };
@@ -35,5 +38,9 @@ pub(crate) fn parse_fill_options(query: &Query) -> Result<Option<(FillOptions, D
 pub(crate) fn parse_fill_token(headers: &HeaderMap) -> Result<Option<FillToken>> {
     let Some(value) = headers.get(FILL) else { return Ok(None) };
     let token = value.to_str().ok().and_then(|text| text.parse().ok());
-    token.map(Some).ok_or_else(|| bad_request("X-Quorate-Fill must be a token returned by a GET with fill="))
+    token.map(Some).ok_or_else(|| {
+        bad_request(
+            "invalid X-Quorate-Fill header: expected the fill token returned by a GET with ?fill=DURATION",
+        )
+    })
 }

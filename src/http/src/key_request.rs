@@ -4,7 +4,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use quorate_base::key::Key;
-use quorate_common::config::consistency::Consistency;
+use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_net::auth::{Caller, Verb};
 use quorate_node::{Fence, FillLease, FillToken, IdempotencyKey, LoadedKey, Node, Read, ReadOk};
@@ -15,10 +15,10 @@ use tokio::time::Instant;
 use crate::handlers::locks;
 use crate::middleware::auth;
 use crate::problem::{ApiResult, bad_request};
-use crate::query::Query;
+use crate::query_string::Query;
 use crate::response::{NamespacedKey, ResponseMeta};
 use crate::write_request::WriteOperation;
-use crate::{AppState, etag, fill_lease, idempotency, path, response};
+use crate::{AppState, etag, fill_lease, idempotency, key_path, response};
 
 /// The header that requests a redirect to the leader instead of forwarding.
 const ROUTE: HeaderName = HeaderName::from_static("x-quorate-route");
@@ -49,7 +49,7 @@ impl KeyRequest {
     pub(crate) fn parse(node: &Node, parts: &Parts, known: &[&str]) -> Result<Self> {
         let query = Query::parse(parts.uri.query(), &[&["timeout"], known].concat())?;
         let deadline = query.deadline()?;
-        let data_path = path::parse(parts.uri.path())?;
+        let data_path = key_path::parse(parts.uri.path())?;
         let target = resolve_key(node, data_path.namespace, &data_path.key)?;
         let caller = auth::caller(node, &parts.extensions)?;
         caller.check_key(auth::verb(&parts.method), &target.key)?;
@@ -75,7 +75,10 @@ impl KeyRequest {
         let path = parts.uri.path_and_query().map_or("/", |path| path.as_str());
         let location =
             HeaderValue::from_str(&format!("{}://{leader}{path}", node.http_scheme())).map_err(|_| {
-                Error::not_applied(ErrorKind::Internal, "the leader's address is not a valid header value")
+                Error::not_applied(
+                    ErrorKind::Internal,
+                    "cannot redirect to the leader: its address is not a valid Location header",
+                )
             })?;
         Ok(Some((StatusCode::TEMPORARY_REDIRECT, [(header::LOCATION, location)]).into_response()))
     }
@@ -95,9 +98,11 @@ impl KeyRequest {
                 app.node.write_filled(set.clone(), token, self.deadline).await?
             }
             (_, Some(_), ..) => {
-                return Err(
-                    bad_request("X-Quorate-Fill is only allowed on a PUT without other conditions").into()
-                );
+                return Err(bad_request(
+                    "X-Quorate-Fill (a cache fill token) is only allowed on a PUT without \
+                        If-Match, If-None-Match, X-Quorate-Fence or Idempotency-Key",
+                )
+                .into());
             }
             _ => return Err(bad_request("X-Quorate-Fence and Idempotency-Key are mutually exclusive").into()),
         };
@@ -112,7 +117,8 @@ impl KeyRequest {
     pub(crate) async fn write_absent(self, app: &AppState, ttl_ms: u64, condition: Condition) -> ApiResult {
         if self.fence.is_some() || self.idempotency_key.is_some() || condition != Condition::None {
             return Err(bad_request(
-                "marking a key as absent allows no precondition, lock fence or Idempotency-Key",
+                "a PUT with `absent: true` (negative caching) cannot be combined with If-Match, \
+                    If-None-Match, X-Quorate-Fence or Idempotency-Key",
             )
             .into());
         }

@@ -13,26 +13,26 @@
 
 #![forbid(unsafe_code)]
 
-mod body;
 mod collections;
 mod console;
 mod etag;
 mod fill_lease;
 mod handlers;
 mod idempotency;
+mod key_path;
 mod key_request;
 pub mod limits;
 mod listener;
 mod middleware;
 mod openapi;
-mod path;
 mod problem;
-mod query;
+mod query_string;
+mod request_body;
 mod response;
 #[cfg(feature = "simulation")]
-mod simulation;
+mod simulation_client;
 mod ttl;
-mod value;
+mod value_encoding;
 mod write_request;
 
 use std::sync::Arc;
@@ -46,10 +46,10 @@ pub use openapi::openapi;
 use quorate_common::error::{Error, ErrorKind};
 use quorate_node::{Node, Starting};
 pub use response::{entry_json, write_exported};
-pub use value::json_value;
+pub use value_encoding::json_value;
 
 #[cfg(feature = "simulation")]
-pub use self::simulation::NodeInProcess;
+pub use self::simulation_client::NodeInProcess;
 use crate::handlers::{
     backup, batch, cluster, groups, health, invalidate, kv, locks, logs, metrics, mirror, namespaces,
     operations, raw, redis, tokens, txn, watch,

@@ -12,8 +12,8 @@ use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
 use crate::problem::{bad_request, invalid_value};
-use crate::value::HttpValue;
-use crate::{body, ttl};
+use crate::value_encoding::HttpValue;
+use crate::{request_body, ttl};
 
 /// All fields of a write request. Fields that accept `null` or arbitrary JSON are kept raw. The others reject
 /// `null`, which is ambiguous: it could mean the default, "none", or an unset variable in the client.
@@ -76,7 +76,7 @@ pub(crate) enum WriteOperation {
 
 impl<'a> OperationFields<'a> {
     pub(crate) fn parse(text: &'a [u8]) -> Result<Self> {
-        body::object(text)
+        request_body::object(text)
     }
 
     pub(crate) fn set(&self, value_bytes_max: usize) -> Result<WriteOperation> {
@@ -97,7 +97,7 @@ impl<'a> OperationFields<'a> {
                 self.allow_only(&["absent", "ttl_ms"])?;
                 ttl::required(self.ttl_ms).map(Some)
             }
-            Some(false) => Err(bad_request("the field absent must be true or omitted")),
+            Some(false) => Err(bad_request("the field `absent` (negative caching) must be true or omitted")),
         }
     }
 
@@ -118,14 +118,21 @@ impl<'a> OperationFields<'a> {
 
     /// Parses a write operation. `others` lists the fields allowed besides the operation's own.
     pub(crate) fn write_operation(&self, others: &[&str], value_bytes_max: usize) -> Result<WriteOperation> {
-        let op = self.op.as_deref().ok_or_else(|| bad_request("op is required"))?;
+        let op = self
+            .op
+            .as_deref()
+            .ok_or_else(|| bad_request("the field `op` is required, such as \"incr\" or \"append\""))?;
         let own: &[&str] = match op {
             "set" => &["value", "value_b64", "ttl_ms", "tags", "if_absent"],
             "incr" => &["by", "init"],
             "append" => &["value", "value_b64"],
             "touch" => &["ttl_ms"],
             "delete" | "persist" => &[],
-            other => return Err(bad_request(format!("unknown op: {other:?}"))),
+            other => {
+                return Err(bad_request(format!(
+                    "unknown op: {other:?}; writes are set, delete, incr, append, touch and persist"
+                )));
+            }
         };
         self.allow_only(&[&["op"], own, others].concat())?;
         match op {

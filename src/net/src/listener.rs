@@ -57,7 +57,11 @@ pub async fn finish(mut connections: JoinSet<()>, within: Duration, protocol: &'
     let all = async { while connections.join_next().await.is_some() {} };
     if tokio::time::timeout(within, all).await.is_err() {
         let left = connections.len();
-        tracing::warn!(connections = left, protocol, "cut off requests that did not finish in time");
+        tracing::warn!(
+            connections = left,
+            protocol,
+            "shutdown timed out: aborted the requests that were still in flight"
+        );
         connections.shutdown().await;
     }
 }

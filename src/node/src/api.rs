@@ -10,7 +10,7 @@ use quorate_base::{GroupId, NodeId};
 use quorate_common::config::Config;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::namespace::ReplicationMode;
-use quorate_common::tasks::TaskMonitor;
+use quorate_common::task_supervision::TaskMonitor;
 use quorate_common::trace;
 use quorate_common::trace::{AccessKind, Protocol, RequestStats, SlowLog, SlowLogEntry};
 use quorate_group::WaitingTime;
@@ -104,10 +104,13 @@ impl Node {
     /// Executes one write on the leader of the key's group.
     pub async fn write(&self, command: Command, deadline: Instant) -> Result<WriteOk> {
         let written = self.write_many(&[command], deadline).await;
-        written
-            .into_iter()
-            .next()
-            .unwrap_or_else(|| Err(Error::not_applied(ErrorKind::Internal, "the write returned no result")))
+        written.into_iter().next().unwrap_or_else(|| {
+            Err(Error::not_applied(
+                ErrorKind::Internal,
+                "internal error: the write \
+                returned no result",
+            ))
+        })
     }
 
     /// Executes independent writes. Writes to the same group are sent as one batch, in order.
@@ -141,10 +144,13 @@ impl Node {
     /// Executes one read.
     pub async fn read(&self, read: Read, deadline: Instant) -> Result<ReadOk> {
         let found = self.read_many(vec![read], deadline).await;
-        found
-            .into_iter()
-            .next()
-            .unwrap_or_else(|| Err(Error::of_read(ErrorKind::Internal, "the read returned no result")))
+        found.into_iter().next().unwrap_or_else(|| {
+            Err(Error::of_read(
+                ErrorKind::Internal,
+                "internal error: the read returned no \
+                result",
+            ))
+        })
     }
 
     /// Executes independent reads, batched by group.

@@ -33,7 +33,12 @@ impl Node {
         request: &IdempotencyKey,
         deadline: Instant,
     ) -> Result<WriteOk> {
-        let first = command.key().cloned().ok_or_else(|| refused("the request names no key"))?;
+        let first = command.key().cloned().ok_or_else(|| {
+            refused(
+                "an idempotent request must operate on at \
+            least one key",
+            )
+        })?;
         if self.spans_groups(&command.keys().cloned().collect::<Vec<_>>()) {
             return Err(refused("the keys of an idempotent request must share a {hash tag}"));
         }

@@ -38,20 +38,20 @@ mod mirror;
 mod placement;
 mod read_through;
 pub mod recovery;
-mod redis;
-pub mod ring;
+pub mod request_types;
+mod resp_bridge;
 mod routing;
 mod rpc;
+mod shutdown;
 #[cfg(feature = "simulation")]
 pub mod simulation;
+pub mod slot_ring;
 mod start;
 mod start_progress;
-mod stop;
 pub mod storage;
 #[cfg(test)]
 mod tests;
 mod txn;
-pub mod types;
 mod watch;
 
 use std::fmt;
@@ -79,7 +79,7 @@ pub use mirror::{
 use parking_lot::Mutex;
 pub use placement::rebalance::Rebalancer;
 use quorate_common::client_memory::ClientMemory;
-pub use quorate_common::config::consistency::Consistency;
+pub use quorate_common::config::read_consistency::Consistency;
 use quorate_common::trace::SlowLog;
 use quorate_net::auth::Authenticator;
 use quorate_net::tls::Security;
@@ -87,14 +87,14 @@ pub use quorate_net::transport::PeerState;
 pub use read_through::LoadedKey;
 use read_through::Loaders;
 pub use read_through::lease::{FillLease, FillOptions, FillToken};
-pub use redis::{ChannelMessage, JsonCommands, KeyEventMessage, RedisCommands};
+pub use request_types::{Few, GroupChange, Read, ReadOk, WriteOk};
+pub use resp_bridge::{ChannelMessage, JsonCommands, KeyEventMessage, RedisCommands};
 use routing::Requests;
 pub use routing::{KeyCount, Scan, ScanPage, Scope};
+pub use shutdown::StopError;
 pub use start_progress::Starting;
-pub use stop::StopError;
 use storage::Storage;
 use tokio::task::AbortHandle;
-pub use types::{Few, GroupChange, Read, ReadOk, WriteOk};
 pub use watch::{DeliveredChange, GroupChanges, WatchCursor, WatchEvent, WatchSpec, Watcher};
 
 /// The package version.

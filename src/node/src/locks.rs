@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use quorate_base::key::{Key, NamespaceId};
 use quorate_base::mutant;
-use quorate_common::config::consistency::Consistency;
+use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_state::command::{
     Command, Condition, Content, Delete, Expiry, Rejection, Reply, Set, Touch, Txn,
@@ -199,7 +199,13 @@ impl Node {
         let read = Read::new(key.clone(), Consistency::Linearizable, ValuePart::Full);
         // This is an internal read, so it bypasses the hit and miss counters.
         let found = self.inner.requests.read_many(&[read], deadline).await.into_iter().next();
-        let none = || Err(Error::of_read(ErrorKind::Internal, "reading the lock returned no result"));
+        let none = || {
+            Err(Error::of_read(
+                ErrorKind::Internal,
+                "internal error: reading the lock returned no \
+            result",
+            ))
+        };
         let found = found.unwrap_or_else(none).map_err(nothing_written)?;
         let Some(entry) = &found.entry else { return Ok((found, None)) };
         let Ok(LockValue { owner, fence }) = serde_json::from_slice(&entry.value) else {

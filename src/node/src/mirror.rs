@@ -19,7 +19,7 @@
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
 use quorate_base::key::{Key, NamespaceId};
-use quorate_common::config::consistency::Consistency;
+use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_state::command::{Command, Condition, Content, Delete, Expiry, Reply, Set, Txn};
 use quorate_state::map::{Entry, ValuePart, entry, put_entry};
@@ -291,7 +291,11 @@ impl Node {
                 return Ok(counts);
             }
         }
-        Err(Error::unknown(ErrorKind::Timeout, "some keys kept changing during the merge; try again"))
+        Err(Error::unknown(
+            ErrorKind::Timeout,
+            "concurrent writes kept changing some keys during the merge of \
+            mirrored data; try again",
+        ))
     }
 
     async fn ensure_namespace(&self, name: &str) -> Result<NamespaceId> {
@@ -405,7 +409,7 @@ fn in_namespace(namespace: NamespaceId, key: &Bytes) -> Result<Key> {
 }
 
 fn no_result() -> Error {
-    Error::of_read(ErrorKind::Internal, "the read returned no result")
+    Error::of_read(ErrorKind::Internal, "internal error: the read returned no result")
 }
 
 fn put_rank(out: &mut Vec<u8>, rank: &StateRank) {
@@ -447,7 +451,7 @@ pub fn encode_states(states: &[(Bytes, MirroredState)]) -> Vec<u8> {
 /// If the data is malformed or has another format version.
 pub fn decode_states(bytes: Bytes) -> Result<Vec<(Bytes, MirroredState)>> {
     read_states(Decoder::new(bytes)).map_err(|error| {
-        let detail = format!("invalid mirror states, or states from another version: {error}");
+        let detail = format!("the mirrored key data is malformed or from an incompatible version: {error}");
         Error::not_applied(ErrorKind::BadRequest, detail)
     })
 }

@@ -11,7 +11,7 @@ use quorate_base::blocking;
 use quorate_common::api_types::MemberSpec;
 use quorate_common::client_memory::ClientMemory;
 use quorate_common::config::Config;
-use quorate_common::tasks::count_panics;
+use quorate_common::task_supervision::count_panics;
 use quorate_common::trace::SlowLog;
 use quorate_group::{GroupDeps, SnapshotThrottle, send_keepalives, settings};
 use quorate_net::limits::peer_heartbeat_interval;
@@ -31,8 +31,8 @@ use crate::read_through::Loaders;
 use crate::recovery::lost_wal::open_log;
 use crate::routing::Requests;
 use crate::rpc::server::PeerHandler;
+use crate::shutdown::leave_groups;
 use crate::start_progress::{StartPhase, StartProgress};
-use crate::stop::leave_groups;
 use crate::storage::{DiskMonitor, IdentityFile, Storage, free_bytes};
 use crate::watch::keyspace_events::publish_keyspace_events;
 use crate::{Node, NodeInner};
@@ -237,7 +237,7 @@ async fn open_stores(
         log
     });
     let snapshots = async {
-        found.await.context("there is no log")?;
+        found.await.context("the write-ahead log could not be opened")?;
         let snapshots = blocking::run(move || SnapshotStore::open(snapshot_dir)).await??;
         let loads = SnapshotPreloads::begin(&snapshots);
         anyhow::Ok((snapshots, loads))

@@ -9,9 +9,9 @@ use std::fmt;
 use bytes::Bytes;
 use quorate_base::key::{Key, NamespaceId};
 pub use quorate_common::Few;
-use quorate_state::budget::ReplyBudget;
 use quorate_state::command::{Command, Reply};
 use quorate_state::map::{Entry, ValuePart};
+use quorate_state::reply_budget::ReplyBudget;
 
 use crate::commands::glob::Glob;
 use crate::limits::RESP_STEP_REPLIES_BYTES_MAX;

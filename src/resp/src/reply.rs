@@ -72,7 +72,7 @@ pub(crate) fn unknown_command(frame: &Frame) -> Value {
         arguments += &format!("'{}' ", truncate_lossy(argument, remaining));
     }
     let name = quoted(&frame[0]);
-    let reason = unsupported::reason(&frame[0]).unwrap_or_default();
+    let reason = unsupported::reason(&frame[0]).map_or_else(String::new, |reason| format!("({reason})"));
     Value::err(format_args!("unknown command '{name}', with args beginning with: {arguments}{reason}"))
 }
 

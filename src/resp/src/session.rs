@@ -77,7 +77,10 @@ impl QueuedCommands {
         }
         self.bytes += frame.iter().map(|argument| argument.len() + ARGUMENT_BYTES).sum::<usize>();
         if self.frames.len() >= RESP_QUEUED_COMMANDS_MAX || self.bytes > RESP_QUEUED_BYTES_MAX {
-            return Err(Value::err("too many commands are queued in this transaction"));
+            return Err(Value::err(
+                "too many commands are queued in this transaction, or they are too large; \
+                split it",
+            ));
         }
         self.frames.push(frame.iter().map(|argument| Bytes::copy_from_slice(argument)).collect());
         Ok(())

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use quorate_base::key::Key;
 use quorate_common::config::Consistency;
-use quorate_common::tasks::YieldBudget;
+use quorate_common::task_supervision::YieldBudget;
 use quorate_net::limits::PROPOSAL_BYTES_MAX;
 use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
 use quorate_node::{Read, ReadOk};
@@ -79,7 +79,10 @@ pub(crate) async fn watch(call: &mut Call<'_>) -> Result<Value, Value> {
     let already_watched: BTreeSet<&Key> = call.session.watched.iter().map(|(key, _)| key).collect();
     keys.retain(|key| !already_watched.contains(key));
     if call.session.watched.len() + keys.len() > RESP_WATCHED_MAX {
-        return Err(Value::err("too many keys are watched"));
+        return Err(Value::err(
+            "too many keys are watched on this connection; WATCH fewer keys, or call \
+            UNWATCH",
+        ));
     }
     let consistency = Consistency::Linearizable;
     let max_staleness = None;
@@ -247,7 +250,11 @@ async fn apply(call: &mut Call<'_>, txn: Txn) -> Result<(Vec<Reply>, u64), Value
         Reply::Rejected(rejection) => {
             Err(Value::Error(format!("EXECABORT Transaction discarded: {rejection}")))
         }
-        _ => Err(Value::Error("UNKNOWN Unexpected reply type for the transaction".to_owned())),
+        _ => Err(Value::Error(
+            "UNKNOWN Internal error: unexpected reply type from the store; the transaction \
+            may have been applied"
+                .to_owned(),
+        )),
     }
 }
 

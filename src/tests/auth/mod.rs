@@ -5,7 +5,7 @@ mod endpoints;
 mod http;
 mod isolation;
 mod lifecycle;
-mod logs;
+mod log_redaction;
 mod redis;
 
 use std::io::Write;

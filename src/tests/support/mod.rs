@@ -1,22 +1,22 @@
 //! Shared test support: in-process and subprocess nodes, and HTTP and RESP clients.
 
 mod auth;
+mod auth_subprocess;
 mod certs;
-mod client;
 mod cluster;
+mod http_client;
 mod process;
-mod redis;
-mod served;
+mod resp_client;
 
 use std::time::Duration;
 
 pub(crate) use auth::AuthCluster;
+pub(crate) use auth_subprocess::AuthProcess;
 pub(crate) use certs::{Certs, today, yesterday};
-pub(crate) use client::{Client, HttpResponse};
 pub(crate) use cluster::{Cluster, Server, fresh_config};
+pub(crate) use http_client::{Client, HttpResponse};
 pub(crate) use process::Process;
-pub(crate) use redis::{Redis, request};
-pub(crate) use served::AuthProcess;
+pub(crate) use resp_client::{Redis, request};
 use tokio::time::Instant;
 
 /// Maximum time to wait for a condition.

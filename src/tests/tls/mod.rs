@@ -2,7 +2,7 @@
 
 mod clients;
 mod peers;
-mod refused;
+mod rejected_connections;
 mod reload;
 
 use std::io;

@@ -10,7 +10,7 @@ use quorate_base::slot::slot_of;
 
 use super::slots::{Slots, moved};
 use super::{Resp, call};
-use crate::driver::stream::StreamConnection;
+use crate::driver::pipelining::StreamConnection;
 use crate::driver::target::{Endpoint, Endpoints};
 use crate::driver::{Connection, Driver, Reply, Request, TimedReply};
 use crate::load::arguments::Consistency;

@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::http::find;
-use super::stream::{Protocol, StreamConnection};
+use super::pipelining::{Protocol, StreamConnection};
 use super::target::{Endpoint, Endpoints};
 use super::{Driver, Reply, Request};
 use crate::load::arguments::Consistency;

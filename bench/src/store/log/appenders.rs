@@ -12,8 +12,8 @@ use tokio::task::JoinHandle;
 
 use super::LogArguments;
 use crate::schedule::Schedule;
-use crate::store::fill;
 use crate::store::latency::{histogram, record};
+use crate::store::test_data;
 
 /// The number of entries that a group retains when it purges.
 const RETAINED_ENTRIES: u64 = 10_000;
@@ -100,7 +100,7 @@ impl Shared {
         Self {
             log: log.clone(),
             groups: (0..arguments.groups).map(|id| Group { id, next: Mutex::new(0) }).collect(),
-            payload: fill::value(1, arguments.payload),
+            payload: test_data::value(1, arguments.payload),
             over: AtomicBool::new(false),
             due: arguments.rate.map(|rate| (Schedule::new(start, rate), Semaphore::new(0))),
             taken: AtomicU64::new(0),

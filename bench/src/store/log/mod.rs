@@ -16,11 +16,11 @@ use quorate_base::GroupId;
 use quorate_wal::{SharedLog, WalOptions, WalStats};
 use serde_json::json;
 
-use super::fill;
-use super::process::{disk_bytes, scratch};
+use super::os_helpers::{disk_bytes, scratch};
 use super::replica::{log_options, runtime};
+use super::result_table::{QUANTILES, Table, quantiles};
 use super::size::{bytes, mib};
-use super::table::{QUANTILES, Table, quantiles};
+use super::test_data;
 use super::timed_disk::{Syncs, TimedDisk};
 
 /// How often disk usage is sampled.
@@ -148,7 +148,7 @@ fn summary(
 
 /// Appends `bytes` of entries to one more group, some at a time.
 async fn fill_lagging(log: &SharedLog, group: GroupId, bytes: u64) -> anyhow::Result<()> {
-    let payload = fill::value(0, 64 << 10);
+    let payload = test_data::value(0, 64 << 10);
     for index in 0..bytes.div_ceil(payload.len() as u64) {
         appenders::append(log, group, index, payload.clone(), None).await?.await??;
     }

@@ -1,7 +1,7 @@
 //! Compares the linearizability search with brute force on thousands of small random histories, valid and
 //! invalid.
 
-mod times;
+mod group_time;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;

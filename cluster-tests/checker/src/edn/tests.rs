@@ -5,7 +5,7 @@ use crate::generate::{HistoryOptions, Mix, generate};
 use crate::history::{Consistency, Expect, Input, Outcome, Output};
 use crate::register::Register;
 use crate::unique_set::UniqueSet;
-use crate::{check_linearizable, sample};
+use crate::{check_linearizable, history_builder};
 
 #[test]
 fn all_operation_types_round_trip() {
@@ -18,13 +18,13 @@ fn all_operation_types_round_trip() {
         op.process = number as u64;
         op.connection = op.call_ns % 3;
     }
-    let mut local = sample::local(1, 2, Some(("a \"quoted\"\n", 7)));
+    let mut local = history_builder::local(1, 2, Some(("a \"quoted\"\n", 7)));
     (local.process, local.age_ms) = (9999, Some(12));
     history.push(local);
-    let mut refused = sample::set_failed(3, 4, "x");
+    let mut refused = history_builder::set_failed(3, 4, "x");
     (refused.process, refused.error) = (10_000, "no-leader".into());
     history.push(refused);
-    let mut since = sample::create_since(5, 6, 3, "y", 9);
+    let mut since = history_builder::create_since(5, 6, 3, "y", 9);
     since.process = 10_001;
     history.push(since);
     history.sort_by_key(|op| op.call_ns);

@@ -3,9 +3,9 @@
 //! The format is that of the public histories in `data/`: `op` and `in` are the input, and `out` is the
 //! output. Times are nanoseconds on one monotonic clock shared by all clients of a run.
 
-mod lines;
+mod json_lines;
 
-pub use lines::{read, write};
+pub use json_lines::{read, write};
 use serde::{Deserialize, Serialize};
 
 /// Whether an operation took effect.

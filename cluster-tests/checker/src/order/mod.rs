@@ -6,14 +6,14 @@
 
 mod counter;
 mod list;
-mod local;
+mod local_reads;
 mod lock;
-mod lost;
-mod origins;
-mod sweep;
+mod lost_writes;
+mod real_time_predecessors;
 #[cfg(test)]
 mod tests;
-mod time;
+mod time_and_expiry;
+mod value_origins;
 mod versions;
 
 use crate::clock_bounds::Tolerances;
@@ -28,14 +28,14 @@ pub fn check(history: &[Operation], tolerances: &Tolerances) -> Vec<Violation> {
             let by = by.map_or(String::new(), |by| format!("; against {}", describe(by)));
             violations.push(Violation { key: op.key.clone(), kind, detail: describe(op) + &by });
         };
-        origins::check(&operations, &mut report);
+        value_origins::check(&operations, &mut report);
         versions::check(&operations, &mut report);
-        lost::check(&operations, &mut report);
-        local::check(&operations, &mut report);
+        lost_writes::check(&operations, &mut report);
+        local_reads::check(&operations, &mut report);
         counter::check(&operations, &mut report);
         list::check(&operations, &mut report);
         lock::check(&operations, &mut report);
-        time::check(&operations, tolerances, &mut report);
+        time_and_expiry::check(&operations, tolerances, &mut report);
     }
     violations
 }

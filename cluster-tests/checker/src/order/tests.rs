@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::history::Expect;
-use crate::sample::*;
+use crate::history_builder::*;
 
 const MS: u64 = 1_000_000;
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use super::sweep::largest_before;
+use super::real_time_predecessors::largest_before;
 use super::{Kind, Reporter, is_local, observes_absent, version};
 use crate::history::{Expect, Input, Operation, Output};
 

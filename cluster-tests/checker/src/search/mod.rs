@@ -16,14 +16,14 @@
 //! This pruning never loses a linearization: any continuation is also possible without the skipped
 //! operations.
 
-mod attempts;
+mod event_list;
 mod memo;
-mod time_line;
-mod unknown;
+mod restart_strategy;
+mod unknown_outcomes;
 
+use self::event_list::{HEAD, TimeLine, known_list};
 use self::memo::{Member, Memo};
-use self::time_line::{HEAD, TimeLine, known_list};
-use self::unknown::UnknownOps;
+use self::unknown_outcomes::UnknownOps;
 use crate::model::{Interval, Model};
 
 /// The result of a linearizability search.

@@ -3,7 +3,7 @@
 mod deadlines;
 
 use crate::history::{Expect, Output};
-use crate::sample::*;
+use crate::history_builder::*;
 use crate::*;
 
 #[track_caller]

@@ -3,8 +3,8 @@
 
 use super::lanes::Bar;
 use super::*;
+use crate::history_builder::{read, set, set_unknown};
 use crate::register::Register;
-use crate::sample::{read, set, set_unknown};
 use crate::{Kind, explain};
 
 fn drawing() -> Drawing {

@@ -15,7 +15,7 @@ mod components;
 mod cycles;
 pub mod generate;
 mod graph;
-mod internal;
+mod internal_consistency;
 mod lists;
 mod real_time;
 pub mod registers;
@@ -32,7 +32,7 @@ use crate::history::Outcome;
 
 /// Checks a list-append history.
 pub fn check(history: &[Transaction]) -> TxnVerdict {
-    let mut anomalies = internal::check(history, internal::of_list);
+    let mut anomalies = internal_consistency::check(history, internal_consistency::of_list);
     let mut committed = acknowledged(history);
     let mut lists = lists::by_key(history);
     for list in &mut lists {

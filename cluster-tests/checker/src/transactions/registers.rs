@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::graph::{Dependencies, Relation};
 use super::transaction::{MicroOp, Transaction};
 use super::verdict::{Anomaly, AnomalyKind, TxnVerdict};
-use super::{acknowledged, cycles_of, internal};
+use super::{acknowledged, cycles_of, internal_consistency};
 use crate::history::Outcome;
 
 /// All operations on one register, with transactions in history order.
@@ -28,7 +28,7 @@ struct RegisterHistory {
 pub fn check(history: &[Transaction]) -> TxnVerdict {
     let transactions = history.len();
     let history = &with_external_writes(history);
-    let mut anomalies = internal::check(history, internal::of_register);
+    let mut anomalies = internal_consistency::check(history, internal_consistency::of_register);
     let mut committed = acknowledged(history);
     let registers = by_key(history);
     for (key, register) in &registers {

@@ -2,13 +2,13 @@
 //!
 //! One cluster runs through all rounds. Several rounds share one history, which must be linearizable, with no
 //! lost acknowledged writes and with increasing versions. A monitor checks that no node's vote goes backwards
-//! ([`votes`]). After each history the replicas must converge, and at the end every key must still have the
+//! ([`vote_monitor`]). After each history the replicas must converge, and at the end every key must still have the
 //! value last read.
 
 pub mod audit;
-mod blackout;
+mod cluster_power_loss;
 pub mod plan;
-pub mod votes;
+pub mod vote_monitor;
 
 use std::io::Write;
 use std::time::{Duration, Instant};
@@ -20,7 +20,7 @@ use rand::rngs::StdRng;
 
 use self::audit::Audit;
 use self::plan::{CrashRound, Fault, Plan};
-use self::votes::VoteMonitor;
+use self::vote_monitor::VoteMonitor;
 use crate::admin;
 use crate::cluster::{Cluster, Options, Storage, with_cluster};
 use crate::disk::Failing;
@@ -69,7 +69,7 @@ async fn rounds(cluster: &mut Cluster, plan: &Plan, out: &mut impl Write) -> any
         }
     }
     if plan.semi_sync {
-        blackout::choose_semi_sync(cluster).await?;
+        cluster_power_loss::choose_semi_sync(cluster).await?;
     }
     let watch = VoteMonitor::start(cluster).await?;
     let mut audit = Audit::default();
@@ -112,7 +112,7 @@ async fn rounds(cluster: &mut Cluster, plan: &Plan, out: &mut impl Write) -> any
         round = until;
     }
     if plan.semi_sync {
-        writeln!(out, "all lost power: {}", blackout::cut_all_power(cluster).await?)?;
+        writeln!(out, "all lost power: {}", cluster_power_loss::cut_all_power(cluster).await?)?;
     }
     audit.check(cluster).await?;
     watch.verdict()?;
@@ -153,7 +153,7 @@ async fn run_round(
     }
     cluster.ready().await?;
     if plan.semi_sync {
-        blackout::await_recovery(cluster).await?;
+        cluster_power_loss::await_recovery(cluster).await?;
     }
     running.await_writes(1, RECOVERY_TIMEOUT).await.context("writes must resume")?;
     Ok(crash.to_string())

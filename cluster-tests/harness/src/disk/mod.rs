@@ -17,14 +17,14 @@
 //! Requires root and `/dev/fuse` ([`available`]). The file system is unmounted when its [`FaultDisk`] is
 //! dropped.
 
-mod content;
+mod directory_entries;
 mod faults;
-mod names;
-mod serve;
+mod file_contents;
+mod fuse_adapter;
+mod inode_table;
 mod state;
 #[cfg(test)]
 mod tests;
-mod tree;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -35,10 +35,10 @@ use anyhow::{Context, ensure};
 use fuser::{BackgroundSession, Config, MountOption};
 use rustix::mount::{UnmountFlags, unmount};
 
-pub use self::content::SECTOR_BYTES;
 pub use self::faults::{Call, Failing, Faults};
+pub use self::file_contents::SECTOR_BYTES;
+pub use self::inode_table::PowerLoss;
 use self::state::State;
-pub use self::tree::PowerLoss;
 
 /// The number of FUSE threads, so that a slow call does not block the others.
 const THREADS: usize = 2;
@@ -90,7 +90,7 @@ impl FaultDisk {
         config.mount_options =
             vec![MountOption::FSName("quorate-fault-disk".to_owned()), MountOption::NoAtime];
         config.n_threads = Some(THREADS);
-        let session = fuser::spawn_mount(serve::Adapter(shared.clone()), dir, &config)
+        let session = fuser::spawn_mount(fuse_adapter::Adapter(shared.clone()), dir, &config)
             .with_context(|| format!("mount a faulty disk at {}", dir.display()))?;
         Ok(Self { shared, session: Some(session), dir: dir.to_owned() })
     }

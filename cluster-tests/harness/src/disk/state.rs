@@ -9,10 +9,10 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use rustix::io::Errno;
 
-use super::content::SECTOR_BYTES;
+use super::directory_entries::Inode;
 use super::faults::{Call, Faults};
-use super::names::Inode;
-use super::tree::{Node, Tree};
+use super::file_contents::SECTOR_BYTES;
+use super::inode_table::{Node, Tree};
 
 /// The preferred I/O block size that is reported to processes.
 pub(super) const BLOCK_BYTES: u32 = 4096;

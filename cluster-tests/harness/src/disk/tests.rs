@@ -6,8 +6,8 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use super::content::{Content, SurvivalPolicy};
-use super::names::Names;
+use super::directory_entries::Names;
+use super::file_contents::{Content, SurvivalPolicy};
 use super::*;
 
 /// Keeps everything, nothing, or some sectors.

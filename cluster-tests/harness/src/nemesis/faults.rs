@@ -9,7 +9,7 @@ use rand::seq::IndexedRandom;
 use super::plan::{Kind, PlannedFault};
 use super::round::LOG_SEGMENT;
 use super::scheduler::{Injected, Injector, Undo};
-use super::{members, starve};
+use super::{admin_operations, cpu_starvation};
 use crate::disk::{Call, Failing, PowerLoss};
 use crate::netns::conditions::{CLIENTS, Links, describe};
 use crate::netns::link::{Conditions, Cut};
@@ -102,7 +102,7 @@ impl Injector<'_> {
         let Some(&id) = self.free_nodes(random).await.first() else { return Ok(None) };
         let pause = Duration::from_millis(random.random_range(5..150));
         let tasks = self.starving.entry(number).or_default();
-        tasks.spawn(starve::starve(self.cluster.pid(id)?, pause));
+        tasks.spawn(cpu_starvation::starve(self.cluster.pid(id)?, pause));
         self.reserved.insert(id);
         Ok(Some((vec![id], Undo::Resume(vec![id]), format!("stopped for {pause:?} at a time"))))
     }
@@ -179,7 +179,7 @@ impl Injector<'_> {
         let meta = matches!(kind, Kind::Leader | Kind::Snapshot) && random.random_ratio(1, 4);
         let group = if meta { META_GROUP } else { *self.groups.choose(random)? };
         let nodes = self.all_nodes(random).await;
-        let job = members::Job {
+        let job = admin_operations::Job {
             number,
             kind,
             group,

@@ -7,18 +7,18 @@
 //! and no vote may have gone backwards. A seed always gives the same plan, whatever its faults did; only the
 //! victims depend on the current leaders.
 
-pub mod events;
+mod admin_operations;
+mod cpu_starvation;
+pub mod fault_log;
 mod faults;
 mod heal;
-mod members;
 mod near_cache;
+mod node_replacement;
 pub mod plan;
 mod readers;
-mod replace;
 pub mod results;
 mod round;
 mod scheduler;
-mod starve;
 mod undo;
 mod watchers;
 

@@ -13,10 +13,10 @@ use super::readers::Readers;
 use super::results::{Finding, RoundRecord};
 use super::scheduler::Injector;
 use super::watchers::Watchers;
-use super::{NemesisOptions, events};
+use super::{NemesisOptions, fault_log};
 use crate::cluster::{Cluster, NetworkMode, Options, Storage, with_cluster};
-use crate::crash::votes::VoteMonitor;
-use crate::lists::{self, ListClients};
+use crate::crash::vote_monitor::VoteMonitor;
+use crate::list_txn_workload::{self, ListClients};
 use crate::workload::{Mix, Protocol, RunningWorkload, Workload};
 
 /// Shorter than many faults, so that nodes return after they were replaced.
@@ -80,7 +80,7 @@ fn save_artifacts(dir: &Path, out: Option<&Path>, round: u64) -> anyhow::Result<
     let Some(out) = out else { return Ok(()) };
     let target = out.join(format!("round-{round}"));
     std::fs::create_dir_all(&target).with_context(|| format!("create {}", target.display()))?;
-    for file in [HISTORY, lists::HISTORY, events::FILE] {
+    for file in [HISTORY, list_txn_workload::HISTORY, fault_log::FILE] {
         let from = dir.join(file);
         if from.exists() {
             std::fs::copy(&from, target.join(file)).with_context(|| format!("copy {}", from.display()))?;

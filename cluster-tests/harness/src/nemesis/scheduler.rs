@@ -12,9 +12,9 @@ use rand::{Rng, SeedableRng};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::events::{Edge, Events};
+use super::fault_log::{Edge, Events};
+use super::node_replacement::AfterRemoval;
 use super::plan::{Kind, Plan, PlannedFault};
-use super::replace::AfterRemoval;
 use crate::admin;
 use crate::cluster::Cluster;
 use crate::workload::RunningWorkload;

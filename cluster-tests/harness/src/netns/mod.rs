@@ -13,9 +13,9 @@ mod cleanup;
 pub mod conditions;
 pub mod link;
 pub mod partition;
-mod reset;
 mod shell;
 mod switch;
+mod tcp_reset;
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};

@@ -19,7 +19,7 @@ use tokio_tun::Tun;
 
 use super::conditions::{End, NetworkFaults};
 use super::link::{Delivery, Flow};
-use super::reset;
+use super::tcp_reset;
 
 /// The maximum packet size of a device.
 pub(super) const MTU: i32 = 1400;
@@ -147,7 +147,7 @@ impl Shared {
         match self.decide(from, to, packet.len()) {
             Delivery::Lost => {}
             Delivery::Refused => {
-                if let Some(reset) = reset::reset_for(packet) {
+                if let Some(reset) = tcp_reset::reset_for(packet) {
                     self.deliver(from, &reset);
                 }
             }

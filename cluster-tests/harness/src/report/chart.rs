@@ -2,7 +2,7 @@
 
 use quorate_svg::{Svg, tick_step};
 
-use super::band::{Band, lanes};
+use super::fault_intervals::{Band, lanes};
 use super::series::{Latency, Point};
 
 /// The width of a chart in SVG units. It is scaled to the page width.

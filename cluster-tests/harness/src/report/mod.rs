@@ -4,11 +4,11 @@
 //! ([`FaultEvent`]s on the history's clock) and `run.json` ([`Run`]). The only I/O is reading and writing
 //! that directory.
 
-pub mod band;
 pub mod chart;
-pub mod fault;
+pub mod fault_intervals;
+pub mod fault_log;
 mod page;
-pub mod run;
+pub mod run_metadata;
 pub mod series;
 pub mod summary;
 #[cfg(test)]
@@ -22,9 +22,9 @@ use quorate_checker::history::{Operation, Outcome};
 use quorate_checker::{Verdict, history};
 use serde::Serialize;
 
-use self::band::Band;
-pub use self::fault::{FaultEdge, FaultEvent};
-pub use self::run::Run;
+use self::fault_intervals::Band;
+pub use self::fault_log::{FaultEdge, FaultEvent};
+pub use self::run_metadata::Run;
 use self::series::Point;
 use self::summary::Summary;
 
@@ -99,7 +99,7 @@ impl Report {
             summary: Summary::of(history, verdict),
             violations: violations.collect(),
             undecided: verdict.undecided.clone(),
-            faults: band::bands(faults),
+            faults: fault_intervals::bands(faults),
             points: series::over_time(history),
             failures: failures(history),
         }
@@ -119,7 +119,7 @@ impl Report {
 /// Checks the history in a directory again, and writes the report next to it.
 pub fn write(dir: &Path) -> anyhow::Result<Report> {
     let history = history::read(&dir.join(HISTORY))?;
-    let faults = fault::read(&dir.join(FAULTS))?;
+    let faults = fault_log::read(&dir.join(FAULTS))?;
     let run = Run::read(dir)?;
     let verdict = run.check(&history);
     let report = Report::of(run, &history, &verdict, &faults);

@@ -2,9 +2,9 @@
 //! throughout; at the end their history is checked and the replicas are compared.
 
 mod corruption;
+mod disk_failures;
 mod disk_full;
-mod failing;
-mod votes;
+mod vote_durability;
 
 use std::time::Duration;
 
@@ -85,12 +85,12 @@ impl Scenario {
 
     async fn inject(self, cluster: &mut Cluster, setup: &Setup) -> anyhow::Result<()> {
         match self {
-            Self::FailedSync => failing::sync(cluster, setup).await,
-            Self::SyncOnceFailed => failing::sync_once(cluster, setup).await,
-            Self::FailedWrite => failing::write(cluster, setup).await,
-            Self::ReadOnly => failing::read_only(cluster, setup).await,
-            Self::SlowSync => failing::slow_sync(cluster, setup).await,
-            Self::VoteKept => votes::survive_power_loss(cluster, setup).await,
+            Self::FailedSync => disk_failures::sync(cluster, setup).await,
+            Self::SyncOnceFailed => disk_failures::sync_once(cluster, setup).await,
+            Self::FailedWrite => disk_failures::write(cluster, setup).await,
+            Self::ReadOnly => disk_failures::read_only(cluster, setup).await,
+            Self::SlowSync => disk_failures::slow_sync(cluster, setup).await,
+            Self::VoteKept => vote_durability::survive_power_loss(cluster, setup).await,
             Self::TornTail => corruption::torn_tail(cluster, setup).await,
             Self::LogFlip => corruption::log_flip(cluster, setup).await,
             Self::SnapshotFlip => corruption::snapshot_flip(cluster, setup).await,

@@ -15,8 +15,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::Workload;
-use super::actor::Actor;
-use super::shared::Shared;
+use super::client_loop::Actor;
+use super::shared_state::Shared;
 
 /// Maximum number of clients. With hundreds of concurrent clients on few keys, the linearizability search
 /// cannot finish.

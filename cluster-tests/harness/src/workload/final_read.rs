@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use anyhow::Context;
 use quorate_checker::history::{Consistency, Input, Operation, Outcome};
 
-use super::shared::{Caller, Node, Shared};
+use super::shared_state::{Caller, Node, Shared};
 use crate::client::OPERATION_TIMEOUT;
 use crate::wait;
 

@@ -4,19 +4,19 @@
 //! is printed on failure; the interleaving is not deterministic. Values are unique: the client id followed by
 //! a counter.
 
-mod actor;
+mod client_loop;
 mod clients;
 mod final_read;
 mod kind;
+mod large_values;
 mod protocol;
 mod random;
 mod script;
-mod shared;
+mod shared_state;
 #[cfg(test)]
 mod stub;
 #[cfg(test)]
 mod tests;
-mod value;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -31,7 +31,7 @@ use tokio::task::JoinSet;
 
 pub use self::kind::{Kind, Mix, MixError};
 pub use self::protocol::Protocol;
-use self::shared::Shared;
+use self::shared_state::Shared;
 use crate::cluster::Cluster;
 use crate::wait;
 

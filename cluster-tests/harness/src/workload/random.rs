@@ -7,7 +7,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::kind::Kind;
-use super::{Workload, value};
+use super::{Workload, large_values};
 
 /// Multiplier that derives a seed for each client.
 const SEED_STEP: u64 = 0x9E37_79B9_7F4A_7C15;
@@ -82,7 +82,7 @@ impl Sampler {
 
     /// A compact name that stands for a unique value of `bytes` bytes.
     pub(super) fn huge(&mut self, bytes: usize) -> String {
-        value::huge(&self.unique(), bytes)
+        large_values::huge(&self.unique(), bytes)
     }
 
     /// One of a register's keys.

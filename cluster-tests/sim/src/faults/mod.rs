@@ -5,7 +5,7 @@
 
 mod admin;
 mod partition;
-mod timed;
+mod scripted;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

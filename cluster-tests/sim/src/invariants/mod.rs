@@ -5,12 +5,12 @@
 //! checks.
 
 mod election_safety;
-mod joint_members;
+mod joint_consensus;
 mod leader_append_only;
 mod leader_completeness;
 mod log_matching;
-mod same_members;
-mod same_state;
+mod membership_matching;
+mod replica_determinism;
 mod slot_owner;
 mod snapshot_covers_purge;
 mod state_machine_safety;
@@ -121,12 +121,12 @@ impl Default for Invariants {
             Box::<log_matching::LogMatching>::default(),
             Box::<leader_completeness::LeaderCompleteness>::default(),
             Box::<state_machine_safety::StateMachineSafety>::default(),
-            Box::<same_state::SameState>::default(),
+            Box::<replica_determinism::SameState>::default(),
             Box::<vote_durability::VoteDurability>::default(),
             Box::<time_and_versions::TimeAndVersions>::default(),
             Box::<snapshot_covers_purge::SnapshotCoversPurge>::default(),
-            Box::<joint_members::JointMembers>::default(),
-            Box::<same_members::SameMembers>::default(),
+            Box::<joint_consensus::JointMembers>::default(),
+            Box::<membership_matching::SameMembers>::default(),
             Box::<slot_owner::SlotOwner>::default(),
         ])
     }

@@ -25,7 +25,7 @@ const fn case(mutant: Mutant, seed_limit: u64, profile: Profile) -> Case {
 /// One case per mutant.
 pub(super) const CASES: [Case; Mutant::ALL.len()] = [
     case(Mutant::AckBeforeMajority, 10, Profile::All),
-    case(Mutant::FlushedBeforeFsync, 20, Profile::All),
+    case(Mutant::FlushedBeforeFsync, 20, Profile::PowerLoss),
     case(Mutant::ForgetVote, 10, Profile::All),
     case(Mutant::SkipReadRound, 20, Profile::Leases),
     case(Mutant::JoinRunningRound, 60, Profile::Transfers),
@@ -67,13 +67,14 @@ pub(super) const CASES: [Case; Mutant::ALL.len()] = [
 ];
 
 /// Every profile that a case may use.
-pub(super) const PROFILES: [Profile; 14] = [
+pub(super) const PROFILES: [Profile; 15] = [
     Profile::All,
     Profile::Leases,
     Profile::Transfers,
     Profile::Elections,
     Profile::Refusals,
     Profile::Restarts,
+    Profile::PowerLoss,
     Profile::Members,
     Profile::Snapshots,
     Profile::Transactions,

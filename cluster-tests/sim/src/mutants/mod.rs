@@ -5,16 +5,16 @@
 //! and must show no violation.
 
 mod cases;
-mod search;
-mod table;
+mod result_table;
+mod seed_search;
 
 use std::io::Write;
 
 pub use cases::Case;
 use quorate_base::mutants;
 use quorate_base::mutants::Mutant;
-pub use search::{CaughtBy, SeedSearch, search_seeds};
-pub use table::Row;
+pub use result_table::Row;
+pub use seed_search::{CaughtBy, SeedSearch, search_seeds};
 
 use crate::profiles::Profile;
 use crate::{Options, Violation};

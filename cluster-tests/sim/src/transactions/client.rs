@@ -13,7 +13,7 @@ use rand::seq::SliceRandom;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 
-use super::lists::ListNames;
+use super::list_keys::ListNames;
 use super::request::{ListOperation, SeenList, TxnCall, TxnResponse};
 use crate::clock::MS;
 use crate::plan::Plan;

@@ -4,7 +4,7 @@
 //! [`quorate_checker::transactions`] checks.
 
 mod client;
-mod lists;
+mod list_keys;
 mod lock_leaks;
 mod request;
 
@@ -13,7 +13,7 @@ use quorate_checker::transactions;
 use quorate_checker::transactions::Transaction;
 
 use self::client::{TxnClient, TxnRequest};
-pub(crate) use self::lists::ListNames;
+pub(crate) use self::list_keys::ListNames;
 pub(crate) use self::lock_leaks::check_unlocked;
 use crate::cluster::Cluster;
 use crate::outcome::Violation;

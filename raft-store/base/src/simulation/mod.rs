@@ -9,10 +9,10 @@
 //! Compiled only for tests and with the `simulation` feature, which no released binary enables. Outside a
 //! world, the feature changes nothing.
 
-mod fixed;
-pub mod world;
+mod constant_world;
+pub mod current_world;
 
-pub use fixed::Fixed;
-pub use world::{World, WorldGuard, enter, world};
+pub use constant_world::Fixed;
+pub use current_world::{World, WorldGuard, enter, world};
 
 pub use crate::power_loss::TestRng;

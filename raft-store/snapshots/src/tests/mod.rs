@@ -5,9 +5,9 @@ mod commit;
 mod corruption;
 mod disk_full;
 mod frames;
+mod in_memory_disk;
 mod large_chunks;
-mod simulated;
-mod space;
+mod resource_usage;
 
 use std::{fs, io};
 

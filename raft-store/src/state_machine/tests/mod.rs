@@ -1,8 +1,8 @@
-mod closed;
+mod closed_group;
 mod corruption;
 mod disk_full;
 mod live_install;
-mod lost;
+mod shared_database_failure;
 
 use std::collections::{BTreeMap, BTreeSet};
 

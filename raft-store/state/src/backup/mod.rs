@@ -52,7 +52,7 @@ pub enum BackupError {
     #[error("not a Quorate backup, or written by a newer version")]
     Magic,
     /// The data is corrupt. Contains the offset of the affected frame.
-    #[error("the backup is damaged after byte {0}")]
+    #[error("the backup is corrupt after byte {0}")]
     Damaged(u64),
     /// The backup is truncated.
     #[error("the backup ends too early, after {0} bytes")]

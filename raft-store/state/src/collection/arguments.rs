@@ -5,8 +5,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use crate::budget::ReplyBudget;
 use crate::command::{Rejection, parse_integer};
+use crate::reply_budget::ReplyBudget;
 
 pub(super) fn redis_error(message: &'static str) -> Rejection {
     Rejection::InvalidArgument(message.into())

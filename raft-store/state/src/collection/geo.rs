@@ -7,10 +7,10 @@
 use bytes::Bytes;
 
 use super::arguments::{double, integer, is_keyword, redis_error, syntax_error};
-use super::call::{CollectionCommand, CommandResult, Handler};
+use super::dispatch::{CollectionCommand, CommandResult, Handler};
 use super::{CollectionReply, SortedSet};
-use crate::budget::ReplyBudget;
 use crate::command::Rejection;
+use crate::reply_budget::ReplyBudget;
 
 /// The geospatial commands. `geoquery` executes all other searches, whose name is its first argument. If the
 /// search stores its result, the reply is the members with their new scores, and the caller writes them.

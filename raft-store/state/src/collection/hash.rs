@@ -3,10 +3,10 @@
 use bytes::Bytes;
 
 use super::arguments::{Sampler, arity_error, count_and_option, exactly, integer, redis_error, syntax_error};
-use super::call::{CollectionCommand, CommandResult, Handler};
+use super::dispatch::{CollectionCommand, CommandResult, Handler};
 use super::{CollectionReply, Dict, NameAndValue};
-use crate::budget::ReplyBudget;
 use crate::command::{Rejection, decimal_sum, parse_integer};
+use crate::reply_budget::ReplyBudget;
 
 pub(super) const COMMANDS: &[CollectionCommand] = &[
     CollectionCommand::new("hset", Handler::WriteHash(hset)),

@@ -8,10 +8,10 @@ use super::arguments::{
     arity_error, exactly, integer, is_keyword, negatable, parse_index, parse_index_range, positive,
     redis_error, syntax_error,
 };
-use super::call::{CollectionCommand, CommandResult, Handler};
+use super::dispatch::{CollectionCommand, CommandResult, Handler};
 use super::{CollectionReply, PagedList};
-use crate::budget::ReplyBudget;
 use crate::command::Rejection;
+use crate::reply_budget::ReplyBudget;
 
 pub(super) const COMMANDS: &[CollectionCommand] = &[
     CollectionCommand::new("lpush", Handler::WriteList(lpush)),

@@ -9,8 +9,8 @@
 //! are shared with snapshots.
 
 pub(crate) mod arguments;
-mod call;
 mod dict;
+mod dispatch;
 mod geo;
 mod hash;
 mod list;
@@ -23,8 +23,8 @@ mod zset;
 
 pub use arguments::double as parse_double;
 use bytes::Bytes;
-pub use call::{CollectionCall, CollectionCommand, ImplicitArgument};
 pub use dict::{Dict, NameAndValue};
+pub use dispatch::{CollectionCall, CollectionCommand, ImplicitArgument};
 pub use geo::GeoPosition;
 pub use paged_list::PagedList;
 use quorate_base::codec::{DecodeError, Decoder};

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_u64, put_value, put_varint};
 use quorate_base::limits::COLLECTION_REPLY_DEPTH_MAX;
 
-use crate::budget::ReplyBudget;
 use crate::command::Rejection;
+use crate::reply_budget::ReplyBudget;
 
 /// A reply, or an element of an aggregate reply.
 #[derive(Debug, Clone, PartialEq)]

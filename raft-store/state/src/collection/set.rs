@@ -3,10 +3,10 @@
 use bytes::Bytes;
 
 use super::arguments::{Sampler, exactly, positive, syntax_error};
-use super::call::{CollectionCommand, CommandResult, Handler};
+use super::dispatch::{CollectionCommand, CommandResult, Handler};
 use super::{CollectionReply, Dict, hash};
-use crate::budget::ReplyBudget;
 use crate::command::parse_integer;
+use crate::reply_budget::ReplyBudget;
 
 pub(super) const COMMANDS: &[CollectionCommand] = &[
     CollectionCommand::new("sadd", Handler::WriteSet(sadd)),

@@ -9,8 +9,8 @@ use quorate_base::limits::REPLY_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
 use super::Content;
-use crate::budget::ReplyTooLarge;
 use crate::map::{Entry, entry, put_entry};
+use crate::reply_budget::ReplyTooLarge;
 
 /// The result of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]

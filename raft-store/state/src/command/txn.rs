@@ -1,7 +1,7 @@
 //! `txn`: a single-group transaction with optimistic locking, like Redis's `WATCH`, `MULTI` and `EXEC`.
 //!
 //! If a watch fails, nothing runs. There is no rollback: a rejected command neither stops nor undoes the
-//! others. The commands share one [`crate::budget::ReplyBudget`].
+//! others. The commands share one [`crate::reply_budget::ReplyBudget`].
 
 use quorate_base::codec::{DecodeError, Decoder, put_value};
 use quorate_base::key::Key;

@@ -14,10 +14,10 @@ use super::lookup::{PREFETCH_BATCH, PREFETCH_MIN};
 use super::migration::source::finish_release;
 use super::record::{RecordValue, Stamp};
 use super::{Entry, EventClass, KeyLocation, KeyView, TtlMap, revoke_fill_lease, used_slots};
-use crate::budget::ReplyBudget;
 use crate::command::{
     Command, CommandBatch, Condition, Content, Expiry, Rejection, Replies, Reply, TxnId, Written,
 };
+use crate::reply_budget::ReplyBudget;
 
 /// The new state that a write gives a key.
 pub(crate) struct Change<'a> {

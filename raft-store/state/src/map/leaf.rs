@@ -17,9 +17,9 @@ use super::key_hash::{KeyHash, KeyRef, hash_of};
 use super::page::{PAGE_BYTES_MAX, Piece, RecordPage};
 use super::record::{LargeValue, Record};
 use super::{Entry, ValuePart, usage};
-use crate::budget::ReplyBudget;
 use crate::collection::{Collection, CollectionReply};
 use crate::command::{Content, Rejection, decompress, uncompressed_len};
+use crate::reply_budget::ReplyBudget;
 
 /// A sorted run of a slot's entries. Clones share the data.
 #[derive(Debug, Clone)]

@@ -23,7 +23,6 @@ mod active_expiry;
 mod apply;
 mod bulk_load;
 mod byte_range;
-mod entry;
 mod eviction;
 mod expiry_index;
 mod fill_lease;
@@ -40,6 +39,7 @@ mod model;
 #[cfg(feature = "mutants")]
 mod mutants;
 mod page;
+mod read_result;
 mod record;
 mod replay;
 mod scan;
@@ -58,7 +58,6 @@ mod watch;
 pub(crate) use apply::Change;
 pub(crate) use bulk_load::SlotsBuilder;
 pub use byte_range::IndexRange;
-pub use entry::{Entry, Lookup, ValuePart, entry, lookup, part, put_entry, put_lookup, put_part};
 pub use eviction::EvictionCandidate;
 pub(crate) use expiry_index::{ExpiryIndex, ExpiryItem};
 pub(crate) use fill_lease::revoke_fill_lease;
@@ -77,6 +76,7 @@ pub use migration::source::{DirtyKeys, MigrationSource};
 pub use migration::{CopiedKey, copied_keys, put_copied, put_copied_keys};
 pub(crate) use migration::{IncomingMigration, copied};
 use quorate_base::key::Key;
+pub use read_result::{Entry, Lookup, ValuePart, entry, lookup, part, put_entry, put_lookup, put_part};
 pub(crate) use record::{Record, RecordValue, Stamp};
 pub use replay::ReplayEntry;
 pub use scan::{KeyPage, Position, ScanRequest, SlotSpan, slot_spans};
@@ -92,7 +92,7 @@ pub(crate) use usage::UsageByNamespace;
 pub use watch::keyspace_events::{EventClass, KeyEvent, KeyEvents};
 pub use watch::{ChangeFeed, ChangeKind, ChangeRecord, RemovalCause};
 
-use crate::budget::ReplyBudget;
+use crate::reply_budget::ReplyBudget;
 
 /// The replicated state of one group: the composition of the parts that a log entry is applied to.
 ///

@@ -29,7 +29,7 @@ pub struct TtlPolicy {
 fn jitter_percent<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u8, D::Error> {
     let percent = u8::deserialize(deserializer)?;
     if percent > JITTER_PERCENT_MAX {
-        return Err(D::Error::custom("jitter out of range"));
+        return Err(D::Error::custom("TTL jitter percentage out of range"));
     }
     Ok(percent)
 }

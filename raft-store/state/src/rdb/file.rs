@@ -7,7 +7,7 @@ use bytes::{Buf, Bytes};
 use quorate_base::codec::{DecodeError, Decoder};
 
 use super::strings::{number, skip_string, string};
-use super::{DecodeBudget, FieldDeadlines, RdbValue, skip, update_checksum};
+use super::{DecodeBudget, FieldDeadlines, RdbValue, skip_value, update_checksum};
 
 /// A key in an RDB file.
 #[derive(Debug, Clone, PartialEq)]
@@ -220,7 +220,7 @@ impl RdbReader {
                 return skip_module(input).map(|()| Some(RdbItem::Skipped("a key with a value of a module")));
             }
             let (mut encoded, database) = (input.clone(), self.database);
-            skip::value(value_type, self.is_valkey, input)?;
+            skip_value::value(value_type, self.is_valkey, input)?;
             return Ok(Some(match RdbValue::read_with_fields(value_type, self.is_valkey, &mut encoded) {
                 Ok((value, field_deadlines)) => {
                     RdbItem::Key(Box::new(RdbKey { database, key, value, deadline_ms, field_deadlines }))

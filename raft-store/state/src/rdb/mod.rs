@@ -7,7 +7,7 @@ mod collections;
 mod field_ttl;
 mod file;
 mod listpack;
-mod skip;
+mod skip_value;
 mod stream;
 mod strings;
 

@@ -178,7 +178,13 @@ fn another_format_is_refused() {
         header[0][4] = format;
         let refused = read(&header).unwrap_err();
         assert_eq!(refused, DecodeError::Unknown { what: "snapshot format", value: format.into() });
-        assert_eq!(refused.to_string(), format!("unknown snapshot format: {format}"));
+        assert_eq!(
+            refused.to_string(),
+            format!(
+                "cannot decode the data: unknown snapshot format code {format} (corrupt, or an unsupported \
+                 format)"
+            )
+        );
     }
 }
 

@@ -1,15 +1,15 @@
 //! WAL integration tests. Most drive the log manually on the faulty disk; some use its threads on a real
 //! directory.
 
-mod commits;
+mod commit_records;
 mod corruption;
 mod crash;
 mod crash_model;
-mod deferred;
+mod deferred_sync;
 mod disk_full;
-mod fixture;
+mod disk_full_wakeup;
+mod disk_usage;
+mod format_stability;
 mod harness;
 mod manual_driver;
-mod space;
-mod stall;
 mod threads;

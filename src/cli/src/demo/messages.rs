@@ -8,7 +8,7 @@ use super::data_dir::DemoDir;
 use super::plan::{DemoPlan, NodePlan};
 use super::processes::NodeExit;
 use crate::error::{Exit, Failure, quote};
-use crate::table::Table;
+use crate::text_format::Table;
 
 const LOG_TAIL_LINES: usize = 5;
 /// The smallest cluster that survives the death of one node. A smaller demo does not suggest to kill one.

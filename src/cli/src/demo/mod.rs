@@ -21,10 +21,10 @@ use status_line::StatusLine;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
-use crate::client::{ApiClient, TlsFlags};
+use crate::api_client::{ApiClient, TlsFlags};
 use crate::error::Failure;
 use crate::output::{Output, progress_message};
-use crate::process::Signals;
+use crate::process_setup::Signals;
 use crate::tls;
 
 const READY_TIMEOUT: Duration = Duration::from_secs(60);

@@ -165,8 +165,8 @@ fn check_no_overlap(ports: &Ports, count: u16) -> Result<(), Failure> {
     for (index, port) in ports.iter().enumerate() {
         if let Some(other) = ports[..index].iter().position(|other| other.abs_diff(*port) < count) {
             let (other, flag) = (PORT_FLAGS[other], PORT_FLAGS[index]);
-            let detail = format!("{other} and {flag} must be {count} apart");
-            return Err(Failure::usage("The ports overlap", detail));
+            let detail = format!("{other} and {flag} must be at least {count} apart (one port per node)");
+            return Err(Failure::usage("The port ranges of the demo nodes overlap", detail));
         }
     }
     Ok(())
@@ -247,9 +247,9 @@ mod tests {
     fn invalid_ports_are_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let with = |ports| DemoPlan::new(dir.path(), None, None, ports).map(|_| ()).map_err(|f| f.title);
-        assert_eq!(with([7070, 7072, 7270, 7370]), Err("The ports overlap".into()));
+        assert_eq!(with([7070, 7072, 7270, 7370]), Err("The port ranges of the demo nodes overlap".into()));
         assert_eq!(with([65_534, 7170, 7270, 7370]), Err("Port out of range".into()));
-        assert_eq!(with([7070, 7170, 7270, 7171]), Err("The ports overlap".into()));
+        assert_eq!(with([7070, 7170, 7270, 7171]), Err("The port ranges of the demo nodes overlap".into()));
         assert_eq!(with([7070, 7073, 7076, 7079]), Ok(()));
     }
 

@@ -8,7 +8,7 @@ use quorate_net::tls::Dialer;
 use tokio::time::Instant;
 
 use super::plan::DemoPlan;
-use crate::client::{ApiClient, CliRequest};
+use crate::api_client::{ApiClient, CliRequest};
 use crate::output::{on_terminal, stderr};
 use crate::status;
 

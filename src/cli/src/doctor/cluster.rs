@@ -7,7 +7,7 @@ use quorate_common::api_types::{ClusterView, GroupView, NodeView};
 
 use super::{Finding, problems_or_passed};
 use crate::capacity::node_memory;
-use crate::table::format_bytes;
+use crate::text_format::format_bytes;
 
 /// The number of entries that a replica may lag behind its leader without being reported.
 const LAG_MAX: u64 = 10_000;

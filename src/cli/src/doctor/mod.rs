@@ -1,21 +1,21 @@
 //! `quorate doctor`: diagnoses problems and suggests remedies.
 //!
-//! It checks a cluster through its endpoints ([`cluster`]), or a local data directory ([`local`]). It changes
+//! It checks a cluster through its endpoints ([`cluster`]), or a local data directory ([`host_checks`]). It changes
 //! nothing, apart from a temporary file in that directory. The exit code is 0 if all checks pass, and 1
 //! otherwise.
 
 mod cluster;
-mod local;
+mod host_checks;
 
 use std::path::PathBuf;
 
 use quorate_common::api_types::GroupView;
 use serde::Serialize;
 
-use crate::client::{CliRequest, UNREACHABLE};
+use crate::api_client::{CliRequest, UNREACHABLE};
+use crate::command_context::ApiSession;
 use crate::error::{Exit, Failure};
 use crate::output::Format;
-use crate::session::ApiSession;
 use crate::status;
 
 #[derive(Debug, clap::Args)]
@@ -55,7 +55,7 @@ fn problems_or_passed(
 
 pub(crate) async fn run(mut session: ApiSession, args: DoctorArgs) -> Result<(), Failure> {
     let findings = match &args.data_dir {
-        Some(dir) => local::examine(dir),
+        Some(dir) => host_checks::examine(dir),
         None => check_cluster(&session).await.unwrap_or_else(|failure| vec![cluster_unavailable(&failure)]),
     };
     session.output.line(&report(session.output.format, &findings))?;

@@ -1,15 +1,15 @@
 //! CLI errors: messages for the user, and exit codes for scripts.
 
-mod context;
 mod problem;
+mod request_subject;
 
 use std::fmt;
 use std::process::ExitCode;
 
 use quorate_util::outcome::Outcome;
 
-pub(crate) use self::context::{KeyName, NAMESPACE_DEFAULT, Subject, quote};
 pub(crate) use self::problem::failure_of;
+pub(crate) use self::request_subject::{KeyName, NAMESPACE_DEFAULT, Subject, quote};
 
 /// The exit codes of all commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -120,6 +120,6 @@ impl Failure {
 
 impl From<std::io::Error> for Failure {
     fn from(error: std::io::Error) -> Self {
-        Self::new(Exit::Error, "Input or output failed", error.to_string())
+        Self::new(Exit::Error, "I/O error", error.to_string())
     }
 }

@@ -26,7 +26,7 @@ use crate::limits::{
     IMPORT_TTL_TOLERANCE,
 };
 use crate::output::stderr;
-use crate::process::Signals;
+use crate::process_setup::Signals;
 
 /// A `min-replicas-to-write` value so high that the source Redis refuses all writes.
 const REPLICAS_NEVER: &str = "1000000";
@@ -141,7 +141,12 @@ impl RunningImport<'_, '_> {
             }
             self.save_offset(None).await?;
             let hint = "the same command copies everything again; with --replace it also overwrites this cluster's own keys";
-            return Err(Failure::new(Exit::Conflict, "The Redis and this cluster differ", first).hint(hint));
+            return Err(Failure::new(
+                Exit::Conflict,
+                "Cut-over check failed: the data in Redis and this cluster differs",
+                first,
+            )
+            .hint(hint));
         }
         // Clients write to this cluster from now on. Running the import again must not overwrite those writes.
         let namespaces = self.imported_namespaces();
@@ -154,8 +159,13 @@ impl RunningImport<'_, '_> {
             RedisReply::List(pair) => pair.get(1).and_then(RedisReply::text),
             _ => None,
         };
-        let missing =
-            || Failure::new(Exit::Error, "Cannot cut over", format!("the Redis has no setting {name}"));
+        let missing = || {
+            Failure::new(
+                Exit::Error,
+                "Cannot cut over",
+                format!("CONFIG GET {name} returned no value on the source Redis"),
+            )
+        };
         value.map(str::to_owned).ok_or_else(missing)
     }
 

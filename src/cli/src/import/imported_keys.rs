@@ -16,7 +16,7 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use super::psync::ReplicationPosition;
-use crate::client::{read_failed, write_failed};
+use crate::api_client::{read_failed, write_failed};
 use crate::error::{Exit, Failure};
 use crate::limits::{IMPORT_LEDGER_CHUNK_BYTES, IMPORT_LEDGER_CHUNK_COST, IMPORT_LEDGER_SLACK};
 

@@ -107,11 +107,11 @@ fn collection(kind: &str, value: &RawValue, is_text: bool) -> Result<Collection,
             for (member, score) in parse::<Vec<(String, serde_json::Value)>>(value)? {
                 let score =
                     score.as_f64().or_else(|| score.as_str()?.parse().ok()).filter(|score| !score.is_nan());
-                set.insert(&string(member)?, score.ok_or("a score is not a number")?);
+                set.insert(&string(member)?, score.ok_or("a sorted set score is not a number")?);
             }
             Ok(Collection::SortedSet(set))
         }
-        other => Err(format!("unknown type {other:?}")),
+        other => Err(format!("unknown type {other:?}: a collection must be hash, list, set or zset")),
     }
 }
 

@@ -14,19 +14,19 @@ use quorate_state::map::CopiedKey;
 use tokio::time::{Instant, timeout};
 
 use super::Importer;
+use super::bulk_writer::SentCounts;
 use super::cutover::CutOverReport;
 use super::imported_keys::{ImportLedger, KeyId, key_id};
 use super::psync::{PendingChanges, ReplicationPosition, ReplicationStream};
 use super::redis_client::{RedisAddress, RedisSession};
 use super::redis_reader::LiveSource;
-use super::sender::SentCounts;
 use super::source::{DatabaseMapping, KeySource};
 use super::validate::describe;
+use crate::command_context::ApiSession;
 use crate::error::{Exit, Failure, NAMESPACE_DEFAULT};
 use crate::limits::{IMPORT_FETCH_KEYS, IMPORT_REPORTED_KEYS_MAX, IMPORT_STREAM_TIMEOUT};
 use crate::output::{progress_message, stderr};
-use crate::process::Signals;
-use crate::session::ApiSession;
+use crate::process_setup::Signals;
 
 const SAVE_EVERY: Duration = Duration::from_secs(1);
 const PROGRESS_EVERY: Duration = Duration::from_secs(10);
@@ -242,9 +242,16 @@ impl RunningImport<'_, '_> {
             }
             timeout(IMPORT_STREAM_TIMEOUT, feed.wait_for_changes()).await.map_err(|_| {
                 let seconds = IMPORT_STREAM_TIMEOUT.as_secs();
-                let detail = format!("it stayed at offset {} of {last} for {seconds} s", offset.offset);
-                Failure::new(Exit::Unavailable, "The replication stream stalled", detail)
-                    .hint("run the same command again")
+                let detail = format!(
+                    "the import stayed at replication offset {} of {last} for {seconds} s",
+                    offset.offset
+                );
+                Failure::new(
+                    Exit::Unavailable,
+                    "The replication stream from the source Redis stalled",
+                    detail,
+                )
+                .hint("run the same command again")
             })?;
         }
     }

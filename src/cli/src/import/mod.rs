@@ -4,6 +4,7 @@
 //! takes a full copy and then follows the replication stream; a ledger records the keys that it may overwrite
 //! and delete. `--cut-over` finishes such an import.
 
+mod bulk_writer;
 mod cutover;
 mod imported_keys;
 mod json;
@@ -12,9 +13,8 @@ mod psync;
 mod rdb;
 mod redis_client;
 mod redis_reader;
-mod sender;
 mod source;
-mod target;
+mod target_reader;
 mod validate;
 
 use std::fs::File;
@@ -29,16 +29,16 @@ use serde_json::json;
 use tempfile::NamedTempFile;
 use tokio::time::Instant;
 
+pub(crate) use self::bulk_writer::{KeySender, SentCounts};
 use self::cutover::CutOverReport;
 use self::imported_keys::key_id;
-pub(crate) use self::sender::{KeySender, SentCounts};
 use self::source::{DatabaseMapping, KeySource};
-use self::target::ImportTarget;
+use self::target_reader::ImportTarget;
 use self::validate::KeyChecker;
 use crate::backup;
+use crate::command_context::ApiSession;
 use crate::error::{Exit, Failure, NAMESPACE_DEFAULT};
 use crate::output::Format;
-use crate::session::ApiSession;
 
 /// How to import hash fields that have their own TTL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]

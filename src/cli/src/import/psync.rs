@@ -130,12 +130,20 @@ impl ReplicationStream {
     pub(super) fn take(&self) -> Result<PendingChanges, Failure> {
         match self.shared.end.lock().clone() {
             Some(StreamEnd::Disconnected(detail)) => {
-                return Err(Failure::new(Exit::Unavailable, "The replication stream ended", detail)
-                    .hint("the same command resumes from here"));
+                return Err(Failure::new(
+                    Exit::Unavailable,
+                    "The replication stream from the source Redis ended",
+                    detail,
+                )
+                .hint("the same command resumes from here"));
             }
             Some(StreamEnd::UnknownKeys(detail)) => {
-                return Err(Failure::new(Exit::Error, "A write cannot be followed", detail)
-                    .hint("the same command copies everything again, including this write"));
+                return Err(Failure::new(
+                    Exit::Error,
+                    "Cannot tell which keys a write on the source Redis changed",
+                    detail,
+                )
+                .hint("the same command copies everything again, including this write"));
             }
             None => {}
         }
@@ -163,7 +171,7 @@ impl ReplicationStream {
 
 fn psync_refused(reply: &str) -> Failure {
     let detail = format!("its reply to PSYNC was: {}", reply.trim_start_matches('-'));
-    Failure::new(Exit::Error, "Redis does not accept replicas", detail)
+    Failure::new(Exit::Error, "The source Redis refused to replicate to the import", detail)
         .hint("save a dump there and import that: redis-cli --rdb dump.rdb; quorate import dump.rdb")
 }
 

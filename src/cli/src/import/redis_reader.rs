@@ -33,13 +33,15 @@ impl LiveSource {
         let info = self.session.request(&["INFO", "replication"]).await?;
         let mut lines = info.text().unwrap_or_default().lines();
         let value = lines.find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
-        value.map(|value| value.trim().to_owned()).ok_or_else(|| unexpected(format!("INFO has no {field}")))
+        value
+            .map(|value| value.trim().to_owned())
+            .ok_or_else(|| unexpected(format!("INFO has no field {field}")))
     }
 
     /// Returns the replication offset of the last write.
     pub(super) async fn offset(&mut self) -> Result<u64, Failure> {
         let offset = self.replication_info("master_repl_offset").await?;
-        offset.parse().map_err(|_| unexpected(format!("the replication offset is {offset:?}")))
+        offset.parse().map_err(|_| unexpected(format!("master_repl_offset is not a number: {offset:?}")))
     }
 
     /// Returns the number of keys in each database that has any. Expired keys count until Redis removes them.
@@ -51,8 +53,8 @@ impl LiveSource {
             let parsed = line.split_once(":keys=").and_then(|(database, rest)| {
                 Some((database.parse::<u32>().ok()?, rest.split(',').next()?.trim().parse::<u64>().ok()?))
             });
-            let (database, count) =
-                parsed.ok_or_else(|| unexpected(format!("INFO keyspace has db{line}")))?;
+            let (database, count) = parsed
+                .ok_or_else(|| unexpected(format!("cannot parse the INFO keyspace line `db{line}`")))?;
             counts.insert(database, count);
         }
         Ok(counts)

@@ -92,7 +92,7 @@ impl KeySource<'_> {
     /// Validates all keys.
     ///
     /// # Errors
-    /// If the source is damaged, or if a key is invalid and may not be skipped.
+    /// If the source is corrupt, or if a key is invalid and may not be skipped.
     pub(super) async fn survey(
         &self,
         checker: &mut KeyChecker,

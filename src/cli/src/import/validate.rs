@@ -9,7 +9,7 @@ use quorate_state::map::CopiedKey;
 
 use super::imported_keys::{KeyId, key_id};
 use super::invalid_keys;
-use super::target::ImportTarget;
+use super::target_reader::ImportTarget;
 use crate::error::Failure;
 use crate::limits::IMPORT_REPORTED_KEYS_MAX;
 use crate::output::stderr;

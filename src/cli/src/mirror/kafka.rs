@@ -19,7 +19,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use tokio::time::{Instant, timeout};
 
-use crate::client::read_failed;
+use crate::api_client::read_failed;
 use crate::error::{Exit, Failure};
 
 pub(super) const SCHEME: &str = "kafka://";

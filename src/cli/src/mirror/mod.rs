@@ -13,10 +13,10 @@ use quorate_util::redact::redact_url;
 use tokio::net::TcpListener;
 use tokio::time::sleep;
 
-use crate::client::read_failed;
+use crate::api_client::read_failed;
+use crate::command_context::ApiSession;
 use crate::error::{Failure, NAMESPACE_DEFAULT};
 use crate::output::progress_message;
-use crate::session::ApiSession;
 
 #[cfg(feature = "kafka")]
 mod kafka;

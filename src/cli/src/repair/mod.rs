@@ -5,7 +5,7 @@
 //! acknowledged entries. This command moves its data directory aside, then prints the commands that remove
 //! the node from the cluster and add a new one.
 
-mod removal;
+mod poison_removal;
 
 use std::path::PathBuf;
 
@@ -19,7 +19,7 @@ use raft_store::repair::{CommandAddress, KeyAddress};
 
 use crate::error::{Exit, Failure, quote};
 use crate::output::{Output, confirm_unless};
-use crate::table::Table;
+use crate::text_format::Table;
 
 #[derive(Debug, Default, clap::Args)]
 pub(crate) struct RepairArgs {
@@ -50,13 +50,13 @@ pub(crate) fn run(args: &RepairArgs, mut output: Output) -> Result<(), Failure> 
         return crate::block_on(force_new_quorum(args, output));
     }
     if let Some(group) = args.replay {
-        return crate::block_on(removal::replay(args, group, output));
+        return crate::block_on(poison_removal::replay(args, group, output));
     }
     if let Some(address) = args.skip_command {
-        return crate::block_on(removal::skip_command(args, address, output));
+        return crate::block_on(poison_removal::skip_command(args, address, output));
     }
     if let Some(address) = &args.remove_key {
-        return crate::block_on(removal::remove_key(args, address, output));
+        return crate::block_on(poison_removal::remove_key(args, address, output));
     }
     let Some(lost) = examine(&args.data_dir).map_err(failed)? else {
         output.line(
@@ -133,7 +133,7 @@ fn failed(error: anyhow::Error) -> Failure {
 }
 
 fn verdict(lost: &LostNode) -> String {
-    format!("Node {} cannot come back: {}.", lost.node, lost.lost)
+    format!("Node {} cannot rejoin under its id: {}.", lost.node, lost.lost)
 }
 
 fn next_steps(lost: &LostNode, args: &RepairArgs, aside: &str) -> String {

@@ -4,7 +4,7 @@ mod log_writer;
 mod logging;
 #[cfg(feature = "otlp")]
 mod otlp;
-mod resp;
+mod resp_listeners;
 mod shutdown;
 
 use std::net::SocketAddr;
@@ -15,7 +15,7 @@ use quorate_common::config::Config;
 use quorate_net::tls::{ClientListener, Security};
 use quorate_node::Starting;
 use quorate_node::recovery::lost_wal::LostLog;
-use resp::RespListeners;
+use resp_listeners::RespListeners;
 use shutdown::{ClientListeners, ShutdownBudget};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
@@ -27,7 +27,7 @@ use tracing::{info, warn};
 use crate::config::Sources;
 use crate::error::{Exit, Failure, quote};
 use crate::limits::{BLOCKED_WORK_TIMEOUT, TLS_FILES_INTERVAL};
-use crate::process::{self, Signals};
+use crate::process_setup::{self, Signals};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ServeArgs {
@@ -40,14 +40,14 @@ pub(crate) struct ServeArgs {
 
 pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
     if let Some(parent) = args.die_with_parent {
-        process::exit_with_parent(parent)?;
+        process_setup::exit_with_parent(parent)?;
     }
     let (settings, _) = args.sources.settings()?;
     let security = crate::config::security(&settings)?;
     quorate_alloc::configure_malloc();
-    let runtime = process::runtime(settings.threads)?;
+    let runtime = process_setup::runtime(settings.threads)?;
     let exporter = logging::start(&settings, runtime.handle())?;
-    process::raise_open_file_limit(settings.node.resp_connections);
+    process_setup::raise_open_file_limit(settings.node.resp_connections);
     let data_dir = settings.node.data_dir.clone();
     let budget = ShutdownBudget::within(Duration::from_millis(settings.drain_timeout));
     let main_future = async {
@@ -70,8 +70,8 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
 }
 
 async fn serve(mut config: Config, security: Security, budget: ShutdownBudget) -> anyhow::Result<()> {
-    let mut signals = Signals::new().context("cannot listen for signals")?;
-    let _watch = CertificateWatcher::new(security.clone()).context("cannot listen for SIGHUP")?;
+    let mut signals = Signals::new().context("cannot install the shutdown signal handlers")?;
+    let _watch = CertificateWatcher::new(security.clone()).context("cannot install the SIGHUP handler")?;
     let listener = bind(config.http).await?;
     let http = listener.local_addr()?;
     let resp = RespListeners::bind(&mut config).await?;
@@ -161,6 +161,6 @@ impl Drop for CertificateWatcher {
 async fn reload_certificates(security: Security) {
     let reloaded = quorate_base::blocking::run(move || security.reload()).await;
     if let Err(error) = reloaded {
-        warn!(%error, "cannot check the certificate files");
+        warn!(%error, "cannot reload the TLS certificate files");
     }
 }

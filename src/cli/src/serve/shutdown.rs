@@ -14,10 +14,10 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tracing::{error, info};
 
-use super::resp::RespServing;
+use super::resp_listeners::RespServing;
 use crate::error::Exit;
 use crate::limits::NODE_STOP_RESERVE;
-use crate::process::Signals;
+use crate::process_setup::Signals;
 
 /// Divides the shutdown timeout between client requests and the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -5,10 +5,10 @@ mod watch;
 use quorate_base::slot::SLOTS;
 use quorate_common::api_types::{ClusterView, GroupSummary, NodeView};
 
-use crate::client::CliRequest;
+use crate::api_client::CliRequest;
+use crate::command_context::ApiSession;
 use crate::error::Failure;
-use crate::session::ApiSession;
-use crate::table::{Table, format_bytes, format_optional, format_usage, ids};
+use crate::text_format::{Table, format_bytes, format_optional, format_usage, ids};
 
 /// The width of the column for addresses. It fits the IPv4 address and port of most clusters.
 const ADDRESS_WIDTH: usize = 15;

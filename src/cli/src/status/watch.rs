@@ -7,9 +7,9 @@ use std::time::Duration;
 use quorate_common::api_types::{ClusterView, GroupSummary, NodeView};
 
 use super::{render, request};
+use crate::command_context::ApiSession;
 use crate::error::Failure;
 use crate::output::Format;
-use crate::session::ApiSession;
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// The terminal codes that move the cursor to the top left corner and clear the screen.

@@ -3,8 +3,8 @@
 //! [`settings`] defines every setting once. [`load`] merges the sources. [`validation`] rejects invalid
 //! configurations.
 
-pub mod consistency;
 pub mod load;
+pub mod read_consistency;
 pub mod settings;
 mod tls;
 pub mod units;
@@ -13,8 +13,8 @@ pub mod validation;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-pub use consistency::{Consistency, ParseConsistencyError};
 use quorate_base::NodeId;
+pub use read_consistency::{Consistency, ParseConsistencyError};
 use serde::{Deserialize, Serialize};
 pub use tls::TlsFiles;
 

@@ -82,8 +82,11 @@ pub(super) fn problems(config: &Config, errors: &mut Vec<String>) {
     }
     let certified = config.tls_cert.is_some() || config.peer_tls_cert.is_some();
     if certified && config.tls_ca.is_none() && config.peer_tls_ca.is_none() {
-        errors
-            .push("--tls-ca or --peer-tls-ca is missing: nodes with certificates verify each other's".into());
+        errors.push(
+            "--tls-ca or --peer-tls-ca is missing: a node with a TLS certificate needs a CA to verify \
+                its peers"
+                .into(),
+        );
     }
     if !certified && (config.tls_ca.is_some() || config.peer_tls_ca.is_some()) {
         errors.push("--tls-ca and --peer-tls-ca need a certificate: --tls-cert and --tls-key".into());

@@ -261,9 +261,10 @@ impl LoaderSettings {
         let limits =
             [(self.timeout_ms, longest_ms), (self.absent_ttl_ms, TTL_MS_MAX), (self.refresh_ms, TTL_MS_MAX)];
         match limits.iter().find(|(ms, max)| ms.is_some_and(|ms| !(1..=*max).contains(&ms))) {
-            Some((_, max)) => {
-                Err(format!("loader duration out of range: expected a value from 1 to {max} ms"))
-            }
+            Some((_, max)) => Err(format!(
+                "loader duration out of range (timeout, absent TTL or refresh): expected a value \
+                    from 1 to {max} ms"
+            )),
             None => Ok(()),
         }
     }

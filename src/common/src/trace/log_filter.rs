@@ -25,7 +25,7 @@ static CONTROL: OnceLock<FilterControl> = OnceLock::new();
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LogFilterError {
     /// Logging was not initialised by this binary.
-    #[error("the log filter of this process cannot be changed")]
+    #[error("the log filter cannot be changed: logging in this process was not set up by Quorate")]
     NotRegistered,
     /// The filter is malformed.
     #[error("{0}")]

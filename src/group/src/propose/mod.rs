@@ -47,10 +47,10 @@ pub enum ProposeError {
     #[error("this node does not lead the group")]
     NotLeader(Option<NodeId>),
     /// Too many commands are waiting already, so nothing was appended.
-    #[error("too many writes are waiting")]
+    #[error("too many writes are waiting in the group's proposal queue; retry later")]
     QueueFull,
     /// The batch exceeds the size limit of messages between nodes, so nothing was appended.
-    #[error("the write is too large")]
+    #[error("the write is too large for one Raft proposal")]
     TooLarge,
     /// A peer sent commands that do not decode, so nothing was appended.
     #[error("malformed commands: {0}")]

@@ -14,7 +14,7 @@
 //! acknowledged before the read.
 
 pub(crate) mod lease;
-pub(crate) mod query;
+pub(crate) mod replica_query;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -47,7 +47,7 @@ pub enum ReadIndexError {
     #[error("no quorum confirmed the leader: {0}")]
     NoQuorum(String),
     /// Too many reads are already waiting for a read index.
-    #[error("too many reads are waiting")]
+    #[error("too many reads are waiting in the group's read queue; retry later")]
     QueueFull,
 }
 

@@ -12,10 +12,10 @@
 //! | treats every acknowledged entry as durable | With `semi-sync`, a voter that lost power may have lost entries | Exclude it from elections until it has recovered | `sim --profile semi-sync`, `blackout` |
 //! | sends heartbeats per group | A thousand idle groups send 40,000 messages a second | Quiesce idle groups and send one keepalive per node | the group's quiescence tests |
 
-pub(crate) mod acknowledgements;
 pub(crate) mod append_pipeline;
 pub(crate) mod backoff;
-pub(crate) mod commit_index;
+pub(crate) mod commit_piggyback;
 pub(crate) mod inbound;
 pub(crate) mod network;
+pub(crate) mod stale_response_filter;
 pub mod wire;

@@ -29,10 +29,10 @@ use raft_store::types::{LeaderId, TypeConfig, Vote};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
 
-use super::acknowledgements::{AppendStream, LastRequest};
 use super::backoff::until_back;
+use super::stale_response_filter::{AppendStream, LastRequest};
 use super::wire::{self, AppendFlags};
-use super::{acknowledgements, commit_index};
+use super::{commit_piggyback, stale_response_filter};
 use crate::election::OwnCampaigns;
 use crate::election::power_loss::Recovery;
 use crate::limits::{
@@ -41,8 +41,8 @@ use crate::limits::{
 };
 use crate::quiesce::Quiescer;
 use crate::read::lease::LeaseDemand;
-use crate::snapshot::outgoing::OutgoingSnapshot;
 use crate::snapshot::send::{SendError, SnapshotSender, SnapshotThrottle};
+use crate::snapshot::transfer_pin::OutgoingSnapshot;
 
 pub(crate) type Rpc<T> = Result<T, RPCError<TypeConfig>>;
 type Pinned<'s, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 's>>;
@@ -240,7 +240,7 @@ impl RaftNetworkV2<TypeConfig> for GroupClient {
     {
         let (client, mut requested) = (self.clone(), LastRequest::default());
         let appends = self.appends.clone();
-        let responses = commit_index::with_entries(input, self.network.submitted.clone())
+        let responses = commit_piggyback::with_entries(input, self.network.submitted.clone())
             .then(move |request| {
                 let appends = appends.clone();
                 async move { (appends.acquire(&request).await, request) }
@@ -258,7 +258,7 @@ impl RaftNetworkV2<TypeConfig> for GroupClient {
                 }
             })
             .buffered(APPENDS_IN_FLIGHT_MAX);
-        futures_util::future::ready(Ok(acknowledgements::filter_responses(responses))).boxed()
+        futures_util::future::ready(Ok(stale_response_filter::filter_responses(responses))).boxed()
     }
 
     async fn vote(

@@ -1,10 +1,10 @@
 //! Snapshots of a group. This file takes them and purges the log entries that they cover (log compaction). The
 //! submodules transfer them between nodes, and repair a replica from a peer.
 
-pub(crate) mod outgoing;
 pub(crate) mod receive;
 pub(crate) mod repair;
 pub(crate) mod send;
+pub(crate) mod transfer_pin;
 
 use openraft::metrics::WaitError;
 use quorate_wal::GroupStats;
@@ -44,7 +44,11 @@ impl Group {
                 }
                 Err(WaitError::Timeout(..)) if left > SNAPSHOT_REQUEST_INTERVAL => {}
                 Err(WaitError::Timeout(..)) => {
-                    return Err(ChangeError::TimedOut(format!("group {} has no new snapshot yet", self.id)));
+                    return Err(ChangeError::TimedOut(format!(
+                        "timed out waiting for group {} to take a \
+                        snapshot",
+                        self.id
+                    )));
                 }
                 Err(error) => return Err(unknown(&error)),
             }

@@ -185,7 +185,7 @@ impl ReceiveWorker {
 
     async fn chunk(&mut self, number: u32, index: u32, frame: Bytes) -> anyhow::Result<Bytes> {
         let expected = self.stream(number)?.content.next();
-        ensure!(index == expected, "received chunk {index}, expected chunk {expected}");
+        ensure!(index == expected, "snapshot transfer: received chunk {index}, expected chunk {expected}");
         let Some(SnapshotStream { offer, content: StreamContent::Partial(mut writer), .. }) =
             self.stream.take()
         else {
@@ -201,7 +201,7 @@ impl ReceiveWorker {
         let stream = self.stream(number)?;
         let (next, chunks) = (stream.content.next(), stream.offer.chunks);
         let meta = stream.offer.meta.clone();
-        ensure!(next == chunks, "the stream ended at chunk {next} of {chunks}");
+        ensure!(next == chunks, "incomplete snapshot: the stream ended at chunk {next} of {chunks}");
         let stored = self.finish_writing().await?;
         let vote = match &self.to {
             Destination::Repair(repair) => repair.adopt(stored, &meta).await?,
@@ -235,7 +235,7 @@ impl ReceiveWorker {
 
     fn stream(&self, number: u32) -> anyhow::Result<&SnapshotStream> {
         let stream = self.stream.as_ref().context("no snapshot stream is in progress")?;
-        ensure!(stream.number == number, "stream {number} was replaced by stream {}", stream.number);
+        ensure!(stream.number == number, "snapshot stream {number} was replaced by stream {}", stream.number);
         Ok(stream)
     }
 

@@ -156,7 +156,11 @@ impl Repair {
             offer.sender
         );
         let covers = offer.meta.last_log_id.map(|last| last.index);
-        ensure!(covers >= Some(at_least), "the snapshot offered ends at {covers:?}, before {at_least}");
+        ensure!(
+            covers >= Some(at_least),
+            "the peer's snapshot is too old: it ends at log index {covers:?}, \
+            before {at_least}"
+        );
         let snapshots = self.deps.snapshots.clone();
         if corrupt && !invalid {
             blocking::run(move || snapshots.remove(group)).await??;
@@ -180,7 +184,11 @@ impl Repair {
         }
         let snapshots = self.deps.snapshots.clone();
         let current = blocking::run(move || snapshots.commit(&stored)).await??;
-        ensure!(current, "the group has a snapshot that covers more than {last}");
+        ensure!(
+            current,
+            "the peer's snapshot was not installed: the group has a snapshot that covers more \
+            than {last}"
+        );
         let purged = log.bounds(group)?.0;
         if purged.is_none_or(|purged| purged.index < last.index) {
             log.purge(group, raft_store::entry_id(&last)).await?;

@@ -20,7 +20,7 @@ use raft_store::types::Vote;
 use tokio::sync::{Mutex as AsyncMutex, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
-use super::outgoing::OutgoingSnapshot;
+use super::transfer_pin::OutgoingSnapshot;
 use crate::limits::{
     SNAPSHOT_BYTES_IN_FLIGHT_MAX, SNAPSHOT_CHUNK_TIMEOUT, SNAPSHOT_CHUNKS_IN_FLIGHT_MAX,
     SNAPSHOT_INSTALL_TIMEOUT,

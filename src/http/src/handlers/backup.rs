@@ -18,9 +18,9 @@ use serde::Serialize;
 use super::mirror;
 use crate::limits::IMPORT_BODY_BYTES_MAX;
 use crate::problem::{ApiResult, bad_request};
-use crate::query::Query;
+use crate::query_string::Query;
 use crate::response::json;
-use crate::{AppState, body};
+use crate::{AppState, request_body};
 
 const OCTETS: HeaderValue = HeaderValue::from_static("application/octet-stream");
 
@@ -40,8 +40,8 @@ pub(crate) struct ImportedView {
 pub(crate) async fn backup(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
     let deadline = Query::parse(parts.uri.query(), &["timeout"])?.deadline()?;
-    let text = body::read_json(&parts.headers, body, app.body_bytes_max(), deadline).await?;
-    let since: Option<BackupHead> = if text.is_empty() { None } else { Some(body::object(&text)?) };
+    let text = request_body::read_json(&parts.headers, body, app.body_bytes_max(), deadline).await?;
+    let since: Option<BackupHead> = if text.is_empty() { None } else { Some(request_body::object(&text)?) };
     let backup = app.node.backups().start(since, deadline).await?;
     let body = Body::from_stream(stream::unfold(backup, |mut backup| async {
         Some((Ok::<_, Error>(backup.next().await?), backup))
@@ -58,7 +58,7 @@ pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiRe
 
 pub(crate) async fn set(State(app): State<AppState>, request: Request) -> ApiResult {
     let deadline = Query::parse(request.uri().query(), &["timeout"])?.deadline()?;
-    let schedule: BackupSchedule = body::read_object(&app, request, deadline).await?;
+    let schedule: BackupSchedule = request_body::read_object(&app, request, deadline).await?;
     let schedule = app.node.backups().set_schedule(Some(schedule)).await?;
     json(&schedule)
 }
@@ -74,7 +74,7 @@ pub(crate) async fn import(State(app): State<AppState>, request: Request) -> Api
         mirror::parse_namespace_request(&app, &request, Verb::Write, &["replace", "timeout"])?;
     let namespace = app.node.namespace(&name).unwrap_or(DEFAULT_NAMESPACE);
     let (replaces, values_max) = (query.flag("replace")?, app.node.config().value_max);
-    let body = body::read(request.into_body(), IMPORT_BODY_BYTES_MAX, deadline).await?;
+    let body = request_body::read(request.into_body(), IMPORT_BODY_BYTES_MAX, deadline).await?;
     let keys = read_keys(Decoder::new(body))
         .map_err(|error| bad_request(format!("invalid import data: {error}")))?;
     let into_namespace = |copied: CopiedKey| {

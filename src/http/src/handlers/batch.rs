@@ -8,7 +8,7 @@
 
 use axum::extract::{Request, State};
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::tasks::YieldBudget;
+use quorate_common::task_supervision::YieldBudget;
 use quorate_net::auth::{Caller, Verb};
 use quorate_node::{Read, WriteOk};
 use quorate_state::command::{Command, Condition};
@@ -21,11 +21,11 @@ use crate::key_request::resolve_key;
 use crate::limits::BATCH_OPERATIONS_MAX;
 use crate::middleware::auth;
 use crate::problem::{ApiResult, Problem, bad_request};
-use crate::query::Query;
+use crate::query_string::Query;
 use crate::response::{Body, KeyResponse, NamespacedKey, ResponseMeta, json};
-use crate::value::decode_base64;
+use crate::value_encoding::decode_base64;
 use crate::write_request::OperationFields;
-use crate::{AppState, body, idempotency, response};
+use crate::{AppState, idempotency, request_body, response};
 
 const NAMESPACE_DEFAULT: &str = "default";
 
@@ -82,8 +82,8 @@ pub(crate) async fn batch(State(app): State<AppState>, request: Request) -> ApiR
     query.freshness()?;
     idempotency::reject_idempotency_key(&parts.headers)?;
     let caller = auth::caller(&app.node, &parts.extensions)?;
-    let text = body::read_json(&parts.headers, body, app.body_bytes_max(), deadline).await?;
-    let batch: BatchBody<'_> = body::object(&text)?;
+    let text = request_body::read_json(&parts.headers, body, app.body_bytes_max(), deadline).await?;
+    let batch: BatchBody<'_> = request_body::object(&text)?;
     if batch.operations.len() > BATCH_OPERATIONS_MAX {
         let detail = format!("too many operations: the limit is {BATCH_OPERATIONS_MAX} per batch");
         return Err(Error::not_applied(ErrorKind::TooLarge, detail).into());

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::operations::{self, AdminRequest};
 use crate::problem::ApiResult;
 use crate::response::json;
-use crate::{AppState, body};
+use crate::{AppState, request_body};
 
 const NODE_SEGMENT: usize = 3;
 
@@ -84,8 +84,8 @@ pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiRe
 pub(crate) async fn init(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
     let admin = AdminRequest::parse(&parts.uri, &[])?;
-    let text = body::read_json(&parts.headers, body, app.body_bytes_max(), admin.deadline).await?;
-    let InitBody { peers } = if text.is_empty() { InitBody::default() } else { body::object(&text)? };
+    let text = request_body::read_json(&parts.headers, body, app.body_bytes_max(), admin.deadline).await?;
+    let InitBody { peers } = if text.is_empty() { InitBody::default() } else { request_body::object(&text)? };
     let created = admin.with_deadline(app.node.bootstrap().init(peers)).await?;
     let view = admin.with_deadline(app.node.status().cluster()).await;
     let cluster_id = view.map_err(|error| Error { outcome: Some(Outcome::Unknown), ..error })?.cluster_id;
@@ -99,7 +99,7 @@ pub(crate) async fn rebalancing(State(app): State<AppState>, request: Request) -
 
 pub(crate) async fn pause_rebalancing(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
-    let PauseBody { paused } = body::read_object(&app, request, admin.deadline).await?;
+    let PauseBody { paused } = request_body::read_object(&app, request, admin.deadline).await?;
     admin.with_deadline(app.node.rebalancer().pause(paused)).await?;
     Ok(Json(PauseBody { paused }).into_response())
 }
@@ -116,7 +116,8 @@ pub(crate) async fn members(State(app): State<AppState>, request: Request) -> Ap
 
 pub(crate) async fn add_member(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
-    let MemberBody { id, http, peer, zone } = body::read_object(&app, request, admin.deadline).await?;
+    let MemberBody { id, http, peer, zone } =
+        request_body::read_object(&app, request, admin.deadline).await?;
     let member = MemberSpec { id, http, peer, zone, resp: None, resp_cluster: None };
     json(&admin.with_deadline(app.node.membership().add_member(member)).await?)
 }
@@ -124,7 +125,7 @@ pub(crate) async fn add_member(State(app): State<AppState>, request: Request) ->
 pub(crate) async fn drain_member(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
     let node = operations::member(request.uri(), NODE_SEGMENT)?;
-    let DrainBody { drained } = body::read_object(&app, request, admin.deadline).await?;
+    let DrainBody { drained } = request_body::read_object(&app, request, admin.deadline).await?;
     admin.with_deadline(app.node.rebalancer().drain_member(node, drained)).await?;
     Ok(Json(DrainBody { drained }).into_response())
 }

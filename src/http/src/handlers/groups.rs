@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::operations::{AdminRequest, group, member};
 use crate::problem::ApiResult;
 use crate::response::json;
-use crate::{AppState, body};
+use crate::{AppState, request_body};
 
 const NODE_SEGMENT: usize = 5;
 
@@ -88,9 +88,9 @@ pub(crate) async fn list(State(app): State<AppState>, request: Request) -> ApiRe
 pub(crate) async fn add_groups(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
     let admin = AdminRequest::parse(&parts.uri, &["wait"])?;
-    let text = body::read_json(&parts.headers, body, app.body_bytes_max(), admin.deadline).await?;
+    let text = request_body::read_json(&parts.headers, body, app.body_bytes_max(), admin.deadline).await?;
     let AddGroupsBody { count } =
-        if text.is_empty() { AddGroupsBody { count: one() } } else { body::object(&text)? };
+        if text.is_empty() { AddGroupsBody { count: one() } } else { request_body::object(&text)? };
     let operation = admin.with_deadline(app.node.migration().add_groups(count)).await?;
     admin.operation_response(&app.node, operation).await
 }
@@ -103,7 +103,7 @@ pub(crate) async fn remove_group(State(app): State<AppState>, request: Request) 
 
 pub(crate) async fn move_slots(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &["wait"])?;
-    let MoveSlotsBody { first, last, to } = body::read_object(&app, request, admin.deadline).await?;
+    let MoveSlotsBody { first, last, to } = request_body::read_object(&app, request, admin.deadline).await?;
     let operation = admin.with_deadline(app.node.migration().move_slots((first, last), to)).await?;
     admin.operation_response(&app.node, operation).await
 }
@@ -134,7 +134,7 @@ pub(crate) async fn remove_learner(State(app): State<AppState>, request: Request
 pub(crate) async fn transfer_leader(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
     let group = group(request.uri())?;
-    let NodeBody { node: leader } = body::read_object(&app, request, admin.deadline).await?;
+    let NodeBody { node: leader } = request_body::read_object(&app, request, admin.deadline).await?;
     app.node.membership().transfer_leader(group, leader, admin.deadline).await?;
     Ok(Json(LeaderTransferred { group, leader }).into_response())
 }
@@ -149,7 +149,7 @@ pub(crate) async fn snapshot(State(app): State<AppState>, request: Request) -> A
 async fn add(app: &AppState, request: Request, change: fn(NodeId) -> GroupChange) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &["wait"])?;
     let group = group(request.uri())?;
-    let NodeBody { node } = body::read_object(app, request, admin.deadline).await?;
+    let NodeBody { node } = request_body::read_object(app, request, admin.deadline).await?;
     start(app, &admin, group, change(node)).await
 }
 

@@ -10,7 +10,7 @@ use quorate_util::outcome::Outcome;
 
 use crate::middleware::auth;
 use crate::problem::{ApiError, ApiResult};
-use crate::query::Query;
+use crate::query_string::Query;
 use crate::response::json;
 use crate::{AppState, StartupState};
 
@@ -32,7 +32,7 @@ pub(crate) async fn readyz(State(app): State<AppState>, request: Request) -> Api
 
 /// Hides the individual checks from unauthorised callers, which learn only whether the node is ready.
 fn without_details(view: ReadyView) -> ReadyView {
-    let detail = || "details require a token".to_owned();
+    let detail = || "the individual readiness checks are only shown to authorized callers".to_owned();
     let check = |ready| ReadyCheck { name: "ready".to_owned(), ok: ready, detail: detail() };
     ReadyView { ready: view.ready, checks: vec![check(view.ready)] }
 }

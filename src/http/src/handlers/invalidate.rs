@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::middleware::auth;
 use crate::problem::{ApiResult, bad_request, invalid_value};
-use crate::query::Query;
+use crate::query_string::Query;
 use crate::response::json;
 use crate::write_request::non_null;
-use crate::{AppState, body};
+use crate::{AppState, request_body};
 
 /// The request body of `POST /v1/invalidate`.
 #[derive(Debug, Deserialize)]
@@ -45,11 +45,12 @@ pub(crate) async fn post(State(app): State<AppState>, request: Request) -> ApiRe
     let (parts, body) = request.into_parts();
     let deadline = Query::parse(parts.uri.query(), &["timeout"])?.deadline()?;
     let caller = auth::caller(&app.node, &parts.extensions)?;
-    let text = body::read_json(&parts.headers, body, app.body_bytes_max(), deadline).await?;
-    let InvalidateBody { ns, tags, prefix } = body::object(&text)?;
+    let text = request_body::read_json(&parts.headers, body, app.body_bytes_max(), deadline).await?;
+    let InvalidateBody { ns, tags, prefix } = request_body::object(&text)?;
     let namespace = app.node.namespace(&ns)?;
     if tags.is_empty() && prefix.is_none() {
-        let detail = "tags or prefix is required; an empty prefix matches the whole namespace";
+        let detail =
+            "invalidation requires the field `tags` or `prefix`; an empty prefix matches the whole namespace";
         return Err(bad_request(detail).into());
     }
     if prefix.as_ref().is_some_and(|prefix| prefix.len() > KEY_BYTES_MAX) {

@@ -8,11 +8,11 @@ use crate::key_request::{KeyRequest, ReadOutcome, read_key};
 use crate::problem::ApiResult;
 use crate::response::{ResponseMeta, hit_headers, json_with};
 use crate::write_request::{OperationFields, WriteOperation};
-use crate::{AppState, body, etag, path, response};
+use crate::{AppState, etag, key_path, request_body, response};
 
 pub(crate) async fn scan(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, _) = request.into_parts();
-    let namespace = path::parse_namespace(parts.uri.path())?;
+    let namespace = key_path::parse_namespace(parts.uri.path())?;
     scan::scan(&app, &namespace, &parts).await
 }
 
@@ -34,7 +34,8 @@ pub(crate) async fn put(State(app): State<AppState>, request: Request) -> ApiRes
     if let Some(redirect) = key_request.redirect(&app.node, &parts)? {
         return Ok(redirect);
     }
-    let text = body::read_json(&parts.headers, body, app.body_bytes_max(), key_request.deadline).await?;
+    let text =
+        request_body::read_json(&parts.headers, body, app.body_bytes_max(), key_request.deadline).await?;
     let fields = OperationFields::parse(&text)?;
     if let Some(ttl_ms) = fields.absent()? {
         return key_request.write_absent(&app, ttl_ms, condition).await;
@@ -51,7 +52,8 @@ pub(crate) async fn patch(State(app): State<AppState>, request: Request) -> ApiR
     if let Some(redirect) = key_request.redirect(&app.node, &parts)? {
         return Ok(redirect);
     }
-    let text = body::read_json(&parts.headers, body, app.body_bytes_max(), key_request.deadline).await?;
+    let text =
+        request_body::read_json(&parts.headers, body, app.body_bytes_max(), key_request.deadline).await?;
     let operation = OperationFields::parse(&text)?.patch(app.value_bytes_max())?;
     key_request.write(&app, operation, condition).await
 }

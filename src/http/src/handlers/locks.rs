@@ -16,9 +16,9 @@ use tokio::time::Instant;
 use super::operations::text_segment;
 use crate::middleware::auth;
 use crate::problem::{ApiResult, bad_request, invalid_value};
-use crate::query::Query;
+use crate::query_string::Query;
 use crate::response::json;
-use crate::{AppState, body, path};
+use crate::{AppState, key_path, request_body};
 
 const FENCE: HeaderName = HeaderName::from_static("x-quorate-fence");
 /// Indices of the path segments.
@@ -101,8 +101,8 @@ pub(crate) async fn put(State(app): State<AppState>, request: Request) -> ApiRes
     let lock_request = LockRequest::parse(&app.node, &parts, &["wait"])?;
     let deadline = lock_request.query.deadline()?;
     let wait = lock_request.query.wait("wait")?.unwrap_or(Duration::ZERO);
-    let text = body::read_json(&parts.headers, body, app.body_bytes_max(), deadline).await?;
-    let LockBody { owner, ttl_ms } = body::object(&text)?;
+    let text = request_body::read_json(&parts.headers, body, app.body_bytes_max(), deadline).await?;
+    let LockBody { owner, ttl_ms } = request_body::object(&text)?;
     if owner.is_empty() || owner.len() > LOCK_OWNER_BYTES_MAX {
         return Err(invalid_value(format!("owner must be 1 to {LOCK_OWNER_BYTES_MAX} bytes long")).into());
     }
@@ -132,8 +132,8 @@ pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> Api
 /// Parses `X-Quorate-Fence: <name>=<fence>`, in which the lock name is percent-encoded.
 pub(crate) fn fence(headers: &HeaderMap, namespace: NamespaceId) -> Result<Option<Fence>> {
     let Some(value) = headers.get(FENCE) else { return Ok(None) };
-    let wrong = || bad_request("X-Quorate-Fence must have the form <lock>=<fence>");
+    let wrong = || bad_request("X-Quorate-Fence must have the form <lock name>=<fencing token>");
     let (name, number) = value.to_str().ok().and_then(|text| text.rsplit_once('=')).ok_or_else(wrong)?;
-    let lock = lock_key(namespace, &path::decode(name).ok_or_else(wrong)?)?;
+    let lock = lock_key(namespace, &key_path::decode(name).ok_or_else(wrong)?)?;
     Ok(Some(Fence { lock, number: number.parse().map_err(|_| wrong())? }))
 }

@@ -11,7 +11,7 @@ use super::operations::AdminRequest;
 use crate::limits::LOG_FILTER_BODY_BYTES_MAX;
 use crate::problem::ApiResult;
 use crate::response::json;
-use crate::{AppState, body};
+use crate::{AppState, request_body};
 
 /// The log filter in use; also the request body of `PUT /v1/log`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -38,8 +38,9 @@ pub(crate) async fn show_filter(request: Request) -> ApiResult {
 pub(crate) async fn change_filter(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
     let admin = AdminRequest::parse(&parts.uri, &[])?;
-    let text = body::read_json(&parts.headers, body, LOG_FILTER_BODY_BYTES_MAX, admin.deadline).await?;
-    let LogView { filter } = body::object(&text)?;
+    let text =
+        request_body::read_json(&parts.headers, body, LOG_FILTER_BODY_BYTES_MAX, admin.deadline).await?;
+    let LogView { filter } = request_body::object(&text)?;
     let before = log_filter::set(&filter).map_err(filter_error)?;
     tracing::warn!(node = app.node.id(), filter, before, "log filter changed");
     json(&LogFilterChanged { filter: log_filter::filter().map_err(filter_error)?, before })

@@ -16,11 +16,11 @@ use super::operations::text_segment;
 use crate::limits::BATCH_OPERATIONS_MAX;
 use crate::middleware::auth;
 use crate::problem::ApiResult;
-use crate::query::Query;
+use crate::query_string::Query;
 use crate::response::json;
-use crate::value::decode_base64;
+use crate::value_encoding::decode_base64;
 use crate::write_request::non_null;
-use crate::{AppState, body};
+use crate::{AppState, request_body};
 
 const NAMESPACE_SEGMENT: usize = 2;
 const QUERY: [&str; 3] = ["from", "gone", "timeout"];
@@ -77,7 +77,7 @@ pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiRe
 pub(crate) async fn states(State(app): State<AppState>, request: Request) -> ApiResult {
     let (namespace, query, deadline) = parse_namespace_request(&app, &request, Verb::Read, &QUERY)?;
     let only_gone = query.flag("gone")?;
-    let requested: StatesRequest = body::read_object(&app, request, deadline).await?;
+    let requested: StatesRequest = request_body::read_object(&app, request, deadline).await?;
     if requested.keys.len() > BATCH_OPERATIONS_MAX {
         let detail = format!("too many keys: the limit is {BATCH_OPERATIONS_MAX} per request");
         return Err(Error::not_applied(ErrorKind::TooLarge, detail).into());
@@ -105,7 +105,7 @@ fn decode_key(requested: &RequestedKey) -> Option<(Bytes, Option<KnownDeletion>)
 pub(crate) async fn merge(State(app): State<AppState>, request: Request) -> ApiResult {
     let (namespace, query, deadline) = parse_namespace_request(&app, &request, Verb::Write, &QUERY)?;
     let from = query.get("from").unwrap_or_default().to_owned();
-    let states = body::read(request.into_body(), app.body_bytes_max(), deadline).await?;
+    let states = request_body::read(request.into_body(), app.body_bytes_max(), deadline).await?;
     let counts = app.node.merge(&namespace, &from.into(), decode_states(states)?, deadline).await?;
     json(&MergedView { applied: counts.applied, stale: counts.stale })
 }

@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::operations::{AdminRequest, text_segment};
 use crate::problem::ApiResult;
 use crate::response::json;
-use crate::{AppState, body};
+use crate::{AppState, request_body};
 
 const NAME_SEGMENT: usize = 2;
 
@@ -45,7 +45,7 @@ pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiRe
 pub(crate) async fn put(State(app): State<AppState>, request: Request) -> ApiResult {
     let name = name(&request)?;
     let admin = AdminRequest::parse(request.uri(), &[])?;
-    let settings: NamespaceSettings = body::read_object(&app, request, admin.deadline).await?;
+    let settings: NamespaceSettings = request_body::read_object(&app, request, admin.deadline).await?;
     let changed =
         admin.with_deadline(app.node.namespaces().change(&name, |own| *own = settings.clone())).await?;
     json(&changed)

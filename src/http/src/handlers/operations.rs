@@ -14,9 +14,9 @@ use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
 
 use crate::problem::ApiResult;
-use crate::query::Query;
+use crate::query_string::Query;
 use crate::response::{ascii, json};
-use crate::{AppState, path};
+use crate::{AppState, key_path};
 
 const GROUP_SEGMENT: usize = 3;
 const OPERATION_SEGMENT: usize = 2;
@@ -47,7 +47,8 @@ impl AdminRequest {
 
     /// Runs an admin call until the deadline. On timeout its outcome is unknown: it may continue.
     pub(crate) async fn with_deadline<T>(&self, call: impl Future<Output = Result<T>>) -> Result<T> {
-        let late = |_| Error::unknown(ErrorKind::Timeout, "timed out waiting for the cluster");
+        let late =
+            |_| Error::unknown(ErrorKind::Timeout, "the admin request timed out; it may still take effect");
         timeout_at(self.deadline, call).await.map_err(late)?
     }
 
@@ -77,7 +78,7 @@ fn failed(operation: &Operation) -> Error {
     if let Some(error) = &operation.error {
         return error.clone();
     }
-    let detail = format!("operation {} failed: {}", operation.id, operation.detail);
+    let detail = format!("admin operation {} failed: {}", operation.id, operation.detail);
     let mut error = Error::unknown(ErrorKind::Conflict, detail);
     error.group = operation.group;
     error
@@ -99,7 +100,7 @@ fn segment(uri: &Uri, index: usize) -> &str {
 
 /// Returns a path segment, or `None` if it is not percent-encoded UTF-8.
 pub(crate) fn text_segment(uri: &Uri, index: usize) -> Option<String> {
-    String::from_utf8(path::decode(segment(uri, index))?).ok()
+    String::from_utf8(key_path::decode(segment(uri, index))?).ok()
 }
 
 /// Parses a number in plain digits. `parse` alone would accept a sign.
@@ -126,7 +127,12 @@ pub(crate) async fn cancel(State(app): State<AppState>, request: Request) -> Api
 
 fn operation_id(uri: &Uri) -> Result<String> {
     let id = text_segment(uri, OPERATION_SEGMENT);
-    id.ok_or_else(|| Error::not_applied(ErrorKind::UnknownOperation, "unknown operation id"))
+    id.ok_or_else(|| {
+        Error::not_applied(
+            ErrorKind::UnknownOperation,
+            "invalid admin operation id; see `quorate operation list`",
+        )
+    })
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use axum::Json;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use quorate_common::config::consistency::Consistency;
+use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_node::{FillLease, Read, ReadOk};
 use quorate_state::command::{Condition, Content, Expiry, Tags};
@@ -14,11 +14,11 @@ use quorate_util::outcome::Outcome;
 use crate::collections::CollectionView;
 use crate::key_request::{KeyRequest, ReadOutcome, read_key};
 use crate::problem::ApiResult;
-use crate::query::Query;
+use crate::query_string::Query;
 use crate::response::{ascii, hit_headers, remaining_ms};
-use crate::value::{HttpValue, content_type};
+use crate::value_encoding::{HttpValue, content_type};
 use crate::write_request::WriteOperation;
-use crate::{AppState, body, etag, ttl};
+use crate::{AppState, etag, request_body, ttl};
 
 const TYPE: HeaderName = HeaderName::from_static("x-quorate-type");
 /// The Content Security Policy for client-supplied content such as HTML or SVG. Browsers may display it but
@@ -42,7 +42,7 @@ pub(crate) async fn put(State(app): State<AppState>, request: Request) -> ApiRes
     if let Some(redirect) = key_request.redirect(&app.node, &parts)? {
         return Ok(redirect);
     }
-    let bytes = body::read(body, app.value_bytes_max(), key_request.deadline).await?;
+    let bytes = request_body::read(body, app.value_bytes_max(), key_request.deadline).await?;
     let mut value = HttpValue::from_raw(parts.headers.get(header::CONTENT_TYPE), bytes)?;
     if key_request.query.flag("keep_tags")? {
         value.content = value.content.tagged(current_tags(&app, &key_request, condition).await?);
@@ -53,7 +53,7 @@ pub(crate) async fn put(State(app): State<AppState>, request: Request) -> ApiRes
 /// Reads the tags of the entry that a `PUT` replaces. The condition guarantees that they do not change before the write.
 async fn current_tags(app: &AppState, key_request: &KeyRequest, condition: Condition) -> Result<Tags> {
     let Condition::Version(version) = condition else {
-        let detail = "keep_tags requires If-Match with the version that is replaced";
+        let detail = "keep_tags requires an If-Match header with the key's current version (its ETag)";
         return Err(Error::not_applied(ErrorKind::VersionMismatch, detail));
     };
     let (consistency, part) = (Consistency::Linearizable, ValuePart::Metadata);

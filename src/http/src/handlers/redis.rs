@@ -11,9 +11,9 @@ use serde_json::Value;
 
 use crate::middleware::auth;
 use crate::problem::{ApiResult, bad_request};
-use crate::query::Query;
+use crate::query_string::Query;
 use crate::response::json_with;
-use crate::{AppState, body, idempotency};
+use crate::{AppState, idempotency, request_body};
 
 const ENCODING: &str = "upstash-encoding";
 
@@ -43,7 +43,7 @@ async fn execute(
     let deadline = Query::parse(parts.uri.query(), &["timeout"])?.deadline()?;
     idempotency::reject_idempotency_key(&parts.headers)?;
     let caller = auth::caller(&app.node, &parts.extensions)?;
-    let text = body::read_json(&parts.headers, body, app.body_bytes_max(), deadline).await?;
+    let text = request_body::read_json(&parts.headers, body, app.body_bytes_max(), deadline).await?;
     let body = serde_json::from_slice(&text).map_err(|error| bad_request(format!("bad JSON: {error}")))?;
     let commands = parse(body)?;
     let redis = app.node.redis();

@@ -17,7 +17,7 @@ use crate::AppState;
 use crate::limits::{SCAN_LIMIT_DEFAULT, SCAN_LIMIT_MAX};
 use crate::middleware::auth;
 use crate::problem::{ApiResult, bad_request};
-use crate::query::Query;
+use crate::query_string::Query;
 use crate::response::{EntryDetails, EntryRow, freshness_headers, json};
 
 /// The first byte of a cursor: its format version.

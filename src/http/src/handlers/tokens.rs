@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::operations::{AdminRequest, text_segment};
 use crate::problem::ApiResult;
 use crate::response::json;
-use crate::{AppState, body};
+use crate::{AppState, request_body};
 
 const ID_SEGMENT: usize = 2;
 
@@ -74,7 +74,7 @@ pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiRe
 pub(crate) async fn create(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
     let TokenBody { name, user, allow, expires_in_ms, operations_per_second } =
-        body::read_object(&app, request, admin.deadline).await?;
+        request_body::read_object(&app, request, admin.deadline).await?;
     let expires_in = expires_in_ms.map(Duration::from_millis);
     let request = TokenRequest { name, user, allow, expires_in, operations_per_second };
     let (token, secret) = admin.with_deadline(app.node.tokens().create(request)).await?;

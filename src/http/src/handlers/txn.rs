@@ -19,10 +19,10 @@ use super::batch::{self, BatchOperation};
 use crate::limits::BATCH_OPERATIONS_MAX;
 use crate::middleware::auth;
 use crate::problem::{ApiError, ApiResult, bad_request};
-use crate::query::Query;
+use crate::query_string::Query;
 use crate::response::{NamespacedKey, ResponseMeta, json, rejection_error};
 use crate::write_request::non_null;
-use crate::{AppState, body, idempotency};
+use crate::{AppState, idempotency, request_body};
 
 /// The request body of an HTTP transaction.
 #[derive(Deserialize)]
@@ -66,8 +66,8 @@ pub(crate) async fn txn(State(app): State<AppState>, request: Request) -> ApiRes
     let query = Query::parse(parts.uri.query(), &["timeout"])?;
     let deadline = query.deadline()?;
     let caller = auth::caller(&app.node, &parts.extensions)?;
-    let text = body::read_json(&parts.headers, body, app.body_bytes_max(), deadline).await?;
-    let txn: TxnRequest<'_> = body::object(&text)?;
+    let text = request_body::read_json(&parts.headers, body, app.body_bytes_max(), deadline).await?;
+    let txn: TxnRequest<'_> = request_body::object(&text)?;
     let compared = txn.compare.iter().map(|one| one.condition(&app)).collect::<Result<_>>()?;
     let then = operations(&app, &caller, &query, &txn.then, txn.compare.len())?;
     let otherwise = operations(&app, &caller, &query, &txn.otherwise, txn.compare.len())?;
@@ -111,7 +111,8 @@ impl Comparison {
             (None, Some(true)) => Condition::Present,
             (None, Some(false)) => Condition::Absent,
             _ => {
-                let detail = "a comparison requires exactly one of version and present";
+                let detail =
+                    "a transaction comparison requires exactly one of the fields `version` and `present`";
                 return Err(bad_request(detail));
             }
         };
@@ -133,7 +134,11 @@ fn respond(
             return Ok((meta.headers(), ApiError(rejection_error(&rejection, group))).into_response());
         }
         _ => {
-            return Err(Error::unknown(ErrorKind::Internal, "unexpected reply type for a transaction").into());
+            return Err(Error::unknown(
+                ErrorKind::Internal,
+                "internal error: the store returned an unexpected reply for the transaction",
+            )
+            .into());
         }
     };
     let taken = if succeeded { then } else { otherwise };

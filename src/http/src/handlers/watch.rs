@@ -28,7 +28,7 @@ use crate::AppState;
 use crate::limits::WATCH_ENDS_WITHIN;
 use crate::middleware::auth;
 use crate::problem::ApiResult;
-use crate::query::Query;
+use crate::query_string::Query;
 use crate::response::{EntryDetails, EntryRow};
 
 /// The header with which a client resumes a stream (HTML standard, "server-sent events").
@@ -117,7 +117,12 @@ pub(crate) async fn watch(State(app): State<AppState>, request: Request) -> ApiR
         None => caller.check_prefix(Verb::Read, namespace, &watch.prefix)?,
     }
     let mut watcher = app.node.watch(watch, cursor);
-    let late = || Error::of_read(ErrorKind::NoLeader, "not every group has a leader; retry");
+    let late = || {
+        Error::of_read(
+            ErrorKind::NoLeader,
+            "timed out starting the watch: not every Raft group has a reachable leader; retry",
+        )
+    };
     timeout_at(deadline, watcher.begin()).await.map_err(|_| late())?;
     let ends = within.map(|within| Instant::now() + within);
     let stream = WatchStream { node: app.node.clone(), caller, watcher, received_at, ends };

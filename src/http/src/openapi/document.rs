@@ -7,7 +7,7 @@ use quorate_node::VERSION;
 use serde_json::{Map, Value, json};
 use utoipa::ToSchema;
 
-use super::operation::OperationSpec;
+use super::operation_builder::OperationSpec;
 use super::{headers, parameters, paths, problems, schemas};
 
 /// The introduction of the OpenAPI document.

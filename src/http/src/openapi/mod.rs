@@ -12,7 +12,7 @@ mod document;
 #[cfg(test)]
 mod headers;
 #[cfg(test)]
-mod operation;
+mod operation_builder;
 #[cfg(test)]
 mod parameters;
 #[cfg(test)]

@@ -7,7 +7,7 @@ use quorate_state::rdb::RdbValue;
 use serde::{Serialize, Serializer};
 
 use super::remaining_ms;
-use crate::value::{ValueView, encode_base64};
+use crate::value_encoding::{ValueView, encode_base64};
 
 /// An entry that was read.
 #[derive(Debug, Serialize)]

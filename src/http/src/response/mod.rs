@@ -7,7 +7,7 @@ pub(crate) use entry::{EntryDetails, EntryRow};
 pub use entry::{entry_json, write_exported};
 use quorate_base::GroupId;
 use quorate_base::key::Key;
-use quorate_common::config::consistency::Consistency;
+use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_node::{FillLease, ReadOk, WriteOk};
 use quorate_state::command::{Command, Rejection, Reply, Written};
@@ -175,9 +175,10 @@ pub(crate) fn from_write<'a>(
         | Reply::Collection(_)
         | Reply::Reassigned(_)
         | Reply::Imported { .. }
-        | Reply::Decided(_) => {
-            Err(Error::unknown(ErrorKind::Internal, "unexpected reply type for a single-key write"))
-        }
+        | Reply::Decided(_) => Err(Error::unknown(
+            ErrorKind::Internal,
+            "internal error: the store returned an unexpected reply for the write",
+        )),
     }
 }
 
@@ -232,7 +233,7 @@ pub(crate) fn rejection_error(rejection: &Rejection, group: GroupId) -> Error {
 }
 
 fn miss(group: GroupId) -> Error {
-    Error::of_read(ErrorKind::Miss, "no such key, or it has expired").group(group)
+    Error::of_read(ErrorKind::Miss, "the key does not exist or has expired").group(group)
 }
 
 /// Builds the response to a cache miss, with a fill token if the client was granted the fill lease.

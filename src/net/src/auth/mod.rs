@@ -12,7 +12,7 @@
 //! would only slow down every request.
 
 mod authenticator;
-mod caller;
+mod caller_permissions;
 mod login_limiter;
 mod metrics;
 pub mod root_token;
@@ -24,7 +24,7 @@ mod token;
 mod token_registry;
 
 pub use authenticator::{Authenticator, Now};
-pub use caller::{Caller, Grant};
+pub use caller_permissions::{Caller, Grant};
 pub use metrics::GuardedProtocol;
 use quorate_common::error::{Error, ErrorKind};
 pub use rule::{Rule, RuleError, Verb};

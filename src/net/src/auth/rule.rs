@@ -98,16 +98,23 @@ pub struct Rule {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RuleError {
     /// The rule text is too long.
-    #[error("the rule exceeds the limit of {TOKEN_RULE_BYTES_MAX} bytes")]
+    #[error("the token's permission rule exceeds the limit of {TOKEN_RULE_BYTES_MAX} bytes")]
     TooLong,
     /// The rule has an unknown word where a verb such as `read` is expected.
-    #[error("unknown verb `{0}`: expected read, write, publish, subscribe, admin or metrics")]
+    #[error(
+        "unknown permission `{0}` in a token rule: expected read, write, publish, subscribe, admin or metrics"
+    )]
     NoVerb(String),
     /// The rule mixes key verbs with cluster verbs, or specifies keys for cluster verbs.
-    #[error("admin and metrics apply to the whole cluster: give them a rule with no other verb or namespace")]
+    #[error(
+        "invalid token rule: the `admin` and `metrics` permissions apply to the whole cluster, so they \
+        cannot share a rule with `read`, `write` or `on NAMESPACE`; put them in a separate rule"
+    )]
     Mixed,
     /// The rule has key verbs but does not specify which keys they apply to.
-    #[error("read and write need `on NAMESPACE`, such as `read,write on default prefix user:`")]
+    #[error(
+        "invalid token rule: read and write need `on NAMESPACE`, such as `read,write on default prefix user:`"
+    )]
     NoKeys,
     /// The rule names no channels, or mixes channel verbs with other verbs.
     #[error(
@@ -115,7 +122,7 @@ pub enum RuleError {
     )]
     NoChannels,
     /// The text after the namespace is not a prefix.
-    #[error("expected `prefix TEXT` or nothing after the namespace, found `{0}`")]
+    #[error("invalid token rule: expected `prefix TEXT` or nothing after the namespace, found `{0}`")]
     NoPrefix(String),
     /// There is no such namespace.
     #[error("there is no namespace `{0}`")]

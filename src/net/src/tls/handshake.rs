@@ -66,7 +66,9 @@ impl Identity {
     /// # Errors
     /// The peer is not `host` or does not speak TLS, or this certificate is not for peers.
     pub(crate) async fn dial(&self, tcp: TcpStream, host: &str) -> io::Result<Box<TlsStream>> {
-        let dialer = self.dialer().ok_or_else(|| io::Error::other("not a peer TLS certificate"))?;
+        let dialer = self.dialer().ok_or_else(|| {
+            io::Error::other("cannot connect to a peer: this TLS certificate is configured for clients only")
+        })?;
         let dialled = dialer.dial(tcp, host).await;
         match &dialled {
             Ok(_) => self.metrics.done(Port::Dial),

@@ -109,7 +109,7 @@ impl Identity {
         tracing::error!(
             certificate = self.audience.name(),
             reason,
-            "new certificate not used; the one before stays"
+            "cannot load the changed TLS certificate; the previous one stays in use"
         );
         *refused = Some(reason);
     }

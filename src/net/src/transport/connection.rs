@@ -16,7 +16,7 @@ use tokio::time::MissedTickBehavior;
 use super::context::TransportContext;
 use super::frame::{FrameError, FrameKind, PeerFrame, Split, split};
 use super::handshake::HandshakeError;
-use super::net::PeerStream;
+use super::network_backend::PeerStream;
 use super::options::{COPY_BYTES_MAX, READ_BUFFER_BYTES, SILENT_INTERVALS_MAX};
 use crate::limits::FRAME_BYTES_MAX;
 
@@ -35,7 +35,7 @@ pub(super) enum CloseReason {
     Mismatch(#[from] HandshakeError),
     #[error("the peer stopped sending heartbeats")]
     Silent,
-    #[error("the peer does not read its responses")]
+    #[error("the response queue is full: the peer is not reading its responses")]
     ResponsesFull,
     #[error("closed by this node")]
     ClosedHere,

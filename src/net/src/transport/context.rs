@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use quorate_base::NodeId;
-use quorate_common::tasks::TaskMonitor;
+use quorate_common::task_supervision::TaskMonitor;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::net::Net;
+use super::network_backend::Net;
 use super::options::Tuning;
 use super::stats::Counters;
 

@@ -10,7 +10,7 @@ use super::connection::{CloseReason, FrameReader};
 use super::context::TransportContext;
 use super::frame::{FrameKind, PeerFrame};
 use super::handshake::{HandshakeError, Hello, Welcome};
-use super::net::PeerStream;
+use super::network_backend::PeerStream;
 use super::options::HELLO_BYTES_MAX;
 use super::pending_calls::result_of;
 use super::{CallError, Service};
@@ -43,7 +43,7 @@ impl From<CallError> for NoConnection {
 enum DialError {
     #[error(transparent)]
     Ended(#[from] CloseReason),
-    #[error("the peer says: {0}")]
+    #[error("the peer refused the connection: {0}")]
     Refused(String),
     #[error("wrong peer: {0}")]
     Mismatch(#[from] HandshakeError),

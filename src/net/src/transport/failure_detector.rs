@@ -10,7 +10,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use super::context::{LastContact, TransportContext};
 use super::failure_detector_state::{Health, PeerState};
-use super::shared::TransportShared;
+use super::shared_state::TransportShared;
 
 /// The failure detector of one peer. All connections of the peer share it.
 #[derive(Debug)]
@@ -95,7 +95,7 @@ pub(super) async fn run_heartbeats(shared: Arc<TransportShared>) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::net::Net;
+    use super::super::network_backend::Net;
     use super::super::options::{QUIET_HEARTBEATS, SUSPECT_HEARTBEATS, Tuning};
     use super::*;
 

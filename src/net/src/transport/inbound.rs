@@ -12,10 +12,10 @@ use tokio::sync::{Notify, Semaphore};
 use super::connection::{CloseReason, ConnectionEnd, FrameReader, drive};
 use super::frame::{FrameKind, PeerFrame};
 use super::handshake::{HandshakeError, Hello, Welcome, same_cluster};
-use super::net::{Listener, PeerStream};
+use super::network_backend::{Listener, PeerStream};
 use super::options::{BACKOFF_MAX, BACKOFF_MIN, HELLO_BYTES_MAX};
 use super::responder::{Outbox, Responder};
-use super::shared::AcceptedPeer;
+use super::shared_state::AcceptedPeer;
 use super::{CallOrigin, Handler, TransportShared};
 use crate::tls::AcceptError;
 
@@ -68,7 +68,7 @@ async fn serve(shared: Arc<TransportShared>, accepted: PeerStream, handler: Arc<
 }
 
 /// The refusal for peers that speak plain text when this node expects TLS.
-const SPEAKS_TLS: &str = "this node's peers speak TLS";
+const SPEAKS_TLS: &str = "this node requires TLS on peer connections";
 
 /// Does the TLS handshake if certificates are in use, in which the peer proves that it is a node. Returns
 /// `None` if the peer is refused.

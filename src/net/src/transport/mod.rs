@@ -23,15 +23,15 @@ mod inbound;
 mod link;
 #[cfg(feature = "simulation")]
 pub mod memory_net;
-mod net;
+mod network_backend;
 mod options;
 mod peers;
 mod pending_calls;
 mod responder;
 mod send_queue;
-mod shared;
+mod shared_state;
 #[cfg(feature = "simulation")]
-mod simulated;
+mod simulated_net;
 mod stats;
 #[cfg(test)]
 mod tests;
@@ -42,18 +42,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_base::NodeId;
-use quorate_common::tasks::TaskMonitor;
+use quorate_common::task_supervision::TaskMonitor;
 use tokio::sync::watch;
 
 pub use self::failure_detector_state::{Evidence, Health, PeerState};
 use self::frame::HEADER_BYTES;
 use self::handshake::{Hello, PROTOCOL_VERSION};
-pub use self::net::Net;
+pub use self::network_backend::Net;
 use self::options::Tuning;
 pub use self::responder::Responder;
-use self::shared::TransportShared;
+use self::shared_state::TransportShared;
 #[cfg(feature = "simulation")]
-pub use self::simulated::{SimulatedListener, SimulatedNet, SimulatedStream};
+pub use self::simulated_net::{SimulatedListener, SimulatedNet, SimulatedStream};
 pub use self::stats::{EventLoopLag, PeerStats, TransportStats};
 use crate::limits::FRAME_BYTES_MAX;
 
@@ -156,7 +156,8 @@ impl Transport {
         if !self.shared.context.set_cluster(cluster_id) {
             let ours = self.shared.context.cluster();
             return tracing::error!(
-                "cluster {ours:032x} cannot become {cluster_id:032x}: it is set once, never to 0"
+                "cannot change the cluster id from {ours:032x} to {cluster_id:032x}: it can be set only \
+                    once, and not to 0"
             );
         }
         self.shared.peers.announce_cluster();
@@ -282,7 +283,10 @@ fn too_large(body: &Bytes) -> bool {
 
 fn check_size(body: &Bytes) -> Result<(), CallError> {
     if too_large(body) {
-        return Err(CallError::NotSent(format!("{} bytes are too large for a frame", body.len())));
+        return Err(CallError::NotSent(format!(
+            "an RPC of {} bytes exceeds the frame size limit",
+            body.len()
+        )));
     }
     Ok(())
 }

@@ -68,7 +68,7 @@ impl Peers {
     pub(super) fn shut_down(&self) {
         std::mem::take(&mut *self.0.write())
             .into_values()
-            .for_each(|peer| peer.close("this node shuts down"));
+            .for_each(|peer| peer.close("this node is shutting down"));
     }
 
     pub(super) fn link(&self, node: NodeId, lane: Lane) -> Result<Arc<Link>, CallError> {

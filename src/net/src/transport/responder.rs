@@ -60,7 +60,7 @@ impl Responder {
 
 impl Drop for Responder {
     fn drop(&mut self) {
-        self.finish(Err("the peer dropped the call"));
+        self.finish(Err("the peer dropped the RPC without responding"));
     }
 }
 

@@ -103,7 +103,14 @@ fn counts_of(group: GroupId, response: Result<Replies>, deadline: Instant) -> Re
         Some(Reply::Rejected(rejection)) => {
             Some(Error::not_applied(ErrorKind::InvalidValue, rejection.to_string()).group(group))
         }
-        _ => Some(Error::unknown(ErrorKind::Internal, "a group sent no reply").group(group)),
+        _ => Some(
+            Error::unknown(
+                ErrorKind::Internal,
+                "internal error: a Raft group sent no reply to a \
+            write",
+            )
+            .group(group),
+        ),
     };
     again.map_or(Ok(None), Err)
 }

@@ -255,7 +255,11 @@ impl Backups {
         match response.map_err(|error| Error::of_read(ErrorKind::Internal, error.to_string()))? {
             Ok(page) => Ok(page),
             Err(rpc::Declined::Error(error)) => Err(error),
-            Err(rpc::Declined::NotLeader(_)) => Err(Error::of_read(ErrorKind::Internal, "no page")),
+            Err(rpc::Declined::NotLeader(_)) => Err(Error::of_read(
+                ErrorKind::Internal,
+                "internal error: a \
+                backup page request was declined with `not leader`",
+            )),
         }
     }
 }

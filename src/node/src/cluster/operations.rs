@@ -38,7 +38,15 @@ impl Operations {
     pub async fn get(&self, id: &str) -> Result<Operation> {
         let (metadata, _) = self.metadata.read().await.map_err(Error::without_outcome)?;
         let found = metadata.operations.into_iter().find(|operation| operation.id == id);
-        found.ok_or_else(|| Error::of_read(ErrorKind::UnknownOperation, format!("operation {id} not found")))
+        found.ok_or_else(|| {
+            Error::of_read(
+                ErrorKind::UnknownOperation,
+                format!(
+                    "admin operation {id} not \
+            found in the cluster's history of recent operations (such as slot migrations); check the id"
+                ),
+            )
+        })
     }
 
     /// Waits until an operation ends or the deadline passes. Returns the state of the operation at that time.
@@ -110,7 +118,12 @@ impl Operations {
         self.metadata
             .update(|metadata| {
                 let found = metadata.operations.iter_mut().find(|operation| operation.id == id);
-                let detail = || format!("operation {id} not found");
+                let detail = || {
+                    format!(
+                        "admin operation {id} not found in the cluster's history of recent \
+                    operations (such as slot migrations); check the id"
+                    )
+                };
                 let operation =
                     found.ok_or_else(|| Error::not_applied(ErrorKind::UnknownOperation, detail()))?;
                 if operation.state != OperationState::Running

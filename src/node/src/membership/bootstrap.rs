@@ -192,13 +192,15 @@ impl Bootstrap {
     /// already belongs to a cluster or has promised another node.
     pub(crate) fn promise_to(&self, coordinator: NodeId) -> Objection {
         if let Some(cluster) = self.storage.cluster_id() {
-            return Some(format!("node {} belongs to cluster {cluster}", self.storage.id));
+            return Some(format!("node {} already belongs to cluster {cluster}", self.storage.id));
         }
         let mut promise = self.promise.lock();
         match *promise {
-            Some((to, until)) if to != coordinator && Instant::now() < until => {
-                Some(format!("node {} has promised to bootstrap a cluster with node {to}", self.storage.id))
-            }
+            Some((to, until)) if to != coordinator && Instant::now() < until => Some(format!(
+                "node {} is already reserved for a cluster bootstrap that node {to} \
+                    coordinates",
+                self.storage.id
+            )),
             _ => {
                 *promise = Some((coordinator, Instant::now() + BOOTSTRAP_PROMISE));
                 None
@@ -340,12 +342,20 @@ impl Bootstrap {
         let own_disk = self.storage.store_id();
         let _entering = self.bootstrap_lock.lock().await;
         if plan.initial_members.get(&self.storage.id).is_none_or(|me| me.store.as_ref() != Some(&own_disk)) {
-            return Some(format!("node {} is not an initial member with this disk", self.storage.id));
+            return Some(format!(
+                "node {} is not an initial member of the new cluster, or was listed with a \
+                different data directory",
+                self.storage.id
+            ));
         }
         let known = self.storage.identity.lock().identity.cluster.clone();
         match known {
             Some(known) if known.cluster_id != plan.cluster_id => {
-                return Some(format!("node {} belongs to cluster {}", self.storage.id, known.cluster_id));
+                return Some(format!(
+                    "node {} already belongs to cluster \
+                    {}",
+                    self.storage.id, known.cluster_id
+                ));
             }
             Some(known) if known.bootstrap.is_some() => return None,
             None => {
@@ -411,12 +421,12 @@ impl Bootstrap {
             let response = response.map_err(|e| conflict(format!("{addr} is unreachable: {e}")))?;
             match rpc::from_json(&response) {
                 Ok(ProbeResponse::Fresh(other)) => drop(nodes.insert(other.spec.id, other)),
-                Ok(_) => return Err(conflict(format!("the node at {addr} belongs to a cluster"))),
+                Ok(_) => return Err(conflict(format!("the node at {addr} already belongs to a cluster"))),
                 Err(error) => return Err(conflict(format!("{addr}: {error}"))),
             }
         }
         if nodes.len() != peers.iter().filter(|addr| **addr != self.me.peer).count() + 1 {
-            return Err(conflict("two of the nodes have the same id".to_owned()));
+            return Err(conflict("two of the nodes have the same id; give each a unique --id".to_owned()));
         }
         match self.bootstrap(nodes.into_values().collect()).await {
             Ok(true) => self.await_first_metadata().await.map(|()| true),

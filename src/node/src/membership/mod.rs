@@ -175,7 +175,10 @@ impl Membership {
         let node = change.node();
         let catch_up = async {
             timeout(CATCH_UP_TIMEOUT, replica.add_learner(node)).await.unwrap_or_else(|_| {
-                Err(ChangeError::TimedOut(format!("node {node} did not catch up in time")))
+                Err(ChangeError::TimedOut(format!(
+                    "node {node} did not catch up with the leader's Raft log in \
+                    time"
+                )))
             })
         };
         match change {
@@ -265,7 +268,7 @@ impl Membership {
             return Err(unknown_member(node));
         }
         if metadata.nodes.len() == 1 && metadata.nodes.contains_key(&node) {
-            let detail = format!("node {node} is the last one");
+            let detail = format!("cannot remove node {node}: it is the last node of the cluster");
             return Err(Error::not_applied(ErrorKind::WouldLoseQuorum, detail));
         }
         for group in metadata.groups.keys().copied().chain([META_GROUP]) {
@@ -371,7 +374,7 @@ impl Membership {
                 });
                 if let Some((id, _)) = taken {
                     return Err(conflict(format!(
-                        "node {id} is a member already, or has one of these addresses"
+                        "cannot add the member: existing node {id} has the same id or address"
                     )));
                 }
                 metadata.admit(&spec, None).map_err(|refusal| conflict(refusal.to_string()))?;
@@ -419,8 +422,10 @@ fn check_removable(view: &GroupView, node: NodeId) -> Result<()> {
         return Ok(());
     }
     let group = view.summary.id;
-    let detail =
-        format!("without node {node}, group {group} would have {rest} voters, {healthy} of them healthy");
+    let detail = format!(
+        "without node {node}, group {group} would have {rest} voters, {healthy} of them healthy, \
+            which is not a quorum"
+    );
     Err(Error::not_applied(ErrorKind::WouldLoseQuorum, detail).group(group))
 }
 

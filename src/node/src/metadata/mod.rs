@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::backup::repository::BackupSchedule;
 use crate::limits::{META_VOTERS_MAX, OPERATIONS_KEPT_MAX};
-use crate::ring::SlotTable;
+use crate::slot_ring::SlotTable;
 
 /// The kinds of operation that migrate slots. Only one may run at a time.
 pub(crate) const SLOT_MIGRATION_KINDS: [&str; 3] = ["move-slots", "add-groups", "remove-group"];

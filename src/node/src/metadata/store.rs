@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorate_base::GroupId;
 use quorate_base::key::{Key, NamespaceId};
-use quorate_common::config::consistency::Consistency;
+use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::{Batch, GroupQuery};
 use quorate_state::command::{Command, Condition, Content, Expiry, Rejection, Reply, Set};
@@ -129,7 +129,7 @@ impl MetadataStore {
             Reply::Rejected(Rejection::VersionMismatch { .. }) => Ok(false),
             other => Err(Error::unknown(
                 ErrorKind::Internal,
-                format!("unexpected reply to a metadata write: {other:?}"),
+                format!("internal error: unexpected reply to a metadata write: {other:?}"),
             )),
         }
     }
@@ -138,7 +138,9 @@ impl MetadataStore {
         let batch = Batch::new(&[command]);
         let replies = self.requests.write_group(META_GROUP, batch, Instant::now() + META_TIMEOUT).await?;
         let reply = replies.replies.into_iter().next();
-        reply.ok_or_else(|| Error::unknown(ErrorKind::Internal, "the meta group sent no reply"))
+        reply.ok_or_else(|| {
+            Error::unknown(ErrorKind::Internal, "internal error: the meta group sent no reply")
+        })
     }
 
     /// Background task that watches the local meta group replica and publishes each new version of the

@@ -3,18 +3,18 @@
 //! `docs/metrics.md` lists all of them. A test compares that list with the metrics that a node exports.
 
 mod groups;
-mod operations;
 mod process;
+mod requests;
 
 use std::collections::BTreeMap;
 
 pub(crate) use groups::LeaderChanges;
-pub(crate) use operations::{Lookups, OperationMetrics};
 use quorate_base::NodeId;
 use quorate_common::metrics::Scrape;
-use quorate_common::tasks;
+use quorate_common::task_supervision;
 use quorate_net::transport::{PeerState, Transport};
 use quorate_wal::WalHistograms;
+pub(crate) use requests::{Lookups, OperationMetrics};
 
 use crate::NodeInner;
 use crate::VERSION;
@@ -25,7 +25,7 @@ impl NodeInner {
         let help = "Always 1; the label contains the version.";
         scrape.gauge("quorate_build_info", help).by("version", [(VERSION, 1.0)]);
         process::metrics(&mut scrape);
-        scrape.counter("quorate_panics_total", "Panics in this process.").value(tasks::panics());
+        scrape.counter("quorate_panics_total", "Panics in this process.").value(task_supervision::panics());
         self.requests.lookups.metrics(&mut scrape);
         self.requests.operations.metrics(&mut scrape);
         self.loaders.metrics(&mut scrape);

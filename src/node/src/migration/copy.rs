@@ -229,7 +229,12 @@ impl<'a> Destination<'a> {
         match response.replies.pop() {
             Some(Reply::Rejected(rejection)) => Err(refused(self.group, &rejection)),
             Some(reply) => Ok((reply, response.time_ms)),
-            None => Err(Error::unknown(ErrorKind::Internal, "a group sent no reply").group(self.group)),
+            None => Err(Error::unknown(
+                ErrorKind::Internal,
+                "internal error: a Raft group sent no reply to a \
+                write",
+            )
+            .group(self.group)),
         }
     }
 
@@ -318,10 +323,12 @@ impl<'a> Destination<'a> {
         let take = AcquireSlots { id, start_ms: started_ms, from, slots, version, removed, keys };
         match self.apply(Command::AcquireSlots(take)).await? {
             Reply::Reassigned(taken_in) => Ok(MigratedSlots { slots: taken, epochs: [epoch, taken_in] }),
-            _ => {
-                Err(Error::unknown(ErrorKind::Internal, "unexpected reply to a slot transfer")
-                    .group(self.group))
-            }
+            _ => Err(Error::unknown(
+                ErrorKind::Internal,
+                "internal error: unexpected reply to a slot migration \
+                    step",
+            )
+            .group(self.group)),
         }
     }
 }
@@ -374,5 +381,9 @@ fn refused(group: GroupId, rejection: &Rejection) -> Error {
 }
 
 fn tracking_lost() -> Error {
-    Error::not_applied(ErrorKind::Conflict, "the slots changed too much while they were copied; try again")
+    Error::not_applied(
+        ErrorKind::Conflict,
+        "slot migration aborted: the keys changed too much while they \
+        were copied; try again",
+    )
 }

@@ -4,8 +4,8 @@
 //! The groups' logs decide slot ownership; the slot table is only a routing hint. The source's leader updates
 //! the table after each step. If it fails to, the destination's leader does.
 
+mod add_remove_groups;
 pub(crate) mod copy;
-mod groups;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,11 +25,11 @@ use crate::membership::{GroupLocks, Membership, conflict};
 use crate::metadata::ClusterMetadata;
 use crate::metadata::store::{MetadataChange, MetadataStore, unknown_group};
 use crate::migration::copy::MigratedSlots;
-use crate::ring::SlotTable;
 use crate::routing::Requests;
 use crate::routing::router::partly_applied;
 use crate::rpc::AdminRequest;
 use crate::rpc::admin::AdminClient;
+use crate::slot_ring::SlotTable;
 use crate::storage::Storage;
 
 /// Migrates slots, and adds and removes groups.

@@ -2,7 +2,7 @@
 //! events.
 
 use proptest::prelude::*;
-use quorate_common::config::consistency::Consistency;
+use quorate_common::config::read_consistency::Consistency;
 
 use super::*;
 

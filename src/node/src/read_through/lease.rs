@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use quorate_base::key::Key;
-use quorate_common::config::consistency::Consistency;
+use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_state::command::{Command, Condition, Delete, Rejection, Reply, Set};
 use quorate_state::map::Entry;
@@ -116,7 +116,7 @@ impl Node {
             Reply::Many(replies) if matches!(replies[..], [Reply::Written(_)]) => Ok(Some(token)),
             Reply::Many(_) | Reply::Rejected(Rejection::VersionMismatch { .. }) => Ok(None),
             other => {
-                let detail = format!("unexpected reply to a fill lease request: {other:?}");
+                let detail = format!("internal error: unexpected reply to a fill lease request: {other:?}");
                 Err(Error::of_read(ErrorKind::Internal, detail).group(result.group))
             }
         }

@@ -21,7 +21,7 @@ use futures_util::future::join_all;
 use origin::{Fetcher, OriginResponse};
 use parking_lot::Mutex;
 use quorate_base::key::{Key, NamespaceId};
-use quorate_common::config::consistency::Consistency;
+use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::metrics::Scrape;
 use quorate_common::namespace::LoaderSettings;

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use crate::limits::ADMIN_RPC_TIMEOUT;
 use crate::metadata::ClusterMetadata;
 use crate::metadata::store::{MetadataChange, MetadataStore};
-use crate::ring::SlotTable;
+use crate::slot_ring::SlotTable;
 use crate::storage::Storage;
 
 /// Rewrites the metadata if it still describes the old cluster. Otherwise repairs slot ownership, if that
@@ -50,8 +50,13 @@ async fn repair_slot_ownership(
     store: &MetadataStore,
     metadata: &ClusterMetadata,
 ) -> Result<()> {
-    let not_ready =
-        || Error::not_applied(ErrorKind::NotReady, "a group is not ready for slot assignment yet");
+    let not_ready = || {
+        Error::not_applied(
+            ErrorKind::NotReady,
+            "cannot repair slot ownership after the forced start: a \
+            group is not ready yet",
+        )
+    };
     let groups: Vec<_> =
         storage.data_groups().filter(|group| metadata.groups.contains_key(&group.id())).collect();
     // Wait for in-flight transactions to resolve first, since some may transfer slots.

@@ -108,9 +108,12 @@ pub fn set_aside_path(data_dir: &Path) -> anyhow::Result<PathBuf> {
     let name = data_dir
         .file_name()
         .and_then(|name| name.to_str())
-        .context("the data directory has no UTF-8 name")?;
+        .context("the name of the data directory is not valid UTF-8")?;
     let free = (1..).map(|number| data_dir.with_file_name(format!("{name}.corrupt-{number}")));
-    free.into_iter().find(|path| !path.exists()).context("no name is free")
+    free.into_iter().find(|path| !path.exists()).context(
+        "no unused name is left for renaming the corrupt \
+        data directory",
+    )
 }
 
 /// Durably renames a data directory, so that no node starts on it by mistake. Returns the new path.

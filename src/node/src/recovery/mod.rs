@@ -40,7 +40,12 @@ impl OfflineNode {
         let identity = IdentityFile::read(data_dir)?;
         let identity =
             identity.with_context(|| format!("{} is not a node's data directory", data_dir.display()))?;
-        ensure!(identity.cluster.is_some(), "node {} was in no cluster", identity.node);
+        ensure!(
+            identity.cluster.is_some(),
+            "node {} has not joined a cluster, according to its data \
+            directory",
+            identity.node
+        );
         let (log_of, snapshots_of) = (data_dir.to_owned(), data_dir.join("snapshots"));
         let log =
             blocking::run(move || open_log(&log_of, true, |dir| SharedLog::open(dir, WalOptions::default())));

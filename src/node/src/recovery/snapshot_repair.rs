@@ -38,7 +38,7 @@ impl Storage {
         let tried = match self.ensure_snapshot(need).await {
             Ok(()) => match self.replicas.open_repaired(need.group).await {
                 Ok(()) => return self.repaired.notify_one(),
-                Err(error) => format!("its snapshot is there, but it does not open: {error:#}"),
+                Err(error) => format!("its snapshot exists but cannot be opened: {error:#}"),
             },
             Err(tried) => tried,
         };
@@ -63,7 +63,13 @@ impl Storage {
                 Err(error) => refusals.push(format!("node {node}: {error:#}")),
             }
         }
-        Err(if refusals.is_empty() { "no peer is known".to_owned() } else { refusals.join(", ") })
+        Err(if refusals.is_empty() {
+            "no peer is known to fetch a snapshot \
+            from"
+                .to_owned()
+        } else {
+            refusals.join(", ")
+        })
     }
 
     /// Returns whether an earlier attempt installed a snapshot but then failed to open the group.

@@ -11,7 +11,7 @@ use quorate_base::codec::DecodeError;
 use quorate_base::key::{IDEMPOTENCY_RECORDS, Key, NamespaceId};
 use quorate_base::limits::{SCAN_BYTES_MAX, SCAN_KEYS_MAX};
 use quorate_base::slot::{SLOTS, Slot, slot_of_prefix};
-use quorate_common::config::consistency::Consistency;
+use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::{GroupQuery, QueryOutput};
 use quorate_state::map::{Entry, KeyPage, Position, ScanRequest, SlotSpan, Usage};

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use quorate_base::GroupId;
 use quorate_base::key::Key;
 use quorate_common::client_memory::{current_client_buffer, wait_for_evictions};
-use quorate_common::config::consistency::Consistency;
+use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::trace;
 use quorate_group::limits::READ_RESPONSE_BYTES_MAX;
@@ -126,7 +126,10 @@ fn result_bytes(results: &ReadResults) -> usize {
 }
 
 fn refuse_remaining(results: &mut ReadResults, bytes_max: usize) {
-    let detail = format!("the results before this one exceed {bytes_max} bytes; request fewer keys at once");
+    let detail = format!(
+        "key not read: the earlier results of this batch exceed {bytes_max} bytes; request \
+        fewer keys at once"
+    );
     let full = Error::of_read(ErrorKind::TooLarge, detail);
     results.iter_mut().filter(|result| result.is_none()).for_each(|result| *result = Some(Err(full.clone())));
 }
@@ -149,14 +152,18 @@ fn take_result(
         && let Some(allowed) = read.max_staleness
         && staleness.is_none_or(|staleness| staleness > allowed)
     {
-        let behind =
-            staleness.map_or("any time".to_owned(), |staleness| format!("{} ms", staleness.as_millis()));
-        let detail = format!("this replica may be {behind} behind, {} ms are allowed", allowed.as_millis());
+        let behind = staleness
+            .map_or("arbitrarily far".to_owned(), |staleness| format!("{} ms", staleness.as_millis()));
+        let detail = format!(
+            "this replica may be {behind} behind the leader, but the read allows a staleness \
+            of at most {} ms",
+            allowed.as_millis()
+        );
         let error = Error::of_read(ErrorKind::TooStale, detail).group(group);
         return Some(Err(error.retry_after_ms(NO_LEADER_RETRY_AFTER_MS)));
     }
     let QueryOutput::Keys(found) = &mut response.reading.output else {
-        let detail = "unexpected response to a read";
+        let detail = "internal error: unexpected response to a read";
         return Some(Err(Error::of_read(ErrorKind::Internal, detail).group(group)));
     };
     let entry = match found.get_mut(at).map(|found| std::mem::replace(found, Lookup::Miss)) {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use quorate_base::GroupId;
 use quorate_base::key::NamespaceId;
 use quorate_base::slot::Slot;
-use quorate_common::config::consistency::Consistency;
+use quorate_common::config::read_consistency::Consistency;
 use quorate_common::trace::Protocol;
 use quorate_group::{Group, LeadershipProof};
 use quorate_state::map::KeyRef;

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use quorate_base::{GroupId, NodeId, mutant};
-use quorate_common::config::consistency::Consistency;
+use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::trace;
 use quorate_common::trace::TARGET;
@@ -240,7 +240,13 @@ impl Requests {
                 self.storage.check_disk.notify_one();
                 Err(declined(group, deadline, error))
             }
-            Err(_) => Err(Declined::Error(unknown(group, deadline, "not applied in time".into()))),
+            Err(_) => Err(Declined::Error(unknown(
+                group,
+                deadline,
+                "timed out waiting for it to be committed \
+                and applied"
+                    .into(),
+            ))),
         }
     }
 
@@ -336,7 +342,12 @@ fn declined(group: GroupId, deadline: Instant, error: ProposeError) -> Declined 
 }
 
 fn too_large(group: GroupId) -> Error {
-    Error::not_applied(ErrorKind::TooLarge, "the batch of writes to one group is too large").group(group)
+    Error::not_applied(
+        ErrorKind::TooLarge,
+        "the batch of writes to one group is too large for one Raft \
+        proposal; split it",
+    )
+    .group(group)
 }
 
 fn queue_full(group: GroupId) -> Error {
@@ -361,7 +372,7 @@ fn unknown(group: GroupId, deadline: Instant, why: String) -> Error {
 
 /// Returns a `moving` error if there is no time left to retry a misrouted request, or else `None`.
 pub(crate) fn moving(group: GroupId, deadline: Instant) -> Option<Error> {
-    let detail = format!("group {group} does not own the key's slot yet or any more");
+    let detail = format!("the key's slot is migrating to or from group {group}; try again");
     let error = Error::not_applied(ErrorKind::Moving, detail).group(group);
     (Instant::now() + ROUTE_PAUSE >= deadline).then(|| error.retry_after_ms(NO_LEADER_RETRY_AFTER_MS))
 }

@@ -123,7 +123,13 @@ impl Requests {
     /// Returns the group of these slots, or `None` if they are in several groups.
     pub(crate) fn group_of_keys(&self, slots: impl Iterator<Item = Slot>) -> Result<Option<GroupId>> {
         let mut groups = slots.map(|slot| self.group_of(slot));
-        let none = || Error::not_applied(ErrorKind::BadRequest, "the command has no key");
+        let none = || {
+            Error::not_applied(
+                ErrorKind::BadRequest,
+                "the command has no key, so it cannot be \
+            routed to a group",
+            )
+        };
         let group = groups.next().ok_or_else(none)??;
         for other in groups {
             if other? != group {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_base::GroupId;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_value, put_varint};
 use quorate_base::key::Key;
-use quorate_common::config::consistency::Consistency;
+use quorate_common::config::read_consistency::Consistency;
 use quorate_common::trace::RequestTrace;
 use quorate_group::{Follower, GroupQuery, QueryOutput, QueryResult};
 use quorate_state::map::{

@@ -2,7 +2,7 @@
 
 mod disk_monitor;
 pub(crate) mod identity;
-mod replicas;
+mod replica_registry;
 pub mod snapshot_policy;
 mod snapshot_scheduler;
 
@@ -18,7 +18,7 @@ use quorate_common::config::Config;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::{Group, GroupDeps, SnapshotReceiver};
 use quorate_net::transport::{PeerState, Transport};
-pub(crate) use replicas::Replicas;
+pub(crate) use replica_registry::Replicas;
 use snapshot_scheduler::Snapshots;
 use tokio::sync::{Notify, watch};
 
@@ -89,7 +89,11 @@ impl Storage {
     pub(crate) fn replica(&self, group: GroupId) -> Result<Arc<Group>> {
         self.replicas.get(group).ok_or_else(|| {
             if let Some(why) = self.replicas.repair_of(group) {
-                let detail = format!("node {} repairs its replica: {why}", self.id);
+                let detail = format!(
+                    "node {} cannot serve this group while it repairs its replica: \
+                    {why}",
+                    self.id
+                );
                 return Error::not_applied(ErrorKind::NotReady, detail).group(group);
             }
             let what =

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quorate_base::{GroupId, NodeId};
 use quorate_common::config::Config;
-use quorate_common::config::consistency::Consistency;
+use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::Result;
 use quorate_state::command::{Command, Condition, Content, Delete, Expiry, Set};
 use quorate_state::map::ValuePart;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_base::key::{DEFAULT_NAMESPACE, Key};
 use quorate_base::slot::slot_of;
-use quorate_common::config::consistency::Consistency;
+use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{ErrorKind, Result};
 use quorate_state::command::{Command, Expiry, Set};
 use quorate_state::map::Position;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_base::key::Key;
-use quorate_common::config::consistency::Consistency;
+use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::ErrorKind;
 use quorate_state::command::{Append, Command, Condition, Content, Reply};
 use quorate_state::map::ValuePart;

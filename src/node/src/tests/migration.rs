@@ -8,7 +8,7 @@ use quorate_base::GroupId;
 use quorate_base::key::Key;
 use quorate_base::slot::SLOTS;
 use quorate_common::api_types::{Operation, OperationState};
-use quorate_common::config::consistency::Consistency;
+use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::Result;
 use quorate_net::transport::PeerState;
 use quorate_state::command::{Command, Condition, Content, Expiry, Incr, Reply, Set};

@@ -2,35 +2,35 @@
 
 mod address_discovery;
 #[cfg(feature = "simulation")]
-mod background_tasks;
+mod background_loop_backoff;
 mod backup;
 mod bootstrap;
-mod disk;
-mod encodings;
+mod disk_faults;
+mod disk_usage_soak;
 mod fakes;
 mod fill_lease;
 mod forward_batching;
 mod harness;
 mod idempotency;
 mod keyspace;
+mod lease_after_reopen;
 mod locks;
 mod migration;
 mod multi_group;
 mod quiesce;
 mod read_through;
 mod rebalance;
-mod reopened;
-mod repair;
 mod replica_gc;
 mod routing;
+mod rpc_encoding;
 mod set_fast_path;
 #[cfg(feature = "simulation")]
 mod simulated;
-mod snapshots;
-mod soak;
+mod snapshot_metrics;
+mod snapshot_repair;
 mod stale_leader_hint;
 mod stale_read;
-mod tasks;
+mod task_supervision;
 mod txn;
 mod watch;
 mod zones;

@@ -2,7 +2,7 @@
 
 use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::OperationState;
-use quorate_common::config::consistency::Consistency;
+use quorate_common::config::read_consistency::Consistency;
 
 use super::fakes::{key, within};
 use super::harness::*;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_common::config::consistency::Consistency;
+use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::{Batch, GroupQuery, QueryOutput, QueryResult};
 use quorate_net::limits::PROPOSAL_BYTES_MAX;

@@ -2,7 +2,7 @@
 
 use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::{GroupView, OperationState};
-use quorate_common::config::consistency::Consistency;
+use quorate_common::config::read_consistency::Consistency;
 use quorate_group::{Batch, GroupQuery};
 
 use super::fakes::within;

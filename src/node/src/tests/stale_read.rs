@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_common::config::consistency::Consistency;
+use quorate_common::config::read_consistency::Consistency;
 use quorate_group::{GroupQuery, QueryOutput, QueryResult};
 use quorate_state::map::{Lookup, ValuePart};
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_base::GroupId;
 use quorate_base::key::Key;
-use quorate_common::config::consistency::Consistency;
+use quorate_common::config::read_consistency::Consistency;
 use quorate_group::Batch;
 use quorate_state::command::{
     Branch, Command, Condition, Decide, Get, Incr, Prepare, Rejection, Rename, Reply, Txn, TxnId,

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quorate_base::slot::SLOTS;
 use quorate_common::api_types::{Operation, OperationState};
-use quorate_common::config::consistency::Consistency;
+use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::Result;
 use quorate_state::command::{Command, Condition, Delete};
 use quorate_state::map::ChangeKind;

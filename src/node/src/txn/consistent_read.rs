@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use quorate_base::key::Key;
 use quorate_base::limits::{REPLY_BYTES_MAX, TXN_COMMANDS_MAX};
 use quorate_base::{GroupId, mutant};
-use quorate_common::config::consistency::Consistency;
+use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::{GroupQuery, QueryOutput};
 use quorate_state::command::{Command, Condition, Get, Reply, Txn};

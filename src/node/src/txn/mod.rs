@@ -19,7 +19,7 @@ use futures_util::future::join_all;
 use quorate_base::key::Key;
 use quorate_base::limits::REPLY_BYTES_MAX;
 use quorate_base::{GroupId, mutant};
-use quorate_common::config::consistency::Consistency;
+use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::namespace::ReplicationMode;
 use quorate_group::{Batch, GroupQuery};
@@ -122,8 +122,13 @@ impl Requests {
 
     async fn write_one(&self, command: Command, deadline: Instant) -> Result<WriteOk> {
         let written = Box::pin(self.write_many(&[command], ReplicationMode::Sync, deadline)).await.pop();
-        written
-            .unwrap_or_else(|| Err(Error::not_applied(ErrorKind::Internal, "the write returned no result")))
+        written.unwrap_or_else(|| {
+            Err(Error::not_applied(
+                ErrorKind::Internal,
+                "internal error: the write \
+                returned no result",
+            ))
+        })
     }
 
     fn is_in_one_group(&self, command: &Command) -> bool {
@@ -285,7 +290,7 @@ impl Requests {
             Some(Reply::Rejected(Rejection::NotOwner)) => Attempt::Moving(group),
             Some(reply @ Reply::Rejected(_)) => Attempt::Finished(Ok(WriteOk { group, time_ms, reply })),
             _ => {
-                let detail = "unexpected reply to a transaction step";
+                let detail = "internal error: unexpected reply to a cross-group transaction step";
                 Attempt::Finished(Err(Error::unknown(ErrorKind::Internal, detail).group(group)))
             }
         };

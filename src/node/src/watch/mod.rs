@@ -22,7 +22,7 @@ use dispatcher::{BATCH_CHANGES_MAX, ChangeBatch, Inbox};
 use merger::{ChangeMerger, SourcedChange, read_page};
 use quorate_base::GroupId;
 use quorate_base::key::{Key, NamespaceId};
-use quorate_common::config::consistency::Consistency;
+use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::ErrorKind;
 use quorate_group::limits::CHANGES_PAGE_MAX;
 use quorate_group::{ChangesAfter, PositionedChange, WatchedKeys};

@@ -3,11 +3,11 @@
 
 use bytes::Bytes;
 
+use super::append_setrange_setbit::write_diff;
 use super::args::{
     PlanResult, at_least, integer, is_keyword, key, parse_integer, read_value, syntax_error, too_long,
 };
 use super::bitmap::READ_BYTES_MAX;
-use super::partial_update::write_diff;
 use super::spec::{DataCommand, GROW, KeyPositions, READ_FAST, Spec};
 use crate::plan::{Context, StepsPlan};
 use crate::protocol::Value;

@@ -10,9 +10,9 @@ use super::args::{
     PlanResult, at_least, exactly, integer, is_collection, is_keyword, key, keys, read_one, read_value,
     syntax_error,
 };
+use super::atomic_plan::read_string_then;
 use super::expiry_time::ExpiryOption;
 use super::spec::{DataCommand, KeyPositions, Property, READ, READ_FAST, Spec, WRITE_FAST};
-use super::txn::read_string_then;
 use crate::plan::{Context, Plan, ReadReplyBuilder, ReadResult};
 use crate::protocol::Value;
 

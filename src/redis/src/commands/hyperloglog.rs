@@ -8,8 +8,8 @@ use bytes::Bytes;
 use quorate_state::command::Rejection;
 use quorate_state::map::ValuePart;
 
+use super::append_setrange_setbit::write_diff;
 use super::args::{PlanResult, at_least, is_collection, keys, rejected};
-use super::partial_update::write_diff;
 use super::spec::{DataCommand, GROW, GROW_FAST, KeyPositions, READ, Spec};
 use crate::plan::{Context, Plan, ReadReplyBuilder, StepsPlan};
 use crate::protocol::Value;

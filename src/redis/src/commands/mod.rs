@@ -5,7 +5,9 @@
 //! error texts are those of Redis 7.0. Differences are recorded in the command's [`Spec`](spec::Spec), from
 //! which `docs/redis-commands.md` is generated.
 
+mod append_setrange_setbit;
 pub mod args;
+mod atomic_plan;
 mod bitfield;
 mod bitmap;
 pub mod collections;
@@ -22,13 +24,11 @@ mod lcs;
 mod memory;
 mod mset;
 mod object;
-mod partial_update;
 pub mod set;
 pub mod spec;
 #[cfg(test)]
 mod tests;
 mod ttl;
-mod txn;
 pub mod unsupported;
 
 use spec::DataCommand;
@@ -38,7 +38,7 @@ const FAMILIES: &[&[DataCommand]] = &[
     set::COMMANDS,
     mset::COMMANDS,
     incr::COMMANDS,
-    partial_update::COMMANDS,
+    append_setrange_setbit::COMMANDS,
     bitmap::COMMANDS,
     bitfield::COMMANDS,
     hyperloglog::COMMANDS,

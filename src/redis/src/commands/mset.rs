@@ -5,9 +5,9 @@ use quorate_base::limits::TXN_COMMANDS_MAX;
 use quorate_state::command::{Command, Condition, Expiry, Rejection, Reply};
 
 use super::args::{PlanResult, arity_error, fallback_reply, key, value, write_one};
+use super::atomic_plan::transaction;
 use super::set::write_command;
 use super::spec::{DataCommand, GROW, KeyPositions, Property, Spec};
-use super::txn::transaction;
 use crate::plan::Context;
 use crate::protocol::Value;
 

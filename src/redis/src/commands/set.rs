@@ -9,9 +9,9 @@ use quorate_state::command::{Command, Condition, Content, Delete, Expiry, Reject
 use super::args::{
     PlanResult, at_least, exactly, fallback_reply, is_keyword, key, syntax_error, value, write_one,
 };
+use super::atomic_plan::read_string_then;
 use super::expiry_time::{ExpiryFormat, ExpiryOption};
 use super::spec::{DataCommand, GROW, GROW_FAST, KeyPositions, Property, Spec};
-use super::txn::read_string_then;
 use crate::plan::Context;
 use crate::protocol::Value;
 

@@ -5,8 +5,8 @@ use quorate_state::command::{Command, Condition, Persist};
 use quorate_state::map::{Entry, ValuePart};
 
 use super::args::{PlanResult, exactly, key, read_metadata};
+use super::atomic_plan::read_then;
 use super::spec::{DataCommand, KeyPositions, READ_FAST, Spec, WRITE_FAST};
-use super::txn::read_then;
 use crate::plan::Context;
 use crate::protocol::Value;
 

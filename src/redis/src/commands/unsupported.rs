@@ -47,8 +47,8 @@ pub const UNSUPPORTED: &[UnsupportedFamily] = &[
     UnsupportedFamily {
         name: "Persistence",
         commands: &["bgrewriteaof", "bgsave", "lastsave", "save"],
-        reason: "Every write is on the disks of a majority before it is acknowledged, and snapshots are taken \
-             automatically.",
+        reason: "Every write is on the disks of a majority before it is acknowledged, and snapshots are \
+             taken automatically.",
     },
     UnsupportedFamily {
         name: "Modules",

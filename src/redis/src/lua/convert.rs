@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 use mlua::{Lua, Table, Value as LuaValue};
-use quorate_state::budget::{ReplyBudget, ReplyTooLarge};
+use quorate_state::reply_budget::{ReplyBudget, ReplyTooLarge};
 
 use super::json::format_significant;
 use super::vm::check_deadline;

@@ -9,7 +9,7 @@ mod json;
 mod library_helpers;
 mod msgpack;
 mod patterns;
-mod redis;
+mod redis_library;
 mod script;
 mod stdlib;
 mod struct_pack;

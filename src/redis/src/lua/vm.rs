@@ -10,11 +10,12 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use mlua::{Function, HookTriggers, Lua, LuaOptions, LuaString, RegistryKey, StdLib, Table, VmState};
-use quorate_state::budget::{ReplyBudget, ReplyTooLarge};
+use quorate_state::reply_budget::{ReplyBudget, ReplyTooLarge};
 use tokio::time::Instant;
 
 use super::{
-    Script, ScriptCall, bit, convert, json, library_helpers, msgpack, patterns, redis, stdlib, struct_pack,
+    Script, ScriptCall, bit, convert, json, library_helpers, msgpack, patterns, redis_library, stdlib,
+    struct_pack,
 };
 use crate::limits::{SCRIPT_MEMORY_BYTES_MAX, SCRIPT_SPARE_BYTES_MAX, SCRIPT_TIME_MAX, SCRIPTS_COMPILED_MAX};
 use crate::protocol::Value;
@@ -247,7 +248,7 @@ fn libraries(lua: &Lua) -> mlua::Result<Table> {
     libraries.set("bit", bit::table(lua)?)?;
     libraries.set("cjson", json::table(lua)?)?;
     libraries.set("cmsgpack", msgpack::table(lua)?)?;
-    libraries.set("redis", redis::table(lua)?)?;
+    libraries.set("redis", redis_library::table(lua)?)?;
     libraries.set("struct", struct_pack::table(lua)?)?;
     Ok(libraries)
 }

@@ -7,7 +7,7 @@ pub mod encode;
 pub mod parse;
 
 use bytes::Bytes;
-use quorate_state::budget::{ReplyBudget, ReplyTooLarge};
+use quorate_state::reply_budget::{ReplyBudget, ReplyTooLarge};
 
 /// A reply, or an element of one.
 #[derive(Debug, Clone, PartialEq)]

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use quorate_common::client_memory::MemoryCharge;
-use quorate_common::tasks::YieldBudget;
+use quorate_common::task_supervision::YieldBudget;
 use quorate_net::tls::Stream;
 use quorate_redis::protocol::Value;
 use quorate_redis::protocol::parse::{Frame, Limits, Parser, ProtocolError};

@@ -5,11 +5,11 @@
 //! connection are never reordered. A command's plan decides which it is, because some commands can do either.
 
 mod get_fast_path;
-mod invalidations;
 mod prepare;
 mod read_through;
 mod script_batch;
 mod set_fast_path;
+mod tracking_invalidations;
 mod unbatched;
 
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ use bytes::BytesMut;
 use quorate_base::key::Key;
 use quorate_common::error::Result;
 use quorate_common::namespace::ReplicationMode;
-use quorate_common::tasks::YieldBudget;
+use quorate_common::task_supervision::YieldBudget;
 use quorate_common::trace::{Protocol, RequestTrace};
 use quorate_common::{Few, trace};
 use quorate_net::auth::{Caller, Denied};
@@ -159,7 +159,7 @@ pub(crate) async fn execute_run(
         (next, stats, key, executor.operation, None)
     };
     if session.tracking.is_some() {
-        Box::pin(invalidations::write_invalidations(shared, node, session, out, replies_at)).await;
+        Box::pin(tracking_invalidations::write_invalidations(shared, node, session, out, replies_at)).await;
     }
     // The run size shrinks when replies hit their limit. Double it again after each full run.
     if next == at + session.run_commands_max {

@@ -3,18 +3,18 @@
 //! Counting is lock-free, except for errors. The counters of all known commands are allocated up front, so
 //! clients cannot increase the label cardinality.
 
-pub(crate) mod totals;
+pub(crate) mod info_counters;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use info_counters::Totals;
 use parking_lot::Mutex;
 use quorate_common::metrics::{Histogram, Scrape, request_histogram};
 use quorate_redis::protocol::Value;
 use quorate_util::clock::boot_ms;
-use totals::Totals;
 
 use crate::command_table;
 use crate::limits::{RESP_ERROR_CODE_BYTES_MAX, RESP_ERROR_CODES_MAX, RESP_WARNING_INTERVAL};

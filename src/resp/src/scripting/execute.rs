@@ -8,7 +8,7 @@ use std::sync::Arc;
 use quorate_redis::limits::SCRIPT_TIME_MAX;
 use quorate_redis::lua::{self, LimitExceeded, ScriptFailure, charge_reply};
 use quorate_redis::protocol::Value;
-use quorate_state::budget::ReplyBudget;
+use quorate_state::reply_budget::ReplyBudget;
 use tokio::time::Instant;
 
 use super::overlay::{Actor, Overlay};

@@ -100,8 +100,13 @@ pub(super) async fn run(
         match node.send_script(leader, request.encode(), deadline).await {
             Ok(mut response) if response.first() == Some(&EXECUTED) => {
                 // The steps were executed, so they must not run here again, whatever the response contains.
-                let damaged =
-                    || Value::Error("UNKNOWN The leader's response could not be decoded".to_owned());
+                let damaged = || {
+                    Value::Error(
+                        "UNKNOWN The leader's response could not be decoded; the command may have \
+                        taken effect"
+                            .to_owned(),
+                    )
+                };
                 return Some(
                     decode_replies(response.split_off(1)).unwrap_or_else(|_| vec![damaged(); steps.len()]),
                 );

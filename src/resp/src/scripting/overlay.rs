@@ -21,9 +21,9 @@ use quorate_redis::commands::spec::{DataCommand, Spec};
 use quorate_redis::lua::{LimitExceeded, ScriptHost};
 use quorate_redis::plan::{Applied, Context, Plan, PopPlan, ReadResult};
 use quorate_redis::protocol::Value;
-use quorate_state::budget::ReplyBudget;
 use quorate_state::command::{Access, Command, Condition, Rejection, Reply, Txn};
 use quorate_state::map::{DryRun, Entry, ValuePart};
+use quorate_state::reply_budget::ReplyBudget;
 use quorate_util::{clock, random};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
@@ -397,9 +397,11 @@ impl Overlay {
             Reply::Many(_) => Ok(true),
             Reply::Rejected(Rejection::VersionMismatch { .. }) => Ok(false),
             Reply::Rejected(rejection) => Err(Error::not_applied(ErrorKind::TooLarge, rejection.to_string())),
-            _ => {
-                Err(Error::unknown(ErrorKind::Internal, "unexpected reply type for the script's transaction"))
-            }
+            _ => Err(Error::unknown(
+                ErrorKind::Internal,
+                "internal error: unexpected reply type for the \
+                    script's transaction",
+            )),
         }
     }
 }

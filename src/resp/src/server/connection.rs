@@ -11,7 +11,7 @@ use quorate_redis::plan::Context;
 use quorate_redis::protocol::Value;
 use quorate_redis::protocol::encode::RespVersion;
 
-use super::{Call, client, cluster, info, number};
+use super::{Call, client_command, cluster, info, number};
 use crate::acl;
 use crate::session::{ListenerKind, USER_DEFAULT};
 
@@ -152,7 +152,7 @@ fn parse_hello_options(arguments: &[Bytes]) -> Result<HelloOptions, Value> {
                 rest
             }
             [name, rest @ ..] if is_keyword(option, "setname") => {
-                hello.name = Some(client::parse_name(name)?);
+                hello.name = Some(client_command::parse_name(name)?);
                 rest
             }
             _ => {

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::{Call, cluster, config};
 use crate::keyspace;
-use crate::metrics::totals::Totals;
+use crate::metrics::info_counters::Totals;
 use crate::session::ListenerKind;
 
 /// The `name:value` lines of a section.

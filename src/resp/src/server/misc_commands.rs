@@ -39,9 +39,9 @@ fn guaranteed_followers(voters: usize) -> i64 {
 pub(super) async fn debug(call: &Call<'_>) -> Value {
     if !call.shared.config.resp_debug {
         return Value::err(
-            "DEBUG command not allowed. If the enable-debug-command option is set to \"local\", you can run it from \
-             a local connection, otherwise you need to set this option in the configuration file, and then restart \
-             the server.",
+            "DEBUG command not allowed. If the enable-debug-command option is set to \"local\", you can run \
+             it from a local connection, otherwise you need to set this option in the configuration file, and \
+             then restart the server. In Quorate, start the node with --resp-debug yes instead.",
         );
     }
     match call.arguments {

@@ -1,27 +1,27 @@
 //! Connection and server commands: their dispatch and shared helpers.
 
-mod cache;
-mod client;
+mod cache_commands;
+mod client_command;
 mod cluster;
+mod command_and_acl;
+mod command_specs;
 mod config;
 pub(crate) mod connection;
 mod info;
-mod introspection;
 mod locks;
 mod misc_commands;
 pub(crate) mod pubsub;
 mod slowlog;
-mod subcommands;
-mod table;
+mod subcommand_specs;
 mod tracking;
 
 use bytes::Bytes;
+pub(crate) use command_specs::COMMANDS;
 pub(crate) use misc_commands::time;
 use quorate_node::Node;
 use quorate_redis::commands::spec::{Property, Spec};
 use quorate_redis::plan::Context;
 use quorate_redis::protocol::Value;
-pub(crate) use table::COMMANDS;
 
 use crate::pubsub::TopicKind;
 use crate::scripting::commands;
@@ -98,17 +98,17 @@ pub(crate) fn transaction_rejection(spec: &'static Spec, arguments: &[Bytes]) ->
 /// Executes a server command. Returns `None` if it has no reply.
 pub(crate) async fn run(server: ServerCommand, call: &mut Call<'_>) -> Option<Value> {
     Some(match server {
-        ServerCommand::Acl => introspection::acl(call),
+        ServerCommand::Acl => command_and_acl::acl(call),
         ServerCommand::Asking => Value::OK,
         ServerCommand::Auth => connection::auth(call),
-        ServerCommand::CacheAbsent => flatten(cache::absent(call).await),
-        ServerCommand::CacheGet => flatten(cache::get(call).await),
-        ServerCommand::CacheInvalidate => cache::invalidate(call).await,
-        ServerCommand::CacheOnce => flatten(cache::once(call).await),
-        ServerCommand::CacheSet => flatten(cache::set(call).await),
-        ServerCommand::Client => return client::run(call).await,
+        ServerCommand::CacheAbsent => flatten(cache_commands::absent(call).await),
+        ServerCommand::CacheGet => flatten(cache_commands::get(call).await),
+        ServerCommand::CacheInvalidate => cache_commands::invalidate(call).await,
+        ServerCommand::CacheOnce => flatten(cache_commands::once(call).await),
+        ServerCommand::CacheSet => flatten(cache_commands::set(call).await),
+        ServerCommand::Client => return client_command::run(call).await,
         ServerCommand::Cluster => flatten(cluster::run(call).await),
-        ServerCommand::Command => introspection::run(call),
+        ServerCommand::Command => command_and_acl::run(call),
         ServerCommand::Config => config::run(call).await,
         ServerCommand::Debug => misc_commands::debug(call).await,
         ServerCommand::Discard => transaction::discard(call),

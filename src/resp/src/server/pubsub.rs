@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_varint};
 use quorate_base::key::Key;
-use quorate_common::tasks::YieldBudget;
+use quorate_common::task_supervision::YieldBudget;
 use quorate_node::{ChannelMessage, KeyEventMessage, Node};
 use quorate_redis::commands::args::{is_keyword, syntax_error};
 use quorate_redis::commands::glob::Glob;

@@ -3,7 +3,7 @@
 //! Exit codes: 0 if every history is valid, 1 if one is invalid, 2 if one could not be read or the search was
 //! inconclusive.
 
-mod judge;
+mod check_file;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -80,7 +80,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<CheckStatus> {
     if let (Some(operations), Some(out)) = (arguments.generate, &arguments.out) {
         let Arguments { mix, seed, .. } = *arguments;
         let shape = HistoryOptions { operations, keys: 100, clients: 32, unknown: 0.05, mix, seed };
-        judge::save(out, &generate(&shape))?;
+        check_file::save(out, &generate(&shape))?;
         return Ok(CheckStatus::Valid);
     }
     if let Some(dir) = &arguments.agree {
@@ -88,7 +88,8 @@ fn run(arguments: &Arguments) -> anyhow::Result<CheckStatus> {
     }
     let mut status = CheckStatus::Valid;
     for file in &arguments.files {
-        status = status.max(judge::check_file(arguments, file).with_context(|| file.display().to_string())?);
+        status =
+            status.max(check_file::check_file(arguments, file).with_context(|| file.display().to_string())?);
     }
     Ok(status)
 }

@@ -1,7 +1,7 @@
 //! Tests each transaction anomaly with a minimal history, and the checker with thousands of generated ones.
 
 mod brute_force;
-mod public;
+mod public_histories;
 
 use super::generate::{TxnHistoryOptions, generate};
 use super::*;

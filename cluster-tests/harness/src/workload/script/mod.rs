@@ -19,7 +19,7 @@ use quorate_checker::history::{Input, Operation};
 
 use super::kind::Kind;
 use super::random::Sampler;
-use super::shared::Shared;
+use super::shared_state::Shared;
 
 /// What a client does next.
 #[derive(Debug, Clone, PartialEq, Eq)]

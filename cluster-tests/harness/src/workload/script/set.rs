@@ -8,7 +8,7 @@ use quorate_checker::history::{Consistency, Expect, Input};
 
 use super::{Script, Step};
 use crate::workload::random::Sampler;
-use crate::workload::shared::Shared;
+use crate::workload::shared_state::Shared;
 
 /// Maximum number of elements per run, since all are read through every node at the end.
 const ELEMENTS_MAX: u64 = 20_000;

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 
 use super::{EntryStream, StreamEntry, StreamId};
-use crate::budget::ReplyBudget;
 use crate::collection::CollectionReply;
 use crate::collection::arguments::{arity_error, exactly, integer, is_keyword, redis_error, syntax_error};
-use crate::collection::call::{CollectionCommand, CommandResult, Handler};
+use crate::collection::dispatch::{CollectionCommand, CommandResult, Handler};
 use crate::command::Rejection;
+use crate::reply_budget::ReplyBudget;
 
 /// The command table. `xread` is the single-stream step of `XREAD`, and `xlast` returns the last generated
 /// ID.

@@ -8,11 +8,11 @@ use super::entries::{
     ID_REPLY_BYTES, entry_reply, id, id_reply, parse_count, parse_id_range, state_error, take_time,
 };
 use super::{ConsumerGroup, EntryStream, PendingEntry, StreamId};
-use crate::budget::ReplyBudget;
 use crate::collection::CollectionReply;
 use crate::collection::arguments::{exactly, integer, is_keyword, redis_error, syntax_error};
-use crate::collection::call::{CollectionCommand, CommandResult, Handler};
+use crate::collection::dispatch::{CollectionCommand, CommandResult, Handler};
 use crate::command::Rejection;
+use crate::reply_budget::ReplyBudget;
 
 /// The command table. `xreadgroup` is the single-stream step of `XREADGROUP`.
 pub(crate) const COMMANDS: &[CollectionCommand] = &[

@@ -5,11 +5,11 @@ use bytes::Bytes;
 use super::entries::{entry_replies, entry_reply, id_reply, parse_count, take_time};
 use super::groups::{PENDING_REPLY_BYTES, subcommand_syntax};
 use super::{ConsumerGroup, EntryStream, StreamId};
-use crate::budget::ReplyBudget;
 use crate::collection::arguments::{integer, is_keyword, syntax_error};
-use crate::collection::call::{CollectionCommand, CommandResult, Handler};
+use crate::collection::dispatch::{CollectionCommand, CommandResult, Handler};
 use crate::collection::{CollectionReply, NameAndValue};
 use crate::command::Rejection;
+use crate::reply_budget::ReplyBudget;
 
 pub(crate) const COMMANDS: &[CollectionCommand] =
     &[CollectionCommand::new("xinfo", Handler::ReadStream(xinfo)).with_wall_clock()];

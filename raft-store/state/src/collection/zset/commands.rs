@@ -4,14 +4,14 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use crate::budget::ReplyBudget;
 use crate::collection::arguments::{
     Sampler, count_and_option, double, exactly, integer, is_keyword, parse_index_range, parse_score_bound,
     positive, redis_error, syntax_error,
 };
-use crate::collection::call::{CollectionCommand, CommandResult, Handler};
+use crate::collection::dispatch::{CollectionCommand, CommandResult, Handler};
 use crate::collection::{CollectionReply, Dict, SortedSet, hash};
 use crate::command::Rejection;
+use crate::reply_budget::ReplyBudget;
 
 pub(crate) const COMMANDS: &[CollectionCommand] = &[
     CollectionCommand::new("zadd", Handler::WriteZset(zadd)),

@@ -3,9 +3,9 @@
 use quorate_base::limits::{ENTRY_BUDGET_BYTES, REPLY_BYTES_MAX};
 
 use super::*;
-use crate::budget::ReplyBudget;
 use crate::collection::{CollectionCall, CollectionCommand};
 use crate::map::{DryRun, TtlPolicies};
+use crate::reply_budget::ReplyBudget;
 
 const MIB: usize = 1 << 20;
 const OVER_BUDGET: Reply = Reply::Rejected(Rejection::OverBudget);

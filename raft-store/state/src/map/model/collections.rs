@@ -5,10 +5,10 @@ use bytes::Bytes;
 use quorate_base::key::Key;
 
 use super::Model;
-use crate::budget::ReplyBudget;
 use crate::collection::CollectionKind;
 use crate::command::{Command, Condition, Content, MoveElement, OnCollection, Rejection, Reply};
 use crate::map::Entry;
+use crate::reply_budget::ReplyBudget;
 
 pub(super) fn is_collection(entry: &Entry) -> bool {
     matches!(entry.content, Content::Collection(_))

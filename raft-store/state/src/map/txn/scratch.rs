@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_base::key::Key;
 
-use crate::budget::ReplyBudget;
 use crate::command::{
     Access, Command, Condition, DEADLINE_MS_MAX, Delete, Expiry, Persist, Reply, Set, Touch,
 };
@@ -12,6 +11,7 @@ use crate::map::{
     Entry, FrozenMap, IncomingMigration, KeyLocation, Keyspace, Lookup, Slots, TtlMap, TtlPolicies,
     TtlPolicy, ValuePart,
 };
+use crate::reply_budget::ReplyBudget;
 
 impl TtlMap {
     /// Copies these keys to a scratch map with their transaction locks, so locked keys do not expire.

@@ -1,6 +1,6 @@
 //! RDB tests: payloads from real Redis servers, and round trips.
 
-mod expansion;
+mod decompression_bombs;
 
 use super::*;
 use crate::collection::{CollectionCall, CollectionCommand, PagedList};

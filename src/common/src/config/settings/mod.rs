@@ -12,7 +12,7 @@ use parsers::{
 };
 pub use process::{LogFormat, Settings};
 
-use super::consistency::ParseConsistencyError;
+use super::read_consistency::ParseConsistencyError;
 use super::units::{duration_ms, size};
 
 /// The definition of one `serve` setting.

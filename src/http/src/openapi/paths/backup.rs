@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::handlers::backup::ImportedView;
 use crate::openapi::document::Document;
-use crate::openapi::operation::OperationSpec;
+use crate::openapi::operation_builder::OperationSpec;
 use crate::openapi::parameters::{REPLACE, TIMEOUT};
 use crate::openapi::problems::{BODY_ERRORS, COMMON_ERRORS};
 

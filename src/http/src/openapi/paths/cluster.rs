@@ -10,7 +10,7 @@ use crate::handlers::cluster::{DrainBody, InitBody, InitResponse, MemberBody, Me
 use crate::handlers::operations::Operations;
 use crate::openapi::document::Document;
 use crate::openapi::headers::LOCATION;
-use crate::openapi::operation::OperationSpec;
+use crate::openapi::operation_builder::OperationSpec;
 use crate::openapi::parameters::{TIMEOUT, WAIT};
 use crate::openapi::problems::{ADMIN_ERRORS, BODY_ERRORS};
 

@@ -11,7 +11,7 @@ use crate::openapi::headers::{
     AGE, CACHE_CONTROL as CACHED, CACHE_STATUS, CONSISTENCY as CONSISTENT, ETAG, FILL, GROUP, HeaderSpec,
     LOCATION, NOSNIFF, STALENESS, TIME, TYPE,
 };
-use crate::openapi::operation::OperationSpec;
+use crate::openapi::operation_builder::OperationSpec;
 use crate::openapi::parameters::{
     CACHE_CONTROL, CONSISTENCY, FENCE, FILL_LEASE, FILL_TOKEN, IDEMPOTENCY_KEY, IF_ABSENT, IF_MATCH,
     IF_NONE_MATCH, KEEP_TAGS, MAX_STALENESS, REFRESH, ROUTE, TIMEOUT, TTL, WAIT,

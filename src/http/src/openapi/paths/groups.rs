@@ -11,7 +11,7 @@ use crate::handlers::groups::{
     AddGroupsBody, Groups, LeaderTransferred, MoveSlotsBody, NodeBody, SnapshotTaken,
 };
 use crate::openapi::document::Document;
-use crate::openapi::operation::OperationSpec;
+use crate::openapi::operation_builder::OperationSpec;
 use crate::openapi::parameters::{DIGEST, LOCAL};
 use crate::openapi::problems::BODY_ERRORS;
 

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::handlers::locks::{LockBody, LockView, Released};
 use crate::openapi::document::Document;
-use crate::openapi::operation::OperationSpec;
+use crate::openapi::operation_builder::OperationSpec;
 use crate::openapi::parameters::{OWNER, TIMEOUT, WAIT};
 use crate::openapi::problems::{BODY_ERRORS, COMMON_ERRORS};
 

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::handlers::mirror::{MergedView, MirrorView};
 use crate::openapi::document::Document;
-use crate::openapi::operation::OperationSpec;
+use crate::openapi::operation_builder::OperationSpec;
 use crate::openapi::parameters::{GONE, ORIGIN, TIMEOUT};
 use crate::openapi::problems::{BODY_ERRORS, COMMON_ERRORS};
 use crate::openapi::schemas::reference;

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::handlers::invalidate::InvalidatedBody;
 use crate::openapi::document::Document;
 use crate::openapi::headers::{CONSISTENCY as CONSISTENT, GROUP, STALENESS, TIME};
-use crate::openapi::operation::OperationSpec;
+use crate::openapi::operation_builder::OperationSpec;
 use crate::openapi::parameters::{
     AFTER, CONSISTENCY, CURSOR, IDEMPOTENCY_KEY, LAST_EVENT_ID, LIMIT, MAX_STALENESS, ONE_KEY, PREFIX,
     PROGRESS, STREAM_DURATION, TIMEOUT, VALUES,

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::cluster::admin;
 use crate::handlers::logs::{LogFilterChanged, LogView, SlowView};
 use crate::openapi::document::Document;
-use crate::openapi::operation::OperationSpec;
+use crate::openapi::operation_builder::OperationSpec;
 use crate::openapi::parameters::VERBOSE;
 use crate::openapi::problems::BODY_ERRORS;
 

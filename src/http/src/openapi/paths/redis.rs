@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::openapi::document::Document;
-use crate::openapi::operation::OperationSpec;
+use crate::openapi::operation_builder::OperationSpec;
 use crate::openapi::parameters::TIMEOUT;
 use crate::openapi::problems::{BODY_ERRORS, COMMON_ERRORS};
 

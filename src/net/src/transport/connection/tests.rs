@@ -1,7 +1,7 @@
 //! How frames are packed, cut and sent.
 
 use super::*;
-use crate::transport::net::Net;
+use crate::transport::network_backend::Net;
 use crate::transport::options::Tuning;
 
 #[tokio::test]

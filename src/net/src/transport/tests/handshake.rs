@@ -20,9 +20,9 @@ async fn callee_refuses_another_cluster() {
     let (one, two) = pair(echo()).await;
     one.set_cluster(7);
     two.set_cluster(8);
-    refused(call(&one, 2, "x").await, "the peer says");
+    refused(call(&one, 2, "x").await, "the peer refused the connection");
     let addr = two.local_addr().to_string();
-    refused(one.call_addr(&addr, 0, Bytes::new(), LONG).await, "the peer says");
+    refused(one.call_addr(&addr, 0, Bytes::new(), LONG).await, "the peer refused the connection");
 }
 
 #[tokio::test]

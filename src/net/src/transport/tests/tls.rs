@@ -99,7 +99,7 @@ async fn a_wrong_cluster_is_refused_inside_tls() {
     two.set_cluster(8);
     let refused = call(&one, 2, "x").await;
     assert!(
-        matches!(&refused, Err(CallError::Refused(reason)) if reason.contains("the peer says: cluster")),
+        matches!(&refused, Err(CallError::Refused(reason)) if reason.contains("connection: cluster")),
         "{refused:?}"
     );
 }
@@ -155,7 +155,7 @@ async fn plaintext_peer_gets_a_refusal() {
     let (one, two) = pair_on(Net::Tcp, TestCa::new().node()).await;
     let refused = call(&one, 2, "x").await;
     assert!(
-        matches!(&refused, Err(CallError::Refused(reason)) if reason.contains("speak TLS")),
+        matches!(&refused, Err(CallError::Refused(reason)) if reason.contains("requires TLS")),
         "{refused:?}"
     );
     assert_eq!(two.stats().frames_in, 0);

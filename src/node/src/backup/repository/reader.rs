@@ -65,7 +65,12 @@ impl OpenBackup {
                     self.end = Some(serde_json::from_slice(&text).map_err(|error| self.damaged(error))?);
                 }
                 Some(BackupFrame::Head(_)) => {}
-                Some(BackupFrame::Failure(_)) => return Err(self.damaged("it was not finished")),
+                Some(BackupFrame::Failure(_)) => {
+                    return Err(self.damaged(
+                        "the backup failed while it was \
+                    being taken and is incomplete",
+                    ));
+                }
                 None => match self.reader.next().await? {
                     Some(chunk) => self.frames.push(&chunk),
                     None => return self.frames.finish().map(|()| None).map_err(|error| self.damaged(error)),
@@ -158,7 +163,11 @@ impl BackupKeys {
             }
         }
         if has_ended && !unchanged.is_empty() {
-            return Err(self.newer.damaged(format!("{} lacks keys that it should have", base.name)));
+            return Err(self.newer.damaged(format!(
+                "its base backup {} lacks keys that this incremental backup \
+                refers to",
+                base.name
+            )));
         }
         self.base = Some((base, unchanged));
         Ok(!has_ended)
@@ -185,6 +194,10 @@ impl BackupKeys {
         if self.count == expected {
             return Ok(());
         }
-        Err(self.newer.damaged(format!("it has {} keys and should have {expected}", self.count)))
+        Err(self.newer.damaged(format!(
+            "the backup contains {} keys, but its trailer records \
+            {expected}",
+            self.count
+        )))
     }
 }

@@ -105,7 +105,7 @@ impl BackupStorage {
                 Some(BackupFrame::Head(head)) => {
                     return serde_json::from_slice(&head).map_err(|error| damaged(error.to_string()));
                 }
-                Some(_) => return Err(damaged("it does not start with a backup header".into())),
+                Some(_) => return Err(damaged("the file does not start with a backup header".into())),
                 None => {}
             }
         }

@@ -17,12 +17,12 @@ pub use blocking::{block_timeout, script_rejection};
 use bytes::Bytes;
 use quorate_base::key::Key;
 use quorate_common::Few;
-use quorate_state::budget::ReplyBudget;
 use quorate_state::collection::{
     Collection, CollectionCall, CollectionCommand, CollectionReply, ImplicitArgument,
 };
 use quorate_state::command::{Command, Content, OnCollection, Rejection, Reply};
 use quorate_state::map::{Entry, ValuePart};
+use quorate_state::reply_budget::ReplyBudget;
 pub use streams::dollar_id_positions;
 
 use super::args::{PlanResult, at_least, fallback_reply, key, rejected, unexpected_reply, value, write_one};

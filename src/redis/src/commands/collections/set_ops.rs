@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use quorate_state::budget::ReplyBudget;
 use quorate_state::collection::{Collection, Dict};
 use quorate_state::map::ValuePart;
+use quorate_state::reply_budget::ReplyBudget;
 
 use super::super::args::{PlanResult, at_least, is_keyword, keys, parse_integer, syntax_error};
 use super::super::spec::{DataCommand, GROW, KeyPositions, READ, Spec};

@@ -4,8 +4,8 @@ use std::cmp::Ordering;
 
 use bytes::Bytes;
 use quorate_base::limits::KEY_BYTES_MAX;
-use quorate_state::budget::ReplyBudget;
 use quorate_state::collection::parse_double;
+use quorate_state::reply_budget::ReplyBudget;
 
 use super::super::args::{PlanResult, at_least, integer, is_keyword, syntax_error};
 use super::super::spec::{DataCommand, GROW, KeyPositions, READ, Spec};

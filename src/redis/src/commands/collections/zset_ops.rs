@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_state::budget::ReplyBudget;
 use quorate_state::collection::{Collection, Dict, parse_double};
 use quorate_state::map::ValuePart;
+use quorate_state::reply_budget::ReplyBudget;
 
 use super::super::args::{PlanResult, at_least, integer, is_keyword, keys, syntax_error};
 use super::super::spec::{DataCommand, GROW, KeyPositions, READ, Spec};

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use quorate_common::config::Config;
-use quorate_common::tasks;
+use quorate_common::task_supervision;
 use quorate_redis::commands::spec::{KeyPositions, Spec};
 use quorate_redis::plan::Plan;
 
@@ -50,7 +50,7 @@ async fn worker_panic_fails_one_request_and_is_counted() {
 
     let (scripts, incr) =
         (Arc::new(ScriptScheduler::default()), quorate_redis::commands::find(b"incr").unwrap());
-    let (panics_before, rounds) = (tasks::panics(), quorate_base::blocking::cores() as i64 + 1);
+    let (panics_before, rounds) = (task_supervision::panics(), quorate_base::blocking::cores() as i64 + 1);
     // There are more panics than threads. The last two jobs wait for the first, so they usually share a batch.
     for round in 1..=rounds {
         let run = |command| scripts.run(&node, job(command));
@@ -58,7 +58,7 @@ async fn worker_panic_fails_one_request_and_is_counted() {
         let counted = |count| Ok(vec![Value::Int(count)]);
         assert_eq!(replies, (counted(2 * round - 1), Err(panicked()), counted(2 * round)));
     }
-    assert!(tasks::panics() >= panics_before + rounds as u64);
+    assert!(task_supervision::panics() >= panics_before + rounds as u64);
     assert!(!node.metrics().contains("\nquorate_panics_total 0\n"));
     assert!(node.status().ready().ready);
     node.shutdown().await;

@@ -1,0 +1,186 @@
+//! Requests membership changes, leadership transfers, slot migrations and snapshots while other faults are
+//! active. They may fail; only the history has to stay valid.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use hyper::Method;
+use quorate_base::slot::SLOTS;
+use serde_json::{Value, json};
+use tokio::time::{sleep, timeout};
+
+use super::fault_log::{Edge, Events};
+use super::plan::Kind;
+use crate::http::{HttpClient, HttpResponse, SendError, request};
+use crate::{admin, wait};
+
+/// The client-side timeout for a change.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(8);
+/// The server-side wait for a change.
+const CHANGE_WAIT: &str = "7s";
+/// Timeout for querying a group's members from one node.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+/// Voters are only removed from groups that have at least this many.
+const VOTERS_MIN: usize = 3;
+
+/// One administrative change to request.
+#[derive(Debug)]
+pub(super) struct Job {
+    pub(super) number: u64,
+    pub(super) kind: Kind,
+    pub(super) group: u64,
+    /// The ids of all nodes.
+    pub(super) nodes: Vec<u64>,
+    /// The nodes to try, in order. The first that responds gets the request.
+    pub(super) endpoints: Vec<(u64, SocketAddr)>,
+    /// Random bits that select the change.
+    pub(super) random_bits: u64,
+    pub(super) events: Events,
+}
+
+impl Job {
+    /// Requests the change and logs the result.
+    pub(super) async fn run(self) {
+        let detail = self.execute().await;
+        self.events.write(Edge::End, self.number, &self.kind.name(), &[], detail);
+    }
+
+    async fn execute(&self) -> String {
+        for &(id, node) in &self.endpoints {
+            let Ok(Ok(view)) = timeout(QUERY_TIMEOUT, admin::vote(node, self.group)).await else { continue };
+            let (voters, learners) = (view.summary.voters, view.summary.learners);
+            let Some((method, path, body)) = self.choose(&voters, &learners) else {
+                return "nothing to change".to_owned();
+            };
+            let description = format!("{method} {path} {body} through {id}");
+            return format!("{description}: {}", describe(call(node, method, &path, &body).await));
+        }
+        "no node responded".to_owned()
+    }
+
+    /// Chooses the request, given the group's current members.
+    fn choose(&self, voters: &[u64], learners: &[u64]) -> Option<(Method, String, Value)> {
+        let group = format!("/v1/cluster/groups/{}", self.group);
+        let pick = |from: &[u64]| from.get(self.random_bits as usize % from.len().max(1)).copied();
+        let outside: Vec<u64> = self.nodes.iter().copied().filter(|id| !voters.contains(id)).collect();
+        let out_of_both: Vec<u64> = outside.iter().copied().filter(|id| !learners.contains(id)).collect();
+        let add = |to: &str, node: u64| {
+            (Method::POST, format!("{group}/{to}?wait={CHANGE_WAIT}"), json!({ "node": node }))
+        };
+        let remove = |from: &str, node: u64| {
+            (Method::DELETE, format!("{group}/{from}/{node}?wait={CHANGE_WAIT}"), Value::Null)
+        };
+        match self.kind {
+            Kind::Voter => match pick(&outside) {
+                Some(node) if voters.len() < VOTERS_MIN || self.random_bits & 1 << 40 == 0 => {
+                    Some(add("voters", node))
+                }
+                _ if voters.len() >= VOTERS_MIN => pick(voters).map(|node| remove("voters", node)),
+                _ => None,
+            },
+            Kind::Learner => match (pick(learners), pick(&out_of_both)) {
+                (Some(node), _) if self.random_bits & 1 << 40 == 0 => Some(remove("learners", node)),
+                (_, Some(node)) => Some(add("learners", node)),
+                (learner, None) => learner.map(|node| remove("learners", node)),
+            },
+            Kind::Leader => {
+                pick(voters).map(|node| (Method::PUT, format!("{group}/leader"), json!({ "node": node })))
+            }
+            Kind::Slots => {
+                let (one, other) =
+                    (self.random_bits % u64::from(SLOTS), (self.random_bits >> 32) % u64::from(SLOTS));
+                let body = json!({ "first": one.min(other), "last": one.max(other), "to": self.group });
+                Some((Method::POST, format!("/v1/cluster/slots?wait={CHANGE_WAIT}"), body))
+            }
+            _ => Some((Method::POST, format!("{group}/snapshot"), Value::Null)),
+        }
+    }
+}
+
+/// Requests the removal of a member. Returns whether the request was certainly rejected, and a description of
+/// the response.
+pub(super) async fn remove_member(node: SocketAddr, member: u64) -> (bool, String) {
+    let path = format!("/v1/cluster/members/{member}?wait={CHANGE_WAIT}");
+    let response = call(node, Method::DELETE, &path, &Value::Null).await;
+    let refused =
+        response.as_ref().is_ok_and(|response| response.outcome().as_deref() == Some("not_applied"));
+    (refused, describe(response))
+}
+
+/// Once a new node has joined, requests through it that every group add it as a voter.
+pub(super) async fn add_as_voter(new: SocketAddr, groups: Vec<u64>, id: u64) {
+    if timeout(CHANGE_TIMEOUT, joined(new, id)).await.is_err() {
+        // Faults prevented it from joining, so it does not become a voter.
+        return;
+    }
+    for group in groups {
+        let path = format!("/v1/cluster/groups/{group}/voters?wait={CHANGE_WAIT}");
+        // The request may fail, leaving the node a learner or not a member of this group.
+        let _ = call(new, Method::POST, &path, &json!({ "node": id })).await;
+    }
+}
+
+async fn joined(new: SocketAddr, id: u64) {
+    while !admin::cluster(new).await.is_ok_and(|view| view.nodes.iter().any(|node| node.id == id)) {
+        sleep(wait::POLL_INTERVAL).await;
+    }
+}
+
+async fn call(node: SocketAddr, method: Method, path: &str, body: &Value) -> Result<HttpResponse, SendError> {
+    HttpClient::default().send(node, request(method, path, body), CHANGE_TIMEOUT).await
+}
+
+fn describe(response: Result<HttpResponse, SendError>) -> String {
+    match response {
+        Ok(response) if response.status.is_success() => response.status.to_string(),
+        Ok(response) => {
+            format!("{} {} {}", response.status.as_u16(), response.problem(), response.json()["detail"])
+        }
+        Err(lost) => lost.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn chosen(kind: Kind, random_bits: u64, voters: &[u64], learners: &[u64]) -> Option<String> {
+        let dir = tempfile::tempdir().unwrap();
+        let events = Events::create(dir.path(), std::time::Instant::now()).unwrap();
+        let job = Job {
+            number: 0,
+            kind,
+            group: 2,
+            nodes: (1..=5).collect(),
+            endpoints: vec![],
+            random_bits,
+            events,
+        };
+        job.choose(voters, learners).map(|(method, path, body)| format!("{method} {path} {body}"))
+    }
+
+    #[test]
+    fn changes_are_valid_for_the_current_members() {
+        // With three candidates, this value picks the second.
+        let other_way = 1 << 40;
+        let add = Some("POST /v1/cluster/groups/2/voters?wait=7s {\"node\":4}".to_owned());
+        assert_eq!(chosen(Kind::Voter, 0, &[1, 2, 3], &[]), add);
+        let remove = Some("DELETE /v1/cluster/groups/2/voters/1?wait=7s null".to_owned());
+        assert_eq!(
+            chosen(Kind::Voter, other_way, &[1, 2, 3], &[]),
+            remove.clone().map(|text| text.replace("voters/1", "voters/2"))
+        );
+        let two = chosen(Kind::Voter, other_way, &[1, 2], &[]).unwrap();
+        assert!(two.starts_with("POST"), "a group of two voters must not lose one: {two}");
+        assert_eq!(chosen(Kind::Voter, 0, &[1, 2, 3, 4, 5], &[]), remove);
+        let learner = Some("DELETE /v1/cluster/groups/2/learners/5?wait=7s null".to_owned());
+        assert_eq!(chosen(Kind::Learner, 0, &[1, 2, 3, 4], &[5]), learner.clone());
+        assert_eq!(chosen(Kind::Learner, other_way, &[1, 2, 3, 4], &[5]), learner);
+        assert!(chosen(Kind::Learner, 0, &[1, 2, 3, 4], &[]).unwrap().starts_with("POST"));
+        assert_eq!(chosen(Kind::Learner, 0, &[1, 2, 3, 4, 5], &[]), None);
+        assert!(chosen(Kind::Leader, 1, &[1, 2], &[]).unwrap().ends_with("{\"node\":2}"));
+        let slots = chosen(Kind::Slots, 9 << 32 | 7, &[1], &[]).unwrap();
+        assert!(slots.ends_with(r#"{"first":7,"last":9,"to":2}"#), "{slots}");
+        assert!(chosen(Kind::Snapshot, 0, &[1], &[]).unwrap().ends_with("snapshot null"));
+    }
+}

@@ -1,0 +1,217 @@
+//! Simulates `semi-sync` and `async` namespaces, with a client that measures which acknowledged writes they
+//! lose.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_base::key::{Key, NamespaceId};
+use quorate_checker::write_loss_window;
+use quorate_checker::write_loss_window::AcknowledgedWrite;
+use quorate_common::config::read_consistency::Consistency;
+use quorate_common::namespace::ReplicationMode;
+use quorate_group::limits::ASYNC_LAG_MAX;
+use quorate_node::{Node, Read};
+use quorate_state::command::{Reply, SimpleSet};
+use quorate_state::map::ValuePart;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use tokio::sync::oneshot::error::TryRecvError;
+use tokio::sync::oneshot::{self};
+use tokio::time::Instant;
+
+use crate::clock::{MS, SECOND};
+use crate::cluster::Cluster;
+use crate::eviction_check;
+use crate::machine::Machine;
+use crate::outcome::Violation;
+use crate::plan::{Fault, Plan};
+use crate::run::Run;
+use crate::seed::Seed;
+
+/// The namespace in which writes may be lost.
+const NAMESPACE: NamespaceId = 9;
+/// The pause between two writes, ns.
+const PAUSE_NS: u64 = 12 * MS;
+/// The request timeout.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a healthy cluster may take to change settings or to read all keys, ns.
+const WITHIN_NS: u64 = 30 * SECOND;
+
+/// The relaxed durability mode that a simulation tests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DurabilityMode {
+    /// All writes are `sync`.
+    None,
+    /// All writes are `semi-sync`, and only minorities lose power, so all the usual checks apply.
+    SemiSync,
+    /// One namespace is `semi-sync`, and majorities lose power.
+    Blackout,
+    /// One namespace is `async`.
+    Async,
+}
+
+/// Sets the namespaces' replication mode according to the plan.
+pub(crate) fn configure(run: &mut Run) -> Result<(), Violation> {
+    let (namespace, kind) = match run.cluster.plan.durability {
+        DurabilityMode::None => return Ok(()),
+        DurabilityMode::SemiSync => (0, ReplicationMode::SemiSync),
+        DurabilityMode::Blackout => (NAMESPACE, ReplicationMode::SemiSync),
+        DurabilityMode::Async => (NAMESPACE, ReplicationMode::Async),
+    };
+    run.until("every node can serve", WITHIN_NS, Cluster::all_ready)?;
+    let (sender, mut receiver) = oneshot::channel();
+    run.cluster.machines[&1].spawn(move |node| async move {
+        while node
+            .namespaces()
+            .change(&namespace.to_string(), |own| own.replication = Some(kind))
+            .await
+            .is_err()
+        {
+            tokio::time::sleep(REQUEST_TIMEOUT).await;
+        }
+        let _ = sender.send(());
+    });
+    run.until("the replication is set", WITHIN_NS, |_| receiver.try_recv().is_ok())
+}
+
+impl Cluster {
+    /// Returns whether a machine may lose power now. With [`DurabilityMode::SemiSync`], the voters that may have lost
+    /// entries must remain a minority in each group.
+    pub(crate) fn may_lose_power(&self, number: u64) -> bool {
+        let stays_minority = |group| {
+            let forgot = |voter: &&u64| **voter == number || self.machines[voter].may_have_forgotten(group);
+            let replicas = self.machines.values().filter_map(|machine| machine.probe(group));
+            let mut voters = replicas.flat_map(|replica| replica.members.voters).peekable();
+            voters.peek().is_some()
+                && voters.all(|voters| voters.iter().filter(forgot).count() * 2 <= voters.len())
+        };
+        self.plan.durability != DurabilityMode::SemiSync || (1..=self.plan.groups).all(stays_minority)
+    }
+}
+
+/// A client that writes new keys sequentially to the relaxed namespace. It stays with one node for as long as
+/// that node responds.
+pub(crate) struct LossWorkload {
+    random: StdRng,
+    node: Option<u64>,
+    next_ns: u64,
+    /// The write in flight: its call time, which determines its key, and its reply channel.
+    in_flight: Option<(u64, oneshot::Receiver<Reply>)>,
+    acknowledged: Vec<(Key, AcknowledgedWrite)>,
+    missed: MissedKeys,
+}
+
+/// The keys that a read right after their write did not find.
+#[derive(Clone, Default)]
+struct MissedKeys(Arc<Mutex<Vec<Key>>>);
+
+impl MissedKeys {
+    fn lock(&self) -> MutexGuard<'_, Vec<Key>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl LossWorkload {
+    pub(crate) fn new(seed: Seed, plan: &Plan) -> Self {
+        Self {
+            random: seed.stream("risky writer"),
+            node: None,
+            next_ns: if matches!(plan.durability, DurabilityMode::Blackout | DurabilityMode::Async) {
+                0
+            } else {
+                u64::MAX
+            },
+            in_flight: None,
+            acknowledged: Vec::new(),
+            missed: MissedKeys::default(),
+        }
+    }
+
+    /// Polls for a reply, or sends the next write to one of these machines.
+    pub(crate) fn tick(&mut self, now_ns: u64, machines: &[&Machine]) {
+        self.poll_reply(now_ns);
+        if self.in_flight.is_some() || now_ns < self.next_ns {
+            return;
+        }
+        let known = machines.iter().find(|machine| Some(machine.number) == self.node);
+        let Some(machine) = known.or_else(|| machines.choose(&mut self.random)) else { return };
+        let ((sender, receiver), missed) = (oneshot::channel(), self.missed.clone());
+        machine.spawn(move |node| write_and_read(node, key(now_ns), sender, missed));
+        (self.node, self.in_flight) = (Some(machine.number), Some((now_ns, receiver)));
+    }
+
+    fn poll_reply(&mut self, now_ns: u64) {
+        let Some((called_ns, receiver)) = &mut self.in_flight else { return };
+        match receiver.try_recv() {
+            Err(TryRecvError::Empty) => return,
+            Err(TryRecvError::Closed) => self.node = None,
+            Ok(reply) => {
+                let version = if let Reply::Written(written) = reply { Some(written.version) } else { None };
+                let (called, acknowledged_at) =
+                    (Duration::from_nanos(*called_ns), Duration::from_nanos(now_ns));
+                self.acknowledged.push((
+                    key(*called_ns),
+                    AcknowledgedWrite { called, acknowledged_at, version, survived: false },
+                ));
+            }
+        }
+        (self.in_flight, self.next_ns) = (None, now_ns + PAUSE_NS);
+    }
+}
+
+fn key(called_ns: u64) -> Key {
+    Key::new(NAMESPACE, format!("{{risk}}{}", called_ns / MS).as_bytes())
+        .expect("keys of a simulation are short")
+}
+
+async fn write_and_read(node: Node, key: Key, sender: oneshot::Sender<Reply>, missed: MissedKeys) {
+    let set = SimpleSet { key: (&key).into(), value: &Bytes::new() };
+    let written =
+        node.write_replicated(&[set], ReplicationMode::Async, Instant::now() + REQUEST_TIMEOUT).await.pop();
+    let Some(Ok(written)) = written else { return };
+    let _ = sender.send(written.reply);
+    let read = Read {
+        key: key.clone(),
+        consistency: Consistency::Linearizable,
+        max_staleness: None,
+        part: ValuePart::Metadata,
+    };
+    if node.read(read, Instant::now() + REQUEST_TIMEOUT).await.is_ok_and(|found| found.entry.is_none()) {
+        missed.lock().push(key);
+    }
+}
+
+/// Reads every acknowledged key, and checks that the losses stay within the allowed window.
+pub(crate) fn check(run: &mut Run, number: u64) -> Result<(), Violation> {
+    let (keys, mut writes): (Vec<Key>, Vec<AcknowledgedWrite>) =
+        run.cluster.loss_workload.acknowledged.iter().cloned().unzip();
+    if keys.is_empty() {
+        return Ok(());
+    }
+    let found = eviction_check::read(run, number, keys.clone())?;
+    for ((key, write), found) in keys.iter().zip(&mut writes).zip(found) {
+        write.survived =
+            found.map_err(|error| Violation::new("liveness", error.to_string()))?.entry.is_some();
+        if write.survived && run.cluster.loss_workload.missed.lock().contains(key) {
+            return Err(Violation::new(
+                "stale-read",
+                format!("{key:?} was missing in a read after its acknowledged write, but exists now"),
+            ));
+        }
+    }
+    let losses = write_loss_window::check_losses(&writes, loss_window(&run.cluster))
+        .map_err(|why| Violation::new("lost-write", why))?;
+    run.cluster.trace.event(losses.to_string());
+    Ok(())
+}
+
+/// The time span of writes that one fault may lose. Administrative operations may lose none.
+fn loss_window(cluster: &Cluster) -> Option<Duration> {
+    let is_planned = |fault: &Fault| matches!(fault, Fault::Transfer | Fault::MoveSlots | Fault::Snapshot);
+    match cluster.plan.durability {
+        _ if cluster.plan.faults.iter().all(is_planned) => None,
+        DurabilityMode::Async => Some(ASYNC_LAG_MAX),
+        _ => Some(Duration::from_millis(cluster.machines[&1].config.sync_within)),
+    }
+}

@@ -1,0 +1,274 @@
+//! Collection command dispatch: the command table, and a command bound to its arguments.
+
+use bytes::Bytes;
+use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_varint};
+use quorate_base::limits::VALUE_BYTES_CEILING;
+
+use super::stream::{entries, groups, info};
+use super::zset::commands;
+use super::{
+    Collection, CollectionKind, CollectionReply, Dict, ELEMENT_OVERHEAD_BYTES_MAX, EntryStream, PagedList,
+    SortedSet, geo, hash, list, set,
+};
+use crate::command::{Growth, Rejection};
+use crate::reply_budget::ReplyBudget;
+
+/// The most bytes that a command adds beyond its arguments, such as the digits of a sum or the initial score
+/// dictionary of a sorted set.
+const GROWTH_EXTRA_BYTES_MAX: usize = 64 << 10;
+
+/// The result of a collection command. A rejected command has modified nothing, except that stream commands
+/// may fail midway.
+pub(super) type CommandResult = Result<CollectionReply, Rejection>;
+
+/// A command on one collection: an entry in the command table of its type.
+#[derive(Debug)]
+pub struct CollectionCommand {
+    /// The lower-case name. It is persisted in the Raft log.
+    pub name: &'static str,
+    handler: Handler,
+    /// The seed or timestamp, if any, that the proposing node must append to the client's arguments.
+    pub implicit_argument: Option<ImplicitArgument>,
+    /// How the command may increase memory use, if it is a write.
+    growth: Growth,
+    /// Returns whether Redis reports `WRONGTYPE` for these arguments before an argument error that it also reports
+    /// for a missing key.
+    checks_type_first: fn(&[Bytes]) -> bool,
+    /// Whether the command validates everything before it modifies a stream. Other stream commands may fail midway.
+    validates_first: bool,
+}
+
+/// An input that is not deterministic, and is therefore logged as a command's last argument: a little-endian `u64`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ImplicitArgument {
+    /// The seed for picking random elements.
+    Seed,
+    /// The wall-clock time in milliseconds.
+    WallClock,
+}
+
+/// The read-only or mutating function that implements a command. It receives the arguments after the key.
+/// Stored data that the command returns or duplicates is charged to the budget.
+#[derive(Debug)]
+pub(super) enum Handler {
+    ReadHash(fn(&Dict, &[Bytes], &mut ReplyBudget) -> CommandResult),
+    WriteHash(fn(&mut Dict, &[Bytes], &mut ReplyBudget) -> CommandResult),
+    ReadList(fn(&PagedList, &[Bytes], &mut ReplyBudget) -> CommandResult),
+    WriteList(fn(&mut PagedList, &[Bytes], &mut ReplyBudget) -> CommandResult),
+    ReadSet(fn(&Dict, &[Bytes], &mut ReplyBudget) -> CommandResult),
+    WriteSet(fn(&mut Dict, &[Bytes], &mut ReplyBudget) -> CommandResult),
+    ReadZset(fn(&SortedSet, &[Bytes], &mut ReplyBudget) -> CommandResult),
+    WriteZset(fn(&mut SortedSet, &[Bytes], &mut ReplyBudget) -> CommandResult),
+    ReadStream(fn(&EntryStream, &[Bytes], &mut ReplyBudget) -> CommandResult),
+    WriteStream(fn(&mut EntryStream, &[Bytes], &mut ReplyBudget) -> CommandResult),
+}
+
+const FAMILIES: [&[CollectionCommand]; 8] = [
+    geo::COMMANDS,
+    hash::COMMANDS,
+    list::COMMANDS,
+    set::COMMANDS,
+    commands::COMMANDS,
+    entries::COMMANDS,
+    groups::COMMANDS,
+    info::COMMANDS,
+];
+
+impl CollectionCommand {
+    pub(super) const fn new(name: &'static str, handler: Handler) -> Self {
+        Self {
+            name,
+            handler,
+            implicit_argument: None,
+            growth: Growth::Data,
+            checks_type_first: |_| false,
+            validates_first: false,
+        }
+    }
+
+    /// Marks a write as allowed when memory is full, so that clients can still drain a queue.
+    pub(super) const fn non_growing(self) -> Self {
+        Self { growth: Growth::None, ..self }
+    }
+
+    /// Marks a command with which consumers drain a stream. It adds pending entries, so it does need memory.
+    pub(super) const fn consuming(self) -> Self {
+        Self { growth: Growth::Metadata, ..self }
+    }
+
+    pub(super) const fn with_seed(self) -> Self {
+        Self { implicit_argument: Some(ImplicitArgument::Seed), ..self }
+    }
+
+    pub(super) const fn with_wall_clock(self) -> Self {
+        Self { implicit_argument: Some(ImplicitArgument::WallClock), ..self }
+    }
+
+    pub(super) const fn checks_type_first(self, checks_type_first: fn(&[Bytes]) -> bool) -> Self {
+        Self { checks_type_first, ..self }
+    }
+
+    pub(super) const fn validates_first(self) -> Self {
+        Self { validates_first: true, ..self }
+    }
+
+    /// Looks up a command by its lower-case name.
+    pub fn find(name: &[u8]) -> Option<&'static Self> {
+        FAMILIES.into_iter().flatten().find(|command| command.name.as_bytes() == name)
+    }
+
+    /// Returns the collection type that the command operates on.
+    pub fn kind(&self) -> CollectionKind {
+        match self.handler {
+            Handler::ReadHash(_) | Handler::WriteHash(_) => CollectionKind::Hash,
+            Handler::ReadList(_) | Handler::WriteList(_) => CollectionKind::List,
+            Handler::ReadSet(_) | Handler::WriteSet(_) => CollectionKind::Set,
+            Handler::ReadZset(_) | Handler::WriteZset(_) => CollectionKind::SortedSet,
+            Handler::ReadStream(_) | Handler::WriteStream(_) => CollectionKind::Stream,
+        }
+    }
+
+    /// Returns how the command may increase memory use.
+    pub fn growth(&self) -> Growth {
+        if self.is_write() { self.growth } else { Growth::None }
+    }
+
+    /// Returns whether the command may modify the collection.
+    pub fn is_write(&self) -> bool {
+        match self.handler {
+            Handler::WriteHash(_)
+            | Handler::WriteList(_)
+            | Handler::WriteSet(_)
+            | Handler::WriteZset(_)
+            | Handler::WriteStream(_) => true,
+            Handler::ReadHash(_)
+            | Handler::ReadList(_)
+            | Handler::ReadSet(_)
+            | Handler::ReadZset(_)
+            | Handler::ReadStream(_) => false,
+        }
+    }
+}
+
+impl PartialEq for CollectionCommand {
+    fn eq(&self, other: &Self) -> bool {
+        self.name == other.name
+    }
+}
+
+impl Eq for CollectionCommand {}
+
+/// A command and its arguments.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CollectionCall {
+    /// The command's entry in the command table.
+    pub command: &'static CollectionCommand,
+    /// The arguments after the key.
+    pub arguments: Vec<Bytes>,
+}
+
+impl CollectionCall {
+    /// Creates a call, validating the arguments by a dry run on an empty collection.
+    ///
+    /// # Errors
+    /// If the arguments are invalid for every collection.
+    pub fn new(command: &'static CollectionCommand, arguments: Vec<Bytes>) -> Result<Self, Rejection> {
+        let call = Self { command, arguments };
+        if (command.checks_type_first)(&call.arguments) {
+            return Ok(call);
+        }
+        match call.execute(&mut command.kind().empty(), &mut ReplyBudget::default()) {
+            Ok(_) | Err(Rejection::Missing | Rejection::InvalidState(_)) => Ok(call),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Executes a read-only command. `None` means that the key does not exist.
+    ///
+    /// # Errors
+    /// If the collection has another type, if the command fails on it, or if the reply exceeds the budget.
+    pub fn execute_read(&self, collection: Option<&Collection>, budget: &mut ReplyBudget) -> CommandResult {
+        let Some(collection) = collection else {
+            return self.execute_read(Some(&self.command.kind().empty()), budget);
+        };
+        let arguments = &self.arguments[..];
+        match (&self.command.handler, collection) {
+            (Handler::ReadHash(run), Collection::Hash(hash)) => run(hash, arguments, budget),
+            (Handler::ReadList(run), Collection::List(list)) => run(list, arguments, budget),
+            (Handler::ReadSet(run), Collection::Set(set)) => run(set, arguments, budget),
+            (Handler::ReadZset(run), Collection::SortedSet(set)) => run(set, arguments, budget),
+            (Handler::ReadStream(run), Collection::Stream(stream)) => run(stream, arguments, budget),
+            _ => Err(Rejection::WrongType),
+        }
+    }
+
+    /// Executes the command.
+    ///
+    /// # Errors
+    /// The same as [`Self::execute_read`]. The collection may then be partially modified, and the caller must discard
+    /// it.
+    pub fn execute(&self, collection: &mut Collection, budget: &mut ReplyBudget) -> CommandResult {
+        let arguments = &self.arguments[..];
+        match (&self.command.handler, &mut *collection) {
+            (Handler::WriteHash(run), Collection::Hash(hash)) => run(hash, arguments, budget),
+            (Handler::WriteList(run), Collection::List(list)) => run(list, arguments, budget),
+            (Handler::WriteSet(run), Collection::Set(set)) => run(set, arguments, budget),
+            (Handler::WriteZset(run), Collection::SortedSet(set)) => run(set, arguments, budget),
+            (Handler::WriteStream(run), Collection::Stream(stream)) => run(stream, arguments, budget),
+            _ => self.execute_read(Some(collection), budget),
+        }
+    }
+
+    /// Executes the command atomically. Returns the reply and whether the collection changed.
+    ///
+    /// # Errors
+    /// The same as [`Self::execute_read`], and if the collection would become too large.
+    pub(crate) fn apply(
+        &self,
+        collection: &mut Collection,
+        budget: &mut ReplyBudget,
+    ) -> Result<(CollectionReply, bool), Rejection> {
+        let (fingerprint, before) =
+            (collection.fingerprint(), self.may_fail_late(collection).then(|| collection.clone()));
+        let rejection = match self.execute(collection, budget) {
+            Ok(_) if collection.encoded_len() > VALUE_BYTES_CEILING => Rejection::TooLarge,
+            Ok(reply) => return Ok((reply, !collection.is_unchanged_since(&fingerprint))),
+            Err(rejection) => rejection,
+        };
+        if let Some(before) = before {
+            *collection = before;
+        }
+        debug_assert!(
+            collection.is_unchanged_since(&fingerprint),
+            "rejected {} modified the collection",
+            self.command.name
+        );
+        Err(rejection)
+    }
+
+    /// Returns whether the command may be rejected after it has modified the collection.
+    fn may_fail_late(&self, collection: &Collection) -> bool {
+        // A sorted set stores each member twice.
+        let growth_max =
+            2 * (self.bytes() + self.arguments.len() * ELEMENT_OVERHEAD_BYTES_MAX) + GROWTH_EXTRA_BYTES_MAX;
+        collection.kind() == CollectionKind::Stream && !self.command.validates_first
+            || collection.encoded_len() + growth_max > VALUE_BYTES_CEILING
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.arguments.iter().map(Bytes::len).sum()
+    }
+
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        put_bytes(out, self.command.name.as_bytes());
+        put_varint(out, self.arguments.len() as u64);
+        self.arguments.iter().for_each(|argument| put_bytes(out, argument));
+    }
+
+    pub(crate) fn decode(input: &mut Decoder) -> Result<Self, DecodeError> {
+        let command = CollectionCommand::find(&input.bytes()?);
+        let command = command.ok_or(DecodeError::Invalid("collection command"))?;
+        let arguments = (0..input.count()?).map(|_| input.bytes()).collect::<Result<_, _>>()?;
+        Ok(Self { command, arguments })
+    }
+}

@@ -1,0 +1,149 @@
+//! `quorate doctor --data-dir`: checks a machine's data directory, disk and resource limits.
+
+use std::fs::File;
+use std::io::{self, Write};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use quorate_common::limits::RESP_CONNECTIONS_DEFAULT;
+use quorate_node::limits::DISK_RESERVE_SEGMENTS;
+use rustix::process::{Resource, getrlimit};
+
+use super::Finding;
+use crate::text_format::format_bytes;
+
+const SYNCS: usize = 20;
+const SYNC_BYTES: usize = 4 << 10;
+/// The highest acceptable median sync time. Every write waits for a sync.
+const SYNC_MAX: Duration = Duration::from_millis(20);
+/// The number of open files that a node needs. It is enough for all connections at both addresses of the
+/// Redis protocol, and for peers, HTTP and the log.
+const FILES_MIN: u64 = 2 * RESP_CONNECTIONS_DEFAULT as u64 + 4_096;
+/// The free space below which a node with the default segments refuses writes, in bytes.
+const FREE_MIN: u64 = DISK_RESERVE_SEGMENTS * (64 << 20);
+
+pub(super) fn examine(dir: &Path) -> Vec<Finding> {
+    let mut findings = check_data_dir(dir);
+    findings.push(files(getrlimit(Resource::Nofile).current));
+    findings
+}
+
+fn check_data_dir(dir: &Path) -> Vec<Finding> {
+    let name = dir.display();
+    match tempfile::NamedTempFile::new_in(dir) {
+        Ok(mut file) => {
+            let writable = Finding::passed("data-dir", format!("{name} is writable"));
+            vec![writable, sync(time_syncs(file.as_file_mut())), space(free(dir))]
+        }
+        Err(error) => {
+            let remedy = "create it, owned by the user that runs the node: install -d -o USER -m 0750 DIR";
+            vec![Finding::problem("data-dir", format!("{name} is not writable: {error}"), remedy)]
+        }
+    }
+}
+
+/// Returns how long each sync took, the shortest first.
+fn time_syncs(file: &mut File) -> io::Result<Vec<Duration>> {
+    let mut took = Vec::with_capacity(SYNCS);
+    for _ in 0..SYNCS {
+        file.write_all(&[0x5a; SYNC_BYTES])?;
+        let started = Instant::now();
+        file.sync_data()?;
+        took.push(started.elapsed());
+    }
+    took.sort_unstable();
+    Ok(took)
+}
+
+fn sync(took: io::Result<Vec<Duration>>) -> Finding {
+    let failed = |reason: String| {
+        Finding::problem("fsync", reason, "check the system log (dmesg): the disk may be failing")
+    };
+    let took = match took {
+        Ok(took) => took,
+        Err(error) => return failed(format!("a test write with fsync failed: {error}")),
+    };
+    let (Some(median), Some(longest)) = (took.get(took.len() / 2), took.last()) else {
+        return failed("the disk's fsync latency could not be measured".to_owned());
+    };
+    let detail = format!("a sync takes {median:.1?}, the longest of {} took {longest:.1?}", took.len());
+    if *median > SYNC_MAX {
+        return Finding::problem(
+            "fsync",
+            detail,
+            "every write waits for a sync: use a dedicated local SSD with power-loss protection",
+        );
+    }
+    Finding::passed("fsync", detail)
+}
+
+/// Returns the number of bytes that are free for a process without privileges.
+fn free(dir: &Path) -> io::Result<u64> {
+    let stat = rustix::fs::statvfs(dir)?;
+    Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+}
+
+fn space(free: io::Result<u64>) -> Finding {
+    match free {
+        Ok(free) if free < FREE_MIN => {
+            let detail = format!(
+                "{} are free; below {} writes are refused",
+                format_bytes(free),
+                format_bytes(FREE_MIN)
+            );
+            Finding::problem("disk", detail, "free space, or give the node a larger disk")
+        }
+        Ok(free) => Finding::passed("disk", format!("{} are free", format_bytes(free))),
+        Err(error) => {
+            Finding::problem("disk", format!("the free space is not known: {error}"), "check the mount")
+        }
+    }
+}
+
+/// Checks the limit of open files. `None` means that there is no limit.
+fn files(limit: Option<u64>) -> Finding {
+    match limit {
+        Some(limit) if limit < FILES_MIN => {
+            let detail =
+                format!("a process started from here may open {limit} files; {FILES_MIN} are recommended");
+            Finding::problem(
+                "files",
+                detail,
+                format!("ulimit -n {FILES_MIN}, or LimitNOFILE={FILES_MIN} in the service's unit"),
+            )
+        }
+        Some(limit) => {
+            Finding::passed("files", format!("a process started from here may open {limit} files"))
+        }
+        None => Finding::passed("files", "any number of files may be open"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn check_leaves_no_files_behind() {
+        let dir = tempfile::tempdir().unwrap();
+        let checks: Vec<&str> = examine(dir.path()).iter().map(|finding| finding.check).collect();
+        assert_eq!(checks, ["data-dir", "fsync", "disk", "files"]);
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn missing_data_dir_is_reported() {
+        let dir = tempfile::tempdir().unwrap();
+        let found = examine(&dir.path().join("none"));
+        assert!(!found[0].ok && found[0].check == "data-dir", "{found:?}");
+    }
+
+    #[test]
+    fn thresholds_are_exact() {
+        let ms = |ms| Ok(vec![Duration::from_millis(1), Duration::from_millis(ms), Duration::from_secs(9)]);
+        assert!(sync(ms(20)).ok && !sync(ms(21)).ok);
+        assert!(!sync(Err(io::Error::other("bad"))).ok);
+        assert!(space(Ok(FREE_MIN)).ok && !space(Ok(FREE_MIN - 1)).ok);
+        assert!(files(None).ok && files(Some(FILES_MIN)).ok && !files(Some(1_024)).ok);
+    }
+}

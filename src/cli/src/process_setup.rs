@@ -1,0 +1,91 @@
+//! Process setup: termination signals, exit with the parent process, the open file limit and runtime threads.
+
+use std::io;
+use std::thread::available_parallelism;
+
+use rustix::process::{
+    Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit,
+};
+use tokio::runtime::{Builder, Runtime};
+use tokio::signal::unix::{SignalKind, signal};
+use tracing::warn;
+
+use crate::error::{Exit, Failure};
+
+/// The listeners for the termination signals, SIGTERM and SIGINT.
+#[derive(Debug)]
+pub(crate) struct Signals {
+    terminate: tokio::signal::unix::Signal,
+    interrupt: tokio::signal::unix::Signal,
+}
+
+impl Signals {
+    /// Installs handlers for SIGTERM and SIGINT, which would otherwise terminate the process.
+    pub(crate) fn new() -> std::io::Result<Self> {
+        Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
+    }
+
+    pub(crate) async fn next(&mut self) {
+        tokio::select! {
+            _ = self.terminate.recv() => {}
+            _ = self.interrupt.recv() => {}
+        }
+    }
+}
+
+/// Makes the kernel kill this process when its parent ends. The parent must be `parent`.
+///
+/// The kernel watches the parent's thread that started this process. `demo` starts nodes from its main
+/// thread, which lives as long as the process.
+pub(crate) fn exit_with_parent(parent: i32) -> Result<(), Failure> {
+    set_parent_process_death_signal(Some(Signal::KILL)).map_err(std::io::Error::from)?;
+    // The parent may have died before the parent-death signal was set up.
+    if getppid().map(|pid| pid.as_raw_nonzero().get()) == Some(parent) {
+        return Ok(());
+    }
+    let detail = format!("process {parent} is not the parent of this one");
+    Err(Failure::new(Exit::Error, "The parent process has exited", detail))
+}
+
+/// Raises the open file limit to its maximum, because the default may be too low for `connections`.
+pub(crate) fn raise_open_file_limit(connections: usize) {
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    let raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+    // A limit of `None` means that the number of open files is unlimited.
+    let allowed = if raised.is_ok() { maximum } else { current };
+    if let Some(allowed) = allowed.filter(|allowed| *allowed <= connections as u64) {
+        warn!(allowed, connections, "the system allows fewer open files than --resp-connections needs");
+    }
+}
+
+/// Returns the runtime of a node with this many threads. 0 means half as many threads as there are cores. The
+/// other cores are for the threads of the log, which write at the same time, and for the kernel.
+///
+/// A request passes through many small tasks. Across threads, each step costs a wake-up, which takes 10 µs or
+/// more on a virtual machine; within one thread it costs almost nothing. A node therefore uses few threads,
+/// and only one if that is enough.
+pub(crate) fn runtime(threads: usize) -> io::Result<Runtime> {
+    let threads = match threads {
+        0 => default_threads(available_parallelism().map_or(1, usize::from)),
+        given => given,
+    };
+    let mut builder = match threads {
+        1 => Builder::new_current_thread(),
+        _ => Builder::new_multi_thread(),
+    };
+    builder.worker_threads(threads).enable_all().build()
+}
+
+fn default_threads(cores: usize) -> usize {
+    (cores / 2).max(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn default_is_half_the_cores_and_at_least_one() {
+        assert_eq!([1, 2, 3, 4, 16].map(default_threads), [1, 1, 1, 2, 8]);
+    }
+}

@@ -1,0 +1,209 @@
+//! Opens a replica: starts Raft from the log and the snapshot on disk, or reports what is missing.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use openraft::RaftLogReader as _;
+use parking_lot::Mutex;
+use quorate_base::{GroupId, blocking, mutant};
+use raft_store::types::Vote;
+use raft_store::{GroupLog, GroupStateMachine, recovery};
+use tokio::time::Instant;
+
+use crate::apply_observer::{AppliedState, Progress};
+use crate::election::leadership::Leadership;
+use crate::election::power_loss::Recovery;
+use crate::election::{Election, LastLeader, OwnCampaigns};
+use crate::limits::{SNAPSHOT_INSTALL_TIMEOUT, first_campaign_timeout};
+use crate::manual_repair::remove_keys;
+use crate::propose::Batcher;
+use crate::quiesce::Quiescer;
+use crate::read::lease::{LeaderLease, LeaseDemand, LeasePromises, VoteHoldOff};
+use crate::read::{Confirm, ReadRounds, leader_views};
+use crate::replication::inbound::Inbound;
+use crate::replication::network;
+use crate::snapshot::receive::{Destination, SnapshotReceiver};
+use crate::snapshot::repair;
+use crate::snapshot::transfer_pin::OutgoingSnapshot;
+use crate::{Group, GroupDeps, LogFloor, NeedsSnapshot, Raft, group_time};
+
+impl Group {
+    /// Recovers a replica from its log and snapshot, or creates an empty one, and starts it.
+    ///
+    /// `floor` is where its log ended when it was last cleared, if ever. The replica has been closed since
+    /// `closed_since`, and has promised no lease since then.
+    ///
+    /// The error is a [`NeedsSnapshot`] if the log and the vote are intact, but the snapshot is missing,
+    /// corrupt or invalid.
+    pub async fn open(
+        id: GroupId,
+        deps: &GroupDeps,
+        floor: Option<LogFloor>,
+        closed_since: Instant,
+    ) -> anyhow::Result<Arc<Self>> {
+        let failed = match Self::try_open(id, deps, floor, closed_since).await {
+            Err(error) if !error.is::<NeedsSnapshot>() => error,
+            result => return result,
+        };
+        let set_aside = deps.snapshots.current(id).is_some();
+        let diagnosed = deps.clone();
+        match blocking::run(move || repair::diagnose(id, &diagnosed)).await?? {
+            Some(need) => Err(need.into()),
+            None if set_aside && deps.snapshots.current(id).is_none() => {
+                Self::try_open(id, deps, floor, closed_since).await
+            }
+            None => Err(failed),
+        }
+    }
+
+    async fn try_open(
+        id: GroupId,
+        deps: &GroupDeps,
+        floor: Option<LogFloor>,
+        closed_since: Instant,
+    ) -> anyhow::Result<Arc<Self>> {
+        repair::check_snapshot_covers_purge(id, &deps.log, &deps.snapshots)?;
+        if let Some(from) = recovery::reconcile(&deps.log, &deps.snapshots, id).await? {
+            tracing::info!(group = id, from, "entries that contradict the snapshot are dropped from the log");
+        }
+        let floor = match crate::stored_log_end(id, deps)? {
+            log_end if log_end >= floor => None,
+            _ => floor,
+        };
+        let mut log = GroupLog::new(&deps.log, id).skipping(&deps.manual_repairs.commands_to_skip());
+        let vote = log.read_vote().await.with_context(|| format!("reading the vote of group {id}"))?;
+        let applied = AppliedState::new(id, deps);
+        let mut machine = GroupStateMachine::new(id, deps.snapshots.clone(), applied.clone());
+        let keys_to_remove = deps.manual_repairs.keys_to_remove(id, &deps.snapshots);
+        let restored = machine.restore_exempting(&mut log, &deps.loads, &keys_to_remove).await;
+        restored.with_context(|| format!("restoring group {id}"))?;
+        let (map, progress) = (machine.map(), Progress(machine.applied()));
+        let (commit_guard, rejected_snapshots) = (machine.commit_guard(), machine.rejected_snapshots());
+        let outgoing = Arc::new(OutgoingSnapshot::new(machine.pin()));
+        let (demand, own_campaigns) = (Arc::new(LeaseDemand::new()), Arc::new(OwnCampaigns::default()));
+        let quiescence = Arc::new(Quiescer::new(deps.quiesce_after));
+        let recovery = Arc::new(Recovery::new(deps.log.may_have_lost_entries(id)));
+        let network = network::GroupNetwork {
+            group: id,
+            node: deps.node,
+            transport: deps.transport.clone(),
+            outgoing: outgoing.clone(),
+            throttle: deps.snapshot_throttle.clone(),
+            appends: deps.appends.clone(),
+            demand: demand.clone(),
+            quiescence: quiescence.clone(),
+            recovery: recovery.clone(),
+            own_campaigns: own_campaigns.clone(),
+            submitted: log.submitted(),
+        };
+        let raft = Raft::build(deps.node, deps.raft.clone(), network, log, machine)
+            .await
+            .with_context(|| format!("recovering group {id}"))?;
+        let vote_hold_off = if vote.is_some() && !mutant!(VoteAtOnce) {
+            VoteHoldOff::after_restart(closed_since, deps.lease())
+        } else {
+            VoteHoldOff::none()
+        };
+        vote_hold_off.enforce(&raft, floor, &progress, &recovery);
+        raft.run();
+        await_stored_vote(&raft, vote).await.with_context(|| format!("starting group {id}"))?;
+        let snapshots = {
+            let to = Destination::Replica { raft: raft.clone(), install_permit: deps.install_permit.clone() };
+            SnapshotReceiver::spawn(id, deps.snapshots.clone(), to)
+        };
+        let leadership = Leadership::new(raft, (applied, progress), map, quiescence, recovery);
+        let campaign_timeout = first_campaign_timeout(deps.raft.election_timeout_min);
+        let election = Election {
+            group: id,
+            node: deps.node,
+            raft: leadership.raft.clone(),
+            transport: deps.transport.clone(),
+            promises: Arc::new(LeasePromises::new(deps.lease(), vote_hold_off.until())),
+            last_leader: Arc::new(Mutex::new(LastLeader::new(deps.node, campaign_timeout))),
+            own_campaigns,
+            quiescence: leadership.quiescence.clone(),
+            floor,
+            progress: leadership.progress.clone(),
+            recovery: leadership.recovery.clone(),
+            response_timeout: Duration::from_millis(deps.raft.election_timeout_min),
+        };
+        let monitor = deps.transport.task_monitor();
+        let failover = tokio::spawn(monitor.essential("elections", election.clone().run())).abort_handle();
+        let inbound = Inbound::new(leadership.clone(), vote_hold_off, election);
+
+        let raft = leadership.raft.clone();
+        let leader_lease = Arc::new(LeaderLease::new(deps.lease(), demand));
+        let batcher = Batcher::spawn(leadership.clone(), deps.group_commit.clone());
+        let tick = group_time::tick(leadership.clone(), batcher.clone());
+        let ticker = tokio::spawn(monitor.essential("group clock", tick)).abort_handle();
+        let mut group = Self {
+            id,
+            node: deps.node,
+            map: leadership.map.clone(),
+            log: deps.log.clone(),
+            batcher,
+            read_index: ReadRounds::of(raft.clone(), Confirm::ReadIndex),
+            lease: ReadRounds::of(raft.clone(), Confirm::Lease(leader_lease.clone())),
+            leader_views: leader_views(raft.clone()),
+            leader_lease,
+            inbound,
+            snapshots,
+            commit_guard,
+            outgoing,
+            fresh_at: Mutex::new(None),
+            refreshing: AtomicBool::new(false),
+            lookups: AtomicU64::new(0),
+            growth_base: AtomicU64::new(0),
+            resolving: AtomicBool::new(false),
+            rejected_snapshots,
+            keys_to_remove: Vec::new(),
+            tasks: vec![ticker, failover],
+            task_monitor: monitor.clone(),
+            leadership,
+            raft,
+        };
+        if !keys_to_remove.is_empty() {
+            let remove = remove_keys(group.leadership.clone(), group.batcher.clone(), keys_to_remove.clone());
+            group.tasks.push(tokio::spawn(remove).abort_handle());
+            group.keys_to_remove = keys_to_remove;
+        }
+        if group.recovery().is_in_progress() {
+            let recover = group.inbound.election.clone().recover(deps.log.clone());
+            group.tasks.push(tokio::spawn(monitor.essential("power loss recovery", recover)).abort_handle());
+        }
+        Ok(Arc::new(group))
+    }
+}
+
+/// Waits until openraft's metrics show the stored vote; at first they report term 0.
+async fn await_stored_vote(raft: &Raft, vote: Option<Vote>) -> anyhow::Result<()> {
+    let term = vote.map_or(0, |vote| vote.leader_id.term);
+    let started = raft.wait(None);
+    started.metrics(|metrics| metrics.current_term >= term, "the stored vote is in use").await?;
+    Ok(())
+}
+
+/// Returns the settings with which every group of a node runs. All times are in ms. The lease is as long as
+/// `election_max`.
+pub fn settings(heartbeat: u64, election_min: u64, election_max: u64) -> openraft::Config {
+    openraft::Config {
+        cluster_name: "quorate".to_owned(),
+        heartbeat_interval: heartbeat,
+        election_timeout_min: election_min,
+        election_timeout_max: election_max,
+        // A leader that openraft restores after a restart could serve old state, because the state machine is
+        // in memory and no commit index is saved.
+        enable_leader_restore: Some(false),
+        enable_pre_vote: Some(true),
+        // A follower that lost power may come back with fewer entries than it acknowledged.
+        allow_log_reversion: Some(true),
+        // The node decides when to take snapshots and purge the log, by size and time.
+        snapshot_policy: openraft::SnapshotPolicy::Never,
+        max_in_snapshot_log_to_keep: u64::MAX,
+        purge_batch_size: 1,
+        install_snapshot_timeout: SNAPSHOT_INSTALL_TIMEOUT.as_millis() as u64,
+        ..openraft::Config::default()
+    }
+}

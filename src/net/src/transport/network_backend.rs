@@ -1,0 +1,158 @@
+//! The networks on which the transport can run: TCP, TLS over TCP, or a simulated network (feature
+//! `simulation`).
+
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::{TcpListener, TcpStream};
+
+#[cfg(feature = "simulation")]
+use super::simulated_net::{SimulatedListener, SimulatedNet, SimulatedStream};
+use crate::tls::{AcceptError, Identity, Port, TlsStream};
+
+/// The network on which the peer transport runs: TCP, TLS or simulated.
+#[derive(Debug, Clone, Default)]
+pub enum Net {
+    /// TCP.
+    #[default]
+    Tcp,
+    /// TLS over TCP. Both ends must show the certificate of a node.
+    Tls(Arc<Identity>),
+    /// The network of a simulator.
+    #[cfg(feature = "simulation")]
+    Simulated(Arc<dyn SimulatedNet>),
+}
+
+impl Net {
+    pub(super) async fn connect(&self, addr: &str) -> io::Result<PeerStream> {
+        match self {
+            Self::Tcp => Ok(PeerStream::Tcp(TcpStream::connect(addr).await?)),
+            Self::Tls(identity) => {
+                let host = addr.rsplit_once(':').map_or(addr, |(host, _)| host);
+                let tcp = TcpStream::connect(addr).await?;
+                tcp.set_nodelay(true)?;
+                Ok(PeerStream::Tls(identity.dial(tcp, host).await?))
+            }
+            #[cfg(feature = "simulation")]
+            Self::Simulated(net) => Ok(PeerStream::Simulated(net.connect(addr).await?)),
+        }
+    }
+
+    pub(super) async fn listen(&self, addr: SocketAddr) -> io::Result<Listener> {
+        match self {
+            Self::Tcp | Self::Tls(_) => Ok(Listener::Tcp(TcpListener::bind(addr).await?)),
+            #[cfg(feature = "simulation")]
+            Self::Simulated(net) => Ok(Listener::Simulated(net.listen(addr)?)),
+        }
+    }
+
+    /// Prepares an accepted connection for its first frame: with TLS, does the handshake. Takes at most
+    /// `within`.
+    pub(super) async fn secure(
+        &self,
+        accepted: PeerStream,
+        within: Duration,
+    ) -> Result<PeerStream, AcceptError> {
+        match (self, accepted) {
+            (Self::Tls(identity), PeerStream::Tcp(tcp)) => {
+                tcp.set_nodelay(true).map_err(AcceptError::Failed)?;
+                identity.accept(tcp, Port::Peer, within).await.map(PeerStream::Tls)
+            }
+            (_, as_it_is) => Ok(as_it_is),
+        }
+    }
+}
+
+/// The listener that accepts peers.
+pub(super) enum Listener {
+    Tcp(TcpListener),
+    #[cfg(feature = "simulation")]
+    Simulated(Box<dyn SimulatedListener>),
+}
+
+impl Listener {
+    pub(super) fn local_addr(&self) -> io::Result<SocketAddr> {
+        match self {
+            Self::Tcp(tcp) => tcp.local_addr(),
+            #[cfg(feature = "simulation")]
+            Self::Simulated(listener) => Ok(listener.local_addr()),
+        }
+    }
+
+    pub(super) async fn accept(&mut self) -> io::Result<PeerStream> {
+        match self {
+            Self::Tcp(tcp) => Ok(PeerStream::Tcp(tcp.accept().await?.0)),
+            #[cfg(feature = "simulation")]
+            Self::Simulated(listener) => Ok(PeerStream::Simulated(listener.accept().await?)),
+        }
+    }
+}
+
+/// One connection. Once it is established, the code that runs it handles each variant separately.
+pub(super) enum PeerStream {
+    Tcp(TcpStream),
+    Tls(Box<TlsStream>),
+    #[cfg(feature = "simulation")]
+    Simulated(Box<dyn SimulatedStream>),
+}
+
+impl PeerStream {
+    pub(super) fn set_nodelay(&self) -> io::Result<()> {
+        match self {
+            Self::Tcp(tcp) => tcp.set_nodelay(true),
+            // `TCP_NODELAY` was already set before the TLS handshake, which consists of small writes.
+            Self::Tls(_) => Ok(()),
+            #[cfg(feature = "simulation")]
+            Self::Simulated(_) => Ok(()),
+        }
+    }
+}
+
+impl AsyncRead for PeerStream {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            Self::Tcp(tcp) => Pin::new(tcp).poll_read(cx, buffer),
+            Self::Tls(tls) => Pin::new(tls).poll_read(cx, buffer),
+            #[cfg(feature = "simulation")]
+            Self::Simulated(stream) => Pin::new(stream).poll_read(cx, buffer),
+        }
+    }
+}
+
+impl AsyncWrite for PeerStream {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        match self.get_mut() {
+            Self::Tcp(tcp) => Pin::new(tcp).poll_write(cx, bytes),
+            Self::Tls(tls) => Pin::new(tls).poll_write(cx, bytes),
+            #[cfg(feature = "simulation")]
+            Self::Simulated(stream) => Pin::new(stream).poll_write(cx, bytes),
+        }
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            Self::Tcp(tcp) => Pin::new(tcp).poll_flush(cx),
+            Self::Tls(tls) => Pin::new(tls).poll_flush(cx),
+            #[cfg(feature = "simulation")]
+            Self::Simulated(stream) => Pin::new(stream).poll_flush(cx),
+        }
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            Self::Tcp(tcp) => Pin::new(tcp).poll_shutdown(cx),
+            Self::Tls(tls) => Pin::new(tls).poll_shutdown(cx),
+            #[cfg(feature = "simulation")]
+            Self::Simulated(stream) => Pin::new(stream).poll_shutdown(cx),
+        }
+    }
+}

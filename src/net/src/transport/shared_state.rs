@@ -1,0 +1,89 @@
+//! The state that all clones of a transport share.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+use std::{fmt, io};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use quorate_base::NodeId;
+use tokio::sync::oneshot;
+
+use super::context::TransportContext;
+use super::network_backend::Listener;
+use super::options::Tuning;
+use super::peers::Peers;
+use super::responder::{Outbox, Responder};
+use super::{CallError, CallOrigin, Handler, Service, TransportConfig};
+
+/// The complete state of one transport.
+pub(super) struct TransportShared {
+    pub(super) context: Arc<TransportContext>,
+    pub(super) local_addr: SocketAddr,
+    pub(super) peers: Peers,
+    /// The accepted connections by number.
+    pub(super) inbound: Mutex<BTreeMap<u64, AcceptedPeer>>,
+    pub(super) last_connection: AtomicU64,
+    pub(super) listener: Mutex<Option<Listener>>,
+    pub(super) handler: Mutex<Option<Arc<dyn Handler>>>,
+}
+
+/// The other end of an accepted connection.
+pub(super) struct AcceptedPeer {
+    pub(super) node: NodeId,
+    pub(super) outbox: Arc<Outbox>,
+}
+
+impl TransportShared {
+    pub(super) async fn bind(config: TransportConfig, tuning: Tuning) -> io::Result<Self> {
+        let taken = |error: io::Error| {
+            let text = format!("cannot listen for peers on {}: {error}", config.listen);
+            io::Error::new(error.kind(), text)
+        };
+        let listener = config.net.listen(config.listen).await.map_err(taken)?;
+        Ok(Self {
+            local_addr: listener.local_addr()?,
+            context: Arc::new(TransportContext::new(config.node, config.net, config.heartbeat, tuning)),
+            peers: Peers::default(),
+            inbound: Mutex::default(),
+            last_connection: AtomicU64::new(0),
+            listener: Mutex::new(Some(listener)),
+            handler: Mutex::new(None),
+        })
+    }
+
+    pub(super) fn record_contact(&self, node: NodeId) {
+        if let Some(detector) = self.peers.detector(node) {
+            detector.record_contact(&self.context);
+        }
+    }
+
+    pub(super) async fn call_self(
+        &self,
+        service: Service,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, CallError> {
+        let handler = self.handler.lock().clone();
+        let handler =
+            handler.ok_or_else(|| CallError::NotSent("this node is still starting; retry the RPC".into()))?;
+        let (result_tx, result) = oneshot::channel();
+        let member = self.context.cluster() != 0;
+        let from = CallOrigin { node: self.context.node, member, connection: 0 };
+        handler.handle(from, service, body, Responder::here(result_tx));
+        match tokio::time::timeout(timeout, result).await {
+            Ok(result) => result
+                .unwrap_or_else(|_| Err(CallError::Lost("the local RPC handler did not respond".into()))),
+            Err(_) => Err(CallError::Lost("response timed out".into())),
+        }
+    }
+}
+
+impl fmt::Debug for TransportShared {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Transport(node {} at {})", self.context.node, self.local_addr)
+    }
+}

@@ -1,0 +1,274 @@
+//! Metrics of the requests that clients sent to the groups: their number, consistency, outcome and duration.
+//!
+//! Counting takes no lock. All counters are atomics in a table that exists from the start, so no client can
+//! make it grow.
+
+use std::array;
+use std::fmt::Display;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use quorate_common::api_types::PeriodView;
+use quorate_common::config::read_consistency::Consistency;
+use quorate_common::error::Result;
+use quorate_common::metrics::{
+    Family, Histogram, REQUEST_BUCKETS_US, Scrape, bucket_counts, request_histogram,
+};
+use quorate_common::trace;
+use quorate_common::trace::{AccessKind, Protocol};
+use quorate_state::command::{Command, Encode, Reply};
+use quorate_util::outcome::Outcome;
+
+use crate::{Read, ReadOk, WriteOk};
+
+/// The protocol labels. `none` is for internal requests.
+const PROTOCOLS: [&str; 3] = ["http", "resp", "none"];
+/// The label values of the consistency levels, in the order of [`Consistency`].
+const CONSISTENCIES: [&str; 3] = ["linearizable", "lease", "local"];
+const FOUND: [&str; 3] = ["hit", "miss", "failed"];
+const SCANNED: [&str; 2] = ["done", "failed"];
+/// The outcomes of a write: executed, rejected at apply time without effect, refused before being proposed,
+/// or unknown.
+const WRITTEN: [&str; 4] = ["done", "rejected", "refused", "unknown"];
+/// The index of `done` in [`WRITTEN`].
+const DONE: usize = 0;
+
+type Counts<const N: usize> = [AtomicU64; N];
+
+/// The counters of one protocol.
+#[derive(Debug)]
+struct ProtocolTable {
+    reads: [Counts<3>; 3],
+    scans: [Counts<2>; 3],
+    writes: [Counts<4>; Command::NAMES.len()],
+}
+
+/// The counters and durations of all operations.
+#[derive(Debug)]
+pub(crate) struct OperationMetrics {
+    tables: [ProtocolTable; PROTOCOLS.len()],
+    latency: [[Histogram; AccessKind::ALL.len()]; Protocol::ALL.len()],
+}
+
+impl Default for OperationMetrics {
+    fn default() -> Self {
+        let table = |_| ProtocolTable {
+            reads: Default::default(),
+            scans: Default::default(),
+            writes: array::from_fn(|_| Default::default()),
+        };
+        let latency = Protocol::ALL.map(|_| AccessKind::ALL.map(|_| request_histogram()));
+        Self { tables: array::from_fn(table), latency }
+    }
+}
+
+impl OperationMetrics {
+    fn table(&self) -> &ProtocolTable {
+        &self.tables[trace::protocol().map_or(PROTOCOLS.len() - 1, |protocol| protocol as usize)]
+    }
+
+    pub(crate) fn read(&self, reads: &[Read], found: &[Result<ReadOk>]) {
+        let mut counts = [[0; FOUND.len()]; CONSISTENCIES.len()];
+        for (read, found) in reads.iter().zip(found) {
+            let index = match found {
+                Ok(ReadOk { entry: Some(_), .. }) => 0,
+                Ok(_) => 1,
+                Err(_) => 2,
+            };
+            counts[read.consistency as usize][index] += 1;
+        }
+        let all = self.table().reads.iter().flatten();
+        all.zip(counts.as_flattened()).filter(|(_, count)| **count > 0).for_each(|(all, count)| {
+            all.fetch_add(*count, Relaxed);
+        });
+    }
+
+    pub(crate) fn read_in_place(&self, protocol: Protocol, consistency: Consistency, hits: u64, misses: u64) {
+        let counts = &self.tables[protocol as usize].reads[consistency as usize];
+        counts.iter().zip([hits, misses]).for_each(|(all, count)| {
+            all.fetch_add(count, Relaxed);
+        });
+    }
+
+    pub(crate) fn scanned(&self, consistency: Consistency, failed: bool) {
+        self.table().scans[consistency as usize][usize::from(failed)].fetch_add(1, Relaxed);
+    }
+
+    pub(crate) fn written(&self, writes: &[impl Encode], result: &[Result<WriteOk>]) {
+        let table = self.table();
+        for (write, result) in writes.iter().zip(result) {
+            let index = match result {
+                Ok(WriteOk { reply: Reply::Rejected(_), .. }) => 1,
+                Ok(_) => DONE,
+                Err(error) if error.outcome == Some(Outcome::NotApplied) => 2,
+                Err(_) => 3,
+            };
+            table.writes[write.kind_index()][index].fetch_add(1, Relaxed);
+        }
+    }
+
+    pub(crate) fn record_latency(&self, protocol: Protocol, kind: AccessKind, elapsed: Duration) {
+        self.latency[protocol as usize][kind as usize].observe(elapsed.as_secs_f64());
+    }
+
+    /// Returns the operation counts by protocol, the failure counts, and the call latencies.
+    pub(crate) fn sums(&self) -> PeriodView {
+        let [http, resp] = Protocol::ALL.map(|protocol| self.tables[protocol as usize].sums());
+        let mut latency = vec![0; REQUEST_BUCKETS_US.len() + 1];
+        for histogram in self.latency.as_flattened() {
+            for (total, count) in latency.iter_mut().zip(bucket_counts(histogram)) {
+                *total += count;
+            }
+        }
+        PeriodView { http: http.0, resp: resp.0, failed: http.1 + resp.1, latency, ..PeriodView::default() }
+    }
+
+    /// Reports all metrics. Counters that are 0 are left out.
+    pub(super) fn metrics(&self, scrape: &mut Scrape) {
+        let help = "Operations requested by clients, counted per key.";
+        let mut operations = scrape.counter("quorate_operations_total", help);
+        for (protocol, table) in PROTOCOLS.iter().zip(&self.tables) {
+            table.report(protocol, &mut operations);
+        }
+        let help = "Duration of a call: an HTTP request, or a batch of pipelined commands.";
+        let mut latency = scrape.histogram("quorate_operation_seconds", help);
+        for protocol in Protocol::ALL {
+            for kind in AccessKind::ALL {
+                let histogram = &self.latency[protocol as usize][kind as usize];
+                latency.sample(&[("protocol", &protocol.name()), ("kind", &kind.name())], histogram);
+            }
+        }
+    }
+}
+
+impl ProtocolTable {
+    /// Returns the total number of operations and the number of failed ones.
+    fn sums(&self) -> (u64, u64) {
+        let sum = |counts: &[AtomicU64]| counts.iter().map(|count| count.load(Relaxed)).sum::<u64>();
+        let reads = self.reads.iter().map(|counts| (sum(counts), sum(&counts[2..])));
+        let scans = self.scans.iter().map(|counts| (sum(counts), sum(&counts[1..])));
+        let writes = self.writes.iter().map(|counts| (sum(counts), sum(&counts[2..])));
+        let all = reads.chain(scans).chain(writes);
+        all.fold((0, 0), |(all, failed), (more, more_failed)| (all + more, failed + more_failed))
+    }
+
+    fn report(&self, protocol: &str, family: &mut Family<'_>) {
+        let mut row = |operation: &str, consistency: &str, outcomes: &[&str], counts: &[AtomicU64]| {
+            for (outcome, count) in outcomes.iter().zip(counts) {
+                let count = count.load(Relaxed);
+                if count > 0 {
+                    let labels: [(&str, &dyn Display); _] = [
+                        ("protocol", &protocol),
+                        ("operation", &operation),
+                        ("consistency", &consistency),
+                        ("outcome", outcome),
+                    ];
+                    family.sample(&labels, count);
+                }
+            }
+        };
+        for (at, consistency) in CONSISTENCIES.iter().enumerate() {
+            row("read", consistency, &FOUND, &self.reads[at]);
+            row("scan", consistency, &SCANNED, &self.scans[at]);
+        }
+        for (operation, counts) in Command::NAMES.iter().zip(&self.writes) {
+            row(operation, CONSISTENCIES[0], &WRITTEN, counts);
+        }
+    }
+}
+
+/// Keyspace hits and misses for this node's clients. Failed lookups are not counted.
+#[derive(Debug, Default)]
+pub(crate) struct Lookups {
+    hits: AtomicU64,
+    misses: AtomicU64,
+}
+
+impl Lookups {
+    pub(crate) fn count(&self, found: &[Result<ReadOk>]) {
+        let results = found.iter().flatten();
+        let (hits, all) =
+            results.fold((0, 0), |(hits, all), read| (hits + u64::from(read.entry.is_some()), all + 1));
+        self.add(hits, all - hits);
+    }
+
+    pub(crate) fn add(&self, hits: u64, misses: u64) {
+        self.hits.fetch_add(hits, Relaxed);
+        self.misses.fetch_add(misses, Relaxed);
+    }
+
+    /// Returns how many look-ups found a key, and how many did not.
+    pub(crate) fn counts(&self) -> [u64; 2] {
+        [&self.hits, &self.misses].map(|count| count.load(Relaxed))
+    }
+
+    pub(super) fn metrics(&self, scrape: &mut Scrape) {
+        let [hits, misses] = self.counts();
+        let counts = [("hit", hits), ("miss", misses)];
+        scrape.counter("quorate_reads_total", "Key lookups by this node's clients.").by("found", counts);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_base::key::{DEFAULT_NAMESPACE, Key};
+    use quorate_common::error::{Error, ErrorKind};
+    use quorate_state::command::{Condition, Delete, Rejection};
+
+    use super::*;
+
+    fn delete() -> Command {
+        let key = Key::new(DEFAULT_NAMESPACE, b"a").unwrap();
+        Command::Delete(Delete { key, condition: Condition::None })
+    }
+
+    fn text(operations: &OperationMetrics) -> String {
+        let mut scrape = Scrape::default();
+        operations.metrics(&mut scrape);
+        scrape.encode()
+    }
+
+    #[tokio::test]
+    async fn writes_are_counted_by_protocol_and_outcome() {
+        let operations = OperationMetrics::default();
+        let ok = |reply| Ok(WriteOk { group: 1, time_ms: 0, reply });
+        let result = [
+            ok(Reply::Rejected(Rejection::NotOwner)),
+            Err(Error::not_applied(ErrorKind::QueueFull, "x")),
+            Err(Error::unknown(ErrorKind::Timeout, "x")),
+        ];
+        let commands = [delete(), delete(), delete()];
+        let work = async { operations.written(&commands, &result) };
+        trace::with_context(trace::RequestContext::new(Protocol::Resp, None, false), work).await;
+        operations.written(&commands[..1], &result[2..]);
+        let text = text(&operations);
+        for (protocol, outcome) in
+            [("resp", "rejected"), ("resp", "refused"), ("resp", "unknown"), ("none", "unknown")]
+        {
+            let labels = format!(
+                "{{protocol=\"{protocol}\",operation=\"delete\",consistency=\"linearizable\",outcome=\"{outcome}\"}} 1\n"
+            );
+            assert!(
+                text.contains(&format!("quorate_operations_total{labels}")),
+                "{labels} is not in\n{text}"
+            );
+        }
+        assert!(!text.contains("operation=\"set\"") && !text.contains("operation=\"read\""), "{text}");
+    }
+
+    #[test]
+    fn latency_buckets_are_cumulative() {
+        let operations = OperationMetrics::default();
+        operations.record_latency(Protocol::Http, AccessKind::Scan, Duration::from_millis(3));
+        operations.record_latency(Protocol::Http, AccessKind::Scan, Duration::from_secs(9));
+        let text = text(&operations);
+        for (le, count) in [("0.0025", 0), ("0.01", 1), ("5", 1), ("+Inf", 2)] {
+            let line = format!(
+                "quorate_operation_seconds_bucket{{protocol=\"http\",kind=\"scan\",le=\"{le}\"}} {count}\n"
+            );
+            assert!(text.contains(&line), "{line} is not in\n{text}");
+        }
+        assert!(text.contains("_sum{protocol=\"http\",kind=\"scan\"} 9.003\n"), "{text}");
+    }
+}

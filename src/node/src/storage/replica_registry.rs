@@ -1,0 +1,254 @@
+//! The registry of this node's replicas.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use futures_util::StreamExt as _;
+use parking_lot::{Mutex, RwLock};
+use quorate_base::{GroupId, NodeId, blocking};
+use quorate_group::{self, Group, GroupDeps, LogFloor, NeedsSnapshot};
+use raft_store::recovery;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+/// Opens, finds and closes groups.
+#[derive(Debug)]
+pub(crate) struct Replicas {
+    deps: GroupDeps,
+    /// A time at which this process had locked the disk but opened no group yet.
+    started: Instant,
+    groups: RwLock<BTreeMap<GroupId, Arc<Group>>>,
+    /// The groups that stay closed until a peer has sent a snapshot, each with the result of the last
+    /// attempt.
+    repairs: Mutex<BTreeMap<GroupId, (NeedsSnapshot, String)>>,
+    /// Where each group's log ended when it was deleted from this disk.
+    floors: Mutex<BTreeMap<GroupId, LogFloor>>,
+    /// Groups that were retired but whose data has not been deleted yet.
+    retiring: Mutex<BTreeSet<GroupId>>,
+    /// Locked while a group opens or closes, so that no group is ever open twice.
+    changing: tokio::sync::Mutex<()>,
+    stopping: AtomicBool,
+    pub(crate) repair_soon: Notify,
+}
+
+impl Replicas {
+    /// Creates the replica registry. `deps` has locked the disk, so no earlier process still has a group
+    /// open.
+    pub(crate) fn new(deps: GroupDeps, floors: BTreeMap<GroupId, LogFloor>) -> Self {
+        Self {
+            deps,
+            started: Instant::now(),
+            groups: RwLock::default(),
+            repairs: Mutex::default(),
+            floors: Mutex::new(floors),
+            retiring: Mutex::default(),
+            changing: tokio::sync::Mutex::default(),
+            stopping: AtomicBool::new(false),
+            repair_soon: Notify::new(),
+        }
+    }
+
+    pub(crate) fn deps(&self) -> &GroupDeps {
+        &self.deps
+    }
+
+    pub(crate) fn get(&self, id: GroupId) -> Option<Arc<Group>> {
+        self.groups.read().get(&id).cloned()
+    }
+
+    pub(crate) fn all(&self) -> Vec<Arc<Group>> {
+        self.groups.read().values().cloned().collect()
+    }
+
+    /// Returns whether the node is stopping. If so, no group opens any more.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.stopping.load(Ordering::Acquire)
+    }
+
+    /// Opens a group. One that needs a peer's snapshot stays closed until it has been repaired.
+    pub(crate) async fn open(&self, id: GroupId) -> anyhow::Result<Arc<Group>> {
+        let _changing = self.changing.lock().await;
+        anyhow::ensure!(!self.is_stopping(), "the node is stopping");
+        if let Some(group) = self.get(id) {
+            return Ok(group);
+        }
+        anyhow::ensure!(
+            self.repair_of(id).is_none(),
+            "this node's replica of group {id} needs repair and \
+            waits for a peer's snapshot"
+        );
+        let group = self.open_or_keep_closed(id).await?;
+        self.groups.write().insert(id, group.clone());
+        self.retiring.lock().remove(&id);
+        Ok(group)
+    }
+
+    fn floor(&self, id: GroupId) -> Option<LogFloor> {
+        self.floors.lock().get(&id).copied()
+    }
+
+    /// Returns whether the data of a group was removed from this disk, and only its vote is left.
+    pub(crate) fn has_left(&self, id: GroupId) -> anyhow::Result<bool> {
+        Ok(self.floor(id).is_some() && quorate_group::stored_log_end(id, &self.deps)?.is_none())
+    }
+
+    async fn open_or_keep_closed(&self, id: GroupId) -> anyhow::Result<Arc<Group>> {
+        // The replica may have been open until a moment ago, so it counts as closed only from now on.
+        let opened = Group::open(id, &self.deps, self.floor(id), Instant::now()).await;
+        if let Some(need) = opened.as_ref().err().and_then(|error| error.downcast_ref::<NeedsSnapshot>()) {
+            self.keep_closed(need.clone());
+        }
+        opened
+    }
+
+    pub(crate) fn repairs(&self) -> Vec<NeedsSnapshot> {
+        self.repairs.lock().values().map(|(need, _)| need.clone()).collect()
+    }
+
+    /// Returns why a group waits for a peer's snapshot, and the result of the last attempt. Returns `None` if
+    /// the group does not wait.
+    pub(crate) fn repair_of(&self, id: GroupId) -> Option<String> {
+        self.repairs.lock().get(&id).map(|(need, tried)| format!("{need}; {tried}"))
+    }
+
+    /// Records the result of the last repair attempt. Returns whether it differs from the previous one.
+    pub(crate) fn record_repair_attempt(&self, id: GroupId, what: String) -> bool {
+        let mut repairs = self.repairs.lock();
+        let Some((_, tried)) = repairs.get_mut(&id).filter(|(_, tried)| *tried != what) else { return false };
+        *tried = what;
+        true
+    }
+
+    /// Records that a closed group has received an intact snapshot, which must not be set aside as corrupt.
+    pub(crate) fn mark_adopted(&self, id: GroupId) {
+        if let Some((need, _)) = self.repairs.lock().get_mut(&id) {
+            need.corrupt = false;
+        }
+    }
+
+    /// Opens a group that has received a peer's snapshot.
+    pub(crate) async fn open_repaired(&self, id: GroupId) -> anyhow::Result<()> {
+        let _changing = self.changing.lock().await;
+        anyhow::ensure!(!self.is_stopping(), "the node is stopping");
+        let group = self.open_or_keep_closed(id).await?;
+        self.groups.write().insert(id, group);
+        self.repairs.lock().remove(&id);
+        Ok(())
+    }
+
+    fn keep_closed(&self, need: NeedsSnapshot) {
+        tracing::error!(group = need.group, %need, "group kept closed until a peer gives it a snapshot");
+        self.repairs.lock().insert(need.group, (need, "no peer has been contacted yet".to_owned()));
+        self.repair_soon.notify_one();
+    }
+
+    /// Opens the groups of a node that starts: as many at a time as there are cores, because each one decodes
+    /// a snapshot. After each group, `opened` gets the number of groups done so far. Groups that need a
+    /// peer's snapshot stay closed ([`Self::repairs`]).
+    pub(crate) async fn open_all(&self, ids: Vec<GroupId>, opened: impl Fn(usize)) -> anyhow::Result<()> {
+        let _changing = self.changing.lock().await;
+        let cores = blocking::cores();
+        let opening = |id| {
+            let (deps, floor, started) = (self.deps.clone(), self.floor(id), self.started);
+            // Each group opens in its own task, so that the groups also compute in parallel and not only wait
+            // in parallel.
+            tokio::spawn(async move { Group::open(id, &deps, floor, started).await })
+        };
+        let mut groups = futures_util::stream::iter(ids).map(opening).buffer_unordered(cores);
+        let mut count = 0;
+        while let Some(group) = groups.next().await {
+            match group? {
+                Ok(group) => drop(self.groups.write().insert(group.id(), group)),
+                Err(error) => self.keep_closed(error.downcast()?),
+            }
+            count += 1;
+            opened(count);
+        }
+        self.deps.loads.clear();
+        Ok(())
+    }
+
+    /// Writes a group's initial membership if the replica contains only a vote, because the candidate failed
+    /// before sending anything else. openraft can initialise only replicas that have never voted. The vote is
+    /// kept.
+    pub(crate) async fn force_initialize(
+        &self,
+        id: GroupId,
+        voters: &BTreeSet<NodeId>,
+    ) -> anyhow::Result<()> {
+        let _changing = self.changing.lock().await;
+        anyhow::ensure!(!self.is_stopping(), "the node is stopping");
+        // A replica with a floor (the end of a deleted log) has had data before, and may return only when its
+        // group's leader adds it.
+        let blank = |group: &Arc<Group>| group.is_empty() && self.floor(id).is_none();
+        let Some(group) = self.get(id).filter(blank) else { return Ok(()) };
+        self.groups.write().remove(&id);
+        group.shutdown().await;
+        if quorate_group::stored_log_end(id, &self.deps)?.is_none() {
+            recovery::bootstrap(&self.deps.log, id, self.deps.node, voters).await?;
+        }
+        let group = self.open_or_keep_closed(id).await?;
+        self.groups.write().insert(id, group);
+        Ok(())
+    }
+
+    /// Closes a replica. Its data stays on disk, so votes and acknowledged entries survive.
+    pub(crate) async fn close(&self, id: GroupId) {
+        let _changing = self.changing.lock().await;
+        let group = self.groups.write().remove(&id);
+        if let Some(group) = group {
+            group.shutdown().await;
+        }
+    }
+
+    /// Returns the groups that [`Self::retire`] closed but did not clear.
+    pub(crate) fn retiring(&self) -> Vec<GroupId> {
+        self.retiring.lock().iter().copied().collect()
+    }
+
+    /// Stops a replica and, if `excluded` then confirms that the group no longer includes this node, deletes
+    /// its data and returns `true`. `save_floor` first persists the end of its log. The group stays closed
+    /// throughout.
+    pub(crate) async fn retire(
+        &self,
+        id: GroupId,
+        excluded: impl Future<Output = bool>,
+        save_floor: impl FnOnce(LogFloor) -> anyhow::Result<()>,
+    ) -> anyhow::Result<bool> {
+        let _changing = self.changing.lock().await;
+        anyhow::ensure!(
+            self.repair_of(id).is_none(),
+            "this node's replica of group {id} needs repair and \
+            waits for a peer's snapshot"
+        );
+        let group = self.groups.write().remove(&id);
+        if let Some(group) = group {
+            self.retiring.lock().insert(id);
+            group.shutdown().await;
+        }
+        if !excluded.await {
+            return Ok(false);
+        }
+        if let Some(floor) = quorate_group::stored_log_end(id, &self.deps)?.max(self.floor(id)) {
+            save_floor(floor)?;
+            self.floors.lock().insert(id, floor);
+            quorate_group::clear(id, &self.deps).await?;
+        }
+        self.retiring.lock().remove(&id);
+        Ok(true)
+    }
+
+    #[cfg(test)]
+    pub(crate) fn set_stopping(&self, stopping: bool) {
+        self.stopping.store(stopping, Ordering::Release);
+    }
+
+    /// Stops every replica. No group opens afterwards.
+    pub(crate) async fn close_all(&self) {
+        self.stopping.store(true, Ordering::Release);
+        let _changing = self.changing.lock().await;
+        let groups = std::mem::take(&mut *self.groups.write());
+        futures_util::future::join_all(groups.values().map(|group| group.shutdown())).await;
+    }
+}

@@ -1,0 +1,99 @@
+//! Graceful shutdown: in-flight requests finish within the drain timeout, and a second signal exits
+//! immediately.
+
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::Instant;
+
+use crate::support::{Process, Redis, request};
+
+/// A generous limit for a shutdown without clients.
+const SHUTDOWN_MAX: Duration = Duration::from_secs(8);
+
+/// Starts a request and returns once the node is waiting for its body.
+async fn start_request(process: &Process) -> TcpStream {
+    let mut busy = TcpStream::connect(process.http).await.unwrap();
+    let head = "PUT /v1/raw/default/a HTTP/1.1\r\nHost: localhost\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n";
+    busy.write_all(head.as_bytes()).await.unwrap();
+    let mut proceed = [0; 25];
+    busy.read_exact(&mut proceed).await.unwrap();
+    assert_eq!(&proceed, b"HTTP/1.1 100 Continue\r\n\r\n");
+    busy
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn shutdown_finishes_in_flight_requests_and_closes_idle_connections() {
+    let mut process = Process::start();
+    process.ready().await;
+    let (mut busy, mut also_busy) = (start_request(&process).await, start_request(&process).await);
+    let mut idle = TcpStream::connect(process.http).await.unwrap();
+    idle.write_all(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n").await.unwrap();
+    // Wait until the connection is accepted, because the kernel resets connections that are still in the
+    // backlog.
+    idle.read_exact(&mut [0; 1]).await.unwrap();
+    process.terminate();
+    idle.read_to_end(&mut Vec::new()).await.expect("an idle connection is closed");
+    assert!(TcpStream::connect(process.http).await.is_err(), "no new connection");
+    for connection in [&mut busy, &mut also_busy] {
+        connection.write_all(b"ab").await.unwrap();
+        let mut reply = String::new();
+        connection.read_to_string(&mut reply).await.unwrap();
+        assert!(reply.starts_with("HTTP/1.1 20"), "{reply}");
+        assert!(reply.contains("connection: close"), "{reply}");
+    }
+    assert_eq!(process.exited().await.code(), Some(0));
+    process.wait_for_log("stopped").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn shutdown_finishes_a_received_pipeline() {
+    const COMMANDS: usize = 20_000;
+    let mut process = Process::start();
+    process.ready().await;
+    let mut redis = Redis::connect(process.resp).await;
+    assert_eq!(redis.call("PING").await, "+PONG");
+    let pipeline: Vec<u8> = (0..COMMANDS).flat_map(|at| request(&format!("SET key:{at} value"))).collect();
+    let mut halting = Redis::connect(process.resp).await;
+    let command = request("SET a 1");
+    halting.send(&command[..10]).await;
+    // The pipeline is now in the kernel's buffers, but not yet executed.
+    redis.send(&pipeline).await;
+    process.terminate();
+    process.wait_for_log("stopping").await;
+    halting.send(&command[10..]).await;
+    assert_eq!(halting.read_reply().await, "+OK", "shutdown waits for a partly received command");
+    for at in 0..COMMANDS {
+        assert_eq!(redis.try_read_reply().await.as_deref(), Some("+OK"), "reply {at}");
+    }
+    assert_eq!(redis.try_read_reply().await, None, "and then it is closed");
+    assert_eq!(process.exited().await.code(), Some(0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn drain_timeout_closes_stuck_requests_and_logs_it() {
+    let mut process = Process::start_with(&["--drain-timeout=2s"]);
+    process.ready().await;
+    let mut stuck = start_request(&process).await;
+    let began = Instant::now();
+    process.terminate();
+    assert_eq!(process.exited().await.code(), Some(0));
+    assert!(began.elapsed() < SHUTDOWN_MAX, "{:?}", began.elapsed());
+    let cut = process.wait_for_log("aborted the requests").await;
+    assert_eq!(cut["fields"]["connections"], 1, "{cut}");
+    assert!(!matches!(stuck.read(&mut [0; 1]).await, Ok(1..)), "the request gets no response");
+    process.wait_for_log("stopped").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_second_signal_ends_the_process_at_once() {
+    let mut process = Process::start_with(&["--drain-timeout=1h"]);
+    process.ready().await;
+    let _stuck = start_request(&process).await;
+    process.terminate();
+    process.wait_for_log("a second signal ends the process at once").await;
+    process.terminate();
+    assert_eq!(process.exited().await.code(), Some(1));
+    process.wait_for_log("exiting immediately").await;
+}

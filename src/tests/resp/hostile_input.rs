@@ -1,0 +1,126 @@
+//! Hostile input: malformed, huge or incomplete requests, and short commands that are expensive.
+
+use quorate_node::limits::RESP_QUEUED_COMMANDS_MAX;
+use quorate_redis::limits::RESP_ARGUMENTS_MAX;
+use quorate_resp::limits::RESP_SERVER_ARGUMENTS_MAX;
+
+use crate::support::{Cluster, Redis, request};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn truncated_command_has_no_effect() {
+    let cluster = Cluster::single().await;
+    let addr = cluster.servers[0].resp;
+    let command = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$5\r\nvalue\r\n";
+    for end in 0..command.len() {
+        let mut half = Redis::connect(addr).await;
+        half.send(&command[..end]).await;
+    }
+    assert_eq!(Redis::connect(addr).await.call("EXISTS k").await, ":0");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn incomplete_requests_do_not_block_other_clients() {
+    let cluster = Cluster::single_with(|config| config.value_max = 1000).await;
+    let addr = cluster.servers[0].resp;
+    let mut silent = Vec::new();
+    for announced in [&b"*1048576\r\n"[..], b"*2\r\n$3\r\nGET\r\n$1000000\r\n", b"*1\r\n$4"] {
+        let mut redis = Redis::connect(addr).await;
+        redis.send(announced).await;
+        silent.push(redis);
+    }
+    for (bytes, text) in [
+        (&b"*2147483648\r\n"[..], "invalid multibulk length"),
+        (b"*2\r\n$3\r\nGET\r\n$536870913\r\n", "invalid bulk length"),
+        (b"*1\r\n$-1\r\n", "invalid bulk length"),
+        (b"*1\r\n:1\r\n", "expected '$', got ':'"),
+        (b"*99999999999999999999\r\n", "invalid multibulk length"),
+        (b"SET k 'v\r\n", "unbalanced quotes in request"),
+    ] {
+        let mut redis = Redis::connect(addr).await;
+        redis.send(bytes).await;
+        let rest = String::from_utf8(redis.read_to_end().await).unwrap();
+        assert_eq!(rest, format!("-ERR Protocol error: {text}\r\n"));
+    }
+    assert_eq!(Redis::connect(addr).await.call("PING").await, "+PONG");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn maximum_argument_count_gets_a_reply() {
+    let cluster = Cluster::single().await;
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    let mut bytes = format!("*{RESP_ARGUMENTS_MAX}\r\n$3\r\nDEL\r\n").into_bytes();
+    bytes.extend(b"$0\r\n\r\n".repeat(RESP_ARGUMENTS_MAX - 1));
+    redis.send(&bytes).await;
+    assert!(redis.read_reply().await.starts_with("-ERR "), "a key must not be empty");
+    assert_eq!(redis.call("PING").await, "+PONG");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn oversized_transaction_is_aborted() {
+    let cluster = Cluster::single().await;
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    let refused = "-ERR too many commands are queued in this transaction, or they are too large; split it";
+    let all = [request("MULTI"), request("SET a 1").repeat(RESP_QUEUED_COMMANDS_MAX + 1), request("EXEC")];
+    redis.send(&all.concat()).await;
+    assert_eq!(redis.read_reply().await, "+OK");
+    for number in 0..RESP_QUEUED_COMMANDS_MAX {
+        assert_eq!(redis.read_reply().await, "+QUEUED", "command {number}");
+    }
+    assert_eq!(redis.read_reply().await, refused);
+    let aborted = "-EXECABORT Transaction discarded because of previous errors.";
+    assert_eq!(redis.read_reply().await, aborted);
+    // Empty arguments are short on the wire, but each counts towards the limit.
+    redis.call("MULTI").await;
+    let many =
+        [format!("*{}\r\n$3\r\nDEL\r\n", 1 << 17).into_bytes(), b"$0\r\n\r\n".repeat((1 << 17) - 1)].concat();
+    let mut replies = Vec::new();
+    for _ in 0..9 {
+        redis.send(&many).await;
+        replies.push(redis.read_reply().await);
+    }
+    assert_eq!((replies[0].as_str(), replies[8].as_str()), ("+QUEUED", "+QUEUED"), "{replies:?}");
+    assert!(replies.iter().any(|reply| reply == refused), "{replies:?}");
+    assert_eq!(redis.call("EXEC").await, aborted);
+    assert_eq!(redis.call("EXISTS a").await, ":0");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn server_command_replies_in_a_transaction_are_limited() {
+    let cluster = Cluster::single().await;
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    let count = 5000;
+    let all = [request("MULTI"), request("COMMAND DOCS").repeat(count), request("SET a 1"), request("EXEC")];
+    redis.send(&all.concat()).await;
+    for _ in 0..count + 2 {
+        redis.read_reply().await;
+    }
+    let reply = redis.read_reply().await;
+    assert!(
+        reply.ends_with("-ERR not executed: the replies of this transaction exceed the size limit, +OK]")
+    );
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn server_command_arguments_are_limited() {
+    let cluster = Cluster::single().await;
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    for command in ["COMMAND INFO", "COMMAND DOCS", "CONFIG GET", "CLIENT LIST ID"] {
+        let args = 1 + command.split(' ').count();
+        let request_line = format!("{command}{}", " 1".repeat(RESP_SERVER_ARGUMENTS_MAX - args + 1));
+        assert!(!redis.call(&request_line).await.starts_with('-'), "{command}");
+        let name = command.split(' ').next().unwrap().to_lowercase();
+        let refused = format!("-ERR too many arguments for '{name}' command");
+        assert_eq!(redis.call(&format!("{request_line} 1")).await, refused);
+    }
+    let long = "n".repeat(257);
+    for command in ["CLIENT SETNAME", "HELLO 2 SETNAME", "CLIENT SETINFO LIB-NAME"] {
+        let refused = redis.call(&format!("{command} {long}")).await;
+        assert_eq!(refused, "-ERR client names are at most 256 bytes long", "{command}");
+    }
+    cluster.stop().await;
+}
