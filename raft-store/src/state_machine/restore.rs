@@ -66,7 +66,8 @@ impl GroupStateMachine {
                 None => {
                     self.load(snapshot.clone(), exempt.to_vec()).await?;
                     if !exempt.is_empty() {
-                        // Peers cannot load this snapshot, so it is replaced as soon as the keys are removed.
+                        // The exempt keys may be invalid, so peers cannot load this snapshot. It is replaced
+                        // as soon as those keys are removed.
                         snapshot.mark_corrupt();
                     }
                 }

@@ -62,7 +62,7 @@ pub use backup::import::ImportCounts;
 pub use backup::{BackupStream, Backups};
 use cluster::Cluster;
 pub use cluster::metrics_history::MetricsHistory;
-pub use cluster::operations::Operations;
+pub use cluster::operation_tracker::Operations;
 pub use cluster::status::{PeerHealth, ServedSlots, Status, Topology};
 pub use idempotency::IdempotencyKey;
 pub use locks::{Fence, LockAcquisition, LockInfo, LockResult, lock_key};

@@ -35,7 +35,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
 use crate::backup::repository::{BackupEnd, BackupHead, SavedNamespace, SavedSlots};
-use crate::cluster::operations::Operations;
+use crate::cluster::operation_tracker::Operations;
 use crate::limits::{
     ADMIN_RPC_TIMEOUT, BACKUP_PAGE_TIMEOUT, BACKUP_PAGES_AHEAD, BACKUP_THROTTLE_FACTOR, ROUTE_PAUSE,
     TXNS_PAUSE_MAX, TXNS_PAUSE_MIN,

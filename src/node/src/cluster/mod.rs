@@ -3,7 +3,7 @@
 
 pub(crate) mod leader_discovery;
 pub(crate) mod metrics_history;
-pub(crate) mod operations;
+pub(crate) mod operation_tracker;
 mod quotas;
 mod reconcile;
 mod resource_monitor;
@@ -23,7 +23,7 @@ use tokio::time::Instant;
 
 use self::leader_discovery::LeaderDiscovery;
 use self::metrics_history::MetricsHistory;
-use self::operations::Operations;
+use self::operation_tracker::Operations;
 use self::quotas::Quotas;
 use self::reconcile::Reconciler;
 use self::resource_monitor::NodeMonitor;

@@ -15,7 +15,7 @@ use quorate_state::map::SlotSet;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use crate::cluster::operations::Operations;
+use crate::cluster::operation_tracker::Operations;
 use crate::limits::{ADMIN_RPC_TIMEOUT, LEADERSHIP_TRANSFER_TIMEOUT, RECONCILE_INTERVAL};
 use crate::membership::Membership;
 use crate::membership::address_discovery::AddressDiscovery;

@@ -22,7 +22,7 @@ use quorate_state::command::Condition;
 use tokio::time::{Instant, timeout};
 
 use crate::GroupChange;
-use crate::cluster::operations::Operations;
+use crate::cluster::operation_tracker::Operations;
 use crate::limits::{
     ADMIN_RPC_TIMEOUT, CATCH_UP_TIMEOUT, LEADERSHIP_TRANSFER_TIMEOUT, META_REMOVAL_TIMEOUT, OPERATION_POLL,
 };

@@ -413,7 +413,7 @@ impl ClusterMetadata {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::cluster::operations::new_operation;
+    use crate::cluster::operation_tracker::new_operation;
 
     pub(crate) fn bootstrap(nodes: u64, groups: u32) -> BootstrapPlan {
         let member = |id: u64| {
@@ -486,7 +486,7 @@ pub(super) mod tests {
     #[test]
     fn abandoned_operation_fails_once() {
         let mut metadata = bootstrap(3, 3).initial_metadata();
-        let running = crate::cluster::operations::new_operation(1, "add-voter", Some(1), Some(2));
+        let running = crate::cluster::operation_tracker::new_operation(1, "add-voter", Some(1), Some(2));
         metadata.record(running.clone());
         assert!(!metadata.fail_abandoned(&["another".into()]), "nothing was changed");
         assert!(metadata.fail_abandoned(std::slice::from_ref(&running.id)));

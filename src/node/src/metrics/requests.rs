@@ -1,4 +1,4 @@
-//! Metrics of the requests that clients sent to the groups: their number, consistency, outcome and duration.
+//! This node's metrics of reads, scans and writes, by protocol: number, consistency, outcome and duration.
 //!
 //! Counting takes no lock. All counters are atomics in a table that exists from the start, so no client can
 //! make it grow.

@@ -300,7 +300,7 @@ impl<'a> Destination<'a> {
             ))
         });
         read.await.map_err(|error| {
-            Error::not_applied(ErrorKind::Internal, format!("failed to read the slots: {error}"))
+            Error::not_applied(ErrorKind::Internal, format!("failed to read the migrating keys: {error}"))
         })
     }
 

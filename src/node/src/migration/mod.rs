@@ -19,7 +19,7 @@ use quorate_state::command::Condition;
 use quorate_state::map::{SlotSet, SlotSpan};
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::operations::Operations;
+use crate::cluster::operation_tracker::Operations;
 use crate::limits::{ADMIN_RPC_TIMEOUT, MIGRATION_RETRY_PAUSE, MIGRATION_TIMEOUT};
 use crate::membership::{GroupLocks, Membership, conflict};
 use crate::metadata::ClusterMetadata;

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::GroupChange;
 use crate::cluster::leader_discovery::leader_of;
-use crate::cluster::operations::Operations;
+use crate::cluster::operation_tracker::Operations;
 use crate::limits::{
     LEADERS_PAUSE, LEADERSHIP_TRANSFER_TIMEOUT, REBALANCE_IDLE_INTERVAL, REBALANCE_INTERVAL, REBALANCE_PAUSE,
 };
@@ -376,7 +376,7 @@ fn slot_moves(metadata: &ClusterMetadata) -> Vec<MoveView> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::operations::new_operation;
+    use crate::cluster::operation_tracker::new_operation;
     use crate::metadata::tests::bootstrap;
 
     /// Returns the group of the next move, given these operations and an empty node 4. `first_node` is the

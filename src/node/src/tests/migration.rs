@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::fakes::{key, within};
 use super::harness;
 use super::harness::{LONG, TestCluster, until};
-use crate::cluster::operations::new_operation;
+use crate::cluster::operation_tracker::new_operation;
 use crate::limits::OPERATION_POLL;
 use crate::{GroupChange, Node, Read, ReadOk, Scope};
 

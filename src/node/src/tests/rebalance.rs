@@ -11,7 +11,7 @@ use quorate_common::config::Config;
 use tokio::time::Instant;
 
 use super::harness::{LONG, TestCluster, until};
-use crate::cluster::operations::new_operation;
+use crate::cluster::operation_tracker::new_operation;
 use crate::metadata::store::MetadataChange;
 use crate::metadata::{ClusterMetadata, META_GROUP};
 use crate::{GroupChange, Node};

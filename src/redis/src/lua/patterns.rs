@@ -187,7 +187,7 @@ fn gsub(call: &LuaCall, callbacks: &Callbacks) -> mlua::Result<(LuaString, i32)>
     Ok((output.finish()?, count))
 }
 
-/// A captured substring.
+/// A pattern capture: a substring, a position (`()`), or a capture that is still open.
 #[derive(Clone, Copy)]
 struct Capture {
     start: usize,
