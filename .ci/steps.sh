@@ -26,11 +26,11 @@ step() {
 }
 
 # install_missing "PROGRAM PACKAGE…"…: installs the Debian packages of each program that is not on the PATH.
-# Does nothing on a system without apt-get.
+# An absolute path in place of the program names a file that must exist. Does nothing on a system without apt-get.
 install_missing() {
     local as_root=() missing=() row
     for row in "$@"; do
-        command -v "${row%% *}" >/dev/null || missing+=(${row#* })
+        command -v "${row%% *}" >/dev/null || [[ $row == /* && -e ${row%% *} ]] || missing+=(${row#* })
     done
     ((${#missing[@]})) && command -v apt-get >/dev/null || return 0
     ((EUID == 0)) || as_root=(sudo)

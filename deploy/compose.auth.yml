@@ -1,4 +1,4 @@
-# Enables authentication for the three nodes of compose.yml (docs/tokens.md):
+# Enables authentication for the three nodes of compose.yml (docs/operations/security.md):
 #
 #   (umask 077; head -c 32 /dev/urandom | base64 > deploy/root-token)
 #   sudo chown 65532 deploy/root-token           (rootless Podman: podman unshare chown 65532 deploy/root-token)

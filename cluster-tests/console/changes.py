@@ -93,9 +93,9 @@ def check_errors_are_shown(fixture):
     user.click("Remove node 3 from the cluster…")
     user.wait_for_text("is removed from")
     user.wait_for_text("Its ID cannot be reused")
-    page.run("window.fetch = ((real) => (path, options) => real(path.replace('members/3', 'members/99'), options))(window.fetch)")
+    page.run("window.fetch = ((real) => (path, options) => real(path.replace('nodes/3', 'nodes/99'), options))(window.fetch)")
     user.click("Remove node 3")
     user.wait_for_text("No such node")
     user.wait_for_text("Nothing was changed. It is safe to try again.")
     user.click("Close")
-    assert len(fixture.nodes[0].request("GET", "/v1/cluster/members")[1]["members"]) == 3
+    assert len(fixture.nodes[0].request("GET", "/v1/cluster/nodes")[1]["nodes"]) == 3

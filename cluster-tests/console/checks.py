@@ -11,13 +11,13 @@ import access
 import changes
 import faults
 import keys
-import member_removal
+import node_removal
 import rendering
 from browser import Browser
 from nodes import Node
 from ui import User
 
-CHECKS = [check for module in (rendering, access, keys, changes, faults, member_removal) for name, check in inspect.getmembers(module)
+CHECKS = [check for module in (rendering, access, keys, changes, faults, node_removal) for name, check in inspect.getmembers(module)
           if name.startswith("check_")]
 
 # The visible text to include in a failure report: the open dialog, or the start of the view.

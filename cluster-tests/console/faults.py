@@ -37,8 +37,8 @@ def check_serving_node_dies(fixture):
     user.wait_for_text("This node (1) is unreachable")
     user.wait_for_text("node 1: ▲ unreachable")
     links = page.run("[...document.querySelectorAll('#banner a')].map((link) => link.href)")
-    members = second.request("GET", "/v1/cluster/members")[1]["members"]
-    assert links == [f"http://{member['http']}/console" for member in members if member["id"] != 1], links
+    nodes = second.request("GET", "/v1/cluster/nodes")[1]["nodes"]
+    assert links == [f"http://{node['http']}/console" for node in nodes if node["id"] != 1], links
     page.wait("document.getElementById('announcer').textContent.includes('This node is unreachable.')", "the screen reader announcement")
     user.navigate("keys")
     user.click("Scan")

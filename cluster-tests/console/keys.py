@@ -153,6 +153,21 @@ def check_bytes(fixture):
     fixture.nodes[0].request("DELETE", "/v1/kv/default/bin%2F%ff%00")
 
 
+def check_untyped_text(fixture):
+    """A value without a media type, as Redis clients write it, is edited as text and stays untyped."""
+    page, user = fixture.open(view="keys")
+    fixture.nodes[0].request("PUT", "/v1/kv/default/greeting", {"value_b64": base64.b64encode(b"hello").decode()})
+    scan(user, "greeting")
+    user.click("greeting")
+    assert user.read_value("Value") == "hello"
+    user.fill("Value", "123")
+    user.click("Save")
+    page.wait("document.querySelector('dialog dl').innerText.includes('3 B')", "three bytes")
+    entry = fixture.nodes[1].request("GET", "/v1/kv/default/greeting")[1]
+    assert (entry["value"], entry["content_type"]) == ("123", "application/octet-stream"), entry
+    fixture.nodes[0].request("DELETE", "/v1/kv/default/greeting")
+
+
 def check_line_ends(fixture):
     """A textarea normalises line endings, but editing only the TTL must not change the value."""
     page, user = fixture.open(view="keys")
@@ -224,10 +239,10 @@ def check_namespaces(fixture):
     user.select("Eviction", "lru")
     user.fill("Key quota (whole cluster)", "0")
     user.click("Create")
-    user.wait_for_text("max_keys must be a positive integer.")
+    user.wait_for_text("keys_max must be a positive integer.")
     user.fill("Key quota (whole cluster)", "500")
     user.click("Create")
-    user.wait_for_row("Namespaces", "pages", lambda cells: (cells[1], cells[4]) == ("0 of 500", "lru"), "there")
+    user.wait_for_row("Namespaces", "pages", lambda cells: (int(cells[1]) >= 1024, cells[2], cells[5]) == (True, "0 of 500", "lru"), "there")
     fixture.nodes[1].request("PUT", "/v1/kv/pages/one", {"value": 1})
     user.click("pages")
     user.wait_for_text("1 key in total.")

@@ -24,8 +24,8 @@ def check_topology(fixture):
     user.wait_for_text("all have a leader")
     user.wait_for_text("16,384")
     user.wait_for_text("node 1: ✓ healthy")
-    members = fixture.nodes[0].request("GET", "/v1/cluster/members")[1]["members"]
-    addresses = {member["id"]: member["http"] for member in members}
+    nodes = fixture.nodes[0].request("GET", "/v1/cluster/nodes")[1]["nodes"]
+    addresses = {node["id"]: node["http"] for node in nodes}
     for node in fixture.nodes:
         cells = user.wait_for_row("Nodes", str(node.number), lambda cells: "active" in cells[1], "active")
         assert cells[2] == addresses[node.number] and cells[5] == "voter of 4", cells

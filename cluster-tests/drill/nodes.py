@@ -1,4 +1,4 @@
-"""A three-node cluster with TLS and authentication, set up as in README.md and docs/tokens.md, and a CLI wrapper."""
+"""A three-node cluster with TLS and authentication, set up as in README.md and docs/operations/security.md, and a CLI wrapper."""
 
 import os
 import random

@@ -6,7 +6,7 @@
 #
 # Pods address each other by DNS names, resolved on every connection attempt, so pod IPs may change freely.
 # A node's id is its pod's ordinal, and its disk is part of its identity: a pod that lost its volume cannot rejoin under
-# the same id. Scale up by one, add the new node to the groups, then remove the lost member (docs/runbook.md).
+# the same id. Scale up by one, add the new node to the groups, then remove the lost node (docs/operations/runbook.md).
 # All traffic uses TLS, with tls.crt, tls.key and ca.crt from the secret quorate-tls. Create it with cert-manager (usages
 # "server auth" and "client auth", for the names below, localhost and 127.0.0.1), or manually:
 #
@@ -15,7 +15,7 @@
 #   kubectl create secret generic quorate-tls -n quorate --from-file=tls.crt=certs/node-1.pem \
 #           --from-file=tls.key=certs/node-1.key --from-file=ca.crt=certs/ca.pem
 #
-# An updated certificate is reloaded without a restart. Clients need tokens (docs/tokens.md). Create the root token:
+# An updated certificate is reloaded without a restart. Clients need tokens (docs/operations/security.md). Create the root token:
 #
 #   kubectl create secret generic quorate-root-token -n quorate \
 #           --from-literal=root-token="$(head -c 32 /dev/urandom | base64)"

@@ -1,7 +1,7 @@
-# Alert rules for Quorate. Every alert has a section of its name in docs/runbook.md and a test in alerts_test.yml.
+# Alert rules for Quorate. Every alert has a section of its name in docs/operations/runbook.md and a test in alerts_test.yml.
 # `promtool check rules alerts.yml` reads them, `promtool test rules alerts_test.yml` tests them.
 #
-# Expressions rely on the names in docs/metrics.md and on a scrape job called "quorate" that lists every node.
+# Expressions rely on the names in docs/reference/metrics.md and on a scrape job called "quorate" that lists every node.
 # Severity "page" needs immediate attention; "ticket" can wait for working hours.
 groups:
   - name: quorate-requests
@@ -28,21 +28,21 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "Requests to {{ $labels.instance }} take {{ $value | humanizeDuration }} on average (threshold 50 ms)"
-          runbook_url: docs/runbook.md#quorateslowonaverage
+          runbook_url: docs/operations/runbook.md#quorateslowonaverage
       - alert: QuorateSlowP95
         expr: histogram_quantile(0.95, quorate:request_seconds_bucket:rate5m) > 0.1
         for: 5m
         labels: {severity: page}
         annotations:
           summary: "One request in 20 to {{ $labels.instance }} takes over {{ $value | humanizeDuration }} (threshold 100 ms)"
-          runbook_url: docs/runbook.md#quorateslowp95
+          runbook_url: docs/operations/runbook.md#quorateslowp95
       - alert: QuorateSlowP99
         expr: histogram_quantile(0.99, quorate:request_seconds_bucket:rate5m) > 0.2
         for: 5m
         labels: {severity: page}
         annotations:
           summary: "One request in 100 to {{ $labels.instance }} takes over {{ $value | humanizeDuration }} (threshold 200 ms)"
-          runbook_url: docs/runbook.md#quorateslowp99
+          runbook_url: docs/operations/runbook.md#quorateslowp99
       - alert: QuorateHitRateLow
         # Ignore clusters with almost no reads.
         expr: |
@@ -52,7 +52,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "Only {{ $value | humanizePercentage }} of reads were cache hits (threshold 80 %)"
-          runbook_url: docs/runbook.md#quoratehitratelow
+          runbook_url: docs/operations/runbook.md#quoratehitratelow
       - alert: QuorateErrors
         expr: |
           sum(increase(quorate_http_requests_total{operation=~"read|write|delete|batch|cluster|other",class="5xx"}[1m]))
@@ -62,7 +62,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $value | humanize }} requests failed within a minute (threshold 100)"
-          runbook_url: docs/runbook.md#quorateerrors
+          runbook_url: docs/operations/runbook.md#quorateerrors
 
   - name: quorate-cluster
     rules:
@@ -72,7 +72,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} is unreachable"
-          runbook_url: docs/runbook.md#quoratenodedown
+          runbook_url: docs/operations/runbook.md#quoratenodedown
       - alert: QuorateGroupWithoutLeader
         # A leader without a quorum reports itself as leader until it learns of a new one, but cannot serve requests.
         expr: |
@@ -82,7 +82,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "Group {{ $labels.group }} has no leader: its keys can be neither read nor written"
-          runbook_url: docs/runbook.md#quorategroupwithoutleader
+          runbook_url: docs/operations/runbook.md#quorategroupwithoutleader
       - alert: QuorateOneLossFromNoQuorum
         # Single-voter groups are intentionally not redundant.
         expr: |
@@ -92,14 +92,14 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "Group {{ $labels.group }} stops when it loses one more voter"
-          runbook_url: docs/runbook.md#quorateonelossfromnoquorum
+          runbook_url: docs/operations/runbook.md#quorateonelossfromnoquorum
       - alert: QuorateLeaderFlapping
         # Every election has a new term.
         expr: max by (group) (max_over_time(quorate_group_term[10m]) - min_over_time(quorate_group_term[10m])) > 4
         labels: {severity: page}
         annotations:
           summary: "Group {{ $labels.group }} went through {{ $value }} terms within 10 minutes"
-          runbook_url: docs/runbook.md#quorateleaderflapping
+          runbook_url: docs/operations/runbook.md#quorateleaderflapping
       - alert: QuorateReplicationQueueLong
         expr: |
           label_replace(sum by (instance) (quorate_peer_queued), "queue", "frames to peers", "", "") > 1000
@@ -108,7 +108,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $value }} {{ $labels.queue }} are queued at {{ $labels.instance }} (threshold 1000)"
-          runbook_url: docs/runbook.md#quoratereplicationqueuelong
+          runbook_url: docs/operations/runbook.md#quoratereplicationqueuelong
       - alert: QuorateReplicationSlow
         # A replica that has acknowledged nothing in the current term has a lag metric but no acknowledgement age.
         expr: |
@@ -118,7 +118,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "Node {{ $labels.peer }} has not acknowledged the leader of group {{ $labels.group }} for over a second"
-          runbook_url: docs/runbook.md#quoratereplicationslow
+          runbook_url: docs/operations/runbook.md#quoratereplicationslow
 
   - name: quorate-resources
     rules:
@@ -130,14 +130,14 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "Data and log of {{ $labels.instance }} use {{ $value | humanizePercentage }} of the memory limit and eviction is not freeing memory; writes are rejected at the limit"
-          runbook_url: docs/runbook.md#quoratememoryhigh
+          runbook_url: docs/operations/runbook.md#quoratememoryhigh
       - alert: QuorateSlowFsync
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(quorate_log_sync_seconds_bucket[5m]))) > 0.1
         for: 5m
         labels: {severity: ticket}
         annotations:
           summary: "One fsync in 100 of {{ $labels.instance }}'s log takes over {{ $value | humanizeDuration }} (threshold 100 ms)"
-          runbook_url: docs/runbook.md#quorateslowfsync
+          runbook_url: docs/operations/runbook.md#quorateslowfsync
       - alert: QuorateStandsStill
         # The highest bucket that has grown; its upper bound is shown.
         expr: histogram_quantile(1, sum by (instance, le) (rate(quorate_event_loop_lag_seconds_bucket[5m]))) > 0.1
@@ -145,7 +145,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} stalls repeatedly, with event-loop lag of up to {{ $value | humanizeDuration }} (threshold 67 ms); longer stalls cost it its leaderships"
-          runbook_url: docs/runbook.md#quoratestandsstill
+          runbook_url: docs/operations/runbook.md#quoratestandsstill
       - alert: QuorateSnapshotTooOld
         # Age alone is not a problem, since an idle group needs no new snapshot. Also require many changes since the snapshot.
         expr: |
@@ -153,19 +153,19 @@ groups:
           or
           (quorate_group_snapshot_age_seconds > 3600
             and quorate_group_snapshot_changes_behind > 1e6
-            and quorate_group_snapshot_changes_behind > quorate_group_items / 2)
+            and quorate_group_snapshot_changes_behind > quorate_group_keys / 2)
         for: 5m
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} is not taking snapshots of group {{ $labels.group }}: its log grows, and restarts take longer"
-          runbook_url: docs/runbook.md#quoratesnapshottooold
+          runbook_url: docs/operations/runbook.md#quoratesnapshottooold
       - alert: QuorateDiskLow
         expr: quorate_disk_full == 1 or quorate_disk_free_bytes < 4 * quorate_disk_reserve_bytes
         for: 1m
         labels: {severity: page}
         annotations:
           summary: "The disk of {{ $labels.instance }} is nearly full; below its reserve writes are refused"
-          runbook_url: docs/runbook.md#quoratedisklow
+          runbook_url: docs/operations/runbook.md#quoratedisklow
       - alert: QuorateCertificateExpiring
         # A node without certificates exports none of these.
         expr: quorate_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
@@ -173,32 +173,32 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }} (threshold 14 days)"
-          runbook_url: docs/runbook.md#quoratecertificateexpiring
+          runbook_url: docs/operations/runbook.md#quoratecertificateexpiring
       - alert: QuorateCertificateAlmostExpired
         expr: quorate_tls_certificate_expiry_timestamp_seconds - time() < 3 * 86400
         for: 5m
         labels: {severity: page}
         annotations:
           summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }} (threshold 3 days)"
-          runbook_url: docs/runbook.md#quoratecertificatealmostexpired
+          runbook_url: docs/operations/runbook.md#quoratecertificatealmostexpired
       - alert: QuorateMirrorBehind
         expr: quorate_mirror_lag_seconds > 60
         for: 5m
         labels: {severity: ticket}
         annotations:
           summary: "The mirror {{ $labels.instance }} is {{ $value | humanizeDuration }} behind (threshold 1 minute)"
-          runbook_url: docs/runbook.md#quoratemirrorbehind
+          runbook_url: docs/operations/runbook.md#quoratemirrorbehind
       - alert: QuorateBackupLate
         expr: max(quorate_backup_interval_seconds) > 0 and max(quorate_backup_interval_seconds) * 2 < time() - max(quorate_backup_last_timestamp_seconds)
         for: 15m
         labels: {severity: ticket}
         annotations:
           summary: "No backup was taken for more than twice the {{ $value | humanizeDuration }} backup interval"
-          runbook_url: docs/runbook.md#quoratebackuplate
+          runbook_url: docs/operations/runbook.md#quoratebackuplate
       - alert: QuorateWritesMayBeLost
         # The reporting node has usually just restarted, so its first sample is already above 0.
         expr: quorate_majority_power_losses_total > 0 unless (quorate_majority_power_losses_total == quorate_majority_power_losses_total offset 1h and min_over_time(up[1h]) == 1)
         labels: {severity: ticket}
         annotations:
           summary: "A majority lost power: groups that {{ $labels.instance }} leads may lack their last semi-sync writes"
-          runbook_url: docs/runbook.md#quoratewritesmaybelost
+          runbook_url: docs/operations/runbook.md#quoratewritesmaybelost

@@ -41,11 +41,11 @@ tests:
           - exp_labels: {severity: page, instance: "a:7070"}
             exp_annotations:
               summary: "Requests to a:7070 take 60ms on average (threshold 50 ms)"
-              runbook_url: docs/runbook.md#quorateslowonaverage
+              runbook_url: docs/operations/runbook.md#quorateslowonaverage
           - exp_labels: {severity: page, instance: "c:7070"}
             exp_annotations:
               summary: "Requests to c:7070 take 70ms on average (threshold 50 ms)"
-              runbook_url: docs/runbook.md#quorateslowonaverage
+              runbook_url: docs/operations/runbook.md#quorateslowonaverage
 
   - name: six requests in a hundred over 100 ms are a slow p95 and no slow p99
     interval: 1m
@@ -77,7 +77,7 @@ tests:
           - exp_labels: {severity: page, instance: "a:7070"}
             exp_annotations:
               summary: "One request in 20 to a:7070 takes over 116.7ms (threshold 100 ms)"
-              runbook_url: docs/runbook.md#quorateslowp95
+              runbook_url: docs/operations/runbook.md#quorateslowp95
       - eval_time: 15m
         alertname: QuorateSlowP99
         exp_alerts: []
@@ -115,7 +115,7 @@ tests:
           - exp_labels: {severity: page, instance: "a:7070"}
             exp_annotations:
               summary: "One request in 100 to a:7070 takes over 350ms (threshold 200 ms)"
-              runbook_url: docs/runbook.md#quorateslowp99
+              runbook_url: docs/operations/runbook.md#quorateslowp99
 
   - name: a 70 % hit rate fires on a cluster with read traffic
     interval: 1m
@@ -134,7 +134,7 @@ tests:
           - exp_labels: {severity: ticket}
             exp_annotations:
               summary: "Only 70% of reads were cache hits (threshold 80 %)"
-              runbook_url: docs/runbook.md#quoratehitratelow
+              runbook_url: docs/operations/runbook.md#quoratehitratelow
 
   - name: a 70 % hit rate does not fire with almost no reads
     interval: 1m
@@ -166,7 +166,7 @@ tests:
           - exp_labels: {severity: page}
             exp_annotations:
               summary: "120 requests failed within a minute (threshold 100)"
-              runbook_url: docs/runbook.md#quorateerrors
+              runbook_url: docs/operations/runbook.md#quorateerrors
 
   - name: 120 errors per minute fire and 80 do not, even without Redis protocol traffic
     interval: 15s
@@ -183,7 +183,7 @@ tests:
           - exp_labels: {severity: page}
             exp_annotations:
               summary: "120 requests failed within a minute (threshold 100)"
-              runbook_url: docs/runbook.md#quorateerrors
+              runbook_url: docs/operations/runbook.md#quorateerrors
 
   - name: a node that is unreachable for a minute fires
     interval: 15s
@@ -202,7 +202,7 @@ tests:
           - exp_labels: {severity: page, job: quorate, instance: "a:7070"}
             exp_annotations:
               summary: "a:7070 is unreachable"
-              runbook_url: docs/runbook.md#quoratenodedown
+              runbook_url: docs/operations/runbook.md#quoratenodedown
 
   - name: a group without a leader, or whose leader lost quorum, fires
     interval: 15s
@@ -240,11 +240,11 @@ tests:
           - exp_labels: {severity: page, group: "1"}
             exp_annotations:
               summary: "Group 1 has no leader: its keys can be neither read nor written"
-              runbook_url: docs/runbook.md#quorategroupwithoutleader
+              runbook_url: docs/operations/runbook.md#quorategroupwithoutleader
           - exp_labels: {severity: page, group: "3"}
             exp_annotations:
               summary: "Group 3 has no leader: its keys can be neither read nor written"
-              runbook_url: docs/runbook.md#quorategroupwithoutleader
+              runbook_url: docs/operations/runbook.md#quorategroupwithoutleader
 
   - name: two of three or three of five healthy voters fire; one of one and one of three do not
     interval: 15s
@@ -283,11 +283,11 @@ tests:
           - exp_labels: {severity: page, group: "1"}
             exp_annotations:
               summary: "Group 1 stops when it loses one more voter"
-              runbook_url: docs/runbook.md#quorateonelossfromnoquorum
+              runbook_url: docs/operations/runbook.md#quorateonelossfromnoquorum
           - exp_labels: {severity: page, group: "3"}
             exp_annotations:
               summary: "Group 3 stops when it loses one more voter"
-              runbook_url: docs/runbook.md#quorateonelossfromnoquorum
+              runbook_url: docs/operations/runbook.md#quorateonelossfromnoquorum
 
   - name: five terms within ten minutes are flapping, two are not
     interval: 1m
@@ -306,7 +306,7 @@ tests:
           - exp_labels: {severity: page, group: "1"}
             exp_annotations:
               summary: "Group 1 went through 5 terms within 10 minutes"
-              runbook_url: docs/runbook.md#quorateleaderflapping
+              runbook_url: docs/operations/runbook.md#quorateleaderflapping
 
   - name: queues of over a thousand fire, each by its name
     interval: 15s
@@ -329,11 +329,11 @@ tests:
           - exp_labels: {severity: page, instance: "a:7070", queue: frames to peers}
             exp_annotations:
               summary: "1200 frames to peers are queued at a:7070 (threshold 1000)"
-              runbook_url: docs/runbook.md#quoratereplicationqueuelong
+              runbook_url: docs/operations/runbook.md#quoratereplicationqueuelong
           - exp_labels: {severity: page, instance: "b:7070", queue: commands to propose}
             exp_annotations:
               summary: "1001 commands to propose are queued at b:7070 (threshold 1000)"
-              runbook_url: docs/runbook.md#quoratereplicationqueuelong
+              runbook_url: docs/operations/runbook.md#quoratereplicationqueuelong
 
   - name: a replica that acknowledged two seconds ago is slow, and one that never did
     interval: 15s
@@ -358,11 +358,11 @@ tests:
           - exp_labels: {severity: ticket, group: "1", peer: "2"}
             exp_annotations:
               summary: "Node 2 has not acknowledged the leader of group 1 for over a second"
-              runbook_url: docs/runbook.md#quoratereplicationslow
+              runbook_url: docs/operations/runbook.md#quoratereplicationslow
           - exp_labels: {severity: ticket, group: "1", peer: "4"}
             exp_annotations:
               summary: "Node 4 has not acknowledged the leader of group 1 for over a second"
-              runbook_url: docs/runbook.md#quoratereplicationslow
+              runbook_url: docs/operations/runbook.md#quoratereplicationslow
 
   - name: 81 % of the memory limit fires; 80 % does not, nor does 95 % with eviction enabled
     interval: 1m
@@ -391,7 +391,7 @@ tests:
           - exp_labels: {severity: ticket, instance: "a:7070"}
             exp_annotations:
               summary: "Data and log of a:7070 use 81% of the memory limit and eviction is not freeing memory; writes are rejected at the limit"
-              runbook_url: docs/runbook.md#quoratememoryhigh
+              runbook_url: docs/operations/runbook.md#quoratememoryhigh
 
   - name: two syncs in a hundred over 100 ms are slow
     interval: 1m
@@ -416,7 +416,7 @@ tests:
           - exp_labels: {severity: ticket, instance: "a:7070"}
             exp_annotations:
               summary: "One fsync in 100 of a:7070's log takes over 150ms (threshold 100 ms)"
-              runbook_url: docs/runbook.md#quorateslowfsync
+              runbook_url: docs/operations/runbook.md#quorateslowfsync
 
   - name: a single stall resolves, and repeated stalls fire
     interval: 1m
@@ -443,14 +443,14 @@ tests:
           - exp_labels: {severity: ticket, instance: "a:7070"}
             exp_annotations:
               summary: "a:7070 stalls repeatedly, with event-loop lag of up to 134.2ms (threshold 67 ms); longer stalls cost it its leaderships"
-              runbook_url: docs/runbook.md#quoratestandsstill
+              runbook_url: docs/operations/runbook.md#quoratestandsstill
       - eval_time: 18m
         alertname: QuorateStandsStill
         exp_alerts:
           - exp_labels: {severity: ticket, instance: "a:7070"}
             exp_annotations:
               summary: "a:7070 stalls repeatedly, with event-loop lag of up to 134.2ms (threshold 67 ms); longer stalls cost it its leaderships"
-              runbook_url: docs/runbook.md#quoratestandsstill
+              runbook_url: docs/operations/runbook.md#quoratestandsstill
 
   - name: failed or overdue snapshots fire; old ones of idle or large groups do not
     interval: 1m
@@ -461,7 +461,7 @@ tests:
         values: '10x20'
       - series: 'quorate_group_snapshot_changes_behind{instance="a:7070",group="1"}'
         values: '0x20'
-      - series: 'quorate_group_items{instance="a:7070",group="1"}'
+      - series: 'quorate_group_keys{instance="a:7070",group="1"}'
         values: '0x20'
       - series: 'quorate_group_snapshot_failures{instance="a:7070",group="2"}'
         values: '0x20'
@@ -469,7 +469,7 @@ tests:
         values: '7200x20'
       - series: 'quorate_group_snapshot_changes_behind{instance="a:7070",group="2"}'
         values: '2000000x20'
-      - series: 'quorate_group_items{instance="a:7070",group="2"}'
+      - series: 'quorate_group_keys{instance="a:7070",group="2"}'
         values: '1000x20'
       - series: 'quorate_group_snapshot_failures{instance="a:7070",group="3"}'
         values: '0x20'
@@ -477,7 +477,7 @@ tests:
         values: '7200x20'
       - series: 'quorate_group_snapshot_changes_behind{instance="a:7070",group="3"}'
         values: '10x20'
-      - series: 'quorate_group_items{instance="a:7070",group="3"}'
+      - series: 'quorate_group_keys{instance="a:7070",group="3"}'
         values: '1000x20'
       - series: 'quorate_group_snapshot_failures{instance="a:7070",group="4"}'
         values: '0x20'
@@ -485,7 +485,7 @@ tests:
         values: '7200x20'
       - series: 'quorate_group_snapshot_changes_behind{instance="a:7070",group="4"}'
         values: '2000000x20'
-      - series: 'quorate_group_items{instance="a:7070",group="4"}'
+      - series: 'quorate_group_keys{instance="a:7070",group="4"}'
         values: '9000000x20'
       # Group 6: few changes behind.
       - series: 'quorate_group_snapshot_failures{instance="a:7070",group="6"}'
@@ -494,7 +494,7 @@ tests:
         values: '7200x20'
       - series: 'quorate_group_snapshot_changes_behind{instance="a:7070",group="6"}'
         values: '900000x20'
-      - series: 'quorate_group_items{instance="a:7070",group="6"}'
+      - series: 'quorate_group_keys{instance="a:7070",group="6"}'
         values: '1000x20'
       - series: 'quorate_group_snapshot_failures{instance="a:7070",group="5"}'
         values: '3x20'
@@ -502,7 +502,7 @@ tests:
         values: '10x20'
       - series: 'quorate_group_snapshot_changes_behind{instance="a:7070",group="5"}'
         values: '0x20'
-      - series: 'quorate_group_items{instance="a:7070",group="5"}'
+      - series: 'quorate_group_keys{instance="a:7070",group="5"}'
         values: '0x20'
     alert_rule_test:
       - eval_time: 3m
@@ -514,11 +514,11 @@ tests:
           - exp_labels: {severity: ticket, instance: "a:7070", group: "1"}
             exp_annotations:
               summary: "a:7070 is not taking snapshots of group 1: its log grows, and restarts take longer"
-              runbook_url: docs/runbook.md#quoratesnapshottooold
+              runbook_url: docs/operations/runbook.md#quoratesnapshottooold
           - exp_labels: {severity: ticket, instance: "a:7070", group: "2"}
             exp_annotations:
               summary: "a:7070 is not taking snapshots of group 2: its log grows, and restarts take longer"
-              runbook_url: docs/runbook.md#quoratesnapshottooold
+              runbook_url: docs/operations/runbook.md#quoratesnapshottooold
 
   - name: a full disk fires, and one within four reserves
     interval: 15s
@@ -551,11 +551,11 @@ tests:
           - exp_labels: {severity: page, instance: "a:7070"}
             exp_annotations:
               summary: "The disk of a:7070 is nearly full; below its reserve writes are refused"
-              runbook_url: docs/runbook.md#quoratedisklow
+              runbook_url: docs/operations/runbook.md#quoratedisklow
           - exp_labels: {severity: page, instance: "b:7070"}
             exp_annotations:
               summary: "The disk of b:7070 is nearly full; below its reserve writes are refused"
-              runbook_url: docs/runbook.md#quoratedisklow
+              runbook_url: docs/operations/runbook.md#quoratedisklow
 
   - name: certificate expiry raises a ticket at 14 days and a page at 3
     interval: 1m
@@ -577,18 +577,18 @@ tests:
           - exp_labels: {severity: ticket, instance: "a:7070", certificate: client}
             exp_annotations:
               summary: "The client certificate of a:7070 expires in 13d 23h 40m 0s (threshold 14 days)"
-              runbook_url: docs/runbook.md#quoratecertificateexpiring
+              runbook_url: docs/operations/runbook.md#quoratecertificateexpiring
           - exp_labels: {severity: ticket, instance: "b:7070", certificate: peer}
             exp_annotations:
               summary: "The peer certificate of b:7070 expires in 2d 23h 40m 0s (threshold 14 days)"
-              runbook_url: docs/runbook.md#quoratecertificateexpiring
+              runbook_url: docs/operations/runbook.md#quoratecertificateexpiring
       - eval_time: 10m
         alertname: QuorateCertificateAlmostExpired
         exp_alerts:
           - exp_labels: {severity: page, instance: "b:7070", certificate: peer}
             exp_annotations:
               summary: "The peer certificate of b:7070 expires in 2d 23h 40m 0s (threshold 3 days)"
-              runbook_url: docs/runbook.md#quoratecertificatealmostexpired
+              runbook_url: docs/operations/runbook.md#quoratecertificatealmostexpired
 
   - name: a persistently lagging mirror fires
     interval: 1m
@@ -605,7 +605,7 @@ tests:
           - exp_labels: {severity: ticket, instance: "m:7079"}
             exp_annotations:
               summary: "The mirror m:7079 is 1m 30s behind (threshold 1 minute)"
-              runbook_url: docs/runbook.md#quoratemirrorbehind
+              runbook_url: docs/operations/runbook.md#quoratemirrorbehind
 
   - name: missed scheduled backups fire
     interval: 1m
@@ -624,7 +624,7 @@ tests:
           - exp_labels: {severity: ticket}
             exp_annotations:
               summary: "No backup was taken for more than twice the 10m 0s backup interval"
-              runbook_url: docs/runbook.md#quoratebackuplate
+              runbook_url: docs/operations/runbook.md#quoratebackuplate
 
   - name: without a schedule nothing is late
     interval: 1m
@@ -652,7 +652,7 @@ tests:
           - exp_labels: {severity: ticket, instance: "a:7070"}
             exp_annotations:
               summary: "A majority lost power: groups that a:7070 leads may lack their last semi-sync writes"
-              runbook_url: docs/runbook.md#quoratewritesmaybelost
+              runbook_url: docs/operations/runbook.md#quoratewritesmaybelost
       - eval_time: 150m
         alertname: QuorateWritesMayBeLost
         exp_alerts: []

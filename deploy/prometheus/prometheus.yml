@@ -1,6 +1,6 @@
 # Scrapes the three nodes of the compose file and evaluates the rules in alerts.yml.
 #
-# Nodes with TLS and tokens (docs/tokens.md) are scraped by a job that has three settings more:
+# Nodes with TLS and tokens (docs/operations/security.md) are scraped by a job that has three settings more:
 #   scheme: https
 #   tls_config: {ca_file: /etc/prometheus/ca.pem}
 #   authorization: {credentials_file: /etc/prometheus/metrics-token}

@@ -153,7 +153,17 @@ fn every_module_has_a_doc_comment() {
 /// Returns the paths of the Markdown documents.
 fn documents() -> Vec<PathBuf> {
     let mut documents = Vec::new();
-    for dir in ["", "docs", "docs/decisions", "raft-store", "cluster-tests", "bench"] {
+    let book = [
+        "docs",
+        "docs/getting-started",
+        "docs/concepts",
+        "docs/guides",
+        "docs/operations",
+        "docs/reference",
+        "docs/internals",
+        "docs/decisions",
+    ];
+    for dir in ["", "raft-store", "cluster-tests", "bench"].into_iter().chain(book) {
         for entry in fs::read_dir(Path::new(ROOT).join(dir)).unwrap() {
             let path = entry.unwrap().path();
             if path.extension().is_some_and(|extension| extension == "md") {

@@ -113,6 +113,22 @@ async fn backup_restores_to_any_group_count_and_versions_increase() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn restore_keeps_database_numbers_that_are_free() {
+    let (source, target, dir) =
+        (Cluster::single().await, Cluster::single().await, tempfile::tempdir().unwrap());
+    let location = dir.path().to_str().unwrap();
+    for (name, db) in [("jobs", "3"), ("taken", "1024"), ("pages", "1030")] {
+        text(&source, &["namespace", "set", name, "--db", db], b"");
+    }
+    text(&source, &["backup", "create", location], b"");
+    text(&target, &["namespace", "set", "own"], b"");
+    text(&target, &["backup", "restore", location], b"");
+    for (name, db) in [("jobs", 3), ("own", 1024), ("taken", 1025), ("pages", 1030)] {
+        assert_eq!(target.client(0).get(&format!("/v1/namespaces/{name}")).await.json(200)["db"], db);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn corrupt_backup_restores_nothing() {
     let (cluster, dir) = (Cluster::single().await, tempfile::tempdir().unwrap());
     let location = dir.path().to_str().unwrap();

@@ -8,7 +8,7 @@ use crate::support::{eventually, fresh_config};
 
 /// The log contains the node's votes, so with an empty log the node could vote twice in one term.
 #[tokio::test(flavor = "multi_thread")]
-async fn member_with_a_missing_log_does_not_start() {
+async fn node_with_a_missing_log_does_not_start() {
     let dir = tempfile::tempdir().unwrap();
     let config = Config { data_dir: dir.path().to_owned(), bootstrap_expect: 1, ..fresh_config(1) };
     let http = config.http;
@@ -29,7 +29,7 @@ async fn member_with_a_missing_log_does_not_start() {
 }
 
 /// Starts a node, lets it write a few log batches, and stops it.
-async fn stopped_member(config: &Config) {
+async fn stopped_node(config: &Config) {
     let node = Node::start(config.clone(), config.http).await.unwrap();
     eventually("the node is ready", async || node.status().ready().ready.then_some(())).await;
     node.shutdown().await;
@@ -51,7 +51,7 @@ async fn corrupt_log_prevents_startup_and_can_be_set_aside() {
     let parent = tempfile::tempdir().unwrap();
     let dir = parent.path().join("data");
     let config = Config { data_dir: dir.clone(), bootstrap_expect: 1, ..fresh_config(1) };
-    stopped_member(&config).await;
+    stopped_node(&config).await;
     assert_eq!(examine(&dir).unwrap(), None, "nothing is wrong yet");
     corrupt_log(&dir);
     let refused = format!("{:#}", Node::start(config.clone(), config.http).await.unwrap_err());

@@ -10,9 +10,9 @@ use crate::support::Cluster;
 
 const ALERTS: &str = "deploy/prometheus/alerts.yml";
 const DASHBOARD: &str = "deploy/grafana/dashboards/quorate.json";
-const METRICS: &str = "docs/metrics.md";
+const METRICS: &str = "docs/reference/metrics.md";
 /// Documents the metrics of `quorate mirror`, which runs as a separate process.
-const MIRRORS: &str = "docs/mirrors.md";
+const MIRRORS: &str = "docs/guides/mirrors.md";
 
 fn file(path: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
@@ -118,7 +118,7 @@ fn alerts_and_dashboard_use_only_documented_metrics() {
 #[test]
 fn every_alert_has_a_test_and_a_section_of_the_runbook() {
     let (alerts, tests, runbook) =
-        (file(ALERTS), file("deploy/prometheus/alerts_test.yml"), file("docs/runbook.md"));
+        (file(ALERTS), file("deploy/prometheus/alerts_test.yml"), file("docs/operations/runbook.md"));
     let alerts = values_of(&alerts, "alert:");
     assert!(!alerts.is_empty());
     let tested: BTreeSet<String> = values_of(&tests, "alertname:").into_iter().collect();

@@ -36,7 +36,7 @@ async fn urls_are_never_printed_with_their_credentials() {
         "backup list https://USER@localhost/path",
         "backup schedule s3://USER@bucket/path --every 1h --keep 1d",
         "namespace set default --loader http://USER@origin/{key}",
-        "member add 9 --http http://USER@localhost:1 --peer USER@localhost:2",
+        "node add 9 --http http://USER@localhost:1 --peer USER@localhost:2",
         "config dump --otlp-endpoint http://USER@localhost:1",
         "config dump --seeds USER@localhost:1",
     ] {

@@ -116,9 +116,9 @@ impl ExpiryArguments {
             }
             let stats = replica.map().read().stats();
             let mut run = self.drive_phases(&mut replica).await?;
-            run.bytes_per_key = stats.bytes as f64 / stats.items as f64;
+            run.bytes_per_key = stats.bytes as f64 / stats.keys as f64;
             run.digest = replica.map().read().digest();
-            let left = replica.map().read().stats().items;
+            let left = replica.map().read().stats().keys;
             ensure!(left == self.keys - self.expire, "{left} keys are left");
             Ok(run)
         })

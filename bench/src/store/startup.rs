@@ -67,12 +67,12 @@ impl Tail {
     }
 
     /// Returns the limits in bytes and commands for the tail of one of `groups` groups, whose snapshot has
-    /// `snapshot_bytes` and `items` entries.
-    pub(crate) fn of_group(self, groups: GroupId, snapshot_bytes: u64, items: u64) -> (u64, u64) {
+    /// `snapshot_bytes` and `keys` entries.
+    pub(crate) fn of_group(self, groups: GroupId, snapshot_bytes: u64, keys: u64) -> (u64, u64) {
         match self {
             Self::Bytes(bytes) => (bytes / u64::from(groups), u64::MAX),
             Self::Due => {
-                ((snapshot_bytes / 2).clamp(SNAPSHOT_LOG, 4 * SNAPSHOT_LOG), SNAPSHOT_CHANGES.max(items / 4))
+                ((snapshot_bytes / 2).clamp(SNAPSHOT_LOG, 4 * SNAPSHOT_LOG), SNAPSHOT_CHANGES.max(keys / 4))
             }
         }
     }
@@ -96,7 +96,7 @@ pub(crate) struct Phases {
     open_snapshots: f64,
     load: f64,
     tail: f64,
-    pub(crate) items: u64,
+    pub(crate) keys: u64,
     pub(crate) entries: u64,
 }
 
@@ -135,11 +135,11 @@ pub(crate) fn run(arguments: &StartArguments) -> anyhow::Result<Vec<Table>> {
 }
 
 fn row(value_bytes: usize, cache: &str, phases: &Phases, disk: [u64; 2]) -> Vec<serde_json::Value> {
-    let Phases { open_log, open_snapshots, load, tail, items, entries } = phases;
+    let Phases { open_log, open_snapshots, load, tail, keys, entries } = phases;
     let times = [*open_log, *open_snapshots, *load, *tail];
     let mut cells = vec![json!(value_bytes), json!(cache)];
     cells.extend(times.iter().map(|ms| json!(ms)));
-    cells.extend([json!(times.iter().sum::<f64>()), json!(items), json!(entries)]);
+    cells.extend([json!(times.iter().sum::<f64>()), json!(keys), json!(entries)]);
     cells.extend(disk.map(|bytes| json!(mib(bytes))));
     cells
 }
@@ -216,7 +216,7 @@ pub(crate) fn measure(arguments: &OneArguments) -> anyhow::Result<(Phases, Vec<R
     // A node's groups replay their logs concurrently.
     let catching_up = each(replicas, true, Replica::catch_up);
     let replicas = timed(&mut phases.tail, || runtime.block_on(catching_up))?;
-    phases.items = replicas.iter().map(|replica| replica.map().read().stats().items).sum();
+    phases.keys = replicas.iter().map(|replica| replica.map().read().stats().keys).sum();
     phases.entries = replicas.iter().map(Replica::replayed_entries).sum();
     Ok((phases, replicas))
 }

@@ -128,8 +128,8 @@ mod tests {
         assert_eq!(entries.iter().map(CommandBatch::len).collect::<Vec<_>>(), [64, 64, 2]);
         let mut map = TtlMap::owning_all();
         apply(&mut map, entries.into_iter()).unwrap();
-        assert_eq!((map.stats().items, map.time_ms()), (130, 5));
+        assert_eq!((map.stats().keys, map.time_ms()), (130, 5));
         apply(&mut map, packed((0..130).map(delete), 64, 5)).unwrap();
-        assert_eq!(map.stats().items, 0);
+        assert_eq!(map.stats().keys, 0);
     }
 }

@@ -60,7 +60,7 @@ fn a_start_loads_every_group_and_its_tail() {
     start_arguments(path).build(dir.path(), 100).unwrap();
     for parallel in [false, true] {
         let (phases, replicas) = start_in(dir.path(), parallel);
-        assert_eq!((phases.items, phases.entries), (2000, 128));
+        assert_eq!((phases.keys, phases.entries), (2000, 128));
         // Every command of snapshot and tail took one version.
         let versions: u64 = replicas.iter().map(|replica| replica.map().read().version()).sum();
         assert_eq!(versions, 2000 + 128 * test_data::FILL_BATCH);
@@ -73,9 +73,9 @@ fn due_tail_matches_the_snapshot_policy() {
     let interval = Duration::from_secs(config.snapshot_interval);
     let policy = Policy::new(config.snapshot_log, interval, 3);
     let due = startup::Tail::read("due").unwrap();
-    for (snapshot_bytes, items) in [(0, 0), (300 << 20, 3_200_000), (1 << 40, 1 << 30)] {
-        let expected = (policy.threshold(snapshot_bytes), policy.changes(items));
-        assert_eq!(due.of_group(3, snapshot_bytes, items), expected);
+    for (snapshot_bytes, keys) in [(0, 0), (300 << 20, 3_200_000), (1 << 40, 1 << 30)] {
+        let expected = (policy.threshold(snapshot_bytes), policy.changes(keys));
+        assert_eq!(due.of_group(3, snapshot_bytes, keys), expected);
     }
     assert_eq!(startup::Tail::read("3k").unwrap().of_group(3, 0, 0), (1 << 10, u64::MAX));
 }

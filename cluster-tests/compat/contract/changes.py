@@ -1,4 +1,4 @@
-"""Removes and re-adds voters, learners and members, validating each response. Usage: changes.py URL-OF-OPENAPI-JSON"""
+"""Removes and re-adds voters, learners and nodes, validating each response. Usage: changes.py URL-OF-OPENAPI-JSON"""
 
 import sys
 
@@ -52,11 +52,11 @@ assert voters() == ([1, 2, NODE], []), voters()
 group("leader", "PUT", status=200, wait=False, body={"node": NODE})
 group("snapshot", "POST", status=200, wait=False)
 
-# A member that is admitted and never starts; it leaves for good.
+# A node that is admitted and never starts; it leaves for good.
 newcomer = {"id": 4, "http": "127.0.0.1:1", "peer": "127.0.0.1:2", "zone": "b"}
-call("POST", "/v1/cluster/members", status=200, json=newcomer)
-assert 4 in [node["id"] for node in call("GET", "/v1/cluster/members", status=200)["members"]]
-call("DELETE", "/v1/cluster/members/4", at="/v1/cluster/members/{node}", status=200, params={"wait": "30s"})
-call("POST", "/v1/cluster/members", status=409, json=newcomer)
+call("POST", "/v1/cluster/nodes", status=200, json=newcomer)
+assert 4 in [node["id"] for node in call("GET", "/v1/cluster/nodes", status=200)["nodes"]]
+call("DELETE", "/v1/cluster/nodes/4", at="/v1/cluster/nodes/{node}", status=200, params={"wait": "30s"})
+call("POST", "/v1/cluster/nodes", status=409, json=newcomer)
 call("PUT", "/v1/cluster/rebalance", status=200, json={"paused": False})
-print("voters, learners, leader, snapshot and members: changed and back, every response matches the schema")
+print("voters, learners, leader, snapshot and nodes: changed and back, every response matches the schema")

@@ -7,7 +7,7 @@ import schemathesis
 # The ids of the test cluster's nodes (and of its groups), and an id that does not exist.
 NODES, UNKNOWN_ID = {1, 2, 3}, 4_000_000_000
 REMOVALS = {
-    "/v1/cluster/members/{node}",
+    "/v1/cluster/nodes/{node}",
     "/v1/cluster/groups/{group}/voters/{node}",
     "/v1/cluster/groups/{group}/learners/{node}",
 }
@@ -82,8 +82,8 @@ def protect_cluster(case):
     # Keep backups in the temporary directory.
     if path == "/v1/backup/schedule" and isinstance(case.body, dict) and isinstance(case.body.get("location"), str):
         case.body["location"] = str(pathlib.Path.cwd() / "backups")
-    # Nodes that do not exist would count as members that are down.
-    if case.method == "POST" and path == "/v1/cluster/members" and isinstance(case.body, dict):
+    # Nodes that do not exist would be reported as down.
+    if case.method == "POST" and path == "/v1/cluster/nodes" and isinstance(case.body, dict):
         if as_number(case.body.get("id")) not in NODES | {None, 0}:
             case.body["id"] = 1
 

@@ -1,6 +1,6 @@
 """The known differences from Redis 7.0. Any other difference fails the test.
 
-Each one quotes its entry in docs/redis-commands.md, and `check_documented` fails if the entry is gone. Its function gets an
+Each one quotes its entry in docs/reference/redis-compatibility.md, and `check_documented` fails if the entry is gone. Its function gets an
 `Exchange` whose replies differ, and returns the two replies without that difference, or None if it does not apply.
 """
 

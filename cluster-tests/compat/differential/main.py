@@ -14,7 +14,7 @@ from compare import run_case
 from generate import Case, generate_case, words
 from resp import Connection, execute, is_error, show_command, show_reply
 
-DOCUMENT = Path(__file__).resolve().parents[3] / "docs" / "redis-commands.md"
+DOCUMENT = Path(__file__).resolve().parents[3] / "docs" / "reference" / "redis-compatibility.md"
 # Every command in these sections of the document must succeed at least once in a run of this many commands.
 COVERED_SECTIONS = "Bitmap Generic Geo Hash Hyperloglog List Set Sorted-set Stream String Transactions".split()
 COVERAGE_COMMANDS_MIN = 50_000

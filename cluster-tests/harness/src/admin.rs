@@ -143,8 +143,8 @@ pub async fn move_slots(node: SocketAddr, (first, last): (u16, u16), to: u64) ->
 }
 
 /// Removes a node from the cluster and waits for the removal to complete.
-pub async fn remove_member(node: SocketAddr, member: u64) -> anyhow::Result<()> {
-    let path = format!("/v1/cluster/members/{member}?wait={CHANGE_WAIT}");
+pub async fn remove_node(node: SocketAddr, id: u64) -> anyhow::Result<()> {
+    let path = format!("/v1/cluster/nodes/{id}?wait={CHANGE_WAIT}");
     ensure_completed(call(node, Method::DELETE, &path, Value::Null).await?)
 }
 

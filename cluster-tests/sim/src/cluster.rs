@@ -113,7 +113,7 @@ impl Cluster {
             seeds: (1..=self.plan.nodes).map(address).collect(),
             bootstrap_expect: expect,
             groups: self.plan.groups,
-            replication: self.plan.replication,
+            replication_factor: self.plan.replication_factor,
             rebalance: false,
             log_segment: quorate_common::config::validation::LOG_SEGMENT_MIN,
             snapshot_log: self.plan.snapshot_log,

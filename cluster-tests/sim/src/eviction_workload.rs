@@ -66,9 +66,9 @@ impl EvictionWorkload {
             self.next_change_ns = now_ns + self.random.random_range(0..=2 * CHANGE_NS);
             let settings = NamespaceSettings {
                 eviction: EvictionPolicy::ALL.choose(&mut self.random).copied(),
-                max_keys: Some(self.random.random_range(1..=self.keys_max)),
+                keys_max: Some(self.random.random_range(1..=self.keys_max)),
                 default_ttl_ms: self.ttl_ms(),
-                max_ttl_ms: self.ttl_ms(),
+                ttl_max_ms: self.ttl_ms(),
                 ttl_jitter_percent: Some(self.random.random_range(1..=50)),
                 idle_ttl_ms: self.ttl_ms(),
                 compress_min_bytes: Some(self.random.random_range(1..=200)),

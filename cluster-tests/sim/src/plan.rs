@@ -122,7 +122,7 @@ pub struct Plan {
     /// The number of data groups.
     pub groups: u32,
     /// The replication factor.
-    pub replication: usize,
+    pub replication_factor: usize,
     /// Heartbeat, shortest and longest election timeout, ms.
     pub timing_ms: [u64; 3],
     /// The idle time after which a group quiesces, in ms. 0 disables quiescence.
@@ -175,7 +175,7 @@ impl Plan {
         Self {
             nodes,
             groups: random.random_range(1..=3),
-            replication: if random.random_bool(0.5) { 3 } else { nodes as usize },
+            replication_factor: if random.random_bool(0.5) { 3 } else { nodes as usize },
             timing_ms: one_of(random, &[[50, 250, 500], [50, 250, 500], [20, 100, 200], [30, 100, 400]]),
             quiesce_after_ms: one_of(&mut seed.stream("rest"), &[0, 20, 200, 1000]),
             snapshot_log: one_of(random, &[2 << 10, 8 << 10, 64 << 10, 64 << 20]),

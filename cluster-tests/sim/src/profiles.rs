@@ -82,7 +82,7 @@ impl Plan {
             txn_clients: 0,
             nodes: 3,
             groups: 1,
-            replication: 3,
+            replication_factor: 3,
             timing_ms: [50, 250, 500],
             sync_ns: (MS / 10, MS),
             snapshot_log: 64 << 20,
@@ -207,7 +207,7 @@ impl Plan {
                     Fault::Snapshot,
                 ],
                 nodes: self.nodes,
-                replication: self.replication,
+                replication_factor: self.replication_factor,
                 // Each of these clients' writes also syncs all earlier writes.
                 clients: self.txn_clients,
                 pause_ns: 800 * MS,

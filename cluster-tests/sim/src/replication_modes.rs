@@ -64,7 +64,7 @@ pub(crate) fn configure(run: &mut Run) -> Result<(), Violation> {
     run.cluster.machines[&1].spawn(move |node| async move {
         while node
             .namespaces()
-            .change(&namespace.to_string(), |own| own.replication = Some(kind))
+            .change(&namespace.to_string(), |own| own.replication_mode = Some(kind))
             .await
             .is_err()
         {

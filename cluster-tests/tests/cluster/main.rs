@@ -8,7 +8,7 @@ mod crash;
 mod demo;
 mod expiry;
 mod failover;
-mod members;
+mod membership;
 mod nemesis;
 mod placement;
 mod queues;

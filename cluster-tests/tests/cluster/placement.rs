@@ -80,16 +80,16 @@ async fn cli_rebalances_and_shrinks_a_cluster() -> anyhow::Result<()> {
             let gets = |node| {
                 plan.lines().any(|row| row.split_whitespace().step_by(2).take(2).eq(["add-replica", node]))
             };
-            (plan.starts_with("paused") && gets("4") && gets("5")).then_some(())
+            (plan.starts_with("Automatic rebalancing is paused.") && gets("4") && gets("5")).then_some(())
         })
         .await?;
-        assert_eq!(quorate("rebalance").await?, "on: nothing has to move\n");
+        assert_eq!(quorate("rebalance").await?, "Automatic rebalancing is on.\nThe cluster is balanced.\n");
         let groups = admin::cluster(at).await?.groups;
         assert!(new.iter().all(|node| groups.iter().any(|group| group.voters.contains(node))), "{groups:?}");
         assert!(quorate("operation list").await?.contains("shares, this node"), "each step says why");
 
         // Node 1 also serves the CLI's requests.
-        let output = quorate("member remove 1 5 --drain --yes").await?;
+        let output = quorate("node remove 1 5 --drain --yes").await?;
         assert!(output.starts_with("node 1 is empty\nnode 5 is empty\n"), "{output}");
         wait::until("every group is on the nodes that stay", HEALED_WITHIN, async || {
             let groups = admin::cluster(cluster.http(2).ok()?).await.ok()?.groups;

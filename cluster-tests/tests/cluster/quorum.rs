@@ -119,8 +119,8 @@ async fn surviving_node_forms_a_new_cluster() -> anyhow::Result<()> {
             (seen.value == "lost").then_some(())
         })
         .await?;
-        let members = admin::call(last, Method::GET, "/v1/cluster/members", Value::Null).await?;
-        assert_eq!(members.json()["members"].as_array().map(Vec::len), Some(1), "{members:?}");
+        let nodes = admin::call(last, Method::GET, "/v1/cluster/nodes", Value::Null).await?;
+        assert_eq!(nodes.json()["nodes"].as_array().map(Vec::len), Some(1), "{nodes:?}");
         Ok(())
     })
     .await

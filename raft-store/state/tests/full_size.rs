@@ -106,7 +106,7 @@ fn a_map_and_its_restored_copies_stay_the_same() {
             assert_eq!(map.validate(), Ok(()), "round {round}");
         }
     }
-    assert!(map.stats().items > 100, "{:?}", map.stats());
+    assert!(map.stats().keys > 100, "{:?}", map.stats());
     for copy in copies {
         assert_eq!(copy.validate(), Ok(()));
         assert_eq!((copy.stats(), copy.digest()), (map.stats(), map.digest()));

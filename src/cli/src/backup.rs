@@ -7,14 +7,15 @@ use futures_util::StreamExt;
 use http_body_util::BodyExt;
 use hyper::Method;
 use quorate_base::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
-use quorate_client::{ApiRequest, Client, encode};
+use quorate_client::{ApiRequest, Client, ClientError, encode};
 use quorate_common::api_types::NamespaceView;
 use quorate_common::config::units;
 use quorate_common::namespace::{EvictionPolicy, NamespaceSettings};
 use quorate_node::backup::repository::{
     BackupHead, BackupKeys, BackupSchedule, BackupStorage, BackupStorageError, SavedBackup, StoredBackup,
-    save,
+    save_observed,
 };
+use quorate_state::backup::{BackupFrame, BackupRecord, records};
 use quorate_state::map::CopiedKey;
 use quorate_util::clock::wall_ms;
 use serde_json::json;
@@ -25,6 +26,7 @@ use crate::command_context::ApiSession;
 use crate::error::{Exit, Failure, Subject};
 use crate::import::{KeySender, SentCounts, print_restore_result};
 use crate::output::{Format, progress_message};
+use crate::progress::{Counter, Progress, Unit};
 use crate::text_format::{Table, format_bytes};
 
 const SCHEDULE: &str = "/v1/backup/schedule";
@@ -194,7 +196,7 @@ async fn create(mut session: ApiSession, storage: &BackupStorage, incremental: b
     if incremental && since.is_none() {
         progress_message("There is no full backup yet, so this one is a full backup.");
     }
-    let saved = take_backup(&session.client.inner(), storage, since).await?;
+    let saved = take_backup(&session.client.inner(), storage, since, session.output.format).await?;
     if session.output.format == Format::Json {
         let summary = json!({ "name": saved.name, "bytes": saved.bytes, "keys": saved.keys, "taken_ms": saved.head.taken_ms });
         return Ok(session.output.json(summary.to_string().as_bytes())?);
@@ -213,13 +215,33 @@ pub(crate) async fn take_backup(
     client: &Client,
     storage: &BackupStorage,
     since: Option<StoredBackup>,
+    format: Format,
 ) -> Result<SavedBackup, Failure> {
+    let progress = Progress::start(format, "copying", Unit::Keys);
     let mut request = ApiRequest::new(Method::POST, "/v1/backup").idempotent();
     if let Some(since) = since {
         request = request.json(&json!(since.head));
     }
     let response = client.open(&request).await.map_err(read_failed)?;
-    Ok(save(storage, response.into_data_stream().boxed()).await?)
+    let observe = |frame: &BackupFrame| count_frame(&progress.counter, frame);
+    Ok(save_observed(storage, response.into_data_stream().boxed(), observe).await?)
+}
+
+/// Counts the keys of a backup stream. A frame that cannot be decoded is not counted; `verify` reports it.
+fn count_frame(counter: &Counter, frame: &BackupFrame) {
+    match frame {
+        BackupFrame::Head(text) => {
+            counter.set_total(serde_json::from_slice::<BackupHead>(text).map_or(0, |head| head.stored_keys));
+        }
+        BackupFrame::Page(page) => {
+            let keys = |record: &BackupRecord| match record {
+                BackupRecord::Key(_) => 1,
+                BackupRecord::Unchanged(_, versions) => versions.len() as u64,
+            };
+            counter.add(records(page).unwrap_or_default().iter().map(keys).sum());
+        }
+        BackupFrame::End(_) | BackupFrame::Failure(_) => {}
+    }
 }
 
 async fn list(mut session: ApiSession, storage: &BackupStorage) -> Result<(), Failure> {
@@ -268,8 +290,22 @@ async fn verify(
     name: Option<String>,
 ) -> Result<(), Failure> {
     let (name, _, keys) = open(storage, name).await?;
-    let count = keys.check().await?;
+    let count: u64 = check(keys, session.output.format).await?.values().sum();
     Ok(session.output.line(&format!("{name} is intact: {count} keys"))?)
+}
+
+/// Verifies a backup. Returns the number of keys in each namespace.
+async fn check(keys: BackupKeys, format: Format) -> Result<BTreeMap<NamespaceId, u64>, Failure> {
+    let progress = Progress::start(format, "verifying", Unit::Bytes).with_total(keys.bytes_total());
+    let mut counts = BTreeMap::new();
+    keys.check(|batch, bytes_read| {
+        progress.counter.set_done(bytes_read);
+        for key in batch {
+            *counts.entry(key.copied.key.namespace()).or_default() += 1;
+        }
+    })
+    .await?;
+    Ok(counts)
 }
 
 async fn restore(
@@ -280,16 +316,17 @@ async fn restore(
 ) -> Result<SentCounts, Failure> {
     // Verify the entire backup first, so that a corrupt one writes nothing.
     let (name, head, keys) = open(storage, name).await?;
-    keys.check().await?;
-    progress_message(&format!("{name} is intact; writing its keys"));
+    let counts = check(keys, session.output.format).await?;
     let names = namespace_names(&head, options.ns.as_deref())?;
     create_namespaces(session, &head, options.ns.as_deref()).await?;
     let later_ms = if options.keep_ttl { wall_ms().saturating_sub(head.taken_ms) } else { 0 };
     let mut sender = KeySender::new(session, options.replace, options.rate);
+    let _progress =
+        sender.start_progress("writing").with_total(names.keys().filter_map(|id| counts.get(id)).sum());
     let passes: &[Option<bool>] = if options.hot_first { &[Some(true), Some(false)] } else { &[None] };
     let result = async {
         for is_hot in passes {
-            each_key(storage, &name, &names, *is_hot, async |namespace, mut copied| {
+            each_key(storage, &name, &names, *is_hot, &Counter::default(), async |namespace, mut copied| {
                 if let Some(deadline) = copied.entry.as_mut().and_then(|entry| entry.deadline.as_mut()) {
                     *deadline += later_ms;
                 }
@@ -305,16 +342,18 @@ async fn restore(
 }
 
 /// Calls `take` with each key of a backup that is in one of these namespaces. `is_hot` selects only the recently read keys, or only
-/// the others.
+/// the others. `read` counts all keys of the backup.
 pub(crate) async fn each_key(
     storage: &BackupStorage,
     name: &str,
     names: &BTreeMap<NamespaceId, String>,
     is_hot: Option<bool>,
+    read: &Counter,
     mut take: impl AsyncFnMut(&str, CopiedKey) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let (_, _, mut keys) = open(storage, Some(name.to_owned())).await?;
     while let Some(batch) = keys.next().await? {
+        read.add(batch.len() as u64);
         for key in batch {
             if let Some(namespace) = names.get(&key.copied.key.namespace())
                 && is_hot.is_none_or(|is_hot| is_hot == key.is_hot)
@@ -333,6 +372,11 @@ fn is_untouched(namespace: &NamespaceView) -> bool {
     namespace.keys == 0 && [initial, NamespaceSettings::default()].contains(&namespace.settings)
 }
 
+/// Returns whether `only`, a name or a database number, selects a namespace of a backup.
+fn is_selected(only: Option<&str>, db: NamespaceId, name: &str) -> bool {
+    only.is_none_or(|only| only == name || only == db.to_string())
+}
+
 pub(crate) fn namespace_names(
     head: &BackupHead,
     only: Option<&str>,
@@ -343,14 +387,15 @@ pub(crate) fn namespace_names(
     for (id, saved) in &head.namespaces {
         names.insert(*id, saved.name.clone());
     }
-    names.retain(|_, name| only.is_none_or(|only| only == name));
+    names.retain(|id, name| is_selected(only, *id, name));
     match (names.is_empty(), only) {
         (true, Some(only)) => Err(Failure::new(Exit::NotFound, "The backup has no such namespace", only)),
         _ => Ok(names),
     }
 }
 
-/// Creates the backup's namespaces. Those that are already in use are left unchanged.
+/// Creates the backup's namespaces, with their database numbers if those are free. Namespaces that are already
+/// in use are left unchanged.
 pub(crate) async fn create_namespaces(
     session: &ApiSession,
     head: &BackupHead,
@@ -359,16 +404,38 @@ pub(crate) async fn create_namespaces(
     let client = session.client.inner();
     let listed = session.client.call(CliRequest::get("/v1/namespaces")).await?;
     let existing: Vec<NamespaceView> = listed.rows("namespaces")?;
-    for saved in head.namespaces.values() {
-        if only.is_some_and(|only| only != saved.name) {
+    // In ascending order, because the cluster assigns the numbers of new namespaces in that order.
+    for (&db, saved) in &head.namespaces {
+        if !is_selected(only, db, &saved.name) {
             continue;
         }
         let path = format!("/v1/namespaces/{}", encode(saved.name.as_bytes()));
-        let known = existing.iter().find(|known| known.name == saved.name);
-        if known.is_none_or(|known| is_untouched(known) && known.settings != saved.settings) {
-            let make = ApiRequest::new(Method::PUT, path).json(&json!(saved.settings)).idempotent();
-            client.call(&make).await.map_err(write_failed)?;
+        let put =
+            |body: &serde_json::Value| ApiRequest::new(Method::PUT, path.as_str()).json(body).idempotent();
+        let settings = json!(saved.settings);
+        let known =
+            existing.iter().find(|known| known.name == saved.name || known.db.to_string() == saved.name);
+        if let Some(known) = known {
+            if is_untouched(known) && known.settings != saved.settings {
+                client.call(&put(&settings)).await.map_err(write_failed)?;
+            }
+            continue;
         }
+        // Naming a database that is in use would mix its keys with the backup's.
+        if existing.iter().all(|other| other.db != db || is_untouched(other)) {
+            let mut numbered = settings.clone();
+            numbered["db"] = db.into();
+            match client.call(&put(&numbered)).await {
+                Ok(_) => continue,
+                Err(ClientError::Rejected(problem)) if problem.kind() == "conflict" => {}
+                Err(error) => return Err(write_failed(error)),
+            }
+        }
+        client.call(&put(&settings)).await.map_err(write_failed)?;
+        progress_message(&format!(
+            "database {db} is not available, so the namespace {} has a new number; see `quorate namespace list`",
+            saved.name
+        ));
     }
     Ok(())
 }

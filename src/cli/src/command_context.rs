@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::api_client::{ApiClient, TlsFlags};
 use crate::error::Failure;
-use crate::output::{Format, Output, progress_message};
+use crate::output::{Format, Output};
 use crate::token;
 
 const DATA_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
@@ -74,21 +74,20 @@ pub(crate) struct ApiSession {
     consistency: ConsistencyArg,
 }
 
-/// Tracks the wait for a long-running change and prints its progress. The wait ends at the user's timeout or,
+/// Tracks the wait for a long-running change. The wait ends at the user's timeout or,
 /// without one, after a period without progress.
 #[derive(Debug)]
 pub(crate) struct ChangeWait {
     until: Instant,
     idle_timeout: Option<Duration>,
-    shown: String,
+    last_progress: String,
 }
 
 impl ChangeWait {
-    /// Prints `progress` if it changed. Returns whether to keep waiting.
+    /// Returns whether to keep waiting. A change of `progress` restarts the idle timeout.
     pub(crate) fn keep_waiting(&mut self, progress: &str) -> bool {
-        if progress != self.shown {
-            progress_message(progress);
-            progress.clone_into(&mut self.shown);
+        if progress != self.last_progress {
+            progress.clone_into(&mut self.last_progress);
             self.until = self.idle_timeout.map_or(self.until, |more| Instant::now() + more);
         }
         Instant::now() < self.until
@@ -119,7 +118,7 @@ impl ApiSession {
 
     pub(crate) fn change_wait(&self) -> ChangeWait {
         let idle_timeout = (!self.has_timeout).then_some(self.change_timeout);
-        ChangeWait { until: Instant::now() + self.change_timeout, idle_timeout, shown: String::new() }
+        ChangeWait { until: Instant::now() + self.change_timeout, idle_timeout, last_progress: String::new() }
     }
 
     pub(crate) fn consistency_query(&self) -> &'static str {
@@ -142,7 +141,7 @@ mod tests {
             [(Some(3 * second), [true, true, true, false]), (None, [true, false, false, false])]
         {
             let mut wait =
-                ChangeWait { until: Instant::now() + 3 * second, idle_timeout, shown: String::new() };
+                ChangeWait { until: Instant::now() + 3 * second, idle_timeout, last_progress: String::new() };
             for (progress, expected) in ["one", "two", "two", "two"].into_iter().zip(expected) {
                 tokio::time::advance(2 * second).await;
                 assert_eq!(wait.keep_waiting(progress), expected, "{idle_timeout:?}");

@@ -1,5 +1,7 @@
 //! `quorate export`: writes a point-in-time copy of a namespace's keys, for use by other tools.
 
+use std::io::{self, IsTerminal};
+
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::Method;
@@ -17,6 +19,7 @@ use quorate_state::rdb::RdbValue;
 use crate::api_client::read_failed;
 use crate::command_context::ApiSession;
 use crate::error::{Exit, Failure, NAMESPACE_DEFAULT};
+use crate::progress::{self, Progress, Unit};
 
 /// The output format of an export.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
@@ -43,6 +46,9 @@ pub(crate) struct ExportArgs {
 
 /// Writes the keys to stdout, in no particular order.
 pub(crate) async fn run(mut session: ApiSession, args: ExportArgs) -> Result<(), Failure> {
+    // The stream contains all namespaces, so progress counts the keys that are scanned, not those that match.
+    let progress = Progress::start(session.output.format, "scanning", Unit::Keys);
+    let shares_terminal = io::stdout().is_terminal();
     let request = ApiRequest::new(Method::POST, "/v1/backup").idempotent();
     let response = session.client.inner().open(&request).await;
     let mut response = response.map_err(read_failed)?;
@@ -53,10 +59,15 @@ pub(crate) async fn run(mut session: ApiSession, args: ExportArgs) -> Result<(),
         reader.push(&chunk);
         while let Some(frame) = reader.next_frame().map_err(|error| broken(error.to_string()))? {
             match frame {
-                BackupFrame::Head(head) => namespace = Some(namespace_id(&args.ns, &parse(&head)?)?),
+                BackupFrame::Head(head) => {
+                    let head: BackupHead = parse(&head)?;
+                    progress.counter.set_total(head.stored_keys);
+                    namespace = Some(namespace_id(&args.ns, &head)?);
+                }
                 BackupFrame::Page(page) => {
                     let mut out = Vec::with_capacity(page.len());
                     for record in records(&page).map_err(|error| broken(error.to_string()))? {
+                        progress.counter.add(1);
                         if let BackupRecord::Key(BackupKey { copied, .. }) = record
                             && Some(copied.key.namespace()) == namespace
                             && copied.key.user_key().starts_with(args.prefix.as_bytes())
@@ -64,7 +75,11 @@ pub(crate) async fn run(mut session: ApiSession, args: ExportArgs) -> Result<(),
                             write(&mut out, args.format, copied)?;
                         }
                     }
-                    session.output.bytes(&out)?;
+                    if shares_terminal {
+                        progress::suspend(|| session.output.bytes(&out))?;
+                    } else {
+                        session.output.bytes(&out)?;
+                    }
                     if session.output.closed {
                         return Ok(());
                     }

@@ -176,12 +176,12 @@ async fn change(mut session: ApiSession, request: CliRequest, done: &str) -> Res
 }
 
 fn table(groups: &[GroupView]) -> String {
-    let headings = ["GROUP", "LEADER", "TERM", "VOTERS", "LEARNERS", "SLOTS", "ITEMS", "BYTES", "LOG"];
+    let headings = ["GROUP", "LEADER", "TERM", "VOTERS", "LEARNERS", "SLOTS", "KEYS", "BYTES", "LOG"];
     let mut table = Table::new(&headings);
     for group in groups {
         let mut cells = summary(&group.summary);
         cells.extend([
-            or_unknown(group.items, |items| items.to_string()),
+            or_unknown(group.keys, |keys| keys.to_string()),
             or_unknown(group.bytes, format_bytes),
             or_unknown(group.log_bytes, format_bytes),
         ]);
@@ -232,13 +232,13 @@ mod tests {
             log_bytes: Some(2048),
             replicas: vec![ReplicaView { node: 2, matched: Some(97), lag: 2, healthy: true }],
             time_ms: Some(0),
-            items: Some(5),
+            keys: Some(5),
             bytes: Some(100),
             digest: None,
         };
         let expected = "\
-GROUP  LEADER  TERM  VOTERS  LEARNERS  SLOTS  ITEMS  BYTES  LOG
-2      1       7     1,2     4         5461   5      100B   2.0K
+GROUP  LEADER  TERM  VOTERS  LEARNERS  SLOTS  KEYS  BYTES  LOG
+2      1       7     1,2     4         5461   5     100B   2.0K
 
 FIRST  LAST  COMMITTED  APPLIED  SNAPSHOT  SEEN BY
 10     99    98         98       -         node 1

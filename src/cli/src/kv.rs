@@ -64,10 +64,14 @@ pub(crate) struct GetArgs {
 #[serde(default)]
 struct PrintedEntry {
     value: Box<RawValue>,
-    value_b64: Option<String>,
+    /// A string, or a collection whose strings are all in base64.
+    value_b64: Option<Box<RawValue>>,
 }
 
-/// Prints the value: text as it is, other JSON as JSON, and bytes in base64 unless `--output raw` is set.
+/// Marks binary data in table output, as in the console.
+pub(crate) const BASE64_PREFIX: &str = "base64:";
+
+/// Prints the value: text as it is, other JSON as JSON, and binary data in base64 unless `--output raw` is set.
 pub(crate) async fn get(mut session: ApiSession, args: GetArgs) -> Result<(), Failure> {
     let request = args.key.request(Method::GET, session.consistency_query());
     let response = session.client.call(request).await?;
@@ -82,16 +86,17 @@ pub(crate) async fn get(mut session: ApiSession, args: GetArgs) -> Result<(), Fa
 fn raw_value(entry: PrintedEntry) -> Result<Vec<u8>, Failure> {
     match entry.value_b64 {
         None => Ok(text(&entry.value).into_bytes()),
-        Some(encoded) => {
-            STANDARD.decode(encoded).map_err(|error| Failure::invalid_response(format!("value_b64: {error}")))
-        }
+        Some(collection) if !collection.get().starts_with('"') => Ok(collection.get().into()),
+        Some(encoded) => STANDARD
+            .decode(text(&encoded))
+            .map_err(|error| Failure::invalid_response(format!("value_b64: {error}"))),
     }
 }
 
 fn render_entry(entry: PrintedEntry) -> String {
     if let Some(encoded) = entry.value_b64 {
         progress_message("The value is binary and shown in base64; --output raw prints its bytes.");
-        return encoded;
+        return format!("{BASE64_PREFIX}{}", text(&encoded));
     }
     text(&entry.value)
 }
@@ -283,7 +288,8 @@ mod tests {
     fn text_json_and_bytes() {
         assert_eq!(render_entry(entry(r#"{"key":"k","value":"hi"}"#)), "hi");
         assert_eq!(render_entry(entry(r#"{"value":{"a":[1]}}"#)), r#"{"a":[1]}"#);
-        assert_eq!(render_entry(entry(r#"{"value_b64":"AP8="}"#)), "AP8=");
+        assert_eq!(render_entry(entry(r#"{"value_b64":"AP8="}"#)), "base64:AP8=");
+        assert_eq!(render_entry(entry(r#"{"value_b64":["AP8="]}"#)), r#"base64:["AP8="]"#);
         assert_eq!(raw_value(entry(r#"{"value":"hi"}"#)).unwrap(), b"hi");
         assert_eq!(raw_value(entry(r#"{"value_b64":"AP8="}"#)).unwrap(), [0, 255]);
         assert!(raw_value(entry(r#"{"value_b64":"?"}"#)).is_err());

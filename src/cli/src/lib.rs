@@ -24,12 +24,13 @@ mod import;
 mod kv;
 pub mod limits;
 mod log_filter;
-mod member;
 mod mirror;
 mod namespace;
+mod node;
 mod operation;
 mod output;
 mod process_setup;
+mod progress;
 mod rebalance;
 mod repair;
 mod scan;
@@ -96,7 +97,7 @@ enum Subcommands {
     Status(status::StatusArgs),
     /// List, add, drain and remove nodes
     #[command(subcommand)]
-    Member(member::MemberCommand),
+    Node(node::NodeCommand),
     /// List and change Raft groups
     #[command(subcommand)]
     Group(group::GroupCommand),
@@ -194,7 +195,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Subcommands::Ttl(args) => run_with_session("ttl", cli.global, kv::ttl, args),
         Subcommands::Touch(args) => run_with_session("touch", cli.global, kv::touch, args),
         Subcommands::Status(args) => run_with_session("status", cli.global, status::run, args),
-        Subcommands::Member(command) => run_with_session("member", cli.global, member::run, command),
+        Subcommands::Node(command) => run_with_session("node", cli.global, node::run, command),
         Subcommands::Group(command) => run_with_session("group", cli.global, group::run, command),
         Subcommands::Operation(command) => {
             run_with_session("operation", cli.global, operation::command, command)

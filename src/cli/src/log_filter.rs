@@ -44,12 +44,12 @@ fn request(filter: Option<String>) -> CliRequest {
 }
 
 async fn client_of(session: &ApiSession, node: NodeId) -> Result<ApiClient, Failure> {
-    let members = CliRequest::get("/v1/cluster/members");
-    let members: Vec<NodeView> = session.client.call(members).await?.rows("members")?;
-    let member = members.into_iter().find(|member| member.id == node).ok_or_else(|| {
+    let nodes = CliRequest::get("/v1/cluster/nodes");
+    let nodes: Vec<NodeView> = session.client.call(nodes).await?.rows("nodes")?;
+    let target = nodes.into_iter().find(|view| view.id == node).ok_or_else(|| {
         Failure::new(Exit::NotFound, "No such node", format!("the cluster has no node {node}"))
     })?;
-    let endpoint = parse_endpoint(&member.http)
+    let endpoint = parse_endpoint(&target.http)
         .map_err(|error| Failure::new(Exit::Error, "Invalid node address", error))?;
     Ok(session.client.for_endpoint(endpoint))
 }

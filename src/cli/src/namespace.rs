@@ -2,12 +2,11 @@
 
 use hyper::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use quorate_common::api_types::NamespaceView;
+use quorate_common::api_types::{NamespaceConfig, NamespaceView};
 use quorate_common::config::units;
-use quorate_common::namespace::{
-    EvictionPolicy, KeyspaceEventFlags, LoaderSettings, NamespaceSettings, ReplicationMode,
-};
+use quorate_common::namespace::{EvictionPolicy, KeyspaceEventFlags, NamespaceSettings, ReplicationMode};
 use quorate_util::redact::redact_url;
+use serde_json::{Map, Value, json};
 
 use crate::api_client::CliRequest;
 use crate::command_context::ApiSession;
@@ -16,6 +15,8 @@ use crate::output::confirm_unless;
 use crate::text_format::{Table, format_bytes};
 
 const NAMESPACES: &str = "/v1/namespaces";
+/// A smaller quota is almost certainly a missing unit, and would evict every key.
+const MEMORY_QUOTA_MIN: u64 = 1 << 20;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum NamespaceCommand {
@@ -25,25 +26,28 @@ pub(crate) enum NamespaceCommand {
     Set {
         /// Namespace name, or database number as for SELECT
         namespace: String,
-        /// Eviction policy: none, lru, lfu, s3-fifo, volatile-ttl, volatile-lru, volatile-lfu or
-        /// volatile-s3-fifo
+        /// Give this name to an existing Redis database, with its keys and settings. Default: a new database
+        #[arg(long, value_name = "N")]
+        db: Option<u16>,
+        /// Eviction policy: none, lru, lfu, s3-fifo, volatile-ttl, volatile-lru, volatile-lfu,
+        /// volatile-s3-fifo, or a Redis name such as noeviction or allkeys-lru
         #[arg(long)]
         eviction: Option<EvictionPolicy>,
         /// Replication mode, which decides when writes are acknowledged
         #[arg(long, value_name = "MODE")]
-        replication: Option<ReplicationMode>,
-        /// Cluster-wide quota in bytes, such as 2GiB; 0: unlimited
-        #[arg(long, value_name = "SIZE", value_parser = units::size)]
-        max_bytes: Option<u64>,
+        replication_mode: Option<ReplicationMode>,
+        /// Cluster-wide memory quota, such as 2GiB; 0: unlimited
+        #[arg(long, value_name = "SIZE", value_parser = memory_quota)]
+        memory_max: Option<u64>,
         /// Cluster-wide quota in keys; 0: unlimited
         #[arg(long, value_name = "N")]
-        max_keys: Option<u64>,
+        keys_max: Option<u64>,
         /// TTL of keys that are written without one, such as 1h; 0: they never expire
         #[arg(long, value_name = "TIME", value_parser = milliseconds)]
         default_ttl: Option<u64>,
         /// Maximum TTL, such as 30d; 0: unlimited
         #[arg(long, value_name = "TIME", value_parser = milliseconds)]
-        max_ttl: Option<u64>,
+        ttl_max: Option<u64>,
         /// Shorten TTLs randomly by up to this percentage, so that keys do not all expire at once; at most 50
         #[arg(long, value_name = "PERCENT")]
         ttl_jitter: Option<u64>,
@@ -55,7 +59,7 @@ pub(crate) enum NamespaceCommand {
         operations_per_second: Option<u64>,
         /// Compress values of at least this size, such as 1KiB; 0: disabled
         #[arg(long, value_name = "SIZE", value_parser = units::size)]
-        compress_from: Option<u64>,
+        compress_min: Option<u64>,
         /// Origin URL for read-through of missing keys, such as http://origin/{key}; empty: disabled
         #[arg(long, value_name = "URL")]
         loader: Option<String>,
@@ -78,34 +82,42 @@ pub(crate) async fn run(session: ApiSession, command: NamespaceCommand) -> Resul
         NamespaceCommand::List => list(session).await,
         NamespaceCommand::Set {
             namespace,
+            db,
             eviction,
-            replication,
-            max_bytes,
-            max_keys,
-            default_ttl: default_ttl_ms,
-            max_ttl: max_ttl_ms,
-            ttl_jitter: ttl_jitter_percent,
-            idle_ttl: idle_ttl_ms,
+            replication_mode,
+            memory_max,
+            keys_max,
+            default_ttl,
+            ttl_max,
+            ttl_jitter,
+            idle_ttl,
             operations_per_second,
-            compress_from: compress_min_bytes,
+            compress_min,
             loader,
             key_events,
         } => {
-            let requested = NamespaceSettings {
-                eviction,
-                replication,
-                max_bytes,
-                max_keys,
-                default_ttl_ms,
-                max_ttl_ms,
-                ttl_jitter_percent,
-                idle_ttl_ms,
-                operations_per_second,
-                compress_min_bytes,
-                loader: loader.map(LoaderSettings::with_url),
-                key_events,
-            };
-            set(session, &namespace, requested).await
+            // 0 and an empty URL clear a setting, which is `null` in a merge patch.
+            let limit = |number: Option<u64>| number.map(|number| json!((number > 0).then_some(number)));
+            let fields = [
+                ("db", db.map(Value::from)),
+                ("eviction", eviction.map(|policy| json!(policy))),
+                ("replication_mode", replication_mode.map(|mode| json!(mode))),
+                ("memory_max_bytes", limit(memory_max)),
+                ("keys_max", limit(keys_max)),
+                ("default_ttl_ms", limit(default_ttl)),
+                ("ttl_max_ms", limit(ttl_max)),
+                ("ttl_jitter_percent", limit(ttl_jitter)),
+                ("idle_ttl_ms", limit(idle_ttl)),
+                ("operations_per_second", limit(operations_per_second)),
+                ("compress_min_bytes", limit(compress_min)),
+                (
+                    "loader",
+                    loader.map(|url| if url.is_empty() { Value::Null } else { json!({ "url": url }) }),
+                ),
+                ("key_events", key_events.map(|flags| json!(flags))),
+            ];
+            let patch = fields.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
+            set(session, &namespace, patch.collect()).await
         }
         NamespaceCommand::Delete { namespace, yes } => delete(session, &namespace, yes).await,
     }
@@ -116,22 +128,25 @@ async fn list(mut session: ApiSession) -> Result<(), Failure> {
     session.output.response(&response, || Ok(table(&response.rows("namespaces")?)))
 }
 
-/// Merges the requested settings over the namespace's current ones, and sends the complete result.
-async fn set(mut session: ApiSession, name: &str, requested: NamespaceSettings) -> Result<(), Failure> {
-    let all = session.client.call(CliRequest::get(NAMESPACES)).await?;
-    let known: Vec<NamespaceView> = all.rows("namespaces")?;
-    let current = known.into_iter().find(|one| one.name == name).map(|one| one.settings).unwrap_or_default();
-    let settings = serde_json::json!(requested.merged_over(current));
-    let request = CliRequest::new(Method::PUT, path(name), Subject::Cluster).json(&settings);
+async fn set(mut session: ApiSession, name: &str, patch: Map<String, Value>) -> Result<(), Failure> {
+    let request = CliRequest::new(Method::PATCH, path(name), Subject::Cluster).json(&Value::Object(patch));
     let response = session.client.call(request).await?;
-    session.output.response(&response, || {
-        let settings: NamespaceSettings = response.read()?;
-        let eviction = settings.eviction.map_or("as default", EvictionPolicy::name);
-        let max_bytes = format_limit(settings.max_bytes, format_bytes);
-        let max_keys = format_limit(settings.max_keys, |keys| keys.to_string());
-        let others = other_settings(&settings);
-        Ok(format!("{name}: eviction {eviction}, max bytes {max_bytes}, max keys {max_keys}, {others}"))
-    })
+    session.output.response(&response, || Ok(describe(&response.read()?)))
+}
+
+/// Formats a namespace with one line for each setting, under the name of its flag.
+fn describe(NamespaceConfig { name, db, settings }: &NamespaceConfig) -> String {
+    let eviction = settings.eviction.map_or("inherited from default", EvictionPolicy::name);
+    let unlimited = || "unlimited".to_owned();
+    let quotas = [
+        ("eviction", eviction.to_owned()),
+        ("memory-max", settings.memory_max_bytes.map_or_else(unlimited, format_bytes)),
+        ("keys-max", settings.keys_max.map_or_else(unlimited, |keys| keys.to_string())),
+    ];
+    let mut lines = vec![format!("namespace {name} is database {db} (Redis: SELECT {db})")];
+    let all = quotas.into_iter().chain(other_settings(settings));
+    lines.extend(all.map(|(flag, value)| format!("  {flag:<21}  {value}")));
+    lines.join("\n")
 }
 
 async fn delete(mut session: ApiSession, name: &str, yes: bool) -> Result<(), Failure> {
@@ -153,32 +168,50 @@ fn milliseconds(text: &str) -> Result<u64, String> {
     if text == "0" { Ok(0) } else { units::duration(text).map(|time| time.as_millis() as u64) }
 }
 
-fn other_settings(settings: &NamespaceSettings) -> String {
+/// Parses a memory quota. `0` means unlimited.
+fn memory_quota(text: &str) -> Result<u64, String> {
+    let bytes = units::size(text)?;
+    if bytes == 0 || bytes >= MEMORY_QUOTA_MIN {
+        return Ok(bytes);
+    }
+    let number = text.trim_end_matches(char::is_alphabetic).trim();
+    Err(format!("{bytes} bytes is below the minimum of 1MiB; did you mean {number}MiB or {number}GiB?"))
+}
+
+/// Returns the flag and value of each setting that is set, except for the quotas and the eviction policy.
+fn other_settings(settings: &NamespaceSettings) -> impl Iterator<Item = (&'static str, String)> {
     let all = [
-        settings.replication.map(|kind| kind.name().to_owned()),
-        settings.default_ttl_ms.map(|ms| format!("ttl {}", units::format_duration(ms))),
-        settings.max_ttl_ms.map(|ms| format!("max ttl {}", units::format_duration(ms))),
-        settings.ttl_jitter_percent.map(|percent| format!("ttl jitter {percent} %")),
-        settings.idle_ttl_ms.map(|ms| format!("idle ttl {}", units::format_duration(ms))),
-        settings.operations_per_second.map(|rate| format!("{rate} operations/s")),
-        settings.compress_min_bytes.map(|bytes| format!("compressed from {}", format_bytes(bytes))),
-        settings.loader.as_ref().map(|loader| format!("from {}", redact_url(&loader.url))),
+        ("replication-mode", settings.replication_mode.map(|mode| mode.name().to_owned())),
+        ("default-ttl", settings.default_ttl_ms.map(units::format_duration)),
+        ("ttl-max", settings.ttl_max_ms.map(units::format_duration)),
+        ("ttl-jitter", settings.ttl_jitter_percent.map(|percent| format!("{percent}%"))),
+        ("idle-ttl", settings.idle_ttl_ms.map(units::format_duration)),
+        ("operations-per-second", settings.operations_per_second.map(|rate| rate.to_string())),
+        ("compress-min", settings.compress_min_bytes.map(format_bytes)),
+        ("loader", settings.loader.as_ref().map(|loader| redact_url(&loader.url).to_string())),
+        (
+            "key-events",
+            settings.key_events.as_ref().map(ToString::to_string).filter(|flags| !flags.is_empty()),
+        ),
     ];
-    let given: Vec<String> = all.into_iter().flatten().collect();
-    if given.is_empty() { "no other limits".to_owned() } else { given.join(", ") }
+    all.into_iter().filter_map(|(flag, value)| Some((flag, value?)))
 }
 
 fn table(namespaces: &[NamespaceView]) -> String {
-    let mut table = Table::new(&["NAMESPACE", "KEYS", "MAX", "BYTES", "MAX", "EVICTION", "OTHERS"]);
-    for NamespaceView { name, settings, eviction, keys, bytes: used_bytes, .. } in namespaces {
+    let mut table =
+        Table::new(&["NAMESPACE", "DB", "KEYS", "KEYS-MAX", "MEMORY", "MEMORY-MAX", "EVICTION", "SETTINGS"]);
+    for NamespaceView { name, db, settings, eviction, keys, bytes: used_bytes, .. } in namespaces {
+        let others: Vec<String> =
+            other_settings(settings).map(|(flag, value)| format!("{flag} {value}")).collect();
         table.row(vec![
             name.clone(),
+            db.to_string(),
             keys.to_string(),
-            format_limit(settings.max_keys, |keys| keys.to_string()),
+            format_limit(settings.keys_max, |keys| keys.to_string()),
             format_bytes(*used_bytes),
-            format_limit(settings.max_bytes, format_bytes),
+            format_limit(settings.memory_max_bytes, format_bytes),
             eviction.to_string(),
-            other_settings(settings),
+            if others.is_empty() { "-".to_owned() } else { others.join(", ") },
         ]);
     }
     table.render()
@@ -189,19 +222,26 @@ mod tests {
     use super::*;
 
     #[test]
+    fn tiny_memory_quota_is_refused_with_a_suggestion() {
+        assert!(memory_quota("4").unwrap_err().ends_with("did you mean 4MiB or 4GiB?"));
+        assert_eq!((memory_quota("0"), memory_quota("1MiB")), (Ok(0), Ok(1 << 20)));
+    }
+
+    #[test]
     fn table_shows_usage_and_quotas() {
         let settings =
-            NamespaceSettings { max_keys: Some(9), default_ttl_ms: Some(3_600_000), ..Default::default() };
+            NamespaceSettings { keys_max: Some(9), default_ttl_ms: Some(3_600_000), ..Default::default() };
         let shown = NamespaceView {
             name: "default".into(),
+            db: 0,
             settings,
             eviction: EvictionPolicy::Lru,
             keys: 5,
             bytes: 2048,
             expiring: 1,
         };
-        let expected = "NAMESPACE  KEYS  MAX  BYTES  MAX  EVICTION  OTHERS\n\
-                        default    5     9    2.0K   -    lru       ttl 1h\n";
+        let expected = "NAMESPACE  DB  KEYS  KEYS-MAX  MEMORY  MEMORY-MAX  EVICTION  SETTINGS\n\
+                        default    0   5     9         2.0K    -           lru       default-ttl 1h\n";
         assert_eq!(table(&[shown]), expected);
     }
 }

@@ -14,11 +14,13 @@ use crate::api_client::{CliRequest, CliResponse};
 use crate::command_context::ApiSession;
 use crate::error::{Exit, Failure, Subject};
 use crate::output::Format;
+use crate::progress::{Progress, Unit};
 use crate::text_format::{Table, format_optional};
 
 const OPERATIONS: &str = "/v1/operations";
 const SERVER_WAIT_MAX: Duration = Duration::from_secs(30);
-const PROGRESS_AFTER: Duration = Duration::from_secs(1);
+/// How long the server waits for the result before the client starts to poll for progress.
+const PROGRESS_AFTER: Duration = Duration::from_millis(400);
 /// How much longer than the server the client waits, so that the server times out first.
 const GRACE: Duration = Duration::from_secs(2);
 /// The pause between two queries about an operation that outlasted its first request.
@@ -101,22 +103,25 @@ fn listed(operations: &[Operation], now_ms: u64) -> String {
 /// Starts an operation and lets the server wait for its result, because the serving node may be the one that
 /// leaves the cluster, and then cannot be polled.
 pub(crate) async fn run(session: &mut ApiSession, start: OperationStart) -> Result<(), Failure> {
-    follow(session, start, SERVER_WAIT_MAX).await
+    follow(session, start, None).await
 }
 
+/// Starts an operation that migrates slots, and shows its progress.
 pub(crate) async fn run_with_progress(
     session: &mut ApiSession,
     start: OperationStart,
 ) -> Result<(), Failure> {
-    follow(session, start, PROGRESS_AFTER).await
+    let progress = Progress::start(session.output.format, "migrating", Unit::Slots);
+    follow(session, start, Some(progress)).await
 }
 
 async fn follow(
     session: &mut ApiSession,
     start: OperationStart,
-    server_wait: Duration,
+    progress: Option<Progress>,
 ) -> Result<(), Failure> {
     let OperationStart { method, path, body, about } = start;
+    let server_wait = if progress.is_some() { PROGRESS_AFTER } else { SERVER_WAIT_MAX };
     let mut wait = session.change_wait();
     let path = format!("{path}?wait={}ms", session.change_timeout.min(server_wait).as_millis());
     let timeout = session.change_timeout.min(SERVER_WAIT_MAX) + GRACE;
@@ -127,10 +132,21 @@ async fn follow(
     let mut response = session.client.call(request).await?;
     let mut operation: Operation = response.read()?;
     while operation.state == OperationState::Running && wait.keep_waiting(&operation.detail) {
+        if let (Some(progress), Some(moved), Some(total)) =
+            (&progress, operation.slots_moved, operation.slots_total)
+        {
+            progress.counter.set_detail("");
+            progress.counter.set_total(total.into());
+            progress.counter.set_done(moved.into());
+        } else if let Some(progress) = &progress {
+            // For example, new groups are still being created.
+            progress.counter.set_detail(&operation.detail);
+        }
         sleep(POLL).await;
         response = poll_operation(session, &operation.id, &about).await?;
         operation = response.read()?;
     }
+    drop(progress);
     if session.output.format == Format::Json {
         session.output.json(&response.body)?;
     }

@@ -82,8 +82,7 @@ pub(crate) fn progress_message(text: &str) {
 /// Writes to stderr, always masking URL credentials. Write errors are ignored.
 pub(crate) fn stderr(text: &str) {
     let text = redact_urls_in(text);
-    let mut err = io::stderr().lock();
-    let _ = err.write_all(text.as_bytes()).and_then(|()| err.flush());
+    let _ = crate::progress::suspend(|| io::stderr().write_all(text.as_bytes()));
 }
 
 pub(crate) fn print_failure(failure: &Failure) {

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use hyper::Method;
-use quorate_base::NodeId;
 use quorate_common::api_types::RebalanceView;
 use serde_json::json;
 use tokio::time::sleep;
@@ -12,6 +11,7 @@ use crate::api_client::CliRequest;
 use crate::command_context::ApiSession;
 use crate::error::{Exit, Failure, Subject};
 use crate::output::Format;
+use crate::progress::{Progress, Unit};
 use crate::text_format::{Table, format_optional, ids};
 
 const REBALANCE: &str = "/v1/cluster/rebalance";
@@ -54,8 +54,8 @@ pub(crate) async fn run(mut session: ApiSession, args: RebalanceArgs) -> Result<
     let text = match command {
         _ if session.output.format == Format::Json => return Ok(session.output.json(&response.body)?),
         RebalanceCommand::Status => render(&response.read()?),
-        RebalanceCommand::Pause => "automatic rebalancing is paused".to_owned(),
-        RebalanceCommand::Resume => "automatic rebalancing is resumed".to_owned(),
+        RebalanceCommand::Pause => state(true).to_owned(),
+        RebalanceCommand::Resume => state(false).to_owned(),
     };
     Ok(session.output.line(&text)?)
 }
@@ -64,17 +64,23 @@ pub(crate) async fn run(mut session: ApiSession, args: RebalanceArgs) -> Result<
 async fn await_balance(session: &ApiSession) -> Result<(), Failure> {
     session.client.call(pause(false)).await?;
     let mut wait = session.change_wait();
+    let progress = Progress::start(session.output.format, "rebalancing", Unit::Moves);
     loop {
         let RebalanceView { next, settling, .. } =
             session.client.call(CliRequest::get(REBALANCE)).await?.read()?;
-        let progress = match next.first() {
-            Some(first) => format!("{} moves left; group {}: {}", next.len(), first.group, first.reason),
+        let step = match next.first() {
+            Some(first) => format!("group {}: {}", first.group, first.reason),
             None if settling.is_empty() => return Ok(()),
-            None => not_planned(&settling),
+            None => {
+                format!("waiting for {} to be up long enough to receive replicas", named("node", &settling))
+            }
         };
-        if !wait.keep_waiting(&progress) {
-            let failure =
-                Failure::new(Exit::Unknown, "Timed out waiting for the cluster to balance", progress);
+        progress.counter.set_remaining(next.len() as u64);
+        progress.counter.set_detail(&step);
+        let status =
+            if next.is_empty() { step } else { format!("remaining moves: {}; next is {step}", next.len()) };
+        if !wait.keep_waiting(&status) {
+            let failure = Failure::new(Exit::Unknown, "Timed out waiting for the cluster to balance", status);
             return Err(failure.suggest_command("operation list"));
         }
         sleep(POLL).await;
@@ -85,21 +91,36 @@ fn pause(paused: bool) -> CliRequest {
     CliRequest::new(Method::PUT, REBALANCE, Subject::Cluster).json(&json!({ "paused": paused }))
 }
 
-fn not_planned(settling: &[NodeId]) -> String {
-    format!("not up for long enough to be in the plan: node {}", ids(settling))
+fn state(paused: bool) -> &'static str {
+    if paused {
+        "Automatic rebalancing is paused. Resume it with `quorate rebalance resume`."
+    } else {
+        "Automatic rebalancing is on."
+    }
+}
+
+/// Returns `node 4` or `nodes 4,5`.
+fn named(noun: &str, list: &[impl ToString]) -> String {
+    format!("{noun}{} {}", if list.len() == 1 { "" } else { "s" }, ids(list))
 }
 
 fn render(view: &RebalanceView) -> String {
-    let mut state = if view.paused { "paused" } else { "on" }.to_owned();
+    let mut text = format!("{}\n", state(view.paused));
     if !view.settling.is_empty() {
-        state = format!("{state}; {}", not_planned(&view.settling));
+        text += &format!(
+            "The plan does not include {} yet, which started recently.\n",
+            named("node", &view.settling)
+        );
     }
     if !view.leaderless.is_empty() {
-        state = format!("{state}; without a leader, and so not in the plan: group {}", ids(&view.leaderless));
+        text += &format!(
+            "The plan does not include {} until a leader is elected.\n",
+            named("group", &view.leaderless)
+        );
     }
     if view.next.is_empty() {
         let is_complete = view.settling.is_empty() && view.leaderless.is_empty();
-        return if is_complete { format!("{state}: nothing has to move") } else { state };
+        return text + if is_complete { "The cluster is balanced.\n" } else { "No moves are planned.\n" };
     }
     let mut table = Table::new(&["MOVE", "GROUP", "NODE", "REASON"]);
     for next in &view.next {
@@ -110,7 +131,7 @@ fn render(view: &RebalanceView) -> String {
             next.reason.clone(),
         ]);
     }
-    format!("{state}\n{}", table.render())
+    format!("{text}Planned moves:\n{}", table.render())
 }
 
 #[cfg(test)]
@@ -123,21 +144,24 @@ mod tests {
     fn moves_are_shown_with_their_reasons() {
         let mut view = RebalanceView {
             paused: true,
-            replication: 3,
+            replication_factor: 3,
             next: Vec::new(),
             settling: vec![4],
             leaderless: Vec::new(),
         };
-        assert_eq!(render(&view), "paused; not up for long enough to be in the plan: node 4");
+        let paused = "Automatic rebalancing is paused. Resume it with `quorate rebalance resume`.";
+        let settling = "The plan does not include node 4 yet, which started recently.";
+        assert_eq!(render(&view), format!("{paused}\n{settling}\nNo moves are planned.\n"));
         view.settling.clear();
-        let stuck = RebalanceView { leaderless: vec![2], ..view.clone() };
-        assert_eq!(render(&stuck), "paused; without a leader, and so not in the plan: group 2");
-        assert_eq!(render(&view), "paused: nothing has to move");
-        let reason = "node 1 leads 3.0 shares, node 2 0.0 shares".to_owned();
+        let stuck = RebalanceView { leaderless: vec![2, 3], ..view.clone() };
+        let leaderless = "The plan does not include groups 2,3 until a leader is elected.";
+        assert_eq!(render(&stuck), format!("{paused}\n{leaderless}\nNo moves are planned.\n"));
+        assert_eq!(render(&view), format!("{paused}\nThe cluster is balanced.\n"));
+        let reason = "leader load is 3.0 on node 1 and 0.0 on node 2".to_owned();
         view.next.push(MoveView { kind: "lead".into(), group: 7, node: Some(2), reason });
         view.paused = false;
-        let expected =
-            "on\nMOVE  GROUP  NODE  REASON\nlead  7      2     node 1 leads 3.0 shares, node 2 0.0 shares\n";
+        let expected = "Automatic rebalancing is on.\nPlanned moves:\nMOVE  GROUP  NODE  REASON\n\
+                        lead  7      2     leader load is 3.0 on node 1 and 0.0 on node 2\n";
         assert_eq!(render(&view), expected);
     }
 }

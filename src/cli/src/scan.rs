@@ -9,8 +9,8 @@ use serde_json::Value;
 use crate::api_client::CliRequest;
 use crate::command_context::ApiSession;
 use crate::error::{Failure, NAMESPACE_DEFAULT};
-use crate::kv::encode;
-use crate::output::{Format, progress_message};
+use crate::kv::{BASE64_PREFIX, encode};
+use crate::output::Format;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ScanArgs {
@@ -71,9 +71,7 @@ fn lines(rows: Vec<PrintedRow>, format: Format) -> Result<Vec<u8>, Failure> {
                 lines.extend(STANDARD.decode(&encoded).map_err(Failure::invalid_response)?)
             }
             (None, Some(encoded)) => {
-                progress_message(
-                    "A key that is not UTF-8 is shown in base64; --output raw prints its bytes.",
-                );
+                lines.extend_from_slice(BASE64_PREFIX.as_bytes());
                 lines.extend_from_slice(encoded.as_bytes());
             }
             (None, None) => {
@@ -86,7 +84,7 @@ fn lines(rows: Vec<PrintedRow>, format: Format) -> Result<Vec<u8>, Failure> {
 }
 
 fn needs_quotes(key: &str) -> bool {
-    key.starts_with('"') || key.chars().any(char::is_control)
+    key.starts_with('"') || key.starts_with(BASE64_PREFIX) || key.chars().any(char::is_control)
 }
 
 #[cfg(test)]
@@ -102,6 +100,7 @@ mod tests {
         assert_eq!(shown("a\nb", Format::Table), "\"a\\nb\"\n");
         assert_eq!(shown("\u{1b}[2J", Format::Table), "\"\\u001b[2J\"\n");
         assert_eq!(shown("\"a\"", Format::Table), "\"\\\"a\\\"\"\n");
+        assert_eq!(shown("base64:YQ==", Format::Table), "\"base64:YQ==\"\n");
         assert_eq!(shown("a b\\é", Format::Table), "a b\\é\n");
         assert_eq!(shown("a\nb", Format::Raw), "a\nb\n");
     }
@@ -114,7 +113,7 @@ mod tests {
             )
             .unwrap()
         };
-        assert_eq!(lines(page().entries, Format::Table).unwrap(), b"a b\n/w==\n");
+        assert_eq!(lines(page().entries, Format::Table).unwrap(), b"a b\nbase64:/w==\n");
         assert_eq!(lines(page().entries, Format::Raw).unwrap(), b"a b\n\xff\n");
         let bad = PrintedRow { key: None, key_b64: Some("?".into()) };
         assert!(lines(vec![bad], Format::Raw).is_err());

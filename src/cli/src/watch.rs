@@ -1,13 +1,12 @@
 //! `quorate watch`: prints changes to keys until it is interrupted.
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use quorate_client::WatchOptions;
 use serde_json::Value;
 
 use crate::api_client::read_failed;
 use crate::command_context::ApiSession;
 use crate::error::{Failure, NAMESPACE_DEFAULT};
+use crate::kv::BASE64_PREFIX;
 use crate::output::{Format, progress_message};
 
 #[derive(Debug, clap::Args)]
@@ -50,22 +49,22 @@ fn print(session: &mut ApiSession, name: &str, mut data: Value) -> Result<(), Fa
 
 /// Formats a change as one line. Key and value are JSON, so that they cannot break the line.
 fn line(name: &str, data: &Value) -> String {
-    let key = text_or_base64(data, "key", "key_b64").unwrap_or_else(|| data.clone());
+    let key = text_or_base64(data, "key", "key_b64").unwrap_or_else(|| data.to_string());
     match text_or_base64(data, "value", "value_b64") {
         Some(value) => format!("{name} {key} {value}"),
         None => format!("{name} {key}"),
     }
 }
 
-/// Returns the field `plain` or, failing that, the decoded base64 field `bytes`. Data that is not UTF-8 stays
-/// in base64.
-fn text_or_base64(data: &Value, plain: &str, bytes: &str) -> Option<Value> {
-    if let Some(value) = data.get(plain) {
-        return Some(value.clone());
+/// Returns the field `text` as JSON or, for binary data, the field `binary` with a prefix and no quotes.
+fn text_or_base64(data: &Value, text: &str, binary: &str) -> Option<String> {
+    if let Some(value) = data.get(text) {
+        return Some(value.to_string());
     }
-    let encoded = data.get(bytes)?;
-    let text = encoded.as_str().and_then(|encoded| String::from_utf8(STANDARD.decode(encoded).ok()?).ok());
-    Some(text.map_or_else(|| encoded.clone(), Value::from))
+    Some(match data.get(binary)? {
+        Value::String(encoded) => format!("{BASE64_PREFIX}{encoded}"),
+        collection => format!("{BASE64_PREFIX}{collection}"),
+    })
 }
 
 #[cfg(test)]
@@ -77,7 +76,10 @@ mod tests {
     #[test]
     fn each_change_has_a_line() {
         assert_eq!(line("put", &json!({ "key": "a\nb", "value": [1] })), r#"put "a\nb" [1]"#);
-        assert_eq!(line("put", &json!({ "key": "a", "value_b64": "b25l" })), "put \"a\" \"one\"");
-        assert_eq!(line("put", &json!({ "key_b64": "/w==", "value_b64": "/w==" })), "put \"/w==\" \"/w==\"");
+        assert_eq!(line("put", &json!({ "key": "a", "value": "one" })), "put \"a\" \"one\"");
+        assert_eq!(
+            line("put", &json!({ "key_b64": "/w==", "value_b64": "/w==" })),
+            "put base64:/w== base64:/w=="
+        );
     }
 }

@@ -19,16 +19,17 @@ pub enum EntryValue {
     /// Any JSON value except a string, kept verbatim so that numbers lose no precision. A list, set, sorted
     /// set or hash is an array or an object.
     Json(Box<RawValue>),
-    /// Bytes.
+    /// Bytes, such as a string written by a Redis client. [`Self::text`] returns them if they are UTF-8.
     Bytes(Bytes),
 }
 
 impl EntryValue {
-    /// Returns the value if it is text.
+    /// Returns the value if it is text, or bytes that are valid UTF-8.
     pub fn text(&self) -> Option<&str> {
         match self {
             Self::Text(text) => Some(text),
-            Self::Json(_) | Self::Bytes(_) => None,
+            Self::Bytes(bytes) => std::str::from_utf8(bytes).ok(),
+            Self::Json(_) => None,
         }
     }
 
@@ -82,6 +83,8 @@ impl From<Vec<u8>> for EntryValue {
 pub struct FetchedEntry {
     /// The key's value.
     pub value: EntryValue,
+    /// The media type, if the value was stored with one that its variant does not imply.
+    pub content_type: Option<String>,
     /// The key's version, which increases with each change.
     pub version: u64,
     /// The remaining TTL at the time of the read. `None` if the key does not expire.
@@ -94,6 +97,7 @@ pub struct FetchedEntry {
 pub(crate) struct ReceivedEntry {
     value: Option<Box<RawValue>>,
     value_b64: Option<Box<RawValue>>,
+    content_type: Option<String>,
     /// The version, which is also present for removed keys.
     pub(crate) version: u64,
     created_ms: Option<u64>,
@@ -121,15 +125,22 @@ impl ReceivedEntry {
     pub(crate) fn entry(self) -> Result<FetchedEntry, ClientError> {
         let value = match (self.value, self.value_b64) {
             (_, Some(encoded)) => EntryValue::Bytes(decoded(&encoded)?),
-            (Some(value), None) if value.get().starts_with('"') => EntryValue::Text(
-                serde_json::from_str(value.get()).map_err(|error| invalid_entry(&error.to_string()))?,
-            ),
+            (Some(value), None) if value.get().starts_with('"') => {
+                let text: String =
+                    serde_json::from_str(value.get()).map_err(|error| invalid_entry(&error.to_string()))?;
+                if self.content_type.is_some() {
+                    EntryValue::Bytes(text.into())
+                } else {
+                    EntryValue::Text(text)
+                }
+            }
             (Some(value), None) => EntryValue::Json(value),
             // An entry without a value field has the JSON value `null`.
             (None, None) => EntryValue::Json(RawValue::NULL.to_owned()),
         };
         let expires_in = self.expires_in_ms.map(Duration::from_millis);
-        Ok(FetchedEntry { value, version: self.version, expires_in })
+        let content_type = self.content_type.filter(|name| name != "application/octet-stream");
+        Ok(FetchedEntry { value, content_type, version: self.version, expires_in })
     }
 }
 
@@ -148,6 +159,7 @@ fn invalid_entry(detail: &str) -> ClientError {
 #[derive(Debug, Clone)]
 pub struct Put {
     pub(crate) value: EntryValue,
+    content_type: Option<String>,
     expires_in: Option<Duration>,
     tags: Vec<String>,
     pub(crate) if_version: Option<u64>,
@@ -161,6 +173,7 @@ impl Put {
     pub fn new(value: impl Into<EntryValue>) -> Self {
         Self {
             value: value.into(),
+            content_type: None,
             expires_in: None,
             tags: Vec::new(),
             if_version: None,
@@ -181,6 +194,11 @@ impl Put {
     /// If serialisation fails.
     pub fn json(value: &impl Serialize) -> serde_json::Result<Self> {
         Ok(Self::new(EntryValue::Json(serde_json::value::to_raw_value(value)?)))
+    }
+
+    /// Sets the media type of text or bytes, such as [`FetchedEntry::content_type`].
+    pub fn content_type(self, media_type: impl Into<String>) -> Self {
+        Self { content_type: Some(media_type.into()), ..self }
     }
 
     /// Sets the TTL.
@@ -216,20 +234,27 @@ impl Put {
             #[serde(skip_serializing_if = "Option::is_none")]
             value_b64: Option<String>,
             #[serde(skip_serializing_if = "Option::is_none")]
+            content_type: Option<&'a str>,
+            #[serde(skip_serializing_if = "Option::is_none")]
             ttl_ms: Option<u64>,
             #[serde(skip_serializing_if = "<[String]>::is_empty")]
             tags: &'a [String],
         }
         let invalid = |error: serde_json::Error| ClientError::Invalid(error.to_string());
-        let text = self.value.text().map(serde_json::value::to_raw_value).transpose().map_err(invalid)?;
+        let quoted;
         let (value, value_b64) = match &self.value {
-            EntryValue::Text(_) => (text.as_deref(), None),
+            EntryValue::Text(text) => {
+                quoted = serde_json::value::to_raw_value(text).map_err(invalid)?;
+                (Some(&*quoted), None)
+            }
             EntryValue::Json(json) => (Some(&**json), None),
             EntryValue::Bytes(bytes) => (None, Some(BASE64.encode(bytes))),
         };
         // Round up, so that a TTL below one millisecond does not become zero.
         let ttl_ms = self.expires_in.map(|time| time.as_micros().div_ceil(1000) as u64);
-        serde_json::to_string(&Body { value, value_b64, ttl_ms, tags: &self.tags }).map_err(invalid)
+        let content_type = self.content_type.as_deref();
+        serde_json::to_string(&Body { value, value_b64, content_type, ttl_ms, tags: &self.tags })
+            .map_err(invalid)
     }
 }
 
@@ -265,6 +290,20 @@ mod tests {
         assert_eq!(value(r#"{"value":[1,2],"version":1}"#).json::<Vec<u8>>().unwrap(), [1, 2]);
         assert_eq!(value(r#"{"value":"x","version":1}"#).json::<String>().unwrap(), "x");
         assert!(FetchedEntry::parse(br#"{"value_b64":["AP8="],"version":1}"#).is_err());
+    }
+
+    #[test]
+    fn a_redis_string_is_text_and_is_written_back_as_bytes() {
+        let read = value(r#"{"value":"123","content_type":"application/octet-stream","version":1}"#);
+        assert_eq!(read.text(), Some("123"));
+        assert_eq!(Put::new(read).body().unwrap(), r#"{"value_b64":"MTIz"}"#);
+    }
+
+    #[test]
+    fn a_media_type_can_be_written_back() {
+        let read = FetchedEntry::parse(br#"{"value":"123","content_type":"text/csv"}"#).unwrap();
+        let put = Put::new(read.value).content_type(read.content_type.unwrap());
+        assert_eq!(put.body().unwrap(), r#"{"value_b64":"MTIz","content_type":"text/csv"}"#);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The client side of the change feed (`docs/watch.md`). If a connection breaks, the stream resumes from its
+//! The client side of the change feed (`docs/guides/change-data-capture.md`). If a connection breaks, the stream resumes from its
 //! cursor on the next node.
 
 use std::time::Duration;

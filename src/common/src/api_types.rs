@@ -140,24 +140,38 @@ impl NodeView {
     }
 
     /// Returns the view of a node for which only its membership record is known.
-    pub fn from_member(member: MemberSpec, state: &str) -> Self {
+    pub fn from_spec(spec: NodeSpec, state: &str) -> Self {
         Self {
-            id: member.id,
-            http: member.http,
-            peer: member.peer,
-            zone: member.zone,
+            id: spec.id,
+            http: spec.http,
+            peer: spec.peer,
+            zone: spec.zone,
             state: state.to_owned(),
             ..Self::default()
         }
     }
 }
 
+/// The name, database number and settings of a namespace after a change.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct NamespaceConfig {
+    /// The namespace's name, or its database number if it has no name.
+    pub name: String,
+    /// The database number, for `SELECT`.
+    pub db: u16,
+    /// The namespace's own settings, without inherited values.
+    pub settings: NamespaceSettings,
+}
+
 /// The settings and usage of one namespace.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NamespaceView {
-    /// The namespace's name, or its database number for `SELECT`.
+    /// The namespace's name, or its database number if it has no name.
     pub name: String,
+    /// The database number, for `SELECT`.
+    pub db: u16,
     /// The namespace's own settings, without inherited values.
     pub settings: NamespaceSettings,
     /// The effective eviction policy, inherited from the `default` namespace if unset.
@@ -215,7 +229,7 @@ pub struct GroupView {
     /// The group time (the replicated clock by which keys expire), in ms.
     pub time_ms: Option<u64>,
     /// The number of keys stored.
-    pub items: Option<u64>,
+    pub keys: Option<u64>,
     /// The size of the stored keys and values, in bytes.
     pub bytes: Option<u64>,
     /// Checksum of the entire replicated state at `applied`. Requested with `?digest=true`.
@@ -268,7 +282,7 @@ pub enum OperationState {
 pub struct Operation {
     /// The operation id.
     pub id: String,
-    /// `add-voter`, `remove-voter`, `add-learner`, `remove-learner`, `remove-member`, `spread-leaders`, `add-groups`,
+    /// `add-voter`, `remove-voter`, `add-learner`, `remove-learner`, `remove-node`, `spread-leaders`, `add-groups`,
     /// `remove-group`, `move-slots`.
     pub kind: String,
     /// The group that the operation affects, if any.
@@ -281,6 +295,12 @@ pub struct Operation {
     pub state: OperationState,
     /// The current step, or the final result.
     pub detail: String,
+    /// The number of slots that a running slot migration has moved.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slots_moved: Option<u32>,
+    /// The number of slots that a running slot migration moves in total.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slots_total: Option<u32>,
     /// Why the cluster started the operation automatically; absent if an operator requested it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
@@ -300,7 +320,7 @@ pub struct RebalanceView {
     /// Whether automatic rebalancing is paused.
     pub paused: bool,
     /// The replication factor: the target number of replicas per group.
-    pub replication: usize,
+    pub replication_factor: usize,
     /// The planned moves, even while paused: up to 64 replica moves in order, then leadership transfers and
     /// slot migrations.
     pub next: Vec<MoveView>,
@@ -325,10 +345,10 @@ pub struct MoveView {
     pub reason: String,
 }
 
-/// The identity and addresses of a member. Sent in `POST /v1/cluster/members` and in a peer's join request.
+/// The identity and addresses of a node. Sent in `POST /v1/cluster/nodes` and in a peer's join request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct MemberSpec {
+pub struct NodeSpec {
     /// The node id.
     pub id: NodeId,
     /// The address of the node's HTTP API.
@@ -360,7 +380,7 @@ pub struct ReadyView {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ReadyCheck {
-    /// The name of the check: `member`, `leaders`, `caught-up` or `disk`.
+    /// The name of the check: `joined`, `leaders`, `caught-up` or `disk`.
     pub name: String,
     /// Whether the check passed.
     pub ok: bool,

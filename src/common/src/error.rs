@@ -18,7 +18,7 @@ pub enum ErrorKind {
     /// No such namespace.
     UnknownNamespace,
     /// No such node.
-    UnknownMember,
+    UnknownNode,
     /// No such group.
     UnknownGroup,
     /// No such operation.

@@ -6,8 +6,8 @@
 //! use quorate_common::metrics::Scrape;
 //!
 //! let mut scrape = Scrape::default();
-//! scrape.gauge("quorate_group_items", "Keys stored in the group.").by("group", [(1, 7_u64)]);
-//! assert!(scrape.encode().ends_with("quorate_group_items{group=\"1\"} 7\n"));
+//! scrape.gauge("quorate_group_keys", "Keys stored in the group.").by("group", [(1, 7_u64)]);
+//! assert!(scrape.encode().ends_with("quorate_group_keys{group=\"1\"} 7\n"));
 //! ```
 //!
 //! `docs/decisions/metrics.md` explains why.

@@ -238,7 +238,7 @@ impl Group {
             log_bytes: Some(log.bytes),
             replicas: self.replicas(&metrics),
             time_ms: Some(time_ms),
-            items: Some(stats.items),
+            keys: Some(stats.keys),
             bytes: Some(stats.bytes),
             digest: frozen.map(|frozen| format!("{:016x}", frozen.digest())),
         }

@@ -1,4 +1,4 @@
-// Actions on members, groups, leaders and snapshots. Each shows its plan, requires confirmation, then shows progress.
+// Actions on nodes, groups, leaders and snapshots. Each shows its plan, requires confirmation, then shows progress.
 
 import { sendJson } from './api.js';
 import { confirm } from './confirm.js';
@@ -156,14 +156,14 @@ export function pauseRebalancing(paused) {
 }
 
 /** Drains a node, or undrains it, after confirmation. */
-export function drainMember(id, drained) {
+export function drainNode(id, drained) {
   return confirm({
     title: drained ? `Drain node ${id}` : `Undrain node ${id}`,
     plan: () => [drained
       ? `Node ${id}’s leaderships and replicas move to other nodes, one at a time. No group is under-replicated meanwhile.`
       : `Node ${id} gets its share of replicas and leaderships again.`],
     button: () => (drained ? `Drain node ${id}` : `Undrain node ${id}`),
-    send: () => sendJson('PUT', `/v1/cluster/members/${id}`, { drained }),
+    send: () => sendJson('PUT', `/v1/cluster/nodes/${id}`, { drained }),
   });
 }
 
@@ -180,11 +180,11 @@ function removalPlan(id) {
 }
 
 /** Removes a node from the cluster after confirmation. */
-export function removeMember(id) {
+export function removeNode(id) {
   return confirm({
     title: `Remove node ${id} from the cluster`, danger: true,
     plan: () => removalPlan(id),
     button: () => `Remove node ${id}`,
-    send: () => sendJson('DELETE', `/v1/cluster/members/${id}`),
+    send: () => sendJson('DELETE', `/v1/cluster/nodes/${id}`),
   });
 }

@@ -14,7 +14,7 @@ function capitalise(text) {
 }
 
 function nodeChange(before, now) {
-  if (!before) return `Node ${now.id} is a member now.`;
+  if (!before) return `Node ${now.id} joined the cluster.`;
   if (before.state === now.state) return null;
   if (now.state === 'down') return `Node ${now.id} is unreachable.`;
   return now.state === 'active' ? `Node ${now.id} is reachable again.` : `Node ${now.id} is ${now.state}.`;
@@ -27,7 +27,7 @@ function leaderChange(before, now) {
   return `Node ${now.leader} leads ${groupName(now.id)} now; ${was}.`;
 }
 
-function memberChange(before, now) {
+function voterChange(before, now) {
   if (!before || String(before.voters) === String(now.voters)) return null;
   return `The voters of ${groupName(now.id)} are ${list(now.voters)} now; they were ${list(before.voters)}.`;
 }
@@ -47,7 +47,7 @@ export function changes(before, now) {
     ...describe(before.nodes, now.nodes, nodeChange, 'The states of nodes'),
     ...gone,
     ...describe(before.groups, now.groups, leaderChange, 'The leaders of groups'),
-    ...describe(before.groups, now.groups, memberChange, 'The voters of groups'),
+    ...describe(before.groups, now.groups, voterChange, 'The voters of groups'),
     ...table,
   ];
 }

@@ -44,9 +44,9 @@ export function valueField(entry = { bytes: new Uint8Array(), mediaType: null })
   return { node: el('div', {}, field('Format', kinds), field('Value', text, hint), errorBox), read, isEdited, readOnly };
 }
 
-// Base64 and hexadecimal only affect display, so they keep the existing media type.
+// Only a switch between text and JSON changes the media type. The other formats only affect display.
 function mediaTypeFor(kind, before) {
-  return before !== null && ['base64', 'hex'].includes(kind) ? before : KINDS[kind].mediaType;
+  return before !== null && ['base64', 'hex', kindOf(before)].includes(kind) ? before : KINDS[kind].mediaType;
 }
 
 function firstKind(mediaType, bytes) {

@@ -40,7 +40,7 @@ const COLUMNS = [
   { title: 'Applied', number: true, text: ({ applied }) => format.count(applied) },
   { title: 'Max lag', number: true, text: (group) => format.count(maxLag(group)) },
   { title: 'Group time', number: true, text: (group) => format.moment(group.time_ms) },
-  { title: 'Items', number: true, text: ({ items }) => format.count(items) },
+  { title: 'Keys', number: true, text: ({ keys }) => format.count(keys) },
   { title: 'Bytes', number: true, text: ({ bytes }) => format.bytes(bytes) },
 ];
 
@@ -68,7 +68,7 @@ const DETAILS = [
   ['Snapshot index', ({ snapshot }) => format.count(snapshot)],
   ['Log bytes', (group) => format.bytes(group.log_bytes)],
   ['Group time', (group) => format.moment(group.time_ms)],
-  ['Items', ({ items }) => format.count(items)],
+  ['Keys', ({ keys }) => format.count(keys)],
   ['Bytes', ({ bytes }) => format.bytes(bytes)],
 ];
 
@@ -105,7 +105,7 @@ export function startGroups() {
   };
   update();
   listen(['groups', 'cluster'], update);
-  const hint = el('p', { class: 'hint' }, 'Each group is shown as reported by its leader. Select one to see its replicas and to change its members.');
+  const hint = el('p', { class: 'hint' }, 'Each group is shown as reported by its leader. Select one to see its replicas and to change its membership.');
   byId('view-groups').append(hint, groups.node, add, panel.node);
   return (argument) => {
     selected = argument === '' ? null : argument;

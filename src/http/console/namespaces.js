@@ -16,10 +16,10 @@ const REPLICATIONS = [
 ];
 /** The numeric settings: name, form label, and formatter for the summary column. */
 const NUMBERS = [
-  ['max_bytes', 'Memory quota (whole cluster), bytes', null],
-  ['max_keys', 'Key quota (whole cluster)', null],
+  ['memory_max_bytes', 'Memory quota (whole cluster), bytes', null],
+  ['keys_max', 'Key quota (whole cluster)', null],
   ['default_ttl_ms', 'Default TTL, ms', (ms) => `default TTL ${format.left(ms)}`],
-  ['max_ttl_ms', 'Maximum TTL, ms', (ms) => `max TTL ${format.left(ms)}`],
+  ['ttl_max_ms', 'Maximum TTL, ms', (ms) => `max TTL ${format.left(ms)}`],
   ['ttl_jitter_percent', 'TTL jitter (maximum random reduction), %', (percent) => `jitter ${percent} %`],
   ['idle_ttl_ms', 'Idle TTL (expire unused keys), ms', (ms) => `idle TTL ${format.left(ms)}`],
   ['operations_per_second', 'Rate limit per node, operations/s', (rate) => `${format.count(rate)} operations/s`],
@@ -32,7 +32,7 @@ const usageOf = (used, quota) => (quota === undefined ? used : `${used} of ${quo
 function otherSettings({ settings }) {
   const given = NUMBERS.filter(([name, , show]) => show && settings[name] !== undefined);
   const events = settings.key_events ? [`events ${settings.key_events}`] : [];
-  const replication = settings.replication ? [settings.replication] : [];
+  const replication = settings.replication_mode ? [settings.replication_mode] : [];
   return [...replication, ...given.map(([name, , show]) => show(settings[name])), ...events].join(', ') || '–';
 }
 
@@ -58,10 +58,11 @@ function actionsCell(changed) {
 
 const columns = (changed) => [
   { title: 'Namespace', header: true, make: nameCell },
+  { title: 'DB', number: true, text: ({ db }) => String(db) },
   { title: 'Keys', number: true, text: ({ keys, settings }) =>
-    usageOf(format.count(keys), settings.max_keys && format.count(settings.max_keys)) },
+    usageOf(format.count(keys), settings.keys_max && format.count(settings.keys_max)) },
   { title: 'Bytes', number: true, text: ({ bytes, settings }) =>
-    usageOf(format.bytes(bytes), settings.max_bytes && format.bytes(settings.max_bytes)) },
+    usageOf(format.bytes(bytes), settings.memory_max_bytes && format.bytes(settings.memory_max_bytes)) },
   { title: 'With TTL', number: true, text: ({ expiring }) => format.count(expiring) },
   { title: 'Eviction', text: ({ eviction }) => eviction },
   { title: 'Other settings', text: otherSettings },
@@ -74,7 +75,7 @@ function edit(row, changed) {
   const name = el('input', { type: 'text', autocomplete: 'off', spellcheck: 'false' });
   const options = [['', 'as in default'], ...EVICTIONS.map((eviction) => [eviction, eviction])];
   const eviction = select(options, settings.eviction ?? '');
-  const replication = select(REPLICATIONS, settings.replication === 'sync' ? '' : settings.replication ?? '');
+  const replication = select(REPLICATIONS, settings.replication_mode === 'sync' ? '' : settings.replication_mode ?? '');
   const inputs = NUMBERS.map(([setting, label]) => {
     const input = el('input', { type: 'number', min: 1, step: 1, inputmode: 'numeric', value: settings[setting] });
     return { setting, input, node: field(label, input) };
@@ -85,7 +86,7 @@ function edit(row, changed) {
     const invalid = numbers.find(({ input }) => !input.validity.valid);
     if (invalid) throw new Error(`${invalid.setting} must be a positive integer.`);
     const all = numbers.map(({ setting, input }) => [setting, Number(input.value)]);
-    const texts = { eviction: eviction.value, replication: replication.value, key_events: events.value };
+    const texts = { eviction: eviction.value, replication_mode: replication.value, key_events: events.value };
     const given = Object.entries(texts).filter(([, text]) => text !== '');
     // The loader is configured with the CLI, so preserve it.
     const loader = settings.loader ? [['loader', settings.loader]] : [];
@@ -101,7 +102,7 @@ function edit(row, changed) {
   const hint = el('p', { class: 'hint' }, 'Leave a field empty for no limit.');
   const content = form(submit, row ? null : field('Name', name), field('Eviction', eviction), hint,
     ...inputs.map(({ node }) => node), field('Keyspace events, such as KEx', events),
-    field('Replication', replication), feedback, buttons(cancel, save));
+    field('Replication mode', replication), feedback, buttons(cancel, save));
   const dialog = open(row ? `Settings of ${row.name}` : 'New namespace', [content], { wide: true, closed: changed });
   (row ? eviction : name).focus();
 }
@@ -132,7 +133,7 @@ export function startNamespaces() {
   };
   const list = table({ caption: 'Namespaces', columns: columns(reload), keyOf: ({ name }) => name });
   byId('view-namespaces').append(
-    el('p', { class: 'hint' }, 'Each namespace has its own keys and quotas. Redis databases appear under their numbers.'),
+    el('p', { class: 'hint' }, 'Each namespace has its own keys and quotas. Redis clients reach it with SELECT and its DB number.'),
     errorBox, list.node,
     el('div', { class: 'buttons' }, el('button', { type: 'button', onclick: reload }, 'Refresh'),
       el('button', { type: 'button', onclick: () => edit(null, reload) }, 'New namespace…')));

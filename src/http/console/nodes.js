@@ -1,6 +1,6 @@
-// The node table: members, their health and resource usage, and buttons to drain or remove them.
+// The node table: health and resource usage, and buttons to drain or remove them.
 
-import { drainMember, removeMember } from './actions.js';
+import { drainNode, removeNode } from './actions.js';
 import { el, setAttribute, setText } from './dom.js';
 import * as format from './format.js';
 import { listen, state } from './state.js';
@@ -66,8 +66,8 @@ function memoryCell() {
 function actionsCell() {
   let shown = null;
   const isDrained = () => shown.state === 'drained';
-  const drain = el('button', { type: 'button', class: 'quiet', onclick: () => drainMember(shown.id, !isDrained()) });
-  const remove = el('button', { type: 'button', class: 'quiet', onclick: () => removeMember(shown.id) }, 'Remove…');
+  const drain = el('button', { type: 'button', class: 'quiet', onclick: () => drainNode(shown.id, !isDrained()) });
+  const remove = el('button', { type: 'button', class: 'quiet', onclick: () => removeNode(shown.id) }, 'Remove…');
   return { node: el('span', {}, drain, ' ', remove), update: (item) => {
     shown = item;
     setText(drain, isDrained() ? 'Undrain…' : 'Drain…');

@@ -75,6 +75,6 @@ export function startOperations() {
     operations.update(state.operations);
     moves.update();
   });
-  const hint = el('p', { class: 'hint' }, 'Changes of members, groups and slots, newest first.');
+  const hint = el('p', { class: 'hint' }, 'Changes of nodes, groups and slots, newest first.');
   byId('view-operations').append(hint, operations.node, moves.node);
 }

@@ -1,4 +1,4 @@
-// Overview: cluster health, members, traffic charts and recent events.
+// Overview: cluster health, nodes, traffic charts and recent events.
 
 import { chart, roundUpBytes } from './chart.js';
 import { byId, el, setText } from './dom.js';
@@ -49,7 +49,7 @@ function charts() {
     chart({ title: 'Latency', show: format.latency, lines: [line('p50', 'p50'), line('p99', 'p99')] }),
     chart({ title: 'Hit rate', show: format.percent, top: 1, lines: [line('hits of reads', 'hitRate')] }),
     chart({ title: 'Errors', show: rate, lines: [line('refused or unknown', 'errors')] }),
-    chart({ title: 'Keys', show: integer, lines: [line('keys', 'items')] }),
+    chart({ title: 'Keys', show: integer, lines: [line('keys', 'keys')] }),
     chart({ title: 'Memory', show: format.bytes, round: roundUpBytes, lines: [line('all replicas', 'memory')] }),
   ];
 }

@@ -8,7 +8,7 @@ const VALUES = {
   hitRate: ({ hits, reads }) => (reads === 0 ? null : hits / reads),
   p50: ({ latency }, { bounds }) => quantile(latency, bounds, 0.5),
   p99: ({ latency }, { bounds }) => quantile(latency, bounds, 0.99),
-  items: ({ keys }) => keys,
+  keys: ({ keys }) => keys,
   memory: ({ memory_bytes: bytes }) => bytes,
 };
 

@@ -1,5 +1,4 @@
-// Converts values between bytes and editable text. Pure functions. The server stores bytes and a media type, and no
-// content sniffing is done.
+// Converts values between bytes and editable text. Pure functions. The server stores bytes and a media type.
 
 const STRICT = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true });
 const HEX_PAIRS = /^(?:[0-9a-fA-F]{2}\s*)*$/;
@@ -14,11 +13,10 @@ export const KINDS = {
   hex: { label: 'Bytes, as hexadecimal', mediaType: 'application/octet-stream' },
 };
 
-/** The kind that suits a stored media type. */
+/** The kind that suits a stored media type, provided that the bytes are valid UTF-8. */
 export function kindOf(mediaType) {
   const essence = mediaType.split(';')[0].trim().toLowerCase();
-  if (essence === 'application/json') return 'json';
-  return essence === 'text/plain' ? 'text' : 'base64';
+  return essence === 'application/json' ? 'json' : 'text';
 }
 
 /** Renders bytes in the given format. Throws if the text would not round-trip through editing. */

@@ -113,14 +113,17 @@ fn routes() -> Router<AppState> {
         .route("/v1/redis/pipeline", post(redis::pipeline))
         .route("/v1/redis/multi-exec", post(redis::transaction))
         .route("/v1/namespaces", get(namespaces::list))
-        .route("/v1/namespaces/{ns}", get(namespaces::show).put(namespaces::put).delete(namespaces::delete))
+        .route(
+            "/v1/namespaces/{ns}",
+            get(namespaces::show).put(namespaces::put).patch(namespaces::patch).delete(namespaces::delete),
+        )
         .route("/v1/tokens", get(tokens::list).post(tokens::create))
         .route("/v1/tokens/{id}", get(tokens::show).delete(tokens::delete))
         .route("/v1/cluster", get(cluster::show))
         .route("/v1/cluster/init", post(cluster::init))
         .route("/v1/cluster/history", get(cluster::history))
-        .route("/v1/cluster/members", get(cluster::members).post(cluster::add_member))
-        .route("/v1/cluster/members/{node}", put(cluster::drain_member).delete(cluster::remove_member))
+        .route("/v1/cluster/nodes", get(cluster::nodes).post(cluster::add_node))
+        .route("/v1/cluster/nodes/{node}", put(cluster::drain_node).delete(cluster::remove_node))
         .route("/v1/cluster/rebalance", get(cluster::rebalancing).put(cluster::pause_rebalancing))
         .route("/v1/cluster/slots", post(groups::move_slots))
         .route("/v1/cluster/groups", get(groups::list).post(groups::add_groups))

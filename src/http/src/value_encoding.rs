@@ -5,10 +5,15 @@
 //! |---|---|---|---|
 //! | JSON string, or `text/plain` in UTF-8 | its text, `Text` | string | `text/plain; charset=utf-8` |
 //! | other JSON, or `application/json` | its JSON text, `Json` | that JSON | `application/json` |
-//! | `value_b64`, or no known type | bytes, `Octets` | `value_b64` | `application/octet-stream` |
-//! | any other media type, or a JSON string as `application/json` | bytes, `Media` | `value_b64` | that type |
+//! | `value_b64`, a Redis command, or no known type | bytes, `Octets` | string, or `value_b64` if not UTF-8 | `application/octet-stream` |
+//! | any other media type, or a JSON string as `application/json` | bytes, `Media` | string, or `value_b64` if not UTF-8 | that type |
+//!
+//! The JSON view adds `content_type` if the value alone would be written back as another type. Bytes are
+//! never parsed to guess a type: the Redis string `123` is the JSON string `"123"`.
 //!
 //! Numbers keep every digit, because JSON is stored as text and never converted to a float.
+
+use std::borrow::Cow;
 
 use axum::http::HeaderValue;
 use base64::Engine;
@@ -21,6 +26,8 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 
 use crate::collections::CollectionView;
+
+const OCTET_STREAM: &str = "application/octet-stream";
 
 /// A value to store.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,6 +60,16 @@ impl HttpValue {
             ContentTypeError::Json(_) => invalid(error.to_string()),
         })?;
         Ok(Self { bytes, content })
+    }
+
+    /// Applies the `content_type` field of a JSON request. The bytes stay as they are.
+    pub(crate) fn with_content_type(self, content_type: &str) -> Result<Self> {
+        if self.content == Content::Json {
+            return Err(invalid("content_type requires a string value or value_b64".into()));
+        }
+        let content = content_of(Some(content_type.as_bytes()), &self.bytes)
+            .map_err(|error| invalid(format!("content_type {content_type:?}: {error}")))?;
+        Ok(Self { content, ..self })
     }
 
     pub(crate) fn check_size(self, bytes_max: usize) -> Result<Self> {
@@ -90,15 +107,37 @@ pub(crate) enum ValueView<'a> {
 }
 
 impl<'a> ValueView<'a> {
-    /// Bytes that no longer match their stored type are returned in base64.
+    /// Only bytes that are not UTF-8 are returned in base64.
     pub(crate) fn new(bytes: &'a [u8], content: &'a Content) -> Self {
         let view = match content.base() {
             Content::Collection(collection) => Some(CollectionView::new(collection).into_value_view()),
-            Content::Text => std::str::from_utf8(bytes).ok().map(Self::Text),
             Content::Json => serde_json::from_slice(bytes).ok().map(Self::Json),
             _ => None,
         };
-        view.unwrap_or_else(|| Self::Base64(BASE64.encode(bytes)))
+        view.unwrap_or_else(|| Self::text_or_base64(bytes))
+    }
+
+    /// Like [`Self::new`], but returns JSON with whitespace as a string. An import would remove the
+    /// whitespace, and a line break would split the line of an export.
+    pub(crate) fn exact(bytes: &'a [u8], content: &'a Content) -> Self {
+        match Self::new(bytes, content) {
+            Self::Json(json) if compact(json.get()).as_bytes() != bytes => Self::text_or_base64(bytes),
+            view => view,
+        }
+    }
+
+    fn text_or_base64(bytes: &'a [u8]) -> Self {
+        std::str::from_utf8(bytes).map_or_else(|_| Self::Base64(BASE64.encode(bytes)), Self::Text)
+    }
+
+    /// Returns the `content_type` field, or `None` if this view already implies the stored type.
+    pub(crate) fn content_type(&self, content: &'a Content) -> Option<Cow<'a, str>> {
+        match (content.base(), self) {
+            (Content::Media(name), _) => Some(String::from_utf8_lossy(name)),
+            (Content::Octets, Self::Text(_)) => Some(OCTET_STREAM.into()),
+            (Content::Json, Self::Text(_)) => Some("application/json".into()),
+            _ => None,
+        }
     }
 }
 
@@ -106,9 +145,10 @@ pub(crate) fn content_type(content: &Content) -> HeaderValue {
     match content.base() {
         Content::Json | Content::Collection(_) => HeaderValue::from_static("application/json"),
         Content::Text => HeaderValue::from_static("text/plain; charset=utf-8"),
-        Content::Media(name) => HeaderValue::from_bytes(name)
-            .unwrap_or_else(|_| HeaderValue::from_static("application/octet-stream")),
-        _ => HeaderValue::from_static("application/octet-stream"),
+        Content::Media(name) => {
+            HeaderValue::from_bytes(name).unwrap_or_else(|_| HeaderValue::from_static(OCTET_STREAM))
+        }
+        _ => HeaderValue::from_static(OCTET_STREAM),
     }
 }
 
@@ -205,12 +245,13 @@ mod tests {
     }
 
     #[test]
-    fn json_view_falls_back_to_base64() {
+    fn json_view_uses_base64_only_for_binary_data() {
         assert_eq!(view(b"a\"b", &Content::Text), r#"{"value":"a\"b"}"#);
         assert_eq!(view(b"{\"n\":1.10}", &Content::Json), r#"{"value":{"n":1.10}}"#);
         assert_eq!(view(b"\x00\xff", &Content::Octets), r#"{"value_b64":"AP8="}"#);
         assert_eq!(view(b"\xff", &Content::Text), r#"{"value_b64":"/w=="}"#);
-        assert_eq!(view(b"\"x\"", &Content::Media("application/json".into())), r#"{"value_b64":"Ingi"}"#);
+        assert_eq!(view(b"\"x\"", &Content::Media("application/json".into())), r#"{"value":"\"x\""}"#);
+        assert_eq!(view(b"123", &Content::Octets), r#"{"value":"123"}"#);
     }
 
     #[test]

@@ -32,6 +32,8 @@ pub(crate) struct OperationFields<'a> {
     value: Option<&'a RawValue>,
     #[serde(deserialize_with = "non_null")]
     value_b64: Option<String>,
+    #[serde(deserialize_with = "non_null")]
+    content_type: Option<String>,
     #[serde(borrow, deserialize_with = "raw_json")]
     ttl_ms: Option<&'a RawValue>,
     #[serde(deserialize_with = "non_null")]
@@ -80,7 +82,11 @@ impl<'a> OperationFields<'a> {
     }
 
     pub(crate) fn set(&self, value_bytes_max: usize) -> Result<WriteOperation> {
-        let HttpValue { bytes, content } = self.value()?.check_size(value_bytes_max)?;
+        let value = self.value()?.check_size(value_bytes_max)?;
+        let HttpValue { bytes, content } = match &self.content_type {
+            Some(content_type) => value.with_content_type(content_type)?,
+            None => value,
+        };
         let tags = Tags::of(self.tags.iter().flatten()).map_err(|error| invalid_value(error.to_string()))?;
         Ok(WriteOperation::Set(
             HttpValue { bytes, content: content.tagged(tags) },
@@ -123,7 +129,7 @@ impl<'a> OperationFields<'a> {
             .as_deref()
             .ok_or_else(|| bad_request("the field `op` is required, such as \"incr\" or \"append\""))?;
         let own: &[&str] = match op {
-            "set" => &["value", "value_b64", "ttl_ms", "tags", "if_absent"],
+            "set" => &["value", "value_b64", "content_type", "ttl_ms", "tags", "if_absent"],
             "incr" => &["by", "init"],
             "append" => &["value", "value_b64"],
             "touch" => &["ttl_ms"],
@@ -174,6 +180,7 @@ impl<'a> OperationFields<'a> {
             ("key_b64", self.key_b64.is_some()),
             ("value", self.value.is_some()),
             ("value_b64", self.value_b64.is_some()),
+            ("content_type", self.content_type.is_some()),
             ("ttl_ms", self.ttl_ms.is_some()),
             ("tags", self.tags.is_some()),
             ("absent", self.absent.is_some()),
@@ -226,7 +233,7 @@ mod tests {
 
     fn put(text: &str) -> Result<WriteOperation> {
         let fields = OperationFields::parse(text.as_bytes())?;
-        fields.allow_only(&["value", "value_b64", "ttl_ms"])?;
+        fields.allow_only(&["value", "value_b64", "content_type", "ttl_ms"])?;
         fields.set(MAX)
     }
 
@@ -247,6 +254,22 @@ mod tests {
         );
         let null = HttpValue { bytes: Bytes::from_static(b"null"), content: Content::Json };
         assert_eq!(put(r#"{"value":null,"ttl_ms":null}"#), Ok(WriteOperation::Set(null, Expiry::Never)));
+    }
+
+    #[test]
+    fn content_type_sets_the_type_of_a_string() {
+        let octets = HttpValue { content: Content::Octets, ..text("123") };
+        assert_eq!(
+            put(r#"{"value":"123","content_type":"application/octet-stream"}"#),
+            Ok(WriteOperation::Set(octets, Expiry::Default))
+        );
+        for body in [
+            r#"{"value":1,"content_type":"text/csv"}"#,
+            r#"{"value":"x","content_type":"csv"}"#,
+            r#"{"value":"{","content_type":"application/json"}"#,
+        ] {
+            assert_eq!(put(body).unwrap_err().kind, ErrorKind::InvalidValue, "{body}");
+        }
     }
 
     #[test]

@@ -97,8 +97,8 @@ impl Node {
         let group = self.inner.requests.group_of(key.slot()).ok()?;
         let own = self.inner.storage.replicas.get(group).and_then(|replica| replica.leader());
         let leader = own.or_else(|| self.inner.requests.known_leader(group))?;
-        let member = self.inner.requests.metadata()?.nodes.get(&leader)?.http.clone();
-        Some((leader, member))
+        let http = self.inner.requests.metadata()?.nodes.get(&leader)?.http.clone();
+        Some((leader, http))
     }
 
     /// Executes one write on the leader of the key's group.
@@ -386,7 +386,7 @@ impl Node {
         &self.inner.cluster.bootstrap
     }
 
-    /// Returns the component that changes cluster members, replicas and leaders.
+    /// Returns the component that changes cluster nodes, replicas and leaders.
     pub fn membership(&self) -> &Arc<Membership> {
         &self.inner.cluster.membership
     }

@@ -5,7 +5,7 @@
 //! |---|---|---|
 //! | `storage` | Local replicas, disk and snapshots | |
 //! | `requests` | Routing of reads and writes to the group leader | `storage` |
-//! | `cluster` | Cluster metadata (members, groups, slots, tokens) and changes to it | `storage`, `requests` |
+//! | `cluster` | Cluster metadata (nodes, groups, slots, tokens) and changes to it | `storage`, `requests` |
 //!
 //! Reads and writes are methods of [`Node`]. Cluster management is divided into parts that the node hands
 //! out, as in `node.namespaces().list(deadline)`.

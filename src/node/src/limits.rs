@@ -78,9 +78,9 @@ pub const NO_LEADER_RETRY_AFTER_MS: u64 = 150;
 pub const META_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of retries of a cluster metadata update after conflicts.
 pub const META_CONFLICTS_MAX: usize = 20;
-/// Initial interval at which a node queries its peers for the addresses of unreachable members.
+/// Initial interval at which a node queries its peers for the addresses of unreachable nodes.
 pub const ADDRESS_DISCOVERY_INTERVAL: Duration = Duration::from_millis(500);
-/// Maximum interval at which a node queries its peers for the addresses of unreachable members.
+/// Maximum interval at which a node queries its peers for the addresses of unreachable nodes.
 pub const ADDRESS_DISCOVERY_INTERVAL_MAX: Duration = Duration::from_secs(5);
 /// How often a new node probes its seeds for a cluster to join or bootstrap.
 pub const PROBE_INTERVAL: Duration = Duration::from_millis(200);

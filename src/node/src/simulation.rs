@@ -30,7 +30,7 @@ use crate::storage::{DiskMonitor, IdentityFile};
 pub struct Parts {
     /// The network to the other nodes. The node listens at the configured peer address.
     pub net: Arc<dyn SimulatedNet>,
-    /// The log of the node, opened with [`wal_options`]. A cluster member must restart with its previous log.
+    /// The log of the node, opened with [`wal_options`]. A cluster node must restart with its previous log.
     /// An empty log lacks the node's votes, and a real node would refuse to start on it.
     pub log: SharedLog,
     /// The snapshots of the node.

@@ -8,7 +8,7 @@ use anyhow::Context as _;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use quorate_base::blocking;
-use quorate_common::api_types::MemberSpec;
+use quorate_common::api_types::NodeSpec;
 use quorate_common::client_memory::ClientMemory;
 use quorate_common::config::Config;
 use quorate_common::task_supervision::count_panics;
@@ -59,14 +59,14 @@ impl Node {
     ) -> anyhow::Result<Self> {
         count_panics();
         let identity = IdentityFile::open(&config.data_dir, config.id)?;
-        let member = identity.identity.cluster.is_some();
+        let in_cluster = identity.identity.cluster.is_some();
         let net = security.peers().map_or(Net::Tcp, Net::Tls);
         let (node, listen, heartbeat_interval) =
             (config.id, config.peer, peer_heartbeat_interval(config.heartbeat));
         let transport = Transport::bind(TransportConfig { node, listen, net, heartbeat: heartbeat_interval })
             .await
             .with_context(|| format!("listening for peers on {listen}"))?;
-        let (log, snapshots, loads) = open_stores(&config, member, progress.clone()).await?;
+        let (log, snapshots, loads) = open_stores(&config, in_cluster, progress.clone()).await?;
         let disk = DiskMonitor::new(&config, Arc::new(free_bytes));
         let opened = Opened { identity, transport, security, log, snapshots, loads, disk, client_memory };
         Self::start_with(config, http, opened, &progress).await
@@ -101,7 +101,7 @@ impl Node {
             changes: Arc::default(),
             manual_repairs: Arc::new(identity.identity.repairs.clone()),
         };
-        let me = MemberSpec {
+        let me = NodeSpec {
             id: config.id,
             http: config.advertise_http.clone().unwrap_or_else(|| http.to_string()),
             peer: config.advertise_peer.clone().unwrap_or_else(|| transport.local_addr().to_string()),
@@ -214,12 +214,12 @@ pub(crate) fn log_options(config: &Config, boot_id: u64) -> WalOptions {
 
 /// Opens the log and the snapshots.
 ///
-/// A `member` of a cluster must have a log. If it is gone, for example because its volume is not mounted, the
+/// A node that is `in_cluster` must have a log. If it is gone, for example because its volume is not mounted, the
 /// node's votes are gone too. With an empty log in its place, this voter could vote twice. Once it is certain
 /// that the log is there, the snapshots are opened and loaded while the log is read.
 async fn open_stores(
     config: &Config,
-    member: bool,
+    in_cluster: bool,
     progress: Arc<StartProgress>,
 ) -> anyhow::Result<(SharedLog, SnapshotStore, SnapshotPreloads)> {
     let options = log_options(config, boot_id());
@@ -228,7 +228,7 @@ async fn open_stores(
     let log = blocking::run(move || {
         progress.at(StartPhase::Log(0, 0));
         let read = |result, all| progress.at(StartPhase::Log(result, all));
-        let log = open_log(&data_dir, member, |dir| {
+        let log = open_log(&data_dir, in_cluster, |dir| {
             // The receiver lives until the log is open, so sending cannot fail.
             let _ = found_tx.send(());
             SharedLog::open_with(dir, options, &read)

@@ -167,13 +167,24 @@ impl<'a> ReplyReader<'a> {
     }
 
     fn string(&self, bytes: &[u8]) -> Json {
-        if self.base64 { json!(BASE64_STANDARD.encode(bytes)) } else { json!(String::from_utf8_lossy(bytes)) }
+        if self.base64 {
+            return json!(BASE64_STANDARD.encode(bytes));
+        }
+        // No RESP2 reply is an object, so the marker cannot be mistaken for a value.
+        std::str::from_utf8(bytes)
+            .map_or_else(|_| json!({ "value_b64": BASE64_STANDARD.encode(bytes) }), Json::from)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_binary_strings_are_marked_as_base64() {
+        let mut reader = ReplyReader { remaining: b"*2\r\n$1\r\na\r\n$1\r\n\xff\r\n", base64: false };
+        assert_eq!(reader.result(), json!({ "result": ["a", { "value_b64": "/w==" }] }));
+    }
 
     #[test]
     fn replies_use_upstash_format() {

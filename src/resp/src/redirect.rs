@@ -66,8 +66,8 @@ pub(crate) fn check(
 /// node accepts the command and forwards it.
 fn redirect(topology: &Topology, range: &ServedSlots, slot: Slot) -> Result<(), Value> {
     let leader = range.leader.filter(|&leader| leader != topology.me);
-    let member = leader.and_then(|leader| topology.nodes.get(&leader));
-    match member.and_then(|member| member.resp_cluster.as_ref()) {
+    let spec = leader.and_then(|leader| topology.nodes.get(&leader));
+    match spec.and_then(|spec| spec.resp_cluster.as_ref()) {
         Some(address) => Err(Value::Error(format!("MOVED {slot} {address}"))),
         None => Ok(()),
     }
@@ -82,12 +82,12 @@ pub(crate) fn range_of(topology: &Topology, slot: Slot) -> Option<&ServedSlots> 
 mod tests {
     use std::collections::BTreeMap;
 
-    use quorate_common::api_types::MemberSpec;
+    use quorate_common::api_types::NodeSpec;
 
     use super::*;
 
     fn topology(leader: Option<u64>) -> Topology {
-        let member = |id: u64| MemberSpec {
+        let spec = |id: u64| NodeSpec {
             id,
             http: String::new(),
             peer: String::new(),
@@ -95,7 +95,7 @@ mod tests {
             resp: None,
             resp_cluster: (id != 3).then(|| format!("h{id}:7370")),
         };
-        let nodes: BTreeMap<_, _> = (1..=3).map(|id| (id, member(id))).collect();
+        let nodes: BTreeMap<_, _> = (1..=3).map(|id| (id, spec(id))).collect();
         let range = ServedSlots { from: 10, to: 20, group: 1, leader, contact: leader, replicas: vec![1] };
         Topology { epoch: 1, me: 1, nodes, slots: vec![range], health: BTreeMap::new() }
     }

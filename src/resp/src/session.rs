@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::{Bytes, BytesMut};
-use quorate_base::key::{DEFAULT_NAMESPACE, Key, NUMBERED_NAMESPACES, NamespaceId};
+use quorate_base::key::{DEFAULT_NAMESPACE, Key, NamespaceId};
 use quorate_common::client_memory::MemoryCharge;
 use quorate_common::config::{Config, Consistency};
 use quorate_net::auth::{Caller, Grant};
@@ -168,10 +168,11 @@ impl Session {
         }
     }
 
-    pub(crate) fn context(&self) -> Context {
+    /// Returns the context of the next commands. `databases` is the number of databases in the cluster.
+    pub(crate) fn context(&self, databases: NamespaceId) -> Context {
         let (namespace, value_bytes_max) = (self.namespace, self.value_bytes_max);
         let databases = match self.listener_kind {
-            ListenerKind::Standalone => NUMBERED_NAMESPACES,
+            ListenerKind::Standalone => databases,
             ListenerKind::Cluster => 1,
         };
         let wall_ms = clock::wall_ms();

@@ -22,7 +22,7 @@ fn example(pattern: &str, method: &str) -> (String, &'static str) {
         ("/v1/kv/{ns}", _) => return (filled + "?prefix=user:", ""),
         ("/v1/watch/{ns}", _) => return (filled + "?prefix=user:&for=1ms", ""),
         ("/v1/cluster/rebalance", "PUT") => r#"{"paused":true}"#,
-        ("/v1/cluster/members/{node}", "PUT") => r#"{"drained":true}"#,
+        ("/v1/cluster/nodes/{node}", "PUT") => r#"{"drained":true}"#,
         ("/v1/cluster/slots", _) => r#"{"first":0,"last":0,"to":9}"#,
         ("/v1/cluster/groups", "POST") => r#"{"count":0}"#,
         ("/v1/log", "PUT") => r#"{"filter":"info"}"#,

@@ -163,3 +163,16 @@ async fn a_secret_is_shown_once() {
     assert!(one.get("token").is_none() && !list.to_string().contains(secret), "{list}");
     secured.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn token_gains_no_access_when_a_namespace_is_deleted() {
+    let secured = AuthCluster::single().await;
+    secured.as_root("PATCH", "/v1/namespaces/jobs", r#"{"db":3}"#).await.json(200);
+    secured.as_root("PATCH", "/v1/namespaces/pages", "{}").await.json(200);
+    let (_, token) = secured.token("app", &["read on jobs", "read on pages", "read on 1024"]).await;
+    secured.as_root("DELETE", "/v1/namespaces/jobs", "").await.not_applied(409, "conflict");
+    secured.as_root("DELETE", "/v1/namespaces/pages", "").await.json(200);
+    secured.as_root("PATCH", "/v1/namespaces/pages", "{}").await.json(200);
+    secured.call(Some(&token), "GET", "/v1/kv/pages/a", "").await.problem(403, "forbidden");
+    secured.stop().await;
+}

@@ -20,7 +20,7 @@ async fn nothing_secret_is_logged() {
     let token = text(&node.cli(&["token", "create", "--name", "app", "--allow", "read,write on default"]));
     assert!(token.starts_with("qrt_"), "{token}");
     assert!(text(&node.cli(&["token", "list"])).contains("read,write on default"));
-    for command in [&["status"][..], &["doctor"], &["member", "list"]] {
+    for command in [&["status"][..], &["doctor"], &["node", "list"]] {
         node.cli(command);
     }
     let refused = node.cli_without_token(&["status"]);

@@ -18,7 +18,7 @@ async fn cluster_status_is_reported() {
     let slots: u64 = view["slots"].as_array().unwrap().iter().map(range_len).sum();
     assert_eq!(slots, 16_384);
 
-    assert_eq!(client.get("/v1/cluster/members").await.json(200)["members"][0]["id"], 1);
+    assert_eq!(client.get("/v1/cluster/nodes").await.json(200)["nodes"][0]["id"], 1);
     let groups = client.get("/v1/cluster/groups").await.json(200);
     assert_eq!(groups["groups"].as_array().unwrap().len(), 3);
     let group = client.get("/v1/cluster/groups/1?local=true&digest=true").await.json(200);
@@ -45,11 +45,11 @@ async fn unknown_groups_nodes_and_operations_are_404() {
     }
     client.get("/v1/operations/none").await.problem(404, "unknown-operation");
     client.get("/v1/operations/%ff").await.problem(404, "unknown-operation");
-    client.delete("/v1/cluster/members/9").await.problem(404, "unknown-member");
-    client.delete("/v1/cluster/members/x").await.problem(404, "unknown-member");
-    client.post("/v1/cluster/groups/1/voters", r#"{"node":9}"#).await.problem(404, "unknown-member");
-    client.post("/v1/cluster/groups/1/learners", r#"{"node":9}"#).await.problem(404, "unknown-member");
-    client.delete("/v1/cluster/groups/1/voters/x").await.problem(404, "unknown-member");
+    client.delete("/v1/cluster/nodes/9").await.problem(404, "unknown-node");
+    client.delete("/v1/cluster/nodes/x").await.problem(404, "unknown-node");
+    client.post("/v1/cluster/groups/1/voters", r#"{"node":9}"#).await.problem(404, "unknown-node");
+    client.post("/v1/cluster/groups/1/learners", r#"{"node":9}"#).await.problem(404, "unknown-node");
+    client.delete("/v1/cluster/groups/1/voters/x").await.problem(404, "unknown-node");
     cluster.stop().await;
 }
 
@@ -63,7 +63,7 @@ async fn bad_bodies_are_refused() {
         client.send("PUT", "/v1/cluster/groups/1/leader", &[], body).await.not_applied(400, "bad-request");
     }
     for body in ["", r#"{"id":4}"#, r#"{"id":4,"http":"a","peer":"b","x":1}"#] {
-        client.post("/v1/cluster/members", body).await.not_applied(400, "bad-request");
+        client.post("/v1/cluster/nodes", body).await.not_applied(400, "bad-request");
     }
     client.post("/v1/cluster/groups/1/voters?wait=5", r#"{"node":1}"#).await.not_applied(400, "bad-request");
     client
@@ -95,7 +95,7 @@ async fn group_allows_one_membership_change_at_a_time() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     let spec = r#"{"id":9,"http":"127.0.0.1:1","peer":"127.0.0.1:2"}"#;
-    assert_eq!(client.post("/v1/cluster/members", spec).await.json(200)["state"], "admitted");
+    assert_eq!(client.post("/v1/cluster/nodes", spec).await.json(200)["state"], "admitted");
     let operation = client.post("/v1/cluster/groups/1/voters", r#"{"node":9}"#).await.json(202);
     assert_eq!((&operation["kind"], &operation["state"]), (&json!("add-voter"), &json!("running")));
     client.post("/v1/cluster/groups/1/learners", r#"{"node":9}"#).await.not_applied(409, "operation-running");
@@ -105,18 +105,18 @@ async fn group_allows_one_membership_change_at_a_time() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn new_member_needs_a_unique_id_and_addresses() {
+async fn new_node_needs_a_unique_id_and_addresses() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
-    let own = client.get("/v1/cluster/members").await.json(200)["members"][0].clone();
+    let own = client.get("/v1/cluster/nodes").await.json(200)["nodes"][0].clone();
     let spec = |id: u64, http: &str, peer: &str| json!({"id": id, "http": http, "peer": peer}).to_string();
     for bad in [spec(0, "h:1", "h:2"), spec(7, "h", "h:2"), spec(7, "h:1", "h:0"), spec(7, "h:1", "h:1")] {
-        client.post("/v1/cluster/members", &bad).await.not_applied(422, "invalid-value");
+        client.post("/v1/cluster/nodes", &bad).await.not_applied(422, "invalid-value");
     }
     let taken = own["peer"].as_str().unwrap();
-    client.post("/v1/cluster/members", &spec(1, "h:1", "h:2")).await.not_applied(409, "conflict");
-    client.post("/v1/cluster/members", &spec(7, "h:1", taken)).await.not_applied(409, "conflict");
-    let after = client.get("/v1/cluster/members").await.json(200);
-    assert_eq!(after["members"].as_array().unwrap().len(), 1, "{after}");
+    client.post("/v1/cluster/nodes", &spec(1, "h:1", "h:2")).await.not_applied(409, "conflict");
+    client.post("/v1/cluster/nodes", &spec(7, "h:1", taken)).await.not_applied(409, "conflict");
+    let after = client.get("/v1/cluster/nodes").await.json(200);
+    assert_eq!(after["nodes"].as_array().unwrap().len(), 1, "{after}");
     cluster.stop().await;
 }

@@ -92,6 +92,6 @@ async fn invalid_conditions_change_nothing() {
     let read = client.send("GET", PATH, &[("If-None-Match", "1")], "").await;
     assert_eq!(read.problem(400, "bad-request").get("outcome"), None);
     client.get(PATH).await.problem(404, "miss");
-    assert_eq!(client.get("/v1/cluster/groups/1").await.json(200)["items"], json!(0));
+    assert_eq!(client.get("/v1/cluster/groups/1").await.json(200)["keys"], json!(0));
     cluster.stop().await;
 }

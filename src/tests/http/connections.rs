@@ -38,7 +38,7 @@ async fn unusual_request_targets_are_404() {
         ("OPTIONS", "*"),
         ("GET", "http://x/v1/nothing"),
         ("GET", "/v1/kv?"),
-        ("GET", "/v1/cluster/members/"),
+        ("GET", "/v1/cluster/nodes/"),
         ("GET", "/?%zz"),
         ("CONNECT", "x:1"),
     ];

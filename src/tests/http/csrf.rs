@@ -8,12 +8,13 @@ const PATH: &str = "/v1/kv/default/b";
 /// A request body that any page can make a browser send without a CORS preflight.
 const SIMPLE: &str = r#"{"operations":[{"op":"set","key":"b","value":1}]}"#;
 /// A sample of write endpoints.
-const CHANGES: [(&str, &str); 7] = [
+const CHANGES: [(&str, &str); 8] = [
     ("POST", "/v1/batch"),
     ("DELETE", PATH),
-    ("POST", "/v1/cluster/members"),
+    ("POST", "/v1/cluster/nodes"),
     ("POST", "/v1/cluster/groups/1/snapshot"),
     ("POST", "/v1/tokens"),
+    ("PATCH", "/v1/namespaces/default"),
     ("PUT", "/v1/log"),
     ("PUT", "/v1/cluster/rebalance"),
 ];

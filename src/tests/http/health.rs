@@ -59,7 +59,7 @@ async fn node_is_live_but_not_ready_until_bootstrapped() {
     refused.not_applied(503, "not-ready");
     refused.header("retry-after").parse::<u64>().unwrap();
     for path in
-        ["/v1/kv/default/a", "/v1/raw/default/a", "/v1/cluster", "/v1/cluster/members", "/v1/cluster/groups"]
+        ["/v1/kv/default/a", "/v1/raw/default/a", "/v1/cluster", "/v1/cluster/nodes", "/v1/cluster/groups"]
     {
         client.get(path).await.problem(503, "not-ready");
     }

@@ -34,12 +34,12 @@ async fn namespaces_are_created_updated_and_deleted() {
         "a new cluster is a cache"
     );
     client.get("/v1/kv/sessions/a").await.problem(404, "unknown-namespace");
-    let created = client.put("/v1/namespaces/sessions", r#"{"max_keys":5}"#).await.json(200);
-    assert_eq!(created, json!({ "max_keys": 5 }));
+    let created = client.put("/v1/namespaces/sessions", r#"{"keys_max":5}"#).await.json(200);
+    assert_eq!(created, json!({ "name": "sessions", "db": 1024, "settings": { "keys_max": 5 } }));
     client.put("/v1/kv/sessions/a", r#"{"value":1}"#).await.json(201);
     let found = get_namespace(client, "sessions").await;
     assert_eq!((&found["keys"], &found["eviction"]), (&json!(1), &json!("s3-fifo")));
-    assert_eq!(found["settings"], json!({ "max_keys": 5 }));
+    assert_eq!(found["settings"], json!({ "keys_max": 5 }));
     client.delete("/v1/namespaces/sessions").await.json(200);
     client.get("/v1/namespaces/sessions").await.problem(404, "unknown-namespace");
     for (name, body) in [
@@ -47,7 +47,7 @@ async fn namespaces_are_created_updated_and_deleted() {
         ("2000", "{}"),
         ("x", r#"{"eviction":"random"}"#),
         ("x", r#"{"size":1}"#),
-        ("x", r#"{"max_keys":0}"#),
+        ("x", r#"{"keys_max":0}"#),
     ] {
         assert_eq!(client.put(&format!("{NAMESPACES}/{name}"), body).await.status / 100, 4, "{name} {body}");
     }
@@ -57,11 +57,29 @@ async fn namespaces_are_created_updated_and_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn patch_merges_and_put_replaces() {
+    let cluster = Cluster::single().await;
+    let (client, path) = (cluster.client(0), "/v1/namespaces/pages");
+    let url = "http://origin/{key}";
+    let first =
+        json!({ "eviction": "allkeys-lru", "keys_max": 5, "loader": { "url": url, "refresh_ms": 9 } });
+    client.patch(path, &first.to_string()).await.json(200);
+    let second = r#"{"keys_max":null,"ttl_max_ms":7,"loader":{"timeout_ms":8,"refresh_ms":null}}"#;
+    let merged = json!({ "eviction": "lru", "ttl_max_ms": 7, "loader": { "url": url, "timeout_ms": 8 } });
+    assert_eq!(client.patch(path, second).await.json(200)["settings"], merged);
+    client.patch(path, r#"{"misspelt":null}"#).await.not_applied(400, "bad-request");
+    client.patch(path, r#"{"eviction":"lfu","keys_max":0}"#).await.not_applied(422, "invalid-value");
+    assert_eq!(get_namespace(client, "pages").await["settings"], merged);
+    assert_eq!(client.put(path, r#"{"keys_max":1}"#).await.json(200)["settings"], json!({ "keys_max": 1 }));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn lowered_quota_is_enforced_without_writes() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     fill(client, "default", 3_000, 10).await;
-    client.put("/v1/namespaces/default", r#"{"eviction":"lru","max_keys":300}"#).await.json(200);
+    client.put("/v1/namespaces/default", r#"{"eviction":"lru","keys_max":300}"#).await.json(200);
     let left = eventually("the keys are gone", async || {
         let keys = get_namespace(client, "default").await["keys"].as_u64().unwrap();
         (keys <= 300).then_some(keys)

@@ -45,7 +45,11 @@ async fn json_and_raw_endpoints_share_entries() {
     client.send("PUT", PATH, &[("Content-Type", "application/json")], "[1.0]").await.json(200);
     assert_eq!(client.get(JSON).await.json(200)["value"].to_string(), "[1.0]");
     client.send("PUT", PATH, &[("Content-Type", "image/png")], "x").await.json(200);
-    assert_eq!(client.get(JSON).await.json(200)["value_b64"], "eA==");
+    let typed = client.get(JSON).await.json(200);
+    assert_eq!((typed["value"].as_str(), typed["content_type"].as_str()), (Some("x"), Some("image/png")));
+    client.put(JSON, r#"{"value":"y","content_type":"image/png"}"#).await.json(200);
+    let raw = client.get(PATH).await;
+    assert_eq!((&raw.body[..], raw.header("content-type")), (&b"y"[..], "image/png"));
     assert_eq!(client.delete(PATH).await.json(200)["deleted"], true);
     client.get(JSON).await.problem(404, "miss");
     cluster.stop().await;

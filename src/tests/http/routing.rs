@@ -83,10 +83,10 @@ async fn a_voter_is_added_and_removed_through_any_node() {
     assert_eq!((&shown["voters"], &shown["learners"]), (&json!([1, 2, 3]), &json!([4])));
     cluster.client(0).delete("/v1/cluster/groups/1/learners/4?wait=30s").await.json(200);
 
-    let left = cluster.client(0).delete("/v1/cluster/members/4?wait=30s").await;
+    let left = cluster.client(0).delete("/v1/cluster/nodes/4?wait=30s").await;
     assert_eq!(left.json(200)["state"], "done");
-    let members = cluster.client(1).get("/v1/cluster/members").await.json(200);
-    assert_eq!(members["members"].as_array().unwrap().len(), 3);
+    let nodes = cluster.client(1).get("/v1/cluster/nodes").await.json(200);
+    assert_eq!(nodes["nodes"].as_array().unwrap().len(), 3);
     cluster.stop().await;
 }
 

@@ -29,8 +29,8 @@ async fn compression_is_transparent_to_commands() {
     }
     let shown = cluster.client(2).get("/v1/kv/default?values=true&limit=10").await.json(200);
     let shown =
-        shown["entries"].as_array().unwrap().iter().map(|entry| entry["value_b64"].as_str().unwrap().len());
-    assert_eq!(shown.collect::<Vec<_>>(), [13_336; 5], "the bytes in base64");
+        shown["entries"].as_array().unwrap().iter().map(|entry| entry["value"].as_str().unwrap().len());
+    assert_eq!(shown.collect::<Vec<_>>(), [10_000; 5], "the uncompressed text");
 
     assert_eq!(redis.call("MULTI").await, "+OK");
     for command in ["GET {t}a", "APPEND {t}a xyz", "GETRANGE {t}a -5 -1"] {

@@ -122,3 +122,35 @@ async fn a_pipeline_of_transactions_keeps_their_order() {
     assert_eq!(redis.call(&format!("MGET {}", keys.join(" "))).await, format!("[{}]", expected.join(", ")));
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn named_namespace_is_selected_by_its_number() {
+    let cluster = Cluster::single().await;
+    let (client, mut redis) = (cluster.client(0), Redis::connect(cluster.servers[0].resp).await);
+    expect(&mut redis, &[("SELECT 1024", "-ERR DB index is out of range"), ("SET a 1", "+OK")]).await;
+    assert_eq!(client.patch("/v1/namespaces/pages", "{}").await.json(200)["db"], 1024);
+    expect(&mut redis, &[("MOVE a 1024", ":1"), ("SELECT 1024", "+OK"), ("CONFIG SET maxmemory 1gb", "+OK")])
+        .await;
+    assert!(redis.call("INFO keyspace").await.contains("db1024:keys=1"));
+    assert!(redis.call("CONFIG GET databases").await.contains("1025"));
+    assert_eq!(client.get("/v1/kv/pages/a").await.status, 200);
+    client.delete("/v1/namespaces/pages").await.json(200);
+    expect(&mut redis, &[("SET late 1", "+OK")]).await;
+    client.patch("/v1/namespaces/other", r#"{"db":1024}"#).await.not_applied(409, "conflict");
+    assert_eq!(client.patch("/v1/namespaces/other", "{}").await.json(200)["db"], 1025);
+    client.get("/v1/kv/other/late").await.problem(404, "miss");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn named_database_keeps_its_keys_and_settings() {
+    let cluster = Cluster::single().await;
+    let (client, mut redis) = (cluster.client(0), Redis::connect(cluster.servers[0].resp).await);
+    let script = [("SELECT 3", "+OK"), ("SET a 1", "+OK"), ("CONFIG SET maxmemory-policy noeviction", "+OK")];
+    expect(&mut redis, &script).await;
+    client.patch("/v1/namespaces/jobs", r#"{"db":3}"#).await.json(200);
+    assert_eq!(client.get("/v1/kv/jobs/a").await.status, 200);
+    let found = client.get("/v1/namespaces/3").await.json(200);
+    assert_eq!((found["name"].as_str(), found["eviction"].as_str()), (Some("jobs"), Some("none")));
+    cluster.stop().await;
+}

@@ -115,7 +115,7 @@ async fn config_set_takes_effect() {
         reply,
         r#"["maxmemory", "10485760", "maxmemory-clients", "536870912", "maxmemory-policy", "allkeys-lru"]"#
     );
-    for refused in ["maxmemory x", "appendonly no", "hz 1", "maxmemory-policy allkeys-random"] {
+    for refused in ["maxmemory x", "appendonly no", "hz 1", "maxmemory-policy random"] {
         assert!(redis.call(&format!("CONFIG SET {refused}")).await.starts_with("-ERR "), "{refused}");
     }
     let port = cluster.servers[0].resp_cluster.port();

@@ -6,10 +6,13 @@ use crate::support::{Cluster, Redis, eventually};
 async fn acknowledged_writes_are_visible_on_every_node() {
     let cluster = Cluster::of(3).await;
     let client = cluster.client(0);
-    client.put("/v1/namespaces/default", r#"{"replication":"fast"}"#).await.not_applied(400, "bad-request");
+    client
+        .put("/v1/namespaces/default", r#"{"replication_mode":"fast"}"#)
+        .await
+        .not_applied(400, "bad-request");
     for kind in ["semi-sync", "async"] {
-        let set = client.put("/v1/namespaces/default", &format!(r#"{{"replication":"{kind}"}}"#)).await;
-        assert_eq!(set.json(200)["replication"], kind);
+        let set = client.put("/v1/namespaces/default", &format!(r#"{{"replication_mode":"{kind}"}}"#)).await;
+        assert_eq!(set.json(200)["settings"]["replication_mode"], kind);
         for (writer, reader) in [(0, 1), (1, 2), (2, 0)] {
             let mut writer = Redis::connect(cluster.servers[writer].resp).await;
             let mut reader = Redis::connect(cluster.servers[reader].resp).await;
@@ -34,7 +37,7 @@ async fn acknowledged_writes_are_visible_on_every_node() {
 #[tokio::test(flavor = "multi_thread")]
 async fn wait_counts_no_replica_for_an_async_acknowledgement() {
     let cluster = Cluster::of(3).await;
-    cluster.client(0).put("/v1/namespaces/default", r#"{"replication":"async"}"#).await.json(200);
+    cluster.client(0).put("/v1/namespaces/default", r#"{"replication_mode":"async"}"#).await.json(200);
     let write_and_wait = async |redis: &mut Redis| {
         for _ in 0..5 {
             assert_eq!(redis.call("SET k v").await, "+OK");

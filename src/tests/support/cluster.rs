@@ -197,7 +197,7 @@ impl Cluster {
 
     /// Starts one more node, which joins through the first.
     pub(crate) async fn join(&mut self) -> &Server {
-        let seed = self.servers[0].node.status().members().await.unwrap()[0].peer.clone();
+        let seed = self.servers[0].node.status().nodes().await.unwrap()[0].peer.clone();
         let config = Config { seeds: vec![seed], ..fresh_config(self.servers.len() as u64 + 1) };
         let server = Server::start(config).await.unwrap();
         server.ready().await;

@@ -27,12 +27,12 @@ async fn three_nodes_form_a_cluster_over_mutual_tls() {
             assert!(metric(&dialer, server.http, &name).await >= 2, "{name}");
         }
     }
-    let members = cluster.servers[0].node.status().members().await.unwrap();
-    assert!(members.iter().all(|node| node.certificate_expires_ms.is_some()), "{members:?}");
+    let nodes = cluster.servers[0].node.status().nodes().await.unwrap();
+    assert!(nodes.iter().all(|node| node.certificate_expires_ms.is_some()), "{nodes:?}");
     cluster.stop().await;
 }
 
-/// Asserts that a joining node's handshakes fail for `reason` and that it never becomes a member.
+/// Asserts that a joining node's handshakes fail for `reason` and that it never joins.
 async fn assert_join_rejected(
     certs: &Certs,
     joins_as: impl Fn(&mut quorate_common::config::Config),
@@ -41,13 +41,13 @@ async fn assert_join_rejected(
     let cluster = Cluster::single_with(|config| certs.configure(config, "node")).await;
     let first = &cluster.servers[0];
     let mut config = fresh_config(2);
-    config.seeds = vec![first.node.status().members().await.unwrap()[0].peer.clone()];
+    config.seeds = vec![first.node.status().nodes().await.unwrap()[0].peer.clone()];
     joins_as(&mut config);
     let joiner = Server::start(config).await.unwrap();
     let name = format!("quorate_tls_handshakes_failed_total{{listener=\"peer\",reason=\"{reason}\"}}");
     let dialer = certs.dialer();
     eventually(&name, async || (metric(&dialer, first.http, &name).await >= 2).then_some(())).await;
-    assert_eq!(first.node.status().members().await.unwrap().len(), 1);
+    assert_eq!(first.node.status().nodes().await.unwrap().len(), 1);
     assert!(!joiner.node.status().ready().ready);
     joiner.stop().await;
     cluster.stop().await;

@@ -14,9 +14,9 @@ impl Cluster {
     /// Assigns new addresses to a stopped node.
     pub fn relocate(&mut self, id: u64) -> anyhow::Result<()> {
         let named = self.options.names;
-        let member = self.member_mut(id)?;
-        ensure!(member.process.is_none(), "node {id} is still running");
-        for addr in [&mut member.http, &mut member.peer].into_iter().chain(&mut member.resp) {
+        let node = self.node_mut(id)?;
+        ensure!(node.process.is_none(), "node {id} is still running");
+        for addr in [&mut node.http, &mut node.peer].into_iter().chain(&mut node.resp) {
             match addr.ip() {
                 // Other nodes know the port along with the name, so only the IP address changes.
                 IpAddr::V4(ip) if named => addr.set_ip(Ipv4Addr::from_bits(ip.to_bits() + 1).into()),
@@ -42,8 +42,8 @@ impl Cluster {
     /// Rewrites the hosts file in place, so that running nodes see the change.
     pub(super) fn write_hosts(&self) -> anyhow::Result<()> {
         let mut hosts = String::new();
-        for (&id, member) in &self.members {
-            writeln!(hosts, "{} {}", member.peer.ip(), name(id))?;
+        for (&id, node) in &self.nodes {
+            writeln!(hosts, "{} {}", node.peer.ip(), name(id))?;
         }
         std::fs::write(self.hosts(), hosts).context("write the hosts file")
     }

@@ -11,9 +11,9 @@ impl Cluster {
         let Some(dir) = self.dir.take() else { return };
         let dir = dir.keep();
         let mut err = std::io::stderr().lock();
-        for (id, member) in &mut self.members {
-            member.process = None;
-            if let Some(disk) = member.disk.take()
+        for (id, node) in &mut self.nodes {
+            node.process = None;
+            if let Some(disk) = node.disk.take()
                 && let Err(error) = disk.export(&dir.join(format!("node-{id}")))
             {
                 let _ = writeln!(err, "=== failed to export the disk of node {id}: {error}");

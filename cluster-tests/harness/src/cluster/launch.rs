@@ -19,13 +19,13 @@ pub(super) fn bind_mount_wrapper(file: &Path, path: &str) -> Vec<String> {
 impl Cluster {
     /// Sets the boot clock offset of a node's next process, in seconds.
     pub fn set_boot_clock(&mut self, id: u64, ahead_s: u32) -> anyhow::Result<()> {
-        self.member_mut(id)?.clocks.boot_ahead_s = Some(ahead_s);
+        self.node_mut(id)?.clocks.boot_ahead_s = Some(ahead_s);
         Ok(())
     }
 
     /// Sets a node's wall clock offset, in seconds. Requires [`super::Options::fake_wall`].
     pub fn step_wall(&self, id: u64, offset_s: i64) -> anyhow::Result<()> {
-        let file = self.member(id)?.clocks.wall.as_ref();
+        let file = self.node(id)?.clocks.wall.as_ref();
         clocks::step_wall(file.context("the cluster was started without fake wall clocks")?, offset_s)
     }
 
@@ -39,15 +39,15 @@ impl Cluster {
     }
 
     pub(super) fn launch(&self, id: u64) -> anyhow::Result<Launch> {
-        let member = self.member(id)?;
-        let clocks = &member.clocks;
+        let node = self.node(id)?;
+        let clocks = &node.clocks;
         let mut wrapper = self.network.as_ref().map(|network| network.enter(id)).unwrap_or_default();
         wrapper.extend(clocks.wrapper());
         wrapper.extend(self.hosts_wrapper());
         if self.options.boot_ids {
             wrapper.extend(bind_mount_wrapper(&self.boot_id_file(id), "/proc/sys/kernel/random/boot_id"));
         }
-        wrapper.extend(member.limit.iter().flat_map(MemoryLimit::wrapper));
+        wrapper.extend(node.limit.iter().flat_map(MemoryLimit::wrapper));
         Ok(Launch {
             wrapper,
             program: binary::quorate()?,
@@ -58,18 +58,18 @@ impl Cluster {
     }
 
     fn arguments(&self, id: u64) -> anyhow::Result<Vec<String>> {
-        let member = self.member(id)?;
+        let node = self.node(id)?;
         let seeds: Vec<String> =
-            self.members.iter().map(|(&id, member)| self.advertised(id, member.peer)).collect();
+            self.nodes.iter().map(|(&id, node)| self.advertised(id, node.peer)).collect();
         let pairs = [
             ("--id", id.to_string()),
             ("--data-dir", self.data_dir(id).display().to_string()),
-            ("--http", member.http.to_string()),
-            ("--peer", member.peer.to_string()),
-            ("--advertise-peer", self.advertised(id, member.peer)),
+            ("--http", node.http.to_string()),
+            ("--peer", node.peer.to_string()),
+            ("--advertise-peer", self.advertised(id, node.peer)),
             ("--seeds", seeds.join(",")),
-            ("--resp", member.resp[0].to_string()),
-            ("--resp-cluster", member.resp[1].to_string()),
+            ("--resp", node.resp[0].to_string()),
+            ("--resp-cluster", node.resp[1].to_string()),
         ];
         let mut arguments = vec!["serve".to_owned()];
         arguments.extend(pairs.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]));

@@ -3,7 +3,7 @@
 use anyhow::Context;
 
 use super::memory_limit::MemoryLimit;
-use super::{Cluster, Member};
+use super::{Cluster, ClusterNode};
 use crate::ports;
 
 impl Cluster {
@@ -21,7 +21,7 @@ impl Cluster {
         let (disk, clocks) = (self.make_disk(id)?, self.make_clocks(id)?);
         let name = format!("quorate-{}-{id}", std::process::id());
         let limit = self.options.memory_limit.map(|bytes| MemoryLimit::new(&name, bytes)).transpose()?;
-        self.members.insert(id, Member { http, peer, resp, process: None, limit, disk, clocks });
+        self.nodes.insert(id, ClusterNode { http, peer, resp, process: None, limit, disk, clocks });
         if self.options.names {
             self.write_hosts()?;
         }
@@ -30,7 +30,7 @@ impl Cluster {
 
     /// Permanently removes a node: kills its process and deletes its disk and network namespace.
     pub fn discard(&mut self, id: u64) -> anyhow::Result<()> {
-        self.members.remove(&id).with_context(|| format!("there is no node {id}"))?;
+        self.nodes.remove(&id).with_context(|| format!("there is no node {id}"))?;
         self.network.as_mut().map_or(Ok(()), |network| network.remove(id))
     }
 

@@ -32,8 +32,8 @@ impl MemoryLimit {
 
     /// The wrapper command that starts a process in this cgroup.
     pub(super) fn wrapper(&self) -> Vec<String> {
-        let members = self.dir.join("cgroup.procs").display().to_string();
-        ["sh", "-c", JOIN_CGROUP, &members].map(str::to_owned).to_vec()
+        let procs = self.dir.join("cgroup.procs").display().to_string();
+        ["sh", "-c", JOIN_CGROUP, &procs].map(str::to_owned).to_vec()
     }
 }
 

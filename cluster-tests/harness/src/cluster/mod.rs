@@ -58,7 +58,7 @@ async fn acquire_permits(count: u32) -> anyhow::Result<SemaphorePermit<'static>>
 }
 
 #[derive(Debug)]
-struct Member {
+struct ClusterNode {
     http: SocketAddr,
     peer: SocketAddr,
     /// The addresses of the standalone port and the cluster port.
@@ -73,7 +73,7 @@ struct Member {
     clocks: Clocks,
 }
 
-impl Member {
+impl ClusterNode {
     fn addr(&self, protocol: Protocol) -> SocketAddr {
         match protocol {
             Protocol::Http => self.http,
@@ -88,7 +88,7 @@ impl Member {
 pub struct Cluster {
     // Declared first so that it is dropped before the network that the processes use and the directory that
     // the disks are mounted in.
-    members: BTreeMap<u64, Member>,
+    nodes: BTreeMap<u64, ClusterNode>,
     network: Option<Network>,
     dir: Option<TempDir>,
     options: Options,
@@ -135,9 +135,15 @@ impl Cluster {
             NetworkMode::Loopback => None,
             NetworkMode::Namespaces { seed } => Some(Network::new(seed)?),
         };
-        let members = BTreeMap::new();
-        let mut cluster =
-            Self { members, network, dir, options, bootstrap_nodes: nodes, last_id: 0, _permit: permit };
+        let mut cluster = Self {
+            nodes: BTreeMap::new(),
+            network,
+            dir,
+            options,
+            bootstrap_nodes: nodes,
+            last_id: 0,
+            _permit: permit,
+        };
         for _ in 1..=nodes {
             cluster.provision()?;
         }
@@ -153,7 +159,7 @@ impl Cluster {
 
     /// Every node's id, running or not.
     pub fn ids(&self) -> Vec<u64> {
-        self.members.keys().copied().collect()
+        self.nodes.keys().copied().collect()
     }
 
     /// The running nodes and their HTTP addresses.
@@ -163,18 +169,18 @@ impl Cluster {
 
     /// The running nodes and their addresses for this protocol.
     pub fn endpoints_for(&self, protocol: Protocol) -> Vec<(u64, SocketAddr)> {
-        let running = self.members.iter().filter(|(_, member)| member.process.is_some());
-        running.map(|(id, member)| (*id, member.addr(protocol))).collect()
+        let running = self.nodes.iter().filter(|(_, node)| node.process.is_some());
+        running.map(|(id, node)| (*id, node.addr(protocol))).collect()
     }
 
     /// All nodes, running or not, and their addresses for this protocol.
     pub fn all_endpoints_for(&self, protocol: Protocol) -> Vec<(u64, SocketAddr)> {
-        self.members.iter().map(|(id, member)| (*id, member.addr(protocol))).collect()
+        self.nodes.iter().map(|(id, node)| (*id, node.addr(protocol))).collect()
     }
 
     /// Whether a node's process was running when last checked.
     pub fn is_running(&self, id: u64) -> bool {
-        self.members.get(&id).is_some_and(|member| member.process.is_some())
+        self.nodes.get(&id).is_some_and(|node| node.process.is_some())
     }
 
     /// The process id of a running node.
@@ -184,21 +190,21 @@ impl Cluster {
 
     /// HTTP address of a node.
     pub fn http(&self, id: u64) -> anyhow::Result<SocketAddr> {
-        Ok(self.member(id)?.http)
+        Ok(self.node(id)?.http)
     }
 
     /// Peer address of a node.
     pub fn peer(&self, id: u64) -> anyhow::Result<SocketAddr> {
-        Ok(self.member(id)?.peer)
+        Ok(self.node(id)?.peer)
     }
 
     /// Starts a stopped node without waiting for it.
     pub fn start(&mut self, id: u64) -> anyhow::Result<()> {
         let launch = self.launch(id)?;
         let log = self.log(id);
-        let member = self.member_mut(id)?;
-        ensure!(member.process.is_none(), "node {id} is already running");
-        member.process = Some(Process::start(&launch, &log)?);
+        let node = self.node_mut(id)?;
+        ensure!(node.process.is_none(), "node {id} is already running");
+        node.process = Some(Process::start(&launch, &log)?);
         Ok(())
     }
 
@@ -233,7 +239,7 @@ impl Cluster {
     /// kill -9.
     pub fn kill(&mut self, id: u64) -> anyhow::Result<()> {
         self.process(id)?.kill()?;
-        self.member_mut(id)?.process = None;
+        self.node_mut(id)?.process = None;
         Ok(())
     }
 
@@ -261,7 +267,7 @@ impl Cluster {
     /// Sends SIGTERM and waits for a clean exit.
     pub async fn terminate(&mut self, id: u64) -> anyhow::Result<()> {
         let status = self.process(id)?.terminate(READY_TIMEOUT).await?;
-        self.member_mut(id)?.process = None;
+        self.node_mut(id)?.process = None;
         ensure!(status.success(), "node {id} after SIGTERM: {status}");
         Ok(())
     }
@@ -269,24 +275,24 @@ impl Cluster {
     /// Waits for a node to exit on its own, and returns its exit status and full log.
     pub async fn exited(&mut self, id: u64) -> anyhow::Result<(ExitStatus, String)> {
         let status = self.process(id)?.exited(READY_TIMEOUT).await?;
-        self.member_mut(id)?.process = None;
+        self.node_mut(id)?.process = None;
         Ok((status, std::fs::read_to_string(self.log(id))?))
     }
 
     /// If the node has exited on its own, marks it as stopped and returns its exit status.
     pub fn try_exited(&mut self, id: u64) -> anyhow::Result<Option<ExitStatus>> {
-        let member = self.member_mut(id)?;
-        let Some(process) = &mut member.process else { return Ok(None) };
+        let node = self.node_mut(id)?;
+        let Some(process) = &mut node.process else { return Ok(None) };
         let ended = process.try_exited()?;
         if ended.is_some() {
-            member.process = None;
+            node.process = None;
         }
         Ok(ended)
     }
 
     /// Deletes the data of a stopped node.
     pub fn wipe(&mut self, id: u64) -> anyhow::Result<()> {
-        ensure!(self.member(id)?.process.is_none(), "node {id} is still running");
+        ensure!(self.node(id)?.process.is_none(), "node {id} is still running");
         std::fs::remove_dir_all(self.data_dir(id)).with_context(|| format!("wipe node {id}"))
     }
 
@@ -305,16 +311,16 @@ impl Cluster {
         self.dir().join(format!("node-{id}.log"))
     }
 
-    fn member(&self, id: u64) -> anyhow::Result<&Member> {
-        self.members.get(&id).with_context(|| format!("there is no node {id}"))
+    fn node(&self, id: u64) -> anyhow::Result<&ClusterNode> {
+        self.nodes.get(&id).with_context(|| format!("there is no node {id}"))
     }
 
-    fn member_mut(&mut self, id: u64) -> anyhow::Result<&mut Member> {
-        self.members.get_mut(&id).with_context(|| format!("there is no node {id}"))
+    fn node_mut(&mut self, id: u64) -> anyhow::Result<&mut ClusterNode> {
+        self.nodes.get_mut(&id).with_context(|| format!("there is no node {id}"))
     }
 
     fn process(&mut self, id: u64) -> anyhow::Result<&mut Process> {
-        self.member_mut(id)?.process.as_mut().with_context(|| format!("node {id} is not running"))
+        self.node_mut(id)?.process.as_mut().with_context(|| format!("node {id} is not running"))
     }
 }
 
@@ -325,6 +331,6 @@ impl Drop for Cluster {
         }
         // Kill all processes before unmounting any disk: a process with its own mount namespace also keeps
         // the other nodes' disks mounted.
-        self.members.values_mut().for_each(|member| member.process = None);
+        self.nodes.values_mut().for_each(|node| node.process = None);
     }
 }

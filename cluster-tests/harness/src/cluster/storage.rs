@@ -10,7 +10,7 @@ use crate::disk::{FaultDisk, PowerLoss};
 impl Cluster {
     /// The faulty disk under a node.
     pub fn disk(&self, id: u64) -> anyhow::Result<&FaultDisk> {
-        self.member(id)?.disk.as_ref().with_context(|| format!("node {id} has no fault-injecting disk"))
+        self.node(id)?.disk.as_ref().with_context(|| format!("node {id} has no fault-injecting disk"))
     }
 
     fn disks(&self, ids: &[u64]) -> anyhow::Result<Vec<&FaultDisk>> {
@@ -38,7 +38,7 @@ impl Cluster {
 
     /// Cuts the power to the disk of a stopped node.
     pub fn lose_power(&mut self, id: u64, how: PowerLoss) -> anyhow::Result<()> {
-        ensure!(self.member(id)?.process.is_none(), "node {id} is still running");
+        ensure!(self.node(id)?.process.is_none(), "node {id} is still running");
         let disk = self.disk(id)?;
         disk.power_off();
         disk.power_on(how);
@@ -62,7 +62,7 @@ impl Cluster {
 
     /// A node's data directory.
     pub fn data_dir(&self, id: u64) -> PathBuf {
-        match self.member(id).ok().and_then(|member| member.disk.as_ref()) {
+        match self.node(id).ok().and_then(|node| node.disk.as_ref()) {
             Some(disk) => disk.dir().join("data"),
             None => self.dir().join(format!("node-{id}")),
         }

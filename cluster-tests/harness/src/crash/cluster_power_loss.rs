@@ -22,7 +22,7 @@ const WRITE_DURATION: Duration = Duration::from_millis(450);
 
 /// Makes the default namespace `semi-sync`.
 pub(super) async fn choose_semi_sync(cluster: &Cluster) -> anyhow::Result<()> {
-    let (node, settings) = (cluster.endpoints()[0].1, json!({ "replication": "semi-sync" }));
+    let (node, settings) = (cluster.endpoints()[0].1, json!({ "replication_mode": "semi-sync" }));
     admin::call(node, Method::PUT, "/v1/namespaces/default", settings).await?.parse::<Value>().map(drop)
 }
 

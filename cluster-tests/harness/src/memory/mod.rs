@@ -17,7 +17,7 @@ use crate::workload::Protocol;
 
 const NODES: u64 = 3;
 /// Memory that a process may use in addition to 1.25 times `--memory-max`, as documented in
-/// `docs/operations.md`.
+/// `docs/reference/limits.md`.
 const OVERHEAD_BYTES: u64 = 256 << 20;
 const SAMPLE_EVERY: Duration = Duration::from_secs(1);
 /// Samples between two kills.

@@ -97,10 +97,10 @@ impl Job {
     }
 }
 
-/// Requests the removal of a member. Returns whether the request was certainly rejected, and a description of
+/// Requests the removal of a node. Returns whether the request was certainly rejected, and a description of
 /// the response.
-pub(super) async fn remove_member(node: SocketAddr, member: u64) -> (bool, String) {
-    let path = format!("/v1/cluster/members/{member}?wait={CHANGE_WAIT}");
+pub(super) async fn remove_node(node: SocketAddr, id: u64) -> (bool, String) {
+    let path = format!("/v1/cluster/nodes/{id}?wait={CHANGE_WAIT}");
     let response = call(node, Method::DELETE, &path, &Value::Null).await;
     let refused =
         response.as_ref().is_ok_and(|response| response.outcome().as_deref() == Some("not_applied"));

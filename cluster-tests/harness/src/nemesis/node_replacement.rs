@@ -17,7 +17,7 @@ use super::plan::Kind;
 use super::scheduler::{Injected, Injector, Undo};
 use crate::admin;
 
-/// Timeout for querying the cluster's members from one node.
+/// Timeout for querying the cluster's nodes from one node.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Clusters of at most this size skip half of the replacements.
 const SMALL: usize = 3;
@@ -51,7 +51,7 @@ impl Injector<'_> {
         let (node, events) = (self.cluster.http(via)?, self.events.clone());
         let refusals = self.removal_rejected.clone();
         self.jobs.spawn(async move {
-            let (refused, description) = admin_operations::remove_member(node, id).await;
+            let (refused, description) = admin_operations::remove_node(node, id).await;
             if refused {
                 refusals.store(true, Ordering::Relaxed);
             }
@@ -62,15 +62,15 @@ impl Injector<'_> {
         Ok(Some((vec![id], Undo::Replace(id, after), format!("through {via}, {after:?} then"))))
     }
 
-    /// Replaces a removed node with a new one. Does nothing if the node is still a member.
+    /// Replaces a removed node with a new one. Does nothing if the node is still in the cluster.
     pub(super) async fn replace(&mut self, id: u64, after: AfterRemoval) -> anyhow::Result<String> {
-        match self.is_member(id).await {
+        match self.is_in_cluster(id).await {
             Some(false) => {}
             Some(true) => {
                 if self.removal_rejected.load(Ordering::Relaxed) {
                     self.leaving.remove(&id);
                 }
-                return Ok("still a member".to_owned());
+                return Ok("still in the cluster".to_owned());
             }
             None => return Ok("no node reported whether it was removed".to_owned()),
         }
@@ -111,8 +111,8 @@ impl Injector<'_> {
         self.running.use_nodes(self.cluster.all_endpoints_for(self.running.protocol()));
     }
 
-    /// Whether a node is a cluster member, according to the first node that responds.
-    async fn is_member(&self, id: u64) -> Option<bool> {
+    /// Whether a node is in the cluster, according to the first node that responds.
+    async fn is_in_cluster(&self, id: u64) -> Option<bool> {
         let others = self.cluster.endpoints().into_iter();
         for (_, node) in others.filter(|(other, _)| *other != id && !self.zombies.contains(other)) {
             if let Ok(Ok(view)) = timeout(QUERY_TIMEOUT, admin::cluster(node)).await {
@@ -126,7 +126,7 @@ impl Injector<'_> {
     /// a zombie is still running.
     pub(super) async fn discard_removed_nodes(&mut self) -> anyhow::Result<()> {
         for id in self.leaving.clone() {
-            match self.is_member(id).await {
+            match self.is_in_cluster(id).await {
                 Some(false) => {
                     self.leaving.remove(&id);
                     self.cluster.discard(id)?;

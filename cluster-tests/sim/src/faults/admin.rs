@@ -73,16 +73,16 @@ impl Nemesis {
             return;
         };
         let groups = cluster.plan.groups;
-        machine.spawn(move |node| replace_member(node, number, new, groups));
+        machine.spawn(move |node| replace_node(node, number, new, groups));
     }
 }
 
 /// Once the new node has joined, removes the old one and adds the new one as a voter.
-async fn replace_member(node: Node, old: u64, new: u64, groups: u32) {
-    while !node.status().members().await.is_ok_and(|members| members.iter().any(|member| member.id == new)) {
+async fn replace_node(node: Node, old: u64, new: u64, groups: u32) {
+    while !node.status().nodes().await.is_ok_and(|nodes| nodes.iter().any(|view| view.id == new)) {
         tokio::time::sleep(ADMIN_TIMEOUT / 10).await;
     }
-    while node.membership().remove_member(old).await.is_err() {
+    while node.membership().remove_node(old).await.is_err() {
         tokio::time::sleep(ADMIN_TIMEOUT / 10).await;
     }
     for group in 1..=groups {

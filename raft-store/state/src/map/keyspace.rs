@@ -90,11 +90,11 @@ impl Dropped {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct MapStats {
     /// The number of entries, including expired ones that are not removed yet.
-    pub items: u64,
+    pub keys: u64,
     /// The bytes of all entries by the map's own accounting: the key, the value and the overhead of each
     /// entry, and the overhead of each slot in use.
     pub bytes: u64,
-    /// The number of entries in `items` whose deadline has passed.
+    /// The number of entries in `keys` whose deadline has passed.
     pub expired_pending: u64,
     /// The estimated share of `bytes` used by expired entries, assuming the average entry size.
     pub expired_pending_bytes: u64,
@@ -149,11 +149,11 @@ impl Keyspace {
     }
 
     pub(super) fn stats(&self) -> MapStats {
-        let (items, bytes) = (self.slots.items(), self.slots.bytes());
+        let (keys, bytes) = (self.slots.key_count(), self.slots.bytes());
         let expired_pending = self.expiry_index.count_expired(self.time_ms()) as u64;
-        let share = u128::from(bytes) * u128::from(expired_pending) / u128::from(items.max(1));
+        let share = u128::from(bytes) * u128::from(expired_pending) / u128::from(keys.max(1));
         MapStats {
-            items,
+            keys,
             bytes,
             expired_pending,
             expired_pending_bytes: share as u64,
@@ -344,7 +344,7 @@ impl Keyspace {
         let tables: Vec<(Slot, Arc<SlotTable>)> =
             slots.iter().filter_map(|slot| Some((slot, self.slots.take(slot)?))).collect();
         let expiring: u64 = tables.iter().map(|(_, table)| table.usage().all().expiring).sum();
-        if self.slots.items() == 0 {
+        if self.slots.key_count() == 0 {
             self.expiry_index = Default::default();
         } else if expiring > 0 && expiring as usize > self.expiry_index.len() / EXPIRY_REBUILD_DIVISOR {
             self.expiry_index.retain(|item| !slots.contains(item.slot()));

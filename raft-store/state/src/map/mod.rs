@@ -252,8 +252,8 @@ impl TtlMap {
     }
 
     /// Returns the number of entries, including expired ones that are not removed yet.
-    pub fn items(&self) -> u64 {
-        self.keyspace.slots().items()
+    pub fn key_count(&self) -> u64 {
+        self.keyspace.slots().key_count()
     }
 
     /// Returns the bytes of these entries, as [`MapStats::bytes`].

@@ -43,7 +43,7 @@ pub(super) struct Totals {
 }
 
 impl Slots {
-    pub(crate) fn items(&self) -> u64 {
+    pub(crate) fn key_count(&self) -> u64 {
         self.usage().all().keys
     }
 
@@ -112,7 +112,7 @@ impl Slots {
         self.record_tombstone(slot, version);
         let table = Arc::make_mut(self.table_cell(slot).as_mut()?);
         let old = table.remove(hash, key);
-        let is_empty = table.items() == 0;
+        let is_empty = table.key_count() == 0;
         old.into_iter().for_each(|old| self.totals.usage.remove(key.namespace, old));
         if is_empty {
             drop(self.take(slot));

@@ -128,7 +128,7 @@ fn expiry_removes_limited_number_per_entry() {
 
     apply(&mut map, 200, &[]);
     let stats = map.stats();
-    assert_eq!((stats.items, stats.expired_pending, stats.expired_total), (227, 227, 64 + 300 / 32));
+    assert_eq!((stats.keys, stats.expired_pending, stats.expired_total), (227, 227, 64 + 300 / 32));
     assert_eq!(stats.expired_pending_bytes, stats.bytes, "all of them are pending");
     assert!(
         (0..300).all(|n| map.get(&numbered(n)) == Lookup::Miss),
@@ -137,7 +137,7 @@ fn expiry_removes_limited_number_per_entry() {
 
     // The earliest deadlines go first, and each command adds two removals to the budget.
     apply(&mut map, 200, &[set(numbered(1000), 50), set(numbered(1001), 50)]);
-    assert_eq!(map.stats().items, 227 - (64 + 2 * 2 + 227 / 32) + 2);
+    assert_eq!(map.stats().keys, 227 - (64 + 2 * 2 + 227 / 32) + 2);
     assert_eq!(map.next_deadline(), Some(110));
     apply(&mut map, 200, &[]);
     assert_eq!(map.next_deadline(), Some(111));

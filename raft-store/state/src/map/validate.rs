@@ -30,7 +30,7 @@ impl TtlMap {
             .collect();
         expiry_items.sort_unstable();
         let rules = [
-            (entries().count() as u64 == self.keyspace.slots().items(), "items are miscounted"),
+            (entries().count() as u64 == self.keyspace.slots().key_count(), "keys are miscounted"),
             (bytes == self.keyspace.slots().bytes(), "bytes are miscounted"),
             (usage == *self.keyspace.slots().usage(), "a namespace is miscounted"),
             (stamps().all(|s| s.version <= head.version), "an entry is newer than the version counter"),
@@ -53,8 +53,8 @@ impl TtlMap {
             self.keyspace.slots().get(slot, hash_of(key), key).is_some_and(|again| again.record.key == key)
         };
         let rules = [
-            (table.items() > 0, "an empty table was kept"),
-            (*table.usage() == usage_of(table), "a table's items are miscounted"),
+            (table.key_count() > 0, "an empty table was kept"),
+            (*table.usage() == usage_of(table), "a table's keys are miscounted"),
             (table.iter().all(in_place), "an entry is in the wrong slot"),
             (table.iter().all(found), "an entry cannot be found"),
         ];

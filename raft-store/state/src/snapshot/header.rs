@@ -17,7 +17,7 @@ const FORMAT: u8 = 8;
 #[derive(Debug)]
 pub(super) struct Header {
     pub(super) head: MapHeader,
-    pub(super) items: u64,
+    pub(super) keys: u64,
     /// The slots from which keys were removed, in order, each with the highest version among its removed
     /// keys.
     pub(super) removed: Vec<(Slot, u64)>,
@@ -33,7 +33,9 @@ pub(super) fn encode(
 ) -> Vec<u8> {
     let mut out = MAGIC.to_vec();
     out.push(FORMAT);
-    for number in [head.time_ms, head.wall_ms, head.version, head.expired_total, head.epoch, slots.items()] {
+    for number in
+        [head.time_ms, head.wall_ms, head.version, head.expired_total, head.epoch, slots.key_count()]
+    {
         put_u64(&mut out, number);
     }
     put_slot_set(&mut out, &head.owned);
@@ -58,7 +60,7 @@ pub(super) fn decode(mut input: Decoder) -> Result<Header, DecodeError> {
     if format != FORMAT {
         return Err(DecodeError::Unknown { what: FORMAT_NAME, value: format.into() });
     }
-    let [time_ms, wall_ms, version, expired_total, epoch, items] = numbers(&mut input)?;
+    let [time_ms, wall_ms, version, expired_total, epoch, keys] = numbers(&mut input)?;
     let owned = slot_set(&mut input)?;
     let removed = removed(&mut input, version)?;
     let mut head = MapHeader { time_ms, wall_ms, version, expired_total, epoch, ..MapHeader::owning(owned) };
@@ -70,7 +72,7 @@ pub(super) fn decode(mut input: Decoder) -> Result<Header, DecodeError> {
     input.finish()?;
 
     let used = used_slots(&head.owned, &txns, &incoming);
-    Ok(Header { head, items, removed, txns, incoming, invalidations, used })
+    Ok(Header { head, keys, removed, txns, incoming, invalidations, used })
 }
 
 /// Reads the tombstone version of each slot. `newest` is the version of the map.

@@ -90,14 +90,14 @@ fn split_into_tasks<E: From<DecodeError>>(
 
 /// Merges the loaded slot ranges into a map. Fails if the entry count differs from the header's.
 fn merge_into_map(header: Header, parts: Vec<(Slots, Vec<ExpiryItem>)>) -> Result<TtlMap, DecodeError> {
-    let Header { head, items, removed, txns, incoming, invalidations, .. } = header;
+    let Header { head, keys, removed, txns, incoming, invalidations, .. } = header;
     let mut parts = parts.into_iter();
     let (mut slots, mut deadlines) = parts.next().unwrap_or_default();
     for (more, more_deadlines) in parts {
         slots.extend(more);
         deadlines.extend(more_deadlines);
     }
-    if slots.items() != items {
+    if slots.key_count() != keys {
         return Err(DecodeError::Invalid("number of entries"));
     }
     removed.into_iter().for_each(|(slot, version)| slots.record_tombstone(slot, version));

@@ -37,7 +37,7 @@ impl RecordSequence {
                 self.last < sort_key || self.last == sort_key && *self.last_key < *record.key.user_key,
                 "order of entries",
             ),
-            (self.count < header.items, "number of entries"),
+            (self.count < header.keys, "number of entries"),
             (header.used.contains(slot), "slot of an entry"),
             (stamp.version <= header.head.version, "version of an entry"),
             (stamp.modified_ms <= header.head.time_ms, "time of an entry"),

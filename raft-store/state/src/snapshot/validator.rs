@@ -74,7 +74,7 @@ impl<'a> SnapshotValidator<'a> {
     /// If the header or some keys are missing.
     pub fn finish(self) -> Result<(), InvalidSnapshot> {
         match self.header {
-            Some(header) if header.items == self.sequence.count => Ok(()),
+            Some(header) if header.keys == self.sequence.count => Ok(()),
             Some(_) => Err(DecodeError::Invalid("number of entries").into()),
             None => Err(DecodeError::Invalid("snapshot header").into()),
         }

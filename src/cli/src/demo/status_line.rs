@@ -65,7 +65,7 @@ impl StatusLine {
         let response = self.any.call(CliRequest::get("/v1/cluster/groups")).await.ok()?;
         let groups: Vec<GroupView> = response.rows("groups").ok()?;
         // Skip the meta group (group 0), whose entries are not user keys.
-        groups.iter().filter(|group| group.summary.id != 0).map(|group| group.items).sum()
+        groups.iter().filter(|group| group.summary.id != 0).map(|group| group.keys).sum()
     }
 
     /// Returns the writes per second since the last update. Returns `None` if a node restarted in between.

@@ -29,7 +29,7 @@ const DAY_MS: i64 = 86_400_000;
 pub(super) fn examine(cluster: &ClusterView, groups: &[GroupView]) -> Vec<Finding> {
     let nodes = &cluster.nodes;
     let checks = [
-        members(nodes),
+        nodes_up(nodes),
         leaders(cluster, groups),
         quorum(groups),
         lag(groups),
@@ -48,16 +48,16 @@ fn is_reachable(node: &&NodeView) -> bool {
     node.state != "down"
 }
 
-fn members(nodes: &[NodeView]) -> Vec<Finding> {
+fn nodes_up(nodes: &[NodeView]) -> Vec<Finding> {
     let down = nodes.iter().filter(|node| !is_reachable(node)).map(|node| {
         let todo = format!(
             "start it; if it is running but the others do not find it, give it --seeds that name one of \
-             them; if its machine is lost: quorate member remove {}, then add a node with a new id",
+             them; if its machine is lost: quorate node remove {}, then add a node with a new id",
             node.id
         );
-        Finding::problem("members", format!("node {} ({}) does not respond", node.id, node.http), todo)
+        Finding::problem("nodes", format!("node {} ({}) does not respond", node.id, node.http), todo)
     });
-    problems_or_passed(down.collect(), "members", format!("all {} nodes are up", nodes.len()))
+    problems_or_passed(down.collect(), "nodes", format!("all {} nodes are up", nodes.len()))
 }
 
 fn leaders(cluster: &ClusterView, groups: &[GroupView]) -> Vec<Finding> {

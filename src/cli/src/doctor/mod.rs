@@ -109,16 +109,13 @@ mod tests {
     use super::*;
 
     fn sample() -> [Finding; 2] {
-        [
-            Finding::passed("members", "3 nodes are up"),
-            Finding::problem("disk", "node 2 is full", "free space"),
-        ]
+        [Finding::passed("nodes", "3 nodes are up"), Finding::problem("disk", "node 2 is full", "free space")]
     }
 
     #[test]
     fn renders_table_report() {
         let expected = "\
-ok       members    3 nodes are up
+ok       nodes      3 nodes are up
 PROBLEM  disk       node 2 is full
          do: free space
 ";
@@ -135,7 +132,7 @@ PROBLEM  disk       node 2 is full
 
     #[test]
     fn renders_json_report() {
-        let expected = r#"{"findings":[{"check":"members","detail":"3 nodes are up","ok":true,"todo":""},{"check":"disk","detail":"node 2 is full","ok":false,"todo":"free space"}],"healthy":false}"#;
+        let expected = r#"{"findings":[{"check":"nodes","detail":"3 nodes are up","ok":true,"todo":""},{"check":"disk","detail":"node 2 is full","ok":false,"todo":"free space"}],"healthy":false}"#;
         assert_eq!(report(Format::Json, &sample()), expected);
         assert!(report(Format::Json, &sample()[..1]).ends_with(r#""healthy":true}"#));
     }

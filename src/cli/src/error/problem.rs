@@ -36,7 +36,7 @@ fn exit_of(status: u16, outcome: Option<Outcome>, write: bool) -> Exit {
 
 fn next_step(kind: &str, status: u16, exit: Exit, about: &Subject) -> Hint {
     let arguments = match (kind, exit, about) {
-        ("unknown-member", ..) => "member list".into(),
+        ("unknown-node", ..) => "node list".into(),
         ("unknown-group", ..) => "group list".into(),
         ("unknown-token", ..) => "token list".into(),
         ("unauthenticated", ..) => return Hint::Text(TOKEN_HINT.into()),

@@ -18,6 +18,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::api_client::write_failed;
 use crate::command_context::ApiSession;
 use crate::error::{Exit, Failure};
+use crate::output::Format;
+use crate::progress::{Counter, Progress, Unit};
 
 /// Up to this many bytes of keys are buffered and sorted by slot before sending. The cluster ingests adjacent
 /// slots faster.
@@ -99,6 +101,9 @@ pub(crate) struct KeySender {
     counts: SentCounts,
     /// Whether keys may have been written that `counts` does not include.
     is_uncertain: bool,
+    format: Format,
+    /// The keys that the cluster has acknowledged in the current phase.
+    acknowledged: Counter,
 }
 
 impl KeySender {
@@ -114,7 +119,16 @@ impl KeySender {
             in_flight: JoinSet::new(),
             counts: SentCounts::default(),
             is_uncertain: false,
+            format: session.output.format,
+            acknowledged: Counter::default(),
         }
+    }
+
+    /// Starts a phase whose progress is the number of keys that the cluster acknowledges from now on.
+    pub(crate) fn start_progress(&mut self, phase: &'static str) -> Progress {
+        let progress = Progress::start(self.format, phase, Unit::Keys);
+        self.acknowledged = progress.counter.clone();
+        progress
     }
 
     /// Queues a key for sending. Waits if too many requests are in flight.
@@ -212,7 +226,7 @@ impl KeySender {
         }
         let path = format!("/v1/import/{}?replace={replaces}", quorate_client::encode(namespace.as_bytes()));
         let request = ApiRequest::new(Method::POST, path).bytes(body).idempotent().timeout(RETRY_TIMEOUT);
-        self.in_flight.spawn(send_batch(self.client.clone(), request, keys));
+        self.in_flight.spawn(send_batch(self.client.clone(), request, keys, self.acknowledged.clone()));
         Ok(())
     }
 
@@ -232,9 +246,11 @@ async fn send_batch(
     client: Client,
     request: ApiRequest,
     keys: u64,
+    acknowledged: Counter,
 ) -> (Result<SentCounts, ClientError>, bool) {
     let (response, is_uncertain) = call_with_retries(&client, &request).await;
-    let done = response.and_then(|response| response.parse::<SentCounts>());
+    let done =
+        response.and_then(|response| response.parse::<SentCounts>()).inspect(|_| acknowledged.add(keys));
     (
         done.map(|done| SentCounts { expired: keys.saturating_sub(done.written + done.existing), ..done }),
         is_uncertain,

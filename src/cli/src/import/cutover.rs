@@ -27,6 +27,7 @@ use crate::limits::{
 };
 use crate::output::stderr;
 use crate::process_setup::Signals;
+use crate::progress::{Progress, Unit};
 
 /// A `min-replicas-to-write` value so high that the source Redis refuses all writes.
 const REPLICAS_NEVER: &str = "1000000";
@@ -189,11 +190,11 @@ impl RunningImport<'_, '_> {
                 }
             }
             let view = views.get(namespace);
-            let limits_ttl = view.is_some_and(|view| view.settings.max_ttl_ms.is_some());
+            let limits_ttl = view.is_some_and(|view| view.settings.ttl_max_ms.is_some());
             let mut comparison = NamespaceComparison { namespace, limits_ttl, differences: &mut differences };
             let target_keys = view.map_or(0, |view| view.keys);
             if source_keys != target_keys || source_keys != self.ledger.count(namespace) {
-                self.compare_names(&mut comparison).await?;
+                self.compare_names(&mut comparison, source_keys).await?;
             }
             report.source_keys += source_keys;
             report.compared_values += self.compare_sample(&mut comparison).await?;
@@ -202,16 +203,25 @@ impl RunningImport<'_, '_> {
     }
 
     /// Checks every key that is on one side only, or that the import has not written.
-    async fn compare_names(&mut self, comparison: &mut NamespaceComparison<'_>) -> Result<(), Failure> {
+    async fn compare_names(
+        &mut self,
+        comparison: &mut NamespaceComparison<'_>,
+        source_keys: u64,
+    ) -> Result<(), Failure> {
         let namespace = comparison.namespace;
+        let progress = self.importer.start_comparison(namespace).await;
         let mut in_target = BTreeSet::new();
         let mut scan = self.importer.target.scan(namespace);
         while let Some(keys) = scan.next_page().await? {
+            progress.counter.add(keys.len() as u64);
             in_target
                 .extend(keys.iter().map(|key| key_id(key)).filter(|id| self.ledger.contains(namespace, *id)));
         }
+        drop(progress);
+        let progress = Progress::start(self.importer.format, "verifying", Unit::Keys).with_total(source_keys);
         let mut scan = self.source.scan(namespace).await?;
         while let Some(mut keys) = self.source.next_page(&mut scan).await? {
+            progress.counter.add(keys.len() as u64);
             keys.retain(|key| !in_target.remove(&key_id(key)));
             self.compare_keys(comparison, &keys).await?;
         }

@@ -5,14 +5,15 @@ use std::collections::BTreeMap;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
+use quorate_common::api_types::{ContentTypeError, content_of};
 use quorate_http::json_value;
 use quorate_state::collection::{Collection, Dict, PagedList, SortedSet};
 use quorate_state::command::{Content, Tags};
 use quorate_state::map::CopiedKey;
 use quorate_state::rdb::RdbValue;
 use quorate_util::clock::wall_ms;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
 use super::rdb::entry;
@@ -24,7 +25,7 @@ struct Line<'a> {
     key_b64: Option<String>,
     #[serde(rename = "type")]
     kind: Option<String>,
-    #[serde(borrow)]
+    #[serde(borrow, default, deserialize_with = "nullable")]
     value: Option<&'a RawValue>,
     #[serde(borrow)]
     value_b64: Option<&'a RawValue>,
@@ -36,6 +37,11 @@ struct Line<'a> {
     expires_at_ms: Option<u64>,
     expires_in_ms: Option<u64>,
     ttl_ms: Option<u64>,
+}
+
+/// Keeps the JSON value `null`, which `Option` would treat as a missing field.
+fn nullable<'de, D: Deserializer<'de>>(field: D) -> Result<Option<&'de RawValue>, D::Error> {
+    <&RawValue>::deserialize(field).map(Some)
 }
 
 pub(super) fn parse_line(line: &[u8]) -> Result<CopiedKey, String> {
@@ -64,18 +70,25 @@ fn value(line: &Line<'_>) -> Result<(Bytes, Content), String> {
         };
     }
     let (value, is_text) = match (line.value, line.value_b64) {
-        (Some(value), _) => (value, true),
-        (None, Some(value)) => (value, false),
+        (_, Some(value)) => (value, false),
+        (Some(value), None) => (value, true),
         (None, None) => return Err("`value` is missing".into()),
     };
     if let Some(kind) = &line.kind {
         return Ok((Bytes::new(), Content::Collection(collection(kind, value, is_text)?)));
     }
-    if !is_text {
-        let content = line.content_type.clone().map_or(Content::Octets, |media| Content::Media(media.into()));
-        return Ok((bytes(&parse::<String>(value)?)?.into(), content));
+    let (value, implied) = if is_text {
+        json_value(value).map_err(|error| error.detail)?
+    } else {
+        (bytes(&parse::<String>(value)?)?.into(), Content::Octets)
+    };
+    let Some(content_type) = &line.content_type else { return Ok((value, implied)) };
+    match content_of(Some(content_type.as_bytes()), &value) {
+        Ok(content) => Ok((value, content)),
+        // `APPEND` keeps a media type, so an export can contain such a value.
+        Err(ContentTypeError::Json(_)) => Ok((value, Content::Media(content_type.clone().into()))),
+        Err(error) => Err(format!("`content_type` {content_type:?}: {error}")),
     }
-    json_value(value).map_err(|error| error.detail)
 }
 
 /// Returns a collection. Its strings are text or, in `value_b64`, all in base64.
@@ -121,4 +134,37 @@ fn parse<T: DeserializeOwned>(value: &RawValue) -> Result<T, String> {
 
 fn bytes(text: &str) -> Result<Vec<u8>, String> {
     BASE64.decode(text).map_err(|error| format!("bad base64: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_http::write_exported;
+
+    use super::*;
+
+    #[test]
+    fn export_then_import_keeps_bytes_and_content_type() {
+        let media = |name: &'static str| Content::Media(name.into());
+        let values: [(&[u8], Content); 11] = [
+            (b"hello", Content::Octets),
+            (b"123", Content::Octets),
+            (br#"{"a":1}"#, Content::Octets),
+            (b"\xff", Content::Octets),
+            (b"123", Content::Text),
+            (b"123", Content::Json),
+            (b"null", Content::Json),
+            (b"{\n  \"a\": 1\n}\n", Content::Json),
+            (b"\"x\"", media("application/json")),
+            (b"a,b", media("text/csv")),
+            (b"\x89PNG", media("image/png")),
+        ];
+        for (value, content) in values {
+            let exported = entry(b"k", Bytes::from_static(value), content, None).unwrap().entry.unwrap();
+            let mut line = Vec::new();
+            write_exported(&mut line, b"k", &exported).unwrap();
+            assert!(!line.contains(&b'\n'));
+            let imported = parse_line(&line).unwrap().entry.unwrap();
+            assert_eq!((imported.value, imported.content), (exported.value, exported.content));
+        }
+    }
 }

@@ -25,11 +25,10 @@ use super::validate::describe;
 use crate::command_context::ApiSession;
 use crate::error::{Exit, Failure, NAMESPACE_DEFAULT};
 use crate::limits::{IMPORT_FETCH_KEYS, IMPORT_REPORTED_KEYS_MAX, IMPORT_STREAM_TIMEOUT};
-use crate::output::{progress_message, stderr};
+use crate::output::stderr;
 use crate::process_setup::Signals;
 
 const SAVE_EVERY: Duration = Duration::from_secs(1);
-const PROGRESS_EVERY: Duration = Duration::from_secs(10);
 
 /// An import from a running Redis.
 pub(super) struct RunningImport<'a, 'b> {
@@ -74,7 +73,8 @@ impl RunningImport<'_, '_> {
             }
         }
         let offset = self.resume_offset().await?;
-        let mut feed = ReplicationStream::attach(&self.address, offset.as_ref()).await?;
+        let mut feed =
+            ReplicationStream::attach(&self.address, offset.as_ref(), self.importer.format).await?;
         match feed.dump.take() {
             Some(file) => self.copy_dump(file.path()).await?,
             None => self.open_ledger().await?,
@@ -147,7 +147,7 @@ impl RunningImport<'_, '_> {
         let args = self.importer.args;
         let mapping = self.source.mapping.clone();
         let source = KeySource::Dump { path, mapping: &mapping, field_ttl: args.field_ttl };
-        let mut survey = source.survey(&mut self.importer.checker, true).await?;
+        let mut survey = source.survey(&mut self.importer.checker, true, self.importer.format).await?;
         if !args.dry_run {
             self.open_ledger().await?;
             self.save_offset(None).await?;
@@ -155,6 +155,7 @@ impl RunningImport<'_, '_> {
         for namespace in self.imported_namespaces() {
             survey.ids.entry(namespace).or_default();
         }
+        let mut keys_to_write = 0;
         for (namespace, ids) in &mut survey.ids {
             let deleted = self.reconcile(namespace, ids).await?;
             if args.dry_run {
@@ -163,6 +164,7 @@ impl RunningImport<'_, '_> {
                     .count(SentCounts { written: ids.len() as u64 + deleted, ..SentCounts::default() });
                 continue;
             }
+            keys_to_write += ids.len() as u64;
             self.ledger.retain(namespace, ids).await?;
             ids.retain(|id| !self.ledger.contains(namespace, *id));
             self.ledger.add(namespace, &ids.iter().copied().collect::<Vec<_>>()).await?;
@@ -171,6 +173,7 @@ impl RunningImport<'_, '_> {
         if args.dry_run {
             return Ok(());
         }
+        let _progress = self.importer.sender.start_progress("writing").with_total(keys_to_write);
         let (Importer { checker, sender, .. }, ledger, new_ids) =
             (&mut *self.importer, &self.ledger, &survey.ids);
         source
@@ -191,8 +194,10 @@ impl RunningImport<'_, '_> {
     /// deletes the imported keys that are not in the dump. Returns the number deleted.
     async fn reconcile(&mut self, namespace: &str, ids: &mut BTreeSet<KeyId>) -> Result<u64, Failure> {
         let args = self.importer.args;
+        let progress = self.importer.start_comparison(namespace).await;
         let (mut scan, mut deleted) = (self.importer.target.scan(namespace), 0);
         while let Some(keys) = scan.next_page().await? {
+            progress.counter.add(keys.len() as u64);
             for key in keys {
                 let id = key_id(&key);
                 if !self.ledger.contains(namespace, id) {
@@ -230,6 +235,7 @@ impl RunningImport<'_, '_> {
 
     /// Imports every write that the Redis has executed so far. Returns the number of changed keys.
     pub(super) async fn catch_up(&mut self, feed: &ReplicationStream) -> Result<usize, Failure> {
+        let _progress = self.importer.sender.start_progress("catching up");
         let (last, mut count) = (self.source.offset().await?, 0);
         loop {
             let changed = feed.take()?;
@@ -262,10 +268,11 @@ impl RunningImport<'_, '_> {
         stderr(&format!(
             "Caught up after {written} keys. Following changes; Ctrl-C stops, and --cut-over resumes from here.\n"
         ));
-        let (mut saved, mut shown) = (Instant::now(), Instant::now());
+        let progress = self.importer.sender.start_progress("following");
+        let mut saved = Instant::now();
         loop {
             tokio::select! {
-                () = signals.next() => return self.catch_up(feed).await.map(drop),
+                () = signals.next() => break,
                 () = feed.wait_for_changes() => {}
             }
             let changed = feed.take()?;
@@ -275,11 +282,9 @@ impl RunningImport<'_, '_> {
                 saved = Instant::now();
                 self.save_offset(Some(offset)).await?;
             }
-            if shown.elapsed() >= PROGRESS_EVERY {
-                shown = Instant::now();
-                progress_message(&format!("{} keys written", self.importer.sender.flush().await?.written));
-            }
         }
+        drop(progress);
+        self.catch_up(feed).await.map(drop)
     }
 
     async fn apply(&mut self, changed: PendingChanges) -> Result<(), Failure> {

@@ -18,7 +18,7 @@ mod target_reader;
 mod validate;
 
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, IsTerminal, Read};
 use std::path::Path;
 
 use quorate_client::parse_endpoint;
@@ -39,6 +39,7 @@ use crate::backup;
 use crate::command_context::ApiSession;
 use crate::error::{Exit, Failure, NAMESPACE_DEFAULT};
 use crate::output::Format;
+use crate::progress::{Progress, Unit};
 
 /// How to import hash fields that have their own TTL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -90,6 +91,7 @@ struct Importer<'a> {
     target: ImportTarget,
     checker: KeyChecker,
     sender: KeySender,
+    format: Format,
 }
 
 pub(crate) async fn run(mut session: ApiSession, args: ImportArgs) -> Result<(), Failure> {
@@ -97,7 +99,7 @@ pub(crate) async fn run(mut session: ApiSession, args: ImportArgs) -> Result<(),
     let target = ImportTarget { client: session.client.inner() };
     let checker = KeyChecker::new(target.clone(), args.skip_invalid);
     let sender = KeySender::new(&session, args.replace, args.rate);
-    let mut importer = Importer { args: &args, target, checker, sender };
+    let mut importer = Importer { args: &args, target, checker, sender, format: session.output.format };
     let result = importer.import(&session).await;
     let (cut_over, mut counts) = importer.sender.finish(result).await?;
     counts.skipped = importer.checker.invalid_keys();
@@ -178,14 +180,19 @@ impl Importer<'_> {
         // Download the backup first, so that the source cluster does not wait for the import.
         let directory = tempfile::tempdir()?;
         let storage = BackupStorage::Dir(directory.path().to_owned());
-        let saved = backup::take_backup(&session.client.inner_at(endpoints), &storage, None).await?;
+        let saved =
+            backup::take_backup(&session.client.inner_at(endpoints), &storage, None, self.format).await?;
         let names = backup::namespace_names(&saved.head, args.ns.as_deref())?;
-        let source =
-            |is_hot| KeySource::Backup { storage: &storage, name: &saved.name, names: &names, is_hot };
-        if !self.validate(&source(None)).await? {
-            return Ok(());
-        }
+        let source = |is_hot| KeySource::Backup {
+            storage: &storage,
+            name: &saved.name,
+            names: &names,
+            is_hot,
+            keys: saved.keys,
+        };
+        let Some(keys) = self.validate(&source(None)).await? else { return Ok(()) };
         backup::create_namespaces(session, &saved.head, args.ns.as_deref()).await?;
+        let _progress = self.sender.start_progress("writing").with_total(keys);
         if args.hot_first {
             self.write(&source(Some(true))).await?;
             self.write(&source(Some(false))).await
@@ -200,10 +207,15 @@ impl Importer<'_> {
         let path = if args.source == "-" {
             // The input is read twice, and a pipe can be read only once.
             let file = spool.insert(NamedTempFile::new()?);
-            io::copy(&mut io::stdin().lock(), file)?;
+            if io::stdin().is_terminal() {
+                // Progress would overwrite the line that the user is typing.
+                io::copy(&mut io::stdin().lock(), file)?;
+            } else {
+                self.spool(io::stdin().lock(), file)?;
+            }
             file.path()
         } else {
-            let mut file = File::open(&args.source).map_err(|error| {
+            let file = File::open(&args.source).map_err(|error| {
                 let detail = format!("{}: {error}", redact_url(&args.source));
                 Failure::new(Exit::NotFound, "The source cannot be opened", detail)
             })?;
@@ -211,7 +223,7 @@ impl Importer<'_> {
                 Path::new(&args.source)
             } else {
                 let copy = spool.insert(NamedTempFile::new()?);
-                io::copy(&mut file, copy)?;
+                self.spool(file, copy)?;
                 copy.path()
             }
         };
@@ -233,11 +245,26 @@ impl Importer<'_> {
             }
             _ => KeySource::Lines { path, namespace: args.ns.as_deref().unwrap_or(NAMESPACE_DEFAULT) },
         };
-        if self.validate(&source).await? {
+        if let Some(keys) = self.validate(&source).await? {
             self.create_namespace().await;
+            let _progress = self.sender.start_progress("writing").with_total(keys);
             self.write(&source).await?;
         }
         Ok(())
+    }
+
+    /// Copies a pipe, whose length is unknown, to a file.
+    fn spool(&self, pipe: impl Read, file: &mut NamedTempFile) -> io::Result<()> {
+        let progress = Progress::start(self.format, "receiving", Unit::Bytes);
+        io::copy(&mut progress.counter.reader(pipe), file).map(drop)
+    }
+
+    /// Starts the phase that compares the keys of a namespace in this cluster with the source.
+    async fn start_comparison(&self, namespace: &str) -> Progress {
+        // The total is only displayed, so the import continues without it.
+        let namespaces = self.target.namespaces().await.unwrap_or_default();
+        let keys = namespaces.get(namespace).map_or(0, |view| view.keys);
+        Progress::start(self.format, "comparing", Unit::Keys).with_total(keys)
     }
 
     async fn create_namespace(&self) {
@@ -247,24 +274,26 @@ impl Importer<'_> {
         }
     }
 
-    /// Reads the whole source without writing. Returns whether to import it: `false` for a dry run.
-    async fn validate(&mut self, source: &KeySource<'_>) -> Result<bool, Failure> {
-        let survey = source.survey(&mut self.checker, self.args.dry_run).await?;
+    /// Reads the whole source without writing. Returns the number of keys to send, or `None` for a dry run.
+    async fn validate(&mut self, source: &KeySource<'_>) -> Result<Option<u64>, Failure> {
+        let survey = source.survey(&mut self.checker, self.args.dry_run, self.format).await?;
         if !self.args.dry_run {
-            return Ok(true);
+            return Ok(Some(survey.keys + survey.expired));
         }
         let mut existing = 0;
         if !self.args.replace {
             for (namespace, ids) in &survey.ids {
+                let progress = self.start_comparison(namespace).await;
                 let mut scan = self.target.scan(namespace);
                 while let Some(keys) = scan.next_page().await? {
+                    progress.counter.add(keys.len() as u64);
                     existing += keys.iter().filter(|key| ids.contains(&key_id(key))).count() as u64;
                 }
             }
         }
         let written = survey.keys.saturating_sub(existing);
         self.sender.count(SentCounts { written, existing, expired: survey.expired, skipped: 0 });
-        Ok(false)
+        Ok(None)
     }
 
     async fn write(&mut self, source: &KeySource<'_>) -> Result<(), Failure> {

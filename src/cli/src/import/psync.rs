@@ -17,7 +17,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::redis_client::{RedisAddress, RedisConnection, RedisReply, RedisSession, command};
 use crate::error::{Exit, Failure};
-use crate::output::progress_message;
+use crate::output::Format;
+use crate::progress::{Counter, Progress, Unit};
 
 const ACK_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay before retrying `PSYNC` while Redis is still loading its data.
@@ -87,6 +88,7 @@ impl ReplicationStream {
     pub(super) async fn attach(
         address: &RedisAddress,
         from: Option<&ReplicationPosition>,
+        format: Format,
     ) -> Result<Self, Failure> {
         let mut redis = address.connect().await?;
         redis.request(&["REPLCONF", "capa", "eof", "capa", "psync2"]).await?;
@@ -95,20 +97,21 @@ impl ReplicationStream {
             None => ("?", "-1".to_owned()),
         };
         let psync = command(&["PSYNC", replication_id, &next]);
+        let progress = Progress::start(format, "receiving", Unit::Bytes);
         let reply = loop {
             redis.send(std::slice::from_ref(&psync)).await?;
             let reply = next_line(&mut redis).await?;
             if !reply.starts_with("-LOADING") {
                 break reply;
             }
-            progress_message("Redis is loading its data; waiting.");
+            progress.counter.set_detail("waiting for Redis to load its data");
             sleep(LOADING_PAUSE).await;
         };
         let arguments: Vec<&str> = reply.split_ascii_whitespace().collect();
         let (replication_id, offset, dump) = match (&arguments[..], from) {
             (["+FULLRESYNC", history, offset], _) => {
                 let offset = offset.parse().map_err(|_| psync_refused(&reply))?;
-                ((*history).to_owned(), offset, Some(receive_dump(&mut redis).await?))
+                ((*history).to_owned(), offset, Some(receive_dump(&mut redis, &progress.counter).await?))
             }
             (["+CONTINUE", history], Some(position)) => ((*history).to_owned(), position.offset, None),
             (["+CONTINUE"], Some(position)) => (position.replication_id.clone(), position.offset, None),
@@ -185,8 +188,10 @@ async fn next_line(redis: &mut RedisConnection) -> io::Result<String> {
     }
 }
 
-async fn receive_dump(redis: &mut RedisConnection) -> Result<NamedTempFile, Failure> {
+async fn receive_dump(redis: &mut RedisConnection, received: &Counter) -> Result<NamedTempFile, Failure> {
+    received.set_detail("waiting for Redis to create the RDB dump");
     let head = next_line(redis).await?;
+    received.set_detail("");
     let mut file = NamedTempFile::new()?;
     let head = head.strip_prefix('$').ok_or_else(|| psync_refused(&head))?;
     match head.strip_prefix("EOF:") {
@@ -194,6 +199,7 @@ async fn receive_dump(redis: &mut RedisConnection) -> Result<NamedTempFile, Fail
             let found = redis.buffer.windows(END_MARK_BYTES).position(|bytes| bytes == mark.as_bytes());
             let payload_len = found.unwrap_or(redis.buffer.len().saturating_sub(END_MARK_BYTES));
             file.write_all(&redis.buffer.split_to(payload_len))?;
+            received.add(payload_len as u64);
             if found.is_some() {
                 redis.buffer.advance(END_MARK_BYTES);
                 break;
@@ -202,9 +208,11 @@ async fn receive_dump(redis: &mut RedisConnection) -> Result<NamedTempFile, Fail
         },
         None => {
             let mut left: usize = head.parse().map_err(|_| psync_refused(head))?;
+            received.set_total(left as u64);
             while left > 0 {
                 let chunk_len = redis.buffer.len().min(left);
                 file.write_all(&redis.buffer.split_to(chunk_len))?;
+                received.add(chunk_len as u64);
                 left -= chunk_len;
                 if left > 0 {
                     redis.receive().await?;

@@ -15,14 +15,17 @@ use quorate_util::clock::wall_ms;
 use super::FieldTtl;
 use super::validate::describe;
 use crate::error::{Exit, Failure};
+use crate::progress::Counter;
 
 const READ_CHUNK_BYTES: usize = 1 << 20;
 
 pub(super) async fn for_each_item(
     path: &Path,
+    bytes_read: &Counter,
     mut take: impl AsyncFnMut(RdbItem) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let (mut file, mut reader, mut at_eof) = (File::open(path)?, RdbReader::default(), false);
+    let (mut file, mut reader, mut at_eof) =
+        (bytes_read.reader(File::open(path)?), RdbReader::default(), false);
     let damaged = |reason: String| {
         Failure::new(Exit::Error, "The dump cannot be read", format!("{}: {reason}", path.display()))
     };
@@ -180,7 +183,7 @@ mod tests {
                 continue;
             }
             let mut found = Vec::new();
-            for_each_item(&file, async |item| {
+            for_each_item(&file, &Counter::default(), async |item| {
                 if let RdbItem::Key(dumped) = item {
                     found.push(actual_json(&dumped));
                 }
@@ -203,7 +206,7 @@ mod tests {
         let dir = Path::new(DIR);
         let (mut deadlines, mut fields) = (0, 0);
         for name in ["expiration.rdb", "hash_as_listpack_with_hfe.rdb", "valkey_hash2_with_hfe.rdb"] {
-            for_each_item(&dir.join(name), async |item| {
+            for_each_item(&dir.join(name), &Counter::default(), async |item| {
                 if let RdbItem::Key(dumped) = item {
                     deadlines += usize::from(dumped.deadline_ms.is_some());
                     fields += dumped.field_deadlines.len();

@@ -16,7 +16,8 @@ use super::validate::{KeyChecker, describe};
 use super::{FieldTtl, json, rdb};
 use crate::backup::each_key;
 use crate::error::Failure;
-use crate::output::stderr;
+use crate::output::{Format, stderr};
+use crate::progress::{Counter, Progress, Unit};
 
 /// Maps the databases of a Redis to namespaces.
 #[derive(Debug, Clone)]
@@ -66,6 +67,8 @@ pub(super) enum KeySource<'a> {
         name: &'a str,
         names: &'a BTreeMap<NamespaceId, String>,
         is_hot: Option<bool>,
+        /// The number of keys in the backup, in all namespaces.
+        keys: u64,
     },
 }
 
@@ -97,10 +100,16 @@ impl KeySource<'_> {
         &self,
         checker: &mut KeyChecker,
         collects_ids: bool,
+        format: Format,
     ) -> Result<SourceSurvey, Failure> {
         let (mut survey, mut unsupported) = (SourceSurvey::default(), BTreeMap::<_, u64>::new());
         let now_ms = wall_ms();
-        self.each(async |item| {
+        let (unit, total) = match *self {
+            Self::Dump { path, .. } | Self::Lines { path, .. } => (Unit::Bytes, path.metadata()?.len()),
+            Self::Backup { keys, .. } => (Unit::Keys, keys),
+        };
+        let progress = Progress::start(format, "validating", unit).with_total(total);
+        self.each(&progress.counter, async |item| {
             match item {
                 SourceItem::Unsupported(name) => *unsupported.entry(name).or_default() += 1,
                 SourceItem::Invalid(problem) => checker.report(problem),
@@ -137,7 +146,7 @@ impl KeySource<'_> {
         checker: &mut KeyChecker,
         mut take: impl AsyncFnMut(&str, CopiedKey) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        self.each(async |item| {
+        self.each(&Counter::default(), async |item| {
             let problem = match item {
                 SourceItem::Unsupported(_) => return Ok(()),
                 SourceItem::Invalid(problem) => problem,
@@ -153,14 +162,18 @@ impl KeySource<'_> {
         .await
     }
 
+    /// Calls `take` with each item. `read` counts the bytes of a file, or the keys of a backup.
     async fn each(
         &self,
+        read: &Counter,
         mut take: impl AsyncFnMut(SourceItem<'_>) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         match *self {
-            Self::Dump { path, mapping, field_ttl } => each_of_dump(path, mapping, field_ttl, take).await,
+            Self::Dump { path, mapping, field_ttl } => {
+                each_of_dump(path, mapping, field_ttl, read, take).await
+            }
             Self::Lines { path, namespace } => {
-                for (index, line) in BufReader::new(File::open(path)?).split(b'\n').enumerate() {
+                for (index, line) in BufReader::new(read.reader(File::open(path)?)).split(b'\n').enumerate() {
                     let line = line?;
                     if line.trim_ascii().is_empty() {
                         continue;
@@ -173,8 +186,8 @@ impl KeySource<'_> {
                 }
                 Ok(())
             }
-            Self::Backup { storage, name, names, is_hot } => {
-                each_key(storage, name, names, is_hot, async |namespace, key| {
+            Self::Backup { storage, name, names, is_hot, .. } => {
+                each_key(storage, name, names, is_hot, read, async |namespace, key| {
                     take(SourceItem::Key(namespace, key)).await
                 })
                 .await
@@ -187,12 +200,13 @@ async fn each_of_dump(
     path: &Path,
     mapping: &DatabaseMapping,
     field_ttl: Option<FieldTtl>,
+    bytes_read: &Counter,
     mut take: impl AsyncFnMut(SourceItem<'_>) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     // The first database in which each key name occurs. Names collide only in a shared namespace.
     let mut databases: BTreeMap<KeyId, u32> = BTreeMap::new();
     let now_ms = wall_ms();
-    rdb::for_each_item(path, async |item| {
+    rdb::for_each_item(path, bytes_read, async |item| {
         let dumped = match item {
             RdbItem::Key(dumped) => *dumped,
             RdbItem::Skipped(name) => return take(SourceItem::Unsupported(name)).await,

@@ -69,7 +69,7 @@ impl ImportTarget {
         Err(unexpected("the namespace `default` does not exist"))
     }
 
-    /// Returns the namespaces by name. Database 0 is also listed under its number.
+    /// Returns the namespaces by name and by database number.
     pub(super) async fn namespaces(&self) -> Result<BTreeMap<String, NamespaceView>, Failure> {
         #[derive(Default, Deserialize)]
         struct Response {
@@ -79,9 +79,7 @@ impl ImportTarget {
             self.read(ApiRequest::new(Method::GET, "/v1/namespaces")).await?.unwrap_or_default();
         let mut all = BTreeMap::new();
         for namespace in response.namespaces {
-            if namespace.name == NAMESPACE_DEFAULT {
-                all.insert("0".to_owned(), namespace.clone());
-            }
+            all.insert(namespace.db.to_string(), namespace.clone());
             all.insert(namespace.name.clone(), namespace);
         }
         Ok(all)

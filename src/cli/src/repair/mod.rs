@@ -144,7 +144,7 @@ fn next_steps(lost: &LostNode, args: &RepairArgs, aside: &str) -> String {
     format!(
         "{verdict}\nIts data directory was moved to {aside}.\n\n\
          1. Remove it through any running node:\n\
-         \x20  quorate --endpoint HOST:PORT member remove {node}\n\
+         \x20  quorate --endpoint HOST:PORT node remove {node}\n\
          2. Start its replacement, here or on another machine:\n\
          \x20  quorate serve --id {new} --data-dir {dir} --seeds {seeds}\n\
          \x20  It receives its replicas automatically.\n\
@@ -172,7 +172,7 @@ mod tests {
         let steps = next_steps(&lost, &args, "data.corrupt-1");
         for expected in [
             "3.wal is corrupt at byte 512",
-            "member remove 2\n",
+            "node remove 2\n",
             "serve --id 8 --data-dir data --seeds a:7170,c:7170\n",
             "group add-voter GROUP 8\n",
         ] {

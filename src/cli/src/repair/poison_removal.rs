@@ -1,4 +1,4 @@
-//! Finds and removes a command or a key that stops every replica. The procedure is in `docs/runbook.md`.
+//! Finds and removes a command or a key that stops every replica. The procedure is in `docs/operations/runbook.md`.
 
 use quorate_base::GroupId;
 use quorate_node::recovery::OfflineNode;

@@ -115,13 +115,13 @@ pub(crate) fn summary(group: &GroupSummary) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_common::api_types::{HealthView, MemberSpec};
+    use quorate_common::api_types::{HealthView, NodeSpec};
 
     use super::*;
 
     fn down(id: u64, http: &str, zone: &str) -> NodeView {
         let (http, peer, zone) = (http.into(), "127.0.0.1:7170".into(), zone.into());
-        NodeView::from_member(MemberSpec { id, http, peer, zone, resp: None, resp_cluster: None }, "down")
+        NodeView::from_spec(NodeSpec { id, http, peer, zone, resp: None, resp_cluster: None }, "down")
     }
 
     fn active(id: u64, http: &str, zone: &str) -> NodeView {

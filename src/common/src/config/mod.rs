@@ -89,7 +89,7 @@ pub struct Config {
     /// The number of data groups of a new cluster. 0: one for each initial node.
     pub groups: u32,
     /// The replication factor of a new cluster: the number of voters per group.
-    pub replication: usize,
+    pub replication_factor: usize,
     /// Whether a new cluster rebalances replicas and leaders automatically.
     pub rebalance: bool,
     /// How long a node may be down before its replicas are replaced on other nodes, in ms.
@@ -154,7 +154,7 @@ impl Default for Config {
             seeds: Vec::new(),
             bootstrap_expect: 0,
             groups: 0,
-            replication: 3,
+            replication_factor: 3,
             rebalance: true,
             replace_after: 300_000,
             memory_max: 4 << 30,

@@ -68,11 +68,11 @@ fn check_bootstrap(config: &Config, errors: &mut Vec<String>) {
     require(errors, seeds <= NODES_MAX, format!("--seeds takes at most {NODES_MAX} addresses"));
     // `--groups` does not count the meta group.
     require(errors, config.groups < GROUPS_MAX, format!("--groups must be at most {}", GROUPS_MAX - 1));
-    let replication = 1..=NODES_MAX;
+    let factors = 1..=NODES_MAX;
     require(
         errors,
-        replication.contains(&config.replication),
-        format!("--replication must be from 1 to {NODES_MAX}"),
+        factors.contains(&config.replication_factor),
+        format!("--replication-factor must be from 1 to {NODES_MAX}"),
     );
 }
 
@@ -148,7 +148,7 @@ mod tests {
         assert!(problem(|c| c.auth = true).starts_with("--auth yes needs --root-token-file"));
         assert!(problem(|c| c.bootstrap_expect = 3).starts_with("--bootstrap-expect 3 needs --seeds"));
         assert!(problem(|c| c.groups = 1025).starts_with("--groups"));
-        assert!(problem(|c| c.replication = 0).starts_with("--replication"));
+        assert!(problem(|c| c.replication_factor = 0).starts_with("--replication-factor"));
         assert!(problem(|c| c.memory_max = 0).starts_with("--memory-max"));
         assert!(problem(|c| c.value_max = 65 << 20).starts_with("--value-max"));
         assert!(problem(|c| c.log_segment = 1000).starts_with("--log-segment"));

@@ -11,12 +11,14 @@ pub use key_events::KeyspaceEventFlags;
 use quorate_base::limits::TTL_MS_MAX;
 use quorate_state::map::{JITTER_PERCENT_MAX, TtlPolicy};
 use quorate_util::redact::has_credentials;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::{Map, Value};
 
 use crate::limits::{ABSENT_MS_DEFAULT, LOAD_TIMEOUT_DEFAULT, LOAD_TIMEOUT_MAX, LOADER_URL_BYTES_MAX};
 
-/// The eviction policy: which keys are evicted when memory or a quota is exhausted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+/// The eviction policy: which keys are evicted when memory or a quota is exhausted. Redis's names, such as
+/// `allkeys-lru`, are accepted too.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum EvictionPolicy {
@@ -42,8 +44,23 @@ pub enum EvictionPolicy {
 
 /// The error returned when a string is not the name of an [`EvictionPolicy`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("expected none, lru, lfu, s3-fifo, volatile-ttl, volatile-lru, volatile-lfu or volatile-s3-fifo")]
+#[error(
+    "expected none, lru, lfu, s3-fifo, volatile-ttl, volatile-lru, volatile-lfu, volatile-s3-fifo, or a Redis \
+     name such as noeviction or allkeys-lru"
+)]
 pub struct ParseEvictionPolicyError;
+
+/// Names for `maxmemory-policy`, accepted besides the policies' own. Redis clients see the first name of a
+/// policy. Random eviction promises no order, so LRU over the same keys satisfies it.
+const REDIS_POLICY_NAMES: [(&str, EvictionPolicy); 7] = [
+    ("noeviction", EvictionPolicy::None),
+    ("allkeys-lru", EvictionPolicy::Lru),
+    ("allkeys-lfu", EvictionPolicy::Lfu),
+    ("allkeys-s3-fifo", EvictionPolicy::S3Fifo),
+    ("allkeys-random", EvictionPolicy::Lru),
+    ("volatile-lru", EvictionPolicy::VolatileLru),
+    ("volatile-random", EvictionPolicy::VolatileLru),
+];
 
 impl EvictionPolicy {
     /// All policies, in documentation order.
@@ -72,6 +89,14 @@ impl EvictionPolicy {
         }
     }
 
+    /// Returns Redis's name for this policy, or a name in the same style if Redis lacks the policy.
+    pub fn redis_name(self) -> &'static str {
+        REDIS_POLICY_NAMES
+            .into_iter()
+            .find(|(_, policy)| *policy == self)
+            .map_or(self.name(), |(name, _)| name)
+    }
+
     /// Returns whether this policy may evict a key with the given deadline. `is_queue` marks a collection
     /// without a deadline, which is probably a job queue; only `lru` and `lfu` evict those.
     pub fn can_evict(self, deadline: Option<u64>, is_queue: bool) -> bool {
@@ -96,10 +121,17 @@ impl FromStr for EvictionPolicy {
     type Err = ParseEvictionPolicyError;
 
     fn from_str(text: &str) -> Result<Self, ParseEvictionPolicyError> {
-        Self::ALL
-            .into_iter()
-            .find(|known| known.name().eq_ignore_ascii_case(text))
-            .ok_or(ParseEvictionPolicyError)
+        let mut names = Self::ALL.into_iter().map(|policy| (policy.name(), policy)).chain(REDIS_POLICY_NAMES);
+        let found = names.find(|(name, _)| name.eq_ignore_ascii_case(text));
+        found.map(|(_, policy)| policy).ok_or(ParseEvictionPolicyError)
+    }
+}
+
+impl<'de> Deserialize<'de> for EvictionPolicy {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let name = String::deserialize(deserializer)?;
+        let unknown = |error| serde::de::Error::custom(format!("unknown eviction policy {name:?}: {error}"));
+        name.parse::<Self>().map_err(unknown)
     }
 }
 
@@ -143,15 +175,15 @@ pub struct NamespaceSettings {
     pub eviction: Option<EvictionPolicy>,
     /// The replication mode, which decides when writes are acknowledged. Default: `sync`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub replication: Option<ReplicationMode>,
+    pub replication_mode: Option<ReplicationMode>,
     /// Cluster-wide quota for the bytes of keys and values, not counting replicas. At least 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(minimum = 1))]
-    pub max_bytes: Option<u64>,
+    pub memory_max_bytes: Option<u64>,
     /// Cluster-wide quota for the number of keys. At least 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(minimum = 1))]
-    pub max_keys: Option<u64>,
+    pub keys_max: Option<u64>,
     /// The TTL of keys that are written without one, in ms.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(minimum = 1))]
@@ -159,7 +191,7 @@ pub struct NamespaceSettings {
     /// The maximum TTL, in ms. Keys with a longer TTL, or none, get this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(minimum = 1))]
-    pub max_ttl_ms: Option<u64>,
+    pub ttl_max_ms: Option<u64>,
     /// The maximum percentage by which a TTL is randomly shortened, so that keys written at the same time do
     /// not all expire at once. Conditional writes and writes in scripts get exactly the requested TTL.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -271,10 +303,10 @@ impl LoaderSettings {
 }
 
 const NUMERIC_LIMITS: [(&str, u64); 8] = [
-    ("max_bytes", i64::MAX as u64),
-    ("max_keys", i64::MAX as u64),
+    ("memory_max_bytes", i64::MAX as u64),
+    ("keys_max", i64::MAX as u64),
     ("default_ttl_ms", TTL_MS_MAX),
-    ("max_ttl_ms", TTL_MS_MAX),
+    ("ttl_max_ms", TTL_MS_MAX),
     ("ttl_jitter_percent", JITTER_PERCENT_MAX as u64),
     ("idle_ttl_ms", TTL_MS_MAX),
     ("operations_per_second", i64::MAX as u64),
@@ -287,7 +319,7 @@ impl NamespaceSettings {
     /// # Errors
     /// A message that names the invalid setting.
     pub fn check(&self) -> Result<(), String> {
-        for ((name, max), number) in NUMERIC_LIMITS.into_iter().zip(self.clone().numbers()) {
+        for ((name, max), number) in NUMERIC_LIMITS.into_iter().zip(self.numbers()) {
             if number.is_some_and(|number| !(1..=max).contains(&number)) {
                 return Err(format!("{name} must be an integer from 1 to {max}"));
             }
@@ -295,38 +327,46 @@ impl NamespaceSettings {
         self.loader.as_ref().map_or(Ok(()), LoaderSettings::check)
     }
 
-    /// Merges these settings over `base`, which supplies the unset values. A number set to 0, or a loader
-    /// with an empty URL, clears that setting.
-    pub fn merged_over(mut self, mut base: Self) -> Self {
-        for (own, other) in self.numbers().into_iter().zip(base.numbers()) {
-            *own = own.or(*other).filter(|number| *number > 0);
-        }
-        let (eviction, key_events) = (self.eviction.or(base.eviction), self.key_events.take());
-        let loader = self.loader.take().or(base.loader).filter(|loader| !loader.url.is_empty());
-        let replication = self.replication.or(base.replication).filter(|kind| *kind != ReplicationMode::Sync);
-        Self { eviction, replication, loader, key_events: key_events.or(base.key_events), ..self }
+    /// Returns these settings with a JSON Merge Patch (RFC 7396) applied, as JSON. A cleared setting stays in
+    /// the result as `null`, so that deserialization rejects a misspelt name.
+    pub fn patched(&self, patch: &Map<String, Value>) -> Value {
+        let mut settings = serde_json::json!(self);
+        merge(&mut settings, patch);
+        settings
     }
 
     /// Returns the TTL policy, or `None` if no TTL setting is set.
     pub fn ttl_policy(&self) -> Option<TtlPolicy> {
-        let Self { default_ttl_ms: default_ms, max_ttl_ms: max_ms, ttl_jitter_percent, .. } = *self;
+        let Self { default_ttl_ms: default_ms, ttl_max_ms: max_ms, ttl_jitter_percent, .. } = *self;
         let jitter_percent = ttl_jitter_percent.unwrap_or(0) as u8;
         let policy = TtlPolicy { default_ms, max_ms, jitter_percent };
         (policy != TtlPolicy::default()).then_some(policy)
     }
 
     /// Returns the numeric settings, in the order of [`NUMERIC_LIMITS`].
-    fn numbers(&mut self) -> [&mut Option<u64>; NUMERIC_LIMITS.len()] {
+    fn numbers(&self) -> [Option<u64>; NUMERIC_LIMITS.len()] {
         [
-            &mut self.max_bytes,
-            &mut self.max_keys,
-            &mut self.default_ttl_ms,
-            &mut self.max_ttl_ms,
-            &mut self.ttl_jitter_percent,
-            &mut self.idle_ttl_ms,
-            &mut self.operations_per_second,
-            &mut self.compress_min_bytes,
+            self.memory_max_bytes,
+            self.keys_max,
+            self.default_ttl_ms,
+            self.ttl_max_ms,
+            self.ttl_jitter_percent,
+            self.idle_ttl_ms,
+            self.operations_per_second,
+            self.compress_min_bytes,
         ]
+    }
+}
+
+fn merge(target: &mut Value, patch: &Map<String, Value>) {
+    if !target.is_object() {
+        *target = Value::Object(Map::new());
+    }
+    for (name, value) in patch {
+        match value {
+            Value::Object(fields) => merge(&mut target[name], fields),
+            other => target[name] = other.clone(),
+        }
     }
 }
 
@@ -340,14 +380,26 @@ mod tests {
             assert_eq!(known.name().to_ascii_uppercase().parse(), Ok(known));
             assert_eq!(serde_json::to_value(known).unwrap(), known.name());
         }
-        assert_eq!("allkeys-random".parse::<EvictionPolicy>(), Err(ParseEvictionPolicyError));
+        assert_eq!("random".parse::<EvictionPolicy>(), Err(ParseEvictionPolicyError));
     }
 
     #[test]
-    fn settings_are_validated_and_merged() {
+    fn redis_policy_names_are_accepted() {
+        for known in EvictionPolicy::ALL {
+            assert_eq!(known.redis_name().parse(), Ok(known));
+        }
+        for (name, policy) in REDIS_POLICY_NAMES {
+            assert_eq!(serde_json::from_value::<EvictionPolicy>(name.into()).unwrap(), policy);
+        }
+        assert_eq!(EvictionPolicy::Lru.redis_name(), "allkeys-lru");
+        assert_eq!(EvictionPolicy::VolatileLru.redis_name(), "volatile-lru");
+    }
+
+    #[test]
+    fn settings_are_validated() {
         let of = |json: &str| serde_json::from_str::<NamespaceSettings>(json).unwrap();
-        assert_eq!(of(r#"{"max_keys":1,"ttl_jitter_percent":50}"#).check(), Ok(()));
-        for bad in [r#"{"max_keys":0}"#, r#"{"ttl_jitter_percent":51}"#, r#"{"max_ttl_ms":99999999999999}"#] {
+        assert_eq!(of(r#"{"keys_max":1,"ttl_jitter_percent":50}"#).check(), Ok(()));
+        for bad in [r#"{"keys_max":0}"#, r#"{"ttl_jitter_percent":51}"#, r#"{"ttl_max_ms":99999999999999}"#] {
             assert!(of(bad).check().is_err(), "{bad}");
         }
         let loader = |url: &str| NamespaceSettings {
@@ -358,9 +410,5 @@ mod tests {
         for bad in ["http://origin/", "ftp://origin/{key}", "/{key}", "http://o/ {key}"] {
             assert!(loader(bad).check().is_err(), "{bad}");
         }
-        assert_eq!(loader("").merged_over(loader("http://origin/{key}")), NamespaceSettings::default());
-        let before = of(r#"{"eviction":"lru","max_keys":5,"max_bytes":7}"#);
-        let after = of(r#"{"max_keys":0,"default_ttl_ms":9}"#).merged_over(before);
-        assert_eq!(after, of(r#"{"eviction":"lru","max_bytes":7,"default_ttl_ms":9}"#));
     }
 }

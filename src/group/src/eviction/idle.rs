@@ -175,7 +175,7 @@ impl IdleReads {
     pub(super) fn idle_keys(&self, map: &TtlMap, now_ms: u64) -> Vec<Victim> {
         let (namespaces, mut next) = (self.namespaces.read(), self.next.lock());
         let mut victims = Vec::new();
-        let mut left = IDLE_SCAN_BATCH_MIN.max(map.items() as usize / IDLE_SCAN_DIVISOR);
+        let mut left = IDLE_SCAN_BATCH_MIN.max(map.key_count() as usize / IDLE_SCAN_DIVISOR);
         for one in map.view().eviction_candidates(*next, None) {
             if left == 0 || victims.len() == EVICTED_PER_ENTRY_MAX {
                 return victims;

@@ -138,7 +138,7 @@ mod tests {
                 match sweep.step(&map, now) {
                     SweepStep::Apply(command) => drop(map.apply(&packed(&[command])).unwrap()),
                     SweepStep::Next => {}
-                    SweepStep::Idle => return (map.items(), !map.invalidations().is_empty()),
+                    SweepStep::Idle => return (map.key_count(), !map.invalidations().is_empty()),
                 }
             }
         };

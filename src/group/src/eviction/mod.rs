@@ -177,7 +177,7 @@ impl Evictor {
     pub(crate) fn check_quotas(&self, map: &TtlMap) {
         let quotas = self.quotas.read();
         let is_near = quotas.allow_eviction() && quotas.are_near(map);
-        let keys = map.items() as usize;
+        let keys = map.key_count() as usize;
         let fits = self
             .frequency
             .read()
@@ -336,8 +336,8 @@ fn victims_of(
     let count = namespace
         .map_or_else(|| map.keyspace().total_usage(), |namespace| map.keyspace().namespace_usage(namespace));
     let exempts_locks = count.lock_bytes <= count.bytes / LOCK_EXEMPTION_DIVISOR;
-    let now = EvictionContext { frequency, version: map.version(), keys: map.items(), exempts_locks };
-    let victim_count = excess.estimated_keys(map.bytes() / map.items().max(1));
+    let now = EvictionContext { frequency, version: map.version(), keys: map.key_count(), exempts_locks };
+    let victim_count = excess.estimated_keys(map.bytes() / map.key_count().max(1));
     let found = sample(map, namespace, EVICTION_SAMPLE + victim_count * EVICTION_SAMPLE_PER_KEY);
     let eviction = |one: &EvictionCandidate| {
         Some(quotas.eviction_of(one.namespace)).filter(|policy| policy.can_evict(one.deadline, one.is_queue))

@@ -98,9 +98,9 @@ fn quota_is_enforced_and_new_keys_survive() {
     for key in 0..2_000 {
         let name = format!("{key}");
         cache.set(&name, Expiry::Never, Condition::None);
-        assert!(cache.has(&name) && cache.map.items() <= 103, "{key}: {} keys", cache.map.items());
+        assert!(cache.has(&name) && cache.map.key_count() <= 103, "{key}: {} keys", cache.map.key_count());
     }
-    assert!(cache.map.items() >= 97, "{} keys", cache.map.items());
+    assert!(cache.map.key_count() >= 97, "{} keys", cache.map.key_count());
 }
 
 #[test]
@@ -114,7 +114,7 @@ fn volatile_policy_spares_persistent_keys_and_locks() {
         cache.set(&format!("{key}"), Expiry::AfterMs(1_000_000), Condition::None);
     }
     assert!((0..9).all(|key| cache.has(&format!("forever {key}")) && cache.has(&format!("lock {key}"))));
-    assert!(cache.map.items() <= 203);
+    assert!(cache.map.key_count() <= 203);
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn volatile_ttl_evicts_earliest_deadline_first() {
 fn no_eviction_policy_evicts_nothing() {
     let mut cache = Cache::new(EvictionPolicy::None, 10);
     (0..100).for_each(|key| cache.set(&format!("{key}"), Expiry::Never, Condition::None));
-    assert_eq!((cache.map.items(), cache.evictor.is_over()), (100, false));
+    assert_eq!((cache.map.key_count(), cache.evictor.is_over()), (100, false));
 }
 
 #[test]
@@ -191,8 +191,8 @@ fn lowering_the_quota_keeps_hot_keys() {
     }
     let left = (0..6_000).filter(is_read).filter(|key| cache.has(&format!("{key}"))).count();
     assert!(
-        cache.map.items() <= 600 && left > 270,
+        cache.map.key_count() <= 600 && left > 270,
         "{} keys, {left} of 300 that were read",
-        cache.map.items()
+        cache.map.key_count()
     );
 }

@@ -93,8 +93,8 @@ impl Group {
     }
 
     /// Returns the number of entries in the map.
-    pub fn items(&self) -> u64 {
-        self.map.read().stats().items
+    pub fn key_count(&self) -> u64 {
+        self.map.read().stats().keys
     }
 
     /// Purges the entries that the snapshot covers, but keeps about the newest `keep_bytes` of the log.

@@ -168,7 +168,7 @@ async fn idle_group_removes_all_expired_keys() {
     past(&leader, deadline.max().unwrap()).await;
     let due_at = Instant::now();
     until("all replicas are rid of them", || {
-        VOTERS.iter().all(|&node| rig.at(node).map().read().stats().items == 0)
+        VOTERS.iter().all(|&node| rig.at(node).map().read().stats().keys == 0)
     })
     .await;
     // At one tick each TICK_INTERVAL it would be 20 s.

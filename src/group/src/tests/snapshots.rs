@@ -218,7 +218,7 @@ async fn changes_since_snapshot_survive_a_restart() {
     assert_eq!(rig.at(node).changes_since_snapshot(), 3);
     rig.restart(node).await;
     rig.converged(&VOTERS).await;
-    assert_eq!((rig.at(node).changes_since_snapshot(), rig.at(node).items()), (3, 8));
+    assert_eq!((rig.at(node).changes_since_snapshot(), rig.at(node).key_count()), (3, 8));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

@@ -4,7 +4,7 @@ use axum::Json;
 use axum::extract::{Request, State};
 use axum::response::IntoResponse;
 use quorate_base::NodeId;
-use quorate_common::api_types::{MemberSpec, NodeView};
+use quorate_common::api_types::{NodeSpec, NodeView};
 use quorate_common::error::Error;
 use quorate_util::outcome::Outcome;
 use serde::{Deserialize, Serialize};
@@ -32,11 +32,11 @@ pub(crate) struct InitResponse {
     cluster_id: String,
 }
 
-/// The body of `POST /v1/cluster/members`.
+/// The body of `POST /v1/cluster/nodes`.
 #[derive(Debug, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-pub(crate) struct MemberBody {
+pub(crate) struct AddNodeBody {
     /// The node id, 1 or greater.
     #[cfg_attr(test, schema(value_type = u64, minimum = 1))]
     id: NodeId,
@@ -60,7 +60,7 @@ pub(crate) struct PauseBody {
     paused: bool,
 }
 
-/// The request and response body of `PUT /v1/cluster/members/{node}`.
+/// The request and response body of `PUT /v1/cluster/nodes/{node}`.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -69,11 +69,11 @@ pub(crate) struct DrainBody {
     drained: bool,
 }
 
-/// The cluster's members.
+/// The cluster's nodes.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct Members {
-    members: Vec<NodeView>,
+pub(crate) struct Nodes {
+    nodes: Vec<NodeView>,
 }
 
 pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
@@ -109,30 +109,30 @@ pub(crate) async fn history(State(app): State<AppState>, request: Request) -> Ap
     json(&admin.with_deadline(app.node.history().last_hour()).await?)
 }
 
-pub(crate) async fn members(State(app): State<AppState>, request: Request) -> ApiResult {
+pub(crate) async fn nodes(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
-    json(&Members { members: admin.with_deadline(app.node.status().members()).await? })
+    json(&Nodes { nodes: admin.with_deadline(app.node.status().nodes()).await? })
 }
 
-pub(crate) async fn add_member(State(app): State<AppState>, request: Request) -> ApiResult {
+pub(crate) async fn add_node(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
-    let MemberBody { id, http, peer, zone } =
+    let AddNodeBody { id, http, peer, zone } =
         request_body::read_object(&app, request, admin.deadline).await?;
-    let member = MemberSpec { id, http, peer, zone, resp: None, resp_cluster: None };
-    json(&admin.with_deadline(app.node.membership().add_member(member)).await?)
+    let spec = NodeSpec { id, http, peer, zone, resp: None, resp_cluster: None };
+    json(&admin.with_deadline(app.node.membership().add_node(spec)).await?)
 }
 
-pub(crate) async fn drain_member(State(app): State<AppState>, request: Request) -> ApiResult {
+pub(crate) async fn drain_node(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
-    let node = operations::member(request.uri(), NODE_SEGMENT)?;
+    let node = operations::node_id(request.uri(), NODE_SEGMENT)?;
     let DrainBody { drained } = request_body::read_object(&app, request, admin.deadline).await?;
-    admin.with_deadline(app.node.rebalancer().drain_member(node, drained)).await?;
+    admin.with_deadline(app.node.rebalancer().drain_node(node, drained)).await?;
     Ok(Json(DrainBody { drained }).into_response())
 }
 
-pub(crate) async fn remove_member(State(app): State<AppState>, request: Request) -> ApiResult {
+pub(crate) async fn remove_node(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &["wait"])?;
-    let node = operations::member(request.uri(), NODE_SEGMENT)?;
-    let operation = admin.with_deadline(app.node.membership().remove_member(node)).await?;
+    let node = operations::node_id(request.uri(), NODE_SEGMENT)?;
+    let operation = admin.with_deadline(app.node.membership().remove_node(node)).await?;
     admin.operation_response(&app.node, operation).await
 }

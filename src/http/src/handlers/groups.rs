@@ -10,7 +10,7 @@ use quorate_common::api_types::GroupView;
 use quorate_node::GroupChange;
 use serde::{Deserialize, Serialize};
 
-use super::operations::{AdminRequest, group, member};
+use super::operations::{AdminRequest, group, node_id};
 use crate::problem::ApiResult;
 use crate::response::json;
 use crate::{AppState, request_body};
@@ -156,7 +156,7 @@ async fn add(app: &AppState, request: Request, change: fn(NodeId) -> GroupChange
 async fn remove(app: &AppState, request: Request, change: fn(NodeId) -> GroupChange) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &["wait"])?;
     let group = group(request.uri())?;
-    let node = member(request.uri(), NODE_SEGMENT)?;
+    let node = node_id(request.uri(), NODE_SEGMENT)?;
     start(app, &admin, group, change(node)).await
 }
 

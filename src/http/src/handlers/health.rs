@@ -73,7 +73,7 @@ mod tests {
     #[test]
     fn not_ready_error_lists_failed_checks() {
         let check = |name: &str, ok| ReadyCheck { name: name.into(), ok, detail: format!("{name} detail") };
-        let checks = vec![check("member", true), check("leaders", false), check("disk", false)];
+        let checks = vec![check("joined", true), check("leaders", false), check("disk", false)];
         let error = not_ready(&ReadyView { ready: false, checks });
         assert_eq!(error.detail, "leaders: leaders detail; disk: disk detail");
     }

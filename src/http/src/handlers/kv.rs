@@ -40,7 +40,7 @@ pub(crate) async fn put(State(app): State<AppState>, request: Request) -> ApiRes
     if let Some(ttl_ms) = fields.absent()? {
         return key_request.write_absent(&app, ttl_ms, condition).await;
     }
-    fields.allow_only(&["value", "value_b64", "ttl_ms", "tags"])?;
+    fields.allow_only(&["value", "value_b64", "content_type", "ttl_ms", "tags"])?;
     let operation = fields.set(app.value_bytes_max())?;
     key_request.write(&app, operation, condition).await
 }

@@ -1,10 +1,12 @@
 //! `/v1/namespaces`: namespace management, including quotas and usage.
 
 use axum::extract::{Request, State};
+use quorate_base::key::NamespaceId;
 use quorate_common::api_types::NamespaceView;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::namespace::NamespaceSettings;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 
 use super::operations::{AdminRequest, text_segment};
 use crate::problem::ApiResult;
@@ -28,6 +30,14 @@ pub(crate) struct NamespaceDeleted {
     name: String,
 }
 
+/// The body of `PUT` and `PATCH`.
+#[derive(Debug, Deserialize)]
+struct ChangeRequest {
+    db: Option<NamespaceId>,
+    #[serde(flatten)]
+    settings: Map<String, Value>,
+}
+
 pub(crate) async fn list(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
     let namespaces = admin.with_deadline(app.node.namespaces().list(admin.deadline)).await?;
@@ -37,18 +47,33 @@ pub(crate) async fn list(State(app): State<AppState>, request: Request) -> ApiRe
 pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
     let (admin, name) = (AdminRequest::parse(request.uri(), &[])?, name(&request)?);
     let all = admin.with_deadline(app.node.namespaces().list(admin.deadline)).await?;
-    let found = all.into_iter().find(|namespace| namespace.name == name);
+    let found = all.into_iter().find(|namespace| namespace.name == name || namespace.db.to_string() == name);
     json(&found.ok_or_else(|| Error::not_applied(ErrorKind::UnknownNamespace, "unknown namespace"))?)
 }
 
 /// `PUT /v1/namespaces/{ns}`: replaces all settings, and creates the namespace if it does not exist.
 pub(crate) async fn put(State(app): State<AppState>, request: Request) -> ApiResult {
+    configure(&app, request, |_, fields| Value::Object(fields.clone())).await
+}
+
+/// `PATCH /v1/namespaces/{ns}`: applies a JSON Merge Patch, and creates the namespace if it does not exist.
+pub(crate) async fn patch(State(app): State<AppState>, request: Request) -> ApiResult {
+    configure(&app, request, NamespaceSettings::patched).await
+}
+
+/// Atomically replaces a namespace's settings by what `combine` makes of them and the request's fields.
+async fn configure(
+    app: &AppState,
+    request: Request,
+    combine: fn(&NamespaceSettings, &Map<String, Value>) -> Value,
+) -> ApiResult {
     let name = name(&request)?;
     let admin = AdminRequest::parse(request.uri(), &[])?;
-    let settings: NamespaceSettings = request_body::read_object(&app, request, admin.deadline).await?;
-    let changed =
-        admin.with_deadline(app.node.namespaces().change(&name, |own| *own = settings.clone())).await?;
-    json(&changed)
+    let ChangeRequest { db, settings } = request_body::read_object(app, request, admin.deadline).await?;
+    let change = |current: &NamespaceSettings| {
+        request_body::object::<NamespaceSettings>(combine(current, &settings).to_string().as_bytes())
+    };
+    json(&admin.with_deadline(app.node.namespaces().configure(&name, db, change)).await?)
 }
 
 /// `DELETE /v1/namespaces/{ns}`: removes its keys too.

@@ -89,9 +89,9 @@ pub(crate) fn group(uri: &Uri) -> Result<GroupId> {
         .ok_or_else(|| Error::not_applied(ErrorKind::UnknownGroup, "the group id must be a number"))
 }
 
-pub(crate) fn member(uri: &Uri, index: usize) -> Result<NodeId> {
+pub(crate) fn node_id(uri: &Uri, index: usize) -> Result<NodeId> {
     number(segment(uri, index))
-        .ok_or_else(|| Error::not_applied(ErrorKind::UnknownMember, "the node id must be a number"))
+        .ok_or_else(|| Error::not_applied(ErrorKind::UnknownNode, "the node id must be a number"))
 }
 
 fn segment(uri: &Uri, index: usize) -> &str {
@@ -146,8 +146,8 @@ mod tests {
     #[test]
     fn paths_name_groups_and_nodes_by_number() {
         let path = uri("/v1/cluster/groups/5/voters/4");
-        assert_eq!((group(&path), member(&path, 5)), (Ok(5), Ok(4)));
-        assert_eq!(member(&uri("/v1/cluster/members/7"), 3), Ok(7));
+        assert_eq!((group(&path), node_id(&path, 5)), (Ok(5), Ok(4)));
+        assert_eq!(node_id(&uri("/v1/cluster/nodes/7"), 3), Ok(7));
     }
 
     #[test]
@@ -155,7 +155,7 @@ mod tests {
         for bad in ["/v1/cluster/groups/x", "/v1/cluster/groups/+1", "/v1/cluster/groups/4294967296"] {
             assert_eq!(group(&uri(bad)).unwrap_err().kind, ErrorKind::UnknownGroup, "{bad}");
         }
-        assert_eq!(member(&uri("/v1/cluster/members/-1"), 3).unwrap_err().kind, ErrorKind::UnknownMember);
+        assert_eq!(node_id(&uri("/v1/cluster/nodes/-1"), 3).unwrap_err().kind, ErrorKind::UnknownNode);
     }
 
     #[test]
@@ -169,6 +169,8 @@ mod tests {
             by: Some(1),
             state: OperationState::Failed,
             detail: "node 4 is unreachable".into(),
+            slots_moved: None,
+            slots_total: None,
             error: None,
             started_ms: 0,
             updated_ms: 0,

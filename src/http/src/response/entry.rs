@@ -26,6 +26,8 @@ pub(crate) struct EntryDetails<'a> {
     kind: Option<&'static str>,
     #[serde(flatten)]
     value: ValueView<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    content_type: Option<std::borrow::Cow<'a, str>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     tags: Vec<std::borrow::Cow<'a, str>>,
     pub(super) version: u64,
@@ -51,9 +53,11 @@ impl<'a> EntryDetails<'a> {
             Content::Collection(collection) => Some(collection.kind().name()),
             _ => None,
         };
+        let value = ValueView::new(&entry.value, &entry.content);
         Self {
             kind,
-            value: ValueView::new(&entry.value, &entry.content),
+            content_type: value.content_type(&entry.content),
+            value,
             tags: entry
                 .content
                 .tags()
@@ -116,17 +120,13 @@ pub fn write_exported(out: &mut Vec<u8>, key: &[u8], entry: &Entry) -> serde_jso
         if let Content::Collection(collection) = &entry.content { Some(collection) } else { None };
     let is_stream = matches!(collection, Some(Collection::Stream(_)));
     let dumped = collection.filter(|_| is_stream).map(|stream| RdbValue::Collection(stream.clone()).dump());
-    let media = if let Content::Media(media) = entry.content.base() { Some(media) } else { None };
+    let value = (!is_stream).then(|| ValueView::exact(&entry.value, &entry.content));
     let exported = ExportedKey {
         key,
         kind: collection.map(|collection| collection.kind().name()),
-        value: (!is_stream).then(|| match std::str::from_utf8(&entry.value) {
-            // Values written over RESP have no content type, but are usually text.
-            Ok(text) if *entry.content.base() == Content::Octets => ValueView::Text(text),
-            _ => ValueView::new(&entry.value, &entry.content),
-        }),
+        content_type: value.as_ref().and_then(|value| value.content_type(&entry.content)),
+        value,
         dump_b64: dumped.map(|dumped| encode_base64(&dumped)),
-        content_type: media.map(|media| String::from_utf8_lossy(media)),
         tags: entry.content.tags().into_iter().flat_map(Tags::iter).map(String::from_utf8_lossy).collect(),
         expires_at_ms: entry.deadline,
     };

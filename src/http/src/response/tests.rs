@@ -77,7 +77,12 @@ fn entry_is_serialised_as_documented() {
 #[test]
 fn missing_deadline_is_null_and_binary_key_is_base64() {
     let target = namespaced_key(b"\xff");
-    let read = read(Some(Entry { deadline: None, content: Content::Octets, ..entry() }));
+    let read = read(Some(Entry {
+        deadline: None,
+        value: Bytes::from_static(b"\xff"),
+        content: Content::Octets,
+        ..entry()
+    }));
     let body = body(&from_read(&target, &ResponseMeta::from_read(&read), read.entry.as_ref()).unwrap());
     assert_eq!((&body["expires_in_ms"], &body["key_b64"]), (&Value::Null, &json!("/w==")));
     assert!(body.get("key").is_none() && body.get("value").is_none() && body["value_b64"].is_string());

@@ -69,8 +69,8 @@ impl Verb {
 struct Keys {
     /// The name of the namespace, or `*` for every namespace.
     namespace: String,
-    /// The number of the namespace, or `None` for every namespace. A new namespace under an old name has
-    /// another number, so the rule does not apply to it.
+    /// The number of the namespace, or `None` for every namespace. The rule follows the number, so it
+    /// does not apply to a new namespace under an old name.
     number: Option<NamespaceId>,
     /// The prefix of the keys. Every key has the empty prefix.
     prefix: String,
@@ -168,6 +168,11 @@ impl Rule {
     /// Returns whether the rule allows `verb` on at least some keys of a namespace.
     pub fn covers_some(&self, verb: Verb, namespace: NamespaceId) -> bool {
         self.on.as_ref().is_some_and(|keys| self.covers(verb, namespace, keys.prefix.as_bytes()))
+    }
+
+    /// Returns whether the rule refers to this particular namespace, by name or by number.
+    pub fn refers_to(&self, namespace: NamespaceId) -> bool {
+        self.on.as_ref().is_some_and(|keys| keys.number == Some(namespace))
     }
 
     /// Returns the glob pattern of the channels on which the rule allows `verb`.

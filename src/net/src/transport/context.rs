@@ -61,7 +61,7 @@ impl TransportContext {
         cluster != 0 && *self.cluster.get_or_init(|| cluster) == cluster
     }
 
-    pub(super) fn is_member(&self, cluster: u128) -> bool {
+    pub(super) fn is_same_cluster(&self, cluster: u128) -> bool {
         cluster != 0 && cluster == self.cluster()
     }
 

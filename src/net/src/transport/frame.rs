@@ -25,7 +25,7 @@ pub(super) enum FrameKind {
     /// The call with the same number will get no response. The body gives the reason as text.
     Dropped,
     Heartbeat,
-    /// The notice that the sender became a member of the cluster named in the body.
+    /// The notice that the sender joined the cluster named in the body.
     Cluster,
 }
 

@@ -174,8 +174,8 @@ impl ConnectionEnd for InboundConnection {
         // Either node may have joined a cluster since the hello.
         let theirs = *self.cluster.lock();
         same_cluster(self.shared.context.cluster(), theirs)?;
-        let member = self.shared.context.is_member(theirs);
-        let from = CallOrigin { node: self.node, member, connection: self.connection };
+        let in_cluster = self.shared.context.is_same_cluster(theirs);
+        let from = CallOrigin { node: self.node, in_cluster, connection: self.connection };
         let responder = Responder::peer(Arc::clone(&self.outbox), frame.call);
         self.handler.handle(from, frame.service, frame.body, responder);
         Ok(())

@@ -91,7 +91,7 @@ pub struct CallOrigin {
     pub node: NodeId,
     /// Whether the sender proved that it belongs to the cluster of this node. A fresh node has no cluster
     /// yet.
-    pub member: bool,
+    pub in_cluster: bool,
     /// The number of the connection that carried the call. Calls keep their order within one connection.
     pub connection: u64,
 }
@@ -151,7 +151,7 @@ impl Transport {
     }
 
     /// Sets the cluster id. It can be set only once. From then on this node refuses peers of other clusters,
-    /// also on existing connections, and peers of the same cluster see this node as a member.
+    /// also on existing connections, and peers of the same cluster see this node as part of it.
     pub fn set_cluster(&self, cluster_id: u128) {
         if !self.shared.context.set_cluster(cluster_id) {
             let ours = self.shared.context.cluster();

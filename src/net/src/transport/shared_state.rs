@@ -71,8 +71,8 @@ impl TransportShared {
         let handler =
             handler.ok_or_else(|| CallError::NotSent("this node is still starting; retry the RPC".into()))?;
         let (result_tx, result) = oneshot::channel();
-        let member = self.context.cluster() != 0;
-        let from = CallOrigin { node: self.context.node, member, connection: 0 };
+        let in_cluster = self.context.cluster() != 0;
+        let from = CallOrigin { node: self.context.node, in_cluster, connection: 0 };
         handler.handle(from, service, body, Responder::here(result_tx));
         match tokio::time::timeout(timeout, result).await {
             Ok(result) => result

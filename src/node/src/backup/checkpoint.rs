@@ -38,6 +38,7 @@ pub(crate) struct CheckpointInfo {
     pub(crate) node: quorate_base::NodeId,
     pub(crate) slots: Vec<SlotSpan>,
     pub(crate) version: u64,
+    pub(crate) keys: u64,
 }
 
 /// A request for one page of a checkpoint: its start position and the last slot to include.

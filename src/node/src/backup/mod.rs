@@ -21,6 +21,7 @@ pub(crate) use checkpoint::{CheckpointInfo, Checkpoints, put_page};
 use checkpoint::{PageRequest, page};
 use futures_util::future::{join_all, try_join_all};
 use quorate_base::codec::put_value;
+use quorate_base::key::NUMBERED_NAMESPACES;
 use quorate_base::slot::{SLOTS, Slot};
 use quorate_base::{GroupId, NodeId};
 use quorate_common::error::{Error, ErrorKind, Result};
@@ -129,7 +130,9 @@ impl Backups {
         let base_versions = since.as_ref().map_or(&[][..], |since| &since.versions);
         let checkpoint = self.checkpoint(base_versions, deadline).await?;
         let named = metadata.namespaces.iter().map(|(name, id)| (*id, name.clone()));
-        let numbered = metadata.settings.keys().map(|id| (*id, id.to_string()));
+        // The number of a deleted namespace may belong to another namespace in the cluster that restores this.
+        let numbered =
+            metadata.settings.keys().filter(|id| **id < NUMBERED_NAMESPACES).map(|id| (*id, id.to_string()));
         let namespaces = numbered.chain(named).map(|(id, name)| {
             (id, SavedNamespace { name, settings: metadata.settings.get(&id).cloned().unwrap_or_default() })
         });
@@ -138,6 +141,7 @@ impl Backups {
             cluster_id: metadata.cluster_id.clone(),
             taken_ms: wall_ms(),
             based_on: since.map(|since| since.id),
+            stored_keys: checkpoint.groups.values().map(|group| group.keys).sum(),
             namespaces: namespaces.collect(),
             versions: checkpoint
                 .spans()
@@ -222,8 +226,12 @@ impl Backups {
         if self.metadata.get().is_none_or(|metadata| metadata.defers_syncs()) {
             replica.tick().await.map_err(|error| not_leader_error(group, error))?;
         }
-        let view =
-            CheckpointInfo { node: self.storage.id, slots: map.owned().1.spans(), version: map.version() };
+        let view = CheckpointInfo {
+            node: self.storage.id,
+            slots: map.owned().1.spans(),
+            version: map.version(),
+            keys: map.stats().keys,
+        };
         self.storage.checkpoints.insert((id, group), (map, replica.hot_keys()), base_versions)?;
         Ok(view)
     }

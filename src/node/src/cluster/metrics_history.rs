@@ -86,7 +86,7 @@ impl MetricsHistory {
         PeriodView {
             reads: hits + misses,
             hits,
-            keys: led.map(|group| group.map().read().items()).sum(),
+            keys: led.map(|group| group.map().read().key_count()).sum(),
             memory_bytes: self.storage.memory_bytes(),
             ..self.requests.operations.sums()
         }

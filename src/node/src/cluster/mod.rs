@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use quorate_common::api_types::MemberSpec;
+use quorate_common::api_types::NodeSpec;
 use quorate_net::auth::Authenticator;
 use quorate_net::tls::Security;
 use tokio::sync::{Notify, watch};
@@ -77,7 +77,7 @@ pub(crate) struct Cluster {
 
 /// The dependencies of [`Cluster`] other than storage and request routing.
 pub(crate) struct ClusterDeps {
-    pub(crate) me: MemberSpec,
+    pub(crate) me: NodeSpec,
     pub(crate) authenticator: Arc<Authenticator>,
     pub(crate) security: Security,
     pub(crate) metadata: watch::Sender<Option<Arc<ClusterMetadata>>>,
@@ -94,7 +94,7 @@ impl Cluster {
             let admin = Arc::new(AdminClient::new(storage.clone(), requests.clone(), this.clone()));
             let tokens = Arc::new(Tokens::new(requests.clone(), metadata.clone(), authenticator.clone()));
             let scripts = Arc::new(Scripts::new(storage.clone(), metadata.clone()));
-            let namespaces = Arc::new(Namespaces::new(requests.clone(), metadata.clone()));
+            let namespaces = Arc::new(Namespaces::new(requests.clone(), metadata.clone(), tokens.clone()));
             let operations = Arc::new(Operations::new(storage.clone(), metadata.clone()));
             let membership = Arc::new(Membership::new(
                 storage.clone(),
@@ -265,7 +265,7 @@ impl Cluster {
                 self.storage.snapshots.succeeded(group, started.elapsed(), map_bytes);
                 json_response(&last)
             }
-            AdminRequest::RemoveMember { node } => json_response(&self.membership.remove_member(node).await?),
+            AdminRequest::RemoveNode { node } => json_response(&self.membership.remove_node(node).await?),
             AdminRequest::Excludes { group, node } => {
                 let excludes = self.storage.replica(group)?.excludes(node).await;
                 json_response(&excludes.map_err(|error| change_error(group, error))?)

@@ -90,15 +90,15 @@ impl Operations {
     async fn heartbeat(&self, operation: &Operation) -> std::convert::Infallible {
         loop {
             tokio::time::sleep(OPERATION_HEARTBEAT).await;
-            if let Err(error) = self.refresh(&operation.id, None).await {
+            if let Err(error) = self.refresh(&operation.id, |_| ()).await {
                 tracing::debug!(%error, "operation not refreshed");
             }
         }
     }
 
-    /// Refreshes an operation's heartbeat and optionally its progress text. Returns `false` if it is no
+    /// Refreshes an operation's heartbeat and lets `update` record its progress. Returns `false` if it is no
     /// longer running, for example because it was cancelled.
-    pub(crate) async fn refresh(&self, id: &str, detail: Option<&str>) -> Result<bool> {
+    pub(crate) async fn refresh(&self, id: &str, update: impl Fn(&mut Operation)) -> Result<bool> {
         self.metadata
             .update(|metadata| {
                 if !metadata.is_running(id) {
@@ -106,7 +106,7 @@ impl Operations {
                 }
                 for operation in metadata.operations.iter_mut().filter(|operation| operation.id == id) {
                     operation.updated_ms = wall_ms();
-                    detail.into_iter().for_each(|detail| detail.clone_into(&mut operation.detail));
+                    update(operation);
                 }
                 Ok(MetadataChange::Write(true))
             })
@@ -229,6 +229,8 @@ pub(crate) fn new_operation(
         by: Some(by),
         state: OperationState::Running,
         detail: "in progress".to_owned(),
+        slots_moved: None,
+        slots_total: None,
         reason: None,
         error: None,
         started_ms: now_ms,

@@ -150,7 +150,7 @@ impl<'a> Shares<'a> {
         let bytes_max = nodes.map(|&(max, node_slots)| share(max, slots, node_slots.max(slots))).min()?;
         let own = |(&id, settings): (&NamespaceId, &NamespaceSettings)| {
             let limit = |max: Option<u64>| max.map_or(u64::MAX, |max| share(max, slots, SLOTS.into()));
-            let (bytes_max, keys_max) = (limit(settings.max_bytes), limit(settings.max_keys));
+            let (bytes_max, keys_max) = (limit(settings.memory_max_bytes), limit(settings.keys_max));
             (
                 id,
                 GroupNamespaceQuota {
@@ -188,7 +188,7 @@ mod tests {
     #[test]
     fn group_quota_is_its_share_of_the_smallest_node() {
         let mut metadata = bootstrap(4, 4).initial_metadata();
-        let own = NamespaceSettings { max_keys: Some(1000), ..Default::default() };
+        let own = NamespaceSettings { keys_max: Some(1000), ..Default::default() };
         metadata.settings.insert(7, own);
         let memory_max = BTreeMap::from([(1, 4 << 30), (2, 8 << 30), (3, 8 << 30), (4, 8 << 30)]);
         let shares = Shares::of(&metadata, &memory_max);

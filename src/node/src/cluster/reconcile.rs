@@ -128,13 +128,13 @@ impl Reconciler {
     async fn lead_cluster(&self, meta: &Arc<Group>) -> Result<()> {
         let Some(metadata) = self.metadata.get() else { return self.bootstrap.write_first_metadata().await };
         finish_forced_recovery(&self.storage, &self.metadata, &metadata).await?;
-        self.reconcile_meta_members(meta, &metadata).await;
+        self.reconcile_meta_membership(meta, &metadata).await;
         Ok(())
     }
 
     /// Updates the membership of the meta group, which has a replica on every node. New nodes join as
     /// learners, and [`MetaGroup`] chooses the voters.
-    async fn reconcile_meta_members(&self, meta: &Arc<Group>, metadata: &ClusterMetadata) {
+    async fn reconcile_meta_membership(&self, meta: &Arc<Group>, metadata: &ClusterMetadata) {
         // Excludes concurrent membership changes, such as an admin operation on group 0.
         let Some(_changing) = self.membership.try_lock(META_GROUP) else { return };
         let summary = meta.summary();
@@ -179,7 +179,7 @@ impl Reconciler {
         tracing::info!(?change, reason, ?changed, "changing the voters of the meta group");
     }
 
-    /// Removes a former cluster member from the meta group and notifies it.
+    /// Removes a node that left the cluster from the meta group and notifies it.
     async fn remove_from_meta_group(&self, meta: &Arc<Group>, gone: NodeId, votes: bool) {
         if gone == self.storage.id {
             // This node is the one being removed: transfer leadership so the next leader does it.

@@ -1,4 +1,4 @@
-//! Reports the state of this node and of the cluster: members, groups, readiness and topology.
+//! Reports the state of this node and of the cluster: nodes, groups, readiness and topology.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use crate::limits::VIEW_TIMEOUT;
 use crate::membership::change_error;
 use crate::metadata::store::MetadataStore;
-use crate::metadata::{ClusterMetadata, META_GROUP, Member};
+use crate::metadata::{ClusterMetadata, META_GROUP, NodeRecord};
 use crate::routing::Requests;
 use crate::rpc::AdminRequest;
 use crate::rpc::admin::AdminClient;
@@ -32,7 +32,7 @@ pub struct Status {
     pub(super) metadata: Arc<MetadataStore>,
     pub(super) admin: Arc<AdminClient>,
     /// This node's advertised addresses.
-    pub(super) me: MemberSpec,
+    pub(super) me: NodeSpec,
     pub(super) security: Security,
 }
 
@@ -75,19 +75,19 @@ impl Status {
     }
 
     /// Returns the state of every node. Nodes that do not respond in time are reported as `down`.
-    pub async fn members(&self) -> Result<Vec<NodeView>> {
+    pub async fn nodes(&self) -> Result<Vec<NodeView>> {
         let metadata = self.requests.require_metadata()?;
-        let views = metadata.nodes.iter().map(|(&node, member)| self.view_of(node, member));
+        let views = metadata.nodes.iter().map(|(&node, record)| self.view_of(node, record));
         Ok(futures_util::future::join_all(views).await)
     }
 
-    async fn view_of(&self, node: NodeId, member: &Member) -> NodeView {
-        let down = || NodeView::from_member(member.spec(node), "down");
+    async fn view_of(&self, node: NodeId, record: &NodeRecord) -> NodeView {
+        let down = || NodeView::from_spec(record.spec(node), "down");
         let view: NodeView =
             self.admin.call_node(node, &AdminRequest::Node, VIEW_TIMEOUT).await.unwrap_or_else(|_| down());
         // Report the addresses in the metadata, which clients are redirected to. A node that moved may not
         // have published its new ones yet.
-        let MemberSpec { http, peer, zone, .. } = member.spec(node);
+        let NodeSpec { http, peer, zone, .. } = record.spec(node);
         let is_drained = self.metadata.get().is_some_and(|metadata| metadata.drained.contains(&node))
             && view.state == "active";
         let state = if is_drained { "drained".to_owned() } else { view.state };
@@ -137,7 +137,7 @@ impl Status {
     /// Returns the state of the whole cluster.
     pub async fn cluster(&self) -> Result<ClusterView> {
         let metadata = self.requests.require_metadata()?;
-        let (nodes, groups) = futures_util::future::join(self.members(), self.groups()).await;
+        let (nodes, groups) = futures_util::future::join(self.nodes(), self.groups()).await;
         let nodes = nodes?;
         let groups: Vec<GroupSummary> = groups?.into_iter().map(|view| view.summary).collect();
         let led = |group: &&GroupSummary| group.leader.is_some();
@@ -176,8 +176,8 @@ impl Status {
         let caught_up = check_groups("caught-up", &|group| group.caught_up_within(CAUGHT_UP_LAG));
         let slots =
             check_groups("slots", &|group| group.id() == META_GROUP || group.map().read().owned().0 > 0);
-        let member = self.metadata.get().is_some();
-        let member_detail = match (member, self.storage.cluster_id()) {
+        let has_joined = self.metadata.get().is_some();
+        let joined_detail = match (has_joined, self.storage.cluster_id()) {
             (true, _) => "in a cluster",
             (false, Some(_)) => "waits for a quorum of its cluster",
             (false, None) => "not part of a cluster yet",
@@ -188,7 +188,7 @@ impl Status {
             waiting.iter().filter_map(|need| self.storage.replicas.repair_of(need.group)).collect();
         let tasks = self.tasks_check(&groups);
         let checks = vec![
-            check("member", member, member_detail.into()),
+            check("joined", has_joined, joined_detail.into()),
             leaders,
             caught_up,
             slots,
@@ -262,7 +262,7 @@ impl Status {
             ServedSlots { from: range.first, to: range.last, group: range.group, leader, contact, replicas }
         };
         let slots = metadata.slots.iter().map(range).collect();
-        let nodes = metadata.nodes.iter().map(|(&id, member)| (id, member.spec(id))).collect();
+        let nodes = metadata.nodes.iter().map(|(&id, record)| (id, record.spec(id))).collect();
         let others = metadata.nodes.keys().filter(|&&node| node != self.storage.id);
         let health = others.filter_map(|&node| Some((node, self.health_of(node)?))).collect();
         Ok(Topology { epoch: metadata.epoch, me: self.storage.id, nodes, slots, health })
@@ -326,7 +326,7 @@ fn view_from_metadata(metadata: &ClusterMetadata, group: u32, seen_by: NodeId) -
         log_bytes: None,
         replicas: Vec::new(),
         time_ms: None,
-        items: None,
+        keys: None,
         bytes: None,
         digest: None,
     }
@@ -340,7 +340,7 @@ pub struct Topology {
     /// The id of this node.
     pub me: NodeId,
     /// Every node of the cluster.
-    pub nodes: BTreeMap<NodeId, MemberSpec>,
+    pub nodes: BTreeMap<NodeId, NodeSpec>,
     /// Every slot that belongs to a group, in order.
     pub slots: Vec<ServedSlots>,
     /// The health of the other nodes, as this node sees it.

@@ -1,10 +1,10 @@
-//! Address discovery: finds members whose addresses have changed. All nodes may restart with new addresses at
+//! Address discovery: finds nodes whose addresses have changed. All nodes may restart with new addresses at
 //! once, as Kubernetes pods do.
 //!
 //! Addresses are stored in the cluster metadata, but updating it needs a quorum, which nodes cannot form
-//! without knowing each other's addresses. So while a member is unreachable, this node queries its seeds, the
-//! known and reported addresses of that member, and one reachable member. The transport handshake ensures
-//! that only members of this cluster respond. A response is trusted only for the sender's own address; the
+//! without knowing each other's addresses. So while a node is unreachable, this node queries its seeds, the
+//! known and reported addresses of that node, and one reachable node. The transport handshake ensures
+//! that only nodes of this cluster respond. A response is trusted only for the sender's own address; the
 //! other addresses in it are hints for the next round. Once there is a quorum, each node writes its own
 //! addresses to the metadata.
 
@@ -14,7 +14,7 @@ use std::sync::Arc;
 use futures_util::future::{join, join_all};
 use parking_lot::Mutex;
 use quorate_base::NodeId;
-use quorate_common::api_types::MemberSpec;
+use quorate_common::api_types::NodeSpec;
 use quorate_util::random;
 use serde::{Deserialize, Serialize};
 
@@ -28,31 +28,31 @@ use crate::rpc::admin::AdminClient;
 use crate::rpc::{AdminRequest, JsonResponse};
 use crate::storage::{Addresses, ClusterMembership, Storage};
 
-/// The peer addresses known to one member.
+/// The peer addresses known to one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct AddressReport {
     /// The node that sent this address report.
     of: NodeId,
-    /// The sender's own address, and the last known addresses of the other members.
+    /// The sender's own address, and the last known addresses of the other nodes.
     nodes: Addresses,
 }
 
 /// Discovered addresses that are not yet in the cluster metadata.
 #[derive(Debug, Default)]
 pub(crate) struct DiscoveredAddresses {
-    /// Addresses that members reported as their own.
+    /// Addresses that nodes reported as their own.
     found: Addresses,
-    /// Second-hand addresses of unreachable members, to be queried in the next round.
+    /// Second-hand addresses of unreachable nodes, to be queried in the next round.
     hints: BTreeSet<String>,
 }
 
-/// Keeps the addresses of the members up to date.
+/// Keeps the addresses of the nodes up to date.
 pub(crate) struct AddressDiscovery {
     storage: Arc<Storage>,
     metadata: Arc<MetadataStore>,
     admin: Arc<AdminClient>,
     /// This node's advertised addresses.
-    me: MemberSpec,
+    me: NodeSpec,
     moved: Mutex<DiscoveredAddresses>,
 }
 
@@ -61,12 +61,12 @@ impl AddressDiscovery {
         storage: Arc<Storage>,
         metadata: Arc<MetadataStore>,
         admin: Arc<AdminClient>,
-        me: MemberSpec,
+        me: NodeSpec,
     ) -> Self {
         Self { storage, metadata, admin, me, moved: Mutex::default() }
     }
 
-    /// Background task that runs address discovery while any member is unreachable.
+    /// Background task that runs address discovery while any node is unreachable.
     pub(crate) async fn run(self: Arc<Self>) {
         let mut pause = ADDRESS_DISCOVERY_INTERVAL;
         loop {
@@ -96,7 +96,7 @@ impl AddressDiscovery {
             .collect();
         let mut candidates = std::mem::take(&mut self.moved.lock().hints);
         let unreached = self.storage.unreachable_peers();
-        // A member may have moved again since it was discovered, and written its new address to the metadata.
+        // A node may have moved again since it was discovered, and written its new address to the metadata.
         if let Some(metadata) = self.metadata.get() {
             candidates
                 .extend(unreached.keys().filter_map(|node| Some(metadata.nodes.get(node)?.peer.clone())));
@@ -149,7 +149,7 @@ impl AddressDiscovery {
     /// Adopts the addresses in the metadata, except where a newer one has been discovered.
     pub(crate) fn learn_addresses(&self, metadata: &ClusterMetadata) {
         let others = metadata.nodes.iter().filter(|(node, _)| **node != self.storage.id);
-        let mut others: Addresses = others.map(|(&node, member)| (node, member.peer.clone())).collect();
+        let mut others: Addresses = others.map(|(&node, record)| (node, record.peer.clone())).collect();
         let found = {
             let found = &mut self.moved.lock().found;
             found.retain(|node, addr| others.get(node).is_some_and(|written| written != addr));

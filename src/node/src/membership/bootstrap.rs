@@ -4,7 +4,7 @@
 //! Bootstrap has two phases, so that a node can never end up in two clusters. The node with the lowest id
 //! first requests a promise from every other node (`BOOTSTRAP_PREPARE`). Only if all of them promise does it
 //! commit the bootstrap (`BOOTSTRAP_COMMIT`). Each node persists the plan before doing anything else, so any
-//! initial member can complete the bootstrap after a crash.
+//! initial node can complete the bootstrap after a crash.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use anyhow::{Context as _, ensure};
 use parking_lot::Mutex;
 use quorate_base::key::DEFAULT_NAMESPACE;
 use quorate_base::{NodeId, blocking};
-use quorate_common::api_types::MemberSpec;
+use quorate_common::api_types::NodeSpec;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::limits::NODES_MAX;
 use quorate_group::Group;
@@ -26,19 +26,19 @@ use tokio::time::Instant;
 use super::conflict;
 use crate::limits::{BOOTSTRAP_PROMISE, JOIN_TIMEOUT, META_TIMEOUT, PROBE_INTERVAL, PROBE_TIMEOUT};
 use crate::metadata::store::{MetadataChange, MetadataStore};
-use crate::metadata::{BootstrapPlan, META_GROUP, Member};
+use crate::metadata::{BootstrapPlan, META_GROUP, NodeRecord};
 use crate::rpc;
 use crate::rpc::admin::json_response;
 use crate::rpc::{Applicant, JoinResponse, JsonResponse, Objection, ProbeResponse};
 use crate::start_progress::{StartPhase, StartProgress};
 use crate::storage::{ClusterMembership, NodeIdentity, Storage, random_id};
 
-/// Makes this node a member of a cluster, and admits other nodes.
+/// Makes this node part of a cluster, and admits other nodes.
 pub struct Bootstrap {
     storage: Arc<Storage>,
     metadata: Arc<MetadataStore>,
     /// This node's advertised addresses.
-    me: MemberSpec,
+    me: NodeSpec,
     /// A signal that starts the next round of reconciliation early.
     reconcile_soon: Arc<Notify>,
     /// The tasks that are aborted when the node stops.
@@ -53,7 +53,7 @@ impl Bootstrap {
     pub(crate) fn new(
         storage: Arc<Storage>,
         metadata: Arc<MetadataStore>,
-        me: MemberSpec,
+        me: NodeSpec,
         reconcile_soon: Arc<Notify>,
         tasks: Arc<Mutex<Vec<AbortHandle>>>,
     ) -> Self {
@@ -85,7 +85,7 @@ impl Bootstrap {
             let mut fresh = BTreeMap::from([(self.storage.id, self.applicant())]);
             for seed in self.storage.config.seeds.iter().filter(|&seed| *seed != self.me.peer) {
                 match self.probe(seed).await {
-                    Some(ProbeResponse::Member) => self.join(seed).await?,
+                    Some(ProbeResponse::InCluster) => self.join(seed).await?,
                     Some(ProbeResponse::Refused(why)) => {
                         anyhow::bail!("the cluster at {seed} refuses this node: {why}")
                     }
@@ -156,7 +156,7 @@ impl Bootstrap {
                 return Ok(false);
             }
         }
-        // The promises must stay valid until every initial member has learned of the bootstrap.
+        // The promises must stay valid until every initial node has learned of the bootstrap.
         if self.storage.cluster_id().is_some() || requested_at.elapsed() > BOOTSTRAP_PROMISE / 2 {
             return Ok(false);
         }
@@ -168,13 +168,13 @@ impl Bootstrap {
             } else {
                 self.storage.config.groups
             },
-            replication: self.storage.config.replication,
+            replication_factor: self.storage.config.replication_factor,
             rebalances: self.storage.config.rebalance,
-            initial_members: nodes.into_iter().map(member).collect(),
+            initial_nodes: nodes.into_iter().map(node_record).collect(),
         };
         tracing::info!(
             cluster = plan.cluster_id,
-            nodes = plan.initial_members.len(),
+            nodes = plan.initial_nodes.len(),
             "bootstrapping a cluster"
         );
         self.commit_bootstrap(plan).await?;
@@ -208,10 +208,10 @@ impl Bootstrap {
         }
     }
 
-    /// Commits a bootstrap on this node: persists the plan, notifies the other initial members in the
+    /// Commits a bootstrap on this node: persists the plan, notifies the other initial nodes in the
     /// background, and opens the groups.
     async fn commit_bootstrap(self: &Arc<Self>, plan: BootstrapPlan) -> anyhow::Result<()> {
-        let peers = plan.initial_members.iter().map(|(&id, member)| (id, member.peer.clone())).collect();
+        let peers = plan.initial_nodes.iter().map(|(&id, record)| (id, record.peer.clone())).collect();
         let cluster_id = plan.cluster_id.clone();
         self.enter(ClusterMembership { cluster_id, bootstrap: Some(plan.clone()), peers })?;
         self.announce_bootstrap(&plan);
@@ -221,10 +221,10 @@ impl Bootstrap {
     fn announce_bootstrap(self: &Arc<Self>, plan: &BootstrapPlan) {
         let known =
             self.storage.identity.lock().identity.cluster.as_ref().map(|cluster| cluster.peers.clone());
-        let others = plan.initial_members.iter().filter(|(node, _)| **node != self.storage.id);
-        let tasks = others.map(|(node, member)| {
+        let others = plan.initial_nodes.iter().filter(|(node, _)| **node != self.storage.id);
+        let tasks = others.map(|(node, record)| {
             let newer = known.as_ref().and_then(|peers| peers.get(node));
-            let addr = newer.unwrap_or(&member.peer).clone();
+            let addr = newer.unwrap_or(&record.peer).clone();
             tokio::spawn(self.clone().announce_bootstrap_to(*node, addr, plan.clone())).abort_handle()
         });
         self.tasks.lock().extend(tasks);
@@ -306,7 +306,7 @@ impl Bootstrap {
         Ok(())
     }
 
-    /// Makes this node a member of a cluster, first on disk and then in the transport.
+    /// Makes this node part of a cluster, first on disk and then in the transport.
     pub(crate) fn enter(&self, membership: ClusterMembership) -> anyhow::Result<()> {
         let cluster_id =
             u128::from_str_radix(&membership.cluster_id, 16).context("cluster ids are hexadecimal")?;
@@ -323,27 +323,27 @@ impl Bootstrap {
             return ProbeResponse::Fresh(self.applicant());
         }
         let (node, store) = (applicant.spec.id, applicant.store.as_str());
-        let initial_member = self.storage.identity.lock().identity.cluster.as_ref().and_then(|cluster| {
-            cluster.bootstrap.as_ref().and_then(|plan| plan.initial_members.get(&node).cloned())
+        let initial_node = self.storage.identity.lock().identity.cluster.as_ref().and_then(|cluster| {
+            cluster.bootstrap.as_ref().and_then(|plan| plan.initial_nodes.get(&node).cloned())
         });
         let refusal = match self.metadata.get() {
             Some(metadata) => metadata.admits(node, Some(store)).err(),
-            None => initial_member
-                .filter(|initial_member| initial_member.store.as_deref() != Some(store))
+            None => initial_node
+                .filter(|initial_node| initial_node.store.as_deref() != Some(store))
                 .map(|_| crate::metadata::JoinRejection::OtherDisk(node)),
         };
         match refusal {
             Some(refusal) => ProbeResponse::Refused(refusal.to_string()),
-            None => ProbeResponse::Member,
+            None => ProbeResponse::InCluster,
         }
     }
 
     pub(crate) async fn handle_bootstrap(self: Arc<Self>, plan: BootstrapPlan) -> Objection {
         let own_disk = self.storage.store_id();
         let _entering = self.bootstrap_lock.lock().await;
-        if plan.initial_members.get(&self.storage.id).is_none_or(|me| me.store.as_ref() != Some(&own_disk)) {
+        if plan.initial_nodes.get(&self.storage.id).is_none_or(|me| me.store.as_ref() != Some(&own_disk)) {
             return Some(format!(
-                "node {} is not an initial member of the new cluster, or was listed with a \
+                "node {} is not an initial node of the new cluster, or was listed with a \
                 different data directory",
                 self.storage.id
             ));
@@ -386,11 +386,11 @@ impl Bootstrap {
             .await?;
         tracing::info!(node = applicant.spec.id, peer = applicant.spec.peer, "node joined");
         self.reconcile_soon.notify_one();
-        let peers = metadata.nodes.into_iter().map(|(id, member)| (id, member.peer)).collect();
+        let peers = metadata.nodes.into_iter().map(|(id, record)| (id, record.peer)).collect();
         json_response(&JoinResponse { cluster_id, peers })
     }
 
-    /// Startup task. A fresh node looks for a cluster. An initial member resends the bootstrap plan, in case
+    /// Startup task. A fresh node looks for a cluster. An initial node resends the bootstrap plan, in case
     /// it stopped before all the others had received it.
     pub(crate) async fn bootstrap_or_join(self: Arc<Self>) {
         let membership = self.storage.identity.lock().identity.cluster.clone();
@@ -495,7 +495,7 @@ impl Bootstrap {
     }
 }
 
-fn member(applicant: Applicant) -> (NodeId, Member) {
+fn node_record(applicant: Applicant) -> (NodeId, NodeRecord) {
     let Applicant { spec, store, .. } = applicant;
-    (spec.id, Member::new(spec, Some(store)))
+    (spec.id, NodeRecord::new(spec, Some(store)))
 }

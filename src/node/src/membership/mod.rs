@@ -14,7 +14,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use quorate_base::{GroupId, NodeId};
-use quorate_common::api_types::{GroupView, MemberSpec, NodeView, Operation, OperationState};
+use quorate_common::api_types::{GroupView, NodeSpec, NodeView, Operation, OperationState};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::limits::VOTER_ACKED_WITHIN;
 use quorate_group::{ChangeError, Group, LeadershipProof};
@@ -81,7 +81,7 @@ impl Drop for GroupLockGuard {
     }
 }
 
-/// Changes the members of the cluster, and the replicas and leaders of groups.
+/// Changes the nodes of the cluster, and the replicas and leaders of groups.
 pub struct Membership {
     storage: Arc<Storage>,
     metadata: Arc<MetadataStore>,
@@ -118,7 +118,7 @@ impl Membership {
             return Err(unknown_group(group));
         }
         if !metadata.nodes.contains_key(&change.node()) {
-            return Err(unknown_member(change.node()));
+            return Err(unknown_node(change.node()));
         }
         self.admin.query_leader(group, &AdminRequest::Change { group, change, reason }).await
     }
@@ -252,20 +252,17 @@ impl Membership {
     }
 
     /// Removes a node from every group and then from the cluster. This node coordinates the operation.
-    pub async fn remove_member(self: &Arc<Self>, node: NodeId) -> Result<Operation> {
+    pub async fn remove_node(self: &Arc<Self>, node: NodeId) -> Result<Operation> {
         let metadata = self.metadata.read_for_update().await?;
         if node == self.storage.id
             && let Some(&other) = metadata.nodes.keys().find(|&&other| other != node)
         {
             // This node will stop once it is removed, so it could not complete the operation.
-            return self
-                .admin
-                .call_node(other, &AdminRequest::RemoveMember { node }, ADMIN_RPC_TIMEOUT)
-                .await;
+            return self.admin.call_node(other, &AdminRequest::RemoveNode { node }, ADMIN_RPC_TIMEOUT).await;
         }
         // A node that is already removed is accepted, so that a new request completes an interrupted removal.
         if !metadata.nodes.contains_key(&node) && !metadata.removed.contains(&node) {
-            return Err(unknown_member(node));
+            return Err(unknown_node(node));
         }
         if metadata.nodes.len() == 1 && metadata.nodes.contains_key(&node) {
             let detail = format!("cannot remove node {node}: it is the last node of the cluster");
@@ -274,7 +271,7 @@ impl Membership {
         for group in metadata.groups.keys().copied().chain([META_GROUP]) {
             self.await_removable(group, node).await?;
         }
-        let operation = self.operations.create("remove-member", None, Some(node));
+        let operation = self.operations.create("remove-node", None, Some(node));
         self.operations.record(operation.clone()).await?;
         let membership = self.clone();
         self.operations.spawn(&operation, async move { membership.remove_everywhere(node).await });
@@ -306,8 +303,8 @@ impl Membership {
         let deadline = Instant::now() + META_REMOVAL_TIMEOUT;
         while Instant::now() < deadline {
             if let Ok(view) = self.admin.view_from_leader(META_GROUP).await {
-                let mut members = view.summary.voters.iter().chain(&view.summary.learners);
-                if !members.any(|&member| member == node) {
+                let mut replicas = view.summary.voters.iter().chain(&view.summary.learners);
+                if !replicas.any(|&replica| replica == node) {
                     return Ok(());
                 }
             }
@@ -358,30 +355,30 @@ impl Membership {
     }
 
     /// Registers a node before it starts.
-    pub async fn add_member(&self, spec: MemberSpec) -> Result<NodeView> {
+    pub async fn add_node(&self, spec: NodeSpec) -> Result<NodeView> {
         let spec_ok =
             spec.id > 0 && is_host_port(&spec.http) && is_host_port(&spec.peer) && spec.http != spec.peer;
         if !spec_ok {
-            let detail = "a member needs an id of at least 1 and two different host:port addresses";
+            let detail = "a node needs an id of at least 1 and two different host:port addresses";
             return Err(Error::not_applied(ErrorKind::InvalidValue, detail));
         }
         self.metadata
             .update(|metadata| {
-                let taken = metadata.nodes.iter().find(|(id, member)| {
+                let taken = metadata.nodes.iter().find(|(id, record)| {
                     let same =
-                        [&member.http, &member.peer].into_iter().any(|a| *a == spec.http || *a == spec.peer);
+                        [&record.http, &record.peer].into_iter().any(|a| *a == spec.http || *a == spec.peer);
                     **id == spec.id || same
                 });
                 if let Some((id, _)) = taken {
                     return Err(conflict(format!(
-                        "cannot add the member: existing node {id} has the same id or address"
+                        "cannot add the node: existing node {id} has the same id or address"
                     )));
                 }
                 metadata.admit(&spec, None).map_err(|refusal| conflict(refusal.to_string()))?;
                 Ok(MetadataChange::Write(()))
             })
             .await?;
-        Ok(NodeView::from_member(spec, "admitted"))
+        Ok(NodeView::from_spec(spec, "admitted"))
     }
 
     /// Moves a group's leadership to one of its voters and waits until that voter leads.
@@ -438,7 +435,7 @@ pub(crate) fn change_error(group: GroupId, error: ChangeError) -> Error {
         ChangeError::WouldLoseQuorum(_) => Error::not_applied(ErrorKind::WouldLoseQuorum, detail),
         ChangeError::InProgress => Error::not_applied(ErrorKind::OperationRunning, detail),
         ChangeError::Unresponsive(_) => Error::not_applied(ErrorKind::Conflict, detail),
-        ChangeError::NotAMember(_) => Error::not_applied(ErrorKind::UnknownMember, detail),
+        ChangeError::NotAMember(_) => Error::not_applied(ErrorKind::UnknownNode, detail),
         ChangeError::TimedOut(_) => Error::unknown(ErrorKind::Timeout, detail),
         ChangeError::Unknown(_) => Error::unknown(ErrorKind::Internal, detail),
     };
@@ -451,8 +448,8 @@ fn is_host_port(address: &str) -> bool {
     })
 }
 
-pub(crate) fn unknown_member(node: NodeId) -> Error {
-    Error::not_applied(ErrorKind::UnknownMember, format!("no node {node} in this cluster"))
+pub(crate) fn unknown_node(node: NodeId) -> Error {
+    Error::not_applied(ErrorKind::UnknownNode, format!("no node {node} in this cluster"))
 }
 
 pub(crate) fn conflict(detail: String) -> Error {

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_base::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
 use quorate_base::limits::GROUPS_MAX;
 use quorate_base::{GroupId, NodeId};
-use quorate_common::api_types::{MemberSpec, Operation, OperationState, SlotRange};
+use quorate_common::api_types::{NodeSpec, Operation, OperationState, SlotRange};
 use quorate_common::namespace::{EvictionPolicy, NamespaceSettings, ReplicationMode};
 use quorate_state::command::AssignSlots;
 use quorate_state::map::{SlotSet, TtlPolicies};
@@ -28,21 +28,21 @@ pub(crate) const SLOT_MIGRATION_KINDS: [&str; 3] = ["move-slots", "add-groups", 
 
 pub(crate) const META_GROUP: GroupId = 0;
 
-/// The parameters that a cluster is bootstrapped with. Every initial member derives the same initial state
+/// The parameters that a cluster is bootstrapped with. Every initial node derives the same initial state
 /// from them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BootstrapPlan {
     pub(crate) cluster_id: String,
     pub(crate) coordinator: NodeId,
-    pub(crate) initial_members: BTreeMap<NodeId, Member>,
+    pub(crate) initial_nodes: BTreeMap<NodeId, NodeRecord>,
     pub(crate) groups: u32,
-    pub(crate) replication: usize,
+    pub(crate) replication_factor: usize,
     pub(crate) rebalances: bool,
 }
 
 /// One node of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Member {
+pub(crate) struct NodeRecord {
     pub(crate) http: String,
     pub(crate) peer: String,
     pub(crate) zone: String,
@@ -59,20 +59,20 @@ pub(crate) struct Member {
     pub(crate) store: Option<String>,
 }
 
-/// The cluster's members, groups, slot table, namespaces and admin operations.
+/// The cluster's nodes, groups, slot table, namespaces and admin operations.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClusterMetadata {
     pub(crate) cluster_id: String,
     /// The epoch of the slot table.
     pub(crate) epoch: u64,
-    pub(crate) nodes: BTreeMap<NodeId, Member>,
+    pub(crate) nodes: BTreeMap<NodeId, NodeRecord>,
     /// The ids of removed nodes, which are never reused.
     pub(crate) removed: BTreeSet<NodeId>,
     pub(crate) drained: BTreeSet<NodeId>,
     /// The nodes that replicate each data group. Raft membership is authoritative; group leaders copy it
     /// here.
     pub(crate) groups: BTreeMap<GroupId, BTreeSet<NodeId>>,
-    pub(crate) replication: usize,
+    pub(crate) replication_factor: usize,
     /// Whether automatic rebalancing of replicas and leaders is enabled.
     pub(crate) rebalances: bool,
     /// Whether automatic slot migration is suspended because an operator cancelled the last one. Otherwise it
@@ -90,7 +90,7 @@ pub(crate) struct ClusterMetadata {
     pub(crate) namespaces: BTreeMap<String, NamespaceId>,
     /// The settings of the namespaces that have any.
     pub(crate) settings: BTreeMap<NamespaceId, NamespaceSettings>,
-    /// How many named namespaces have been created. Their ids are never reused.
+    /// How many database numbers from [`NUMBERED_NAMESPACES`] up have been assigned. They are never reused.
     pub(crate) namespaces_created: u16,
     /// The backup schedule.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -99,25 +99,25 @@ pub(crate) struct ClusterMetadata {
     pub(crate) operations: Vec<Operation>,
 }
 
-impl Member {
-    pub(crate) fn new(spec: MemberSpec, store: Option<String>) -> Self {
-        let MemberSpec { id: _, http, peer, zone, resp, resp_cluster } = spec;
+impl NodeRecord {
+    pub(crate) fn new(spec: NodeSpec, store: Option<String>) -> Self {
+        let NodeSpec { id: _, http, peer, zone, resp, resp_cluster } = spec;
         Self { http, peer, zone, resp, resp_cluster, store }
     }
 
-    pub(crate) fn spec(&self, id: NodeId) -> MemberSpec {
+    pub(crate) fn spec(&self, id: NodeId) -> NodeSpec {
         let Self { http, peer, zone, resp, resp_cluster, .. } = self.clone();
-        MemberSpec { id, http, peer, zone, resp, resp_cluster }
+        NodeSpec { id, http, peer, zone, resp, resp_cluster }
     }
 }
 
 impl BootstrapPlan {
     /// Returns the initial voters of every group, including the meta group, with the preferred leader first.
     pub(crate) fn placement(&self) -> BTreeMap<GroupId, Vec<NodeId>> {
-        let nodes: Vec<NodeId> = self.initial_members.keys().copied().collect();
+        let nodes: Vec<NodeId> = self.initial_nodes.keys().copied().collect();
         let data = (1..=self.groups).map(|group| {
             let first = (group as usize - 1) % nodes.len();
-            let replicas = nodes.iter().cycle().skip(first).take(self.replication.min(nodes.len()));
+            let replicas = nodes.iter().cycle().skip(first).take(self.replication_factor.min(nodes.len()));
             (group, replicas.copied().collect())
         });
         let meta = nodes.iter().copied().take(META_VOTERS_MAX).collect();
@@ -133,11 +133,11 @@ impl BootstrapPlan {
         ClusterMetadata {
             cluster_id: self.cluster_id.clone(),
             epoch: 1,
-            nodes: self.initial_members.clone(),
+            nodes: self.initial_nodes.clone(),
             removed: BTreeSet::new(),
             drained: BTreeSet::new(),
             groups: data.map(|(&group, nodes)| (group, nodes.iter().copied().collect())).collect(),
-            replication: self.replication,
+            replication_factor: self.replication_factor,
             rebalances: self.rebalances,
             slot_migration_paused: false,
             slots: slots.ranges().to_vec(),
@@ -158,7 +158,7 @@ impl BootstrapPlan {
 pub(crate) enum JoinRejection {
     #[error(
         "node id {0} is registered with another disk: a wiped node has lost its votes, so it must rejoin \
-         under an id that was never used (remove the old one with `quorate member remove {0}`)"
+         under an id that was never used (remove the old one with `quorate node remove {0}`)"
     )]
     OtherDisk(NodeId),
     #[error("node id {0} was removed from this cluster; ids are never used again, so choose a new one")]
@@ -168,12 +168,20 @@ pub(crate) enum JoinRejection {
 }
 
 impl ClusterMetadata {
-    /// Resolves a namespace name to its id. The first [`NUMBERED_NAMESPACES`] can also be addressed by
-    /// number.
+    /// Resolves a namespace name or a database number. A namespace's id is its database number.
     pub(crate) fn namespace(&self, name: &str) -> Option<NamespaceId> {
         let number = name.parse().ok().filter(|number: &NamespaceId| number.to_string() == name);
-        let numbered = number.filter(|number| *number < NUMBERED_NAMESPACES);
+        let numbered = number.filter(|number| *number < self.databases());
         numbered.or_else(|| self.namespaces.get(name).copied())
+    }
+
+    /// Returns the number of databases. Higher numbers cannot be selected, so a new namespace starts empty.
+    pub(crate) fn databases(&self) -> NamespaceId {
+        NUMBERED_NAMESPACES + self.namespaces_created
+    }
+
+    pub(crate) fn namespace_name(&self, id: NamespaceId) -> Option<&str> {
+        self.namespaces.iter().find(|(_, known)| **known == id).map(|(name, _)| name.as_str())
     }
 
     pub(crate) fn eviction_of(&self, namespace: NamespaceId) -> EvictionPolicy {
@@ -182,7 +190,7 @@ impl ClusterMetadata {
 
     /// Returns a namespace's replication mode. Weaker durability is opt-in and never inherited.
     pub(crate) fn replication_of(&self, namespace: NamespaceId) -> ReplicationMode {
-        self.settings.get(&namespace).and_then(|settings| settings.replication).unwrap_or_default()
+        self.settings.get(&namespace).and_then(|settings| settings.replication_mode).unwrap_or_default()
     }
 
     /// Returns whether any namespace acknowledges writes before they are synced to disk.
@@ -213,7 +221,7 @@ impl ClusterMetadata {
         if self.removed.contains(&node) {
             return Err(JoinRejection::Removed(node));
         }
-        match self.nodes.get(&node).map(|member| (member.store.as_deref(), store)) {
+        match self.nodes.get(&node).map(|record| (record.store.as_deref(), store)) {
             None if self.nodes.len() >= quorate_common::limits::NODES_MAX => Err(JoinRejection::Full),
             Some((Some(known), Some(store))) if known != store => Err(JoinRejection::OtherDisk(node)),
             _ => Ok(()),
@@ -221,10 +229,10 @@ impl ClusterMetadata {
     }
 
     /// Adds a node, or updates its addresses.
-    pub(crate) fn admit(&mut self, spec: &MemberSpec, store: Option<String>) -> Result<(), JoinRejection> {
+    pub(crate) fn admit(&mut self, spec: &NodeSpec, store: Option<String>) -> Result<(), JoinRejection> {
         self.admits(spec.id, store.as_deref())?;
-        let known = self.nodes.get(&spec.id).and_then(|member| member.store.clone());
-        self.nodes.insert(spec.id, Member::new(spec.clone(), store.or(known)));
+        let known = self.nodes.get(&spec.id).and_then(|record| record.store.clone());
+        self.nodes.insert(spec.id, NodeRecord::new(spec.clone(), store.or(known)));
         Ok(())
     }
 
@@ -240,9 +248,9 @@ impl ClusterMetadata {
         !is_added
     }
 
-    /// Returns whether a node may receive replicas: it is a member and is not being removed.
+    /// Returns whether a node may receive replicas: it is in the cluster and is not being removed.
     pub(crate) fn may_join_groups(&self, node: NodeId) -> bool {
-        self.nodes.contains_key(&node) && !self.has_running(&["remove-member"], node)
+        self.nodes.contains_key(&node) && !self.has_running(&["remove-node"], node)
     }
 
     fn has_running(&self, kinds: &[&str], node: NodeId) -> bool {
@@ -307,7 +315,7 @@ impl ClusterMetadata {
     /// Returns the groups eligible to own slots. A new group is eligible only once it has all its replicas.
     pub(crate) fn groups_with_slots(&self) -> BTreeSet<GroupId> {
         let nodes = self.nodes.keys().filter(|node| !self.drained.contains(node)).count();
-        let (table, replicas) = (self.table(), self.replication.min(nodes));
+        let (table, replicas) = (self.table(), self.replication_factor.min(nodes));
         let may_have = |(group, nodes): &(&GroupId, &BTreeSet<_>)| {
             nodes.len() >= replicas || !table.slots_of(**group).is_empty()
         };
@@ -341,7 +349,7 @@ impl ClusterMetadata {
         is_free
     }
 
-    /// Makes `node` the only member, under a new cluster id. Groups that it has no replica of are replaced by
+    /// Makes `node` the only node, under a new cluster id. Groups that it has no replica of are replaced by
     /// new, empty groups. Returns the ids of the lost groups.
     pub(crate) fn force_single_node(
         &mut self,
@@ -416,9 +424,9 @@ pub(super) mod tests {
     use crate::cluster::operation_tracker::new_operation;
 
     pub(crate) fn bootstrap(nodes: u64, groups: u32) -> BootstrapPlan {
-        let member = |id: u64| {
+        let record = |id: u64| {
             let address = format!("127.0.0.1:{}", 7000 + id);
-            Member {
+            NodeRecord {
                 http: address.clone(),
                 peer: address,
                 zone: String::new(),
@@ -430,15 +438,15 @@ pub(super) mod tests {
         BootstrapPlan {
             cluster_id: "c".into(),
             coordinator: 1,
-            initial_members: (1..=nodes).map(|id| (id, member(id))).collect(),
+            initial_nodes: (1..=nodes).map(|id| (id, record(id))).collect(),
             groups,
-            replication: 3,
+            replication_factor: 3,
             rebalances: true,
         }
     }
 
-    fn spec(id: NodeId) -> MemberSpec {
-        MemberSpec {
+    fn spec(id: NodeId) -> NodeSpec {
+        NodeSpec {
             id,
             http: "h".into(),
             peer: "p".into(),
@@ -451,7 +459,7 @@ pub(super) mod tests {
     #[test]
     fn node_removal_and_replica_addition_exclude_each_other() {
         let mut metadata = bootstrap(3, 1).initial_metadata();
-        let mut removal = new_operation(1, "remove-member", None, Some(2));
+        let mut removal = new_operation(1, "remove-node", None, Some(2));
         metadata.record(removal.clone());
         assert!(!metadata.may_join_groups(2) && metadata.may_join_groups(3) && !metadata.may_join_groups(9));
         let mut addition = new_operation(1, "add-voter", Some(1), Some(2));

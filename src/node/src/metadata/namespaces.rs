@@ -1,10 +1,14 @@
 //! Creating, updating and removing namespaces. Their settings are part of the cluster metadata.
+//!
+//! A namespace's id is its Redis database number, and token rules store that number. The numbers below
+//! [`NUMBERED_NAMESPACES`] always exist and can be given a name. Each higher number comes into existence with a
+//! new namespace and is assigned only once.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_base::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
-use quorate_common::api_types::NamespaceView;
+use quorate_common::api_types::{NamespaceConfig, NamespaceView};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::namespace::{KeyspaceEventFlags, NamespaceSettings};
 use quorate_state::map::TtlPolicies;
@@ -12,21 +16,26 @@ use tokio::time::Instant;
 
 use super::ClusterMetadata;
 use super::store::MetadataChange;
+use super::tokens::Tokens;
 use crate::Scope;
 use crate::limits::{METADATA_APPLY_TIMEOUT, NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX};
+use crate::membership::conflict;
 use crate::metadata::store::MetadataStore;
-use crate::routing::router::partly_applied;
+use crate::routing::router::{nothing_written, partly_applied};
 use crate::routing::{KeyCount, Requests};
+
+const DATABASES_MAX: NamespaceId = NUMBERED_NAMESPACES + NAMESPACES_MAX as NamespaceId;
 
 /// The namespaces and their settings.
 pub struct Namespaces {
     requests: Arc<Requests>,
     metadata: Arc<MetadataStore>,
+    tokens: Arc<Tokens>,
 }
 
 impl Namespaces {
-    pub(crate) fn new(requests: Arc<Requests>, metadata: Arc<MetadataStore>) -> Self {
-        Self { requests, metadata }
+    pub(crate) fn new(requests: Arc<Requests>, metadata: Arc<MetadataStore>, tokens: Arc<Tokens>) -> Self {
+        Self { requests, metadata, tokens }
     }
 
     /// Returns the namespaces that have a name, settings or keys.
@@ -48,28 +57,52 @@ impl Namespaces {
         name: &str,
         change: impl Fn(&mut NamespaceSettings),
     ) -> Result<NamespaceSettings> {
-        let changed = self.metadata.update(|metadata| {
-            let id = metadata.namespace(name).map_or_else(|| create(metadata, name), Ok)?;
-            let settings = metadata.settings.entry(id).or_default();
-            change(settings);
-            settings.check().map_err(|reason| Error::not_applied(ErrorKind::InvalidValue, reason))?;
-            Ok(MetadataChange::Write((id, settings.clone())))
+        let changed = self.configure(name, None, |current| {
+            let mut settings = current.clone();
+            change(&mut settings);
+            Ok(settings)
         });
-        let (id, settings) = changed.await?;
+        Ok(changed.await?.settings)
+    }
+
+    /// Like [`Self::change`], but `change` may fail, and a new name is given to database `db` if there is one.
+    /// Nothing changes on failure.
+    pub async fn configure(
+        &self,
+        name: &str,
+        db: Option<NamespaceId>,
+        change: impl Fn(&NamespaceSettings) -> Result<NamespaceSettings>,
+    ) -> Result<NamespaceConfig> {
+        let changed = self.metadata.update(|metadata| {
+            let db = resolve(metadata, name, db)?;
+            let settings = change(metadata.settings.entry(db).or_default())?;
+            settings.check().map_err(|reason| Error::not_applied(ErrorKind::InvalidValue, reason))?;
+            metadata.settings.insert(db, settings.clone());
+            Ok(MetadataChange::Write(NamespaceConfig { name: display_name(metadata, db), db, settings }))
+        });
+        let config = changed.await?;
         let mut seen = self.metadata.subscribe();
         let knows = |metadata: &Option<Arc<ClusterMetadata>>| {
-            metadata.as_ref().is_some_and(|metadata| metadata.settings.get(&id) == Some(&settings))
+            metadata.as_ref().is_some_and(|metadata| {
+                metadata.namespace(name) == Some(config.db)
+                    && metadata.settings.get(&config.db) == Some(&config.settings)
+            })
         };
         // A timeout is harmless: the local replica lags, or the settings have already changed again.
         let _ = tokio::time::timeout(METADATA_APPLY_TIMEOUT, seen.wait_for(knows)).await;
-        Ok(settings)
+        Ok(config)
     }
 
     /// Removes a namespace: its keys, its settings, and its name.
     pub async fn remove(&self, name: &str, deadline: Instant) -> Result<()> {
-        let id = self.requests.require_metadata()?.namespace(name).ok_or_else(unknown)?;
+        // The local copy may be stale, and the name's former database may belong to another namespace by now.
+        let (metadata, _) = self.metadata.read().await.map_err(nothing_written)?;
+        let id = metadata.namespace(name).ok_or_else(unknown)?;
         if id == DEFAULT_NAMESPACE {
             return Err(Error::not_applied(ErrorKind::InvalidValue, "the namespace `default` always exists"));
+        }
+        if id < NUMBERED_NAMESPACES && metadata.namespace_name(id).is_some() {
+            self.check_no_token_refers_to(id).await?;
         }
         self.requests.flush(Some(id), Scope::All, deadline).await?;
         let removed = self.metadata.modify(|metadata| {
@@ -79,6 +112,26 @@ impl Namespaces {
         removed.await.map_err(partly_applied)?;
         // Flush again: keys may have been written before the namespace's name was removed.
         self.requests.flush(Some(id), Scope::All, deadline).await.map_err(partly_applied)
+    }
+
+    /// A database outlives its name and can be used again, so a remaining rule would cover the next user's keys.
+    async fn check_no_token_refers_to(&self, id: NamespaceId) -> Result<()> {
+        let tokens = self.tokens.list().await.map_err(nothing_written)?;
+        let referring = tokens.iter().filter(|token| token.allow.iter().any(|rule| rule.refers_to(id)));
+        let names: Vec<&str> = referring.map(|token| token.name.as_str()).collect();
+        if names.is_empty() {
+            return Ok(());
+        }
+        Err(conflict(format!(
+            "database {id} can be used again after the namespace is deleted, and these tokens would keep \
+             access to it: {}; revoke them first",
+            names.join(", ")
+        )))
+    }
+
+    /// Returns the number of databases, from the local copy of the cluster metadata.
+    pub fn databases(&self) -> NamespaceId {
+        self.metadata.get().map_or(NUMBERED_NAMESPACES, |metadata| metadata.databases())
     }
 
     /// Returns the effective settings of a namespace, from the local copy of the cluster metadata.
@@ -100,7 +153,19 @@ impl Namespaces {
     }
 }
 
-fn create(metadata: &mut ClusterMetadata, name: &str) -> Result<NamespaceId> {
+/// Returns the database of a namespace, which is created if the name is new.
+fn resolve(metadata: &mut ClusterMetadata, name: &str, db: Option<NamespaceId>) -> Result<NamespaceId> {
+    match (metadata.namespace(name), db) {
+        (Some(id), Some(db)) if id != db => Err(conflict(format!(
+            "the namespace {name} is database {id} and cannot become database {db}; omit the database number, \
+             or choose a new name"
+        ))),
+        (Some(id), _) => Ok(id),
+        (None, _) => create(metadata, name, db),
+    }
+}
+
+fn create(metadata: &mut ClusterMetadata, name: &str, db: Option<NamespaceId>) -> Result<NamespaceId> {
     let known = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     let fits = (1..=NAMESPACE_NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(known);
     if !fits || name.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -110,15 +175,32 @@ fn create(metadata: &mut ClusterMetadata, name: &str) -> Result<NamespaceId> {
         );
         return Err(Error::not_applied(ErrorKind::InvalidValue, detail));
     }
-    let id = NUMBERED_NAMESPACES + metadata.namespaces_created;
-    if usize::from(metadata.namespaces_created) >= NAMESPACES_MAX {
-        let detail = format!(
-            "the limit of {NAMESPACES_MAX} namespaces has been reached; the ids of removed namespaces are \
-             not reused"
-        );
-        return Err(Error::not_applied(ErrorKind::Conflict, detail));
+    let next = metadata.databases();
+    let id = db.unwrap_or(next);
+    if let Some(other) = metadata.namespace_name(id) {
+        return Err(conflict(format!(
+            "database {id} already has the name {other}; use that name, or choose another database"
+        )));
     }
-    metadata.namespaces_created += 1;
+    if (NUMBERED_NAMESPACES..next).contains(&id) {
+        return Err(conflict(format!(
+            "database {id} cannot be named: numbers from {NUMBERED_NAMESPACES} up are assigned once, in \
+             ascending order; choose a number below {NUMBERED_NAMESPACES}, or omit it"
+        )));
+    }
+    if id >= DATABASES_MAX {
+        return Err(match db {
+            Some(_) => Error::not_applied(
+                ErrorKind::InvalidValue,
+                format!("database {id} is out of range: expected 0 to {}", DATABASES_MAX - 1),
+            ),
+            None => conflict(format!(
+                "all {NAMESPACES_MAX} automatic database numbers have been assigned, and they are not reused; \
+                 name a database below {NUMBERED_NAMESPACES} instead"
+            )),
+        });
+    }
+    metadata.namespaces_created = next.max(id + 1) - NUMBERED_NAMESPACES;
     metadata.namespaces.insert(name.to_owned(), id);
     Ok(id)
 }
@@ -127,10 +209,14 @@ fn unknown() -> Error {
     Error::not_applied(ErrorKind::UnknownNamespace, "no namespace has this name")
 }
 
+fn display_name(metadata: &ClusterMetadata, id: NamespaceId) -> String {
+    metadata.namespace_name(id).map_or_else(|| id.to_string(), str::to_owned)
+}
+
 fn view(metadata: &ClusterMetadata, id: NamespaceId, count: KeyCount) -> NamespaceView {
-    let name = metadata.namespaces.iter().find(|(_, known)| **known == id);
     NamespaceView {
-        name: name.map_or_else(|| id.to_string(), |(name, _)| name.clone()),
+        name: display_name(metadata, id),
+        db: id,
         settings: metadata.settings.get(&id).cloned().unwrap_or_default(),
         eviction: metadata.eviction_of(id),
         keys: count.keys,
@@ -149,17 +235,42 @@ mod tests {
     #[test]
     fn ids_are_not_reused_and_invalid_names_are_rejected() {
         let mut metadata = bootstrap(1, 1).initial_metadata();
-        assert_eq!(create(&mut metadata, "sessions"), Ok(NUMBERED_NAMESPACES));
+        assert_eq!(create(&mut metadata, "sessions", None), Ok(NUMBERED_NAMESPACES));
         metadata.namespaces.remove("sessions");
-        assert_eq!(create(&mut metadata, "sessions"), Ok(NUMBERED_NAMESPACES + 1));
+        assert_eq!(create(&mut metadata, "sessions", None), Ok(NUMBERED_NAMESPACES + 1));
         for bad in ["", "7", "a/b", "ä", &"x".repeat(NAMESPACE_NAME_BYTES_MAX + 1)] {
             assert_eq!(
-                create(&mut metadata, bad).map_err(|error| error.kind),
+                create(&mut metadata, bad, None).map_err(|error| error.kind),
                 Err(ErrorKind::InvalidValue),
                 "{bad}"
             );
         }
         assert_eq!(metadata.namespaces_created, 2);
+    }
+
+    #[test]
+    fn database_numbers_exist_only_once_assigned() {
+        let mut metadata = bootstrap(1, 1).initial_metadata();
+        assert_eq!(metadata.namespace("1024"), None);
+        assert_eq!(resolve(&mut metadata, "a", None), Ok(1024));
+        assert_eq!((metadata.namespace("1024"), metadata.namespace("1025")), (Some(1024), None));
+        assert_eq!(resolve(&mut metadata, "restored", Some(1030)), Ok(1030));
+        assert_eq!(resolve(&mut metadata, "b", None), Ok(1031));
+    }
+
+    #[test]
+    fn a_database_has_one_name_and_a_name_has_one_database() {
+        let mut metadata = bootstrap(1, 1).initial_metadata();
+        assert_eq!(resolve(&mut metadata, "a", Some(3)), Ok(3));
+        assert_eq!(resolve(&mut metadata, "a", Some(3)), Ok(3));
+        assert_eq!(resolve(&mut metadata, "deleted", None), Ok(1024));
+        metadata.namespaces.remove("deleted");
+        for (name, db) in [("a", 4), ("b", 3), ("b", 0), ("5", 6), ("b", 1024)] {
+            let refused = resolve(&mut metadata, name, Some(db)).map_err(|error| error.kind);
+            assert_eq!(refused, Err(ErrorKind::Conflict), "{name} {db}");
+        }
+        let too_high = resolve(&mut metadata, "b", Some(DATABASES_MAX)).map_err(|error| error.kind);
+        assert_eq!(too_high, Err(ErrorKind::InvalidValue));
     }
 
     #[test]

@@ -93,7 +93,7 @@ impl Tokens {
     /// Creates a token. The returned secret cannot be read again later.
     pub async fn create(&self, request: TokenRequest) -> Result<(Token, Secret)> {
         let (token, secret) =
-            self.validate(request)?.issue(random::bits64(), &secret_bytes(), clock::wall_ms());
+            self.validate(request).await?.issue(random::bits64(), &secret_bytes(), clock::wall_ms());
         let refused = |error: TokenRegistryError| conflict(error.to_string());
         self.change_tokens(|registry| registry.add(token.clone()).map_err(refused)).await?;
         Ok((token, secret))
@@ -128,7 +128,7 @@ impl Tokens {
         Err(Error::not_applied(ErrorKind::OperationRunning, "too many concurrent token changes; try again"))
     }
 
-    fn validate(&self, request: TokenRequest) -> Result<NewToken> {
+    async fn validate(&self, request: TokenRequest) -> Result<NewToken> {
         let TokenRequest { name, user, allow, expires_in, operations_per_second } = request;
         let user = user.unwrap_or_else(|| name.clone());
         if !is_name(&name) || !is_name(&user) {
@@ -140,7 +140,9 @@ impl Tokens {
         if !(1..=TOKEN_RULES_MAX).contains(&allow.len()) {
             return Err(invalid(format!("a token must have 1 to {TOKEN_RULES_MAX} rules")));
         }
-        let metadata = self.requests.require_metadata()?;
+        self.requests.require_metadata()?;
+        // Rules store database numbers, so a stale name could grant access to another namespace.
+        let (metadata, _) = self.metadata.read().await.map_err(nothing_written)?;
         let parse = |text: &String| Rule::parse(text, |name| metadata.namespace(name));
         let allow = allow.iter().map(parse).collect::<Result<_, _>>();
         let allow = allow.map_err(|error| invalid(error.to_string()))?;

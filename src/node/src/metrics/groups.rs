@@ -47,7 +47,7 @@ fn states(groups: &[Arc<Group>], scrape: &mut Scrape) {
         scrape.gauge(name, help).by("group", values);
     };
     gauge("quorate_group_term", "Raft term.", |view| view.summary.term);
-    gauge("quorate_group_items", "Keys stored in the group.", |view| view.items);
+    gauge("quorate_group_keys", "Keys stored in the group.", |view| view.keys);
     gauge("quorate_group_bytes", "Bytes stored in the group.", |view| view.bytes);
     gauge("quorate_group_applied_index", "Last log index applied.", |view| view.applied);
     gauge("quorate_group_committed_index", "Last log index committed.", |view| view.committed);

@@ -37,7 +37,11 @@ impl Migration {
         self.operations.spawn(&operation, async move {
             for added in 0..count {
                 let detail = format!("{added} of {count} groups created");
-                if !migration.operations.refresh(&started.id, Some(&detail)).await? {
+                if !migration
+                    .operations
+                    .refresh(&started.id, |operation| operation.detail.clone_from(&detail))
+                    .await?
+                {
                     return Err(conflict(format!("cancelled; {detail}")));
                 }
                 migration.add_group().await?;
@@ -115,7 +119,11 @@ impl Migration {
         let groups = metadata.groups.iter();
         let groups = groups
             .map(|(&id, voters)| (id, PlacedGroup { voters: voters.clone(), ..PlacedGroup::default() }));
-        Placement { replication: metadata.replication, nodes: nodes.collect(), groups: groups.collect() }
+        Placement {
+            replication_factor: metadata.replication_factor,
+            nodes: nodes.collect(),
+            groups: groups.collect(),
+        }
     }
 
     async fn await_change(&self, group: GroupId, change: GroupChange) -> Result<()> {

@@ -105,9 +105,14 @@ impl Migration {
             let (metadata, _) = self.metadata.read().await?;
             let (table, target) = (metadata.table(), target(&metadata));
             let Some((from, to, slots)) = table.next_move(&target) else { return Ok(()) };
-            let progress = progress(moved, table.distance(&target) as u32, started.elapsed());
+            let left = table.distance(&target) as u32;
+            let progress = progress(moved, left, started.elapsed());
             let detail = format!("{progress}; now from group {from} to group {to}");
-            if !self.operations.refresh(&operation.id, Some(&detail)).await? {
+            let record_progress = |operation: &mut Operation| {
+                operation.detail.clone_from(&detail);
+                (operation.slots_moved, operation.slots_total) = (Some(moved), Some(moved + left));
+            };
+            if !self.operations.refresh(&operation.id, record_progress).await? {
                 return Err(conflict(format!("cancelled; {moved} slots moved")));
             }
             let request = AdminRequest::MigrateSlots { group: from, to, slots: slots.spans() };

@@ -74,7 +74,7 @@ pub(crate) struct GroupLoad {
 /// The current placement of all replicas and leaderships.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Placement {
-    pub(crate) replication: usize,
+    pub(crate) replication_factor: usize,
     pub(crate) nodes: BTreeMap<NodeId, PlacedNode>,
     pub(crate) groups: BTreeMap<GroupId, PlacedGroup>,
 }
@@ -193,13 +193,13 @@ impl Placement {
     fn refill(&self, group: &PlacedGroup) -> Option<Advice> {
         let working: BTreeSet<_> =
             group.voters.iter().copied().filter(|&node| self.trust(node) != NodeTrust::Lost).collect();
-        if working.len() >= self.replication {
+        if working.len() >= self.replication_factor {
             return None;
         }
         let reason = format!(
             "{} of the {} replicas are on nodes that are not lost or draining",
             working.len(),
-            self.replication
+            self.replication_factor
         );
         Some((MoveKind::AddReplica, self.best_new(&group.voters, &working)?, reason))
     }
@@ -215,7 +215,7 @@ impl Placement {
 
     fn shrink(&self, group: &PlacedGroup) -> Option<Advice> {
         let voters = || group.voters.iter().copied();
-        if voters().len() <= self.replication {
+        if voters().len() <= self.replication_factor {
             return None;
         }
         if let Some(lost) = voters().find(|&node| self.trust(node) == NodeTrust::Lost) {
@@ -230,14 +230,15 @@ impl Placement {
         let loads = self.node_loads(&self.sizes());
         let needed_least =
             voters().max_by_key(|&node| (zones_without(node), loads[&node], group.leader != Some(node)))?;
-        let reason = format!("the group has {} replicas and needs {}", voters().len(), self.replication);
+        let reason =
+            format!("the group has {} replicas and needs {}", voters().len(), self.replication_factor);
         Some((MoveKind::RemoveReplica, needed_least, reason))
     }
 
     /// Returns whether a group is as it should be, so that a replica can move.
     fn is_fully_replicated(&self, group: &PlacedGroup) -> bool {
         let are_stable = || group.voters.iter().all(|&node| self.is_stable(node));
-        !group.is_stuck && group.voters.len() == self.replication && are_stable()
+        !group.is_stuck && group.voters.len() == self.replication_factor && are_stable()
     }
 
     fn use_another_zone(&self, group: &PlacedGroup) -> Option<Advice> {
@@ -272,8 +273,11 @@ impl Placement {
                 |group: &GroupId, from: &NodeId| evenness(loads[from], loads[&node], weights[group]);
             let (group, _, from) = better
                 .max_by_key(|(group, _, from)| (loads[from], evenness(group, from), Reverse(*group)))?;
-            let reason =
-                format!("node {from} holds {}, this node {}", shares(loads[&from]), shares(loads[&node]));
+            let reason = format!(
+                "replica load is {} on node {from} and {} on node {node}",
+                format_load(loads[&from]),
+                format_load(loads[&node])
+            );
             Some(Move { kind: MoveKind::AddReplica, group, node, reason })
         })
     }
@@ -303,8 +307,11 @@ impl Placement {
             let direct = best.map(|(group, from, to)| ((group, from, to), from));
             let next = direct.or_else(|| enabling_transfer(&candidates.collect::<Vec<_>>(), leads, &weights));
             let Some(((group, from, to), busy)) = next else { break };
-            let reason =
-                format!("node {busy} leads {}, node {to} {}", shares(leads(busy)), shares(leads(to)));
+            let reason = format!(
+                "leader load is {} on node {busy} and {} on node {to}",
+                format_load(leads(busy)),
+                format_load(leads(to))
+            );
             moves.push(Move { kind: MoveKind::Lead, group, node: to, reason });
             leaders.insert(group, to);
             *led.entry(from).or_default() -= weights[&group];
@@ -343,9 +350,9 @@ fn is_more_even(from: u64, to: u64, weight: u64) -> bool {
     to + weight + BASE_WEIGHT <= from
 }
 
-/// Writes a sum of weights for people.
-fn shares(weights: u64) -> String {
-    format!("{:.1} shares", weights as f64 / BASE_WEIGHT as f64)
+/// Formats a sum of weights in units of the base weight of a group.
+fn format_load(weights: u64) -> String {
+    format!("{:.1}", weights as f64 / BASE_WEIGHT as f64)
 }
 
 /// Returns how equal two nodes are after that: the larger, the better.

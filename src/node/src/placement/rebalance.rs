@@ -22,7 +22,7 @@ use crate::cluster::operation_tracker::Operations;
 use crate::limits::{
     LEADERS_PAUSE, LEADERSHIP_TRANSFER_TIMEOUT, REBALANCE_IDLE_INTERVAL, REBALANCE_INTERVAL, REBALANCE_PAUSE,
 };
-use crate::membership::{Membership, unknown_member};
+use crate::membership::{Membership, unknown_node};
 use crate::metadata::store::{MetadataChange, MetadataStore};
 use crate::metadata::{ClusterMetadata, META_GROUP, SLOT_MIGRATION_KINDS};
 use crate::migration::Migration;
@@ -173,7 +173,7 @@ impl Rebalancer {
             (id, PlacedGroup { voters: voters.clone(), leader, load, is_stuck: leader.is_none() })
         });
         let nodes = self.placed_nodes(metadata, |node| with_free_space.contains(&node));
-        Placement { replication: metadata.replication, nodes, groups: groups.collect() }
+        Placement { replication_factor: metadata.replication_factor, nodes, groups: groups.collect() }
     }
 
     pub(crate) fn placed_nodes(
@@ -284,7 +284,7 @@ impl Rebalancer {
         let settling = metadata.nodes.keys().copied().filter(is_new).collect();
         Ok(RebalanceView {
             paused: !metadata.rebalances,
-            replication: metadata.replication,
+            replication_factor: metadata.replication_factor,
             next,
             settling,
             leaderless,
@@ -292,21 +292,21 @@ impl Rebalancer {
     }
 
     /// Marks a node as drained, or clears the mark.
-    pub async fn drain_member(&self, node: NodeId, drained: bool) -> Result<()> {
+    pub async fn drain_node(&self, node: NodeId, drained: bool) -> Result<()> {
         self.metadata.update(|metadata| {
             if !metadata.nodes.contains_key(&node) {
-                return Err(unknown_member(node));
+                return Err(unknown_node(node));
             }
             if drained && !metadata.rebalances {
                 let detail = "rebalancing is paused; run `quorate rebalance resume` first";
                 return Err(Error::not_applied(ErrorKind::Conflict, detail));
             }
             let left = metadata.nodes.keys().filter(|&&other| other != node && !metadata.drained.contains(&other)).count();
-            let needed = metadata.replication.min(metadata.nodes.len());
+            let needed = metadata.replication_factor.min(metadata.nodes.len());
             if drained && !metadata.drained.contains(&node) && left < needed {
                 let detail = format!(
                     "its replicas would have nowhere to go: {left} other nodes take replicas, and each group has {needed}. Start \
-                     another node first, or take this one out of the cluster with `quorate member remove`"
+                     another node first, or take this one out of the cluster with `quorate node remove`"
                 );
                 return Err(Error::not_applied(ErrorKind::Conflict, detail));
             }
@@ -391,7 +391,7 @@ mod tests {
         let group =
             |voters: &BTreeSet<NodeId>| PlacedGroup { voters: voters.clone(), ..PlacedGroup::default() };
         let mut placement = Placement {
-            replication: 3,
+            replication_factor: 3,
             nodes: (1..=4).map(|id| (id, node(id))).collect(),
             groups: metadata.groups.iter().map(|(&id, voters)| (id, group(voters))).collect(),
         };
@@ -405,7 +405,7 @@ mod tests {
         let group =
             |leader| PlacedGroup { voters: [1, 2, 3].into(), leader: Some(leader), ..PlacedGroup::default() };
         let placement = |groups: [PlacedGroup; 3]| Placement {
-            replication: 3,
+            replication_factor: 3,
             nodes: (1..=3).map(|id| (id, node.clone())).collect(),
             groups: (1..).zip(groups).collect(),
         };

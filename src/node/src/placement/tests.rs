@@ -13,7 +13,7 @@ fn placement(zones: &[&str], groups: &[&[NodeId]]) -> Placement {
         ..PlacedGroup::default()
     };
     Placement {
-        replication: 3,
+        replication_factor: 3,
         nodes: (1..).zip(zones.iter().map(node)).collect(),
         groups: (1..).zip(groups.iter().map(group)).collect(),
     }
@@ -35,7 +35,10 @@ fn settle(placement: &mut Placement) -> usize {
         let is_voter = placement.groups[&next.group].voters.contains(&next.node);
         assert_eq!(is_voter, next.kind == MoveKind::RemoveReplica, "{next:?}");
         placement.apply_move(&next);
-        assert!(working(placement) >= before.min(placement.replication), "a working replica is missed");
+        assert!(
+            working(placement) >= before.min(placement.replication_factor),
+            "a working replica is missed"
+        );
         count += 1;
         assert!(count < 10_000, "the moves come to no end: {next:?}");
     }

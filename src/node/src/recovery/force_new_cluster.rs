@@ -28,7 +28,7 @@ impl Survivor {
     /// Opens the data directory of a stopped node.
     ///
     /// # Errors
-    /// If the directory does not belong to a cluster member or is in use, or if its log is corrupt.
+    /// If the directory does not belong to a cluster node or is in use, or if its log is corrupt.
     pub async fn open(data_dir: &Path) -> anyhow::Result<Self> {
         let disk = OfflineNode::open(data_dir).await?;
         let mut groups = Vec::new();

@@ -43,15 +43,15 @@ pub struct LostNode {
 }
 
 /// Opens a data directory's log with `open`. Fails with [`LostLog`] if the log is corrupt, or is missing
-/// although the node is a `member` of a cluster.
+/// although the node is `in_cluster`.
 pub(crate) fn open_log(
     data_dir: &Path,
-    member: bool,
+    in_cluster: bool,
     open: impl FnOnce(&Path) -> Result<SharedLog, WalError>,
 ) -> anyhow::Result<SharedLog> {
     let dir = data_dir.join("log");
     let lost = |why: String| LostLog { dir: dir.clone(), why };
-    if member && !SharedLog::exists(&dir)? {
+    if in_cluster && !SharedLog::exists(&dir)? {
         return Err(lost("it is missing; if it is only not mounted, put it back".to_owned()).into());
     }
     open(&dir).map_err(|error| match error {

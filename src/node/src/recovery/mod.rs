@@ -35,7 +35,7 @@ impl OfflineNode {
     /// Opens a stopped node's data directory.
     ///
     /// # Errors
-    /// If the directory does not belong to a cluster member or is in use, or if its log is corrupt.
+    /// If the directory does not belong to a cluster node or is in use, or if its log is corrupt.
     pub async fn open(data_dir: &Path) -> anyhow::Result<Self> {
         let identity = IdentityFile::read(data_dir)?;
         let identity =

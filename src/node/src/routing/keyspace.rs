@@ -144,8 +144,8 @@ impl Requests {
         let group = self.metadata().and_then(|metadata| metadata.group_of(slot));
         let Some(replica) = group.and_then(|group| self.storage.replicas.get(group)) else { return 1 };
         let map = replica.map().read();
-        let (items, slots) = (map.stats().items as usize, map.owned().1.len());
-        (keys * slots).checked_div(items).map_or(SLOTS.into(), |slots| slots + 1)
+        let (stored, slots) = (map.stats().keys as usize, map.owned().1.len());
+        (keys * slots).checked_div(stored).map_or(SLOTS.into(), |slots| slots + 1)
     }
 
     pub(crate) async fn count(

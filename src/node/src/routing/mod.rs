@@ -132,7 +132,7 @@ impl Requests {
     }
 
     /// Returns a namespace's compression threshold in bytes.
-    pub(crate) fn compress_from(&self, namespace: NamespaceId) -> Option<u64> {
+    pub(crate) fn compress_min_bytes(&self, namespace: NamespaceId) -> Option<u64> {
         self.metadata()?.settings.get(&namespace)?.compress_min_bytes
     }
 

@@ -155,7 +155,7 @@ impl Requests {
         let replication = configured.unwrap_or_default().min(weakest);
         let (mut sent, mut reply_bytes) = (0, 0);
         while sent < of.indexes.len() && reply_bytes < ENTRY_BUDGET_BYTES {
-            let from = |namespace| self.compress_from(namespace);
+            let from = |namespace| self.compress_min_bytes(namespace);
             let (batch, count) = next_batch(writes, &of.indexes[sent..], &from);
             let response = self.write_group(of.group, batch.with_replication(replication), deadline).await;
             let replies = response.as_ref().map_or(&[][..], |response| &response.replies);

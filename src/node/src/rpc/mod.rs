@@ -7,7 +7,7 @@ pub(crate) mod server;
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_value};
 use quorate_base::{GroupId, NodeId};
-use quorate_common::api_types::MemberSpec;
+use quorate_common::api_types::NodeSpec;
 use quorate_common::error::Error;
 use quorate_common::trace::RequestTrace;
 use quorate_group::replication::wire;
@@ -46,7 +46,7 @@ pub(crate) const SNAPSHOT_REQUEST: Service = 28;
 /// A fresh node's description of itself, sent in probes and join requests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Applicant {
-    pub(crate) spec: MemberSpec,
+    pub(crate) spec: NodeSpec,
     pub(crate) store: String,
     pub(crate) bootstrap_expect: usize,
 }
@@ -56,7 +56,7 @@ pub(crate) struct Applicant {
 pub(crate) enum ProbeResponse {
     Fresh(Applicant),
     /// The node belongs to a cluster that would admit the sender.
-    Member,
+    InCluster,
     /// The node belongs to a cluster that refuses the sender, for this reason.
     Refused(String),
 }
@@ -148,7 +148,7 @@ pub(crate) enum AdminRequest {
         timeout_ms: u64,
     },
     /// Removes a node from the cluster. The receiver coordinates the removal.
-    RemoveMember {
+    RemoveNode {
         node: NodeId,
     },
     Snapshot {

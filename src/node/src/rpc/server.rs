@@ -52,9 +52,9 @@ impl NodeInner {
             rpc::JOIN => {
                 respond_json(responder, cluster.bootstrap.clone().handle_join(rpc::from_json(&body)?))
             }
-            // All other RPC services are restricted to members of this node's cluster.
-            _ if !from.member => {
-                tracing::debug!(peer = from.node, service, "ignored a call from a non-member")
+            // All other RPC services are restricted to nodes of this node's cluster.
+            _ if !from.in_cluster => {
+                tracing::debug!(peer = from.node, service, "ignored a call from outside the cluster")
             }
             service if wire::is_raft(service) => self.serve_raft(service, body, responder)?,
             rpc::WRITE => self.serve_write(from, body, responder)?,

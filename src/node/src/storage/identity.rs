@@ -38,7 +38,7 @@ pub(crate) struct NodeIdentity {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClusterMembership {
     pub(crate) cluster_id: String,
-    /// On initial members, the bootstrap plan, so that the bootstrap can be completed after a crash.
+    /// On initial nodes, the bootstrap plan, so that the bootstrap can be completed after a crash.
     pub(crate) bootstrap: Option<BootstrapPlan>,
     /// The last known addresses at which the other nodes listen for peers.
     pub(crate) peers: BTreeMap<NodeId, String>,

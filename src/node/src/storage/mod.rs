@@ -169,7 +169,7 @@ impl Storage {
         self.peers().into_iter().filter(|(node, _)| !self.transport.reaches(*node)).collect()
     }
 
-    /// Lists the unreachable members as a suffix for an error message.
+    /// Lists the unreachable nodes as a suffix for an error message.
     pub(crate) fn describe_unreachable(&self) -> String {
         let unreached = self.unreachable_peers().into_iter();
         let named: Vec<String> = unreached.map(|(node, addr)| format!("node {node} at {addr}")).collect();

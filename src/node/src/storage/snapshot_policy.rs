@@ -48,7 +48,7 @@ pub(crate) struct GroupStats {
     pub(crate) new_bytes: u64,
     /// The approximate number of changes since the group's last snapshot.
     pub(crate) changes: u64,
-    pub(crate) items: u64,
+    pub(crate) keys: u64,
     pub(crate) grown_bytes: u64,
     /// The size of the group's snapshot in bytes, or 0 if it has none.
     pub(crate) snapshot_bytes: u64,
@@ -78,9 +78,9 @@ impl Policy {
         (snapshot_bytes / 2).clamp(self.log, self.log.saturating_mul(SNAPSHOT_LOG_TIMES_MAX))
     }
 
-    /// Returns the number of changes after which a snapshot of `items` entries is replaced.
-    pub fn changes(&self, items: u64) -> u64 {
-        self.changes.max(items / SNAPSHOT_CHANGES_DIVISOR)
+    /// Returns the number of changes after which a snapshot of `keys` entries is replaced.
+    pub fn changes(&self, keys: u64) -> u64 {
+        self.changes.max(keys / SNAPSHOT_CHANGES_DIVISOR)
     }
 
     /// Returns how many bytes of log to retain before the snapshot, for slightly lagging followers.
@@ -110,7 +110,7 @@ impl Policy {
         if paused || stats.in_flight || stats.new_bytes == 0 {
             return None;
         }
-        let (mut bytes, mut changes) = (self.threshold(stats.snapshot_bytes), self.changes(stats.items));
+        let (mut bytes, mut changes) = (self.threshold(stats.snapshot_bytes), self.changes(stats.keys));
         if stats.filling {
             bytes = self.longest(stats);
             changes *= SNAPSHOT_PINNED_LOG_FACTOR_MAX;
@@ -151,9 +151,9 @@ mod tests {
     #[test]
     fn many_small_changes_trigger_a_snapshot() {
         let few = 4 * SNAPSHOT_CHANGES - 1;
-        for (items, changes) in [(0, 500_000), (few, 500_000), (8_000_000, 2_000_000)] {
-            let after = |changes| POLICY.urgency(&GroupStats { items, changes, ..stats(10, 6400, 0) });
-            assert_eq!((after(changes - 1), after(changes)), (None, Some(1.0)), "{items} entries");
+        for (keys, changes) in [(0, 500_000), (few, 500_000), (8_000_000, 2_000_000)] {
+            let after = |changes| POLICY.urgency(&GroupStats { keys, changes, ..stats(10, 6400, 0) });
+            assert_eq!((after(changes - 1), after(changes)), (None, Some(1.0)), "{keys} entries");
         }
         let sending = GroupStats { changes: u64::MAX, in_flight: true, ..stats(10, 0, 0) };
         assert_eq!(

@@ -148,7 +148,7 @@ impl Storage {
             log_bytes,
             new_bytes,
             changes: group.changes_since_snapshot(),
-            items: group.items(),
+            keys: group.key_count(),
             grown_bytes: map_bytes - taken.map_bytes_min,
             snapshot_bytes: self.snapshot_bytes(group.id()),
             waited: taken.at.elapsed(),

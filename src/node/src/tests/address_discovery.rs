@@ -31,7 +31,7 @@ async fn assert_all_know_all(cluster: &TestCluster) {
     let knows = |node: NodeId, other: NodeId| {
         let (parts, other) = (&cluster.at(node).inner, &cluster.at(other).inner);
         let written = parts.requests.metadata().and_then(|metadata| {
-            metadata.nodes.get(&other.storage.id).map(|member| member.spec(other.storage.id))
+            metadata.nodes.get(&other.storage.id).map(|record| record.spec(other.storage.id))
         });
         let kept = parts.storage.identity.lock().identity.cluster.clone().unwrap().peers;
         written.as_ref() == Some(&other.cluster.bootstrap.applicant().spec)

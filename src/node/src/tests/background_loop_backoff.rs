@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quorate_base::NodeId;
 use quorate_base::simulation::TestRng;
-use quorate_common::api_types::MemberSpec;
+use quorate_common::api_types::NodeSpec;
 use quorate_common::error::Result;
 use quorate_group::simulation_probe::Role;
 
@@ -51,16 +51,9 @@ impl io::Write for Tries {
 /// Nodes that exist only in the metadata.
 const NEW: [NodeId; 3] = [4, 5, 6];
 
-fn nowhere(id: NodeId) -> MemberSpec {
+fn nowhere(id: NodeId) -> NodeSpec {
     let address = format!("10.0.0.{id}:42");
-    MemberSpec {
-        id,
-        http: address.clone(),
-        peer: address,
-        zone: String::new(),
-        resp: None,
-        resp_cluster: None,
-    }
+    NodeSpec { id, http: address.clone(), peer: address, zone: String::new(), resp: None, resp_cluster: None }
 }
 
 fn admit_all(metadata: &mut ClusterMetadata) -> Result<MetadataChange<()>> {

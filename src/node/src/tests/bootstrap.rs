@@ -19,7 +19,7 @@ impl Handler for Left {
     fn handle(&self, _from: CallOrigin, service: Service, _body: Bytes, responder: Responder) {
         let late: JsonResponse = Err(Error::not_applied(ErrorKind::NotReady, "no quorum"));
         match service {
-            rpc::PROBE => responder.send(rpc::json(&ProbeResponse::Member)),
+            rpc::PROBE => responder.send(rpc::json(&ProbeResponse::InCluster)),
             rpc::JOIN => responder.send(rpc::json(&late)),
             _ => {}
         }
@@ -36,12 +36,12 @@ async fn join_falls_back_to_another_seed() {
     left.serve(Arc::new(Left));
     let single = SingleNode::start().await;
     let dir = tempfile::tempdir().unwrap();
-    let member = single.inner().storage.transport.local_addr();
+    let in_cluster = single.inner().storage.transport.local_addr();
     let config = Config {
         id: 2,
         data_dir: dir.path().to_owned(),
         peer: any_local_addr(),
-        seeds: vec![left.local_addr().to_string(), member.to_string()],
+        seeds: vec![left.local_addr().to_string(), in_cluster.to_string()],
         log_segment: 1 << 20,
         ..Config::default()
     };

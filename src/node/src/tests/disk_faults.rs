@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_common::api_types::MemberSpec;
+use quorate_common::api_types::NodeSpec;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::ErrorKind;
 use quorate_util::outcome::Outcome;
@@ -67,9 +67,9 @@ async fn full_disk_rejects_writes_and_serves_reads() {
     let (ok, detail) = disk_check(node);
     assert!(!ok && detail.contains("full"), "{detail}");
     assert!(node.metrics().contains("\nquorate_disk_full 1\n"), "{}", node.metrics());
-    assert!(node.status().members().await.unwrap()[0].disk_full.is_some());
+    assert!(node.status().nodes().await.unwrap()[0].disk_full.is_some());
     // Metadata writes are still accepted.
-    let member = MemberSpec {
+    let spec = NodeSpec {
         id: 9,
         http: "h:1".into(),
         peer: "p:1".into(),
@@ -77,7 +77,7 @@ async fn full_disk_rejects_writes_and_serves_reads() {
         resp: None,
         resp_cluster: None,
     };
-    node.membership().add_member(member).await.unwrap();
+    node.membership().add_node(spec).await.unwrap();
     empty(node).await;
     write(node, set("key", "new")).await.unwrap();
     assert!(disk_check(node).0, "{:?}", disk_check(node));

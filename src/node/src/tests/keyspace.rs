@@ -213,7 +213,7 @@ async fn the_topology_names_a_leader_for_every_slot() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn leaders_of_remote_groups_are_discovered() {
-    let cluster = TestCluster::with(|config| config.replication = 1).await;
+    let cluster = TestCluster::with(|config| config.replication_factor = 1).await;
     for node in (1..=3).map(|node| cluster.at(node)) {
         let all = node.status().topology().unwrap().slots;
         assert!(
@@ -233,7 +233,7 @@ async fn leaders_of_remote_groups_are_discovered() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn stale_cached_leader_is_corrected_without_requests() {
-    let cluster = TestCluster::with(|config| config.replication = 1).await;
+    let cluster = TestCluster::with(|config| config.replication_factor = 1).await;
     let node = cluster.at(1);
     let groups = node.inner.requests.metadata().unwrap().groups.clone();
     let (&group, voters) = groups.iter().find(|(_, voters)| !voters.contains(&1)).unwrap();

@@ -42,7 +42,7 @@ async fn node_removal_succeeds_despite_stale_leader_cache() {
     for group in cluster.at(client).inner.requests.metadata().unwrap().groups.keys().copied() {
         cluster.at(client).inner.requests.cache_leader(group, Some(wrong));
     }
-    let started = cluster.at(client).membership().remove_member(gone).await.unwrap();
+    let started = cluster.at(client).membership().remove_node(gone).await.unwrap();
     let finished = cluster.at(client).operations().wait(&started.id, within(LONG)).await.unwrap();
     assert_eq!(finished.state, OperationState::Done, "{finished:?}");
 }

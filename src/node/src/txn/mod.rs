@@ -155,7 +155,7 @@ impl Requests {
     }
 
     fn shares(&self, txn: &Txn) -> Result<BTreeMap<GroupId, GroupShare>> {
-        let from = |namespace| self.compress_from(namespace);
+        let from = |namespace| self.compress_min_bytes(namespace);
         let mut shares: BTreeMap<GroupId, GroupShare> = BTreeMap::new();
         for (key, condition) in &txn.watched {
             shares.entry(self.group_of(key.slot())?).or_default().watched.push((key.clone(), *condition));

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_base::key::{NUMBERED_NAMESPACES, NamespaceId};
+use quorate_base::key::NamespaceId;
 use quorate_common::namespace::KeyspaceEventFlags;
 use quorate_state::map::KeyEvent;
 
@@ -56,12 +56,9 @@ impl ClusterMetadata {
         if !events.has(event.class.letter()) {
             return Vec::new();
         }
-        let named = || self.namespaces.iter().find(|(_, id)| **id == namespace).map(|(name, _)| name.clone());
-        let database = if namespace < NUMBERED_NAMESPACES { None } else { named() };
-        let database = database.unwrap_or_else(|| namespace.to_string());
         let (key, name) = (event.key.user_key(), event.name.as_bytes());
         let message = |kind: &str, about: &[u8], text: &[u8]| {
-            let channel = [format!("__{kind}@{database}__:").as_bytes(), about].concat();
+            let channel = [format!("__{kind}@{namespace}__:").as_bytes(), about].concat();
             (Bytes::from(channel), Bytes::copy_from_slice(text))
         };
         let by_key = events.has('K').then(|| message("keyspace", key, name));

@@ -3,7 +3,7 @@
 //!
 //! Planners are pure, like the store: they use no clock, socket or cluster state. Semantics, replies and
 //! error texts are those of Redis 7.0. Differences are recorded in the command's [`Spec`](spec::Spec), from
-//! which `docs/redis-commands.md` is generated.
+//! which `docs/reference/redis-compatibility.md` is generated.
 
 mod append_setrange_setbit;
 pub mod args;

@@ -112,7 +112,7 @@ pub(crate) async fn execute_run(
     };
     let first = session.commands + 1;
     let client = session.client.id;
-    let context = session.context();
+    let context = session.context(node.namespaces().databases());
     let caller = acl::caller(node.authenticator(), session, &context);
     let is_authenticated = caller.is_ok();
     if is_authenticated {

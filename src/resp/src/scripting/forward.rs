@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
-use quorate_base::key::NUMBERED_NAMESPACES;
 use quorate_net::auth::{Caller, Denied};
 use quorate_node::Node;
 use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
@@ -163,7 +162,7 @@ pub(crate) async fn serve(shared: Arc<RespShared>, message: Bytes) -> Bytes {
     let Some(caller) = caller(node, request.grant.as_deref()) else { return not_executed() };
     let context = Context {
         namespace: request.namespace,
-        databases: NUMBERED_NAMESPACES,
+        databases: node.namespaces().databases(),
         value_bytes_max: shared.config.value_max,
         wall_ms: clock::wall_ms(),
         seed: 0,

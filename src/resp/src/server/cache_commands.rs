@@ -1,5 +1,5 @@
 //! The `CACHE.*` extension commands: fill leases against cache stampedes, negative caching, invalidation by
-//! tag or prefix, and idempotent writes. They mirror the HTTP API (`docs/origin.md`).
+//! tag or prefix, and idempotent writes. They mirror the HTTP API (`docs/guides/read-through.md`).
 
 use std::time::Duration;
 

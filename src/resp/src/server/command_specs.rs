@@ -80,7 +80,7 @@ pub(crate) const COMMANDS: &[(Spec, ServerCommand)] = &[
              [WAIT ms] [REFRESH ms]]`.",
         )
         .with(&[NoMulti])
-        .differs("Not in Redis. With FILL, returns the value and the fill token. See `docs/origin.md`."),
+        .differs("Not in Redis. With FILL, returns the value and the fill token. See `docs/guides/read-through.md`."),
         ServerCommand::CacheGet,
     ),
     (
@@ -217,7 +217,7 @@ pub(crate) const COMMANDS: &[(Spec, ServerCommand)] = &[
              null.",
         )
         .with(&[NoMulti, WritesAnyKey])
-        .differs("Not in Redis. See `docs/locks.md`."),
+        .differs("Not in Redis. See `docs/guides/locks.md`."),
         ServerCommand::LockAcquire,
     ),
     (
@@ -308,8 +308,8 @@ pub(crate) const COMMANDS: &[(Spec, ServerCommand)] = &[
             .needs(Permission::Token)
             .with(&[Stateful])
             .differs(
-                "There are 1,024 databases. Each is the namespace with that number, and 0 is the \
-             default namespace.",
+                "Each database is a namespace, and 0 is the default namespace. Databases 0 to 1,023 always \
+             exist. `quorate namespace list` shows the numbers of named namespaces.",
             ),
         ServerCommand::Select,
     ),

@@ -77,7 +77,7 @@ fn table(call: &Call<'_>) -> SettingTable {
         ("maxclients", config.resp_connections.to_string()),
         (MAX_BYTES, maxmemory(call).to_string()),
         ("maxmemory-clients", call.shared.starting.client_memory().limit().to_string()),
-        (POLICY, text(policy_name(call.node.namespaces().settings_of(call.session.namespace).eviction))),
+        (POLICY, text(maxmemory_policy(call))),
         (EVENTS, call.node.namespaces().key_events_of(call.session.namespace).to_string()),
         ("port", call.session.client.local.port().to_string()),
         ("proto-max-bulk-len", config.value_max.to_string()),
@@ -100,19 +100,13 @@ fn get(table: &SettingTable, patterns: &[Bytes]) -> Value {
 
 /// Returns the memory quota of the connection's namespace, or this node's memory limit if it has none.
 pub(super) fn maxmemory(call: &Call<'_>) -> u64 {
-    let own = call.node.namespaces().settings_of(call.session.namespace).max_bytes;
+    let own = call.node.namespaces().settings_of(call.session.namespace).memory_max_bytes;
     own.unwrap_or(call.shared.config.memory_max)
 }
 
-/// Returns Redis's name for an eviction policy, or a name in the same style if Redis lacks the policy.
-pub(super) fn policy_name(eviction: Option<EvictionPolicy>) -> &'static str {
-    match eviction.unwrap_or_default() {
-        EvictionPolicy::None => "noeviction",
-        EvictionPolicy::Lru => "allkeys-lru",
-        EvictionPolicy::Lfu => "allkeys-lfu",
-        EvictionPolicy::S3Fifo => "allkeys-s3-fifo",
-        volatile => volatile.name(),
-    }
+/// Returns Redis's name for the eviction policy of the connection's namespace.
+pub(super) fn maxmemory_policy(call: &Call<'_>) -> &'static str {
+    call.node.namespaces().settings_of(call.session.namespace).eviction.unwrap_or_default().redis_name()
 }
 
 /// A validated change of one setting.
@@ -140,7 +134,7 @@ async fn set(call: &Call<'_>, pairs: &[Bytes]) -> Result<(), Value> {
         let changed = call.node.namespaces().change(&namespace, |settings| {
             for change in &changes {
                 match change {
-                    SettingChange::MaxBytes(max) => settings.max_bytes = *max,
+                    SettingChange::MaxBytes(max) => settings.memory_max_bytes = *max,
                     SettingChange::Policy(eviction) => settings.eviction = Some(*eviction),
                     SettingChange::Events(letters) => settings.key_events = Some(letters.clone()),
                     SettingChange::SlowerThan(_)
@@ -192,10 +186,9 @@ fn parse_changes(table: &SettingTable, pairs: &[Bytes]) -> Result<Vec<SettingCha
                 changes.push(SettingChange::MaxBytes(Some(max).filter(|max| *max > 0)));
             }
             POLICY => {
-                let known = EvictionPolicy::ALL
-                    .into_iter()
-                    .find(|policy| is_keyword(value, policy_name(Some(*policy))));
-                changes.push(SettingChange::Policy(known.ok_or_else(|| set_error(name, NO_POLICY))?));
+                let policy =
+                    String::from_utf8_lossy(value).parse().map_err(|_| set_error(name, NO_POLICY))?;
+                changes.push(SettingChange::Policy(policy));
             }
             EVENTS => {
                 let letters =
@@ -210,7 +203,7 @@ fn parse_changes(table: &SettingTable, pairs: &[Bytes]) -> Result<Vec<SettingCha
 }
 
 const NO_POLICY: &str = "argument(s) must be one of the following: noeviction, allkeys-lru, allkeys-lfu, \
-    allkeys-s3-fifo, volatile-ttl, volatile-lru, volatile-lfu, volatile-s3-fifo";
+    allkeys-random, allkeys-s3-fifo, volatile-ttl, volatile-lru, volatile-lfu, volatile-random, volatile-s3-fifo";
 
 /// Parses a size as Redis does: `100mb` has units of 1024, `100m` units of 1000.
 fn parse_memory(text: &[u8]) -> Option<u64> {
@@ -303,7 +296,7 @@ mod tests {
             "maxmemory -1",
             "maxmemory 1x",
             "maxmemory 99999999999999999999",
-            "maxmemory-policy allkeys-random",
+            "maxmemory-policy random",
             "hz 10",
             "notify-keyspace-events Kq",
             "slowlog-log-slower-than x",

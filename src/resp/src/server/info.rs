@@ -113,10 +113,7 @@ fn memory(call: &Call<'_>, _: &Totals) -> InfoLines {
     vec![
         line("used_memory", call.node.memory_bytes()),
         line("maxmemory", config::maxmemory(call)),
-        line(
-            "maxmemory_policy",
-            config::policy_name(call.node.namespaces().settings_of(call.session.namespace).eviction),
-        ),
+        line("maxmemory_policy", config::maxmemory_policy(call)),
         line("mem_clients_normal", call.shared.starting.client_memory().used()),
         line("number_of_cached_scripts", call.shared.scripts.count()),
     ]

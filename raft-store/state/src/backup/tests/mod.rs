@@ -126,7 +126,7 @@ proptest! {
             prop_assert_eq!(left(new.deadline, restored.time_ms()), left(old.deadline, map.time_ms()));
             prop_assert!(new.version > old.version);
         }
-        prop_assert!(keys.len() as u64 >= restored.items());
+        prop_assert!(keys.len() as u64 >= restored.key_count());
     }
 
     #[test]

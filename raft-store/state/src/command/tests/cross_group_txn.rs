@@ -95,7 +95,7 @@ fn locked_key_expires_only_after_unlock() {
     assert_eq!((&fixture.entry().value[..], fixture.0.next_deadline()), (&b"brief"[..], None));
     assert!(fixture.0.view().undecided_since(&k(), fixture.0.time_ms()).is_some(), "a reader waits");
     fixture.run(finish(true));
-    assert_eq!((fixture.0.get(&k()), fixture.0.stats().items), (Lookup::Miss, 0));
+    assert_eq!((fixture.0.get(&k()), fixture.0.stats().keys), (Lookup::Miss, 0));
 }
 
 #[test]

@@ -67,7 +67,7 @@ fn group_must_own_every_key() {
     }
     let too_many = branch(vec![], vec![], vec![set("v"); TXN_COMMANDS_MAX + 1]);
     assert_eq!(fixture.run(too_many), Reply::Rejected(Rejection::TooLarge));
-    assert_eq!(fixture.0.stats().items, 0);
+    assert_eq!(fixture.0.stats().keys, 0);
 }
 
 #[test]

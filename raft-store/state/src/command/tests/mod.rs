@@ -137,7 +137,7 @@ fn zero_ttl_expires_immediately() {
     let written = fixture.written(set_full("v", Content::Octets, Expiry::AfterMs(0), Condition::None));
     assert_eq!(written.deadline, Some(1_010));
     assert_eq!(fixture.0.get(&k()), Lookup::Miss);
-    assert_eq!(fixture.0.stats().items, 0);
+    assert_eq!(fixture.0.stats().keys, 0);
 }
 
 #[test]

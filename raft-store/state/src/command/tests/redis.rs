@@ -98,7 +98,7 @@ fn expire_with_zero_ttl_deletes() {
     assert_eq!(fixture.rejected(expire(0, ExpireCondition::Later)), Rejection::ConditionNotMet);
     let reply = fixture.run(expire(0, ExpireCondition::Always));
     assert_eq!(reply, Reply::Deleted { deleted: true, version: 2 });
-    assert_eq!((fixture.0.get(&k()), fixture.0.stats().items), (Lookup::Miss, 0));
+    assert_eq!((fixture.0.get(&k()), fixture.0.stats().keys), (Lookup::Miss, 0));
     assert_eq!(fixture.0.stats().expired_total, 0, "it was deleted, not expired");
 }
 
@@ -211,7 +211,7 @@ fn rename_preserves_entry_but_bumps_version() {
     let back = fixture.written(rename(other(), k(), true));
     assert!(back.version > before.version, "a key that is renamed back gets a new version");
     let stats = fixture.0.stats();
-    assert_eq!((stats.items, stats.expired_total, fixture.0.next_deadline()), (1, 0, before.deadline));
+    assert_eq!((stats.keys, stats.expired_total, fixture.0.next_deadline()), (1, 0, before.deadline));
 }
 
 #[test]
@@ -227,7 +227,7 @@ fn rename_overwrites_unless_if_absent() {
     assert_eq!(fixture.entry(), entry);
     assert!(!fixture.written(rename(k(), other(), false)).created);
     assert_eq!(fixture.at(&other()).map(|entry| entry.value), Some("new".into()));
-    assert_eq!(fixture.0.stats().items, 1);
+    assert_eq!(fixture.0.stats().keys, 1);
 }
 
 #[test]

@@ -120,7 +120,7 @@ fn absent_since_fails_for_expired_key_not_yet_removed() {
     fixture.run(set_full("v", Content::Octets, Expiry::AfterMs(1), Condition::None));
     // A log entry removes expired keys only after it has executed its commands.
     assert_eq!(fixture.run(guarded.clone()), Reply::Rejected(mismatch(None)));
-    assert_eq!((fixture.0.stats().items, fixture.rejected(guarded)), (0, mismatch(None)));
+    assert_eq!((fixture.0.stats().keys, fixture.rejected(guarded)), (0, mismatch(None)));
 }
 
 #[test]
@@ -186,9 +186,9 @@ fn nested_commands_count_towards_expiry_budget() {
         Command::Set(Set { key, value, content, expiry, condition: Condition::None })
     };
     fixture.run(txn(vec![], (0..400).map(short_lived).collect()));
-    assert_eq!(fixture.0.stats().items, 400);
+    assert_eq!(fixture.0.stats().keys, 400);
     fixture.run(txn(vec![], vec![get(); 200]));
-    assert_eq!(fixture.0.stats().items, 0, "the budget of 64 plus 2 per command covers all keys");
+    assert_eq!(fixture.0.stats().keys, 0, "the budget of 64 plus 2 per command covers all keys");
 }
 
 #[test]

@@ -69,7 +69,7 @@ fn invalidated_entries_are_collected_then_purged() {
         from = next;
         apply(&mut map, Command::Evict(Evict { victims }));
     }
-    assert_eq!((found, map.items(), map.stats().evicted_total), (100, 400, 0));
+    assert_eq!((found, map.key_count(), map.stats().evicted_total), (100, 400, 0));
     assert!(!map.invalidations().is_empty());
     let version = map.version();
     apply(&mut map, Command::PurgeInvalidations(PurgeInvalidations { version, epoch: 0 }));

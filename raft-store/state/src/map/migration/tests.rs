@@ -105,7 +105,7 @@ fn migration_preserves_keys_versions_and_deadlines() {
         "a migration commits at most once"
     );
     apply(&mut from, 130, Command::Finish(Finish { id: ID, commits: true }));
-    assert_eq!((from.stats().items, from.next_deadline(), from.has_txns()), (0, None, false));
+    assert_eq!((from.stats().keys, from.next_deadline(), from.has_txns()), (0, None, false));
 
     let shifted = |entry: Entry| Entry {
         deadline: entry.deadline.map(|deadline| deadline + AHEAD_MS),
@@ -139,7 +139,7 @@ fn aborted_migration_returns_slots_to_source() {
     apply(&mut from, 130, abort.clone());
     assert_eq!((entry(&from, "kept"), from.owned().1.len()), (before, SlotSet::all().len()));
     apply(&mut to, 130 + AHEAD_MS, abort);
-    assert_eq!(to.stats().items, 0, "the copy is gone");
+    assert_eq!(to.stats().keys, 0, "the copy is gone");
 }
 
 #[test]
@@ -170,7 +170,7 @@ fn newer_copy_aborts_older_copy() {
     let begins = Some(slot());
     let newer = Command::CopySlots(CopySlots { id: TxnId(6), start: begins.clone(), keys: Vec::new() });
     assert_eq!(apply(&mut to, AHEAD_MS, newer), Reply::Done);
-    assert_eq!(to.stats().items, 0);
+    assert_eq!(to.stats().keys, 0);
     let keys = from.migration_source().copy_keys([key("kept")]);
     let late = Command::CopySlots(CopySlots { id: ID, start: None, keys });
     assert_eq!(apply(&mut to, AHEAD_MS, late), Reply::Rejected(Rejection::Aborted));

@@ -100,7 +100,7 @@ impl Model {
     }
 
     pub(super) fn stats(&self) -> MapStats {
-        let items = self.entries.len() as u64;
+        let keys = self.entries.len() as u64;
         let slots: BTreeSet<u16> = self.entries.keys().map(Key::slot).collect();
         let bytes = self.entries.iter().map(|(key, entry)| bytes_of(key, entry)).sum::<u64>()
             + slots.len() as u64 * SLOT_OVERHEAD_BYTES;
@@ -108,10 +108,10 @@ impl Model {
             self.entries.iter().filter(|(key, entry)| self.is_expired(entry) && !self.is_locked(key));
         let expired_pending = expired.count() as u64;
         MapStats {
-            items,
+            keys,
             bytes,
             expired_pending,
-            expired_pending_bytes: (bytes * expired_pending).checked_div(items).unwrap_or(0),
+            expired_pending_bytes: (bytes * expired_pending).checked_div(keys).unwrap_or(0),
             expired_total: self.expired_total,
             evicted_total: self.evicted_total,
         }

@@ -57,7 +57,7 @@ impl SlotTable {
         Self { root, usage }
     }
 
-    pub(crate) fn items(&self) -> u64 {
+    pub(crate) fn key_count(&self) -> u64 {
         self.usage.all().keys
     }
 

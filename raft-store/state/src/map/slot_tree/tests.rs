@@ -62,7 +62,7 @@ fn sort_key(key: Key) -> (KeyHash, Key) {
 
 fn agree(table: &SlotTable, model: &Model) -> Result<(), TestCaseError> {
     prop_assert_eq!(table.validate(), Ok(()));
-    prop_assert_eq!(table.items(), model.len() as u64);
+    prop_assert_eq!(table.key_count(), model.len() as u64);
     let entries = table.iter().map(|found| {
         let record = found.record;
         (

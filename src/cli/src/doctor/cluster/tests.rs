@@ -1,13 +1,13 @@
 //! Tests of the cluster checks. Each breaks a healthy cluster in one way.
 
-use quorate_common::api_types::{GroupSummary, HealthView, MemberSpec, ReplicaView};
+use quorate_common::api_types::{GroupSummary, HealthView, NodeSpec, ReplicaView};
 
 use super::*;
 
 fn node(id: u64) -> NodeView {
     let http = format!("127.0.0.1:707{}", id - 1);
     let peer = format!("127.0.0.1:717{}", id - 1);
-    let member = MemberSpec { id, http, peer, zone: String::new(), resp: None, resp_cluster: None };
+    let spec = NodeSpec { id, http, peer, zone: String::new(), resp: None, resp_cluster: None };
     NodeView {
         version: "0.1.0".into(),
         memory_bytes: Some(80),
@@ -16,7 +16,7 @@ fn node(id: u64) -> NodeView {
         disk_bytes: Some(5 << 30),
         disk_free_bytes: Some(5 << 30),
         clock_ms: Some(1_000_000 + id),
-        ..NodeView::from_member(member, "active")
+        ..NodeView::from_spec(spec, "active")
     }
 }
 
@@ -42,7 +42,7 @@ fn group(id: u32) -> GroupView {
         log_bytes: Some(0),
         replicas: (1..=3).map(replica).collect(),
         time_ms: Some(0),
-        items: Some(0),
+        keys: Some(0),
         bytes: Some(0),
         digest: None,
     }
@@ -89,7 +89,7 @@ fn healthy_cluster_passes_every_check() {
 
 #[test]
 fn each_problem_is_detected() {
-    assert_only(&problems_after(|c, _| c.nodes[1].state = "down".into()), "members", "node 2 ");
+    assert_only(&problems_after(|c, _| c.nodes[1].state = "down".into()), "nodes", "node 2 ");
     assert_only(&problems_after(|_, g| g[1].summary.leader = None), "leaders", "group 1 ");
     assert_only(&problems_after(|c, _| c.health.slots_served = 5), "leaders", "5 of 16384");
     assert_only(&problems_after(|_, g| g[0].replicas[2].healthy = false), "quorum", "group 0: 2 of 3");
@@ -132,7 +132,7 @@ fn expiring_certificate_is_reported() {
 #[test]
 fn down_node_is_reported_only_once() {
     let found = problems_after(|c, _| {
-        let member = |n: &NodeView| MemberSpec {
+        let spec = |n: &NodeView| NodeSpec {
             id: n.id,
             http: n.http.clone(),
             peer: n.peer.clone(),
@@ -140,9 +140,9 @@ fn down_node_is_reported_only_once() {
             resp: None,
             resp_cluster: None,
         };
-        c.nodes[1] = NodeView::from_member(member(&c.nodes[1]), "down");
+        c.nodes[1] = NodeView::from_spec(spec(&c.nodes[1]), "down");
     });
-    assert_only(&found, "members", "node 2 ");
+    assert_only(&found, "nodes", "node 2 ");
 }
 
 #[test]

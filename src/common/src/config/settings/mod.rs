@@ -181,11 +181,11 @@ pub const SETTINGS: &[Setting] = &[
         apply: |s, t| assign(&mut s.node.groups, number(t)),
     },
     Setting {
-        name: "replication",
+        name: "replication-factor",
         value: "N",
         default: Some("3"),
         help: "Replication factor of a new cluster (voters per group)",
-        apply: |s, t| assign(&mut s.node.replication, number(t)),
+        apply: |s, t| assign(&mut s.node.replication_factor, number(t)),
     },
     Setting {
         name: "rebalance",

@@ -29,11 +29,11 @@ fn routes() -> Vec<(String, Vec<&'static str>)> {
         body = before.to_owned() + &after.replace(&name, handlers);
     }
     let route = |text: &str| {
-        let (path, handlers) = text.split_once("\", ").unwrap();
+        let (path, handlers) = text.split_once('"').unwrap().1.split_once("\",").unwrap();
         let methods = HANDLERS.iter().filter(|(name, _)| handlers.contains(name)).flat_map(|(_, m)| *m);
         (path.to_owned(), methods.copied().collect())
     };
-    body.split(".route(\"").skip(1).map(route).collect()
+    body.split(".route(").skip(1).map(route).collect()
 }
 
 #[test]

@@ -1,12 +1,12 @@
-//! OpenAPI operations for `/v1/cluster`, its members, and `/v1/operations`.
+//! OpenAPI operations for `/v1/cluster`, its nodes, and `/v1/operations`.
 
 use quorate_common::api_types::{ClusterView, HistoryView, NodeView, Operation, RebalanceView};
 use quorate_common::error::ErrorKind::{
-    Conflict, InvalidValue, OperationRunning, UnknownMember, UnknownOperation, WouldLoseQuorum,
+    Conflict, InvalidValue, OperationRunning, UnknownNode, UnknownOperation, WouldLoseQuorum,
 };
 use serde_json::{Value, json};
 
-use crate::handlers::cluster::{DrainBody, InitBody, InitResponse, MemberBody, Members, PauseBody};
+use crate::handlers::cluster::{AddNodeBody, DrainBody, InitBody, InitResponse, Nodes, PauseBody};
 use crate::handlers::operations::Operations;
 use crate::openapi::document::Document;
 use crate::openapi::headers::LOCATION;
@@ -28,7 +28,7 @@ pub(super) fn add(document: &mut Document) {
     document.add("get", "/v1/cluster/history", past);
     init(document);
     rebalancing(document);
-    members(document);
+    nodes(document);
     operations(document);
 }
 
@@ -71,33 +71,33 @@ fn rebalancing(document: &mut Document) {
     document.add("put", "/v1/cluster/rebalance", pause);
 }
 
-fn members(document: &mut Document) {
-    let (all, body) = (document.schema::<Members>(), document.schema::<MemberBody>());
+fn nodes(document: &mut Document) {
+    let (all, body) = (document.schema::<Nodes>(), document.schema::<AddNodeBody>());
     let node = document.schema::<NodeView>();
-    let list = admin(TAG, "listMembers", "List the nodes").json_response(200, "The nodes", &[], all);
-    let add = admin(TAG, "addMember", "Add a node with this id and these addresses")
-        .json_body(body, member_example())
+    let list = admin(TAG, "listNodes", "List the nodes").json_response(200, "The nodes", &[], all);
+    let add = admin(TAG, "addNode", "Add a node with this id and these addresses")
+        .json_body(body, node_example())
         .json_response(200, "The added node", &[], node)
         .errors(BODY_ERRORS)
         .errors(&[InvalidValue, Conflict, OperationRunning]);
-    document.add("get", "/v1/cluster/members", list);
-    document.add("post", "/v1/cluster/members", add);
+    document.add("get", "/v1/cluster/nodes", list);
+    document.add("post", "/v1/cluster/nodes", add);
     let drained = document.schema::<DrainBody>();
-    let drain = admin(TAG, "drainMember", "Drain a node of its replicas, or stop draining it")
+    let drain = admin(TAG, "drainNode", "Drain a node of its replicas, or stop draining it")
         .description("Returns immediately. The node is drained once it is no longer a voter of any group.")
         .json_body(drained.clone(), json!({ "drained": true }))
         .json_response(200, "The new setting", &[], drained)
         .errors(BODY_ERRORS)
-        .errors(&[UnknownMember, Conflict, OperationRunning]);
-    document.add("put", "/v1/cluster/members/{node}", drain);
-    let remove = admin(TAG, "removeMember", "Remove a node from all groups and from the cluster")
+        .errors(&[UnknownNode, Conflict, OperationRunning]);
+    document.add("put", "/v1/cluster/nodes/{node}", drain);
+    let remove = admin(TAG, "removeNode", "Remove a node from all groups and from the cluster")
         .description("Removal is permanent: the node id cannot be reused.")
-        .errors(&[UnknownMember]);
+        .errors(&[UnknownNode]);
     let remove = long_running(document, remove);
-    document.add("delete", "/v1/cluster/members/{node}", remove);
+    document.add("delete", "/v1/cluster/nodes/{node}", remove);
 }
 
-fn member_example() -> Value {
+fn node_example() -> Value {
     json!({ "id": 4, "http": "10.0.0.4:7070", "peer": "10.0.0.4:7170", "zone": "b" })
 }
 

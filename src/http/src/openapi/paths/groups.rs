@@ -2,7 +2,7 @@
 
 use quorate_common::api_types::GroupView;
 use quorate_common::error::ErrorKind::{
-    Conflict, DiskFull, InvalidValue, OperationRunning, UnknownGroup, UnknownMember,
+    Conflict, DiskFull, InvalidValue, OperationRunning, UnknownGroup, UnknownNode,
 };
 use serde_json::json;
 
@@ -86,7 +86,7 @@ fn replicas(document: &mut Document) {
         let add = to_node(document, add.0, add.1);
         let add = long_running(document, add);
         document.add("post", path, add);
-        let remove = admin(TAG, remove.0, remove.1).errors(&[UnknownGroup, UnknownMember]);
+        let remove = admin(TAG, remove.0, remove.1).errors(&[UnknownGroup, UnknownNode]);
         let remove = long_running(document, remove);
         document.add("delete", one, remove);
     }
@@ -98,5 +98,5 @@ fn to_node(document: &mut Document, id: &'static str, summary: &'static str) -> 
     admin(TAG, id, summary)
         .json_body(body, json!({ "node": 4 }))
         .errors(BODY_ERRORS)
-        .errors(&[UnknownGroup, UnknownMember])
+        .errors(&[UnknownGroup, UnknownNode])
 }

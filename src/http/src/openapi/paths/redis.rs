@@ -35,7 +35,8 @@ fn base_operation(id: &'static str, summary: &'static str) -> OperationSpec {
         .description(
             "Compatible with the Upstash REST API, so Upstash clients can use this address as their URL. \
              With the header `Upstash-Encoding: base64`, strings in replies are base64-encoded, except \
-             `OK`. A failed command returns `{\"error\": …}` with status 400, 403 if the token lacks \
+             `OK`. Without it, a string that is not valid UTF-8 is returned as `{\"value_b64\": …}`. \
+             A failed command returns `{\"error\": …}` with status 400, 403 if the token lacks \
              permission, or 500 if it may have taken effect.",
         )
         .params(&[&TIMEOUT])

@@ -82,7 +82,18 @@ fn name() -> Value {
 }
 
 fn content() -> Value {
-    json!({ "value": { "description": "Any JSON" }, "value_b64": base64("Bytes that are neither JSON nor text") })
+    let content_type = "The media type of a string `value` or of `value_b64`. A response omits it for plain \
+                        text, JSON and untyped binary data. Send it back with the value to keep the type";
+    json!({
+        "value": { "description": "Any JSON. A value that is valid UTF-8 and not stored as JSON is a string" },
+        "value_b64": base64("The value's bytes. A response uses this field only if they are not valid UTF-8"),
+        "content_type": {
+            "type": "string",
+            "pattern": "^[ -~]*/[ -~]*$",
+            "maxLength": quorate_base::limits::CONTENT_TYPE_BYTES_MAX,
+            "description": content_type,
+        },
+    })
 }
 
 fn ttl() -> Value {

@@ -9,11 +9,10 @@ use super::{
 
 /// Returns the JSON schemas of request bodies, with their names.
 pub(super) fn all() -> [(&'static str, Value); 7] {
+    let mut set = closed(&[], fields(&[content(), ttl_field(), tags()]), &[ONE_VALUE]);
+    set["dependentSchemas"] = typed_value();
     [
-        (
-            "SetBody",
-            json!({ "oneOf": [closed(&[], fields(&[content(), ttl_field(), tags()]), &[ONE_VALUE]), absent()] }),
-        ),
+        ("SetBody", json!({ "oneOf": [set, absent()] })),
         ("PatchBody", json!({ "oneOf": edits().map(|edit| edit.as_body()) })),
         ("KeyOperation", key_operation()),
         (
@@ -63,6 +62,11 @@ impl Edit {
     }
 }
 
+/// With `content_type`, `value` must be a string.
+fn typed_value() -> Value {
+    json!({ "content_type": { "properties": { "value": { "type": "string" } } } })
+}
+
 fn ttl_field() -> Value {
     json!({ "ttl_ms": ttl() })
 }
@@ -99,6 +103,7 @@ fn key_operation() -> Value {
     let absent = json!({ "if_absent": { "type": "boolean", "description": "Create only. Cannot be combined with if_version" } });
     let set = fields(&[content(), ttl_field(), tags(), version.clone(), absent]);
     let mut set = Edit { pairs: &[ONE_VALUE], ..Edit::new("set", set) }.as_batch_operation();
+    set["dependentSchemas"] = typed_value();
     set["not"] = json!({ "required": ["if_version", "if_absent"] });
     let mut all = vec![Edit::new("get", json!({})).as_batch_operation(), set];
     for edit in edits().into_iter().chain([Edit::new("delete", json!({}))]) {

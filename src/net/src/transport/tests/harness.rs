@@ -41,10 +41,10 @@ pub(super) fn echo() -> Arc<dyn Handler> {
     Arc::new(FnHandler(|_, _, body, responder: Responder| responder.send(body)))
 }
 
-/// Responds with whether the caller is a member.
+/// Responds with whether the caller is in the cluster.
 pub(super) fn membership() -> Arc<dyn Handler> {
     Arc::new(FnHandler(|from: CallOrigin, _, _, responder: Responder| {
-        responder.send(Bytes::from(from.member.to_string()))
+        responder.send(Bytes::from(from.in_cluster.to_string()))
     }))
 }
 

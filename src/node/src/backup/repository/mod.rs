@@ -20,7 +20,7 @@ use quorate_common::namespace::NamespaceSettings;
 pub use reader::{BackupKeys, OpenBackup};
 use serde::{Deserialize, Serialize};
 pub use storage::{BackupStorage, StoredBackup};
-pub use writer::{SavedBackup, expired, save};
+pub use writer::{SavedBackup, expired, save, save_observed};
 
 use crate::limits::{BACKUP_EVERY_MIN, BACKUP_TIME_MAX};
 
@@ -65,6 +65,10 @@ pub struct BackupHead {
     /// full backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub based_on: Option<String>,
+    /// The number of keys that the cluster stored at that time, for progress reports. The backup may contain
+    /// fewer, because it omits expired keys.
+    #[serde(default)]
+    pub stored_keys: u64,
     /// The namespaces, by the ids that the keys use.
     pub namespaces: BTreeMap<NamespaceId, SavedNamespace>,
     /// The versions of all slots, as sorted ranges that cover each slot once.

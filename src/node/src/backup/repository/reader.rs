@@ -17,6 +17,7 @@ pub struct OpenBackup {
     reader: StorageReader,
     frames: BackupReader,
     end: Option<BackupEnd>,
+    bytes_read: u64,
 }
 
 /// A reader of all keys of a backup, including those that an incremental backup inherits.
@@ -28,6 +29,7 @@ pub struct BackupKeys {
     through: Slot,
     found: VecDeque<BackupKey>,
     count: u64,
+    bytes_total: u64,
 }
 
 impl std::fmt::Debug for OpenBackup {
@@ -45,7 +47,7 @@ impl std::fmt::Debug for BackupKeys {
 impl OpenBackup {
     async fn new(storage: &BackupStorage, name: &str) -> BackupResult<Self> {
         let (name, reader) = (name.to_owned(), storage.open(name).await?);
-        Ok(Self { name, reader, frames: BackupReader::default(), end: None })
+        Ok(Self { name, reader, frames: BackupReader::default(), end: None, bytes_read: 0 })
     }
 
     fn damaged(&self, reason: impl ToString) -> BackupStorageError {
@@ -72,7 +74,10 @@ impl OpenBackup {
                     ));
                 }
                 None => match self.reader.next().await? {
-                    Some(chunk) => self.frames.push(&chunk),
+                    Some(chunk) => {
+                        self.bytes_read += chunk.len() as u64;
+                        self.frames.push(&chunk);
+                    }
                     None => return self.frames.finish().map(|()| None).map_err(|error| self.damaged(error)),
                 },
             }
@@ -92,18 +97,25 @@ impl BackupKeys {
     ) -> BackupResult<(BackupHead, Self)> {
         let missing = |reason: String| BackupStorageError::Damaged { name: name.to_owned(), reason };
         let backup = all.iter().find(|backup| backup.name == name);
-        let head = &backup.ok_or_else(|| missing("there is no such backup".into()))?.head;
+        let backup = backup.ok_or_else(|| missing("there is no such backup".into()))?;
+        let (head, mut bytes_total) = (&backup.head, backup.bytes);
         let base = match &head.based_on {
             None => None,
             Some(id) => {
                 let base = all.iter().find(|backup| backup.head.id == *id);
                 let base =
                     base.ok_or_else(|| missing(format!("the backup {id} that it is based on is missing")))?;
+                bytes_total += base.bytes;
                 Some((OpenBackup::new(storage, &base.name).await?, Unchanged::default()))
             }
         };
         let newer = OpenBackup::new(storage, name).await?;
-        Ok((head.clone(), Self { newer, base, through: 0, found: VecDeque::new(), count: 0 }))
+        Ok((head.clone(), Self { newer, base, through: 0, found: VecDeque::new(), count: 0, bytes_total }))
+    }
+
+    /// Returns the size of the backup, including that of its full backup if it is incremental.
+    pub fn bytes_total(&self) -> u64 {
+        self.bytes_total
     }
 
     /// Returns the next batch of keys, or `None` at the end.
@@ -122,11 +134,13 @@ impl BackupKeys {
     }
 
     /// Reads every byte and decodes every value, with the validation that a restore applies. Returns the number of keys.
+    /// Calls `observe` with each batch of keys and the number of bytes read so far.
     ///
     /// # Errors
     /// If the backup is damaged, or a value is invalid.
-    pub async fn check(mut self) -> BackupResult<u64> {
+    pub async fn check(mut self, mut observe: impl FnMut(&[BackupKey], u64)) -> BackupResult<u64> {
         while let Some(keys) = self.next().await? {
+            observe(&keys, self.newer.bytes_read + self.base.as_ref().map_or(0, |(base, _)| base.bytes_read));
             for BackupKey { copied, .. } in keys {
                 if let Some(Err(error)) = copied.entry.as_ref().map(Entry::validate) {
                     let (key, namespace) = (copied.key.user_key().escape_ascii(), copied.key.namespace());

@@ -53,6 +53,7 @@ impl Source {
             cluster_id: "c1".into(),
             taken_ms,
             based_on: since.map(|since| since.id.clone()),
+            stored_keys: 0,
             namespaces: BTreeMap::new(),
             versions: vec![SavedSlots { first: 0, last: SLOTS - 1, version: self.map.version() }],
         };
@@ -75,7 +76,7 @@ impl Source {
 
     async fn check(&self, name: &str) -> BackupResult<()> {
         let storage = self.storage();
-        BackupKeys::open(&storage, &storage.list().await?, name).await?.1.check().await.map(drop)
+        BackupKeys::open(&storage, &storage.list().await?, name).await?.1.check(|_, _| ()).await.map(drop)
     }
 
     /// Returns the keys of a backup with their values, in order.
@@ -180,6 +181,7 @@ fn full_backups_expire_with_their_incrementals() {
             cluster_id: cluster.into(),
             taken_ms,
             based_on: based_on.map(Into::into),
+            stored_keys: 0,
             namespaces: BTreeMap::new(),
             versions: Vec::new(),
         },
@@ -200,4 +202,20 @@ fn full_backups_expire_with_their_incrementals() {
     assert_eq!(gone(2_600), ["a", "a1"]);
     assert_eq!(gone(4_400), ["a", "a1"], "an incremental backup of b is recent");
     assert_eq!(gone(99_000), ["a", "a1", "b", "b1"], "the last full backup is kept");
+}
+
+#[tokio::test]
+async fn check_reports_every_key_and_the_bytes_of_both_backups() {
+    let mut source = Source::new();
+    source.set(1, "1");
+    let full = source.save(source.frames("a", 1_000, None)).await.unwrap();
+    source.set(2, "2");
+    let incremental = source.save(source.frames("b", 2_000, Some(&full.head))).await.unwrap();
+    let storage = source.storage();
+    let (_, keys) =
+        BackupKeys::open(&storage, &storage.list().await.unwrap(), &incremental.name).await.unwrap();
+    let (total, mut seen, mut read) = (keys.bytes_total(), 0, 0);
+    keys.check(|batch, bytes| (seen, read) = (seen + batch.len(), bytes)).await.unwrap();
+    assert_eq!((seen, total), (2, full.bytes + incremental.bytes));
+    assert!(read > full.bytes && read <= total, "{read} of {total}");
 }

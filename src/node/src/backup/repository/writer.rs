@@ -29,10 +29,22 @@ pub struct SavedBackup {
 /// If the stream is interrupted, or writing to the storage fails.
 pub async fn save(
     storage: &BackupStorage,
+    stream: impl Stream<Item = std::io::Result<Bytes>> + Unpin,
+) -> BackupResult<SavedBackup> {
+    save_observed(storage, stream, |_| ()).await
+}
+
+/// Like [`save`], and calls `observe` with each frame as it arrives.
+///
+/// # Errors
+/// If the stream is interrupted, or writing to the storage fails.
+pub async fn save_observed(
+    storage: &BackupStorage,
     mut stream: impl Stream<Item = std::io::Result<Bytes>> + Unpin,
+    observe: impl FnMut(&BackupFrame),
 ) -> BackupResult<SavedBackup> {
     let (mut reader, mut writing) = (BackupReader::default(), None);
-    let saved = copy(storage, &mut stream, &mut reader, &mut writing).await;
+    let saved = copy(storage, &mut stream, &mut reader, &mut writing, observe).await;
     let Some((name, writer)) = writing else { return Err(saved.err().unwrap_or_else(interrupted)) };
     match saved {
         Ok((head, end, bytes)) => {
@@ -51,6 +63,7 @@ async fn copy(
     stream: &mut (impl Stream<Item = std::io::Result<Bytes>> + Unpin),
     reader: &mut BackupReader,
     writing: &mut Option<(String, StorageWriter)>,
+    mut observe: impl FnMut(&BackupFrame),
 ) -> BackupResult<(BackupHead, BackupEnd, u64)> {
     let damaged =
         |error: &dyn std::fmt::Display| BackupStorageError::Cluster(format!("invalid response: {error}"));
@@ -59,6 +72,7 @@ async fn copy(
         let chunk = chunk.map_err(|error| BackupStorageError::Cluster(error.to_string()))?;
         reader.push(&chunk);
         while let Some(frame) = reader.next_frame().map_err(|error| damaged(&error))? {
+            observe(&frame);
             match frame {
                 BackupFrame::Head(text) => {
                     let known: BackupHead = serde_json::from_slice(&text).map_err(|error| damaged(&error))?;

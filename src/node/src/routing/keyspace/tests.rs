@@ -9,21 +9,27 @@ use quorate_state::command::{AssignSlots, BatchBuilder, Command, Condition, Cont
 use quorate_state::map::{ScanRequest, SlotSet, TtlMap};
 
 use super::*;
-use crate::metadata::{BootstrapPlan, Member};
+use crate::metadata::{BootstrapPlan, NodeRecord};
 
 const GROUPS: u32 = 5;
 
 fn metadata() -> ClusterMetadata {
     let (resp, resp_cluster) = (None, None);
-    let member =
-        Member { http: "h".into(), peer: "p".into(), zone: String::new(), resp, resp_cluster, store: None };
-    let initial_members = [(1, member)].into();
+    let record = NodeRecord {
+        http: "h".into(),
+        peer: "p".into(),
+        zone: String::new(),
+        resp,
+        resp_cluster,
+        store: None,
+    };
+    let initial_nodes = [(1, record)].into();
     let plan = BootstrapPlan {
         cluster_id: "c".into(),
         coordinator: 1,
-        initial_members,
+        initial_nodes,
         groups: GROUPS,
-        replication: 1,
+        replication_factor: 1,
         rebalances: false,
     };
     plan.initial_metadata()

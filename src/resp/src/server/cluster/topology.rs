@@ -29,7 +29,7 @@ impl ClusterReport<'_> {
     /// Returns the host and the port where clients reach a node. If the node has no such address, returns the
     /// address of this node.
     pub(super) fn address(&self, node: NodeId) -> (String, u16) {
-        let of = |node: NodeId| self.topology.nodes.get(&node).and_then(|member| member.resp_cluster.clone());
+        let of = |node: NodeId| self.topology.nodes.get(&node).and_then(|spec| spec.resp_cluster.clone());
         host_and_port(&of(node).or_else(|| of(self.topology.me)).unwrap_or_default())
     }
 
@@ -125,7 +125,7 @@ impl ClusterReport<'_> {
     /// pong-recv, epoch, link state and slots.
     fn line(&self, node: NodeId) -> String {
         let (id, (host, port)) = (self.id(node), self.address(node));
-        let peers = self.topology.nodes.get(&node).map_or(0, |member| host_and_port(&member.peer).1);
+        let peers = self.topology.nodes.get(&node).map_or(0, |spec| host_and_port(&spec.peer).1);
         let master = self.master_of(node);
         let role = if master.is_some() { "slave" } else { "master" };
         let me = if node == self.topology.me { "myself," } else { "" };

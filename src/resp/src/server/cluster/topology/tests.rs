@@ -1,10 +1,10 @@
-use quorate_common::api_types::MemberSpec;
+use quorate_common::api_types::NodeSpec;
 
 use super::*;
 
 /// Three nodes: node 1 leads slot 1, node 2 leads slot 2, and node 3 replicates both and has the given state.
 fn topology(third: PeerState) -> Topology {
-    let member = |id: NodeId| MemberSpec {
+    let spec = |id: NodeId| NodeSpec {
         id,
         http: String::new(),
         peer: format!("h{id}:7170"),
@@ -24,7 +24,7 @@ fn topology(third: PeerState) -> Topology {
     Topology {
         epoch: 5,
         me: 1,
-        nodes: (1..=3).map(|id| (id, member(id))).collect(),
+        nodes: (1..=3).map(|id| (id, spec(id))).collect(),
         slots: vec![range(1, 1, &[2, 3]), range(2, 2, &[1, 3])],
         health: BTreeMap::from([(2, sign(PeerState::Alive)), (3, sign(third))]),
     }

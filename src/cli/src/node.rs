@@ -1,0 +1,193 @@
+//! `quorate node`: lists, adds, drains and removes nodes.
+
+use std::time::Duration;
+
+use hyper::Method;
+use quorate_base::NodeId;
+use quorate_common::api_types::{ClusterView, GroupSummary, GroupView, NodeSpec, NodeView};
+use quorate_util::outcome::Outcome;
+use serde_json::json;
+use tokio::time::sleep;
+
+use crate::api_client::CliRequest;
+use crate::command_context::ApiSession;
+use crate::error::{Exit, Failure, Subject};
+use crate::operation::OperationStart;
+use crate::output::{confirm, needs_confirmation};
+use crate::progress::{Progress, Unit};
+use crate::{operation, status};
+
+const NODES: &str = "/v1/cluster/nodes";
+const POLL: Duration = Duration::from_secs(1);
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum NodeCommand {
+    /// List the nodes
+    List,
+    /// Admit a node that will be started with this id and these addresses
+    Add {
+        /// Node id; must never have been used in this cluster
+        id: NodeId,
+        /// HTTP address of the node
+        #[arg(long, value_name = "HOST:PORT")]
+        http: String,
+        /// Peer address of the node
+        #[arg(long, value_name = "HOST:PORT")]
+        peer: String,
+        /// Failure zone of the node
+        #[arg(long, value_name = "NAME", default_value = "")]
+        zone: String,
+    },
+    /// Move all replicas off nodes, so that they can be shut down safely
+    Drain {
+        /// Node ids
+        #[arg(required = true, value_name = "ID")]
+        ids: Vec<NodeId>,
+        /// Allow the nodes to host replicas again
+        #[arg(long)]
+        undo: bool,
+    },
+    /// Remove nodes from every group, then from the cluster
+    Remove {
+        /// Node ids
+        #[arg(required = true, value_name = "ID")]
+        ids: Vec<NodeId>,
+        /// Drain the nodes first, so that no group is under-replicated meanwhile
+        #[arg(long)]
+        drain: bool,
+        /// Do not prompt for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+pub(crate) async fn run(mut session: ApiSession, command: NodeCommand) -> Result<(), Failure> {
+    match command {
+        NodeCommand::List => list(session).await,
+        NodeCommand::Add { id, http, peer, zone } => {
+            add(session, NodeSpec { id, http, peer, zone, resp: None, resp_cluster: None }).await
+        }
+        NodeCommand::Drain { ids, undo } => drain(&mut session, &ids, !undo).await,
+        NodeCommand::Remove { ids, drain, yes } => remove(session, &ids, drain, yes).await,
+    }
+}
+
+/// Sets or clears the nodes' drained flag. When setting it, waits until they host no replicas.
+async fn drain(session: &mut ApiSession, ids: &[NodeId], drained: bool) -> Result<(), Failure> {
+    let mut responses = Vec::new();
+    for id in ids {
+        let request = CliRequest::new(Method::PUT, format!("{NODES}/{id}"), Subject::Cluster);
+        let response = session.client.call(request.json(&json!({ "drained": drained }))).await;
+        responses.push(response.map_err(|failure| with_changed_nodes(failure, &ids[..responses.len()]))?);
+    }
+    if drained {
+        await_drained(session, ids).await?;
+    }
+    let done = if drained { "is empty" } else { "may have replicas again" };
+    for (id, response) in ids.iter().zip(responses) {
+        session.output.response(&response, || Ok(format!("node {id} {done}")))?;
+    }
+    Ok(())
+}
+
+async fn await_drained(session: &ApiSession, ids: &[NodeId]) -> Result<(), Failure> {
+    let mut wait = session.change_wait();
+    let progress = Progress::start(session.output.format, "draining", Unit::Replicas);
+    loop {
+        let cluster: ClusterView = session.client.call(status::request()).await?.read()?;
+        let voters = cluster.groups.iter().filter(|group| group.id != 0).flat_map(|group| &group.voters);
+        let remaining = voters.filter(|voter| ids.contains(voter)).count();
+        if remaining == 0 {
+            return Ok(());
+        }
+        progress.counter.set_remaining(remaining as u64);
+        if !wait.keep_waiting(&format!("{remaining} replicas left")) {
+            let detail =
+                format!("{remaining} replicas remain; they keep moving as other nodes have capacity");
+            return Err(Failure::new(Exit::Unknown, "Timed out waiting for the drain", detail)
+                .suggest_command("rebalance status"));
+        }
+        sleep(POLL).await;
+    }
+}
+
+async fn list(mut session: ApiSession) -> Result<(), Failure> {
+    let response = session.client.call(CliRequest::get(NODES)).await?;
+    session.output.response(&response, || Ok(status::nodes(&response.rows("nodes")?)))
+}
+
+async fn add(mut session: ApiSession, spec: NodeSpec) -> Result<(), Failure> {
+    let body = json!(spec);
+    let request = CliRequest::new(Method::POST, NODES, Subject::Cluster).json(&body);
+    let response = session.client.call(request.timeout(session.change_timeout)).await?;
+    session.output.response(&response, || Ok(status::nodes(&[response.read::<NodeView>()?])))
+}
+
+async fn remove(mut session: ApiSession, ids: &[NodeId], drains: bool, yes: bool) -> Result<(), Failure> {
+    if needs_confirmation(yes)? {
+        let cluster: ClusterView = session.client.call(status::request()).await?.read()?;
+        let mut plans: Vec<String> = ids.iter().map(|&id| plan(&cluster, id)).collect::<Result<_, _>>()?;
+        if !drains {
+            plans.push("Without --drain these groups have fewer replicas until other nodes get them.".into());
+        }
+        confirm(&plans.join("\n"))?;
+    }
+    if drains {
+        drain(&mut session, ids, true).await?;
+    }
+    // The node that serves these requests stops once it is removed, so remove it last.
+    let mut ids = ids.to_vec();
+    if ids.len() > 1 {
+        let own = CliRequest::get("/v1/cluster/groups/0?local=true");
+        let serving_node = session.client.call(own).await?.read::<GroupView>()?.seen_by;
+        ids.sort_by_key(|&id| id == serving_node);
+    }
+    for (done, id) in ids.iter().enumerate() {
+        let start = OperationStart::delete(format!("{NODES}/{id}"), Subject::Cluster);
+        let changed = if drains { &ids } else { &ids[..done] };
+        operation::run(&mut session, start).await.map_err(|failure| with_changed_nodes(failure, changed))?;
+    }
+    Ok(())
+}
+
+/// Adds the list of already changed nodes to `failure`. If there are any, drops its `not_applied` outcome.
+fn with_changed_nodes(failure: Failure, changed: &[NodeId]) -> Failure {
+    if changed.is_empty() {
+        return failure;
+    }
+    let detail =
+        format!("{}; nodes {changed:?} were changed before, see `quorate node list`", failure.detail);
+    Failure { detail, outcome: failure.outcome.filter(|outcome| *outcome != Outcome::NotApplied), ..failure }
+}
+
+fn plan(cluster: &ClusterView, id: NodeId) -> Result<String, Failure> {
+    let node = cluster.nodes.iter().find(|node| node.id == id).ok_or_else(|| {
+        Failure::new(Exit::NotFound, "No such node", format!("node {id} is not part of this cluster"))
+            .suggest_command("node list")
+    })?;
+    let of_node = |group: &&GroupSummary| group.voters.contains(&id) || group.learners.contains(&id);
+    let groups: Vec<String> = cluster.groups.iter().filter(of_node).map(|g| g.id.to_string()).collect();
+    Ok(format!(
+        "Node {id} ({}) will lose its replicas of groups {} and leave the cluster permanently: its id can \
+         never be reused.",
+        node.http,
+        groups.join(", ")
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn partial_failure_lists_changed_nodes_and_drops_not_applied() {
+        let refused = || Failure {
+            outcome: Some(Outcome::NotApplied),
+            ..Failure::new(Exit::NotFound, "Refused", "no node 9")
+        };
+        let (first, later) = (with_changed_nodes(refused(), &[]), with_changed_nodes(refused(), &[4, 5]));
+        assert_eq!((first.outcome, first.detail.as_str()), (Some(Outcome::NotApplied), "no node 9"));
+        assert_eq!(later.outcome, None);
+        assert_eq!(later.detail, "no node 9; nodes [4, 5] were changed before, see `quorate node list`");
+    }
+}
