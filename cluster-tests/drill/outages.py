@@ -28,7 +28,7 @@ def one_node_down(cluster, prometheus):
         "QuorateNodeDown": {"instance": lost.instance}, "QuorateReplicationSlow": {"peer": str(lost.number)}})
     cluster.wait_for_output([f"{lost.number}     {lost.instance}  -     down"], "status")
     cluster.wait_for_output([f"node {lost.number} ({lost.instance}) does not respond"], "doctor")
-    cluster.wait_for_output(["2 of 3 voters are healthy; one more failure stops the group", f"bring back the nodes [{lost.number}]"], "doctor")
+    cluster.wait_for_output(["2 of 3 voters are healthy; one more failure stops the group", f"restart nodes [{lost.number}]"], "doctor")
     lost.start()
     cluster.await_ready()
     yield {

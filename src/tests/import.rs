@@ -61,9 +61,9 @@ async fn a_dry_run_predicts_the_result_and_changes_nothing() {
     redis.call("set a own").await;
     let lines = b"{\"key\":\"a\",\"value\":1}\n{\"key\":\"b\",\"value\":2}\n";
     for (flag, expected) in [
-        ("--ns=default", "dry run: 1 keys would be written, 1 were there already,"),
+        ("--namespace=default", "dry run: 1 keys would be written, 1 were there already,"),
         ("--replace", "dry run: 2 keys would be written, in"),
-        ("--ns=new", "dry run: 2 keys would be written, in"),
+        ("--namespace=new", "dry run: 2 keys would be written, in"),
     ] {
         let result = text(&cluster, &["import", "-", "--dry-run", flag], lines);
         assert!(result.starts_with(expected), "{flag}: {result}");
@@ -78,7 +78,7 @@ async fn a_copy_from_a_cluster_is_validated_and_a_failed_restore_reports_its_wri
     text(&source, &["import", "-"], valid_lines().as_bytes());
     // This namespace is restored after `default`.
     let large = json!({ "key": "large", "value": "x".repeat(VALUE_BYTES_MAX + 1) }).to_string();
-    text(&source, &["import", "-", "--ns=other"], large.as_bytes());
+    text(&source, &["import", "-", "--namespace=other"], large.as_bytes());
     let url = format!("http://{}", source.servers[0].http);
     let (code, message) = failure(&target, &["import", &url], b"");
     assert!(code == 1 && message.contains("nothing was changed"), "{message}");

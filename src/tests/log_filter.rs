@@ -33,7 +33,7 @@ async fn the_filter_is_changed_while_the_node_runs() {
     .await;
     assert_eq!(quorate(&process, &["log", "level"]), (Some(0), "debug,openraft=warn".into()));
 
-    for odd in [r#"{"filter":"quorate=loud"}"#, r#"{"filter":""}"#] {
+    for odd in [r#"{"filter":"quorate=loud"}"#, r#"{"filter":"wran"}"#, r#"{"filter":""}"#] {
         client.put("/v1/log", odd).await.not_applied(422, "invalid-value");
     }
     client.put("/v1/log", r#"{"level":"debug"}"#).await.not_applied(400, "bad-request");

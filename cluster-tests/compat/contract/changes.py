@@ -35,7 +35,7 @@ def voters():
     return sorted(view["voters"]), view["learners"]
 
 
-# The random requests may have left rebalancing on, and it would re-add a missing voter automatically.
+# The random requests may have left rebalancing on, and the removal of a voter would then be refused.
 call("PUT", "/v1/cluster/rebalance", status=200, json={"paused": True})
 assert voters() == ([1, 2, 3], []), voters()
 group("leader", "PUT", status=200, wait=False, body={"node": 1})

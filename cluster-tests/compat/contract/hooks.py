@@ -76,6 +76,10 @@ def protect_cluster(case):
     if case.method == "POST" and path == "/v1/cluster/groups" and isinstance(case.body, dict):
         if (as_number(case.body.get("count")) or 0) > 1:
             case.body["count"] = 1
+    # Keep three voters in every group.
+    if path == "/v1/cluster/rebalance" and isinstance(case.body, dict):
+        if as_number(case.body.get("replication_factor")) in NODES:
+            case.body["replication_factor"] = len(NODES)
     # A generated loader would point at an origin that does not exist.
     if path == "/v1/namespaces/{ns}" and isinstance(case.body, dict):
         case.body.pop("loader", None)

@@ -151,13 +151,13 @@ def check_a_full_resync_of_merged_databases_deletes_only_stale_keys():
     source(0).set("zero", 0)
     source(1).set("one", 1)
     source(1).set("stale", 1)
-    run("--ns", "7")
+    run("--namespace", "7")
     target(7).set("own", 7)
     source(1).delete("stale")
     force_full_resync()
-    run("--ns", "7")
+    run("--namespace", "7")
     assert strings(target(7)) == {"zero": "0", "one": "1", "own": "7"}
-    with following("--ns", "7", namespace=7):
+    with following("--namespace", "7", namespace=7):
         source(1).move("one", 0)
         source(2).set("two", 2)
         source(1).flushdb()
@@ -167,8 +167,8 @@ def check_a_full_resync_of_merged_databases_deletes_only_stale_keys():
 def check_merged_databases_must_not_share_a_name():
     source(0).set("same", 0)
     source(1).set("same", 1)
-    assert "same name" in run("--ns", "7", status=1)
-    assert "1 skipped" in run("--ns", "7", "--skip-invalid")
+    assert "same name" in run("--namespace", "7", status=1)
+    assert "1 skipped" in run("--namespace", "7", "--skip-invalid")
     assert strings(target(7)) == {"same": "0"}
 
 

@@ -80,10 +80,12 @@ async fn cli_rebalances_and_shrinks_a_cluster() -> anyhow::Result<()> {
             let gets = |node| {
                 plan.lines().any(|row| row.split_whitespace().step_by(2).take(2).eq(["add-replica", node]))
             };
-            (plan.starts_with("Automatic rebalancing is paused.") && gets("4") && gets("5")).then_some(())
+            let is_paused = plan.starts_with("Replication factor: 3\nAutomatic rebalancing is paused.");
+            (is_paused && gets("4") && gets("5")).then_some(())
         })
         .await?;
-        assert_eq!(quorate("rebalance").await?, "Automatic rebalancing is on.\nThe cluster is balanced.\n");
+        let balanced = "Replication factor: 3\nAutomatic rebalancing is on.\nThe cluster is balanced.\n";
+        assert_eq!(quorate("rebalance").await?, balanced);
         let groups = admin::cluster(at).await?.groups;
         assert!(new.iter().all(|node| groups.iter().any(|group| group.voters.contains(node))), "{groups:?}");
         assert!(quorate("operation list").await?.contains("shares, this node"), "each step says why");

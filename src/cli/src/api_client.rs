@@ -159,10 +159,11 @@ fn failure(error: ClientError, is_write: bool, about: &Subject) -> Failure {
         ClientError::Unreachable { .. } => {
             let hint = match detail.contains("certificate") {
                 true => {
-                    "quorate tls show FILE   (shows a certificate; --ca-file must name the CA that signed \
-                     the node's)"
+                    "--ca-file must name the CA that signed the node's certificate, and that certificate must be valid for the endpoint's host"
                 }
-                false => "quorate status --endpoint HOST:PORT   (or start a cluster: quorate demo)",
+                false => {
+                    "start a node with `quorate serve`, or pass the HTTP address of a running node with --endpoint"
+                }
             };
             Failure::new(Exit::Unavailable, UNREACHABLE, detail).hint(hint)
         }
@@ -171,7 +172,6 @@ fn failure(error: ClientError, is_write: bool, about: &Subject) -> Failure {
 
 /// The TLS flags of every command that connects to a cluster.
 #[derive(Debug, Clone, Default, clap::Args)]
-#[command(next_help_heading = "Global options")]
 pub(crate) struct TlsFlags {
     /// CA certificates (PEM) that verify https:// endpoints
     #[arg(long, value_name = "FILE", global = true, env = "QUORATE_CA_FILE")]
@@ -202,5 +202,4 @@ impl TlsFlags {
 
 pub(crate) fn unusable_tls_files(error: impl ToString) -> Failure {
     Failure::usage("The TLS files cannot be used", error.to_string())
-        .hint("quorate tls show FILE   (shows a certificate)")
 }

@@ -89,7 +89,7 @@ pub(crate) struct RestoreArgs {
     #[arg(long)]
     pub(crate) replace: bool,
     /// Restore only this namespace
-    #[arg(long, value_name = "NAME")]
+    #[arg(short = 'n', long = "namespace", value_name = "NAME|DB")]
     pub(crate) ns: Option<String>,
     /// Give keys the TTL that remained when the backup was taken; by default they keep their original expiry
     /// time
@@ -170,7 +170,7 @@ async fn schedule_backups(
     };
     let response = session.client.call(request).await?;
     if off {
-        return Ok(session.output.line("scheduled backups are disabled")?);
+        return Ok(session.output.result("scheduled backups are disabled", &json!({ "enabled": false }))?);
     }
     if session.output.format == Format::Json {
         return Ok(session.output.json(&response.body)?);
@@ -291,7 +291,8 @@ async fn verify(
 ) -> Result<(), Failure> {
     let (name, _, keys) = open(storage, name).await?;
     let count: u64 = check(keys, session.output.format).await?.values().sum();
-    Ok(session.output.line(&format!("{name} is intact: {count} keys"))?)
+    let json = json!({ "name": name, "intact": true, "keys": count });
+    Ok(session.output.result(&format!("{name} is intact: {count} keys"), &json)?)
 }
 
 /// Verifies a backup. Returns the number of keys in each namespace.

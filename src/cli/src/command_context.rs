@@ -18,7 +18,6 @@ const CHANGE_TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 
 /// Flags that every command accepts.
 #[derive(Debug, Clone, Args)]
-#[command(next_help_heading = "Global options")]
 pub(crate) struct GlobalArgs {
     /// HTTP address of a node; repeat it to fail over when one is down [default: http://127.0.0.1:7070]
     #[arg(
@@ -41,7 +40,7 @@ pub(crate) struct GlobalArgs {
     #[arg(long, global = true, value_enum, default_value_t)]
     consistency: ConsistencyArg,
     /// Output format
-    #[arg(long, global = true, value_enum, default_value_t)]
+    #[arg(short, long, value_name = "FORMAT", global = true, value_enum, default_value_t)]
     pub(crate) output: Format,
     #[command(flatten)]
     tls: TlsFlags,

@@ -4,11 +4,13 @@
 //! The flags are generated from the list of settings. `config` checks the same things as `serve`, because both
 //! read their settings through [`Sources`].
 
+use std::io::Write as _;
 use std::path::PathBuf;
 
 use clap::error::Error;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
-use quorate_common::config::load::{RawSetting, load_with_origins};
+use quorate_common::config::load::{Origin, RawSetting, load_with_origins, variable_warning};
+use quorate_common::config::node_defaults;
 use quorate_common::config::settings::{SETTINGS, Setting, Settings};
 use quorate_common::config::validation::problems;
 use quorate_net::tls::Security;
@@ -43,7 +45,12 @@ impl Sources {
     /// # Errors
     /// Fails with exit code 2 if a node could not run with these settings.
     pub(crate) fn settings(&self) -> Result<(Settings, Vec<RawSetting>), Failure> {
-        let (settings, given) = self.read()?;
+        let (mut settings, given) = self.read()?;
+        let is_given = |name: &str| given.iter().any(|raw| raw.name == name && raw.origin != Origin::Default);
+        let stored =
+            if is_given("id") { Ok(None) } else { quorate_node::stored_node(&settings.node.data_dir) };
+        let stored = stored.map_err(|error| invalid_config(format!("{error:#}")))?;
+        node_defaults::apply(&mut settings.node, is_given, stored).map_err(invalid_config)?;
         match problems(&settings.node).as_slice() {
             [] => Ok((settings, given)),
             found => Err(invalid_config(found.join("; "))),
@@ -57,6 +64,11 @@ impl Sources {
     }
 }
 
+/// Returns a warning for each environment variable that looks like a misspelt setting.
+pub(crate) fn environment_warnings() -> Vec<String> {
+    std::env::vars_os().filter_map(|(name, _)| variable_warning(name.to_str()?)).collect()
+}
+
 /// Loads the certificates that the settings name.
 ///
 /// # Errors
@@ -66,10 +78,14 @@ pub(crate) fn security(settings: &Settings) -> Result<Security, Failure> {
 }
 
 fn invalid_config(detail: String) -> Failure {
-    Failure::usage("Invalid configuration", detail).hint("quorate serve --help")
+    Failure::usage("Invalid configuration", detail)
 }
 
 pub(crate) fn run(command: &ConfigCommand, mut output: Output) -> Result<(), Failure> {
+    for warning in environment_warnings() {
+        // The result of the command does not depend on stderr being open.
+        let _ = writeln!(std::io::stderr(), "Warning: {warning}");
+    }
     let text = match command {
         ConfigCommand::Validate(sources) => {
             let (settings, _) = sources.settings()?;
@@ -159,6 +175,7 @@ fn flag(setting: &'static Setting) -> Arg {
     let default = setting.default.map(|text| format!(" [default: {text}]")).unwrap_or_default();
     let help = format!("{}{default} [env: {}]", setting.help, setting.env());
     let arg = Arg::new(setting.name).long(setting.name).value_name(setting.value).help(help);
+    let arg = arg.visible_aliases(setting.redis_name());
     // A boolean flag given without a value means yes.
     let arg = if setting.value == YES_NO { arg.num_args(0..=1).default_missing_value("yes") } else { arg };
     if setting.name == "seeds" { arg.visible_alias("join") } else { arg }
@@ -166,7 +183,6 @@ fn flag(setting: &'static Setting) -> Arg {
 
 #[cfg(test)]
 mod tests {
-    use quorate_common::config::load::Origin;
     use quorate_common::config::settings::SETTINGS;
 
     use super::*;

@@ -37,7 +37,7 @@ pub(crate) struct ExportArgs {
     #[arg(long, value_name = "PREFIX", default_value = "")]
     prefix: String,
     /// Namespace to export
-    #[arg(long, value_name = "NAME", default_value = NAMESPACE_DEFAULT)]
+    #[arg(short = 'n', long = "namespace", value_name = "NAME|DB", default_value = NAMESPACE_DEFAULT)]
     ns: String,
     /// Export format
     #[arg(long, value_enum, default_value_t)]

@@ -58,7 +58,7 @@ pub(crate) enum GroupCommand {
         #[arg(long)]
         yes: bool,
     },
-    /// Transfer a group's leadership to one of its voters
+    /// Transfer a group's leadership to one of its voters; unless paused, rebalancing may move it again
     Transfer {
         /// The group
         group: GroupId,

@@ -23,7 +23,7 @@ pub(crate) struct KeyArgs {
     /// The key
     key: String,
     /// Namespace of the key
-    #[arg(long, value_name = "NAME", default_value = NAMESPACE_DEFAULT)]
+    #[arg(short = 'n', long = "namespace", value_name = "NAME|DB", default_value = NAMESPACE_DEFAULT)]
     ns: String,
 }
 
@@ -36,7 +36,6 @@ impl KeyArgs {
 
     pub(crate) fn missing(&self) -> Failure {
         Failure::new(Exit::NotFound, "Key not found", format!("`{}` is absent or expired", self.key))
-            .suggest_command(self.name().set())
     }
 
     fn name(&self) -> KeyName {

@@ -3,7 +3,8 @@
 //!
 //! The binary only calls [`main`]. To add a command, add a variant to `Subcommands`, and a function that
 //! takes its arguments and, if it needs a cluster, an `ApiSession`. It returns a `Failure` to select the
-//! error message and the exit code. Only data goes to stdout; messages for the user go to stderr.
+//! error message and the exit code. List the command in `help.rs`, and give it an example in `examples.rs`.
+//! Only data goes to stdout; messages for the user go to stderr.
 //!
 //! Commands reach a running cluster only through the HTTP API, and contain no cluster logic. `serve` starts a
 //! node in this process, and `demo` starts processes that run `serve`.
@@ -18,8 +19,10 @@ mod config;
 mod demo;
 mod doctor;
 mod error;
+mod examples;
 mod export;
 mod group;
+mod help;
 mod import;
 mod kv;
 pub mod limits;
@@ -32,6 +35,8 @@ mod output;
 mod process_setup;
 mod progress;
 mod rebalance;
+#[cfg(test)]
+mod reference_docs;
 mod repair;
 mod scan;
 mod serve;
@@ -39,20 +44,18 @@ mod status;
 mod text_format;
 mod tls;
 mod token;
+mod usage;
 mod version_and_docs;
 mod watch;
 
-use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory, Parser, Subcommand};
 use command_context::{ApiSession, GlobalArgs};
 use error::{Exit, Failure};
-use output::Output;
-use quorate_util::redact::redact_url;
+use output::{Format, Output};
 
-/// A strongly consistent, sharded cache: Raft-replicated TTL maps over HTTP JSON.
+/// A Redis-compatible cache: sharded, replicated with Raft, and strongly consistent
 #[derive(Debug, Parser)]
 #[command(name = "quorate", version = quorate_node::LONG_VERSION, max_term_width = 110)]
 struct Cli {
@@ -142,30 +145,13 @@ enum Subcommands {
 
 /// Runs the program with the process's arguments and environment.
 pub fn main() -> ExitCode {
-    // A usage error ends the process, with exit code 2.
-    let cli = Cli::try_parse().unwrap_or_else(|error| without_credentials(error).exit());
-    let Err(failure) = run(cli) else { return Exit::Done.into() };
-    output::print_failure(&failure);
-    failure.exit.into()
-}
-
-/// Masks the credentials in a usage error, which quotes arguments and environment variables.
-fn without_credentials(error: clap::Error) -> clap::Error {
-    let redact = |argument: OsString| {
-        let argument = argument.to_string_lossy();
-        match argument.split_once('=') {
-            Some((flag, value)) if flag.starts_with("--") => format!("{flag}={}", redact_url(value)),
-            _ => redact_url(&argument),
-        }
+    let (format, result) = match usage::parse() {
+        Ok(cli) => (cli.global.output, run(cli)),
+        Err(failure) => (Format::Json, Err(failure)),
     };
-    // Parsing the masked arguments also covers the messages of value parsers, and values that a comma splits.
-    let masked = Cli::try_parse_from(std::env::args_os().map(redact)).err();
-    let mut error = masked.filter(|masked| masked.kind() == error.kind()).unwrap_or(error);
-    if let Some(ContextValue::String(value)) = error.get(ContextKind::InvalidValue) {
-        let value = ContextValue::String(redact_url(value));
-        error.insert(ContextKind::InvalidValue, value);
-    }
-    error
+    let Err(failure) = result else { return Exit::Done.into() };
+    output::print_failure(&failure, format);
+    failure.exit.into()
 }
 
 fn run(cli: Cli) -> Result<(), Failure> {
@@ -180,7 +166,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Subcommands::Config(command) => config::run(&command, output),
         Subcommands::Tls(command) => tls::run(&command, output),
         Subcommands::Completion(args) => version_and_docs::completion(&args, Cli::command(), &mut output),
-        Subcommands::Man(args) => version_and_docs::man(&args, Cli::command(), &mut output),
+        Subcommands::Man(args) => version_and_docs::man(&args, help::command(), &mut output),
         Subcommands::Doctor(args) => run_with_session("doctor", cli.global, doctor::run, args),
         Subcommands::Get(args) => run_with_session("get", cli.global, kv::get, args),
         Subcommands::Set(args) => run_with_session("set", cli.global, kv::set, args),

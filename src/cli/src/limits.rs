@@ -32,3 +32,7 @@ pub const IMPORT_LEDGER_CHUNK_BYTES: usize = 256 << 10;
 pub const IMPORT_LEDGER_CHUNK_COST: usize = 1024;
 /// A ledger is compacted when its log costs twice as much as its live keys would, plus this many key ids.
 pub const IMPORT_LEDGER_SLACK: usize = 256 << 10;
+/// How often `serve` checks whether its node has become ready.
+pub const READY_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How often `serve` repeats which peers its node is waiting for.
+pub const PEER_WAIT_REPORT_INTERVAL: Duration = Duration::from_secs(10);

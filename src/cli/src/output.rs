@@ -6,6 +6,7 @@ use std::io::{self, BufRead, IsTerminal, Write};
 use clap::ValueEnum;
 use quorate_util::outcome::Outcome;
 use quorate_util::redact::redact_urls_in;
+use serde_json::{Value, json};
 
 use crate::api_client::CliResponse;
 use crate::error::{Exit, Failure};
@@ -16,7 +17,7 @@ pub(crate) enum Format {
     /// Human-readable text.
     #[default]
     Table,
-    /// The API's JSON.
+    /// JSON, also for errors; streams print one value per line.
     Json,
     /// Only the value.
     Raw,
@@ -56,6 +57,14 @@ impl Output {
         self.bytes(&[body.trim_ascii_end(), b"\n"].concat())
     }
 
+    /// Prints `json` on one line if the format is JSON, and otherwise `text`.
+    pub(crate) fn result(&mut self, text: &str, json: &Value) -> io::Result<()> {
+        match self.format {
+            Format::Json => self.line(&json.to_string()),
+            Format::Table | Format::Raw => self.line(text),
+        }
+    }
+
     /// Prints the response's body if the format is JSON, and otherwise the text that `render` returns.
     pub(crate) fn response(
         &mut self,
@@ -81,20 +90,41 @@ pub(crate) fn progress_message(text: &str) {
 
 /// Writes to stderr, always masking URL credentials. Write errors are ignored.
 pub(crate) fn stderr(text: &str) {
-    let text = redact_urls_in(text);
+    write_stderr(&redact_urls_in(text));
+}
+
+fn write_stderr(text: &str) {
     let _ = crate::progress::suspend(|| io::stderr().write_all(text.as_bytes()));
 }
 
-pub(crate) fn print_failure(failure: &Failure) {
-    stderr(&format_failure(failure));
+pub(crate) fn print_failure(failure: &Failure, format: Format) {
+    match format {
+        Format::Json => write_stderr(&format!("{}\n", failure_json(failure))),
+        Format::Table | Format::Raw => stderr(&format_failure(failure)),
+    }
+}
+
+/// Credentials are masked field by field, because masking the serialized object could break its syntax.
+fn failure_json(failure: &Failure) -> Value {
+    let mut object = json!({
+        "code": failure.code.as_deref().unwrap_or(failure.exit.name()),
+        "exit_code": failure.exit as u8,
+        "message": redact_urls_in(&failure.message()),
+    });
+    if let Some(keys) = failure.partial {
+        object["outcome"] = json!("partial");
+        object["keys_written"] = json!(keys);
+    } else if let Some(outcome) = failure.outcome {
+        object["outcome"] = json!(outcome);
+    }
+    if let Some(hint) = &failure.hint {
+        object["hint"] = json!(redact_urls_in(&hint.to_string()));
+    }
+    object
 }
 
 fn format_failure(failure: &Failure) -> String {
-    let mut text = format!("error: {}", failure.title);
-    if !failure.detail.is_empty() {
-        text += &format!(": {}", failure.detail);
-    }
-    text += "\n";
+    let mut text = format!("error: {}\n", failure.message());
     match (failure.partial, failure.outcome) {
         (Some(keys), _) => {
             text += &format!("outcome: partial (at least {keys} keys were written, and they remain)\n")
@@ -106,7 +136,7 @@ fn format_failure(failure: &Failure) -> String {
         (None, None) => {}
     }
     if let Some(hint) = &failure.hint {
-        text += &format!("next: {hint}\n");
+        text += &format!("hint: {hint}\n");
     }
     text
 }
@@ -119,8 +149,7 @@ pub(crate) fn needs_confirmation(yes: bool) -> Result<bool, Failure> {
     if yes || (on_terminal() && std::io::stdin().is_terminal()) {
         return Ok(!yes);
     }
-    let detail = "without a terminal this command needs --yes";
-    Err(Failure::usage("Not confirmed", detail).hint("the same command with --yes"))
+    Err(Failure::usage("Not confirmed", "without a terminal this command needs --yes"))
 }
 
 /// Asks the user to confirm the plan, unless `--yes` was given.
@@ -154,8 +183,27 @@ mod tests {
             .suggest_command("status");
         let expected = "error: Group has no leader: group 5 is electing\n\
                         outcome: unknown (it may have been applied, at most once)\n\
-                        next: quorate status\n";
+                        hint: quorate status\n";
         assert_eq!(format_failure(&failure), expected);
+    }
+
+    #[test]
+    fn json_failure_has_code_message_outcome_and_hint() {
+        let failure = Failure::new(Exit::Unknown, "Timed out", "after 5s").outcome(Outcome::Unknown);
+        let expected = json!({
+            "code": "unknown-outcome", "exit_code": 6, "message": "Timed out: after 5s",
+            "outcome": "unknown", "hint": "quorate status",
+        });
+        assert_eq!(failure_json(&failure.suggest_command("status")), expected);
+        let expected = json!({ "code": "usage", "exit_code": 2, "message": "No" });
+        assert_eq!(failure_json(&Failure::usage("No", "")), expected);
+    }
+
+    #[test]
+    fn json_failure_masks_credentials() {
+        let failure =
+            Failure::usage("Invalid URL", "redis://ann:s3cret@host:1").hint("redis://:s3cret@host:1");
+        assert!(!failure_json(&failure).to_string().contains("s3cret"));
     }
 
     #[test]

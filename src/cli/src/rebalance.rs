@@ -3,15 +3,16 @@
 use std::time::Duration;
 
 use hyper::Method;
-use quorate_common::api_types::RebalanceView;
+use quorate_common::api_types::{ClusterView, RebalanceView};
 use serde_json::json;
 use tokio::time::sleep;
 
 use crate::api_client::CliRequest;
 use crate::command_context::ApiSession;
 use crate::error::{Exit, Failure, Subject};
-use crate::output::Format;
+use crate::output::{Format, confirm_unless, stderr};
 use crate::progress::{Progress, Unit};
+use crate::status;
 use crate::text_format::{Table, format_optional, ids};
 
 const REBALANCE: &str = "/v1/cluster/rebalance";
@@ -22,6 +23,12 @@ pub(crate) struct RebalanceArgs {
     /// Only show the plan, as `status` does
     #[arg(long)]
     dry_run: bool,
+    /// Change the number of voters of every data group, and wait for the new placement
+    #[arg(long, value_name = "N")]
+    replication_factor: Option<usize>,
+    /// Do not prompt for confirmation before lowering the replication factor
+    #[arg(long, requires = "replication_factor")]
+    yes: bool,
     #[command(subcommand)]
     command: Option<RebalanceCommand>,
 }
@@ -37,27 +44,107 @@ enum RebalanceCommand {
 }
 
 pub(crate) async fn run(mut session: ApiSession, args: RebalanceArgs) -> Result<(), Failure> {
+    if let Some(factor) = args.replication_factor {
+        if args.command.is_some() {
+            let detail = "--replication-factor takes no subcommand; add --dry-run to see its plan";
+            return Err(Failure::usage("Conflicting arguments", detail));
+        }
+        if let Some(warning) = even_factor_warning(factor) {
+            warn(&session, &warning);
+        }
+        if !args.dry_run {
+            set_replication_factor(&session, factor, args.yes).await?;
+        }
+    }
     let command = match args.command {
         _ if args.dry_run => RebalanceCommand::Status,
         Some(command) => command,
         None => {
             await_balance(&session).await?;
+            if args.replication_factor.is_some() {
+                warn_of_pending_groups(&session).await?;
+            }
             RebalanceCommand::Status
         }
     };
     let request = match command {
-        RebalanceCommand::Status => CliRequest::get(REBALANCE),
+        RebalanceCommand::Status => match args.replication_factor.filter(|_| args.dry_run) {
+            Some(factor) => CliRequest::new(
+                Method::GET,
+                format!("{REBALANCE}?replication_factor={factor}"),
+                Subject::Cluster,
+            ),
+            None => CliRequest::get(REBALANCE),
+        },
         RebalanceCommand::Pause => pause(true),
         RebalanceCommand::Resume => pause(false),
     };
     let response = session.client.call(request).await?;
     let text = match command {
         _ if session.output.format == Format::Json => return Ok(session.output.json(&response.body)?),
-        RebalanceCommand::Status => render(&response.read()?),
+        RebalanceCommand::Status => {
+            let view: RebalanceView = response.read()?;
+            format!("Replication factor: {}\n{}", view.replication_factor, render(&view))
+        }
         RebalanceCommand::Pause => state(true).to_owned(),
         RebalanceCommand::Resume => state(false).to_owned(),
     };
     Ok(session.output.line(&text)?)
+}
+
+async fn set_replication_factor(session: &ApiSession, factor: usize, yes: bool) -> Result<(), Failure> {
+    let view: RebalanceView = session.client.call(CliRequest::get(REBALANCE)).await?.read()?;
+    let current = view.replication_factor;
+    // The server refuses 0, so there is nothing to confirm.
+    if (1..current).contains(&factor) {
+        let plan = format!(
+            "The replication factor will drop from {current} to {factor}, and the surplus replicas will be deleted. \
+             A group will tolerate {} failed nodes instead of {}.",
+            tolerated_failures(factor),
+            tolerated_failures(current)
+        );
+        confirm_unless(yes, &plan)?;
+    }
+    let request = CliRequest::new(Method::PUT, REBALANCE, Subject::Cluster);
+    session.client.call(request.json(&json!({ "replication_factor": factor }))).await.map(drop)
+}
+
+fn tolerated_failures(factor: usize) -> usize {
+    factor.saturating_sub(1) / 2
+}
+
+fn even_factor_warning(factor: usize) -> Option<String> {
+    (factor > 0 && factor.is_multiple_of(2)).then(|| {
+        format!(
+            "a replication factor of {factor} tolerates no more failed nodes than {}, because a write needs a \
+             majority; prefer an odd factor",
+            factor - 1
+        )
+    })
+}
+
+/// The plan is also empty while moves wait for a node that is down or full, which must not look like success.
+async fn warn_of_pending_groups(session: &ApiSession) -> Result<(), Failure> {
+    let cluster: ClusterView = session.client.call(status::request()).await?.read()?;
+    let factor = cluster.replication_factor;
+    let pending = cluster.groups.iter().filter(|group| group.id != 0 && group.voters.len() != factor);
+    let pending: Vec<_> = pending.map(|group| group.id).collect();
+    if !pending.is_empty() {
+        let warning = format!(
+            "these groups do not have {factor} voters yet: {}; they will follow once their nodes are up and \
+             have free disk space",
+            ids(&pending)
+        );
+        warn(session, &warning);
+    }
+    Ok(())
+}
+
+fn warn(session: &ApiSession, warning: &str) {
+    // With JSON output, a script may parse stderr too.
+    if session.output.format != Format::Json {
+        stderr(&format!("warning: {warning}\n"));
+    }
 }
 
 /// Resumes rebalancing, and waits until the plan is empty.
@@ -139,6 +226,12 @@ mod tests {
     use quorate_common::api_types::MoveView;
 
     use super::*;
+
+    #[test]
+    fn only_even_factors_get_a_warning() {
+        assert_eq!([0, 1, 3].map(even_factor_warning), [None, None, None]);
+        assert!(even_factor_warning(4).unwrap().contains("of 4 tolerates no more failed nodes than 3"));
+    }
 
     #[test]
     fn moves_are_shown_with_their_reasons() {

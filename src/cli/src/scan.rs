@@ -18,7 +18,7 @@ pub(crate) struct ScanArgs {
     #[arg(long, value_name = "PREFIX", default_value = "")]
     prefix: String,
     /// Namespace to scan
-    #[arg(long, value_name = "NAME", default_value = NAMESPACE_DEFAULT)]
+    #[arg(short = 'n', long = "namespace", value_name = "NAME|DB", default_value = NAMESPACE_DEFAULT)]
     ns: String,
 }
 

@@ -3,28 +3,29 @@
 use crate::*;
 
 fn parses(line: &str) -> bool {
-    Cli::try_parse_from(line.split(' ')).is_ok()
+    help::command().try_get_matches_from(line.split(' ')).is_ok()
 }
 
 #[test]
 fn clap_definition_is_valid() {
-    Cli::command().debug_assert();
+    help::command().debug_assert();
 }
 
 #[test]
 fn every_documented_command_parses() {
     let lines = [
+        "quorate serve --maxmemory 4gb --resp 6379",
         "quorate serve --config q.toml --join a:1,b:2",
         "quorate serve --id 1 --data-dir d --http 127.0.0.1:7070 --peer 127.0.0.1:7170 --seeds a:1 --bootstrap-expect 3",
         "quorate demo --nodes 5 --groups 8 --data-dir d --http-port 8000 --peer-port 9000",
         "quorate --endpoint a:1 --endpoint b:2 --timeout 2s --consistency lease --output raw get k",
-        "quorate get k --endpoint a:1,b:2 --output json --ns other",
+        "quorate get k --endpoint a:1,b:2 --output json --namespace other",
         "quorate set k v --ttl 30s --if-version 7",
         "quorate set k - --if-absent --json",
         "quorate del k --if-version 3",
         "quorate incr k --by -5 --init 10",
         "quorate scan",
-        "quorate scan --prefix user: --ns other --output raw",
+        "quorate scan --prefix user: --namespace other --output raw",
         "quorate ttl k",
         "quorate touch k --ttl 1s",
         "quorate status",
@@ -37,6 +38,7 @@ fn every_documented_command_parses() {
         "quorate group remove-voter 1 4 --yes",
         "quorate group transfer 1 2",
         "quorate group snapshot 1",
+        "quorate rebalance --replication-factor 1 --yes",
         "quorate token create --name app --user web --allow admin --allow read --expires-in 30d",
         "quorate token list --token-file f",
         "quorate token delete app --yes",

@@ -15,7 +15,7 @@ pub(crate) struct WatchArgs {
     #[arg(long, value_name = "PREFIX", default_value = "")]
     prefix: String,
     /// Namespace to watch
-    #[arg(long, value_name = "NAME", default_value = NAMESPACE_DEFAULT)]
+    #[arg(short = 'n', long = "namespace", value_name = "NAME|DB", default_value = NAMESPACE_DEFAULT)]
     ns: String,
     /// Do not print values
     #[arg(long)]

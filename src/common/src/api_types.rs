@@ -19,6 +19,8 @@ pub struct ClusterView {
     pub cluster_id: String,
     /// Epoch of the slot table.
     pub epoch: u64,
+    /// The target number of voters of each data group.
+    pub replication_factor: usize,
     /// Every node.
     pub nodes: Vec<NodeView>,
     /// Every group, the meta group (0) first.
@@ -311,6 +313,18 @@ pub struct Operation {
     pub started_ms: u64,
     /// When this record was last updated, as Unix time in ms.
     pub updated_ms: u64,
+}
+
+/// The body of `PUT /v1/cluster/rebalance`. A request changes the fields that it has; the response has both.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct RebalanceSettings {
+    /// Whether automatic rebalancing is paused.
+    pub paused: Option<bool>,
+    /// The target number of voters of each data group, at most the number of nodes.
+    #[cfg_attr(feature = "openapi", schema(minimum = 1))]
+    pub replication_factor: Option<usize>,
 }
 
 /// The status of automatic rebalancing: the response to `GET /v1/cluster/rebalance`.

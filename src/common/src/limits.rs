@@ -45,3 +45,5 @@ pub const CLIENT_EVICTION_SLACK_DIVISOR: usize = 32;
 pub const CLIENT_EVICTION_POLL: Duration = Duration::from_millis(1);
 /// The maximum value of the `sync-within` setting, in ms.
 pub const SYNC_WITHIN_MS_MAX: u64 = 1000;
+/// The maximum value of the `threads` setting.
+pub const THREADS_MAX: usize = 1024;

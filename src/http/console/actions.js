@@ -30,6 +30,7 @@ const ADD_VOTER = {
     `Node ${node} becomes a learner of ${groupName(group.id)} and receives its snapshot and log.`,
     'Once it has caught up it is made a voter.',
     quorumLine(group.voters.length, group.voters.length + 1),
+    'It is refused if automatic rebalancing is on and would undo it.',
   ],
   send: (group, node) => sendJson('POST', `/v1/cluster/groups/${group.id}/voters`, { node }),
 };
@@ -40,7 +41,7 @@ const REMOVE_VOTER = {
     `Node ${node} stops being a voter of ${groupName(group.id)}. Its replica is deleted and the space is freed.`,
     node === group.leader ? 'It is the current leader, so another voter will become leader.' : `Node ${group.leader ?? '?'} remains the leader.`,
     quorumLine(group.voters.length, group.voters.length - 1),
-    'It is refused when too few healthy voters would be left.',
+    'It is refused when too few healthy voters would be left, or if automatic rebalancing is on and would undo it.',
   ],
   send: (group, node) => sendJson('DELETE', `/v1/cluster/groups/${group.id}/voters/${node}`),
 };
@@ -51,6 +52,7 @@ const TRANSFER = {
   plan: (group, node) => [
     `Node ${node} becomes the leader of ${groupName(group.id)}` + (group.leader === null ? '.' : ` from node ${group.leader}.`),
     'Writes pause briefly during the transfer. No data is lost.',
+    'Unless it is paused, automatic rebalancing may move the leadership again.',
   ],
   send: (group, node) => sendJson('PUT', `/v1/cluster/groups/${group.id}/leader`, { node }),
 };
@@ -102,7 +104,7 @@ function moveSlots(group) {
     title, node, label: 'Slots, first-last',
     plan: () => [
       `The slots are migrated to ${groupName(group.id)} with their keys. Clients are served throughout.`,
-      'If the groups end up with very different slot counts, automatic rebalancing moves slots again unless it is paused.',
+      'The move is refused if automatic rebalancing is on and would undo it.',
     ],
     button: () => 'Move the slots',
     send: () => sendJson('POST', '/v1/cluster/slots', { ...span(), to: group.id }),

@@ -94,6 +94,7 @@ pub use routing::{KeyCount, Scan, ScanPage, Scope};
 pub use shutdown::StopError;
 pub use start_progress::Starting;
 use storage::Storage;
+pub use storage::identity::stored_node;
 use tokio::task::AbortHandle;
 pub use watch::{DeliveredChange, GroupChanges, WatchCursor, WatchEvent, WatchSpec, Watcher};
 

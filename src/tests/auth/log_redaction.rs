@@ -24,7 +24,7 @@ async fn nothing_secret_is_logged() {
         node.cli(command);
     }
     let refused = node.cli_without_token(&["status"]);
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("next: the same command with --token-file"));
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("hint: pass a valid token with --token-file"));
 
     // Both protocols, with right and wrong tokens.
     let body = format!("{{\"value\":\"{VALUE}\"}}");

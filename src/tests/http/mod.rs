@@ -16,6 +16,7 @@ mod namespaces;
 mod openapi;
 mod quorum_loss;
 mod raw;
+mod rebalancing;
 mod redis;
 mod routing;
 mod scan;

@@ -31,7 +31,7 @@ impl Process {
 
     /// Like `start`, with additional flags.
     pub(crate) fn start_with<S: AsRef<str>>(flags: &[S]) -> Self {
-        let own = ["--id=1", "--bootstrap-expect=1", "--groups=1"].into_iter();
+        let own = ["--groups=1"].into_iter();
         Self::run(&own.chain(flags.iter().map(AsRef::as_ref)).collect::<Vec<_>>())
     }
 

@@ -72,10 +72,10 @@ impl Options {
             ("--log-segment", self.log_segment),
             ("--snapshot-rate", self.snapshot_rate),
             ("--memory-max", self.memory_max),
-            ("--replace-after", self.replace_after),
         ];
         let rebalance = if self.replace_after.is_some() { "yes" } else { "no" };
         let given = sizes.into_iter().filter_map(|(flag, value)| Some([flag.to_owned(), value?.to_string()]));
-        given.chain([["--rebalance".to_owned(), rebalance.to_owned()]]).flatten()
+        let replace_after = self.replace_after.map(|ms| ["--replace-after".to_owned(), format!("{ms}ms")]);
+        given.chain(replace_after).chain([["--rebalance".to_owned(), rebalance.to_owned()]]).flatten()
     }
 }

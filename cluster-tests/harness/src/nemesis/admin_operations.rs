@@ -20,6 +20,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(8);
 const CHANGE_WAIT: &str = "7s";
 /// Timeout for querying a group's members from one node.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+const REBALANCE: &str = "/v1/cluster/rebalance";
 /// Voters are only removed from groups that have at least this many.
 const VOTERS_MIN: usize = 3;
 
@@ -53,7 +54,7 @@ impl Job {
                 return "nothing to change".to_owned();
             };
             let description = format!("{method} {path} {body} through {id}");
-            return format!("{description}: {}", describe(call(node, method, &path, &body).await));
+            return format!("{description}: {}", describe(force(node, method, &path, &body).await));
         }
         "no node responded".to_owned()
     }
@@ -116,7 +117,7 @@ pub(super) async fn add_as_voter(new: SocketAddr, groups: Vec<u64>, id: u64) {
     for group in groups {
         let path = format!("/v1/cluster/groups/{group}/voters?wait={CHANGE_WAIT}");
         // The request may fail, leaving the node a learner or not a member of this group.
-        let _ = call(new, Method::POST, &path, &json!({ "node": id })).await;
+        let _ = force(new, Method::POST, &path, &json!({ "node": id })).await;
     }
 }
 
@@ -124,6 +125,29 @@ async fn joined(new: SocketAddr, id: u64) {
     while !admin::cluster(new).await.is_ok_and(|view| view.nodes.iter().any(|node| node.id == id)) {
         sleep(wait::POLL_INTERVAL).await;
     }
+}
+
+/// Requests a change. If it is refused because the rebalancer would undo it, repeats it while rebalancing is
+/// paused, so that rounds with rebalancing exercise both the change and its reversal.
+async fn force(
+    node: SocketAddr,
+    method: Method,
+    path: &str,
+    body: &Value,
+) -> Result<HttpResponse, SendError> {
+    let response = call(node, method.clone(), path, body).await?;
+    let is_refused = response.json()["detail"]
+        .as_str()
+        .is_some_and(|detail| detail.starts_with("the rebalancer would undo"));
+    if !is_refused {
+        return Ok(response);
+    }
+    // Faults may fail either request. The change is then refused again, or rebalancing stays paused, as it
+    // is in the other rounds.
+    let _ = call(node, Method::PUT, REBALANCE, &json!({ "paused": true })).await;
+    let response = call(node, method, path, body).await;
+    let _ = call(node, Method::PUT, REBALANCE, &json!({ "paused": false })).await;
+    response
 }
 
 async fn call(node: SocketAddr, method: Method, path: &str, body: &Value) -> Result<HttpResponse, SendError> {

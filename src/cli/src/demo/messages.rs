@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate_base::NodeId;
+use serde_json::{Value, json};
 
 use super::data_dir::DemoDir;
 use super::plan::{DemoPlan, NodePlan};
@@ -26,6 +27,21 @@ pub(super) fn introduction(plan: &DemoPlan, pids: &[(NodeId, u32)], dir: &DemoDi
         commands(plan, pids),
         "Ctrl-C stops the nodes."
     )
+}
+
+pub(super) fn ready_event(plan: &DemoPlan, pids: &[(NodeId, u32)], dir: &DemoDir) -> Value {
+    let node = |node: &NodePlan| {
+        json!({
+            "id": node.id, "http": node.endpoint(), "resp": node.resp, "resp_cluster": node.resp_cluster,
+            "peer": node.peer, "pid": pid_of(pids, node.id), "log": node.log().display().to_string(),
+        })
+    };
+    json!({
+        "event": "ready",
+        "nodes": plan.nodes.iter().map(node).collect::<Vec<_>>(),
+        "data_dir": dir.path().display().to_string(),
+        "ca_file": plan.ca().map(|ca| ca.display().to_string()),
+    })
 }
 
 fn processes(plan: &DemoPlan, pids: &[(NodeId, u32)]) -> String {
@@ -89,8 +105,7 @@ pub(super) fn not_ready(node: &NodePlan, waited: Duration) -> Failure {
         "its log is {} (a temporary directory is removed; keep it with --data-dir)",
         node.log().display()
     );
-    let hint = format!("quorate demo --data-dir {}", quote("quorate-demo"));
-    Failure::new(Exit::Unavailable, title, detail).hint(hint)
+    Failure::new(Exit::Unavailable, title, detail)
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ use plan::DemoPlan;
 use processes::Children;
 use quorate_base::NodeId;
 use quorate_net::tls::Dialer;
+use serde_json::json;
 use status_line::StatusLine;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
@@ -84,7 +85,9 @@ pub(crate) async fn run(args: DemoArgs, mut output: Output) -> Result<(), Failur
         () = signals.next() => children.kill(),
     }
     let left = still_serving(&plan).await;
-    let printed = output.line(&dir.close(&plan, &left));
+    let text = dir.close(&plan, &left);
+    let printed =
+        output.result(&text, &json!({ "event": "stopped", "still_running": left, "message": text }));
     result.and(printed.map_err(Into::into))
 }
 
@@ -113,7 +116,9 @@ async fn supervise(
     started: Instant,
 ) -> Result<(), Failure> {
     become_ready(plan, children).await?;
-    output.line(&messages::introduction(plan, &children.pids(), dir, started.elapsed()))?;
+    let pids = children.pids();
+    let text = messages::introduction(plan, &pids, dir, started.elapsed());
+    output.result(&text, &messages::ready_event(plan, &pids, dir))?;
     watch(plan, children, output).await
 }
 
@@ -146,7 +151,8 @@ async fn watch(plan: &DemoPlan, children: &mut Children, output: &mut Output) ->
     loop {
         for death in children.reap() {
             status.clear();
-            output.line(&messages::death(plan, &death))?;
+            let text = messages::death(plan, &death);
+            output.result(&text, &json!({ "event": "node_stopped", "node": death.id, "message": text }))?;
         }
         tokio::select! {
             _ = deaths.recv() => {}

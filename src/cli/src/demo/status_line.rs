@@ -144,6 +144,7 @@ mod tests {
         let cluster = ClusterView {
             cluster_id: "c".into(),
             epoch: 1,
+            replication_factor: 3,
             nodes: Vec::new(),
             groups: vec![group(0, Some(1)), group(1, None)],
             slots: Vec::new(),

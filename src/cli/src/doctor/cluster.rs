@@ -49,25 +49,24 @@ fn is_reachable(node: &&NodeView) -> bool {
 }
 
 fn nodes_up(nodes: &[NodeView]) -> Vec<Finding> {
+    let up = format!("{}/{} nodes up", nodes.iter().filter(is_reachable).count(), nodes.len());
     let down = nodes.iter().filter(|node| !is_reachable(node)).map(|node| {
-        let todo = format!(
-            "start it; if it is running but the others do not find it, give it --seeds that name one of \
-             them; if its machine is lost: quorate node remove {}, then add a node with a new id",
+        let hint = format!(
+            "start the node; if its address has changed, pass another node's address in --seeds; \
+             if its machine is lost, run: quorate node remove {}, then add a node with a new id",
             node.id
         );
-        Finding::problem("nodes", format!("node {} ({}) does not respond", node.id, node.http), todo)
+        Finding::problem("nodes", format!("node {} ({}) does not respond; {up}", node.id, node.http), hint)
     });
-    problems_or_passed(down.collect(), "nodes", format!("all {} nodes are up", nodes.len()))
+    problems_or_passed(down.collect(), "nodes", up.as_str())
 }
 
 fn leaders(cluster: &ClusterView, groups: &[GroupView]) -> Vec<Finding> {
     let without = groups.iter().filter(|group| group.summary.leader.is_none()).map(|group| {
         let voters = &group.summary.voters;
         let majority = voters.len() / 2 + 1;
-        let todo = format!(
-            "{majority} of the nodes {voters:?} must run and reach each other: quorate status --watch"
-        );
-        Finding::problem("leaders", format!("group {} has no leader", group.summary.id), todo)
+        let hint = format!("{majority} of the nodes {voters:?} must be running and able to reach each other");
+        Finding::problem("leaders", format!("group {} has no leader", group.summary.id), hint)
     });
     let mut problems: Vec<Finding> = without.collect();
     let served = cluster.health.slots_served;
@@ -79,7 +78,7 @@ fn leaders(cluster: &ClusterView, groups: &[GroupView]) -> Vec<Finding> {
             "check again shortly; if it persists: quorate group list",
         ));
     }
-    problems_or_passed(problems, "leaders", format!("all {} groups have one", groups.len()))
+    problems_or_passed(problems, "leaders", format!("{0}/{0} groups have a leader", groups.len()))
 }
 
 /// Finds groups that lose their quorum if one more voter fails. A single voter may be intentional.
@@ -99,7 +98,7 @@ fn quorum(groups: &[GroupView]) -> Vec<Finding> {
             Finding::problem(
                 "quorum",
                 detail,
-                format!("bring back the nodes {missing:?} before anything else is stopped"),
+                format!("restart nodes {missing:?} before you stop any other node"),
             )
         })
     });
@@ -110,8 +109,8 @@ fn quorum(groups: &[GroupView]) -> Vec<Finding> {
     }
     let alone = groups.iter().filter(|group| group.summary.voters.len() == 1).count();
     let passed_detail = match alone {
-        0 => "every group can lose a voter".to_owned(),
-        _ => format!("{alone} groups have a single replica: their keys are lost with its node"),
+        0 => "every group tolerates the failure of one voter".to_owned(),
+        _ => format!("{alone} groups have a single replica, so they do not tolerate a node failure"),
     };
     problems_or_passed(problems, "quorum", passed_detail)
 }
@@ -120,14 +119,14 @@ fn lag(groups: &[GroupView]) -> Vec<Finding> {
     let behind = groups.iter().flat_map(|group| {
         group.replicas.iter().filter(|replica| replica.lag > LAG_MAX).map(|replica| {
             let detail = format!("node {} is {} entries behind in group {}", replica.node, replica.lag, group.summary.id);
-            let todo = "wait if it has just started; otherwise check its disk and network (quorate doctor --data-dir there)";
-            Finding::problem("lag", detail, todo)
+            let hint = "wait if the node has just started; otherwise check its network, and run `quorate doctor --data-dir DIR` on it";
+            Finding::problem("lag", detail, hint)
         })
     });
     problems_or_passed(
         behind.collect(),
         "lag",
-        format!("no leader sees a replica more than {LAG_MAX} entries behind"),
+        format!("no replica is more than {LAG_MAX} entries behind its leader"),
     )
 }
 
@@ -135,8 +134,8 @@ fn disk(nodes: &[NodeView]) -> Vec<Finding> {
     let short =
         nodes.iter().filter(is_reachable).filter_map(|node| match (&node.disk_full, node.disk_free_bytes) {
             (Some(reason), _) => {
-                let todo = "free space or enlarge the disk; writes resume automatically";
-                Some(Finding::problem("disk", format!("node {} refuses writes: {reason}", node.id), todo))
+                let hint = "free space or enlarge the disk; writes resume automatically";
+                Some(Finding::problem("disk", format!("node {} refuses writes: {reason}", node.id), hint))
             }
             // A new snapshot is written next to the old one, so the disk needs as much free space as the data
             // already uses.
@@ -160,9 +159,9 @@ fn memory(nodes: &[NodeView]) -> Vec<Finding> {
         let share_max = if node.evicts { EVICTING_MEMORY_USED_MAX } else { MEMORY_USED_MAX };
         (u128::from(used) * 100 > u128::from(limit) * u128::from(share_max)).then(|| {
             let detail = format!("node {} uses {} of {}", node.id, format_bytes(used), format_bytes(limit));
-            let todo = "enable eviction (quorate namespace set default --eviction s3-fifo), raise --memory-max, \
+            let hint = "enable eviction (quorate namespace set default --eviction s3-fifo), raise --memory-max, \
                  or add a node and move groups; above the limit writes are refused";
-            Finding::problem("memory", detail, todo)
+            Finding::problem("memory", detail, hint)
         })
     });
     problems_or_passed(full.collect(), "memory", "every node has enough free memory, or evicts keys")
@@ -179,7 +178,7 @@ fn planned(nodes: &[NodeView], groups: &[GroupView]) -> Vec<Finding> {
         let (used, planned) = (node.memory_bytes?, node_memory(entries(node)));
         (used > planned * PLANNED_FACTOR_MAX).then(|| {
             let detail = format!(
-                "node {} uses {}, and its keys should take {}",
+                "node {} uses {}, but the estimate for its keys is {}",
                 node.id,
                 format_bytes(used),
                 format_bytes(planned)
@@ -192,34 +191,38 @@ fn planned(nodes: &[NodeView], groups: &[GroupView]) -> Vec<Finding> {
             )
         })
     });
-    problems_or_passed(far.collect(), "plan", "the nodes take as much memory as `quorate plan` says")
+    problems_or_passed(
+        far.collect(),
+        "plan",
+        "memory usage is consistent with the estimate of `quorate plan`",
+    )
 }
 
 fn repair(nodes: &[NodeView]) -> Vec<Finding> {
     let repairing = nodes.iter().filter(|node| !node.repairing.is_empty()).map(|node| {
         let detail = format!(
-            "node {} waits for snapshots of the groups {:?}: its own were corrupt",
+            "node {} has corrupt snapshots of groups {:?}, and is waiting for replacements",
             node.id, node.repairing
         );
         Finding::problem(
             "repair",
             detail,
-            "it is repaired automatically once a healthy replica is running; check the disk, because it \
-             lost data",
+            "the repair is automatic once a healthy replica is running; check the node's disk for \
+             faults",
         )
     });
-    problems_or_passed(repairing.collect(), "repair", "nothing to repair")
+    problems_or_passed(repairing.collect(), "repair", "no replica needs repair")
 }
 
 fn versions(nodes: &[NodeView]) -> Vec<Finding> {
     let all: BTreeSet<&str> = nodes.iter().filter(is_reachable).map(|node| node.version.as_str()).collect();
     let named = all.into_iter().collect::<Vec<_>>();
     let problems = if named.len() > 1 {
-        let detail = format!("the nodes run {}", named.join(" and "));
+        let detail = format!("the nodes run different versions: {}", named.join(" and "));
         vec![Finding::problem(
             "versions",
             detail,
-            "finish the upgrade: one node after the other, each ready before the next",
+            "finish the rolling upgrade: restart one node at a time, and wait until it is ready",
         )]
     } else {
         Vec::new()
@@ -239,12 +242,12 @@ fn clocks(nodes: &[NodeView]) -> Vec<Finding> {
         vec![Finding::problem(
             "clocks",
             detail,
-            "have every node keep time by NTP (chronyc tracking shows it)",
+            "synchronize the clocks with NTP, and verify with `chronyc tracking`",
         )]
     } else {
         Vec::new()
     };
-    problems_or_passed(problems, "clocks", format!("at most {apart} ms apart"))
+    problems_or_passed(problems, "clocks", format!("clock skew is at most {apart} ms"))
 }
 
 /// Checks certificate expiry against each node's own clock, which is in the same response.
@@ -259,16 +262,16 @@ fn certificates(nodes: &[NodeView]) -> Vec<Finding> {
         .collect();
     let soon = all.iter().filter(|(_, days)| *days < CERTIFICATE_DAYS_MIN).map(|(node, days)| {
         let detail = match days {
-            ..=0 => format!("the certificate of node {node} has expired, or does within a day"),
+            ..=0 => format!("the certificate of node {node} has expired, or expires within a day"),
             days => format!("the certificate of node {node} expires in {days} days"),
         };
-        let todo = "replace it, and the node reloads it automatically; for certificates from quorate tls init: \
+        let hint = "replace it, and the node reloads it automatically; for certificates from quorate tls init: \
              quorate tls renew DIR NAME";
-        Finding::problem("tls", detail, todo)
+        Finding::problem("tls", detail, hint)
     });
     let passed_detail = match all.iter().map(|(_, days)| days).min() {
         Some(days) => format!("no certificate expires within {days} days"),
-        None => "no node has a certificate".to_owned(),
+        None => "TLS is not enabled".to_owned(),
     };
     problems_or_passed(soon.collect(), "tls", passed_detail)
 }

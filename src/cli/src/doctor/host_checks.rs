@@ -24,8 +24,21 @@ const FREE_MIN: u64 = DISK_RESERVE_SEGMENTS * (64 << 20);
 
 pub(super) fn examine(dir: &Path) -> Vec<Finding> {
     let mut findings = check_data_dir(dir);
+    findings.extend(data_format(dir));
     findings.push(files(getrlimit(Resource::Nofile).current));
     findings
+}
+
+/// Checks that this version can read the data directory. A new directory has no format yet.
+fn data_format(dir: &Path) -> Option<Finding> {
+    match quorate_node::recovery::is_initialized(dir) {
+        Ok(false) => None,
+        Ok(true) => Some(Finding::passed("format", "this version can read the data directory")),
+        Err(error) => {
+            let remedy = "run the version that wrote the directory, or replace the node with an empty one";
+            Some(Finding::problem("format", format!("{error:#}"), remedy))
+        }
+    }
 }
 
 fn check_data_dir(dir: &Path) -> Vec<Finding> {
@@ -66,7 +79,8 @@ fn sync(took: io::Result<Vec<Duration>>) -> Finding {
     let (Some(median), Some(longest)) = (took.get(took.len() / 2), took.last()) else {
         return failed("the disk's fsync latency could not be measured".to_owned());
     };
-    let detail = format!("a sync takes {median:.1?}, the longest of {} took {longest:.1?}", took.len());
+    let detail =
+        format!("fsync latency in {} samples: median {median:.1?}, maximum {longest:.1?}", took.len());
     if *median > SYNC_MAX {
         return Finding::problem(
             "fsync",
@@ -87,13 +101,13 @@ fn space(free: io::Result<u64>) -> Finding {
     match free {
         Ok(free) if free < FREE_MIN => {
             let detail = format!(
-                "{} are free; below {} writes are refused",
+                "{} of free space; below {}, writes are refused",
                 format_bytes(free),
                 format_bytes(FREE_MIN)
             );
             Finding::problem("disk", detail, "free space, or give the node a larger disk")
         }
-        Ok(free) => Finding::passed("disk", format!("{} are free", format_bytes(free))),
+        Ok(free) => Finding::passed("disk", format!("{} of free space", format_bytes(free))),
         Err(error) => {
             Finding::problem("disk", format!("the free space is not known: {error}"), "check the mount")
         }
@@ -105,17 +119,15 @@ fn files(limit: Option<u64>) -> Finding {
     match limit {
         Some(limit) if limit < FILES_MIN => {
             let detail =
-                format!("a process started from here may open {limit} files; {FILES_MIN} are recommended");
+                format!("the open file limit of this shell is {limit}; at least {FILES_MIN} is recommended");
             Finding::problem(
                 "files",
                 detail,
                 format!("ulimit -n {FILES_MIN}, or LimitNOFILE={FILES_MIN} in the service's unit"),
             )
         }
-        Some(limit) => {
-            Finding::passed("files", format!("a process started from here may open {limit} files"))
-        }
-        None => Finding::passed("files", "any number of files may be open"),
+        Some(limit) => Finding::passed("files", format!("the open file limit of this shell is {limit}")),
+        None => Finding::passed("files", "this shell has no open file limit"),
     }
 }
 
@@ -136,6 +148,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let found = examine(&dir.path().join("none"));
         assert!(!found[0].ok && found[0].check == "data-dir", "{found:?}");
+    }
+
+    #[test]
+    fn data_dir_of_an_old_format_is_reported() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("node.json"), r#"{"format":1}"#).unwrap();
+        let found = examine(dir.path()).into_iter().find(|finding| finding.check == "format").unwrap();
+        assert!(!found.ok && found.detail.contains("has format 1"), "{found:?}");
     }
 
     #[test]

@@ -32,16 +32,16 @@ struct Finding {
     ok: bool,
     detail: String,
     /// The suggested remedy; empty if the check passed.
-    todo: String,
+    hint: String,
 }
 
 impl Finding {
     fn passed(check: &'static str, detail: impl Into<String>) -> Self {
-        Self { check, ok: true, detail: detail.into(), todo: String::new() }
+        Self { check, ok: true, detail: detail.into(), hint: String::new() }
     }
 
-    fn problem(check: &'static str, detail: impl Into<String>, todo: impl Into<String>) -> Self {
-        Self { check, ok: false, detail: detail.into(), todo: todo.into() }
+    fn problem(check: &'static str, detail: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self { check, ok: false, detail: detail.into(), hint: hint.into() }
     }
 }
 
@@ -64,11 +64,7 @@ pub(crate) async fn run(mut session: ApiSession, args: DoctorArgs) -> Result<(),
         return Ok(());
     }
     let end = if problems == 1 { "" } else { "s" };
-    Err(Failure::new(
-        Exit::Error,
-        format!("{problems} problem{end} found"),
-        "each is named above, with what to do",
-    ))
+    Err(Failure::new(Exit::Error, format!("{problems} problem{end} found"), ""))
 }
 
 async fn check_cluster(session: &ApiSession) -> Result<Vec<Finding>, Failure> {
@@ -79,15 +75,15 @@ async fn check_cluster(session: &ApiSession) -> Result<Vec<Finding>, Failure> {
 }
 
 fn cluster_unavailable(failure: &Failure) -> Finding {
-    let detail = format!("{}: {}", failure.title, failure.detail);
-    let todo = if failure.title == UNREACHABLE {
-        "start the nodes, or name a running one: quorate --endpoint HOST:PORT doctor; on the node's \
-         machine, run quorate doctor --data-dir DIR and read its log"
+    let detail = failure.message();
+    let hint = if failure.title == UNREACHABLE {
+        "start the nodes, or pass the address of a running node with --endpoint; if a node does not \
+         start, read its log and run `quorate doctor --data-dir DIR` on its machine"
     } else {
         "wait if the node is starting; otherwise a majority of the nodes must be running and reach each \
-         other, and nodes whose address has changed need --seeds that name one of the others"
+         other, and a node whose address has changed needs another node's address in --seeds"
     };
-    Finding::problem("cluster", detail, todo)
+    Finding::problem("cluster", detail, hint)
 }
 
 fn report(format: Format, findings: &[Finding]) -> String {
@@ -101,7 +97,7 @@ fn report(format: Format, findings: &[Finding]) -> String {
 fn line(finding: &Finding) -> String {
     let verdict = if finding.ok { "ok" } else { "PROBLEM" };
     let line = format!("{verdict:<8} {:<10} {}\n", finding.check, finding.detail);
-    if finding.ok { line } else { format!("{line}{:<8} do: {}\n", "", finding.todo) }
+    if finding.ok { line } else { format!("{line}{:<8} hint: {}\n", "", finding.hint) }
 }
 
 #[cfg(test)]
@@ -117,22 +113,22 @@ mod tests {
         let expected = "\
 ok       nodes      3 nodes are up
 PROBLEM  disk       node 2 is full
-         do: free space
+         hint: free space
 ";
         assert_eq!(report(Format::Table, &sample()), expected);
     }
 
     #[test]
     fn suggests_starting_nodes_only_if_unreachable() {
-        let todo = |title| cluster_unavailable(&Failure::new(Exit::Unavailable, title, "")).todo;
-        assert!(todo(UNREACHABLE).contains("start the nodes"));
-        let waits = todo("The node does not serve now");
+        let hint = |title| cluster_unavailable(&Failure::new(Exit::Unavailable, title, "")).hint;
+        assert!(hint(UNREACHABLE).contains("start the nodes"));
+        let waits = hint("The node does not serve now");
         assert!(!waits.contains("start the nodes") && waits.contains("--seeds"), "{waits}");
     }
 
     #[test]
     fn renders_json_report() {
-        let expected = r#"{"findings":[{"check":"nodes","detail":"3 nodes are up","ok":true,"todo":""},{"check":"disk","detail":"node 2 is full","ok":false,"todo":"free space"}],"healthy":false}"#;
+        let expected = r#"{"findings":[{"check":"nodes","detail":"3 nodes are up","hint":"","ok":true},{"check":"disk","detail":"node 2 is full","hint":"free space","ok":false}],"healthy":false}"#;
         assert_eq!(report(Format::Json, &sample()), expected);
         assert!(report(Format::Json, &sample()[..1]).ends_with(r#""healthy":true}"#));
     }

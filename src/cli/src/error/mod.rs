@@ -29,6 +29,21 @@ pub(crate) enum Exit {
     Unknown = 6,
 }
 
+impl Exit {
+    /// Returns the `code` of a JSON error that has no problem type.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Done => "ok",
+            Self::Error => "error",
+            Self::Usage => "usage",
+            Self::NotFound => "not-found",
+            Self::Conflict => "conflict",
+            Self::Unavailable => "unavailable",
+            Self::Unknown => "unknown-outcome",
+        }
+    }
+}
+
 impl From<Exit> for ExitCode {
     fn from(exit: Exit) -> Self {
         ExitCode::from(exit as u8)
@@ -39,6 +54,8 @@ impl From<Exit> for ExitCode {
 #[derive(Debug)]
 pub(crate) struct Failure {
     pub(crate) exit: Exit,
+    /// The server's problem type, such as `unknown-namespace`, if the server reported the failure.
+    pub(crate) code: Option<Box<str>>,
     pub(crate) title: String,
     pub(crate) detail: String,
     /// Whether the write may have been applied, if the command was a write.
@@ -48,25 +65,24 @@ pub(crate) struct Failure {
     pub(crate) hint: Option<Hint>,
 }
 
-/// A suggested next step after a failure.
+/// A remedy for one specific failure. A failure whose message says enough has none.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Hint {
     Text(String),
     /// Suggests running `quorate` with these arguments against the same cluster.
     Command(String),
-    /// Suggests reading the help of the command that failed.
-    Help,
 }
 
 impl Hint {
     /// Resolves the hint for the failed `command`. `endpoints` are those that the user gave, if any.
-    fn resolve(self, command: &str, endpoints: &[String]) -> Self {
+    fn resolve(self, command: &str, endpoints: &[String]) -> Option<Self> {
         match self {
+            // Repeating the command that just failed explains nothing.
+            Self::Command(arguments) if arguments == command => None,
             Self::Command(arguments) if !endpoints.is_empty() => {
-                Self::Command(format!("--endpoint {} {arguments}", quote(&endpoints.join(","))))
+                Some(Self::Command(format!("--endpoint {} {arguments}", quote(&endpoints.join(",")))))
             }
-            Self::Help => Self::Text(format!("quorate {command} --help")),
-            other => other,
+            other => Some(other),
         }
     }
 }
@@ -76,7 +92,6 @@ impl fmt::Display for Hint {
         match self {
             Self::Text(text) => f.write_str(text),
             Self::Command(arguments) => write!(f, "quorate {arguments}"),
-            Self::Help => f.write_str("quorate --help"),
         }
     }
 }
@@ -84,7 +99,15 @@ impl fmt::Display for Hint {
 impl Failure {
     /// Creates a failure that applied nothing.
     pub(crate) fn new(exit: Exit, title: impl Into<String>, detail: impl Into<String>) -> Self {
-        Self { exit, title: title.into(), detail: detail.into(), outcome: None, partial: None, hint: None }
+        Self {
+            exit,
+            code: None,
+            title: title.into(),
+            detail: detail.into(),
+            outcome: None,
+            partial: None,
+            hint: None,
+        }
     }
 
     pub(crate) fn usage(title: impl Into<String>, detail: impl Into<String>) -> Self {
@@ -93,6 +116,10 @@ impl Failure {
 
     pub(crate) fn invalid_response(detail: impl ToString) -> Self {
         Self::new(Exit::Error, "Invalid response", detail.to_string())
+    }
+
+    pub(crate) fn message(&self) -> String {
+        if self.detail.is_empty() { self.title.clone() } else { format!("{}: {}", self.title, self.detail) }
     }
 
     pub(crate) fn hint(mut self, text: impl Into<String>) -> Self {
@@ -108,7 +135,7 @@ impl Failure {
 
     /// Completes the hint with the name of the failed command and the endpoints that the user gave.
     pub(crate) fn resolve_hint(mut self, command: &str, endpoints: &[String]) -> Self {
-        self.hint = self.hint.map(|hint| hint.resolve(command, endpoints));
+        self.hint = self.hint.and_then(|hint| hint.resolve(command, endpoints));
         self
     }
 

@@ -1,26 +1,27 @@
-//! Converts a server's problem details to a CLI failure with a suggested next step.
+//! Converts a server's problem details to a CLI failure with a hint where one helps.
 
 use quorate_client::ProblemDetails;
 use quorate_util::outcome::Outcome;
 
 use super::{Exit, Failure, Hint, Subject};
 
-const TOKEN_HINT: &str = "the same command with --token-file FILE (or QUORATE_TOKEN_FILE, or QUORATE_TOKEN)";
+const TOKEN_HINT: &str = "pass a valid token with --token-file FILE, QUORATE_TOKEN_FILE or QUORATE_TOKEN";
 /// The suggestion if the node does not know the host name that was used.
-const HOST_NAME_HINT: &str = "the same command with the node's address, or its name in --allowed-hosts of every node (quorate serve --help)";
-const PERMISSION_HINT: &str =
-    "quorate token list   (with a token that allows `admin`, to see what each token allows)";
+const HOST_NAME_HINT: &str =
+    "use the node's IP address, or add this host name to --allowed-hosts on every node";
+const PERMISSION_HINT: &str = "an administrator can see each token's permissions with `quorate token list`";
 
 pub(crate) fn failure_of(problem: ProblemDetails, is_write: bool, about: &Subject) -> Failure {
     let exit = exit_of(problem.status, problem.outcome, is_write);
-    let hint = next_step(problem.kind(), problem.status, exit, about);
+    let hint = hint_for(problem.kind(), exit, about);
+    let code = Some(problem.kind()).filter(|kind| !kind.is_empty()).map(Box::from);
     let title = match problem.title.is_empty() {
         true => format!("HTTP status {}", problem.status),
         false => problem.title,
     };
     // A server error that does not say `not_applied` may have applied the write.
     let outcome = problem.outcome.or((exit == Exit::Unknown).then_some(Outcome::Unknown));
-    Failure { exit, title, detail: problem.detail, outcome, partial: None, hint: Some(hint) }
+    Failure { exit, code, title, detail: problem.detail, outcome, partial: None, hint }
 }
 
 fn exit_of(status: u16, outcome: Option<Outcome>, write: bool) -> Exit {
@@ -34,23 +35,24 @@ fn exit_of(status: u16, outcome: Option<Outcome>, write: bool) -> Exit {
     }
 }
 
-fn next_step(kind: &str, status: u16, exit: Exit, about: &Subject) -> Hint {
+fn hint_for(kind: &str, exit: Exit, about: &Subject) -> Option<Hint> {
     let arguments = match (kind, exit, about) {
+        // The node may exist without being a voter of the group.
+        ("unknown-node", _, Subject::Group(group)) => format!("group show {group}"),
         ("unknown-node", ..) => "node list".into(),
         ("unknown-group", ..) => "group list".into(),
+        ("unknown-namespace", ..) => "namespace list".into(),
         ("unknown-token", ..) => "token list".into(),
-        ("unauthenticated", ..) => return Hint::Text(TOKEN_HINT.into()),
-        ("forbidden", ..) => return Hint::Text(PERMISSION_HINT.into()),
-        ("misdirected", ..) => return Hint::Text(HOST_NAME_HINT.into()),
-        // The command line was invalid, and the state of the cluster would not explain why.
-        _ if matches!(status, 400 | 422) => return Hint::Help,
-        ("miss", _, Subject::Key(key)) => key.set(),
+        ("unauthenticated", ..) => return Some(Hint::Text(TOKEN_HINT.into())),
+        ("forbidden", ..) => return Some(Hint::Text(PERMISSION_HINT.into())),
+        ("misdirected", ..) => return Some(Hint::Text(HOST_NAME_HINT.into())),
         (_, Exit::Unavailable, _) => "status".into(),
-        (_, _, Subject::Key(key)) => key.get(),
-        (_, _, Subject::Group(group)) => format!("group show {group}"),
-        (_, _, Subject::Cluster) => "status".into(),
+        // Reading shows the key's current version, and whether a write with an unknown outcome was applied.
+        (_, Exit::Conflict | Exit::Unknown, Subject::Key(key)) => key.get(),
+        (_, Exit::Unknown, Subject::Group(group)) => format!("group show {group}"),
+        _ => return None,
     };
-    Hint::Command(arguments)
+    Some(Hint::Command(arguments))
 }
 
 #[cfg(test)]
@@ -88,7 +90,7 @@ mod tests {
         let failure = failed("version-mismatch", 412, &Subject::Key(key("default", "a b")));
         assert_eq!((failure.exit, failure.title.as_str()), (Exit::Conflict, "HTTP status 412"));
         assert_eq!(failure.outcome, Some(Outcome::NotApplied));
-        assert_eq!(next(failure, &[]), "quorate get --output json 'a b'");
+        assert_eq!(next(failure, &[]), "quorate get -o json 'a b'");
     }
 
     fn key(ns: &str, key: &str) -> KeyName {
@@ -110,21 +112,32 @@ mod tests {
     #[test]
     fn hint_targets_same_cluster_and_key() {
         let about = Subject::Key(key("my ns", "-x"));
-        let missed = failed("miss", 404, &about);
-        let expected = "quorate --endpoint http://a:1,http://b:2 set --ns='my ns' -- -x VALUE";
-        assert_eq!(next(missed, &["http://a:1", "http://b:2"]), expected);
-        let conflict = failed("version-mismatch", 412, &about);
-        assert_eq!(next(conflict, &[]), "quorate get --output json --ns='my ns' -- -x");
-        let text = Failure::usage("", "").hint("the same command with --yes");
-        assert_eq!(next(text, &["http://a:1"]), "the same command with --yes");
+        let conflict = || failed("version-mismatch", 412, &about);
+        let expected = "quorate --endpoint http://a:1,http://b:2 get -o json --namespace='my ns' -- -x";
+        assert_eq!(next(conflict(), &["http://a:1", "http://b:2"]), expected);
+        assert_eq!(next(conflict(), &[]), "quorate get -o json --namespace='my ns' -- -x");
+        let text = Failure::usage("", "").hint("add --yes");
+        assert_eq!(next(text, &["http://a:1"]), "add --yes");
     }
 
     #[test]
-    fn invalid_request_suggests_help() {
-        for (kind, status) in [("bad-key", 400), ("bad-request", 400), ("invalid-value", 422)] {
+    fn self_explanatory_failures_have_a_code_and_no_hint() {
+        for (kind, status) in [("miss", 404), ("bad-key", 400), ("invalid-value", 422), ("full", 507)] {
             let failure = failed(kind, status, &Subject::Key(key("default", "k")));
-            assert_eq!(next(failure, &["http://a:1"]), "quorate set --help");
+            assert_eq!((failure.code.as_deref(), &failure.hint), (Some(kind), &None));
         }
+    }
+
+    #[test]
+    fn unknown_namespace_suggests_listing_namespaces() {
+        let failure = failed("unknown-namespace", 404, &Subject::Key(key("typo", "k")));
+        assert_eq!(next(failure, &[]), "quorate namespace list");
+    }
+
+    #[test]
+    fn status_does_not_suggest_itself() {
+        let failure = failed("no-leader", 503, &Subject::Cluster);
+        assert_eq!(failure.resolve_hint("status", &[]).hint, None);
     }
 
     #[test]

@@ -20,8 +20,11 @@ pub(crate) struct KeyName {
 impl KeyName {
     /// Returns the command-line arguments that identify the key. Only a value may follow them.
     fn arguments(&self) -> String {
-        let ns =
-            if self.ns == NAMESPACE_DEFAULT { String::new() } else { format!("--ns={} ", quote(&self.ns)) };
+        let ns = if self.ns == NAMESPACE_DEFAULT {
+            String::new()
+        } else {
+            format!("--namespace={} ", quote(&self.ns))
+        };
         // Without `--`, a key such as `-x` would be taken for a flag.
         let end_of_flags = if self.key.starts_with('-') { "-- " } else { "" };
         format!("{ns}{end_of_flags}{}", quote(&self.key))
@@ -29,12 +32,7 @@ impl KeyName {
 
     /// Returns the `quorate` arguments for a suggested command that reads the key.
     pub(crate) fn get(&self) -> String {
-        format!("get --output json {}", self.arguments())
-    }
-
-    /// Returns the `quorate` arguments for a suggested command that sets the key.
-    pub(crate) fn set(&self) -> String {
-        format!("set {} VALUE", self.arguments())
+        format!("get -o json {}", self.arguments())
     }
 }
 

@@ -78,8 +78,7 @@ impl RunningImport<'_, '_> {
             return Ok(());
         }
         let detail = format!("{} is a replica, so its primary would continue to accept writes", self.address);
-        Err(Failure::usage("Cannot cut over", detail)
-            .hint("the same command with the address of the primary"))
+        Err(Failure::usage("Cannot cut over", detail).hint("use the address of the primary"))
     }
 
     pub(super) async fn cut_over(&mut self, feed: &ReplicationStream) -> Result<CutOverReport, Failure> {

@@ -57,7 +57,7 @@ pub(crate) struct ImportArgs {
     #[arg(value_name = "SOURCE")]
     source: String,
     /// Destination namespace for all keys [default: the namespace with the database's number, as for SELECT]
-    #[arg(long, value_name = "NAME")]
+    #[arg(short = 'n', long = "namespace", value_name = "NAME|DB")]
     ns: Option<String>,
     /// Overwrite existing keys; by default they are kept
     #[arg(long)]
@@ -312,5 +312,5 @@ fn invalid_keys(count: u64, first: &str) -> Failure {
     };
     Failure::new(Exit::Error, title, first)
         .outcome(Outcome::NotApplied)
-        .hint("the same command with --skip-invalid imports all other keys")
+        .hint("add --skip-invalid to import all other keys")
 }

@@ -138,7 +138,7 @@ impl ReplicationStream {
                     "The replication stream from the source Redis ended",
                     detail,
                 )
-                .hint("the same command resumes from here"));
+                .hint("run the same command again to resume"));
             }
             Some(StreamEnd::UnknownKeys(detail)) => {
                 return Err(Failure::new(
@@ -146,7 +146,7 @@ impl ReplicationStream {
                     "Cannot tell which keys a write on the source Redis changed",
                     detail,
                 )
-                .hint("the same command copies everything again, including this write"));
+                .hint("run the same command again to copy everything, including this write"));
             }
             None => {}
         }

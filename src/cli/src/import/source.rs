@@ -45,8 +45,9 @@ impl DatabaseMapping {
 }
 
 pub(super) fn name_collision(key: &[u8], first: u32, second: u32) -> String {
-    let reason =
-        format!("database {second} has a key of the same name as database {first}, and --ns merges them");
+    let reason = format!(
+        "database {second} has a key of the same name as database {first}, and --namespace merges them"
+    );
     describe(key, &reason)
 }
 

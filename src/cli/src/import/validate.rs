@@ -41,7 +41,9 @@ impl KeyChecker {
         let describe = |reason: String| Ok(Some(describe(key.key.user_key(), &reason)));
         if namespace.parse::<u32>().is_ok_and(|number| number >= NUMBERED_NAMESPACES.into()) {
             let last = NUMBERED_NAMESPACES - 1;
-            return describe(format!("database {namespace} is above the last one, {last}; use --ns NAME"));
+            return describe(format!(
+                "database {namespace} is above the last one, {last}; use --namespace NAME"
+            ));
         }
         let value_bytes_max = match self.value_bytes_max {
             Some(bytes) => bytes,

@@ -37,11 +37,11 @@ pub(crate) struct MirrorArgs {
     #[arg(long, value_name = "PREFIX", default_value = "")]
     prefix: String,
     /// Namespace to mirror; it must exist in both clusters
-    #[arg(long, value_name = "NAME", default_value = NAMESPACE_DEFAULT)]
+    #[arg(short = 'n', long = "namespace", value_name = "NAME|DB", default_value = NAMESPACE_DEFAULT)]
     ns: String,
     /// Address at which to serve Prometheus metrics (/metrics), such as 127.0.0.1:7079; not supported with
     /// Kafka
-    #[arg(long, value_name = "ADDRESS")]
+    #[arg(long, value_name = "[IP:]PORT", value_parser = quorate_common::config::settings::listen_address)]
     metrics: Option<SocketAddr>,
 }
 
@@ -49,7 +49,7 @@ pub(crate) async fn run(session: ApiSession, args: MirrorArgs) -> Result<(), Fai
     let from = session.client.inner_at(args.from).namespace(&args.ns);
     if args.to.contains('@') {
         let detail = format!("{}: credentials in the URL are not supported", redact_url(&args.to));
-        return Err(Failure::usage("Invalid --to", detail).hint("the same command with --token-file FILE"));
+        return Err(Failure::usage("Invalid --to", detail).hint("pass the token with --token-file FILE"));
     }
     #[cfg(feature = "kafka")]
     if args.to.starts_with(kafka::SCHEME) {

@@ -16,6 +16,7 @@ use quorate_node::recovery::lost_wal::{LostNode, examine, set_aside, set_aside_p
 use quorate_util::clock::wall_ms;
 use raft_store::recovery::ReplicaEnd;
 use raft_store::repair::{CommandAddress, KeyAddress};
+use serde_json::json;
 
 use crate::error::{Exit, Failure, quote};
 use crate::output::{Output, confirm_unless};
@@ -59,35 +60,47 @@ pub(crate) fn run(args: &RepairArgs, mut output: Output) -> Result<(), Failure> 
         return crate::block_on(poison_removal::remove_key(args, address, output));
     }
     let Some(lost) = examine(&args.data_dir).map_err(failed)? else {
-        output.line(
-            "The log is intact: start the node. A corrupt snapshot is replaced automatically from the \
-             other nodes.",
-        )?;
-        return crate::block_on(report_snapshots(args, output));
+        return crate::block_on(report_intact_log(args, output));
     };
     let aside = set_aside_path(&args.data_dir).map_err(failed)?;
     let plan = format!("{}\n{} is moved to {}.", verdict(&lost), args.data_dir.display(), aside.display());
     confirm_unless(args.yes, &plan)?;
     let aside = set_aside(&args.data_dir).map_err(failed)?;
-    output.line(&next_steps(&lost, args, &aside.display().to_string()))?;
+    let aside = aside.display().to_string();
+    let text = next_steps(&lost, args, &aside);
+    output.result(
+        &text,
+        &json!({ "log_intact": false, "node": lost.node, "moved_to": aside, "message": text }),
+    )?;
     Ok(())
 }
 
-async fn report_snapshots(args: &RepairArgs, mut output: Output) -> Result<(), Failure> {
+async fn report_intact_log(args: &RepairArgs, mut output: Output) -> Result<(), Failure> {
+    let mut text =
+        "The log is intact: start the node. A corrupt snapshot is replaced automatically from the \
+                    other nodes."
+            .to_owned();
+    let mut corrupt = Vec::new();
     // A node that never joined a cluster has no snapshots.
-    let Ok(node) = OfflineNode::open(&args.data_dir).await else { return Ok(()) };
-    for (group, reason) in node.unloadable_groups().map_err(failed)? {
-        output.line(&format!("Group {group} needs a peer's snapshot: {reason}"))?;
+    if let Ok(node) = OfflineNode::open(&args.data_dir).await {
+        for (group, reason) in node.unloadable_groups().map_err(failed)? {
+            text += &format!("\nGroup {group} needs a peer's snapshot: {reason}");
+            corrupt.push(json!({ "group": group, "reason": reason.to_string() }));
+        }
+        node.close().await.map_err(failed)?;
     }
-    node.close().await.map_err(failed)
+    Ok(output.result(&text, &json!({ "log_intact": true, "corrupt_snapshots": corrupt }))?)
 }
 
 /// Shows the state of the node's replicas, and converts the node into a new single-node cluster.
 async fn force_new_quorum(args: &RepairArgs, mut output: Output) -> Result<(), Failure> {
     let survivor = Survivor::open(&args.data_dir).await.map_err(failed)?;
     let node = survivor.node();
-    output.line(&render(&survivor.groups, wall_ms()))?;
-    output.line(&render_lost(survivor.lost_groups().await))?;
+    let lost = render_lost(survivor.lost_groups().await);
+    let replica = |(group, end): &(GroupId, ReplicaEnd)| json!({ "group": group, "term": end.last.term, "index": end.last.index, "written_ms": end.written_ms });
+    let replicas: Vec<_> = survivor.groups.iter().map(replica).collect();
+    let text = render(&survivor.groups, wall_ms()) + &lost;
+    output.result(&text, &json!({ "replicas": replicas, "message": lost }))?;
     let plan = format!(
         "Writes that the other nodes acknowledged later are lost, and so are the keys of groups that \
          restart empty. If another surviving node has newer entries, use its data directory instead. \
@@ -96,11 +109,11 @@ async fn force_new_quorum(args: &RepairArgs, mut output: Output) -> Result<(), F
     );
     confirm_unless(args.yes, &plan)?;
     let cluster_id = survivor.force_new_cluster(&args.data_dir).await.map_err(failed)?;
-    output.line(&format!(
+    let text = format!(
         "Node {node} is cluster {cluster_id} now. Start it as before, then start other nodes with new ids, \
          empty data directories, and its peer address in --seeds."
-    ))?;
-    Ok(())
+    );
+    Ok(output.result(&text, &json!({ "node": node, "cluster_id": cluster_id, "message": text }))?)
 }
 
 fn render(groups: &[(GroupId, ReplicaEnd)], now_ms: u64) -> String {
@@ -129,7 +142,6 @@ fn render_lost(lost: anyhow::Result<Vec<(GroupId, String)>>) -> String {
 
 fn failed(error: anyhow::Error) -> Failure {
     Failure::new(Exit::Error, "The data directory was not repaired", format!("{error:#}"))
-        .hint("quorate repair --help")
 }
 
 fn verdict(lost: &LostNode) -> String {

@@ -4,6 +4,7 @@ use quorate_base::GroupId;
 use quorate_node::recovery::OfflineNode;
 use quorate_state::command::Command;
 use raft_store::repair::{CommandAddress, KeyAddress};
+use serde_json::json;
 
 use super::{RepairArgs, failed};
 use crate::error::Failure;
@@ -18,15 +19,18 @@ pub(super) async fn replay(args: &RepairArgs, group: GroupId, mut output: Output
     let node = OfflineNode::open(&args.data_dir).await.map_err(failed)?;
     let last_index = node.last_index(group).await.map_err(failed)?;
     let mut printed = Ok(());
-    let print = |address, command: &Command| {
+    let print = |address: CommandAddress, command: &Command| {
         if printed.is_ok() {
-            printed = output.line(&format!("{address} {}", describe(command)));
+            let (address, command) = (address.to_string(), describe(command));
+            printed = output
+                .result(&format!("{address} {command}"), &json!({ "address": address, "command": command }));
         }
     };
     let replayed = node.replay(group, print).await;
     node.close().await.and(replayed).map_err(failed)?;
     printed?;
-    Ok(output.line(&format!("Group {group} applies its entire log, which ends at entry {last_index}."))?)
+    let text = format!("Group {group} applies its entire log, which ends at entry {last_index}.");
+    Ok(output.result(&text, &json!({ "group": group, "last_index": last_index }))?)
 }
 
 pub(super) async fn skip_command(
@@ -35,7 +39,9 @@ pub(super) async fn skip_command(
     mut output: Output,
 ) -> Result<(), Failure> {
     let node = OfflineNode::open(&args.data_dir).await.map_err(failed)?;
-    let result = match node.command_to_skip(address).await.map_err(failed)? {
+    let command = node.command_to_skip(address).await.map_err(failed)?;
+    let skipped = command.is_some();
+    let result = match command {
         Some(command) => {
             let command = describe(&command);
             let plan = format!(
@@ -51,7 +57,9 @@ pub(super) async fn skip_command(
         ),
     };
     node.close().await.map_err(failed)?;
-    Ok(output.line(&format!("{result} {NEXT_STEP}"))?)
+    let text = format!("{result} {NEXT_STEP}");
+    Ok(output
+        .result(&text, &json!({ "address": address.to_string(), "skipped": skipped, "message": text }))?)
 }
 
 pub(super) async fn remove_key(
@@ -65,7 +73,8 @@ pub(super) async fn remove_key(
     confirm_unless(args.yes, &plan)?;
     node.remove_key(address).await.map_err(failed)?;
     node.close().await.map_err(failed)?;
-    Ok(output.line(&format!("{plan} {NEXT_STEP}"))?)
+    let text = format!("{plan} {NEXT_STEP}");
+    Ok(output.result(&text, &json!({ "address": address.to_string(), "message": text }))?)
 }
 
 fn describe(command: &Command) -> String {

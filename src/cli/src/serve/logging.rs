@@ -66,12 +66,8 @@ fn export(settings: &Settings, _runtime: &Handle) -> Result<Option<(SpanExporter
 }
 
 fn parse(filter: &str) -> Result<Targets, String> {
-    let targets: Targets = filter.parse().map_err(|error: ParseError| error.to_string())?;
-    let is_path = |target: &str| target.chars().all(|c| c.is_ascii_alphanumeric() || "_:-.".contains(c));
-    match targets.iter().find(|(target, _)| !is_path(target)) {
-        Some((odd, _)) => Err(format!("{odd:?} is not a valid log target")),
-        None => Ok(targets),
-    }
+    log_filter::validate(filter)?;
+    filter.parse().map_err(|error: ParseError| error.to_string())
 }
 
 fn lines(format: LogFormat) -> Sink {

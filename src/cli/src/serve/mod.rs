@@ -6,12 +6,14 @@ mod logging;
 mod otlp;
 mod resp_listeners;
 mod shutdown;
+mod startup_report;
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::Context;
 use quorate_common::config::Config;
+use quorate_common::config::settings::LogFormat;
 use quorate_net::tls::{ClientListener, Security};
 use quorate_node::Starting;
 use quorate_node::recovery::lost_wal::LostLog;
@@ -47,11 +49,14 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
     quorate_alloc::configure_malloc();
     let runtime = process_setup::runtime(settings.threads)?;
     let exporter = logging::start(&settings, runtime.handle())?;
+    for warning in crate::config::environment_warnings() {
+        warn!("{warning}");
+    }
     process_setup::raise_open_file_limit(settings.node.resp_connections);
     let data_dir = settings.node.data_dir.clone();
     let budget = ShutdownBudget::within(Duration::from_millis(settings.drain_timeout));
     let main_future = async {
-        let served = serve(settings.node, security, budget).await;
+        let served = serve(settings.node, settings.log_format, security, budget).await;
         if let Some(exporter) = exporter {
             exporter.stop().await;
         }
@@ -61,15 +66,22 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
     // Dropping the runtime would wait for blocking work, which never ends if a disk hangs.
     runtime.shutdown_timeout(BLOCKED_WORK_TIMEOUT);
     served.map_err(|error| {
-        let hint = match error.chain().any(|cause| cause.is::<LostLog>()) {
-            true => format!("quorate repair --data-dir {}", quote(&data_dir.display().to_string())),
-            false => "quorate serve --help".to_owned(),
-        };
-        Failure::new(Exit::Error, "The node stopped", format!("{error:#}")).hint(hint)
+        let failure = Failure::new(Exit::Error, "The node stopped", format!("{error:#}"));
+        match error.chain().any(|cause| cause.is::<LostLog>()) {
+            true => {
+                failure.hint(format!("quorate repair --data-dir {}", quote(&data_dir.display().to_string())))
+            }
+            false => failure,
+        }
     })
 }
 
-async fn serve(mut config: Config, security: Security, budget: ShutdownBudget) -> anyhow::Result<()> {
+async fn serve(
+    mut config: Config,
+    log_format: LogFormat,
+    security: Security,
+    budget: ShutdownBudget,
+) -> anyhow::Result<()> {
     let mut signals = Signals::new().context("cannot install the shutdown signal handlers")?;
     let _watch = CertificateWatcher::new(security.clone()).context("cannot install the SIGHUP handler")?;
     let listener = bind(config.http).await?;
@@ -77,6 +89,8 @@ async fn serve(mut config: Config, security: Security, budget: ShutdownBudget) -
     let resp = RespListeners::bind(&mut config).await?;
     warn_exposed(&config);
     let id = config.id;
+    // Log collectors merge stdout into the log, where they expect only JSON.
+    let banner = (log_format == LogFormat::Human).then(|| startup_report::banner(&config, http));
     let starting = Starting::secured(security.clone());
     let (stop, stopped) = oneshot::channel();
     let stopped = async { stopped.await.unwrap_or_default() };
@@ -94,7 +108,10 @@ async fn serve(mut config: Config, security: Security, budget: ShutdownBudget) -
     resp.attach(&node);
     info!(node = id, %http, "serving");
     let clients = ClientListeners { http: serving, stop_http: stop, resp };
-    shutdown::serve_until_stopped(clients, &node, signals, budget).await
+    let report = tokio::spawn(startup_report::report_until_ready(node.clone(), banner));
+    let served = shutdown::serve_until_stopped(clients, &node, signals, budget).await;
+    report.abort();
+    served
 }
 
 async fn bind(http: SocketAddr) -> anyhow::Result<TcpListener> {

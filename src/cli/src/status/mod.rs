@@ -7,7 +7,8 @@ use quorate_common::api_types::{ClusterView, GroupSummary, NodeView};
 
 use crate::api_client::CliRequest;
 use crate::command_context::ApiSession;
-use crate::error::Failure;
+use crate::error::{Exit, Failure};
+use crate::output::{Format, stderr};
 use crate::text_format::{Table, format_bytes, format_optional, format_usage, ids};
 
 /// The width of the column for addresses. It fits the IPv4 address and port of most clusters.
@@ -27,7 +28,34 @@ pub(crate) async fn run(mut session: ApiSession, args: StatusArgs) -> Result<(),
         return watch::run(session).await;
     }
     let response = session.client.call(request()).await?;
-    session.output.response(&response, || Ok(render(&response.read()?)))
+    let cluster: ClusterView = response.read()?;
+    session.output.response(&response, || Ok(render(&cluster)))?;
+    // The JSON has the same information, and a script may parse stderr too.
+    if let Some(warning) = check_health(&cluster)?
+        && session.output.format != Format::Json
+    {
+        stderr(&format!("warning: {warning}\n"));
+    }
+    Ok(())
+}
+
+/// Returns a warning if the cluster is degraded but serves all slots. That is not a failure, so that a
+/// health check passes during a rolling restart.
+///
+/// # Errors
+/// Fails with exit code 5 if any slot is not served.
+fn check_health(cluster: &ClusterView) -> Result<Option<String>, Failure> {
+    let health = &cluster.health;
+    let (nodes, groups) = (cluster.nodes.len(), cluster.groups.len());
+    let state =
+        format!("{}/{nodes} nodes up, {}/{groups} groups have a leader", health.nodes_up, health.groups_ok);
+    let unserved = u32::from(SLOTS).saturating_sub(health.slots_served);
+    if unserved > 0 {
+        let title = format!("{unserved} of {SLOTS} slots are not served");
+        return Err(Failure::new(Exit::Unavailable, title, state).suggest_command("doctor"));
+    }
+    let is_degraded = (health.nodes_up as usize) < nodes || (health.groups_ok as usize) < groups;
+    Ok(is_degraded.then(|| format!("the cluster is degraded, but serves all slots: {state}")))
 }
 
 pub(crate) fn request() -> CliRequest {
@@ -37,19 +65,17 @@ pub(crate) fn request() -> CliRequest {
 fn render(cluster: &ClusterView) -> String {
     let health = &cluster.health;
     let head = format!(
-        "CLUSTER  {}  epoch {}   {} up   {} ok   {}/{SLOTS} slots served\n",
+        "CLUSTER  {}  epoch {}   {}/{} nodes up   {}/{} groups ok   {}/{SLOTS} slots served   replication factor {}\n",
         cluster.cluster_id,
         cluster.epoch,
-        count(health.nodes_up, "node"),
-        count(health.groups_ok, "group"),
+        health.nodes_up,
+        cluster.nodes.len(),
+        health.groups_ok,
+        cluster.groups.len(),
         health.slots_served,
+        cluster.replication_factor,
     );
     head + &nodes(&cluster.nodes) + "\n" + &groups(&cluster.groups)
-}
-
-fn count(number: u32, what: &str) -> String {
-    let end = if number == 1 { "" } else { "s" };
-    format!("{number} {what}{end}")
 }
 
 pub(crate) fn nodes(nodes: &[NodeView]) -> String {
@@ -146,17 +172,18 @@ mod tests {
         ClusterView {
             cluster_id: "demo".into(),
             epoch: 4,
+            replication_factor: 3,
             nodes: vec![active(1, "127.0.0.1:7070", "a"), down(2, "127.0.0.1:7071", "")],
             groups: vec![group(0, Some(1), 0), group(1, None, 16_384)],
             slots: Vec::new(),
-            health: HealthView { nodes_up: 3, groups_ok: 3, slots_served: 16_384 },
+            health: HealthView { nodes_up: 1, groups_ok: 1, slots_served: 16_384 },
         }
     }
 
     #[test]
     fn renders_documented_layout() {
         let expected = "\
-CLUSTER  demo  epoch 4   3 nodes up   3 groups ok   16384/16384 slots served
+CLUSTER  demo  epoch 4   1/2 nodes up   1/2 groups ok   16384/16384 slots served   replication factor 3
 NODE  ADDR             ZONE  STATE   VERSION  LEADS  REPLICAS  MEM        DISK
 1     127.0.0.1:7070   a     active  0.1.0    1      3         3.1/8.0G   1.2G
 2     127.0.0.1:7071   -     down    -        -      -         -          -
@@ -166,6 +193,27 @@ GROUP  LEADER  TERM  VOTERS  LEARNERS  SLOTS
 1      -       2     1,2,3   -         16384
 ";
         assert_eq!(render(&cluster()), expected);
+    }
+
+    #[test]
+    fn one_unserved_slot_fails_with_exit_code_5() {
+        let mut cluster = cluster();
+        cluster.health.slots_served -= 1;
+        let failure = check_health(&cluster).unwrap_err();
+        assert_eq!(failure.exit, Exit::Unavailable);
+        assert_eq!(
+            failure.message(),
+            "1 of 16384 slots are not served: 1/2 nodes up, 1/2 groups have a leader"
+        );
+    }
+
+    #[test]
+    fn degraded_cluster_that_serves_all_slots_only_warns() {
+        let mut cluster = cluster();
+        cluster.health.groups_ok = 2;
+        assert!(check_health(&cluster).unwrap().unwrap().contains("1/2 nodes up"));
+        cluster.health.nodes_up = 2;
+        assert_eq!(check_health(&cluster).unwrap(), None);
     }
 
     /// `--output json` prints the API's response, and scripts rely on these names.
@@ -181,7 +229,7 @@ GROUP  LEADER  TERM  VOTERS  LEARNERS  SLOTS
         assert_eq!(down, expected);
         let all = serde_json::to_value(cluster()).unwrap();
         assert_eq!((&all["cluster_id"], &all["epoch"]), (&"demo".into(), &4.into()));
-        let health = serde_json::json!({ "nodes_up": 3, "groups_ok": 3, "slots_served": 16_384 });
+        let health = serde_json::json!({ "nodes_up": 1, "groups_ok": 1, "slots_served": 16_384 });
         assert_eq!(all["health"], health);
         let group = serde_json::json!({
             "id": 1, "leader": null, "term": 2, "voters": [1, 2, 3], "learners": [], "slots": 16_384,

@@ -36,7 +36,7 @@ pub(super) async fn run(mut session: ApiSession) -> Result<(), Failure> {
 async fn poll_cluster(session: &ApiSession) -> Observation {
     match session.client.call(request()).await.and_then(|response| response.read::<ClusterView>()) {
         Ok(seen) => Observation::Cluster(Box::new(seen)),
-        Err(failure) => Observation::Unavailable(format!("{}: {}", failure.title, failure.detail)),
+        Err(failure) => Observation::Unavailable(failure.message()),
     }
 }
 
@@ -88,6 +88,9 @@ fn changes(before: &ClusterView, now: &ClusterView) -> Vec<String> {
     }
     diff_items(&mut lines, "node", &before.nodes, &now.nodes, |node| node.id, node);
     diff_items(&mut lines, "group", &before.groups, &now.groups, |group| u64::from(group.id), group);
+    if before.health != now.health {
+        lines.push(summary(now));
+    }
     lines
 }
 
@@ -148,7 +151,12 @@ mod tests {
     #[test]
     fn first_line_is_cluster_summary() {
         let first = observed(|_| {}).diff_lines(None, Format::Table);
-        assert_eq!(first, ["CLUSTER  demo  epoch 4   3 nodes up   3 groups ok   16384/16384 slots served"]);
+        assert_eq!(
+            first,
+            [
+                "CLUSTER  demo  epoch 4   1/2 nodes up   1/2 groups ok   16384/16384 slots served   replication factor 3"
+            ]
+        );
     }
 
     #[test]
@@ -171,6 +179,12 @@ mod tests {
                 "group 0: gone",
             ]
         );
+    }
+
+    #[test]
+    fn health_change_repeats_the_summary() {
+        let now = observed(|c| c.health.nodes_up = 2);
+        assert!(lines(&observed(|_| {}), &now)[0].contains("2/2 nodes up"));
     }
 
     #[test]

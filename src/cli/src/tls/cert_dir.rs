@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use quorate_net::tls::ca::{CertificateAuthority, Issued};
 
 use super::failed;
-use crate::error::{Exit, Failure, quote};
+use crate::error::{Exit, Failure};
 
 const CA_FILE_STEM: &str = "ca";
 const PUBLIC: u32 = 0o644;
@@ -55,9 +55,7 @@ impl TlsDir {
     fn ensure_files_absent(&self, mut files: impl Iterator<Item = PathBuf>) -> Result<(), Failure> {
         let Some(existing) = files.find(|file| file.exists()) else { return Ok(()) };
         let detail = format!("{} already exists and will not be overwritten", existing.display());
-        let hint =
-            format!("quorate tls show {}", quote(&existing.with_extension("pem").display().to_string()));
-        Err(Failure::new(Exit::Conflict, "Nothing was written", detail).hint(hint))
+        Err(Failure::new(Exit::Conflict, "Nothing was written", detail))
     }
 
     pub(super) fn read_ca(&self) -> Result<CertificateAuthority, Failure> {

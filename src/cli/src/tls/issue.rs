@@ -1,8 +1,9 @@
 //! `quorate tls init`, `issue` and `renew`: create a CA, and issue and renew certificates with it.
 
-use quorate_net::tls::ca::{CertificateAuthority, Purpose};
+use quorate_net::tls::ca::{CertificateAuthority, Purpose, Validity};
 use quorate_net::tls::certificate::{Certificate, date};
 use quorate_util::random;
+use serde_json::{Value, json};
 
 use super::cert_dir::{TlsDir, read};
 use super::{CA_DAYS, InitArgs, IssueArgs, RenewArgs, failed, for_days, hosts};
@@ -11,8 +12,33 @@ use crate::error::{Failure, quote};
 const CA_NAME: &str = "Quorate development CA";
 const CLIENT: &str = "client";
 
-/// Creates the certificates. Returns the text for the user.
-pub(super) fn init(args: &InitArgs) -> Result<String, Failure> {
+/// The certificates that a command wrote, for both output formats.
+#[derive(Debug)]
+pub(super) struct Report {
+    pub(super) text: String,
+    pub(super) json: Value,
+}
+
+impl Report {
+    fn new(text: String, dir: &TlsDir, names: &[String], validity: Validity) -> Self {
+        let certificate = |name: &String| {
+            json!({
+                "name": name,
+                "cert_file": dir.cert(name).display().to_string(),
+                "key_file": dir.key(name).display().to_string(),
+                "not_after_ms": validity.not_after_s * 1000,
+            })
+        };
+        let certificates: Vec<Value> = names.iter().map(certificate).collect();
+        Self {
+            text,
+            json: json!({ "ca_file": dir.ca_cert().display().to_string(), "certificates": certificates }),
+        }
+    }
+}
+
+/// Creates the certificates.
+pub(super) fn init(args: &InitArgs) -> Result<Report, Failure> {
     let nodes: Vec<String> = (1..=args.nodes).map(|id| format!("node-{id}")).collect();
     let names = [nodes.as_slice(), &[CLIENT.to_owned()]].concat();
     let dir = TlsDir::create(&args.dir)?;
@@ -29,7 +55,7 @@ pub(super) fn init(args: &InitArgs) -> Result<String, Failure> {
     issued.push((CLIENT, ca.issue(CLIENT, &[], Purpose::Client, validity).map_err(failed)?));
     dir.write_ca(&ca)?;
     issued.iter().try_for_each(|(name, made)| dir.write(name, made))?;
-    Ok(next_steps(&dir, &nodes, args))
+    Ok(Report::new(next_steps(&dir, &nodes, args), &dir, &names, validity))
 }
 
 fn next_steps(dir: &TlsDir, nodes: &[String], args: &InitArgs) -> String {
@@ -50,8 +76,8 @@ fn next_steps(dir: &TlsDir, nodes: &[String], args: &InitArgs) -> String {
     )
 }
 
-/// Issues a certificate. Returns the text for the user.
-pub(super) fn issue(args: &IssueArgs) -> Result<String, Failure> {
+/// Issues a certificate.
+pub(super) fn issue(args: &IssueArgs) -> Result<Report, Failure> {
     let dir = TlsDir::open(&args.dir);
     check_name(&args.name)?;
     dir.ensure_absent(&args.name)?;
@@ -60,13 +86,15 @@ pub(super) fn issue(args: &IssueArgs) -> Result<String, Failure> {
         true => (Purpose::Client, Vec::new()),
         false => (Purpose::Node, hosts(&args.name, &args.hosts)),
     };
-    let issued = ca.issue(&args.name, &hosts, purpose, for_days(args.days)).map_err(failed)?;
+    let validity = for_days(args.days);
+    let issued = ca.issue(&args.name, &hosts, purpose, validity).map_err(failed)?;
     dir.write(&args.name, &issued)?;
-    Ok(format!("Wrote {} and {}", dir.cert(&args.name).display(), dir.key(&args.name).display()))
+    let text = format!("Wrote {} and {}", dir.cert(&args.name).display(), dir.key(&args.name).display());
+    Ok(Report::new(text, &dir, std::slice::from_ref(&args.name), validity))
 }
 
-/// Renews certificates, so that they are valid for longer. Returns the text for the user.
-pub(super) fn renew(args: &RenewArgs) -> Result<String, Failure> {
+/// Renews certificates, so that they are valid for longer.
+pub(super) fn renew(args: &RenewArgs) -> Result<Report, Failure> {
     let dir = TlsDir::open(&args.dir);
     let ca = dir.read_ca()?;
     let validity = for_days(args.days);
@@ -87,7 +115,7 @@ pub(super) fn renew(args: &RenewArgs) -> Result<String, Failure> {
         dir.replace(name, &renewed.map_err(failed)?)?;
         lines.push(format!("{name} is valid until {}", date(validity.not_after_s as i64)));
     }
-    Ok(lines.join("\n"))
+    Ok(Report::new(lines.join("\n"), &dir, &args.names, validity))
 }
 
 /// Rejects names that are not simple file names, so that all files stay in the directory.

@@ -86,13 +86,13 @@ pub(crate) struct ShowArgs {
 }
 
 pub(crate) fn run(command: &TlsCommand, mut output: Output) -> Result<(), Failure> {
-    let text = match command {
+    let report = match command {
         TlsCommand::Init(args) => issue::init(args)?,
         TlsCommand::Issue(args) => issue::issue(args)?,
         TlsCommand::Renew(args) => issue::renew(args)?,
-        TlsCommand::Show(args) => show::run(args, output.format)?,
+        TlsCommand::Show(args) => return Ok(output.line(&show::run(args, output.format)?)?),
     };
-    Ok(output.line(&text)?)
+    Ok(output.result(&report.text, &report.json)?)
 }
 
 pub(crate) fn for_demo(dir: &Path, nodes: usize) -> Result<(), Failure> {
@@ -116,5 +116,4 @@ fn hosts(name: &str, given: &[String]) -> Vec<String> {
 
 fn failed(error: impl std::fmt::Display) -> Failure {
     Failure::new(Exit::Error, "The certificate could not be created", error.to_string())
-        .hint("quorate tls --help")
 }

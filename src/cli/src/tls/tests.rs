@@ -9,7 +9,7 @@ use super::*;
 
 fn init(dir: &Path) -> Result<String, Failure> {
     let hosts = vec!["cache.example".to_owned(), "10.0.0.1".to_owned()];
-    issue::init(&InitArgs { dir: dir.to_owned(), nodes: 2, hosts, days: 30 })
+    issue::init(&InitArgs { dir: dir.to_owned(), nodes: 2, hosts, days: 30 }).map(|report| report.text)
 }
 
 fn certificate(dir: &Path, name: &str) -> Certificate {
@@ -97,4 +97,16 @@ node-1.pem
 ";
     assert_eq!(show::block("node-1.pem", &certificate, 86_400 * 7), expected);
     assert!(show::block("x", &certificate, 86_400 * 10).contains("(EXPIRED)"));
+}
+
+#[test]
+fn init_reports_its_files_as_json() {
+    let dir = tempfile::tempdir().unwrap();
+    let args = InitArgs { dir: dir.path().to_owned(), nodes: 1, hosts: Vec::new(), days: 30 };
+    let json = issue::init(&args).unwrap().json;
+    let [node, client] = [0, 1].map(|index| &json["certificates"][index]);
+    assert_eq!((node["name"].as_str(), client["name"].as_str()), (Some("node-1"), Some("client")));
+    for file in [&json["ca_file"], &node["cert_file"], &client["key_file"]] {
+        assert!(Path::new(file.as_str().unwrap()).is_file(), "{file}");
+    }
 }

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use quorate_util::redact::redact_url;
 
 use super::settings::{SETTINGS, Setting, Settings};
+use super::spelling::closest;
 
 /// The reason why the settings could not be loaded. Every message names the flag, variable or key at fault.
 #[derive(Debug, thiserror::Error)]
@@ -30,14 +31,14 @@ pub enum LoadError {
         source: toml::de::Error,
     },
     /// The file has an unknown key.
-    #[error("{}: unknown key `{key}`; valid keys: {known}", path.display())]
+    #[error("{}: unknown key `{key}`; {remedy}", path.display())]
     UnknownKey {
         /// The file.
         path: PathBuf,
         /// The unknown key.
         key: String,
-        /// The list of all known keys.
-        known: String,
+        /// The key that was probably meant, or the list of all keys.
+        remedy: String,
     },
     /// A value is invalid.
     #[error("{from}: {reason}")]
@@ -148,9 +149,13 @@ fn read_file(settings: &mut Settings, all: &mut [RawSetting], path: &Path) -> Re
     let table: toml::Table =
         text.parse().map_err(|source| LoadError::Syntax { path: path.to_owned(), source })?;
     for (key, value) in &table {
-        let known = SETTINGS.iter().zip(&mut *all).find(|(setting, _)| setting.name == key);
+        let known = SETTINGS.iter().zip(&mut *all).find(|(setting, _)| is_called(setting, key));
         let (setting, raw) = known.ok_or_else(|| unknown_key_error(path, key))?;
         let from = || format!("{} in {}", key, path.display());
+        if raw.origin != Origin::Default {
+            let reason = format!("{} is set twice, under two names; remove one", setting.name);
+            return Err(LoadError::Value { from: from(), reason });
+        }
         let text = as_text(value).map_err(|reason| LoadError::Value { from: from(), reason })?;
         apply(setting, settings, &text, from)?;
         (raw.text, raw.origin) = (Some(text), Origin::File(path.to_owned()));
@@ -158,20 +163,53 @@ fn read_file(settings: &mut Settings, all: &mut [RawSetting], path: &Path) -> Re
     Ok(())
 }
 
+fn is_called(setting: &Setting, name: &str) -> bool {
+    setting.name == name || setting.redis_name() == Some(name)
+}
+
+fn similar_setting(name: &str) -> Option<&'static Setting> {
+    let names: Vec<&str> = SETTINGS.iter().flat_map(|s| [Some(s.name), s.redis_name()]).flatten().collect();
+    let similar = closest(name, &names)?;
+    SETTINGS.iter().find(|setting| is_called(setting, similar))
+}
+
 fn unknown_key_error(path: &Path, key: &str) -> LoadError {
-    let known: Vec<&str> = SETTINGS.iter().map(|s| s.name).collect();
-    LoadError::UnknownKey { path: path.to_owned(), key: key.to_owned(), known: known.join(", ") }
+    let remedy = match similar_setting(key) {
+        Some(setting) => format!("did you mean `{}`?", setting.name),
+        None => format!("valid keys: {}", SETTINGS.iter().map(|s| s.name).collect::<Vec<_>>().join(", ")),
+    };
+    LoadError::UnknownKey { path: path.to_owned(), key: key.to_owned(), remedy }
+}
+
+/// Returns a warning if the environment variable `name` is not a setting but resembles one.
+///
+/// This is not an error, because other software also defines variables that start with `QUORATE_`.
+pub fn variable_warning(name: &str) -> Option<String> {
+    /// Variables of the client commands and of the tests, which could be mistaken for misspelt settings.
+    const NOT_SETTINGS: [&str; 7] =
+        ["CONFIG", "ENDPOINT", "TOKEN_FILE", "CA_FILE", "CERT_FILE", "KEY_FILE", "SEED"];
+    let suffix = name.strip_prefix("QUORATE_")?;
+    // Kubernetes defines NAME_SERVICE_HOST, NAME_PORT_7070_TCP and the like for every Service.
+    let is_injected = suffix.split('_').any(|word| word == "SERVICE" || word == "PORT");
+    if is_injected || NOT_SETTINGS.contains(&suffix) {
+        return None;
+    }
+    let meant = similar_setting(suffix)?.env();
+    (meant != name).then(|| format!("{name} is not a setting and is ignored; did you mean {meant}?"))
 }
 
 fn as_text(value: &toml::Value) -> Result<String, String> {
     match value {
         toml::Value::String(text) => Ok(text.clone()),
         toml::Value::Integer(number) => Ok(number.to_string()),
+        toml::Value::Boolean(value) => Ok(value.to_string()),
         toml::Value::Array(items) => {
             let items: Result<Vec<_>, _> = items.iter().map(as_text).collect();
             Ok(items?.join(","))
         }
-        other => Err(format!("expected a string, an integer or an array, found a {}", other.type_str())),
+        other => {
+            Err(format!("expected a string, an integer, a boolean or an array, found a {}", other.type_str()))
+        }
     }
 }
 

@@ -4,8 +4,10 @@
 //! configurations.
 
 pub mod load;
+pub mod node_defaults;
 pub mod read_consistency;
 pub mod settings;
+pub(crate) mod spelling;
 mod tls;
 pub mod units;
 pub mod validation;

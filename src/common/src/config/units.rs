@@ -1,7 +1,8 @@
 //! Parsing of sizes and durations such as `64MiB` and `50ms`.
 //!
 //! [`strict_duration`] accepts only an integer that is directly followed by a lowercase unit. The functions for
-//! settings and flags also ignore case and whitespace, and a bare number has the setting's default unit.
+//! settings and flags also ignore case and whitespace, and accept `0` without a unit. Sizes have the units of
+//! `redis.conf`: `1k` is 1000 bytes, and `1kb` is 1024, like `1KiB`.
 
 use std::time::Duration;
 
@@ -11,6 +12,8 @@ struct Quantity {
     units: &'static [(&'static str, u64)],
     /// The expected form, for error messages.
     expected: &'static str,
+    /// The values that fit into 63 bits, for error messages.
+    range: &'static str,
 }
 
 const SIZE: Quantity = Quantity {
@@ -21,12 +24,16 @@ const SIZE: Quantity = Quantity {
         ("mib", 1 << 20),
         ("gib", 1 << 30),
         ("tib", 1 << 40),
-        ("kb", 1_000),
-        ("mb", 1_000_000),
-        ("gb", 1_000_000_000),
-        ("tb", 1_000_000_000_000),
+        ("kb", 1 << 10),
+        ("mb", 1 << 20),
+        ("gb", 1 << 30),
+        ("tb", 1 << 40),
+        ("k", 1_000),
+        ("m", 1_000_000),
+        ("g", 1_000_000_000),
     ],
     expected: "a number of bytes, or an integer and a unit, such as 64MiB",
+    range: "0 to 8388607TiB",
 };
 
 /// Durations in milliseconds.
@@ -34,6 +41,7 @@ const DURATION: Quantity = Quantity {
     name: "duration",
     units: &[("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)],
     expected: "an integer and a unit (ms, s, m, h or d), such as 30s",
+    range: "0 to 106751991167d",
 };
 
 /// Why a text is not a size or a duration.
@@ -54,7 +62,7 @@ pub struct ParseError {
     message: String,
 }
 
-/// Parses a size such as `64MiB`, `4GiB`, `10MB` or `1048576`, and returns it in bytes.
+/// Parses a size such as `64MiB`, `4GiB`, `100mb` or `1048576`, and returns it in bytes.
 ///
 /// # Errors
 /// A message for the user if the text is not a size, or does not fit into 63 bits.
@@ -67,15 +75,19 @@ pub fn size(text: &str) -> Result<u64, String> {
 /// # Errors
 /// A message for the user if the unit is missing or unknown.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    duration_ms(text, None).map(Duration::from_millis)
+    duration_ms(text).map(Duration::from_millis)
 }
 
-/// Parses a duration and returns it in ms. A bare number is multiplied by `bare_ms`.
+/// Parses a duration as [`duration`] does, and returns it in ms.
 ///
 /// # Errors
 /// A message for the user if the text is not a duration.
-pub fn duration_ms(text: &str, bare_ms: Option<u64>) -> Result<u64, String> {
-    DURATION.parse_lenient(text, bare_ms)
+pub fn duration_ms(text: &str) -> Result<u64, String> {
+    match text.trim().parse::<u64>() {
+        Ok(0) => Ok(0),
+        Ok(n) => Err(format!("invalid duration {text:?}: the unit is missing; did you mean {n}s or {n}ms?")),
+        Err(_) => DURATION.parse_lenient(text, None),
+    }
 }
 
 /// Parses a duration without whitespace and with a lowercase unit, as in a query string.
@@ -93,6 +105,14 @@ pub fn format_duration(ms: u64) -> String {
     let fits = |(_, unit_ms): &&(&str, u64)| ms.is_multiple_of(*unit_ms);
     let (name, unit_ms) = DURATION.units.iter().rev().find(fits).unwrap_or(&DURATION.units[0]);
     format!("{}{name}", ms / unit_ms)
+}
+
+/// Formats a size in the largest binary unit that represents it exactly.
+pub fn format_size(bytes: u64) -> String {
+    let units = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)];
+    let exact = units.into_iter().find(|&(_, shift)| bytes != 0 && bytes.trailing_zeros() >= shift);
+    let (name, shift) = exact.unwrap_or(("B", 0));
+    format!("{}{name}", bytes >> shift)
 }
 
 impl Quantity {
@@ -113,8 +133,10 @@ impl Quantity {
 
     fn error(&self, text: &str, kind: ParseErrorKind) -> ParseError {
         let cause = match kind {
-            ParseErrorKind::Malformed => "",
-            ParseErrorKind::OutOfRange => "the number is negative, fractional or too large; ",
+            ParseErrorKind::Malformed => String::new(),
+            ParseErrorKind::OutOfRange => {
+                format!("the number must be whole, and the range is {}; ", self.range)
+            }
         };
         ParseError {
             kind,
@@ -149,7 +171,15 @@ mod tests {
 
     #[test]
     fn sizes() {
-        let good = [("64MiB", 64 << 20), ("4 GiB", 4 << 30), ("1048576", 1 << 20), ("10mb", 10_000_000)];
+        let good = [
+            ("64MiB", 64 << 20),
+            ("4 GiB", 4 << 30),
+            ("1048576", 1 << 20),
+            ("10mb", 10 << 20),
+            ("4GB", 4 << 30),
+            ("2k", 2_000),
+            ("1g", 1_000_000_000),
+        ];
         for (text, bytes) in good {
             assert_eq!(size(text), Ok(bytes), "{text}");
         }
@@ -175,9 +205,16 @@ mod tests {
     }
 
     #[test]
-    fn bare_number_uses_default_unit() {
-        assert_eq!(duration_ms("600", Some(1_000)), Ok(600_000));
-        assert_eq!(duration_ms("600ms", Some(1_000)), Ok(600));
+    fn only_zero_needs_no_unit() {
+        assert_eq!(duration_ms("0"), Ok(0));
+        assert!(duration_ms("300").unwrap_err().ends_with("did you mean 300s or 300ms?"));
+    }
+
+    #[test]
+    fn out_of_range_error_names_the_range() {
+        assert!(duration("-5s").unwrap_err().contains("the range is 0 to 106751991167d"));
+        assert!(duration("106751991167d").is_ok() && duration("106751991168d").is_err());
+        assert!(size("8388607TiB").is_ok() && size("8388608TiB").is_err());
     }
 
     #[test]

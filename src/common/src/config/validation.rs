@@ -1,10 +1,12 @@
 //! Configuration validation, which runs before anything is opened. Performs no I/O.
 
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 
 use quorate_base::limits::{GROUPS_MAX, VALUE_BYTES_CEILING};
 
 use super::Config;
+use super::units::{format_duration, format_size};
 use crate::limits::{NODES_MAX, SYNC_WITHIN_MS_MAX};
 
 /// The smallest segment of the log, in bytes.
@@ -13,6 +15,18 @@ pub const LOG_SEGMENT_MIN: u64 = 1 << 20;
 pub const SNAPSHOT_RATE_MIN: u64 = 64 << 10;
 /// The number of heartbeats that must fit into the shortest election timeout, so that two may be lost.
 pub const HEARTBEATS_PER_ELECTION_MIN: u64 = 3;
+
+/// The highest connection limit, which is about the number of files that Linux lets a process open.
+const RESP_CONNECTIONS_MAX: usize = 1_000_000;
+
+const KIB: u64 = 1 << 10;
+const MIB: u64 = 1 << 20;
+const GIB: u64 = 1 << 30;
+const TIB: u64 = 1 << 40;
+const SECOND: u64 = 1_000;
+const MINUTE: u64 = 60 * SECOND;
+const HOUR: u64 = 60 * MINUTE;
+const DAY: u64 = 24 * HOUR;
 
 /// Validates `config`. Returns one message for each problem, naming the flags involved; empty if the
 /// configuration is valid.
@@ -54,7 +68,12 @@ fn check_identity(config: &Config, errors: &mut Vec<String>) {
         !config.auth || config.root_token_file.is_some(),
         "--auth yes needs --root-token-file: the root token is required to create other tokens",
     );
-    require(errors, config.resp_connections >= 1, "--resp-connections must be at least 1");
+    let connections = config.resp_connections;
+    require(
+        errors,
+        (1..=RESP_CONNECTIONS_MAX).contains(&connections),
+        format!("--resp-connections is {connections}, but must be from 1 to {RESP_CONNECTIONS_MAX}"),
+    );
 }
 
 fn check_bootstrap(config: &Config, errors: &mut Vec<String>) {
@@ -77,31 +96,50 @@ fn check_bootstrap(config: &Config, errors: &mut Vec<String>) {
 }
 
 fn check_sizes(config: &Config, errors: &mut Vec<String>) {
-    require(errors, config.memory_max >= 1, "--memory-max must be at least 1 byte");
-    let value = 1..=VALUE_BYTES_CEILING;
-    require(
-        errors,
-        value.contains(&config.value_max),
-        format!("--value-max must be from 1 byte to {}MiB", VALUE_BYTES_CEILING >> 20),
-    );
-    require(
-        errors,
-        config.log_segment >= LOG_SEGMENT_MIN,
-        format!("--log-segment must be at least {}MiB", LOG_SEGMENT_MIN >> 20),
-    );
-    require(errors, config.snapshot_log >= 1, "--snapshot-log must be at least 1 byte");
-    require(errors, config.snapshot_rate >= SNAPSHOT_RATE_MIN, "--snapshot-rate must be at least 64KiB");
-    require(errors, config.snapshot_interval >= 1, "--snapshot-interval must be at least 1s");
+    let default = Config::default();
+    let mut check = |flag: &str, bytes: u64, range: RangeInclusive<u64>, typical: u64| {
+        if !range.contains(&bytes) {
+            let [given, min, max] = [bytes, *range.start(), *range.end()].map(format_size);
+            let meant = intended_size(bytes, &range, typical).map(format_size);
+            let suggestion = meant.map(|size| format!("; did you mean {size}?")).unwrap_or_default();
+            errors.push(format!("{flag} is {given}, but must be from {min} to {max}{suggestion}"));
+        }
+    };
+    check("--memory-max", config.memory_max, 8 * MIB..=64 * TIB, default.memory_max);
+    if config.client_memory_max != 0 {
+        check("--client-memory-max", config.client_memory_max, MIB..=64 * TIB, 512 * MIB);
+    }
+    check("--value-max", config.value_max as u64, KIB..=VALUE_BYTES_CEILING as u64, default.value_max as u64);
+    check("--log-segment", config.log_segment, LOG_SEGMENT_MIN..=GIB, default.log_segment);
+    check("--snapshot-log", config.snapshot_log, 2 * KIB..=TIB, default.snapshot_log);
+    check("--snapshot-rate", config.snapshot_rate, SNAPSHOT_RATE_MIN..=TIB, default.snapshot_rate);
+}
+
+/// Guesses the size that a number without a unit stands for: the valid one that is closest to `typical`.
+fn intended_size(number: u64, range: &RangeInclusive<u64>, typical: u64) -> Option<u64> {
+    let sizes = [KIB, MIB, GIB].into_iter().filter_map(|unit| number.checked_mul(unit));
+    // A larger number already has a unit, or was meant as bytes.
+    let plausible = sizes.filter(|size| number < 64 * KIB && range.contains(size));
+    plausible.min_by_key(|&size| size.max(typical) / size.min(typical))
 }
 
 fn check_timing(config: &Config, errors: &mut Vec<String>) {
     let (heartbeat, shortest, longest) = (config.heartbeat, config.election_min, config.election_max);
-    require(
-        errors,
-        config.sync_within <= SYNC_WITHIN_MS_MAX,
-        format!("--sync-within must be at most {SYNC_WITHIN_MS_MAX}ms"),
-    );
-    require(errors, heartbeat >= 1, "--heartbeat must be at least 1ms");
+    let durations = [
+        ("--heartbeat", heartbeat, 1..=10 * SECOND),
+        ("--election-min", shortest, HEARTBEATS_PER_ELECTION_MIN..=MINUTE),
+        ("--election-max", longest, HEARTBEATS_PER_ELECTION_MIN..=2 * MINUTE),
+        ("--quiesce-after", config.quiesce_after, 0..=DAY),
+        ("--sync-within", config.sync_within, 0..=SYNC_WITHIN_MS_MAX),
+        ("--slow-log", config.slow_log, 0..=HOUR),
+        ("--replace-after", config.replace_after, SECOND..=365 * DAY),
+        ("--snapshot-interval", config.snapshot_interval.saturating_mul(SECOND), SECOND..=30 * DAY),
+    ];
+    let show = |ms: u64| if ms == 0 { "0".to_owned() } else { format_duration(ms) };
+    for (flag, ms, range) in durations.into_iter().filter(|(_, ms, range)| !range.contains(ms)) {
+        let [given, min, max] = [ms, *range.start(), *range.end()].map(show);
+        errors.push(format!("{flag} is {given}, but must be from {min} to {max}"));
+    }
     require(
         errors,
         heartbeat.saturating_mul(HEARTBEATS_PER_ELECTION_MIN) <= shortest,
@@ -144,7 +182,10 @@ mod tests {
         assert!(problem(|c| c.id = 0).starts_with("--id"));
         assert!(problem(|c| c.peer = c.http).starts_with("--http and --peer"));
         assert_eq!(problem(|c| c.resp_cluster = c.resp), "--resp and --resp-cluster must differ");
-        assert_eq!(problem(|c| c.resp_connections = 0), "--resp-connections must be at least 1");
+        assert_eq!(
+            problem(|c| c.resp_connections = 0),
+            "--resp-connections is 0, but must be from 1 to 1000000"
+        );
         assert!(problem(|c| c.auth = true).starts_with("--auth yes needs --root-token-file"));
         assert!(problem(|c| c.bootstrap_expect = 3).starts_with("--bootstrap-expect 3 needs --seeds"));
         assert!(problem(|c| c.groups = 1025).starts_with("--groups"));
@@ -165,5 +206,17 @@ mod tests {
         let config =
             Config { groups: 1024, heartbeat: 50, election_min: 150, log_segment: 1 << 20, ..good() };
         assert_eq!(problems(&config), Vec::<String>::new());
+    }
+
+    #[test]
+    fn absurd_values_are_refused_with_the_range_and_a_suggestion() {
+        let expected = "--memory-max is 4B, but must be from 8MiB to 64TiB; did you mean 4GiB?";
+        assert_eq!(problem(|c| c.memory_max = 4), expected);
+        assert!(problem(|c| c.memory_max = 512).ends_with("did you mean 512MiB?"));
+        assert!(problem(|c| c.snapshot_log = 64).ends_with("did you mean 64MiB?"));
+        assert_eq!(
+            problem(|c| c.replace_after = 300),
+            "--replace-after is 300ms, but must be from 1s to 365d"
+        );
     }
 }

@@ -8,6 +8,7 @@ use std::sync::OnceLock;
 
 use parking_lot::Mutex;
 
+use crate::config::spelling::closest;
 use crate::limits::LOG_FILTER_BYTES_MAX;
 
 /// Replaces the active filter. The error is a message for the user.
@@ -30,6 +31,30 @@ pub enum LogFilterError {
     /// The filter is malformed.
     #[error("{0}")]
     Invalid(String),
+}
+
+/// Checks that `filter` is a comma-separated list of `LEVEL` and `TARGET=LEVEL`.
+///
+/// `tracing` reads any other word as a target, so a misspelt level would silently turn the log off.
+///
+/// # Errors
+/// A message for the user, with the level that was probably meant.
+pub fn validate(filter: &str) -> Result<(), String> {
+    const LEVELS: [&str; 6] = ["error", "warn", "info", "debug", "trace", "off"];
+    for directive in filter.split(',').filter(|directive| !directive.is_empty()) {
+        let (target, level) = directive.split_once('=').unwrap_or(("", directive));
+        if !target.chars().all(|c| c.is_ascii_alphanumeric() || "_:-.".contains(c)) {
+            return Err(format!("{target:?} is not a valid log target"));
+        }
+        if !LEVELS.iter().any(|known| known.eq_ignore_ascii_case(level)) {
+            let remedy = match closest(level, &LEVELS) {
+                Some(known) => format!("did you mean {known}?"),
+                None => format!("expected one of {}, or TARGET=LEVEL", LEVELS.join(", ")),
+            };
+            return Err(format!("unknown log level {level:?}; {remedy}"));
+        }
+    }
+    Ok(())
 }
 
 /// Registers the initial `filter` and the callback that changes it. Only the first call has an effect.
@@ -93,5 +118,14 @@ mod tests {
             assert!(matches!(control.set(&"x".repeat(length)), Err(LogFilterError::Invalid(_))), "{length}");
         }
         assert_eq!(*control.filter.lock(), "info");
+    }
+
+    #[test]
+    fn misspelt_level_is_refused_with_a_suggestion() {
+        assert_eq!(validate("INFO,openraft=off,quorate::request=debug"), Ok(()));
+        for filter in ["wran", "warning", "info,openraft=wran"] {
+            assert!(validate(filter).unwrap_err().ends_with("did you mean warn?"), "{filter}");
+        }
+        assert!(validate("verbose").unwrap_err().contains("expected one of error, warn"));
     }
 }

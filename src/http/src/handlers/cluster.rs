@@ -10,7 +10,7 @@ use quorate_util::outcome::Outcome;
 use serde::{Deserialize, Serialize};
 
 use super::operations::{self, AdminRequest};
-use crate::problem::ApiResult;
+use crate::problem::{ApiResult, bad_request};
 use crate::response::json;
 use crate::{AppState, request_body};
 
@@ -51,15 +51,6 @@ pub(crate) struct AddNodeBody {
     zone: String,
 }
 
-/// The request and response body of `PUT /v1/cluster/rebalance`.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-#[serde(deny_unknown_fields)]
-pub(crate) struct PauseBody {
-    /// Whether automatic rebalancing is paused.
-    paused: bool,
-}
-
 /// The request and response body of `PUT /v1/cluster/nodes/{node}`.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
@@ -93,15 +84,19 @@ pub(crate) async fn init(State(app): State<AppState>, request: Request) -> ApiRe
 }
 
 pub(crate) async fn rebalancing(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(request.uri(), &[])?;
-    json(&admin.with_deadline(app.node.rebalancer().status()).await?)
+    let admin = AdminRequest::parse(request.uri(), &["replication_factor"])?;
+    let parse = |text: &str| {
+        let detail = || format!("replication_factor must be a positive integer, got {text:?}");
+        text.parse().map_err(|_| bad_request(detail()))
+    };
+    let factor = admin.query.get("replication_factor").map(parse).transpose()?;
+    json(&admin.with_deadline(app.node.rebalancer().status(factor)).await?)
 }
 
-pub(crate) async fn pause_rebalancing(State(app): State<AppState>, request: Request) -> ApiResult {
+pub(crate) async fn configure_rebalancing(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &[])?;
-    let PauseBody { paused } = request_body::read_object(&app, request, admin.deadline).await?;
-    admin.with_deadline(app.node.rebalancer().pause(paused)).await?;
-    Ok(Json(PauseBody { paused }).into_response())
+    let settings = request_body::read_object(&app, request, admin.deadline).await?;
+    json(&admin.with_deadline(app.node.rebalancer().configure(settings)).await?)
 }
 
 pub(crate) async fn history(State(app): State<AppState>, request: Request) -> ApiResult {

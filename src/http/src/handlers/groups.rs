@@ -104,6 +104,7 @@ pub(crate) async fn remove_group(State(app): State<AppState>, request: Request) 
 pub(crate) async fn move_slots(State(app): State<AppState>, request: Request) -> ApiResult {
     let admin = AdminRequest::parse(request.uri(), &["wait"])?;
     let MoveSlotsBody { first, last, to } = request_body::read_object(&app, request, admin.deadline).await?;
+    admin.with_deadline(app.node.rebalancer().check_slot_move((first, last), to)).await?;
     let operation = admin.with_deadline(app.node.migration().move_slots((first, last), to)).await?;
     admin.operation_response(&app.node, operation).await
 }
@@ -161,6 +162,7 @@ async fn remove(app: &AppState, request: Request, change: fn(NodeId) -> GroupCha
 }
 
 async fn start(app: &AppState, admin: &AdminRequest, group: GroupId, change: GroupChange) -> ApiResult {
+    admin.with_deadline(app.node.rebalancer().check_group_change(group, change)).await?;
     let operation = admin.with_deadline(app.node.membership().change_group(group, change)).await?;
     admin.operation_response(&app.node, operation).await
 }

@@ -155,6 +155,11 @@ pub(super) const FILL_TOKEN: Parameter = header(
 pub(super) const VERBOSE: Parameter = query("verbose", "Show every check", flag);
 pub(super) const LOCAL: Parameter = query("local", "Show this node's replica instead of the leader's", flag);
 pub(super) const DIGEST: Parameter = query("digest", "Include a checksum of the replicated state", flag);
+pub(super) const REPLICATION_FACTOR: Parameter = query(
+    "replication_factor",
+    "Show the plan for this replication factor, without changing it",
+    || json!({ "type": "integer", "minimum": 1, "maximum": u32::MAX }),
+);
 pub(super) const ROUTE: Parameter = header(
     "X-Quorate-Route",
     "What to do if another node is the leader: `forward` the request (default) or `redirect` with 307",
@@ -186,7 +191,7 @@ const REQUEST_ID: Parameter = header(
     || json!({ "type": "string" }),
 );
 
-const ALL: [&Parameter; 33] = [
+const ALL: [&Parameter; 34] = [
     &TIMEOUT,
     &WAIT,
     &CONSISTENCY,
@@ -214,6 +219,7 @@ const ALL: [&Parameter; 33] = [
     &VERBOSE,
     &LOCAL,
     &DIGEST,
+    &REPLICATION_FACTOR,
     &ROUTE,
     &IF_MATCH,
     &IF_ABSENT,

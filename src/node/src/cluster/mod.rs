@@ -251,7 +251,12 @@ impl Cluster {
             AdminRequest::MigrateSlots { group, to, slots } => {
                 json_response(&self.migration.migrate_slots_local(group, to, &slots).await?)
             }
-            AdminRequest::Rebalance => json_response(&self.rebalancer.rebalance_view().await?),
+            AdminRequest::Rebalance { replication_factor } => {
+                json_response(&self.rebalancer.rebalance_view(replication_factor).await?)
+            }
+            AdminRequest::Undoes { group, node, is_added } => {
+                json_response(&self.rebalancer.undoes(group, node, is_added).await?)
+            }
             AdminRequest::Transfer { group, to, timeout_ms } => {
                 self.monitor.check_transferee(group, to).await?;
                 let moved = self.storage.replica(group)?.transfer_to(to, deadline(timeout_ms)).await;

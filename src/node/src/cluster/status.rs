@@ -154,11 +154,24 @@ impl Status {
         Ok(ClusterView {
             cluster_id: metadata.cluster_id.clone(),
             epoch: metadata.epoch,
+            replication_factor: metadata.replication_factor,
             nodes,
             groups,
             slots: metadata.slots.clone(),
             health,
         })
+    }
+
+    /// Explains which other nodes this node needs in order to serve, or returns `None` if it waits for none.
+    pub fn waiting_for_peers(&self) -> Option<String> {
+        let is_waiting = if self.storage.cluster_id().is_none() {
+            self.storage.bootstrap_wait.lock().is_some()
+        } else {
+            let (missing, nodes) = (self.storage.unreachable_peers().len(), self.storage.peers().len() + 1);
+            let is_leaderless = || self.storage.replicas.all().iter().any(|group| group.leader().is_none());
+            missing > 0 && (2 * missing >= nodes || self.metadata.get().is_none() || is_leaderless())
+        };
+        is_waiting.then(|| self.storage.describe_wait())
     }
 
     /// Returns whether this node can serve, with the result of each check.
@@ -177,18 +190,14 @@ impl Status {
         let slots =
             check_groups("slots", &|group| group.id() == META_GROUP || group.map().read().owned().0 > 0);
         let has_joined = self.metadata.get().is_some();
-        let joined_detail = match (has_joined, self.storage.cluster_id()) {
-            (true, _) => "in a cluster",
-            (false, Some(_)) => "waits for a quorum of its cluster",
-            (false, None) => "not part of a cluster yet",
-        };
+        let joined_detail = if has_joined { "in a cluster".to_owned() } else { self.storage.describe_wait() };
         let disk = self.disk_check();
         let waiting = self.storage.replicas.repairs();
         let repairs: Vec<String> =
             waiting.iter().filter_map(|need| self.storage.replicas.repair_of(need.group)).collect();
         let tasks = self.tasks_check(&groups);
         let checks = vec![
-            check("joined", has_joined, joined_detail.into()),
+            check("joined", has_joined, joined_detail),
             leaders,
             caught_up,
             slots,

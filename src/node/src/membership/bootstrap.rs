@@ -18,6 +18,7 @@ use quorate_common::api_types::NodeSpec;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::limits::NODES_MAX;
 use quorate_group::Group;
+use quorate_net::transport::CallError;
 use quorate_state::command::Condition;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
@@ -83,16 +84,22 @@ impl Bootstrap {
                 return Ok(());
             }
             let mut fresh = BTreeMap::from([(self.storage.id, self.applicant())]);
+            let mut missing = Vec::new();
             for seed in self.storage.config.seeds.iter().filter(|&seed| *seed != self.me.peer) {
-                match self.probe(seed).await {
-                    Some(ProbeResponse::InCluster) => self.join(seed).await?,
-                    Some(ProbeResponse::Refused(why)) => {
+                let obstacle = match self.probe(seed).await {
+                    Ok(ProbeResponse::InCluster) => {
+                        self.join(seed).await?;
+                        Some("its cluster has not admitted this node yet".to_owned())
+                    }
+                    Ok(ProbeResponse::Refused(why)) => {
                         anyhow::bail!("the cluster at {seed} refuses this node: {why}")
                     }
-                    Some(ProbeResponse::Fresh(other)) => self.record_fresh(&mut fresh, other)?,
-                    None => {}
-                }
+                    Ok(ProbeResponse::Fresh(other)) => self.record_fresh(&mut fresh, other)?,
+                    Err(error) => Some(error),
+                };
+                missing.extend(obstacle.map(|why| format!("{seed} ({why})")));
             }
+            *self.storage.bootstrap_wait.lock() = self.describe_wait(&fresh, &missing);
             if self.storage.config.bootstrap_expect > 0 {
                 self.bootstrap_if_complete(fresh).await?;
             }
@@ -100,24 +107,56 @@ impl Bootstrap {
         }
     }
 
-    fn record_fresh(&self, fresh: &mut BTreeMap<NodeId, Applicant>, other: Applicant) -> anyhow::Result<()> {
+    /// Describes the result of a round of probes. Returns `None` if this node needs no other.
+    fn describe_wait(&self, fresh: &BTreeMap<NodeId, Applicant>, missing: &[String]) -> Option<String> {
+        let (expected, found) = (self.storage.config.bootstrap_expect, fresh.len());
+        let coordinator = fresh.keys().next().copied().unwrap_or(self.storage.id);
+        let goal = match expected {
+            1 if coordinator == self.storage.id => return None,
+            0 => "waiting to join a cluster (to create one, set --bootstrap-expect)".to_owned(),
+            _ if found >= expected => {
+                return Some(format!("waiting for node {coordinator} to bootstrap the cluster"));
+            }
+            _ => format!("waiting to bootstrap a cluster, found {found} of {expected} nodes"),
+        };
+        Some(match missing {
+            [] => format!("{goal}; --seeds lists no further node"),
+            _ => format!("{goal}; missing: {}", missing.join(", ")),
+        })
+    }
+
+    /// Adds `other` to the nodes that can bootstrap together. Returns the reason if it is of no help.
+    fn record_fresh(
+        &self,
+        fresh: &mut BTreeMap<NodeId, Applicant>,
+        other: Applicant,
+    ) -> anyhow::Result<Option<String>> {
         ensure!(
             other.spec.id != self.storage.id || other.store == self.storage.store_id(),
             "another node was started with the same id {}, at {}",
             self.storage.id,
             other.spec.peer
         );
-        if other.bootstrap_expect == self.storage.config.bootstrap_expect {
+        let (ours, theirs) = (self.storage.config.bootstrap_expect, other.bootstrap_expect);
+        if other.spec.id == self.storage.id {
+            // The seed is this node under another name.
+            Ok(None)
+        } else if ours == 0 {
+            Ok(Some("not part of a cluster either".to_owned()))
+        } else if theirs == ours {
             fresh.insert(other.spec.id, other);
+            Ok(None)
+        } else {
+            Ok(Some(format!("started with --bootstrap-expect {theirs}, not {ours}")))
         }
-        Ok(())
     }
 
-    async fn probe(&self, seed: &str) -> Option<ProbeResponse> {
+    async fn probe(&self, seed: &str) -> std::result::Result<ProbeResponse, String> {
         let request = rpc::json(&self.applicant());
-        let response =
-            self.storage.transport.call_addr(seed, rpc::PROBE, request, PROBE_TIMEOUT).await.ok()?;
-        rpc::from_json(&response).ok()
+        let response = self.storage.transport.call_addr(seed, rpc::PROBE, request, PROBE_TIMEOUT).await;
+        let response = response
+            .map_err(|(CallError::NotSent(why) | CallError::Lost(why) | CallError::Refused(why))| why)?;
+        rpc::from_json(&response).map_err(|error| error.to_string())
     }
 
     async fn bootstrap_if_complete(
@@ -400,6 +439,9 @@ impl Bootstrap {
                 Ok(())
             }
             None if self.storage.config.seeds.is_empty() && self.storage.config.bootstrap_expect != 1 => {
+                let wait = "it has no --seeds and waits for POST /v1/cluster/init; restart it with --seeds to join \
+                    a cluster, or with --bootstrap-expect 1 to run alone";
+                *self.storage.bootstrap_wait.lock() = Some(wait.to_owned());
                 Ok(())
             }
             None => self.clone().find_cluster().await,

@@ -15,6 +15,7 @@
 //! and leaderships, unless some groups are much larger or busier.
 
 pub(crate) mod load_stats;
+mod manual_changes;
 mod meta_voters;
 pub(crate) mod rebalance;
 #[cfg(test)]

@@ -9,10 +9,12 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use parking_lot::Mutex;
+use quorate_base::slot::SLOTS;
 use quorate_base::{GroupId, NodeId};
-use quorate_common::api_types::{MoveView, Operation, OperationState, RebalanceView};
+use quorate_common::api_types::{MoveView, Operation, OperationState, RebalanceSettings, RebalanceView};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::limits::CAUGHT_UP_LAG;
+use quorate_state::map::SlotSpan;
 use quorate_util::clock::{boot_ms, wall_ms};
 use tokio::time::{Instant, sleep};
 
@@ -27,12 +29,15 @@ use crate::metadata::store::{MetadataChange, MetadataStore};
 use crate::metadata::{ClusterMetadata, META_GROUP, SLOT_MIGRATION_KINDS};
 use crate::migration::Migration;
 use crate::placement::load_stats::GroupLoads;
-use crate::placement::{Move, MoveKind, NodeTrust, PlacedGroup, PlacedNode, Placement, Uptime};
+use crate::placement::manual_changes::undoes_slot_move;
+use crate::placement::{MetaGroup, Move, MoveKind, NodeTrust, PlacedGroup, PlacedNode, Placement, Uptime};
+use crate::routing::router::nothing_written;
 use crate::rpc::AdminRequest;
 use crate::rpc::admin::AdminClient;
 use crate::storage::Storage;
 
 const UNEVEN_SLOTS: &str = "some groups have far more slots than others";
+const PAUSE_REMEDY: &str = "Pause rebalancing (`quorate rebalance pause`)";
 const CANCELLED_SLOTS: &str = "they stay until `quorate rebalance`, because a move was cancelled";
 
 /// Records that the cluster was balanced. While nothing changes, nodes are polled less often, so an idle
@@ -265,8 +270,11 @@ impl Rebalancer {
         Ok(is_close)
     }
 
-    pub(crate) async fn rebalance_view(&self) -> Result<RebalanceView> {
-        let (metadata, _) = self.metadata.read().await.map_err(Error::without_outcome)?;
+    pub(crate) async fn rebalance_view(&self, replication_factor: Option<usize>) -> Result<RebalanceView> {
+        let (mut metadata, _) = self.metadata.read().await.map_err(Error::without_outcome)?;
+        if let Some(factor) = replication_factor {
+            set_replication_factor(&mut metadata, factor)?;
+        }
         let placement = self.placement(&metadata).await;
         let leaderless =
             placement.groups.iter().filter_map(|(&id, group)| group.is_stuck.then_some(id)).collect();
@@ -277,11 +285,7 @@ impl Rebalancer {
             reason: next.reason,
         });
         let next = views.chain(slot_moves(&metadata)).collect();
-        let (uptimes, now_ms) = (self.uptimes.lock(), boot_ms());
-        let is_new = |node: &NodeId| {
-            uptimes.get(node).is_none_or(|uptime| uptime.is_up() && !uptime.is_settled(now_ms))
-        };
-        let settling = metadata.nodes.keys().copied().filter(is_new).collect();
+        let settling = self.settling(&metadata);
         Ok(RebalanceView {
             paused: !metadata.rebalances,
             replication_factor: metadata.replication_factor,
@@ -289,6 +293,94 @@ impl Rebalancer {
             settling,
             leaderless,
         })
+    }
+
+    /// Returns the nodes that came up too recently to receive replicas.
+    fn settling(&self, metadata: &ClusterMetadata) -> Vec<NodeId> {
+        let (uptimes, now_ms) = (self.uptimes.lock(), boot_ms());
+        let is_new = |node: &NodeId| {
+            uptimes.get(node).is_none_or(|uptime| uptime.is_up() && !uptime.is_settled(now_ms))
+        };
+        metadata.nodes.keys().copied().filter(is_new).collect()
+    }
+
+    /// Checks a membership change that an operator requests.
+    ///
+    /// # Errors
+    /// Fails with a conflict if rebalancing is on and would undo the change.
+    pub async fn check_group_change(&self, group: GroupId, change: GroupChange) -> Result<()> {
+        let (node, is_added) = match change {
+            GroupChange::AddVoter(node) => (node, true),
+            GroupChange::RemoveVoter(node) => (node, false),
+            GroupChange::AddLearner(_) | GroupChange::RemoveLearner(_) => return Ok(()),
+        };
+        let metadata = self.metadata.read_for_update().await?;
+        // The change itself reports an unknown node or group.
+        if !metadata.rebalances || !metadata.nodes.contains_key(&node) {
+            return Ok(());
+        }
+        let request = AdminRequest::Undoes { group, node, is_added };
+        let reason: Option<String> =
+            self.admin.query_leader(META_GROUP, &request).await.map_err(nothing_written)?;
+        let Some(reason) = reason else { return Ok(()) };
+        let remedies = match (group, is_added) {
+            (META_GROUP, false) => format!("Drain the node (`quorate node drain {node}`)"),
+            (META_GROUP, true) => PAUSE_REMEDY.to_owned(),
+            _ => format!(
+                "{PAUSE_REMEDY}, change the replication factor of {} (`quorate rebalance --replication-factor N`), \
+                 or drain the node that should lose its replicas (`quorate node drain ID`)",
+                metadata.replication_factor
+            ),
+        };
+        let change = format!("{} of node {node} in group {group}", change.name());
+        Err(would_be_undone(&change, &reason, &remedies))
+    }
+
+    /// Checks a slot migration that an operator requests.
+    ///
+    /// # Errors
+    /// Fails with a conflict if rebalancing is on and would move some of the slots again.
+    pub async fn check_slot_move(&self, (first, last): SlotSpan, to: GroupId) -> Result<()> {
+        let metadata = self.metadata.read_for_update().await?;
+        // The migration itself reports an unknown group or an invalid range.
+        if !metadata.rebalances || !metadata.groups.contains_key(&to) || first > last || last >= SLOTS {
+            return Ok(());
+        }
+        let Some(reason) = undoes_slot_move(&metadata, &(first..=last).collect(), to) else { return Ok(()) };
+        let change = format!("the move of slots {first}-{last}");
+        Err(would_be_undone(&change, &reason, &format!("{PAUSE_REMEDY}, or move fewer slots")))
+    }
+
+    /// Returns why the addition or removal of a voter would be undone. Runs on the meta group's leader, which
+    /// knows the nodes' uptimes.
+    pub(crate) async fn undoes(
+        &self,
+        group: GroupId,
+        node: NodeId,
+        is_added: bool,
+    ) -> Result<Option<String>> {
+        let metadata = self.metadata.read_for_update().await?;
+        let mut placement = self.placement(&metadata).await;
+        // A node that has just come up only delays the plan by seconds, so predict as if it had settled.
+        let settling = self.settling(&metadata);
+        for (&id, placed) in &mut placement.nodes {
+            let will_settle =
+                settling.contains(&id) && self.storage.is_alive(id) && metadata.may_join_groups(id);
+            if will_settle && placed.trust == NodeTrust::Suspect {
+                placed.trust = NodeTrust::Stable;
+            }
+        }
+        if group != META_GROUP {
+            return Ok(placement.undoes(group, node, is_added));
+        }
+        let summary = self.storage.replica(META_GROUP)?.summary();
+        let meta = MetaGroup {
+            nodes: placement.nodes,
+            leader: self.storage.id,
+            voters: summary.voters.into_iter().collect(),
+            caught_up: summary.learners.into_iter().filter(|&id| self.storage.is_alive(id)).collect(),
+        };
+        Ok(meta.undoes(node, is_added))
     }
 
     /// Marks a node as drained, or clears the mark.
@@ -306,7 +398,7 @@ impl Rebalancer {
             if drained && !metadata.drained.contains(&node) && left < needed {
                 let detail = format!(
                     "its replicas would have nowhere to go: {left} other nodes take replicas, and each group has {needed}. Start \
-                     another node first, or take this one out of the cluster with `quorate node remove`"
+                     another node first, lower the replication factor, or take this one out of the cluster with `quorate node remove`"
                 );
                 return Err(Error::not_applied(ErrorKind::Conflict, detail));
             }
@@ -316,22 +408,62 @@ impl Rebalancer {
         .await
     }
 
-    /// Pauses or resumes automatic rebalancing.
-    pub async fn pause(&self, paused: bool) -> Result<()> {
+    /// Changes the given settings atomically, and returns all of them. The groups reach a new replication
+    /// factor in the background, while rebalancing is on.
+    ///
+    /// # Errors
+    /// Fails if the replication factor is 0 or exceeds the number of nodes that can host replicas.
+    pub async fn configure(&self, settings: RebalanceSettings) -> Result<RebalanceSettings> {
         self.metadata
             .update(|metadata| {
-                let is_new = metadata.rebalances == paused || metadata.slot_migration_paused;
-                (metadata.rebalances, metadata.slot_migration_paused) = (!paused, false);
-                Ok(MetadataChange::write_if(is_new, ()))
+                let before = metadata.clone();
+                if let Some(factor) = settings.replication_factor {
+                    set_replication_factor(metadata, factor)?;
+                }
+                if let Some(paused) = settings.paused {
+                    (metadata.rebalances, metadata.slot_migration_paused) = (!paused, false);
+                }
+                let (paused, replication_factor) =
+                    (Some(!metadata.rebalances), Some(metadata.replication_factor));
+                Ok(MetadataChange::write_if(
+                    *metadata != before,
+                    RebalanceSettings { paused, replication_factor },
+                ))
             })
             .await
     }
 
-    /// Returns whether automatic rebalancing is enabled, and the next planned moves.
-    pub async fn status(&self) -> Result<RebalanceView> {
-        let response = self.admin.query_leader(META_GROUP, &AdminRequest::Rebalance);
-        response.await.map_err(Error::without_outcome)
+    /// Returns whether automatic rebalancing is enabled, and the next planned moves. With a
+    /// `replication_factor`, returns the plan for that factor and changes nothing.
+    pub async fn status(&self, replication_factor: Option<usize>) -> Result<RebalanceView> {
+        let request = AdminRequest::Rebalance { replication_factor };
+        self.admin.query_leader(META_GROUP, &request).await.map_err(Error::without_outcome)
     }
+}
+
+fn set_replication_factor(metadata: &mut ClusterMetadata, factor: usize) -> Result<()> {
+    let may_host = |node: &&NodeId| !metadata.drained.contains(node) && metadata.may_join_groups(**node);
+    let nodes = metadata.nodes.keys().filter(may_host).count();
+    let problem = match factor {
+        0 => "every group needs at least 1 replica; use 3 to survive the loss of a node".to_owned(),
+        _ if factor > nodes => format!(
+            "it exceeds the number of nodes that are not drained or leaving, which is {nodes}; add nodes first, \
+             or choose a lower factor"
+        ),
+        _ => {
+            metadata.replication_factor = factor;
+            return Ok(());
+        }
+    };
+    Err(Error::not_applied(
+        ErrorKind::InvalidValue,
+        format!("invalid replication factor {factor}: {problem}"),
+    ))
+}
+
+fn would_be_undone(change: &str, reason: &str, remedies: &str) -> Error {
+    let detail = format!("the rebalancer would undo {change}: {reason}. {remedies}");
+    Error::not_applied(ErrorKind::Conflict, detail)
 }
 
 /// Returns the next replica move. During a slot migration, which can take hours, only repairs are made.

@@ -212,3 +212,25 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn manual_voter_change_is_undone_only_if_the_plan_reverts_that_replica() {
+    let mut cluster = placement(&["a", "b", "c", "c"], &[&[1, 2, 3]]);
+    let reason = cluster.clone().undoes(1, 4, true);
+    assert_eq!(reason.as_deref(), Some("the group has 4 replicas and needs 3"));
+    assert!(cluster.clone().undoes(1, 2, false).is_some(), "only node 2 is in zone b");
+    assert_eq!(cluster.clone().undoes(1, 3, true), None, "it is a voter already");
+    cluster.nodes.get_mut(&3).unwrap().trust = NodeTrust::Lost;
+    assert_eq!(cluster.clone().undoes(1, 4, true), None, "it replaces the lost node");
+    assert_eq!(cluster.undoes(1, 3, false), None, "another node replaces it");
+}
+
+#[test]
+fn groups_follow_a_changed_replication_factor() {
+    let mut cluster = placement(&[""; 5], &[&[1, 2, 3], &[2, 3, 4], &[3, 4, 5]]);
+    for factor in [5, 1, 3] {
+        cluster.replication_factor = factor;
+        settle(&mut cluster);
+        assert!(cluster.groups.values().all(|group| group.voters.len() == factor), "{cluster:?}");
+    }
+}

@@ -138,16 +138,7 @@ impl Requests {
 
     pub(crate) fn require_metadata(&self) -> Result<Arc<ClusterMetadata>> {
         self.metadata().ok_or_else(|| {
-            let why = match self.storage.cluster_id() {
-                Some(_) => {
-                    format!(
-                        "this node waits for a quorum of its cluster{}",
-                        self.storage.describe_unreachable()
-                    )
-                }
-                None => "this node is not part of a cluster yet".to_owned(),
-            };
-            Error::not_applied(ErrorKind::NotReady, why).retry_after_ms(500)
+            Error::not_applied(ErrorKind::NotReady, self.storage.describe_wait()).retry_after_ms(500)
         })
     }
 

@@ -141,7 +141,16 @@ pub(crate) enum AdminRequest {
         to: GroupId,
         slots: Vec<SlotSpan>,
     },
-    Rebalance,
+    /// Returns the rebalancing plan, for another replication factor if one is given.
+    Rebalance {
+        replication_factor: Option<usize>,
+    },
+    /// Returns why the rebalancer would undo the addition or removal of this voter, if it would.
+    Undoes {
+        group: GroupId,
+        node: NodeId,
+        is_added: bool,
+    },
     Transfer {
         group: GroupId,
         to: NodeId,

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 use quorate_base::{GroupId, NodeId};
+use quorate_common::config::node_defaults::StoredNode;
 use quorate_group::{LogFloor, ManualRepairs};
 use quorate_util::random;
 use serde::{Deserialize, Serialize};
@@ -153,6 +154,15 @@ impl IdentityFile {
     }
 }
 
+/// Returns the node to which a data directory belongs, or `None` if the directory is new.
+///
+/// # Errors
+/// If the identity file exists but cannot be read.
+pub fn stored_node(data_dir: &Path) -> anyhow::Result<Option<StoredNode>> {
+    let identity = IdentityFile::read(data_dir)?;
+    Ok(identity.map(|identity| StoredNode { id: identity.node, in_cluster: identity.cluster.is_some() }))
+}
+
 /// Creates `dir` and its missing parents. Syncs the directory entry even if it already exists, because its
 /// creator may have crashed before doing so. Losing the directory in a power failure would lose the node's
 /// votes.
@@ -164,14 +174,18 @@ fn create_durably(dir: &Path) -> std::io::Result<()> {
 }
 
 fn parse(bytes: &[u8]) -> anyhow::Result<NodeIdentity> {
-    let identity: NodeIdentity = serde_json::from_slice(bytes)?;
+    /// Read first, because another format may have other fields.
+    #[derive(Deserialize)]
+    struct Versioned {
+        format: u32,
+    }
+    let Versioned { format } = serde_json::from_slice(bytes)?;
     ensure!(
-        identity.format == FORMAT,
-        "the data directory has format {}, but this version reads only format {FORMAT}; take a backup with the version that \
-         wrote it, and restore that into a new cluster",
-        identity.format
+        format == FORMAT,
+        "the data directory has format {format}, but this version reads only format {FORMAT}; take a backup with the version that \
+         wrote it, and restore that into a new cluster"
     );
-    Ok(identity)
+    Ok(serde_json::from_slice(bytes)?)
 }
 
 pub(crate) fn random_id() -> String {

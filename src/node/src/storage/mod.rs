@@ -48,6 +48,8 @@ pub(crate) struct Storage {
     pub(crate) check_disk: Notify,
     pub(crate) repaired: Notify,
     pub(crate) failure: watch::Sender<Option<String>>,
+    /// The nodes that this node waits for while it has no cluster, as of its last round of probes.
+    pub(crate) bootstrap_wait: Mutex<Option<String>>,
     draining: AtomicBool,
 }
 
@@ -74,6 +76,7 @@ impl Storage {
             check_disk: Notify::new(),
             repaired: Notify::new(),
             failure: watch::Sender::new(None),
+            bootstrap_wait: Mutex::default(),
             draining: AtomicBool::new(false),
         }
     }
@@ -169,10 +172,23 @@ impl Storage {
         self.peers().into_iter().filter(|(node, _)| !self.transport.reaches(*node)).collect()
     }
 
-    /// Lists the unreachable nodes as a suffix for an error message.
-    pub(crate) fn describe_unreachable(&self) -> String {
-        let unreached = self.unreachable_peers().into_iter();
-        let named: Vec<String> = unreached.map(|(node, addr)| format!("node {node} at {addr}")).collect();
-        if named.is_empty() { String::new() } else { format!("; it does not reach {}", named.join(", ")) }
+    /// Explains why this node does not serve yet, naming the nodes that it waits for.
+    pub(crate) fn describe_wait(&self) -> String {
+        if self.cluster_id().is_none() {
+            let wait = self.bootstrap_wait.lock().clone();
+            let wait = wait.unwrap_or_else(|| "contacting its seeds".to_owned());
+            return format!("this node is not part of a cluster yet: {wait}");
+        }
+        let describe = |(node, addr): (NodeId, String)| match self.transport.health(node) {
+            Some(health) => format!("node {node} at {addr} ({})", health.evidence.reason()),
+            None => format!("node {node} at {addr}"),
+        };
+        let named: Vec<String> = self.unreachable_peers().into_iter().map(describe).collect();
+        let unreachable = if named.is_empty() {
+            String::new()
+        } else {
+            format!("; it does not reach {}", named.join(", "))
+        };
+        format!("this node waits for a quorum of its cluster{unreachable}")
     }
 }

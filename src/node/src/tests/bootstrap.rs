@@ -7,7 +7,7 @@ use quorate_common::config::Config;
 use quorate_common::error::{Error, ErrorKind};
 use quorate_net::transport::{CallOrigin, Handler, Net, Responder, Service, Transport, TransportConfig};
 
-use super::fakes::{SingleNode, any_local_addr};
+use super::fakes::{DEAD_ADDR, SingleNode, any_local_addr};
 use super::harness::until;
 use crate::rpc::{JsonResponse, ProbeResponse};
 use crate::{Node, rpc};
@@ -48,5 +48,25 @@ async fn join_falls_back_to_another_seed() {
     let node = Node::start(config, any_local_addr()).await.unwrap();
     until("the other seed lets it in", || node.inner.storage.cluster_id().is_some()).await;
     assert_eq!(node.inner.storage.cluster_id(), single.inner().storage.cluster_id());
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiting_node_names_the_missing_seeds() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = Config {
+        id: 1,
+        data_dir: dir.path().to_owned(),
+        peer: any_local_addr(),
+        seeds: vec![DEAD_ADDR.to_owned()],
+        bootstrap_expect: 2,
+        log_segment: 1 << 20,
+        ..Config::default()
+    };
+    let node = Node::start(config, any_local_addr()).await.unwrap();
+    until("the node has probed its seeds", || node.status().waiting_for_peers().is_some()).await;
+    let expected = format!("found 1 of 2 nodes; missing: {DEAD_ADDR} (");
+    assert!(node.status().waiting_for_peers().unwrap().contains(&expected));
+    assert!(node.status().ready().checks.iter().any(|check| check.detail.contains(&expected)));
     node.shutdown().await;
 }

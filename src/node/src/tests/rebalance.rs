@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 
 use quorate_base::slot::SLOTS;
 use quorate_base::{GroupId, NodeId};
-use quorate_common::api_types::OperationState;
+use quorate_common::api_types::{OperationState, RebalanceSettings};
 use quorate_common::config::Config;
 use tokio::time::Instant;
 
@@ -131,9 +131,10 @@ async fn cancelled_migration_suspends_slot_rebalancing() {
     }
     until("leaders have spread", || metadata(node).operations[0].kind == "spread-leaders").await;
     assert_eq!(metadata(node).table().slots_of(1).len(), usize::from(SLOTS));
-    let plan = node.rebalancer().status().await.unwrap().next;
+    let plan = node.rebalancer().status(None).await.unwrap().next;
     assert!(plan.last().unwrap().reason.contains("cancelled"), "{plan:?}");
-    node.rebalancer().pause(false).await.unwrap();
+    let resume = RebalanceSettings { paused: Some(false), replication_factor: None };
+    node.rebalancer().configure(resume).await.unwrap();
     until("slots have spread", || metadata(node).table().slots_of(1).len() <= usize::from(SLOTS / 3 + 1))
         .await;
 }

@@ -53,6 +53,7 @@ fn healthy() -> (ClusterView, Vec<GroupView>) {
     let cluster = ClusterView {
         cluster_id: "c".into(),
         epoch: 1,
+        replication_factor: 3,
         nodes: (1..=3).map(node).collect(),
         groups: groups.iter().map(|group| group.summary.clone()).collect(),
         slots: Vec::new(),
@@ -68,7 +69,7 @@ fn problems_after(spoil: impl FnOnce(&mut ClusterView, &mut Vec<GroupView>)) -> 
     let findings = examine(&cluster, &groups).into_iter().filter(|finding| !finding.ok);
     findings
         .map(|finding| {
-            assert!(!finding.todo.is_empty(), "{finding:?} does not say what to do");
+            assert!(!finding.hint.is_empty(), "{finding:?} does not say what to do");
             (finding.check, finding.detail)
         })
         .collect()

@@ -24,7 +24,7 @@ fn no_sources_yield_defaults() {
 
 #[test]
 fn flag_over_env_over_file_over_default() {
-    let file = file("id = 1\nzone = \"file\"\nheartbeat = 10\nelection-min = \"1s\"\n");
+    let file = file("id = 1\nzone = \"file\"\nheartbeat = \"10ms\"\nelection-min = \"1s\"\n");
     let env = source(&[("QUORATE_ID", "2"), ("QUORATE_ZONE", "env"), ("QUORATE_HEARTBEAT", "")]);
     let flag = source(&[("id", "3")]);
     let node = load(Some(file.path()), env, flag).unwrap().node;
@@ -50,15 +50,41 @@ fn errors_name_their_source() {
         let file = file(text);
         load(Some(file.path()), source(env), source(flag)).unwrap_err().to_string()
     };
-    assert!(message("grups = 3", &[], &[]).contains("unknown key `grups`; valid keys: id, "));
+    assert!(message("grups = 3", &[], &[]).ends_with("unknown key `grups`; did you mean `groups`?"));
+    assert!(message("colour = 3", &[], &[]).contains("unknown key `colour`; valid keys: id, "));
+    assert!(message("maxmemory = 1\nmemory-max = 2", &[], &[]).contains("memory-max is set twice"));
+    assert!(message("", &[], &[("log", "wran")]).ends_with("did you mean warn?"));
     assert!(message("groups = -1", &[], &[]).starts_with("groups in "));
     assert!(
-        message("groups = true", &[], &[])
-            .ends_with("expected a string, an integer or an array, found a boolean")
+        message("groups = 1.5", &[], &[])
+            .ends_with("expected a string, an integer, a boolean or an array, found a float")
     );
     assert!(message("groups =", &[], &[]).contains("is not TOML"));
     assert!(message("", &[("QUORATE_HTTP", "here")], &[]).starts_with("QUORATE_HTTP: `here`"));
     assert!(message("", &[], &[("log-segment", "big")]).starts_with("--log-segment: invalid size \"big\""));
     let missing = load(Some(Path::new("/nowhere/q.toml")), source(&[]), source(&[])).unwrap_err();
     assert!(missing.to_string().starts_with("cannot read the configuration file /nowhere/q.toml"));
+}
+
+#[test]
+fn file_accepts_booleans_ports_and_redis_spellings() {
+    let file = file("auth = true\nrebalance = false\nresp = 6379\nmaxmemory = \"2gb\"\n");
+    let node = load(Some(file.path()), source(&[]), source(&[("log-keys", "true")])).unwrap().node;
+    assert_eq!((node.auth, node.rebalance, node.log_keys), (true, false, true));
+    assert_eq!((node.resp.map(|address| address.port()), node.memory_max), (Some(6379), 2 << 30));
+}
+
+#[test]
+fn only_variables_that_resemble_a_setting_get_a_warning() {
+    for (name, meant) in [("MEMROY_MAX", "MEMORY_MAX"), ("MAXMEMORY", "MEMORY_MAX"), ("DATADIR", "DATA_DIR")]
+    {
+        let warning = variable_warning(&format!("QUORATE_{name}")).unwrap();
+        assert!(warning.ends_with(&format!("did you mean QUORATE_{meant}?")), "{warning}");
+    }
+    let injected = ["SERVICE_HOST", "PORT", "PORT_7070_TCP_ADDR", "PEERS_SERVICE_PORT_PEER", "PEERS_PORT"];
+    let others = ["CONFIG", "ENDPOINT", "TOKEN", "TOKEN_FILE", "BIN", "SEED", "NODES", "MUTANT", "COMMIT"];
+    let names = injected.iter().chain(&others).map(|suffix| format!("QUORATE_{suffix}"));
+    for name in names.chain(SETTINGS.iter().map(Setting::env)) {
+        assert_eq!(variable_warning(&name), None);
+    }
 }

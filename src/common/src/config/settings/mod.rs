@@ -7,9 +7,8 @@ mod parsers;
 mod process;
 mod security;
 
-use parsers::{
-    address, address_or_none, assign, host_port, list, narrow_size, number, text, whole_seconds, yes_no,
-};
+pub use parsers::listen_address;
+use parsers::{address_or_none, assign, host_port, list, narrow_size, number, text, whole_seconds, yes_no};
 pub use process::{LogFormat, Settings};
 
 use super::read_consistency::ParseConsistencyError;
@@ -35,6 +34,11 @@ impl Setting {
         format!("QUORATE_{}", self.name.replace('-', "_").to_ascii_uppercase())
     }
 
+    /// Returns the name that Redis uses for this setting, which is accepted as a flag and as a key in the file.
+    pub fn redis_name(&self) -> Option<&'static str> {
+        (self.name == "memory-max").then_some("maxmemory")
+    }
+
     /// Parses `text` and stores the value in `settings`.
     ///
     /// # Errors
@@ -50,7 +54,8 @@ pub const SETTINGS: &[Setting] = &[
         name: "id",
         value: "N",
         default: None,
-        help: "Node id, from 1; must be unique and never reused",
+        help: "Node id, from 1; must be unique and never reused. Default: the id stored in --data-dir, or 1 for a \
+             node without --seeds",
         apply: |s, t| assign(&mut s.node.id, number(t)),
     },
     Setting {
@@ -62,28 +67,28 @@ pub const SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "http",
-        value: "IP:PORT",
+        value: "[IP:]PORT",
         default: Some("127.0.0.1:7070"),
         help: "Listen address of the HTTP API",
-        apply: |s, t| assign(&mut s.node.http, address(t)),
+        apply: |s, t| assign(&mut s.node.http, listen_address(t)),
     },
     Setting {
         name: "peer",
-        value: "IP:PORT",
+        value: "[IP:]PORT",
         default: Some("127.0.0.1:7170"),
         help: "Listen address for connections from other nodes",
-        apply: |s, t| assign(&mut s.node.peer, address(t)),
+        apply: |s, t| assign(&mut s.node.peer, listen_address(t)),
     },
     Setting {
         name: "resp",
-        value: "IP:PORT|none",
+        value: "[IP:]PORT|none",
         default: Some("127.0.0.1:7270"),
         help: "Listen address for standalone Redis clients; any node serves any key",
         apply: |s, t| assign(&mut s.node.resp, address_or_none(t)),
     },
     Setting {
         name: "resp-cluster",
-        value: "IP:PORT|none",
+        value: "[IP:]PORT|none",
         default: Some("127.0.0.1:7370"),
         help: "Listen address for Redis Cluster clients",
         apply: |s, t| assign(&mut s.node.resp_cluster, address_or_none(t)),
@@ -169,8 +174,9 @@ pub const SETTINGS: &[Setting] = &[
     Setting {
         name: "bootstrap-expect",
         value: "N",
-        default: Some("0"),
-        help: "Bootstrap a new cluster once this many empty nodes have found each other; 0: only join",
+        default: None,
+        help: "Bootstrap a new cluster once this many empty nodes have found each other; 0: only join. Default: \
+             0 with --seeds, otherwise 1",
         apply: |s, t| assign(&mut s.node.bootstrap_expect, number(t)),
     },
     Setting {
@@ -184,7 +190,8 @@ pub const SETTINGS: &[Setting] = &[
         name: "replication-factor",
         value: "N",
         default: Some("3"),
-        help: "Replication factor of a new cluster (voters per group)",
+        help: "Replication factor of a new cluster (voters per group); change it later with \
+               `quorate rebalance --replication-factor`",
         apply: |s, t| assign(&mut s.node.replication_factor, number(t)),
     },
     Setting {
@@ -199,9 +206,8 @@ pub const SETTINGS: &[Setting] = &[
         name: "replace-after",
         value: "TIME",
         default: Some("5m"),
-        help: "How long a node may be down before its replicas are replaced on other nodes; a bare number is \
-             milliseconds",
-        apply: |s, t| assign(&mut s.node.replace_after, duration_ms(t, Some(1))),
+        help: "How long a node may be down before its replicas are replaced on other nodes",
+        apply: |s, t| assign(&mut s.node.replace_after, duration_ms(t)),
     },
     Setting {
         name: "memory-max",
@@ -242,7 +248,7 @@ pub const SETTINGS: &[Setting] = &[
         name: "snapshot-interval",
         value: "TIME",
         default: Some("10m"),
-        help: "Time after which a group with new entries takes a snapshot; a bare number is seconds",
+        help: "Time after which a group with new entries takes a snapshot",
         apply: |s, t| assign(&mut s.node.snapshot_interval, whole_seconds(t)),
     },
     Setting {
@@ -256,36 +262,36 @@ pub const SETTINGS: &[Setting] = &[
         name: "heartbeat",
         value: "TIME",
         default: Some("50ms"),
-        help: "Heartbeat interval; a bare number is milliseconds",
-        apply: |s, t| assign(&mut s.node.heartbeat, duration_ms(t, Some(1))),
+        help: "Heartbeat interval",
+        apply: |s, t| assign(&mut s.node.heartbeat, duration_ms(t)),
     },
     Setting {
         name: "election-min",
         value: "TIME",
         default: Some("250ms"),
-        help: "Shortest election timeout; a bare number is milliseconds",
-        apply: |s, t| assign(&mut s.node.election_min, duration_ms(t, Some(1))),
+        help: "Shortest election timeout",
+        apply: |s, t| assign(&mut s.node.election_min, duration_ms(t)),
     },
     Setting {
         name: "election-max",
         value: "TIME",
         default: Some("500ms"),
-        help: "Longest election timeout, and the length of the lease; a bare number is milliseconds",
-        apply: |s, t| assign(&mut s.node.election_max, duration_ms(t, Some(1))),
+        help: "Longest election timeout, and the length of the lease",
+        apply: |s, t| assign(&mut s.node.election_max, duration_ms(t)),
     },
     Setting {
         name: "quiesce-after",
         value: "TIME",
         default: Some("1s"),
         help: "Idle time after which a group quiesces (stops sending its own heartbeats); 0: never",
-        apply: |s, t| assign(&mut s.node.quiesce_after, duration_ms(t, Some(1))),
+        apply: |s, t| assign(&mut s.node.quiesce_after, duration_ms(t)),
     },
     Setting {
         name: "sync-within",
         value: "TIME",
         default: Some("100ms"),
         help: "Maximum delay before a semi-sync or async write is synced to disk; at most 1s",
-        apply: |s, t| assign(&mut s.node.sync_within, duration_ms(t, Some(1))),
+        apply: |s, t| assign(&mut s.node.sync_within, duration_ms(t)),
     },
     process::LOG,
     process::LOG_FORMAT,

@@ -1,11 +1,13 @@
 //! Parsers for setting values. Each error says what was expected.
 
+use std::net::{Ipv4Addr, SocketAddr};
 use std::str::FromStr;
 use std::time::Duration;
 
 use super::super::units::duration_ms;
 use super::LogFormat;
-use crate::limits::{DRAIN_TIMEOUT_MAX, DRAIN_TIMEOUT_MIN};
+use crate::limits::{DRAIN_TIMEOUT_MAX, DRAIN_TIMEOUT_MIN, THREADS_MAX};
+use crate::trace::log_filter;
 
 pub(super) fn assign<T>(target: &mut T, parsed: Result<T, String>) -> Result<(), String> {
     *target = parsed?;
@@ -20,20 +22,31 @@ pub(super) fn number<T: FromStr>(text: &str) -> Result<T, String> {
     text.parse().map_err(|_| format!("`{text}` is not an integer in the valid range"))
 }
 
-pub(super) fn address<T: FromStr>(text: &str) -> Result<T, String> {
-    text.parse().map_err(|_| format!("`{text}` is not an address like 127.0.0.1:7070"))
+/// Parses a listen address: `IP:PORT`, or `localhost:PORT` or `PORT`, which both mean 127.0.0.1.
+///
+/// # Errors
+/// A message for the user if the text has another form.
+pub fn listen_address(text: &str) -> Result<SocketAddr, String> {
+    let port = text.strip_prefix("localhost:").unwrap_or(text);
+    let loopback = port.parse::<u16>().map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
+    loopback.or_else(|_| text.parse()).map_err(|_| {
+        format!(
+            "`{text}` is not a listen address; expected a port up to 65535, localhost:PORT or IP:PORT, such as \
+             6379 or 0.0.0.0:6379"
+        )
+    })
 }
 
 /// Parses an address. An empty string or `none` disables the listener.
-pub(super) fn address_or_none<T: FromStr>(text: &str) -> Result<Option<T>, String> {
-    if text.is_empty() || text == "none" { Ok(None) } else { address(text).map(Some) }
+pub(super) fn address_or_none(text: &str) -> Result<Option<SocketAddr>, String> {
+    if text.is_empty() || text == "none" { Ok(None) } else { listen_address(text).map(Some) }
 }
 
 pub(super) fn yes_no(text: &str) -> Result<bool, String> {
     match text {
-        "yes" => Ok(true),
-        "no" => Ok(false),
-        _ => Err(format!("`{text}` is neither yes nor no")),
+        "yes" | "true" => Ok(true),
+        "no" | "false" => Ok(false),
+        _ => Err(format!("`{text}` is not a boolean; expected yes, no, true or false")),
     }
 }
 
@@ -68,7 +81,7 @@ pub(super) fn narrow_size<T: TryFrom<u64>>(size: u64) -> Result<T, String> {
 }
 
 pub(super) fn whole_seconds(text: &str) -> Result<u64, String> {
-    let ms = duration_ms(text, Some(1_000))?;
+    let ms = duration_ms(text)?;
     if ms % 1_000 == 0 { Ok(ms / 1_000) } else { Err(format!("`{text}` is not a whole number of seconds")) }
 }
 
@@ -80,14 +93,24 @@ pub(super) fn http_url(text: &str) -> Result<String, String> {
     }
 }
 
-/// Parses the shutdown timeout and returns it in ms. A bare number means seconds.
+/// Parses the shutdown timeout and returns it in ms.
 pub(super) fn drain_timeout(text: &str) -> Result<u64, String> {
-    let ms = duration_ms(text, Some(1_000))?;
+    let ms = duration_ms(text)?;
     let range = DRAIN_TIMEOUT_MIN..=DRAIN_TIMEOUT_MAX;
     match range.contains(&Duration::from_millis(ms)) {
         true => Ok(ms),
         false => Err(format!("`{text}` is not between {DRAIN_TIMEOUT_MIN:?} and {DRAIN_TIMEOUT_MAX:?}")),
     }
+}
+
+pub(super) fn threads(text: &str) -> Result<usize, String> {
+    let count = text.parse().ok().filter(|count| *count <= THREADS_MAX);
+    count.ok_or_else(|| format!("`{text}` is not an integer from 0 to {THREADS_MAX}"))
+}
+
+pub(super) fn filter(given: &str) -> Result<String, String> {
+    log_filter::validate(given)?;
+    text(given)
 }
 
 pub(super) fn log_format(text: &str) -> Result<LogFormat, String> {

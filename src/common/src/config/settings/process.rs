@@ -1,7 +1,7 @@
 //! The parsed settings of the node and of its process.
 
 use super::Setting;
-use super::parsers::{assign, drain_timeout, http_url, log_format, number, text, yes_no};
+use super::parsers::{assign, drain_timeout, filter, http_url, log_format, threads, yes_no};
 use crate::config::Config;
 use crate::config::units::duration_ms;
 
@@ -49,7 +49,7 @@ pub(super) const LOG: Setting = Setting {
     value: "FILTER",
     default: Some(LOG_DEFAULT),
     help: "What to log on stderr: error, warn, info, debug, trace, or a filter such as info,quorate_node=debug",
-    apply: |s, t| assign(&mut s.log, text(t)),
+    apply: |s, t| assign(&mut s.log, filter(t)),
 };
 pub(super) const LOG_FORMAT: Setting = Setting {
     name: "log-format",
@@ -62,8 +62,8 @@ pub(super) const SLOW_LOG: Setting = Setting {
     name: "slow-log",
     value: "TIME",
     default: Some("100ms"),
-    help: "Slow log threshold; a bare number is milliseconds; 0: disabled",
-    apply: |s, t| assign(&mut s.node.slow_log, duration_ms(t, Some(1))),
+    help: "Slow log threshold; 0: disabled",
+    apply: |s, t| assign(&mut s.node.slow_log, duration_ms(t)),
 };
 pub(super) const LOG_KEYS: Setting = Setting {
     name: "log-keys",
@@ -78,7 +78,7 @@ pub(super) const THREADS: Setting = Setting {
     default: Some("0"),
     help: "Number of threads that serve clients and peers, excluding log I/O threads; 0: half the number of \
          cores",
-    apply: |s, t| assign(&mut s.threads, number(t)),
+    apply: |s, t| assign(&mut s.threads, threads(t)),
 };
 pub(super) const DRAIN_TIMEOUT: Setting = Setting {
     name: "drain-timeout",

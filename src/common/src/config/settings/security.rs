@@ -21,7 +21,7 @@ fn off_required(text: &str) -> Result<bool, String> {
     match text {
         "off" => Ok(false),
         "required" => Ok(true),
-        _ => Err(format!("`{text}` is neither off nor required")),
+        _ => yes_no(text).map_err(|_| format!("`{text}` is neither off nor required")),
     }
 }
 

@@ -44,12 +44,30 @@ fn allowed_hosts_reject_ports() {
 
 #[test]
 fn drain_timeout_and_otlp_url_are_validated() {
-    assert_eq!((drain_timeout("2500ms"), drain_timeout("30")), (Ok(2_500), Ok(30_000)));
-    for bad in ["0", "999ms", "61m", "soon"] {
+    assert_eq!((drain_timeout("2500ms"), drain_timeout("30s")), (Ok(2_500), Ok(30_000)));
+    for bad in ["0", "30", "999ms", "61m", "soon"] {
         assert!(drain_timeout(bad).is_err(), "{bad}");
     }
     assert_eq!(http_url("http://a:4318/"), Ok("http://a:4318".to_owned()));
     for bad in ["a:4318", "https://a:4318", "http://a", "http://a:4318/v1/traces", ""] {
         assert!(http_url(bad).is_err(), "{bad}");
+    }
+}
+
+#[test]
+fn listen_address_defaults_to_loopback() {
+    for text in ["6379", "localhost:6379", "127.0.0.1:6379"] {
+        assert_eq!(listen_address(text).unwrap().to_string(), "127.0.0.1:6379");
+    }
+    for bad in ["", "70000", "localhost", "example.org:6379"] {
+        assert!(listen_address(bad).is_err(), "{bad}");
+    }
+}
+
+#[test]
+fn every_duration_setting_needs_a_unit() {
+    for setting in SETTINGS.iter().filter(|setting| setting.value == "TIME") {
+        let error = setting.apply(&mut Settings::default(), "300").unwrap_err();
+        assert!(error.ends_with("did you mean 300s or 300ms?"), "{}: {error}", setting.name);
     }
 }

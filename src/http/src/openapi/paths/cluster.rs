@@ -1,17 +1,19 @@
 //! OpenAPI operations for `/v1/cluster`, its nodes, and `/v1/operations`.
 
-use quorate_common::api_types::{ClusterView, HistoryView, NodeView, Operation, RebalanceView};
+use quorate_common::api_types::{
+    ClusterView, HistoryView, NodeView, Operation, RebalanceSettings, RebalanceView,
+};
 use quorate_common::error::ErrorKind::{
     Conflict, InvalidValue, OperationRunning, UnknownNode, UnknownOperation, WouldLoseQuorum,
 };
 use serde_json::{Value, json};
 
-use crate::handlers::cluster::{AddNodeBody, DrainBody, InitBody, InitResponse, Nodes, PauseBody};
+use crate::handlers::cluster::{AddNodeBody, DrainBody, InitBody, InitResponse, Nodes};
 use crate::handlers::operations::Operations;
 use crate::openapi::document::Document;
 use crate::openapi::headers::LOCATION;
 use crate::openapi::operation_builder::OperationSpec;
-use crate::openapi::parameters::{TIMEOUT, WAIT};
+use crate::openapi::parameters::{REPLICATION_FACTOR, TIMEOUT, WAIT};
 use crate::openapi::problems::{ADMIN_ERRORS, BODY_ERRORS};
 
 const TAG: &str = "cluster";
@@ -59,16 +61,19 @@ fn init(document: &mut Document) {
 }
 
 fn rebalancing(document: &mut Document) {
-    let (view, body) = (document.schema::<RebalanceView>(), document.schema::<PauseBody>());
+    let (view, body) = (document.schema::<RebalanceView>(), document.schema::<RebalanceSettings>());
     let show = admin(TAG, "showRebalancing", "Show the automatic rebalancing of replicas and leaders")
-        .json_response(200, "The planned moves and their reasons", &[], view);
-    let pause = admin(TAG, "pauseRebalancing", "Pause or resume automatic rebalancing")
-        .json_body(body.clone(), json!({ "paused": true }))
-        .json_response(200, "The new setting", &[], body)
-        .errors(BODY_ERRORS)
-        .errors(&[OperationRunning]);
+        .params(&[&REPLICATION_FACTOR])
+        .json_response(200, "The planned moves and their reasons", &[], view)
+        .errors(&[InvalidValue]);
+    let configure =
+        admin(TAG, "configureRebalancing", "Pause or resume rebalancing, or change the replication factor")
+            .json_body(body.clone(), json!({ "paused": true }))
+            .json_response(200, "The new settings", &[], body)
+            .errors(BODY_ERRORS)
+            .errors(&[InvalidValue, OperationRunning]);
     document.add("get", "/v1/cluster/rebalance", show);
-    document.add("put", "/v1/cluster/rebalance", pause);
+    document.add("put", "/v1/cluster/rebalance", configure);
 }
 
 fn nodes(document: &mut Document) {

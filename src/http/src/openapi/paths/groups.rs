@@ -58,8 +58,8 @@ fn slots(document: &mut Document) {
     document.add("delete", "/v1/cluster/groups/{group}", remove);
     let moves = admin(TAG, "moveSlots", "Migrate slots and their keys to a group")
         .description(
-            "The keys stay available during the migration. Unless rebalancing is paused, slots move again \
-             if their distribution is too uneven.",
+            "The keys stay available during the migration. Unless rebalancing is paused, a migration that \
+             the rebalancer would undo is refused.",
         )
         .json_body(span, json!({ "first": 0, "last": 99, "to": 2 }))
         .errors(BODY_ERRORS)

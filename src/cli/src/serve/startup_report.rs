@@ -1,0 +1,84 @@
+//! Reports which peers a starting node waits for and, once it is ready, how to connect to it.
+
+use std::io::Write as _;
+use std::net::{Ipv4Addr, SocketAddr};
+
+use quorate_common::config::Config;
+use quorate_node::Node;
+use tokio::time::{Instant, sleep};
+use tracing::{info, warn};
+
+use crate::limits::{PEER_WAIT_REPORT_INTERVAL, READY_POLL_INTERVAL};
+
+/// Logs the missing peers whenever they change, and periodically. Prints `banner` when the node is ready.
+pub(super) async fn report_until_ready(node: Node, banner: Option<String>) {
+    let (mut reported, mut reported_at) = (String::new(), Instant::now());
+    loop {
+        // Sleeping first gives running peers the time to connect.
+        sleep(READY_POLL_INTERVAL).await;
+        match node.status().waiting_for_peers() {
+            Some(wait) if wait != reported => {
+                info!("{wait}");
+                (reported, reported_at) = (wait, Instant::now());
+            }
+            Some(wait) if reported_at.elapsed() >= PEER_WAIT_REPORT_INTERVAL => {
+                warn!("{wait}");
+                reported_at = Instant::now();
+            }
+            None if node.status().ready().ready => break,
+            _ => {}
+        }
+    }
+    info!(node = node.id(), "ready to accept requests");
+    if let Some(banner) = banner {
+        // The node keeps serving if stdout is closed.
+        let _ = writeln!(std::io::stdout(), "{banner}");
+    }
+}
+
+/// Returns the instructions for connecting to a node whose listeners are bound.
+pub(super) fn banner(config: &Config, http: SocketAddr) -> String {
+    let has_tls = config.client_tls().is_some();
+    let url = format!("{}://{}", if has_tls { "https" } else { "http" }, connectable(http));
+    let mut rows = Vec::new();
+    for (label, address, mode) in [("Redis", config.resp, ""), ("Redis Cluster", config.resp_cluster, " -c")]
+    {
+        let Some(address) = address.map(connectable) else { continue };
+        let tls = if has_tls { " --tls --cacert CA_FILE" } else { "" };
+        let auth = if config.auth { " --askpass" } else { "" };
+        rows.push((label, format!("redis-cli{mode} -h {} -p {}{tls}{auth}", address.ip(), address.port())));
+    }
+    let data_dir = std::path::absolute(&config.data_dir).unwrap_or_else(|_| config.data_dir.clone());
+    let console = format!("{url}/console");
+    rows.extend([
+        ("HTTP API", url),
+        ("Console", console),
+        ("Data directory", data_dir.display().to_string()),
+    ]);
+    let rows: Vec<String> = rows.iter().map(|(label, text)| format!("  {label:<16}{text}")).collect();
+    format!("\nQuorate node {} is ready.\n\n{}\n", config.id, rows.join("\n"))
+}
+
+/// Replaces a wildcard address, to which clients cannot connect, with the loopback address.
+fn connectable(address: SocketAddr) -> SocketAddr {
+    if address.ip().is_unspecified() { (Ipv4Addr::LOCALHOST, address.port()).into() } else { address }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn banner_shows_how_to_connect() {
+        let config = Config { id: 1, data_dir: "/data".into(), resp_cluster: None, ..Config::default() };
+        let expected = "
+Quorate node 1 is ready.
+
+  Redis           redis-cli -h 127.0.0.1 -p 7270
+  HTTP API        http://127.0.0.1:7070
+  Console         http://127.0.0.1:7070/console
+  Data directory  /data
+";
+        assert_eq!(banner(&config, "0.0.0.0:7070".parse().unwrap()), expected);
+    }
+}

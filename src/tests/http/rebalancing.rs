@@ -1,0 +1,70 @@
+//! Changing the replication factor online, and the refusal of manual changes that the rebalancer would undo.
+
+use serde_json::json;
+
+use crate::support::{Client, Cluster, eventually};
+
+const REBALANCE: &str = "/v1/cluster/rebalance";
+
+async fn await_voters_per_group(client: &Client, count: usize) {
+    eventually("every data group has the new number of voters", || async {
+        let view = client.get("/v1/cluster").await.json(200);
+        let mut groups = view["groups"].as_array().unwrap().iter().filter(|group| group["id"] != 0);
+        groups.all(|group| group["voters"].as_array().unwrap().len() == count).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replication_factor_is_lowered_and_raised_online() {
+    let cluster = Cluster::of_with(3, |config| config.groups = 2).await;
+    let client = cluster.client(0);
+    client.put("/v1/kv/default/k", r#"{"value":1}"#).await.json(201);
+    for factor in [1, 3] {
+        let settings = json!({ "paused": false, "replication_factor": factor });
+        assert_eq!(client.put(REBALANCE, &settings.to_string()).await.json(200), settings);
+        await_voters_per_group(client, factor).await;
+        assert_eq!(client.get("/v1/cluster").await.json(200)["replication_factor"], factor);
+        assert_eq!(client.get("/v1/kv/default/k").await.json(200)["value"], 1);
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dry_run_and_invalid_factors_change_nothing() {
+    let cluster = Cluster::of(3).await;
+    let client = cluster.client(0);
+    for (factor, remedy) in [(0, "at least 1"), (4, "add nodes first")] {
+        let body = json!({ "paused": false, "replication_factor": factor }).to_string();
+        let problem = client.put(REBALANCE, &body).await.not_applied(422, "invalid-value");
+        assert!(problem["detail"].as_str().unwrap().contains(remedy), "{problem}");
+    }
+    eventually("the plan for a lower factor removes replicas", || async {
+        let plan = client.get(&format!("{REBALANCE}?replication_factor=1")).await.json(200);
+        (plan["next"][0]["kind"] == "remove-replica").then_some(())
+    })
+    .await;
+    let view = client.get(REBALANCE).await.json(200);
+    assert_eq!((&view["paused"], &view["replication_factor"]), (&json!(true), &json!(3)));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn changes_that_would_be_undone_are_refused_until_rebalancing_is_paused() {
+    let cluster = Cluster::of_with(3, |config| config.groups = 3).await;
+    let client = cluster.client(0);
+    let (voter, slots) = ("/v1/cluster/groups/1/voters/3?wait=30s", "/v1/cluster/slots?wait=30s");
+    let all_slots = r#"{"first":0,"last":16383,"to":1}"#;
+    client.put(REBALANCE, r#"{"paused":false}"#).await.json(200);
+    for refused in [client.delete(voter).await, client.post(slots, all_slots).await] {
+        let problem = refused.not_applied(409, "conflict");
+        assert!(problem["detail"].as_str().unwrap().contains("quorate rebalance pause"), "{problem}");
+    }
+    client.delete("/v1/cluster/groups/0/voters/3").await.not_applied(409, "conflict");
+    client.post(slots, r#"{"first":0,"last":0,"to":2}"#).await.json(200);
+
+    client.put(REBALANCE, r#"{"paused":true}"#).await.json(200);
+    client.delete(voter).await.json(200);
+    client.post(slots, all_slots).await.json(200);
+    cluster.stop().await;
+}
