@@ -112,7 +112,7 @@ def check_themes(fixture):
 def screenshots(fixture):
     """Yields (file name, PNG) for the screenshots in the docs."""
     page, user = fixture.open()
-    page.size(1200, 860)
+    page.size(1280, 860)
     node = fixture.nodes[0]
     operations = [{"op": "set", "key": f"user:{number}", "value": {"name": "Ann", "visits": number}, "ttl_ms": 3_600_000}
                   for number in range(40)]

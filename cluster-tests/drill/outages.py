@@ -19,7 +19,7 @@ WATCHED = 3
 STOPPED, RUNNING = 0.11, 1
 
 
-@drill("QuorateNodeDown", "QuorateOneLossFromNoQuorum", "QuorateReplicationSlow")
+@drill("QuorateNodeDown", "QuorateQuorumAtRisk", "QuorateReplicationSlow")
 def one_node_down(cluster, prometheus):
     """One of three is killed and started again."""
     lost = cluster.node(2)
@@ -33,7 +33,7 @@ def one_node_down(cluster, prometheus):
     cluster.await_ready()
     yield {
         "QuorateNodeDown": "`status` says `down`; started",
-        "QuorateOneLossFromNoQuorum": "`doctor` names group and voter; started",
+        "QuorateQuorumAtRisk": "`doctor` names group and voter; started",
         "QuorateReplicationSlow": "the `peer` of the alert is down; started",
     }
     until("doctor finds nothing", lambda: cluster.run("doctor").returncode == 0)
@@ -96,12 +96,12 @@ def stalling(node):
         thread.join()
 
 
-@drill("QuorateStandsStill")
+@drill("QuorateEventLoopLagHigh")
 def starved_node(cluster, prometheus):
     """A node is periodically starved of CPU."""
     starved = cluster.node(2)
     with stalling(starved):
         yield Fault(f"a node is stopped for {STOPPED * 1000:.0f} ms each second", {
-            "QuorateStandsStill": {"instance": starved.instance}})
+            "QuorateEventLoopLagHigh": {"instance": starved.instance}})
         until("the leadership transfer succeeds", lambda: cluster.run("group", "transfer", 1, 3).returncode == 0)
-    yield {"QuorateStandsStill": "`group transfer`; CPU starvation ended"}
+    yield {"QuorateEventLoopLagHigh": "`group transfer`; CPU starvation ended"}

@@ -42,7 +42,7 @@ def slow_syncs(nodes, microseconds):
             tracer.wait(TIMEOUT_SECONDS)
 
 
-@drill("QuorateSlowFsync", "QuorateSlowOnAverage", "QuorateSlowP95", "QuorateSlowP99")
+@drill("QuorateSlowFsync", "QuorateMeanLatencyHigh", "QuorateP95LatencyHigh", "QuorateP99LatencyHigh")
 def slow_disks(cluster, prometheus):
     """All disks are slow, and so is every write."""
     with Load(cluster, lambda iteration: [encode("SET", f"slow:{iteration % 10}", iteration)], clients=6, pause=0.05):
@@ -54,9 +54,9 @@ def slow_disks(cluster, prometheus):
             until("the leadership transfer succeeds", lambda: cluster.run("group", "transfer", 1, 2).returncode == 0)
         yield {
             "QuorateSlowFsync": "`doctor --data-dir` times syncs; `group transfer`; disk repaired",
-            "QuorateSlowOnAverage": "all nodes, all writes: see QuorateSlowFsync",
-            "QuorateSlowP95": "see QuorateSlowOnAverage",
-            "QuorateSlowP99": "see QuorateSlowP95",
+            "QuorateMeanLatencyHigh": "all nodes, all writes: see QuorateSlowFsync",
+            "QuorateP95LatencyHigh": "see QuorateMeanLatencyHigh",
+            "QuorateP99LatencyHigh": "see QuorateP95LatencyHigh",
         }
 
 

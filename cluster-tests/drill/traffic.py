@@ -28,7 +28,7 @@ def wrong_key_prefix(cluster, prometheus):
         yield {"QuorateHitRateLow": "`scan --prefix` shows the right spelling; clients fixed"}
 
 
-@drill("QuorateErrors")
+@drill("QuorateErrorRateHigh")
 def wrong_command(cluster, prometheus):
     """A client increments a key whose value is not a number."""
     client = Client(cluster, 1)
@@ -41,4 +41,4 @@ def wrong_command(cluster, prometheus):
         def named():
             return max(prometheus.query(failing), key=lambda series: series[1])[0]["command"] == "incr"
         until("the query of the runbook names the command", named)
-    yield {"QuorateErrors": "its query names the command; client ended"}
+    yield {"QuorateErrorRateHigh": "its query names the command; client ended"}

@@ -22,27 +22,27 @@ groups:
             rate(quorate_http_request_seconds_bucket{operation=~"read|write|delete|batch"}[5m])
             or rate(quorate_resp_command_seconds_bucket[5m]))
 
-      - alert: QuorateSlowOnAverage
+      - alert: QuorateMeanLatencyHigh
         expr: quorate:request_seconds:mean5m > 0.05
         for: 5m
         labels: {severity: page}
         annotations:
           summary: "Requests to {{ $labels.instance }} take {{ $value | humanizeDuration }} on average (threshold 50 ms)"
-          runbook_url: docs/operations/runbook.md#quorateslowonaverage
-      - alert: QuorateSlowP95
+          runbook_url: docs/operations/runbook.md#quoratemeanlatencyhigh
+      - alert: QuorateP95LatencyHigh
         expr: histogram_quantile(0.95, quorate:request_seconds_bucket:rate5m) > 0.1
         for: 5m
         labels: {severity: page}
         annotations:
           summary: "One request in 20 to {{ $labels.instance }} takes over {{ $value | humanizeDuration }} (threshold 100 ms)"
-          runbook_url: docs/operations/runbook.md#quorateslowp95
-      - alert: QuorateSlowP99
+          runbook_url: docs/operations/runbook.md#quoratep95latencyhigh
+      - alert: QuorateP99LatencyHigh
         expr: histogram_quantile(0.99, quorate:request_seconds_bucket:rate5m) > 0.2
         for: 5m
         labels: {severity: page}
         annotations:
           summary: "One request in 100 to {{ $labels.instance }} takes over {{ $value | humanizeDuration }} (threshold 200 ms)"
-          runbook_url: docs/operations/runbook.md#quorateslowp99
+          runbook_url: docs/operations/runbook.md#quoratep99latencyhigh
       - alert: QuorateHitRateLow
         # Ignore clusters with almost no reads.
         expr: |
@@ -53,7 +53,7 @@ groups:
         annotations:
           summary: "Only {{ $value | humanizePercentage }} of reads were cache hits (threshold 80 %)"
           runbook_url: docs/operations/runbook.md#quoratehitratelow
-      - alert: QuorateErrors
+      - alert: QuorateErrorRateHigh
         expr: |
           sum(increase(quorate_http_requests_total{operation=~"read|write|delete|batch|cluster|other",class="5xx"}[1m]))
           + (sum(increase(quorate_resp_commands_total{outcome="error"}[1m])) or vector(0))
@@ -62,7 +62,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $value | humanize }} requests failed within a minute (threshold 100)"
-          runbook_url: docs/operations/runbook.md#quorateerrors
+          runbook_url: docs/operations/runbook.md#quorateerrorratehigh
 
   - name: quorate-cluster
     rules:
@@ -83,7 +83,7 @@ groups:
         annotations:
           summary: "Group {{ $labels.group }} has no leader: its keys can be neither read nor written"
           runbook_url: docs/operations/runbook.md#quorategroupwithoutleader
-      - alert: QuorateOneLossFromNoQuorum
+      - alert: QuorateQuorumAtRisk
         # Single-voter groups are intentionally not redundant.
         expr: |
           max by (group) (quorate_group_voters_healthy - floor(quorate_group_voters / 2)) == 1
@@ -92,7 +92,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "Group {{ $labels.group }} stops when it loses one more voter"
-          runbook_url: docs/operations/runbook.md#quorateonelossfromnoquorum
+          runbook_url: docs/operations/runbook.md#quoratequorumatrisk
       - alert: QuorateLeaderFlapping
         # Every election has a new term.
         expr: max by (group) (max_over_time(quorate_group_term[10m]) - min_over_time(quorate_group_term[10m])) > 4
@@ -138,14 +138,14 @@ groups:
         annotations:
           summary: "One fsync in 100 of {{ $labels.instance }}'s log takes over {{ $value | humanizeDuration }} (threshold 100 ms)"
           runbook_url: docs/operations/runbook.md#quorateslowfsync
-      - alert: QuorateStandsStill
+      - alert: QuorateEventLoopLagHigh
         # The highest bucket that has grown; its upper bound is shown.
         expr: histogram_quantile(1, sum by (instance, le) (rate(quorate_event_loop_lag_seconds_bucket[5m]))) > 0.1
         for: 5m
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} stalls repeatedly, with event-loop lag of up to {{ $value | humanizeDuration }} (threshold 67 ms); longer stalls cost it its leaderships"
-          runbook_url: docs/operations/runbook.md#quoratestandsstill
+          runbook_url: docs/operations/runbook.md#quorateeventlooplaghigh
       - alert: QuorateSnapshotTooOld
         # Age alone is not a problem, since an idle group needs no new snapshot. Also require many changes since the snapshot.
         expr: |

@@ -33,19 +33,19 @@ tests:
         values: '0+100x20'
     alert_rule_test:
       - eval_time: 4m
-        alertname: QuorateSlowOnAverage
+        alertname: QuorateMeanLatencyHigh
         exp_alerts: []
       - eval_time: 15m
-        alertname: QuorateSlowOnAverage
+        alertname: QuorateMeanLatencyHigh
         exp_alerts:
           - exp_labels: {severity: page, instance: "a:7070"}
             exp_annotations:
               summary: "Requests to a:7070 take 60ms on average (threshold 50 ms)"
-              runbook_url: docs/operations/runbook.md#quorateslowonaverage
+              runbook_url: docs/operations/runbook.md#quoratemeanlatencyhigh
           - exp_labels: {severity: page, instance: "c:7070"}
             exp_annotations:
               summary: "Requests to c:7070 take 70ms on average (threshold 50 ms)"
-              runbook_url: docs/operations/runbook.md#quorateslowonaverage
+              runbook_url: docs/operations/runbook.md#quoratemeanlatencyhigh
 
   - name: six requests in a hundred over 100 ms are a slow p95 and no slow p99
     interval: 1m
@@ -72,14 +72,14 @@ tests:
         values: '0+0x20'
     alert_rule_test:
       - eval_time: 15m
-        alertname: QuorateSlowP95
+        alertname: QuorateP95LatencyHigh
         exp_alerts:
           - exp_labels: {severity: page, instance: "a:7070"}
             exp_annotations:
               summary: "One request in 20 to a:7070 takes over 116.7ms (threshold 100 ms)"
-              runbook_url: docs/operations/runbook.md#quorateslowp95
+              runbook_url: docs/operations/runbook.md#quoratep95latencyhigh
       - eval_time: 15m
-        alertname: QuorateSlowP99
+        alertname: QuorateP99LatencyHigh
         exp_alerts: []
 
   - name: two requests in a hundred over 200 ms are a slow p99 and no slow p95
@@ -107,15 +107,15 @@ tests:
         values: '0+0x20'
     alert_rule_test:
       - eval_time: 15m
-        alertname: QuorateSlowP95
+        alertname: QuorateP95LatencyHigh
         exp_alerts: []
       - eval_time: 15m
-        alertname: QuorateSlowP99
+        alertname: QuorateP99LatencyHigh
         exp_alerts:
           - exp_labels: {severity: page, instance: "a:7070"}
             exp_annotations:
               summary: "One request in 100 to a:7070 takes over 350ms (threshold 200 ms)"
-              runbook_url: docs/operations/runbook.md#quorateslowp99
+              runbook_url: docs/operations/runbook.md#quoratep99latencyhigh
 
   - name: a 70 % hit rate fires on a cluster with read traffic
     interval: 1m
@@ -161,12 +161,12 @@ tests:
         values: '0+10x60'
     alert_rule_test:
       - eval_time: 10m
-        alertname: QuorateErrors
+        alertname: QuorateErrorRateHigh
         exp_alerts:
           - exp_labels: {severity: page}
             exp_annotations:
               summary: "120 requests failed within a minute (threshold 100)"
-              runbook_url: docs/operations/runbook.md#quorateerrors
+              runbook_url: docs/operations/runbook.md#quorateerrorratehigh
 
   - name: 120 errors per minute fire and 80 do not, even without Redis protocol traffic
     interval: 15s
@@ -175,15 +175,15 @@ tests:
         values: '0+20x40 830+30x40'
     alert_rule_test:
       - eval_time: 9m
-        alertname: QuorateErrors
+        alertname: QuorateErrorRateHigh
         exp_alerts: []
       - eval_time: 18m
-        alertname: QuorateErrors
+        alertname: QuorateErrorRateHigh
         exp_alerts:
           - exp_labels: {severity: page}
             exp_annotations:
               summary: "120 requests failed within a minute (threshold 100)"
-              runbook_url: docs/operations/runbook.md#quorateerrors
+              runbook_url: docs/operations/runbook.md#quorateerrorratehigh
 
   - name: a node that is unreachable for a minute fires
     interval: 15s
@@ -275,19 +275,19 @@ tests:
         values: '1x20'
     alert_rule_test:
       - eval_time: 30s
-        alertname: QuorateOneLossFromNoQuorum
+        alertname: QuorateQuorumAtRisk
         exp_alerts: []
       - eval_time: 4m
-        alertname: QuorateOneLossFromNoQuorum
+        alertname: QuorateQuorumAtRisk
         exp_alerts:
           - exp_labels: {severity: page, group: "1"}
             exp_annotations:
               summary: "Group 1 stops when it loses one more voter"
-              runbook_url: docs/operations/runbook.md#quorateonelossfromnoquorum
+              runbook_url: docs/operations/runbook.md#quoratequorumatrisk
           - exp_labels: {severity: page, group: "3"}
             exp_annotations:
               summary: "Group 3 stops when it loses one more voter"
-              runbook_url: docs/operations/runbook.md#quorateonelossfromnoquorum
+              runbook_url: docs/operations/runbook.md#quoratequorumatrisk
 
   - name: five terms within ten minutes are flapping, two are not
     interval: 1m
@@ -435,22 +435,22 @@ tests:
         values: '0+2400x20'
     alert_rule_test:
       - eval_time: 4m
-        alertname: QuorateStandsStill
+        alertname: QuorateEventLoopLagHigh
         exp_alerts: []
       - eval_time: 13m
-        alertname: QuorateStandsStill
+        alertname: QuorateEventLoopLagHigh
         exp_alerts:
           - exp_labels: {severity: ticket, instance: "a:7070"}
             exp_annotations:
               summary: "a:7070 stalls repeatedly, with event-loop lag of up to 134.2ms (threshold 67 ms); longer stalls cost it its leaderships"
-              runbook_url: docs/operations/runbook.md#quoratestandsstill
+              runbook_url: docs/operations/runbook.md#quorateeventlooplaghigh
       - eval_time: 18m
-        alertname: QuorateStandsStill
+        alertname: QuorateEventLoopLagHigh
         exp_alerts:
           - exp_labels: {severity: ticket, instance: "a:7070"}
             exp_annotations:
               summary: "a:7070 stalls repeatedly, with event-loop lag of up to 134.2ms (threshold 67 ms); longer stalls cost it its leaderships"
-              runbook_url: docs/operations/runbook.md#quoratestandsstill
+              runbook_url: docs/operations/runbook.md#quorateeventlooplaghigh
 
   - name: failed or overdue snapshots fire; old ones of idle or large groups do not
     interval: 1m

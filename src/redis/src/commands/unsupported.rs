@@ -42,7 +42,7 @@ pub const UNSUPPORTED: &[UnsupportedFamily] = &[
     UnsupportedFamily {
         name: "Replication",
         commands: &["failover", "psync", "replconf", "replicaof", "role", "slaveof", "sync"],
-        reason: "Replication uses Raft. Manage it with `quorate group` and `quorate member`.",
+        reason: "Replication uses Raft. Manage it with `quorate group` and `quorate node`.",
     },
     UnsupportedFamily {
         name: "Persistence",

@@ -1,6 +1,6 @@
 """Demonstrates a cache stampede on a slow database: unprotected, with fill leases, and with early refresh.
 
-    pip install redis; quorate demo; python docs/images/origin.py [port] [drawing.svg]
+    pip install redis; quorate demo; python docs/guides/stampede.py [port] [drawing.svg]
 """
 
 import sys
