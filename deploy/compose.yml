@@ -4,12 +4,19 @@
 #   quorate status                                          (node 1 is on 127.0.0.1:7070)
 #
 # Ports are published on loopback only, and traffic is unencrypted (QUORATE_ALLOW_INSECURE). To enable TLS, create
-# certificates (quorate tls init deploy/certs), mount deploy/certs at /certs in each node, readable by user 65532, and
-# replace QUORATE_ALLOW_INSECURE as shown here for node 1 (the certificates include the service names):
+# certificates (quorate tls init deploy/certs), mount deploy/certs at /certs in each node, and create a root token,
+# because a node that other machines can reach also requires authentication:
+#
+#   (umask 077; head -c 32 /dev/urandom | base64 > deploy/certs/root-token)
+#
+# Make user 65532 the owner of these files, and replace QUORATE_ALLOW_INSECURE as shown here for node 1 (the
+# certificates include the service names):
 #
 #   QUORATE_TLS_CERT: /certs/node-1.pem
 #   QUORATE_TLS_KEY: /certs/node-1.key
 #   QUORATE_TLS_CA: /certs/ca.pem
+#   QUORATE_AUTH: "yes"
+#   QUORATE_ROOT_TOKEN_FILE: /certs/root-token
 x-node: &node
   image: localhost/quorate
   build: {context: .., dockerfile: deploy/Containerfile}

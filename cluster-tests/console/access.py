@@ -96,7 +96,7 @@ def check_keyboard_navigation(fixture):
     page.wait("!document.querySelector('dialog')", "the dialog to close")
     assert user.focus() == "Transfer leader…", user.focus()
     page.press("Enter")
-    user.tab_to("Let node 2 lead")
+    user.tab_to("Transfer to node 2")
     page.press("Enter")
     user.wait_for_text("✓ Done.")
     assert user.focus() == "Close"

@@ -7,7 +7,7 @@ from polling import until
 
 # Days of validity: within the threshold of one alert, and of both.
 SOON, URGENT = 10, 1
-RELOADED_MESSAGE = "took up a new certificate"
+RELOADED_MESSAGE = "reloaded the certificate"
 
 
 def replace(cluster, node, days, directory):

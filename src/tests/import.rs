@@ -61,7 +61,7 @@ async fn a_dry_run_predicts_the_result_and_changes_nothing() {
     redis.call("set a own").await;
     let lines = b"{\"key\":\"a\",\"value\":1}\n{\"key\":\"b\",\"value\":2}\n";
     for (flag, expected) in [
-        ("--namespace=default", "dry run: 1 keys would be written, 1 were there already,"),
+        ("--namespace=default", "dry run: 1 key would be written, 1 already existed,"),
         ("--replace", "dry run: 2 keys would be written, in"),
         ("--namespace=new", "dry run: 2 keys would be written, in"),
     ] {
@@ -92,5 +92,5 @@ async fn a_copy_from_a_cluster_is_validated_and_a_failed_restore_reports_its_wri
     let location = directory.path().to_str().unwrap();
     text(&source, &["backup", "create", location], b"");
     let (code, message) = failure(&target, &["backup", "restore", location, "--replace"], b"");
-    assert!(code == 6 && message.contains("outcome: partial (at least 100 keys were written"), "{message}");
+    assert!(code == 6 && message.contains("outcome: partial (at least 100 keys written"), "{message}");
 }

@@ -138,7 +138,7 @@ async fn slow_operation_is_recorded_and_logged_without_its_key() {
     let mut redis = Redis::connect(process.resp).await;
     assert_eq!(redis.call("SLOWLOG LEN").await, ":1");
     let output = redis.call("SLOWLOG GET 5").await;
-    assert!(output.contains("[\"write\", \"1 keys, the first of 7 bytes\"], \"s-1\", \"\"]"), "{output}");
+    assert!(output.contains("[\"write\", \"1 key of 7 bytes\"], \"s-1\", \"\"]"), "{output}");
     assert_eq!(
         redis.call("CONFIG GET slowlog-log-slower-than").await,
         "[\"slowlog-log-slower-than\", \"300000\"]"

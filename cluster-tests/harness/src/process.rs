@@ -133,7 +133,12 @@ impl Drop for Process {
 /// Runs a binary to completion and returns its exit code, stdout and stderr.
 pub async fn run(program: PathBuf, arguments: &[&str]) -> anyhow::Result<(i32, String, String)> {
     let mut command = Command::new(program);
-    command.args(arguments).env("NO_COLOR", "1").env_remove("QUORATE_ENDPOINT").stdin(Stdio::null());
+    command
+        .args(arguments)
+        .env("NO_COLOR", "1")
+        .env_remove("QUORATE_ENDPOINT")
+        .env_remove(crate::seed::VARIABLE)
+        .stdin(Stdio::null());
     let output = tokio::task::spawn_blocking(move || command.output()).await??;
     ensure!(output.status.code().is_some(), "{arguments:?} ended by a signal");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();

@@ -64,7 +64,7 @@ impl EvictionWorkload {
         let Some(machine) = machines.choose(&mut self.random).filter(|_| self.keys_max > 0) else { return };
         if now_ns >= self.next_change_ns {
             self.next_change_ns = now_ns + self.random.random_range(0..=2 * CHANGE_NS);
-            let settings = NamespaceSettings {
+            let mut settings = NamespaceSettings {
                 eviction: EvictionPolicy::ALL.choose(&mut self.random).copied(),
                 keys_max: Some(self.random.random_range(1..=self.keys_max)),
                 default_ttl_ms: self.ttl_ms(),
@@ -74,6 +74,9 @@ impl EvictionWorkload {
                 compress_min_bytes: Some(self.random.random_range(1..=200)),
                 ..NamespaceSettings::default()
             };
+            // A default above the maximum is refused.
+            settings.default_ttl_ms =
+                settings.default_ttl_ms.map(|ms| ms.min(settings.ttl_max_ms.unwrap_or(ms)));
             machine.spawn(|node| async move { change(&node, &settings).await });
         }
         if now_ns >= self.next_ns {

@@ -88,7 +88,7 @@ async fn cli_rebalances_and_shrinks_a_cluster() -> anyhow::Result<()> {
         assert_eq!(quorate("rebalance").await?, balanced);
         let groups = admin::cluster(at).await?.groups;
         assert!(new.iter().all(|node| groups.iter().any(|group| group.voters.contains(node))), "{groups:?}");
-        assert!(quorate("operation list").await?.contains("shares, this node"), "each step says why");
+        assert!(quorate("operation list").await?.contains("replica load is"), "each step says why");
 
         // Node 1 also serves the CLI's requests.
         let output = quorate("node remove 1 5 --drain --yes").await?;

@@ -141,6 +141,29 @@ pub(crate) fn write_failed(error: ClientError) -> Failure {
 }
 
 fn failure(error: ClientError, is_write: bool, about: &Subject) -> Failure {
+    let failure = classify(error, is_write, about);
+    // A problem type proves that the endpoint is right, and its detail may quote anything.
+    match endpoint_mistake(&failure.message()).filter(|_| failure.code.is_none()) {
+        Some(hint) => failure.hint(hint),
+        None => failure,
+    }
+}
+
+/// Recognises a wrong scheme, port or CA by the error's text, which is all that the client library keeps.
+fn endpoint_mistake(message: &str) -> Option<&'static str> {
+    const HINTS: [(&str, &str); 4] = [
+        ("InvalidContentType", "this port does not use TLS: use http:// in --endpoint"),
+        ("this port speaks TLS", "this port uses TLS: use https:// in --endpoint, and pass --ca-file"),
+        (
+            "invalid HTTP version",
+            "this is not the node's HTTP port (7070 by default); it may be a Redis port",
+        ),
+        ("UnknownIssuer", "pass the CA that signed the node's certificate with --ca-file"),
+    ];
+    HINTS.into_iter().find(|(symptom, _)| message.contains(symptom)).map(|(_, hint)| hint)
+}
+
+fn classify(error: ClientError, is_write: bool, about: &Subject) -> Failure {
     let detail = error.to_string();
     match error {
         ClientError::Rejected(problem) => failure_of(*problem, is_write, about),
@@ -202,4 +225,22 @@ impl TlsFlags {
 
 pub(crate) fn unusable_tls_files(error: impl ToString) -> Failure {
     Failure::usage("The TLS files cannot be used", error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wrong_scheme_port_and_ca_get_their_own_hints() {
+        for (message, remedy) in [
+            ("received corrupt message of type InvalidContentType", "http://"),
+            ("HTTP status 400: this port speaks TLS: use https://", "https://"),
+            ("invalid HTTP version parsed", "HTTP port"),
+            ("invalid peer certificate: UnknownIssuer", "--ca-file"),
+        ] {
+            assert!(endpoint_mistake(message).unwrap().contains(remedy), "{message}");
+        }
+        assert_eq!(endpoint_mistake("Connection refused"), None);
+    }
 }

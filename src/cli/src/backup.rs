@@ -25,9 +25,9 @@ use crate::api_client::{CliRequest, read_failed, write_failed};
 use crate::command_context::ApiSession;
 use crate::error::{Exit, Failure, Subject};
 use crate::import::{KeySender, SentCounts, print_restore_result};
-use crate::output::{Format, progress_message};
+use crate::output::{Format, warn};
 use crate::progress::{Counter, Progress, Unit};
-use crate::text_format::{Table, format_bytes};
+use crate::text_format::{Table, format_bytes, plural};
 
 const SCHEDULE: &str = "/v1/backup/schedule";
 
@@ -168,10 +168,12 @@ async fn schedule_backups(
         None if off => CliRequest::new(Method::DELETE, SCHEDULE, Subject::Cluster),
         None => CliRequest::get(SCHEDULE),
     };
-    let response = session.client.call(request).await?;
-    if off {
-        return Ok(session.output.result("scheduled backups are disabled", &json!({ "enabled": false }))?);
-    }
+    let response = match session.client.call(request).await {
+        Ok(response) if !off => response,
+        Err(failure) if failure.code.as_deref() != Some("miss") => return Err(failure),
+        // The schedule has just been deleted, or there was none.
+        _ => return Ok(session.output.result("No backups are scheduled.", &json!({ "enabled": false }))?),
+    };
     if session.output.format == Format::Json {
         return Ok(session.output.json(&response.body)?);
     }
@@ -181,7 +183,7 @@ async fn schedule_backups(
         format!("{} ago", units::format_duration(wall_ms().saturating_sub(last_ms) / 1000 * 1000))
     });
     let text = format!(
-        "to {location} every {every}, a full one every {full}, kept for {keep}; the last one: {last}"
+        "Backups go to {location} every {every} (full: every {full}) and are kept for {keep}. Last backup: {last}"
     );
     Ok(session.output.line(&text)?)
 }
@@ -194,7 +196,7 @@ async fn create(mut session: ApiSession, storage: &BackupStorage, incremental: b
         None
     };
     if incremental && since.is_none() {
-        progress_message("There is no full backup yet, so this one is a full backup.");
+        warn("There is no full backup yet, so this one is a full backup.");
     }
     let saved = take_backup(&session.client.inner(), storage, since, session.output.format).await?;
     if session.output.format == Format::Json {
@@ -203,9 +205,9 @@ async fn create(mut session: ApiSession, storage: &BackupStorage, incremental: b
     }
     let took = started.elapsed().as_secs_f64();
     Ok(session.output.line(&format!(
-        "{}: {} keys, {}, in {took:.1} s",
+        "{}: {}, {}, in {took:.1} s",
         saved.name,
-        saved.keys,
+        plural(saved.keys, "key"),
         format_bytes(saved.bytes)
     ))?)
 }
@@ -292,7 +294,7 @@ async fn verify(
     let (name, _, keys) = open(storage, name).await?;
     let count: u64 = check(keys, session.output.format).await?.values().sum();
     let json = json!({ "name": name, "intact": true, "keys": count });
-    Ok(session.output.result(&format!("{name} is intact: {count} keys"), &json)?)
+    Ok(session.output.result(&format!("{name} is intact: {}", plural(count, "key")), &json)?)
 }
 
 /// Verifies a backup. Returns the number of keys in each namespace.
@@ -413,7 +415,11 @@ pub(crate) async fn create_namespaces(
         let path = format!("/v1/namespaces/{}", encode(saved.name.as_bytes()));
         let put =
             |body: &serde_json::Value| ApiRequest::new(Method::PUT, path.as_str()).json(body).idempotent();
-        let settings = json!(saved.settings);
+        let mut settings = json!(saved.settings);
+        // `CONFIG SET maxmemory` accepts a smaller quota than the HTTP API does.
+        if let Some(bytes) = saved.settings.memory_max_bytes {
+            settings["memory_max_bytes"] = bytes.max(quorate_common::namespace::MEMORY_QUOTA_MIN).into();
+        }
         let known =
             existing.iter().find(|known| known.name == saved.name || known.db.to_string() == saved.name);
         if let Some(known) = known {
@@ -433,7 +439,7 @@ pub(crate) async fn create_namespaces(
             }
         }
         client.call(&put(&settings)).await.map_err(write_failed)?;
-        progress_message(&format!(
+        warn(&format!(
             "database {db} is not available, so the namespace {} has a new number; see `quorate namespace list`",
             saved.name
         ));

@@ -59,7 +59,7 @@ pub(crate) struct PlanArgs {
     ttl: bool,
     /// The replication factor
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=64))]
-    replicas: u64,
+    replication_factor: u64,
     /// The number of nodes
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=64))]
     nodes: u64,
@@ -90,7 +90,7 @@ pub(crate) fn node_memory(entries_bytes: u64) -> u64 {
 }
 
 fn plan(args: &PlanArgs) -> ClusterPlan {
-    let (nodes, replicas) = (args.nodes, args.replicas.min(args.nodes));
+    let (nodes, replicas) = (args.nodes, args.replication_factor.min(args.nodes));
     let payload = args.key_bytes + args.value_bytes;
     let deadline = if args.ttl { DEADLINE_BYTES } else { 0 };
     let large = if args.value_bytes > LARGE_BYTES { LARGE_EXTRA_BYTES } else { 0 };
@@ -119,7 +119,7 @@ pub(crate) fn run(args: &PlanArgs, mut output: Output) -> Result<(), Failure> {
          memory   {} for {} keys; --memory-max {}MiB leaves headroom for snapshots and backups\n\
          disk     {}\n",
         args.nodes,
-        args.replicas.min(args.nodes),
+        args.replication_factor.min(args.nodes),
         format_bytes(plan.memory_bytes),
         plan.keys,
         plan.memory_max_bytes >> 20,
@@ -141,8 +141,8 @@ mod tests {
     use super::*;
 
     fn args(keys: u64, value_bytes: u64) -> PlanArgs {
-        let (key_bytes, ttl, replicas, nodes, writes, reads) = (11, false, 3, 3, 1_000, 10_000);
-        PlanArgs { keys, value_bytes, key_bytes, ttl, replicas, nodes, writes, reads }
+        let (key_bytes, ttl, replication_factor, nodes, writes, reads) = (11, false, 3, 3, 1_000, 10_000);
+        PlanArgs { keys, value_bytes, key_bytes, ttl, replication_factor, nodes, writes, reads }
     }
 
     #[test]

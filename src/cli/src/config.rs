@@ -4,7 +4,6 @@
 //! The flags are generated from the list of settings. `config` checks the same things as `serve`, because both
 //! read their settings through [`Sources`].
 
-use std::io::Write as _;
 use std::path::PathBuf;
 
 use clap::error::Error;
@@ -18,7 +17,7 @@ use serde_json::json;
 
 use crate::api_client::unusable_tls_files;
 use crate::error::Failure;
-use crate::output::{Format, Output};
+use crate::output::{Format, Output, warn};
 use crate::text_format::Table;
 
 /// Where the settings of a node come from, besides the environment.
@@ -83,8 +82,7 @@ fn invalid_config(detail: String) -> Failure {
 
 pub(crate) fn run(command: &ConfigCommand, mut output: Output) -> Result<(), Failure> {
     for warning in environment_warnings() {
-        // The result of the command does not depend on stderr being open.
-        let _ = writeln!(std::io::stderr(), "Warning: {warning}");
+        warn(&warning);
     }
     let text = match command {
         ConfigCommand::Validate(sources) => {

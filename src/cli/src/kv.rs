@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use crate::api_client::CliRequest;
 use crate::command_context::ApiSession;
 use crate::error::{Exit, Failure, KeyName, NAMESPACE_DEFAULT, Subject};
-use crate::output::{Format, progress_message};
+use crate::output::{Format, print_if_terminal};
 
 /// A key and its namespace.
 #[derive(Debug, Clone, clap::Args)]
@@ -94,7 +94,7 @@ fn raw_value(entry: PrintedEntry) -> Result<Vec<u8>, Failure> {
 
 fn render_entry(entry: PrintedEntry) -> String {
     if let Some(encoded) = entry.value_b64 {
-        progress_message("The value is binary and shown in base64; --output raw prints its bytes.");
+        print_if_terminal("The value is binary and shown in base64; --output raw prints its bytes.");
         return format!("{BASE64_PREFIX}{}", text(&encoded));
     }
     text(&entry.value)

@@ -54,6 +54,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 use command_context::{ApiSession, GlobalArgs};
 use error::{Exit, Failure};
 use output::{Format, Output};
+use quorate_common::config::load::client_variable_warning;
 
 /// A Redis-compatible cache: sharded, replicated with Raft, and strongly consistent
 #[derive(Debug, Parser)]
@@ -155,6 +156,7 @@ pub fn main() -> ExitCode {
 }
 
 fn run(cli: Cli) -> Result<(), Failure> {
+    output::set_message_format(cli.global.output);
     let mut output = Output::new(cli.global.output);
     match cli.command {
         Subcommands::Serve(args) => serve::run(&args),
@@ -200,6 +202,12 @@ fn run_with_session<A>(
     command: impl AsyncFnOnce(ApiSession, A) -> Result<(), Failure>,
     args: A,
 ) -> Result<(), Failure> {
+    // With JSON output, a script may parse stderr too.
+    if global.output != Format::Json {
+        for warning in std::env::vars_os().filter_map(|(name, _)| client_variable_warning(name.to_str()?)) {
+            output::stderr(&format!("warning: {warning}\n"));
+        }
+    }
     let given = global.endpoints.clone();
     block_on(command(ApiSession::new(global)?, args)).map_err(|failure| failure.resolve_hint(name, &given))
 }

@@ -16,7 +16,7 @@ const LOG: &str = "/v1/log";
 pub(crate) enum LogCommand {
     /// Show a node's log filter, or change it until the node restarts
     Level {
-        /// New filter, such as info,openraft=error,quorate::request=debug; omit it to show the current one
+        /// New filter, such as info,quorate::request=debug; omit it to show the current one
         filter: Option<String>,
         /// Id of the node [default: the node at --endpoint]
         #[arg(long, value_name = "ID")]

@@ -2,9 +2,12 @@
 
 use hyper::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use quorate_base::key::NUMBERED_NAMESPACES;
 use quorate_common::api_types::{NamespaceConfig, NamespaceView};
 use quorate_common::config::units;
-use quorate_common::namespace::{EvictionPolicy, KeyspaceEventFlags, NamespaceSettings, ReplicationMode};
+use quorate_common::namespace::{
+    EvictionPolicy, KeyspaceEventFlags, MEMORY_QUOTA_MIN, NamespaceSettings, ReplicationMode,
+};
 use quorate_util::redact::redact_url;
 use serde_json::{Map, Value, json};
 
@@ -15,8 +18,6 @@ use crate::output::confirm_unless;
 use crate::text_format::{Table, format_bytes};
 
 const NAMESPACES: &str = "/v1/namespaces";
-/// A smaller quota is almost certainly a missing unit, and would evict every key.
-const MEMORY_QUOTA_MIN: u64 = 1 << 20;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum NamespaceCommand {
@@ -27,7 +28,7 @@ pub(crate) enum NamespaceCommand {
         /// Namespace name, or database number as for SELECT
         namespace: String,
         /// Give this name to an existing Redis database, with its keys and settings. Default: a new database
-        #[arg(long, value_name = "N")]
+        #[arg(long, value_name = "N", value_parser = numbered_database)]
         db: Option<u16>,
         /// Eviction policy: none, lru, lfu, s3-fifo, volatile-ttl, volatile-lru, volatile-lfu,
         /// volatile-s3-fifo, or a Redis name such as noeviction or allkeys-lru
@@ -168,6 +169,16 @@ fn milliseconds(text: &str) -> Result<u64, String> {
     if text == "0" { Ok(0) } else { units::duration(text).map(|time| time.as_millis() as u64) }
 }
 
+/// Parses `--db`. A higher number would use up all automatic numbers below it, so only a restore asks for one.
+fn numbered_database(text: &str) -> Result<u16, String> {
+    text.parse().ok().filter(|db| *db < NUMBERED_NAMESPACES).ok_or_else(|| {
+        format!(
+            "expected 0 to {}; higher numbers are assigned automatically, so omit --db to get one",
+            NUMBERED_NAMESPACES - 1
+        )
+    })
+}
+
 /// Parses a memory quota. `0` means unlimited.
 fn memory_quota(text: &str) -> Result<u64, String> {
     let bytes = units::size(text)?;
@@ -243,5 +254,13 @@ mod tests {
         let expected = "NAMESPACE  DB  KEYS  KEYS-MAX  MEMORY  MEMORY-MAX  EVICTION  SETTINGS\n\
                         default    0   5     9         2.0K    -           lru       default-ttl 1h\n";
         assert_eq!(table(&[shown]), expected);
+    }
+
+    #[test]
+    fn automatic_database_numbers_cannot_be_chosen() {
+        assert_eq!(numbered_database("1023"), Ok(1023));
+        for refused in ["1024", "11023", "99999"] {
+            assert!(numbered_database(refused).unwrap_err().contains("omit --db"), "{refused}");
+        }
     }
 }

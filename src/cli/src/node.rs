@@ -15,6 +15,7 @@ use crate::error::{Exit, Failure, Subject};
 use crate::operation::OperationStart;
 use crate::output::{confirm, needs_confirmation};
 use crate::progress::{Progress, Unit};
+use crate::text_format::plural;
 use crate::{operation, status};
 
 const NODES: &str = "/v1/cluster/nodes";
@@ -101,9 +102,11 @@ async fn await_drained(session: &ApiSession, ids: &[NodeId]) -> Result<(), Failu
             return Ok(());
         }
         progress.counter.set_remaining(remaining as u64);
-        if !wait.keep_waiting(&format!("{remaining} replicas left")) {
-            let detail =
-                format!("{remaining} replicas remain; they keep moving as other nodes have capacity");
+        if !wait.keep_waiting(&format!("{} left", plural(remaining, "replica"))) {
+            let detail = format!(
+                "{} left; the moves continue as other nodes have capacity",
+                plural(remaining, "replica")
+            );
             return Err(Failure::new(Exit::Unknown, "Timed out waiting for the drain", detail)
                 .suggest_command("rebalance status"));
         }

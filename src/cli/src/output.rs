@@ -2,6 +2,7 @@
 //! pipe is not an error.
 
 use std::io::{self, BufRead, IsTerminal, Write};
+use std::sync::OnceLock;
 
 use clap::ValueEnum;
 use quorate_util::outcome::Outcome;
@@ -10,6 +11,10 @@ use serde_json::{Value, json};
 
 use crate::api_client::CliResponse;
 use crate::error::{Exit, Failure};
+use crate::text_format::plural;
+
+/// The format of warnings and notices. It is global because stderr is.
+static MESSAGE_FORMAT: OnceLock<Format> = OnceLock::new();
 
 /// How results are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
@@ -50,7 +55,11 @@ impl Output {
 
     pub(crate) fn line(&mut self, text: &str) -> io::Result<()> {
         let end = if text.ends_with('\n') { "" } else { "\n" };
-        self.bytes(format!("{text}{end}").as_bytes())
+        let mut line = format!("{text}{end}");
+        if self.format == Format::Table && io::stdout().is_terminal() {
+            line = escape_controls(&line);
+        }
+        self.bytes(line.as_bytes())
     }
 
     pub(crate) fn json(&mut self, body: &[u8]) -> io::Result<()> {
@@ -78,13 +87,58 @@ impl Output {
     }
 }
 
+/// Keeps stored data from controlling the terminal. Newlines and tabs are harmless, and stay.
+fn escape_controls(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for character in text.chars() {
+        if character.is_control() && !matches!(character, '\n' | '\t') {
+            escaped.extend(character.escape_default());
+        } else {
+            escaped.push(character);
+        }
+    }
+    escaped
+}
+
 pub(crate) fn on_terminal() -> bool {
     io::stderr().is_terminal()
 }
 
-pub(crate) fn progress_message(text: &str) {
+/// Sets the format of all later warnings and notices. Only the first call has an effect.
+pub(crate) fn set_message_format(format: Format) {
+    MESSAGE_FORMAT.get_or_init(|| format);
+}
+
+/// Prints a remark that only a person needs. Scripts do not see it.
+pub(crate) fn print_if_terminal(text: &str) {
     if on_terminal() {
-        stderr(&format!("{text}\n"));
+        notice(text);
+    }
+}
+
+/// Reports the state of a long-running command.
+pub(crate) fn notice(text: &str) {
+    print_message("info", "", text);
+}
+
+pub(crate) fn warn(text: &str) {
+    print_message("warning", "warning: ", text);
+}
+
+/// Prints a warning that starts with its own label, such as `skipped:`.
+pub(crate) fn warn_labelled(text: &str) {
+    print_message("warning", "", text);
+}
+
+fn print_message(level: &str, prefix: &str, text: &str) {
+    write_stderr(&format_message(MESSAGE_FORMAT.get().copied().unwrap_or_default(), level, prefix, text));
+}
+
+fn format_message(format: Format, level: &str, prefix: &str, text: &str) -> String {
+    let text = redact_urls_in(text);
+    match format {
+        Format::Json => format!("{}\n", json!({ "level": level, "message": text.trim() })),
+        Format::Table | Format::Raw => format!("{prefix}{text}\n"),
     }
 }
 
@@ -127,7 +181,10 @@ fn format_failure(failure: &Failure) -> String {
     let mut text = format!("error: {}\n", failure.message());
     match (failure.partial, failure.outcome) {
         (Some(keys), _) => {
-            text += &format!("outcome: partial (at least {keys} keys were written, and they remain)\n")
+            text += &format!(
+                "outcome: partial (at least {} written; nothing was rolled back)\n",
+                plural(keys, "key")
+            )
         }
         (None, Some(Outcome::NotApplied)) => text += "outcome: not_applied (nothing was changed)\n",
         (None, Some(Outcome::Unknown)) => {
@@ -207,7 +264,20 @@ mod tests {
     }
 
     #[test]
+    fn warning_is_one_line_of_text_or_json() {
+        let line = |format| format_message(format, "warning", "warning: ", "too slow");
+        assert_eq!(line(Format::Table), "warning: too slow\n");
+        let parsed: Value = serde_json::from_str(&line(Format::Json)).unwrap();
+        assert_eq!(parsed, json!({ "level": "warning", "message": "too slow" }));
+    }
+
+    #[test]
     fn empty_fields_are_omitted() {
         assert_eq!(format_failure(&Failure::usage("No", "")), "error: No\n");
+    }
+
+    #[test]
+    fn control_characters_are_escaped_except_newlines_and_tabs() {
+        assert_eq!(escape_controls("ä\x1b[2J\r\u{9b}\t\n"), "ä\\u{1b}[2J\\r\\u{9b}\t\n");
     }
 }

@@ -1,19 +1,20 @@
 //! `quorate rebalance`: shows and controls the automatic rebalancing of replicas, slots and leaders.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hyper::Method;
-use quorate_common::api_types::{ClusterView, RebalanceView};
+use quorate_common::api_types::{ClusterView, GroupSummary, MoveView, RebalanceView};
 use serde_json::json;
 use tokio::time::sleep;
 
 use crate::api_client::CliRequest;
 use crate::command_context::ApiSession;
 use crate::error::{Exit, Failure, Subject};
-use crate::output::{Format, confirm_unless, stderr};
+use crate::output::{Format, confirm_unless, warn};
 use crate::progress::{Progress, Unit};
 use crate::status;
-use crate::text_format::{Table, format_optional, ids};
+use crate::text_format::{Table, format_optional, ids, plural};
 
 const REBALANCE: &str = "/v1/cluster/rebalance";
 const POLL: Duration = Duration::from_millis(500);
@@ -50,7 +51,7 @@ pub(crate) async fn run(mut session: ApiSession, args: RebalanceArgs) -> Result<
             return Err(Failure::usage("Conflicting arguments", detail));
         }
         if let Some(warning) = even_factor_warning(factor) {
-            warn(&session, &warning);
+            warn(&warning);
         }
         if !args.dry_run {
             set_replication_factor(&session, factor, args.yes).await?;
@@ -99,8 +100,8 @@ async fn set_replication_factor(session: &ApiSession, factor: usize, yes: bool) 
     if (1..current).contains(&factor) {
         let plan = format!(
             "The replication factor will drop from {current} to {factor}, and the surplus replicas will be deleted. \
-             A group will tolerate {} failed nodes instead of {}.",
-            tolerated_failures(factor),
+             A group will tolerate {} instead of {}.",
+            plural(tolerated_failures(factor), "failed node"),
             tolerated_failures(current)
         );
         confirm_unless(yes, &plan)?;
@@ -135,16 +136,9 @@ async fn warn_of_pending_groups(session: &ApiSession) -> Result<(), Failure> {
              have free disk space",
             ids(&pending)
         );
-        warn(session, &warning);
+        warn(&warning);
     }
     Ok(())
-}
-
-fn warn(session: &ApiSession, warning: &str) {
-    // With JSON output, a script may parse stderr too.
-    if session.output.format != Format::Json {
-        stderr(&format!("warning: {warning}\n"));
-    }
 }
 
 /// Resumes rebalancing, and waits until the plan is empty.
@@ -152,6 +146,7 @@ async fn await_balance(session: &ApiSession) -> Result<(), Failure> {
     session.client.call(pause(false)).await?;
     let mut wait = session.change_wait();
     let progress = Progress::start(session.output.format, "rebalancing", Unit::Moves);
+    let mut moves = MoveTracker::default();
     loop {
         let RebalanceView { next, settling, .. } =
             session.client.call(CliRequest::get(REBALANCE)).await?.read()?;
@@ -162,7 +157,14 @@ async fn await_balance(session: &ApiSession) -> Result<(), Failure> {
                 format!("waiting for {} to be up long enough to receive replicas", named("node", &settling))
             }
         };
-        progress.counter.set_remaining(next.len() as u64);
+        // Only the count depends on this request, and it catches up at the next poll.
+        let cluster = session.client.call(status::request()).await;
+        if let Ok(cluster) = cluster.and_then(|response| response.read::<ClusterView>()) {
+            moves.observe(&next, &cluster.groups);
+        }
+        progress.counter.set_done(moves.completed);
+        // The plan omits nodes that started recently, so the total is unknown until then.
+        progress.counter.set_total(if settling.is_empty() { moves.completed + next.len() as u64 } else { 0 });
         progress.counter.set_detail(&step);
         let status =
             if next.is_empty() { step } else { format!("remaining moves: {}; next is {step}", next.len()) };
@@ -171,6 +173,44 @@ async fn await_balance(session: &ApiSession) -> Result<(), Failure> {
             return Err(failure.suggest_command("operation list"));
         }
         sleep(POLL).await;
+    }
+}
+
+/// Counts the planned moves that took effect. The plan is recomputed at every poll, so a move can also leave it
+/// without having happened.
+#[derive(Debug, Default)]
+struct MoveTracker {
+    /// The kind, group and node of each move that was planned, with the group's number of slots at that time.
+    pending: BTreeMap<(String, u32, Option<u64>), u32>,
+    completed: u64,
+}
+
+impl MoveTracker {
+    fn observe(&mut self, plan: &[MoveView], groups: &[GroupSummary]) {
+        let group_of = |id| groups.iter().find(|group| group.id == id);
+        let before = self.pending.len();
+        self.pending.retain(|(kind, id, node), slots| {
+            let is_planned =
+                plan.iter().any(|next| (&next.kind, next.group, next.node) == (kind, *id, *node));
+            is_planned || !group_of(*id).is_some_and(|group| is_in_effect(kind, *node, *slots, group))
+        });
+        self.completed += (before - self.pending.len()) as u64;
+        for next in plan {
+            if let Some(group) = group_of(next.group)
+                && !is_in_effect(&next.kind, next.node, group.slots, group)
+            {
+                self.pending.entry((next.kind.clone(), next.group, next.node)).or_insert(group.slots);
+            }
+        }
+    }
+}
+
+fn is_in_effect(kind: &str, node: Option<u64>, slots_before: u32, group: &GroupSummary) -> bool {
+    match (kind, node) {
+        ("add-replica", Some(node)) => group.voters.contains(&node),
+        ("remove-replica", Some(node)) => !group.voters.contains(&node),
+        ("lead", Some(node)) => group.leader == Some(node),
+        _ => group.slots > slots_before,
     }
 }
 
@@ -223,8 +263,6 @@ fn render(view: &RebalanceView) -> String {
 
 #[cfg(test)]
 mod tests {
-    use quorate_common::api_types::MoveView;
-
     use super::*;
 
     #[test]
@@ -256,5 +294,33 @@ mod tests {
         let expected = "Automatic rebalancing is on.\nPlanned moves:\nMOVE  GROUP  NODE  REASON\n\
                         lead  7      2     leader load is 3.0 on node 1 and 0.0 on node 2\n";
         assert_eq!(render(&view), expected);
+    }
+
+    #[test]
+    fn only_moves_that_took_effect_are_counted() {
+        let planned = |kind: &str, node| MoveView {
+            kind: kind.into(),
+            group: 1,
+            node: Some(node),
+            reason: String::new(),
+        };
+        let groups = |voters: &[u64]| {
+            [GroupSummary {
+                id: 1,
+                leader: Some(1),
+                term: Some(1),
+                voters: voters.to_vec(),
+                learners: Vec::new(),
+                slots: 9,
+            }]
+        };
+        let mut moves = MoveTracker::default();
+        moves.observe(&[planned("add-replica", 4), planned("lead", 2)], &groups(&[1, 2, 3]));
+        moves.observe(&[], &groups(&[1, 2, 3]));
+        assert_eq!(moves.completed, 0, "the plan only changed");
+        for _ in 0..2 {
+            moves.observe(&[], &groups(&[1, 2, 3, 4]));
+            assert_eq!(moves.completed, 1);
+        }
     }
 }

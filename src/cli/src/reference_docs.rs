@@ -31,7 +31,8 @@ const EXIT_CODES: [(Exit, &str); 7] = [
 const OUTPUT: &str = "\
 ## Output and errors
 
-Results go to stdout. Progress, warnings and errors go to stderr. With `-o json` a command prints one JSON value, or one per line if it
+Results go to stdout. Progress, warnings and errors go to stderr; with `-o json` a warning is one JSON line
+with the fields `level` and `message`. With `-o json` a command prints one JSON value, or one per line if it
 reports a series of events. `completion`, `man`, `openapi` and `export` always print their own file formats.
 
 With `-o json` an error, including a usage error, is one JSON object on the last line of stderr:

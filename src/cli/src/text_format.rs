@@ -2,6 +2,13 @@
 
 const GAP: usize = 2;
 
+/// Returns the count and the noun, which must have a regular plural: `1 key`, `2 keys`.
+pub(crate) fn plural(count: impl ToString, noun: &str) -> String {
+    let count = count.to_string();
+    let ending = if count == "1" { "" } else { "s" };
+    format!("{count} {noun}{ending}")
+}
+
 /// A table under construction.
 #[derive(Debug)]
 pub(crate) struct Table {

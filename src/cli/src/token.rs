@@ -16,7 +16,7 @@ use quorate_util::clock;
 use crate::api_client::CliRequest;
 use crate::command_context::ApiSession;
 use crate::error::{Exit, Failure, Subject};
-use crate::output::{Format, confirm, needs_confirmation, progress_message};
+use crate::output::{Format, confirm, needs_confirmation, print_if_terminal};
 use crate::text_format::Table;
 
 const TOKENS: &str = "/v1/tokens";
@@ -88,7 +88,7 @@ async fn create(mut session: ApiSession, body: &serde_json::Value) -> Result<(),
         return Ok(session.output.json(&response.body)?);
     }
     let Created { id, token } = response.read()?;
-    progress_message(&format!("token {id}: save the following secret, it is not shown again"));
+    print_if_terminal(&format!("token {id}: save the following secret, it is not shown again"));
     Ok(session.output.line(&token)?)
 }
 

@@ -25,7 +25,30 @@ pub(crate) fn parse() -> Result<Cli, Failure> {
 }
 
 fn parse_from(arguments: impl Iterator<Item = OsString>) -> Result<Cli, clap::Error> {
-    Cli::from_arg_matches(&help::command().try_get_matches_from(arguments)?)
+    let command = help::command();
+    let arguments = with_namespace_last(&command, arguments.collect());
+    Cli::from_arg_matches(&command.try_get_matches_from(arguments)?)
+}
+
+/// Moves a `-n` that precedes the subcommand behind it. It is not a global flag, because most commands must
+/// reject it, and its default differs between the others.
+fn with_namespace_last(command: &clap::Command, mut arguments: Vec<OsString>) -> Vec<OsString> {
+    let Some(subcommand) = (1..arguments.len()).find(|&at| {
+        let is_value = arguments[at - 1] == "-n" || arguments[at - 1] == "--namespace";
+        !is_value && command.find_subcommand(&arguments[at]).is_some()
+    }) else {
+        return arguments;
+    };
+    let flag = (1..subcommand).find_map(|at| match arguments[at].to_str()? {
+        "-n" | "--namespace" => Some(at..at + 2),
+        joined if joined.starts_with("-n") || joined.starts_with("--namespace=") => Some(at..at + 1),
+        _ => None,
+    });
+    if let Some(flag) = flag {
+        let end = (subcommand..arguments.len()).find(|&at| arguments[at] == "--").unwrap_or(arguments.len());
+        arguments[flag.start..end].rotate_left(flag.len());
+    }
+    arguments
 }
 
 /// Masks the credentials in a usage error, which quotes arguments and environment variables.
@@ -97,5 +120,18 @@ mod tests {
         assert!(failure.hint.unwrap().to_string().contains("--watch"));
         let failure = as_failure(&parse_from(arguments("quorate get")).unwrap_err());
         assert!(failure.title.ends_with("not provided: <KEY>"), "{}", failure.title);
+    }
+
+    #[test]
+    fn namespace_may_precede_the_subcommand() {
+        for (given, meant) in [
+            ("quorate -n b get g", "quorate get g -n b"),
+            ("quorate -n get -o raw get -- -g", "quorate -o raw get -n get -- -g"),
+            ("quorate --namespace=b scan", "quorate scan --namespace=b"),
+        ] {
+            let parsed = |line| format!("{:?}", parse_from(arguments(line)).unwrap());
+            assert_eq!(parsed(given), parsed(meant));
+        }
+        assert!(parse_from(arguments("quorate -n b status")).is_err());
     }
 }

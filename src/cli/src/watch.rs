@@ -7,7 +7,7 @@ use crate::api_client::read_failed;
 use crate::command_context::ApiSession;
 use crate::error::{Failure, NAMESPACE_DEFAULT};
 use crate::kv::BASE64_PREFIX;
-use crate::output::{Format, progress_message};
+use crate::output::{Format, warn};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct WatchArgs {
@@ -41,7 +41,7 @@ fn print(session: &mut ApiSession, name: &str, mut data: Value) -> Result<(), Fa
             data["event"] = name.into();
             session.output.line(&data.to_string())?;
         }
-        ("reset", _) => progress_message("Some changes were missed; read the keys again."),
+        ("reset", _) => warn("Some changes were missed; read the keys again."),
         (name, _) => session.output.line(&line(name, &data))?,
     }
     Ok(())

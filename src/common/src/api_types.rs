@@ -103,7 +103,7 @@ pub struct NodeView {
     /// Memory used by the node's maps and log, in bytes.
     pub memory_bytes: Option<u64>,
     /// The node's memory limit, in bytes.
-    pub memory_bytes_max: Option<u64>,
+    pub memory_max_bytes: Option<u64>,
     /// Whether keys of the default namespace are evicted near the memory limit.
     pub evicts: bool,
     /// Disk space used by the node's log and snapshots, in bytes.

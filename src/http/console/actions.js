@@ -47,10 +47,10 @@ const REMOVE_VOTER = {
 };
 
 const TRANSFER = {
-  label: 'Transfer leader…', button: (node) => `Let node ${node} lead`, none: 'There is no other voter.',
+  label: 'Transfer leader…', button: (node) => `Transfer to node ${node}`, none: 'There is no other voter.',
   choose: ({ voters, leader }) => voters.filter((id) => id !== leader),
   plan: (group, node) => [
-    `Node ${node} becomes the leader of ${groupName(group.id)}` + (group.leader === null ? '.' : ` from node ${group.leader}.`),
+    `Transfers the leadership of ${groupName(group.id)}` + (group.leader === null ? '' : ` from node ${group.leader}`) + ` to node ${node}.`,
     'Writes pause briefly during the transfer. No data is lost.',
     'Unless it is paused, automatic rebalancing may move the leadership again.',
   ],

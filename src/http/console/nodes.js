@@ -53,13 +53,13 @@ function roles({ id }) {
 }
 
 function memoryCell() {
-  const text = textView((node) => node.memory_bytes_max
-    ? `${format.bytes(node.memory_bytes)} of ${format.bytes(node.memory_bytes_max)}` : '–');
+  const text = textView((node) => node.memory_max_bytes
+    ? `${format.bytes(node.memory_bytes)} of ${format.bytes(node.memory_max_bytes)}` : '–');
   const fill = el('span');
   const bar = el('span', { class: 'bar', 'aria-hidden': 'true' }, fill);
   return { node: el('span', { class: 'with-bar' }, text.node, bar), update: (node) => {
     text.update(node);
-    fill.style.width = `${Math.min(100, (100 * node.memory_bytes) / (node.memory_bytes_max || Infinity))}%`;
+    fill.style.width = `${Math.min(100, (100 * node.memory_bytes) / (node.memory_max_bytes || Infinity))}%`;
   } };
 }
 

@@ -33,7 +33,7 @@ function tiles() {
     const total = ranges.reduce((sum, { first, last }) => sum + last - first + 1, 0);
     const served = health.slots_served === total;
     slots.show(format.count(health.slots_served), served, served ? 'all served' : `of ${format.count(total)} served`);
-    const fullest = Math.max(0, ...all.map((node) => node.memory_bytes / (node.memory_bytes_max || Infinity)));
+    const fullest = Math.max(0, ...all.map((node) => node.memory_bytes / (node.memory_max_bytes || Infinity)));
     const used = all.reduce((sum, node) => sum + node.memory_bytes, 0);
     memory.show(format.bytes(used), fullest < 0.8, `fullest node at ${format.percent(fullest)}`);
   });
@@ -47,7 +47,7 @@ function charts() {
   return [
     chart({ title: 'Operations', show: rate, lines: [line('HTTP', 'http'), line('Redis protocol', 'resp')] }),
     chart({ title: 'Latency', show: format.latency, lines: [line('p50', 'p50'), line('p99', 'p99')] }),
-    chart({ title: 'Hit rate', show: format.percent, top: 1, lines: [line('hits of reads', 'hitRate')] }),
+    chart({ title: 'Hit rate', show: format.percent, top: 1, lines: [line('hit rate', 'hitRate')] }),
     chart({ title: 'Errors', show: rate, lines: [line('refused or unknown', 'errors')] }),
     chart({ title: 'Keys', show: integer, lines: [line('keys', 'keys')] }),
     chart({ title: 'Memory', show: format.bytes, round: roundUpBytes, lines: [line('all replicas', 'memory')] }),

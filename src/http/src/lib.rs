@@ -40,7 +40,7 @@ use std::sync::Arc;
 use axum::Router;
 use axum::middleware::from_fn_with_state;
 use axum::routing::{MethodRouter, delete, get, post, put};
-pub use listener::{serve, serve_with_grace_period};
+pub use listener::{ServedRoutes, serve, serve_with_grace_period};
 pub use middleware::auth::{ENDPOINTS, Endpoint, RouteAccess};
 pub use openapi::openapi;
 use quorate_common::error::{Error, ErrorKind};

@@ -39,7 +39,7 @@ const PROTOCOL: &str = "http";
 
 /// The routers for use during and after startup.
 #[derive(Debug)]
-struct ServedRoutes {
+pub struct ServedRoutes {
     starting: Starting,
     during_startup: InstrumentedRouter,
     started: OnceLock<InstrumentedRouter>,
@@ -47,12 +47,19 @@ struct ServedRoutes {
 }
 
 impl ServedRoutes {
-    fn new(starting: Starting) -> Self {
+    /// Creates the routes of a node that may still be starting.
+    pub fn new(starting: Starting) -> Self {
         let metrics = Arc::<HttpMetrics>::default();
         let router = startup_router(StartupState { starting: starting.clone() });
         let during_startup =
             InstrumentedRouter { router, metrics: metrics.clone(), node: None, allowed_hosts: None };
         Self { starting, during_startup, started: OnceLock::new(), metrics }
+    }
+
+    /// Builds the routes of the started node now. Otherwise the first request does, and a panic there ends only
+    /// that connection.
+    pub fn build(&self) {
+        self.current();
     }
 
     /// Returns whether authentication is enabled. Only then is the client's address needed.
@@ -81,19 +88,19 @@ pub async fn serve(
     node: impl Into<Starting>,
     stop: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
-    serve_with_grace_period(listener, node, stop, HTTP_STOP_TIMEOUT).await
+    let routes = Arc::new(ServedRoutes::new(node.into()));
+    serve_with_grace_period(listener, routes, stop, HTTP_STOP_TIMEOUT).await
 }
 
 /// Like [`serve`], but in-flight requests get `grace_period` to finish after `stop`.
 pub async fn serve_with_grace_period(
     listener: impl Into<ClientListener>,
-    node: impl Into<Starting>,
+    routes: Arc<ServedRoutes>,
     stop: impl Future<Output = ()> + Send + 'static,
     grace_period: Duration,
 ) -> io::Result<()> {
     let ClientListener { tcp: listener, tls } = listener.into();
     let acceptor = ClientAcceptor { tls, port: Port::Http, plaintext_error: HTTP_PLAINTEXT_ERROR };
-    let routes = Arc::new(ServedRoutes::new(node.into()));
     let (stopping, watcher) = watch::channel(false);
     let mut connections = JoinSet::new();
     let admit = |stream, connections: &mut JoinSet<()>| {

@@ -24,6 +24,7 @@ mod command_info;
 mod command_table;
 mod commands_over_http;
 mod connection;
+mod databases;
 mod executor;
 mod keyspace;
 pub mod limits;

@@ -12,6 +12,7 @@ use quorate_base::key::Key;
 use quorate_common::config::Consistency;
 use quorate_common::task_supervision::YieldBudget;
 use quorate_net::limits::PROPOSAL_BYTES_MAX;
+use quorate_node::Node;
 use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
 use quorate_node::{Read, ReadOk};
 use quorate_redis::errors;
@@ -29,7 +30,7 @@ use crate::scripting::commands as script;
 use crate::server::connection::parse_select;
 use crate::server::{Call, ServerCommand};
 use crate::session::{ListenerKind, Session};
-use crate::{command_table, server};
+use crate::{command_table, databases, server};
 
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
 
@@ -112,7 +113,7 @@ pub(crate) async fn exec(call: &mut Call<'_>) -> Value {
         return Value::Error(ABORTED.to_owned());
     }
     let queued = in_context(call.context, &queue.frames);
-    let (mut pending, commands) = match plan_all(&queued).await {
+    let (mut pending, commands) = match plan_all(call.node, &queued).await {
         Ok(planned) => planned,
         Err(error) => return error,
     };
@@ -155,6 +156,7 @@ fn in_context(mut context: Context, frames: &[Frame]) -> Vec<(Context, &Frame)> 
 /// Plans all queued commands. `RESTORE` can make the plans far larger than the queue, so their total size is
 /// checked after each command.
 async fn plan_all<'a>(
+    node: &Node,
     queued: &[(Context, &'a Frame)],
 ) -> Result<(Vec<QueuedReply<'a>>, Vec<Command>), Value> {
     let mut pending = Vec::new();
@@ -162,8 +164,14 @@ async fn plan_all<'a>(
     let mut bytes = 0;
     let mut time_slice = YieldBudget::start();
     for (context, frame) in queued {
+        // The namespace may have been deleted since the command was queued.
+        if !node.namespaces().exists(context.namespace)
+            && let Some(entry) = command_table::find(&frame[0])
+        {
+            databases::check_selected(node, entry.spec, context.namespace)?;
+        }
         let planned = commands.len();
-        pending.push(plan_one(context, frame, &mut commands));
+        pending.push(plan_one(node, context, frame, &mut commands));
         // The size of a read is an estimate of its reply, which is not part of the proposal.
         let writes = commands[planned..].iter().filter(|command| !matches!(command, Command::Get(_)));
         bytes += writes.map(Command::bytes).sum::<usize>();
@@ -177,14 +185,19 @@ async fn plan_all<'a>(
     Ok((pending, commands))
 }
 
-fn plan_one<'a>(context: &Context, frame: &'a [Bytes], commands: &mut Vec<Command>) -> QueuedReply<'a> {
+fn plan_one<'a>(
+    node: &Node,
+    context: &Context,
+    frame: &'a [Bytes],
+    commands: &mut Vec<Command>,
+) -> QueuedReply<'a> {
     let command = match command_table::find(&frame[0]).map(|entry| entry.kind) {
         Some(CommandKind::Data(command)) => command,
         Some(CommandKind::Server(ServerCommand::Eval(_))) => return QueuedReply::Steps,
         Some(CommandKind::Server(server)) => return QueuedReply::Server(server, &frame[1..]),
         None => return QueuedReply::Ready(Value::Error(ABORTED.to_owned())),
     };
-    match command.plan(context, &frame[1..]) {
+    match databases::plan(node, command, context, &frame[1..]) {
         Ok(Plan::Immediate(value)) | Err(value) => QueuedReply::Ready(value),
         Ok(Plan::Read { keys, part, builder }) => {
             let count = keys.len();

@@ -69,6 +69,8 @@ async fn patch_merges_and_put_replaces() {
     assert_eq!(client.patch(path, second).await.json(200)["settings"], merged);
     client.patch(path, r#"{"misspelt":null}"#).await.not_applied(400, "bad-request");
     client.patch(path, r#"{"eviction":"lfu","keys_max":0}"#).await.not_applied(422, "invalid-value");
+    client.patch(path, r#"{"memory_max_bytes":4}"#).await.not_applied(422, "invalid-value");
+    client.patch(path, r#"{"default_ttl_ms":8}"#).await.not_applied(422, "invalid-value");
     assert_eq!(get_namespace(client, "pages").await["settings"], merged);
     assert_eq!(client.put(path, r#"{"keys_max":1}"#).await.json(200)["settings"], json!({ "keys_max": 1 }));
     cluster.stop().await;

@@ -135,10 +135,36 @@ async fn named_namespace_is_selected_by_its_number() {
     assert!(redis.call("CONFIG GET databases").await.contains("1025"));
     assert_eq!(client.get("/v1/kv/pages/a").await.status, 200);
     client.delete("/v1/namespaces/pages").await.json(200);
-    expect(&mut redis, &[("SET late 1", "+OK")]).await;
     client.patch("/v1/namespaces/other", r#"{"db":1024}"#).await.not_applied(409, "conflict");
     assert_eq!(client.patch("/v1/namespaces/other", "{}").await.json(200)["db"], 1025);
-    client.get("/v1/kv/other/late").await.problem(404, "miss");
+    client.get("/v1/kv/other/a").await.problem(404, "miss");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn number_of_a_deleted_namespace_is_refused() {
+    let cluster = Cluster::single().await;
+    let (client, mut redis) = (cluster.client(0), Redis::connect(cluster.servers[0].resp).await);
+    let mut queued = Redis::connect(cluster.servers[0].resp).await;
+    assert_eq!(client.patch("/v1/namespaces/pages", "{}").await.json(200)["db"], 1024);
+    expect(&mut redis, &[("SET a 1", "+OK"), ("SELECT 1024", "+OK")]).await;
+    expect(&mut queued, &[("SELECT 1024", "+OK"), ("MULTI", "+OK"), ("SET late 1", "+QUEUED")]).await;
+    client.delete("/v1/namespaces/pages").await.json(200);
+
+    let deleted = "-ERR database 1024 was deleted; SELECT another database";
+    assert_eq!(queued.call("EXEC").await, deleted);
+    for command in ["SET late 1", "GET late", "INCR late", "EVAL return 0"] {
+        assert_eq!(redis.call(command).await, deleted, "{command}");
+    }
+    assert_eq!(redis.call("SELECT 0").await, "+OK");
+    for command in ["SELECT 1024", "MOVE a 1024", "COPY a b DB 1024"] {
+        assert_eq!(redis.call(command).await, "-ERR DB index is out of range", "{command}");
+    }
+    for script in ["return redis.call('select', 1024)", "return redis.call('move', 'a', 1024)"] {
+        let reply = redis.call_args(&["EVAL", script, "0"]).await;
+        assert!(reply.contains("DB index is out of range"), "{script}: {reply}");
+    }
+    client.get("/v1/kv/1024/late").await.problem(404, "unknown-namespace");
     cluster.stop().await;
 }
 

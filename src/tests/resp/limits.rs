@@ -8,7 +8,11 @@ use tokio::net::TcpStream;
 use crate::support::{Cluster, Redis, eventually, request};
 
 /// The error for an oversized value.
-const TOO_LONG: &str = "-ERR string exceeds maximum allowed size (proto-max-bulk-len)";
+fn too_long(limit: usize) -> String {
+    format!(
+        "-ERR string exceeds maximum allowed size (proto-max-bulk-len): the limit is {limit} bytes (--value-max)"
+    )
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn client_that_never_reads_gets_backpressure() {
@@ -78,7 +82,7 @@ async fn oversized_value_is_rejected_without_disconnecting() {
                 .send(&[request("SET b 1"), request(&format!("SET a {value}")), request("GET b")].concat())
                 .await;
             assert_eq!(redis.read_reply().await, "+OK");
-            assert_eq!(redis.read_reply().await, TOO_LONG, "{len}");
+            assert_eq!(redis.read_reply().await, too_long(1000), "{len}");
             assert_eq!(redis.read_reply().await, "\"1\"", "the next pipelined command gets its reply");
         }
         assert_eq!(redis.call("GET a").await, "nil");
@@ -105,10 +109,11 @@ async fn oversized_command_aborts_the_transaction() {
     let cluster = Cluster::single().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     let long = format!("SET {{a}}1 {}", "v".repeat(3 << 20));
+    let refused = too_long(1 << 20);
     let expected = [
         ("MULTI", "+OK"),
         ("SET {a}2 1", "+QUEUED"),
-        (long.as_str(), TOO_LONG),
+        (long.as_str(), refused.as_str()),
         ("SET {a}3 1", "+QUEUED"),
         ("EXEC", "-EXECABORT Transaction discarded because of previous errors."),
         ("EXISTS {a}1 {a}2 {a}3", ":0"),

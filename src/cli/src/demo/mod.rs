@@ -24,7 +24,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use crate::api_client::{ApiClient, TlsFlags};
 use crate::error::Failure;
-use crate::output::{Output, progress_message};
+use crate::output::{Output, print_if_terminal};
 use crate::process_setup::Signals;
 use crate::tls;
 
@@ -79,7 +79,7 @@ pub(crate) async fn run(args: DemoArgs, mut output: Output) -> Result<(), Failur
         result = supervise(&plan, &dir, &mut children, &mut output, started) => result,
         () = signals.next() => Ok(()),
     };
-    progress_message("\nStopping the nodes…");
+    print_if_terminal("\nStopping the nodes…");
     tokio::select! {
         () = children.stop() => {}
         () = signals.next() => children.kill(),
@@ -127,7 +127,7 @@ async fn become_ready(plan: &DemoPlan, children: &mut Children) -> Result<(), Fa
     let deadline = Instant::now() + READY_TIMEOUT;
     let dialer = dialer(plan)?;
     for node in &plan.nodes {
-        progress_message(&format!("Waiting for node {} …", node.id));
+        print_if_terminal(&format!("Waiting for node {} …", node.id));
         let client = ApiClient::new(vec![node.endpoint()], QUERY_TIMEOUT, dialer.clone());
         while !status_line::is_ready(&client).await {
             if let Some(death) = children.reap().first() {

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use quorate_base::NodeId;
 
 use crate::error::{Exit, Failure, quote};
+use crate::text_format::plural;
 
 const NODES_DEFAULT: u16 = 3;
 /// The largest number of nodes in a demo. It keeps the HTTP ports below the peer ports.
@@ -180,7 +181,8 @@ fn count(requested: Option<u16>, found: u16, dir: &Path) -> Result<u16, Failure>
     match (requested, found) {
         (requested, 0) => Ok(requested.unwrap_or(NODES_DEFAULT)),
         (Some(requested), found) if requested != found => {
-            let detail = format!("{} holds a cluster of {found} nodes, not {requested}", dir.display());
+            let detail =
+                format!("{} holds a cluster of {}, not {requested}", dir.display(), plural(found, "node"));
             Err(Failure::usage("The data directory contains a cluster of another size", detail)
                 .hint(format!("quorate demo --data-dir {}", quote(&dir.display().to_string()))))
         }

@@ -11,6 +11,7 @@ use super::plan::DemoPlan;
 use crate::api_client::{ApiClient, CliRequest};
 use crate::output::{on_terminal, stderr};
 use crate::status;
+use crate::text_format::plural;
 
 /// The metrics that count the writes a node acknowledged to its clients.
 const WRITES_METRICS: [&str; 2] = [
@@ -95,7 +96,7 @@ fn line(cluster: Option<&ClusterView>, nodes: usize, keys: Option<u64>, rate: Op
     let Some(cluster) = cluster else { return "no node responds".into() };
     let mut line = format!("{}/{nodes} nodes up   {}", cluster.health.nodes_up, leaders(&cluster.groups));
     if let Some(keys) = keys {
-        line += &format!("   {keys} keys");
+        line += &format!("   {}", plural(keys, "key"));
     }
     if let Some(rate) = rate {
         line += &format!("   {rate:.0} writes/s");

@@ -155,7 +155,7 @@ fn disk(nodes: &[NodeView]) -> Vec<Finding> {
 
 fn memory(nodes: &[NodeView]) -> Vec<Finding> {
     let full = nodes.iter().filter(is_reachable).filter_map(|node| {
-        let (used, limit) = node.memory_bytes.zip(node.memory_bytes_max)?;
+        let (used, limit) = node.memory_bytes.zip(node.memory_max_bytes)?;
         let share_max = if node.evicts { EVICTING_MEMORY_USED_MAX } else { MEMORY_USED_MAX };
         (u128::from(used) * 100 > u128::from(limit) * u128::from(share_max)).then(|| {
             let detail = format!("node {} uses {} of {}", node.id, format_bytes(used), format_bytes(limit));

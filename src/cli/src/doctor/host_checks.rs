@@ -31,9 +31,9 @@ pub(super) fn examine(dir: &Path) -> Vec<Finding> {
 
 /// Checks that this version can read the data directory. A new directory has no format yet.
 fn data_format(dir: &Path) -> Option<Finding> {
-    match quorate_node::recovery::is_initialized(dir) {
-        Ok(false) => None,
-        Ok(true) => Some(Finding::passed("format", "this version can read the data directory")),
+    match quorate_node::stored_node(dir) {
+        Ok(None) => None,
+        Ok(Some(_)) => Some(Finding::passed("format", "this version can read the data directory")),
         Err(error) => {
             let remedy = "run the version that wrote the directory, or replace the node with an empty one";
             Some(Finding::problem("format", format!("{error:#}"), remedy))

@@ -25,9 +25,10 @@ use crate::limits::{
     IMPORT_CATCH_UP_ROUNDS_MAX, IMPORT_FETCH_KEYS, IMPORT_REPORTED_KEYS_MAX, IMPORT_SAMPLE_KEYS,
     IMPORT_TTL_TOLERANCE,
 };
-use crate::output::stderr;
+use crate::output::{notice, warn, warn_labelled};
 use crate::process_setup::Signals;
 use crate::progress::{Progress, Unit};
+use crate::text_format::plural;
 
 /// A `min-replicas-to-write` value so high that the source Redis refuses all writes.
 const REPLICAS_NEVER: &str = "1000000";
@@ -54,7 +55,9 @@ impl fmt::Display for CutOverReport {
         let Self { source, source_keys, compared_values, took_ms, undo } = self;
         writeln!(
             f,
-            "Verified {source_keys} keys and {compared_values} sampled values, {took_ms} ms after the last write."
+            "Verified {} and {}, {took_ms} ms after the last write.",
+            plural(source_keys, "key"),
+            plural(compared_values, "sampled value")
         )?;
         write!(
             f,
@@ -95,7 +98,7 @@ impl RunningImport<'_, '_> {
             undo += &format!(", then CONFIG SET {MAX_LAG} 0");
         }
         // Print the undo command first: this process may be killed while the source is read-only.
-        stderr(&format!("Stopping writes on {}. To undo that, send it: {undo}\n", self.address));
+        notice(&format!("Stopping writes on {}. To undo that, send it: {undo}", self.address));
         let mut report = CutOverReport { source: self.address.to_string(), undo, ..CutOverReport::default() };
         let (started, mut signals) = (Instant::now(), Signals::new()?);
         let result = tokio::select! {
@@ -109,10 +112,10 @@ impl RunningImport<'_, '_> {
             failed => failed,
         };
         if restored.is_ok() && min_replicas != REPLICAS_NEVER {
-            stderr(&format!("The cut-over failed, and {} accepts writes again.\n", self.address));
+            warn(&format!("The cut-over failed, and {} accepts writes again.", self.address));
         } else {
-            stderr(&format!(
-                "{} may still refuse writes. To undo that, send it: {}\n",
+            warn(&format!(
+                "{} may still refuse writes. To undo that, send it: {}",
                 self.address, report.undo
             ));
             if restored.is_err() {
@@ -137,7 +140,7 @@ impl RunningImport<'_, '_> {
         let differences = self.verify(report).await?;
         if let Some(first) = differences.first() {
             for difference in differences.iter().take(IMPORT_REPORTED_KEYS_MAX) {
-                stderr(&format!("differs: {difference}\n"));
+                warn_labelled(&format!("differs: {difference}"));
             }
             self.save_offset(None).await?;
             let hint = "the same command copies everything again; with --replace it also overwrites this cluster's own keys";

@@ -25,8 +25,9 @@ use super::validate::describe;
 use crate::command_context::ApiSession;
 use crate::error::{Exit, Failure, NAMESPACE_DEFAULT};
 use crate::limits::{IMPORT_FETCH_KEYS, IMPORT_REPORTED_KEYS_MAX, IMPORT_STREAM_TIMEOUT};
-use crate::output::stderr;
+use crate::output::{notice, warn_labelled};
 use crate::process_setup::Signals;
+use crate::text_format::plural;
 
 const SAVE_EVERY: Duration = Duration::from_secs(1);
 
@@ -67,8 +68,9 @@ impl RunningImport<'_, '_> {
         }
         for (database, keys) in self.source.key_counts().await? {
             if self.source.mapping.namespace_of(database).is_none() {
-                stderr(&format!(
-                    "left out: database {database} ({keys} keys), because the URL names another one\n"
+                warn_labelled(&format!(
+                    "left out: database {database} ({}), because the URL names another one",
+                    plural(keys, "key")
                 ));
             }
         }
@@ -223,7 +225,7 @@ impl RunningImport<'_, '_> {
         self.importer.sender.count(SentCounts { existing: 1, ..SentCounts::default() });
         if self.conflicts.len() <= IMPORT_REPORTED_KEYS_MAX {
             let reason = format!("it already exists in namespace {namespace}; --replace overwrites it");
-            stderr(&format!("not imported: {}\n", describe(key, &reason)));
+            warn_labelled(&format!("not imported: {}", describe(key, &reason)));
         }
     }
 
@@ -265,8 +267,9 @@ impl RunningImport<'_, '_> {
     async fn follow(&mut self, feed: &ReplicationStream) -> Result<(), Failure> {
         let mut signals = Signals::new()?;
         let written = self.importer.sender.flush().await?.written;
-        stderr(&format!(
-            "Caught up after {written} keys. Following changes; Ctrl-C stops, and --cut-over resumes from here.\n"
+        notice(&format!(
+            "Caught up after {}. Following changes; Ctrl-C stops, and --cut-over resumes from here.",
+            plural(written, "key")
         ));
         let progress = self.importer.sender.start_progress("following");
         let mut saved = Instant::now();

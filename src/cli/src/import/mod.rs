@@ -40,6 +40,7 @@ use crate::command_context::ApiSession;
 use crate::error::{Exit, Failure, NAMESPACE_DEFAULT};
 use crate::output::Format;
 use crate::progress::{Progress, Unit};
+use crate::text_format::plural;
 
 /// How to import hash fields that have their own TTL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -133,12 +134,12 @@ fn print_result(
     }
     let SentCounts { written, existing, expired, skipped } = counts;
     let mut text = if is_dry_run {
-        format!("dry run: {written} keys would be written")
+        format!("dry run: {} would be written", plural(written, "key"))
     } else {
-        format!("{written} keys written")
+        format!("{} written", plural(written, "key"))
     };
     for (count, label) in
-        [(existing, "were there already"), (expired, "had expired"), (skipped, "skipped as invalid")]
+        [(existing, "already existed"), (expired, "had expired"), (skipped, "skipped as invalid")]
     {
         if count > 0 {
             text += &format!(", {count} {label}");

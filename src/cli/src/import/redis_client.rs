@@ -247,7 +247,12 @@ pub(super) fn command(arguments: &[&str]) -> Vec<Bytes> {
 }
 
 pub(super) fn refused_by_redis(error: &str) -> Failure {
-    Failure::new(Exit::Error, "The Redis returned an error", error)
+    let failure = Failure::new(Exit::Error, "Redis returned an error", error);
+    if error.starts_with("WRONGPASS") || error.starts_with("NOAUTH") {
+        return failure
+            .hint(format!("set the password of Redis in {PASSWORD}, or in the URL, which takes precedence"));
+    }
+    failure
 }
 
 fn only_reply(mut replies: Vec<RedisReply>) -> Result<RedisReply, Failure> {

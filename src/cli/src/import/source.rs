@@ -16,7 +16,7 @@ use super::validate::{KeyChecker, describe};
 use super::{FieldTtl, json, rdb};
 use crate::backup::each_key;
 use crate::error::Failure;
-use crate::output::{Format, stderr};
+use crate::output::{Format, warn_labelled};
 use crate::progress::{Counter, Progress, Unit};
 
 /// Maps the databases of a Redis to namespaces.
@@ -136,7 +136,7 @@ impl KeySource<'_> {
         })
         .await?;
         for (name, count) in unsupported {
-            stderr(&format!("left out: {name} ({count})\n"));
+            warn_labelled(&format!("left out: {name} ({count})"));
         }
         checker.require_valid()?;
         Ok(survey)

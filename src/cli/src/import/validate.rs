@@ -12,7 +12,7 @@ use super::invalid_keys;
 use super::target_reader::ImportTarget;
 use crate::error::Failure;
 use crate::limits::IMPORT_REPORTED_KEYS_MAX;
-use crate::output::stderr;
+use crate::output::warn_labelled;
 
 const SHOWN_KEY_BYTES: usize = 100;
 
@@ -72,7 +72,7 @@ impl KeyChecker {
         }
         if self.problems.len() <= IMPORT_REPORTED_KEYS_MAX {
             let label = if self.skips_invalid { "skipped" } else { "invalid" };
-            stderr(&format!("{label}: {problem}\n"));
+            warn_labelled(&format!("{label}: {problem}"));
         }
         self.first_problem.get_or_insert(problem);
     }

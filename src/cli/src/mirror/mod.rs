@@ -16,7 +16,8 @@ use tokio::time::sleep;
 use crate::api_client::read_failed;
 use crate::command_context::ApiSession;
 use crate::error::{Failure, NAMESPACE_DEFAULT};
-use crate::output::progress_message;
+use crate::output::notice;
+use crate::text_format::plural;
 
 #[cfg(feature = "kafka")]
 mod kafka;
@@ -70,7 +71,7 @@ pub(crate) async fn run(session: ApiSession, args: MirrorArgs) -> Result<(), Fai
         let metrics = Router::new().route("/metrics", get(async move || render_metrics(mirror.stats())));
         tokio::spawn(async move { axum::serve(listener, metrics).await });
     }
-    progress_message("Mirroring changes. Ctrl-C stops; the next run resumes from here.");
+    notice("Mirroring changes. Ctrl-C stops; the next run resumes from here.");
     tokio::select! {
         result = mirror.run() => result.map_err(read_failed),
         () = report_progress(mirror.stats()) => Ok(()),
@@ -83,9 +84,9 @@ async fn report_progress(stats: &MirrorStats) {
         let applied = stats.applied.load(Relaxed);
         match stats.lag() {
             Some(lag) => {
-                progress_message(&format!("{applied} changes applied; {:.1} s behind", lag.as_secs_f64()))
+                notice(&format!("{} applied; {:.1} s behind", plural(applied, "change"), lag.as_secs_f64()))
             }
-            None => progress_message(&format!("{applied} keys applied; the initial copy is in progress")),
+            None => notice(&format!("{} applied; the initial copy is in progress", plural(applied, "key"))),
         }
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use quorate_common::config::settings::{LogFormat, Settings};
 use quorate_common::trace::log_filter;
 use tokio::runtime::Handle;
+use tracing::Level;
 use tracing_subscriber::filter::{ParseError, Targets};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
@@ -15,6 +16,8 @@ use super::log_writer::LogWriter;
 pub(super) use super::otlp::Exporter as SpanExporter;
 use crate::error::Failure;
 use crate::output;
+
+const OPENRAFT: &str = "openraft";
 
 /// A layer that receives events and spans.
 pub(super) type Sink = Box<dyn tracing_subscriber::Layer<Registry> + Send + Sync>;
@@ -67,7 +70,13 @@ fn export(settings: &Settings, _runtime: &Handle) -> Result<Option<(SpanExporter
 
 fn parse(filter: &str) -> Result<Targets, String> {
     log_filter::validate(filter)?;
-    filter.parse().map_err(|error: ParseError| error.to_string())
+    let targets: Targets = filter.parse().map_err(|error: ParseError| error.to_string())?;
+    // openraft floods the log at the other levels, so it stays quiet unless the filter names it.
+    let names_openraft = targets.iter().any(|(target, _)| target == OPENRAFT);
+    if names_openraft || !targets.would_enable(OPENRAFT, &Level::ERROR) {
+        return Ok(targets);
+    }
+    Ok(targets.with_target(OPENRAFT, Level::ERROR))
 }
 
 fn lines(format: LogFormat) -> Sink {
@@ -82,6 +91,15 @@ fn lines(format: LogFormat) -> Sink {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn openraft_logs_only_errors_unless_the_filter_names_it() {
+        let logs = |filter, level| parse(filter).unwrap().would_enable("openraft::core", &level);
+        assert!(logs("debug", Level::ERROR) && !logs("debug", Level::WARN));
+        assert!(logs("info,openraft=debug", Level::DEBUG));
+        assert!(logs("info,openraft::core=debug", Level::DEBUG));
+        assert!(!logs("off", Level::ERROR));
+    }
 
     #[test]
     fn filter_accepts_levels_and_targets() {

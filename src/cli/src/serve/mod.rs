@@ -9,11 +9,14 @@ mod shutdown;
 mod startup_report;
 
 use std::net::SocketAddr;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, anyhow};
 use quorate_common::config::Config;
 use quorate_common::config::settings::LogFormat;
+use quorate_http::ServedRoutes;
 use quorate_net::tls::{ClientListener, Security};
 use quorate_node::Starting;
 use quorate_node::recovery::lost_wal::LostLog;
@@ -62,7 +65,9 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
         }
         served
     };
-    let served = runtime.block_on(main_future);
+    // Unwinding further would drop the runtime, and the process could hang instead of exiting.
+    let served = catch_unwind(AssertUnwindSafe(|| runtime.block_on(main_future)))
+        .unwrap_or_else(|_| Err(anyhow!("the main thread panicked; this is a bug")));
     // Dropping the runtime would wait for blocking work, which never ends if a disk hangs.
     runtime.shutdown_timeout(BLOCKED_WORK_TIMEOUT);
     served.map_err(|error| {
@@ -96,8 +101,8 @@ async fn serve(
     let stopped = async { stopped.await.unwrap_or_default() };
     // Serve before opening the stores, which may take a while, so that clients can see the startup progress.
     let listener = ClientListener::new(listener, security.clients());
-    let serving =
-        quorate_http::serve_with_grace_period(listener, starting.clone(), stopped, budget.clients());
+    let routes = Arc::new(ServedRoutes::new(starting.clone()));
+    let serving = quorate_http::serve_with_grace_period(listener, routes.clone(), stopped, budget.clients());
     let serving = tokio::spawn(serving);
     let resp = resp.serve(&config, &security, &starting, budget.clients());
     info!(node = id, %http, "starting");
@@ -105,6 +110,7 @@ async fn serve(
         node = starting.start(config, http) => node?,
         () = signals.next() => return Ok(()),
     };
+    routes.build();
     resp.attach(&node);
     info!(node = id, %http, "serving");
     let clients = ClientListeners { http: serving, stop_http: stop, resp };

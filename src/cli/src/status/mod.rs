@@ -8,7 +8,7 @@ use quorate_common::api_types::{ClusterView, GroupSummary, NodeView};
 use crate::api_client::CliRequest;
 use crate::command_context::ApiSession;
 use crate::error::{Exit, Failure};
-use crate::output::{Format, stderr};
+use crate::output::warn;
 use crate::text_format::{Table, format_bytes, format_optional, format_usage, ids};
 
 /// The width of the column for addresses. It fits the IPv4 address and port of most clusters.
@@ -30,11 +30,8 @@ pub(crate) async fn run(mut session: ApiSession, args: StatusArgs) -> Result<(),
     let response = session.client.call(request()).await?;
     let cluster: ClusterView = response.read()?;
     session.output.response(&response, || Ok(render(&cluster)))?;
-    // The JSON has the same information, and a script may parse stderr too.
-    if let Some(warning) = check_health(&cluster)?
-        && session.output.format != Format::Json
-    {
-        stderr(&format!("warning: {warning}\n"));
+    if let Some(warning) = check_health(&cluster)? {
+        warn(&warning);
     }
     Ok(())
 }
@@ -65,7 +62,7 @@ pub(crate) fn request() -> CliRequest {
 fn render(cluster: &ClusterView) -> String {
     let health = &cluster.health;
     let head = format!(
-        "CLUSTER  {}  epoch {}   {}/{} nodes up   {}/{} groups ok   {}/{SLOTS} slots served   replication factor {}\n",
+        "CLUSTER  {}  epoch {}   {}/{} nodes up   {}/{} groups have a leader   {}/{SLOTS} slots served   replication factor {}\n",
         cluster.cluster_id,
         cluster.epoch,
         health.nodes_up,
@@ -90,7 +87,7 @@ pub(crate) fn nodes(nodes: &[NodeView]) -> String {
             node.version.clone(),
             or_unknown(node.leads, |groups| groups.to_string()),
             or_unknown(node.replicas, |groups| groups.to_string()),
-            or_unknown(node.memory_bytes.zip(node.memory_bytes_max), |(used, most)| format_usage(used, most)),
+            or_unknown(node.memory_bytes.zip(node.memory_max_bytes), |(used, most)| format_usage(used, most)),
             or_unknown(node.disk_bytes, format_bytes),
         ]);
     }
@@ -157,7 +154,7 @@ mod tests {
             leads: Some(1),
             replicas: Some(3),
             memory_bytes: Some(3_328_599_654),
-            memory_bytes_max: Some(8 << 30),
+            memory_max_bytes: Some(8 << 30),
             disk_bytes: Some(1_288_490_188),
             ..down(id, http, zone)
         }
@@ -183,7 +180,7 @@ mod tests {
     #[test]
     fn renders_documented_layout() {
         let expected = "\
-CLUSTER  demo  epoch 4   1/2 nodes up   1/2 groups ok   16384/16384 slots served   replication factor 3
+CLUSTER  demo  epoch 4   1/2 nodes up   1/2 groups have a leader   16384/16384 slots served   replication factor 3
 NODE  ADDR             ZONE  STATE   VERSION  LEADS  REPLICAS  MEM        DISK
 1     127.0.0.1:7070   a     active  0.1.0    1      3         3.1/8.0G   1.2G
 2     127.0.0.1:7071   -     down    -        -      -         -          -
@@ -222,7 +219,7 @@ GROUP  LEADER  TERM  VOTERS  LEARNERS  SLOTS
         let down = serde_json::to_value(&cluster().nodes[1]).unwrap();
         let expected = serde_json::json!({
             "id": 2, "http": "127.0.0.1:7071", "peer": "127.0.0.1:7170", "zone": "", "state": "down", "version": "",
-            "leads": null, "replicas": null, "memory_bytes": null, "memory_bytes_max": null, "evicts": false,
+            "leads": null, "replicas": null, "memory_bytes": null, "memory_max_bytes": null, "evicts": false,
             "disk_bytes": null, "disk_free_bytes": null, "repairing": [], "disk_full": null, "clock_ms": null,
             "certificate_expires_ms": null, "seen": null,
         });

@@ -21,7 +21,8 @@ pub(super) async fn run(mut session: ApiSession) -> Result<(), Failure> {
     while !session.output.closed {
         let now = poll_cluster(&session).await;
         if redraw {
-            session.output.line(&format!("{REDRAW}{}", now.render()))?;
+            session.output.bytes(REDRAW.as_bytes())?;
+            session.output.line(&now.render())?;
         } else {
             for line in now.diff_lines(before.as_ref(), session.output.format) {
                 session.output.line(&line)?;
@@ -154,7 +155,7 @@ mod tests {
         assert_eq!(
             first,
             [
-                "CLUSTER  demo  epoch 4   1/2 nodes up   1/2 groups ok   16384/16384 slots served   replication factor 3"
+                "CLUSTER  demo  epoch 4   1/2 nodes up   1/2 groups have a leader   16384/16384 slots served   replication factor 3"
             ]
         );
     }

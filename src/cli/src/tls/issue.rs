@@ -63,12 +63,16 @@ fn next_steps(dir: &TlsDir, nodes: &[String], args: &InitArgs) -> String {
     let ca = file(dir.ca_cert());
     let (first, last) = (&nodes[0], &nodes[nodes.len() - 1]);
     let made = if nodes.len() == 1 { first.clone() } else { format!("{first} to {last}") };
+    // A wildcard is not an address.
+    let host =
+        args.hosts.iter().map(String::as_str).find(|host| !host.starts_with('*')).unwrap_or("localhost");
+    let url_host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
     format!(
         "Created a CA, and certificates for {made} and for a client, in {dir}. They are valid for {days} \
          days.\n\nStart each node with its own certificate:\n  quorate serve --tls-cert {cert} --tls-key \
-         {key} --tls-ca {ca} …\n\nConnect to it:\n  quorate --endpoint https://localhost:7070 --ca-file \
-         {ca} status\n  curl --cacert {ca} https://localhost:7070/livez\n  redis-cli --tls --cacert {ca} \
-         -p 7270 ping\n\nDo not copy ca.key to the nodes: anyone with that key can impersonate any node.",
+         {key} --tls-ca {ca} …\n\nConnect to it:\n  quorate --endpoint https://{url_host}:7070 --ca-file \
+         {ca} status\n  curl --cacert {ca} https://{url_host}:7070/livez\n  redis-cli --tls --cacert {ca} \
+         -h {host} -p 7270 ping\n\nDo not copy ca.key to the nodes: anyone with that key can impersonate any node.",
         dir = args.dir.display(),
         days = args.days,
         cert = file(dir.cert(first)),

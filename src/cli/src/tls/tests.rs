@@ -26,6 +26,7 @@ fn init_creates_ca_node_and_client_certificates() {
     let parent = tempfile::tempdir().unwrap();
     let dir = parent.path().join("certs");
     let text = init(&dir).unwrap();
+    assert!(text.contains("--endpoint https://cache.example:7070"), "{text}");
     assert!(text.contains("node-1 to node-2") && text.contains("--ca-file"), "{text}");
     let node = certificate(&dir, "node-2");
     let expected = ["node-2", "localhost", "127.0.0.1", "::1", "cache.example", "10.0.0.1"];

@@ -185,17 +185,31 @@ fn unknown_key_error(path: &Path, key: &str) -> LoadError {
 ///
 /// This is not an error, because other software also defines variables that start with `QUORATE_`.
 pub fn variable_warning(name: &str) -> Option<String> {
-    /// Variables of the client commands and of the tests, which could be mistaken for misspelt settings.
-    const NOT_SETTINGS: [&str; 7] =
-        ["CONFIG", "ENDPOINT", "TOKEN_FILE", "CA_FILE", "CERT_FILE", "KEY_FILE", "SEED"];
+    let suffix = unknown_suffix(name)?;
+    let meant = similar_setting(suffix).or_else(|| similar_setting(suffix.strip_prefix("NODE_")?))?.env();
+    Some(format!("{name} is not a setting and is ignored; did you mean {meant}?"))
+}
+
+/// Like [`variable_warning`], for the variables of the client commands.
+pub fn client_variable_warning(name: &str) -> Option<String> {
+    let meant = as_suffix(closest(unknown_suffix(name)?, &CLIENT_VARIABLES)?);
+    Some(format!("{name} is not a setting and is ignored; did you mean QUORATE_{meant}?"))
+}
+
+/// The variables of the client commands, spelt like flags.
+const CLIENT_VARIABLES: [&str; 6] = ["endpoint", "token", "token-file", "ca-file", "cert-file", "key-file"];
+
+fn as_suffix(flag: &str) -> String {
+    flag.replace('-', "_").to_ascii_uppercase()
+}
+
+/// Returns what follows `QUORATE_`, unless the variable has a known purpose.
+fn unknown_suffix(name: &str) -> Option<&str> {
     let suffix = name.strip_prefix("QUORATE_")?;
     // Kubernetes defines NAME_SERVICE_HOST, NAME_PORT_7070_TCP and the like for every Service.
     let is_injected = suffix.split('_').any(|word| word == "SERVICE" || word == "PORT");
-    if is_injected || NOT_SETTINGS.contains(&suffix) {
-        return None;
-    }
-    let meant = similar_setting(suffix)?.env();
-    (meant != name).then(|| format!("{name} is not a setting and is ignored; did you mean {meant}?"))
+    let mut known = SETTINGS.iter().map(|setting| setting.name).chain(CLIENT_VARIABLES).chain(["config"]);
+    (!is_injected && !known.any(|flag| as_suffix(flag) == suffix)).then_some(suffix)
 }
 
 fn as_text(value: &toml::Value) -> Result<String, String> {

@@ -302,6 +302,10 @@ impl LoaderSettings {
     }
 }
 
+/// The smallest memory quota that the CLI and the HTTP API accept. A smaller one is almost certainly a missing
+/// unit, and would evict every key.
+pub const MEMORY_QUOTA_MIN: u64 = 1 << 20;
+
 const NUMERIC_LIMITS: [(&str, u64); 8] = [
     ("memory_max_bytes", i64::MAX as u64),
     ("keys_max", i64::MAX as u64),
@@ -323,6 +327,14 @@ impl NamespaceSettings {
             if number.is_some_and(|number| !(1..=max).contains(&number)) {
                 return Err(format!("{name} must be an integer from 1 to {max}"));
             }
+        }
+        if let Some((default, max)) = self.default_ttl_ms.zip(self.ttl_max_ms)
+            && default > max
+        {
+            return Err(format!(
+                "the default TTL of {default} ms exceeds the maximum TTL of {max} ms; lower the default or \
+                 raise the maximum"
+            ));
         }
         self.loader.as_ref().map_or(Ok(()), LoaderSettings::check)
     }
@@ -402,6 +414,8 @@ mod tests {
         for bad in [r#"{"keys_max":0}"#, r#"{"ttl_jitter_percent":51}"#, r#"{"ttl_max_ms":99999999999999}"#] {
             assert!(of(bad).check().is_err(), "{bad}");
         }
+        assert_eq!(of(r#"{"default_ttl_ms":5,"ttl_max_ms":5}"#).check(), Ok(()));
+        assert!(of(r#"{"default_ttl_ms":6,"ttl_max_ms":5}"#).check().unwrap_err().contains("exceeds"));
         let loader = |url: &str| NamespaceSettings {
             loader: Some(LoaderSettings::with_url(url)),
             ..Default::default()

@@ -4,7 +4,7 @@ use axum::extract::{Request, State};
 use quorate_base::key::NamespaceId;
 use quorate_common::api_types::NamespaceView;
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::namespace::NamespaceSettings;
+use quorate_common::namespace::{MEMORY_QUOTA_MIN, NamespaceSettings};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -70,6 +70,13 @@ async fn configure(
     let name = name(&request)?;
     let admin = AdminRequest::parse(request.uri(), &[])?;
     let ChangeRequest { db, settings } = request_body::read_object(app, request, admin.deadline).await?;
+    if let Some(bytes @ ..MEMORY_QUOTA_MIN) = settings.get("memory_max_bytes").and_then(Value::as_u64) {
+        let detail = format!(
+            "memory_max_bytes is {bytes}, below the minimum of {MEMORY_QUOTA_MIN} (1 MiB); give the quota in \
+             bytes, or null for no quota"
+        );
+        return Err(Error::not_applied(ErrorKind::InvalidValue, detail).into());
+    }
     let change = |current: &NamespaceSettings| {
         request_body::object::<NamespaceSettings>(combine(current, &settings).to_string().as_bytes())
     };

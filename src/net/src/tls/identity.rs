@@ -80,7 +80,7 @@ impl Identity {
                 *self.refused.lock() = None;
                 self.metrics.reloaded(self.audience, Reload::Used);
                 let until = crate::tls::certificate::date(self.not_after_s());
-                tracing::info!(certificate = self.audience.name(), until, "took up a new certificate");
+                tracing::info!(certificate = self.audience.name(), until, "reloaded the certificate");
             }
             Err(error) => self.refuse(error.to_string()),
         }

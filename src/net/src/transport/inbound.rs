@@ -62,7 +62,12 @@ async fn serve(shared: Arc<TransportShared>, accepted: PeerStream, handler: Arc<
     };
     let inbound = InboundConnection::new(shared, hello, handler);
     let ended = drive(&mut stream, &mut reader, &inbound, &inbound.shared.context).await;
-    if !matches!(ended, CloseReason::Closed) {
+    // TLS reports an EOF without close_notify as an error. Frames have a length, so no truncation goes unnoticed.
+    let is_eof =
+        matches!(&ended, CloseReason::Io(error) if error.kind() == std::io::ErrorKind::UnexpectedEof);
+    if is_eof || matches!(ended, CloseReason::Closed) {
+        tracing::debug!(node = hello.node, lane = ?hello.lane, "a peer closed its connection");
+    } else {
         tracing::warn!(node = hello.node, lane = ?hello.lane, %ended, "closed a peer's connection");
     }
 }

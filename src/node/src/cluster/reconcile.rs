@@ -160,7 +160,13 @@ impl Reconciler {
         self.change_meta_voters(
             meta,
             metadata,
-            MetaGroup { nodes, leader: self.storage.id, voters, caught_up },
+            MetaGroup {
+                nodes,
+                replication_factor: metadata.replication_factor,
+                leader: self.storage.id,
+                voters,
+                caught_up,
+            },
         )
         .await;
     }

@@ -46,7 +46,7 @@ impl NodeMonitor {
             let seen: Vec<NodeView> = join_all(requests).await.into_iter().flatten().collect();
             let full = seen.iter().filter(|view| view.disk_full.is_some()).map(|view| view.id);
             self.requests.full_peers.learn(full.collect());
-            let known = seen.iter().filter_map(|view| Some((view.id, view.memory_bytes_max?)));
+            let known = seen.iter().filter_map(|view| Some((view.id, view.memory_max_bytes?)));
             self.requests.memory_max.lock().extend(known);
             tokio::time::sleep(PEER_DISKS_INTERVAL).await;
         }

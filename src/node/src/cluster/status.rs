@@ -50,7 +50,7 @@ impl Status {
             leads: Some(groups.iter().filter(|group| group.leads()).count() as u32),
             replicas: Some(groups.len() as u32),
             memory_bytes: Some(self.storage.memory_bytes()),
-            memory_bytes_max: Some(self.storage.config.memory_max),
+            memory_max_bytes: Some(self.storage.config.memory_max),
             evicts: self.evicts(),
             disk_bytes: Some(self.disk_bytes()),
             disk_free_bytes: disk.free_bytes,

@@ -88,7 +88,7 @@ pub(crate) struct ClusterMetadata {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_lost_quorum: bool,
     pub(crate) namespaces: BTreeMap<String, NamespaceId>,
-    /// The settings of the namespaces that have any.
+    /// The settings of the namespaces that have any. A named namespace always has an entry.
     pub(crate) settings: BTreeMap<NamespaceId, NamespaceSettings>,
     /// How many database numbers from [`NUMBERED_NAMESPACES`] up have been assigned. They are never reused.
     pub(crate) namespaces_created: u16,
@@ -171,8 +171,13 @@ impl ClusterMetadata {
     /// Resolves a namespace name or a database number. A namespace's id is its database number.
     pub(crate) fn namespace(&self, name: &str) -> Option<NamespaceId> {
         let number = name.parse().ok().filter(|number: &NamespaceId| number.to_string() == name);
-        let numbered = number.filter(|number| *number < self.databases());
+        let numbered = number.filter(|number| self.has_database(*number));
         numbered.or_else(|| self.namespaces.get(name).copied())
+    }
+
+    /// Returns whether a database can be used: it always exists, or its namespace does.
+    pub(crate) fn has_database(&self, id: NamespaceId) -> bool {
+        id < NUMBERED_NAMESPACES || self.settings.contains_key(&id)
     }
 
     /// Returns the number of databases. Higher numbers cannot be selected, so a new namespace starts empty.

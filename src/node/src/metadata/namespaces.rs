@@ -2,7 +2,7 @@
 //!
 //! A namespace's id is its Redis database number, and token rules store that number. The numbers below
 //! [`NUMBERED_NAMESPACES`] always exist and can be given a name. Each higher number comes into existence with a
-//! new namespace and is assigned only once.
+//! new namespace, ceases to exist with it, and is assigned only once.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -97,7 +97,10 @@ impl Namespaces {
     pub async fn remove(&self, name: &str, deadline: Instant) -> Result<()> {
         // The local copy may be stale, and the name's former database may belong to another namespace by now.
         let (metadata, _) = self.metadata.read().await.map_err(nothing_written)?;
-        let id = metadata.namespace(name).ok_or_else(unknown)?;
+        // A deleted number is accepted, so that the keys left by an interrupted removal can be removed.
+        let deleted =
+            || name.parse().ok().filter(|id| (NUMBERED_NAMESPACES..metadata.databases()).contains(id));
+        let id = metadata.namespace(name).or_else(deleted).ok_or_else(unknown)?;
         if id == DEFAULT_NAMESPACE {
             return Err(Error::not_applied(ErrorKind::InvalidValue, "the namespace `default` always exists"));
         }
@@ -110,6 +113,12 @@ impl Namespaces {
             metadata.namespaces.retain(|_, other| *other != id);
         });
         removed.await.map_err(partly_applied)?;
+        let mut seen = self.metadata.subscribe();
+        let is_gone = |metadata: &Option<Arc<ClusterMetadata>>| {
+            metadata.as_ref().is_some_and(|metadata| !metadata.settings.contains_key(&id))
+        };
+        // A timeout is harmless: the local replica lags, or the database has new settings already.
+        let _ = tokio::time::timeout(METADATA_APPLY_TIMEOUT, seen.wait_for(is_gone)).await;
         // Flush again: keys may have been written before the namespace's name was removed.
         self.requests.flush(Some(id), Scope::All, deadline).await.map_err(partly_applied)
     }
@@ -132,6 +141,12 @@ impl Namespaces {
     /// Returns the number of databases, from the local copy of the cluster metadata.
     pub fn databases(&self) -> NamespaceId {
         self.metadata.get().map_or(NUMBERED_NAMESPACES, |metadata| metadata.databases())
+    }
+
+    /// Returns whether a database can be used. Only the numbers of named namespaces need the local copy of the
+    /// cluster metadata.
+    pub fn exists(&self, id: NamespaceId) -> bool {
+        id < NUMBERED_NAMESPACES || self.metadata.get().is_some_and(|metadata| metadata.has_database(id))
     }
 
     /// Returns the effective settings of a namespace, from the local copy of the cluster metadata.
@@ -202,6 +217,7 @@ fn create(metadata: &mut ClusterMetadata, name: &str, db: Option<NamespaceId>) -
     }
     metadata.namespaces_created = next.max(id + 1) - NUMBERED_NAMESPACES;
     metadata.namespaces.insert(name.to_owned(), id);
+    metadata.settings.entry(id).or_default();
     Ok(id)
 }
 
@@ -255,6 +271,7 @@ mod tests {
         assert_eq!(resolve(&mut metadata, "a", None), Ok(1024));
         assert_eq!((metadata.namespace("1024"), metadata.namespace("1025")), (Some(1024), None));
         assert_eq!(resolve(&mut metadata, "restored", Some(1030)), Ok(1030));
+        assert_eq!(metadata.namespace("1029"), None, "a skipped number");
         assert_eq!(resolve(&mut metadata, "b", None), Ok(1031));
     }
 

@@ -43,7 +43,7 @@ impl MetaGroup {
         (last == opposite).then(|| reason.to_owned())
     }
 
-    fn apply_vote_change(&mut self, change: VoteChange) {
+    pub(super) fn apply_vote_change(&mut self, change: VoteChange) {
         let (node, from, to) = match change {
             VoteChange::Promote(node) => (node, &mut self.caught_up, &mut self.voters),
             VoteChange::Demote(node) => (node, &mut self.voters, &mut self.caught_up),

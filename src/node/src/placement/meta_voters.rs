@@ -12,10 +12,13 @@ use crate::limits::{META_VOTERS_MAX, META_VOTERS_TARGET};
 /// Minimum number of zones for spreading voters. With fewer, one always has at least half the votes.
 const ZONES_MIN: usize = 3;
 
+const TOO_FEW_VOTERS: &str = "too few voters are on nodes that are not lost or draining";
+
 /// The meta group, as its leader sees it.
 #[derive(Debug, Clone)]
 pub(crate) struct MetaGroup {
     pub(crate) nodes: BTreeMap<NodeId, PlacedNode>,
+    pub(crate) replication_factor: usize,
     pub(crate) leader: NodeId,
     pub(crate) voters: BTreeSet<NodeId>,
     /// The learners that have nearly all of the log.
@@ -33,16 +36,35 @@ impl MetaGroup {
     pub(crate) fn next_change(&self) -> Option<(VoteChange, &'static str)> {
         let (lost, staying): (Vec<NodeId>, _) =
             self.voters.iter().partition(|&&node| self.trust(node) == NodeTrust::Lost);
-        if staying.len() < self.nodes.len().min(META_VOTERS_TARGET) {
-            return Some((
-                VoteChange::Promote(self.best_candidate(&staying)?),
-                "too few voters are on nodes that are not lost or draining",
-            ));
+        if staying.len() < self.nodes.len().min(self.voters_target()) {
+            if let Some(node) = self.best_candidate(&staying) {
+                return Some((VoteChange::Promote(node), TOO_FEW_VOTERS));
+            }
+            // A lost voter only raises the quorum, unless it is one of the minimum number of voters.
+            if staying.len() < self.nodes.len().min(META_VOTERS_TARGET) {
+                return None;
+            }
         }
         if let Some(&node) = lost.first() {
             return Some((VoteChange::Demote(node), "the node is lost or being drained"));
         }
         Some((self.spread(&staying)?, "one zone has half of the votes or more"))
+    }
+
+    /// Returns the promotions that give the group its missing voters, with their reasons.
+    pub(super) fn promotions(mut self) -> impl Iterator<Item = (NodeId, &'static str)> {
+        std::iter::from_fn(move || match self.next_change()? {
+            (change @ VoteChange::Promote(node), TOO_FEW_VOTERS) => {
+                self.apply_vote_change(change);
+                Some((node, TOO_FEW_VOTERS))
+            }
+            _ => None,
+        })
+    }
+
+    /// The cluster needs its metadata, so this group must tolerate as many failures as the data groups.
+    fn voters_target(&self) -> usize {
+        self.replication_factor.clamp(META_VOTERS_TARGET, META_VOTERS_MAX)
     }
 
     fn trust(&self, node: NodeId) -> NodeTrust {
@@ -85,12 +107,15 @@ impl MetaGroup {
                 && self.is_stable(candidate)
                 && self.survives_a_zone(&[voters, &[candidate]].concat())
         };
-        let candidate = self
-            .best_candidate(voters)
-            .filter(|&candidate| voters.len() <= META_VOTERS_TARGET || is_enough(candidate));
         let crowded =
-            voters.iter().max_by_key(|&&node| (self.voters_in_zone(node, voters), node != self.leader));
-        candidate.map(VoteChange::Promote).or(crowded.copied().map(VoteChange::Demote))
+            *voters.iter().max_by_key(|&&node| (self.voters_in_zone(node, voters), node != self.leader))?;
+        let has_surplus = voters.len() > self.voters_target();
+        // The other zones may have too few nodes, and a swap that gains nothing would repeat forever.
+        let is_worth_a_swap = |candidate: NodeId| {
+            !has_surplus && self.voters_in_zone(candidate, voters) + 1 < self.voters_in_zone(crowded, voters)
+        };
+        let candidate = self.best_candidate(voters).filter(|&node| is_enough(node) || is_worth_a_swap(node));
+        candidate.map(VoteChange::Promote).or(has_surplus.then_some(VoteChange::Demote(crowded)))
     }
 }
 
@@ -105,7 +130,7 @@ mod tests {
         let node = |zone: char| PlacedNode { zone: zone.into(), trust: NodeTrust::Stable };
         let nodes: BTreeMap<_, _> = (1..).zip(zones.chars().map(node)).collect();
         let (voters, caught_up) = nodes.keys().partition(|&&node| node <= voters);
-        MetaGroup { nodes, leader: 1, voters, caught_up }
+        MetaGroup { nodes, replication_factor: 3, leader: 1, voters, caught_up }
     }
 
     /// Makes all changes and returns the voters.
@@ -136,6 +161,37 @@ mod tests {
         assert_eq!(meta.next_change(), None);
         meta.nodes.get_mut(&3).unwrap().trust = NodeTrust::Lost;
         assert_eq!(settle(meta), [1, 2, 5]);
+    }
+
+    #[test]
+    fn voters_follow_the_replication_factor_within_the_limits() {
+        for (zones, replication_factor, voters) in [
+            ("aaaaa", 1, 3),
+            ("aaaaa", 4, 4),
+            ("aaaaa", 5, 5),
+            ("aaaa", 5, 4),
+            ("aaaaaaa", 7, META_VOTERS_MAX),
+        ] {
+            let meta = MetaGroup { replication_factor, ..group(zones, 3) };
+            assert_eq!(meta.clone().promotions().count(), voters - 3, "{zones} {replication_factor}");
+            assert_eq!(settle(meta).len(), voters, "{zones} {replication_factor}");
+        }
+    }
+
+    #[test]
+    fn spreading_over_zones_keeps_the_replication_factor() {
+        let settled = |zones| settle(MetaGroup { replication_factor: 5, ..group(zones, 5) });
+        assert_eq!(settled("aaabcb"), [1, 2, 4, 5, 6]);
+        assert_eq!(settled("aaabca"), [1, 2, 3, 4, 5], "no choice of five voters survives zone a");
+    }
+
+    #[test]
+    fn lost_voter_without_a_replacement_is_demoted_down_to_three_voters() {
+        for (zones, voters, expected) in [("aaaaa", 5, &[1, 2, 4, 5][..]), ("aaa", 3, &[1, 2, 3][..])] {
+            let mut meta = MetaGroup { replication_factor: 5, ..group(zones, voters) };
+            meta.nodes.get_mut(&3).unwrap().trust = NodeTrust::Lost;
+            assert_eq!(settle(meta), expected);
+        }
     }
 
     proptest! {

@@ -231,8 +231,10 @@ impl Placement {
         let loads = self.node_loads(&self.sizes());
         let needed_least =
             voters().max_by_key(|&node| (zones_without(node), loads[&node], group.leader != Some(node)))?;
-        let reason =
-            format!("the group has {} replicas and needs {}", voters().len(), self.replication_factor);
+        let reason = format!(
+            "the replication factor is {}, so the group can release a replica",
+            self.replication_factor
+        );
         Some((MoveKind::RemoveReplica, needed_least, reason))
     }
 

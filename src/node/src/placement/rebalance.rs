@@ -278,7 +278,13 @@ impl Rebalancer {
         let placement = self.placement(&metadata).await;
         let leaderless =
             placement.groups.iter().filter_map(|(&id, group)| group.is_stuck.then_some(id)).collect();
-        let views = placement.plan().into_iter().map(|next| MoveView {
+        let promotions = self.meta_group(&placement)?.promotions().map(|(node, reason)| Move {
+            kind: MoveKind::AddReplica,
+            group: META_GROUP,
+            node,
+            reason: reason.to_owned(),
+        });
+        let views = promotions.chain(placement.plan()).map(|next| MoveView {
             kind: next.kind.name().to_owned(),
             group: next.group,
             node: Some(next.node),
@@ -373,14 +379,19 @@ impl Rebalancer {
         if group != META_GROUP {
             return Ok(placement.undoes(group, node, is_added));
         }
+        Ok(self.meta_group(&placement)?.undoes(node, is_added))
+    }
+
+    /// Returns the meta group as it will be once the learners that are up have caught up.
+    fn meta_group(&self, placement: &Placement) -> Result<MetaGroup> {
         let summary = self.storage.replica(META_GROUP)?.summary();
-        let meta = MetaGroup {
-            nodes: placement.nodes,
+        Ok(MetaGroup {
+            nodes: placement.nodes.clone(),
+            replication_factor: placement.replication_factor,
             leader: self.storage.id,
             voters: summary.voters.into_iter().collect(),
             caught_up: summary.learners.into_iter().filter(|&id| self.storage.is_alive(id)).collect(),
-        };
-        Ok(meta.undoes(node, is_added))
+        })
     }
 
     /// Marks a node as drained, or clears the mark.

@@ -217,7 +217,7 @@ proptest! {
 fn manual_voter_change_is_undone_only_if_the_plan_reverts_that_replica() {
     let mut cluster = placement(&["a", "b", "c", "c"], &[&[1, 2, 3]]);
     let reason = cluster.clone().undoes(1, 4, true);
-    assert_eq!(reason.as_deref(), Some("the group has 4 replicas and needs 3"));
+    assert_eq!(reason.as_deref(), Some("the replication factor is 3, so the group can release a replica"));
     assert!(cluster.clone().undoes(1, 2, false).is_some(), "only node 2 is in zone b");
     assert_eq!(cluster.clone().undoes(1, 3, true), None, "it is a voter already");
     cluster.nodes.get_mut(&3).unwrap().trust = NodeTrust::Lost;

@@ -22,14 +22,6 @@ use raft_store::{GroupLog, recovery, replay_offline};
 use crate::metadata::META_GROUP;
 use crate::storage::identity::{IdentityFile, NodeIdentity};
 
-/// Returns whether a node has used this data directory. It takes no lock, so the node may be running.
-///
-/// # Errors
-/// Fails if the node's identity is unreadable, or has a format that this version does not support.
-pub fn is_initialized(data_dir: &Path) -> anyhow::Result<bool> {
-    Ok(IdentityFile::read(data_dir)?.is_some())
-}
-
 /// The data directory of a stopped node. It is locked while this value exists.
 #[derive(Debug)]
 pub struct OfflineNode {

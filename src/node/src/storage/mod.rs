@@ -180,6 +180,9 @@ impl Storage {
             return format!("this node is not part of a cluster yet: {wait}");
         }
         let describe = |(node, addr): (NodeId, String)| match self.transport.health(node) {
+            Some(health) if health.state == PeerState::Alive => {
+                format!("node {node} at {addr} (it is up, but the connection to it is not established)")
+            }
             Some(health) => format!("node {node} at {addr} ({})", health.evidence.reason()),
             None => format!("node {node} at {addr}"),
         };

@@ -31,6 +31,13 @@ pub fn too_long() -> Value {
     Value::err("string exceeds maximum allowed size (proto-max-bulk-len)")
 }
 
+/// The error of [`too_long`], followed by the limit and its setting. Clients match only the start.
+pub fn above_value_max(bytes_max: usize) -> Value {
+    Value::err(format_args!(
+        "string exceeds maximum allowed size (proto-max-bulk-len): the limit is {bytes_max} bytes (--value-max)"
+    ))
+}
+
 /// Returns exactly `N` arguments. Arity was already checked, so a mismatch is a command table bug.
 pub(super) fn exactly<const N: usize>(args: &[Bytes]) -> Result<&[Bytes; N], Value> {
     args.try_into().map_err(|_| Value::err("wrong number of arguments"))
@@ -54,7 +61,11 @@ pub(super) fn keys(context: &Context, args: &[Bytes]) -> Result<Few<Key>, Value>
 }
 
 pub(super) fn value(context: &Context, arg: &Bytes) -> Result<Bytes, Value> {
-    if arg.len() > context.value_bytes_max { Err(too_long()) } else { Ok(arg.clone()) }
+    if arg.len() > context.value_bytes_max {
+        Err(above_value_max(context.value_bytes_max))
+    } else {
+        Ok(arg.clone())
+    }
 }
 
 /// Parses an integer as Redis does, or returns Redis's error.

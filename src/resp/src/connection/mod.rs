@@ -25,6 +25,7 @@ use bytes::{Buf, BytesMut};
 use quorate_common::client_memory::MemoryCharge;
 use quorate_common::task_supervision::YieldBudget;
 use quorate_net::tls::Stream;
+use quorate_redis::commands::args::above_value_max;
 use quorate_redis::protocol::Value;
 use quorate_redis::protocol::parse::{Frame, Limits, Parser, ProtocolError};
 use tokio::io::AsyncWriteExt;
@@ -223,7 +224,10 @@ impl Connection {
     fn reject(&mut self, error: ProtocolError) {
         self.session.mark_transaction_aborted();
         self.session.commands += 1;
-        let reply = Value::err(error);
+        let reply = match error {
+            ProtocolError::LongArgument => above_value_max(self.shared.config.value_max),
+            error => Value::err(error),
+        };
         self.shared.metrics.record_rejection(None, &reply);
         self.prepare_output();
         self.session.write_reply(&reply, &mut self.output);

@@ -32,8 +32,10 @@ pub(super) async fn execute(
 ) -> (usize, RequestStats) {
     let mut count = 0;
     let mut stats = RequestStats::default();
-    let is_eligible =
-        session.queue.is_none() && session.reply_mode == ReplyMode::On && !session.is_resp2_subscriber();
+    let is_eligible = session.queue.is_none()
+        && session.reply_mode == ReplyMode::On
+        && !session.is_resp2_subscriber()
+        && node.namespaces().exists(context.namespace);
     if !is_eligible || node.has_rate(context.namespace) || node.has_loader(context.namespace) {
         return (count, stats);
     }

@@ -16,7 +16,7 @@ use crate::limits::RESP_SERVER_ARGUMENTS_MAX;
 use crate::reply::unknown_command;
 use crate::server::ServerCommand;
 use crate::session::ListenerKind;
-use crate::{acl, redirect, server, transaction};
+use crate::{acl, databases, redirect, server, transaction};
 
 impl Executor<'_> {
     /// Checks and plans a command. Changes nothing except the queue of a transaction.
@@ -78,7 +78,16 @@ impl Executor<'_> {
             )));
         }
         let authenticator = self.node.authenticator();
-        acl::check_command(authenticator, &self.caller, entry.spec, &self.queue_context(), &frame[1..])?;
+        let context = self.queue_context();
+        acl::check_command(authenticator, &self.caller, entry.spec, &context, &frame[1..])?;
+        databases::check_selected(self.node, entry.spec, context.namespace)?;
+        // Checked here because a queued `SELECT` must not fail later: the permissions of the commands after it
+        // are checked for its database.
+        if matches!(entry.kind, CommandKind::Server(ServerCommand::Select))
+            && let Ok(database) = server::connection::parse_select(&context, &frame[1..])
+        {
+            databases::check_exists(self.node, database)?;
+        }
         if self.session.listener_kind == ListenerKind::Cluster {
             redirect::check(self.shared, self.node, self.session, entry.spec, frame)?;
         }
@@ -142,7 +151,7 @@ impl Executor<'_> {
 
     fn plan(&self, command: &'static DataCommand, arguments: &[Bytes]) -> Result<PreparedCommand, Value> {
         let context = Context { seed: random::bits64(), ..self.context };
-        let plan = command.plan(&context, arguments)?;
+        let plan = databases::plan(self.node, command, &context, arguments)?;
         acl::check_plan(self.node.authenticator(), &self.caller, &command.spec, &self.context, &plan)?;
         Ok(match plan {
             Plan::Immediate(value) => PreparedCommand::Step(Step::Ready(value), Few::new(), Few::new()),

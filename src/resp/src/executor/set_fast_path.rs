@@ -24,7 +24,10 @@ impl Executor<'_> {
     /// Executes the leading option-less `SET`s and returns their number. Executes none if they are followed
     /// by other writes that would share their run.
     pub(super) async fn execute_simple_sets(&mut self, frames: &[Frame], out: &mut BytesMut) -> usize {
-        if self.session.queue.is_some() || self.session.is_resp2_subscriber() {
+        if self.session.queue.is_some()
+            || self.session.is_resp2_subscriber()
+            || !self.node.namespaces().exists(self.context.namespace)
+        {
             return 0;
         }
         let Some(entry) = command_table::find(SET) else { return 0 };

@@ -30,6 +30,7 @@ use tokio::time::Instant;
 
 use super::scheduler::panicked;
 use crate::command_table::{CommandEntry, CommandKind};
+use crate::databases;
 use crate::limits::{SCRIPT_DATA_BYTES_MAX, SCRIPT_KEYS_MAX, SCRIPT_WRITE_BYTES_MAX};
 use crate::server::{ServerCommand, connection};
 use crate::{acl, command_table, server};
@@ -249,7 +250,9 @@ impl Overlay {
                 Ok(Value::Int(0))
             }
             CommandKind::Server(ServerCommand::Select) => {
-                self.context.namespace = connection::parse_select(&self.context, &args[1..])?;
+                let database = connection::parse_select(&self.context, &args[1..])?;
+                databases::check_exists(&self.node, database)?;
+                self.context.namespace = database;
                 Ok(Value::OK)
             }
             CommandKind::Server(_) => Err(Value::err("This Redis command is not allowed from script")),
@@ -285,7 +288,7 @@ impl Overlay {
 
     fn plan(&self, command: &DataCommand, arguments: &[Bytes]) -> Result<Plan, Value> {
         let context = Context { seed: random::bits64(), ..self.context };
-        let plan = command.plan(&context, arguments)?;
+        let plan = databases::plan(&self.node, command, &context, arguments)?;
         acl::check_plan(self.node.authenticator(), &self.actor.caller, &command.spec, &self.context, &plan)?;
         Ok(plan)
     }

@@ -25,6 +25,7 @@ use tokio::time::Instant;
 
 use super::{Call, millis, number};
 use crate::command_table::CommandKind;
+use crate::databases;
 use crate::{acl, command_table};
 
 const DURATION_MS_MAX: u64 = REQUEST_TIMEOUT_MAX.as_millis() as u64;
@@ -202,7 +203,7 @@ pub(super) async fn once(call: &mut Call<'_>) -> Result<Value, Value> {
         .ok_or_else(unsupported)?;
     let CommandKind::Data(command) = entry.kind else { return Err(unsupported()) };
     let caller = acl::caller(call.node.authenticator(), call.session, &call.context);
-    let plan = command.plan(&call.context, arguments)?;
+    let plan = databases::plan(call.node, command, &call.context, arguments)?;
     acl::check_plan(call.node.authenticator(), &caller, entry.spec, &call.context, &plan)?;
     let Plan::Write { mut commands, builder } = plan else { return Err(unsupported()) };
     if commands.len() != 1 {

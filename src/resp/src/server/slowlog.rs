@@ -50,6 +50,7 @@ fn entry(slow: SlowLogEntry) -> Value {
     let text = |text: String| Value::Bulk(Bytes::from(text));
     let keys = match slow.key {
         Some(key) => key,
+        None if slow.keys == 1 => format!("1 key of {} bytes", slow.key_bytes),
         None => format!("{} keys, the first of {} bytes", slow.keys, slow.key_bytes),
     };
     Value::Array(vec![

@@ -11,7 +11,7 @@ fn node(id: u64) -> NodeView {
     NodeView {
         version: "0.1.0".into(),
         memory_bytes: Some(80),
-        memory_bytes_max: Some(100),
+        memory_max_bytes: Some(100),
         evicts: false,
         disk_bytes: Some(5 << 30),
         disk_free_bytes: Some(5 << 30),
@@ -150,7 +150,7 @@ fn down_node_is_reported_only_once() {
 fn memory_above_plan_is_reported() {
     let found = problems_after(|c, _| {
         c.nodes[1].memory_bytes = Some(3 << 30);
-        c.nodes[1].memory_bytes_max = Some(64 << 30);
+        c.nodes[1].memory_max_bytes = Some(64 << 30);
     });
     assert_only(&found, "plan", "node 2 uses 3.0G");
 }

@@ -76,15 +76,27 @@ fn file_accepts_booleans_ports_and_redis_spellings() {
 
 #[test]
 fn only_variables_that_resemble_a_setting_get_a_warning() {
-    for (name, meant) in [("MEMROY_MAX", "MEMORY_MAX"), ("MAXMEMORY", "MEMORY_MAX"), ("DATADIR", "DATA_DIR")]
-    {
+    for (name, meant) in [
+        ("MEMROY_MAX", "MEMORY_MAX"),
+        ("MAXMEMORY", "MEMORY_MAX"),
+        ("DATADIR", "DATA_DIR"),
+        ("SEED", "SEEDS"),
+        ("NODE_ID", "ID"),
+    ] {
         let warning = variable_warning(&format!("QUORATE_{name}")).unwrap();
         assert!(warning.ends_with(&format!("did you mean QUORATE_{meant}?")), "{warning}");
     }
     let injected = ["SERVICE_HOST", "PORT", "PORT_7070_TCP_ADDR", "PEERS_SERVICE_PORT_PEER", "PEERS_PORT"];
-    let others = ["CONFIG", "ENDPOINT", "TOKEN", "TOKEN_FILE", "BIN", "SEED", "NODES", "MUTANT", "COMMIT"];
+    let others = ["CONFIG", "ENDPOINT", "TOKEN", "TOKEN_FILE", "BIN", "NODES", "MUTANT", "COMMIT"];
     let names = injected.iter().chain(&others).map(|suffix| format!("QUORATE_{suffix}"));
     for name in names.chain(SETTINGS.iter().map(Setting::env)) {
         assert_eq!(variable_warning(&name), None);
+        assert_eq!(client_variable_warning(&name), None);
     }
+}
+
+#[test]
+fn misspelt_client_variable_gets_a_warning() {
+    let warning = client_variable_warning("QUORATE_ENDPONT").unwrap();
+    assert!(warning.ends_with("did you mean QUORATE_ENDPOINT?"), "{warning}");
 }

@@ -65,9 +65,11 @@ fn oversized_values_are_rejected_by_every_write_command() {
     let too_long = "(error) ERR string exceeds maximum allowed size (proto-max-bulk-len)\n";
     let (largest, oversized) = ("x".repeat(1 << 20), "x".repeat((1 << 20) + 1));
     assert_eq!(format_reply(&server.call(&format!("SET k {largest}"))), "OK\n");
-    for line in
-        ["SET l", "SETNX l", "GETSET l", "MSET l", "SETEX l 1", "APPEND l", "APPEND k", "SETRANGE l 0"]
-    {
+    let with_limit = format!("{}: the limit is 1048576 bytes (--value-max)\n", too_long.trim_end());
+    for line in ["SET l", "SETNX l", "GETSET l", "MSET l", "SETEX l 1"] {
+        assert_eq!(format_reply(&server.call(&format!("{line} {oversized}"))), with_limit, "{line}");
+    }
+    for line in ["APPEND l", "APPEND k", "SETRANGE l 0"] {
         assert_eq!(format_reply(&server.call(&format!("{line} {oversized}"))), too_long, "{line}");
     }
     assert_eq!(format_reply(&server.call("APPEND k x")), too_long);
