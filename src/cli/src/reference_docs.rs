@@ -111,7 +111,7 @@ fn section(path: &str, command: &Command) -> String {
     if takes_settings {
         text += "\nEvery setting in the [configuration reference](configuration.md) is also a flag.\n";
     }
-    text + &format!("\n```sh\n{}\n```\n", examples::render(&examples::of(path), ""))
+    text + &format!("\n```text\n{}\n```\n", examples::render(&examples::of(path), ""))
 }
 
 fn argument_table<'a>(arguments: impl Iterator<Item = &'a Arg>) -> String {
