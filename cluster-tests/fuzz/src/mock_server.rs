@@ -83,6 +83,14 @@ impl Server {
                     keys.iter().map(|key| ReadResult { entry: self.entry(key, &part), time_ms }).collect();
                 shape.build(&context, found)
             }
+            Plan::ReadEach { reads, builder: shape } => {
+                let time_ms = self.apply(&[]).time_ms;
+                let found = reads
+                    .iter()
+                    .map(|(key, part)| ReadResult { entry: self.entry(key, part), time_ms })
+                    .collect();
+                shape.build(&context, found)
+            }
             Plan::Write { commands, builder: shape } => {
                 assert!(!commands.is_empty(), "write plan without commands");
                 let Replies { time_ms, replies } = self.apply(&commands);

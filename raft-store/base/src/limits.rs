@@ -34,6 +34,12 @@ pub const TXN_COMMANDS_MAX: usize = 65_536;
 /// When the commands of a log entry have charged this many bytes to their budgets, the entry's remaining commands are
 /// rejected and proposed again.
 pub const ENTRY_BUDGET_BYTES: usize = 8 << 20;
+/// The most stored bytes that a command with source keys, such as `SUNIONSTORE`, processes while the log is applied.
+/// A command that needs more runs on a worker thread of one node instead.
+pub const COMMAND_WORK_BYTES_MAX: usize = 2 << 20;
+/// The bytes that each member and key of a set operation counts towards [`COMMAND_WORK_BYTES_MAX`], in addition to its
+/// length.
+pub const MEMBER_WORK_BYTES: usize = 256;
 /// The maximum total size of a group's prepared transactions in bytes, including keys and entries. They are
 /// stored in the snapshot header.
 pub const TXN_PREPARED_BYTES_MAX: usize = 48 << 20;
@@ -153,3 +159,8 @@ const _: () =
     assert!(TXN_PREPARED_BYTES_MAX + INVALIDATIONS_BYTES_MAX + (8 << 20) <= SNAPSHOT_CHUNK_BYTES_MAX);
 /// Maximum nesting depth of a collection reply from a peer. `XINFO STREAM FULL`, the deepest, has 8 levels.
 pub const COLLECTION_REPLY_DEPTH_MAX: usize = 16;
+
+/// Largest collection that a script fetches from another node before a command needs all of it, in bytes.
+pub const SMALL_COLLECTION_BYTES_MAX: usize = 64 << 10;
+/// The reply budget that the commands of a dry run at another node share, in bytes.
+pub const DRY_RUN_REPLY_BYTES_MAX: usize = 1 << 20;

@@ -10,7 +10,9 @@
 //! Charges depend only on the lengths of the data, never on the platform or on a node's settings. Every replica
 //! therefore rejects the same commands.
 
-use quorate_base::limits::{REPLY_BYTES_MAX, REPLY_ELEMENT_OVERHEAD_BYTES};
+use quorate_base::limits::{COMMAND_WORK_BYTES_MAX, REPLY_BYTES_MAX, REPLY_ELEMENT_OVERHEAD_BYTES};
+
+use crate::command::Rejection;
 
 /// A reply would exceed its budget.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -25,12 +27,34 @@ pub struct ReplyTooLarge {
 pub struct ReplyBudget {
     limit_bytes: usize,
     used_bytes: usize,
+    limits_work: bool,
 }
 
 impl ReplyBudget {
     /// Creates a budget of `limit_bytes`.
     pub fn new(limit_bytes: usize) -> Self {
-        Self { limit_bytes, used_bytes: 0 }
+        Self { limit_bytes, used_bytes: 0, limits_work: true }
+    }
+
+    /// Creates the default budget for a command that runs outside the log, where its work delays no replica.
+    pub fn without_work_limit() -> Self {
+        Self { limits_work: false, ..Self::default() }
+    }
+
+    /// Charges `bytes` of stored data that a command with source keys is about to process. They count towards the
+    /// budget of the log entry, which limits the time to apply it.
+    ///
+    /// # Errors
+    /// [`Rejection::TooCostly`] if the total would exceed [`COMMAND_WORK_BYTES_MAX`]. Nothing is charged in that case.
+    pub fn charge_work(&mut self, bytes: usize) -> Result<(), Rejection> {
+        if self.limits_work {
+            let used_bytes = self.used_bytes.saturating_add(bytes);
+            if used_bytes > COMMAND_WORK_BYTES_MAX.min(self.limit_bytes) {
+                return Err(Rejection::TooCostly);
+            }
+            self.used_bytes = used_bytes;
+        }
+        Ok(())
     }
 
     /// Charges one element with a payload of `bytes`, plus [`REPLY_ELEMENT_OVERHEAD_BYTES`].

@@ -26,6 +26,7 @@ mod apply_observer;
 mod election;
 mod eviction;
 mod group_time;
+mod latch;
 pub mod limits;
 mod manual_repair;
 mod membership;
@@ -54,6 +55,7 @@ use bytes::Bytes;
 use election::leadership::Leadership;
 use eviction::SweepStep;
 pub use eviction::{FrequencyChunk, GroupNamespaceQuota, GroupQuotas, HotKeys, ReadReport};
+pub use latch::{Contended, LatchId, LatchTicket};
 pub use manual_repair::{ManualRepairs, RemovedKey, SkippedCommand};
 pub use membership::{ChangeError, LogFloor, clear, stored_log_end};
 pub use migration::{MigrationSource, ReleasedSlots};
@@ -69,7 +71,7 @@ use quorate_base::{GroupId, NodeId, mutant};
 use quorate_common::task_supervision::TaskMonitor;
 use quorate_net::transport::{Responder, Service, Transport};
 use quorate_snapshots::SnapshotStore;
-use quorate_state::command::{Command, Decide, Prepare, Replies, decode_commands};
+use quorate_state::command::Replies;
 use quorate_state::snapshot::InvalidSnapshot;
 use quorate_util::clock::boot_ms;
 use quorate_wal::SharedLog;
@@ -154,6 +156,7 @@ pub struct Group {
     log: SharedLog,
     leadership: Leadership,
     batcher: Batcher,
+    latches: Arc<latch::LatchTable>,
     read_index: ReadRounds,
     lease: ReadRounds,
     leader_lease: Arc<LeaderLease>,
@@ -212,36 +215,6 @@ impl Group {
     pub async fn propose(&self, batch: Batch) -> Result<Replies, ProposeError> {
         self.wake();
         self.batcher.propose(batch).await
-    }
-
-    /// Waits until no cross-group transaction locks a key that these commands need. Locks are short-lived.
-    /// Returns at once if the group has no locked keys.
-    ///
-    /// Steps of other transactions wait only if they lock their groups in ascending order, which rules out
-    /// deadlock.
-    pub async fn await_locked_keys(&self, batch: &Batch) {
-        if !self.leadership.applied.has_locked_keys() {
-            return;
-        }
-        let Ok(commands) = decode_commands(batch.commands.clone(), batch.count as usize) else { return };
-        let may_wait = |command: &&Command| {
-            let is_unordered = matches!(
-                command,
-                Command::Prepare(Prepare { in_order: false, .. })
-                    | Command::Decide(Decide { in_order: false, .. })
-            );
-            !is_unordered || mutant!(TxnDeadlock)
-        };
-        loop {
-            let next = self.leadership.progress.index().map_or(0, |index| index + 1);
-            let is_free = {
-                let map = self.map.read();
-                !commands.iter().filter(may_wait).any(|command| map.txns().is_blocked_by_lock(command))
-            };
-            if is_free || !self.leadership.progress.reached(next).await {
-                return;
-            }
-        }
     }
 
     /// Returns a read index that covers every write acknowledged before the call. Leader only. With `lease`,

@@ -174,3 +174,5 @@ pub const RECOVERY_POLL_TIMEOUT: Duration = Duration::from_secs(2);
 pub const CHANGE_BUFFER_BYTES_MAX: usize = 8 << 20;
 /// Maximum number of changes in one page of the change feed.
 pub const CHANGES_PAGE_MAX: usize = 1024;
+/// Maximum number of latches, and of writes that wait for them, in one group.
+pub const LATCH_TICKETS_MAX: usize = 65_536;

@@ -144,6 +144,7 @@ impl Group {
             map: leadership.map.clone(),
             log: deps.log.clone(),
             batcher,
+            latches: Arc::default(),
             read_index: ReadRounds::of(raft.clone(), Confirm::ReadIndex),
             lease: ReadRounds::of(raft.clone(), Confirm::Lease(leader_lease.clone())),
             leader_views: leader_views(raft.clone()),

@@ -290,6 +290,11 @@ impl Node {
         self.inner.storage.replicas.get(group).map_or(0, |replica| replica.now_ms())
     }
 
+    /// Returns whether this node has a replica of a group.
+    pub fn has_replica(&self, group: GroupId) -> bool {
+        self.inner.storage.replicas.get(group).is_some()
+    }
+
     /// Returns whether this node leads a group, as far as it knows.
     pub fn leads(&self, group: GroupId) -> bool {
         self.inner.storage.leads(group)

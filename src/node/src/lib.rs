@@ -90,6 +90,7 @@ pub use read_through::lease::{FillLease, FillOptions, FillToken};
 pub use request_types::{Few, GroupChange, Read, ReadOk, WriteOk};
 pub use resp_bridge::{ChannelMessage, JsonCommands, KeyEventMessage, RedisCommands};
 use routing::Requests;
+pub use routing::latch::Latches;
 pub use routing::{KeyCount, Scan, ScanPage, Scope};
 pub use shutdown::StopError;
 pub use start_progress::Starting;

@@ -30,6 +30,8 @@ pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 pub const BROADCAST_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a remote leader waits for a blocked client before the client's node repeats the request.
 pub const REMOTE_BLOCK_MAX: Duration = Duration::from_secs(5);
+/// How long a leader remembers the cancellation of a blocked client's wait, in case it has overtaken the wait.
+pub const WAIT_CANCELLATION_KEPT: Duration = Duration::from_secs(1);
 /// Maximum number of commands of one transaction that wait for `EXEC`.
 pub const RESP_QUEUED_COMMANDS_MAX: usize = 10_000;
 /// Maximum number of admin operations in the cluster's history.
@@ -46,6 +48,10 @@ pub const META_VOTERS_MAX: usize = 5;
 pub const LEADERS_INTERVAL: Duration = Duration::from_millis(500);
 /// Pause before a request looks for its group's leader again.
 pub const ROUTE_PAUSE: Duration = Duration::from_millis(10);
+/// Interval at which a leader checks whether a latch has lost its holder or its leadership.
+pub const LATCH_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// How long before its deadline a request stops waiting for a latched or locked key, at most.
+pub const KEY_WAIT_MARGIN_MAX: Duration = Duration::from_millis(200);
 /// Time after which a group's leader resolves an unfinished cross-group transaction. If a coordinator dies,
 /// keys stay locked only slightly longer than this.
 pub const TXN_OVERDUE: Duration = Duration::from_millis(750);

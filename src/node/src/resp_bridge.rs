@@ -2,6 +2,7 @@
 //! connection.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
@@ -46,8 +47,8 @@ pub trait RedisCommands: Send + Sync {
     /// Handles a broadcast from another node and responds without blocking.
     fn handle_broadcast(&self, message: Bytes) -> Bytes;
 
-    /// Sends messages to the subscribers of channels on all nodes.
-    fn publish(&self, messages: Vec<ChannelMessage>) -> BoxFuture<'static, ()>;
+    /// Handles a request of [`Node::send_ordered`].
+    fn handle_ordered(&self, request: Bytes) -> BoxFuture<'static, Bytes>;
 
     /// Sends keyspace notifications to the subscribers on all nodes.
     fn publish_key_events(&self, events: Vec<KeyEventMessage>) -> BoxFuture<'static, ()>;
@@ -98,6 +99,43 @@ impl Node {
         let calls = others.filter(|node| !self.inner.requests.is_unresponsive(*node)).map(|node| {
             transport.call(node, Lane::Control, rpc::BROADCAST, message.clone(), BROADCAST_TIMEOUT)
         });
+        join_all(calls).await.into_iter().flatten().collect()
+    }
+
+    /// Returns this node and the others that the failure detector does not suspect.
+    pub fn responsive_nodes(&self) -> Vec<NodeId> {
+        let own = self.inner.storage.id;
+        let mut nodes = vec![own];
+        if let Some(metadata) = self.inner.requests.metadata() {
+            let others = metadata.nodes.keys().copied().filter(|node| *node != own);
+            nodes.extend(others.filter(|node| !self.inner.requests.is_unresponsive(*node)));
+        }
+        nodes
+    }
+
+    /// Sends a request about a transaction's Pub/Sub messages to `nodes`, which may include this one. Returns the
+    /// responses that arrive in time.
+    pub async fn send_ordered(
+        &self,
+        nodes: &[NodeId],
+        request: Bytes,
+        within: Duration,
+    ) -> Vec<(NodeId, Bytes)> {
+        let mut calls = Vec::with_capacity(nodes.len());
+        for &node in nodes {
+            let request = request.clone();
+            calls.push(async move {
+                let response = if node == self.inner.storage.id {
+                    // A task, as for a remote request, so that it finishes even if the caller is cancelled.
+                    let handled = self.redis()?.handle_ordered(request);
+                    tokio::spawn(handled).await.ok()?
+                } else {
+                    let transport = &self.inner.storage.transport;
+                    transport.call(node, Lane::Control, rpc::ORDERED_MESSAGES, request, within).await.ok()?
+                };
+                Some((node, response))
+            });
+        }
         join_all(calls).await.into_iter().flatten().collect()
     }
 

@@ -23,7 +23,7 @@ pub const RESP_ANNOUNCED_BULK_BYTES_MAX: usize = 512 << 20;
 pub const fn resp_command_bytes_max(value_bytes_max: usize) -> usize {
     2 * value_bytes_max + (64 << 20)
 }
-/// Maximum bytes of intermediate results of a composite command such as `SORT` or `ZRANGESTORE`, which may
+/// Maximum bytes of intermediate results of a composite command such as `SORT` or `GEOSEARCHSTORE`, which may
 /// read a collection twice.
 pub const RESP_STEP_REPLIES_BYTES_MAX: usize = 2 * quorate_base::limits::REPLY_BYTES_MAX;
 /// Maximum number of wildcards (`*`, `?` and `[…]`) in a glob pattern. No pattern that can match a key has

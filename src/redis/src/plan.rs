@@ -51,6 +51,13 @@ pub enum Plan {
         /// Builds the command's reply from the results of the reads.
         builder: ReadReplyBuilder,
     },
+    /// Reads a different part of each key, as of a single point in time.
+    ReadEach {
+        /// One or more keys, possibly of several groups, each with the part to read.
+        reads: Vec<(Key, ValuePart)>,
+        /// Builds the command's reply from the results of the reads.
+        builder: ReadReplyBuilder,
+    },
     /// Applies store commands, in order.
     Write {
         /// One or more independent commands, possibly for several groups. Changes that must be atomic form a

@@ -9,7 +9,7 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use quorate_net::auth::Caller;
-use quorate_node::{ChannelMessage, JsonCommands, KeyEventMessage, RedisCommands};
+use quorate_node::{JsonCommands, KeyEventMessage, RedisCommands};
 use quorate_redis::protocol::Value;
 use quorate_redis::protocol::parse::Frame;
 use serde_json::{Value as Json, json};
@@ -18,7 +18,7 @@ use crate::connection::Registration;
 use crate::limits::RESP_OUTPUT_BYTES_MAX;
 use crate::server::{pubsub, transaction_rejection};
 use crate::session::{ListenerKind, Session};
-use crate::{Resp, RespShared, command_table, executor, scripting};
+use crate::{Resp, RespShared, command_table, commit_order, executor, scripting};
 
 const EVICTED: &str =
     "UNKNOWN The replies were dropped because client buffers exceed --client-memory-max; request less data";
@@ -37,12 +37,9 @@ impl RedisCommands for Resp {
         pubsub::handle_broadcast(&self.shared, message).unwrap_or_default()
     }
 
-    fn publish(&self, messages: Vec<ChannelMessage>) -> BoxFuture<'static, ()> {
+    fn handle_ordered(&self, request: Bytes) -> BoxFuture<'static, Bytes> {
         let shared = self.shared.clone();
-        Box::pin(async move {
-            let Some(node) = shared.node() else { return };
-            pubsub::publish_everywhere(node, &shared.broker, false, &messages).await;
-        })
+        Box::pin(async move { commit_order::serve(&shared, request).await.unwrap_or_default() })
     }
 
     fn publish_key_events(&self, events: Vec<KeyEventMessage>) -> BoxFuture<'static, ()> {

@@ -23,6 +23,7 @@ mod command_docs;
 mod command_info;
 mod command_table;
 mod commands_over_http;
+mod commit_order;
 mod connection;
 mod databases;
 mod executor;
@@ -70,6 +71,7 @@ struct RespShared {
     routes: TopologyCache,
     scripts: Arc<ScriptScheduler>,
     broker: Arc<Broker>,
+    reorder_buffer: parking_lot::Mutex<commit_order::ReorderBuffer>,
     tracker: Arc<Tracker>,
     started_at: Instant,
 }
@@ -89,6 +91,7 @@ impl Resp {
             routes: TopologyCache::default(),
             scripts: Arc::default(),
             broker: Arc::new(Broker::new(&memory)),
+            reorder_buffer: parking_lot::Mutex::default(),
             tracker: Arc::new(Tracker::new(&memory)),
             started_at: Instant::now(),
         };

@@ -16,6 +16,14 @@ pub const RESP_BATCH_TXNS_MAX: usize = 16;
 pub const RESP_RUN_WRITE_BYTES_MAX: usize = 8 << 20;
 /// Maximum size of one connection's command batch, in bytes. A larger command is executed alone.
 pub const RESP_BATCH_BYTES_MAX: usize = 4 << 20;
+/// How long the messages of a transaction wait for the outcome of another one that writes the same key.
+pub const MESSAGE_DELAY_MAX: Duration = Duration::from_secs(2);
+/// How long a transaction waits for another node to deliver its messages. It exceeds [`MESSAGE_DELAY_MAX`].
+pub const MESSAGE_DELIVERY_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a node expects the messages of an announced transaction that delays no other.
+pub const ANNOUNCEMENT_TTL: Duration = Duration::from_secs(30);
+/// Maximum bytes of the announced keys and delayed messages on a node. Further messages are dropped.
+pub const REORDER_BUFFER_BYTES_MAX: usize = 128 << 20;
 /// Bytes read from a connection at once.
 pub const RESP_READ_BYTES: usize = 16 << 10;
 /// Maximum read-ahead on a connection before its commands are executed, in bytes. Slightly less than one Raft
@@ -91,12 +99,22 @@ pub const TRACKED_KEYS_CEILING: usize = 1_000_000;
 pub const SCRIPTS_KNOWN_BYTES_MAX: usize = 16 << 20;
 /// Maximum number of scripts that wait for the same key on one node.
 pub const SCRIPTS_WAITING_MAX: usize = 10_000;
+/// Maximum number of script batches that wait for a worker thread.
+pub const SCRIPT_TASKS_QUEUED_MAX: usize = 16_384;
 /// Maximum number of scripts with the same first key that commit as one batch.
 pub const SCRIPT_BATCH_MAX: usize = 64;
 /// Maximum number of keys that a batch of scripts may read or write.
 pub const SCRIPT_KEYS_MAX: usize = quorate_base::limits::TXN_COMMANDS_MAX;
 /// Maximum bytes of keys and values that a batch of scripts may read or write.
 pub const SCRIPT_DATA_BYTES_MAX: u64 = 64 << 20;
+/// Maximum number of large collections that a batch of scripts leaves at other nodes. Further ones are fetched.
+pub const SCRIPT_REMOTE_KEYS_MAX: usize = 16;
+/// Maximum number of dry runs at other nodes for a batch of scripts. After that, the collections are fetched.
+pub const SCRIPT_REMOTE_CALLS_MAX: usize = 256;
+/// How long a script waits for this node's replica to catch up before it fetches a collection from the leader.
+pub const SCRIPT_REPLICA_WAIT_MAX: std::time::Duration = std::time::Duration::from_millis(100);
+/// How often it checks the replica meanwhile.
+pub const SCRIPT_REPLICA_POLL: std::time::Duration = std::time::Duration::from_millis(2);
 /// Maximum bytes of writes and messages that a script or a transaction buffers until its commit. It fits one
 /// value of the largest size.
 pub const SCRIPT_WRITE_BYTES_MAX: usize = quorate_base::limits::REPLY_BYTES_MAX;

@@ -25,6 +25,7 @@ use quorate_util::random;
 use tokio::time::Instant;
 
 use crate::command_table::CommandKind;
+use crate::commit_order::{self, Message, Publication};
 use crate::limits::{RESP_OUTPUT_BYTES_MAX, RESP_WATCHED_MAX};
 use crate::scripting::commands as script;
 use crate::server::connection::parse_select;
@@ -44,6 +45,8 @@ enum QueuedReply<'a> {
     Write(Vec<Option<usize>>, WriteReplyBuilder),
     /// A script or multi-step command, which makes the whole transaction run like a script.
     Steps,
+    /// A `PUBLISH` or `SPUBLISH`, whose message is delivered in commit order.
+    Publish(Message),
     /// A server command, which is executed after the transaction.
     Server(ServerCommand, &'a [Bytes]),
 }
@@ -118,6 +121,9 @@ pub(crate) async fn exec(call: &mut Call<'_>) -> Value {
         Err(error) => return error,
     };
     let has_scripts = pending.iter().any(|reply| matches!(reply, QueuedReply::Steps));
+    // A command whose keys span groups runs on a copy, whose versions do not show the commit order.
+    let has_messages = pending.iter().any(|reply| matches!(reply, QueuedReply::Publish(_)));
+    let has_scripts = has_scripts || has_messages && commands.iter().any(spans_slots);
     let applied = if has_scripts {
         script::transaction(call, &queued, watched).await.map(|replies| {
             for (slot, reply) in pending.iter_mut().zip(replies) {
@@ -128,7 +134,7 @@ pub(crate) async fn exec(call: &mut Call<'_>) -> Value {
             (Vec::new(), 0)
         })
     } else {
-        apply(call, Txn { watched, commands }).await
+        apply(call, Txn { watched, commands }, &mut pending).await
     };
     let rows = queue.frames.iter().map(|frame| command_table::find(&frame[0]).map(|entry| entry.row));
     match applied {
@@ -175,6 +181,10 @@ async fn plan_all<'a>(
         // The size of a read is an estimate of its reply, which is not part of the proposal.
         let writes = commands[planned..].iter().filter(|command| !matches!(command, Command::Get(_)));
         bytes += writes.map(Command::bytes).sum::<usize>();
+        // The messages travel to the other nodes in one request, so they share the limit.
+        if let Some(QueuedReply::Publish(message)) = pending.last() {
+            bytes += message.channel.len() + message.text.len();
+        }
         if bytes > PROPOSAL_BYTES_MAX {
             return Err(Value::Error(format!(
                 "EXECABORT Transaction discarded: its values exceed the limit of {PROPOSAL_BYTES_MAX} bytes; split it"
@@ -191,6 +201,9 @@ fn plan_one<'a>(
     frame: &'a [Bytes],
     commands: &mut Vec<Command>,
 ) -> QueuedReply<'a> {
+    if let Some(message) = Message::from_frame(frame) {
+        return QueuedReply::Publish(message);
+    }
     let command = match command_table::find(&frame[0]).map(|entry| entry.kind) {
         Some(CommandKind::Data(command)) => command,
         Some(CommandKind::Server(ServerCommand::Eval(_))) => return QueuedReply::Steps,
@@ -204,8 +217,17 @@ fn plan_one<'a>(
             commands.extend(keys.into_iter().map(|key| Command::Get(Get { key, part: part.clone() })));
             QueuedReply::Read(count, builder)
         }
+        Ok(Plan::ReadEach { reads, builder }) => {
+            let count = reads.len();
+            commands.extend(reads.into_iter().map(|(key, part)| Command::Get(Get { key, part })));
+            QueuedReply::Read(count, builder)
+        }
         // This write's conditions must guard only this command, not the whole transaction.
         Ok(Plan::Write { commands: own, .. }) if own.iter().any(has_conditions) => QueuedReply::Steps,
+        // A rejection inside the transaction would come too late to execute the command elsewhere.
+        Ok(Plan::Write { commands: own, .. }) if own.iter().any(Command::may_be_too_costly) => {
+            QueuedReply::Steps
+        }
         Ok(Plan::Write { commands: own, builder }) => {
             QueuedReply::Write(own.into_iter().map(|command| add(command, commands)).collect(), builder)
         }
@@ -213,6 +235,10 @@ fn plan_one<'a>(
         // A keyspace command was already rejected when it was queued.
         Ok(Plan::Keyspace(_)) => QueuedReply::Ready(Value::Error(ABORTED.to_owned())),
     }
+}
+
+fn spans_slots(command: &Command) -> bool {
+    command.keys().any(|key| Some(key.slot()) != command.key().map(Key::slot))
 }
 
 fn has_conditions(command: &Command) -> bool {
@@ -234,29 +260,52 @@ fn add(command: Command, commands: &mut Vec<Command>) -> Option<usize> {
     }
 }
 
-/// Applies the transaction. Returns the store's replies and the group time, or a single reply for the whole
-/// transaction.
-async fn apply(call: &mut Call<'_>, txn: Txn) -> Result<(Vec<Reply>, u64), Value> {
+/// Delivers the messages of a committed transaction, and replaces them with their replies.
+async fn publish(node: &Node, publication: Option<Publication>, pending: &mut [QueuedReply<'_>]) {
+    let (mut indexes, mut messages) = (Vec::new(), Vec::new());
+    for (index, reply) in pending.iter().enumerate() {
+        if let QueuedReply::Publish(message) = reply {
+            indexes.push(index);
+            messages.push(message.clone());
+        }
+    }
+    let counts = commit_order::publish(node, publication, &messages).await;
+    for (index, count) in indexes.into_iter().zip(counts) {
+        pending[index] = QueuedReply::Ready(Value::Int(count as i64));
+    }
+}
+
+/// Applies the transaction and delivers its messages. Returns the store's replies and the group time, or a single
+/// reply for the whole transaction.
+async fn apply(
+    call: &mut Call<'_>,
+    txn: Txn,
+    pending: &mut [QueuedReply<'_>],
+) -> Result<(Vec<Reply>, u64), Value> {
     if txn.commands.is_empty() && txn.watched.is_empty() {
+        publish(call.node, None, pending).await;
         return Ok((Vec::new(), 0));
     }
     let is_tracking = call.session.tracking.is_some();
     let first_key = |command: &Command| command.keys().next().cloned();
     let tracked: Vec<Option<Key>> =
         if is_tracking { txn.commands.iter().map(first_key).collect() } else { Vec::new() };
-    let txn = Command::Txn(txn);
     if call.session.listener_kind == ListenerKind::Cluster {
-        let slots: BTreeSet<_> = txn.keys().map(Key::slot).collect();
+        let keys = txn.watched.iter().map(|(key, _)| key).chain(txn.commands.iter().flat_map(Command::keys));
+        let slots: BTreeSet<_> = keys.map(Key::slot).collect();
         if slots.len() > 1 {
             return Err(Value::Error(errors::CROSS_SLOT.to_owned()));
         }
     }
-    let done = call.node.write(txn, Instant::now() + REQUEST_TIMEOUT_DEFAULT).await?;
+    let has_messages = pending.iter().any(|reply| matches!(reply, QueuedReply::Publish(_)));
+    let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
+    let (done, publication) = commit_order::write(call.node, txn, None, has_messages, deadline).await?;
     match done.reply {
         Reply::Many(replies) => {
             if let Some(tracking) = &mut call.session.tracking {
                 tracking.record_versions(tracked.iter().map(Option::as_ref).zip(&replies));
             }
+            publish(call.node, publication, pending).await;
             Ok((replies, done.time_ms))
         }
         Reply::Rejected(Rejection::VersionMismatch { .. }) => Err(Value::NullArray),
@@ -284,8 +333,8 @@ async fn build_replies(
     for (row, queued_reply) in pending {
         let command_reply = match queued_reply {
             QueuedReply::Ready(value) => value,
-            // Unreachable: the script path has already replaced every `Steps` with its reply.
-            QueuedReply::Steps => Value::Error(ABORTED.to_owned()),
+            // Unreachable: these have already been replaced with their replies.
+            QueuedReply::Steps | QueuedReply::Publish(_) => Value::Error(ABORTED.to_owned()),
             QueuedReply::Read(count, builder) => {
                 read_reply(&call.context, replies.by_ref().take(count), time_ms, builder)
             }

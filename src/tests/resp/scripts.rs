@@ -266,3 +266,21 @@ async fn resp3_set_reply_becomes_a_set_table() {
     assert_eq!(eval(&mut redis, script, &["s"], &[]).await, ":1");
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn scripts_change_large_collections_that_have_no_replica_on_their_node() {
+    let cluster = Cluster::of_with(2, |config| config.replication_factor = 1).await;
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    let fill = "for i = 1, 100 do redis.call('ZADD', KEYS[1], i, i .. string.rep('x', 1000)) end";
+    let pop = "local function pop() return redis.call('ZPOPMIN', KEYS[2])[2] + 0 end
+        return {pop(), redis.call('EXPIRE', KEYS[2], 1000), pop(), redis.call('ZCARD', KEYS[2])}";
+    let copy = "redis.call('ZPOPMIN', KEYS[2]) return redis.call('ZUNIONSTORE', KEYS[1], 1, KEYS[2])";
+    for key in ["a", "b", "c", "d", "e", "f"] {
+        eval(&mut redis, fill, &[key], &[]).await;
+        assert_eq!(eval(&mut redis, pop, &["first", key], &[]).await, "[:1, :1, :2, :98]");
+        assert_eq!(eval(&mut redis, copy, &["first", key], &[]).await, ":97");
+        assert_eq!(redis.call_args(&["ZCARD", key]).await, ":97");
+        assert_eq!(redis.call_args(&["PERSIST", key]).await, ":1");
+    }
+    cluster.stop().await;
+}

@@ -64,6 +64,8 @@ pub(super) const CASES: [Case; Mutant::ALL.len()] = [
     case(Mutant::ReuseVersions, 20, Profile::Blackout),
     case(Mutant::UnboundedAsyncAck, 40, Profile::Async),
     case(Mutant::ReadBeforeAsyncWrites, 10, Profile::Async),
+    case(Mutant::TrustLatches, 20, Profile::Transactions),
+    case(Mutant::KeepLatches, 20, Profile::Transactions),
 ];
 
 /// Every profile that a case may use.

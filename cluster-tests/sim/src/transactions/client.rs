@@ -52,6 +52,8 @@ struct Pending {
 pub(super) struct TxnClient {
     id: u64,
     random: StdRng,
+    /// Chooses which conditional transactions use latches.
+    latching: StdRng,
     lists: ListNames,
     pending: Option<Pending>,
     /// When the client issues its next request, in ns.
@@ -65,8 +67,9 @@ pub(super) struct TxnClient {
 impl TxnClient {
     pub(super) fn new(id: u64, seed: Seed, plan: &Plan, lists: ListNames) -> Self {
         let random = seed.split("transactions", id).stream("choices");
+        let latching = seed.split("transactions", id).stream("latches");
         let (pause_ns, seen) = (plan.pause_ns, Vec::new());
-        Self { id, random, lists, pending: None, idle_until_ns: 0, pause_ns, appended: 0, seen }
+        Self { id, random, latching, lists, pending: None, idle_until_ns: 0, pause_ns, appended: 0, seen }
     }
 
     /// Polls for a response or timeout and returns the completed transaction, if any. The caller sets its
@@ -117,7 +120,12 @@ impl TxnClient {
         keys.truncate(self.random.random_range(1..=LISTS_MAX));
         let seen = std::mem::take(&mut self.seen);
         if !seen.is_empty() && self.random.random_bool(0.6) {
-            return TxnCall::Commit(seen, self.operations(keys));
+            let operations = self.operations(keys);
+            return match self.latching.random_range(0..6) {
+                0 => TxnCall::Latched(seen, operations, false),
+                1 => TxnCall::Latched(seen, operations, true),
+                _ => TxnCall::Commit(seen, operations),
+            };
         }
         match self.random.random_range(0..10) {
             0..3 => {

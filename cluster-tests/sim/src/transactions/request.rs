@@ -7,7 +7,7 @@ use quorate_base::limits::VALUE_BYTES_CEILING;
 use quorate_checker::history::{Consistency, Input, Outcome, Output};
 use quorate_checker::transactions::MicroOp;
 use quorate_common::error::{Error, Result};
-use quorate_node::{Node, ReadOk, WriteOk};
+use quorate_node::{Latches, Node, ReadOk, WriteOk};
 use quorate_state::command::{Append, Command, Condition, Content, Get, Reply, Txn};
 use quorate_state::map::Entry;
 use tokio::time::Instant;
@@ -35,6 +35,9 @@ pub(super) enum TxnCall {
     ConsistentRead(Vec<String>, Consistency),
     /// Executes operations as one transaction if the watched lists are unchanged.
     Commit(Vec<SeenList>, Vec<ListOperation>),
+    /// Like `Commit`, but latches the watched lists first. If the flag is set, it then reads them again, as a script
+    /// does after a conflict.
+    Latched(Vec<SeenList>, Vec<ListOperation>, bool),
     /// Executes one operation through the single-key API, using the Redis protocol's fast path if the flag is
     /// set.
     Single(ListOperation, bool),
@@ -57,7 +60,7 @@ impl TxnCall {
     pub(super) fn without_response(&self, outcome: Outcome, error: String) -> TxnResponse {
         let operations = match self {
             Self::ConsistentRead(..) => &[],
-            Self::Commit(_, operations) => &operations[..],
+            Self::Commit(_, operations) | Self::Latched(_, operations, _) => &operations[..],
             Self::Single(operation, _) => std::slice::from_ref(operation),
         };
         let append =
@@ -73,7 +76,10 @@ impl TxnCall {
             Self::ConsistentRead(keys, consistency) => {
                 consistent_read(node, keys, *consistency, deadline).await
             }
-            Self::Commit(watched, operations) => commit(node, watched, operations, deadline).await,
+            Self::Commit(watched, operations) => commit(node, watched, operations, None, deadline).await,
+            Self::Latched(watched, operations, rereads) => {
+                latched(node, watched, operations, *rereads, deadline).await
+            }
             Self::Single(operation, fast_path) => single(node, operation, *fast_path, timeout).await,
         };
         response.unwrap_or_else(|(outcome, error)| self.without_response(outcome, error))
@@ -119,17 +125,39 @@ impl SeenList {
     }
 }
 
+async fn latched(
+    node: &Node,
+    watched: &[SeenList],
+    operations: &[ListOperation],
+    rereads: bool,
+    deadline: Instant,
+) -> TxnResult {
+    let names: Vec<String> = watched.iter().map(|seen| seen.key.clone()).collect();
+    let keys: Vec<_> = names.iter().map(|name| key(name)).collect();
+    let latches = node.latch(&keys, deadline).await.map_err(|error| (Outcome::Fail, error.to_string()))?;
+    let mut watched = watched.to_vec();
+    if rereads {
+        watched = consistent_read(node, &names, Consistency::Linearizable, deadline).await?.seen;
+    }
+    commit(node, &watched, operations, Some(latches), deadline).await
+}
+
 async fn commit(
     node: &Node,
     watched: &[SeenList],
     operations: &[ListOperation],
+    latches: Option<Latches>,
     deadline: Instant,
 ) -> TxnResult {
     let txn = Txn {
         watched: watched.iter().map(|seen| (key(&seen.key), seen.unchanged)).collect(),
         commands: operations.iter().map(command).collect(),
     };
-    let written = node.write(Command::Txn(txn), deadline).await.map_err(|error| failed(&error))?;
+    let written = match latches {
+        Some(latches) => node.commit_latched(txn, latches, deadline).await,
+        None => node.write(Command::Txn(txn), deadline).await,
+    };
+    let written = written.map_err(|error| failed(&error))?;
     let replies = match written {
         WriteOk { reply: Reply::Many(replies), .. } => replies,
         WriteOk { reply: Reply::Rejected(rejection), .. } => {

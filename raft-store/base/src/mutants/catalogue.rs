@@ -115,6 +115,10 @@ catalogue! {
         "a leader that can no longer commit keeps acknowledging async writes",
     40 ReadBeforeAsyncWrites "read-before-async-writes"
         "a read does not wait for async writes that were acknowledged before it",
+    41 TrustLatches "trust-latches"
+        "a transaction that has latched its keys commits without validating what it read",
+    42 KeepLatches "keep-latches"
+        "a latch is never released and never expires",
 }
 
 impl Mutant {
@@ -155,6 +159,6 @@ mod tests {
             assert_eq!(mutant.number().to_string().parse(), Ok(mutant));
         }
         assert_eq!("0".parse::<Mutant>(), Err(UnknownMutant("0".to_owned())));
-        assert!(Mutant::ALL.iter().map(|mutant| mutant.number()).eq(1..=40));
+        assert!(Mutant::ALL.iter().map(|mutant| mutant.number()).eq(1..=42));
     }
 }

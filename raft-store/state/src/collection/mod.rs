@@ -9,6 +9,7 @@
 //! are shared with snapshots.
 
 pub(crate) mod arguments;
+mod combine;
 mod dict;
 mod dispatch;
 mod geo;
@@ -23,17 +24,21 @@ mod zset;
 
 pub use arguments::double as parse_double;
 use bytes::Bytes;
+pub use combine::{Aggregate, Combination, MemberScore, Members, SetOperation};
 pub use dict::{Dict, NameAndValue};
 pub use dispatch::{CollectionCall, CollectionCommand, ImplicitArgument};
 pub use geo::GeoPosition;
 pub use paged_list::PagedList;
 use quorate_base::codec::{DecodeError, Decoder};
-use quorate_base::limits::VALUE_BYTES_CEILING;
+use quorate_base::limits::{DRY_RUN_REPLY_BYTES_MAX, VALUE_BYTES_CEILING};
 pub use reply::CollectionReply;
 use serde::{Deserialize, Serialize};
 pub use stream::groups::NO_GROUP;
 pub use stream::{EntryStream, StreamId};
+pub(crate) use zset::commands::zrange_ranks;
 pub use zset::{Scored, SortedSet};
+
+use crate::reply_budget::ReplyBudget;
 
 /// A hash, list, set, sorted set or stream. Clones share their pages (copy-on-write).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -155,6 +160,19 @@ impl Collection {
     /// Returns whether an element of `bytes` bytes can be added within the value size limit.
     pub(crate) fn has_capacity_for(&self, bytes: u32) -> bool {
         self.encoded_len() + bytes as usize + ELEMENT_OVERHEAD_BYTES_MAX <= VALUE_BYTES_CEILING
+    }
+
+    /// Executes commands on a copy, as [`ValuePart::DryRun`](crate::map::ValuePart::DryRun) describes.
+    pub(crate) fn dry_run(&self, calls: &[CollectionCall]) -> Option<Bytes> {
+        let (mut copy, mut budget) = (self.clone(), ReplyBudget::new(DRY_RUN_REPLY_BYTES_MAX));
+        let mut last = None;
+        for call in calls {
+            last = Some(call.apply(&mut copy, &mut budget).ok()?.0);
+            if copy.is_empty() {
+                return None;
+            }
+        }
+        last.map(|reply| reply.encode())
     }
 
     pub(crate) fn fingerprint(&self) -> CollectionFingerprint {

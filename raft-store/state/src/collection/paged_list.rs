@@ -263,7 +263,8 @@ impl PagedList {
 
 impl PartialEq for PagedList {
     fn eq(&self, other: &Self) -> bool {
-        (self.count, self.bytes) == (other.count, other.bytes) && self.iter().eq(other.iter())
+        Arc::ptr_eq(&self.runs, &other.runs)
+            || (self.count, self.bytes) == (other.count, other.bytes) && self.iter().eq(other.iter())
     }
 }
 

@@ -1,4 +1,4 @@
-//! Commands on a single set. Multi-key set operations are composed from these.
+//! Commands on a single set.
 
 use bytes::Bytes;
 

@@ -6,7 +6,7 @@ use proptest::option;
 use proptest::prelude::*;
 
 use super::*;
-use crate::collection::{CollectionCall, CollectionCommand};
+use crate::collection::{Aggregate, CollectionCall, CollectionCommand, Combination, SetOperation};
 use crate::map::{CopiedKey, Entry, JITTER_PERCENT_MAX, Lookup, Position, SlotSet, TtlPolicy, ValuePart};
 
 /// Returns a proptest configuration with `short` cases, unless `PROPTEST_CASES` overrides it.
@@ -225,7 +225,7 @@ fn two_phase_commit_step() -> impl Strategy<Value = Command> {
 
 /// Returns a command that may be part of a transaction or a branch.
 fn keyed() -> impl Strategy<Value = Command> {
-    prop_oneof![20 => classic(), 13 => redis(), 12 => on_collection(), 4 => on_stream(), 3 => move_element()]
+    prop_oneof![20 => classic(), 13 => redis(), 12 => on_collection(), 4 => on_stream(), 3 => move_element(), 3 => store()]
 }
 
 /// Returns a collection command, possibly with invalid arguments.
@@ -252,18 +252,50 @@ fn on_collection() -> impl Strategy<Value = Command> {
     )
 }
 
+fn store() -> impl Strategy<Value = Command> {
+    let operation = || {
+        prop::sample::select(vec![SetOperation::Intersection, SetOperation::Union, SetOperation::Difference])
+    };
+    let aggregate = prop::sample::select(vec![Aggregate::Sum, Aggregate::Min, Aggregate::Max]);
+    let weights = prop::sample::select(vec![0.0, -2.0, f64::INFINITY, f64::NAN]).prop_map(f64::to_bits);
+    let query = prop_oneof![
+        operation().prop_map(StoreQuery::Sets),
+        (operation(), prop::collection::vec(weights, 0..3), aggregate).prop_map(
+            |(operation, weight_bits, aggregate)| StoreQuery::SortedSets(Combination {
+                operation,
+                weight_bits,
+                aggregate
+            })
+        ),
+        Just(StoreQuery::Range(vec![b"0".to_vec(), b"1".to_vec()])),
+    ];
+    (key(), prop::collection::vec(key(), 0..3), query)
+        .prop_map(|(to, sources, query)| Command::Store(Store { to, sources, query }))
+}
+
+/// The wall-clock argument of stream commands.
+const TIME: &str = "\u{1}\0\0\0\0\0\0\0";
+
 fn move_element() -> impl Strategy<Value = Command> {
-    let command = |name: &str| CollectionCommand::find(name.as_bytes()).expect("a known list command");
+    let command = |name: &str| CollectionCommand::find(name.as_bytes()).expect("a known command");
     let ends = (prop::sample::select(vec!["lpop", "rpop"]), prop::sample::select(vec!["lpush", "rpush"]));
-    (key(), key(), ends).prop_map(move |(from, to, (pop, push))| {
+    let element = (key(), key(), ends).prop_map(move |(from, to, (pop, push))| {
         let take = CollectionCall { command: command(pop), arguments: Vec::new() };
         Command::MoveElement(MoveElement { from, pop: take, to, push: PushCommand(command(push)) })
-    })
+    });
+    let member = (key(), key(), prop::sample::select(vec!["a", "b"]))
+        .prop_map(|(from, to, member)| Command::MoveMember(MoveMember { from, to, member: member.into() }));
+    let entries = prop::collection::vec(key(), 1..3).prop_map(move |keys| {
+        let arguments = ["group", "consumer", ">", "1", "0", TIME].map(Bytes::from).to_vec();
+        let call = CollectionCall { command: command("xreadgroup"), arguments };
+        let streams = keys.into_iter().map(|key| OnCollection { key, call: call.clone() }).collect();
+        Command::ReadGroup(ReadGroup { streams })
+    });
+    prop_oneof![2 => element, 1 => member, 1 => entries]
 }
 
 /// Generates a stream command that can succeed. Most take a timestamp as their last argument.
 fn on_stream() -> impl Strategy<Value = Command> {
-    const TIME: &str = "\u{1}\0\0\0\0\0\0\0";
     let few: [(&str, &[&str]); 7] = [
         ("xadd", &["*", "field", "value", TIME]),
         ("xgroup", &["create", "group", "0", "mkstream", TIME]),
@@ -348,6 +380,7 @@ fn rejection() -> impl Strategy<Value = Rejection> {
         Just(Rejection::TooMany),
         Just(Rejection::IdempotencyKeyReused),
         Just(Rejection::OverBudget),
+        Just(Rejection::TooCostly),
     ]
 }
 

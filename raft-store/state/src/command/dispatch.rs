@@ -47,6 +47,12 @@ pub(super) trait CommandKind: CommandCodec {
         [None, None]
     }
 
+    /// Returns any number of further keys, which the command only reads. Only a command that has some may be
+    /// rejected with [`Rejection::TooCostly`]; see [`crate::reply_budget::ReplyBudget::charge_work`].
+    fn sources(&self) -> &[Key] {
+        &[]
+    }
+
     /// Returns how the command may increase memory use.
     fn growth(&self) -> Growth {
         Growth::None
@@ -117,7 +123,14 @@ macro_rules! commands {
                 let keys = match self {
                     $(Self::$kind(c) => CommandKind::keys(c),)*
                 };
-                keys.into_iter().flatten()
+                let sources = self.sources().iter().map(|key| (key, Access::Reads));
+                keys.into_iter().flatten().chain(sources).chain(self.stream_keys())
+            }
+
+            fn sources(&self) -> &[Key] {
+                match self {
+                    $(Self::$kind(c) => CommandKind::sources(c),)*
+                }
             }
 
             fn own_growth(&self) -> Growth {
@@ -223,6 +236,11 @@ impl Command {
     pub fn uses(&self) -> impl Iterator<Item = (&Key, Access)> {
         let compared = self.compared().iter().map(|(key, _)| (key, Access::Reads));
         self.own_keys().chain(compared).chain(self.nested().flat_map(Self::own_keys))
+    }
+
+    /// Returns whether the command may be rejected with [`Rejection::TooCostly`].
+    pub fn may_be_too_costly(&self) -> bool {
+        !self.sources().is_empty()
     }
 
     /// Returns whether the command is a step of a cross-group transaction or a slot migration.

@@ -27,11 +27,15 @@ mod incr;
 mod invalidate;
 mod migration;
 mod move_element;
+mod move_member;
+mod next_version;
+mod read_group;
 mod rename;
 mod reply;
 mod set;
 mod set_range;
 mod skip_versions;
+mod store;
 mod string_edit;
 mod tags;
 #[cfg(test)]
@@ -62,13 +66,17 @@ pub use incr::{Incr, IncrFloat};
 pub use invalidate::{ImportInvalidations, Invalidate, Invalidation, PurgeInvalidations};
 pub use migration::{AcquireSlots, AssignSlots, CopySlots, Import, ReleaseSlots};
 pub use move_element::{MoveElement, PushCommand};
+pub use move_member::MoveMember;
+pub use next_version::NextVersion;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes};
 use quorate_base::key::Key;
+pub use read_group::ReadGroup;
 pub use rename::{Copy, Rename};
 pub use reply::{Rejection, Replies, Reply, Written, put_replies, put_reply, replies, reply};
 pub use set::Set;
 pub use set_range::{SetBit, SetRange};
 pub use skip_versions::SkipVersions;
+pub use store::{Store, StoreQuery};
 pub use tags::{InvalidTags, Tags};
 pub(crate) use tags::{are_tags, tags_in};
 pub use txn::Txn;
@@ -99,6 +107,7 @@ commands! {
     Txn,
     /// Return the entry of a key, within a transaction.
     Get,
+    NextVersion,
     /// Set a key's TTL, subject to a condition on its current one.
     Expire,
     /// Overwrite a byte range of a value.
@@ -133,6 +142,12 @@ commands! {
     OnCollection,
     /// Move an element from one collection to another.
     MoveElement,
+    /// Move a member from one set to another.
+    MoveMember,
+    /// Deliver entries of several streams to a consumer.
+    ReadGroup,
+    /// Store the result of an operation on sets or sorted sets.
+    Store,
     /// Slot migration: stage keys from the source group in the destination.
     CopySlots,
     /// Slot migration: stop serving slots in the source group.

@@ -139,6 +139,10 @@ pub enum Rejection {
          request fewer elements or use smaller transactions"
     )]
     OverBudget,
+    /// The command would delay the log of every replica. The node that proposed it executes it as a dry run
+    /// instead, and commits the result.
+    #[error("the command processes too much data to be applied from the log")]
+    TooCostly,
 }
 
 impl From<ReplyTooLarge> for Rejection {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use quorate_base::key::NamespaceId;
+use quorate_base::limits::SMALL_COLLECTION_BYTES_MAX;
 use quorate_base::slot::Slot;
 
 use super::expiry_index::ExpiryItem;
@@ -88,7 +89,7 @@ impl FoundRecord<'_> {
         if let Some(collection) = self.collection() {
             return self.collection_part(collection, part, budget);
         }
-        let is_full = *part == ValuePart::Full;
+        let is_full = matches!(part, ValuePart::Full | ValuePart::UnlessLarge);
         let shared = match self.large {
             Some(LargeValue::Bytes(bytes)) if is_full => Some(bytes.clone()),
             _ => None,
@@ -124,10 +125,14 @@ impl FoundRecord<'_> {
                 .execute_read(Some(&collection), budget)
                 .unwrap_or_else(CollectionReply::Rejected)
                 .encode(),
+            ValuePart::DryRun(calls) => collection.dry_run(calls).unwrap_or_default(),
             _ => Bytes::new(),
         };
-        let included =
-            if *part == ValuePart::Full { collection.into_owned() } else { collection.kind().empty() };
+        let is_included = match part {
+            ValuePart::UnlessLarge => self.record.value_len <= SMALL_COLLECTION_BYTES_MAX,
+            part => *part == ValuePart::Full,
+        };
+        let included = if is_included { collection.into_owned() } else { collection.kind().empty() };
         self.record.to_entry(value, self.record.value_len as u64, Content::Collection(included))
     }
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
-use quorate_base::limits::VALUE_BYTES_CEILING;
+use quorate_base::limits::{SMALL_COLLECTION_BYTES_MAX, VALUE_BYTES_CEILING};
 
 use super::IndexRange;
 use crate::collection::CollectionCall;
@@ -21,14 +21,19 @@ pub enum ValuePart {
     /// The read returns the encoded reply of this read-only collection command; see
     /// `CollectionReply::decode`.
     Call(CollectionCall),
+    /// The entire value, but only the metadata of a large collection; see [`Entry::is_omitted`].
+    UnlessLarge,
+    /// Executes these commands on a copy of a collection, and returns the encoded reply of the last. Returns no bytes
+    /// if one is rejected, the replies exceed `DRY_RUN_REPLY_BYTES_MAX`, or the collection becomes empty.
+    DryRun(Vec<CollectionCall>),
 }
 
 impl ValuePart {
     /// Returns the bytes of `value` that this selector requests.
     pub fn of<'a>(&self, value: &'a [u8]) -> &'a [u8] {
         match self {
-            Self::Full => value,
-            Self::Metadata | Self::Call(_) => &[],
+            Self::Full | Self::UnlessLarge => value,
+            Self::Metadata | Self::Call(_) | Self::DryRun(_) => &[],
             Self::Range(ends) => ends.within(value.len()).map_or(&[], |range| &value[range]),
         }
     }
@@ -48,6 +53,12 @@ pub fn put_part(out: &mut Vec<u8>, part: &ValuePart) {
             out.push(3);
             call.encode(out);
         }
+        ValuePart::UnlessLarge => out.push(4),
+        ValuePart::DryRun(calls) => {
+            out.push(5);
+            put_varint(out, calls.len() as u64);
+            calls.iter().for_each(|call| call.encode(out));
+        }
     }
 }
 
@@ -58,6 +69,11 @@ pub fn part(input: &mut Decoder) -> Result<ValuePart, DecodeError> {
         1 => ValuePart::Metadata,
         2 => ValuePart::Range(IndexRange { start: input.u64()? as i64, end: input.u64()? as i64 }),
         3 => ValuePart::Call(CollectionCall::decode(input)?),
+        4 => ValuePart::UnlessLarge,
+        5 => {
+            let count = input.count()?;
+            ValuePart::DryRun((0..count).map(|_| CollectionCall::decode(input)).collect::<Result<_, _>>()?)
+        }
         other => return Err(DecodeError::Unknown { what: "value part", value: other.into() }),
     })
 }
@@ -96,6 +112,14 @@ impl Entry {
             Content::Compressed(_) => decompress(&self.value).map(drop),
             _ => Ok(()),
         }
+    }
+
+    /// Returns whether the entry is a large collection that was read without its elements.
+    pub fn is_omitted(&self) -> bool {
+        // `Collection::is_empty` would not do: it is false for a decoded stream without entries.
+        let Content::Collection(collection) = &self.content else { return false };
+        self.len > SMALL_COLLECTION_BYTES_MAX as u64
+            && collection.encoded_len() < SMALL_COLLECTION_BYTES_MAX / 2
     }
 
     /// Returns the entry with its value decompressed.

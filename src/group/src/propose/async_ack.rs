@@ -30,6 +30,7 @@ pub(crate) struct AsyncWrites {
     leadership: Leadership,
     backlog: Mutex<Backlog>,
     settled: Notify,
+    finished: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -43,6 +44,9 @@ struct Backlog {
     settled_bytes: u64,
     /// The number of commands that were acknowledged early and then failed.
     failed: u64,
+    /// The number of batches admitted, and the number of the newest one that has been applied or has failed.
+    admitted: u64,
+    finished: u64,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -61,13 +65,15 @@ enum TicketKind {
 pub(crate) struct BacklogTicket {
     writes: Arc<AsyncWrites>,
     kind: TicketKind,
+    /// The position in the order of admission, or 0 without a batch.
+    number: u64,
     accepted_at: Instant,
     is_applied: bool,
 }
 
 impl AsyncWrites {
     pub(crate) fn new(leadership: Leadership) -> Self {
-        Self { leadership, backlog: Mutex::default(), settled: Notify::new() }
+        Self { leadership, backlog: Mutex::default(), settled: Notify::new(), finished: Notify::new() }
     }
 
     /// Passes a batch and its ticket to `enqueue` under the backlog lock, so that tickets are in log order.
@@ -91,7 +97,12 @@ impl AsyncWrites {
             }
             _ => TicketKind::Waits,
         };
-        enqueue(batch, BacklogTicket { writes: self.clone(), kind, accepted_at: now, is_applied: false });
+        backlog.admitted += 1;
+        let number = backlog.admitted;
+        enqueue(
+            batch,
+            BacklogTicket { writes: self.clone(), kind, number, accepted_at: now, is_applied: false },
+        );
         matches!(kind, TicketKind::Acknowledged { .. }).then(|| Replies {
             time_ms: self.leadership.applied.clock.now_ms(),
             replies: vec![Reply::Done; commands as usize],
@@ -133,11 +144,23 @@ impl AsyncWrites {
         }
     }
 
+    /// Waits until all batches admitted before the call have been applied or have failed.
+    pub(crate) async fn await_admitted(&self) {
+        let upto = self.backlog.lock().admitted;
+        loop {
+            let finished = self.finished.notified();
+            if self.backlog.lock().finished >= upto {
+                return;
+            }
+            finished.await;
+        }
+    }
+
     /// Waits like [`Self::await_settled`], and suspends early acknowledgement until the ticket is dropped.
     pub(crate) async fn pause(self: &Arc<Self>) -> BacklogTicket {
         self.backlog.lock().barriers += 1;
         let (kind, accepted_at) = (TicketKind::Barrier, Instant::now());
-        let ticket = BacklogTicket { writes: self.clone(), kind, accepted_at, is_applied: false };
+        let ticket = BacklogTicket { writes: self.clone(), kind, number: 0, accepted_at, is_applied: false };
         self.await_settled().await;
         ticket
     }
@@ -173,6 +196,10 @@ impl Drop for BacklogTicket {
     fn drop(&mut self) {
         let mut backlog = self.writes.backlog.lock();
         backlog.applied_until = backlog.applied_until.max(Some(self.accepted_at)).filter(|_| self.is_applied);
+        if self.number > backlog.finished {
+            backlog.finished = self.number;
+            self.writes.finished.notify_waiters();
+        }
         match self.kind {
             TicketKind::Barrier => backlog.barriers -= 1,
             TicketKind::Waits => {}

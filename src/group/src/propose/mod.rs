@@ -35,6 +35,7 @@ use tokio::time::Instant;
 use tracing::Span;
 
 use crate::election::leadership::{Leadership, NotLeader};
+use crate::latch::LatchId;
 use crate::limits::{
     GROUP_COMMIT_BYTES_MAX, PROPOSAL_BYTES_QUEUED_MAX, PROPOSALS_IN_FLIGHT_MAX, PROPOSALS_QUEUED_MAX,
 };
@@ -75,6 +76,10 @@ pub struct Batch {
     pub is_txn_step: bool,
     /// When the commands may be acknowledged.
     pub replication: ReplicationMode,
+    /// The latches that the sender holds. Such a batch never waits for a key.
+    pub latch: Option<LatchId>,
+    /// Whether this contains the writes of several requests. It is refused instead of waiting for a key.
+    pub is_joined: bool,
 }
 
 impl Batch {
@@ -100,6 +105,8 @@ impl Batch {
             count: batches.clone().map(|batch| batch.count).sum(),
             encoded_here: batches.clone().all(|batch| batch.encoded_here),
             is_txn_step: batches.clone().any(|batch| batch.is_txn_step),
+            latch: None,
+            is_joined: true,
             replication: batches.map(|batch| batch.replication).min().unwrap_or_default(),
         }
     }
@@ -121,12 +128,19 @@ impl Batch {
             encoded_here: true,
             is_txn_step: false,
             replication: ReplicationMode::Sync,
+            latch: None,
+            is_joined: false,
         }
     }
 
     /// Sets the replication mode, which defaults to `sync`.
     pub fn with_replication(self, replication: ReplicationMode) -> Self {
         Self { replication, ..self }
+    }
+
+    /// Marks the batch as the commit of a latch holder.
+    pub fn with_latch(self, latch: Option<LatchId>) -> Self {
+        Self { latch, ..self }
     }
 
     fn put(&self, packer: &mut BatchBuilder) -> Result<(), DecodeError> {

@@ -91,6 +91,15 @@ impl BlockedKeys {
         !keys.is_empty()
     }
 
+    /// Wakes the next waiter of each key without delay, because the client that was woken has left.
+    fn pass_on_wakeups(&self, keys: &[Key]) {
+        let mut all = self.keys.lock();
+        for key in keys {
+            all.get_mut(key).into_iter().for_each(BlockedKey::forget_wakeup);
+        }
+        self.changed.notify_one();
+    }
+
     /// Wakes all waiters so that they retry at the new leader.
     fn wake_all(&self) {
         let mut all = self.keys.lock();
@@ -102,6 +111,13 @@ impl BlockedKeys {
 }
 
 impl BlockedKey {
+    fn forget_wakeup(&mut self) {
+        // The waiters of a stream do not wait for each other.
+        if !self.was_stream {
+            self.last_wakeup = None;
+        }
+    }
+
     /// Wakes all waiters so that they retry at another leader or group.
     fn wake_all(&mut self) {
         std::mem::take(&mut self.clients).into_values().for_each(|client| client.wakeup.notify_one());
@@ -143,13 +159,20 @@ struct WaitingClient<'a> {
     blocked: &'a BlockedKeys,
     keys: &'a [Key],
     position: QueuePosition,
+    /// Whether the client has received its wake-up, and so will try to pop.
+    is_awake: bool,
 }
 
 impl Drop for WaitingClient<'_> {
     fn drop(&mut self) {
         let mut keys = self.blocked.keys.lock();
         for key in self.keys {
-            keys.get_mut(key).into_iter().for_each(|blocked| drop(blocked.clients.remove(&self.position)));
+            let Some(blocked) = keys.get_mut(key) else { continue };
+            let was_woken = blocked.clients.remove(&self.position).is_none();
+            if was_woken && !self.is_awake {
+                blocked.forget_wakeup();
+                self.blocked.changed.notify_one();
+            }
         }
     }
 }
@@ -163,7 +186,7 @@ impl Group {
         }
         let blocked = &self.leadership.applied.blocked_keys;
         let (wakeup, number) = (Arc::new(Notify::new()), blocked.last_id.fetch_add(1, Ordering::Relaxed));
-        let client = WaitingClient { blocked, keys, position: (time.since, number) };
+        let mut client = WaitingClient { blocked, keys, position: (time.since, number), is_awake: false };
         let is_first = {
             let mut all = blocked.keys.lock();
             for key in keys {
@@ -178,7 +201,13 @@ impl Group {
         // Elements may have arrived before this client registered.
         blocked.changed.notify_one();
         wakeup.notified().await;
+        client.is_awake = true;
         drop(client);
+    }
+
+    /// Wakes the next waiters of these keys, because a client of another node left after it was woken.
+    pub fn pass_on_wakeups(&self, keys: &[Key]) {
+        self.leadership.applied.blocked_keys.pass_on_wakeups(keys);
     }
 
     /// Wakes waiters as their keys become ready, until none is left.
@@ -228,6 +257,20 @@ mod tests {
         tokio::time::advance(WAKEUP_TIMEOUT).await;
         blocked.wake_ready(list(8));
         assert!(blocked.clients.is_empty(), "the second hint was not used");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn wakeup_of_a_departed_client_passes_to_the_next_waiter() {
+        let list = Some(CollectionState { version: 7, is_stream: false });
+        let (all, keys) = (BlockedKeys::default(), [Key::new(0, b"k").unwrap()]);
+        let (mut blocked, _) = blocked_key([0, 1, 2]);
+        let position = *blocked.clients.keys().next().unwrap();
+        blocked.wake_ready(list);
+        all.keys.lock().insert(keys[0].clone(), blocked);
+        drop(WaitingClient { blocked: &all, keys: &keys, position, is_awake: false });
+        let mut blocked = all.keys.lock().remove(&keys[0]).unwrap();
+        blocked.wake_ready(list);
+        assert_eq!(blocked.clients.len(), 1);
     }
 
     #[tokio::test(start_paused = true)]

@@ -220,7 +220,7 @@ pub(crate) fn rejection_error(rejection: &Rejection, group: GroupId) -> Error {
         | Rejection::IdempotencyKeyReused
         | Rejection::InvalidArgument(_)
         | Rejection::InvalidState(_) => ErrorKind::InvalidValue,
-        Rejection::TooLarge | Rejection::OverBudget => ErrorKind::TooLarge,
+        Rejection::TooLarge | Rejection::OverBudget | Rejection::TooCostly => ErrorKind::TooLarge,
         Rejection::TooMany => ErrorKind::QueueFull,
         Rejection::NotOwner => ErrorKind::Moving,
         Rejection::Locked | Rejection::Aborted => ErrorKind::Timeout,

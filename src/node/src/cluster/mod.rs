@@ -216,8 +216,12 @@ impl Cluster {
             AdminRequest::Frequencies { group, chunk } => {
                 json_response(&self.storage.replica(group)?.merge_frequencies(&chunk))
             }
-            AdminRequest::AwaitElements { group, keys, waited_ms, tried_ms } => {
-                self.blocked_keys.await_for_peer(group, keys, [waited_ms, tried_ms]).await;
+            AdminRequest::AwaitElements { group, keys, waited_ms, tried_ms, wait } => {
+                self.blocked_keys.await_for_peer(group, keys, [waited_ms, tried_ms], wait).await;
+                json_response(&())
+            }
+            AdminRequest::CancelWait { group, keys, wait } => {
+                self.blocked_keys.cancel_for_peer(group, keys, wait).await;
                 json_response(&())
             }
             AdminRequest::PauseTxns { ms } => {

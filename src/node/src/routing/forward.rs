@@ -125,7 +125,9 @@ fn pack_messages(writes: &mut Vec<ForwardedWrite>) -> Vec<Vec<ForwardedWrite>> {
 
 fn can_batch(first: &ForwardedWrite, other: &ForwardedWrite) -> bool {
     let apart = first.deadline.max(other.deadline) - first.deadline.min(other.deadline);
-    let goes_alone = |write: &ForwardedWrite| write.traced.is_some() || write.batch.is_txn_step;
+    let goes_alone = |write: &ForwardedWrite| {
+        write.traced.is_some() || write.batch.is_txn_step || write.batch.latch.is_some()
+    };
     !goes_alone(first)
         && !goes_alone(other)
         && first.group == other.group

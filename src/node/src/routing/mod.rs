@@ -4,6 +4,7 @@ mod admission;
 mod flush;
 mod forward;
 mod keyspace;
+pub(crate) mod latch;
 mod leader_cache;
 mod read;
 mod read_fast_path;

@@ -10,17 +10,17 @@ use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::trace;
 use quorate_common::trace::TARGET;
-use quorate_group::{Batch, Follower, LeadershipProof, ProposeError, ReadIndexError};
+use quorate_group::{Batch, Contended, Follower, LeadershipProof, ProposeError, ReadIndexError};
 use quorate_net::limits::PROPOSAL_BYTES_MAX;
 use quorate_net::transport::{CallError, Lane};
-use quorate_state::command::Replies;
+use quorate_state::command::{Rejection, Replies, Reply};
 use quorate_util::outcome::Outcome;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout_at};
 use tracing::Instrument as _;
 
 use super::Requests;
-use crate::limits::{NO_LEADER_RETRY_AFTER_MS, READ_ATTEMPT_MAX, ROUTE_PAUSE};
+use crate::limits::{KEY_WAIT_MARGIN_MAX, NO_LEADER_RETRY_AFTER_MS, READ_ATTEMPT_MAX, ROUTE_PAUSE};
 use crate::metadata::META_GROUP;
 use crate::rpc;
 use crate::rpc::{Declined, Forwarded, GroupRead, GroupResponse, ToRead};
@@ -230,9 +230,18 @@ impl Requests {
     ) -> Forwarded<Replies> {
         let Some(replica) = self.storage.replicas.get(group) else { return Err(Declined::NotLeader(None)) };
         self.admit_write(&replica, &batch)?;
-        if timeout_at(deadline, replica.await_locked_keys(&batch)).await.is_err() {
-            return Err(Declined::Error(contention_timeout().group(group)));
-        }
+        let _ticket = match timeout_at(wait_deadline(deadline), replica.await_keys(&batch)).await {
+            Ok(Ok(ticket)) => ticket,
+            Ok(Err(Contended::WouldDeadlock)) => {
+                let replies = vec![Reply::Rejected(Rejection::Locked); batch.count as usize];
+                return Ok(Replies { time_ms: replica.now_ms(), replies });
+            }
+            Ok(Err(Contended::QueueFull)) => return Err(Declined::Error(queue_full(group))),
+            // The sender of a joined batch resends its writes separately.
+            Ok(Err(Contended::Joined)) | Err(_) => {
+                return Err(Declined::Error(contention_timeout().group(group)));
+            }
+        };
         let span = tracing::debug_span!(target: TARGET, "propose", group, commands = batch.count);
         match timeout_at(deadline, replica.propose(batch).instrument(span)).await {
             Ok(Ok(replies)) => Ok(replies),
@@ -325,6 +334,12 @@ pub(crate) fn left(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now())
 }
 
+/// Returns when to stop waiting for a key. This leaves time for the refusal to reach the sender, which would otherwise
+/// have to report an unknown outcome.
+pub(super) fn wait_deadline(deadline: Instant) -> Instant {
+    deadline - (left(deadline) / 4).min(KEY_WAIT_MARGIN_MAX)
+}
+
 pub(crate) fn millis_until(deadline: Instant) -> u64 {
     left(deadline).as_millis() as u64
 }
@@ -350,7 +365,7 @@ fn too_large(group: GroupId) -> Error {
     .group(group)
 }
 
-fn queue_full(group: GroupId) -> Error {
+pub(super) fn queue_full(group: GroupId) -> Error {
     Error::not_applied(ErrorKind::QueueFull, format!("too many requests are queued for group {group}"))
         .group(group)
         .retry_after_ms(NO_LEADER_RETRY_AFTER_MS)

@@ -28,6 +28,10 @@ pub(crate) const BOOTSTRAP_PREPARE: Service = 17;
 /// Bootstrap phase two: announces the committed bootstrap plan. JSON.
 pub(crate) const BOOTSTRAP_COMMIT: Service = 18;
 pub(crate) const JOIN: Service = 19;
+/// Announces or delivers the Pub/Sub messages of a transaction.
+pub(crate) const ORDERED_MESSAGES: Service = 23;
+/// Acquires or releases a latch at the leader of a group.
+pub(crate) const LATCH: Service = 20;
 pub(crate) const WRITE: Service = 24;
 pub(crate) const READ: Service = 25;
 pub(crate) const READ_INDEX: Service = 26;
@@ -93,6 +97,14 @@ pub(crate) enum AdminRequest {
         keys: Vec<Vec<u8>>,
         waited_ms: u64,
         tried_ms: u64,
+        /// The client's node, and its number for this wait.
+        wait: (NodeId, u64),
+    },
+    /// Ends an `AwaitElements` whose client no longer waits.
+    CancelWait {
+        group: GroupId,
+        keys: Vec<Vec<u8>>,
+        wait: (NodeId, u64),
     },
     PauseTxns {
         ms: u64,
@@ -223,14 +235,15 @@ pub(crate) fn put_write(
     trace: Option<&RequestTrace>,
 ) -> Bytes {
     forward(trace, |out| {
-        put_value(out, &(group, timeout_ms, batch.count, batch.replication));
+        put_value(out, &(group, timeout_ms, batch.count, batch.replication, batch.latch, batch.is_joined));
         put_bytes(out, &batch.commands);
     })
 }
 
 pub(crate) fn write(input: &mut Decoder) -> Result<(GroupId, u64, Batch), DecodeError> {
-    let (group, timeout_ms, count, replication) = input.value()?;
-    let batch = Batch::received(input.bytes()?, count);
+    let (group, timeout_ms, count, replication, latch, is_joined) = input.value()?;
+    let mut batch = Batch::received(input.bytes()?, count).with_latch(latch);
+    batch.is_joined = is_joined;
     Ok((group, timeout_ms, batch.with_replication(replication)))
 }
 

@@ -58,6 +58,11 @@ impl NodeInner {
             }
             service if wire::is_raft(service) => self.serve_raft(service, body, responder)?,
             rpc::WRITE => self.serve_write(from, body, responder)?,
+            rpc::LATCH => {
+                let (request, requests) = (wire::decode(body, Decoder::value)?, self.requests.clone());
+                let holder = from.node;
+                tokio::spawn(async move { requests.serve_latch(holder, request, responder).await });
+            }
             rpc::READ => self.serve_read(from, body, responder)?,
             rpc::READ_INDEX => self.serve_read_index(wire::decode(body, Decoder::u32)?, responder),
             wire::KEEPALIVE => {
@@ -73,6 +78,7 @@ impl NodeInner {
                 });
             }
             rpc::SCRIPT => self.serve_script(body, responder),
+            rpc::ORDERED_MESSAGES => self.serve_ordered(body, responder),
             rpc::BROADCAST => responder.send(
                 self.redis.lock().clone().map_or_else(Bytes::new, |redis| redis.handle_broadcast(body)),
             ),
@@ -156,6 +162,11 @@ impl NodeInner {
     fn serve_script(&self, message: Bytes, responder: Responder) {
         let Some(redis) = self.redis.lock().clone() else { return responder.send(Bytes::new()) };
         tokio::spawn(async move { responder.send(redis.run_script(message).await) });
+    }
+
+    fn serve_ordered(&self, request: Bytes, responder: Responder) {
+        let Some(redis) = self.redis.lock().clone() else { return responder.send(Bytes::new()) };
+        tokio::spawn(async move { responder.send(redis.handle_ordered(request).await) });
     }
 
     fn serve_read_index(&self, group: GroupId, responder: Responder) {

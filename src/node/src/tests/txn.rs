@@ -205,3 +205,81 @@ async fn a_contended_read_that_exceeds_a_transaction_fails_instead_of_tearing() 
         assert_eq!(result.unwrap_err().kind, quorate_common::error::ErrorKind::TooLarge);
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn latched_keys_wait_for_the_holder_and_other_keys_do_not() {
+    let single = SingleNode::start().await;
+    let node = &single.node;
+    let keys = one_of_each_group(node);
+    let latches = node.latch(&keys[..2], within(LONG)).await.unwrap();
+    harness::write(node, set(&keys[2], "free")).await.unwrap();
+    let refused = node.write(set(&keys[0], "early"), within(Duration::from_millis(100))).await.unwrap_err();
+    assert_eq!(refused.outcome, Some(quorate_util::outcome::Outcome::NotApplied));
+
+    let own = txn(&[(&keys[0], Condition::Absent)], vec![set(&keys[0], "own"), set(&keys[1], "own")]);
+    let (queued, committed) = tokio::join!(
+        harness::write(node, set(&keys[0], "queued")),
+        node.commit_latched(own, latches, within(LONG))
+    );
+    queued.unwrap();
+    assert!(matches!(committed.unwrap().reply, Reply::Many(_)));
+    assert_eq!(values(node, &keys).await, some(&["queued", "own", "free"]));
+}
+
+/// Increments each key in one transaction, if it is still as `found`.
+fn increments(keys: &[Key], found: &[crate::ReadOk]) -> Txn {
+    let watched = keys.iter().cloned().zip(found.iter().map(|found| found.unchanged())).collect();
+    Txn { watched, commands: keys.iter().map(increment).collect() }
+}
+
+fn increment(key: &Key) -> Command {
+    Command::Incr(Incr { key: key.clone(), by: 1, init: None, condition: Condition::None })
+}
+
+async fn read_all(node: &Node, keys: &[Key]) -> Vec<crate::ReadOk> {
+    let read = |key: &Key| Read::new(key.clone(), Consistency::Linearizable, ValuePart::Full);
+    let found = node.read_consistent(keys.iter().map(read).collect(), within(LONG)).await;
+    found.into_iter().map(Result::unwrap).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn latched_transactions_commit_beside_writers() {
+    const ROUNDS: u64 = 12;
+    let cluster = TestCluster::start().await;
+    let keys = one_of_each_group(cluster.at(1));
+    let zeros = keys.iter().map(|key| set(key, "0")).collect();
+    harness::write(cluster.at(1), Command::Txn(txn(&[], zeros))).await.unwrap();
+    let mut writers = tokio::task::JoinSet::new();
+    for writer in 0..8 {
+        let (node, write) = (cluster.at(writer % 3 + 1).clone(), increment(&keys[writer as usize % 2]));
+        writers.spawn(async move { while harness::write(&node, write.clone()).await.is_ok() {} });
+    }
+    let mut committed = 0;
+    for round in 0..ROUNDS {
+        let (node, keys) = (cluster.at(round % 3 + 1), &keys[..1 + round as usize % 2]);
+        let latches = node.latch(keys, within(LONG)).await.unwrap();
+        let own = increments(keys, &read_all(node, keys).await);
+        let done = node.commit_latched(own, latches, within(LONG)).await.unwrap();
+        committed += u64::from(matches!(done.reply, Reply::Many(_)));
+    }
+    writers.shutdown().await;
+    // A leader change may cost a latch.
+    assert!(committed >= ROUNDS - 2, "{committed} of {ROUNDS} first attempts committed");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn commit_is_validated_after_a_leader_change_ends_its_latch() {
+    let mut cluster = TestCluster::start().await;
+    let leader = cluster.leader(1).await;
+    let node = cluster.at(leader % 3 + 1).clone();
+    let keys = &one_of_each_group(&node)[..1];
+    harness::write(&node, set(&keys[0], "0")).await.unwrap();
+    let latches = node.latch(keys, within(LONG)).await.unwrap();
+    let own = increments(keys, &read_all(&node, keys).await);
+    cluster.stop(leader).await;
+    // The read returns once there is a new leader.
+    read_all(&node, keys).await;
+    harness::write(&node, set(&keys[0], "7")).await.unwrap();
+    let done = node.commit_latched(own, latches, within(LONG)).await.unwrap();
+    assert!(matches!(done.reply, Reply::Rejected(Rejection::VersionMismatch { .. })), "{done:?}");
+}

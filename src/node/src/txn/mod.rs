@@ -22,7 +22,7 @@ use quorate_base::{GroupId, mutant};
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::namespace::ReplicationMode;
-use quorate_group::{Batch, GroupQuery};
+use quorate_group::{Batch, GroupQuery, LatchId};
 use quorate_state::command::{
     Branch, Command, Condition, Decide, Encode, MoveElement, Prepare, Rejection, Replies, Reply, Txn, TxnId,
 };
@@ -32,11 +32,10 @@ use quorate_util::random;
 use resolver::DecidedTxn;
 use tokio::time::{Instant, sleep_until};
 
-use crate::limits::ROUTE_PAUSE;
 use crate::routing::Requests;
 use crate::routing::router::{moving, nothing_written, should_reroute};
 use crate::rpc::GroupRead;
-use crate::{Read, ReadOk, WriteOk};
+use crate::{Latches, Read, ReadOk, WriteOk};
 
 /// One group's share of a transaction: the conditions and commands on its keys.
 #[derive(Debug, Clone, Default)]
@@ -60,6 +59,15 @@ enum Attempt {
     Retry,
     /// A group did not own a slot. Nothing was changed.
     Moving(GroupId),
+}
+
+/// How the steps of an attempt treat keys that other transactions hold.
+#[derive(Debug, Clone, Copy)]
+struct Locking {
+    /// Whether the groups are prepared in ascending order, so that steps may wait.
+    in_order: bool,
+    /// The latches that the transaction holds. With latches, no step waits.
+    latch: Option<LatchId>,
 }
 
 /// Each group's replies to its share, with its group time.
@@ -89,11 +97,12 @@ impl Requests {
     /// Moves an element to a collection in another group. The source prepares the removal and returns the
     /// element; the destination then decides.
     async fn move_element(&self, moved: &MoveElement, deadline: Instant) -> Result<WriteOk> {
-        let mut reached = None;
+        let (mut reached, mut latches) = (None, None::<Latches>);
         loop {
             let (from, to) = (self.group_of(moved.from.slot())?, self.group_of(moved.to.slot())?);
             if from == to {
                 // After a slot migration, both keys are now in the same group.
+                drop(latches);
                 return self.write_one(Command::MoveElement(moved.clone()), deadline).await;
             }
             let take =
@@ -107,14 +116,18 @@ impl Requests {
                 Ok(GroupShare { watched: vec![condition], commands: vec![give], indexes: vec![1] })
             };
             let shares = BTreeMap::from([(from, take)]);
-            match self.attempt(shares, (to, give), from < to, &mut reached, deadline).await {
+            let locking = Locking { in_order: from < to, latch: latches.as_ref().map(|latches| latches.id) };
+            match self.attempt(shares, (to, give), locking, &mut reached, deadline).await {
                 Attempt::Finished(Ok(WriteOk { group, time_ms, reply: Reply::Many(mut replies) })) => {
                     return Ok(WriteOk { group, time_ms, reply: replies.swap_remove(0) });
                 }
                 Attempt::Finished(result) => return result,
                 Attempt::Retry if Instant::now() >= deadline => return Err(contention_timeout()),
-                // Back off: the groups may be out of order here, so waiting for the lock could deadlock.
-                Attempt::Retry => tokio::time::sleep(ROUTE_PAUSE).await,
+                // The groups may be out of order here, so waiting for the lock could deadlock. Latches are in order.
+                Attempt::Retry => {
+                    drop(latches.take());
+                    latches = Some(self.latch(&[moved.from.clone(), moved.to.clone()], deadline).await?);
+                }
                 Attempt::Moving(group) => self.await_move(group, deadline).await?,
             }
         }
@@ -137,17 +150,55 @@ impl Requests {
 
     /// Executes a transaction, in a single log entry if all its keys are in one group.
     pub(crate) async fn commit(&self, txn: &Txn, deadline: Instant) -> Result<WriteOk> {
+        self.commit_as(txn, None, deadline).await
+    }
+
+    /// Commits a transaction and releases its latches. Rejects it as locked if another transaction holds one of its keys.
+    pub(crate) async fn commit_latched(
+        &self,
+        txn: &Txn,
+        latches: Latches,
+        deadline: Instant,
+    ) -> Result<WriteOk> {
+        if txn.commands.iter().all(|nested| self.is_in_one_group(nested)) {
+            let result = self.commit_as(txn, Some(latches.id), deadline).await;
+            if !result.as_ref().is_err_and(|error| should_reroute(error, deadline)) {
+                return result;
+            }
+        }
+        drop(latches);
+        self.write_one(Command::Txn(txn.clone()), deadline).await
+    }
+
+    async fn commit_as(&self, txn: &Txn, latch: Option<LatchId>, deadline: Instant) -> Result<WriteOk> {
         let (mut in_order, mut reached) = (false, None);
         loop {
             let mut shares = self.shares(txn)?;
-            let last = shares.pop_last().filter(|_| !shares.is_empty());
+            let last = shares.pop_last().filter(|_| latch.is_some() || !shares.is_empty());
             let Some((decider, last)) = last else {
                 return self.write_one(Command::Txn(txn.clone()), deadline).await;
             };
-            let last = (decider, |_: &GroupReplies| Ok(last));
-            match self.attempt(shares, last, in_order, &mut reached, deadline).await {
+            let attempt = if shares.is_empty() {
+                match self.apply_step(decider, Command::Txn(last.txn()), latch, deadline).await {
+                    Ok(Replies { time_ms, replies }) => {
+                        return Ok(WriteOk { group: decider, time_ms, reply: Reply::Many(replies) });
+                    }
+                    Err((attempt, _)) => attempt,
+                }
+            } else {
+                let last = (decider, |_: &GroupReplies| Ok(last));
+                self.attempt(shares, last, Locking { in_order, latch }, &mut reached, deadline).await
+            };
+            match attempt {
                 Attempt::Finished(result) => return result,
                 Attempt::Retry if Instant::now() >= deadline => return Err(contention_timeout()),
+                Attempt::Retry if in_order && latch.is_some() => {
+                    return Ok(WriteOk {
+                        group: decider,
+                        time_ms: 0,
+                        reply: Reply::Rejected(Rejection::Locked),
+                    });
+                }
                 Attempt::Retry => in_order = true,
                 Attempt::Moving(group) => self.await_move(group, deadline).await?,
             }
@@ -178,7 +229,7 @@ impl Requests {
         &self,
         shares: BTreeMap<GroupId, GroupShare>,
         (decider, last): (GroupId, impl FnOnce(&GroupReplies) -> Result<GroupShare, WriteOk>),
-        in_order: bool,
+        locking: Locking,
         reached: &mut ReachedTime,
         deadline: Instant,
     ) -> Attempt {
@@ -195,7 +246,7 @@ impl Requests {
             let groups = shares.keys().copied().collect();
             self.resolve_later(DecidedTxn { id, commits, groups, decider: commits.then_some(decider) });
         };
-        let mut responses = match self.prepare(id, decider, &shares, in_order, deadline).await {
+        let mut responses = match self.prepare(id, decider, &shares, locking, deadline).await {
             Ok(responses) => responses,
             Err(attempt) => {
                 resolve(false);
@@ -216,12 +267,13 @@ impl Requests {
                 return Attempt::Finished(Ok(response));
             }
         };
+        let Locking { in_order, latch } = locking;
         let participants = shares.keys().copied().collect();
         let decide =
             Command::Decide(Decide { id, start_ms: started_ms, participants, in_order, txn: last.txn() });
         // The commit point. Until this entry is applied, the participants only have write intents, so
         // aborting is safe.
-        match self.apply_step(decider, decide, deadline).await {
+        match self.apply_step(decider, decide, latch, deadline).await {
             Ok(replies) => {
                 resolve(true);
                 responses.push((decider, replies));
@@ -252,7 +304,7 @@ impl Requests {
         id: TxnId,
         decider: GroupId,
         shares: &BTreeMap<GroupId, GroupShare>,
-        in_order: bool,
+        Locking { in_order, latch }: Locking,
         deadline: Instant,
     ) -> Result<GroupReplies, Attempt> {
         // With one participant the transaction has no locks yet, so waiting cannot deadlock.
@@ -260,7 +312,7 @@ impl Requests {
         let prepare_one = |(&group, share): (&GroupId, &GroupShare)| {
             let prepare = Command::Prepare(Prepare { id, coordinator: decider, in_order, txn: share.txn() });
             async move {
-                let response = self.apply_step(group, prepare, deadline).await;
+                let response = self.apply_step(group, prepare, latch, deadline).await;
                 response.map(|replies| (group, replies)).map_err(|(attempt, _)| aborted(attempt))
             }
         };
@@ -279,9 +331,10 @@ impl Requests {
         &self,
         group: GroupId,
         command: Command,
+        latch: Option<LatchId>,
         deadline: Instant,
     ) -> Result<Replies, (Attempt, Option<u64>)> {
-        let written = self.write_group(group, Batch::new(&[command]), deadline).await;
+        let written = self.write_group(group, Batch::new(&[command]).with_latch(latch), deadline).await;
         let Replies { time_ms, mut replies } =
             written.map_err(|error| (Attempt::Finished(Err(error)), None))?;
         let attempt = match replies.pop() {
@@ -320,9 +373,16 @@ impl Requests {
     }
 
     /// Executes a command optimistically: reads its keys, runs it on a scratch map, and commits the resulting
-    /// writes if the keys are unchanged. Retries on conflict.
+    /// writes if the keys are unchanged. After a conflict, it latches the keys and retries.
     async fn commit_optimistically(&self, command: &Command, deadline: Instant) -> Result<WriteOk> {
+        let mut has_conflicted = false;
         loop {
+            let mut latches = None;
+            if has_conflicted {
+                let keys: Vec<Key> = command.keys().cloned().collect();
+                latches = Some(self.latch(&keys, deadline).await?);
+            }
+            has_conflicted = true;
             let compared = match command {
                 Command::Branch(branch) => branch.compared.iter().map(|(key, _)| key).collect(),
                 other => other.keys().collect::<Vec<_>>(),
@@ -336,10 +396,17 @@ impl Requests {
                 }
             };
             let is_branch = scratch_reply.is_none();
-            let result = self.commit(&Txn { watched, commands }, deadline).await?;
+            let latch = latches.as_ref().map(|latches| latches.id);
+            let result = self.commit_as(&Txn { watched, commands }, latch, deadline).await?;
             let reply = match result.reply {
-                Reply::Rejected(Rejection::VersionMismatch { .. }) if Instant::now() < deadline => continue,
-                Reply::Rejected(Rejection::VersionMismatch { .. }) => return Err(contention_timeout()),
+                Reply::Rejected(Rejection::VersionMismatch { .. } | Rejection::Locked)
+                    if Instant::now() < deadline =>
+                {
+                    continue;
+                }
+                Reply::Rejected(Rejection::VersionMismatch { .. } | Rejection::Locked) => {
+                    return Err(contention_timeout());
+                }
                 Reply::Many(replies) if is_branch => Reply::Branched { succeeded, replies },
                 Reply::Many(_) => {
                     let by_ms = result.time_ms.wrapping_sub(scratch.time_ms()) as i64;

@@ -1,16 +1,24 @@
 //! Blocking commands: waits at each group's leader until a key has an element to pop.
+//!
+//! The leader wakes one waiter at a time, so a waiter whose client has left would delay the others. A wait at
+//! another node is therefore cancelled when it is dropped, and the leader ends the waits of a node that fails.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, select_all};
-use quorate_base::GroupId;
+use parking_lot::Mutex;
 use quorate_base::key::Key;
+use quorate_base::{GroupId, NodeId};
 use quorate_group::WaitingTime;
-use tokio::time::{Instant, sleep, timeout};
+use quorate_util::random;
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
 
-use crate::limits::{REMOTE_BLOCK_MAX, ROUTE_PAUSE};
+use crate::limits::{ADMIN_RPC_TIMEOUT, REMOTE_BLOCK_MAX, ROUTE_PAUSE, WAIT_CANCELLATION_KEPT};
 use crate::routing::Requests;
 use crate::rpc::AdminRequest;
 use crate::rpc::admin::AdminClient;
@@ -20,11 +28,33 @@ pub(crate) struct BlockedKeys {
     storage: Arc<Storage>,
     requests: Arc<Requests>,
     admin: Arc<AdminClient>,
+    /// The cancellation signal of each wait on behalf of another node.
+    peer_waits: Mutex<BTreeMap<WaitId, Arc<Notify>>>,
+}
+
+/// A client's node, and that node's number for one wait.
+type WaitId = (NodeId, u64);
+
+/// A wait at another node. Dropping it sends the cancellation, unless the wait has ended.
+struct RemoteWait {
+    admin: Arc<AdminClient>,
+    leader: NodeId,
+    cancellation: Option<AdminRequest>,
+}
+
+impl Drop for RemoteWait {
+    fn drop(&mut self) {
+        let (Some(request), Ok(runtime)) = (self.cancellation.take(), Handle::try_current()) else { return };
+        let (admin, leader) = (self.admin.clone(), self.leader);
+        // If the cancellation is lost, the wait ends after `REMOTE_BLOCK_MAX`.
+        runtime
+            .spawn(async move { admin.call_node::<()>(leader, &request, ADMIN_RPC_TIMEOUT).await.is_ok() });
+    }
 }
 
 impl BlockedKeys {
     pub(crate) fn new(storage: Arc<Storage>, requests: Arc<Requests>, admin: Arc<AdminClient>) -> Self {
-        Self { storage, requests, admin }
+        Self { storage, requests, admin, peer_waits: Mutex::default() }
     }
 
     /// Waits until one of the keys probably has an element to pop. May wake spuriously, for example on a
@@ -50,29 +80,74 @@ impl BlockedKeys {
             return replica.await_elements(&keys, time).await;
         }
         let [waited_ms, tried_ms] = [time.since, time.last_attempt].map(|at| at.elapsed().as_millis() as u64);
-        let keys = keys.iter().map(|key| key.as_bytes().to_vec()).collect();
-        let request = AdminRequest::AwaitElements { group, keys, waited_ms, tried_ms };
+        let Some(leader) = self.requests.presumed_leader(group) else { return sleep(ROUTE_PAUSE).await };
+        let keys: Vec<Vec<u8>> = keys.iter().map(|key| key.as_bytes().to_vec()).collect();
+        let wait = (self.storage.id, random::bits64());
+        let cancellation = Some(AdminRequest::CancelWait { group, keys: keys.clone(), wait });
+        let mut remote = RemoteWait { admin: self.admin.clone(), leader, cancellation };
+        let request = AdminRequest::AwaitElements { group, keys, waited_ms, tried_ms, wait };
         let within = REMOTE_BLOCK_MAX + Duration::from_secs(1);
-        let is_delivered = match self.requests.presumed_leader(group) {
-            Some(leader) => self.admin.call_node::<()>(leader, &request, within).await.is_ok(),
-            None => false,
-        };
-        if !is_delivered {
+        if self.admin.call_node::<()>(leader, &request, within).await.is_ok() {
+            remote.cancellation.take();
+        } else {
+            drop(remote);
             sleep(ROUTE_PAUSE).await;
         }
     }
 
     /// Waits on behalf of another node's client, for a limited time.
-    pub(crate) async fn await_for_peer(&self, group: GroupId, keys: Vec<Vec<u8>>, ago_ms: [u64; 2]) {
-        let keys: Vec<Key> = keys.into_iter().filter_map(|key| Key::from_stored(key.into()).ok()).collect();
-        let now = Instant::now();
+    pub(crate) async fn await_for_peer(
+        &self,
+        group: GroupId,
+        keys: Vec<Vec<u8>>,
+        ago_ms: [u64; 2],
+        wait: WaitId,
+    ) {
+        let Some(replica) = self.storage.replicas.get(group) else { return };
+        let (keys, now) = (stored_keys(keys), Instant::now());
         let [since, tried] = ago_ms.map(|ms| now.checked_sub(Duration::from_millis(ms)).unwrap_or(now));
+        let cancelled = self.peer_waits.lock().entry(wait).or_default().clone();
+        tokio::select! {
+            biased;
+            () = cancelled.notified() => {}
+            () = self.await_failure(wait.0) => {}
+            () = replica.await_elements(&keys, WaitingTime { since, last_attempt: tried }) => {}
+            () = sleep(REMOTE_BLOCK_MAX) => {}
+        }
+        self.peer_waits.lock().remove(&wait);
+    }
+
+    /// Ends a wait on behalf of another node's client.
+    pub(crate) async fn cancel_for_peer(&self, group: GroupId, keys: Vec<Vec<u8>>, wait: WaitId) {
+        let is_waiting = {
+            let mut waits = self.peer_waits.lock();
+            let is_waiting = waits.contains_key(&wait);
+            waits.entry(wait).or_default().notify_one();
+            is_waiting
+        };
+        if is_waiting {
+            return;
+        }
+        // Either the client was woken as it left, or the wait has yet to start.
         if let Some(replica) = self.storage.replicas.get(group) {
-            let _ = timeout(
-                REMOTE_BLOCK_MAX,
-                replica.await_elements(&keys, WaitingTime { since, last_attempt: tried }),
-            )
-            .await;
+            replica.pass_on_wakeups(&stored_keys(keys));
+        }
+        sleep(WAIT_CANCELLATION_KEPT).await;
+        self.peer_waits.lock().remove(&wait);
+    }
+
+    /// Waits until a node is disconnected or has stopped responding.
+    async fn await_failure(&self, node: NodeId) {
+        let mut health = self.storage.transport.watch_health();
+        health.mark_unchanged();
+        while health.changed().await.is_ok() {
+            if self.requests.is_unresponsive(node) || !self.storage.transport.reaches(node) {
+                return;
+            }
         }
     }
+}
+
+fn stored_keys(keys: Vec<Vec<u8>>) -> Vec<Key> {
+    keys.into_iter().filter_map(|key| Key::from_stored(key.into()).ok()).collect()
 }

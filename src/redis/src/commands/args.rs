@@ -153,6 +153,7 @@ pub(super) fn rejected(rejection: &Rejection) -> Value {
         | Rejection::TooMany
         | Rejection::IdempotencyKeyReused
         | Rejection::OverBudget
+        | Rejection::TooCostly
         | Rejection::InvalidArgument(_) => Value::err(rejection),
     }
 }

@@ -64,9 +64,16 @@ enum PreparedCommand {
     Keyspace(KeyspaceOp),
     /// A multi-step command, which is executed like a script.
     Steps(&'static DataCommand),
+    /// A write with source keys. If it is too costly for the log, it is executed like a script, and later commands
+    /// must not overtake it.
+    Store(&'static DataCommand, Box<Command>, WriteReplyBuilder),
     Pop(&'static DataCommand, Few<PopPlan>, Value),
     /// A consistent read of keys in several groups.
     CrossGroupRead(Few<Key>, ValuePart, ReadReplyBuilder),
+    /// `XREAD`, which may block.
+    ReadStreams(&'static DataCommand),
+    /// `XREADGROUP` with `BLOCK`.
+    ReadGroup(&'static DataCommand, Few<Command>, WriteReplyBuilder),
 }
 
 /// Consecutive commands that are sent to the node as one request.
@@ -416,7 +423,10 @@ impl CommandRun {
 }
 
 fn may_return_data(write: &Command) -> bool {
-    matches!(write, Command::OnCollection(_) | Command::MoveElement(_) | Command::Txn(_))
+    matches!(
+        write,
+        Command::OnCollection(_) | Command::MoveElement(_) | Command::ReadGroup(_) | Command::Txn(_)
+    )
 }
 
 /// Returns whether `next` would join the preceding run of writes (or of reads, if `writes` is false).

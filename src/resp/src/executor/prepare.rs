@@ -4,6 +4,7 @@ use bytes::Bytes;
 use quorate_common::Few;
 use quorate_common::error::Result;
 use quorate_net::auth::Denied;
+use quorate_redis::commands::collections::block_timeout;
 use quorate_redis::commands::spec::{DataCommand, Property};
 use quorate_redis::plan::{Context, Plan};
 use quorate_redis::protocol::Value;
@@ -162,6 +163,13 @@ impl Executor<'_> {
                 let step = Step::Read(keys.len(), builder);
                 let keys = keys.into_iter().map(|key| (key, part.clone()));
                 PreparedCommand::Step(step, keys.collect(), Few::new())
+            }
+            Plan::ReadEach { .. } => PreparedCommand::ReadStreams(command),
+            Plan::Write { commands, builder } if block_timeout(&command.spec, arguments).is_some() => {
+                PreparedCommand::ReadGroup(command, commands, builder)
+            }
+            Plan::Write { commands, builder } if commands.len() == 1 && commands[0].may_be_too_costly() => {
+                PreparedCommand::Store(command, Box::new(commands[0].clone()), builder)
             }
             Plan::Write { commands, builder } => {
                 PreparedCommand::Step(Step::Write(commands.len(), builder), Few::new(), commands)

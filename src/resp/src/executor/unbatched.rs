@@ -2,14 +2,16 @@
 //! of keys in several groups.
 
 use quorate_common::Few;
+use quorate_common::config::Consistency;
 use quorate_common::error::Result;
 use quorate_node::Read;
-use quorate_redis::commands::collections::{dollar_id_positions, last_id};
+use quorate_redis::commands::collections::{dollar_id_positions, idle_reads, is_idle, last_id};
 use quorate_redis::commands::spec::DataCommand;
 use quorate_redis::errors;
-use quorate_redis::plan::{Plan, PopPlan};
+use quorate_redis::plan::{Plan, PopPlan, ReadReplyBuilder, WriteReplyBuilder};
 use quorate_redis::protocol::Value;
 use quorate_redis::protocol::parse::Frame;
+use quorate_state::command::{Command, Rejection, Reply};
 use quorate_state::map::ValuePart;
 use tokio::time::Instant;
 
@@ -30,6 +32,16 @@ impl Executor<'_> {
                 server::run(server, &mut call).await
             }
             PreparedCommand::Steps(command) => {
+                let mut call = Call { shared, node, context, session: self.session, arguments: &frame[1..] };
+                Some(script::execute_steps(&mut call, command, frame).await)
+            }
+            PreparedCommand::ReadGroup(command, commands, builder) => {
+                let previous = self.session.blocked.take();
+                let attempted_at = Instant::now();
+                let reply = self.read_group(commands, builder).await;
+                self.reply_or_block(command, frame.clone(), previous, (attempted_at, reply))
+            }
+            PreparedCommand::ReadStreams(command) => {
                 let previous = self.session.blocked.take();
                 let attempted_at = Instant::now();
                 let frame = match &previous {
@@ -39,9 +51,27 @@ impl Executor<'_> {
                         Err(error) => return Some(error),
                     },
                 };
-                let mut call = Call { shared, node, context, session: self.session, arguments: &frame[1..] };
-                let reply = script::execute_steps(&mut call, command, &frame).await;
+                // Plan again, because `$` has been replaced. The keys, which were authorized, are the same.
+                let reply = match command.plan(&context, &frame[1..]) {
+                    Ok(Plan::ReadEach { reads, builder }) => {
+                        let reads = reads.into_iter().map(|(key, part)| self.read(key, part)).collect();
+                        self.read_consistent(reads, builder).await
+                    }
+                    Ok(_) => Value::err("internal error: unexpected plan"),
+                    Err(error) => error,
+                };
                 self.reply_or_block(command, frame, previous, (attempted_at, reply))
+            }
+            PreparedCommand::Store(command, write, builder) => {
+                let keys: Vec<_> = write.keys().cloned().collect();
+                if !node.spans_groups(&keys) {
+                    let written = node.write(*write, self.deadline()).await;
+                    if !written.as_ref().is_ok_and(|ok| ok.reply == Reply::Rejected(Rejection::TooCostly)) {
+                        return Some(write_reply(&context, [written].into_iter(), builder));
+                    }
+                }
+                let mut call = Call { shared, node, context, session: self.session, arguments: &frame[1..] };
+                Some(script::execute_steps(&mut call, command, frame).await)
             }
             PreparedCommand::Pop(command, takes, nothing) => {
                 let previous = self.session.blocked.take();
@@ -54,15 +84,42 @@ impl Executor<'_> {
             }
             PreparedCommand::CrossGroupRead(keys, part, builder) => {
                 let reads: Vec<Read> = keys.into_iter().map(|key| self.read(key, part.clone())).collect();
-                let tracked = self.tracked_keys(&reads);
-                let uncached = self.uncached_for(&reads);
-                let mut found = node.read_consistent(reads, self.deadline()).await;
-                uncached.complete(&mut found);
-                self.record_versions(&tracked, &found);
-                Some(read_reply(&context, found.into_iter(), builder))
+                Some(self.read_consistent(reads, builder).await)
             }
             PreparedCommand::Step(..) => None,
         }
+    }
+
+    async fn read_consistent(&mut self, reads: Vec<Read>, builder: ReadReplyBuilder) -> Value {
+        let tracked = self.tracked_keys(&reads);
+        let uncached = self.uncached_for(&reads);
+        let mut found = self.node.read_consistent(reads, self.deadline()).await;
+        uncached.complete(&mut found);
+        self.record_versions(&tracked, &found);
+        read_reply(&self.context, found.into_iter(), builder)
+    }
+
+    /// Attempts a blocking `XREADGROUP`. Reads the streams first, so an idle consumer costs no log entry.
+    async fn read_group(&self, mut commands: Few<Command>, builder: WriteReplyBuilder) -> Value {
+        let Some(command) = commands.pop() else { return Value::NullArray };
+        // A stale read could miss the entry for which the client was woken.
+        let reads = idle_reads(&command)
+            .map(|(key, part)| Read {
+                key,
+                consistency: Consistency::Linearizable,
+                max_staleness: None,
+                part,
+            })
+            .collect();
+        let found = self.node.read_many(reads, self.deadline()).await;
+        if let Some(error) = found.iter().find_map(|found| found.as_ref().err()) {
+            return errors::to_reply(error);
+        }
+        if found.iter().flatten().all(|found| found.entry.as_ref().is_some_and(is_idle)) {
+            return Value::NullArray;
+        }
+        let written = self.node.write(command, self.deadline()).await;
+        write_reply(&self.context, [written].into_iter(), builder)
     }
 
     /// Replaces each `$` in a blocking `XREAD` with the stream's last id, so that an entry added between two

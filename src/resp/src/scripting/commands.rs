@@ -17,6 +17,7 @@ use super::forward;
 use super::overlay::Actor;
 use super::scheduler::{JobStep, ScriptJob, StepWork, timed_out};
 use crate::command_table::CommandKind;
+use crate::commit_order::Message;
 use crate::server::{Call, EvalVariant, ServerCommand, help, subcommand_error};
 use crate::session::{ListenerKind, Watched};
 use crate::{acl, command_table};
@@ -94,7 +95,7 @@ pub(crate) async fn transaction(
                 script.map_err(|_| timed_out())?.map_or_else(StepWork::Ready, StepWork::Script)
             }
             Some(CommandKind::Data(command)) => StepWork::Data(command, frame[1..].to_vec()),
-            _ => StepWork::Ready(Value::OK),
+            _ => Message::from_frame(frame).map_or(StepWork::Ready(Value::OK), StepWork::Publish),
         };
         steps.push(JobStep { context, work });
     }

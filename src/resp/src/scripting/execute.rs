@@ -99,6 +99,10 @@ fn execute(
 ) -> (Overlay, Result<Value, LimitExceeded>) {
     match &step.work {
         StepWork::Ready(reply) => (overlay, Ok(reply.clone())),
+        StepWork::Publish(message) => {
+            let reply = overlay.queue_message(message).map_or_else(|error| error, Value::count);
+            (overlay, Ok(reply))
+        }
         StepWork::Data(command, arguments) => {
             overlay.begin(actor, step.context, false);
             let reply = overlay.run(command, arguments).unwrap_or_else(|error| error);

@@ -84,6 +84,7 @@ pub(super) async fn run(
     let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
     let is_read_only = steps.iter().all(|step| match &step.work {
         StepWork::Ready(_) => true,
+        StepWork::Publish(_) => false,
         StepWork::Data(command, _) => !command.spec.writes(),
         StepWork::Script(call) => call.is_read_only,
     });
@@ -138,7 +139,7 @@ fn forwarded_steps(steps: &[JobStep], with_texts: bool) -> Option<Vec<ForwardedS
     let mut forwarded = Vec::with_capacity(steps.len());
     for step in steps {
         forwarded.push(match &step.work {
-            StepWork::Ready(_) => return None,
+            StepWork::Ready(_) | StepWork::Publish(_) => return None,
             StepWork::Data(command, arguments) => {
                 ForwardedStep::Command(Bytes::from_static(command.spec.name.as_bytes()), arguments.clone())
             }

@@ -4,6 +4,8 @@
 //! Nothing changes in the cluster until [`Overlay::commit`], which succeeds only if every key that was read
 //! is unchanged. The script then takes effect atomically at that moment.
 
+mod remote;
+
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
@@ -14,7 +16,7 @@ use quorate_common::Few;
 use quorate_common::config::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_net::auth::{Caller, Denied};
-use quorate_node::{ChannelMessage, Node, Read};
+use quorate_node::{Latches, Node, Read};
 use quorate_redis::commands;
 use quorate_redis::commands::collections::script_rejection;
 use quorate_redis::commands::spec::{DataCommand, Spec};
@@ -30,8 +32,9 @@ use tokio::time::Instant;
 
 use super::scheduler::panicked;
 use crate::command_table::{CommandEntry, CommandKind};
+use crate::commit_order::{self, Message, Publication};
 use crate::databases;
-use crate::limits::{SCRIPT_DATA_BYTES_MAX, SCRIPT_KEYS_MAX, SCRIPT_WRITE_BYTES_MAX};
+use crate::limits::{SCRIPT_DATA_BYTES_MAX, SCRIPT_KEYS_MAX, SCRIPT_REMOTE_KEYS_MAX, SCRIPT_WRITE_BYTES_MAX};
 use crate::server::{ServerCommand, connection};
 use crate::{acl, command_table, server};
 
@@ -62,12 +65,16 @@ pub(super) struct Overlay {
     consistency: Consistency,
     scratch: DryRun,
     /// Pub/sub messages, published only after the commit.
-    messages: Vec<ChannelMessage>,
+    messages: Vec<Message>,
+    /// Set by a commit that has messages.
+    publication: Option<Publication>,
     /// Limits the memory of buffered writes and messages. A rollback refunds nothing.
     write_budget: ReplyBudget,
     /// The read set: for each key read, the condition that it is unchanged.
     read_set: Vec<(Key, Condition)>,
     read_requests: usize,
+    /// The number of dry runs at other nodes so far.
+    remote_calls: usize,
     /// The reason why nothing may be committed. A script cannot clear it by catching the error.
     failed: Option<Value>,
     actor: Actor,
@@ -91,9 +98,11 @@ impl Overlay {
             time_limit: deadline,
             consistency,
             messages: Vec::new(),
+            publication: None,
             write_budget: ReplyBudget::new(SCRIPT_WRITE_BYTES_MAX),
             read_set: Vec::new(),
             read_requests: 0,
+            remote_calls: 0,
             failed: None,
             actor,
             context,
@@ -133,12 +142,15 @@ impl Overlay {
         self.messages.truncate(savepoint.messages);
     }
 
-    pub(super) async fn publish(self) {
-        if !self.messages.is_empty()
-            && let Some(redis) = self.node.redis()
-        {
-            redis.publish(self.messages).await;
-        }
+    /// Buffers the message of a `PUBLISH` in `MULTI`. Returns its index among the messages.
+    pub(super) fn queue_message(&mut self, message: &Message) -> Result<usize, Value> {
+        self.charge_write(message.channel.len() + message.text.len())?;
+        self.messages.push(message.clone());
+        Ok(self.messages.len() - 1)
+    }
+
+    pub(super) fn into_messages(self) -> (Option<Publication>, Vec<Message>) {
+        (self.publication, self.messages)
     }
 
     pub(super) fn into_keys(self) -> Vec<Key> {
@@ -166,9 +178,12 @@ impl Overlay {
         }
         let consistency = self.consistency;
         let max_staleness = None;
-        let part = ValuePart::Full;
-        let reads =
-            keys.iter().map(|key| Read { key: key.clone(), consistency, max_staleness, part: part.clone() });
+        let reads = keys.iter().map(|key| Read {
+            key: key.clone(),
+            consistency,
+            max_staleness,
+            part: self.part_to_load(key),
+        });
         let found = self.node.read_consistent(reads.collect(), self.deadline).await;
         self.read_requests += 1;
         for (key, found) in keys.into_iter().zip(found) {
@@ -181,7 +196,11 @@ impl Overlay {
                 .as_ref()
                 .and_then(|entry| entry.deadline)
                 .map_or(now_ms, |deadline| deadline.saturating_sub(1));
+            let is_omitted = found.entry.as_ref().is_some_and(Entry::is_omitted);
             self.scratch.add(&key, found.entry, now_ms.min(before_ms).max(found.time_ms));
+            if is_omitted && self.scratch.added_omitted().count() > SCRIPT_REMOTE_KEYS_MAX {
+                self.fetch(&key).await?;
+            }
         }
         Ok(())
     }
@@ -206,6 +225,9 @@ impl Overlay {
     fn apply(&mut self, command: &Command, prepaid_bytes: usize) -> Result<Applied, Value> {
         if self.is_read_only && command.uses().any(|(_, access)| access != Access::Reads) {
             return Err(Value::err(READ_ONLY));
+        }
+        if let Some(reply) = self.apply_remotely(command)? {
+            return Ok(Applied { reply, time_ms: self.scratch.time_ms() });
         }
         let bytes_before = self.scratch.bytes();
         let reply = self.scratch.run(command);
@@ -246,7 +268,11 @@ impl Overlay {
                     &args[1..],
                 )?;
                 self.charge_arguments(args)?;
-                self.messages.push((args[1].clone(), args[2].clone()));
+                self.messages.push(Message {
+                    is_shard: false,
+                    channel: args[1].clone(),
+                    text: args[2].clone(),
+                });
                 Ok(Value::Int(0))
             }
             CommandKind::Server(ServerCommand::Select) => {
@@ -300,19 +326,14 @@ impl Overlay {
     pub(super) fn run(&mut self, command: &DataCommand, arguments: &[Bytes]) -> Result<Value, Value> {
         self.check_time().map_err(Value::err)?;
         let plan = self.plan(command, arguments)?;
-        let time_ms = self.scratch.time_ms();
         match plan {
             Plan::Immediate(value) => Ok(value),
             Plan::Read { keys, part, builder } => {
-                self.ensure_loaded(keys.iter())?;
-                let mut budget = ReplyBudget::default();
-                let mut found = Few::new();
-                for key in &keys {
-                    self.check_time().map_err(Value::err)?;
-                    let entry = self.scratch.entry(key, &part);
-                    budget.charge(entry.as_ref().map_or(0, Entry::uncompressed_bytes)).map_err(Value::err)?;
-                    found.push(ReadResult { entry, time_ms });
-                }
+                let found = self.read_parts(keys.iter().map(|key| (key, &part)))?;
+                Ok(builder.build(&self.context, found))
+            }
+            Plan::ReadEach { reads, builder } => {
+                let found = self.read_parts(reads.iter().map(|(key, part)| (key, part)))?;
                 Ok(builder.build(&self.context, found))
             }
             Plan::Write { commands, builder } => {
@@ -348,6 +369,22 @@ impl Overlay {
         }
     }
 
+    fn read_parts<'k>(
+        &mut self,
+        reads: impl Iterator<Item = (&'k Key, &'k ValuePart)> + Clone,
+    ) -> Result<Few<ReadResult>, Value> {
+        self.ensure_loaded(reads.clone().map(|(key, _)| key))?;
+        let (time_ms, mut budget) = (self.scratch.time_ms(), ReplyBudget::default());
+        let mut found = Few::new();
+        for (key, part) in reads {
+            self.check_time().map_err(Value::err)?;
+            let entry = self.read_part(key, part)?;
+            budget.charge(entry.as_ref().map_or(0, Entry::uncompressed_bytes)).map_err(Value::err)?;
+            found.push(ReadResult { entry, time_ms });
+        }
+        Ok(found)
+    }
+
     fn step(&mut self, name: &str, arguments: &[Bytes]) -> Result<Value, Value> {
         let command =
             commands::find_step(name).ok_or_else(|| Value::err("internal error: unknown command step"))?;
@@ -381,7 +418,11 @@ impl Overlay {
     ///
     /// # Errors
     /// Fails like any write.
-    pub(super) async fn commit(&self, watched: &[(Key, Condition)]) -> Result<bool> {
+    pub(super) async fn commit(
+        &mut self,
+        watched: &[(Key, Condition)],
+        latches: Option<Latches>,
+    ) -> Result<bool> {
         let commands = self.scratch.commands();
         let watched: Vec<_> = self.read_set.iter().chain(watched).cloned().collect();
         if commands.is_empty() {
@@ -395,10 +436,13 @@ impl Overlay {
                 self.node.are_unchanged(&watched, self.deadline).await
             };
         }
-        let written = self.node.write(Command::Txn(Txn { watched, commands }), self.deadline).await?;
+        let (txn, has_messages) = (Txn { watched, commands }, !self.messages.is_empty());
+        let (written, publication) =
+            commit_order::write(&self.node, txn, latches, has_messages, self.deadline).await?;
+        self.publication = publication;
         match written.reply {
             Reply::Many(_) => Ok(true),
-            Reply::Rejected(Rejection::VersionMismatch { .. }) => Ok(false),
+            Reply::Rejected(Rejection::VersionMismatch { .. } | Rejection::Locked) => Ok(false),
             Reply::Rejected(rejection) => Err(Error::not_applied(ErrorKind::TooLarge, rejection.to_string())),
             _ => Err(Error::unknown(
                 ErrorKind::Internal,

@@ -27,6 +27,7 @@ use super::execute;
 use super::overlay::{Actor, Overlay};
 use super::thread_pool::{WorkerError, WorkerPool};
 use crate::command_table;
+use crate::commit_order::{self, Message, Publication};
 use crate::limits::{
     SCRIPT_BATCH_MAX, SCRIPT_BATCH_REPLY_BYTES_MAX, SCRIPTS_KNOWN_BYTES_MAX, SCRIPTS_WAITING_MAX,
 };
@@ -44,6 +45,8 @@ pub(super) enum StepWork {
     Ready(Value),
     Data(&'static DataCommand, Vec<Bytes>),
     Script(ScriptCall),
+    /// A `PUBLISH` or `SPUBLISH` in `MULTI`. Until the message is delivered, its reply is the index of the message.
+    Publish(Message),
 }
 
 /// Commands of one client that are committed atomically.
@@ -128,6 +131,9 @@ impl ScriptScheduler {
             Ok(result) => result,
             Err(WorkerError::Panicked) => Err(panicked()),
             Err(WorkerError::TimedOut) => Err(timed_out()),
+            Err(WorkerError::QueueFull) => {
+                Err(Value::Error("BUSY too many scripts are queued; try again".to_owned()))
+            }
             Err(WorkerError::NoThreads) => {
                 node.task_monitor().report_dead("script workers");
                 Err(Value::err("no script worker thread is running; restart the node"))
@@ -232,7 +238,7 @@ impl ScriptScheduler {
     /// Executes jobs as one batch. If that fails and a retry is safe, retries each job separately.
     async fn execute_batch(self: Arc<Self>, node: Node, queued: Vec<QueuedJob>) {
         let (jobs, clients): (Vec<_>, Vec<_>) = queued.into_iter().map(|one| (one.job, one.reply_tx)).unzip();
-        let failed = match self.execute_with_retries(&node, &jobs).await {
+        let failed = match self.execute_and_publish(&node, &jobs).await {
             Ok(results) => {
                 for (client, result) in clients.into_iter().zip(results) {
                     let _ = client.send(result);
@@ -248,17 +254,37 @@ impl ScriptScheduler {
             return;
         }
         for (job, client) in jobs.into_iter().zip(clients) {
-            let results = self.execute_with_retries(&node, &[job]).await;
+            let results = self.execute_and_publish(&node, &[job]).await;
             drop(client.send(results.map_or_else(|failed| Err(failed.reply), |mut all| all.remove(0))));
         }
     }
 
-    /// Executes and commits the jobs, retrying after each conflict until the deadline.
-    async fn execute_with_retries(
+    /// Commits the jobs and then delivers their messages. Delivery waits for other writers of the same keys, so it
+    /// must not begin while the jobs still block them.
+    async fn execute_and_publish(
         &self,
         node: &Node,
         jobs: &[Arc<ScriptJob>],
     ) -> Result<Vec<JobReplies>, BatchFailure> {
+        let (mut results, (publication, messages)) = self.execute_with_retries(node, jobs).await?;
+        let counts = commit_order::publish(node, publication, &messages).await;
+        for (job, replies) in jobs.iter().zip(&mut results) {
+            for (step, reply) in job.steps.iter().zip(replies.iter_mut().flatten()) {
+                if let (StepWork::Publish(_), Value::Int(number)) = (&step.work, reply) {
+                    *number = counts.get(*number as usize).map_or(0, |&count| count as i64);
+                }
+            }
+        }
+        Ok(results)
+    }
+
+    /// Executes and commits the jobs, retrying after each conflict until the deadline. A retry latches the keys that
+    /// the earlier attempts accessed, so that other writers cannot starve it.
+    async fn execute_with_retries(
+        &self,
+        node: &Node,
+        jobs: &[Arc<ScriptJob>],
+    ) -> Result<(Vec<JobReplies>, (Option<Publication>, Vec<Message>)), BatchFailure> {
         // The first attempt uses stale reads, which are usually current. This is safe because the commit
         // validates every version that was read.
         let mut consistency = Consistency::Local;
@@ -269,16 +295,16 @@ impl ScriptScheduler {
         if Instant::now() >= deadline {
             return Err(not_committed(timed_out()));
         }
+        let mut latches = None;
         loop {
             let identity = (jobs[0].actor.clone(), jobs[0].steps[0].context);
             let mut overlay = Overlay::new(node.clone(), identity, consistency, deadline);
             overlay.load(keys).await.map_err(not_committed)?;
             let batch = jobs.to_vec();
             let executed = self.on_worker(node, deadline, move || execute::batch(&batch, overlay)).await;
-            let (overlay, results) = executed.map_err(not_committed)?;
-            if overlay.commit(watched).await? {
-                overlay.publish().await;
-                return Ok(results);
+            let (mut overlay, results) = executed.map_err(not_committed)?;
+            if overlay.commit(watched, latches.take()).await? {
+                return Ok((results, overlay.into_messages()));
             }
             // The commit hit a conflict and changed nothing. If a watched key caused it, the transaction
             // aborts. Otherwise it is retried.
@@ -291,6 +317,7 @@ impl ScriptScheduler {
             consistency = Consistency::Linearizable;
             // The next attempt will probably access the same keys, so prefetch them in one request.
             keys = overlay.into_keys();
+            latches = Some(node.latch(&keys, deadline).await?);
         }
     }
 }
@@ -335,7 +362,7 @@ impl ScriptJob {
 impl JobStep {
     pub(super) fn keys(&self) -> impl Iterator<Item = Key> {
         let names = match &self.work {
-            StepWork::Ready(_) => Vec::new(),
+            StepWork::Ready(_) | StepWork::Publish(_) => Vec::new(),
             StepWork::Script(call) => call.keys.clone(),
             StepWork::Data(command, arguments) => {
                 let name = [Bytes::from_static(command.spec.name.as_bytes())];

@@ -7,17 +7,18 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::OnceLock;
 use std::thread::{Builder, available_parallelism};
 
-use crossbeam_channel::{Receiver, Sender, unbounded};
+use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
+
+use crate::limits::SCRIPT_TASKS_QUEUED_MAX;
 
 /// The stack size of a worker, in bytes. Nested pattern matching needs most of it.
 const STACK_BYTES: usize = 8 << 20;
 
 type ThreadWork = Box<dyn FnOnce() + Send>;
 
-/// One thread per CPU. The threads start on first use and stop when the pool is dropped. Each client waits
-/// for its task, so the queue is bounded by the number of clients.
+/// One thread per CPU. The threads start on first use and stop when the pool is dropped.
 #[derive(Debug, Default)]
 pub(super) struct WorkerPool(OnceLock<Sender<ThreadWork>>);
 
@@ -27,6 +28,7 @@ pub(super) enum WorkerError {
     Panicked,
     /// The deadline passed. Work that has started still runs to its end, and its result is discarded.
     TimedOut,
+    QueueFull,
     NoThreads,
 }
 
@@ -42,14 +44,17 @@ impl WorkerPool {
                 drop(done.send(work()));
             }
         });
-        self.0.get_or_init(spawn_workers).send(work).map_err(|_| WorkerError::NoThreads)?;
+        self.0.get_or_init(spawn_workers).try_send(work).map_err(|error| match error {
+            TrySendError::Full(_) => WorkerError::QueueFull,
+            TrySendError::Disconnected(_) => WorkerError::NoThreads,
+        })?;
         let result = timeout_at(deadline, result).await.map_err(|_| WorkerError::TimedOut)?;
         result.map_err(|_| WorkerError::Panicked)
     }
 }
 
 fn spawn_workers() -> Sender<ThreadWork> {
-    let (sender, receiver) = unbounded();
+    let (sender, receiver) = bounded(SCRIPT_TASKS_QUEUED_MAX);
     let threads = available_parallelism().map_or(1, usize::from);
     for _ in 0..threads {
         if let Err(error) = spawn_worker(receiver.clone()) {

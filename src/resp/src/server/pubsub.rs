@@ -2,13 +2,12 @@
 //! broadcast between nodes.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_varint};
 use quorate_base::key::Key;
 use quorate_common::task_supervision::YieldBudget;
-use quorate_node::{ChannelMessage, KeyEventMessage, Node};
+use quorate_node::{KeyEventMessage, Node};
 use quorate_redis::commands::args::{is_keyword, syntax_error};
 use quorate_redis::commands::glob::Glob;
 use quorate_redis::protocol::Value;
@@ -99,27 +98,13 @@ fn confirmation(event: &'static str, name: Option<&Bytes>, count: usize) -> Valu
 /// `PUBLISH` and `SPUBLISH`. Returns the number of subscribers on all reachable nodes.
 pub(super) async fn publish(call: &Call<'_>, is_shard: bool) -> Value {
     let [channel, text] = call.arguments else { return syntax_error() };
-    let message = (channel.clone(), text.clone());
-    Value::Int(publish_everywhere(call.node, &call.shared.broker, is_shard, &[message]).await as i64)
-}
-
-/// Sends messages to all nodes. Returns the number of subscribers that they reached.
-pub(crate) async fn publish_everywhere(
-    node: &Node,
-    broker: &Arc<Broker>,
-    is_shard: bool,
-    messages: &[ChannelMessage],
-) -> u64 {
     let mut body = vec![if is_shard { SPUBLISH } else { PUBLISH }];
-    let mut local_count = 0;
-    for (channel, text) in messages {
-        put_bytes(&mut body, channel);
-        put_bytes(&mut body, text);
-        local_count += broker.publish(is_shard, channel, text) as u64;
-    }
-    let responses = node.broadcast(body.into()).await;
-    local_count
-        + responses.into_iter().filter_map(|response| Decoder::new(response).varint().ok()).sum::<u64>()
+    put_bytes(&mut body, channel);
+    put_bytes(&mut body, text);
+    let local_count = call.shared.broker.publish(is_shard, channel, text) as u64;
+    let responses = call.node.broadcast(body.into()).await;
+    let counts = responses.into_iter().filter_map(|response| Decoder::new(response).varint().ok());
+    Value::Int((local_count + counts.sum::<u64>()) as i64)
 }
 
 /// Sends keyspace notifications to all nodes. Each node checks its subscribers' permission for the keys.
@@ -139,12 +124,8 @@ pub(crate) fn handle_broadcast(shared: &RespShared, message: Bytes) -> Result<By
     let mut out = Vec::new();
     match input.u8()? {
         tag @ (PUBLISH | SPUBLISH) => {
-            let mut count = 0;
-            while input.remaining() > 0 {
-                let (channel, text) = (input.bytes()?, input.bytes()?);
-                count += shared.broker.publish(tag == SPUBLISH, &channel, &text) as u64;
-            }
-            put_varint(&mut out, count);
+            let (channel, text) = (input.bytes()?, input.bytes()?);
+            put_varint(&mut out, shared.broker.publish(tag == SPUBLISH, &channel, &text) as u64);
         }
         KEY_EVENTS => {
             while input.remaining() > 0 {

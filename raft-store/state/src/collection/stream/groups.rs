@@ -20,6 +20,7 @@ pub(crate) const COMMANDS: &[CollectionCommand] = &[
         .checks_type_first(has_valid_options)
         .with_wall_clock(),
     CollectionCommand::new("xreadgroup", Handler::WriteStream(xreadgroup)).with_wall_clock().consuming(),
+    CollectionCommand::new("xidle", Handler::ReadStream(xidle)),
     CollectionCommand::new("xack", Handler::WriteStream(xack)).non_growing(),
     CollectionCommand::new("xclaim", Handler::WriteStream(xclaim)).with_wall_clock().consuming(),
     CollectionCommand::new("xautoclaim", Handler::WriteStream(xautoclaim)).with_wall_clock().consuming(),
@@ -179,6 +180,14 @@ fn xreadgroup(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyB
         }
     }
     Ok(CollectionReply::List(entries))
+}
+
+/// Replies 1 if `xreadgroup` with the same arguments would find no new entries, and so would change nothing.
+fn xidle(stream: &EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
+    let [name, _consumer, from, ..] = arguments else { return Err(syntax_error()) };
+    let first = stream.group(name)?.last_delivered.next().map_or(stream.len(), |next| stream.index_of(next));
+    let reads_new = from == ">" || id(from)?.next().is_none();
+    Ok(CollectionReply::flag(reads_new && first >= stream.len()))
 }
 
 /// Delivers up to `count` pending entries from `start` on to their consumer again. That counts as a delivery, unless the

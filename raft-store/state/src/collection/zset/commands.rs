@@ -1,4 +1,4 @@
-//! Commands on a single sorted set. Multi-key operations are composed from these.
+//! Commands on a single sorted set.
 
 use std::ops::Range;
 
@@ -375,7 +375,7 @@ impl RangeQuery {
         Ok(query)
     }
 
-    fn execute(&self, set: &SortedSet, first: &[u8], last: &[u8], budget: &mut ReplyBudget) -> CommandResult {
+    fn ranks(&self, set: &SortedSet, first: &[u8], last: &[u8]) -> Result<Range<usize>, Rejection> {
         let (min, max) =
             if self.is_reversed && self.by != RangeBy::Rank { (last, first) } else { (first, last) };
         let mut range = self.by.range(set, min, max)?;
@@ -390,7 +390,11 @@ impl RangeQuery {
                 false => range.start + offset..range.start + offset + count,
             };
         }
-        let found = members_with_scores(set, range, self.is_reversed, budget)?;
+        Ok(range)
+    }
+
+    fn execute(&self, set: &SortedSet, first: &[u8], last: &[u8], budget: &mut ReplyBudget) -> CommandResult {
+        let found = members_with_scores(set, self.ranks(set, first, last)?, self.is_reversed, budget)?;
         Ok(match self.with_scores {
             true => CollectionReply::Pairs(found),
             false => CollectionReply::List(found.into_iter().map(|(member, _)| member).collect()),
@@ -408,6 +412,12 @@ fn range(
 ) -> CommandResult {
     let ([first, last], options) = arguments.split_first_chunk().ok_or_else(syntax_error)?;
     RangeQuery::parse(options, by, is_reversed, is_zrange)?.execute(set, first, last, budget)
+}
+
+/// Returns the ranks of the members that `ZRANGE` selects with these arguments.
+pub(crate) fn zrange_ranks(set: &SortedSet, arguments: &[Bytes]) -> Result<Range<usize>, Rejection> {
+    let ([first, last], options) = arguments.split_first_chunk().ok_or_else(syntax_error)?;
+    RangeQuery::parse(options, RangeBy::Rank, false, true)?.ranks(set, first, last)
 }
 
 fn zrange(set: &SortedSet, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {

@@ -5,6 +5,7 @@ mod cross_group_txn;
 mod encoding;
 mod if_then_else;
 mod redis;
+mod store;
 mod ttl_policy;
 mod txn;
 

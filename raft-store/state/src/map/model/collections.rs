@@ -5,8 +5,10 @@ use bytes::Bytes;
 use quorate_base::key::Key;
 
 use super::Model;
-use crate::collection::CollectionKind;
-use crate::command::{Command, Condition, Content, MoveElement, OnCollection, Rejection, Reply};
+use crate::collection::{Collection, CollectionKind, CollectionReply};
+use crate::command::{
+    Command, Condition, Content, MoveElement, MoveMember, OnCollection, ReadGroup, Rejection, Reply, Store,
+};
 use crate::map::Entry;
 use crate::reply_budget::ReplyBudget;
 
@@ -39,6 +41,57 @@ impl Model {
             self.on_collection(&give)?;
         }
         Ok(taken)
+    }
+
+    pub(super) fn move_member(&mut self, c: &MoveMember) -> Result<Reply, Rejection> {
+        let (to, from) = (self.current(&c.to, Condition::None)?, self.current(&c.from, Condition::None)?);
+        let Some(from) = from else { return Ok(MoveMember::reply(false)) };
+        let Content::Collection(Collection::Set(set)) = &from.content else {
+            return Err(Rejection::WrongType);
+        };
+        if to.is_some_and(|to| !is_of(&to, CollectionKind::Set)) {
+            return Err(Rejection::WrongType);
+        }
+        let is_member = set.contains(&c.member);
+        for step in c.steps().filter(|_| is_member) {
+            self.on_collection(&step)?;
+        }
+        Ok(MoveMember::reply(is_member))
+    }
+
+    pub(super) fn read_group(&mut self, c: &ReadGroup) -> Result<Reply, Rejection> {
+        for stream in &c.streams {
+            self.current(&stream.key, Condition::None)?;
+        }
+        let mut after = self.clone();
+        let reply = c.execute(|stream| after.on_collection(stream))?;
+        *self = after;
+        Ok(reply)
+    }
+
+    pub(super) fn store_result(&mut self, c: &Store) -> Result<Reply, Rejection> {
+        let old = self.current(&c.to, Condition::None)?;
+        let mut sources = Vec::new();
+        for key in &c.sources {
+            sources.push(match self.current(key, Condition::None)?.map(|entry| entry.content) {
+                None => c.query.kind().empty(),
+                Some(Content::Collection(collection)) => collection,
+                Some(_) => return Err(Rejection::WrongType),
+            });
+        }
+        let result = c.query.evaluate(&sources, &mut ReplyBudget::default())?;
+        let reply = CollectionReply::count(result.len());
+        if !result.is_empty() {
+            let (deadline, modified_ms) = (self.default_deadline(&c.to), self.time_ms);
+            let created_ms = old.map_or(self.time_ms, |old| old.created_ms);
+            let (value, content) = (Bytes::new(), Content::Collection(result));
+            let entry = Entry { value, len: 0, content, version: 0, deadline, created_ms, modified_ms };
+            self.store(&c.to, entry, None)?;
+        } else if old.is_some() {
+            self.remove(&c.to);
+            self.version += 1;
+        }
+        Ok(Reply::Collection(reply.encode()))
     }
 
     pub(super) fn on_collection(&mut self, c: &OnCollection) -> Result<Reply, Rejection> {

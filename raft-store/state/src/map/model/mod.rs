@@ -186,6 +186,11 @@ impl Model {
             Command::Txn(c) => self.txn(c),
             Command::Branch(c) => self.branch(c),
             Command::Get(c) => self.get_reply(c),
+            Command::NextVersion(c) => {
+                self.current(&c.key, Condition::None)?;
+                self.version += 1;
+                Ok(Reply::Length(self.version))
+            }
             Command::Expire(c) => self.expire(c),
             Command::SetRange(c) => self.set_range(c),
             Command::SetBit(c) => self.set_bit(c),
@@ -208,7 +213,10 @@ impl Model {
                 Ok(Reply::Done)
             }
             Command::OnCollection(c) => self.on_collection(c),
+            Command::Store(c) => self.store_result(c),
             Command::MoveElement(c) => self.move_element(c),
+            Command::MoveMember(c) => self.move_member(c),
+            Command::ReadGroup(c) => self.read_group(c),
             Command::CopySlots(c) => self.copy_slots(c),
             Command::ReleaseSlots(c) => self.release_slots(c),
             Command::AcquireSlots(c) => self.acquire_slots(c),

@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_base::key::Key;
+use quorate_base::limits::DRY_RUN_REPLY_BYTES_MAX;
 
+use crate::collection::CollectionCall;
 use crate::command::{
-    Access, Command, Condition, DEADLINE_MS_MAX, Delete, Expiry, Persist, Reply, Set, Touch,
+    Access, Command, Condition, DEADLINE_MS_MAX, Delete, Expiry, MoveMember, Persist, Reply, Set, Touch,
 };
 use crate::map::{
     Entry, FrozenMap, IncomingMigration, KeyLocation, Keyspace, Lookup, Slots, TtlMap, TtlPolicies,
@@ -55,6 +57,8 @@ pub struct DryRun {
     executed: Vec<Command>,
     /// The bytes that the commands on each key have charged to their reply budgets.
     charged: BTreeMap<Key, usize>,
+    /// The collections that were added without their elements, and have not been deleted since.
+    omitted: BTreeSet<Key>,
 }
 
 impl DryRun {
@@ -67,6 +71,7 @@ impl DryRun {
             read: BTreeMap::new(),
             executed: Vec::new(),
             charged: BTreeMap::new(),
+            omitted: BTreeSet::new(),
         }
     }
 
@@ -94,14 +99,56 @@ impl DryRun {
             entry.modified_ms = shifted(entry.modified_ms).min(now_ms);
             entry.created_ms = shifted(entry.created_ms).min(entry.modified_ms);
             add_read(&mut self.map.keyspace, key, entry);
+            if entry.is_omitted() {
+                self.omitted.insert(key.clone());
+            }
         }
         self.read.insert(key.clone(), entry);
     }
 
+    /// Returns whether a key is a collection whose elements are not here. Only its metadata can be read. Commands may
+    /// delete it or change its deadline. A collection command is only recorded: the caller must find its reply.
+    pub fn is_omitted(&self, key: &Key) -> bool {
+        self.omitted.contains(key)
+    }
+
+    /// Returns the recorded collection commands of an omitted key.
+    pub fn calls_on(&self, key: &Key) -> Vec<CollectionCall> {
+        let calls = self.executed.iter().filter_map(|command| match command {
+            Command::OnCollection(on) if on.key == *key => Some(on.call.clone()),
+            _ => None,
+        });
+        calls.collect()
+    }
+
+    /// Supplies the value of an omitted key, and executes the recorded commands on it.
+    pub fn fill(&mut self, key: &Key, full: Option<Entry>) {
+        if let Some(read) = self.read.get_mut(key) {
+            *read = read.take().zip(full).map(|(entry, Entry { value, len, content, .. })| Entry {
+                value,
+                len,
+                content,
+                ..entry
+            });
+        }
+        self.replay(self.executed.len());
+    }
+
     /// Executes a command. All its keys must have been added.
     pub fn run(&mut self, command: &Command) -> Reply {
-        self.map.budget = ReplyBudget::default();
+        if let Command::OnCollection(on) = command
+            && self.is_omitted(&on.key)
+        {
+            self.executed.push(command.clone());
+            return Reply::Done;
+        }
+        self.map.budget = ReplyBudget::without_work_limit();
         let reply = command.apply(None, &mut self.map);
+        for key in command.keys() {
+            if self.is_omitted(key) && self.entry(key, &ValuePart::Metadata).is_none() {
+                self.omitted.remove(key);
+            }
+        }
         if self.map.budget.used_bytes() > 0 {
             for key in command.keys() {
                 *self.charged.entry(key.clone()).or_default() += self.map.budget.used_bytes();
@@ -113,6 +160,18 @@ impl DryRun {
                 Command::MoveElement(moved) => {
                     self.executed.push(moved.pop_command());
                     self.executed.extend(moved.push_command(&reply).map(|(_, push)| push));
+                }
+                Command::MoveMember(moved) => {
+                    let steps = moved.steps().filter(|_| reply == MoveMember::reply(true));
+                    self.executed.extend(steps.map(Command::OnCollection));
+                }
+                Command::ReadGroup(read) => {
+                    self.executed.extend(read.streams.iter().cloned().map(Command::OnCollection));
+                }
+                // An empty result is a deletion, which revokes a fill lease even if the key was absent.
+                Command::Store(store) if self.entry(&store.to, &ValuePart::Metadata).is_none() => {
+                    self.executed
+                        .push(Command::Delete(Delete { key: store.to.clone(), condition: Condition::None }));
                 }
                 command => self.executed.push(command.clone()),
             }
@@ -155,18 +214,34 @@ impl DryRun {
 
     /// Rolls back to a savepoint, keeping the effects of the first `savepoint` commands.
     pub fn roll_back_to(&mut self, savepoint: usize) {
-        if savepoint == self.executed.len() {
-            return;
+        if savepoint != self.executed.len() {
+            self.replay(savepoint);
         }
+    }
+
+    /// Starts again from the entries as they were read, and executes the first `count` commands.
+    fn replay(&mut self, count: usize) {
         self.map = empty(self.time_ms(), self.map.keyspace.ttl_policies().clone());
         for (key, entry) in &self.read {
             entry.iter().for_each(|entry| add_read(&mut self.map.keyspace, key, entry));
         }
         self.charged.clear();
-        let commands = std::mem::take(&mut self.executed);
-        for command in &commands[..savepoint] {
+        self.omitted = self.added_omitted().cloned().collect();
+        let mut commands = std::mem::take(&mut self.executed);
+        commands.truncate(count);
+        for command in &commands {
             self.run(command);
         }
+        // Savepoints must stay valid even if `fill` supplied a newer value, which rejects a command.
+        self.executed = commands;
+    }
+
+    /// Returns the keys that were added without their elements, and have not been filled.
+    pub fn added_omitted(&self) -> impl Iterator<Item = &Key> {
+        self.read
+            .iter()
+            .filter(|(_, entry)| entry.as_ref().is_some_and(Entry::is_omitted))
+            .map(|(key, _)| key)
     }
 
     /// Returns a key's entry after the commands so far, with the requested part of its value.
@@ -184,7 +259,13 @@ impl DryRun {
         // The commands had a budget each, but share one when replayed as a transaction. A rejection there
         // would apply only part of the work, so keys whose commands do not fit are written in full.
         let mut budget = ReplyBudget::default();
+        // An omitted collection cannot be written in full, so its commands get their share first.
+        let _ = budget.charge_growth(self.added_omitted().count() * DRY_RUN_REPLY_BYTES_MAX);
         for (key, before) in &self.read {
+            if self.is_omitted(key) {
+                commands.extend(done.get(key).into_iter().flatten().flatten().copied().cloned());
+                continue;
+            }
             let Some(change) = self.change(key.clone(), before.as_ref()) else {
                 // Deleting an absent key still matters, because it revokes a fill lease.
                 let done = done.get(key).and_then(Option::as_ref).filter(|_| before.is_none());
@@ -238,7 +319,8 @@ impl DryRun {
         // that is updated constantly would never expire.
         let has_same_deadline = before.is_some_and(|before| before.deadline == deadline);
         // An unchanged value need not be sent.
-        let is_value = |before: &Entry| before.value == value && before.content == content;
+        let is_value =
+            |before: &Entry| !before.is_omitted() && before.value == value && before.content == content;
         let is_same = !has_same_deadline && before.is_some_and(is_value);
         Some(match left_ms {
             Some(ttl_ms) if is_same => Command::Touch(Touch { key, ttl_ms, condition }),
@@ -278,6 +360,45 @@ mod tests {
 
     fn key(name: &str) -> Key {
         Key::new(0, name.as_bytes()).unwrap()
+    }
+
+    #[test]
+    fn large_collection_is_changed_without_reading_its_elements() {
+        use crate::collection::CollectionCommand;
+        use crate::command::OnCollection;
+
+        let list = key("list");
+        let call = |name: &str, arguments| {
+            CollectionCall::new(CollectionCommand::find(name.as_bytes()).unwrap(), arguments).unwrap()
+        };
+        let on = |call| Command::OnCollection(OnCollection { key: list.clone(), call });
+        let mut replica = DryRun::new(1_000, &TtlPolicies::new());
+        replica.add(&list, None, 1_000);
+        replica.run(&on(call("rpush", (0..100).map(|byte| Bytes::from(vec![byte; 1_000])).collect())));
+        let read = |replica: &DryRun, part| {
+            let (entry, mut sent) = (replica.entry(&list, &part).unwrap(), Vec::new());
+            crate::map::put_entry(&mut sent, &entry);
+            assert!(sent.len() < 1_200, "{} bytes", sent.len());
+            entry
+        };
+
+        let mut scratch = DryRun::new(1_000, &TtlPolicies::new());
+        scratch.add(&list, Some(read(&replica, ValuePart::UnlessLarge)), 1_000);
+        let full = replica.entry(&list, &ValuePart::Full);
+        let pop = on(call("lpop", Vec::new()));
+        scratch.run(&pop);
+        scratch.run(&pop);
+        let second = read(&replica, ValuePart::DryRun(scratch.calls_on(&list))).value;
+        replica.run(&pop);
+        assert_eq!(replica.run(&pop), Reply::Collection(second));
+
+        scratch.run(&Command::Delete(Delete { key: list.clone(), condition: Condition::None }));
+        assert!(!scratch.is_omitted(&list));
+        scratch.roll_back_to(2);
+        assert!(scratch.is_omitted(&list));
+        assert_eq!(scratch.commands(), [pop.clone(), pop.clone()]);
+        scratch.fill(&list, full);
+        assert_eq!(scratch.run(&pop), replica.run(&pop));
     }
 
     #[test]

@@ -103,6 +103,10 @@ impl KeyEvents {
                 self.emit(&rename.to, generic, "rename_to");
             }
             Command::Copy(copy) => self.emit(&copy.to, generic, "copy_to"),
+            Command::Store(store) if keys.visible(KeyLocation::of(&store.to)).is_some() => {
+                self.emit(&store.to, EventClass::Collection(store.query.kind()), store.query.name());
+            }
+            Command::Store(store) => self.emit(&store.to, generic, "del"),
             Command::OnCollection(on) => {
                 let class = EventClass::Collection(on.call.command.kind());
                 if let Some(name) = event_name(&on.call) {

@@ -5,9 +5,9 @@ use quorate_state::collection::GeoPosition;
 
 use super::super::args::{PlanResult, at_least, is_keyword, rejected, syntax_error};
 use super::super::spec::{DataCommand, GROW, KeyPositions, READ, Spec};
-use super::zset_ops::replace;
 use super::{plan, strings};
 use crate::plan::{Context, Plan, StepsPlan};
+use crate::protocol::Value;
 
 const SEARCH: &str = "O(N + log M) for N members in and near the area, and M in the index";
 
@@ -95,10 +95,17 @@ fn geosearchstore(_: &Context, args: &[Bytes]) -> PlanResult {
     ))
 }
 
+/// Plans a search that runs on one node, outside the log. Distances use the platform's trigonometric functions, so
+/// replicas could compute different results.
 fn search_and_store(target: Bytes, search: Vec<Bytes>) -> Plan {
     StepsPlan::plan(move |call| {
         let found = strings(call("geoquery", search)?);
-        let found = found.as_chunks::<2>().0.iter().map(|[member, score]| (member.clone(), score.clone()));
-        replace(call, target, found.collect())
+        call("del", vec![target.clone()])?;
+        if found.is_empty() {
+            return Ok(Value::Int(0));
+        }
+        let pairs =
+            found.as_chunks::<2>().0.iter().flat_map(|[member, score]| [score.clone(), member.clone()]);
+        call("zadd", [target].into_iter().chain(pairs).collect())
     })
 }

@@ -23,7 +23,7 @@ use quorate_state::collection::{
 use quorate_state::command::{Command, Content, OnCollection, Rejection, Reply};
 use quorate_state::map::{Entry, ValuePart};
 use quorate_state::reply_budget::ReplyBudget;
-pub use streams::dollar_id_positions;
+pub use streams::{dollar_id_positions, idle_reads, is_idle};
 
 use super::args::{PlanResult, at_least, fallback_reply, key, rejected, unexpected_reply, value, write_one};
 use super::spec::DataCommand;
@@ -47,7 +47,7 @@ pub(super) const FAMILIES: &[&[DataCommand]] = &[
 
 /// Looks up an internal command that only multi-step commands may call, not clients.
 pub(super) fn find_step(name: &str) -> Option<&'static DataCommand> {
-    streams::STEPS.iter().chain(geo::STEPS).find(|step| step.spec.name == name)
+    geo::STEPS.iter().find(|step| step.spec.name == name)
 }
 
 /// Plans a read of a stream's last generated id.

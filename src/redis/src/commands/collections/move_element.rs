@@ -3,14 +3,15 @@
 use bytes::Bytes;
 use quorate_common::Few;
 use quorate_state::collection::CollectionCommand;
-use quorate_state::command::{Command, MoveElement, PushCommand};
+use quorate_state::command::{Command, MoveElement, MoveMember, PushCommand};
 
 use super::super::args::{
-    PlanResult, at_least, exactly, is_keyword, key, parse_integer, syntax_error, unexpected_reply,
+    PlanResult, at_least, exactly, is_keyword, key, parse_integer, syntax_error, unexpected_reply, value,
+    write_one,
 };
 use super::super::spec::{DataCommand, GROW, GROW_FAST, KeyPositions, Spec, WRITE};
 use super::{call, plan, write_reply};
-use crate::plan::{Context, Plan, PopPlan, StepsPlan, WriteReplyBuilder};
+use crate::plan::{Context, Plan, PopPlan, WriteReplyBuilder};
 use crate::protocol::Value;
 
 pub(super) const COMMANDS: &[DataCommand] = &[
@@ -136,18 +137,12 @@ fn key_with_elements(key: Bytes, elements: Value) -> Value {
     Value::Array(vec![Value::Bulk(key), Value::Array(elements)])
 }
 
-fn smove(_: &Context, args: &[Bytes]) -> PlanResult {
-    let [source, target, member] = exactly(args)?.clone();
-    Ok(StepsPlan::plan(move |call| {
-        let is_member = call("sismember", vec![source.clone(), member.clone()])?;
-        if call("exists", vec![source.clone()])? == Value::Int(1) {
-            // The destination must be a set even if nothing is added.
-            call("scard", vec![target.clone()])?;
-        }
-        if is_member == Value::Int(1) && source != target {
-            call("sadd", vec![target, member.clone()])?;
-            call("srem", vec![source, member])?;
-        }
-        Ok(is_member)
-    }))
+fn smove(context: &Context, args: &[Bytes]) -> PlanResult {
+    let [source, target, member] = exactly(args)?;
+    let moved = MoveMember {
+        from: key(context, source)?,
+        to: key(context, target)?,
+        member: value(context, member)?,
+    };
+    Ok(write_one(Command::MoveMember(moved), write_reply))
 }

@@ -1,17 +1,18 @@
 //! Union, intersection and difference of sets.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
-use quorate_state::collection::{Collection, Dict};
+use quorate_state::collection::{Collection, CollectionKind, Combination, SetOperation};
+use quorate_state::command::{Command, Store, StoreQuery};
 use quorate_state::map::ValuePart;
 use quorate_state::reply_budget::ReplyBudget;
 
-use super::super::args::{PlanResult, at_least, is_keyword, keys, parse_integer, syntax_error};
+use super::super::args::{
+    PlanResult, at_least, is_keyword, key, keys, parse_integer, syntax_error, write_one,
+};
 use super::super::spec::{DataCommand, GROW, KeyPositions, READ, Spec};
 use super::move_element::split_numkeys;
-use super::{collection_of, strings, wrong_type};
-use crate::plan::{Context, Plan, ReadReplyBuilder, StepsPlan};
+use super::{collection_of, write_reply, wrong_type};
+use crate::plan::{Context, Plan, ReadReplyBuilder};
 use crate::protocol::Value;
 
 const COMPLEXITY: &str = "O(N) for N members of all sets";
@@ -31,28 +32,20 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         .planned_by(sintercard),
     Spec::new("set", "sinterstore", -3, GROW, KeyPositions::ALL)
         .docs("1.0.0", COMPLEXITY, "Store the intersection of sets.")
-        .planned_by(|_, args| plan_store("sinter", args)),
+        .planned_by(|context, args| store_sets(context, args, SetOperation::Intersection)),
     Spec::new("set", "sunionstore", -3, GROW, KeyPositions::ALL)
         .docs("1.0.0", COMPLEXITY, "Store the union of sets.")
-        .planned_by(|_, args| plan_store("sunion", args)),
+        .planned_by(|context, args| store_sets(context, args, SetOperation::Union)),
     Spec::new("set", "sdiffstore", -3, GROW, KeyPositions::ALL)
         .docs("1.0.0", COMPLEXITY, "Store the difference between the first set and the others.")
-        .planned_by(|_, args| plan_store("sdiff", args)),
+        .planned_by(|context, args| store_sets(context, args, SetOperation::Difference)),
 ];
 
-/// A set operation: union, intersection or difference.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum SetOperation {
-    Intersection,
-    Union,
-    Difference,
-}
-
 fn plan_read(context: &Context, args: &[Bytes], operation: SetOperation) -> PlanResult {
-    read_sets(context, args, move |sets| {
+    read_sets(context, args, CollectionKind::Set, move |sets| {
         let mut members = Vec::new();
         let mut budget = ReplyBudget::default();
-        for member in combine(&sets, operation) {
+        for (member, _) in Combination::new(operation).members(&sets) {
             if let Err(error) = budget.charge(member.len()) {
                 return Value::err(error);
             }
@@ -71,9 +64,12 @@ fn sintercard(context: &Context, args: &[Bytes]) -> PlanResult {
         }
     })?;
     let limit = parse_limit(options)?;
-    read_sets(context, keys, move |sets| {
-        Value::count(combine(&sets, SetOperation::Intersection).len().min(limit))
-    })
+    read_sets(context, keys, CollectionKind::Set, move |sets| count_common(&sets, limit))
+}
+
+/// Counts the members that all sets have, up to `limit`.
+pub(super) fn count_common(sets: &[Collection], limit: usize) -> Value {
+    Value::count(Combination::new(SetOperation::Intersection).members(sets).take(limit).count())
 }
 
 /// Parses the `LIMIT` option. 0 means no limit.
@@ -91,15 +87,17 @@ pub(super) fn parse_limit(options: &[Bytes]) -> Result<usize, Value> {
     Ok(if limit == 0 { usize::MAX } else { limit })
 }
 
-fn read_sets(
+/// Plans a read of the operands of a command for collections of type `kind`.
+pub(super) fn read_sets(
     context: &Context,
     args: &[Bytes],
-    to_reply: impl FnOnce(Vec<Dict>) -> Value + Send + 'static,
+    kind: CollectionKind,
+    to_reply: impl FnOnce(Vec<Collection>) -> Value + Send + 'static,
 ) -> PlanResult {
-    let builder = ReadReplyBuilder::new(|_, found| {
+    let builder = ReadReplyBuilder::new(move |_, found| {
         let set = |found| match collection_of(found)? {
-            None => Ok(Dict::default()),
-            Some(Collection::Set(set)) => Ok(set),
+            None => Ok(kind.empty()),
+            Some(set) if kind.accepts_operand(&set) => Ok(set),
             Some(_) => Err(wrong_type()),
         };
         found.into_iter().map(set).collect::<Result<_, _>>().map_or_else(|error| error, to_reply)
@@ -107,33 +105,18 @@ fn read_sets(
     Ok(Plan::Read { keys: keys(context, args)?, part: ValuePart::Full, builder })
 }
 
-fn combine(sets: &[Dict], operation: SetOperation) -> Vec<&[u8]> {
-    let Some((first, others)) = sets.split_first() else { return Vec::new() };
-    let of_first = first.iter().map(|(member, _)| member);
-    match operation {
-        SetOperation::Intersection => {
-            of_first.filter(|member| others.iter().all(|set| set.contains(member))).collect()
-        }
-        SetOperation::Difference => {
-            of_first.filter(|member| !others.iter().any(|set| set.contains(member))).collect()
-        }
-        SetOperation::Union => {
-            let all: BTreeSet<_> = sets.iter().flat_map(|set| set.iter()).map(|(member, _)| member).collect();
-            all.into_iter().collect()
-        }
-    }
+fn store_sets(context: &Context, args: &[Bytes], operation: SetOperation) -> PlanResult {
+    let ([target], sources) = at_least(args)?;
+    plan_store(context, target, sources, StoreQuery::Sets(operation))
 }
 
-fn plan_store(command: &'static str, args: &[Bytes]) -> PlanResult {
-    let ([target], sources) = at_least(args)?;
-    let (target, sources) = (target.clone(), sources.to_vec());
-    Ok(StepsPlan::plan(move |call| {
-        let mut members = strings(call(command, sources)?);
-        call("del", vec![target.clone()])?;
-        if members.is_empty() {
-            return Ok(Value::Int(0));
-        }
-        members.insert(0, target);
-        call("sadd", members)
-    }))
+/// Plans a command that replaces `target` with the result of a query on `sources`.
+pub(super) fn plan_store(
+    context: &Context,
+    target: &Bytes,
+    sources: &[Bytes],
+    query: StoreQuery,
+) -> PlanResult {
+    let store = Store { to: key(context, target)?, sources: keys(context, sources)?.into_vec(), query };
+    Ok(write_one(Command::Store(store), write_reply))
 }

@@ -3,16 +3,22 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_state::collection::NO_GROUP;
+use quorate_base::key::Key;
+use quorate_common::Few;
+use quorate_state::collection::{CollectionCall, CollectionCommand, CollectionReply, NO_GROUP};
+use quorate_state::command::{Command, ReadGroup};
+use quorate_state::map::{Entry, ValuePart};
+use quorate_state::reply_budget::ReplyBudget;
 
 use super::super::args::{
-    PlanResult, arity_error, at_least, integer, is_keyword, parse_integer, syntax_error, unknown_subcommand,
+    PlanResult, arity_error, at_least, integer, is_keyword, parse_integer, syntax_error, unexpected_reply,
+    unknown_subcommand, write_one,
 };
 use super::super::spec::{
     DataCommand, GROW, GROW_FAST, KeyPositions, READ, READ_FAST, Spec, WRITE, WRITE_FAST,
 };
-use super::plan;
-use crate::plan::{Context, Plan, ReadReplyBuilder, StepCall, StepsPlan, WriteReplyBuilder};
+use super::{plan, write_reply};
+use crate::plan::{Context, Plan, ReadReplyBuilder, WriteReplyBuilder};
 use crate::protocol::Value;
 
 pub(super) const COMMANDS: &[DataCommand] = &[
@@ -74,20 +80,14 @@ pub(super) const COMMANDS: &[DataCommand] = &[
             "O(N) for N returned entries",
             "Read entries after given ids from several streams, optionally blocking.",
         )
-        .planned_by(|_, args| plan_xread(args, false)),
+        .planned_by(xread),
     Spec::new("stream", "xreadgroup", -7, &["write", "blocking"], KeyPositions::STREAMS_OF_GROUP)
         .docs(
             "5.0.0",
             "O(N) for N returned entries",
             "Read entries as a member of a consumer group, optionally blocking.",
         )
-        .planned_by(|_, args| plan_xread(args, true)),
-];
-
-/// The per-stream steps of `XREAD` and `XREADGROUP`. Clients cannot call them.
-pub(super) const STEPS: &[DataCommand] = &[
-    Spec::new("stream", "xread", 4, READ, KeyPositions::ONE).on_collection(),
-    Spec::new("stream", "xreadgroup", 7, WRITE, KeyPositions::ONE).on_collection(),
+        .planned_by(xreadgroup),
 ];
 
 const fn subcommand_spec(
@@ -296,48 +296,85 @@ pub fn dollar_id_positions(frame: &[Bytes]) -> Vec<(usize, usize)> {
     ids.filter(|id| frame[*id] == "$").map(|id| (id - count, id)).collect()
 }
 
-fn plan_xread(args: &[Bytes], is_xreadgroup: bool) -> PlanResult {
-    let StreamArguments { group, count, no_ack, streams, .. } =
-        StreamArguments::from_args(args, is_xreadgroup)?;
-    if is_xreadgroup && group.is_none() {
-        return Err(Value::err("Missing GROUP option for XREADGROUP"));
-    }
+fn xread(context: &Context, args: &[Bytes]) -> PlanResult {
+    let StreamArguments { count, streams, .. } = StreamArguments::from_args(args, false)?;
     let count = Bytes::from(count.to_string());
-    let no_ack = if no_ack { "1" } else { "0" };
-    Ok(StepsPlan::plan(move |call| {
-        let mut found = Vec::new();
-        for (key, id) in streams {
-            let entries = match &group {
-                Some([group, consumer]) => {
-                    let args =
-                        vec![key.clone(), group.clone(), consumer.clone(), id, count.clone(), no_ack.into()];
-                    let message = || no_key_or_group(&key, group) + " in XREADGROUP with GROUP option";
-                    call("xreadgroup", args).map_err(|error| group_error(error, message))?
+    let (mut reads, mut builders) = (Vec::new(), Vec::new());
+    for (key, id) in &streams {
+        let planned = if id == "$" || id == ">" {
+            // `XLEN` only checks the key's type: no entry is added while `XREAD` executes.
+            plan("xlen", context, std::slice::from_ref(key))
+        } else {
+            plan("xread", context, &[key.clone(), id.clone(), count.clone()])
+        };
+        let Plan::Read { keys, part, builder } = planned? else { return Err(unexpected_reply()) };
+        reads.extend(keys.into_iter().map(|key| (key, part.clone())));
+        builders.push(builder);
+    }
+    let builder = ReadReplyBuilder::new(move |context, results| {
+        let (mut found, mut budget) = (Vec::new(), ReplyBudget::default());
+        for (((key, id), builder), result) in streams.into_iter().zip(builders).zip(results) {
+            let reply = builder.build(context, Few::from([result]));
+            if let Err(error) = reply.charge(&mut budget) {
+                return Value::err(error);
+            }
+            match reply {
+                failed @ Value::Error(_) => return failed,
+                _ if id == ">" => {
+                    return Value::err(
+                        "The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
+                    );
                 }
-                None => read_stream(call, key.clone(), id, count.clone())?,
-            };
-            if !entries.is_null() {
-                found.push((Value::Bulk(key), entries));
+                Value::Array(entries) if !entries.is_empty() => {
+                    found.push((Value::Bulk(key), Value::Array(entries)))
+                }
+                _ => {}
             }
         }
-        Ok(if found.is_empty() { Value::NullArray } else { Value::Named(found) })
+        entries_by_stream(found)
+    });
+    Ok(Plan::ReadEach { reads, builder })
+}
+
+fn xreadgroup(context: &Context, args: &[Bytes]) -> PlanResult {
+    let StreamArguments { group, count, no_ack, streams, .. } = StreamArguments::from_args(args, true)?;
+    let [group, consumer] = group.ok_or_else(|| Value::err("Missing GROUP option for XREADGROUP"))?;
+    let (count, no_ack) = (Bytes::from(count.to_string()), Bytes::from(if no_ack { "1" } else { "0" }));
+    // Each stream's command repeats the names, so the total can be far larger than the request.
+    let names_bytes = (group.len() + consumer.len()).saturating_mul(streams.len());
+    ReplyBudget::default().charge(names_bytes).map_err(Value::err)?;
+    let mut read = ReadGroup { streams: Vec::with_capacity(streams.len()) };
+    for (key, id) in &streams {
+        let args = [key, &group, &consumer, id, &count, &no_ack].map(Bytes::clone);
+        let Plan::Write { mut commands, .. } = plan("xreadgroup", context, &args)? else {
+            return Err(unexpected_reply());
+        };
+        let Some(Command::OnCollection(stream)) = commands.pop() else { return Err(unexpected_reply()) };
+        read.streams.push(stream);
+    }
+    Ok(write_one(Command::ReadGroup(read), move |reply| match write_reply(reply) {
+        Value::Array(replies) => {
+            let all = streams.into_iter().map(|(key, _)| Value::Bulk(key)).zip(replies);
+            entries_by_stream(all.filter(|(_, entries)| !entries.is_null()).collect())
+        }
+        failed => failed,
     }))
 }
 
-/// Executes `XREAD` for one stream. Returns null if it has no entries after `id`.
-fn read_stream(call: &mut StepCall<'_>, key: Bytes, id: Bytes, count: Bytes) -> Result<Value, Value> {
-    if id == "$" || id == ">" {
-        // `XLEN` only checks the key's type: no entry is added while `XREAD` executes.
-        call("xlen", vec![key])?;
-        if id == ">" {
-            return Err(Value::err(
-                "The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
-            ));
-        }
-        return Ok(Value::Null);
-    }
-    Ok(match call("xread", vec![key, id, count])? {
-        Value::Array(entries) if entries.is_empty() => Value::Null,
-        entries => entries,
+fn entries_by_stream(found: Vec<(Value, Value)>) -> Value {
+    if found.is_empty() { Value::NullArray } else { Value::Named(found) }
+}
+
+/// Returns the reads that show whether the command of an `XREADGROUP` would deliver nothing. See [`is_idle`].
+pub fn idle_reads(command: &Command) -> impl Iterator<Item = (Key, ValuePart)> {
+    command.group_reads().iter().filter_map(|stream| {
+        let command = CollectionCommand::find(b"xidle")?;
+        let call = CollectionCall { command, arguments: stream.call.arguments.clone() };
+        Some((stream.key.clone(), ValuePart::Call(call)))
     })
+}
+
+/// Returns whether the result of one of the [`idle_reads`] says that the stream has nothing to deliver.
+pub fn is_idle(entry: &Entry) -> bool {
+    matches!(CollectionReply::decode(entry.value.clone()), Ok(CollectionReply::Int(1)))
 }

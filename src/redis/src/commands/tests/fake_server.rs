@@ -85,6 +85,13 @@ impl Server {
                 let found = keys.iter().map(|key| ReadResult { entry: self.entry(key, &part), time_ms });
                 builder.build(&context, found.collect())
             }
+            Plan::ReadEach { reads, builder } => {
+                self.apply(None);
+                let time_ms = self.map.time_ms();
+                let found =
+                    reads.iter().map(|(key, part)| ReadResult { entry: self.entry(key, part), time_ms });
+                builder.build(&context, found.collect())
+            }
             Plan::Write { commands, builder } => {
                 let applied = commands.iter().map(|command| self.apply_command(command)).collect();
                 builder.build(&context, applied)

@@ -80,7 +80,7 @@ fn write_flag_matches_plan() {
         let args: Vec<Bytes> = (0..command.spec.arity.unsigned_abs() - 1).map(|_| "1".into()).collect();
         let writes = match command.plan(&CONTEXT, &args) {
             Ok(Plan::Write { .. } | Plan::Keyspace(KeyspaceOp::Flush | KeyspaceOp::FlushAll)) => true,
-            Ok(Plan::Immediate(_) | Plan::Read { .. } | Plan::Keyspace(_)) => false,
+            Ok(Plan::Immediate(_) | Plan::Read { .. } | Plan::ReadEach { .. } | Plan::Keyspace(_)) => false,
             // Errors come from calls like `COPY 1 1` and `OBJECT 1`. In a multi-step command, each step has
             // its own flags.
             Err(_) | Ok(Plan::Steps(_) | Plan::Pop(..)) => command.spec.writes(),

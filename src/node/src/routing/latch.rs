@@ -1,0 +1,180 @@
+//! Acquires latches at the leaders of groups, for read-modify-write transactions that have had a conflict.
+//!
+//! Groups are latched in ascending order, the order in which transactions lock them, which rules out deadlock.
+
+use std::collections::BTreeMap;
+
+use quorate_base::codec::put_value;
+use quorate_base::key::Key;
+use quorate_base::{GroupId, NodeId, mutant};
+use quorate_common::error::Result;
+use quorate_group::replication::wire;
+use quorate_group::{Group, LatchId, LatchTicket};
+use quorate_net::transport::{Lane, Responder, Transport};
+use quorate_state::command::{Command, Txn};
+use quorate_util::random;
+use tokio::runtime::Handle;
+use tokio::time::{Instant, sleep};
+
+use super::Requests;
+use super::router::{Attempt, attempt_of, left, millis_until, queue_full, should_reroute, wait_deadline};
+use crate::limits::{LATCH_CHECK_INTERVAL, REQUEST_TIMEOUT_DEFAULT};
+use crate::rpc::{Declined, Forwarded};
+use crate::txn::contention_timeout;
+use crate::{Node, WriteOk, rpc};
+
+/// The body of [`rpc::LATCH`]: the group, the id, the timeout in ms, and the keys. Without keys, it releases the latch.
+pub(crate) type LatchRequest = (GroupId, LatchId, u64, Vec<Key>);
+
+/// Latched keys. Other writes to them wait until this is dropped, or at most until the request's deadline.
+///
+/// A leader change or a slot migration silently ends the protection, so a commit must still validate its reads.
+#[derive(Debug)]
+pub struct Latches {
+    pub(crate) id: LatchId,
+    _groups: Vec<GroupLatch>,
+}
+
+#[derive(Debug)]
+enum GroupLatch {
+    Local { _ticket: LatchTicket },
+    Remote { transport: Transport, leader: NodeId, group: GroupId, id: LatchId },
+}
+
+impl Drop for GroupLatch {
+    fn drop(&mut self) {
+        if let Self::Remote { transport, leader, group, id } = self
+            && let Ok(runtime) = Handle::try_current()
+        {
+            let request: LatchRequest = (*group, *id, 0, Vec::new());
+            let (transport, leader) = (transport.clone(), *leader);
+            let body = wire::encode(|out| put_value(out, &request));
+            runtime.spawn(async move {
+                // If the message is lost, the latch expires.
+                let _ =
+                    transport.call(leader, Lane::Control, rpc::LATCH, body, REQUEST_TIMEOUT_DEFAULT).await;
+            });
+        }
+    }
+}
+
+impl Node {
+    /// Latches keys, so that they stay unchanged between a read and [`Self::commit_latched`]. The caller must hold no
+    /// other latches.
+    pub async fn latch(&self, keys: &[Key], deadline: Instant) -> Result<Latches> {
+        self.inner.requests.latch(keys, deadline).await
+    }
+
+    /// Commits a transaction and releases its latches. The commit does not wait for keys that others have latched or
+    /// locked, because that could deadlock. It is rejected with `Rejection::Locked` instead.
+    pub async fn commit_latched(&self, mut txn: Txn, latches: Latches, deadline: Instant) -> Result<WriteOk> {
+        if mutant!(TrustLatches) {
+            txn.watched.clear();
+        }
+        let requests = &self.inner.requests;
+        let namespace = txn.commands.iter().find_map(|command| command.key()).map(Key::namespace);
+        requests.check_rate_limits(namespace.into_iter())?;
+        let result = requests.commit_latched(&txn, latches, deadline).await;
+        requests.operations.written(&[Command::Txn(txn)], std::slice::from_ref(&result));
+        result
+    }
+}
+
+impl Requests {
+    pub(crate) async fn latch(&self, keys: &[Key], deadline: Instant) -> Result<Latches> {
+        let mut by_group: BTreeMap<GroupId, Vec<Key>> = BTreeMap::new();
+        for key in keys {
+            by_group.entry(self.group_of(key.slot())?).or_default().push(key.clone());
+        }
+        let id = random::bits64();
+        let mut groups = Vec::with_capacity(by_group.len());
+        for (group, keys) in by_group {
+            let attempt = |node| self.try_latch(node, group, id, &keys, deadline);
+            match self.until_done(group, deadline, attempt).await {
+                Ok(latch) => groups.push(latch),
+                // The group was removed. The commit finds the keys' new group.
+                Err(error) if should_reroute(&error, deadline) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(Latches { id, _groups: groups })
+    }
+
+    async fn try_latch(
+        &self,
+        leader: NodeId,
+        group: GroupId,
+        id: LatchId,
+        keys: &[Key],
+        deadline: Instant,
+    ) -> Attempt<GroupLatch> {
+        if leader == self.id {
+            let ticket = self.latch_local(leader, group, id, keys, deadline).await;
+            return attempt_of(ticket.map(|ticket| GroupLatch::Local { _ticket: ticket }));
+        }
+        // Created before the call, so that a cancelled request is released too.
+        let latch = GroupLatch::Remote { transport: self.transport.clone(), leader, group, id };
+        let body = wire::encode(|out| put_value(out, &(group, id, millis_until(deadline), keys)));
+        let response = self.transport.call(leader, Lane::Control, rpc::LATCH, body, left(deadline)).await;
+        match response.map(|response| rpc::forwarded(response, |_| Ok(()))) {
+            Ok(Ok(response)) => attempt_of(response.map(|()| latch)),
+            Ok(Err(error)) => Attempt::Unavailable(error.to_string()),
+            Err(error) => Attempt::Unavailable(error.to_string()),
+        }
+    }
+
+    async fn latch_local(
+        &self,
+        holder: NodeId,
+        group: GroupId,
+        id: LatchId,
+        keys: &[Key],
+        deadline: Instant,
+    ) -> Forwarded<LatchTicket> {
+        let Some(replica) = self.storage.replicas.get(group) else { return Err(Declined::NotLeader(None)) };
+        self.admit_leading(&replica)?;
+        tokio::select! {
+            biased;
+            ticket = replica.latch(id, keys) => ticket.map_err(|_| Declined::Error(queue_full(group))),
+            () = self.latch_expired(&replica, holder, wait_deadline(deadline)) => {
+                self.admit_leading(&replica)?;
+                Err(Declined::Error(contention_timeout().group(group)))
+            }
+        }
+    }
+
+    /// Acquires a latch for another node and keeps it until it is released or expires.
+    pub(crate) async fn serve_latch(&self, holder: NodeId, request: LatchRequest, responder: Responder) {
+        let (group, id, timeout_ms, keys) = request;
+        let respond = |response: Forwarded<()>| responder.send(rpc::put_forwarded(&response, |_, _| {}));
+        let Some(replica) = self.storage.replicas.get(group) else {
+            return respond(Err(Declined::NotLeader(None)));
+        };
+        if keys.is_empty() {
+            replica.release_latch(id);
+            return respond(Ok(()));
+        }
+        let deadline = rpc::server::deadline(timeout_ms);
+        let ticket = match self.latch_local(holder, group, id, &keys, deadline).await {
+            Ok(ticket) => ticket,
+            Err(declined) => return respond(Err(declined)),
+        };
+        respond(Ok(()));
+        tokio::select! {
+            biased;
+            () = ticket.released() => {}
+            () = self.latch_expired(&replica, holder, deadline) => {}
+        }
+    }
+
+    /// Waits until the deadline passes, the leadership ends, or the holder's node is down.
+    async fn latch_expired(&self, replica: &Group, holder: NodeId, deadline: Instant) {
+        loop {
+            sleep(left(deadline).min(LATCH_CHECK_INTERVAL)).await;
+            let is_holder_down = holder != self.id && self.is_unresponsive(holder);
+            if Instant::now() >= deadline || !replica.leads() || is_holder_down {
+                return;
+            }
+        }
+    }
+}

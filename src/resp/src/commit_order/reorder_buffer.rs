@@ -1,0 +1,259 @@
+//! A node's buffer of the messages that wait for earlier commits.
+//!
+//! A transaction is announced before it commits. When the messages of a transaction arrive, all earlier commits on
+//! its keys have therefore been announced. The messages wait until those announcements have ended, and are then
+//! delivered in version order. The messages of a transaction that the buffer has forgotten are dropped.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::Message;
+use crate::limits::{ANNOUNCEMENT_TTL, MESSAGE_DELAY_MAX, REORDER_BUFFER_BYTES_MAX};
+
+/// The estimated memory of a key's index entries.
+const KEY_EXTRA_BYTES: usize = 512;
+
+/// Delivers a message to the local subscribers and returns their number.
+type Deliver<'a> = &'a dyn Fn(&Message) -> u64;
+
+/// The transactions whose messages this node has not delivered yet.
+#[derive(Debug, Default)]
+pub(crate) struct ReorderBuffer {
+    /// The transactions by their sequence number, which counts announcements.
+    pending: BTreeMap<u64, Pending>,
+    /// The sequence number of each transaction ID.
+    sequences: BTreeMap<u64, u64>,
+    queues: BTreeMap<Bytes, KeyQueue>,
+    next_sequence: u64,
+    bytes: usize,
+}
+
+#[derive(Debug)]
+struct Pending {
+    id: u64,
+    keys: Vec<Bytes>,
+    announced_at: Instant,
+    bytes: usize,
+    commit: Option<Commit>,
+}
+
+#[derive(Debug)]
+struct Commit {
+    /// One version for each key.
+    versions: Vec<u64>,
+    messages: Vec<Message>,
+    /// The transactions from this sequence number on were announced after the commit, so they commit later.
+    horizon: u64,
+    has_timed_out: bool,
+    counts_tx: oneshot::Sender<Vec<u64>>,
+}
+
+/// The pending transactions that write a key.
+#[derive(Debug, Default)]
+struct KeyQueue {
+    /// The sequence numbers of those whose outcome is not known yet.
+    announced: BTreeSet<u64>,
+    /// The version and sequence number of those that have committed.
+    committed: BTreeSet<(u64, u64)>,
+}
+
+impl ReorderBuffer {
+    /// Records that a transaction is about to write `keys`. A full buffer ignores it, and so drops its messages.
+    pub(super) fn announce(&mut self, id: u64, keys: Vec<Bytes>, deliver: Deliver<'_>) {
+        while let Some((&oldest, pending)) = self.pending.first_key_value()
+            && pending.announced_at.elapsed() > ANNOUNCEMENT_TTL
+        {
+            self.discard(oldest, deliver);
+        }
+        let bytes: usize = keys.iter().map(|key| key.len() + KEY_EXTRA_BYTES).sum();
+        if self.bytes + bytes > REORDER_BUFFER_BYTES_MAX || self.sequences.contains_key(&id) {
+            return;
+        }
+        let sequence = self.next_sequence;
+        self.next_sequence += 1;
+        for key in &keys {
+            self.queues.entry(key.clone()).or_default().announced.insert(sequence);
+        }
+        self.bytes += bytes;
+        self.sequences.insert(id, sequence);
+        self.pending
+            .insert(sequence, Pending { id, keys, announced_at: Instant::now(), bytes, commit: None });
+    }
+
+    /// Forgets a transaction that aborted, or whose outcome is unknown.
+    pub(super) fn cancel(&mut self, id: u64, deliver: Deliver<'_>) {
+        if let Some(&sequence) = self.sequences.get(&id) {
+            self.discard(sequence, deliver);
+        }
+    }
+
+    /// Queues the messages of a committed transaction, which take `bytes`. The returned channel yields their
+    /// numbers of receivers, or closes if they are dropped.
+    pub(super) fn commit(
+        &mut self,
+        id: u64,
+        versions: Vec<u64>,
+        messages: Vec<Message>,
+        bytes: usize,
+        deliver: Deliver<'_>,
+    ) -> oneshot::Receiver<Vec<u64>> {
+        let (counts_tx, counts_rx) = oneshot::channel();
+        let Some(&sequence) = self.sequences.get(&id) else { return counts_rx };
+        let is_expected =
+            |pending: &&mut Pending| pending.commit.is_none() && pending.keys.len() == versions.len();
+        let Some(pending) = self.pending.get_mut(&sequence).filter(is_expected) else { return counts_rx };
+        for (key, &version) in pending.keys.iter().zip(&versions) {
+            let queue = self.queues.entry(key.clone()).or_default();
+            queue.announced.remove(&sequence);
+            queue.committed.insert((version, sequence));
+        }
+        let horizon = self.next_sequence;
+        pending.commit = Some(Commit { versions, messages, horizon, has_timed_out: false, counts_tx });
+        pending.bytes += bytes;
+        self.bytes += bytes;
+        let keys = pending.keys.clone();
+        self.release(keys, deliver);
+        if self.bytes > REORDER_BUFFER_BYTES_MAX {
+            self.discard(sequence, deliver);
+        }
+        counts_rx
+    }
+
+    /// Called each time that a committed transaction has waited for [`MESSAGE_DELAY_MAX`]. The first call drops
+    /// the overdue announcements on its keys, whose senders have probably failed. The second drops the transaction.
+    pub(super) fn stop_waiting(&mut self, id: u64, deliver: Deliver<'_>) {
+        let Some(&sequence) = self.sequences.get(&id) else { return };
+        let Some(Pending { keys, commit: Some(commit), .. }) = self.pending.get_mut(&sequence) else {
+            return;
+        };
+        if std::mem::replace(&mut commit.has_timed_out, true) {
+            return self.discard(sequence, deliver);
+        }
+        let queues = keys.iter().filter_map(|key| self.queues.get(key));
+        let announced: BTreeSet<u64> = queues.flat_map(|queue| queue.announced.iter().copied()).collect();
+        for other in announced {
+            if self.pending.get(&other).is_some_and(|other| other.announced_at.elapsed() >= MESSAGE_DELAY_MAX)
+            {
+                self.discard(other, deliver);
+            }
+        }
+    }
+
+    fn discard(&mut self, sequence: u64, deliver: Deliver<'_>) {
+        if let Some(pending) = self.remove(sequence) {
+            self.release(pending.keys, deliver);
+        }
+    }
+
+    /// Delivers the transactions that can proceed after a change to the queues of `keys`.
+    fn release(&mut self, mut keys: Vec<Bytes>, deliver: Deliver<'_>) {
+        let mut blocked = BTreeSet::new();
+        while let Some(key) = keys.pop() {
+            let first = self.queues.get(&key).and_then(|queue| queue.committed.first());
+            let Some(&(_, sequence)) = first else { continue };
+            // Check a transaction with many keys once, not once per key.
+            if !blocked.insert(sequence) || !self.is_next(sequence) {
+                continue;
+            }
+            blocked.clear();
+            if let Some(Pending { keys: freed, commit: Some(commit), .. }) = self.remove(sequence) {
+                let _ = commit.counts_tx.send(commit.messages.iter().map(deliver).collect());
+                keys.extend(freed);
+            }
+        }
+    }
+
+    /// Returns whether no pending transaction can have committed before this one on any of its keys.
+    fn is_next(&self, sequence: u64) -> bool {
+        let Some(Pending { keys, commit: Some(commit), .. }) = self.pending.get(&sequence) else {
+            return false;
+        };
+        keys.iter().filter_map(|key| self.queues.get(key)).all(|queue| {
+            queue.committed.first().is_some_and(|&(_, first)| first == sequence)
+                && queue.announced.first().is_none_or(|&first| first >= commit.horizon)
+        })
+    }
+
+    fn remove(&mut self, sequence: u64) -> Option<Pending> {
+        let pending = self.pending.remove(&sequence)?;
+        self.sequences.remove(&pending.id);
+        self.bytes -= pending.bytes;
+        for (index, key) in pending.keys.iter().enumerate() {
+            let Some(queue) = self.queues.get_mut(key) else { continue };
+            match &pending.commit {
+                Some(commit) => queue.committed.remove(&(commit.versions[index], sequence)),
+                None => queue.announced.remove(&sequence),
+            };
+            if queue.announced.is_empty() && queue.committed.is_empty() {
+                self.queues.remove(key);
+            }
+        }
+        Some(pending)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+
+    use super::*;
+
+    #[derive(Default)]
+    struct Receiver {
+        buffer: ReorderBuffer,
+        delivered: RefCell<Vec<u8>>,
+    }
+
+    impl Receiver {
+        fn with(&mut self, action: impl FnOnce(&mut ReorderBuffer, Deliver<'_>)) -> Vec<u8> {
+            let delivered = &self.delivered;
+            action(&mut self.buffer, &|message: &Message| {
+                delivered.borrow_mut().push(message.text[0]);
+                1
+            });
+            delivered.take()
+        }
+
+        fn announce(&mut self, id: u8, keys: &[&'static str]) {
+            let keys = keys.iter().map(|&key| Bytes::from(key)).collect();
+            self.with(|buffer, deliver| buffer.announce(id.into(), keys, deliver));
+        }
+
+        /// Returns the IDs of the transactions that were delivered as a result.
+        fn commit(&mut self, id: u8, versions: &[u64]) -> Vec<u8> {
+            let messages = vec![Message { is_shard: false, channel: Bytes::new(), text: vec![id].into() }];
+            self.with(|buffer, deliver| {
+                drop(buffer.commit(id.into(), versions.to_vec(), messages, 1, deliver))
+            })
+        }
+    }
+
+    #[test]
+    fn messages_wait_only_for_possibly_earlier_commits_on_their_keys() {
+        let mut node = Receiver::default();
+        node.announce(2, &["b", "c"]);
+        node.announce(1, &["a", "b"]);
+        node.announce(3, &["d"]);
+        assert!(node.commit(2, &[8, 1]).is_empty());
+        assert_eq!(node.commit(3, &[9]), [3]);
+        node.announce(4, &["c"]);
+        assert_eq!(node.commit(1, &[50, 7]), [1, 2]);
+        assert_eq!(node.commit(4, &[2]), [4]);
+        assert!(node.commit(4, &[2]).is_empty());
+        assert_eq!((node.buffer.bytes, node.buffer.queues.len()), (0, 0));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn late_messages_are_dropped_instead_of_reordered() {
+        let mut node = Receiver::default();
+        node.announce(1, &["a"]);
+        node.announce(2, &["a"]);
+        assert!(node.commit(2, &[2]).is_empty());
+        tokio::time::advance(MESSAGE_DELAY_MAX).await;
+        assert_eq!(node.with(|buffer, deliver| buffer.stop_waiting(2, deliver)), [2]);
+        assert!(node.commit(1, &[1]).is_empty());
+    }
+}
