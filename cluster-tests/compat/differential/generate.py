@@ -39,7 +39,7 @@ LUA_VALUES = """nil; true; false; 3.99; -3.99; 2^53; 2^63; -1e30; 0/0; 'text'; {
 
 # The command that lists everything from which a command picks at random.
 LISTINGS = {b"SPOP": b"SMEMBERS", b"SRANDMEMBER": b"SMEMBERS", b"HRANDFIELD": b"HGETALL", b"ZRANDMEMBER": b"ZRANGE"}
-# Commands about all keys, which Quorate refuses in transactions and scripts.
+# Commands about all keys, whose unordered replies are compared only outside transactions and scripts.
 KEYSPACE_COMMANDS = {b"KEYS", b"SCAN", b"RANDOMKEY"}
 BLOCKING_COMMANDS = {b"BLPOP", b"BRPOP", b"BZPOPMIN", b"BZPOPMAX", b"BLMOVE", b"BRPOPLPUSH", b"BLMPOP", b"BZMPOP"}
 RESERVED_KEYS = {encode(key) for key in grammar.LEX_KEYS + grammar.GEO_KEYS + grammar.HLL_KEYS}

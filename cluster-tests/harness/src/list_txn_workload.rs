@@ -128,7 +128,13 @@ impl ListClient {
         let mut lists: Vec<String> = (0..LISTS).map(|list| format!("list-{list}-{generation}")).collect();
         lists.shuffle(&mut self.random);
         lists.truncate(self.random.random_range(1..=LISTS_MAX));
-        let method = [TxnMethod::Script, TxnMethod::Multi, TxnMethod::Single, TxnMethod::Read];
+        let method = [
+            TxnMethod::Script,
+            TxnMethod::DiscoveringScript,
+            TxnMethod::Multi,
+            TxnMethod::Single,
+            TxnMethod::Read,
+        ];
         let method = method.choose(&mut self.random).copied().unwrap_or(TxnMethod::Script);
         if method == TxnMethod::Single {
             lists.truncate(1);

@@ -29,6 +29,9 @@ pub const INVALIDATIONS_MAX: usize = 100_000;
 /// The most bytes of prefixes and tags in a group's pending invalidations. They are stored in the snapshot
 /// header.
 pub const INVALIDATIONS_BYTES_MAX: usize = 8 << 20;
+/// The most bytes of keyspace events that the commit of a dry run carries. With more, it emits the events of the
+/// writes that it consists of.
+pub const CARRIED_EVENTS_BYTES_MAX: usize = 1 << 20;
 /// The most commands in one transaction, and the most keys that it watches.
 pub const TXN_COMMANDS_MAX: usize = 65_536;
 /// When the commands of a log entry have charged this many bytes to their budgets, the entry's remaining commands are

@@ -15,6 +15,7 @@
 pub mod backup;
 pub mod collection;
 pub mod command;
+pub mod hyperloglog;
 pub mod map;
 pub mod rdb;
 pub mod reply_budget;

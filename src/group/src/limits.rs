@@ -36,8 +36,8 @@ pub const IDLE_SCAN_BATCH_MIN: usize = 2048;
 pub const IDLE_SCAN_DIVISOR: usize = 256;
 /// Maximum number of keys in a follower's read report to its leader. With more, all keys count as read.
 pub const READ_REPORT_KEYS_MAX: usize = 65_536;
-/// Maximum number of keyspace events queued on a node for subscribers. Further ones are dropped.
-pub const KEY_EVENTS_WAITING_MAX: usize = 100_000;
+/// Maximum bytes of keyspace events queued on a node for subscribers. Further ones are dropped.
+pub const KEY_EVENTS_WAITING_BYTES_MAX: usize = 32 << 20;
 /// How long a woken blocked client has to pop an element before the next waiter is woken.
 pub const WAKEUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// An access frequency table sized for at most this many keys is never shrunk.

@@ -318,6 +318,15 @@ impl Node {
         self.inner.storage.memory_bytes()
     }
 
+    /// Returns whether this node is at its memory limit, leads data groups, and can evict from none of them.
+    pub fn is_out_of_memory(&self) -> bool {
+        if self.memory_bytes() < self.config().memory_max {
+            return false;
+        }
+        let mut led = self.inner.storage.data_groups().filter(|group| group.leads()).peekable();
+        led.peek().is_some() && led.all(|group| group.has_quotas() && !group.can_evict())
+    }
+
     /// Returns the number of keyspace hits and misses for this node's clients.
     pub fn hits_and_misses(&self) -> [u64; 2] {
         self.inner.requests.lookups.counts()

@@ -28,6 +28,12 @@ pub const ORIGIN_BACKOFF_MAX: Duration = Duration::from_secs(30);
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 /// How long a node waits for its peers to accept a published message.
 pub const BROADCAST_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum number of keyspace events in one broadcast.
+pub const KEY_EVENTS_BATCH_MAX: usize = 1024;
+/// How long keyspace events pause before checking again whether the subscribers have caught up.
+pub const KEY_EVENTS_PAUSE: Duration = Duration::from_millis(5);
+/// The longest pause after one batch of keyspace events. A subscriber that needs longer falls behind.
+pub const KEY_EVENTS_PAUSE_MAX: Duration = Duration::from_millis(250);
 /// How long a remote leader waits for a blocked client before the client's node repeats the request.
 pub const REMOTE_BLOCK_MAX: Duration = Duration::from_secs(5);
 /// How long a leader remembers the cancellation of a blocked client's wait, in case it has overtaken the wait.
@@ -190,6 +196,9 @@ pub const WRITE_BATCH_REPLY_BYTES_MAX: usize = 32 << 20;
 /// A full node accepts commands that only add metadata, such as `XREADGROUP`, until it exceeds its memory limit by one
 /// part in this many.
 pub const MEMORY_RESERVE_DIVISOR: u64 = 16;
+/// A full node accepts the scripts that Redis runs when its memory is full, until it exceeds its memory limit by one part
+/// in this many.
+pub const MEMORY_SCRIPT_RESERVE_DIVISOR: u64 = 8;
 /// A leader measures the node's memory again as soon as one of its groups has grown by this many bytes.
 pub const MEMORY_REMEASURE_BYTES: u64 = 1 << 20;
 /// How long a local read waits for a refresh when its replica's staleness is still unknown.

@@ -51,7 +51,9 @@ pub trait RedisCommands: Send + Sync {
     fn handle_ordered(&self, request: Bytes) -> BoxFuture<'static, Bytes>;
 
     /// Sends keyspace notifications to the subscribers on all nodes.
-    fn publish_key_events(&self, events: Vec<KeyEventMessage>) -> BoxFuture<'static, ()>;
+    ///
+    /// Returns whether a subscriber on any node is reading but has a backlog.
+    fn publish_key_events(&self, events: Vec<KeyEventMessage>) -> BoxFuture<'static, bool>;
 }
 
 impl Node {

@@ -42,11 +42,11 @@ impl RedisCommands for Resp {
         Box::pin(async move { commit_order::serve(&shared, request).await.unwrap_or_default() })
     }
 
-    fn publish_key_events(&self, events: Vec<KeyEventMessage>) -> BoxFuture<'static, ()> {
+    fn publish_key_events(&self, events: Vec<KeyEventMessage>) -> BoxFuture<'static, bool> {
         let shared = self.shared.clone();
         Box::pin(async move {
-            let Some(node) = shared.node() else { return };
-            pubsub::publish_key_events(node, &shared.broker, &events).await;
+            let Some(node) = shared.node() else { return false };
+            pubsub::publish_key_events(node, &shared.broker, &events).await
         })
     }
 }

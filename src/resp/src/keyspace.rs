@@ -59,7 +59,7 @@ async fn page(node: &Node, scan: Scan, plan: ScanPlan, deadline: Instant) -> Res
     Ok(scan_reply(plan.pattern.as_ref(), keys, page.next))
 }
 
-async fn filter_by_type(
+pub(crate) async fn filter_by_type(
     node: &Node,
     keys: Vec<Key>,
     kind: &str,
@@ -80,29 +80,33 @@ async fn keys(node: &Node, mut scan: Scan, pattern: &Glob) -> Result<Value> {
     let mut matched = Matched::default();
     loop {
         let page = node.scan(scan.clone(), deadline).await?;
-        if !matched.add(pattern, page.found.into_iter().map(|(key, _)| key)) {
-            return Ok(Value::err("too many matching keys for one reply; use SCAN"));
-        }
         scan.cursor = page.next;
-        if scan.cursor == 0 {
-            return Ok(Value::Array(matched.keys));
+        if !matched.add(pattern, page.found.into_iter().map(|(key, _)| key)) || scan.cursor == 0 {
+            return Ok(matched.into_reply());
         }
     }
 }
 
 /// The keys that have matched a `KEYS` pattern so far.
 #[derive(Debug, Default)]
-struct Matched {
+pub(crate) struct Matched {
     keys: Vec<Value>,
     bytes: usize,
 }
 
 impl Matched {
     /// Adds the matching keys. Returns whether the total still fits in one reply.
-    fn add(&mut self, pattern: &Glob, keys: impl IntoIterator<Item = Key>) -> bool {
+    pub(crate) fn add(&mut self, pattern: &Glob, keys: impl IntoIterator<Item = Key>) -> bool {
         let bytes = &mut self.bytes;
         self.keys.extend(matching(Some(pattern), keys).inspect(|key| *bytes += key.bytes()));
         self.bytes <= RESP_KEYS_BYTES_MAX
+    }
+
+    pub(crate) fn into_reply(self) -> Value {
+        if self.bytes > RESP_KEYS_BYTES_MAX {
+            return Value::err("too many matching keys for one reply; use SCAN");
+        }
+        Value::Array(self.keys)
     }
 }
 

@@ -40,7 +40,7 @@ mod session;
 mod tracking;
 mod transaction;
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use client_registry::Clients;
 pub use command_info::changed_keys;
@@ -63,6 +63,8 @@ pub struct Resp {
 /// The state that all connections share.
 #[derive(Debug)]
 struct RespShared {
+    /// Lets a script call server commands from its worker thread.
+    this: Weak<Self>,
     starting: Starting,
     config: Config,
     metrics: RespMetrics,
@@ -82,7 +84,8 @@ impl Resp {
     pub fn new(config: Config, node: impl Into<Starting>) -> Self {
         let starting: Starting = node.into();
         let memory = starting.client_memory().clone();
-        let shared = RespShared {
+        let shared = Arc::new_cyclic(|this| RespShared {
+            this: this.clone(),
             starting,
             config,
             metrics: RespMetrics::new(),
@@ -94,8 +97,8 @@ impl Resp {
             reorder_buffer: parking_lot::Mutex::default(),
             tracker: Arc::new(Tracker::new(&memory)),
             started_at: Instant::now(),
-        };
-        Self { shared: Arc::new(shared) }
+        });
+        Self { shared }
     }
 
     /// Registers the server with `node`, so that the node exposes its metrics and can execute Redis commands

@@ -84,6 +84,10 @@ pub const SUBSCRIPTIONS_MAX: usize = 1 << 20;
 pub const SUBSCRIBER_MESSAGES_MAX: usize = 1 << 17;
 /// Maximum bytes of messages queued for one subscriber: the default of Redis.
 pub const SUBSCRIBER_BYTES_MAX: usize = 32 << 20;
+/// With this many bytes queued for one of their subscribers, keyspace notifications pause so that it can catch up.
+pub const SUBSCRIBER_BACKLOG_BYTES: usize = 1 << 20;
+/// Keyspace notifications do not pause for a subscriber that has read nothing for this long.
+pub const SUBSCRIBER_STALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time after a write within which a tracking client receives the invalidation or is disconnected.
 pub const TRACKING_WITHIN: Duration = Duration::from_secs(1);
 /// How often a node confirms that its tracking clients have received every invalidation.
@@ -105,6 +109,8 @@ pub const SCRIPT_TASKS_QUEUED_MAX: usize = 16_384;
 pub const SCRIPT_BATCH_MAX: usize = 64;
 /// Maximum number of keys that a batch of scripts may read or write.
 pub const SCRIPT_KEYS_MAX: usize = quorate_base::limits::TXN_COMMANDS_MAX;
+/// Number of keys that `FLUSHDB` in a script or transaction reads at once.
+pub const SCRIPT_FLUSH_READ_KEYS: usize = 512;
 /// Maximum bytes of keys and values that a batch of scripts may read or write.
 pub const SCRIPT_DATA_BYTES_MAX: u64 = 64 << 20;
 /// Maximum number of large collections that a batch of scripts leaves at other nodes. Further ones are fetched.

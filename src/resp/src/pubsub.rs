@@ -5,9 +5,9 @@
 //! slowly is disconnected.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -22,9 +22,10 @@ use tokio::time::Instant;
 
 use crate::client_registry::RespClient;
 use crate::limits::{
-    SUBSCRIBER_BYTES_MAX, SUBSCRIBER_MESSAGES_MAX, SUBSCRIBER_OUTPUT_BYTES_MAX, SUBSCRIPTIONS_MAX,
+    SUBSCRIBER_BACKLOG_BYTES, SUBSCRIBER_BYTES_MAX, SUBSCRIBER_MESSAGES_MAX, SUBSCRIBER_OUTPUT_BYTES_MAX,
+    SUBSCRIBER_STALL_TIMEOUT, SUBSCRIPTIONS_MAX,
 };
-use crate::session::Session;
+use crate::session::{ListenerKind, Session};
 use crate::tracking::session::INVALIDATIONS;
 
 /// The memory overhead of a subscription, in bytes: its entries in the connection's set and in the broker.
@@ -110,6 +111,7 @@ pub(crate) struct Mailbox {
     bytes: AtomicUsize,
     /// The time since which messages have been queued without the connection dequeuing any.
     stalled_since: Mutex<Option<Instant>>,
+    listener_kind: ListenerKind,
     pub(crate) client: Arc<RespClient>,
 }
 
@@ -136,6 +138,10 @@ impl Mailbox {
         self.client.is_allowed(|caller| caller.check_key(Verb::Read, key).is_ok())
     }
 
+    fn is_catching_up(&self) -> bool {
+        self.bytes.load(Relaxed) > SUBSCRIBER_BACKLOG_BYTES && self.stalled_for() < SUBSCRIBER_STALL_TIMEOUT
+    }
+
     pub(crate) fn stalled_for(&self) -> Duration {
         self.stalled_since.lock().map_or(Duration::ZERO, |since| since.elapsed())
     }
@@ -145,6 +151,8 @@ impl Mailbox {
 #[derive(Debug)]
 pub(crate) struct Broker {
     topics: Mutex<BTreeMap<Topic, Vec<Arc<Mailbox>>>>,
+    /// The recipients of keyspace notifications that were last seen catching up, by mailbox ID.
+    backlogged: Mutex<BTreeMap<u64, Weak<Mailbox>>>,
     next_id: AtomicU64,
     /// The memory account to which the payloads of queued messages are charged.
     account: Arc<ClientAccount>,
@@ -152,7 +160,12 @@ pub(crate) struct Broker {
 
 impl Broker {
     pub(crate) fn new(memory: &Arc<ClientMemory>) -> Self {
-        Self { topics: Mutex::default(), next_id: AtomicU64::new(0), account: memory.shared_account() }
+        Self {
+            topics: Mutex::default(),
+            backlogged: Mutex::default(),
+            next_id: AtomicU64::new(0),
+            account: memory.shared_account(),
+        }
     }
 
     /// Delivers a message to this node's subscribers and returns their number.
@@ -160,9 +173,24 @@ impl Broker {
         self.deliver(is_shard, channel, text, |_| true)
     }
 
-    /// Delivers a keyspace notification to this node's subscribers that may read its key.
-    pub(crate) fn publish_key_event(&self, key: &Key, channel: &Bytes, text: &Bytes) {
-        self.deliver(false, channel, text, |mailbox| mailbox.may_read(key));
+    /// Delivers a keyspace notification to this node's subscribers that may read its key. Cluster clients
+    /// subscribe at every master, so they get it only if this node leads the key's slot.
+    pub(crate) fn publish_key_event(&self, key: &Key, channel: &Bytes, text: &Bytes, leads_slot: bool) {
+        self.deliver(false, channel, text, |mailbox| {
+            let is_recipient =
+                (leads_slot || mailbox.listener_kind == ListenerKind::Standalone) && mailbox.may_read(key);
+            if is_recipient && mailbox.is_catching_up() {
+                self.backlogged.lock().insert(mailbox.id, Arc::downgrade(mailbox));
+            }
+            is_recipient
+        });
+    }
+
+    /// Returns whether a recipient of keyspace notifications has a backlog and is still reading.
+    pub(crate) fn is_catching_up(&self) -> bool {
+        let mut backlogged = self.backlogged.lock();
+        backlogged.retain(|_, mailbox| mailbox.upgrade().is_some_and(|mailbox| mailbox.is_catching_up()));
+        !backlogged.is_empty()
     }
 
     /// Copies a message, because a short argument would keep the whole buffer of its sender alive.
@@ -177,7 +205,7 @@ impl Broker {
         is_shard: bool,
         channel: &Bytes,
         text: &Bytes,
-        is_allowed: impl Fn(&Mailbox) -> bool,
+        is_allowed: impl Fn(&Arc<Mailbox>) -> bool,
     ) -> usize {
         let topics = self.topics.lock();
         let kind = if is_shard { TopicKind::Shard } else { TopicKind::Channel };
@@ -235,13 +263,13 @@ pub(crate) struct Subscriptions {
 }
 
 impl Subscriptions {
-    pub(crate) fn new(broker: &Arc<Broker>, client: &Arc<RespClient>) -> Self {
+    pub(crate) fn new(broker: &Arc<Broker>, client: &Arc<RespClient>, listener_kind: ListenerKind) -> Self {
         let (sender, messages) = mpsc::channel(SUBSCRIBER_MESSAGES_MAX);
         let id = broker.next_id.fetch_add(1, Relaxed);
         let bytes = AtomicUsize::new(0);
         let stalled_since = Mutex::default();
         let client = client.clone();
-        let mailbox = Mailbox { id, messages: sender, bytes, stalled_since, client };
+        let mailbox = Mailbox { id, messages: sender, bytes, stalled_since, listener_kind, client };
         Self {
             broker: broker.clone(),
             topics: BTreeSet::new(),
@@ -391,8 +419,8 @@ mod tests {
     async fn message_is_delivered_once_per_subscription() {
         let broker = Arc::new(Broker::new(&Arc::default()));
         let (mut one, mut other) = (
-            Subscriptions::new(&broker, &RespClient::for_test()),
-            Subscriptions::new(&broker, &RespClient::for_test()),
+            Subscriptions::new(&broker, &RespClient::for_test(), ListenerKind::Standalone),
+            Subscriptions::new(&broker, &RespClient::for_test(), ListenerKind::Standalone),
         );
         assert_eq!(one.add(TopicKind::Channel, b"news"), Some(1));
         assert_eq!(one.add(TopicKind::Channel, b"news"), Some(1));
@@ -413,7 +441,7 @@ mod tests {
     #[tokio::test]
     async fn slow_subscriber_is_disconnected() {
         let (broker, client) = (Arc::new(Broker::new(&Arc::default())), RespClient::for_test());
-        let mut slow = Subscriptions::new(&broker, &client);
+        let mut slow = Subscriptions::new(&broker, &client, ListenerKind::Standalone);
         slow.add(TopicKind::Channel, b"c");
         for _ in 0..=SUBSCRIBER_MESSAGES_MAX {
             broker.publish(false, &Bytes::from_static(b"c"), &Bytes::new());

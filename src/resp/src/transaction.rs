@@ -43,7 +43,7 @@ enum QueuedReply<'a> {
     /// A write. For each store command of its plan: `None` for one reply, or the number of replies of a
     /// nested transaction.
     Write(Vec<Option<usize>>, WriteReplyBuilder),
-    /// A script or multi-step command, which makes the whole transaction run like a script.
+    /// A script, multi-step or keyspace command, which makes the whole transaction run like a script.
     Steps,
     /// A `PUBLISH` or `SPUBLISH`, whose message is delivered in commit order.
     Publish(Message),
@@ -231,9 +231,7 @@ fn plan_one<'a>(
         Ok(Plan::Write { commands: own, builder }) => {
             QueuedReply::Write(own.into_iter().map(|command| add(command, commands)).collect(), builder)
         }
-        Ok(Plan::Steps(_) | Plan::Pop(..)) => QueuedReply::Steps,
-        // A keyspace command was already rejected when it was queued.
-        Ok(Plan::Keyspace(_)) => QueuedReply::Ready(Value::Error(ABORTED.to_owned())),
+        Ok(Plan::Steps(_) | Plan::Pop(..) | Plan::Keyspace(_)) => QueuedReply::Steps,
     }
 }
 

@@ -160,7 +160,7 @@ async fn client_reply_is_rejected_inside_a_transaction() {
 async fn rejected_command_aborts_and_discard_clears_the_transaction() {
     let cluster = Cluster::single().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
-    for refused in ["NOSUCH", "GET", "FLUSHALL"] {
+    for refused in ["NOSUCH", "GET", "SUBSCRIBE c"] {
         redis.call("MULTI").await;
         queued(redis.call("SET {t}a 1").await);
         assert!(redis.call(refused).await.starts_with("-ERR "), "{refused}");

@@ -323,12 +323,47 @@ fn redis() -> impl Strategy<Value = Command> {
         ),
         2 => (key(), 0..100u64, any::<bool>(), len_max())
             .prop_map(|(key, offset, bit, len_max)| Command::SetBit(SetBit { key, offset, bit, len_max })),
+        2 => bits_or_hyperloglog(),
         2 => (key(), decimal()).prop_map(|(key, by)| Command::IncrFloat(IncrFloat { key, by: by.into() })),
         2 => (key(), key(), any::<bool>())
             .prop_map(|(from, to, if_absent)| Command::Rename(Rename { from, to, if_absent })),
         2 => (key(), key(), any::<bool>())
             .prop_map(|(from, to, replace)| Command::Copy(Copy { from, to, replace })),
     ]
+}
+
+fn bits_or_hyperloglog() -> impl Strategy<Value = Command> {
+    use BitOperator::{And, Not, Or, Xor};
+    let sources = || prop::collection::vec(key(), 0..4);
+    prop_oneof![
+        (key(), prop::collection::vec(field_op(), 0..4), len_max())
+            .prop_map(|(key, ops, len_max)| Command::EditBitFields(EditBitFields { key, ops, len_max })),
+        (prop::sample::select(vec![And, Or, Xor, Not]), key(), sources(), len_max())
+            .prop_map(|(operator, to, from, len_max)| Command::BitOp(BitOp { operator, to, from, len_max })),
+        (key(), prop::collection::vec(prop_oneof![1..4u64, any::<u64>()], 0..3), len_max())
+            .prop_map(|(key, hashes, len_max)| Command::PfAdd(PfAdd { key, hashes, len_max })),
+        (key(), sources(), len_max()).prop_map(|(to, from, len_max)| Command::PfMerge(PfMerge {
+            to,
+            from,
+            len_max
+        })),
+    ]
+    .boxed()
+}
+
+fn field_op() -> impl Strategy<Value = FieldOp> {
+    let overflow = prop::sample::select(vec![Overflow::Wrap, Overflow::Saturate, Overflow::Fail]);
+    let number = prop_oneof![-3..300i64, any::<i64>()];
+    (0..3u8, 0..40u32, 1..=64u8, any::<bool>(), number, overflow).prop_map(
+        |(kind, offset, bits, is_signed, number, overflow)| {
+            let field = BitField { offset, bits: bits.min(BitField::bits_max(is_signed)), is_signed };
+            match kind {
+                0 => FieldOp::Get(field),
+                1 => FieldOp::Set(field, number, overflow),
+                _ => FieldOp::Add(field, number, overflow),
+            }
+        },
+    )
 }
 
 fn expire_only() -> impl Strategy<Value = ExpireCondition> {

@@ -11,6 +11,8 @@ mod append;
 #[cfg(test)]
 pub(crate) mod arbitrary;
 mod batch;
+mod bit_op;
+mod bitfield;
 mod collection;
 mod condition;
 mod content_type;
@@ -21,6 +23,7 @@ mod encode;
 mod expire;
 mod expiry_option;
 mod get;
+mod hyperloglog;
 mod idempotency;
 mod if_then_else;
 mod incr;
@@ -29,6 +32,7 @@ mod migration;
 mod move_element;
 mod move_member;
 mod next_version;
+mod notify;
 mod read_group;
 mod rename;
 mod reply;
@@ -47,6 +51,8 @@ mod value_compression;
 
 pub use append::Append;
 pub use batch::{BatchBuilder, CommandBatch, decode_commands, encode_commands};
+pub use bit_op::{BitOp, BitOperator};
+pub use bitfield::{BitField, EditBitFields, FieldOp, Overflow};
 pub use collection::OnCollection;
 pub use condition::Condition;
 pub use content_type::{Content, content, put_content};
@@ -59,6 +65,7 @@ pub use expire::{Expire, ExpireCondition, Persist, SetTtlPolicies, Touch};
 pub(crate) use expiry_option::DEADLINE_MS_MAX;
 pub use expiry_option::Expiry;
 pub use get::Get;
+pub use hyperloglog::{PfAdd, PfMerge};
 pub use idempotency::Idempotent;
 pub use if_then_else::Branch;
 pub(crate) use incr::parse_integer;
@@ -68,6 +75,7 @@ pub use migration::{AcquireSlots, AssignSlots, CopySlots, Import, ReleaseSlots};
 pub use move_element::{MoveElement, PushCommand};
 pub use move_member::MoveMember;
 pub use next_version::NextVersion;
+pub use notify::Notify;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes};
 use quorate_base::key::Key;
 pub use read_group::ReadGroup;
@@ -114,6 +122,14 @@ commands! {
     SetRange,
     /// Set or clear one bit of a value.
     SetBit,
+    /// Read and modify integers inside a value.
+    EditBitFields,
+    /// Store the result of a bitwise operation on values.
+    BitOp,
+    /// Add elements to a HyperLogLog.
+    PfAdd,
+    /// Merge HyperLogLogs into one.
+    PfMerge,
     /// Increment a decimal number.
     IncrFloat,
     /// Move a value to another key.
@@ -134,6 +150,8 @@ commands! {
     Resolve,
     /// Two-phase commit: delete commit records that are no longer needed.
     Forget,
+    /// Name the keyspace events of a key, within a transaction.
+    Notify,
     /// Evict keys to free memory.
     Evict,
     /// Set the TTL policies of namespaces.

@@ -24,18 +24,31 @@ pub(super) fn uncompressed_value<'a>(
     current.map_or(Ok(Cow::Borrowed(&[])), FoundRecord::uncompressed)
 }
 
+/// Fails if `len` exceeds `len_max` or `VALUE_BYTES_CEILING`.
+pub(super) fn check_len(len: u64, len_max: u64) -> Result<(), Rejection> {
+    if len > len_max.min(VALUE_BYTES_CEILING as u64) { Err(Rejection::TooLarge) } else { Ok(()) }
+}
+
 impl ValueEdit {
     /// Copies the key's current value, or starts with an empty one, and adds zeros up to `len` bytes. Fails
     /// if the value would be longer than `len_max` or `VALUE_BYTES_CEILING`.
     pub(super) fn new(current: Option<FoundRecord<'_>>, len: u64, len_max: u64) -> Result<Self, Rejection> {
         let before = uncompressed_value(current.as_ref())?;
         let len = len.max(before.len() as u64);
-        if len > len_max.min(VALUE_BYTES_CEILING as u64) {
-            return Err(Rejection::TooLarge);
-        }
+        check_len(len, len_max)?;
         let mut bytes = Vec::with_capacity(len as usize);
         bytes.extend_from_slice(&before);
         bytes.resize(len as usize, 0);
+        Self::replacing(current, bytes, len_max)
+    }
+
+    /// Like [`Self::new`], for a caller that has already computed the new value.
+    pub(super) fn replacing(
+        current: Option<FoundRecord<'_>>,
+        bytes: Vec<u8>,
+        len_max: u64,
+    ) -> Result<Self, Rejection> {
+        check_len(bytes.len() as u64, len_max)?;
         Ok(Self {
             bytes,
             content: current.map_or(Content::Octets, |found| found.record.uncompressed_content()),

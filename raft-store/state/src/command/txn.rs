@@ -3,11 +3,13 @@
 //! If a watch fails, nothing runs. There is no rollback: a rejected command neither stops nor undoes the
 //! others. The commands share one [`crate::reply_budget::ReplyBudget`].
 
+use std::collections::BTreeMap;
+
 use quorate_base::codec::{DecodeError, Decoder, put_value};
 use quorate_base::key::Key;
 use quorate_base::limits::TXN_COMMANDS_MAX;
 
-use super::{Command, CommandCodec, CommandKind, Condition, Rejection, Reply};
+use super::{Command, CommandCodec, CommandKind, Condition, Decide, Growth, Prepare, Rejection, Reply};
 use crate::map::{KeyLocation, TtlMap};
 
 /// Commands of one group, applied atomically. The reply is [`Reply::Many`], with one reply per command, in
@@ -27,10 +29,34 @@ pub struct Txn {
 }
 
 impl Txn {
+    /// Lets leaders accept the transaction from their reserve if memory is full.
+    ///
+    /// The mark is a watch without a condition on one key of each group in which the transaction stores data. It
+    /// therefore reaches every share of a cross-group transaction, and has no effect when it is applied.
+    pub fn allow_oom<G: Ord>(&mut self, group_of: impl Fn(&Key) -> G) {
+        let growing = self.commands.iter().filter(|command| command.growth() != Growth::None);
+        let keys: BTreeMap<G, &Key> =
+            growing.filter_map(Command::key).map(|key| (group_of(key), key)).collect();
+        let capacity = TXN_COMMANDS_MAX.saturating_sub(self.watched.len());
+        self.watched.extend(keys.into_values().take(capacity).map(|key| (key.clone(), Condition::None)));
+    }
+
     /// Returns every key, the watched ones first. A key that is named twice appears twice.
     pub(crate) fn all_keys(&self) -> impl Iterator<Item = &Key> {
         let commands = self.commands.iter().flat_map(Command::own_keys).map(|(key, _)| key);
         self.watched.iter().map(|(key, _)| key).chain(commands)
+    }
+}
+
+impl Command {
+    /// Returns whether the command is a transaction, or a share of one, that was marked by [`Txn::allow_oom`].
+    pub fn allows_oom(&self) -> bool {
+        match self {
+            Self::Txn(txn) | Self::Prepare(Prepare { txn, .. }) | Self::Decide(Decide { txn, .. }) => {
+                txn.watched.iter().any(|(_, condition)| *condition == Condition::None)
+            }
+            _ => false,
+        }
     }
 }
 
@@ -47,7 +73,10 @@ impl CommandKind for Txn {
         self.watched
             .iter()
             .try_for_each(|(key, condition)| map.admit(KeyLocation::of(key), *condition).map(drop))?;
-        Ok(Reply::Many(map.apply_nested(&self.commands)))
+        let first_event = map.events().recorded().len();
+        let replies = map.apply_nested(&self.commands);
+        map.events().replace_with_carried(first_event, &self.commands);
+        Ok(Reply::Many(replies))
     }
 }
 

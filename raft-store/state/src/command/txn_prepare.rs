@@ -45,6 +45,7 @@ impl CommandKind for Prepare {
         // Run on a scratch copy of the keys, so that nothing is visible before the commit. The locks keep the
         // result valid until then.
         let mut scratch = map.scratch_copy(&self.txn.all_keys().collect());
+        scratch.events().enable(map.events().is_enabled());
         let reply = self.txn.apply(&mut scratch)?;
         map.budget = scratch.budget.clone();
         map.txns.prepare(
@@ -55,6 +56,7 @@ impl CommandKind for Prepare {
             &mut map.keyspace,
             &map.invalidations,
         )?;
+        map.txns.defer_events(self.id, scratch.events().take());
         Ok(reply)
     }
 }

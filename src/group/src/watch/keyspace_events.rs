@@ -8,7 +8,7 @@ use quorate_base::GroupId;
 use quorate_state::map::KeyEvent;
 use tokio::sync::Notify;
 
-use crate::limits::KEY_EVENTS_WAITING_MAX;
+use crate::limits::KEY_EVENTS_WAITING_BYTES_MAX;
 
 /// Events of one group, in the order of its log.
 pub(crate) type GroupEvents = (GroupId, Vec<KeyEvent>);
@@ -18,7 +18,7 @@ pub(crate) type GroupEvents = (GroupId, Vec<KeyEvent>);
 pub struct KeyEventFeed {
     is_enabled: AtomicBool,
     waiting: Mutex<Vec<GroupEvents>>,
-    count: AtomicUsize,
+    bytes: AtomicUsize,
     arrived: Notify,
 }
 
@@ -33,16 +33,22 @@ impl KeyEventFeed {
     }
 
     pub(crate) fn add(&self, group: GroupId, events: Vec<KeyEvent>) {
-        let before = self.count.fetch_add(events.len(), Relaxed);
-        if before > KEY_EVENTS_WAITING_MAX {
-            self.count.fetch_sub(events.len(), Relaxed);
+        let bytes = bytes_of(&events);
+        let before = self.bytes.fetch_add(bytes, Relaxed);
+        if before > KEY_EVENTS_WAITING_BYTES_MAX {
+            self.bytes.fetch_sub(bytes, Relaxed);
             return;
         }
-        if before + events.len() > KEY_EVENTS_WAITING_MAX {
+        if before + bytes > KEY_EVENTS_WAITING_BYTES_MAX {
             tracing::warn!(group, "the keyspace event queue is full; dropping events");
         }
         self.waiting.lock().push((group, events));
         self.arrived.notify_one();
+    }
+
+    /// Returns whether the queue is half full, so that delivery must not wait for slow subscribers.
+    pub fn is_filling(&self) -> bool {
+        self.bytes.load(Relaxed) > KEY_EVENTS_WAITING_BYTES_MAX / 2
     }
 
     /// Waits for events, and takes them.
@@ -50,10 +56,14 @@ impl KeyEventFeed {
         loop {
             let taken = std::mem::take(&mut *self.waiting.lock());
             if !taken.is_empty() {
-                self.count.fetch_sub(taken.iter().map(|(_, events)| events.len()).sum(), Relaxed);
+                self.bytes.fetch_sub(taken.iter().map(|(_, events)| bytes_of(events)).sum(), Relaxed);
                 return taken;
             }
             self.arrived.notified().await;
         }
     }
+}
+
+fn bytes_of(events: &[KeyEvent]) -> usize {
+    events.iter().map(KeyEvent::bytes).sum()
 }

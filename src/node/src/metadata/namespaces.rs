@@ -162,6 +162,11 @@ impl Namespaces {
         self.metadata.get().map(|metadata| metadata.key_events_of(namespace)).unwrap_or_default()
     }
 
+    /// Returns whether any namespace publishes keyspace events.
+    pub fn has_keyspace_events(&self) -> bool {
+        self.metadata.get().is_some_and(|metadata| metadata.has_keyspace_events())
+    }
+
     /// Returns the TTL policy of each namespace, from the local copy of the cluster metadata.
     pub fn ttl_policies(&self) -> TtlPolicies {
         self.metadata.get().map(|metadata| metadata.ttl_policies()).unwrap_or_default()

@@ -16,7 +16,9 @@ use quorate_group::{Batch, Group};
 use quorate_state::command::{Command, Growth, decode_commands};
 
 use super::Requests;
-use crate::limits::{MEMORY_REMEASURE_BYTES, MEMORY_RESERVE_DIVISOR, PEER_DISKS_INTERVAL};
+use crate::limits::{
+    MEMORY_REMEASURE_BYTES, MEMORY_RESERVE_DIVISOR, MEMORY_SCRIPT_RESERVE_DIVISOR, PEER_DISKS_INTERVAL,
+};
 use crate::metadata::META_GROUP;
 use crate::rpc::Declined;
 
@@ -81,8 +83,11 @@ impl Requests {
         }
         let allowed =
             if used - limit < limit / MEMORY_RESERVE_DIVISOR { Growth::Metadata } else { Growth::None };
+        let has_script_reserve = used - limit < limit / MEMORY_SCRIPT_RESERVE_DIVISOR;
+        let is_allowed =
+            |command: &Command| command.growth() <= allowed || has_script_reserve && command.allows_oom();
         let commands = decode_commands(batch.commands.clone(), batch.count as usize);
-        if commands.is_ok_and(|commands| commands.iter().all(|command| command.growth() <= allowed)) {
+        if commands.is_ok_and(|commands| commands.iter().all(is_allowed)) {
             return Ok(());
         }
         if !replica.has_quotas() {

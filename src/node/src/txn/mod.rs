@@ -433,6 +433,7 @@ impl Requests {
         let found = found.map_err(not_applied)?;
         let ttl_policies = self.metadata().map(|metadata| metadata.ttl_policies()).unwrap_or_default();
         let mut scratch = DryRun::new(found.first().map_or(0, |found| found.time_ms), &ttl_policies);
+        scratch.record_events(self.metadata().is_some_and(|metadata| metadata.has_keyspace_events()));
         let mut watched = Vec::with_capacity(keys.len());
         for (key, found) in keys.into_iter().zip(found) {
             watched.push((key.clone(), found.unchanged()));

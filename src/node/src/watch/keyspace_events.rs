@@ -11,7 +11,10 @@ use parking_lot::Mutex;
 use quorate_base::key::NamespaceId;
 use quorate_common::namespace::KeyspaceEventFlags;
 use quorate_state::map::KeyEvent;
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep};
 
+use crate::limits::{KEY_EVENTS_BATCH_MAX, KEY_EVENTS_PAUSE, KEY_EVENTS_PAUSE_MAX};
 use crate::metadata::ClusterMetadata;
 use crate::routing::Requests;
 use crate::{ChannelMessage, RedisCommands};
@@ -26,15 +29,27 @@ pub(crate) async fn publish_keyspace_events(
         let Some(metadata) = requests.metadata() else { continue };
         let is_led = |group| requests.storage.leads(group);
         let led = events.into_iter().filter(|(group, _)| is_led(*group)).flat_map(|(_, events)| events);
-        let mut messages = Vec::new();
-        for event in led {
-            messages.extend(
-                metadata.messages_about(&event).into_iter().map(|message| (event.key.clone(), message)),
-            );
-        }
-        let subscribers = redis.lock().clone().filter(|_| !messages.is_empty());
-        if let Some(subscribers) = subscribers {
-            subscribers.publish_key_events(messages).await;
+        let led: Vec<KeyEvent> = led.collect();
+        let Some(subscribers) = redis.lock().clone() else { continue };
+        for batch in led.chunks(KEY_EVENTS_BATCH_MAX) {
+            let mut messages = Vec::new();
+            for event in batch {
+                messages.extend(
+                    metadata.messages_about(event).into_iter().map(|message| (event.key.clone(), message)),
+                );
+            }
+            if messages.is_empty() {
+                continue;
+            }
+            // A burst waits here, where it is stored once, instead of overflowing the subscribers' queues.
+            let deadline = Instant::now() + KEY_EVENTS_PAUSE_MAX;
+            while subscribers.publish_key_events(std::mem::take(&mut messages)).await
+                && Instant::now() < deadline
+                && !feed.is_filling()
+            {
+                sleep(KEY_EVENTS_PAUSE).await;
+            }
+            yield_now().await;
         }
     }
 }
@@ -82,7 +97,7 @@ mod tests {
         let event = |namespace| KeyEvent {
             key: Key::new(namespace, b"k").unwrap(),
             class: EventClass::Generic,
-            name: "del",
+            name: "del".into(),
         };
         assert!(metadata.messages_about(&event(0)).is_empty() && !metadata.has_keyspace_events());
         let settings = |events: &str| NamespaceSettings {

@@ -1,7 +1,5 @@
 //! `APPEND`, `SETRANGE` and `SETBIT`: partial updates of a string.
 
-use std::ops::Range;
-
 use bytes::Bytes;
 use quorate_base::key::Key;
 use quorate_state::command::{Command, Condition, Expiry, Reply, SetBit, SetRange};
@@ -11,7 +9,7 @@ use super::atomic_plan::read_string_then;
 use super::bitmap::bit_offset;
 use super::set::write_command;
 use super::spec::{DataCommand, GROW, GROW_FAST, KeyPositions, Spec};
-use crate::plan::{Context, Plan, StepCall};
+use crate::plan::{Context, Plan};
 use crate::protocol::Value;
 
 pub(super) const COMMANDS: &[DataCommand] = &[
@@ -74,35 +72,4 @@ fn setbit(context: &Context, args: &[Bytes]) -> PlanResult {
         Reply::Bit(before) => Value::flag(before),
         reply => fallback_reply(reply),
     }))
-}
-
-/// The maximum number of `SETRANGE` writes per update. With more, the whole value is replaced.
-const RANGES_MAX: usize = 16;
-/// Changed bytes at most this far apart are merged into one range.
-const GAP_MAX: usize = 16;
-
-/// Updates a value from `before` to `after`, using `SETRANGE` if only a few ranges differ. A missing key
-/// counts as empty.
-pub(super) fn write_diff(
-    call: &mut StepCall<'_>,
-    key: &Bytes,
-    before: &[u8],
-    after: Vec<u8>,
-) -> Result<(), Value> {
-    let mut ranges: Vec<Range<usize>> = Vec::new();
-    for at in (0..after.len()).filter(|&at| before.get(at) != after.get(at)) {
-        match ranges.last_mut() {
-            Some(range) if at - range.end <= GAP_MAX => range.end = at + 1,
-            _ => ranges.push(at..at + 1),
-        }
-    }
-    let after = Bytes::from(after);
-    if after.len() < before.len() || ranges.len() > RANGES_MAX {
-        call("set", vec![key.clone(), after, Bytes::from_static(b"keepttl")])?;
-        return Ok(());
-    }
-    for range in ranges {
-        call("setrange", vec![key.clone(), range.start.to_string().into(), after.slice(range)])?;
-    }
-    Ok(())
 }

@@ -4,13 +4,15 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use quorate_state::command::{BitOp, BitOperator, Command, Reply};
 use quorate_state::map::IndexRange;
 
 use super::args::{
-    PlanResult, at_least, exactly, integer, is_keyword, key, parse_integer, read_value, syntax_error,
+    PlanResult, at_least, exactly, fallback_reply, integer, is_keyword, key, parse_integer, read_value,
+    syntax_error, write_one,
 };
 use super::spec::{DataCommand, GROW, KeyPositions, READ, READ_FAST, Spec};
-use crate::plan::{Context, StepsPlan};
+use crate::plan::Context;
 use crate::protocol::Value;
 
 pub(super) const COMMANDS: &[DataCommand] = &[
@@ -161,36 +163,25 @@ fn find_bit(value: &[u8], bits: Range<usize>, bit: bool) -> Option<usize> {
     None
 }
 
-fn bitop(_: &Context, args: &[Bytes]) -> PlanResult {
+fn bitop(context: &Context, args: &[Bytes]) -> PlanResult {
     let ([operation, target], sources) = at_least(args)?;
-    // `NOT` has a single source, so `join` is never called.
-    let (join, flipped): (fn(u8, u8) -> u8, u8) = match operation {
-        arg if is_keyword(arg, "and") => (|one, other| one & other, 0),
-        arg if is_keyword(arg, "or") => (|one, other| one | other, 0),
-        arg if is_keyword(arg, "xor") => (|one, other| one ^ other, 0),
+    let operator = match operation {
+        arg if is_keyword(arg, "and") => BitOperator::And,
+        arg if is_keyword(arg, "or") => BitOperator::Or,
+        arg if is_keyword(arg, "xor") => BitOperator::Xor,
         arg if is_keyword(arg, "not") && sources.len() > 1 => {
             return Err(Value::err("BITOP NOT must be called with a single source key."));
         }
-        arg if is_keyword(arg, "not") => (|one, _| one, 0xff),
+        arg if is_keyword(arg, "not") => BitOperator::Not,
         _ => return Err(syntax_error()),
     };
-    let (target, sources) = (target.clone(), sources.to_vec());
-    Ok(StepsPlan::plan(move |call| {
-        let mut values = Vec::with_capacity(sources.len());
-        for source in sources {
-            values.push(call("get", vec![source])?.into_bytes());
-        }
-        let len = values.iter().map(Bytes::len).max().unwrap_or(0);
-        // Shorter values are padded with zeros.
-        let byte = |value: &Bytes, at| value.get(at).copied().unwrap_or(0);
-        let of_all =
-            |at| values[1..].iter().fold(byte(&values[0], at), |joined, value| join(joined, byte(value, at)));
-        let joined: Vec<u8> = (0..len).map(|at| of_all(at) ^ flipped).collect();
-        match len {
-            0 => call("del", vec![target])?,
-            _ => call("set", vec![target, joined.into()])?,
-        };
-        Ok(Value::count(len))
+    let to = key(context, target)?;
+    let from = sources.iter().map(|source| key(context, source)).collect::<Result<_, _>>()?;
+    let len_max = context.value_bytes_max as u64;
+    Ok(write_one(Command::BitOp(BitOp { operator, to, from, len_max }), |reply| match reply {
+        Reply::Written(written) => Value::count(written.len),
+        Reply::Deleted { .. } => Value::Int(0),
+        reply => fallback_reply(reply),
     }))
 }
 

@@ -18,5 +18,5 @@ mod tests;
 mod vm;
 
 pub use convert::charge_reply;
-pub use script::{Script, ScriptCall, sha1_hex};
+pub use script::{MemoryPolicy, Script, ScriptCall, sha1_hex};
 pub use vm::{LimitExceeded, ScriptFailure, ScriptHost, check, run};

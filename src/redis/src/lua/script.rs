@@ -10,9 +10,22 @@ use crate::protocol::Value;
 
 /// The flag of a script that only reads.
 const NO_WRITES: &str = "no-writes";
+/// The flag of a script that may run when memory is full.
+const ALLOW_OOM: &str = "allow-oom";
 /// Other shebang flags that Redis accepts. They request behaviour that Quorate has anyway, so they are
 /// ignored.
-const IGNORED_FLAGS: [&str; 4] = ["allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
+const IGNORED_FLAGS: [&str; 3] = ["allow-stale", "no-cluster", "allow-cross-slot-keys"];
+
+/// What a script may do when memory is full.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MemoryPolicy {
+    /// Without a shebang: commands that may need memory are refused until the script's first write.
+    UntilFirstWrite,
+    /// With the flag `allow-oom` or `no-writes`: the script runs.
+    Allow,
+    /// With any other shebang: the script does not start.
+    Deny,
+}
 
 /// A script that a client sent.
 #[derive(Debug)]
@@ -25,6 +38,8 @@ pub struct Script {
     pub code: Bytes,
     /// Whether the script declares the `no-writes` flag.
     pub is_read_only: bool,
+    /// What the script may do when memory is full.
+    pub memory_policy: MemoryPolicy,
 }
 
 /// A call of a script.
@@ -52,7 +67,7 @@ impl Script {
             )));
         }
         let sha = sha1_hex(text);
-        let mut is_read_only = false;
+        let (mut is_read_only, mut memory_policy) = (false, MemoryPolicy::UntilFirstWrite);
         // Copied, because the argument shares the buffer it was read into.
         let text = Bytes::copy_from_slice(text);
         let mut code = text.clone();
@@ -61,10 +76,12 @@ impl Script {
             let end = end.ok_or_else(|| Value::err("Invalid script shebang"))?;
             // Keeps the newline, so that errors report correct line numbers.
             code = text.slice(end..);
-            is_read_only =
-                flags(&String::from_utf8_lossy(&text[2..end]))?.iter().any(|flag| flag == NO_WRITES);
+            let flags = flags(&String::from_utf8_lossy(&text[2..end]))?;
+            is_read_only = flags.iter().any(|flag| flag == NO_WRITES);
+            let allows_oom = is_read_only || flags.iter().any(|flag| flag == ALLOW_OOM);
+            memory_policy = if allows_oom { MemoryPolicy::Allow } else { MemoryPolicy::Deny };
         }
-        Ok(Self { sha, text, code, is_read_only })
+        Ok(Self { sha, text, code, is_read_only, memory_policy })
     }
 }
 
@@ -80,7 +97,7 @@ fn flags(line: &str) -> Result<Vec<String>, Value> {
             return Err(Value::err(format_args!("Unknown lua shebang option: {option}")));
         };
         for flag in flags.split(',').filter(|flag| !flag.is_empty()) {
-            if flag != NO_WRITES && !IGNORED_FLAGS.contains(&flag) {
+            if flag != NO_WRITES && flag != ALLOW_OOM && !IGNORED_FLAGS.contains(&flag) {
                 return Err(Value::err(format_args!("Unexpected flag in script shebang: {flag}")));
             }
             all.push(flag.to_owned());

@@ -133,21 +133,15 @@ impl Executor<'_> {
         Context { namespace: selected.unwrap_or(self.context.namespace), ..self.context }
     }
 
-    /// Queues a data command, unless it is not supported in transactions. As in Redis, other errors are
+    /// Queues a data command, unless the caller lacks permission for it. As in Redis, other errors are
     /// reported by `EXEC`.
     fn queue_data(&mut self, command: &DataCommand, frame: &Frame) -> Result<PreparedCommand, Value> {
-        let name = command.spec.name.to_ascii_uppercase();
         let context = self.queue_context();
         let plan = command.plan(&context, &frame[1..]);
         if let Ok(plan) = &plan {
             acl::check_plan(self.node.authenticator(), &self.caller, &command.spec, &context, plan)?;
         }
-        match plan {
-            Ok(Plan::Keyspace(_)) => Err(Value::err(format_args!(
-                "{name} is not supported within MULTI: it operates on the keys of all groups"
-            ))),
-            _ => self.queue(frame),
-        }
+        self.queue(frame)
     }
 
     fn plan(&self, command: &'static DataCommand, arguments: &[Bytes]) -> Result<PreparedCommand, Value> {

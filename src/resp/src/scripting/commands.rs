@@ -14,7 +14,7 @@ use quorate_redis::protocol::parse::Frame;
 use tokio::time::{Instant, timeout_at};
 
 use super::forward;
-use super::overlay::Actor;
+use super::overlay::{Actor, Origin};
 use super::scheduler::{JobStep, ScriptJob, StepWork, timed_out};
 use crate::command_table::CommandKind;
 use crate::commit_order::Message;
@@ -94,6 +94,15 @@ pub(crate) async fn transaction(
                 let script = timeout_at(deadline, script_call(call, variant, &frame[1..])).await;
                 script.map_err(|_| timed_out())?.map_or_else(StepWork::Ready, StepWork::Script)
             }
+            // `SCRIPT LOAD` itself runs after the commit, but a later `EVALSHA` must already find the script.
+            Some(CommandKind::Server(ServerCommand::Script)) => {
+                if let [_, subcommand, text] = &frame[..]
+                    && is_keyword(subcommand, "load")
+                {
+                    drop(script_from_text(call, text));
+                }
+                StepWork::Ready(Value::OK)
+            }
             Some(CommandKind::Data(command)) => StepWork::Data(command, frame[1..].to_vec()),
             _ => Message::from_frame(frame).map_or(StepWork::Ready(Value::OK), StepWork::Publish),
         };
@@ -108,7 +117,13 @@ fn job(call: &Call<'_>, caller: Result<Caller, Denied>, steps: Vec<JobStep>) -> 
     let slot = steps.iter().flat_map(JobStep::keys).map(|key| key.slot()).next();
     let slot = if call.session.listener_kind == ListenerKind::Cluster { slot } else { None };
     let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
-    ScriptJob { actor: Actor { caller, slot }, steps, watched: Vec::new(), is_transaction: false, deadline }
+    ScriptJob {
+        actor: Actor { caller, slot, origin: Origin::of(call) },
+        steps,
+        watched: Vec::new(),
+        is_transaction: false,
+        deadline,
+    }
 }
 
 async fn script_call(

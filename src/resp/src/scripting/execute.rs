@@ -105,11 +105,14 @@ fn execute(
         }
         StepWork::Data(command, arguments) => {
             overlay.begin(actor, step.context, false);
-            let reply = overlay.run(command, arguments).unwrap_or_else(|error| error);
+            let reply = overlay.run_command(command, arguments).unwrap_or_else(|error| error);
             (overlay, Ok(reply))
         }
         StepWork::Script(call) => {
             overlay.begin(actor, step.context, call.is_read_only);
+            if let Err(refusal) = overlay.admit_script(&call.script) {
+                return (overlay, Ok(refusal));
+            }
             let start = overlay.savepoint();
             let time_limit = overlay.time_limit();
             let (mut overlay, result) = lua::run(call, overlay, time_limit, budget.clone());

@@ -19,7 +19,7 @@ use quorate_util::outcome::Outcome;
 use tokio::time::{Duration, Instant};
 
 use super::commands::no_script;
-use super::overlay::Actor;
+use super::overlay::{Actor, Origin};
 use super::scheduler::{JobStep, ScriptJob, StepWork};
 use crate::command_table::CommandKind;
 use crate::{RespShared, acl, command_table};
@@ -191,7 +191,7 @@ pub(crate) async fn serve(shared: Arc<RespShared>, message: Bytes) -> Bytes {
         steps.push(JobStep { context, work });
     }
     let deadline = Instant::now() + Duration::from_millis(request.timeout_ms);
-    let actor = Actor { caller: Ok(caller), slot: None };
+    let actor = Actor { caller: Ok(caller), slot: None, origin: Origin::remote(Arc::downgrade(&shared)) };
     let job = ScriptJob { actor, steps, watched: Vec::new(), is_transaction: false, deadline };
     let mut out = vec![EXECUTED];
     // The sender stops waiting at the deadline, so nothing is retried after it.

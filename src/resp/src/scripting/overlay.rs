@@ -4,7 +4,10 @@
 //! Nothing changes in the cluster until [`Overlay::commit`], which succeeds only if every key that was read
 //! is unchanged. The script then takes effect atomically at that moment.
 
+mod keyspace;
+mod memory;
 mod remote;
+mod server_commands;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
@@ -19,8 +22,8 @@ use quorate_net::auth::{Caller, Denied};
 use quorate_node::{Latches, Node, Read};
 use quorate_redis::commands;
 use quorate_redis::commands::collections::script_rejection;
-use quorate_redis::commands::spec::{DataCommand, Spec};
-use quorate_redis::lua::{LimitExceeded, ScriptHost};
+use quorate_redis::commands::spec::DataCommand;
+use quorate_redis::lua::{LimitExceeded, Script, ScriptHost};
 use quorate_redis::plan::{Applied, Context, Plan, PopPlan, ReadResult};
 use quorate_redis::protocol::Value;
 use quorate_state::command::{Access, Command, Condition, Rejection, Reply, Txn};
@@ -30,6 +33,8 @@ use quorate_util::{clock, random};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
+use self::memory::MemoryCheck;
+pub(super) use self::server_commands::Origin;
 use super::scheduler::panicked;
 use crate::command_table::{CommandEntry, CommandKind};
 use crate::commit_order::{self, Message, Publication};
@@ -46,6 +51,7 @@ pub(super) struct Actor {
     pub(super) caller: Result<Caller, Denied>,
     /// The slot in which all keys must be, for a client of Redis Cluster.
     pub(super) slot: Option<Slot>,
+    pub(super) origin: Origin,
 }
 
 /// A point to which the buffered writes of a script or transaction can be rolled back.
@@ -80,6 +86,7 @@ pub(super) struct Overlay {
     actor: Actor,
     context: Context,
     is_read_only: bool,
+    memory: MemoryCheck,
 }
 
 impl Overlay {
@@ -89,7 +96,8 @@ impl Overlay {
         consistency: Consistency,
         deadline: Instant,
     ) -> Self {
-        let scratch = DryRun::new(clock::wall_ms(), &node.namespaces().ttl_policies());
+        let mut scratch = DryRun::new(clock::wall_ms(), &node.namespaces().ttl_policies());
+        scratch.record_events(node.namespaces().has_keyspace_events());
         Self {
             node,
             scratch,
@@ -107,6 +115,7 @@ impl Overlay {
             actor,
             context,
             is_read_only: false,
+            memory: MemoryCheck::default(),
         }
     }
 
@@ -114,6 +123,17 @@ impl Overlay {
         self.actor = actor.clone();
         self.context = Context { wall_ms: self.scratch.time_ms(), ..context };
         self.is_read_only = is_read_only;
+    }
+
+    /// Refuses a script whose flags do not let it start while memory is full.
+    pub(super) fn admit_script(&mut self, script: &Script) -> Result<(), Value> {
+        self.memory.begin_script(&self.node, script)
+    }
+
+    /// Executes a data command that is not part of a script.
+    pub(super) fn run_command(&mut self, command: &DataCommand, arguments: &[Bytes]) -> Result<Value, Value> {
+        self.memory.record_command(&command.spec);
+        self.run(command, arguments)
     }
 
     pub(super) fn deadline(&self) -> Instant {
@@ -255,11 +275,14 @@ impl Overlay {
     fn dispatch(&mut self, args: &[Bytes]) -> Result<Value, Value> {
         let entry = self.admit(args)?;
         match entry.kind {
-            CommandKind::Data(command) => self.run(command, &args[1..]),
+            CommandKind::Data(command) => {
+                self.memory.admit_call(&self.node, entry.spec.resolve(&args[1..]).unwrap_or(entry.spec))?;
+                self.run(command, &args[1..])
+            }
             CommandKind::Server(ServerCommand::Echo) => Ok(connection::echo(&args[1..])),
             CommandKind::Server(ServerCommand::Ping) => Ok(connection::ping(&args[1..])),
             CommandKind::Server(ServerCommand::Time) => Ok(server::time(self.context.wall_ms)),
-            CommandKind::Server(ServerCommand::Publish) => {
+            CommandKind::Server(command @ (ServerCommand::Publish | ServerCommand::Spublish)) => {
                 acl::check_command(
                     self.node.authenticator(),
                     &self.actor.caller,
@@ -269,7 +292,7 @@ impl Overlay {
                 )?;
                 self.charge_arguments(args)?;
                 self.messages.push(Message {
-                    is_shard: false,
+                    is_shard: command == ServerCommand::Spublish,
                     channel: args[1].clone(),
                     text: args[2].clone(),
                 });
@@ -281,7 +304,7 @@ impl Overlay {
                 self.context.namespace = database;
                 Ok(Value::OK)
             }
-            CommandKind::Server(_) => Err(Value::err("This Redis command is not allowed from script")),
+            CommandKind::Server(command) => self.run_server(command, entry.spec, args),
         }
     }
 
@@ -305,7 +328,11 @@ impl Overlay {
         }
         // A read-only script may be executed twice after a lost response, so it must not publish either.
         if self.is_read_only
-            && (entry.spec.writes() || matches!(entry.kind, CommandKind::Server(ServerCommand::Publish)))
+            && (entry.spec.writes()
+                || matches!(
+                    entry.kind,
+                    CommandKind::Server(ServerCommand::Publish | ServerCommand::Spublish)
+                ))
         {
             return Err(Value::err(READ_ONLY));
         }
@@ -362,10 +389,12 @@ impl Overlay {
                 let reply = steps.run(&mut |name, arguments| self.step(name, &arguments));
                 if reply.is_err() {
                     self.rollback(savepoint);
+                } else if let Some(name) = store_event_name(command.spec.name) {
+                    self.scratch.name_store(savepoint.commands, name);
                 }
                 reply
             }
-            Plan::Keyspace(_) => Err(keyspace_command_error(&command.spec)),
+            Plan::Keyspace(operation) => self.run_keyspace(operation),
         }
     }
 
@@ -436,7 +465,10 @@ impl Overlay {
                 self.node.are_unchanged(&watched, self.deadline).await
             };
         }
-        let (txn, has_messages) = (Txn { watched, commands }, !self.messages.is_empty());
+        let (mut txn, has_messages) = (Txn { watched, commands }, !self.messages.is_empty());
+        if self.memory.allows_oom() {
+            txn.allow_oom(|key| self.node.group_of(key).ok());
+        }
         let (written, publication) =
             commit_order::write(&self.node, txn, latches, has_messages, self.deadline).await?;
         self.publication = publication;
@@ -450,6 +482,16 @@ impl Overlay {
                     script's transaction",
             )),
         }
+    }
+}
+
+/// Returns Redis's keyspace event for a multi-step command that stores its result.
+fn store_event_name(command: &str) -> Option<&'static str> {
+    match command {
+        "sort" => Some("sortstore"),
+        "geosearchstore" => Some("geosearchstore"),
+        "georadius" | "georadiusbymember" => Some("georadiusstore"),
+        _ => None,
     }
 }
 
@@ -472,9 +514,4 @@ impl ScriptHost for Overlay {
             CommandKind::Server(_) => may.is_ok(),
         })
     }
-}
-
-fn keyspace_command_error(spec: &Spec) -> Value {
-    let name = spec.name.to_ascii_uppercase();
-    Value::err(format_args!("{name} is not supported within scripts: it operates on the keys of all groups"))
 }

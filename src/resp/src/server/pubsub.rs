@@ -48,7 +48,9 @@ fn confirmation_names(kind: TopicKind) -> (&'static str, &'static str) {
 
 pub(super) async fn subscribe(call: &mut Call<'_>, kind: TopicKind) -> Value {
     let (broker, client) = (&call.shared.broker, &call.session.client);
-    let subscriptions = call.session.subscriptions.get_or_insert_with(|| Subscriptions::new(broker, client));
+    let listener_kind = call.session.listener_kind;
+    let subscriptions =
+        call.session.subscriptions.get_or_insert_with(|| Subscriptions::new(broker, client, listener_kind));
     let mut replies = Vec::with_capacity(call.arguments.len());
     let mut time_slice = YieldBudget::start();
     let mut charge = client.account.buffer();
@@ -108,15 +110,17 @@ pub(super) async fn publish(call: &Call<'_>, is_shard: bool) -> Value {
 }
 
 /// Sends keyspace notifications to all nodes. Each node checks its subscribers' permission for the keys.
-pub(crate) async fn publish_key_events(node: &Node, broker: &Broker, events: &[KeyEventMessage]) {
+/// Returns whether any node has a subscriber that is catching up.
+pub(crate) async fn publish_key_events(node: &Node, broker: &Broker, events: &[KeyEventMessage]) -> bool {
     let mut body = vec![KEY_EVENTS];
     for (key, (channel, text)) in events {
         put_bytes(&mut body, key.as_bytes());
         put_bytes(&mut body, channel);
         put_bytes(&mut body, text);
-        broker.publish_key_event(key, channel, text);
+        broker.publish_key_event(key, channel, text, true);
     }
-    node.broadcast(body.into()).await;
+    let responses = node.broadcast(body.into()).await;
+    broker.is_catching_up() || responses.iter().any(|response| response.first() == Some(&1))
 }
 
 pub(crate) fn handle_broadcast(shared: &RespShared, message: Bytes) -> Result<Bytes, DecodeError> {
@@ -130,8 +134,9 @@ pub(crate) fn handle_broadcast(shared: &RespShared, message: Bytes) -> Result<By
         KEY_EVENTS => {
             while input.remaining() > 0 {
                 let key = Key::from_stored(input.bytes()?).map_err(|_| DecodeError::Invalid("key"))?;
-                shared.broker.publish_key_event(&key, &input.bytes()?, &input.bytes()?);
+                shared.broker.publish_key_event(&key, &input.bytes()?, &input.bytes()?, false);
             }
+            out.push(u8::from(shared.broker.is_catching_up()));
         }
         TOPICS => {
             let kind = match input.u8()? {

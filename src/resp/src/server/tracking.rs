@@ -65,8 +65,10 @@ async fn enable(call: &mut Call<'_>, options: TrackingOptions) -> Value {
         prefixes = vec![Bytes::new()];
     }
     prefixes.extend(options.prefixes);
-    let subscriptions =
-        call.session.subscriptions.get_or_insert_with(|| Subscriptions::new(&shared.broker, client));
+    let subscriptions = call
+        .session
+        .subscriptions
+        .get_or_insert_with(|| Subscriptions::new(&shared.broker, client, call.session.listener_kind));
     let mailbox = subscriptions.mailbox().clone();
     let mailbox_id = mailbox.id;
     prefixes.sort_unstable();

@@ -432,8 +432,11 @@ mod tests {
 
     impl TestClient {
         fn new(prefixes: Option<Vec<Bytes>>) -> Self {
-            let subscriptions =
-                Subscriptions::new(&Arc::new(Broker::new(&Arc::default())), &RespClient::for_test());
+            let subscriptions = Subscriptions::new(
+                &Arc::new(Broker::new(&Arc::default())),
+                &RespClient::for_test(),
+                crate::session::ListenerKind::Standalone,
+            );
             let (tracker, mailbox) = (Tracker::new(&Arc::default()), subscriptions.mailbox().clone());
             let client = TrackingClient { mailbox, redirect: None, prefixes };
             tracker.state.lock().add(client);

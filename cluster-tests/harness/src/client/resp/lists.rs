@@ -15,6 +15,13 @@ const SCRIPT: &str = "local lists = {} for at, key in ipairs(KEYS) do \
                       if ARGV[at] == '' then lists[at] = redis.call('GET', key) or '' \
                       else redis.call('APPEND', key, ARGV[at]) lists[at] = '' end end return lists";
 
+/// Like [`SCRIPT`], but declares only the first key and finds the others in `ARGV`, after the elements. It
+/// discovers them while it runs, so it must acquire its latches again.
+const DISCOVERING_SCRIPT: &str = "local lists, count = {}, #ARGV / 2 for at = 1, count do \
+                                  local key = ARGV[count + at] \
+                                  if ARGV[at] == '' then lists[at] = redis.call('GET', key) or '' \
+                                  else redis.call('APPEND', key, ARGV[at]) lists[at] = '' end end return lists";
+
 /// A list's key and the element to append, or `None` to read the list.
 pub type ListOperation = (String, Option<u64>);
 
@@ -23,6 +30,8 @@ pub type ListOperation = (String, Option<u64>);
 pub enum TxnMethod {
     /// `EVAL`.
     Script,
+    /// `EVAL` with undeclared keys.
+    DiscoveringScript,
     /// `MULTI`, the commands, `EXEC`.
     Multi,
     /// `MGET`, if all operations read.
@@ -92,6 +101,11 @@ fn commands(operations: &[ListOperation], method: TxnMethod) -> Vec<Vec<String>>
             let head = ["EVAL".to_owned(), SCRIPT.to_owned(), operations.len().to_string()];
             let arguments = operations.iter().map(|(_, element)| text(element));
             vec![head.into_iter().chain(keys()).chain(arguments).collect()]
+        }
+        TxnMethod::DiscoveringScript => {
+            let head = ["EVAL", DISCOVERING_SCRIPT, "1"].map(str::to_owned);
+            let arguments = operations.iter().map(|(_, element)| text(element));
+            vec![head.into_iter().chain(keys().take(1)).chain(arguments).chain(keys()).collect()]
         }
         TxnMethod::Multi => {
             [bare("MULTI")].into_iter().chain(operations.iter().map(single)).chain([bare("EXEC")]).collect()

@@ -6,6 +6,7 @@ mod encoding;
 mod if_then_else;
 mod redis;
 mod store;
+mod strings;
 mod ttl_policy;
 mod txn;
 

@@ -16,6 +16,7 @@ mod import;
 mod invalidation;
 mod migration;
 mod redis;
+mod strings;
 mod txn;
 
 use collections::{is_collection, is_of};
@@ -194,6 +195,10 @@ impl Model {
             Command::Expire(c) => self.expire(c),
             Command::SetRange(c) => self.set_range(c),
             Command::SetBit(c) => self.set_bit(c),
+            Command::EditBitFields(c) => self.edit_bit_fields(c),
+            Command::BitOp(c) => self.bit_op(c),
+            Command::PfAdd(c) => self.pf_add(c),
+            Command::PfMerge(c) => self.pf_merge(c),
             Command::IncrFloat(c) => self.incr_float(c),
             Command::Rename(c) => self.rename(c),
             Command::Copy(c) => self.copy(c),
@@ -225,6 +230,7 @@ impl Model {
             Command::PurgeInvalidations(c) => self.purge_invalidations(c),
             Command::Idempotent(c) => self.idempotent(c),
             Command::Import(c) => self.import(c),
+            Command::Notify(_) => Ok(Reply::Done),
             Command::SkipVersions(_) => {
                 self.version = SkipVersions::after(self.version);
                 Ok(Reply::Done)

@@ -78,7 +78,12 @@ impl Model {
         Ok(Reply::Bit(was.unwrap_or(false)))
     }
 
-    fn edited(&mut self, key: &Key, old: Option<Entry>, bytes: Vec<u8>) -> Result<Reply, Rejection> {
+    pub(super) fn edited(
+        &mut self,
+        key: &Key,
+        old: Option<Entry>,
+        bytes: Vec<u8>,
+    ) -> Result<Reply, Rejection> {
         let content = old.as_ref().map_or(Content::Octets, |old| old.content.clone());
         let content = content.map_base(|base| match base {
             Content::Json => Content::Octets,

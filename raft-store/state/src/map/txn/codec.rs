@@ -19,7 +19,7 @@ pub(crate) fn put_txns(out: &mut Vec<u8>, txns: &Transactions) {
     let none = GroupTxns::default();
     let GroupTxns { prepared, decided, .. } = txns.shared.as_deref().unwrap_or(&none);
     put_varint(out, prepared.len() as u64);
-    for (id, PreparedTxn { coordinator, since_ms, keys, flushed, slots }) in prepared {
+    for (id, PreparedTxn { coordinator, since_ms, keys, flushed, slots, events: _ }) in prepared {
         put_txn_id(out, *id);
         put_u32(out, *coordinator);
         put_u64(out, *since_ms);
@@ -71,7 +71,7 @@ pub(crate) fn txns(input: &mut Decoder, head: &MapHeader) -> Result<Transactions
             (0..input.count()?).map(|_| locked_key(input, head)).collect::<Result<_, _>>()?;
         let flushed = flushed(input)?;
         let slots = input.option(slot_set)?;
-        txns.lock(id, PreparedTxn { coordinator, since_ms, keys, flushed, slots });
+        txns.lock(id, PreparedTxn { coordinator, since_ms, keys, flushed, slots, events: Vec::new() });
     }
     for _ in 0..input.count()? {
         let (id, since_ms) = (txn_id(input)?, input.u64()?);

@@ -35,7 +35,7 @@ use quorate_base::{GroupId, mutant};
 
 use super::key_hash::KeyHash;
 use super::{
-    Entry, EventClass, InvalidationTable, KeyEvents, KeyLocation, KeyRef, KeyView, Keyspace, SlotSet,
+    Entry, InvalidationTable, KeyEvent, KeyEvents, KeyLocation, KeyRef, KeyView, Keyspace, SlotSet,
     revoke_fill_lease,
 };
 use crate::command::{Access, Command, Rejection, Txn, TxnId};
@@ -66,6 +66,9 @@ struct PreparedTxn {
     flushed: BTreeSet<(NamespaceId, Slot)>,
     /// For a slot migration, the slots that the destination takes. Such a transaction has no keys.
     slots: Option<SlotSet>,
+    /// The keyspace events to emit at the commit. They are local to the replica, so snapshots do not store them and
+    /// [`Self::bytes`] does not count them. A command has only a few, so the size of the prepare limits them.
+    events: Vec<KeyEvent>,
 }
 
 /// A key of a prepared transaction.
@@ -244,7 +247,7 @@ impl Transactions {
             return Err(Rejection::Aborted);
         }
         let (since_ms, flushed) = (keyspace.time_ms(), BTreeSet::new());
-        let txn = PreparedTxn { coordinator, since_ms, keys, flushed, slots: None };
+        let txn = PreparedTxn { coordinator, since_ms, keys, flushed, slots: None, events: Vec::new() };
         let (bytes, prepared_bytes) = (txn.bytes(), self.prepared().map(PreparedTxn::bytes).sum::<usize>());
         // A single collection may be larger than the limit. It must stay writable, so it is prepared alone.
         let changed = txn.keys.iter().filter_map(|locked| locked.change.as_ref()?.as_ref());
@@ -269,6 +272,13 @@ impl Transactions {
         Ok(())
     }
 
+    /// Keeps the keyspace events of a prepared transaction until it commits.
+    pub(crate) fn defer_events(&mut self, id: TxnId, events: Vec<KeyEvent>) {
+        if let Some(txn) = self.make_mut().prepared.get_mut(&id) {
+            txn.events = events;
+        }
+    }
+
     /// Locks the slots of an outgoing migration until the destination group `coordinator` has decided.
     pub(super) fn prepare_release(
         &mut self,
@@ -286,6 +296,7 @@ impl Transactions {
             keys: Vec::new(),
             flushed: BTreeSet::new(),
             slots: Some(slots),
+            events: Vec::new(),
         };
         self.make_mut().lock(id, txn);
         Ok(())
@@ -313,10 +324,6 @@ impl Transactions {
             for LockedKey { key, change, is_lock, .. } in txn.keys {
                 let Some(entry) = change else { continue };
                 keyspace.record_tombstone(key.slot(), version);
-                match &entry {
-                    Some(entry) => events.emit_write(&key, &entry.content),
-                    None => events.emit(&key, EventClass::Generic, "del"),
-                }
                 self.apply_intent(&key, entry, is_lock, keyspace, invalidations);
             }
             self.last_commit = version;
@@ -325,6 +332,7 @@ impl Transactions {
             keyspace.remove_unlocked(KeyLocation::of(key));
         }
         if commits {
+            events.extend(txn.events);
             for key in &unlocked {
                 revoke_fill_lease(keyspace, KeyLocation::of(key));
             }

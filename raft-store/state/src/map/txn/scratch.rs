@@ -59,6 +59,10 @@ pub struct DryRun {
     charged: BTreeMap<Key, usize>,
     /// The collections that were added without their elements, and have not been deleted since.
     omitted: BTreeSet<Key>,
+    /// The event names given by [`Self::name_store`], by the index in `executed` of the store's last command.
+    store_names: BTreeMap<usize, &'static str>,
+    /// The index of the first keyspace event of each of the last two commands.
+    first_events: [usize; 2],
 }
 
 impl DryRun {
@@ -72,6 +76,22 @@ impl DryRun {
             executed: Vec::new(),
             charged: BTreeMap::new(),
             omitted: BTreeSet::new(),
+            store_names: BTreeMap::new(),
+            first_events: [0; 2],
+        }
+    }
+
+    /// Sets whether [`Self::commands`] carries the keyspace events of the commands that run from now on.
+    pub fn record_events(&mut self, is_enabled: bool) {
+        self.map.events.enable(is_enabled);
+    }
+
+    /// If the commands since `savepoint` deleted a key and filled it again, as the steps of `SORT … STORE` do, reports
+    /// them as one keyspace event with this name.
+    pub fn name_store(&mut self, savepoint: usize, name: &'static str) {
+        if let Some([Command::Delete(_), Command::OnCollection(_)]) = self.executed.get(savepoint..) {
+            self.store_names.insert(savepoint + 1, name);
+            self.map.events.merge_store(self.first_events[0], name);
         }
     }
 
@@ -88,6 +108,12 @@ impl DryRun {
     /// Returns whether a key was added to the dry run.
     pub fn has(&self, key: &Key) -> bool {
         self.read.contains_key(key)
+    }
+
+    /// Returns each added key, with whether it existed when it was read and whether it exists now.
+    pub fn presence(&self) -> impl Iterator<Item = (&Key, bool, bool)> {
+        let exists = |key: &Key| self.map.view().visible(KeyLocation::of(key)).is_some();
+        self.read.iter().map(move |(key, before)| (key, before.is_some(), exists(key)))
     }
 
     /// Adds a key as it was read at group time `read_ms`, preserving its remaining TTL.
@@ -143,6 +169,7 @@ impl DryRun {
             return Reply::Done;
         }
         self.map.budget = ReplyBudget::without_work_limit();
+        self.first_events = [self.first_events[1], self.map.events.recorded().len()];
         let reply = command.apply(None, &mut self.map);
         for key in command.keys() {
             if self.is_omitted(key) && self.entry(key, &ValuePart::Metadata).is_none() {
@@ -194,6 +221,8 @@ impl DryRun {
                     | Delete(_)
                     | Set(_)
                     | SetBit(_)
+                    | Command::EditBitFields(_)
+                    | Command::PfAdd(_)
                     | SetRange(_)
             );
             for (key, _) in command.uses().filter(|(_, access)| *access != Access::Reads) {
@@ -221,7 +250,9 @@ impl DryRun {
 
     /// Starts again from the entries as they were read, and executes the first `count` commands.
     fn replay(&mut self, count: usize) {
+        let records_events = self.map.events.is_enabled();
         self.map = empty(self.time_ms(), self.map.keyspace.ttl_policies().clone());
+        self.record_events(records_events);
         for (key, entry) in &self.read {
             entry.iter().for_each(|entry| add_read(&mut self.map.keyspace, key, entry));
         }
@@ -229,8 +260,13 @@ impl DryRun {
         self.omitted = self.added_omitted().cloned().collect();
         let mut commands = std::mem::take(&mut self.executed);
         commands.truncate(count);
-        for command in &commands {
+        self.store_names.retain(|index, _| *index < count);
+        self.first_events = [0; 2];
+        for (index, command) in commands.iter().enumerate() {
             self.run(command);
+            if let Some(&name) = self.store_names.get(&index) {
+                self.map.events.merge_store(self.first_events[0], name);
+            }
         }
         // Savepoints must stay valid even if `fill` supplied a newer value, which rejects a command.
         self.executed = commands;
@@ -290,6 +326,7 @@ impl DryRun {
                 _ => commands.push(change),
             }
         }
+        self.map.events.carry_with(&mut commands, &self.omitted);
         commands
     }
 
@@ -360,6 +397,19 @@ mod tests {
 
     fn key(name: &str) -> Key {
         Key::new(0, name.as_bytes()).unwrap()
+    }
+
+    /// Only a write with `Condition::Absent` is protected from eviction, in one group or as a write intent.
+    #[test]
+    fn dry_run_commits_a_lock_as_a_lock() {
+        let mut scratch = DryRun::new(1_000, &TtlPolicies::new());
+        scratch.add(&key("lock"), None, 100);
+        let (value, content, expiry) = (Bytes::from_static(b"me"), Content::Octets, Expiry::AfterMs(500));
+        let lock =
+            Command::Set(Set { key: key("lock"), value, content, expiry, condition: Condition::Absent });
+        scratch.run(&lock);
+        assert_eq!(scratch.commands(), [lock]);
+        assert_eq!(scratch.presence().collect::<Vec<_>>(), [(&key("lock"), false, true)]);
     }
 
     #[test]

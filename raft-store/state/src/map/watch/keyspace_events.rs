@@ -2,10 +2,15 @@
 //!
 //! The map records them only when they are enabled. They are not replicated state.
 
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+
 use quorate_base::key::Key;
+use quorate_base::limits::{CARRIED_EVENTS_BYTES_MAX, TXN_COMMANDS_MAX};
+use serde::{Deserialize, Serialize};
 
 use crate::collection::{CollectionCall, CollectionKind};
-use crate::command::{Command, Content, Expiry, Set, SetRange};
+use crate::command::{Command, Content, Expiry, Notify, Set, SetRange};
 use crate::map::{KeyLocation, KeyRef, KeyView};
 
 /// A keyspace event.
@@ -16,11 +21,18 @@ pub struct KeyEvent {
     /// The class of the event.
     pub class: EventClass,
     /// Redis's name for the event, such as `set` or `expired`.
-    pub name: &'static str,
+    pub name: Cow<'static, str>,
+}
+
+impl KeyEvent {
+    /// Returns about how many bytes the event takes in memory.
+    pub fn bytes(&self) -> usize {
+        size_of::<Self>() + self.key.as_bytes().len()
+    }
 }
 
 /// The event classes of `notify-keyspace-events`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EventClass {
     /// A type-independent event, such as `del` or `expire`.
     Generic,
@@ -77,7 +89,74 @@ impl KeyEvents {
 
     pub(crate) fn emit<'k>(&mut self, key: impl Into<KeyRef<'k>>, class: EventClass, name: &'static str) {
         if let Some(events) = &mut self.0 {
-            events.push(KeyEvent { key: KeyRef::to_key(key.into()), class, name });
+            events.push(KeyEvent { key: KeyRef::to_key(key.into()), class, name: name.into() });
+        }
+    }
+
+    /// Returns the events that have not been taken yet.
+    pub(crate) fn recorded(&self) -> &[KeyEvent] {
+        self.0.as_deref().unwrap_or_default()
+    }
+
+    pub(crate) fn extend(&mut self, more: Vec<KeyEvent>) {
+        if let Some(events) = &mut self.0 {
+            events.extend(more);
+        }
+    }
+
+    /// Replaces the events from index `first`, which deleted a key and filled it again, by one with this name.
+    pub(crate) fn merge_store(&mut self, first: usize, name: &'static str) {
+        let Some(events) = &mut self.0 else { return };
+        let Some([oldest, .., last]) = events.get(first..) else { return };
+        // A key that existed before is neither deleted nor new.
+        let kept = first + usize::from(oldest.class == EventClass::New);
+        let stored = KeyEvent { name: name.into(), ..last.clone() };
+        events.truncate(kept);
+        events.push(stored);
+    }
+
+    /// Appends the events of a dry run to the commands that commit it, unless they are too many. Those commands
+    /// write resulting values, so their own events would have the wrong names. The commands on
+    /// `omitted` keys run only at the commit, and emit their own events.
+    pub(crate) fn carry_with(&self, commands: &mut Vec<Command>, omitted: &BTreeSet<Key>) {
+        let Some(events) = &self.0 else { return };
+        if events.iter().map(KeyEvent::bytes).sum::<usize>() > CARRIED_EVENTS_BYTES_MAX {
+            return;
+        }
+        let notify = |run: &[KeyEvent]| Notify {
+            key: run[0].key.clone(),
+            events: run.iter().map(|event| (event.class, event.name.clone())).collect(),
+        };
+        let mut carried: Vec<Notify> = events.chunk_by(|one, next| one.key == next.key).map(notify).collect();
+        carried.retain(|notify| !omitted.contains(&notify.key));
+        // Some changes, such as `XACK`, have no event, and writing their result must not emit one.
+        let named: BTreeSet<&Key> = events.iter().map(|event| &event.key).collect();
+        for command in commands.iter() {
+            if let Command::Set(set) = command
+                && !named.contains(&set.key)
+            {
+                carried.push(Notify { key: set.key.clone(), events: Vec::new() });
+            }
+        }
+        if commands.len() + carried.len() < TXN_COMMANDS_MAX {
+            commands.extend(carried.into_iter().map(Command::Notify));
+        }
+    }
+
+    /// Replaces the events of a transaction, which start at index `first`, with those that its commands carry.
+    pub(crate) fn replace_with_carried(&mut self, first: usize, commands: &[Command]) {
+        let Some(events) = &mut self.0 else { return };
+        let carried = commands.iter().filter_map(|command| match command {
+            Command::Notify(notify) => Some(notify),
+            _ => None,
+        });
+        let named: BTreeSet<&Key> = carried.clone().map(|notify| &notify.key).collect();
+        let own = events.split_off(first);
+        events.extend(own.into_iter().filter(|event| !named.contains(&event.key)));
+        for notify in carried {
+            for (class, name) in &notify.events {
+                events.push(KeyEvent { key: notify.key.detached(), class: *class, name: name.clone() });
+            }
         }
     }
 
@@ -92,12 +171,24 @@ impl KeyEvents {
             }
             Command::SetRange(range) => self.emit(&range.key, EventClass::String, "setrange"),
             Command::SetBit(bit) => self.emit(&bit.key, EventClass::String, "setbit"),
+            Command::EditBitFields(edit) => self.emit(&edit.key, EventClass::String, "setbit"),
+            Command::BitOp(op) if keys.visible(KeyLocation::of(&op.to)).is_none() => {
+                self.emit(&op.to, generic, "del")
+            }
+            Command::BitOp(op) => self.emit(&op.to, EventClass::String, "set"),
+            Command::PfAdd(add) => self.emit(&add.key, EventClass::String, "pfadd"),
+            Command::PfMerge(merge) => self.emit(&merge.to, EventClass::String, "pfadd"),
             Command::Incr(incr) => self.emit(&incr.key, EventClass::String, "incrby"),
             Command::IncrFloat(incr) => self.emit(&incr.key, EventClass::String, "incrbyfloat"),
             Command::Delete(delete) => self.emit(&delete.key, generic, "del"),
             Command::Expire(expire) => self.emit_or_del(&expire.key, "expire", keys),
             Command::Touch(touch) => self.emit_or_del(&touch.key, "expire", keys),
             Command::Persist(persist) => self.emit(&persist.key, generic, "persist"),
+            // Only `MOVE` renames a key into another namespace.
+            Command::Rename(rename) if rename.from.namespace() != rename.to.namespace() => {
+                self.emit(&rename.from, generic, "move_from");
+                self.emit(&rename.to, generic, "move_to");
+            }
             Command::Rename(rename) => {
                 self.emit(&rename.from, generic, "rename_from");
                 self.emit(&rename.to, generic, "rename_to");
@@ -128,7 +219,7 @@ impl KeyEvents {
         }
     }
 
-    pub(crate) fn emit_write(&mut self, key: &Key, content: &Content) {
+    fn emit_write(&mut self, key: &Key, content: &Content) {
         let Content::Collection(collection) = content else {
             return self.emit(key, EventClass::String, "set");
         };
@@ -197,6 +288,38 @@ mod tests {
             format!("{}:{} {}", event.class.letter(), event.name, event.key.user_key().escape_ascii())
         };
         map.events().take().into_iter().map(format_event).collect()
+    }
+
+    #[test]
+    fn commit_of_a_dry_run_emits_its_events_directly_or_from_write_intents() {
+        use crate::command::{Finish, Prepare, Rename, Txn, TxnId};
+        use crate::map::{DryRun, TtlPolicies};
+
+        let mut scratch = DryRun::new(1, &TtlPolicies::new());
+        scratch.record_events(true);
+        for name in ["l", "m"] {
+            scratch.add(&key(name), None, 1);
+        }
+        scratch.run(&on_list("lpush", &["x"]));
+        let savepoint = scratch.savepoint();
+        scratch.run(&on_list("lpop", &[]));
+        scratch.roll_back_to(savepoint);
+        scratch.run(&Command::Rename(Rename { from: key("l"), to: key("m"), if_absent: false }));
+        let txn = Txn { watched: Vec::new(), commands: scratch.commands() };
+        let expected = ["n:new l", "l:lpush l", "n:new m", "g:rename_from l", "g:rename_to m"];
+        let recording = || {
+            let mut map = TtlMap::owning_all();
+            map.events().enable(true);
+            map
+        };
+        assert_eq!(apply(&mut recording(), 1, &[Command::Txn(txn.clone())]), expected);
+        for commits in [false, true] {
+            let (mut map, id) = (recording(), TxnId(1));
+            let prepare = Prepare { id, coordinator: 2, in_order: false, txn: txn.clone() };
+            assert!(apply(&mut map, 1, &[Command::Prepare(prepare)]).is_empty());
+            let events = apply(&mut map, 2, &[Command::Finish(Finish { id, commits })]);
+            assert_eq!(events, if commits { &expected[..] } else { &expected[..0] });
+        }
     }
 
     #[test]

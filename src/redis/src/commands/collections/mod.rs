@@ -76,7 +76,7 @@ pub(super) fn plan(name: &str, context: &Context, args: &[Bytes]) -> PlanResult 
     })
 }
 
-fn write_reply(reply: Reply) -> Value {
+pub(super) fn write_reply(reply: Reply) -> Value {
     match reply {
         Reply::Collection(encoded) => {
             CollectionReply::decode(encoded).map_or_else(|_| unexpected_reply(), to_value)

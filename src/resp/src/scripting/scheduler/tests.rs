@@ -1,6 +1,7 @@
 //! Tests of panics in the script worker threads of a real node.
 
 use std::net::SocketAddr;
+use std::sync::Weak;
 use std::time::Duration;
 
 use quorate_common::config::Config;
@@ -9,6 +10,7 @@ use quorate_redis::commands::spec::{KeyPositions, Spec};
 use quorate_redis::plan::Plan;
 
 use super::*;
+use crate::scripting::overlay::Origin;
 
 static PANIC: DataCommand = Spec::new("generic", "panic", 2, &[], KeyPositions::ONE).planned_by(plan_panic);
 
@@ -19,7 +21,11 @@ fn plan_panic(_: &Context, _: &[Bytes]) -> Result<Plan, Value> {
 fn job(command: &'static DataCommand) -> Arc<ScriptJob> {
     let context = Context { namespace: 0, databases: 1, value_bytes_max: 1024, wall_ms: 0, seed: 0 };
     Arc::new(ScriptJob {
-        actor: Actor { caller: Ok(quorate_net::auth::Caller::Trusted), slot: None },
+        actor: Actor {
+            caller: Ok(quorate_net::auth::Caller::Trusted),
+            slot: None,
+            origin: Origin::remote(Weak::new()),
+        },
         steps: vec![JobStep { context, work: StepWork::Data(command, vec![Bytes::from_static(b"key")]) }],
         watched: Vec::new(),
         is_transaction: false,

@@ -1,0 +1,113 @@
+//! The commands that modify a HyperLogLog.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use quorate_base::key::Key;
+use quorate_base::limits::REPLY_ELEMENT_OVERHEAD_BYTES;
+use serde::{Deserialize, Serialize};
+
+use super::string_edit::{ValueEdit, uncompressed_value};
+use super::{Access, CommandKind, Condition, Growth, Rejection, Reply};
+use crate::hyperloglog::{self, REGISTERS, Registers, index_and_rank, murmur_hash};
+use crate::map::{KeyLocation, TtlMap};
+
+/// Add elements to a HyperLogLog, which is created if the key is missing. The reply is [`Reply::Written`]. If
+/// no register changes, nothing is written, and the reply is [`Reply::Length`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PfAdd {
+    /// The key.
+    pub key: Key,
+    /// The hashes of the elements.
+    pub hashes: Vec<u64>,
+    /// The maximum length of the resulting value, in bytes.
+    pub len_max: u64,
+}
+
+impl PfAdd {
+    /// Creates the command that adds `elements`. It keeps only the hash with the highest rank for each register,
+    /// so its size is limited however many elements there are.
+    pub fn new(key: Key, elements: &[Bytes], len_max: u64) -> Self {
+        let mut highest = BTreeMap::new();
+        for element in elements {
+            let hash = murmur_hash(element);
+            let (index, rank) = index_and_rank(hash);
+            let kept = highest.entry(index).or_insert((rank, hash));
+            *kept = (rank, hash).max(*kept);
+        }
+        Self { key, hashes: highest.into_values().map(|(_, hash)| hash).collect(), len_max }
+    }
+}
+
+impl CommandKind for PfAdd {
+    const TAG: u8 = 63;
+    const NAME: &str = "pf_add";
+
+    fn growth(&self) -> Growth {
+        Growth::Data
+    }
+
+    fn keys(&self) -> [Option<(&Key, Access)>; 2] {
+        [Some((&self.key, Access::Both)), None]
+    }
+
+    fn bytes(&self) -> usize {
+        // A hash is encoded as a varint.
+        self.hashes.len() * 10
+    }
+
+    fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        let at = KeyLocation::of(&self.key);
+        let current = map.admit_string(at, Condition::None)?;
+        let before = uncompressed_value(current.as_ref())?;
+        let Some(after) = hyperloglog::add(&before, &self.hashes)? else {
+            return Ok(Reply::Length(before.len() as u64));
+        };
+        ValueEdit::replacing(current, after, self.len_max)?.write(map, at, self.bytes()).map(Reply::Written)
+    }
+}
+
+/// Add the elements of other HyperLogLogs to one. Missing keys count as empty. The reply is
+/// [`Reply::Written`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PfMerge {
+    /// The key to write.
+    pub to: Key,
+    /// The keys to read. Their slots belong to the same group.
+    pub from: Vec<Key>,
+    /// The maximum length of the resulting value, in bytes.
+    pub len_max: u64,
+}
+
+impl CommandKind for PfMerge {
+    const TAG: u8 = 64;
+    const NAME: &str = "pf_merge";
+
+    fn growth(&self) -> Growth {
+        Growth::Data
+    }
+
+    fn keys(&self) -> [Option<(&Key, Access)>; 2] {
+        [Some((&self.to, Access::Both)), None]
+    }
+
+    fn sources(&self) -> &[Key] {
+        &self.from
+    }
+
+    fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        for key in &self.from {
+            let exists = map.admit(KeyLocation::of(key), Condition::None)?.is_some();
+            map.budget.charge_work(if exists { REGISTERS } else { REPLY_ELEMENT_OVERHEAD_BYTES })?;
+        }
+        let mut merged = Registers::empty();
+        for key in std::iter::once(&self.to).chain(&self.from) {
+            if let Some(found) = map.admit_string(KeyLocation::of(key), Condition::None)? {
+                merged.merge(&Registers::decode(&found.uncompressed()?)?);
+            }
+        }
+        let at = KeyLocation::of(&self.to);
+        let current = map.admit_string(at, Condition::None)?;
+        ValueEdit::replacing(current, merged.encode(), self.len_max)?.write(map, at, 0).map(Reply::Written)
+    }
+}

@@ -1,0 +1,57 @@
+//! Tests of the bit field, bitwise and HyperLogLog commands.
+
+use quorate_base::limits::COMMAND_WORK_BYTES_MAX;
+
+use super::*;
+use crate::hyperloglog::REGISTERS;
+
+fn pf_add(elements: &[&'static str]) -> Command {
+    let elements: Vec<Bytes> = elements.iter().map(|element| Bytes::from(*element)).collect();
+    Command::PfAdd(PfAdd::new(k(), &elements, u64::MAX))
+}
+
+fn set_field(offset: u32, bits: u8, number: i64) -> Command {
+    let ops = vec![FieldOp::Set(BitField { offset, bits, is_signed: false }, number, Overflow::Wrap)];
+    Command::EditBitFields(EditBitFields { key: k(), ops, len_max: u64::MAX })
+}
+
+#[test]
+fn pf_add_keeps_the_deadline_and_writes_only_if_a_register_changes() {
+    let mut fixture = Fixture::new();
+    assert!(fixture.written(pf_add(&[])).created);
+    let deadline = fixture.written(touch(5_000, Condition::None)).deadline;
+    let written = fixture.written(pf_add(&["a", "b"]));
+    assert_eq!(written.deadline, deadline);
+    assert_eq!(fixture.run(pf_add(&["b", "a"])), Reply::Length(written.len));
+    assert_eq!(fixture.entry().version, written.version);
+}
+
+#[test]
+fn bit_fields_are_validated_and_written_only_if_they_change() {
+    let mut fixture = Fixture::new();
+    for bits in [0, 64, 255] {
+        assert!(matches!(fixture.rejected(set_field(0, bits, 1)), Rejection::InvalidArgument(_)));
+    }
+    assert_eq!(fixture.rejected(set_field(u32::MAX, 63, 1)), Rejection::TooLarge);
+    for (offset, number, version) in [(0, 0, 1), (0, 0, 1), (0, 7, 2), (8, 0, 3)] {
+        fixture.run(set_field(offset, 8, number));
+        assert_eq!(fixture.entry().version, version);
+    }
+    assert_eq!(fixture.entry().value, [7, 0][..]);
+}
+
+#[test]
+fn commands_with_too_much_source_data_are_too_costly_for_the_log() {
+    let (to, len_max) = (|| Key::new(0, b"to").unwrap(), u64::MAX);
+    let mut fixture = Fixture::new();
+    fixture.run(pf_add(&["a"]));
+    let merge = |count| Command::PfMerge(PfMerge { to: to(), from: vec![k(); count], len_max });
+    assert_eq!(fixture.rejected(merge(COMMAND_WORK_BYTES_MAX / REGISTERS + 1)), Rejection::TooCostly);
+    assert_eq!(fixture.written(merge(2)).len, fixture.entry().len);
+    fixture.run(set(&"x".repeat(COMMAND_WORK_BYTES_MAX / 8)));
+    let or = |count| {
+        Command::BitOp(BitOp { operator: BitOperator::Or, to: to(), from: vec![k(); count], len_max })
+    };
+    assert_eq!(fixture.rejected(or(9)), Rejection::TooCostly);
+    assert_eq!(fixture.written(or(2)).len, fixture.entry().len);
+}

@@ -1,0 +1,102 @@
+//! Keyspace and server commands in scripts and transactions, and scripts on a node whose memory is full.
+
+use crate::support::{Cluster, Redis, eventually};
+
+async fn eval(redis: &mut Redis, script: &str) -> String {
+    redis.call_args(&["EVAL", script, "0"]).await
+}
+
+async fn exec(redis: &mut Redis, commands: &[&str]) -> String {
+    assert_eq!(redis.call("MULTI").await, "+OK");
+    for command in commands {
+        assert_eq!(redis.call(command).await, "+QUEUED", "{command}");
+    }
+    redis.call("EXEC").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn listings_reflect_earlier_writes_of_the_transaction() {
+    let cluster = Cluster::single().await;
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    redis.call("MSET old 1 kept 1").await;
+    let commands =
+        ["DEL old", "SADD new x", "KEYS o*", "KEYS n*", "KEYS k*", "DBSIZE", "DEL kept", "RANDOMKEY"];
+    assert_eq!(exec(&mut redis, &commands).await, r#"[:1, :1, [], ["new"], ["kept"], :2, :1, "new"]"#);
+    let script = "for i = 1, 20 do redis.call('SET', 'k' .. i, i) end
+        local cursor, count = '0', 0
+        repeat
+            local page = redis.call('SCAN', cursor, 'COUNT', 1, 'TYPE', 'string')
+            cursor, count = page[1], count + #page[2]
+        until cursor == '0'
+        return {count, #redis.call('KEYS', '*')}";
+    assert_eq!(eval(&mut redis, script).await, "[:20, :21]");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn flush_takes_effect_at_its_position_or_not_at_all() {
+    let cluster = Cluster::single().await;
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    redis.call("SET old 1").await;
+    assert!(eval(&mut redis, "redis.call('FLUSHALL') error('no')").await.starts_with("-ERR user_script"));
+    redis.call("WATCH old").await;
+    redis.call("SET old 2").await;
+    assert!(!exec(&mut redis, &["FLUSHDB"]).await.contains("OK"));
+    assert_eq!(redis.call("GET old").await, r#""2""#);
+    assert_eq!(exec(&mut redis, &["SET a 1", "FLUSHDB", "SET b 1"]).await, "[+OK, +OK, +OK]");
+    assert_eq!(redis.call("KEYS *").await, r#"["b"]"#);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn scripts_call_server_commands_without_the_noscript_flag() {
+    let cluster = Cluster::single().await;
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    assert!(eval(&mut redis, "return redis.call('INFO', 'server')").await.contains("redis_version"));
+    assert_eq!(eval(&mut redis, "return redis.call('PUBSUB', 'NUMPAT')").await, ":0");
+    assert_eq!(eval(&mut redis, "return redis.call('SPUBLISH', 'c', 'm')").await, ":0");
+    let refused = eval(&mut redis, "return redis.call('CONFIG', 'GET', 'port')").await;
+    assert!(refused.starts_with("-ERR This Redis command is not allowed from script"), "{refused}");
+
+    let sha = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
+    redis.call("MULTI").await;
+    redis.call_args(&["SCRIPT", "LOAD", "return 1"]).await;
+    redis.call_args(&["EVALSHA", sha, "0"]).await;
+    assert_eq!(redis.call("EXEC").await, format!(r#"["{sha}", :1]"#));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn full_node_runs_the_scripts_that_redis_runs_up_to_a_ceiling() {
+    let cluster = Cluster::single_with(|config| config.memory_max = 64 << 20).await;
+    cluster.client(0).put("/v1/namespaces/default", r#"{"eviction":"none"}"#).await.json(200);
+    let address = cluster.servers[0].resp;
+    let mut redis = Redis::connect(address).await;
+    redis.call("RPUSH jobs a b").await;
+    let mut count = 0;
+    while !redis.call(&format!("SETRANGE {{a}}{count} 262143 x")).await.starts_with("-OOM") {
+        count += 1;
+        assert!(count < 1_000, "the node never became full");
+    }
+    let allowed = "#!lua flags=allow-oom\nreturn redis.call('SETRANGE', KEYS[1], 262143, 'x')";
+    // Exceeds the limit by a margin, so that the node stays full when it trims its log.
+    for key in 0..8 {
+        assert_eq!(redis.call_args(&["EVAL", allowed, "1", &format!("{{a}}m{key}")]).await, ":262144");
+    }
+    eventually("a script with a shebang is refused", async || {
+        eval(&mut Redis::connect(address).await, "#!lua\nreturn 1").await.starts_with("-OOM").then_some(())
+    })
+    .await;
+    assert!(eval(&mut redis, "redis.call('SET', 'k', 'v')").await.starts_with("-OOM"));
+    assert_eq!(eval(&mut redis, "#!lua flags=no-writes\nreturn 1").await, ":1");
+    assert_eq!(
+        eval(&mut redis, "return redis.call('RPUSH', 'active', redis.call('LPOP', 'jobs'))").await,
+        ":1"
+    );
+    count = 0;
+    while !redis.call_args(&["EVAL", allowed, "1", &format!("{{a}}n{count}")]).await.starts_with("-OOM") {
+        count += 1;
+        assert!(count < 200, "scripts have no ceiling");
+    }
+    cluster.stop().await;
+}
