@@ -33,7 +33,7 @@ pub enum Contended {
 /// The latches of one group, and the writes that wait for them.
 #[derive(Debug, Default)]
 pub(crate) struct LatchTable {
-    /// Whether any latch is held or requested, so that writes otherwise need not take the mutex.
+    /// Whether any latch is granted or requested, so that writes otherwise need not take the mutex.
     has_latches: AtomicBool,
     state: Mutex<Queues>,
 }

@@ -117,6 +117,9 @@ pub const SCRIPT_DATA_BYTES_MAX: u64 = 64 << 20;
 pub const SCRIPT_REMOTE_KEYS_MAX: usize = 16;
 /// Maximum number of dry runs at other nodes for a batch of scripts. After that, the collections are fetched.
 pub const SCRIPT_REMOTE_CALLS_MAX: usize = 256;
+/// Maximum bytes that a command such as `BITOP` processes for source keys that it names again. A worker thread cannot be
+/// interrupted within a command, and [`SCRIPT_DATA_BYTES_MAX`] counts each key only once.
+pub const SCRIPT_REPEATED_SOURCE_BYTES_MAX: usize = 2 * quorate_base::limits::REPLY_BYTES_MAX;
 /// How long a script waits for this node's replica to catch up before it fetches a collection from the leader.
 pub const SCRIPT_REPLICA_WAIT_MAX: std::time::Duration = std::time::Duration::from_millis(100);
 /// How often it checks the replica meanwhile.

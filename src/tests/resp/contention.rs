@@ -14,6 +14,7 @@ const CALLS: usize = 15;
 
 /// Each writer's command, and the commands that run beside it. `@hot` is the contended key, and `@other` is a key
 /// in another group, if there is one. `@n` cycles through a few numbers, so that values change but stay small.
+/// ` | ` separates the commands of a transaction, of which only the last is measured.
 const CASES: &[(&str, &[&str])] = &[
     (
         "INCR @hot",
@@ -25,8 +26,11 @@ const CASES: &[(&str, &[&str])] = &[
             "EVAL_RO return{redis.call('GET',KEYS[1]),redis.call('GET',ARGV[1])} 1 @hot @other",
             "COPY @hot @other REPLACE",
             "RENAME @hot @other",
+            "MULTI | INCR @hot | INCR @other | EXEC",
+            "MULTI | COPY @hot @other REPLACE | INCR @hot | EXEC",
         ],
     ),
+    ("RPUSH @hot @n", &["LMOVE @hot @other LEFT RIGHT"]),
     ("XADD @hot MAXLEN 50 * f @n", &["XREADGROUP GROUP g c COUNT 10 STREAMS @hot >"]),
     ("PFADD @hot @unique", &["PFADD @hot @unique", "PFMERGE @hot @other", "PFMERGE @other @hot"]),
     ("SETRANGE @hot 0 @n", &["BITFIELD @hot INCRBY u8 64 1", "BITOP OR @hot @hot", "BITOP NOT @other @hot"]),
@@ -97,8 +101,14 @@ async fn measure(cluster: &Cluster, write: &'static str, command: &str, other: &
             // The previous call removed the source.
             redis.call("INCR hot").await;
         }
+        let expanded = expand(command, other, call);
+        let mut parts: Vec<&str> = expanded.split(" | ").collect();
+        let last = parts.pop().unwrap();
+        for part in parts {
+            redis.call(part).await;
+        }
         let before = written.load(Relaxed);
-        let reply = redis.call(&expand(command, other, call)).await;
+        let reply = redis.call(last).await;
         writes += written.load(Relaxed) - before;
         if reply.starts_with('-') {
             result = Err(format!("call {call} got {reply}"));

@@ -1,6 +1,11 @@
 //! Keyspace and server commands in scripts and transactions, and scripts on a node whose memory is full.
 
-use crate::support::{Cluster, Redis, eventually};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+
+use quorate_base::key::Key;
+
+use crate::support::{AuthCluster, Cluster, Redis, eventually};
 
 async fn eval(redis: &mut Redis, script: &str) -> String {
     redis.call_args(&["EVAL", script, "0"]).await
@@ -98,5 +103,60 @@ async fn full_node_runs_the_scripts_that_redis_runs_up_to_a_ceiling() {
         count += 1;
         assert!(count < 200, "scripts have no ceiling");
     }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn scripts_have_only_the_permissions_of_their_caller() {
+    let secured = AuthCluster::single().await;
+    let mut root = secured.redis(AuthCluster::root()).await;
+    root.call("MSET k:own 1 secret 1").await;
+    let (_, token) = secured.token("k", &["read,write on default prefix k:"]).await;
+    let mut redis = secured.redis(&token).await;
+    let mut call = async |arguments: &str| {
+        redis.call_args(&["EVAL", &format!("return redis.call({arguments})"), "1", "k:own"]).await
+    };
+    assert_eq!(call("'KEYS', 'k:*'").await, r#"["k:own"]"#);
+    for arguments in ["'KEYS', '*'", "'SCAN', 0", "'DBSIZE'", "'RANDOMKEY'", "'FLUSHDB'", "'FLUSHALL'"] {
+        let reply = call(arguments).await;
+        assert!(reply.starts_with('-') && reply.contains("NOPERM"), "{arguments}: {reply}");
+    }
+    // Any token may call `INFO`, which omits the sections that it may not see.
+    let info = call("'INFO'").await;
+    assert!(info.contains("redis_version") && !info.contains("# Stats"), "{info}");
+    assert!(eval(&mut root, "return redis.call('INFO')").await.contains("# Stats"));
+    assert_eq!(root.call("DBSIZE").await, ":2");
+    secured.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn locks_set_by_scripts_survive_eviction() {
+    let cluster = Cluster::single().await;
+    let server = &cluster.servers[0];
+    let mut redis = Redis::connect(server.resp).await;
+    let group_of = |name: &str| server.node.group_of(&Key::new(0, name.as_bytes()).unwrap()).unwrap();
+    let mut names = (0..100).map(|number| format!("remote{number}"));
+    let remote = names.find(|name| group_of(name) != group_of("local")).unwrap();
+    let script = "for _, key in ipairs(KEYS) do redis.call('SET', key, 'owner', 'NX', 'PX', 600000) end
+        return #KEYS";
+    assert_eq!(redis.call_args(&["EVAL", script, "1", "single"]).await, ":1");
+    assert_eq!(redis.call_args(&["EVAL", script, "2", "local", &remote]).await, ":2");
+
+    // The values are large, because locks are exempt only while they use a small part of the memory.
+    let value = "x".repeat(4_000);
+    for number in 0..40 {
+        assert_eq!(redis.call(&format!("SET old{number} {value}")).await, "+OK");
+    }
+    cluster.client(0).put("/v1/namespaces/default", r#"{"eviction":"lru","keys_max":40}"#).await.json(200);
+    let written = AtomicUsize::new(0);
+    eventually("keys that are newer than the locks are evicted", async || {
+        let mut redis = Redis::connect(server.resp).await;
+        for _ in 0..10 {
+            redis.call(&format!("SET new{} {value}", written.fetch_add(1, Relaxed))).await;
+        }
+        (redis.call("KEYS old*").await == "[]").then_some(())
+    })
+    .await;
+    assert_eq!(redis.call(&format!("EXISTS single local {remote}")).await, ":3");
     cluster.stop().await;
 }

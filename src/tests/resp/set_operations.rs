@@ -31,3 +31,39 @@ async fn stores_of_any_cost_keep_their_place_in_a_pipeline() {
     }
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn command_that_repeats_a_large_source_too_often_is_rejected() {
+    let cluster = Cluster::of(1).await;
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    let bitop = |sources: usize| format!("BITOP OR {{t}}to{}", " {t}from".repeat(sources));
+    let steps = [
+        ("SETRANGE {t}from 999999 x".to_owned(), ":1000000"),
+        (bitop(200), "-ERR "),
+        ("EXISTS {t}to".to_owned(), ":0"),
+        (bitop(3), ":1000000"),
+    ];
+    for (command, expected) in steps {
+        redis.send(&request(&command)).await;
+        let reply = redis.read_reply().await;
+        assert!(reply.starts_with(expected), "expected {expected}, got {reply}");
+    }
+    cluster.stop().await;
+}
+
+/// Two of the three nodes take the large operand from their follower replicas.
+#[tokio::test(flavor = "multi_thread")]
+async fn intersection_with_a_large_set_is_current_on_every_node() {
+    let cluster = Cluster::of(3).await;
+    let mut writer = Redis::connect(cluster.servers[0].resp).await;
+    let members: Vec<String> = (0..100).map(|member| format!("{member:01000}")).collect();
+    assert_eq!(writer.call(&format!("SADD large {}", members.join(" "))).await, ":100");
+    assert_eq!(writer.call("SADD small 0 1 2").await, ":3");
+    for (index, server) in cluster.servers.iter().enumerate() {
+        let mut redis = Redis::connect(server.resp).await;
+        assert_eq!(writer.call(&format!("SADD large {index}")).await, ":1");
+        assert_eq!(redis.call("SINTERCARD 2 large small").await, format!(":{}", index + 1));
+        assert_eq!(redis.call("ZINTERCARD 2 large large").await, format!(":{}", index + 101));
+    }
+    cluster.stop().await;
+}

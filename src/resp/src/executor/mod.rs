@@ -5,6 +5,7 @@
 //! connection are never reordered. A command's plan decides which it is, because some commands can do either.
 
 mod get_fast_path;
+mod operands;
 mod prepare;
 mod read_through;
 mod script_batch;
@@ -70,6 +71,8 @@ enum PreparedCommand {
     Pop(&'static DataCommand, Few<PopPlan>, Value),
     /// A consistent read of keys in several groups.
     CrossGroupRead(Few<Key>, ValuePart, ReadReplyBuilder),
+    /// A read such as `SINTER`, of collections of which this node has a follower replica.
+    ReadOperands(Few<Key>, ReadReplyBuilder),
     /// `XREAD`, which may block.
     ReadStreams(&'static DataCommand),
     /// `XREADGROUP` with `BLOCK`.

@@ -150,6 +150,9 @@ impl Executor<'_> {
         acl::check_plan(self.node.authenticator(), &self.caller, &command.spec, &self.context, &plan)?;
         Ok(match plan {
             Plan::Immediate(value) => PreparedCommand::Step(Step::Ready(value), Few::new(), Few::new()),
+            Plan::Read { keys, part, builder } if self.has_local_operand(&command.spec, &keys, &part) => {
+                PreparedCommand::ReadOperands(keys, builder)
+            }
             Plan::Read { keys, part, builder } if self.node.spans_groups(&keys) => {
                 PreparedCommand::CrossGroupRead(keys, part, builder)
             }

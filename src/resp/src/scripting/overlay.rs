@@ -9,6 +9,7 @@ mod memory;
 mod remote;
 mod server_commands;
 
+use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
@@ -39,7 +40,10 @@ use super::scheduler::panicked;
 use crate::command_table::{CommandEntry, CommandKind};
 use crate::commit_order::{self, Message, Publication};
 use crate::databases;
-use crate::limits::{SCRIPT_DATA_BYTES_MAX, SCRIPT_KEYS_MAX, SCRIPT_REMOTE_KEYS_MAX, SCRIPT_WRITE_BYTES_MAX};
+use crate::limits::{
+    SCRIPT_DATA_BYTES_MAX, SCRIPT_KEYS_MAX, SCRIPT_REMOTE_KEYS_MAX, SCRIPT_REPEATED_SOURCE_BYTES_MAX,
+    SCRIPT_WRITE_BYTES_MAX,
+};
 use crate::server::{ServerCommand, connection};
 use crate::{acl, command_table, server};
 
@@ -246,6 +250,12 @@ impl Overlay {
         if self.is_read_only && command.uses().any(|(_, access)| access != Access::Reads) {
             return Err(Value::err(READ_ONLY));
         }
+        if command.may_be_too_costly()
+            && self.repeated_source_bytes(command) > SCRIPT_REPEATED_SOURCE_BYTES_MAX as u64
+        {
+            let reply = Reply::Rejected(Rejection::OverBudget);
+            return Ok(Applied { reply, time_ms: self.scratch.time_ms() });
+        }
         if let Some(reply) = self.apply_remotely(command)? {
             return Ok(Applied { reply, time_ms: self.scratch.time_ms() });
         }
@@ -261,6 +271,16 @@ impl Overlay {
             self.charge_write(growth - prepaid_bytes)?;
         }
         Ok(Applied { reply, time_ms: self.scratch.time_ms() })
+    }
+
+    /// Returns the bytes that a command processes because it names a source key more than once.
+    fn repeated_source_bytes(&self, command: &Command) -> u64 {
+        let mut seen = BTreeSet::new();
+        let repeated = command.uses().filter(|(key, access)| *access == Access::Reads && !seen.insert(*key));
+        repeated
+            .filter_map(|(key, _)| self.scratch.entry(key, &ValuePart::Metadata))
+            .map(|entry| entry.len)
+            .sum()
     }
 
     /// Charges the arguments of a write, which are kept for the commit. Returns their bytes.
