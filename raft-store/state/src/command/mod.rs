@@ -115,6 +115,7 @@ commands! {
     Txn,
     /// Return the entry of a key, within a transaction.
     Get,
+    /// Assign a version that orders a transaction's messages.
     NextVersion,
     /// Set a key's TTL, subject to a condition on its current one.
     Expire,

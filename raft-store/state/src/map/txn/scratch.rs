@@ -7,7 +7,8 @@ use quorate_base::limits::DRY_RUN_REPLY_BYTES_MAX;
 
 use crate::collection::CollectionCall;
 use crate::command::{
-    Access, Command, Condition, DEADLINE_MS_MAX, Delete, Expiry, MoveMember, Persist, Reply, Set, Touch,
+    Access, BitOp, Command, Condition, DEADLINE_MS_MAX, Delete, Expiry, MoveMember, Persist, Reply, Set,
+    Store, Touch,
 };
 use crate::map::{
     Entry, FrozenMap, IncomingMigration, KeyLocation, Keyspace, Lookup, Slots, TtlMap, TtlPolicies,
@@ -196,9 +197,11 @@ impl DryRun {
                     self.executed.extend(read.streams.iter().cloned().map(Command::OnCollection));
                 }
                 // An empty result is a deletion, which revokes a fill lease even if the key was absent.
-                Command::Store(store) if self.entry(&store.to, &ValuePart::Metadata).is_none() => {
+                Command::Store(Store { to, .. }) | Command::BitOp(BitOp { to, .. })
+                    if self.entry(to, &ValuePart::Metadata).is_none() =>
+                {
                     self.executed
-                        .push(Command::Delete(Delete { key: store.to.clone(), condition: Condition::None }));
+                        .push(Command::Delete(Delete { key: to.clone(), condition: Condition::None }));
                 }
                 command => self.executed.push(command.clone()),
             }
@@ -400,6 +403,24 @@ mod tests {
     }
 
     /// Only a write with `Condition::Absent` is protected from eviction, in one group or as a write intent.
+    #[test]
+    fn empty_bit_op_commits_a_delete_of_an_absent_destination() {
+        let mut scratch = DryRun::new(1_000, &TtlPolicies::new());
+        scratch.add(&key("from"), None, 100);
+        scratch.add(&key("to"), None, 100);
+        let operator = crate::command::BitOperator::Or;
+        scratch.run(&Command::BitOp(BitOp {
+            operator,
+            to: key("to"),
+            from: vec![key("from")],
+            len_max: 100,
+        }));
+        assert_eq!(
+            scratch.commands(),
+            [Command::Delete(Delete { key: key("to"), condition: Condition::None })]
+        );
+    }
+
     #[test]
     fn dry_run_commits_a_lock_as_a_lock() {
         let mut scratch = DryRun::new(1_000, &TtlPolicies::new());
