@@ -117,8 +117,8 @@ async fn restore_keeps_database_numbers_that_are_free() {
     let (source, target, dir) =
         (Cluster::single().await, Cluster::single().await, tempfile::tempdir().unwrap());
     let location = dir.path().to_str().unwrap();
-    for (name, db) in [("jobs", "3"), ("taken", "1024"), ("pages", "1030")] {
-        text(&source, &["namespace", "set", name, "--db", db], b"");
+    for (name, db) in [("jobs", 3), ("taken", 1024), ("pages", 1030)] {
+        source.client(0).put(&format!("/v1/namespaces/{name}"), &format!(r#"{{"db":{db}}}"#)).await.json(200);
     }
     text(&source, &["backup", "create", location], b"");
     text(&target, &["namespace", "set", "own"], b"");

@@ -14,7 +14,7 @@ fn text(output: &Output) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_secret_is_logged() {
-    let node = AuthProcess::start("trace").await;
+    let node = AuthProcess::start("trace,openraft=trace").await;
 
     // Create a token with the CLI, and run several commands with the root token.
     let token = text(&node.cli(&["token", "create", "--name", "app", "--allow", "read,write on default"]));

@@ -44,7 +44,8 @@ impl CommandKind for MoveMember {
     const NAME: &str = "move-member";
 
     fn growth(&self) -> Growth {
-        Growth::Data
+        // The member only changes sets, so Redis allows this when memory is full.
+        Growth::Metadata
     }
 
     fn keys(&self) -> [Option<(&Key, Access)>; 2] {

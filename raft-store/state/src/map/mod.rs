@@ -272,6 +272,11 @@ impl TtlMap {
         (self.keyspace.epoch(), self.keyspace.owned())
     }
 
+    /// Returns the number of slots whose keys are stored here: the owned ones, and those that are migrating.
+    pub fn stored_slot_count(&self) -> usize {
+        used_slots(self.keyspace.owned(), &self.txns, &self.incoming).len()
+    }
+
     /// Returns whether slots are migrating to or from this group.
     pub fn is_migrating(&self) -> bool {
         self.txns.outgoing_slots().next().is_some() || self.incoming.slots().is_some()

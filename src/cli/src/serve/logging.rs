@@ -94,10 +94,11 @@ mod tests {
 
     #[test]
     fn openraft_logs_only_errors_unless_the_filter_names_it() {
-        let logs = |filter, level| parse(filter).unwrap().would_enable("openraft::core", &level);
+        let module = format!("{OPENRAFT}::core");
+        let logs = |filter: &str, level| parse(filter).unwrap().would_enable(&module, &level);
         assert!(logs("debug", Level::ERROR) && !logs("debug", Level::WARN));
         assert!(logs("info,openraft=debug", Level::DEBUG));
-        assert!(logs("info,openraft::core=debug", Level::DEBUG));
+        assert!(logs(&format!("info,{module}=debug"), Level::DEBUG));
         assert!(!logs("off", Level::ERROR));
     }
 

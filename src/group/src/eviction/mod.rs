@@ -39,6 +39,8 @@ use crate::limits::{
 /// A group's quotas and eviction policies.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupQuotas {
+    /// The number of slots for which the quotas were computed, from the slot table.
+    pub slots: u64,
     /// The maximum total size of all keys, in bytes.
     pub bytes_max: u64,
     /// The eviction policy of namespaces that are not listed.
@@ -64,7 +66,12 @@ pub struct GroupNamespaceQuota {
 
 impl Default for GroupQuotas {
     fn default() -> Self {
-        Self { bytes_max: u64::MAX, eviction: EvictionPolicy::None, namespaces: BTreeMap::new() }
+        Self {
+            slots: SLOTS.into(),
+            bytes_max: u64::MAX,
+            eviction: EvictionPolicy::None,
+            namespaces: BTreeMap::new(),
+        }
     }
 }
 
@@ -93,12 +100,23 @@ impl GroupQuotas {
         if !self.allow_eviction() {
             return Vec::new();
         }
-        let total = Excess { bytes: (map.bytes() + overhead).saturating_sub(self.bytes_max), keys: 0 };
+        // The slot table lags behind a migration. Until it catches up, the quotas grow with the slots that are
+        // stored here. Otherwise the arriving keys would cause evictions although memory is free.
+        let stored_slots = map.stored_slot_count() as u64;
+        let scaled = |max: u64| {
+            if stored_slots <= self.slots {
+                return max;
+            }
+            let scaled = u128::from(max) * u128::from(stored_slots) / u128::from(self.slots.max(1));
+            u64::try_from(scaled).unwrap_or(u64::MAX)
+        };
+        let total =
+            Excess { bytes: (map.bytes() + overhead).saturating_sub(scaled(self.bytes_max)), keys: 0 };
         let evictable = self.namespaces.iter().filter(|(_, own)| own.eviction != EvictionPolicy::None);
         let own = evictable.map(|(&namespace, own)| {
             let count = map.keyspace().namespace_usage(namespace);
-            let bytes = count.bytes.saturating_sub(own.bytes_max);
-            (Some(namespace), Excess { bytes, keys: count.keys.saturating_sub(own.keys_max) })
+            let bytes = count.bytes.saturating_sub(scaled(own.bytes_max));
+            (Some(namespace), Excess { bytes, keys: count.keys.saturating_sub(scaled(own.keys_max)) })
         });
         [(None, total)].into_iter().chain(own).filter(|(_, excess)| !excess.is_zero()).collect()
     }

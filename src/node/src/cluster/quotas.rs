@@ -163,7 +163,12 @@ impl<'a> Shares<'a> {
             )
         };
         let namespaces = self.metadata.settings.iter().map(own).collect();
-        Some(GroupQuotas { bytes_max, eviction: self.metadata.eviction_of(DEFAULT_NAMESPACE), namespaces })
+        Some(GroupQuotas {
+            slots,
+            bytes_max,
+            eviction: self.metadata.eviction_of(DEFAULT_NAMESPACE),
+            namespaces,
+        })
     }
 }
 

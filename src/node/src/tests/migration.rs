@@ -136,6 +136,30 @@ async fn a_flush_while_slots_move_leaves_nothing_behind() {
     moving.await.unwrap();
 }
 
+/// A group with one slot has a tiny share of memory, and the slot table shows its new slots only after they arrive.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn migration_to_a_small_group_evicts_nothing() {
+    let cluster = TestCluster::start().await;
+    let node = cluster.at(1);
+    let keys: Vec<Key> = (0..40).map(|number| key(&format!("{{tag}}{number}"))).collect();
+    let (from, slot) = (node.group_of(&keys[0]).unwrap(), keys[0].slot());
+    let to = from % 3 + 1;
+    let (first, last) = node.inner.requests.metadata().unwrap().table().slots_of(to).spans()[0];
+    done(node, node.migration().move_slots((first + 1, last), from).await).await;
+    for key in &keys {
+        let (value, content) = (bytes::Bytes::from(vec![b'v'; 20_000]), Content::Octets);
+        let set = Set { key: key.clone(), value, content, expiry: Expiry::Never, condition: Condition::None };
+        harness::write(node, Command::Set(set)).await.unwrap();
+    }
+    done(node, node.migration().move_slots((slot - 100, slot + 100), to).await).await;
+    // A leader evicts along with its next write.
+    harness::write(node, add(key("{tag}counter"))).await.unwrap();
+    for key in keys {
+        let found = read(node, key.clone(), Consistency::Linearizable).await.unwrap();
+        assert!(found.entry.is_some(), "{key:?} was evicted");
+    }
+}
+
 /// A key's version, absence and TTL stay valid across a migration.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn versions_and_ttls_survive_migration() {

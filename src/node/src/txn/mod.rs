@@ -460,6 +460,8 @@ fn aborted(attempt: Attempt) -> Attempt {
 
 fn not_applied(mut error: Error) -> Error {
     if error.outcome == Some(Outcome::Unknown) {
+        // The attempt was aborted, so the client may retry at once. The cluster need not be down.
+        error.kind = ErrorKind::Timeout;
         error.detail = "nothing was changed, because one of the groups did not respond in time".to_owned();
     }
     nothing_written(error)

@@ -32,10 +32,9 @@ const fn shard_pubsub_spec(name: &'static str, arity: i32, summary: &'static str
 
 const fn eval_spec(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
     let spec = Spec::new("scripting", name, -3, NO_FLAGS, KeyPositions::NUMKEYS_SECOND);
-    spec.docs(since, "Depends on the script", summary).needs(Permission::ScriptKeys).differs(
-        "A script that raises an error changes nothing. It may access any key in any group, but not \
-             run keyspace commands such as SCAN.",
-    )
+    spec.docs(since, "Depends on the script", summary)
+        .needs(Permission::ScriptKeys)
+        .differs("A script that raises an error changes nothing. It may access any key in any group.")
 }
 
 pub(crate) const COMMANDS: &[(Spec, ServerCommand)] = &[
