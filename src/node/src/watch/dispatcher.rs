@@ -263,10 +263,11 @@ impl Requests {
         let mut confirmed_at = Instant::now();
         let mut merger = ChangeMerger::from_now(self, confirmed_at + REQUEST_TIMEOUT_DEFAULT).await?;
         self.dispatcher.begin(merger.cursor.clone(), confirmed_at);
+        let mut confirms_again = false;
         loop {
             let started = Instant::now();
             let confirmed_every = self.dispatcher.state.lock().confirmed_every;
-            let confirms = confirmed_at + confirmed_every <= started;
+            let confirms = std::mem::take(&mut confirms_again) || confirmed_at + confirmed_every <= started;
             if confirms {
                 confirmed_at = started;
                 if !self.dispatcher.state.lock().tidy() {
@@ -286,7 +287,10 @@ impl Requests {
                 Err(error) => return Err(error),
             };
             let is_quiet = changes.is_empty();
-            self.dispatcher.fill(changes, &merger.cursor, confirms.then_some(started));
+            // Only a read that reaches the end of every log proves that no earlier change is missing.
+            confirms_again = confirms && merger.has_more;
+            let confirmed = (confirms && !merger.has_more).then_some(started);
+            self.dispatcher.fill(changes, &merger.cursor, confirmed);
             // A slow poll indicates high load, so leave more time to writers.
             let pause = (started.elapsed() * WATCH_PAUSE_FACTOR).clamp(WATCH_PAUSE, WATCH_PAUSE_MAX);
             if is_quiet {

@@ -10,6 +10,7 @@ use futures_util::future::try_join_all;
 use quorate_base::GroupId;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_group::limits::CHANGES_PAGE_MAX;
 use quorate_group::{
     ChangePosition, ChangesAfter, ChangesPage, GroupQuery, PositionedChange, QueryOutput, WatchedKeys,
 };
@@ -34,6 +35,8 @@ pub(super) struct ChangeMerger {
     pub(super) cursor: WatchCursor,
     /// The version up to which the changes of each group were read.
     reached: BTreeMap<GroupId, u64>,
+    /// Whether the last read returned a full page, so that it may have stopped before the end of a log.
+    pub(super) has_more: bool,
 }
 
 /// A group's changes that have been read but not yet merged.
@@ -46,7 +49,7 @@ struct UnorderedPage {
 
 impl ChangeMerger {
     pub(super) fn new(cursor: WatchCursor) -> Self {
-        Self { cursor, reached: BTreeMap::new() }
+        Self { cursor, reached: BTreeMap::new(), has_more: false }
     }
 
     pub(super) async fn from_now(requests: &Requests, deadline: Instant) -> Result<Self> {
@@ -99,6 +102,7 @@ impl ChangeMerger {
     /// Merges the changes of several groups as far as their ordering allows. Returns `None` if that needs the
     /// changes of a removed group.
     fn merge(&mut self, mut pages: BTreeMap<GroupId, UnorderedPage>) -> Option<Vec<SourcedChange>> {
+        self.has_more = pages.values().any(|page| page.changes.len() >= CHANGES_PAGE_MAX);
         let mut changes = Vec::new();
         loop {
             let (mut moves_on, mut waits_for) = (false, Vec::new());
@@ -189,6 +193,16 @@ mod tests {
         let pages = BTreeMap::from([(1, new_owner()), (2, page(vec![(put(), 5)], 5))]);
         assert_eq!(versions(merger.merge(pages)), Some(vec![1, 5]));
         assert_eq!(merger.cursor.position(1), ChangePosition { index: 0, item: 0 });
+    }
+
+    #[test]
+    fn full_page_of_any_group_means_more_changes_may_follow() {
+        let mut merger = ChangeMerger::new(WatchCursor::default());
+        let puts = |count: usize| page(vec![(put(), 1); count], 1);
+        assert!(merger.merge([(1, puts(0)), (2, puts(CHANGES_PAGE_MAX))].into()).is_some());
+        assert!(merger.has_more);
+        assert!(merger.merge([(1, puts(1)), (2, puts(CHANGES_PAGE_MAX - 1))].into()).is_some());
+        assert!(!merger.has_more);
     }
 
     #[test]
