@@ -2,6 +2,9 @@
 
 use crate::support::{Cluster, Redis, eventually, request};
 
+/// An expected event: its database, its name and its key.
+type Event = (u8, &'static str, &'static str);
+
 /// Sets `notify-keyspace-events` on all nodes. Returns a connection to the first.
 async fn enable(cluster: &Cluster, flags: &str) -> Redis {
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
@@ -20,7 +23,7 @@ async fn events_have_the_names_of_the_commands_in_any_group() {
     let mut listener = Redis::connect(cluster.servers[0].resp).await;
     listener.call("PSUBSCRIBE *").await;
     let script = "EVAL redis.call('INCR',KEYS[1]);redis.call('LPUSH',KEYS[2],1) 2 a b";
-    let cases: [(&str, &[(u8, &str, &str)]); 9] = [
+    let cases: [(&str, &[Event]); 9] = [
         (script, &[(0, "incrby", "a"), (0, "lpush", "b")]),
         ("RENAME a c", &[(0, "rename_from", "a"), (0, "rename_to", "c")]),
         ("RENAME b d", &[(0, "rename_from", "b"), (0, "rename_to", "d")]),
