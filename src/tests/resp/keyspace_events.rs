@@ -80,19 +80,21 @@ async fn subscribers_at_all_masters_get_each_event_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn burst_reaches_a_subscriber_that_reads() {
-    // In all, more messages than a subscriber's queue takes.
-    const KEYS: usize = 20_000;
-    const PATTERNS: [&str; 4] = ["*", "_*", "__*", "__k*"];
+    // Many patterns multiply the messages, so the write itself stays small.
+    const KEYS: usize = 4_200;
+    const PATTERNS: usize = 16;
+    const MESSAGES: usize = KEYS * PATTERNS * 2;
+    const _: () = assert!(MESSAGES > quorate_resp::limits::SUBSCRIBER_MESSAGES_MAX);
     let cluster = Cluster::single().await;
     let mut writer = enable(&cluster, "KE$").await;
     let mut listener = Redis::connect(cluster.servers[0].resp).await;
-    for pattern in PATTERNS {
-        listener.call(&format!("PSUBSCRIBE {pattern}")).await;
+    for prefix in 0..PATTERNS {
+        listener.call(&format!("PSUBSCRIBE {}*", "?".repeat(prefix))).await;
     }
     let pairs: Vec<String> = (0..KEYS).map(|key| format!("{{a}}{key} v")).collect();
     writer.send(&request(&format!("MSET {}", pairs.join(" ")))).await;
     assert_eq!(writer.read_reply().await, "+OK");
-    for _ in 0..KEYS * PATTERNS.len() * 2 {
+    for _ in 0..MESSAGES {
         listener.skip_reply().await;
     }
 }
