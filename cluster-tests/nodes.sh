@@ -107,7 +107,8 @@ join() {
 
 start() {
     local node=$1
-    "$QUORATE_BIN" serve --id "$node" --data-dir "$work/node-$node" --http "127.0.0.1:${http[$node]}" \
+    QUORATE_SHUTDOWN_DELAY=${QUORATE_SHUTDOWN_DELAY:-0} \
+        "$QUORATE_BIN" serve --id "$node" --data-dir "$work/node-$node" --http "127.0.0.1:${http[$node]}" \
         --peer "127.0.0.1:${peer[$node]}" --resp "127.0.0.1:${resp[$node]}" \
         --resp-cluster "127.0.0.1:${resp_cluster[$node]}" ${flags[$node]} \
         >>"$work/node-$node.log" 2>&1 </dev/null 3>&- 4>&- & # The node must not keep the script's pipes open.

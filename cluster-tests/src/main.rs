@@ -30,6 +30,8 @@ enum Arguments {
     },
     /// Kill nodes at random, with or without power loss, while clients write, and check that nothing is lost.
     Crash(commands::Crash),
+    /// Kill and pause leaders under load, and check that clients see no error and every command executes once.
+    Failover(commands::Failover),
     /// Write far more than fits in memory while killing nodes, and check their memory usage.
     Memory(commands::Memory),
     /// Inject process, network, disk, clock and membership faults concurrently while clients write, and check
@@ -74,6 +76,10 @@ fn main() -> anyhow::Result<ExitCode> {
         }
         Arguments::Crash(crash) => {
             until_interrupted(crash.run(&mut out))?;
+            true
+        }
+        Arguments::Failover(failover) => {
+            until_interrupted(failover.run(&mut out))?;
             true
         }
         Arguments::Memory(memory) => {

@@ -49,6 +49,19 @@ fn cross_group_transactions_are_strictly_serialisable() {
 }
 
 #[test]
+fn writes_across_leader_changes_are_applied_once_with_known_outcomes() {
+    let mut across_leader_change = 0;
+    for profile in [Profile::Failover, Profile::Retries] {
+        let mut output = Vec::new();
+        let options = Options { profile, ..options() };
+        let summary = Sweep { options, ..sweep(0..3, &std::env::temp_dir()) }.run(&mut output).unwrap();
+        assert!(summary.failed.is_empty(), "{}", String::from_utf8_lossy(&output));
+        across_leader_change += summary.failover.across_leader_change;
+    }
+    assert!(across_leader_change > 0);
+}
+
+#[test]
 fn semi_sync_and_async_lose_no_more_than_documented() {
     for focus in [Profile::SemiSync, Profile::Blackout, Profile::Async] {
         let (mut output, options) = (Vec::new(), Options { profile: focus, ..options() });

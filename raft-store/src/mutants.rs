@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_base::mutant;
+use quorate_state::command::{BatchBuilder, CommandBatch};
 
 use crate::types::Membership;
 
@@ -16,4 +17,11 @@ pub(crate) fn stored(config: Membership) -> Membership {
         }
         _ => config,
     }
+}
+
+/// Returns a copy of an entry without its proposal ids, which would make a second application harmless.
+pub(crate) fn untagged(entry: &CommandBatch) -> CommandBatch {
+    let mut copy = BatchBuilder::new();
+    entry.commands().flatten().for_each(|command| copy.push(&command));
+    copy.finish(entry.time_ms(), entry.wall_ms())
 }

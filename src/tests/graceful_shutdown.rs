@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
-use crate::support::{Process, Redis, request};
+use crate::support::{Process, Redis, eventually, request};
 
 /// A generous limit for a shutdown without clients.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(8);
@@ -50,7 +50,8 @@ async fn shutdown_finishes_in_flight_requests_and_closes_idle_connections() {
 #[tokio::test(flavor = "multi_thread")]
 async fn shutdown_finishes_a_received_pipeline() {
     const COMMANDS: usize = 20_000;
-    let mut process = Process::start();
+    // A single node has no other node to send its clients to, so it skips the delay.
+    let mut process = Process::start_with(&["--shutdown-delay=1h", "--drain-timeout=1m"]);
     process.ready().await;
     let mut redis = Redis::connect(process.resp).await;
     assert_eq!(redis.call("PING").await, "+PONG");
@@ -96,4 +97,52 @@ async fn a_second_signal_ends_the_process_at_once() {
     process.terminate();
     assert_eq!(process.exited().await.code(), Some(1));
     process.wait_for_log("exiting immediately").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stopping_node_fails_readiness_and_serves_during_the_shutdown_delay() {
+    let mut process = Process::start_with(&["--shutdown-delay=1h"]);
+    let client = process.ready().await;
+    let _other = process.join(2, &[]).await;
+    // The delay depends on this node reaching the other one.
+    eventually("the other node is active", async || {
+        let nodes = client.get("/v1/cluster/nodes").await.json(200);
+        (nodes["nodes"][1]["state"] == "active").then_some(())
+    })
+    .await;
+    process.terminate();
+    process.wait_for_log("until the shutdown delay has passed").await;
+    let readiness = client.get("/readyz").await;
+    assert_eq!((readiness.status, readiness.header("connection")), (503, "close"));
+    client.get("/v1/watch/default").await.problem(503, "not-ready");
+    assert_eq!(Redis::connect(process.resp).await.call("INCR a").await, ":1");
+    process.terminate();
+    assert_eq!(process.exited().await.code(), Some(1));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn shutdown_waits_for_an_open_transaction_and_ends_blocked_commands() {
+    let mut process = Process::start_with(&["--drain-timeout=1m"]);
+    process.ready().await;
+    let mut transaction = Redis::connect(process.resp).await;
+    let mut with_timeout = Redis::connect(process.resp).await;
+    let mut without_timeout = Redis::connect(process.resp).await;
+    assert_eq!(transaction.call("MULTI").await, "+OK");
+    with_timeout.send(&[request("BLPOP jobs 3600"), request("PING")].concat()).await;
+    without_timeout.send(&request("BLPOP jobs 0")).await;
+    eventually("both clients are blocked", async || {
+        let info = Redis::connect(process.resp).await.call("INFO clients").await;
+        info.contains("blocked_clients:2").then_some(())
+    })
+    .await;
+    process.terminate();
+    assert_eq!(with_timeout.read_reply().await, "nil");
+    assert_eq!(with_timeout.read_reply().await, "+PONG");
+    assert_eq!(with_timeout.try_read_reply().await, None);
+    assert_eq!(without_timeout.try_read_reply().await, None);
+    assert_eq!(transaction.call("RPUSH jobs a").await, "+QUEUED");
+    assert_eq!(transaction.call("EXEC").await, "[:1]");
+    assert_eq!(transaction.try_read_reply().await, None);
+    drop((transaction, with_timeout, without_timeout));
+    assert_eq!(process.exited().await.code(), Some(0));
 }

@@ -11,6 +11,7 @@ mod http;
 mod import;
 mod invalid_values;
 mod json_output;
+mod liveness;
 mod log_filter;
 mod memory_release;
 mod metrics_and_alerts;

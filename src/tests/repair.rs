@@ -152,11 +152,12 @@ impl Nodes {
     async fn invalidate_snapshot(&self, node: usize) {
         let store = SnapshotStore::open(self.data(node).join("snapshots")).unwrap();
         let (snapshot, mut writer) = (store.current(GROUP).unwrap(), store.begin(GROUP).unwrap());
-        let mut keys = snapshot.read_chunk(1).unwrap();
+        let mut chunks: Vec<_> =
+            (0..snapshot.chunks()).map(|chunk| snapshot.read_chunk(chunk).unwrap()).collect();
+        let keys = chunks.last_mut().unwrap();
         let last_id = keys.windows(16).position(|bytes| bytes == ((5_u128 << 64) | 1).to_be_bytes()).unwrap();
         keys[last_id + 7] = 1;
-        writer.put(&snapshot.read_chunk(0).unwrap()).unwrap();
-        writer.put(&keys).unwrap();
+        chunks.iter().for_each(|chunk| writer.put(chunk).unwrap());
         assert!(store.commit(&writer.finish(snapshot.metadata().clone()).unwrap()).unwrap());
         let log = SharedLog::open(&self.data(node).join("log"), WalOptions::default()).unwrap();
         let last = snapshot.metadata().last.unwrap();

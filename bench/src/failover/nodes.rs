@@ -174,6 +174,8 @@ impl Nodes {
         if self.speaks_resp {
             command.args(["--resp", &resp, "--resp-cluster", &cluster]);
         }
+        // Not a flag, which older binaries would reject.
+        command.env("QUORATE_SHUTDOWN_DELAY", "0");
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         command.spawn().with_context(|| format!("start {}", self.binary.display()))
     }

@@ -6,7 +6,8 @@
 //!
 //! Record client operations in the format of [`history`] and pass them to [`check`]. The [`Verdict`] lists
 //! each [`Violation`]; [`timeline`] renders a failing history as HTML, and [`edn`] converts histories for
-//! Jepsen and Knossos. [`transactions`] checks multi-key histories.
+//! Jepsen and Knossos. [`transactions`] checks multi-key histories, and [`failover`] checks that unknown
+//! outcomes occur only where they are allowed.
 //!
 //! The checker does not know how a history was produced, so the harness and the simulator share it.
 
@@ -16,6 +17,7 @@ pub mod clock_bounds;
 pub mod corpus;
 mod deadline;
 pub mod edn;
+pub mod failover;
 pub mod generate;
 #[cfg(test)]
 mod generated_history_tests;

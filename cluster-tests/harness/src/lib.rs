@@ -8,6 +8,7 @@
 //! - [`netns`]: a network namespace per node, for network fault injection;
 //! - [`memory`]: checks that nodes stay within their memory limits;
 //! - [`nemesis`]: seeded rounds that combine all these faults;
+//! - [`failover`]: checks that clients do not notice the failure of a leader;
 //! - [`http`], [`client`]: an HTTP client that classifies every response as `ok`, `fail` or `unknown`;
 //! - [`admin`]: cluster status queries and membership changes;
 //! - [`workload`]: concurrent clients that record a history until stopped; [`fault_free_run`] runs them without
@@ -22,6 +23,7 @@ pub mod client;
 pub mod cluster;
 pub mod crash;
 pub mod disk;
+pub mod failover;
 pub mod fault_free_run;
 pub mod http;
 pub mod list_txn_workload;

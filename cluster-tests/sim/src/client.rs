@@ -84,6 +84,8 @@ pub(crate) struct Client {
     pause_ns: u64,
     /// Whether the client always uses the same node.
     pinned: bool,
+    /// The timeout of the last request, in ns.
+    pub(crate) timeout_ns: u64,
 }
 
 impl Client {
@@ -91,7 +93,16 @@ impl Client {
         let random = seed.split("client", id).stream("choices");
         let generator = OperationGenerator::new(id, plan);
         let pinned = id < plan.lease_readers;
-        Self { id, process: id, random, state: State::Idle(0), generator, pause_ns: plan.pause_ns, pinned }
+        Self {
+            id,
+            process: id,
+            random,
+            state: State::Idle(0),
+            generator,
+            pause_ns: plan.pause_ns,
+            pinned,
+            timeout_ns: 0,
+        }
     }
 
     /// Polls for a response or timeout and returns the completed operations. The caller sets their return
@@ -161,7 +172,8 @@ impl Client {
         let operations = self.generator.choose(&mut self.random);
         let timeout_ms = self.random.random_range(TIMEOUT_MS);
         let (sender, receiver) = oneshot::channel();
-        let deadline_ns = now_ns + timeout_ms * MS;
+        self.timeout_ns = timeout_ms * MS;
+        let deadline_ns = now_ns + self.timeout_ns;
         let waiting = Waiting {
             node,
             operations: operations.clone(),

@@ -7,7 +7,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use quorate_checker::history::Operation;
+use quorate_checker::failover::WriteRequest;
+use quorate_checker::history::{Operation, Outcome};
 use quorate_common::config::Config;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
@@ -16,12 +17,14 @@ use crate::client::{Client, Request};
 use crate::clock::{Clock, MS};
 use crate::eviction_check::LastWrites;
 use crate::eviction_workload::EvictionWorkload;
+use crate::failover::FailoverLog;
 use crate::invariants::{LogId, Replica};
 use crate::machine::Machine;
 use crate::net::{SimNetwork, address};
 use crate::plan::Plan;
 use crate::read_through::OriginWorkload;
 use crate::replication_modes::LossWorkload;
+use crate::request::is_read;
 use crate::seed::Seed;
 use crate::trace::Trace;
 use crate::transactions::TxnClients;
@@ -39,6 +42,8 @@ pub(crate) struct Cluster {
     pub(crate) history: Vec<Operation>,
     /// The transaction clients and their history.
     pub(crate) transactions: TxnClients,
+    /// The writes and impairments, for the check of the failover promise.
+    pub(crate) failover: FailoverLog,
     /// Nodes that clients cannot reach.
     pub(crate) unreachable: Vec<u64>,
     /// Processes that exited on their own and have not been handled yet, with the reasons.
@@ -70,6 +75,7 @@ impl Cluster {
             trace,
             history: Vec::new(),
             transactions: TxnClients::new(seed, &plan),
+            failover: FailoverLog::new(&plan),
             unreachable: Vec::new(),
             exited: Vec::new(),
             clients_active: true,
@@ -131,6 +137,8 @@ impl Cluster {
         self.now_ns += TICK_NS;
         self.trace.at(self.now_ns);
         self.network.advance(self.now_ns);
+        // Sample before the machines run, since a killed process can restart within one tick.
+        self.sample_impairments();
         self.collect_responses();
         self.issue_requests();
         self.deliver();
@@ -159,7 +167,20 @@ impl Cluster {
             self.stamp_ns = self.now_ns.max(self.stamp_ns + 1);
             for mut operation in completed {
                 operation.return_ns = self.stamp_ns;
-                self.trace.event(quorate_checker::describe(&operation));
+                let description = quorate_checker::describe(&operation);
+                if !is_read(&operation.input) {
+                    self.failover.writes.push(WriteRequest {
+                        node: operation.node,
+                        connected_ns: operation.call_ns,
+                        call_ns: operation.call_ns,
+                        return_ns: operation.return_ns,
+                        timeout_ns: client.timeout_ns,
+                        may_wait: false,
+                        unknown: (operation.outcome == Outcome::Unknown)
+                            .then(|| format!("{description} on {}: {}", operation.key, operation.error)),
+                    });
+                }
+                self.trace.event(description);
                 self.history.push(operation);
             }
         }

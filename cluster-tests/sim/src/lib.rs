@@ -27,6 +27,7 @@ mod cluster;
 pub mod entropy;
 mod eviction_check;
 mod eviction_workload;
+mod failover;
 mod fast_path;
 mod faults;
 pub mod invariants;
@@ -55,8 +56,11 @@ pub mod trace;
 mod transactions;
 
 use std::path::PathBuf;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
 
 pub use outcome::{Options, Outcome, Violation};
+use quorate_checker::failover::Coverage;
 pub use subprocess::{history_path, run_in_subprocess, transactions_path};
 
 use self::entropy::Seeded;
@@ -66,9 +70,11 @@ use self::trace::Trace;
 
 /// The stack size of a simulation thread, in bytes. Futures are large in debug builds.
 const STACK_BYTES: usize = 16 << 20;
+/// The real time after which a simulation counts as stuck if its time has not advanced. It includes the final checks.
+const STUCK_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Simulates one seed on a new thread of this process. If it is the first simulation in the process, its
-/// trace equals that of [`run_in_subprocess`].
+/// trace equals that of [`run_in_subprocess`]. The thread of a stuck simulation runs until the process exits.
 ///
 /// # Panics
 /// If a thread or temporary directory cannot be created.
@@ -76,13 +82,26 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     let options = options.clone();
     #[cfg(feature = "mutants")]
     let bug = quorate_base::mutants::current();
+    let trace = if options.print { Trace::printing(Box::new(std::io::stdout())) } else { Trace::default() };
+    let progress = trace.clone();
+    let (running, finished) = mpsc::sync_channel::<()>(0);
     let simulate = move || {
+        let _running = running;
         #[cfg(feature = "mutants")]
         let _buggy = quorate_base::mutants::enter(bug);
-        simulate(seed, &options)
+        simulate(seed, &options, &trace)
     };
     let thread = std::thread::Builder::new().name(format!("seed {seed}")).stack_size(STACK_BYTES);
     let thread = thread.spawn(simulate).expect("spawn the simulation thread");
+    let mut last_ns = None;
+    while finished.recv_timeout(STUCK_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
+        let now_ns = progress.now_ns();
+        if last_ns.replace(now_ns) == Some(now_ns) {
+            let now_ms = now_ns / clock::MS;
+            let detail = format!("simulated time stopped at {now_ms} ms: a task retries without waiting");
+            return Outcome::from_violation(seed, Violation::new("stuck", detail));
+        }
+    }
     thread.join().unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
         let text = text.or_else(|| panic.downcast_ref::<&str>().map(|&text| text.to_owned()));
@@ -90,19 +109,21 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     })
 }
 
-fn simulate(number: u64, options: &Options) -> Outcome {
+fn simulate(number: u64, options: &Options, trace: &Trace) -> Outcome {
     let dir = tempfile::tempdir_in(temp_root()).expect("create a temporary directory");
     let seed = Seed(number);
     let _seeded = Seeded::begin(seed);
     let _watched = panics::PanicCollector::begin();
-    let trace = if options.print { Trace::printing(Box::new(std::io::stdout())) } else { Trace::default() };
     let mut run = Run::new(seed, options, dir.path(), trace.clone());
-    let violation = run.run_all_phases().err();
+    let (failover, violation) = match run.run_all_phases() {
+        Ok(coverage) => (coverage, None),
+        Err(violation) => (Coverage::default(), Some(violation)),
+    };
     let simulated_s = run.cluster.now_ns as f64 / clock::SECOND as f64;
     let history = std::mem::take(&mut run.cluster.history);
     let transactions = std::mem::take(&mut run.cluster.transactions.history);
     let trace_hash = trace.hash();
-    Outcome { seed: number, violation, trace_hash, simulated_s, history, transactions }
+    Outcome { seed: number, violation, trace_hash, simulated_s, failover, history, transactions }
 }
 
 /// The parent directory for identity files. In memory if possible, since every change is synced.

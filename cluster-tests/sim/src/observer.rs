@@ -6,7 +6,7 @@ use quorate_base::key::Key;
 
 use crate::cluster::Cluster;
 use crate::eviction_check::Evictions;
-use crate::invariants::{Invariants, LogId, Replica};
+use crate::invariants::{Invariants, Leadership, LogId, Replica};
 use crate::machine::Machine;
 use crate::outcome::Violation;
 use crate::plan::{DurabilityMode, Plan};
@@ -40,6 +40,10 @@ pub(crate) struct ReplicaObserver {
     keys: Vec<Key>,
     /// The evictions in the log entries seen so far.
     pub(crate) evictions: Evictions,
+    /// The newest leadership of each data group.
+    leaderships: BTreeMap<u32, Leadership>,
+    /// When a data group got a new leader, in ns.
+    pub(crate) leader_changes: Vec<u64>,
 }
 
 impl ReplicaObserver {
@@ -61,13 +65,13 @@ impl ReplicaObserver {
     pub(crate) fn observe(&mut self, cluster: &Cluster) -> Result<(), Violation> {
         for machine in cluster.machines.values().filter(|machine| machine.is_running()) {
             for group in 0..=cluster.plan.groups {
-                self.observe_replica(machine, group)?;
+                self.observe_replica(machine, group, cluster.now_ns)?;
             }
         }
         self.invariants.compare().map_err(|(kind, detail)| Violation::new(kind, detail))
     }
 
-    fn observe_replica(&mut self, machine: &Machine, group: u32) -> Result<(), Violation> {
+    fn observe_replica(&mut self, machine: &Machine, group: u32, now_ns: u64) -> Result<(), Violation> {
         let known = self.known.entry((machine.number, group)).or_default();
         let Some(mut replica) = machine.probe(group) else {
             known.closings += u64::from(!known.closed);
@@ -84,6 +88,14 @@ impl ReplicaObserver {
         }
         if previous == Some(&replica) {
             return Ok(());
+        }
+        if replica.leads && group != 0 {
+            let (leadership, _) = replica.vote;
+            let newest = self.leaderships.entry(group).or_insert(leadership);
+            if leadership > *newest {
+                *newest = leadership;
+                self.leader_changes.push(now_ns);
+            }
         }
         if moved {
             replica.digest = machine.digest(group);

@@ -1,5 +1,6 @@
 //! The options and the result of a simulation.
 
+use quorate_checker::failover::Coverage;
 use quorate_checker::history::Operation;
 use quorate_checker::transactions::Transaction;
 use serde::{Deserialize, Serialize};
@@ -20,7 +21,8 @@ pub struct Options {
 /// A failed check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Violation {
-    /// The name of the invariant, or `history`, `transactions`, `shown-expired`, `liveness`, `panic` or `stuck`.
+    /// The name of the invariant, or `history`, `transactions`, `shown-expired`, `unknown-outcome`, `liveness`,
+    /// `panic` or `stuck`.
     pub kind: String,
     /// A human-readable description.
     pub detail: String,
@@ -43,6 +45,8 @@ pub struct Outcome {
     pub trace_hash: u64,
     /// The simulated duration, in seconds.
     pub simulated_s: f64,
+    /// The writes that the check of the failover promise applied to.
+    pub failover: Coverage,
     /// The clients' history. Not serialised.
     #[serde(skip)]
     pub history: Vec<Operation>,
@@ -55,6 +59,14 @@ impl Outcome {
     /// The outcome of a simulation that produced only a violation.
     pub(crate) fn from_violation(seed: u64, violation: Violation) -> Self {
         let (history, transactions) = (Vec::new(), Vec::new());
-        Self { seed, violation: Some(violation), trace_hash: 0, simulated_s: 0.0, history, transactions }
+        Self {
+            seed,
+            violation: Some(violation),
+            trace_hash: 0,
+            simulated_s: 0.0,
+            failover: Coverage::default(),
+            history,
+            transactions,
+        }
     }
 }

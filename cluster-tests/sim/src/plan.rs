@@ -75,6 +75,9 @@ pub enum Fault {
     /// another node leads. Only profiles use this fault and the ones below; swarm testing samples their
     /// individual steps.
     LateResponses,
+    /// A leadership transfer whose vote requests are delayed until about when another node is elected. They
+    /// override leases, including that of the new leader.
+    LateTransfer,
     /// A follower is killed and restarts within a lease, just as its leader is isolated, while another voter
     /// that lost contact with the leader is campaigning.
     ForgetfulVoter,
@@ -82,6 +85,9 @@ pub enum Fault {
     LonelyLeader,
     /// A leader is isolated and the others lose power. It returns after they have stopped waiting for it.
     LateSurvivor,
+    /// A node loses the replies to writes that were committed. It retries them after a leader change, a restart
+    /// from snapshots, or a slot migration. The plan must also contain [`Fault::MoveSlots`].
+    LostReplies,
 }
 
 /// The faults that swarm testing samples from.

@@ -18,6 +18,8 @@ pub enum Profile {
     Leases,
     /// Leadership transfers while responses to the leader are delayed. Many clients on few keys.
     Transfers,
+    /// Leadership transfers whose vote requests arrive when another leader has just been elected.
+    LateTransfers,
     /// Isolated leaders, with the earliest possible elections and maximum clock drift.
     Elections,
     /// Live leaders whose peers get "connection refused" from them.
@@ -46,6 +48,11 @@ pub enum Profile {
     Blackout,
     /// Leaders of an `async` namespace crash or are isolated. In some seeds they only transfer leadership.
     Async,
+    /// Mostly one failed node at a time, for longer than a request timeout, so that writes may not time out.
+    Failover,
+    /// Committed writes lose their replies, and are retried after a leader change, a restart from snapshots, or
+    /// a slot migration.
+    Retries,
 }
 
 impl Profile {
@@ -55,6 +62,7 @@ impl Profile {
             Self::All => "all",
             Self::Leases => "leases",
             Self::Transfers => "transfers",
+            Self::LateTransfers => "late-transfers",
             Self::Elections => "elections",
             Self::Refusals => "refusals",
             Self::Restarts => "restarts",
@@ -68,6 +76,8 @@ impl Profile {
             Self::SemiSync => "semi-sync",
             Self::Blackout => "blackout",
             Self::Async => "async",
+            Self::Failover => "failover",
+            Self::Retries => "retries",
         }
     }
 }
@@ -106,6 +116,13 @@ impl Plan {
             Profile::Transfers => Self {
                 faults: vec![Fault::LateResponses],
                 timing_ms: [50, 250, 500],
+                fault_interval_ns: 500 * MS,
+                ..quick
+            },
+            Profile::LateTransfers => Self {
+                faults: vec![Fault::LateTransfer],
+                timing_ms: [50, 250, 500],
+                lease_readers: 9,
                 fault_interval_ns: 500 * MS,
                 ..quick
             },
@@ -231,6 +248,29 @@ impl Plan {
                 link,
                 ..three
             },
+            Profile::Failover => Self {
+                faults: vec![Fault::IsolateLeader, Fault::RefuseLeader, Fault::Pause, Fault::Kill],
+                timing_ms: [20, 100, 200],
+                groups: self.groups,
+                txn_clients: self.txn_clients,
+                keys: 4,
+                pause_ns: 20 * MS,
+                fault_interval_ns: 3000 * MS,
+                fault_duration_ns: 4000 * MS,
+                ..three
+            },
+            Profile::Retries => Self {
+                faults: vec![Fault::LostReplies, Fault::LostReplies, Fault::LostReplies, Fault::MoveSlots],
+                timing_ms: [20, 100, 200],
+                groups: 3,
+                clients: 16,
+                txn_clients: self.txn_clients,
+                keys: 4,
+                pause_ns: 30 * MS,
+                fault_interval_ns: 200 * MS,
+                link,
+                ..three
+            },
             Profile::Quiescence => Self {
                 faults: calm.faults.iter().copied().filter(|fault| *fault != Fault::MoveSlots).collect(),
                 quiesce_after_ms: 20,
@@ -269,6 +309,7 @@ mod tests {
         let narrow = [
             Profile::Leases,
             Profile::Transfers,
+            Profile::LateTransfers,
             Profile::Elections,
             Profile::Refusals,
             Profile::Slots,
@@ -279,6 +320,8 @@ mod tests {
             Profile::Snapshots,
             Profile::Quiescence,
             Profile::Transactions,
+            Profile::Failover,
+            Profile::Retries,
         ];
         for profile in narrow {
             let restricted = generated.clone().with_profile(profile);

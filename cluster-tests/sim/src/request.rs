@@ -169,6 +169,7 @@ pub(crate) fn classify_write(input: &Input, result: Result<WriteOk, Error>) -> O
         | Reply::Imported { .. }
         | Reply::Collection(_)
         | Reply::Reassigned(_)
+        | Reply::Recovered(_)
         | Reply::Decided(_) => {
             return OperationResult::failed("unexpected reply type".to_owned());
         }

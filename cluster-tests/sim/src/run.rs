@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use quorate_checker::clock_bounds::Tolerances;
+use quorate_checker::failover::Coverage;
 use quorate_checker::history::Operation;
 
 use crate::client::EXPIRED_VALUE_RETURNED;
@@ -39,8 +40,8 @@ impl Run {
         Self { cluster, nemesis: Nemesis::new(seed, dir), observer }
     }
 
-    /// Runs all phases and returns the first violation.
-    pub(crate) fn run_all_phases(&mut self) -> Result<(), Violation> {
+    /// Runs all phases. Returns the coverage of the failover check, or the first violation.
+    pub(crate) fn run_all_phases(&mut self) -> Result<Coverage, Violation> {
         self.bootstrap()?;
         replication_modes::configure(self)?;
         let until_ns = self.cluster.now_ns + self.cluster.plan.fault_phase_ns;
@@ -54,7 +55,9 @@ impl Run {
         self.until("clients got their last responses", QUIET_WITHIN_NS, |cluster| cluster.quiet())?;
         liveness::check(self)?;
         check_history(&self.cluster.history, &self.cluster.plan)?;
-        self.cluster.transactions.check()
+        self.cluster.transactions.check()?;
+        self.cluster.failover.timeline.leader_changes = std::mem::take(&mut self.observer.leader_changes);
+        self.cluster.failover.check()
     }
 
     /// Starts the machines and, unless faults begin immediately, waits for bootstrap.

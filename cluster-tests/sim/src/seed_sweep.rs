@@ -9,6 +9,7 @@ use std::sync::{Mutex, PoisonError, mpsc};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use quorate_checker::failover::Coverage;
 
 use crate::{Options, Outcome, history_path, run_in_subprocess, transactions_path};
 
@@ -43,6 +44,8 @@ pub struct Summary {
     pub real_s: f64,
     /// The seeds that failed, including those recorded in the resume file.
     pub failed: Vec<u64>,
+    /// The writes that the check of the failover promise applied to.
+    pub failover: Coverage,
 }
 
 impl std::fmt::Display for Summary {
@@ -50,11 +53,12 @@ impl std::fmt::Display for Summary {
         let real_s = self.real_s.max(0.001);
         write!(
             f,
-            "{} seeds in {:.0} s: {:.0} seeds/hour, {:.1} simulated seconds per second; {} failed",
+            "{} seeds in {:.0} s: {:.0} seeds/hour, {:.1} simulated seconds per second; {}; {} failed",
             self.seeds,
             self.real_s,
             self.seeds as f64 * 3600.0 / real_s,
             self.simulated_s / real_s,
+            self.failover,
             self.failed.len()
         )
     }
@@ -105,6 +109,7 @@ impl Sweep {
     fn record(&self, outcome: &Outcome, summary: &mut Summary, out: &mut impl Write) -> anyhow::Result<()> {
         summary.seeds += 1;
         summary.simulated_s += outcome.simulated_s;
+        summary.failover += outcome.failover;
         if outcome.violation.is_some() {
             summary.failed.push(outcome.seed);
             report(outcome, &self.options, &self.keep, out)?;

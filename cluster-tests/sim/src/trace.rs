@@ -45,6 +45,11 @@ impl Trace {
         self.lock().hash
     }
 
+    /// The simulated true time that was last recorded, in ns.
+    pub(crate) fn now_ns(&self) -> u64 {
+        self.lock().now_ns
+    }
+
     /// Records the simulated true time, in ns.
     pub fn at(&self, now_ns: u64) {
         let mut inner = self.lock();

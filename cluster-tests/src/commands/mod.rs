@@ -14,7 +14,7 @@ use quorate_harness::fault_free_run::WorkloadRun;
 use quorate_harness::nemesis::Until;
 use quorate_harness::scenario::Scenario;
 use quorate_harness::workload::{Mix, Protocol};
-use quorate_harness::{crash, disk, memory, nemesis, seed};
+use quorate_harness::{crash, disk, failover, memory, nemesis, seed};
 
 #[cfg(feature = "mutants")]
 pub(crate) use self::simulated::Mutants;
@@ -151,6 +151,35 @@ impl Crash {
     }
 }
 
+/// A failover run.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Failover {
+    /// How often a leader is killed with kill -9 and restarted.
+    #[arg(long, default_value_t = 100)]
+    kills: usize,
+    /// How often a leader is paused with SIGSTOP until it has been replaced.
+    #[arg(long, default_value_t = 20)]
+    pauses: usize,
+    /// Number of data groups.
+    #[arg(long, default_value_t = 3)]
+    groups: u32,
+    /// Random seed. Default: QUORATE_SEED, or a random one.
+    #[arg(long)]
+    seed: Option<u64>,
+    /// Directory in which to keep logs and data on failure. Default: the temporary directory.
+    #[arg(long)]
+    keep: Option<PathBuf>,
+}
+
+impl Failover {
+    /// Injects the faults and checks the result.
+    pub(crate) async fn run(self, out: &mut impl Write) -> anyhow::Result<()> {
+        let Self { kills, pauses, groups, seed, keep } = self;
+        let seed = seed.unwrap_or_else(seed::from_env_or_random);
+        failover::Plan { kills, pauses, groups, seed, keep }.run(out).await
+    }
+}
+
 /// Options of the memory test, which writes to a full cluster.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Memory {
@@ -219,6 +248,7 @@ impl Nemesis {
             out: self.out,
             keep: self.keep,
             resume: self.resume,
+            limits_latency: true,
         };
         writeln!(out, "seed {}", campaign.seed)?;
         ensure!(nemesis::run(&campaign, out).await?, "some rounds did not pass");

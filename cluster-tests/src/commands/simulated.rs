@@ -59,11 +59,11 @@ impl Sim {
                 writeln!(out, "{}", serde_json::to_string(&outcome)?)?;
                 return Ok(passed);
             }
-            let quorate_sim::Outcome { trace_hash, simulated_s, ref history, .. } = outcome;
+            let quorate_sim::Outcome { trace_hash, simulated_s, failover, ref history, .. } = outcome;
             let operations = history.len();
             writeln!(
                 out,
-                "seed {seed}: {simulated_s:.3} simulated s, {operations} operations, trace {trace_hash:016x}"
+                "seed {seed}: {simulated_s:.3} simulated s, {operations} operations, {failover}, trace {trace_hash:016x}"
             )?;
             seed_sweep::report(&outcome, &options, &keep, out)?;
             return Ok(passed);

@@ -1,10 +1,19 @@
 //! Nodes are killed or paused while 16 clients write. No acknowledged write is lost, writes resume, and reads
 //! are never stale.
 
-use quorate_harness::admin;
+use anyhow::Context;
 use quorate_harness::cluster::{Options, with_cluster};
+use quorate_harness::failover::Plan;
+use quorate_harness::{admin, seed};
 
 use crate::support::{FAILOVER_MAX, every_group_takes_writes, mixed_workload};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_of_surviving_nodes_see_no_error_and_commands_execute_once() -> anyhow::Result<()> {
+    let plan = Plan { kills: 3, pauses: 1, groups: 3, seed: seed::from_env_or_random(), keep: None };
+    let mut report = Vec::new();
+    plan.run(&mut report).await.with_context(|| String::from_utf8_lossy(&report).into_owned())
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_killed_under_load_loses_nothing_and_catches_up() -> anyhow::Result<()> {

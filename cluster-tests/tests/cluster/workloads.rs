@@ -13,7 +13,7 @@ const WRITES: u64 = 4000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_workloads_pass_without_faults() -> anyhow::Result<()> {
-    with_cluster(3, Options::default(), async |cluster| {
+    with_cluster(3, Options { runs_alone: true, ..Options::default() }, async |cluster| {
         let workload = mixed_workload();
         let keys = workload.keys;
         let running = workload.start(cluster.endpoints());

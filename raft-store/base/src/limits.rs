@@ -24,6 +24,16 @@ pub const IDEMPOTENCY_TTL_MS: u64 = 600_000;
 pub const IDEMPOTENCY_BYTES_MIN: u64 = 16 << 20;
 /// In a large group, idempotency records may use 1/N of its bytes.
 pub const IDEMPOTENCY_SHARE_DIVISOR: u64 = 8;
+/// When a group stores this many bytes of unacknowledged replies for one sender, it refuses the sender's proposals
+/// until some are acknowledged. The log entry that reaches the limit may exceed it.
+pub const SESSION_BYTES_MAX: usize = 16 << 20;
+/// The fewest bytes that a stored reply counts. The reply to a `Set` is always shorter, so a parallel replay knows
+/// the size of a session without computing replies.
+pub const SESSION_REPLY_BYTES_MIN: usize = 64;
+/// How long a group stores replies for a silent sender, in ms of group time: twice the longest request timeout.
+pub const SESSION_TTL_MS: u64 = 120_000;
+/// The most incarnations of one node for which a group keeps a session.
+pub const SESSIONS_PER_NODE_MAX: usize = 8;
 /// The most pending invalidations in a group. Each is kept until all the keys that it covers are removed.
 pub const INVALIDATIONS_MAX: usize = 100_000;
 /// The most bytes of prefixes and tags in a group's pending invalidations. They are stored in the snapshot

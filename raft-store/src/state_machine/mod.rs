@@ -193,7 +193,7 @@ impl GroupStateMachine {
 
     fn apply_packed(&self, log_id: LogId, packed: &CommandBatch) -> io::Result<Replies> {
         let mut map = self.map.write();
-        mutant!(ApplyTwice => if self.just_restored.swap(false, Relaxed) { drop(map.apply(packed)) });
+        mutant!(ApplyTwice => if self.just_restored.swap(false, Relaxed) { drop(map.apply(&crate::mutants::untagged(packed))) });
         map.events().enable(self.observer.wants_events());
         map.change_feed().enable(self.observer.wants_changes());
         let moved_slots = map.is_migrating();

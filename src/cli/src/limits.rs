@@ -6,6 +6,10 @@ use std::time::Duration;
 pub const OTLP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum size of an OTLP collector's response that is read, in bytes.
 pub const OTLP_RESPONSE_BYTES_MAX: usize = 64 << 10;
+/// How long a starting node holds the requests that it cannot serve yet, counted from the start of the process.
+pub const STARTUP_HOLD_MAX: Duration = Duration::from_secs(5);
+/// How long a stopping node may take to transfer its roles to other nodes while it still serves clients.
+pub const ROLE_TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The part of the shutdown timeout that is reserved for the node itself, after clients are drained: it
 /// transfers its leaderships, stops its groups and closes its log. At most half of the timeout.
 pub const NODE_STOP_RESERVE: Duration = Duration::from_secs(4);

@@ -186,7 +186,7 @@ fn contended_keys(command: &Command) -> impl Iterator<Item = &Key> {
 /// Steps of transactions wait only if they lock their groups in ascending order, which rules out deadlock.
 fn may_wait(command: &Command) -> bool {
     let is_unordered = matches!(
-        command,
+        command.without_delegation(),
         Command::Prepare(Prepare { in_order: false, .. }) | Command::Decide(Decide { in_order: false, .. })
     );
     !is_unordered || mutant!(TxnDeadlock)

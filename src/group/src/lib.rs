@@ -53,6 +53,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use election::leadership::Leadership;
+pub use election::stall::watch_leader_progress;
 use eviction::SweepStep;
 pub use eviction::{FrequencyChunk, GroupNamespaceQuota, GroupQuotas, HotKeys, ReadReport};
 pub use latch::{Contended, LatchId, LatchTicket};

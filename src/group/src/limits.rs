@@ -150,6 +150,10 @@ pub const fn first_campaign_timeout(election_min_ms: u64) -> Duration {
 /// Maximum number of leaderless terms in which fast failover runs. After that only openraft's timers start
 /// elections; otherwise a cluster that is too slow for an election would start more and more of them.
 pub const FAILOVER_TERMS_MAX: u64 = 3;
+/// How often a node checks that the groups that it leads write and apply their entries.
+pub const PROGRESS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of consecutive checks without progress after which a leader steps down.
+pub const CHECKS_WITHOUT_PROGRESS_MAX: u32 = 5;
 /// Maximum bytes of values in one response between nodes, because a response is encoded and decoded without
 /// yielding. The rest is requested again.
 pub const READ_RESPONSE_BYTES_MAX: usize = 2 << 20;

@@ -36,8 +36,9 @@ impl Ahead {
             _ => self.0.insert((leader, TtlMap::from_frozen(map.read().freeze()))),
         };
         match ahead.apply(entry) {
-            // Rejections wait for the commit. A caller that reads the real map and retries would otherwise
-            // spin without letting simulated time pass.
+            // Ticks and rejections wait for the commit. A caller that reads the real map and retries would
+            // otherwise spin without letting simulated time pass.
+            Ok(_) if waiters.iter().any(|waiter| waiter.count == 0) => return waiters,
             Ok(replies) if replies.replies.iter().any(|reply| matches!(reply, Reply::Rejected(_))) => {
                 return waiters;
             }

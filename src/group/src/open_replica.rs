@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use crate::apply_observer::{AppliedState, Progress};
 use crate::election::leadership::Leadership;
 use crate::election::power_loss::Recovery;
+use crate::election::stall::PreVoteFilter;
 use crate::election::{Election, LastLeader, OwnCampaigns};
 use crate::limits::{SNAPSHOT_INSTALL_TIMEOUT, first_campaign_timeout};
 use crate::manual_repair::remove_keys;
@@ -85,6 +86,7 @@ impl Group {
         let (demand, own_campaigns) = (Arc::new(LeaseDemand::new()), Arc::new(OwnCampaigns::default()));
         let quiescence = Arc::new(Quiescer::new(deps.quiesce_after));
         let recovery = Arc::new(Recovery::new(deps.log.may_have_lost_entries(id)));
+        let pre_votes = PreVoteFilter::new(deps.node, deps.transport.clone());
         let network = network::GroupNetwork {
             group: id,
             node: deps.node,
@@ -96,6 +98,7 @@ impl Group {
             quiescence: quiescence.clone(),
             recovery: recovery.clone(),
             own_campaigns: own_campaigns.clone(),
+            pre_votes: pre_votes.clone(),
             submitted: log.submitted(),
         };
         let raft = Raft::build(deps.node, deps.raft.clone(), network, log, machine)
@@ -131,7 +134,7 @@ impl Group {
         };
         let monitor = deps.transport.task_monitor();
         let failover = tokio::spawn(monitor.essential("elections", election.clone().run())).abort_handle();
-        let inbound = Inbound::new(leadership.clone(), vote_hold_off, election);
+        let inbound = Inbound::new(leadership.clone(), vote_hold_off, election, pre_votes);
 
         let raft = leadership.raft.clone();
         let leader_lease = Arc::new(LeaderLease::new(deps.lease(), demand));

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::Request;
+use axum::http::{HeaderValue, header};
 use axum::response::Response;
 use hyper::body::{Body as _, Incoming};
 use hyper::server::conn::http1;
@@ -20,7 +21,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use quorate_common::client_memory::ClientAccount;
 use quorate_net::listener::{accept, close, finish};
 use quorate_net::tls::{ClientAcceptor, ClientListener, HTTP_PLAINTEXT_ERROR, Port, Stream};
-use quorate_node::Starting;
+use quorate_node::{Node, Starting};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -62,9 +63,10 @@ impl ServedRoutes {
         self.current();
     }
 
-    /// Returns whether authentication is enabled. Only then is the client's address needed.
-    fn is_auth_enabled(&self) -> bool {
-        self.starting.node().is_some_and(|node| node.authenticator().is_enabled())
+    /// Returns whether authentication is enabled, or may be once the node has started. Only then is the client's
+    /// address needed.
+    fn may_need_auth(&self) -> bool {
+        self.starting.node().is_none_or(|node| node.authenticator().is_enabled())
     }
 
     fn current(&self) -> &InstrumentedRouter {
@@ -82,7 +84,7 @@ impl ServedRoutes {
 /// connections, lets running requests finish within `HTTP_STOP_TIMEOUT`, and returns.
 ///
 /// `node` may still be starting. Until it has started, only the health checks, the API description and the
-/// console are served, and all other requests are refused.
+/// console are served, and all other requests [wait](Starting::hold_request) or are refused.
 pub async fn serve(
     listener: impl Into<ClientListener>,
     node: impl Into<Starting>,
@@ -132,7 +134,7 @@ async fn handle_connection(
         tracing::debug!(%error, "cannot set TCP_NODELAY");
     }
     let addr = stream.peer_addr().ok();
-    let remote = addr.filter(|_| routes.is_auth_enabled());
+    let remote = addr.filter(|_| routes.may_need_auth());
     let accepted = tokio::select! {
         biased;
         accepted = acceptor.accept(stream) => accepted,
@@ -202,7 +204,14 @@ async fn handle_request(
             charge_request(Body::new(Linger::new(Body::new(body), &parts.headers)), &account);
         (body, Some(charge))
     };
-    let response = routes.current().handle(Request::from_parts(parts, body)).await;
+    if parts.uri.path().strip_prefix("/v1/").is_some_and(|path| path != "openapi.json") {
+        routes.starting.hold_request().await;
+    }
+    let mut response = routes.current().handle(Request::from_parts(parts, body)).await;
+    // Closing an idle connection later would race with the client's next request.
+    if routes.starting.node().is_some_and(Node::is_draining) {
+        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    }
     Ok(response.map(|body| charge_response(body, account)))
 }
 

@@ -19,12 +19,17 @@ pub const TLS_FILE_BYTES_MAX: u64 = 1 << 20;
 pub const TLS_LINGER_BYTES_MAX: usize = 1 << 20;
 /// How long a client which speaks plain text to a TLS port may still send after the refusal.
 pub const TLS_LINGER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The send buffer of a client connection that is about to close, in bytes. Kernels allow no less.
+pub const CLOSING_SEND_BUFFER_BYTES: usize = 2048;
 /// Returns the interval of node-to-node heartbeats: half of the Raft heartbeat interval, which is given in
 /// ms.
 pub const fn peer_heartbeat_interval(heartbeat_ms: u64) -> Duration {
     let interval_ms = heartbeat_ms / 2;
     Duration::from_millis(if interval_ms == 0 { 1 } else { interval_ms })
 }
+/// How long a node's event loop may stall before the node loses its leaderships. The requests that arrive when the stall
+/// begins still reach the next leader within the default request timeout.
+pub const STALL_MAX: Duration = Duration::from_secs(4);
 /// Maximum bytes of commands in one proposal: a value of the largest size, and the data around it.
 pub const PROPOSAL_BYTES_MAX: usize = quorate_base::limits::VALUE_BYTES_CEILING + (1 << 20);
 

@@ -24,8 +24,8 @@ use crate::routing::router::millis_until;
 use crate::rpc::AdminRequest;
 use crate::{
     Backups, Bootstrap, ImportCounts, KeyCount, Membership, MetricsHistory, Migration, Namespaces, Node,
-    Operations, Read, ReadOk, Rebalancer, Scan, ScanPage, Scope, Scripts, Status, StopError, Tokens,
-    WatchCursor, WatchSpec, Watcher, WriteOk,
+    Operations, Read, ReadOk, Rebalancer, Scan, ScanPage, Scope, Scripts, Sentinel, Status, StopError,
+    Tokens, WatchCursor, WatchSpec, Watcher, WriteOk,
 };
 
 impl Node {
@@ -92,11 +92,14 @@ impl Node {
     }
 
     /// Returns the leader of a key's group and its HTTP address, for redirects. Returns `None` if no leader
-    /// is known.
+    /// is known, or the leader is unresponsive.
     pub fn leader_of(&self, key: &Key) -> Option<(NodeId, String)> {
         let group = self.inner.requests.group_of(key.slot()).ok()?;
         let own = self.inner.storage.replicas.get(group).and_then(|replica| replica.leader());
         let leader = own.or_else(|| self.inner.requests.known_leader(group))?;
+        if self.inner.requests.is_unresponsive(leader) {
+            return None;
+        }
         let http = self.inner.requests.metadata()?.nodes.get(&leader)?.http.clone();
         Some((leader, http))
     }
@@ -378,6 +381,11 @@ impl Node {
     /// Returns the component that reports the state of this node and of the cluster.
     pub fn status(&self) -> &Status {
         &self.inner.cluster.status
+    }
+
+    /// Returns the component that chooses and reports the Sentinel master.
+    pub fn sentinel(&self) -> &Sentinel {
+        &self.inner.cluster.sentinel
     }
 
     /// Returns the namespaces and their settings.

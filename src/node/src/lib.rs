@@ -42,6 +42,7 @@ pub mod request_types;
 mod resp_bridge;
 mod routing;
 mod rpc;
+mod sentinel;
 mod shutdown;
 #[cfg(feature = "simulation")]
 pub mod simulation;
@@ -92,11 +93,13 @@ pub use resp_bridge::{ChannelMessage, JsonCommands, KeyEventMessage, RedisComman
 use routing::Requests;
 pub use routing::latch::Latches;
 pub use routing::{KeyCount, Scan, ScanPage, Scope};
+pub use sentinel::{Sentinel, SentinelNode, SentinelView};
 pub use shutdown::StopError;
 pub use start_progress::Starting;
 use storage::Storage;
 pub use storage::identity::stored_node;
 use tokio::task::AbortHandle;
+pub use txn::delegation::{DelegatedProposal, Delegation};
 pub use watch::{DeliveredChange, GroupChanges, WatchCursor, WatchEvent, WatchSpec, Watcher};
 
 /// The package version.

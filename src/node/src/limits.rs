@@ -32,8 +32,8 @@ pub const BROADCAST_TIMEOUT: Duration = Duration::from_secs(1);
 pub const KEY_EVENTS_BATCH_MAX: usize = 1024;
 /// How long keyspace events pause before checking again whether the subscribers have caught up.
 pub const KEY_EVENTS_PAUSE: Duration = Duration::from_millis(5);
-/// The longest pause after one batch of keyspace events. A subscriber that needs longer falls behind.
-pub const KEY_EVENTS_PAUSE_MAX: Duration = Duration::from_millis(250);
+/// How long subscribers that are reading may delay one burst of keyspace events. One that needs longer falls behind.
+pub const KEY_EVENTS_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// How long a remote leader waits for a blocked client before the client's node repeats the request.
 pub const REMOTE_BLOCK_MAX: Duration = Duration::from_secs(5);
 /// How long a leader remembers the cancellation of a blocked client's wait, in case it has overtaken the wait.
@@ -52,17 +52,22 @@ pub const FORWARDED_DEADLINES_WITHIN: Duration = Duration::from_millis(20);
 pub const META_VOTERS_MAX: usize = 5;
 /// How often a node queries its peers for the groups that they lead, while clients use that for routing.
 pub const LEADERS_INTERVAL: Duration = Duration::from_millis(500);
+/// How often a write that waits for its reply checks whether the group has another leader.
+pub const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(25);
 /// Pause before a request looks for its group's leader again.
 pub const ROUTE_PAUSE: Duration = Duration::from_millis(10);
 /// Interval at which a leader checks whether a latch has lost its holder or its leadership.
 pub const LATCH_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// How long before its deadline a request stops waiting for a latched or locked key, at most.
 pub const KEY_WAIT_MARGIN_MAX: Duration = Duration::from_millis(200);
-/// Time after which a group's leader resolves an unfinished cross-group transaction. If a coordinator dies,
-/// keys stay locked only slightly longer than this.
+/// Time after which a group's leader resolves an unfinished cross-group transaction.
 pub const TXN_OVERDUE: Duration = Duration::from_millis(750);
+/// Replaces [`TXN_OVERDUE`] for a transaction that was prepared when a node failed, which may be its coordinator.
+pub const TXN_OVERDUE_AFTER_FAILURE: Duration = Duration::from_millis(40);
 /// How often a group's leader checks for overdue cross-group transactions.
 pub const TXN_OVERDUE_INTERVAL: Duration = Duration::from_millis(250);
+/// Replaces [`TXN_OVERDUE_INTERVAL`] just after a node has failed.
+pub const TXN_OVERDUE_INTERVAL_AFTER_FAILURE: Duration = Duration::from_millis(10);
 /// Maximum number of commit or abort decisions queued for participants. Further transactions are left for the
 /// groups' leaders to resolve.
 pub const TXN_DECISIONS_QUEUED_MAX: usize = 4096;
@@ -169,6 +174,8 @@ pub const SNAPSHOT_STAGGER_STEPS: u32 = 16;
 pub const REPAIR_RETRY: Duration = Duration::from_millis(500);
 /// Timeout for receiving a peer's snapshot for a repair. The transfer fails much earlier if no chunk arrives.
 pub const REPAIR_TIMEOUT: Duration = Duration::from_secs(3600);
+/// How often a starting node checks whether it can serve the requests that it holds.
+pub const START_HOLD_POLL: Duration = Duration::from_millis(5);
 /// How often a starting node logs its progress.
 pub const START_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a node checks its disk: whether the log still works, and how much space is free.
@@ -203,6 +210,14 @@ pub const MEMORY_SCRIPT_RESERVE_DIVISOR: u64 = 8;
 pub const MEMORY_REMEASURE_BYTES: u64 = 1 << 20;
 /// How long a local read waits for a refresh when its replica's staleness is still unknown.
 pub const FIRST_REFRESH_MAX: Duration = Duration::from_millis(200);
+/// How often a node checks whether the Sentinel master must be replaced, if no event prompts it earlier.
+pub const SENTINEL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// How long the Sentinel master may be unready before it hands the role to a ready node.
+pub const SENTINEL_UNREADY_MAX: Duration = Duration::from_secs(5);
+/// How long a query, or a master that has resigned, waits for a change of the Sentinel master to arrive.
+pub const SENTINEL_SWITCH_WAIT: Duration = Duration::from_millis(500);
+/// The polling interval during [`SENTINEL_SWITCH_WAIT`].
+pub const SENTINEL_POLL: Duration = Duration::from_millis(20);
 /// How often a node without a replica of the meta group checks whether one has been opened.
 pub const META_POLL: Duration = Duration::from_millis(20);
 /// How long the removal of a node waits until the leader of the meta group has removed it from that group.
@@ -295,6 +310,8 @@ pub const CLOCKS_COMPARED_WITHIN: Duration = Duration::from_millis(10);
 pub const MIGRATION_IDLE_VALID_FOR: Duration = Duration::from_secs(1);
 /// Under write load, a migration pauses for this multiple of the time that a chunk took.
 pub const MIGRATION_THROTTLE_FACTOR: u32 = 6;
+/// The longest such pause. A chunk that took very long was waiting for a leader or a paused node, not using the disk.
+pub const MIGRATION_THROTTLE_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// Maximum number of dirty keys at which the source group stops writes for the cut-over.
 pub const MIGRATION_DIRTY_KEYS_MAX: usize = 64;
 /// Maximum rounds of copying dirty keys before the cut-over, however many remain.

@@ -1,6 +1,7 @@
 //! The node's interface to its RESP server, for Redis commands and messages that do not arrive over a RESP
 //! connection.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,10 +11,10 @@ use quorate_base::key::Key;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_net::auth::Caller;
-use quorate_net::transport::{CallError, Lane};
-use tokio::time::Instant;
+use quorate_net::transport::CallError;
+use tokio::time::{Instant, timeout};
 
-use crate::limits::BROADCAST_TIMEOUT;
+use crate::limits::{BROADCAST_TIMEOUT, LEADER_CHECK_INTERVAL};
 use crate::{GroupChanges, Node, WatchCursor, rpc};
 
 /// Commands that a client sent over HTTP.
@@ -54,6 +55,9 @@ pub trait RedisCommands: Send + Sync {
     ///
     /// Returns whether a subscriber on any node is reading but has a backlog.
     fn publish_key_events(&self, events: Vec<KeyEventMessage>) -> BoxFuture<'static, bool>;
+
+    /// Notifies this node's subscribers that the address of the Sentinel master has changed.
+    fn publish_master_switch(&self, old_address: &str, new_address: &str);
 }
 
 impl Node {
@@ -97,9 +101,9 @@ impl Node {
     pub async fn broadcast(&self, message: Bytes) -> Vec<Bytes> {
         let Some(metadata) = self.inner.requests.metadata() else { return Vec::new() };
         let others = metadata.nodes.keys().copied().filter(|node| *node != self.inner.storage.id);
-        let transport = &self.inner.storage.transport;
-        let calls = others.filter(|node| !self.inner.requests.is_unresponsive(*node)).map(|node| {
-            transport.call(node, Lane::Control, rpc::BROADCAST, message.clone(), BROADCAST_TIMEOUT)
+        let requests = &self.inner.requests;
+        let calls = others.filter(|node| !requests.is_unresponsive(*node)).map(|node| {
+            requests.call_unless_failed(node, rpc::BROADCAST, message.clone(), BROADCAST_TIMEOUT)
         });
         join_all(calls).await.into_iter().flatten().collect()
     }
@@ -113,6 +117,11 @@ impl Node {
             nodes.extend(others.filter(|node| !self.inner.requests.is_unresponsive(*node)));
         }
         nodes
+    }
+
+    /// Returns whether another node is down, or has been silent for so long that groups replace it as their leader.
+    pub fn has_failed(&self, node: NodeId) -> bool {
+        self.inner.requests.has_failed(node)
     }
 
     /// Sends a request about a transaction's Pub/Sub messages to `nodes`, which may include this one. Returns the
@@ -132,8 +141,8 @@ impl Node {
                     let handled = self.redis()?.handle_ordered(request);
                     tokio::spawn(handled).await.ok()?
                 } else {
-                    let transport = &self.inner.storage.transport;
-                    transport.call(node, Lane::Control, rpc::ORDERED_MESSAGES, request, within).await.ok()?
+                    let requests = &self.inner.requests;
+                    requests.call_unless_failed(node, rpc::ORDERED_MESSAGES, request, within).await.ok()?
                 };
                 Some((node, response))
             });
@@ -141,14 +150,28 @@ impl Node {
         join_all(calls).await.into_iter().flatten().collect()
     }
 
-    /// Forwards a script to another node and returns the result of [`RedisCommands::run_script`].
+    /// Forwards a script to `node`, which leads the group of `key`, and returns the result of
+    /// [`RedisCommands::run_script`]. Stops waiting if that node fails or another one becomes the leader.
     ///
     /// # Errors
     /// The error's outcome says whether the script may have run.
-    pub async fn send_script(&self, node: NodeId, message: Bytes, deadline: Instant) -> Result<Bytes> {
+    pub async fn send_script(
+        &self,
+        node: NodeId,
+        key: &Key,
+        message: Bytes,
+        deadline: Instant,
+    ) -> Result<Bytes> {
         let within = deadline.saturating_duration_since(Instant::now());
-        let response =
-            self.inner.storage.transport.call(node, Lane::Control, rpc::SCRIPT, message, within).await;
+        let mut call = pin!(self.inner.requests.call_unless_failed(node, rpc::SCRIPT, message, within));
+        let response = loop {
+            if let Ok(response) = timeout(LEADER_CHECK_INTERVAL, &mut call).await {
+                break response;
+            }
+            if self.leader_of(key).is_some_and(|(leader, _)| leader != node) {
+                break Err(CallError::Lost("it lost the leadership".into()));
+            }
+        };
         response.map_err(|error| {
             let detail = format!("node {node}: {error}");
             match error {

@@ -8,10 +8,10 @@ use quorate_base::blocking;
 use quorate_net::limits::REQUEST_TIMEOUT_MAX;
 use tokio::time::{Instant, timeout_at};
 
-use crate::NodeInner;
 use crate::limits::LEADERSHIP_TRANSFER_TIMEOUT;
 use crate::rpc::admin::AdminClient;
 use crate::storage::Storage;
+use crate::{Node, NodeInner};
 
 /// Why a shutdown did not complete cleanly. All acknowledged writes are on disk regardless.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -38,8 +38,14 @@ pub(crate) async fn leave_groups(storage: &Storage, admin: &AdminClient) {
 }
 
 async fn leave_groups_by(storage: &Storage, admin: &AdminClient, deadline: Instant) -> Result<(), StopError> {
-    let replicas = &storage.replicas;
-    let groups = replicas.all();
+    let groups = storage.replicas.all().len();
+    transfer_leaderships(storage, admin, deadline).await;
+    let closed = timeout_at(deadline, storage.replicas.close_all()).await;
+    closed.map_err(|_| StopError::Groups(groups))
+}
+
+async fn transfer_leaderships(storage: &Storage, admin: &AdminClient, deadline: Instant) {
+    let groups = storage.replicas.all();
     let leads = groups.iter().any(|group| group.leads());
     let transferees = if leads { admin.nodes_with_free_space().await } else { BTreeSet::new() };
     let transfers =
@@ -47,8 +53,21 @@ async fn leave_groups_by(storage: &Storage, admin: &AdminClient, deadline: Insta
     // Transfer all groups in parallel, with a timeout so that they cannot stall the shutdown.
     let transfer_deadline = deadline.min(Instant::now() + 2 * LEADERSHIP_TRANSFER_TIMEOUT);
     let _ = timeout_at(transfer_deadline, join_all(transfers)).await;
-    let closed = timeout_at(deadline, replicas.close_all()).await;
-    closed.map_err(|_| StopError::Groups(groups.len()))
+}
+
+impl Node {
+    /// Transfers the Sentinel master role and the leaderships to other nodes, while this node still serves. Call it
+    /// after [`Self::drain`]. Returns `false`, and does nothing, if no other node is reachable.
+    pub async fn transfer_roles(&self, deadline: Instant) -> bool {
+        let storage = &self.inner.storage;
+        let Some(metadata) = self.inner.requests.metadata() else { return false };
+        if !metadata.nodes.keys().any(|&node| node != storage.id && storage.transport.reaches(node)) {
+            return false;
+        }
+        self.sentinel().resign(deadline).await;
+        transfer_leaderships(storage, &self.inner.cluster.admin, deadline).await;
+        true
+    }
 }
 
 impl NodeInner {

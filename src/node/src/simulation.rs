@@ -10,8 +10,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::{fmt, io};
 
-use quorate_base::GroupId;
 use quorate_base::key::Key;
+use quorate_base::{GroupId, NodeId};
 use quorate_common::config::Config;
 pub use quorate_group::{GroupProbe, MembersProbe, Role, VoteProbe};
 use quorate_net::tls::Security;
@@ -20,6 +20,7 @@ use quorate_snapshots::SnapshotStore;
 use quorate_state::map::Lookup;
 use quorate_wal::{SharedLog, WalOptions};
 use raft_store::SnapshotPreloads;
+use tokio::time::Instant;
 
 use crate::Node;
 use crate::start::{Opened, log_options};
@@ -86,6 +87,14 @@ impl Node {
         let Some(replica) = self.inner.storage.replicas.get(group) else { return Vec::new() };
         let map = replica.map().read();
         keys.iter().filter(|key| map.get(key) != Lookup::NotOwner).cloned().collect()
+    }
+
+    /// Transfers the leadership of a group that this node leads, without the RPC that checks the
+    /// transferee's disk. A failure is ignored.
+    pub async fn transfer_at_once(&self, group: GroupId, to: NodeId, deadline: Instant) {
+        if let Some(replica) = self.inner.storage.replicas.get(group) {
+            let _ = replica.transfer_to(to, deadline).await;
+        }
     }
 
     /// Returns why a group stays closed until a peer has sent a snapshot, or `None` if it does not.

@@ -13,7 +13,7 @@ use quorate_common::client_memory::ClientMemory;
 use quorate_common::config::Config;
 use quorate_common::task_supervision::count_panics;
 use quorate_common::trace::SlowLog;
-use quorate_group::{GroupDeps, SnapshotThrottle, send_keepalives, settings};
+use quorate_group::{GroupDeps, SnapshotThrottle, send_keepalives, settings, watch_leader_progress};
 use quorate_net::limits::peer_heartbeat_interval;
 use quorate_net::tls::Security;
 use quorate_net::transport::{Net, Transport, TransportConfig};
@@ -137,6 +137,7 @@ impl Node {
             redis: Arc::default(),
         });
         inner.cluster.bootstrap.clone().recover(stored_identity, progress).await?;
+        transport.start_liveness().await.context("starting the liveness thread")?;
         transport.serve(Arc::new(PeerHandler(Arc::downgrade(&inner))));
         inner.run();
         Ok(Self { inner })
@@ -175,12 +176,16 @@ impl NodeInner {
         let (groups, lease_ms) = (storage.clone(), storage.config.election_max);
         let transport = storage.transport.clone();
         run("keepalives", Box::pin(send_keepalives(transport, lease_ms, move || groups.replicas.all())));
+        let groups = storage.clone();
+        run("leader progress", Box::pin(watch_leader_progress(move || groups.replicas.all())));
         run("peer disk monitor", Box::pin(cluster.monitor.clone().watch_peer_disks()));
         run("node monitor", Box::pin(cluster.monitor.clone().watch_local()));
         run("metrics history", Box::pin(cluster.history.clone().run()));
         run("memory limits", Box::pin(cluster.quotas.clone().enforce()));
         run("tag invalidation", Box::pin(cluster.quotas.clone().remove_invalidated()));
         run("keyspace events", Box::pin(publish_keyspace_events(self.requests.clone(), self.redis.clone())));
+        run("sentinel master", Box::pin(cluster.sentinel.clone().run()));
+        run("sentinel events", Box::pin(cluster.sentinel.clone().publish_switches(self.redis.clone())));
         run("cluster join", Box::pin(cluster.bootstrap.clone().bootstrap_or_join()));
         if self.authenticator.is_enabled() {
             run("token refresh", Box::pin(cluster.tokens.clone().confirm_tokens()));

@@ -14,10 +14,11 @@ use quorate_common::api_types::{ReadyCheck, ReadyView};
 use quorate_common::client_memory::ClientMemory;
 use quorate_common::config::Config;
 use quorate_net::tls::Security;
+use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 use crate::Node;
-use crate::limits::START_REPORT_INTERVAL;
+use crate::limits::{START_HOLD_POLL, START_REPORT_INTERVAL};
 
 /// The phase of a starting node, and the progress in it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -94,6 +95,10 @@ pub struct Starting {
     node: Arc<OnceLock<Node>>,
     security: Option<Security>,
     client_memory: Arc<ClientMemory>,
+    /// When the node stops holding requests, even if it cannot serve them yet.
+    hold_deadline: Option<Instant>,
+    /// Set once the node holds no more requests.
+    released: Arc<OnceCell<()>>,
 }
 
 impl From<Node> for Starting {
@@ -113,6 +118,36 @@ impl Starting {
     /// the configured ones at startup.
     pub fn secured(security: Security) -> Self {
         Self { security: Some(security), ..Self::new() }
+    }
+
+    /// Makes [`Self::hold_request`] wait for the node during the next `duration`.
+    pub fn holding_requests(self, duration: Duration) -> Self {
+        Self { hold_deadline: Some(Instant::now() + duration), ..self }
+    }
+
+    /// Waits until the node can route requests, so that a quick restart causes a pause instead of errors. After
+    /// the time given to [`Self::holding_requests`] it returns at once, because an error then serves clients better:
+    /// they can try another node.
+    pub async fn hold_request(&self) {
+        let Some(deadline) = self.hold_deadline else { return };
+        // Only one of the waiting requests polls.
+        let poll = || async {
+            while Instant::now() < deadline && self.is_about_to_serve() {
+                tokio::time::sleep(START_HOLD_POLL).await;
+            }
+        };
+        self.released.get_or_init(poll).await;
+    }
+
+    /// Returns whether the node cannot route requests yet, but probably soon will.
+    fn is_about_to_serve(&self) -> bool {
+        let Some(node) = self.node() else { return true };
+        let storage = &node.inner.storage;
+        if storage.cluster_id().is_none() {
+            // Forming a cluster can take long, and the error tells the operator which nodes are missing.
+            return storage.bootstrap_wait.lock().is_none();
+        }
+        node.inner.requests.metadata().is_none() || node.inner.authenticator.awaits_first_confirmation()
     }
 
     /// Starts the node as [`Node::start`] does. From then on, [`Self::node`] returns it.
@@ -184,5 +219,16 @@ mod tests {
         assert!(!view.ready && starting.node().is_none());
         let shown = view.checks.iter().map(|check| (check.name.as_str(), check.ok, check.detail.as_str()));
         assert_eq!(shown.collect::<Vec<_>>(), [("start", false, "groups: 3 of 8 loaded")]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn requests_wait_only_at_the_beginning_of_a_slow_start() {
+        let (limit, began) = (Duration::from_secs(1), Instant::now());
+        let starting = Starting::new().holding_requests(limit);
+        starting.hold_request().await;
+        let waited = began.elapsed();
+        assert!(waited >= limit && waited < 2 * limit, "{waited:?}");
+        starting.hold_request().await;
+        assert_eq!(began.elapsed(), waited);
     }
 }

@@ -3,6 +3,9 @@
 //! The leading code determines what a client does. Clients retry after `CLUSTERDOWN`, `TRYAGAIN`, `LOADING`
 //! and `MASTERDOWN`, so these are used only if nothing was changed. No client library recognises `UNKNOWN`.
 //! It means that the write may have been applied, or may still be, at most once.
+//!
+//! Only cluster clients know `CLUSTERDOWN` and `TRYAGAIN`, so the standalone port translates the errors of an
+//! unavailable group: see [`as_loading`], [`is_unconfirmed`] and `docs/decisions/client-errors.md`.
 
 use quorate_common::error::{Error, ErrorKind};
 use quorate_util::outcome::Outcome;
@@ -15,6 +18,10 @@ pub const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same s
 pub const NOT_SERVED: &str = "CLUSTERDOWN Hash slot not served";
 /// The error of a node that is still starting.
 pub const LOADING: &str = "LOADING Quorate is loading the dataset in memory";
+/// The error for a command that timed out without any effect, or whose keys were locked or migrating.
+pub(crate) const NOT_EXECUTED: &str = "TRYAGAIN The command was not executed";
+/// The error for a write whose group became unavailable before it reported the result.
+const UNCONFIRMED: &str = "UNKNOWN The write was not confirmed in time, and may have happened";
 
 /// Returns the error reply for a failed request.
 pub fn to_reply(error: &Error) -> Value {
@@ -38,6 +45,21 @@ pub fn is_unknown(reply: &Value) -> bool {
     matches!(reply, Value::Error(text) if text.starts_with("UNKNOWN "))
 }
 
+/// Converts the error for a command that an unavailable group did not execute to `LOADING`, which standalone
+/// clients treat as temporary. Returns `None` for any other error.
+///
+/// This compares more than the code, because a script can return any code after it has changed keys.
+pub fn as_loading(error: &str) -> Option<Value> {
+    let detail = error.strip_prefix(NOT_SERVED).or_else(|| error.strip_prefix(NOT_EXECUTED))?;
+    Some(Value::Error(format!("LOADING Quorate is temporarily unavailable{detail}")))
+}
+
+/// Returns whether an error reports a write whose outcome is unknown because a group was unavailable. Other
+/// `UNKNOWN` errors, such as a reply that is too large, would recur with every retry.
+pub fn is_unconfirmed(error: &str) -> bool {
+    error.starts_with(UNCONFIRMED)
+}
+
 /// Returns whether a reply is a `WRONGTYPE` error.
 pub fn is_wrong_type(reply: &Value) -> bool {
     matches!(reply, Value::Error(text) if text.starts_with("WRONGTYPE "))
@@ -46,12 +68,16 @@ pub fn is_wrong_type(reply: &Value) -> bool {
 fn text(error: &Error) -> String {
     let detail = &error.detail;
     if error.outcome == Some(Outcome::Unknown) {
-        return format!("UNKNOWN The write may have happened: {detail}");
+        return match error.kind {
+            ErrorKind::NoLeader | ErrorKind::Moving | ErrorKind::Timeout | ErrorKind::NotReady => {
+                format!("{UNCONFIRMED}: {detail}")
+            }
+            _ => format!("UNKNOWN The write may have happened: {detail}"),
+        };
     }
     match error.kind {
         ErrorKind::NoLeader => format!("{NOT_SERVED}: {detail}"),
-        ErrorKind::Moving => format!("TRYAGAIN {detail}"),
-        ErrorKind::Timeout if error.outcome == Some(Outcome::NotApplied) => format!("TRYAGAIN {detail}"),
+        ErrorKind::Moving | ErrorKind::Timeout => format!("{NOT_EXECUTED}: {detail}"),
         ErrorKind::NotReady => format!("{LOADING}: {detail}"),
         ErrorKind::QuotaExceeded => {
             format!("OOM command not allowed when used memory > 'maxmemory'. ({detail})")
@@ -85,13 +111,27 @@ mod tests {
         assert_code(Error::not_applied(ErrorKind::QueueFull, "d"), "BUSY");
         assert_code(Error::not_applied(ErrorKind::RateLimited, "d"), "THROTTLED");
         assert_code(Error::of_read(ErrorKind::TooStale, "d"), "MASTERDOWN");
-        assert_code(Error::of_read(ErrorKind::Timeout, "d"), "ERR");
+        assert_code(Error::of_read(ErrorKind::Timeout, "d"), "TRYAGAIN");
     }
 
     #[test]
     fn unknown_outcome_never_gets_a_retryable_code() {
         for kind in [ErrorKind::NoLeader, ErrorKind::Moving, ErrorKind::Timeout, ErrorKind::NotReady] {
             assert_code(Error::unknown(kind, "d"), "UNKNOWN");
+            let error = text(&Error::unknown(kind, "d"));
+            assert!(is_unconfirmed(&error) && as_loading(&error).is_none(), "{error}");
+        }
+    }
+
+    #[test]
+    fn only_errors_of_unavailable_groups_are_translated() {
+        for kind in [ErrorKind::NoLeader, ErrorKind::Moving, ErrorKind::Timeout] {
+            let loading = Value::Error("LOADING Quorate is temporarily unavailable: d".to_owned());
+            assert_eq!(as_loading(&text(&Error::not_applied(kind, "d"))), Some(loading));
+        }
+        let partly_applied = text(&Error::unknown(ErrorKind::QuotaExceeded, "d"));
+        for error in [partly_applied.as_str(), "TRYAGAIN from a script", "UNKNOWN job type"] {
+            assert!(!is_unconfirmed(error) && as_loading(error).is_none(), "{error}");
         }
     }
 }

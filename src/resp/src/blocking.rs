@@ -85,6 +85,10 @@ impl BlockedCommand {
         }
     }
 
+    pub(crate) fn has_timeout(&self) -> bool {
+        self.deadline.is_some()
+    }
+
     /// Makes the next attempt the last one. `reply` is sent if it finds nothing.
     pub(crate) fn finish_with(&mut self, reply: Value) {
         self.final_reply = Some(reply);

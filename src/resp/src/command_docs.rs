@@ -25,14 +25,16 @@ the [limits and known limitations](limits.md), and [Migrating from Redis](../gui
 
 ## Cluster errors
 
-An error that begins with `UNKNOWN` means that the write may have been applied. Any other error means that it was not.
+An error that begins with `UNKNOWN`, or a connection that closes before the reply, means that the write may have been applied.
+Any other error means that it was not.
 
 | Error | Cause | Action |
 |---|---|---|
-| `UNKNOWN` | The leader changed or the request timed out while the write was in flight. | Read the key, or retry if the command is idempotent. |
-| `CLUSTERDOWN` | The key's group has no leader. | Retry. |
-| `TRYAGAIN` | The slot is migrating, or the request timed out before it was applied. | Retry. |
-| `LOADING` | The node is not ready. | Retry, or use another node. |
+| Closed connection | Standalone port: no majority confirmed the write within the request timeout. | Reconnect. A retry can apply the write twice. |
+| `UNKNOWN` | The same on the cluster port. On both ports: a command was applied in part, or its reply is too large. | Read the key, or retry if the command is idempotent. |
+| `CLUSTERDOWN` | Cluster port: the key's group has no leader. | Retry. |
+| `TRYAGAIN` | Cluster port: the slot is migrating, or the request timed out before it was applied. | Retry. |
+| `LOADING` | The node is not ready. The standalone port also sends it in place of `CLUSTERDOWN` and `TRYAGAIN`. | Retry, or use another node. |
 | `BUSY` | A request queue is full. | Retry with backoff. |
 | `THROTTLED` | A rate limit was exceeded. | Retry with backoff. |
 | `OOM` | A memory limit or quota was reached, or the disk is full. | Free space, or raise the limit. |
@@ -110,8 +112,8 @@ fn redis_commands_doc_is_up_to_date() {
 
 #[test]
 fn every_redis_command_is_supported_or_listed_as_unsupported() {
-    // Names with a dot are Quorate extensions.
-    let supported = specs().map(|spec| spec.name).filter(|name| !name.contains('.'));
+    // Names with a dot are Quorate extensions, and Redis lists `SENTINEL` only in Sentinel mode.
+    let supported = specs().map(|spec| spec.name).filter(|name| !name.contains('.') && *name != "sentinel");
     let unsupported = UNSUPPORTED.iter().flat_map(|family| family.commands).copied();
     let mut all: Vec<&str> = supported.chain(unsupported).collect();
     all.sort_unstable();

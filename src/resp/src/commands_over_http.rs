@@ -18,7 +18,7 @@ use crate::connection::Registration;
 use crate::limits::RESP_OUTPUT_BYTES_MAX;
 use crate::server::{pubsub, transaction_rejection};
 use crate::session::{ListenerKind, Session};
-use crate::{Resp, RespShared, command_table, commit_order, executor, scripting};
+use crate::{Resp, RespShared, command_table, commit_order, executor, scripting, sentinel};
 
 const EVICTED: &str =
     "UNKNOWN The replies were dropped because client buffers exceed --client-memory-max; request less data";
@@ -48,6 +48,10 @@ impl RedisCommands for Resp {
             let Some(node) = shared.node() else { return false };
             pubsub::publish_key_events(node, &shared.broker, &events).await
         })
+    }
+
+    fn publish_master_switch(&self, old_address: &str, new_address: &str) {
+        sentinel::publish_switch(&self.shared, old_address, new_address);
     }
 }
 
@@ -87,6 +91,7 @@ async fn execute(shared: Arc<RespShared>, caller: Caller, commands: &[Frame]) ->
     let client = shared.clients(ListenerKind::Standalone).register(unspecified, unspecified);
     let _registration = Registration(shared.clone(), ListenerKind::Standalone, client.id);
     let mut session = Session::new(client, ListenerKind::Standalone, &shared.config);
+    session.translates_errors = false;
     if let Caller::Granted(grant) = caller {
         session.sign_in(grant);
     }

@@ -10,8 +10,8 @@
 //!
 //! - Replies are sent in request order and match those of Redis 7.0.
 //! - No client input causes a panic or lets a connection exceed its limits.
-//! - An error that starts with `UNKNOWN` means that a write may have been applied. Any other error means that
-//!   it was not.
+//! - An error that starts with `UNKNOWN`, or a connection that closes before the reply, means that a write may
+//!   have been applied. Any other error means that it was not.
 
 #![forbid(unsafe_code)]
 
@@ -35,6 +35,7 @@ mod pubsub;
 mod redirect;
 mod reply;
 mod scripting;
+mod sentinel;
 mod server;
 mod session;
 mod tracking;
@@ -79,8 +80,8 @@ struct RespShared {
 }
 
 impl Resp {
-    /// Creates the RESP server for `node`, which may still be starting. Until it has started, every command
-    /// gets a `LOADING` error.
+    /// Creates the RESP server for `node`, which may still be starting. Until it has started, commands
+    /// [wait](Starting::hold_request) or get a `LOADING` error.
     pub fn new(config: Config, node: impl Into<Starting>) -> Self {
         let starting: Starting = node.into();
         let memory = starting.client_memory().clone();

@@ -18,6 +18,8 @@ pub const RESP_RUN_WRITE_BYTES_MAX: usize = 8 << 20;
 pub const RESP_BATCH_BYTES_MAX: usize = 4 << 20;
 /// How long the messages of a transaction wait for the outcome of another one that writes the same key.
 pub const MESSAGE_DELAY_MAX: Duration = Duration::from_secs(2);
+/// How often waiting messages check whether the sender of that other transaction has failed.
+pub const MESSAGE_SENDER_CHECK_INTERVAL: Duration = Duration::from_millis(25);
 /// How long a transaction waits for another node to deliver its messages. It exceeds [`MESSAGE_DELAY_MAX`].
 pub const MESSAGE_DELIVERY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a node expects the messages of an announced transaction that delays no other.
@@ -44,8 +46,15 @@ pub const RESP_POOLED_ARGUMENTS_MAX: usize = 16;
 pub const RESP_LINGER_BYTES_MAX: usize = 16 << 20;
 /// How long a client may still send after the last reply on its connection.
 pub const RESP_LINGER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often a closing connection checks whether the client has received its replies.
+pub const RESP_DELIVERY_POLL: Duration = Duration::from_millis(10);
+/// How long a connection that seems idle waits, after it has sent its FIN, for a command that was already in transit.
+pub const RESP_IDLE_LINGER_TIMEOUT: Duration = Duration::from_millis(50);
 /// How long commands in flight may take to finish when a RESP listener stops.
 pub const RESP_STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long one attempt of a blocking pop waits to read its keys. Without a quorum, the command must still time out
+/// before its client does, or a later attempt could pop an element for a client that has left.
+pub const BLOCKED_READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum bytes of matching keys that `KEYS` returns. With more, it is refused.
 pub const RESP_KEYS_BYTES_MAX: usize = 64 << 20;
 /// Longest `DEBUG SLEEP`.
@@ -86,8 +95,9 @@ pub const SUBSCRIBER_MESSAGES_MAX: usize = 1 << 17;
 pub const SUBSCRIBER_BYTES_MAX: usize = 32 << 20;
 /// With this many bytes queued for one of their subscribers, keyspace notifications pause so that it can catch up.
 pub const SUBSCRIBER_BACKLOG_BYTES: usize = 1 << 20;
-/// Keyspace notifications do not pause for a subscriber that has read nothing for this long.
-pub const SUBSCRIBER_STALL_TIMEOUT: Duration = Duration::from_secs(1);
+/// Keyspace notifications do not pause for a subscriber whose socket has been full for this long. Linux reports a socket
+/// as writable only when a third of its send buffer is free, so the client may have to read over 1 MiB in this time.
+pub const SUBSCRIBER_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time after a write within which a tracking client receives the invalidation or is disconnected.
 pub const TRACKING_WITHIN: Duration = Duration::from_secs(1);
 /// How often a node confirms that its tracking clients have received every invalidation.

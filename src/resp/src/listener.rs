@@ -14,6 +14,7 @@ use quorate_net::tls::{ClientAcceptor, ClientListener, Port, RESP_PLAINTEXT_ERRO
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use crate::limits::{RESP_KEEPALIVE, RESP_STOP_TIMEOUT};
 use crate::session::ListenerKind;
@@ -50,7 +51,7 @@ impl Resp {
     ) -> io::Result<()> {
         let ClientListener { tcp: listener, tls } = listener.into();
         let acceptor = ClientAcceptor { tls, port: Port::Resp, plaintext_error: RESP_PLAINTEXT_ERROR };
-        let (stopping, watcher) = watch::channel(false);
+        let (stopping, watcher) = watch::channel(None);
         let mut connections = JoinSet::new();
         let admit = |stream, connections: &mut JoinSet<()>| match connections.len() {
             open if open >= self.shared.config.resp_connections => reject(&stream, &acceptor, &self.shared),
@@ -73,7 +74,8 @@ impl Resp {
         for stream in close(listener) {
             admit(stream, &mut connections);
         }
-        stopping.send_replace(true);
+        // Connections stop reading halfway, which leaves time to finish the commands that they have read.
+        stopping.send_replace(Some(Instant::now() + grace_period / 2));
         finish(connections, grace_period, PROTOCOL).await;
         Ok(())
     }
@@ -95,19 +97,24 @@ async fn handshake_and_serve(
     acceptor: ClientAcceptor,
     listener_kind: ListenerKind,
     shared: Arc<RespShared>,
-    mut stopping: watch::Receiver<bool>,
+    mut stopping: watch::Receiver<Option<Instant>>,
 ) {
     configure_socket(&stream);
     let accepted = tokio::select! {
         biased;
         accepted = acceptor.accept(stream) => accepted,
         // An error means that the listener is gone, so it has stopped too.
-        _ = stopping.wait_for(|stopping| *stopping) => None,
+        _ = stopping.wait_for(Option::is_some) => None,
     };
     let Some(stream) = accepted else { return };
     shared.metrics.accepted.fetch_add(1, Relaxed);
     shared.metrics.open.fetch_add(1, Relaxed);
     let _open = OpenConnectionGuard(shared.clone());
+    tokio::select! {
+        biased;
+        () = shared.starting.hold_request() => {}
+        _ = stopping.wait_for(Option::is_some) => {}
+    }
     if let Err(error) = connection::serve(stream, listener_kind, shared, stopping).await {
         tracing::debug!(%error, "Redis connection closed with an error");
     }

@@ -111,6 +111,8 @@ pub(crate) struct Mailbox {
     bytes: AtomicUsize,
     /// The time since which messages have been queued without the connection dequeuing any.
     stalled_since: Mutex<Option<Instant>>,
+    /// The time since which the socket has accepted none of the connection's output.
+    socket_full_since: Mutex<Option<Instant>>,
     listener_kind: ListenerKind,
     pub(crate) client: Arc<RespClient>,
 }
@@ -138,8 +140,15 @@ impl Mailbox {
         self.client.is_allowed(|caller| caller.check_key(Verb::Read, key).is_ok())
     }
 
+    /// Only a full socket shows that the client has stopped reading. The queue also stands still while the
+    /// connection's task waits for a thread, which the publisher of a burst may be occupying.
     fn is_catching_up(&self) -> bool {
-        self.bytes.load(Relaxed) > SUBSCRIBER_BACKLOG_BYTES && self.stalled_for() < SUBSCRIBER_STALL_TIMEOUT
+        self.bytes.load(Relaxed) > SUBSCRIBER_BACKLOG_BYTES
+            && self.socket_full_since.lock().is_none_or(|since| since.elapsed() < SUBSCRIBER_STALL_TIMEOUT)
+    }
+
+    pub(crate) fn set_socket_full_since(&self, since: Option<Instant>) {
+        *self.socket_full_since.lock() = since;
     }
 
     pub(crate) fn stalled_for(&self) -> Duration {
@@ -265,11 +274,15 @@ pub(crate) struct Subscriptions {
 impl Subscriptions {
     pub(crate) fn new(broker: &Arc<Broker>, client: &Arc<RespClient>, listener_kind: ListenerKind) -> Self {
         let (sender, messages) = mpsc::channel(SUBSCRIBER_MESSAGES_MAX);
-        let id = broker.next_id.fetch_add(1, Relaxed);
-        let bytes = AtomicUsize::new(0);
-        let stalled_since = Mutex::default();
-        let client = client.clone();
-        let mailbox = Mailbox { id, messages: sender, bytes, stalled_since, listener_kind, client };
+        let mailbox = Mailbox {
+            id: broker.next_id.fetch_add(1, Relaxed),
+            messages: sender,
+            bytes: AtomicUsize::new(0),
+            stalled_since: Mutex::default(),
+            socket_full_since: Mutex::default(),
+            listener_kind,
+            client: client.clone(),
+        };
         Self {
             broker: broker.clone(),
             topics: BTreeSet::new(),
@@ -436,6 +449,24 @@ mod tests {
         assert_eq!(one.remove(TopicKind::Channel, b"news"), 1);
         drop(one);
         assert_eq!((broker.publish(false, &news, &text), broker.topics.lock().len()), (0, 1));
+    }
+
+    #[tokio::test]
+    async fn backlog_pauses_notifications_until_the_socket_stays_full() {
+        let broker = Arc::new(Broker::new(&Arc::default()));
+        let mut subscriber = Subscriptions::new(&broker, &RespClient::for_test(), ListenerKind::Standalone);
+        subscriber.add(TopicKind::Channel, b"c");
+        let text = Bytes::from(vec![0; SUBSCRIBER_BACKLOG_BYTES]);
+        broker.publish(false, &Bytes::from_static(b"c"), &text);
+        let mailbox = subscriber.mailbox().clone();
+        let long_ago = Some(Instant::now() - SUBSCRIBER_STALL_TIMEOUT);
+        *mailbox.stalled_since.lock() = long_ago;
+        assert!(mailbox.is_catching_up(), "a connection that was not scheduled is still reading");
+        mailbox.set_socket_full_since(long_ago);
+        assert!(!mailbox.is_catching_up());
+        mailbox.set_socket_full_since(None);
+        assert!(mailbox.is_catching_up());
+        assert!(subscriber.try_next().is_some() && !mailbox.is_catching_up());
     }
 
     #[tokio::test]

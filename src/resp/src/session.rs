@@ -12,6 +12,7 @@ use quorate_common::config::{Config, Consistency};
 use quorate_net::auth::{Caller, Grant};
 use quorate_node::limits::RESP_QUEUED_COMMANDS_MAX;
 use quorate_redis::commands::spec::Property;
+use quorate_redis::errors;
 use quorate_redis::plan::Context;
 use quorate_redis::protocol::encode::RespVersion;
 use quorate_redis::protocol::parse::Frame;
@@ -97,6 +98,8 @@ pub(crate) struct Session {
     pub(crate) namespace: NamespaceId,
     pub(crate) protocol: RespVersion,
     pub(crate) reply_mode: ReplyMode,
+    /// Whether the errors of unavailable groups are translated for clients that do not know Redis Cluster.
+    pub(crate) translates_errors: bool,
     pub(crate) consistency: Consistency,
     /// Whether the client reads from replicas (`READONLY`).
     pub(crate) readonly: bool,
@@ -150,6 +153,7 @@ impl Session {
             namespace: DEFAULT_NAMESPACE,
             protocol: RespVersion::default(),
             reply_mode: ReplyMode::On,
+            translates_errors: listener_kind == ListenerKind::Standalone,
             consistency: config.resp_consistency,
             readonly: false,
             queue: None,
@@ -198,9 +202,26 @@ impl Session {
         match self.reply_mode {
             // Push messages are not replies, so `CLIENT REPLY` does not suppress them.
             _ if value.is_push() => encode::put(out, value, self.protocol),
-            ReplyMode::On => encode::put(out, value, self.protocol),
+            ReplyMode::On => match value {
+                Value::Error(error) if self.translates_errors => self.write_error(error, value, out),
+                _ => encode::put(out, value, self.protocol),
+            },
             ReplyMode::Off => {}
             ReplyMode::SkipNext => self.reply_mode = ReplyMode::On,
+        }
+    }
+
+    /// Writes an error reply in a form that standalone clients recover from. An error inside the reply to `EXEC`
+    /// must not be translated: the transaction has committed, and a client would repeat it.
+    fn write_error(&mut self, error: &str, reply: &Value, out: &mut BytesMut) {
+        if errors::is_unconfirmed(error) {
+            // Clients know only one way to learn that an outcome is unknown: the connection closes. They match
+            // replies to commands by position, so the rest of the run gets no replies either.
+            tracing::debug!(addr = %self.client.addr, error, "closing a Redis connection: unknown outcome");
+            self.reply_mode = ReplyMode::Off;
+            self.closing = true;
+        } else {
+            encode::put(out, errors::as_loading(error).as_ref().unwrap_or(reply), self.protocol);
         }
     }
 

@@ -297,7 +297,7 @@ async fn apply(
     }
     let has_messages = pending.iter().any(|reply| matches!(reply, QueuedReply::Publish(_)));
     let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
-    let (done, publication) = commit_order::write(call.node, txn, None, has_messages, deadline).await?;
+    let (done, publication) = commit_order::write(call.node, txn, None, None, has_messages, deadline).await?;
     match done.reply {
         Reply::Many(replies) => {
             if let Some(tracking) = &mut call.session.tracking {

@@ -64,6 +64,8 @@ const COMMANDS: &[(Permission, &str)] = &[
     (Permission::Scripting, "script exists x"),
     (Permission::Admin, "script flush"),
     (Permission::Admin, "client unblock 9999"),
+    (Permission::AnyToken, "role"),
+    (Permission::AnyToken, "sentinel masters"),
     (Permission::AnyToken, "select 0"),
     (Permission::AnyToken, "time"),
     (Permission::AnyToken, "unwatch"),

@@ -5,13 +5,15 @@ use crate::support::{AuthCluster, Redis, eventually, request};
 const NO_CHANNEL: &str =
     "-NOPERM this user has no permissions to access one of the channels used as arguments";
 
-/// The commands that any token may run, besides every `HELP`. They concern only the caller's own connection.
+/// The commands that any token may run, besides every `HELP`. They concern only the caller's own connection,
+/// or tell it which node to connect to.
 const UNRESTRICTED: &str = "acl|cat acl|whoami asking auth client|caching client|consistency client|getname \
     client|getredir client|id client|info client|no-evict client|no-touch client|reply client|setinfo client|setname \
     client|trackinginfo cluster|info cluster|keyslot cluster|myid cluster|nodes cluster|replicas cluster|shards \
     cluster|slaves cluster|slots command command|count command|docs command|getkeys command|getkeysandflags \
     command|info command|list config|get discard echo exec function|list hello info multi ping punsubscribe quit \
-    readonly readwrite reset select sunsubscribe time unsubscribe unwatch wait";
+    readonly readwrite reset role select sentinel|get-master-addr-by-name sentinel|master sentinel|masters \
+    sentinel|myid sentinel|replicas sentinel|sentinels sentinel|slaves sunsubscribe time unsubscribe unwatch wait";
 
 async fn connect(secured: &AuthCluster, name: &str, rules: &[&str]) -> Redis {
     secured.redis(&secured.token(name, rules).await.1).await

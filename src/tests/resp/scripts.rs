@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use crate::support::{Cluster, Redis};
+use quorate_base::key::Key;
+
+use crate::support::{Cluster, Redis, eventually};
 
 /// Runs a script with these keys and arguments.
 async fn eval(redis: &mut Redis, script: &str, keys: &[&str], arguments: &[&str]) -> String {
@@ -160,6 +162,50 @@ async fn contended_script_counter_loses_no_increment_and_expires() {
     let sum = "local n = 0 for i = 0, 4 do n = n + redis.call('GET', '{limit}' .. i) end return n";
     assert_eq!(eval(&mut redis, sum, &[], &[]).await, ":720");
     cluster.stop().await;
+}
+
+/// Half of the clients write to two groups, so that the commit that is lost may be a two-phase commit.
+#[tokio::test(flavor = "multi_thread")]
+async fn forwarded_scripts_execute_exactly_once_when_the_leader_is_killed() {
+    const CLIENTS: usize = 8;
+    const CALLS: usize = 30;
+    let mut cluster = Cluster::of_with(3, |config| config.groups = 2).await;
+    let node = cluster.servers[0].node.clone();
+    let group_of = |name: &str| node.group_of(&Key::new(0, name.as_bytes()).unwrap()).unwrap();
+    let group = group_of("counter");
+    let other = (0..100).map(|number| format!("other{number}")).find(|name| group_of(name) != group).unwrap();
+    drop(node);
+    let leader = eventually("the group has a leader", async || {
+        cluster.servers.iter().position(|server| server.node.leads(group))
+    })
+    .await;
+    let leader = cluster.servers.remove(leader);
+    let script = "if KEYS[2] then redis.call('INCR', KEYS[2]) end return redis.call('INCR', KEYS[1])";
+    let (replies_tx, mut replies_rx) = tokio::sync::mpsc::channel(CLIENTS * CALLS);
+    for client in 0..CLIENTS {
+        let (addr, other, replies_tx) = (cluster.servers[client % 2].resp, other.clone(), replies_tx.clone());
+        tokio::spawn(async move {
+            let mut redis = Redis::connect(addr).await;
+            let keys = ["counter", other.as_str()];
+            for _ in 0..CALLS {
+                let reply = eval(&mut redis, script, &keys[..1 + client * 2 / CLIENTS], &[]).await;
+                replies_tx.send(reply).await.unwrap();
+            }
+        });
+    }
+    drop(replies_tx);
+    let (mut leader, mut counts) = (Some(leader), Vec::new());
+    while let Some(reply) = replies_rx.recv().await {
+        let count = reply.strip_prefix(':').and_then(|count| count.parse::<usize>().ok());
+        counts.push(count.unwrap_or_else(|| panic!("a script got {reply}")));
+        if let Some(leader) = leader.take_if(|_| counts.len() == CALLS) {
+            leader.kill();
+        }
+    }
+    counts.sort_unstable();
+    assert_eq!(counts, (1..=CLIENTS * CALLS).collect::<Vec<_>>());
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    assert_eq!(redis.call(&format!("GET {other}")).await, format!("\"{}\"", CLIENTS / 2 * CALLS));
 }
 
 /// There are no writes during the test, so the timestamp of the last log entry falls further and further

@@ -1,11 +1,14 @@
 //! The RESP listener during shutdown and startup.
 
+use std::future::pending;
+use std::time::Duration;
+
 use quorate_common::config::Config;
 use quorate_node::Starting;
 use quorate_resp::{ListenerKind, Resp};
 use tokio::net::TcpListener;
 
-use crate::support::{Cluster, Redis, request};
+use crate::support::{Client, Cluster, Redis, fresh_config, request};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn shutdown_closes_connections_and_the_listener() {
@@ -37,4 +40,30 @@ async fn starting_node_replies_loading() {
     }
     stop.send(()).unwrap();
     serving.await.unwrap().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn starting_node_holds_requests_until_it_can_serve_them() {
+    let dir = tempfile::tempdir().unwrap();
+    let config =
+        Config { data_dir: dir.path().to_owned(), bootstrap_expect: 1, groups: 1, ..fresh_config(1) };
+    let starting = Starting::new().holding_requests(Duration::from_secs(3600));
+    let resp_listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let http_listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (resp_addr, http_addr) = (resp_listener.local_addr().unwrap(), http_listener.local_addr().unwrap());
+    let resp = Resp::new(config.clone(), starting.clone());
+    tokio::spawn(async move { resp.serve(resp_listener, ListenerKind::Standalone, pending()).await });
+    tokio::spawn(quorate_http::serve(http_listener, starting.clone(), pending()));
+
+    let (mut redis, client) = (Redis::connect(resp_addr).await, Client::new(http_addr));
+    redis.send(&request("INCR a")).await;
+    let start = async {
+        // Health checks do not wait.
+        assert_eq!(client.get("/readyz").await.status, 503);
+        starting.start(config, http_addr).await.unwrap()
+    };
+    let (written, node) = tokio::join!(client.put("/v1/kv/default/b", r#"{"value":1}"#), start);
+    written.json(201);
+    assert_eq!(redis.read_reply().await, ":1");
+    node.shutdown().await;
 }

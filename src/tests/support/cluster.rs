@@ -115,6 +115,19 @@ impl Server {
         eventually("the node is ready", async || self.node.status().ready().ready.then_some(())).await;
     }
 
+    /// Blocks the node's only worker thread, as a slow command does, until the returned sender is dropped.
+    pub(crate) async fn block_event_loop(&self) -> std::sync::mpsc::Sender<()> {
+        let (release, released) = std::sync::mpsc::channel();
+        let (blocking, blocked) = tokio::sync::oneshot::channel();
+        let running = self.running.as_ref().expect("a server runs until it is ended");
+        running.runtime.spawn(async move {
+            blocking.send(()).unwrap();
+            released.recv().unwrap_err()
+        });
+        blocked.await.unwrap();
+        release
+    }
+
     /// Stops listeners and node.
     pub(crate) async fn stop(mut self) {
         let Running { runtime, stop, mut served } =

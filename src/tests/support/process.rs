@@ -53,6 +53,7 @@ impl Process {
             .args(["--http", any, "--peer", any, "--resp", any])
             .args(flags)
             .env_remove("QUORATE_LOG")
+            .env("QUORATE_SHUTDOWN_DELAY", "0")
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();

@@ -70,6 +70,7 @@ impl Cluster {
             ("--seeds", seeds.join(",")),
             ("--resp", node.resp[0].to_string()),
             ("--resp-cluster", node.resp[1].to_string()),
+            ("--shutdown-delay", "0".to_owned()),
         ];
         let mut arguments = vec!["serve".to_owned()];
         arguments.extend(pairs.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]));

@@ -45,7 +45,7 @@ pub const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Maximum number of tests that run processes concurrently. A few overlap well because they mostly wait; with
 /// more, elections would fail for lack of CPU time.
-const CONCURRENT_TESTS_MAX: u32 = 3;
+const CONCURRENT_TESTS_MAX: u32 = 2;
 static PERMITS: Semaphore = Semaphore::const_new(CONCURRENT_TESTS_MAX as usize);
 
 /// Waits for a permit to run processes.
@@ -106,7 +106,8 @@ pub async fn with_cluster(
     test: impl AsyncFnOnce(&mut Cluster) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     // Scheduled disk and network faults are timing-sensitive, so such tests run alone.
-    let can_share_machine = (options.storage, options.network) == (Storage::Plain, NetworkMode::Loopback);
+    let can_share_machine =
+        !options.runs_alone && (options.storage, options.network) == (Storage::Plain, NetworkMode::Loopback);
     let permit = acquire_permits(if can_share_machine { 1 } else { CONCURRENT_TESTS_MAX }).await?;
     // Not subject to the timeout, since the binary may have to be compiled first.
     binary::quorate()?;

@@ -56,6 +56,8 @@ pub struct Options {
     pub boot_ids: bool,
     /// Whether the nodes' wall clocks can be stepped ([`super::clocks::fake_time`]).
     pub fake_wall: bool,
+    /// Whether no other test may run processes meanwhile, because this one fails if a request times out.
+    pub runs_alone: bool,
     /// Timeout for the whole test; `None` means [`super::TEST_TIMEOUT`].
     pub timeout: Option<Duration>,
     /// Where to create the directory of logs and data; `None` means the system's temporary directory.

@@ -86,6 +86,17 @@ impl VoteMonitor {
         Ok(Self { votes, task })
     }
 
+    /// The last reported leader of each data group.
+    pub fn leaders(&self) -> Vec<u64> {
+        let votes = self.votes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut newest: BTreeMap<u64, Vote> = BTreeMap::new();
+        for (&(_, group), &vote) in votes.largest.iter().filter(|((_, group), _)| *group != 0) {
+            let known = newest.entry(group).or_insert(vote);
+            *known = vote.max(*known);
+        }
+        newest.into_values().filter_map(|(_, leader)| leader).collect()
+    }
+
     /// Returns an error if any vote went backwards.
     pub fn verdict(&self) -> anyhow::Result<()> {
         self.votes.lock().unwrap_or_else(PoisonError::into_inner).verdict()

@@ -120,6 +120,7 @@ impl Injector<'_> {
         let conditions = conditions(kind, random);
         let shape = shape.map_or_else(String::new, |shape| format!("{shape:?}: "));
         let detail = format!("{shape}{conditions} on {}", describe(&links));
+        self.failover.degrade_links(number, kind, &links, &nodes);
         let concerned =
             nodes.into_iter().filter(|node| links.iter().any(|(from, to)| from == node || to == node));
         let concerned = concerned.collect();

@@ -9,6 +9,7 @@
 
 mod admin_operations;
 mod cpu_starvation;
+mod failover;
 pub mod fault_log;
 mod faults;
 mod heal;
@@ -64,6 +65,9 @@ pub struct NemesisOptions {
     pub keep: Option<PathBuf>,
     /// A file that lists the rounds already run. Each new round is appended to it.
     pub resume: Option<PathBuf>,
+    /// Whether a write that times out despite a working majority is a violation. An overloaded machine causes
+    /// such timeouts too.
+    pub limits_latency: bool,
 }
 
 /// Checks whether this machine can run nemesis rounds. The error says why not.
@@ -119,7 +123,7 @@ pub fn command(plan: &Plan, options: &NemesisOptions) -> String {
     )
 }
 
-/// Runs a single round. Returns an error that describes any failure.
+/// Runs a single round, on a machine that may be busy. Returns an error that describes any failure.
 pub async fn run_one(seed: u64, duration: Duration) -> anyhow::Result<RoundRecord> {
     let options = NemesisOptions {
         seed,
@@ -129,6 +133,7 @@ pub async fn run_one(seed: u64, duration: Duration) -> anyhow::Result<RoundRecor
         out: None,
         keep: None,
         resume: None,
+        limits_latency: false,
     };
     let plan = Plan::generate(seed, duration, &options.kinds);
     let entry = round::run(&plan, &options, 0).await;

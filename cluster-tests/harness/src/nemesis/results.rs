@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use anyhow::{Context, ensure};
+use quorate_checker::failover::Coverage;
 use serde::{Deserialize, Serialize};
 
 use super::plan::Plan;
@@ -22,7 +23,7 @@ pub enum Finding {
     Undecided,
     /// The cluster did not recover in time, a node exited unexpectedly, or the round could not run.
     Failed,
-    /// A client got a wrong result, replicas diverged, or a vote was forgotten.
+    /// A client got a wrong result or an avoidable unknown outcome, replicas diverged, or a vote was forgotten.
     Violation,
 }
 
@@ -50,6 +51,9 @@ pub struct RoundRecord {
     pub failed: usize,
     /// The number of operations with unknown outcome.
     pub unknown: usize,
+    /// The writes that the check of the failover promise applied to.
+    #[serde(default)]
+    pub failover: Coverage,
     /// How long the whole round took, s.
     pub seconds: f64,
     /// The time from the last fault to recovery, in seconds.
@@ -77,6 +81,7 @@ impl RoundRecord {
             operations: 0,
             failed: 0,
             unknown: 0,
+            failover: Coverage::default(),
             seconds: 0.0,
             healed_s: 0.0,
             finding: Finding::Ok,
@@ -101,6 +106,7 @@ impl fmt::Display for RoundRecord {
         )?;
         let faults: Vec<String> = self.faults.iter().map(|(kind, count)| format!("{kind} {count}")).collect();
         write!(f, "{operations} operations, {failed} failed, {unknown} unknown; {}; ", faults.join(", "))?;
+        write!(f, "{}; ", self.failover)?;
         write!(f, "healed in {:.1} s; {:.1} s", self.healed_s, self.seconds)?;
         if self.is_ok() {
             return Ok(());
@@ -166,6 +172,7 @@ pub struct Totals {
     faults: BTreeMap<String, u64>,
     operations: usize,
     unknown: usize,
+    failover: Coverage,
     seconds: f64,
     healed_max_s: f64,
 }
@@ -179,6 +186,7 @@ impl Totals {
         }
         self.operations += entry.operations;
         self.unknown += entry.unknown;
+        self.failover += entry.failover;
         self.seconds += entry.seconds;
         self.healed_max_s = self.healed_max_s.max(entry.healed_s);
     }
@@ -205,6 +213,7 @@ impl fmt::Display for Totals {
             self.faults.values().sum::<u64>(),
             list(&self.faults)
         )?;
+        writeln!(f, "{}", self.failover)?;
         writeln!(f, "longest recovery after the last fault: {:.1} s", self.healed_max_s)
     }
 }

@@ -7,6 +7,7 @@ use anyhow::{Context, bail, ensure};
 use quorate_checker::history::{Operation, Outcome};
 use quorate_checker::{self, history};
 
+use super::failover::FailoverLog;
 use super::heal::{Disagreement, replicas_agree};
 use super::plan::{Kind, Plan};
 use super::readers::Readers;
@@ -59,7 +60,7 @@ pub(super) async fn run(plan: &Plan, nemesis: &NemesisOptions, round: u64) -> Ro
     let mut entry = RoundRecord::new(nemesis.seed, round, plan);
     let result = with_cluster(plan.nodes, options, async |cluster| {
         entry.dir = Some(cluster.dir().to_owned());
-        let result = run_and_check(cluster, plan, &mut entry).await;
+        let result = run_and_check(cluster, plan, nemesis.limits_latency, &mut entry).await;
         save_artifacts(cluster.dir(), nemesis.out.as_deref(), round)?;
         result
     })
@@ -89,7 +90,12 @@ fn save_artifacts(dir: &Path, out: Option<&Path>, round: u64) -> anyhow::Result<
     Ok(())
 }
 
-async fn run_and_check(cluster: &mut Cluster, plan: &Plan, entry: &mut RoundRecord) -> anyhow::Result<()> {
+async fn run_and_check(
+    cluster: &mut Cluster,
+    plan: &Plan,
+    limits_latency: bool,
+    entry: &mut RoundRecord,
+) -> anyhow::Result<()> {
     let watch = VoteMonitor::start(cluster).await?;
     let workload = Workload {
         clients: CLIENTS,
@@ -105,12 +111,17 @@ async fn run_and_check(cluster: &mut Cluster, plan: &Plan, entry: &mut RoundReco
     let readers = Readers::start(&cluster.endpoints(), KEYS, plan.seed, running.epoch());
     let lists = ListClients::start(&cluster.endpoints_for(Protocol::Resp), LIST_CLIENTS, plan.seed);
     let watchers = Watchers::start(&cluster.endpoints(), plan.seed);
-    let injected = inject_and_heal(cluster, &running, plan, entry).await;
+    let mut failover = FailoverLog::new(running.epoch(), limits_latency);
+    let injected = inject_and_heal(cluster, &running, &watch, &mut failover, plan, entry).await;
     let transacted =
         lists.stop_and_check(cluster.dir()).await.inspect_err(|_| entry.finding = Finding::Violation);
     // Check the history even after another failure, because a wrong result is more serious.
     let moves_slots = plan.faults.iter().any(|fault| fault.kind == Kind::Slots);
-    let checked = check_history(cluster, (running, readers), (injected.is_ok(), moves_slots), entry).await;
+    // The history does not show to which node a cluster client was redirected. After an error, the log of
+    // faults may be incomplete.
+    let failover = (plan.protocol != Protocol::RespCluster && injected.is_ok()).then_some(&failover);
+    let checked =
+        check_history(cluster, (running, readers), (injected.is_ok(), moves_slots), failover, entry).await;
     match (checked, injected) {
         (Err(violation), Err(also)) => bail!("{violation:#}; moreover: {also:#}"),
         (checked, injected) => checked.and(injected)?,
@@ -133,10 +144,12 @@ async fn run_and_check(cluster: &mut Cluster, plan: &Plan, entry: &mut RoundReco
 async fn inject_and_heal(
     cluster: &mut Cluster,
     running: &RunningWorkload,
+    votes: &VoteMonitor,
+    failover: &mut FailoverLog,
     plan: &Plan,
     entry: &mut RoundRecord,
 ) -> anyhow::Result<()> {
-    let mut injector = Injector::new(cluster, running).await?;
+    let mut injector = Injector::new(cluster, running, votes, failover).await?;
     injector.run_plan(plan, &mut entry.faults).await?;
     injector.heal().await?;
     entry.healed_s = injector.await_recovery(KEYS).await?.as_secs_f64();
@@ -154,12 +167,14 @@ async fn check_history(
     cluster: &Cluster,
     (running, readers): (RunningWorkload, Readers),
     (recovered, moves_slots): (bool, bool),
+    failover: Option<&FailoverLog>,
     entry: &mut RoundRecord,
 ) -> anyhow::Result<()> {
     let nodes = if recovered { cluster.endpoints_for(running.protocol()) } else { Vec::new() };
     // Stop the readers first, since they would slow down the final reads.
     let read = readers.finish().await?;
     let mut history: Vec<Operation> = running.finish(&nodes, KEYS).await?;
+    let promise = failover.map(|log| log.check(&history)).transpose();
     history.extend(read);
     history.sort_by_key(|op| op.call_ns);
     let file = cluster.dir().join(HISTORY);
@@ -179,5 +194,12 @@ async fn check_history(
         entry.finding = Finding::Undecided;
     }
     ensure!(verdict.is_ok(), "history {}: {verdict}", file.display());
+    match promise {
+        Ok(coverage) => entry.failover = coverage.unwrap_or_default(),
+        Err(detail) => {
+            entry.finding = Finding::Violation;
+            bail!("history {}: {detail}", file.display());
+        }
+    }
     Ok(())
 }

@@ -12,11 +12,13 @@ use rand::{Rng, SeedableRng};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
+use super::failover::FailoverLog;
 use super::fault_log::{Edge, Events};
 use super::node_replacement::AfterRemoval;
 use super::plan::{Kind, Plan, PlannedFault};
 use crate::admin;
 use crate::cluster::Cluster;
+use crate::crash::vote_monitor::VoteMonitor;
 use crate::workload::RunningWorkload;
 
 /// Timeout for finding the leader to target.
@@ -60,7 +62,9 @@ struct ActiveFault {
 pub(super) struct Injector<'a> {
     pub(super) cluster: &'a mut Cluster,
     pub(super) running: &'a RunningWorkload,
+    votes: &'a VoteMonitor,
     pub(super) events: Events,
+    pub(super) failover: &'a mut FailoverLog,
     pub(super) groups: Vec<u64>,
     /// Nodes whose process is under an active fault. Other faults leave the process alone until it ends.
     pub(super) reserved: BTreeSet<u64>,
@@ -79,13 +83,20 @@ pub(super) struct Injector<'a> {
 
 impl<'a> Injector<'a> {
     /// Creates an injector with no active faults.
-    pub(super) async fn new(cluster: &'a mut Cluster, running: &'a RunningWorkload) -> anyhow::Result<Self> {
+    pub(super) async fn new(
+        cluster: &'a mut Cluster,
+        running: &'a RunningWorkload,
+        votes: &'a VoteMonitor,
+        failover: &'a mut FailoverLog,
+    ) -> anyhow::Result<Self> {
         let groups = admin::data_groups(cluster).await?;
         let events = Events::create(cluster.dir(), running.epoch())?;
         Ok(Self {
             cluster,
             running,
+            votes,
             events,
+            failover,
             groups,
             reserved: BTreeSet::new(),
             leaving: BTreeSet::new(),
@@ -124,10 +135,13 @@ impl<'a> Injector<'a> {
     async fn begin(&mut self, number: u64, planned: &PlannedFault) -> anyhow::Result<bool> {
         let mut random = StdRng::seed_from_u64(planned.seed);
         let name = planned.kind.name();
+        let from_ns = self.failover.now_ns();
+        let leaders = self.votes.leaders();
         let injected = self.inject(number, planned, &mut random).await;
         let Some((nodes, undo, detail)) = injected.with_context(|| format!("fault {number}, {name}"))? else {
             return Ok(false);
         };
+        self.failover.begin(number, planned.kind, &nodes, from_ns, &leaders);
         self.events.write(Edge::Begin, number, &name, &nodes, detail);
         if !matches!(undo, Undo::Nothing) {
             self.active.insert(number, ActiveFault { kind: planned.kind, nodes, undo });
@@ -142,6 +156,7 @@ impl<'a> Injector<'a> {
         self.starving.remove(&number);
         let ended = self.undo(undo).await;
         let detail = ended.with_context(|| format!("end of fault {number}, {name}"))?;
+        self.failover.end(number);
         self.events.write(Edge::End, number, &name, &nodes, detail);
         Ok(())
     }

@@ -4,6 +4,7 @@
 //! duration, injects it, and undoes it. Faults may overlap.
 
 mod admin;
+mod lost_replies;
 mod partition;
 mod scripted;
 
@@ -47,6 +48,8 @@ enum Undo {
         voter: u64,
         power_lost: bool,
     },
+    /// Not an undo, but a later step of [`Fault::LostReplies`].
+    LoseReplies(lost_replies::Step),
 }
 
 /// Injects faults according to a plan and a seed.
@@ -96,7 +99,7 @@ impl Nemesis {
     /// Heals all faults, except permanently lost machines.
     pub(crate) fn heal(&mut self, cluster: &mut Cluster) {
         self.end_due(cluster);
-        let is_undo = |undo: &Undo| !matches!(undo, Undo::CrashVoter { .. });
+        let is_undo = |undo: &Undo| !matches!(undo, Undo::CrashVoter { .. } | Undo::LoseReplies(_));
         for undo in std::mem::take(&mut self.undo).into_values().filter(is_undo) {
             self.end(undo, cluster);
         }
@@ -116,6 +119,9 @@ impl Nemesis {
         cluster.trace.event(format!("{undo:?}"));
         if let Undo::CrashVoter { leader, voter, power_lost } = undo {
             return self.crash_voter(cluster, leader, voter, power_lost);
+        }
+        if let Undo::LoseReplies(step) = undo {
+            return self.continue_losing_replies(cluster, step);
         }
         if let Undo::HealLinks(links) = undo {
             let usual = cluster.plan.link;
@@ -142,7 +148,7 @@ impl Nemesis {
             Undo::NoDrift(_) => machine.clock.drift(0),
             Undo::FreeSpace(_) => machine.set_free_space(None),
             Undo::FastSync(_) => machine.sync_ns = usual_sync_ns,
-            Undo::HealLinks(_) | Undo::Reach(_) | Undo::CrashVoter { .. } => {}
+            Undo::HealLinks(_) | Undo::Reach(_) | Undo::CrashVoter { .. } | Undo::LoseReplies(_) => {}
         }
     }
 
@@ -151,6 +157,7 @@ impl Nemesis {
         let Some(&number) = up.choose(&mut self.random) else { return };
         let duration_ns = self.random.random_range(0..=cluster.plan.fault_duration_ns);
         cluster.trace.event(format!("{fault:?} (node {number}, {} ms)", duration_ns / MS));
+        cluster.failover.begin_fault(fault, cluster.now_ns, duration_ns);
         match fault {
             Fault::Kill => self.crash(cluster, &[number], false, duration_ns),
             Fault::PowerLoss => self.crash(cluster, &[number], true, duration_ns),
@@ -173,9 +180,11 @@ impl Nemesis {
             Fault::Replace => self.replace(cluster, number),
             Fault::MoveSlots => self.move_slots(cluster, number),
             Fault::LateResponses => self.transfer_with_late_responses(cluster),
+            Fault::LateTransfer => self.transfer_with_late_vote_requests(cluster),
             Fault::ForgetfulVoter => self.cut_one_voter_off(cluster, false),
             Fault::LonelyLeader => self.cut_one_voter_off(cluster, true),
             Fault::LateSurvivor => self.outlive_majority(cluster),
+            Fault::LostReplies => self.lose_replies(cluster, number),
             Fault::Pause
             | Fault::ClockJump
             | Fault::Drift

@@ -59,6 +59,27 @@ impl Nemesis {
         self.degrade_links(cluster, links, late, ROUND_TRIPS * late_ns);
     }
 
+    /// Starts a leadership transfer, and delays the transferee's messages until about when the other voters
+    /// elect a leader. Their link is slow too, which prolongs the time in which that leader has not committed
+    /// an entry and the transferee can still win. No other fault starts meanwhile.
+    pub(super) fn transfer_with_late_vote_requests(&mut self, cluster: &mut Cluster) {
+        let Some(Roles { leader, others }) = self.roles(cluster) else { return };
+        let [transferee, voter, ..] = others[..] else { return };
+        let Some(machine) = cluster.machines.get(&leader) else { return };
+        machine.spawn(move |node| async move {
+            node.transfer_at_once(1, transferee, Instant::now() + TRANSFER_TIMEOUT).await;
+        });
+        let [.., election_max] = cluster.plan.timing_ms;
+        let late_ns = self.random.random_range(election_max..=3 * election_max) * MS;
+        let duration_ns = late_ns + election_max * MS;
+        let late = Link { latency_ns: late_ns, ..cluster.plan.link };
+        self.degrade_links(cluster, vec![(transferee, leader), (transferee, voter)], late, duration_ns);
+        let slow = Link { latency_ns: self.random.random_range(LATE_NS.0..=LATE_NS.1), ..cluster.plan.link };
+        self.degrade_links(cluster, vec![(leader, voter), (voter, leader)], slow, duration_ns);
+        // The delayed messages drain before the next transfer, which needs a recent acknowledgement.
+        self.next_ns += duration_ns + late_ns;
+    }
+
     /// Partitions one voter from the leader, so that it soon campaigns. It cannot win while another voter
     /// still follows the leader; the second step, scheduled here, crashes that voter.
     pub(super) fn cut_one_voter_off(&mut self, cluster: &mut Cluster, power_lost: bool) {

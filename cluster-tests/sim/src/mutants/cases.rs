@@ -22,8 +22,11 @@ const fn case(mutant: Mutant, seed_limit: u64, profile: Profile) -> Case {
     Case { mutant, seed_limit, profile }
 }
 
-/// One case per mutant.
-pub(super) const CASES: [Case; Mutant::ALL.len()] = [
+/// The mutants in the Redis server, which the simulator does not run. `.ci/full` runs an integration test for each.
+pub(super) const NOT_SIMULATED: [Mutant; 2] = [Mutant::TrustDryRuns, Mutant::DeliverOnArrival];
+
+/// One case for each of the other mutants.
+pub(super) const CASES: [Case; Mutant::ALL.len() - NOT_SIMULATED.len()] = [
     case(Mutant::AckBeforeMajority, 10, Profile::All),
     case(Mutant::FlushedBeforeFsync, 20, Profile::PowerLoss),
     case(Mutant::ForgetVote, 10, Profile::All),
@@ -66,10 +69,14 @@ pub(super) const CASES: [Case; Mutant::ALL.len()] = [
     case(Mutant::ReadBeforeAsyncWrites, 10, Profile::Async),
     case(Mutant::TrustLatches, 20, Profile::Transactions),
     case(Mutant::KeepLatches, 20, Profile::Transactions),
+    case(Mutant::ReadLockedSources, 20, Profile::Transactions),
+    case(Mutant::RetryAppliedTwice, 10, Profile::Retries),
+    case(Mutant::SnapshotOmitsResults, 10, Profile::Retries),
+    case(Mutant::MigrationDropsResults, 20, Profile::Retries),
 ];
 
 /// Every profile that a case may use.
-pub(super) const PROFILES: [Profile; 15] = [
+pub(super) const PROFILES: [Profile; 16] = [
     Profile::All,
     Profile::Leases,
     Profile::Transfers,
@@ -85,6 +92,7 @@ pub(super) const PROFILES: [Profile; 15] = [
     Profile::SemiSync,
     Profile::Blackout,
     Profile::Async,
+    Profile::Retries,
 ];
 
 #[cfg(test)]
@@ -93,7 +101,8 @@ mod tests {
 
     #[test]
     fn every_mutant_has_a_case() {
-        assert!(CASES.iter().map(|case| case.mutant).eq(Mutant::ALL.iter().copied()));
+        let simulated = Mutant::ALL.iter().copied().filter(|mutant| !NOT_SIMULATED.contains(mutant));
+        assert!(CASES.iter().map(|case| case.mutant).eq(simulated));
         assert!(CASES.iter().all(|case| PROFILES.contains(&case.profile)));
     }
 }

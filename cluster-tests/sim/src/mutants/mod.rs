@@ -42,8 +42,11 @@ impl MutationTest {
     /// row for each. Returns whether every mutant was caught in time and the control passed.
     ///
     /// # Errors
-    /// If the table could not be printed.
+    /// If a mutant is in code that is not simulated, or the table could not be printed.
     pub fn run(&self, out: &mut impl Write) -> anyhow::Result<bool> {
+        if let Some(mutant) = self.mutants.iter().find(|&mutant| cases::NOT_SIMULATED.contains(mutant)) {
+            anyhow::bail!("the simulator does not run the code of {mutant}; see cluster-tests/README.md");
+        }
         writeln!(out, "{}", Row::header())?;
         let mut rows = Vec::new();
         for case in cases::CASES.iter().filter(|case| self.is_selected(case.mutant)) {

@@ -62,6 +62,10 @@ pub(super) struct TxnClient {
     appended: u64,
     /// The lists in the last response, if it was a read.
     seen: Vec<SeenList>,
+    /// The node of the last request.
+    pub(super) node: u64,
+    /// The timeout of the last request, in ns.
+    pub(super) timeout_ns: u64,
 }
 
 impl TxnClient {
@@ -69,7 +73,19 @@ impl TxnClient {
         let random = seed.split("transactions", id).stream("choices");
         let latching = seed.split("transactions", id).stream("latches");
         let (pause_ns, seen) = (plan.pause_ns, Vec::new());
-        Self { id, random, latching, lists, pending: None, idle_until_ns: 0, pause_ns, appended: 0, seen }
+        Self {
+            id,
+            random,
+            latching,
+            lists,
+            pending: None,
+            idle_until_ns: 0,
+            pause_ns,
+            appended: 0,
+            seen,
+            node: 0,
+            timeout_ns: 0,
+        }
     }
 
     /// Polls for a response or timeout and returns the completed transaction, if any. The caller sets its
@@ -102,7 +118,9 @@ impl TxnClient {
         let call = self.choose(now_ns);
         let timeout_ms = self.random.random_range(TIMEOUT_MS);
         let (sender, receiver) = oneshot::channel();
-        let deadline_ns = now_ns + timeout_ms * MS;
+        self.node = node;
+        self.timeout_ns = timeout_ms * MS;
+        let deadline_ns = now_ns + self.timeout_ns;
         self.pending =
             Some(Pending { call: call.clone(), called_ns: now_ns, deadline_ns, response: receiver });
         let at_ns = now_ns + self.random.random_range(0..=NETWORK_DELAY_NS);
@@ -138,6 +156,7 @@ impl TxnClient {
                 let operation = self.operations(keys).swap_remove(0);
                 TxnCall::Single(operation, self.random.random())
             }
+            5..7 => TxnCall::Copied(self.operations(keys)),
             _ => TxnCall::Commit(Vec::new(), self.operations(keys)),
         }
     }

@@ -69,6 +69,8 @@ fn attempt(run: &mut Run, node: u64, list: &str) -> Result<Result<(), String>, V
         return Ok(Err(String::new()));
     };
     run.cluster.record_transaction(
+        node,
+        ATTEMPT_TIMEOUT.as_nanos() as u64,
         Transaction { client: CLIENT, call_ns, return_ns: 0, outcome, operations },
         &error,
     );

@@ -8,9 +8,10 @@ mod list_keys;
 mod lock_leaks;
 mod request;
 
+use quorate_checker::failover::WriteRequest;
 use quorate_checker::history::Outcome;
 use quorate_checker::transactions;
-use quorate_checker::transactions::Transaction;
+use quorate_checker::transactions::{MicroOp, Transaction};
 
 use self::client::{TxnClient, TxnRequest};
 pub(crate) use self::list_keys::ListNames;
@@ -58,7 +59,7 @@ impl Cluster {
         self.transactions.history = history;
         for client in &mut clients {
             if let Some((transaction, error)) = client.poll_response(self.now_ns) {
-                self.record_transaction(transaction, &error);
+                self.record_transaction(client.node, client.timeout_ns, transaction, &error);
             }
         }
         let nodes: Vec<u64> = self.machines.keys().copied().collect();
@@ -89,9 +90,21 @@ impl Cluster {
     }
 
     /// Adds a transaction to the history, with the current time as its return time.
-    fn record_transaction(&mut self, transaction: Transaction, error: &str) {
+    fn record_transaction(&mut self, node: u64, timeout_ns: u64, transaction: Transaction, error: &str) {
         let transaction = Transaction { return_ns: self.stamp(), ..transaction };
-        self.trace.event(format!("{transaction} {error}"));
+        let description = format!("{transaction} {error}");
+        if transaction.operations.iter().any(|operation| matches!(operation, MicroOp::Append { .. })) {
+            self.failover.writes.push(WriteRequest {
+                node,
+                connected_ns: transaction.call_ns,
+                call_ns: transaction.call_ns,
+                return_ns: transaction.return_ns,
+                timeout_ns,
+                may_wait: true,
+                unknown: (transaction.outcome == Outcome::Unknown).then(|| description.clone()),
+            });
+        }
+        self.trace.event(description);
         self.transactions.history.push(transaction);
     }
 }

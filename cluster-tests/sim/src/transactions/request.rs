@@ -8,7 +8,7 @@ use quorate_checker::history::{Consistency, Input, Outcome, Output};
 use quorate_checker::transactions::MicroOp;
 use quorate_common::error::{Error, Result};
 use quorate_node::{Latches, Node, ReadOk, WriteOk};
-use quorate_state::command::{Append, Command, Condition, Content, Get, Reply, Txn};
+use quorate_state::command::{Append, BitOp, BitOperator, Command, Condition, Content, Get, Reply, Txn};
 use quorate_state::map::Entry;
 use tokio::time::Instant;
 
@@ -38,6 +38,8 @@ pub(super) enum TxnCall {
     /// Like `Commit`, but latches the watched lists first. If the flag is set, it then reads them again, as a script
     /// does after a conflict.
     Latched(Vec<SeenList>, Vec<ListOperation>, bool),
+    /// Like `Commit` without watched lists, but reads each list from a copy that a multi-key command makes.
+    Copied(Vec<ListOperation>),
     /// Executes one operation through the single-key API, using the Redis protocol's fast path if the flag is
     /// set.
     Single(ListOperation, bool),
@@ -60,7 +62,9 @@ impl TxnCall {
     pub(super) fn without_response(&self, outcome: Outcome, error: String) -> TxnResponse {
         let operations = match self {
             Self::ConsistentRead(..) => &[],
-            Self::Commit(_, operations) | Self::Latched(_, operations, _) => &operations[..],
+            Self::Commit(_, operations) | Self::Latched(_, operations, _) | Self::Copied(operations) => {
+                &operations[..]
+            }
             Self::Single(operation, _) => std::slice::from_ref(operation),
         };
         let append =
@@ -80,6 +84,7 @@ impl TxnCall {
             Self::Latched(watched, operations, rereads) => {
                 latched(node, watched, operations, *rereads, deadline).await
             }
+            Self::Copied(operations) => copied(node, operations, deadline).await,
             Self::Single(operation, fast_path) => single(node, operation, *fast_path, timeout).await,
         };
         response.unwrap_or_else(|(outcome, error)| self.without_response(outcome, error))
@@ -157,17 +162,40 @@ async fn commit(
         Some(latches) => node.commit_latched(txn, latches, deadline).await,
         None => node.write(Command::Txn(txn), deadline).await,
     };
-    let written = written.map_err(|error| failed(&error))?;
-    let replies = match written {
-        WriteOk { reply: Reply::Many(replies), .. } => replies,
-        WriteOk { reply: Reply::Rejected(rejection), .. } => {
-            return Err((Outcome::Fail, rejection.to_string()));
-        }
-        _ => return Err(unexpected()),
-    };
+    to_response(watched, operations, &replies_of(written)?)
+}
+
+async fn copied(node: &Node, operations: &[ListOperation], deadline: Instant) -> TxnResult {
+    let (mut copies, mut commands) = (Vec::new(), Vec::new());
+    for operation in operations {
+        let (name, None) = operation else {
+            commands.push(command(operation));
+            continue;
+        };
+        // The copy has the hash tag of its list, so the state machine executes the command.
+        let to = key(&format!("{name}-copy"));
+        commands.push(Command::Get(Get::full(to.clone())));
+        let len_max = VALUE_BYTES_CEILING as u64;
+        copies.push(Command::BitOp(BitOp { operator: BitOperator::Or, to, from: vec![key(name)], len_max }));
+    }
+    let copy_count = copies.len();
+    let txn = Txn { watched: Vec::new(), commands: [copies, commands].concat() };
+    let replies = replies_of(node.write(Command::Txn(txn), deadline).await)?;
+    to_response(&[], operations, replies.get(copy_count..).ok_or_else(unexpected)?)
+}
+
+fn replies_of(written: Result<WriteOk>) -> std::result::Result<Vec<Reply>, (Outcome, String)> {
+    match written.map_err(|error| failed(&error))?.reply {
+        Reply::Many(replies) => Ok(replies),
+        Reply::Rejected(rejection) => Err((Outcome::Fail, rejection.to_string())),
+        _ => Err(unexpected()),
+    }
+}
+
+fn to_response(watched: &[SeenList], operations: &[ListOperation], replies: &[Reply]) -> TxnResult {
     // The watched lists were unchanged, so they count as reads of this transaction.
     let read = watched.iter().cloned().map(SeenList::read).map(Some);
-    let executed = operations.iter().zip(&replies).map(|(operation, reply)| to_micro_op(operation, reply));
+    let executed = operations.iter().zip(replies).map(|(operation, reply)| to_micro_op(operation, reply));
     let all = read.chain(executed).collect::<Option<Vec<MicroOp>>>();
     all.filter(|_| replies.len() == operations.len()).map(done).ok_or_else(unexpected)
 }

@@ -59,7 +59,7 @@ catalogue! {
     12 ExpireByOwnClock "expire-by-own-clock"
         "a replica expires keys by its own wall clock instead of group time",
     13 RetryProposed "retry-proposed"
-        "the server retries a write that may already have been proposed",
+        "a node sends a write again without recovering the outcome of the first attempt",
     14 RemoveWithoutJoint "remove-without-joint"
         "voters are removed without a joint configuration",
     15 ServeUnownedSlot "serve-unowned-slot"
@@ -119,6 +119,18 @@ catalogue! {
         "a transaction that has latched its keys commits without validating what it read",
     42 KeepLatches "keep-latches"
         "a latch is never released and never expires",
+    43 ReadLockedSources "read-locked-sources"
+        "a multi-key command reads its source keys although a transaction has write intents on them",
+    44 TrustDryRuns "trust-dry-runs"
+        "a script commits without validating the large collections that it read at another node",
+    45 DeliverOnArrival "deliver-on-arrival"
+        "the messages of transactions are delivered as they arrive, instead of in commit order",
+    46 RetryAppliedTwice "retry-applied-twice"
+        "a group reports an applied proposal as not applied, so its sender executes it again",
+    47 SnapshotOmitsResults "snapshot-omits-results"
+        "the stored replies of proposals are missing after a snapshot is loaded",
+    48 MigrationDropsResults "migration-drops-results"
+        "a group drops the stored replies of proposals when slots migrate away",
 }
 
 impl Mutant {
@@ -159,6 +171,6 @@ mod tests {
             assert_eq!(mutant.number().to_string().parse(), Ok(mutant));
         }
         assert_eq!("0".parse::<Mutant>(), Err(UnknownMutant("0".to_owned())));
-        assert!(Mutant::ALL.iter().map(|mutant| mutant.number()).eq(1..=42));
+        assert!(Mutant::ALL.iter().map(|mutant| mutant.number()).eq(1..=48));
     }
 }

@@ -414,6 +414,7 @@ fn rejection() -> impl Strategy<Value = Rejection> {
         Just(Rejection::InvalidState("NOGROUP why".into())),
         Just(Rejection::TooMany),
         Just(Rejection::IdempotencyKeyReused),
+        Just(Rejection::NotAdmitted),
         Just(Rejection::OverBudget),
         Just(Rejection::TooCostly),
     ]
@@ -448,6 +449,7 @@ fn single_reply() -> impl Strategy<Value = Reply> {
         any::<bool>().prop_map(Reply::Decided),
         value().prop_map(Reply::Collection),
         any::<u64>().prop_map(Reply::Reassigned),
+        any::<[u8; 3]>().prop_map(|bytes| Reply::Recovered(bytes.to_vec().into())),
         any::<(u64, u64)>().prop_map(|(written, kept)| Reply::Imported { written, skipped: kept }),
     ]
 }

@@ -1,20 +1,24 @@
 //! Command batches: many commands in one Raft entry, stamped with the leader's group time and wall clock.
 //!
 //! Layout: format version (1 byte), leader time, wall clock (8 bytes each), command count (4 bytes), then the
-//! commands without padding. There is no checksum, because WAL frames and peer frames have their own.
+//! commands without padding. If any commands are tagged, their proposals follow, and then the length of those (4 bytes).
+//! There is no checksum, because WAL frames and peer frames have their own.
 
 use std::fmt;
 
 use bytes::{Buf, Bytes};
-use quorate_base::codec::{DecodeError, Decoder};
+use quorate_base::codec::{DecodeError, Decoder, put_u32};
 use quorate_base::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX, DETACHED_BYTES_MAX};
 
-use super::Command;
+use super::{Command, TaggedProposal, proposals, put_proposals};
 
 /// The version of the batch layout. Readers reject any other.
 const FORMAT: u8 = 2;
 /// A flag in the version byte: replicas may acknowledge the entry before they sync it.
 const DEFERS_SYNC: u8 = 0x80;
+/// A flag in the version byte: the batch ends with its proposals.
+const HAS_PROPOSALS: u8 = 0x40;
+const PROPOSALS_LEN_BYTES: usize = 4;
 const TIME_OFFSET: usize = 1;
 const WALL_OFFSET: usize = 9;
 const COUNT_OFFSET: usize = 17;
@@ -36,12 +40,12 @@ impl CommandBatch {
         let Some(&format) = bytes.first().filter(|_| bytes.len() >= HEADER_BYTES) else {
             return Err(DecodeError::UnexpectedEnd { need: HEADER_BYTES, have: bytes.len() });
         };
-        if format & !DEFERS_SYNC != FORMAT {
+        if format & !(DEFERS_SYNC | HAS_PROPOSALS) != FORMAT {
             return Err(DecodeError::Unknown { what: "command batch format", value: format.into() });
         }
         let entry = Self(bytes);
         // Every command takes at least one byte, its tag.
-        if entry.len() > entry.0.len() - HEADER_BYTES {
+        if entry.commands_end() < HEADER_BYTES + entry.len() {
             return Err(DecodeError::Invalid("number of commands"));
         }
         Ok(entry)
@@ -86,7 +90,28 @@ impl CommandBatch {
     /// Decodes the commands one by one. Keys and values share the entry's buffer. The iterator ends after an
     /// error. Bytes after the last command are an error too.
     pub fn commands(&self) -> impl Iterator<Item = Result<Command, DecodeError>> + '_ {
-        Commands { input: Decoder::new(self.0.slice(HEADER_BYTES..)), remaining: self.len() }
+        Commands {
+            input: Decoder::new(self.0.slice(HEADER_BYTES..self.commands_end())),
+            remaining: self.len(),
+        }
+    }
+
+    /// Decodes the tags of the commands, in the order of the commands.
+    pub fn proposals(&self) -> Result<Vec<TaggedProposal>, DecodeError> {
+        if self.0[0] & HAS_PROPOSALS == 0 {
+            return Ok(Vec::new());
+        }
+        let mut input = Decoder::new(self.0.slice(self.commands_end()..self.0.len() - PROPOSALS_LEN_BYTES));
+        let proposals = proposals(&mut input, self.len())?;
+        input.finish().map(|()| proposals)
+    }
+
+    fn commands_end(&self) -> usize {
+        if self.0[0] & HAS_PROPOSALS == 0 {
+            return self.0.len();
+        }
+        let end = self.0.len() - PROPOSALS_LEN_BYTES;
+        end.saturating_sub((&self.0[end..]).get_u32_le() as usize)
     }
 }
 
@@ -143,6 +168,7 @@ pub struct BatchBuilder {
     /// Space for the header, followed by the encoded commands. Empty until the first command is added.
     buffer: Vec<u8>,
     commands: u32,
+    proposals: Vec<TaggedProposal>,
     defers_sync: bool,
 }
 
@@ -175,6 +201,11 @@ impl BatchBuilder {
         self.commands += count;
     }
 
+    /// Tags commands that were added. Proposals must be tagged in the order of their commands.
+    pub fn tag(&mut self, proposal: TaggedProposal) {
+        self.proposals.push(proposal);
+    }
+
     /// Lets replicas acknowledge the entry before they sync it.
     pub fn defer_sync(&mut self) {
         self.defers_sync = true;
@@ -204,11 +235,18 @@ impl BatchBuilder {
     /// Returns the batch, stamped with the leader's time and wall clock, and resets the builder.
     pub fn finish(&mut self, time_ms: u64, wall_ms: u64) -> CommandBatch {
         self.reserve_header();
-        let Self { mut buffer, commands, defers_sync } = std::mem::take(self);
+        let Self { mut buffer, commands, proposals, defers_sync } = std::mem::take(self);
         buffer[0] = if defers_sync { FORMAT | DEFERS_SYNC } else { FORMAT };
         buffer[TIME_OFFSET..WALL_OFFSET].copy_from_slice(&time_ms.to_le_bytes());
         buffer[WALL_OFFSET..COUNT_OFFSET].copy_from_slice(&wall_ms.to_le_bytes());
         buffer[COUNT_OFFSET..HEADER_BYTES].copy_from_slice(&commands.to_le_bytes());
+        if !proposals.is_empty() {
+            buffer[0] |= HAS_PROPOSALS;
+            let start = buffer.len();
+            put_proposals(&mut buffer, &proposals);
+            let len = buffer.len() - start;
+            put_u32(&mut buffer, len as u32);
+        }
         // The log keeps the buffer in memory for a while, but counts only the bytes in use.
         buffer.shrink_to_fit();
         CommandBatch(buffer.into())

@@ -198,7 +198,7 @@ impl Command {
 
     /// Returns the conditions that the command checks before it does anything, each with its key.
     pub fn compared(&self) -> &[(Key, Condition)] {
-        match self {
+        match self.without_delegation() {
             Self::Txn(txn) | Self::Prepare(Prepare { txn, .. }) | Self::Decide(Decide { txn, .. }) => {
                 &txn.watched
             }
@@ -209,7 +209,7 @@ impl Command {
 
     /// Returns the nested commands, from all branches.
     pub fn nested(&self) -> impl Iterator<Item = &Self> {
-        let (first, second): (&[Self], &[Self]) = match self {
+        let (first, second): (&[Self], &[Self]) = match self.without_delegation() {
             Self::Txn(txn) | Self::Prepare(Prepare { txn, .. }) | Self::Decide(Decide { txn, .. }) => {
                 (&txn.commands, &[])
             }
@@ -243,15 +243,18 @@ impl Command {
         !self.sources().is_empty()
     }
 
-    /// Returns whether the command is a step of a cross-group transaction or a slot migration.
+    /// Returns whether the command is a step of a cross-group transaction or a slot migration, or settles an outcome.
     pub fn is_txn_step(&self) -> bool {
         let prepares = matches!(self, Self::Prepare(_) | Self::ReleaseSlots(_));
-        prepares || matches!(self, Self::Decide(_) | Self::AcquireSlots(_)) || self.resolves_txn()
+        prepares
+            || matches!(self.without_delegation(), Self::Decide(_) | Self::AcquireSlots(_))
+            || self.settles_outcome()
     }
 
-    /// Returns whether the command resolves a cross-group transaction or deletes its commit record.
-    pub fn resolves_txn(&self) -> bool {
-        matches!(self, Self::Finish(_) | Self::Resolve(_) | Self::Forget(_))
+    /// Returns whether the command settles the outcome of a cross-group transaction or of a proposal, or deletes a
+    /// commit record. Such a command never waits, and is accepted when memory or disk is full.
+    pub fn settles_outcome(&self) -> bool {
+        matches!(self, Self::Finish(_) | Self::Resolve(_) | Self::Forget(_) | Self::Recover(_))
     }
 
     /// Returns whether the command only sets keys and succeeds whatever their current values, provided that

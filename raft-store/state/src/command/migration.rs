@@ -4,9 +4,9 @@
 //! Two commands do the same without a source group: `assign` sets the owned slots, and `import` stores keys from
 //! a backup or another store.
 
-use quorate_base::GroupId;
 use quorate_base::codec::{DecodeError, Decoder, put_value};
 use quorate_base::slot::{SLOTS, Slot};
+use quorate_base::{GroupId, mutant};
 use serde::{Deserialize, Serialize};
 
 use super::{CommandCodec, CommandKind, Growth, Rejection, Reply, TxnId};
@@ -72,6 +72,7 @@ impl CommandKind for ReleaseSlots {
     const KEYED: bool = false;
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        mutant!(MigrationDropsResults => map.sessions = Default::default());
         release_slots(self.id, self.coordinator, &self.slots, &mut map.keyspace, &mut map.txns)
             .map(Reply::Reassigned)
     }

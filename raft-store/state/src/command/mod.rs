@@ -17,6 +17,7 @@ mod collection;
 mod condition;
 mod content_type;
 mod decimal;
+mod delegated;
 mod delete;
 mod dispatch;
 mod encode;
@@ -33,6 +34,7 @@ mod move_element;
 mod move_member;
 mod next_version;
 mod notify;
+mod proposal;
 mod read_group;
 mod rename;
 mod reply;
@@ -57,6 +59,7 @@ pub use collection::OnCollection;
 pub use condition::Condition;
 pub use content_type::{Content, content, put_content};
 pub(crate) use decimal::sum as decimal_sum;
+pub use delegated::Delegated;
 pub use delete::{Delete, Evict, Flush, Victim};
 pub use dispatch::{Access, Growth};
 use dispatch::{CommandCodec, CommandKind, commands};
@@ -76,10 +79,12 @@ pub use move_element::{MoveElement, PushCommand};
 pub use move_member::MoveMember;
 pub use next_version::NextVersion;
 pub use notify::Notify;
+pub use proposal::{ProposalId, ProposalTag, Recover, Sender, TaggedProposal, proposals, put_proposals};
 use quorate_base::codec::{DecodeError, Decoder, put_bytes};
 use quorate_base::key::Key;
 pub use read_group::ReadGroup;
 pub use rename::{Copy, Rename};
+pub(crate) use reply::put_reply_list;
 pub use reply::{Rejection, Replies, Reply, Written, put_replies, put_reply, replies, reply};
 pub use set::Set;
 pub use set_range::{SetBit, SetRange};
@@ -185,6 +190,10 @@ commands! {
     Import,
     /// Advance the version counter past any versions that lost log entries may have used.
     SkipVersions,
+    /// Settle the outcome of a proposal whose reply was lost.
+    Recover,
+    /// Commit a transaction on behalf of other nodes, and store their results.
+    Delegated,
 }
 
 fn put_key(out: &mut Vec<u8>, key: &Key) {

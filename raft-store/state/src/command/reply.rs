@@ -50,6 +50,8 @@ pub enum Reply {
     Collection(Bytes),
     /// The group's slot ownership changed. Contains the new epoch.
     Reassigned(u64),
+    /// The encoded [`Replies`] of a proposal that was applied earlier, or the result of a delegated one.
+    Recovered(Bytes),
     /// The result of an import. Expired entries are not counted.
     Imported {
         /// The number of keys written or removed.
@@ -143,6 +145,10 @@ pub enum Rejection {
     /// instead, and commits the result.
     #[error("the command processes too much data to be applied from the log")]
     TooCostly,
+    /// The group refused the whole proposal, because it stores too many replies for the sender, or because the
+    /// proposal is obsolete. A sender that still waits for it sends the commands again.
+    #[error("too many replies are waiting to be acknowledged; retry later")]
+    NotAdmitted,
 }
 
 impl From<ReplyTooLarge> for Rejection {
@@ -194,8 +200,8 @@ const BRANCHED: u8 = 8;
 const DECIDED: u8 = 9;
 const COLLECTION: u8 = 10;
 const REASSIGNED: u8 = 11;
-
 const IMPORTED: u8 = 12;
+const RECOVERED: u8 = 13;
 
 /// The replies to one command batch, with the group time at which it was applied.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -238,8 +244,13 @@ fn decompress_reply(reply: &mut Reply) -> Result<(), DecodeError> {
 
 /// Encodes the replies to a command batch.
 pub fn put_replies(out: &mut Vec<u8>, replies: &Replies) {
-    put_u64(out, replies.time_ms);
-    put_all(out, &replies.replies);
+    put_reply_list(out, replies.time_ms, &replies.replies);
+}
+
+/// Does the same as [`put_replies`], for replies that are borrowed.
+pub(crate) fn put_reply_list(out: &mut Vec<u8>, time_ms: u64, replies: &[Reply]) {
+    put_u64(out, time_ms);
+    put_all(out, replies);
 }
 
 /// Decodes the replies to a command batch.
@@ -288,6 +299,10 @@ pub fn put_reply(out: &mut Vec<u8>, reply: &Reply) {
             out.push(COLLECTION);
             put_bytes(out, reply);
         }
+        Reply::Recovered(replies) => {
+            out.push(RECOVERED);
+            put_bytes(out, replies);
+        }
         Reply::Reassigned(epoch) => {
             out.push(REASSIGNED);
             put_varint(out, *epoch);
@@ -331,6 +346,7 @@ fn single(tag: u8, input: &mut Decoder) -> Result<Reply, DecodeError> {
         7 => Reply::Length(input.varint()?),
         DECIDED => Reply::Decided(input.bool()?),
         COLLECTION => Reply::Collection(input.bytes()?),
+        RECOVERED => Reply::Recovered(input.bytes()?),
         REASSIGNED => Reply::Reassigned(input.varint()?),
         IMPORTED => Reply::Imported { written: input.varint()?, skipped: input.varint()? },
         value => return Err(DecodeError::Unknown { what: "reply", value: value.into() }),

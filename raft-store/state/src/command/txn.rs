@@ -51,7 +51,7 @@ impl Txn {
 impl Command {
     /// Returns whether the command is a transaction, or a share of one, that was marked by [`Txn::allow_oom`].
     pub fn allows_oom(&self) -> bool {
-        match self {
+        match self.without_delegation() {
             Self::Txn(txn) | Self::Prepare(Prepare { txn, .. }) | Self::Decide(Decide { txn, .. }) => {
                 txn.watched.iter().any(|(_, condition)| *condition == Condition::None)
             }

@@ -3,6 +3,8 @@
 //! Everything here depends only on the replicated state and the batch, so the result is the same on every
 //! replica, whether or not it was restored from a snapshot.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use quorate_base::codec::DecodeError;
 use quorate_base::key::Key;
 use quorate_base::limits::{BATCH_COMMANDS_MAX, ENTRY_BUDGET_BYTES, VALUE_BYTES_CEILING};
@@ -15,7 +17,8 @@ use super::migration::source::finish_release;
 use super::record::{RecordValue, Stamp};
 use super::{Entry, EventClass, KeyLocation, KeyView, TtlMap, revoke_fill_lease, used_slots};
 use crate::command::{
-    Command, CommandBatch, Condition, Content, Expiry, Rejection, Replies, Reply, TxnId, Written,
+    Command, CommandBatch, Condition, Content, Expiry, Rejection, Replies, Reply, TaggedProposal, TxnId,
+    Written,
 };
 use crate::reply_budget::ReplyBudget;
 
@@ -49,6 +52,28 @@ impl<'a> Change<'a> {
     }
 }
 
+/// The keys of the commands in a log entry that their senders will retry, each with the rejection.
+///
+/// A command can be rejected because of one of its keys. Later commands on its other keys must be retried too, or a
+/// pipeline such as `MSET a 1 b 1; INCR a` would be applied out of order.
+#[derive(Debug, Default)]
+struct RetriedKeys(BTreeMap<Key, Rejection>);
+
+impl RetriedKeys {
+    fn rejection_of(&self, command: &Command) -> Option<Rejection> {
+        if self.0.is_empty() {
+            return None;
+        }
+        command.keys().find_map(|key| self.0.get(key)).cloned()
+    }
+
+    fn record(&mut self, command: &Command, reply: &Reply) {
+        if let Reply::Rejected(rejection @ (Rejection::Locked | Rejection::NotOwner)) = reply {
+            self.0.extend(command.keys().map(|key| (key.clone(), rejection.clone())));
+        }
+    }
+}
+
 impl TtlMap {
     /// Applies one command batch: advances group time, applies the commands in order, and removes some
     /// expired keys.
@@ -69,7 +94,7 @@ impl TtlMap {
         for command in entry.commands() {
             commands.push(command?);
         }
-        let replies = self.apply_decoded(entry, &commands, observe);
+        let replies = self.apply_decoded(entry, &commands, &entry.proposals()?, observe);
         Ok(Replies { time_ms: self.keyspace.time_ms(), replies })
     }
 
@@ -78,34 +103,76 @@ impl TtlMap {
         &mut self,
         entry: &CommandBatch,
         commands: &[Command],
+        proposals: &[TaggedProposal],
         mut observe: impl FnMut(Option<(usize, &Command)>),
     ) -> Vec<Reply> {
-        self.keyspace.advance(entry.time_ms(), entry.wall_ms());
+        let refused = self.begin_entry(entry, proposals);
         // Each command has a budget of its own, so that one client cannot make the command of another fail. To limit the
         // sum, all key commands after the one that fills the entry's budget are retried in a later entry, in order.
         let mut charged_bytes = 0;
+        let mut retried = RetriedKeys::default();
         let replies = self.apply_each(commands, |map, position, command, at| {
-            observe(Some((position, command)));
-            if charged_bytes >= ENTRY_BUDGET_BYTES && command.key().is_some() {
-                return Reply::Rejected(Rejection::Locked);
+            if refused.contains(&position) {
+                return Reply::Rejected(Rejection::NotAdmitted);
             }
-            map.budget = ReplyBudget::default();
-            let reply = command.apply(at, map);
-            charged_bytes += map.budget.used_bytes();
+            let is_over_budget = charged_bytes >= ENTRY_BUDGET_BYTES && command.key().is_some();
+            let reply = if let Some(rejection) = retried.rejection_of(command) {
+                Reply::Rejected(rejection)
+            } else if is_over_budget || map.txns.is_blocked_by_lock(command) {
+                Reply::Rejected(Rejection::Locked)
+            } else {
+                observe(Some((position, command)));
+                map.budget = ReplyBudget::default();
+                let reply = command.apply(at, map);
+                charged_bytes += map.budget.used_bytes();
+                reply
+            };
+            retried.record(command, &reply);
             reply
         });
         observe(None);
+        let mut buffer = Vec::new();
+        for TaggedProposal { tag, commands } in proposals {
+            if !refused.contains(&commands.start) {
+                self.sessions.store(tag.id, self.keyspace.time_ms(), &replies[commands.clone()], &mut buffer);
+            }
+        }
         let weight = commands.iter().map(Command::weight).sum();
         remove_expired(weight, &mut self.keyspace, &self.txns, &mut self.events);
         replies
     }
 
-    /// Applies the commands of a transaction in order, all on the current budget.
-    pub(crate) fn apply_nested(&mut self, commands: &[Command]) -> Vec<Reply> {
-        self.apply_each(commands, |map, _, command, at| command.apply(at, map))
+    /// Advances group time to that of a log entry, and admits its proposals. Returns the positions of the commands that
+    /// must not be applied.
+    pub(super) fn begin_entry(
+        &mut self,
+        entry: &CommandBatch,
+        proposals: &[TaggedProposal],
+    ) -> BTreeSet<usize> {
+        self.keyspace.advance(entry.time_ms(), entry.wall_ms());
+        let now_ms = self.keyspace.time_ms();
+        self.sessions.expire(now_ms);
+        let mut refused = BTreeSet::new();
+        for proposal in proposals {
+            if !self.sessions.admit(proposal, now_ms) {
+                refused.extend(proposal.commands.clone());
+            }
+        }
+        refused
     }
 
-    /// Calls `apply` for each command whose keys are not locked, and prefetches the keys.
+    /// Applies the commands of a transaction in order, all on the current budget.
+    pub(crate) fn apply_nested(&mut self, commands: &[Command]) -> Vec<Reply> {
+        self.apply_each(commands, |map, _, command, at| {
+            if map.txns.is_blocked_by_lock(command) {
+                Reply::Rejected(Rejection::Locked)
+            } else {
+                command.apply(at, map)
+            }
+        })
+    }
+
+    /// Calls `apply` for each command, and prefetches the keys.
     fn apply_each(
         &mut self,
         commands: &[Command],
@@ -121,12 +188,7 @@ impl TtlMap {
             );
             self.keyspace.slots().prefetch(&locations);
             for (command, at) in chunk.iter().zip(&locations) {
-                let is_locked = self.txns.is_blocked_by_lock(command);
-                replies.push(if is_locked {
-                    Reply::Rejected(Rejection::Locked)
-                } else {
-                    apply(self, replies.len(), command, *at)
-                });
+                replies.push(apply(self, replies.len(), command, *at));
             }
         }
         replies

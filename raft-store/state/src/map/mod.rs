@@ -13,6 +13,7 @@
 //!         ├─ Transactions        locks, write intents and decisions; outgoing migrations
 //!         ├─ IncomingMigration   slots that are staged but not owned yet
 //!         ├─ InvalidationTable   invalidated prefixes and tags
+//!         ├─ Sessions            replies that their senders have not acknowledged
 //!         └─ KeyEvents           keyspace events (local)
 //! ```
 //!
@@ -43,6 +44,7 @@ mod read_result;
 mod record;
 mod replay;
 mod scan;
+mod sessions;
 mod slot_set;
 mod slot_tree;
 mod slots;
@@ -80,6 +82,7 @@ pub use read_result::{Entry, Lookup, ValuePart, entry, lookup, part, put_entry, 
 pub(crate) use record::{Record, RecordValue, Stamp};
 pub use replay::ReplayEntry;
 pub use scan::{KeyPage, Position, ScanRequest, SlotSpan, slot_spans};
+pub(crate) use sessions::Sessions;
 pub use slot_set::{SlotSet, put_slot_set, slot_set};
 pub(crate) use slot_tree::SlotTable;
 pub(crate) use slots::Slots;
@@ -103,6 +106,7 @@ pub struct TtlMap {
     pub(crate) txns: Transactions,
     pub(crate) incoming: IncomingMigration,
     pub(crate) invalidations: InvalidationTable,
+    pub(crate) sessions: Sessions,
     /// The budget of the command that is being applied. Nested commands share it.
     pub(crate) budget: ReplyBudget,
     events: KeyEvents,
@@ -116,6 +120,7 @@ pub struct FrozenMap {
     pub(crate) txns: Transactions,
     pub(crate) incoming: IncomingMigration,
     pub(crate) invalidations: InvalidationTable,
+    pub(crate) sessions: Sessions,
 }
 
 /// Returns the slots that may have entries: the owned ones, and those migrating in or out.
@@ -147,7 +152,7 @@ impl TtlMap {
     }
 
     pub(crate) fn from_parts(state: FrozenMap, expiry_index: ExpiryIndex) -> Self {
-        let FrozenMap { header, slots, mut txns, incoming, invalidations } = state;
+        let FrozenMap { header, slots, mut txns, incoming, invalidations, sessions } = state;
         let mut keyspace = Keyspace::new(header, slots, expiry_index);
         txns.attach(&mut keyspace);
         Self {
@@ -155,6 +160,7 @@ impl TtlMap {
             txns,
             incoming,
             invalidations,
+            sessions,
             budget: ReplyBudget::default(),
             events: KeyEvents::default(),
         }
@@ -168,6 +174,7 @@ impl TtlMap {
             txns: self.txns.clone(),
             incoming: self.incoming.clone(),
             invalidations: self.invalidations.clone(),
+            sessions: self.sessions.clone(),
         }
     }
 
@@ -259,6 +266,11 @@ impl TtlMap {
     /// Returns the bytes of these entries, as [`MapStats::bytes`].
     pub fn bytes(&self) -> u64 {
         self.keyspace.slots().bytes()
+    }
+
+    /// Returns the bytes of the replies that are stored until their senders acknowledge them.
+    pub fn session_bytes(&self) -> u64 {
+        self.sessions.bytes()
     }
 
     /// Returns totals for metrics and quotas. This is cheap, because expired entries are counted 256 at a

@@ -6,7 +6,10 @@
 //! must stay in order. Databases redo their logs in the same way, page by page (Mohan et al., "ARIES", 1992).
 //!
 //! A run ends at any other command, and wherever an expired key must be removed. There are no runs while a
-//! fill lease exists, because a set would have to revoke it.
+//! fill lease exists, because a set would have to revoke it. The last entries are applied one by one, because their
+//! replies are not acknowledged yet and must be stored.
+
+use std::collections::BTreeMap;
 
 use quorate_base::blocking::{cores, parallel_map};
 use quorate_base::codec::DecodeError;
@@ -18,7 +21,7 @@ use super::key_hash::KeyHash;
 use super::keyspace::{DeadlineChange, store};
 use super::lookup::PREFETCH_BATCH;
 use super::{Change, KeyLocation, KeyRef, Keyspace, Slots, Stamp, TtlMap};
-use crate::command::{Command, CommandBatch, Expiry, Set};
+use crate::command::{Command, CommandBatch, Expiry, Set, TaggedProposal};
 
 /// The fewest consecutive replayed writes for which a second thread is worthwhile.
 const PARALLEL_WRITES_MIN: usize = if cfg!(test) { 4 } else { 1024 };
@@ -28,6 +31,7 @@ const PARALLEL_WRITES_MIN: usize = if cfg!(test) { 4 } else { 1024 };
 pub struct ReplayEntry {
     entry: CommandBatch,
     commands: Vec<Command>,
+    proposals: Vec<TaggedProposal>,
     /// The slot and hash of each key, if all commands are `Set` commands that always succeed.
     locations: Option<Vec<(Slot, KeyHash)>>,
     /// The shortest TTL that the log entry's `Set` commands give a key, in ms.
@@ -57,14 +61,16 @@ impl TtlMap {
         mut observe: impl FnMut(usize, Option<(usize, &Command)>),
     ) {
         let (mut run, mut first_expiry) = (Vec::new(), self.first_expiry());
+        let is_acknowledged = acknowledged_entries(entries);
         for (index, decoded) in entries.iter().enumerate() {
             let now_ms = self.keyspace.time_ms().max(decoded.entry.time_ms());
             first_expiry = first_expiry.min(now_ms.saturating_add(decoded.ttl_min_ms));
-            if first_expiry > now_ms && self.can_parallelise(decoded) {
+            if first_expiry > now_ms && is_acknowledged[index] && self.can_parallelise(decoded) {
                 self.add_to_run(decoded, &mut run);
             } else {
                 apply_run(&mut self.keyspace, std::mem::take(&mut run));
-                self.apply_decoded(&decoded.entry, &decoded.commands, |command| observe(index, command));
+                let ReplayEntry { entry, commands, proposals, .. } = decoded;
+                self.apply_decoded(entry, commands, proposals, |command| observe(index, command));
                 first_expiry = self.first_expiry();
             }
         }
@@ -96,14 +102,34 @@ impl TtlMap {
     /// Adds a log entry's `Set` commands to a run of buffered writes, and updates the map's header as if they
     /// were already applied.
     fn add_to_run<'a>(&mut self, decoded: &'a ReplayEntry, run: &mut Vec<Write<'a>>) {
-        self.keyspace.advance(decoded.entry.time_ms(), decoded.entry.wall_ms());
+        let refused = self.begin_entry(&decoded.entry, &decoded.proposals);
         let now_ms = self.keyspace.time_ms();
-        for (command, &(slot, hash)) in decoded.commands.iter().zip(decoded.locations.iter().flatten()) {
-            let Command::Set(set) = command else { continue };
+        for (position, &(slot, hash)) in decoded.locations.iter().flatten().enumerate() {
+            let Command::Set(set) = &decoded.commands[position] else { continue };
+            if refused.contains(&position) {
+                continue;
+            }
             let at = KeyLocation { slot, hash, key: KeyRef::from(&set.key) };
             run.push(Write { at, set, version: self.keyspace.next_version(), now_ms });
         }
     }
+}
+
+/// Returns for each entry whether later ones acknowledge all its proposals.
+fn acknowledged_entries(entries: &[ReplayEntry]) -> Vec<bool> {
+    let mut acknowledged_below = BTreeMap::new();
+    let mut is_acknowledged = vec![false; entries.len()];
+    for (index, entry) in entries.iter().enumerate().rev() {
+        let tags = entry.proposals.iter().map(|proposal| &proposal.tag);
+        is_acknowledged[index] = tags
+            .clone()
+            .all(|tag| acknowledged_below.get(&tag.id.sender).is_some_and(|&below| tag.id.sequence < below));
+        for tag in tags {
+            let below = acknowledged_below.entry(tag.id.sender).or_insert(0);
+            *below = tag.acknowledged_below.max(*below);
+        }
+    }
+    is_acknowledged
 }
 
 fn apply_run(keyspace: &mut Keyspace, run: Vec<Write<'_>>) {
@@ -142,7 +168,7 @@ impl ReplayEntry {
             (slot, hash)
         };
         let locations = sets.map(|set| set.map(locate)).collect();
-        Ok(Self { entry, commands, locations, ttl_min_ms })
+        Ok(Self { proposals: entry.proposals()?, entry, commands, locations, ttl_min_ms })
     }
 }
 

@@ -1,4 +1,5 @@
-//! The snapshot header: the first chunk, which contains the entry count and all state except the entries.
+//! The snapshot header: the first chunk, which contains the entry count and all state except the entries and
+//! sessions.
 
 use quorate_base::codec::{DecodeError, Decoder, put_u64, put_value, put_varint};
 use quorate_base::slot::{SLOTS, Slot};
@@ -11,9 +12,9 @@ use crate::map::{
 pub(super) const FORMAT_NAME: &str = "snapshot format";
 const MAGIC: &[u8; 4] = b"QMAP";
 /// The snapshot format version, which covers the chunks and the records in them.
-const FORMAT: u8 = 8;
+const FORMAT: u8 = 9;
 
-/// Everything in a snapshot except the entries.
+/// Everything in a snapshot except the entries and sessions.
 #[derive(Debug)]
 pub(super) struct Header {
     pub(super) head: MapHeader,
@@ -24,12 +25,15 @@ pub(super) struct Header {
     pub(super) txns: Transactions,
     pub(super) incoming: IncomingMigration,
     pub(super) invalidations: InvalidationTable,
+    /// The number of chunks between the header and the entries, which contain the sessions.
+    pub(super) session_chunks: u32,
     /// The slots that may have entries.
     pub(super) used: SlotSet,
 }
 
 pub(super) fn encode(
-    FrozenMap { header: head, slots, txns, incoming, invalidations }: &FrozenMap,
+    FrozenMap { header: head, slots, txns, incoming, invalidations, .. }: &FrozenMap,
+    session_chunks: u32,
 ) -> Vec<u8> {
     let mut out = MAGIC.to_vec();
     out.push(FORMAT);
@@ -49,6 +53,7 @@ pub(super) fn encode(
     put_varint(&mut out, head.evicted_total);
     put_value(&mut out, &head.ttl_policies);
     put_invalidated(&mut out, invalidations);
+    put_value(&mut out, &session_chunks);
     out
 }
 
@@ -69,10 +74,11 @@ pub(super) fn decode(mut input: Decoder) -> Result<Header, DecodeError> {
     head.evicted_total = input.varint()?;
     head.ttl_policies = input.value()?;
     let invalidations = invalidated(&mut input)?;
+    let session_chunks = input.value()?;
     input.finish()?;
 
     let used = used_slots(&head.owned, &txns, &incoming);
-    Ok(Header { head, keys, removed, txns, incoming, invalidations, used })
+    Ok(Header { head, keys, removed, txns, incoming, invalidations, session_chunks, used })
 }
 
 /// Reads the tombstone version of each slot. `newest` is the version of the map.

@@ -2,12 +2,14 @@
 //!
 //! The codec does not store or send chunks; the snapshot store adds compression and checksums. The first
 //! chunk is the header: group time, wall clock, version counter, owned slots, counts, and the versions of
-//! removed keys. The other chunks contain the entries as consecutive records with their values, ordered by
+//! removed keys. The sessions follow, if there are any.
+//! The other chunks contain the entries as consecutive records with their values, ordered by
 //! slot, hash and key. The same map produces the same bytes on every replica.
 //!
 //! A chunk is closed once it reaches `SNAPSHOT_CHUNK_BYTES`, so it exceeds that by at most one entry. An
 //! entry never spans two chunks.
 
+use std::collections::VecDeque;
 use std::fmt;
 
 use quorate_base::limits::SNAPSHOT_CHUNK_BYTES;
@@ -27,8 +29,8 @@ pub use validator::{InvalidSnapshot, SnapshotValidator};
 /// A lazy iterator over the chunks of a frozen map. It releases each leaf once it is written, so the
 /// copy-on-write overhead of the live map shrinks as the snapshot progresses.
 pub struct ChunkWriter {
-    /// The header chunk, or `None` once it was returned.
-    header: Option<Vec<u8>>,
+    /// The chunks of the header and the sessions that are not returned yet.
+    leading: VecDeque<Vec<u8>>,
     leaves: Box<dyn Iterator<Item = Leaf> + Send>,
     /// The leaf that is being written. `next` is its next entry.
     leaf: Option<Leaf>,
@@ -44,11 +46,13 @@ impl fmt::Debug for ChunkWriter {
 impl ChunkWriter {
     /// Creates a writer that starts at the beginning of `map`.
     pub fn new(map: FrozenMap) -> Self {
-        let header = Some(header::encode(&map));
+        let mut leading: VecDeque<_> =
+            map.sessions.encode().chunks(SNAPSHOT_CHUNK_BYTES).map(<[u8]>::to_vec).collect();
+        leading.push_front(header::encode(&map, leading.len() as u32));
         let leaves_of =
             |table: std::sync::Arc<crate::map::SlotTable>| table.leaves().cloned().collect::<Vec<_>>();
         let leaves = Box::new(map.slots.into_tables().flat_map(leaves_of));
-        Self { header, leaves, leaf: None, next: 0 }
+        Self { leading, leaves, leaf: None, next: 0 }
     }
 
     fn fill(&mut self, chunk: &mut Vec<u8>) {
@@ -75,8 +79,8 @@ impl Iterator for ChunkWriter {
     type Item = Vec<u8>;
 
     fn next(&mut self) -> Option<Vec<u8>> {
-        if let Some(header) = self.header.take() {
-            return Some(header);
+        if let Some(chunk) = self.leading.pop_front() {
+            return Some(chunk);
         }
         let mut chunk = Vec::with_capacity(SNAPSHOT_CHUNK_BYTES + (SNAPSHOT_CHUNK_BYTES >> 6));
         self.fill(&mut chunk);

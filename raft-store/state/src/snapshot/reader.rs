@@ -11,7 +11,7 @@ use quorate_base::slot::SLOTS;
 
 use super::header::{self, Header};
 use super::slot_builder::{SlotRangeLoader, Span};
-use crate::map::{ExpiryIndex, ExpiryItem, FrozenMap, Slots, TtlMap};
+use crate::map::{ExpiryIndex, ExpiryItem, FrozenMap, Sessions, Slots, TtlMap};
 
 /// Loads a map from a snapshot of `chunks` chunks, using `readers` threads. The callback `chunk` fills a
 /// buffer with the chunk of the given number, counted from 0. All data is validated, except the values of the
@@ -34,7 +34,16 @@ where
     let mut buffer = Vec::new();
     chunk(0, &mut buffer)?;
     let header = header::decode(Decoder::new(Bytes::from(buffer)))?;
-    let parts = parallel_map(split_into_tasks(readers, 1..chunks, &chunk)?, |task| {
+    if header.session_chunks >= chunks {
+        return Err(DecodeError::Invalid("number of session chunks").into());
+    }
+    let (mut sessions, mut buffer) = (Vec::new(), Vec::new());
+    for number in 1..=header.session_chunks {
+        chunk(number, &mut buffer)?;
+        sessions.extend_from_slice(&buffer);
+    }
+    let sessions = Sessions::decode(sessions.into())?;
+    let parts = parallel_map(split_into_tasks(readers, 1 + header.session_chunks..chunks, &chunk)?, |task| {
         let (mut loader, mut buffer) = (SlotRangeLoader::new(&header, exempt, task.span), Vec::new());
         for number in task.chunks.start..chunks {
             chunk(number, &mut buffer)?;
@@ -46,7 +55,7 @@ where
         }
         Ok::<_, E>(loader.finish())
     });
-    Ok(merge_into_map(header, parts.into_iter().collect::<Result<_, E>>()?)?)
+    Ok(merge_into_map(header, sessions, parts.into_iter().collect::<Result<_, E>>()?)?)
 }
 
 /// Reads a map like [`read`], from chunks in memory.
@@ -89,7 +98,11 @@ fn split_into_tasks<E: From<DecodeError>>(
 }
 
 /// Merges the loaded slot ranges into a map. Fails if the entry count differs from the header's.
-fn merge_into_map(header: Header, parts: Vec<(Slots, Vec<ExpiryItem>)>) -> Result<TtlMap, DecodeError> {
+fn merge_into_map(
+    header: Header,
+    sessions: Sessions,
+    parts: Vec<(Slots, Vec<ExpiryItem>)>,
+) -> Result<TtlMap, DecodeError> {
     let Header { head, keys, removed, txns, incoming, invalidations, .. } = header;
     let mut parts = parts.into_iter();
     let (mut slots, mut deadlines) = parts.next().unwrap_or_default();
@@ -101,6 +114,6 @@ fn merge_into_map(header: Header, parts: Vec<(Slots, Vec<ExpiryItem>)>) -> Resul
         return Err(DecodeError::Invalid("number of entries"));
     }
     removed.into_iter().for_each(|(slot, version)| slots.record_tombstone(slot, version));
-    let state = FrozenMap { header: head, slots, txns, incoming, invalidations };
+    let state = FrozenMap { header: head, slots, txns, incoming, invalidations, sessions };
     Ok(TtlMap::from_parts(state, ExpiryIndex::from_items(deadlines)))
 }

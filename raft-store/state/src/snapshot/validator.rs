@@ -8,6 +8,7 @@ use quorate_base::limits::SNAPSHOT_CHUNK_BYTES_MAX;
 
 use super::header::{self, FORMAT_NAME, Header};
 use super::slot_builder::{RecordSequence, decode_value, next_record};
+use crate::map::Sessions;
 
 /// The reason why a snapshot does not load although its checksums are correct.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -37,13 +38,15 @@ impl InvalidSnapshot {
 pub struct SnapshotValidator<'a> {
     exempt: &'a [Key],
     header: Option<Header>,
+    /// The chunks of the sessions so far.
+    sessions: Vec<Vec<u8>>,
     sequence: RecordSequence,
 }
 
 impl<'a> SnapshotValidator<'a> {
     /// Creates a validator that accepts what [`read`](super::read) accepts with the same `exempt` keys.
     pub fn new(exempt: &'a [Key]) -> Self {
-        Self { exempt, header: None, sequence: RecordSequence::default() }
+        Self { exempt, header: None, sessions: Vec::new(), sequence: RecordSequence::default() }
     }
 
     /// Checks the next chunk.
@@ -58,6 +61,10 @@ impl<'a> SnapshotValidator<'a> {
             self.header = Some(header::decode(Decoder::new(Bytes::copy_from_slice(chunk)))?);
             return Ok(());
         };
+        if self.sessions.len() < header.session_chunks as usize {
+            self.sessions.push(chunk.to_vec());
+            return Ok(());
+        }
         while !chunk.is_empty() {
             let (record, value) = next_record(&mut chunk)?;
             self.sequence.check(header, &record)?;
@@ -71,9 +78,13 @@ impl<'a> SnapshotValidator<'a> {
     /// Checks that the snapshot is complete.
     ///
     /// # Errors
-    /// If the header or some keys are missing.
+    /// If the sessions are invalid, or the header or some keys are missing.
     pub fn finish(self) -> Result<(), InvalidSnapshot> {
+        Sessions::decode(self.sessions.concat().into())?;
         match self.header {
+            Some(header) if self.sessions.len() < header.session_chunks as usize => {
+                Err(DecodeError::Invalid("number of session chunks").into())
+            }
             Some(header) if header.keys == self.sequence.count => Ok(()),
             Some(_) => Err(DecodeError::Invalid("number of entries").into()),
             None => Err(DecodeError::Invalid("snapshot header").into()),

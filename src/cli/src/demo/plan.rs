@@ -120,6 +120,7 @@ impl DemoPlan {
         flag("seeds", seeds.join(","));
         flag("bootstrap-expect", self.nodes.len().to_string());
         flag("log-segment", LOG_SEGMENT.to_owned());
+        flag("shutdown-delay", "0".to_owned());
         if let Some(groups) = self.groups {
             flag("groups", groups.to_string());
         }
@@ -219,7 +220,8 @@ mod tests {
         let plan = plan(Path::new("/tmp/a b"), Some(2)).unwrap();
         let expected = "serve --id 2 --data-dir '/tmp/a b/node-2/data' --http 127.0.0.1:7071 --peer 127.0.0.1:7171 \
                         --resp 127.0.0.1:7271 --resp-cluster 127.0.0.1:7371 \
-                        --seeds 127.0.0.1:7170,127.0.0.1:7171 --bootstrap-expect 2 --log-segment 16MiB --groups 8";
+                        --seeds 127.0.0.1:7170,127.0.0.1:7171 --bootstrap-expect 2 --log-segment 16MiB \
+                        --shutdown-delay 0 --groups 8";
         let command = plan.command(&plan.nodes[1]);
         assert!(command.ends_with(expected), "{command}");
     }

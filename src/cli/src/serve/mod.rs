@@ -31,7 +31,7 @@ use tracing::{info, warn};
 
 use crate::config::Sources;
 use crate::error::{Exit, Failure, quote};
-use crate::limits::{BLOCKED_WORK_TIMEOUT, TLS_FILES_INTERVAL};
+use crate::limits::{BLOCKED_WORK_TIMEOUT, STARTUP_HOLD_MAX, TLS_FILES_INTERVAL};
 use crate::process_setup::{self, Signals};
 
 #[derive(Debug, clap::Args)]
@@ -57,7 +57,10 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
     }
     process_setup::raise_open_file_limit(settings.node.resp_connections);
     let data_dir = settings.node.data_dir.clone();
-    let budget = ShutdownBudget::within(Duration::from_millis(settings.drain_timeout));
+    let budget = ShutdownBudget {
+        delay: Duration::from_millis(settings.shutdown_delay),
+        total: Duration::from_millis(settings.drain_timeout),
+    };
     let main_future = async {
         let served = serve(settings.node, settings.log_format, security, budget).await;
         if let Some(exporter) = exporter {
@@ -96,7 +99,7 @@ async fn serve(
     let id = config.id;
     // Log collectors merge stdout into the log, where they expect only JSON.
     let banner = (log_format == LogFormat::Human).then(|| startup_report::banner(&config, http));
-    let starting = Starting::secured(security.clone());
+    let starting = Starting::secured(security.clone()).holding_requests(STARTUP_HOLD_MAX);
     let (stop, stopped) = oneshot::channel();
     let stopped = async { stopped.await.unwrap_or_default() };
     // Serve before opening the stores, which may take a while, so that clients can see the startup progress.
@@ -110,8 +113,8 @@ async fn serve(
         node = starting.start(config, http) => node?,
         () = signals.next() => return Ok(()),
     };
-    routes.build();
     resp.attach(&node);
+    routes.build();
     info!(node = id, %http, "serving");
     let clients = ClientListeners { http: serving, stop_http: stop, resp };
     let report = tokio::spawn(startup_report::report_until_ready(node.clone(), banner));

@@ -45,7 +45,7 @@ impl RespListeners {
         Ok(Self { bound })
     }
 
-    /// Starts serving clients. Until the node has started, commands get a `LOADING` error. At shutdown,
+    /// Starts serving clients. Until the node has started, commands wait briefly and then get a `LOADING` error. At shutdown,
     /// running commands have `grace_period` to finish.
     pub(super) fn serve(
         self,

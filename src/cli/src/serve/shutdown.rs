@@ -1,7 +1,7 @@
-//! Graceful shutdown with a timeout. In-flight client requests finish first; then the node transfers its
-//! leaderships and closes the log.
+//! Graceful shutdown with a timeout. The node first fails `/readyz`, transfers its roles to other nodes, and keeps
+//! serving for `--shutdown-delay`. Then in-flight client requests finish, and the node closes the log.
 //!
-//! Shutdown ends within `--drain-timeout` of the first signal, and reports any step that it did not complete.
+//! Shutdown ends within `--drain-timeout` after the delay, and reports any step that it did not complete.
 //! A second signal exits immediately. Afterwards, a hanging disk or span collector can delay the exit, but
 //! only briefly (`BLOCKED_WORK_TIMEOUT`, `OTLP_TIMEOUT`).
 
@@ -11,25 +11,23 @@ use anyhow::{Context as _, bail};
 use quorate_node::Node;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use tracing::{error, info};
 
 use super::resp_listeners::RespServing;
 use crate::error::Exit;
-use crate::limits::NODE_STOP_RESERVE;
+use crate::limits::{NODE_STOP_RESERVE, ROLE_TRANSFER_TIMEOUT};
 use crate::process_setup::Signals;
 
 /// Divides the shutdown timeout between client requests and the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ShutdownBudget {
-    total: Duration,
+    /// How long the node keeps serving before the timeout begins.
+    pub(super) delay: Duration,
+    pub(super) total: Duration,
 }
 
 impl ShutdownBudget {
-    pub(super) fn within(total: Duration) -> Self {
-        Self { total }
-    }
-
     /// Returns the grace period for in-flight client requests. The remaining time is reserved for the node.
     pub(super) fn clients(self) -> Duration {
         self.total - NODE_STOP_RESERVE.min(self.total / 2)
@@ -65,15 +63,19 @@ pub(super) async fn serve_until_stopped(
             None
         }
     };
-    let deadline = Instant::now() + budget.total;
     node.drain();
     tokio::spawn(exit_on_second_signal(signals));
+    // A node that has failed cannot serve, so its clients should leave at once.
+    if node.failure().is_none() && served.is_none() && !has_resp_failed {
+        redirect_clients(node, budget.delay).await;
+    }
+    let deadline = Instant::now() + budget.total;
     let ClientListeners { http, stop_http, resp } = clients;
     // Sending the stop signal fails only if the HTTP listener has already failed.
     let _ = stop_http.send(());
     let http = async { if let Some(served) = served { served } else { http.await } };
     let (served, ()) = tokio::join!(http, resp.stop());
-    info!("client requests have finished; transferring leaderships");
+    info!("client requests have finished; stopping the groups");
     let stopped = node.shutdown_by(deadline).await;
     if let Some(reason) = node.failure() {
         bail!(reason);
@@ -83,6 +85,18 @@ pub(super) async fn serve_until_stopped(
     }
     stopped.context("the node did not shut down cleanly")?;
     served?.context("the HTTP listener failed")
+}
+
+/// Gives clients and load balancers time to move to other nodes, if there are any.
+async fn redirect_clients(node: &Node, delay: Duration) {
+    let delay_elapsed = sleep(delay);
+    if node.transfer_roles(Instant::now() + ROLE_TRANSFER_TIMEOUT).await {
+        info!(delay_ms = delay.as_millis() as u64, "serving until the shutdown delay has passed");
+        tokio::select! {
+            () = delay_elapsed => {}
+            _ = node.failed() => {}
+        }
+    }
 }
 
 /// Exits at the next signal, whatever is still running. Acknowledged writes are on disk.
@@ -101,7 +115,8 @@ mod tests {
 
     #[test]
     fn short_timeouts_still_reserve_time_for_node() {
-        let clients = |total| ShutdownBudget::within(Duration::from_secs(total)).clients().as_secs_f64();
+        let budget = |total| ShutdownBudget { delay: Duration::ZERO, total: Duration::from_secs(total) };
+        let clients = |total| budget(total).clients().as_secs_f64();
         assert_eq!([1, 4, 8, 10, 60].map(clients), [0.5, 2.0, 4.0, 6.0, 56.0]);
     }
 }

@@ -52,6 +52,8 @@ pub struct Config {
     pub resp_connections: usize,
     /// Whether the Redis protocol's `DEBUG` is allowed: for tests only.
     pub resp_debug: bool,
+    /// The name under which Sentinel clients look up the master.
+    pub sentinel_master_name: String,
     /// The certificate for clients, and for peers unless they have a separate one. `None` disables TLS.
     pub tls_cert: Option<PathBuf>,
     /// Private key of `tls_cert`.
@@ -138,6 +140,7 @@ impl Default for Config {
             resp_consistency: Consistency::Linearizable,
             resp_connections: crate::limits::RESP_CONNECTIONS_DEFAULT,
             resp_debug: false,
+            sentinel_master_name: "quorate".to_owned(),
             tls_cert: None,
             tls_key: None,
             tls_ca: None,

@@ -21,6 +21,7 @@
 
 pub(crate) mod leadership;
 pub(crate) mod power_loss;
+pub(crate) mod stall;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -27,9 +27,12 @@ use quorate_common::namespace::ReplicationMode;
 use quorate_common::trace;
 use quorate_common::trace::{RequestStats, TARGET};
 use quorate_net::limits::PROPOSAL_BYTES_MAX;
-use quorate_state::command::{BatchBuilder, Command, CommandBatch, Replies, SkipVersions, encode_commands};
+use quorate_state::command::{
+    BatchBuilder, Command, CommandBatch, ProposalTag, Replies, SkipVersions, TaggedProposal, encode_commands,
+};
 use quorate_util::clock::wall_ms;
 use raft_store::types::{LeaderId, TypeConfig};
+use smallvec::{SmallVec, smallvec};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 use tracing::Span;
@@ -80,6 +83,8 @@ pub struct Batch {
     pub latch: Option<LatchId>,
     /// Whether this contains the writes of several requests. It is refused instead of waiting for a key.
     pub is_joined: bool,
+    /// The commands whose replies the group stores for their sender, in order.
+    pub proposals: SmallVec<[TaggedProposal; 1]>,
 }
 
 impl Batch {
@@ -100,9 +105,15 @@ impl Batch {
             return only.clone();
         }
         let commands: Vec<&[u8]> = batches.clone().map(|batch| &batch.commands[..]).collect();
+        let (mut proposals, mut count) = (SmallVec::new(), 0);
+        for batch in batches.clone() {
+            proposals.extend(batch.proposals.iter().map(|proposal| proposal.after(count as usize)));
+            count += batch.count;
+        }
         Self {
             commands: Bytes::from(commands.concat()),
-            count: batches.clone().map(|batch| batch.count).sum(),
+            count,
+            proposals,
             encoded_here: batches.clone().all(|batch| batch.encoded_here),
             is_txn_step: batches.clone().any(|batch| batch.is_txn_step),
             latch: None,
@@ -130,6 +141,7 @@ impl Batch {
             replication: ReplicationMode::Sync,
             latch: None,
             is_joined: false,
+            proposals: SmallVec::new(),
         }
     }
 
@@ -143,11 +155,22 @@ impl Batch {
         Self { latch, ..self }
     }
 
-    fn put(&self, packer: &mut BatchBuilder) -> Result<(), DecodeError> {
-        if !self.encoded_here {
-            return packer.push_received(&self.commands, self.count);
+    /// Tags all commands as one proposal, replacing any earlier tag.
+    pub fn with_proposal(self, tag: ProposalTag) -> Self {
+        if self.count == 0 {
+            return self;
         }
-        packer.push_encoded(&self.commands, self.count);
+        Self { proposals: smallvec![TaggedProposal { tag, commands: 0..self.count as usize }], ..self }
+    }
+
+    fn put(&self, packer: &mut BatchBuilder) -> Result<(), DecodeError> {
+        let before = packer.len();
+        if self.encoded_here {
+            packer.push_encoded(&self.commands, self.count);
+        } else {
+            packer.push_received(&self.commands, self.count)?;
+        }
+        self.proposals.iter().for_each(|proposal| packer.tag(proposal.after(before)));
         Ok(())
     }
 }
@@ -286,7 +309,7 @@ struct BatchWorker {
 
 /// A caller that waits for the replies to `count` commands of an entry.
 pub(crate) struct Waiter {
-    count: usize,
+    pub(crate) count: usize,
     queued: Duration,
     span: Span,
     ticket: BacklogTicket,

@@ -20,7 +20,9 @@
 //!   That append was sent less than four fifths of a lease ago, so there is no other leader when the clock is
 //!   read.
 //! - Only a leadership transfer overrides promises. The leader records it before any voter learns of it, and
-//!   checks that record after reading the clock.
+//!   checks that record after reading the clock. The delayed vote requests of an earlier leader's transfer
+//!   override promises too. But this leader serves reads only once a majority has its first entry, and that
+//!   majority rejects the transferee, whose log lacks it.
 //! - openraft's metrics may be slightly stale, which only makes the lease appear to end earlier. New members
 //!   count in elections only once a majority of them has acknowledged the change, and so has promised too.
 //! - A write acknowledged before the read was acknowledged either by this leadership, which applies it first,

@@ -21,6 +21,7 @@ use tokio::time::Instant;
 use super::append_pipeline::Pipeline;
 use super::wire::{self, AppendFlags};
 use crate::election::leadership::Leadership;
+use crate::election::stall::PreVoteFilter;
 use crate::election::{Election, Poll};
 use crate::limits::APPENDS_QUEUED_MAX;
 use crate::quiesce::Quiescer;
@@ -37,24 +38,31 @@ pub(crate) struct Inbound {
     pub(crate) election: Election,
     quiescence: Arc<Quiescer>,
     appends: mpsc::Sender<QueuedAppend>,
-    last_append: Mutex<Option<LastAppend>>,
+    last_append: Arc<Mutex<Option<LastAppend>>>,
+    pre_votes: PreVoteFilter,
 }
 
 /// The last append of the newest known leadership, including heartbeats.
 #[derive(Debug, Clone, Copy)]
-struct LastAppend {
-    leader: LeaderId,
-    at: Instant,
+pub(crate) struct LastAppend {
+    pub(crate) leader: LeaderId,
+    pub(crate) at: Instant,
     /// The last entry that the append's sender reported as committed.
     committed: Option<LogId>,
 }
 
 impl Inbound {
-    pub(crate) fn new(leadership: Leadership, vote_hold_off: VoteHoldOff, election: Election) -> Self {
+    pub(crate) fn new(
+        leadership: Leadership,
+        vote_hold_off: VoteHoldOff,
+        election: Election,
+        pre_votes: PreVoteFilter,
+    ) -> Self {
         let (appends, queue) = mpsc::channel(APPENDS_QUEUED_MAX);
         let (raft, quiescence) = (leadership.raft.clone(), leadership.quiescence.clone());
         tokio::spawn(apply_appends(leadership, queue));
-        Self { raft, vote_hold_off, election, quiescence, appends, last_append: Mutex::default() }
+        let last_append = pre_votes.last_append.clone();
+        Self { raft, vote_hold_off, election, quiescence, appends, last_append, pre_votes }
     }
 
     pub(crate) fn has_stopped(&self) -> bool {
@@ -137,7 +145,10 @@ impl Inbound {
         let raft = self.raft.clone();
         let promised =
             self.vote_hold_off.is_active() || self.rejects_while_quiesced(request.vote.leader_id.node_id);
-        if (promised && !request.leadership_transfer) || !self.election.may_vote_for(request.last_log_id) {
+        if (promised && !request.leadership_transfer)
+            || !self.election.may_vote_for(request.last_log_id)
+            || (pre && self.pre_votes.suppresses(&request))
+        {
             let refusal = VoteResponse::new(metrics_of(&raft).vote, None, false);
             responder.send(encode_vote(&refusal, false));
             return;

@@ -35,6 +35,7 @@ use super::wire::{self, AppendFlags};
 use super::{commit_piggyback, stale_response_filter};
 use crate::election::OwnCampaigns;
 use crate::election::power_loss::Recovery;
+use crate::election::stall::PreVoteFilter;
 use crate::limits::{
     APPEND_BYTES_IN_FLIGHT_MAX, APPEND_TIMEOUT, APPENDS_IN_FLIGHT_MAX, RECONNECT_BACKOFF,
     SNAPSHOT_RETRY_PAUSE,
@@ -124,6 +125,7 @@ pub(crate) struct GroupNetwork {
     pub(crate) quiescence: Arc<Quiescer>,
     pub(crate) recovery: Arc<Recovery>,
     pub(crate) own_campaigns: Arc<OwnCampaigns>,
+    pub(crate) pre_votes: PreVoteFilter,
     /// The index of the newest entry in this replica's log.
     pub(crate) submitted: watch::Receiver<u64>,
 }
@@ -283,6 +285,9 @@ impl RaftNetworkV2<TypeConfig> for GroupClient {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
+        if self.network.pre_votes.suppresses(&request) {
+            return Err(rpc_error(CallError::NotSent("a stall has delayed the leader's heartbeats".into())));
+        }
         let put = |out: &mut Vec<u8>| messages::put_vote_request(out, &request);
         self.request(wire::PRE_VOTE, &option, put, messages::vote_response).await
     }

@@ -19,4 +19,5 @@ mod removed_replicas;
 mod scan;
 mod snapshot_streams;
 mod snapshots;
+mod stuck_leader;
 mod vote_hold_off;

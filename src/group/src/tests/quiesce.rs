@@ -89,6 +89,19 @@ async fn quiesced_group_sends_nothing_and_keeps_its_leader() {
     assert_eq!(VOTERS.map(|node| (term(&rig, node), rig.at(node).leader())), [(in_term, Some(leader)); 3]);
 }
 
+/// The other replicas would reject the pre-votes, so an unchanged term does not show this.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn quiesced_followers_do_not_campaign() {
+    let (rig, _) = quiesced_group().await;
+    let vote_requests = || {
+        VOTERS
+            .map(|node| rig.filter(node).seen(wire::PRE_VOTE).len() + rig.filter(node).seen(wire::VOTE).len())
+    };
+    let before = vote_requests();
+    run_checks_for(&rig, &VOTERS, WHILE).await;
+    assert_eq!(vote_requests(), before);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn request_wakes_all_replicas_with_a_healthy_leader() {
     let (rig, leader) = quiesced_group().await;

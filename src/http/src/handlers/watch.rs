@@ -116,6 +116,10 @@ pub(crate) async fn watch(State(app): State<AppState>, request: Request) -> ApiR
         Some(key) => caller.check_key(Verb::Read, key)?,
         None => caller.check_prefix(Verb::Read, namespace, &watch.prefix)?,
     }
+    // The stream would end at once, and the client would reconnect to this node instead of trying another.
+    if app.node.is_draining() {
+        return Err(Error::of_read(ErrorKind::NotReady, "the node is stopping").into());
+    }
     let mut watcher = app.node.watch(watch, cursor);
     let late = || {
         Error::of_read(

@@ -174,6 +174,7 @@ pub(crate) fn from_write<'a>(
         | Reply::Length(_)
         | Reply::Collection(_)
         | Reply::Reassigned(_)
+        | Reply::Recovered(_)
         | Reply::Imported { .. }
         | Reply::Decided(_) => Err(Error::unknown(
             ErrorKind::Internal,
@@ -221,7 +222,7 @@ pub(crate) fn rejection_error(rejection: &Rejection, group: GroupId) -> Error {
         | Rejection::InvalidArgument(_)
         | Rejection::InvalidState(_) => ErrorKind::InvalidValue,
         Rejection::TooLarge | Rejection::OverBudget | Rejection::TooCostly => ErrorKind::TooLarge,
-        Rejection::TooMany => ErrorKind::QueueFull,
+        Rejection::TooMany | Rejection::NotAdmitted => ErrorKind::QueueFull,
         Rejection::NotOwner => ErrorKind::Moving,
         Rejection::Locked | Rejection::Aborted => ErrorKind::Timeout,
     };

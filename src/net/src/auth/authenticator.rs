@@ -95,6 +95,11 @@ impl Authenticator {
         self.confirmed_boot_ms.store(requested_boot_ms, Relaxed);
     }
 
+    /// Returns whether tokens are rejected only because no quorum has confirmed the registry since the node started.
+    pub fn awaits_first_confirmation(&self) -> bool {
+        self.is_enabled() && self.confirmed_boot_ms.load(Relaxed) == NEVER
+    }
+
     /// Verifies a token and returns its grant.
     ///
     /// # Errors

@@ -5,10 +5,13 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::net::sockopt::set_socket_send_buffer_size;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
 use super::TlsStream;
+use crate::limits::CLOSING_SEND_BUFFER_BYTES;
 
 /// A client connection, with or without TLS.
 #[derive(Debug)]
@@ -61,6 +64,15 @@ impl Stream {
             Self::Plain(_) => false,
             Self::Tls(tls) => tls.get_ref().1.wants_write(),
         }
+    }
+
+    /// Returns whether the kernel still holds more than [`CLOSING_SEND_BUFFER_BYTES`] or so that the other end has
+    /// not acknowledged. Call it only between the last write and `shutdown`: there is no portable way to read the
+    /// length of the send queue, so this shrinks the send buffer and checks whether the socket is still writable.
+    pub fn has_unacknowledged_output(&self) -> bool {
+        let mut socket = [PollFd::new(self.tcp(), PollFlags::OUT)];
+        set_socket_send_buffer_size(self.tcp(), CLOSING_SEND_BUFFER_BYTES).is_ok()
+            && poll(&mut socket, Some(&Timespec { tv_sec: 0, tv_nsec: 0 })) == Ok(0)
     }
 
     /// Resolves when more bytes can be written.

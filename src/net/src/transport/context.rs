@@ -11,6 +11,8 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::Lane;
+use super::liveness::EventLoop;
 use super::network_backend::Net;
 use super::options::Tuning;
 use super::stats::Counters;
@@ -24,6 +26,9 @@ pub(super) struct TransportContext {
     pub(super) counters: Counters,
     pub(super) task_monitor: TaskMonitor,
     pub(super) heartbeat: Duration,
+    pub(super) event_loop: EventLoop,
+    /// The runtime of the liveness lane, once liveness has started.
+    pub(super) liveness_runtime: OnceLock<Handle>,
     /// A counter that increases whenever a peer's health state changes.
     health: watch::Sender<u64>,
     cluster: OnceLock<u128>,
@@ -42,6 +47,8 @@ impl TransportContext {
             counters: Counters::default(),
             task_monitor: TaskMonitor::default(),
             heartbeat,
+            event_loop: EventLoop::default(),
+            liveness_runtime: OnceLock::new(),
             health: watch::Sender::new(0),
             cluster: OnceLock::new(),
             started: Instant::now(),
@@ -67,8 +74,17 @@ impl TransportContext {
 
     /// Runs a task until it ends or the transport stops.
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_for(Lane::Control, task);
+    }
+
+    /// Runs a task as [`Self::spawn`] does, on the runtime that drives the connections of `lane`.
+    pub(super) fn spawn_for(&self, lane: Lane, task: impl Future<Output = ()> + Send + 'static) {
+        let runtime = match lane {
+            Lane::Control | Lane::Bulk => &self.runtime,
+            Lane::Liveness => self.liveness_runtime.get().unwrap_or(&self.runtime),
+        };
         let mut stop = self.stop.subscribe();
-        self.runtime.spawn(async move {
+        runtime.spawn(async move {
             tokio::select! {
                 biased;
                 () = stopped(&mut stop) => {}
@@ -113,7 +129,7 @@ pub(super) async fn stopped(stop: &mut watch::Receiver<bool>) {
     let _ = stop.wait_for(|stop| *stop).await;
 }
 
-/// The time at which something was last received. Any task can read and write it.
+/// The time at which something was last received or observed. Any task can read and write it.
 #[derive(Debug, Default)]
 pub(super) struct LastContact(AtomicU64);
 

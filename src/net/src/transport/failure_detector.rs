@@ -8,14 +8,18 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::{Instant, MissedTickBehavior};
 
+use super::Lane;
 use super::context::{LastContact, TransportContext};
 use super::failure_detector_state::{Health, PeerState};
+use super::liveness::is_recent;
 use super::shared_state::TransportShared;
+use crate::limits::STALL_MAX;
 
 /// The failure detector of one peer. All connections of the peer share it.
 #[derive(Debug)]
 pub(super) struct FailureDetector {
     last_contact: LastContact,
+    last_stall: LastContact,
     /// Whether anything was received in the current heartbeat interval.
     fresh: AtomicBool,
     /// Whether the peer's state is `Alive`. Lets reads from the connection skip the lock.
@@ -28,6 +32,7 @@ impl FailureDetector {
         let health = Mutex::new(Health::unknown(Instant::now()));
         Self {
             last_contact: LastContact::default(),
+            last_stall: LastContact::default(),
             fresh: AtomicBool::new(false),
             alive: AtomicBool::new(false),
             health,
@@ -49,6 +54,19 @@ impl FailureDetector {
         if !self.alive.load(Ordering::Acquire) {
             self.change(context, Health::record_contact);
         }
+    }
+
+    /// Records a stall notice. Notices count only for [`STALL_MAX`] after the last contact, or a node that
+    /// stalls repeatedly could hide that its other connections are broken.
+    pub(super) fn record_stall(&self, context: &TransportContext) {
+        if self.silent_for(context).is_some_and(|silent| silent < STALL_MAX) {
+            self.last_stall.record(context);
+            self.health.lock().record_stall();
+        }
+    }
+
+    pub(super) fn is_stalled(&self, context: &TransportContext) -> bool {
+        is_recent(&self.last_stall, context)
     }
 
     pub(super) fn refused(&self, context: &TransportContext) {
@@ -78,8 +96,8 @@ impl FailureDetector {
 }
 
 /// Sends heartbeats and advances the failure detectors for as long as the transport lives. Heartbeats go out
-/// on every control lane, and on every accepted connection, because this node may not know the dialling node
-/// as a peer yet.
+/// on every control lane, and on every accepted connection that carries calls, because this node may not know
+/// the dialling node as a peer yet.
 ///
 /// The delay of each tick is recorded as event-loop lag; Raft's heartbeats are delayed by as much.
 pub(super) async fn run_heartbeats(shared: Arc<TransportShared>) {
@@ -88,8 +106,11 @@ pub(super) async fn run_heartbeats(shared: Arc<TransportShared>) {
     loop {
         let due = interval.tick().await;
         shared.context.counters.event_loop_lag.lock().record(due.elapsed());
+        shared.context.event_loop.record_heartbeat(&shared.context);
         shared.peers.send_heartbeats(&shared.context);
-        shared.inbound.lock().values().for_each(|peer| peer.outbox.heartbeat());
+        for peer in shared.inbound.lock().values().filter(|peer| peer.lane != Lane::Liveness) {
+            peer.outbox.heartbeat();
+        }
     }
 }
 
@@ -118,5 +139,20 @@ mod tests {
         assert!(detector.health().is_gone());
         detector.record_contact(&context);
         assert!(!detector.health().is_quiet(), "any contact resets the count");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stall_notices_without_contact_count_for_a_limited_time() {
+        let heartbeat = STALL_MAX / 100;
+        let context = TransportContext::new(1, Net::Tcp, heartbeat, Tuning::default());
+        let detector = FailureDetector::new();
+        detector.record_contact(&context);
+        for interval in 1..=100 + SUSPECT_HEARTBEATS {
+            tokio::time::advance(heartbeat).await;
+            detector.tick(&context);
+            detector.record_stall(&context);
+            assert!(interval > 100 || !detector.health().is_gone(), "gone after {interval} intervals");
+        }
+        assert!(detector.health().is_gone() && !detector.is_stalled(&context));
     }
 }

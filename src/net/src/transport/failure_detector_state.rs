@@ -8,8 +8,8 @@
 //!     └──────────────── data received ──────┴─────────────────────────────┘
 //! ```
 //! Every node sends heartbeats to every peer, so silence indicates a failure. It is counted in heartbeat
-//! intervals, not by the clock, so a process pause of any length counts as one miss. The detector can be
-//! wrong, so safety must never depend on it alone.
+//! intervals, not by the clock, so a process pause of any length counts as one miss. A stall notice restarts
+//! the count towards `Suspect`. The detector can be wrong, so safety must never depend on it alone.
 
 use std::time::Duration;
 
@@ -75,11 +75,19 @@ pub struct Health {
     /// The time at which the node entered that state.
     pub since: Instant,
     missed_heartbeats: u32,
+    /// The part of `missed_heartbeats` that a stall of the node explains.
+    missed_in_stall: u32,
 }
 
 impl Health {
     pub(super) fn unknown(now: Instant) -> Self {
-        Self { state: PeerState::Suspect, evidence: Evidence::NoContact, since: now, missed_heartbeats: 0 }
+        Self {
+            state: PeerState::Suspect,
+            evidence: Evidence::NoContact,
+            since: now,
+            missed_heartbeats: 0,
+            missed_in_stall: 0,
+        }
     }
 
     /// Returns whether there is evidence that the node is gone: it fell silent, or it refuses connections. A
@@ -106,14 +114,21 @@ impl Health {
 
     pub(super) fn record_contact(&mut self, now: Instant) {
         self.missed_heartbeats = 0;
+        self.missed_in_stall = 0;
         self.enter(PeerState::Alive, Evidence::Contact, now);
+    }
+
+    /// Records a stall notice. It keeps a node `Alive`, but the node still becomes quiet, and a node that is
+    /// gone stays gone.
+    pub(super) fn record_stall(&mut self) {
+        self.missed_in_stall = self.missed_heartbeats;
     }
 
     pub(super) fn missed(&mut self, now: Instant) {
         self.missed_heartbeats = self.missed_heartbeats.saturating_add(1);
         let evidence = if self.evidence == Evidence::Contact { Evidence::Silent } else { self.evidence };
         match self.state {
-            PeerState::Alive if self.missed_heartbeats >= SUSPECT_HEARTBEATS => {
+            PeerState::Alive if self.missed_heartbeats - self.missed_in_stall >= SUSPECT_HEARTBEATS => {
                 self.enter(PeerState::Suspect, evidence, now);
             }
             PeerState::Suspect if self.missed_heartbeats >= DOWN_HEARTBEATS => {
@@ -169,6 +184,19 @@ mod tests {
         assert_eq!((health.state, health.since, health.is_gone()), (PeerState::Alive, end, false));
         miss(&mut health, SUSPECT_HEARTBEATS - 1, end);
         assert_eq!(health.state, PeerState::Alive, "silence is counted anew");
+    }
+
+    #[test]
+    fn stalled_node_is_quiet_and_is_gone_once_its_notices_stop() {
+        let (mut health, now) = alive();
+        for _ in 0..DOWN_HEARTBEATS {
+            miss(&mut health, SUSPECT_HEARTBEATS - 1, now);
+            health.record_stall();
+        }
+        assert!(health.is_quiet() && !health.is_gone());
+        miss(&mut health, SUSPECT_HEARTBEATS, now);
+        health.record_stall();
+        assert!(health.is_gone());
     }
 
     #[test]

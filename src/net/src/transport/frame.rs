@@ -27,10 +27,12 @@ pub(super) enum FrameKind {
     Heartbeat,
     /// The notice that the sender joined the cluster named in the body.
     Cluster,
+    /// The notice that the sender's process is alive, but its event loop is stalled.
+    Stalled,
 }
 
 impl FrameKind {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 9] = [
         Self::Hello,
         Self::Welcome,
         Self::Refuse,
@@ -39,6 +41,7 @@ impl FrameKind {
         Self::Dropped,
         Self::Heartbeat,
         Self::Cluster,
+        Self::Stalled,
     ];
 
     fn from_wire(byte: u8) -> Option<Self> {

@@ -18,7 +18,7 @@ use super::Lane;
 const MAGIC: [u8; 8] = *b"quorate\0";
 /// The version of all peer messages, including the commands and snapshots in them. A node also accepts the
 /// adjacent versions, which allows rolling upgrades (`docs/decisions/rolling-upgrades.md`).
-pub(super) const PROTOCOL_VERSION: u16 = 21;
+pub(super) const PROTOCOL_VERSION: u16 = 23;
 const SUPPORTED_VERSIONS: RangeInclusive<u16> = PROTOCOL_VERSION - 1..=PROTOCOL_VERSION + 1;
 
 /// The reason why two nodes refuse each other.
@@ -85,6 +85,7 @@ impl Hello {
         let lane = match body.try_get_u8()? {
             0 => Lane::Control,
             1 => Lane::Bulk,
+            2 => Lane::Liveness,
             _ => return Err(HandshakeError::Malformed),
         };
         let (node, cluster) = (body.try_get_u64_le()?, body.try_get_u128_le()?);

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_base::NodeId;
 use tokio::io::AsyncWriteExt;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use super::connection::{CloseReason, ConnectionEnd, FrameReader, drive};
 use super::frame::{FrameKind, PeerFrame};
@@ -16,7 +16,7 @@ use super::network_backend::{Listener, PeerStream};
 use super::options::{BACKOFF_MAX, BACKOFF_MIN, HELLO_BYTES_MAX};
 use super::responder::{Outbox, Responder};
 use super::shared_state::AcceptedPeer;
-use super::{CallOrigin, Handler, TransportShared};
+use super::{CallOrigin, Handler, Lane, TransportShared};
 use crate::tls::AcceptError;
 
 pub(super) async fn accept_all(
@@ -44,14 +44,16 @@ pub(super) async fn accept_all(
             continue;
         };
         let (peer, handler) = (Arc::clone(&shared), Arc::clone(&handler));
-        shared.context.spawn(async move {
-            serve(peer, stream, handler).await;
-            drop(permit);
-        });
+        shared.context.spawn(serve(peer, stream, handler, permit));
     }
 }
 
-async fn serve(shared: Arc<TransportShared>, accepted: PeerStream, handler: Arc<dyn Handler>) {
+async fn serve(
+    shared: Arc<TransportShared>,
+    accepted: PeerStream,
+    handler: Arc<dyn Handler>,
+    permit: OwnedSemaphorePermit,
+) {
     let Some(mut stream) = secure(&shared, accepted).await else { return };
     let mut reader = FrameReader::default();
     let greeting = handshake(&shared, &mut stream, &mut reader);
@@ -60,15 +62,29 @@ async fn serve(shared: Arc<TransportShared>, accepted: PeerStream, handler: Arc<
         Ok(Err(reason)) => return tracing::info!(%reason, "refused a peer connection"),
         Err(_) => return tracing::info!("closed a peer connection: the handshake timed out"),
     };
+    let context = Arc::clone(&shared.context);
     let inbound = InboundConnection::new(shared, hello, handler);
+    if hello.lane != Lane::Liveness {
+        return run(stream, reader, inbound).await;
+    }
+    context.spawn_for(Lane::Liveness, async move {
+        match stream.move_to_current_runtime() {
+            Ok(()) => run(stream, reader, inbound).await,
+            Err(error) => tracing::warn!(node = hello.node, %error, "cannot serve a liveness connection"),
+        }
+        drop(permit);
+    });
+}
+
+async fn run(mut stream: PeerStream, mut reader: FrameReader, inbound: InboundConnection) {
     let ended = drive(&mut stream, &mut reader, &inbound, &inbound.shared.context).await;
     // TLS reports an EOF without close_notify as an error. Frames have a length, so no truncation goes unnoticed.
     let is_eof =
         matches!(&ended, CloseReason::Io(error) if error.kind() == std::io::ErrorKind::UnexpectedEof);
     if is_eof || matches!(ended, CloseReason::Closed) {
-        tracing::debug!(node = hello.node, lane = ?hello.lane, "a peer closed its connection");
+        tracing::debug!(node = inbound.node, lane = ?inbound.lane, "a peer closed its connection");
     } else {
-        tracing::warn!(node = hello.node, lane = ?hello.lane, %ended, "closed a peer's connection");
+        tracing::warn!(node = inbound.node, lane = ?inbound.lane, %ended, "closed a peer's connection");
     }
 }
 
@@ -125,6 +141,7 @@ struct InboundConnection {
     handler: Arc<dyn Handler>,
     outbox: Arc<Outbox>,
     node: NodeId,
+    lane: Lane,
     connection: u64,
     /// The cluster id that the peer announced last.
     cluster: Mutex<u128>,
@@ -134,9 +151,9 @@ impl InboundConnection {
     fn new(shared: Arc<TransportShared>, hello: Hello, handler: Arc<dyn Handler>) -> Self {
         let connection = shared.last_connection.fetch_add(1, Ordering::Relaxed) + 1;
         let outbox = Arc::new(Outbox::new());
-        let node = hello.node;
-        shared.inbound.lock().insert(connection, AcceptedPeer { node, outbox: Arc::clone(&outbox) });
-        Self { shared, handler, outbox, node: hello.node, connection, cluster: Mutex::new(hello.cluster) }
+        let Hello { node, lane, .. } = hello;
+        shared.inbound.lock().insert(connection, AcceptedPeer { node, lane, outbox: Arc::clone(&outbox) });
+        Self { shared, handler, outbox, node, lane, connection, cluster: Mutex::new(hello.cluster) }
     }
 
     fn joined(&self, body: &[u8]) -> Result<(), CloseReason> {
@@ -167,12 +184,19 @@ impl ConnectionEnd for InboundConnection {
     }
 
     fn record_contact(&self) {
-        self.shared.record_contact(self.node);
+        // The liveness lane also works while the peer cannot handle calls.
+        if self.lane != Lane::Liveness {
+            self.shared.record_contact(self.node);
+        }
     }
 
     fn receive(&self, frame: PeerFrame) -> Result<(), CloseReason> {
         match frame.kind {
-            FrameKind::Call => {}
+            FrameKind::Call if self.lane != Lane::Liveness => {}
+            FrameKind::Stalled => {
+                self.shared.record_stall(self.node);
+                return Ok(());
+            }
             FrameKind::Cluster => return self.joined(&frame.body),
             other => return Err(CloseReason::Unexpected(other)),
         }

@@ -114,9 +114,27 @@ impl Link {
         }
     }
 
+    /// Connects, and reconnects for a while, as if a call had been made.
+    pub(super) fn connect(self: &Arc<Self>) {
+        let mut state = self.state.lock();
+        state.last_used = Instant::now();
+        if state.phase == LinkPhase::Idle {
+            self.dial(&mut state);
+        }
+    }
+
+    /// Queues a stall notice on an open connection, unless other frames are queued.
+    pub(super) fn send_stall_notice(&self) {
+        let mut state = self.state.lock();
+        if state.phase == LinkPhase::Connected {
+            state.queue.signal(FrameKind::Stalled, &self.wake);
+        }
+    }
+
     fn dial(self: &Arc<Self>, state: &mut LinkState) {
         state.phase = LinkPhase::Dialling;
-        self.context.spawn_essential("peer connection", Arc::clone(self).run());
+        let task = self.context.task_monitor.essential("peer connection", Arc::clone(self).run());
+        self.context.spawn_for(self.lane, task);
     }
 
     /// Announces the present cluster of this node to the peer, unless the hello already did.
@@ -263,7 +281,10 @@ impl super::connection::ConnectionEnd for Link {
     }
 
     fn record_contact(&self) {
-        self.detector.record_contact(&self.context);
+        // The liveness lane also works while the peer cannot handle calls.
+        if self.lane != Lane::Liveness {
+            self.detector.record_contact(&self.context);
+        }
     }
 
     fn receive(&self, frame: PeerFrame) -> Result<(), CloseReason> {

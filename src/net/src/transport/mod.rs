@@ -21,6 +21,7 @@ mod frame;
 mod handshake;
 mod inbound;
 mod link;
+mod liveness;
 #[cfg(feature = "simulation")]
 pub mod memory_net;
 mod network_backend;
@@ -57,14 +58,16 @@ pub use self::simulated_net::{SimulatedListener, SimulatedNet, SimulatedStream};
 pub use self::stats::{EventLoopLag, PeerStats, TransportStats};
 use crate::limits::FRAME_BYTES_MAX;
 
-/// The connection of a pair of nodes that a message takes. There are two, so that heartbeats never wait for
-/// snapshots.
+/// The connection of a pair of nodes that a message takes. There are several, so that heartbeats never wait
+/// for snapshots, and stall notices never wait for the event loop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Lane {
     /// Raft messages, forwarded requests and administrative RPCs.
     Control,
     /// Snapshot chunks.
     Bulk,
+    /// Stall notices, which the liveness thread sends and receives. This lane carries no calls.
+    Liveness,
 }
 
 /// The kind of a call. The layer above assigns the numbers.
@@ -143,6 +146,22 @@ impl Transport {
             .context
             .spawn_essential("peer listener", inbound::accept_all(shared.clone(), listener, handler));
         shared.context.spawn_essential("heartbeats", failure_detector::run_heartbeats(shared.clone()));
+    }
+
+    /// Starts the liveness thread, which notifies the peers while this node's event loop is stalled. Call it
+    /// once, before [`Self::serve`].
+    pub async fn start_liveness(&self) -> std::io::Result<()> {
+        liveness::start(&self.shared).await
+    }
+
+    /// Returns whether the event loop of a node, which may be this one, is stalled or has only just resumed.
+    /// Messages from it may then be late although nothing has failed.
+    pub fn is_stalled(&self, node: NodeId) -> bool {
+        let context = &self.shared.context;
+        if node == context.node {
+            return context.event_loop.is_stalled(context);
+        }
+        self.shared.peers.detector(node).is_some_and(|detector| detector.is_stalled(context))
     }
 
     /// Returns the address that was bound. It has the real port if the configured one was 0.

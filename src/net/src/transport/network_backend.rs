@@ -3,6 +3,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::AsFd as _;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -29,6 +30,14 @@ pub enum Net {
 }
 
 impl Net {
+    pub(super) fn is_simulated(&self) -> bool {
+        match self {
+            Self::Tcp | Self::Tls(_) => false,
+            #[cfg(feature = "simulation")]
+            Self::Simulated(_) => true,
+        }
+    }
+
     pub(super) async fn connect(&self, addr: &str) -> io::Result<PeerStream> {
         match self {
             Self::Tcp => Ok(PeerStream::Tcp(TcpStream::connect(addr).await?)),
@@ -102,6 +111,20 @@ pub(super) enum PeerStream {
 }
 
 impl PeerStream {
+    /// Registers the socket with the current runtime, so that it no longer needs the one that accepted it.
+    pub(super) fn move_to_current_runtime(&mut self) -> io::Result<()> {
+        let tcp = match self {
+            Self::Tcp(tcp) => tcp,
+            Self::Tls(tls) => tls.get_mut().0,
+            #[cfg(feature = "simulation")]
+            Self::Simulated(_) => return Ok(()),
+        };
+        // A TLS stream cannot be rebuilt from its parts, so the socket is replaced with a duplicate.
+        let duplicate = tcp.as_fd().try_clone_to_owned()?;
+        *tcp = TcpStream::from_std(duplicate.into())?;
+        Ok(())
+    }
+
     pub(super) fn set_nodelay(&self) -> io::Result<()> {
         match self {
             Self::Tcp(tcp) => tcp.set_nodelay(true),

@@ -12,6 +12,11 @@ pub(super) const LIVENESS_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) const QUIET_HEARTBEATS: u32 = 3;
 pub(super) const SUSPECT_HEARTBEATS: u32 = 6;
 pub(super) const DOWN_HEARTBEATS: u32 = 40;
+/// Returns the time without a heartbeat after which the event loop counts as stalled. It is well below
+/// [`SUSPECT_HEARTBEATS`] intervals, and lets the liveness thread of a healthy node sleep for two.
+pub(super) fn stall_threshold(heartbeat: Duration) -> Duration {
+    heartbeat * 5 / 2
+}
 /// The number of liveness intervals without any data after which a connection is closed, since the other end
 /// may have vanished.
 pub(super) const SILENT_INTERVALS_MAX: u32 = 5;
@@ -21,9 +26,9 @@ pub(super) const BACKOFF_MIN: Duration = Duration::from_millis(10);
 pub(super) const BACKOFF_MAX: Duration = Duration::from_millis(500);
 /// The time without calls after which an unreachable peer is no longer dialled.
 pub(super) const REDIAL_FOR: Duration = Duration::from_secs(30);
-/// Maximum number of inbound peer connections: two lanes from each node, plus headroom for connections that
+/// Maximum number of inbound peer connections: three lanes from each node, plus headroom for connections that
 /// are being replaced.
-pub(super) const INBOUND_CONNECTIONS_MAX: usize = 4 * quorate_common::limits::NODES_MAX;
+pub(super) const INBOUND_CONNECTIONS_MAX: usize = 6 * quorate_common::limits::NODES_MAX;
 pub(super) const HELLO_BYTES_MAX: usize = 512;
 /// The size at which a batch of frames for one write is full.
 pub(super) const WRITE_BATCH_BYTES: usize = 1 << 20;

@@ -1,4 +1,4 @@
-//! The known peers, each with its two lanes (separate connections).
+//! The known peers, each with its three lanes (separate connections).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,6 +19,7 @@ struct Peer {
     detector: Arc<FailureDetector>,
     control: Arc<Link>,
     bulk: Arc<Link>,
+    liveness: Arc<Link>,
 }
 
 impl Peer {
@@ -29,11 +30,17 @@ impl Peer {
         addr: &str,
     ) -> Self {
         let link = |lane| Arc::new(Link::new(Arc::clone(context), Arc::clone(&detector), node, addr, lane));
-        Self { addr: addr.to_owned(), control: link(Lane::Control), bulk: link(Lane::Bulk), detector }
+        Self {
+            addr: addr.to_owned(),
+            control: link(Lane::Control),
+            bulk: link(Lane::Bulk),
+            liveness: link(Lane::Liveness),
+            detector,
+        }
     }
 
-    fn links(&self) -> [&Arc<Link>; 2] {
-        [&self.control, &self.bulk]
+    fn links(&self) -> [&Arc<Link>; 3] {
+        [&self.control, &self.bulk, &self.liveness]
     }
 
     fn close(&self, reason: &str) {
@@ -78,6 +85,7 @@ impl Peers {
         Ok(Arc::clone(match lane {
             Lane::Control => &peer.control,
             Lane::Bulk => &peer.bulk,
+            Lane::Liveness => &peer.liveness,
         }))
     }
 
@@ -94,6 +102,15 @@ impl Peers {
         for peer in self.0.read().values() {
             let dial = peer.detector.tick(context);
             peer.control.send_heartbeat(dial);
+            if context.liveness_runtime.get().is_some() && peer.control.is_connected() {
+                peer.liveness.connect();
+            }
+        }
+    }
+
+    pub(super) fn send_stall_notices(&self) {
+        for peer in self.0.read().values() {
+            peer.liveness.send_stall_notice();
         }
     }
 

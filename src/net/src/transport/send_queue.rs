@@ -52,8 +52,13 @@ impl SendQueue {
 
     /// Queues a heartbeat and wakes the writer, unless other frames are queued.
     pub(super) fn heartbeat(&mut self, wake: &Notify) {
+        self.signal(FrameKind::Heartbeat, wake);
+    }
+
+    /// Queues a frame without a body and wakes the writer, unless other frames are queued.
+    pub(super) fn signal(&mut self, kind: FrameKind, wake: &Notify) {
         if self.frames.is_empty() {
-            self.push_first(PeerFrame::control(FrameKind::Heartbeat, Bytes::new()));
+            self.push_first(PeerFrame::control(kind, Bytes::new()));
             wake.notify_one();
         }
     }

@@ -17,7 +17,7 @@ use super::network_backend::Listener;
 use super::options::Tuning;
 use super::peers::Peers;
 use super::responder::{Outbox, Responder};
-use super::{CallError, CallOrigin, Handler, Service, TransportConfig};
+use super::{CallError, CallOrigin, Handler, Lane, Service, TransportConfig};
 
 /// The complete state of one transport.
 pub(super) struct TransportShared {
@@ -34,6 +34,7 @@ pub(super) struct TransportShared {
 /// The other end of an accepted connection.
 pub(super) struct AcceptedPeer {
     pub(super) node: NodeId,
+    pub(super) lane: Lane,
     pub(super) outbox: Arc<Outbox>,
 }
 
@@ -58,6 +59,12 @@ impl TransportShared {
     pub(super) fn record_contact(&self, node: NodeId) {
         if let Some(detector) = self.peers.detector(node) {
             detector.record_contact(&self.context);
+        }
+    }
+
+    pub(super) fn record_stall(&self, node: NodeId) {
+        if let Some(detector) = self.peers.detector(node) {
+            detector.record_stall(&self.context);
         }
     }
 

@@ -46,6 +46,7 @@ use crate::routing::Requests;
 use crate::rpc::admin::{AdminClient, AdminHandler, json_response};
 use crate::rpc::server::deadline;
 use crate::rpc::{AdminRequest, JsonResponse};
+use crate::sentinel::Sentinel;
 use crate::storage::Storage;
 use crate::watch::blocked_keys::BlockedKeys;
 
@@ -71,6 +72,7 @@ pub(crate) struct Cluster {
     pub(crate) history: Arc<MetricsHistory>,
     pub(crate) quotas: Arc<Quotas>,
     pub(crate) status: Arc<Status>,
+    pub(crate) sentinel: Arc<Sentinel>,
     pub(crate) backups: Arc<Backups>,
     pub(crate) blocked_keys: Arc<BlockedKeys>,
 }
@@ -170,6 +172,13 @@ impl Cluster {
                 me: me.clone(),
                 security: security.clone(),
             });
+            let sentinel = Arc::new(Sentinel::new(
+                storage.clone(),
+                requests.clone(),
+                metadata.clone(),
+                admin.clone(),
+                status.clone(),
+            ));
             let backups = Arc::new(Backups::new(
                 storage.clone(),
                 requests.clone(),
@@ -199,6 +208,7 @@ impl Cluster {
                 history,
                 quotas,
                 status,
+                sentinel,
                 backups,
                 blocked_keys,
             }
@@ -238,6 +248,7 @@ impl Cluster {
                 self.storage.checkpoints.release(id);
                 json_response(&())
             }
+            AdminRequest::Sentinel => json_response(&self.sentinel.own_state()),
             AdminRequest::History => json_response(&self.history.own_history()),
             AdminRequest::Led => json_response(&self.leaders.led_groups()),
             AdminRequest::Group { group, digest } => {

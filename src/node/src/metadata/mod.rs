@@ -95,6 +95,12 @@ pub(crate) struct ClusterMetadata {
     /// The backup schedule.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) backups: Option<BackupSchedule>,
+    /// The node to which Sentinel clients are directed. `None` until a node has a standalone RESP port.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) sentinel_master: Option<NodeId>,
+    /// The number of times that `sentinel_master` has changed.
+    #[serde(default)]
+    pub(crate) sentinel_epoch: u64,
     /// Recent admin operations, newest first.
     pub(crate) operations: Vec<Operation>,
 }
@@ -148,6 +154,12 @@ impl BootstrapPlan {
             settings: BTreeMap::from([(DEFAULT_NAMESPACE, cache_defaults)]),
             namespaces_created: 0,
             backups: None,
+            sentinel_master: self
+                .initial_nodes
+                .iter()
+                .find(|(_, node)| node.resp.is_some())
+                .map(|(&id, _)| id),
+            sentinel_epoch: 0,
             operations: Vec::new(),
         }
     }
@@ -256,6 +268,16 @@ impl ClusterMetadata {
     /// Returns whether a node may receive replicas: it is in the cluster and is not being removed.
     pub(crate) fn may_join_groups(&self, node: NodeId) -> bool {
         self.nodes.contains_key(&node) && !self.has_running(&["remove-node"], node)
+    }
+
+    /// Returns the advertised address of a node's standalone RESP port.
+    pub(crate) fn resp_address(&self, node: NodeId) -> Option<&str> {
+        self.nodes.get(&node)?.resp.as_deref()
+    }
+
+    /// Returns whether a node has a standalone RESP port, and is neither drained nor being removed.
+    pub(crate) fn may_be_sentinel_master(&self, node: NodeId) -> bool {
+        self.resp_address(node).is_some() && self.may_join_groups(node) && !self.drained.contains(&node)
     }
 
     fn has_running(&self, kinds: &[&str], node: NodeId) -> bool {
@@ -485,6 +507,20 @@ pub(super) mod tests {
         assert_eq!(first, [1, 2, 3]);
         assert!(placement.values().all(|replicas| replicas.len() == 3));
         assert_eq!(bootstrap(2, 2).placement()[&2], [2, 1]);
+    }
+
+    #[test]
+    fn sentinel_master_needs_a_resp_port_and_must_not_be_leaving() {
+        let mut plan = bootstrap(4, 1);
+        for record in plan.initial_nodes.values_mut().skip(1) {
+            record.resp = Some("host:7270".into());
+        }
+        let mut metadata = plan.initial_metadata();
+        assert_eq!(metadata.sentinel_master, Some(2));
+        metadata.drained.insert(2);
+        metadata.record(new_operation(1, "remove-node", None, Some(3)));
+        let eligible = [1, 2, 3, 4, 5].map(|node| metadata.may_be_sentinel_master(node));
+        assert_eq!(eligible, [false, false, false, true, false]);
     }
 
     #[test]

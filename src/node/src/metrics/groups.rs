@@ -39,6 +39,9 @@ fn states(groups: &[Arc<Group>], scrape: &mut Scrape) {
     scrape.gauge("quorate_group_quiesced", "1 while the group is idle and quiesced.").by("group", quiesced);
     let queued = groups.iter().map(|group| (group.id(), group.proposals_queued()));
     scrape.gauge("quorate_group_proposals_queued", "Commands waiting to be proposed.").by("group", queued);
+    let stored = groups.iter().map(|group| (group.id(), group.map().read().session_bytes()));
+    let help = "Bytes of replies that are stored until their senders acknowledge them.";
+    scrape.gauge("quorate_group_session_bytes", help).by("group", stored);
 
     let views: Vec<(GroupId, GroupView)> =
         groups.iter().map(|group| (group.id(), group.view(false))).collect();

@@ -12,7 +12,7 @@ pub(crate) use groups::LeaderChanges;
 use quorate_base::NodeId;
 use quorate_common::metrics::Scrape;
 use quorate_common::task_supervision;
-use quorate_net::transport::{PeerState, Transport};
+use quorate_net::transport::{Lane, PeerState, Transport};
 use quorate_wal::WalHistograms;
 pub(crate) use requests::{Lookups, OperationMetrics};
 
@@ -126,6 +126,11 @@ fn transport_metrics(transport: &Transport, scrape: &mut Scrape) {
         *queued.entry(lane.node).or_default() += lane.queued_messages;
     }
     scrape.gauge("quorate_peer_queued", "Frames queued for a peer.").by("peer", queued);
+    let liveness = stats.peers.iter().filter(|link| link.lane == Lane::Liveness);
+    let help = "1 while the connection that notifies a peer of this node's stalls is open.";
+    scrape
+        .gauge("quorate_peer_liveness_connected", help)
+        .by("peer", liveness.map(|link| (link.node, link.connected)));
 
     let healths = transport.healths();
     let states = healths.iter().map(|(peer, health)| (peer, state_number(health.state)));

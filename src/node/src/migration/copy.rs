@@ -22,8 +22,8 @@ use tokio::time::{Instant, sleep};
 use crate::limits::{
     CLOCKS_COMPARED_MAX, CLOCKS_COMPARED_WITHIN, MIGRATION_CHUNK_BYTES, MIGRATION_CHUNKS_IN_FLIGHT,
     MIGRATION_DIRTY_KEYS_MAX, MIGRATION_IDLE_CHUNK_BYTES, MIGRATION_IDLE_VALID_FOR, MIGRATION_ROUNDS_MAX,
-    MIGRATION_STEP_BYTES, MIGRATION_THROTTLE_FACTOR, REQUEST_TIMEOUT_DEFAULT, ROUTE_PAUSE,
-    migration_idle_step_bytes,
+    MIGRATION_STEP_BYTES, MIGRATION_THROTTLE_FACTOR, MIGRATION_THROTTLE_PAUSE_MAX, REQUEST_TIMEOUT_DEFAULT,
+    ROUTE_PAUSE, migration_idle_step_bytes,
 };
 use crate::routing::Requests;
 use crate::routing::router::nothing_written;
@@ -103,7 +103,8 @@ impl<'a> CopyThrottle<'a> {
     /// been the cluster's own few entries.
     async fn pause(&mut self) {
         if !self.was_undisturbed {
-            let pause = self.started.elapsed() * MIGRATION_THROTTLE_FACTOR;
+            let pause =
+                (self.started.elapsed() * MIGRATION_THROTTLE_FACTOR).min(MIGRATION_THROTTLE_PAUSE_MAX);
             tracing::debug!(?pause, "pausing the slot migration because of other writes");
             sleep(pause).await;
         }

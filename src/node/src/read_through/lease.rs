@@ -6,12 +6,17 @@
 //! it. Leases are replicated, so a new leader does not grant a second one.
 //!
 //! Negative caching: a key that is missing at the origin is stored as a fill lease owned by [`ABSENT`].
+//!
+//! If a node fetches the value for read-through, the lease's owner is its node id, so that waiting readers can revoke the
+//! lease when that node is down.
 
 use std::time::Duration;
 
+use quorate_base::NodeId;
 use quorate_base::key::Key;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_net::transport::PeerState;
 use quorate_state::command::{Command, Condition, Delete, Rejection, Reply, Set};
 use quorate_state::map::Entry;
 use tokio::time::Instant;
@@ -63,6 +68,17 @@ impl Node {
     /// is missing and another reader has the lease.
     pub async fn read_or_fill(
         &self,
+        read: Read,
+        options: FillOptions,
+        deadline: Instant,
+    ) -> Result<(ReadOk, FillLease)> {
+        self.read_or_fill_as("", read, options, deadline).await
+    }
+
+    /// Like [`Self::read_or_fill`], and records `owner` in the lease.
+    pub(super) async fn read_or_fill_as(
+        &self,
+        owner: &str,
         mut read: Read,
         options: FillOptions,
         deadline: Instant,
@@ -79,7 +95,7 @@ impl Node {
                 self.read_lock(&lease_key, deadline).await.map_err(Error::without_outcome)?;
             let Some(current) = current else {
                 if let Some(token) =
-                    self.acquire_fill_lease(&read.key, [&found, &free], options, deadline).await?
+                    self.acquire_fill_lease(&read.key, owner, [&found, &free], options, deadline).await?
                 {
                     return Ok((found, FillLease::Granted(token)));
                 }
@@ -91,8 +107,25 @@ impl Node {
             if found.entry.is_some() || current.owner == UNCACHEABLE || Instant::now() >= options.wait_until {
                 return Ok((found, FillLease::Busy));
             }
-            self.await_lock(&mut watcher, &lease_key, current.free_by(options.wait_until)).await;
+            let is_abandoned = tokio::select! {
+                biased;
+                () = self.await_owner_down(&current.owner) => true,
+                () = self.await_lock(&mut watcher, &lease_key, current.free_by(options.wait_until)) => false,
+            };
+            // A mismatch means that another reader has revoked the lease already.
+            if is_abandoned
+                && let Err(error) = self.release_fill_lease(&read.key, current.fence, deadline).await
+                && error.kind != ErrorKind::VersionMismatch
+            {
+                return Err(error.without_outcome());
+            }
         }
+    }
+
+    /// Waits until the node that owns a lease is down. Never completes for the lease of a client.
+    async fn await_owner_down(&self, owner: &str) {
+        let Ok(node) = owner.parse::<NodeId>() else { return std::future::pending().await };
+        self.inner.requests.await_health(node, |health| health.state == PeerState::Down).await;
     }
 
     /// Acquires a free fill lease, provided that neither it nor the key has changed since they were read.
@@ -100,12 +133,13 @@ impl Node {
     async fn acquire_fill_lease(
         &self,
         key: &Key,
+        owner: &str,
         [before, free]: [&ReadOk; 2],
         options: FillOptions,
         deadline: Instant,
     ) -> Result<Option<FillToken>> {
         let (lease_key, owner, ttl_ms) =
-            (key.fill_lease(), String::new(), options.lease_ttl.as_millis() as u64);
+            (key.fill_lease(), owner.to_owned(), options.lease_ttl.as_millis() as u64);
         let lock = LockAcquisition { key: lease_key.clone(), owner, ttl_ms, wait_until: options.wait_until };
         let token = free.version + 1;
         let watched = vec![(key.clone(), before.unchanged()), (lease_key, free.unchanged())];

@@ -165,8 +165,9 @@ impl Node {
         }
         let (lease_ttl, refresh) = (loader.settings.timeout() + LOAD_WRITE_WITHIN, loader.settings.refresh());
         let options = FillOptions { lease_ttl, wait_until: deadline, refresh };
+        let owner = self.id().to_string();
         loop {
-            let (found, lease) = self.read_or_fill(read.clone(), options, deadline).await?;
+            let (found, lease) = self.read_or_fill_as(&owner, read.clone(), options, deadline).await?;
             match lease {
                 FillLease::Granted(token) => {
                     let (node, key) = (self.clone(), key.clone());

@@ -50,8 +50,8 @@ impl Requests {
         let checked = self.storage.disk.check(self.id, group);
         let checked = checked.and_then(|()| self.check_voter_disks(replica));
         let checked = checked.and_then(|()| self.check_quota(replica, batch));
-        // Transactions must be able to release their locks even when memory or disk is full.
-        checked.or_else(|refused| if only_resolves_txns(batch) { Ok(()) } else { Err(refused) })
+        // Transactions must release their locks, and senders learn their outcomes, even when memory or disk is full.
+        checked.or_else(|refused| if only_settles_outcomes(batch) { Ok(()) } else { Err(refused) })
     }
 
     /// Checks leadership first, so that requests are redirected regardless of local disk and memory.
@@ -128,9 +128,9 @@ impl Requests {
     }
 }
 
-fn only_resolves_txns(batch: &Batch) -> bool {
+fn only_settles_outcomes(batch: &Batch) -> bool {
     let commands = decode_commands(batch.commands.clone(), batch.count as usize);
-    commands.is_ok_and(|commands| commands.iter().all(Command::resolves_txn))
+    commands.is_ok_and(|commands| commands.iter().all(Command::settles_outcome))
 }
 
 fn is_majority(count: usize, voters: &BTreeSet<NodeId>) -> bool {

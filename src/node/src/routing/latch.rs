@@ -115,7 +115,7 @@ impl Requests {
         // Created before the call, so that a cancelled request is released too.
         let latch = GroupLatch::Remote { transport: self.transport.clone(), leader, group, id };
         let body = wire::encode(|out| put_value(out, &(group, id, millis_until(deadline), keys)));
-        let response = self.transport.call(leader, Lane::Control, rpc::LATCH, body, left(deadline)).await;
+        let response = self.call_unless_failed(leader, rpc::LATCH, body, left(deadline)).await;
         match response.map(|response| rpc::forwarded(response, |_| Ok(()))) {
             Ok(Ok(response)) => attempt_of(response.map(|()| latch)),
             Ok(Err(error)) => Attempt::Unavailable(error.to_string()),

@@ -5,9 +5,12 @@
 //! skipped.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_base::{GroupId, NodeId};
+use quorate_net::transport::{CallError, Health, Lane, Service};
 use tokio::sync::Notify;
 
 use super::Requests;
@@ -51,6 +54,42 @@ impl Requests {
     /// going to it.
     pub(crate) fn is_unresponsive(&self, node: NodeId) -> bool {
         self.transport.health(node).is_some_and(|health| health.is_quiet())
+    }
+
+    /// Returns whether the failure detector suspects a node. This takes longer than [`Self::is_unresponsive`].
+    pub(crate) fn has_failed(&self, node: NodeId) -> bool {
+        self.transport.health(node).is_some_and(|health| health.is_gone())
+    }
+
+    /// Waits until the failure detector suspects a node.
+    pub(crate) async fn await_failure(&self, node: NodeId) {
+        self.await_health(node, Health::is_gone).await;
+    }
+
+    /// Waits until the health of a node meets a condition, which is checked whenever its state changes.
+    pub(crate) async fn await_health(&self, node: NodeId, is_met: fn(&Health) -> bool) {
+        let mut changes = self.transport.watch_health();
+        while !self.transport.health(node).as_ref().is_some_and(is_met) {
+            if changes.changed().await.is_err() {
+                return std::future::pending().await;
+            }
+        }
+    }
+
+    /// Calls a node, and stops waiting if it fails. The connections of a paused process stay open, so the call would
+    /// otherwise last until its timeout.
+    pub(crate) async fn call_unless_failed(
+        &self,
+        node: NodeId,
+        service: Service,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, CallError> {
+        tokio::select! {
+            biased;
+            response = self.transport.call(node, Lane::Control, service, body, timeout) => response,
+            () = self.await_failure(node) => Err(CallError::Lost("the node has stopped responding".into())),
+        }
     }
 
     pub(crate) fn request_leader_refresh(&self) {

@@ -6,6 +6,7 @@ mod forward;
 mod keyspace;
 pub(crate) mod latch;
 mod leader_cache;
+pub(crate) mod proposal;
 mod read;
 mod read_fast_path;
 pub(crate) mod router;
@@ -21,6 +22,7 @@ use forward::Forwarder;
 pub use keyspace::{KeyCount, Scan, ScanPage, Scope};
 use leader_cache::LeaderCache;
 use parking_lot::Mutex;
+use proposal::Proposals;
 use quorate_base::key::NamespaceId;
 use quorate_base::slot::Slot;
 use quorate_base::{GroupId, NodeId};
@@ -52,6 +54,7 @@ pub(crate) struct Requests {
     pub(crate) storage: Arc<Storage>,
     metadata: MetadataReceiver,
     forwarder: Forwarder,
+    pub(crate) proposals: Proposals,
     leaders: LeaderCache,
     /// The newest state of each group that local reads have returned, to keep them monotonic.
     monotonic: MonotonicReads,
@@ -77,6 +80,7 @@ impl Requests {
         let transport = storage.replicas.deps().transport.clone();
         Self {
             id: config.id,
+            proposals: Proposals::new(config.id),
             config,
             forwarder: Forwarder::new(transport.clone()),
             transport,
@@ -144,8 +148,12 @@ impl Requests {
     }
 
     pub(crate) fn group_of(&self, slot: Slot) -> Result<GroupId> {
-        self.require_metadata()?.group_of(slot).ok_or_else(|| {
-            Error::not_applied(ErrorKind::NotReady, format!("slot {slot} belongs to no group"))
-        })
+        owner_of(&*self.require_metadata()?, slot)
     }
+}
+
+fn owner_of(metadata: &ClusterMetadata, slot: Slot) -> Result<GroupId> {
+    metadata
+        .group_of(slot)
+        .ok_or_else(|| Error::not_applied(ErrorKind::NotReady, format!("slot {slot} belongs to no group")))
 }

@@ -1,26 +1,28 @@
 //! Routes a request to the local or remote replica that can serve it.
 //!
-//! A request is retried only while it is certain that it was not proposed. One that is not proposed before
-//! its deadline fails with `no-leader`, not applied.
+//! A request is retried here only while it is certain that it was not proposed. One that is not proposed before
+//! its deadline fails with `no-leader`, not applied. `proposal` handles the writes whose outcome is unknown.
 
+use std::pin::pin;
 use std::time::Duration;
 
-use quorate_base::{GroupId, NodeId, mutant};
+use quorate_base::{GroupId, NodeId};
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::trace;
 use quorate_common::trace::TARGET;
 use quorate_group::{Batch, Contended, Follower, LeadershipProof, ProposeError, ReadIndexError};
-use quorate_net::limits::PROPOSAL_BYTES_MAX;
-use quorate_net::transport::{CallError, Lane};
+use quorate_net::transport::CallError;
 use quorate_state::command::{Rejection, Replies, Reply};
 use quorate_util::outcome::Outcome;
 use tokio::time::error::Elapsed;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 use tracing::Instrument as _;
 
 use super::Requests;
-use crate::limits::{KEY_WAIT_MARGIN_MAX, NO_LEADER_RETRY_AFTER_MS, READ_ATTEMPT_MAX, ROUTE_PAUSE};
+use crate::limits::{
+    KEY_WAIT_MARGIN_MAX, LEADER_CHECK_INTERVAL, NO_LEADER_RETRY_AFTER_MS, READ_ATTEMPT_MAX, ROUTE_PAUSE,
+};
 use crate::metadata::META_GROUP;
 use crate::rpc;
 use crate::rpc::{Declined, Forwarded, GroupRead, GroupResponse, ToRead};
@@ -38,25 +40,6 @@ pub(crate) enum Attempt<T> {
 }
 
 impl Requests {
-    /// Routes a batch of writes to a group's leader. Rejects oversized batches: they fit into no frame, so
-    /// the leader would appear unreachable.
-    pub(crate) async fn write_group(
-        &self,
-        group: GroupId,
-        batch: Batch,
-        deadline: Instant,
-    ) -> Result<Replies> {
-        if batch.commands.len() > PROPOSAL_BYTES_MAX {
-            return Err(too_large(group));
-        }
-        trace::record(|stats| stats.group = Some(group));
-        let attempt = |node| self.try_write(node, group, &batch, deadline);
-        let replies = self.until_done(group, deadline, attempt).await?;
-        replies
-            .decompressed()
-            .map_err(|error| Error::unknown(ErrorKind::Internal, error.to_string()).group(group))
-    }
-
     /// Reads in one group: at its leader or, if the read is local, at any replica.
     pub(crate) async fn read_group(
         &self,
@@ -157,7 +140,33 @@ impl Requests {
         others.get(tried % others.len().max(1)).copied()
     }
 
-    async fn try_write(
+    /// Sends a batch to one node. A paused or isolated leader may not respond before the deadline, so the attempt ends
+    /// with an unknown outcome as soon as another leader is known. Without a local replica, this node only learns of
+    /// one by trying the other replicas, so the attempt also ends when the node fails.
+    pub(crate) async fn try_write(
+        &self,
+        node: NodeId,
+        group: GroupId,
+        batch: &Batch,
+        deadline: Instant,
+    ) -> Attempt<Replies> {
+        let mut attempt = pin!(self.send_write(node, group, batch, deadline));
+        loop {
+            if let Ok(attempt) = timeout(LEADER_CHECK_INTERVAL, &mut attempt).await {
+                return attempt;
+            }
+            let is_replaced = self.presumed_leader(group).is_some_and(|leader| leader != node);
+            if is_replaced || (self.storage.replicas.get(group).is_none() && self.has_failed(node)) {
+                return Attempt::Finished(Err(unknown(
+                    group,
+                    deadline,
+                    format!("node {node} failed or lost the leadership"),
+                )));
+            }
+        }
+    }
+
+    async fn send_write(
         &self,
         node: NodeId,
         group: GroupId,
@@ -173,7 +182,9 @@ impl Requests {
         record_forwarded(started);
         match result {
             Ok(response) => attempt_of(response),
-            Err(CallError::Lost(why)) => ended(unknown(group, deadline, format!("node {node}: {why}"))),
+            Err(CallError::Lost(why)) => {
+                Attempt::Finished(Err(unknown(group, deadline, format!("node {node}: {why}"))))
+            }
             Err(CallError::NotSent(why) | CallError::Refused(why)) => Attempt::Unavailable(why),
         }
     }
@@ -212,7 +223,7 @@ impl Requests {
         let read = GroupRead { follower, timeout_ms: millis_until(deadline), ..read.clone() };
         let body = rpc::put_read(&read, trace::current_trace().as_deref());
         let started = Instant::now();
-        let response = self.transport.call(node, Lane::Control, rpc::READ, body, left(deadline)).await;
+        let response = self.call_unless_failed(node, rpc::READ, body, left(deadline)).await;
         record_forwarded(started);
         // Reads have no side effects, so any failure can be retried on another node.
         match response.map(|response| rpc::forwarded(response, rpc::response)) {
@@ -304,7 +315,7 @@ pub(crate) fn attempt_of<T>(response: Forwarded<T>) -> Attempt<T> {
     match response {
         Ok(value) => Attempt::Finished(Ok(value)),
         Err(Declined::NotLeader(hint)) => Attempt::Redirect(hint),
-        Err(Declined::Error(error)) => ended(error),
+        Err(Declined::Error(error)) => Attempt::Finished(Err(error)),
     }
 }
 
@@ -317,13 +328,6 @@ fn confirmed<T>(group: GroupId, read: Result<Result<T, ReadIndexError>, Elapsed>
         Ok(Err(ReadIndexError::QueueFull)) => Err(Declined::Error(queue_full(group))),
         Ok(Err(ReadIndexError::NoQuorum(_))) | Err(_) => Err(Declined::NotLeader(None)),
     }
-}
-
-fn ended<T>(error: Error) -> Attempt<T> {
-    if mutant!(RetryProposed) && error.outcome == Some(Outcome::Unknown) {
-        return Attempt::Unavailable(error.detail);
-    }
-    Attempt::Finished(Err(error))
 }
 
 fn record_forwarded(started: Instant) {
@@ -356,7 +360,7 @@ fn declined(group: GroupId, deadline: Instant, error: ProposeError) -> Declined 
     }
 }
 
-fn too_large(group: GroupId) -> Error {
+pub(super) fn too_large(group: GroupId) -> Error {
     Error::not_applied(
         ErrorKind::TooLarge,
         "the batch of writes to one group is too large for one Raft \
@@ -378,7 +382,7 @@ fn no_leader(group: GroupId, last_seen: &str) -> Error {
 }
 
 /// Returns the error for commands that were proposed but timed out or lost their leader.
-fn unknown(group: GroupId, deadline: Instant, why: String) -> Error {
+pub(super) fn unknown(group: GroupId, deadline: Instant, why: String) -> Error {
     let kind = if Instant::now() >= deadline { ErrorKind::Timeout } else { ErrorKind::NoLeader };
     Error::unknown(kind, format!("group {group} may or may not have applied this write: {why}"))
         .group(group)

@@ -15,9 +15,10 @@ use quorate_state::map::KeyRef;
 use smallvec::smallvec;
 use tokio::time::Instant;
 
-use super::Requests;
 use super::router::{moving, should_reroute};
+use super::{Requests, owner_of};
 use crate::limits::{CONCURRENT_TXNS_MAX, WRITE_BATCH_REPLY_BYTES_MAX};
+use crate::metadata::ClusterMetadata;
 use crate::txn::contention_timeout;
 use crate::{Few, WriteOk};
 
@@ -91,11 +92,15 @@ impl Requests {
         // The keys of single-group writes are collected only once a cross-group write appears.
         let (mut cross_group, mut within, mut blocked) =
             (Vec::new(), None::<BTreeSet<KeyRef<'_>>>, BTreeSet::new());
+        // With two versions of the slot table, two writes to one key could go to different groups at the same time.
+        let metadata = self.require_metadata();
         for (index, write) in writes.iter().enumerate() {
             if results[index].is_some() {
                 continue;
             }
-            let group = match self.group_of_keys(write.keys().map(|key| key.slot())) {
+            let metadata = metadata.as_ref().map_err(Error::clone);
+            let slots = write.keys().map(|key| key.slot());
+            let group = match metadata.and_then(|metadata| common_group(metadata, slots)) {
                 Ok(group) => group,
                 Err(error) => {
                     results[index] = Some(Err(error));
@@ -122,21 +127,7 @@ impl Requests {
 
     /// Returns the group of these slots, or `None` if they are in several groups.
     pub(crate) fn group_of_keys(&self, slots: impl Iterator<Item = Slot>) -> Result<Option<GroupId>> {
-        let mut groups = slots.map(|slot| self.group_of(slot));
-        let none = || {
-            Error::not_applied(
-                ErrorKind::BadRequest,
-                "the command has no key, so it cannot be \
-            routed to a group",
-            )
-        };
-        let group = groups.next().ok_or_else(none)??;
-        for other in groups {
-            if other? != group {
-                return Ok(None);
-            }
-        }
-        Ok(Some(group))
+        common_group(&*self.require_metadata()?, slots)
     }
 
     /// Sends the writes of one group, as many at a time as fit into one entry. Stops early if the replies are large, so
@@ -173,6 +164,20 @@ impl Requests {
         }
         of
     }
+}
+
+fn common_group(metadata: &ClusterMetadata, slots: impl Iterator<Item = Slot>) -> Result<Option<GroupId>> {
+    let mut groups = slots.map(|slot| owner_of(metadata, slot));
+    let no_key = || {
+        Error::not_applied(ErrorKind::BadRequest, "the command has no key, so it cannot be routed to a group")
+    };
+    let group = groups.next().ok_or_else(no_key)??;
+    for other in groups {
+        if other? != group {
+            return Ok(None);
+        }
+    }
+    Ok(Some(group))
 }
 
 /// Fails the writes that were not applied yet if the replies so far have reached their limit. The first write is never

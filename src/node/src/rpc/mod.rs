@@ -13,6 +13,7 @@ use quorate_common::trace::RequestTrace;
 use quorate_group::replication::wire;
 use quorate_group::{Batch, FrequencyChunk, ReadReport};
 use quorate_net::transport::Service;
+use quorate_state::command::{proposals, put_proposals};
 use quorate_state::map::SlotSpan;
 pub(crate) use read::{GroupRead, GroupResponse, ToRead, put_read, put_response, read, response};
 use serde::{Deserialize, Serialize};
@@ -124,6 +125,8 @@ pub(crate) enum AdminRequest {
     ReleaseCheckpoint {
         id: u64,
     },
+    /// Returns the node's `SentinelState`.
+    Sentinel,
     /// Returns the node's own `PeriodView`s for the last hour.
     History,
     Led,
@@ -237,6 +240,7 @@ pub(crate) fn put_write(
     forward(trace, |out| {
         put_value(out, &(group, timeout_ms, batch.count, batch.replication, batch.latch, batch.is_joined));
         put_bytes(out, &batch.commands);
+        put_proposals(out, &batch.proposals);
     })
 }
 
@@ -244,6 +248,7 @@ pub(crate) fn write(input: &mut Decoder) -> Result<(GroupId, u64, Batch), Decode
     let (group, timeout_ms, count, replication, latch, is_joined) = input.value()?;
     let mut batch = Batch::received(input.bytes()?, count).with_latch(latch);
     batch.is_joined = is_joined;
+    batch.proposals = proposals(input, count as usize)?.into();
     Ok((group, timeout_ms, batch.with_replication(replication)))
 }
 

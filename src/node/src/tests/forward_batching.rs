@@ -6,13 +6,12 @@ use bytes::Bytes;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::Batch;
 use quorate_state::command::{Rejection, Replies, Reply, put_replies};
-use quorate_util::outcome::Outcome;
 
 use super::fakes::*;
 use crate::rpc;
 use crate::rpc::{Declined, Forwarded};
 
-const SECOND: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const REFUSED: Reply = Reply::Rejected(Rejection::NotOwner);
 
 fn replied(replies: &[Reply]) -> Replies {
@@ -32,7 +31,7 @@ async fn two_at_once(
     let leader = FakePeer::start(2, rpc::WRITE, reply).await;
     single.introduce(2, &leader.addr());
     let write = |key| {
-        single.inner().requests.write_group(REMOTE_GROUP, Batch::new(&[append(key, "x")]), within(SECOND))
+        single.inner().requests.write_group(REMOTE_GROUP, Batch::new(&[append(key, "x")]), within(TIMEOUT))
     };
     let (one, other) = tokio::join!(write("one"), write("other"));
     ([one, other], leader.calls())
@@ -60,20 +59,18 @@ async fn rejected_batch_is_retried_individually() {
 }
 
 #[tokio::test]
-async fn lost_or_malformed_response_makes_all_writes_unknown() {
-    let lost: [fn(usize) -> Option<Bytes>; 3] =
-        [|_| None, |_| Some(Bytes::from_static(b"\x09")), |_| written(&Ok(replied(&[Reply::Done])))];
-    for reply in lost {
-        let (outcomes, calls) = two_at_once(reply).await;
-        assert_eq!(outcomes.map(|returned| returned.unwrap_err().outcome), [Some(Outcome::Unknown); 2]);
-        assert_eq!(calls, 1);
-    }
-}
-
-#[tokio::test]
-async fn batch_with_unknown_outcome_is_not_retried() {
+async fn each_write_of_a_batch_with_an_unknown_outcome_is_recovered() {
     let unknown = Error::unknown(ErrorKind::NoLeader, "its leadership was lost").group(REMOTE_GROUP);
-    let returned = unknown.clone();
-    let (outcomes, calls) = two_at_once(move |_| written(&Err(Declined::Error(returned.clone())))).await;
-    assert_eq!((outcomes, calls), ([Err(unknown.clone()), Err(unknown)], 1));
+    let too_short = written(&Ok(replied(&[Reply::Done])));
+    let stored = replied(&[Reply::Length(1)]);
+    let mut encoded = Vec::new();
+    put_replies(&mut encoded, &stored);
+    let recovered = written(&Ok(replied(&[Reply::Recovered(encoded.into())])));
+    for first in [None, Some(Bytes::from_static(b"\x09")), too_short, written(&Err(Declined::Error(unknown)))]
+    {
+        let recovered = recovered.clone();
+        let results =
+            two_at_once(move |call| if call == 1 { first.clone() } else { recovered.clone() }).await;
+        assert_eq!(results, ([Ok(stored.clone()), Ok(stored.clone())], 3));
+    }
 }

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 use super::fakes::{any_local_addr, within};
 use super::harness::{LONG, TestCluster, until};
 use crate::limits::ORIGIN_FAILURES_MAX;
-use crate::{LoadedKey, Node};
+use crate::{LoadedKey, LockAcquisition, Node};
 
 /// An HTTP server with a fixed behaviour for each path. It counts requests.
 #[derive(Default)]
@@ -112,6 +112,18 @@ async fn a_namespace_fetches_each_missing_key_once() {
     };
     again().await;
     assert!(before.elapsed() < LONG);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn readers_revoke_the_fill_lease_of_a_node_that_is_down() {
+    let (origin, settings) = Origin::start().await;
+    let (mut cluster, namespace) = loading(settings).await;
+    let key = Key::new(namespace, b"a").unwrap().fill_lease();
+    let lease = LockAcquisition { key, owner: "3".to_owned(), ttl_ms: 3_600_000, wait_until: Instant::now() };
+    cluster.at(3).acquire_lock(&lease, within(LONG)).await.unwrap();
+    cluster.stop(3).await;
+    assert_eq!(load(cluster.at(1), namespace, "a").await, Ok(true));
+    assert_eq!(origin.fetches.load(SeqCst), 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

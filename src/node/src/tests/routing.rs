@@ -7,9 +7,13 @@ use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::{Batch, GroupQuery, QueryOutput, QueryResult};
 use quorate_net::limits::PROPOSAL_BYTES_MAX;
-use quorate_state::command::{Command, Replies, Reply, Txn, put_replies};
+use quorate_state::command::{Command, Rejection, Replies, Reply, Txn, put_replies};
 use quorate_state::map::{Lookup, ValuePart};
 use quorate_util::outcome::Outcome;
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::fakes::*;
 use crate::rpc;
@@ -29,35 +33,90 @@ async fn write(single: &SingleNode) -> Result<Replies> {
     single.inner().requests.write_group(REMOTE_GROUP, Batch::new(&[append("key", "x")]), within(SECOND)).await
 }
 
-/// Returns a write's result and how often it was sent, given the leader's response.
-async fn written_to_a_leader_that(
-    reply: impl Fn() -> Option<Bytes> + Send + 'static,
-) -> (Result<Replies>, usize) {
+/// Returns a write's result and the number of calls, given the leader's response to the write, to its recovery, and to
+/// later calls.
+async fn written_to_a_leader_that(first: Option<Bytes>, recovery: Reply) -> (Result<Replies>, usize) {
     let single = SingleNode::start().await;
-    let leader = FakePeer::start(2, rpc::WRITE, move |_| reply()).await;
+    let respond = move |call| match call {
+        1 => first.clone(),
+        2 => written(&Ok(Replies { time_ms: 6, replies: vec![recovery.clone()] })),
+        _ => written(&Ok(done())),
+    };
+    let leader = FakePeer::start(2, rpc::WRITE, respond).await;
     single.introduce(2, &leader.addr());
-    (write(&single).await, leader.calls())
+    let batch = Batch::new(&[append("key", "x")]);
+    (single.inner().requests.write_group(REMOTE_GROUP, batch, within(30 * SECOND)).await, leader.calls())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn write_with_lost_response_is_unknown_and_not_retried() {
-    let (outcome, calls) = written_to_a_leader_that(|| None).await;
-    assert_eq!((outcome.unwrap_err().outcome, calls), (Some(Outcome::Unknown), 1));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn write_with_unknown_outcome_is_not_retried() {
+/// The responses that leave the outcome of a write unknown.
+fn lost_responses() -> [Option<Bytes>; 3] {
     let unknown = Error::unknown(ErrorKind::NoLeader, "its leadership was lost").group(REMOTE_GROUP);
-    let returned = unknown.clone();
-    let (outcome, calls) =
-        written_to_a_leader_that(move || written(&Err(Declined::Error(returned.clone())))).await;
-    assert_eq!((outcome, calls), (Err(unknown), 1));
+    [None, written(&Err(Declined::Error(unknown))), Some(Bytes::from_static(b"\x09"))]
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn write_with_malformed_response_is_unknown_and_not_retried() {
-    let (outcome, calls) = written_to_a_leader_that(|| Some(Bytes::from_static(b"\x09"))).await;
-    assert_eq!((outcome.unwrap_err().outcome, calls), (Some(Outcome::Unknown), 1));
+async fn applied_write_gets_its_stored_reply_and_is_not_sent_again() {
+    let stored = Replies { time_ms: 4, replies: vec![Reply::Length(1)] };
+    let mut encoded = Vec::new();
+    put_replies(&mut encoded, &stored);
+    for lost in lost_responses() {
+        let recovery = Reply::Recovered(encoded.clone().into());
+        assert_eq!(written_to_a_leader_that(lost, recovery).await, (Ok(stored.clone()), 2));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fenced_write_is_sent_again() {
+    assert_eq!(written_to_a_leader_that(None, Reply::Decided(false)).await, (Ok(done()), 3));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn write_whose_record_has_expired_is_unknown_and_not_sent_again() {
+    let (outcome, calls) = written_to_a_leader_that(None, Reply::Rejected(Rejection::Missing)).await;
+    assert_eq!((outcome.unwrap_err().outcome, calls), (Some(Outcome::Unknown), 2));
+}
+
+/// The refusal of a recovery says nothing about the write.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn write_that_cannot_be_recovered_is_unknown() {
+    let single = SingleNode::start().await;
+    let refusal = written(&Err(Declined::Error(Error::not_applied(ErrorKind::QueueFull, "full"))));
+    let leader = FakePeer::start(2, rpc::WRITE, move |call| refusal.clone().filter(|_| call > 1)).await;
+    single.introduce(2, &leader.addr());
+    assert_eq!(write(&single).await.unwrap_err().outcome, Some(Outcome::Unknown));
+}
+
+/// Relays connections to `target` until `is_paused` changes. They then stay open, like those of a paused process.
+async fn relay(listener: TcpListener, target: String, is_paused: watch::Receiver<bool>) {
+    while let Ok((mut inbound, _)) = listener.accept().await {
+        let Ok(mut outbound) = TcpStream::connect(&target).await else { return };
+        let mut is_paused = is_paused.clone();
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                _ = is_paused.changed() => std::future::pending::<()>().await,
+                _ = copy_bidirectional(&mut inbound, &mut outbound) => {}
+            }
+        });
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_without_a_replica_stops_waiting_for_a_paused_leader() {
+    let single = SingleNode::start().await;
+    let leader = FakePeer::start(2, rpc::WRITE, |_| written(&Ok(done()))).await;
+    let listener = TcpListener::bind(any_local_addr()).await.unwrap();
+    single.introduce(2, &listener.local_addr().unwrap().to_string());
+    let (pause, is_paused) = watch::channel(false);
+    tokio::spawn(relay(listener, leader.addr(), is_paused));
+    let (requests, batch) = (&single.inner().requests, Batch::new(&[append("key", "x")]));
+    // Only a node that has been in contact can fail.
+    let _ = requests.write_group(REMOTE_GROUP, batch.clone(), within(30 * SECOND)).await;
+
+    pause.send_replace(true);
+    let deadline = within(60 * SECOND);
+    requests.try_write(2, REMOTE_GROUP, &batch, deadline).await;
+    assert!(Instant::now() < deadline, "no time is left to recover the write");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -113,7 +172,7 @@ async fn circular_leader_hints_end_at_the_deadline() {
     // If the last attempt was in flight at the deadline, the outcome is unknown.
     let expected = if error.kind == ErrorKind::Timeout { Outcome::Unknown } else { Outcome::NotApplied };
     assert_eq!(error.outcome, Some(expected), "{error:?}");
-    assert!(tokio::time::Instant::now() < deadline + SECOND);
+    assert!(Instant::now() < deadline + SECOND);
     assert!((2..=110).contains(&(one.calls() + other.calls())), "{} + {}", one.calls(), other.calls());
 }
 

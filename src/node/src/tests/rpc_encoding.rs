@@ -14,7 +14,9 @@ use quorate_group::{
     Batch, ChangePosition, ChangesAfter, ChangesPage, Follower, GroupQuery, PositionedChange, QueryOutput,
     QueryResult, WatchedKeys,
 };
-use quorate_state::command::{Condition, Content, Rejection, Replies, Reply, Written, put_replies};
+use quorate_state::command::{
+    Condition, Content, ProposalId, ProposalTag, Rejection, Replies, Reply, Sender, Written, put_replies,
+};
 use quorate_state::map::{
     ChangeKind, ChangeRecord, Entry, IndexRange, KeyPage, Lookup, Position, RemovalCause, ScanRequest,
     SlotSpan, Usage, ValuePart,
@@ -191,8 +193,10 @@ fn read_of_a_slot_out_of_range_is_rejected() {
 
 proptest! {
     #[test]
-    fn forwarded_write_round_trips(group: u32, timeout_ms: u64, count: u32, commands in bytes()) {
-        let batch = Batch::received(commands, count);
+    fn forwarded_write_round_trips(group: u32, timeout_ms: u64, count: u32, sequence: u64, commands in bytes()) {
+        let id = ProposalId { sender: Sender { node: 3, incarnation: timeout_ms }, sequence };
+        let tag = ProposalTag { id, acknowledged_below: sequence / 2, acknowledged: vec![sequence / 3] };
+        let batch = Batch::received(commands, count).with_proposal(tag);
         for trace in [None, Some(RequestTrace::begin(Protocol::Resp, "set", "resp-1-1".into(), None))] {
             let body = rpc::put_write(group, timeout_ms, &batch, trace.as_deref());
             let message = trace.map(|trace| trace.message());

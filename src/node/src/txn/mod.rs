@@ -10,11 +10,13 @@
 //! resolve the transaction themselves.
 
 pub(crate) mod consistent_read;
+pub(crate) mod delegation;
 pub(crate) mod resolver;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::join_all;
 use quorate_base::key::Key;
 use quorate_base::limits::REPLY_BYTES_MAX;
@@ -24,7 +26,8 @@ use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::namespace::ReplicationMode;
 use quorate_group::{Batch, GroupQuery, LatchId};
 use quorate_state::command::{
-    Branch, Command, Condition, Decide, Encode, MoveElement, Prepare, Rejection, Replies, Reply, Txn, TxnId,
+    Branch, Command, Condition, Decide, Delegated, Encode, MoveElement, Prepare, ProposalTag, Rejection,
+    Replies, Reply, Txn, TxnId,
 };
 use quorate_state::map::{DryRun, ValuePart};
 use quorate_util::outcome::Outcome;
@@ -117,7 +120,7 @@ impl Requests {
             };
             let shares = BTreeMap::from([(from, take)]);
             let locking = Locking { in_order: from < to, latch: latches.as_ref().map(|latches| latches.id) };
-            match self.attempt(shares, (to, give), locking, &mut reached, deadline).await {
+            match self.attempt(shares, (to, give), Vec::new(), locking, &mut reached, deadline).await {
                 Attempt::Finished(Ok(WriteOk { group, time_ms, reply: Reply::Many(mut replies) })) => {
                     return Ok(WriteOk { group, time_ms, reply: replies.swap_remove(0) });
                 }
@@ -187,7 +190,8 @@ impl Requests {
                 }
             } else {
                 let last = (decider, |_: &GroupReplies| Ok(last));
-                self.attempt(shares, last, Locking { in_order, latch }, &mut reached, deadline).await
+                self.attempt(shares, last, Vec::new(), Locking { in_order, latch }, &mut reached, deadline)
+                    .await
             };
             match attempt {
                 Attempt::Finished(result) => return result,
@@ -224,11 +228,12 @@ impl Requests {
 
     /// Runs one attempt of two-phase commit: prepares the participants, then commits at the decider (the
     /// group that stores the decision). `last` builds the decider's share from the participants' replies, or
-    /// aborts with a reply of its own.
+    /// aborts with a reply of its own. The decider stores the `delegated` results with the decision.
     async fn attempt(
         &self,
         shares: BTreeMap<GroupId, GroupShare>,
         (decider, last): (GroupId, impl FnOnce(&GroupReplies) -> Result<GroupShare, WriteOk>),
+        delegated: Vec<(ProposalTag, Bytes)>,
         locking: Locking,
         reached: &mut ReachedTime,
         deadline: Instant,
@@ -269,8 +274,11 @@ impl Requests {
         };
         let Locking { in_order, latch } = locking;
         let participants = shares.keys().copied().collect();
-        let decide =
+        let mut decide =
             Command::Decide(Decide { id, start_ms: started_ms, participants, in_order, txn: last.txn() });
+        if !delegated.is_empty() {
+            decide = Command::Delegated(Delegated { results: delegated, commit: Box::new(decide) });
+        }
         // The commit point. Until this entry is applied, the participants only have write intents, so
         // aborting is safe.
         match self.apply_step(decider, decide, latch, deadline).await {

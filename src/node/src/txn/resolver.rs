@@ -1,10 +1,11 @@
 //! Resolves cross-group transactions: sends the decision to the participants, which then release their locks.
 //!
 //! The coordinator does this after replying to its client. If it fails, the group leaders take over for
-//! transactions that have been pending for [`TXN_OVERDUE`].
+//! transactions that have been pending for [`TXN_OVERDUE`], or sooner if they notice the failure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
@@ -16,7 +17,10 @@ use quorate_state::map::OverdueTxn;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, interval};
 
-use crate::limits::{REQUEST_TIMEOUT_DEFAULT, TXN_DECISIONS_QUEUED_MAX, TXN_OVERDUE, TXN_OVERDUE_INTERVAL};
+use crate::limits::{
+    REQUEST_TIMEOUT_DEFAULT, TXN_DECISIONS_QUEUED_MAX, TXN_OVERDUE, TXN_OVERDUE_AFTER_FAILURE,
+    TXN_OVERDUE_INTERVAL, TXN_OVERDUE_INTERVAL_AFTER_FAILURE,
+};
 use crate::routing::Requests;
 
 /// A transaction whose decision is known.
@@ -54,6 +58,7 @@ impl Requests {
         let Some(mut queue) = self.resolved.receiver.lock().take() else { return };
         let (mut decided, mut in_flight) = (Vec::new(), FuturesUnordered::new());
         let mut overdue_checks = interval(TXN_OVERDUE_INTERVAL);
+        let mut health = self.storage.transport.watch_health();
         loop {
             tokio::select! {
                 received = queue.recv_many(&mut decided, TXN_DECISIONS_QUEUED_MAX) => {
@@ -62,14 +67,25 @@ impl Requests {
                     }
                     in_flight.push(self.deliver_decisions(std::mem::take(&mut decided)));
                 }
+                Ok(()) = health.changed() => overdue_checks.reset_immediately(),
                 _ = overdue_checks.tick() => {
+                    let age = overdue_age(self.time_since_failure());
+                    if age < TXN_OVERDUE {
+                        overdue_checks.reset_after(TXN_OVERDUE_INTERVAL_AFTER_FAILURE);
+                    }
                     for group in self.storage.data_groups().filter(|group| group.leads()) {
-                        tokio::spawn(self.clone().resolve_overdue(group));
+                        tokio::spawn(self.clone().resolve_overdue(group, age));
                     }
                 }
                 Some(()) = in_flight.next() => {}
             }
         }
+    }
+
+    /// Returns the time since the latest failure of a node that has not recovered.
+    fn time_since_failure(&self) -> Option<Duration> {
+        let failed = self.storage.transport.healths().into_iter().filter(|(_, health)| health.is_gone());
+        failed.map(|(_, health)| health.time_in_state()).min()
     }
 
     /// Sends decisions to the participants, in one batch per group. Then deletes each decision that all its
@@ -112,8 +128,8 @@ impl Requests {
     }
 
     /// Resolves a group's overdue transactions, whose coordinator has failed or is slow.
-    async fn resolve_overdue(self: Arc<Self>, replica: Arc<Group>) {
-        let before_ms = replica.now_ms().saturating_sub(TXN_OVERDUE.as_millis() as u64);
+    async fn resolve_overdue(self: Arc<Self>, replica: Arc<Group>, age: Duration) {
+        let before_ms = replica.now_ms().saturating_sub(age.as_millis() as u64);
         let overdue = replica.map().read().overdue(before_ms);
         if overdue.is_empty() || !replica.begin_resolving() {
             return;
@@ -158,5 +174,25 @@ impl Requests {
     #[cfg(feature = "mutants")]
     fn gives_slots(&self, id: TxnId) -> bool {
         self.storage.data_groups().any(|group| group.map().read().txns().released_slots(id).is_some())
+    }
+}
+
+/// Returns the age at which a transaction is overdue. Participants do not know the coordinating node, so a failure makes
+/// all transactions overdue that were prepared up to about that time. A coordinator that is alive retries after the abort.
+fn overdue_age(since_failure: Option<Duration>) -> Duration {
+    let Some(elapsed) = since_failure else { return TXN_OVERDUE };
+    elapsed.saturating_sub(TXN_OVERDUE_AFTER_FAILURE).clamp(TXN_OVERDUE_AFTER_FAILURE, TXN_OVERDUE)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_failure_makes_only_earlier_transactions_overdue() {
+        assert_eq!(overdue_age(None), TXN_OVERDUE);
+        assert_eq!(overdue_age(Some(Duration::ZERO)), TXN_OVERDUE_AFTER_FAILURE);
+        assert_eq!(overdue_age(Some(5 * TXN_OVERDUE_AFTER_FAILURE)), 4 * TXN_OVERDUE_AFTER_FAILURE);
+        assert_eq!(overdue_age(Some(2 * TXN_OVERDUE)), TXN_OVERDUE);
     }
 }

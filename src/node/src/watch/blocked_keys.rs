@@ -87,7 +87,13 @@ impl BlockedKeys {
         let mut remote = RemoteWait { admin: self.admin.clone(), leader, cancellation };
         let request = AdminRequest::AwaitElements { group, keys, waited_ms, tried_ms, wait };
         let within = REMOTE_BLOCK_MAX + Duration::from_secs(1);
-        if self.admin.call_node::<()>(leader, &request, within).await.is_ok() {
+        let has_ended = tokio::select! {
+            biased;
+            response = self.admin.call_node::<()>(leader, &request, within) => response.is_ok(),
+            // A paused leader cannot report the elements that are pushed at its successor.
+            () = self.requests.await_failure(leader) => false,
+        };
+        if has_ended {
             remote.cancellation.take();
         } else {
             drop(remote);
@@ -110,7 +116,7 @@ impl BlockedKeys {
         tokio::select! {
             biased;
             () = cancelled.notified() => {}
-            () = self.await_failure(wait.0) => {}
+            () = self.await_disconnect(wait.0) => {}
             () = replica.await_elements(&keys, WaitingTime { since, last_attempt: tried }) => {}
             () = sleep(REMOTE_BLOCK_MAX) => {}
         }
@@ -137,7 +143,7 @@ impl BlockedKeys {
     }
 
     /// Waits until a node is disconnected or has stopped responding.
-    async fn await_failure(&self, node: NodeId) {
+    async fn await_disconnect(&self, node: NodeId) {
         let mut health = self.storage.transport.watch_health();
         health.mark_unchanged();
         while health.changed().await.is_ok() {

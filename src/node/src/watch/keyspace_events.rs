@@ -31,6 +31,7 @@ pub(crate) async fn publish_keyspace_events(
         let led = events.into_iter().filter(|(group, _)| is_led(*group)).flat_map(|(_, events)| events);
         let led: Vec<KeyEvent> = led.collect();
         let Some(subscribers) = redis.lock().clone() else { continue };
+        let deadline = Instant::now() + KEY_EVENTS_PAUSE_MAX;
         for batch in led.chunks(KEY_EVENTS_BATCH_MAX) {
             let mut messages = Vec::new();
             for event in batch {
@@ -42,7 +43,6 @@ pub(crate) async fn publish_keyspace_events(
                 continue;
             }
             // A burst waits here, where it is stored once, instead of overflowing the subscribers' queues.
-            let deadline = Instant::now() + KEY_EVENTS_PAUSE_MAX;
             while subscribers.publish_key_events(std::mem::take(&mut messages)).await
                 && Instant::now() < deadline
                 && !feed.is_filling()

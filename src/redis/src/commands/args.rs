@@ -142,8 +142,8 @@ pub(super) fn rejected(rejection: &Rejection) -> Value {
         Rejection::Overflow => Value::err("increment or decrement would overflow"),
         Rejection::TooLarge => too_long(),
         Rejection::NotAFloat => Value::err("value is not a valid float"),
-        Rejection::NotOwner | Rejection::Locked | Rejection::Aborted => {
-            Value::Error(format!("TRYAGAIN {rejection}"))
+        Rejection::NotOwner | Rejection::Locked | Rejection::Aborted | Rejection::NotAdmitted => {
+            Value::Error(format!("{}: {rejection}", crate::errors::NOT_EXECUTED))
         }
         Rejection::WrongType => Value::Error(format!("WRONGTYPE {rejection}")),
         Rejection::InvalidState(with_code) => Value::Error(with_code.clone().into_owned()),

@@ -41,7 +41,7 @@ pub const UNSUPPORTED: &[UnsupportedFamily] = &[
     },
     UnsupportedFamily {
         name: "Replication",
-        commands: &["failover", "psync", "replconf", "replicaof", "role", "slaveof", "sync"],
+        commands: &["failover", "psync", "replconf", "replicaof", "slaveof", "sync"],
         reason: "Replication uses Raft. Manage it with `quorate group` and `quorate node`.",
     },
     UnsupportedFamily {

@@ -18,6 +18,7 @@ use quorate_redis::protocol::Value;
 use quorate_state::map::KeyRef;
 use quorate_util::clock;
 
+use crate::sentinel;
 use crate::server::unknown_subcommand;
 use crate::session::Session;
 
@@ -27,6 +28,7 @@ pub(crate) const NO_KEY: &str =
     "NOPERM this user has no permissions to access one of the keys used as arguments";
 const NO_CHANNEL: &str =
     "NOPERM this user has no permissions to access one of the channels used as arguments";
+const RESERVED_CHANNEL: &str = "NOPERM this channel is reserved for Sentinel events";
 
 pub(crate) fn now(wall_ms: u64) -> Now {
     Now { wall_ms, boot_ms: clock::boot_ms() }
@@ -63,6 +65,13 @@ pub(crate) fn check_command(
     context: &Context,
     arguments: &[Bytes],
 ) -> Result<(), Value> {
+    // This applies even to trusted callers: clients connect to whichever address an event names.
+    if spec.permission == Some(Permission::Publish)
+        && caller.is_ok()
+        && arguments.first().is_some_and(|channel| sentinel::is_event_channel(channel))
+    {
+        return Err(Value::Error(RESERVED_CHANNEL.to_owned()));
+    }
     if matches!(caller, Ok(Caller::Trusted)) {
         return Ok(());
     }

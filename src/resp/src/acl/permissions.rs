@@ -11,6 +11,7 @@ use quorate_redis::commands::glob::Glob;
 use quorate_redis::commands::spec::{Permission, Spec};
 
 use crate::pubsub::TopicKind;
+use crate::sentinel;
 
 /// What the caller lacks permission for. Each variant has its own Redis error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -88,9 +89,10 @@ fn may_publish(caller: &Caller, channel: &[u8]) -> bool {
 }
 
 /// Returns whether the caller may subscribe. As in Redis, a pattern must equal that of an ACL rule, unless a
-/// rule allows all channels.
+/// rule allows all channels. Sentinel events need no rule.
 pub(crate) fn may_subscribe(caller: &Caller, kind: TopicKind, name: &[u8]) -> bool {
     match kind {
+        _ if sentinel::is_event_channel(name) => true,
         TopicKind::Channel | TopicKind::Shard => allows(caller, Verb::Subscribe, name),
         TopicKind::Pattern => caller.has_rule(|rule| {
             rule.channels(Verb::Subscribe).is_some_and(|pattern| pattern == "*" || pattern.as_bytes() == name)

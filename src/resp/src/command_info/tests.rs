@@ -12,7 +12,7 @@ fn keys(line: &str) -> Option<Vec<String>> {
 #[test]
 fn every_line_parses() {
     let lines = COMMAND_INFO_TSV.lines().filter(|line| !line.starts_with('#')).count();
-    assert_eq!((all().len(), lines), (376, 376));
+    assert_eq!((all().len(), lines), (385, 385));
     assert!(all().values().flat_map(|info| &info.categories).all(|name| CATEGORIES.contains(&&name[1..])));
 }
 

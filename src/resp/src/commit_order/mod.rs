@@ -8,20 +8,20 @@ mod reorder_buffer;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_base::NodeId;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_u64, put_varint};
 use quorate_base::key::Key;
 use quorate_base::limits::TXN_COMMANDS_MAX;
+use quorate_base::{NodeId, mutant};
 use quorate_common::error::Result;
 use quorate_node::limits::BROADCAST_TIMEOUT;
-use quorate_node::{Latches, Node, WriteOk};
+use quorate_node::{Delegation, Latches, Node, WriteOk};
 use quorate_state::command::{Access, Command, NextVersion, Reply, Txn};
 use quorate_util::random;
 use tokio::time::{Instant, timeout};
 
 pub(crate) use self::reorder_buffer::ReorderBuffer;
 use crate::RespShared;
-use crate::limits::{MESSAGE_DELAY_MAX, MESSAGE_DELIVERY_TIMEOUT};
+use crate::limits::{MESSAGE_DELAY_MAX, MESSAGE_DELIVERY_TIMEOUT, MESSAGE_SENDER_CHECK_INTERVAL};
 
 /// The type tags of the requests between nodes.
 const ANNOUNCE: u8 = 0;
@@ -65,6 +65,7 @@ pub(crate) async fn write(
     node: &Node,
     mut txn: Txn,
     latches: Option<Latches>,
+    delegation: Option<Delegation>,
     has_messages: bool,
     deadline: Instant,
 ) -> Result<(WriteOk, Option<Publication>)> {
@@ -73,19 +74,20 @@ pub(crate) async fn write(
     let slots: BTreeMap<_, _> = keys.iter().map(|key| (key.slot(), key)).collect();
     let command_count = txn.commands.len();
     if slots.is_empty() || command_count + slots.len() > TXN_COMMANDS_MAX {
-        return Ok((commit(node, txn, latches, deadline).await?, None));
+        return Ok((commit(node, txn, latches, delegation, deadline).await?, None));
     }
     txn.commands.extend(slots.values().map(|&key| Command::NextVersion(NextVersion { key: key.clone() })));
 
     let id = random::bits64();
     let mut announcement = request(ANNOUNCE, id);
+    put_u64(&mut announcement, node.id());
     for key in &keys {
         put_bytes(&mut announcement, key.as_bytes());
     }
     let confirmed = node.send_ordered(&node.responsive_nodes(), announcement.into(), BROADCAST_TIMEOUT).await;
     let nodes: Vec<NodeId> = confirmed.into_iter().map(|(node, _)| node).collect();
 
-    let mut written = commit(node, txn, latches, deadline).await;
+    let mut written = commit(node, txn, latches, delegation, deadline).await;
     let Ok(WriteOk { reply: Reply::Many(replies), .. }) = &mut written else {
         node.send_ordered(&nodes, request(CANCEL, id).into(), BROADCAST_TIMEOUT).await;
         return Ok((written?, None));
@@ -100,10 +102,17 @@ pub(crate) async fn write(
     Ok((written?, Some(Publication { id, nodes, versions })))
 }
 
-async fn commit(node: &Node, txn: Txn, latches: Option<Latches>, deadline: Instant) -> Result<WriteOk> {
-    match latches {
-        Some(latches) => node.commit_latched(txn, latches, deadline).await,
-        None => node.write(Command::Txn(txn), deadline).await,
+async fn commit(
+    node: &Node,
+    txn: Txn,
+    latches: Option<Latches>,
+    delegation: Option<Delegation>,
+    deadline: Instant,
+) -> Result<WriteOk> {
+    match (delegation, latches) {
+        (Some(delegation), latches) => node.commit_delegated(txn, delegation, latches, deadline).await,
+        (None, Some(latches)) => node.commit_latched(txn, latches, deadline).await,
+        (None, None) => node.write(Command::Txn(txn), deadline).await,
     }
 }
 
@@ -162,12 +171,13 @@ pub(crate) async fn serve(shared: &RespShared, request: Bytes) -> Result<Bytes, 
     let mut out = Vec::new();
     match tag {
         ANNOUNCE => {
+            let sender = input.u64()?;
             let mut keys = Vec::new();
             while input.remaining() > 0 {
                 // A copy, because a slice would keep the connection's buffer alive.
                 keys.push(Bytes::copy_from_slice(&input.bytes()?));
             }
-            buffer.lock().announce(id, keys, &deliver);
+            buffer.lock().announce(id, sender, keys, &deliver);
         }
         CANCEL => buffer.lock().cancel(id, &deliver),
         DELIVER => {
@@ -182,14 +192,22 @@ pub(crate) async fn serve(shared: &RespShared, request: Bytes) -> Result<Bytes, 
                     text: input.bytes()?,
                 });
             }
-            let counts: Vec<u64> = if versions.is_empty() {
+            let counts: Vec<u64> = if versions.is_empty() || mutant!(DeliverOnArrival) {
                 messages.iter().map(deliver).collect()
             } else {
                 let mut delivered = buffer.lock().commit(id, versions, messages, bytes, &deliver);
+                let has_failed = |sender| shared.node().is_some_and(|node| node.has_failed(sender));
+                let mut overdue_at = Instant::now() + MESSAGE_DELAY_MAX;
                 loop {
-                    match timeout(MESSAGE_DELAY_MAX, &mut delivered).await {
+                    match timeout(MESSAGE_SENDER_CHECK_INTERVAL, &mut delivered).await {
                         Ok(counts) => break counts.unwrap_or_default(),
-                        Err(_) => buffer.lock().stop_waiting(id, &deliver),
+                        Err(_) if Instant::now() < overdue_at => {
+                            buffer.lock().cancel_failed(id, &has_failed, &deliver);
+                        }
+                        Err(_) => {
+                            buffer.lock().stop_waiting(id, &deliver);
+                            overdue_at = Instant::now() + MESSAGE_DELAY_MAX;
+                        }
                     }
                 }
             };

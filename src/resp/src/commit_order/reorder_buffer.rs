@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use quorate_base::NodeId;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -34,6 +35,7 @@ pub(crate) struct ReorderBuffer {
 #[derive(Debug)]
 struct Pending {
     id: u64,
+    sender: NodeId,
     keys: Vec<Bytes>,
     announced_at: Instant,
     bytes: usize,
@@ -62,7 +64,7 @@ struct KeyQueue {
 
 impl ReorderBuffer {
     /// Records that a transaction is about to write `keys`. A full buffer ignores it, and so drops its messages.
-    pub(super) fn announce(&mut self, id: u64, keys: Vec<Bytes>, deliver: Deliver<'_>) {
+    pub(super) fn announce(&mut self, id: u64, sender: NodeId, keys: Vec<Bytes>, deliver: Deliver<'_>) {
         while let Some((&oldest, pending)) = self.pending.first_key_value()
             && pending.announced_at.elapsed() > ANNOUNCEMENT_TTL
         {
@@ -79,8 +81,10 @@ impl ReorderBuffer {
         }
         self.bytes += bytes;
         self.sequences.insert(id, sequence);
-        self.pending
-            .insert(sequence, Pending { id, keys, announced_at: Instant::now(), bytes, commit: None });
+        self.pending.insert(
+            sequence,
+            Pending { id, sender, keys, announced_at: Instant::now(), bytes, commit: None },
+        );
     }
 
     /// Forgets a transaction that aborted, or whose outcome is unknown.
@@ -126,17 +130,39 @@ impl ReorderBuffer {
     /// the overdue announcements on its keys, whose senders have probably failed. The second drops the transaction.
     pub(super) fn stop_waiting(&mut self, id: u64, deliver: Deliver<'_>) {
         let Some(&sequence) = self.sequences.get(&id) else { return };
-        let Some(Pending { keys, commit: Some(commit), .. }) = self.pending.get_mut(&sequence) else {
+        let Some(Pending { commit: Some(commit), .. }) = self.pending.get_mut(&sequence) else {
             return;
         };
         if std::mem::replace(&mut commit.has_timed_out, true) {
             return self.discard(sequence, deliver);
         }
-        let queues = keys.iter().filter_map(|key| self.queues.get(key));
+        self.discard_announced(sequence, |other| other.announced_at.elapsed() >= MESSAGE_DELAY_MAX, deliver);
+    }
+
+    /// Drops the announcements of failed nodes on the keys of a waiting transaction.
+    pub(super) fn cancel_failed(
+        &mut self,
+        id: u64,
+        has_failed: &dyn Fn(NodeId) -> bool,
+        deliver: Deliver<'_>,
+    ) {
+        if let Some(&sequence) = self.sequences.get(&id) {
+            self.discard_announced(sequence, |other| has_failed(other.sender), deliver);
+        }
+    }
+
+    /// Drops the abandoned announcements on the keys of a transaction.
+    fn discard_announced(
+        &mut self,
+        sequence: u64,
+        is_abandoned: impl Fn(&Pending) -> bool,
+        deliver: Deliver<'_>,
+    ) {
+        let Some(pending) = self.pending.get(&sequence) else { return };
+        let queues = pending.keys.iter().filter_map(|key| self.queues.get(key));
         let announced: BTreeSet<u64> = queues.flat_map(|queue| queue.announced.iter().copied()).collect();
         for other in announced {
-            if self.pending.get(&other).is_some_and(|other| other.announced_at.elapsed() >= MESSAGE_DELAY_MAX)
-            {
+            if self.pending.get(&other).is_some_and(&is_abandoned) {
                 self.discard(other, deliver);
             }
         }
@@ -217,9 +243,10 @@ mod tests {
             delivered.take()
         }
 
+        /// Announces a transaction of the node with the same number.
         fn announce(&mut self, id: u8, keys: &[&'static str]) {
             let keys = keys.iter().map(|&key| Bytes::from(key)).collect();
-            self.with(|buffer, deliver| buffer.announce(id.into(), keys, deliver));
+            self.with(|buffer, deliver| buffer.announce(id.into(), id.into(), keys, deliver));
         }
 
         /// Returns the IDs of the transactions that were delivered as a result.
@@ -244,6 +271,19 @@ mod tests {
         assert_eq!(node.commit(4, &[2]), [4]);
         assert!(node.commit(4, &[2]).is_empty());
         assert_eq!((node.buffer.bytes, node.buffer.queues.len()), (0, 0));
+    }
+
+    #[test]
+    fn messages_do_not_wait_for_a_failed_sender() {
+        let mut node = Receiver::default();
+        node.announce(1, &["a"]);
+        node.announce(2, &["a"]);
+        assert!(node.commit(2, &[2]).is_empty());
+        assert!(
+            node.with(|buffer, deliver| buffer.cancel_failed(2, &|sender| sender == 3, deliver)).is_empty()
+        );
+        assert_eq!(node.with(|buffer, deliver| buffer.cancel_failed(2, &|sender| sender == 1, deliver)), [2]);
+        assert!(node.commit(1, &[1]).is_empty());
     }
 
     #[tokio::test(start_paused = true)]

@@ -9,6 +9,8 @@
 //! - A client that reads no replies for `RESP_STALL_MAX` is disconnected.
 //! - An idle connection has no buffers.
 //! - All buffers count towards the node's client memory limit. An evicted connection closes immediately.
+//! - At shutdown, a connection closes between commands and outside of `MULTI`. Every command that it has
+//!   executed gets its reply.
 
 mod buffers;
 mod receive;
@@ -75,8 +77,8 @@ struct Connection {
     is_not_reading: bool,
     /// The deadline by which the client must have read some of its replies.
     stall_deadline: Option<Instant>,
-    /// Whether the listener is stopping.
-    stopping: bool,
+    /// Set once the listener is stopping: the time after which only an open transaction can send more commands.
+    read_deadline: Option<Instant>,
     /// Whether commands arrived after the listener began to stop.
     received_during_shutdown: bool,
     session: Session,
@@ -85,13 +87,13 @@ struct Connection {
     time_slice: YieldBudget,
 }
 
-/// Serves a client until it disconnects, is killed, or `stopping` becomes `true`. In the last two cases,
+/// Serves a client until it disconnects, is killed, or `stopping` provides a read deadline. In the last two cases,
 /// pending replies are still sent.
 pub(crate) async fn serve(
     stream: Stream,
     listener_kind: ListenerKind,
     shared: Arc<RespShared>,
-    stopping: watch::Receiver<bool>,
+    stopping: watch::Receiver<Option<Instant>>,
 ) -> io::Result<()> {
     let clients = shared.clients(listener_kind);
     let client = clients.register(stream.peer_addr()?, stream.local_addr()?);
@@ -127,15 +129,18 @@ impl Drop for Registration {
 /// A control signal from outside the connection.
 enum Signal {
     Kill,
-    Stop,
+    /// The listener is stopping. Contains the read deadline.
+    Stop(Instant),
 }
 
 /// Waits for a control signal. The future lives as long as the connection, which avoids subscribing again for
 /// every wait.
-async fn next_signal(client: &RespClient, mut stopping: watch::Receiver<bool>) -> Signal {
+async fn next_signal(client: &RespClient, mut stopping: watch::Receiver<Option<Instant>>) -> Signal {
     tokio::select! {
         () = client.killed() => Signal::Kill,
-        _ = stopping.wait_for(|stopping| *stopping) => Signal::Stop,
+        deadline = stopping.wait_for(Option::is_some) => {
+            Signal::Stop(deadline.ok().and_then(|deadline| *deadline).unwrap_or_else(Instant::now))
+        }
     }
 }
 
@@ -153,7 +158,7 @@ impl Connection {
             streamed: None,
             is_not_reading: false,
             stall_deadline: None,
-            stopping: false,
+            read_deadline: None,
             received_during_shutdown: false,
             session,
             shared,
@@ -320,6 +325,9 @@ impl Connection {
         while self.has_unsent_output() {
             self.send_when_writable().await?;
         }
+        if self.read_deadline.is_some() {
+            return unblock_at_shutdown(blocked).map(|()| None);
+        }
         let read_ahead_max = self.read_ahead_max();
         let (stream, parser, input) = (&mut self.stream, &self.parser, &mut self.input);
         let input_charge = &mut self.input_charge;
@@ -337,11 +345,19 @@ impl Connection {
         let message = poll_fn(|cx| subscriptions.as_mut().map_or(Poll::Pending, |some| some.poll(cx)));
         let Some(node) = self.shared.node() else { return Err(CloseReason::ByServer) };
         tokio::select! {
-            () = blocked.wait(node) => {}
-            reply = client.unblocked() => blocked.finish_with(reply),
-            message = message => return Ok(Some(message)),
-            _ = signals => return Err(CloseReason::ByServer),
+            // An attempt for a client that has left would lose the element that it pops.
+            biased;
             () = disconnected => return Err(CloseReason::Disconnected),
+            signal = signals => match signal {
+                Signal::Kill => return Err(CloseReason::ByServer),
+                Signal::Stop(read_deadline) => {
+                    self.read_deadline = Some(read_deadline);
+                    unblock_at_shutdown(blocked)?;
+                }
+            },
+            reply = client.unblocked() => blocked.finish_with(reply),
+            () = blocked.wait(node) => {}
+            message = message => return Ok(Some(message)),
         }
         Ok(None)
     }
@@ -371,6 +387,10 @@ impl Connection {
             }
             Err(_) => return Err(CloseReason::Disconnected),
         }
+        if let Some(subscriptions) = &self.session.subscriptions {
+            let since = self.stall_deadline.and_then(|deadline| deadline.checked_sub(stall_max));
+            subscriptions.mailbox().set_socket_full_since(since);
+        }
         buffers::shrink(&mut self.output, &mut self.session.output_charge, RESP_OUTPUT_PAUSE_BYTES);
         Ok(())
     }
@@ -398,8 +418,8 @@ impl Connection {
     }
 
     async fn wait(&mut self, mut signals: Pin<&mut impl Future<Output = Signal>>) -> Result<(), CloseReason> {
-        if self.stopping {
-            return self.drain_input().await;
+        if let Some(read_deadline) = self.read_deadline {
+            return self.drain_input(read_deadline).await;
         }
         let unsent = self.has_unsent_output();
         let output_len = self.output.len();
@@ -438,9 +458,9 @@ impl Connection {
         };
         match ready {
             Ok(Ready::Signal(Signal::Kill)) => Err(CloseReason::ByServer),
-            Ok(Ready::Signal(Signal::Stop)) => {
-                self.stopping = true;
-                self.drain_input().await
+            Ok(Ready::Signal(Signal::Stop(read_deadline))) => {
+                self.read_deadline = Some(read_deadline);
+                self.drain_input(read_deadline).await
             }
             Ok(Ready::Writable) => self.send(),
             Ok(Ready::Message(message)) => self.push_message(message),
@@ -473,15 +493,39 @@ impl Connection {
         }
     }
 
-    /// During shutdown, reads what the client has already sent. Waits briefly for the rest of an incomplete
-    /// command so that it gets a reply too.
-    async fn drain_input(&mut self) -> Result<(), CloseReason> {
-        let grace_period = if self.input.is_empty() { Duration::ZERO } else { RESP_LINGER_TIMEOUT };
+    /// During shutdown, reads what the client has already sent, and waits for the rest of what it has begun.
+    async fn drain_input(&mut self, read_deadline: Instant) -> Result<(), CloseReason> {
+        if self.output.len() >= RESP_OUTPUT_BYTES_MAX {
+            return self.send_when_writable().await;
+        }
+        let is_in_transaction = self.session.queue.is_some();
+        // A client that never pauses must not keep the connection open until the listener aborts it.
+        if !is_in_transaction && Instant::now() >= read_deadline {
+            return Err(CloseReason::ByServer);
+        }
+        let unsent = self.has_unsent_output();
+        let grace_period = if is_in_transaction || unsent {
+            RESP_STALL_MAX
+        } else if !self.input.is_empty()
+            || self.parser.is_within_command()
+            || !self.session.watched.is_empty()
+        {
+            RESP_LINGER_TIMEOUT
+        } else {
+            Duration::ZERO
+        };
         let read_ahead_max = self.read_ahead_max();
         let (stream, parser, input) = (&mut self.stream, &self.parser, &mut self.input);
-        let receive = poll_fn(|cx| receive::poll_receive(stream, parser, input, read_ahead_max, cx));
-        match timeout(grace_period, receive).await {
-            Ok(Ok(received @ 1..)) => {
+        let ready = poll_fn(|cx| {
+            if unsent && stream.poll_writable(cx)?.is_ready() {
+                return Poll::Ready(Ok(Ready::Writable));
+            }
+            receive::poll_receive(stream, parser, input, read_ahead_max, cx).map_ok(Ready::Received)
+        });
+        let ready: Result<io::Result<Ready>, _> = timeout(grace_period, ready).await;
+        match ready {
+            Ok(Ok(Ready::Writable)) => self.send(),
+            Ok(Ok(Ready::Received(received @ 1..))) => {
                 self.received_during_shutdown = true;
                 self.shared.metrics.bytes_in.fetch_add(received as u64, Relaxed);
                 Ok(())
@@ -505,6 +549,7 @@ impl Connection {
     async fn close(&mut self, reason: CloseReason) -> io::Result<()> {
         (self.session.tracking, self.session.subscriptions) = (None, None);
         let addr = self.session.client.addr;
+        let mut is_idle = matches!(reason, CloseReason::ByServer) && !self.received_during_shutdown;
         match reason {
             CloseReason::Disconnected | CloseReason::Evicted => return Ok(()),
             CloseReason::Stalled => {
@@ -527,23 +572,35 @@ impl Connection {
                 self.prepare_output();
                 self.session.write_reply(&Value::err(error), &mut self.output);
             }
-            // An idle client has no command in flight, so closing without lingering cannot lose a reply.
-            CloseReason::ByServer if !self.received_during_shutdown => return self.finish().await,
             CloseReason::ByServer | CloseReason::ByCommand => {}
         }
-        self.finish().await?;
-        receive::linger(&mut self.stream).await;
-        Ok(())
-    }
-
-    async fn finish(&mut self) -> io::Result<()> {
         while self.has_unsent_output() {
             if self.send_when_writable().await.is_err() {
                 return Ok(());
             }
         }
-        self.stream.shutdown().await
+        if self.stream.has_unacknowledged_output() {
+            is_idle = false;
+            receive::await_delivery(&mut self.stream).await;
+        }
+        self.stream.shutdown().await?;
+        if is_idle {
+            receive::linger_unless_idle(&mut self.stream).await;
+        } else {
+            receive::linger(&mut self.stream).await;
+        }
+        Ok(())
     }
+}
+
+/// Ends a blocked command as if it had timed out. A client that set no timeout expects no null reply, so its connection
+/// closes instead. The command is between two attempts, so it has popped nothing.
+fn unblock_at_shutdown(blocked: &mut BlockedCommand) -> Result<(), CloseReason> {
+    if !blocked.has_timeout() {
+        return Err(CloseReason::ByServer);
+    }
+    blocked.finish_with(Value::NullArray);
+    Ok(())
 }
 
 /// Rejects the `POST` and `Host:` commands, which only HTTP clients send, as Redis does. In an HTTP request,

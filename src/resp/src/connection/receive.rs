@@ -9,10 +9,13 @@ use bytes::BytesMut;
 use quorate_net::tls::Stream;
 use quorate_redis::protocol::parse::Parser;
 use tokio::io::AsyncReadExt;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::buffers;
-use crate::limits::{RESP_LINGER_BYTES_MAX, RESP_LINGER_TIMEOUT, RESP_READ_BYTES};
+use crate::limits::{
+    RESP_DELIVERY_POLL, RESP_IDLE_LINGER_TIMEOUT, RESP_LINGER_BYTES_MAX, RESP_LINGER_TIMEOUT,
+    RESP_READ_BYTES, RESP_STALL_MAX,
+};
 
 /// The minimum capacity reserved for an argument larger than one read, in bytes.
 pub(super) const LARGE_RESERVE_MIN: usize = 4 * RESP_READ_BYTES;
@@ -60,6 +63,22 @@ pub(super) fn poll_receive(
     })
 }
 
+/// Discards input until the client has received the replies in the kernel's send queue. Input that arrives after the
+/// socket is closed resets the connection, which destroys that queue.
+pub(super) async fn await_delivery(stream: &mut Stream) {
+    let deadline = Instant::now() + RESP_STALL_MAX;
+    let mut scratch = vec![0; RESP_READ_BYTES];
+    let mut remaining = RESP_LINGER_BYTES_MAX;
+    while remaining > 0 && Instant::now() < deadline && stream.has_unacknowledged_output() {
+        match timeout(RESP_DELIVERY_POLL, stream.read(&mut scratch)).await {
+            Ok(Ok(read @ 1..)) => remaining = remaining.saturating_sub(read),
+            // No more input can arrive, so the kernel delivers the rest after the close.
+            Ok(_) => return,
+            Err(_) => {}
+        }
+    }
+}
+
 /// Discards remaining input before closing. Closing a socket with unread input resets the connection, which
 /// can destroy the last reply.
 pub(super) async fn linger(stream: &mut Stream) {
@@ -75,4 +94,13 @@ pub(super) async fn linger(stream: &mut Stream) {
     };
     // The connection closes whether the client disconnects or the timeout expires.
     let _ = timeout(RESP_LINGER_TIMEOUT, discard).await;
+}
+
+/// Like [`linger`], but returns early if the client sends nothing. Connection pools do not notice that an idle
+/// connection was closed, so waiting for them would delay every shutdown.
+pub(super) async fn linger_unless_idle(stream: &mut Stream) {
+    let mut byte = [0; 1];
+    if let Ok(Ok(1..)) = timeout(RESP_IDLE_LINGER_TIMEOUT, stream.read(&mut byte)).await {
+        linger(stream).await;
+    }
 }

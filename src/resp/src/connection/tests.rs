@@ -3,6 +3,7 @@
 use std::future::pending;
 
 use quorate_common::config::Config;
+use quorate_common::error::{Error, ErrorKind};
 use quorate_net::listener::testing::responses_at_shutdown;
 use quorate_node::Starting;
 use tokio::io::AsyncReadExt;
@@ -11,7 +12,7 @@ use tokio::sync::oneshot;
 
 use super::*;
 use crate::Resp;
-use crate::limits::RESP_READ_BYTES;
+use crate::limits::{RESP_IDLE_LINGER_TIMEOUT, RESP_READ_BYTES};
 
 /// Starts a listener. Returns the server, its address and a guard that stops it when dropped.
 async fn start_listener() -> (Resp, std::net::SocketAddr, oneshot::Sender<()>) {
@@ -84,11 +85,42 @@ async fn commands_after_rejected_multi_are_not_executed() {
 }
 
 #[tokio::test]
+async fn unknown_outcome_closes_the_connection_after_the_earlier_replies() {
+    let (mut connection, _client) = connection().await;
+    let unknown = Value::from(Error::unknown(ErrorKind::Timeout, "d"));
+    let not_applied = Value::from(Error::not_applied(ErrorKind::NoLeader, "d"));
+    for reply in [Value::Int(1), not_applied.clone(), Value::Array(vec![not_applied]), unknown, Value::Int(2)]
+    {
+        connection.session.write_reply(&reply, &mut connection.output);
+    }
+    assert!(connection.session.closing);
+    assert_eq!(
+        String::from_utf8_lossy(&connection.output),
+        ":1\r\n-LOADING Quorate is temporarily unavailable: d\r\n*1\r\n-CLUSTERDOWN Hash slot not served: d\r\n"
+    );
+}
+
+#[tokio::test]
 async fn requests_sent_before_shutdown_get_replies() {
     let resp = Resp::new(Config::default(), Starting::new());
     let serve = |listener| resp.serve(listener, ListenerKind::Standalone, std::future::ready(()));
     let replies = responses_at_shutdown("ECHO in-time\r\n", serve).await;
     assert!(replies.iter().all(|reply| reply.ends_with("\r\n")), "{replies:?}");
+}
+
+#[tokio::test]
+async fn closing_delivers_a_large_reply_to_a_slow_client_that_keeps_sending() {
+    const REPLY_BYTES: usize = 900_000;
+    let (mut connection, mut client) = connection().await;
+    connection.output.resize(REPLY_BYTES, b'x');
+    let server = async move { connection.close(CloseReason::ByServer).await };
+    let slow_client = async move {
+        tokio::time::sleep(4 * RESP_IDLE_LINGER_TIMEOUT).await;
+        client.write_all(b"PING\r\n").await.unwrap();
+        client.read_exact(&mut vec![0; REPLY_BYTES]).await
+    };
+    let (_, received) = tokio::join!(server, slow_client);
+    assert_eq!(received.unwrap(), REPLY_BYTES);
 }
 
 /// Returns a connection and the client's socket.

@@ -5,7 +5,9 @@ use quorate_common::Few;
 use quorate_common::config::Consistency;
 use quorate_common::error::Result;
 use quorate_node::Read;
-use quorate_redis::commands::collections::{dollar_id_positions, idle_reads, is_idle, last_id};
+use quorate_redis::commands::collections::{
+    block_timeout, dollar_id_positions, idle_reads, is_idle, last_id,
+};
 use quorate_redis::commands::spec::DataCommand;
 use quorate_redis::errors;
 use quorate_redis::plan::{Plan, PopPlan, ReadReplyBuilder, WriteReplyBuilder};
@@ -17,6 +19,7 @@ use tokio::time::Instant;
 
 use super::{Executor, PreparedCommand};
 use crate::blocking::{AttemptOutcome, BlockedCommand, after_attempt};
+use crate::limits::BLOCKED_READ_TIMEOUT;
 use crate::reply::{read_reply, write_reply};
 use crate::scripting::commands as script;
 use crate::server::Call;
@@ -76,7 +79,11 @@ impl Executor<'_> {
             PreparedCommand::Pop(command, takes, nothing) => {
                 let previous = self.session.blocked.take();
                 let attempted_at = Instant::now();
-                let reply = self.pop(takes, nothing).await;
+                let read_deadline = match block_timeout(&command.spec, &frame[1..]) {
+                    Some(_) => attempted_at + BLOCKED_READ_TIMEOUT,
+                    None => self.deadline(),
+                };
+                let reply = self.pop(takes, nothing, read_deadline).await;
                 self.reply_or_block(command, frame.clone(), previous, (attempted_at, reply))
             }
             PreparedCommand::Keyspace(keyspace) => {
@@ -147,10 +154,10 @@ impl Executor<'_> {
     }
 
     /// Pops from the first non-empty key. Reads the keys first, so a missing key costs no log entry.
-    async fn pop(&self, pops: Few<PopPlan>, empty_reply: Value) -> Value {
+    async fn pop(&self, pops: Few<PopPlan>, empty_reply: Value, read_deadline: Instant) -> Value {
         let keys = pops.iter().filter_map(|pop| pop.command.key());
         let reads = keys.map(|key| self.read(key.clone(), ValuePart::Metadata)).collect();
-        let found = self.node.read_many(reads, self.deadline()).await;
+        let found = self.node.read_many(reads, read_deadline).await;
         for (PopPlan { command, builder }, found) in pops.into_iter().zip(found) {
             match found {
                 Ok(found) if found.entry.is_none() => continue,

@@ -60,14 +60,13 @@ async fn run(call: &mut Call<'_>, work: Vec<StepWork>) -> Vec<Value> {
     let context = call.context;
     let caller = acl::caller(call.node.authenticator(), call.session, &call.context);
     let steps: Vec<_> = work.into_iter().map(|work| JobStep { context, work }).collect();
-    if call.session.listener_kind == ListenerKind::Standalone {
-        let protocol = call.session.protocol;
-        if let Some(replies) = forward::run(call.node, &caller, &context, protocol, &steps).await {
-            return replies;
-        }
-    }
     let job = job(call, caller, steps);
-    call.shared.scripts.run_each(call.node, job, None).await
+    if call.session.listener_kind == ListenerKind::Standalone
+        && let Some(replies) = forward::run(call.node, &job, &context, call.session.protocol).await
+    {
+        return replies;
+    }
+    call.shared.scripts.run_each(call.node, job).await
 }
 
 /// Executes a command that consists of other commands, in the same way as a script.
@@ -122,6 +121,7 @@ fn job(call: &Call<'_>, caller: Result<Caller, Denied>, steps: Vec<JobStep>) -> 
         steps,
         watched: Vec::new(),
         is_transaction: false,
+        delegator: None,
         deadline,
     }
 }

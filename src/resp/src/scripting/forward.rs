@@ -1,33 +1,43 @@
 //! Forwards scripts to the leader of their first key. All scripts for a key then share one queue, and most of
 //! their reads are local.
+//!
+//! The leader commits a job's replies and writes atomically, under a proposal of the client's node. That node recovers
+//! them if the response is lost, or runs the job itself once the group has fenced the proposal.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
-use quorate_net::auth::{Caller, Denied};
-use quorate_node::Node;
-use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
+use quorate_base::GroupId;
+use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_value, put_varint};
+use quorate_common::error::{Error, ErrorKind};
+use quorate_net::auth::Caller;
+use quorate_node::limits::KEY_WAIT_MARGIN_MAX;
+use quorate_node::{DelegatedProposal, Delegation, Node};
 use quorate_redis::errors;
 use quorate_redis::lua::{Script, ScriptCall};
 use quorate_redis::plan::Context;
 use quorate_redis::protocol::encode::RespVersion;
 use quorate_redis::protocol::{Value, encode};
+use quorate_state::command::ProposalTag;
 use quorate_util::clock;
 use quorate_util::outcome::Outcome;
 use tokio::time::{Duration, Instant};
 
 use super::commands::no_script;
 use super::overlay::{Actor, Origin};
-use super::scheduler::{JobStep, ScriptJob, StepWork};
+use super::scheduler::{JobReplies, JobStep, ScriptJob, StepWork};
 use crate::command_table::CommandKind;
 use crate::{RespShared, acl, command_table};
 
-/// Response tag: the receiver does not know the script or the token, and executed nothing.
+/// Response tag: nothing was changed, because the receiver does not know the token or the job failed.
 const NOT_EXECUTED: u8 = 0;
 /// Response tag: the steps were executed, and their replies follow.
 const EXECUTED: u8 = 1;
+/// Response tag: nothing was executed, because the receiver needs the text of a script.
+const UNKNOWN_SCRIPT: u8 = 2;
+/// Response tag: the receiver does not know whether its commit succeeded.
+const UNKNOWN_OUTCOME: u8 = 3;
 
 const SCRIPT_STEP: u8 = 0;
 const COMMAND_STEP: u8 = 1;
@@ -40,6 +50,8 @@ struct ForwardRequest {
     namespace: u16,
     protocol: RespVersion,
     timeout_ms: u64,
+    /// The sender's proposal and its group, unless the steps are read-only.
+    proposal: Option<(GroupId, ProposalTag)>,
     steps: Vec<ForwardedStep>,
 }
 
@@ -62,73 +74,127 @@ struct ForwardedScript {
     arguments: Vec<Bytes>,
 }
 
-/// Runs the steps on the leader of their first key. Returns `None` if they must run locally instead, for
-/// example because this node leads or the leader is unreachable.
+/// The proposal under which the client's node can recover the replies of a forwarded job.
+pub(super) struct Delegator {
+    group: GroupId,
+    tag: ProposalTag,
+    protocol: RespVersion,
+}
+
+/// Runs a job on the leader of its first key. Returns `None` if nothing was changed and it must run locally instead, for
+/// example because this node leads or the leader has failed.
 pub(super) async fn run(
     node: &Node,
-    caller: &Result<Caller, Denied>,
+    job: &ScriptJob,
     context: &Context,
     protocol: RespVersion,
-    steps: &[JobStep],
 ) -> Option<Vec<Value>> {
+    let (steps, deadline) = (&job.steps, job.deadline);
     let first = steps.first()?.keys().next()?;
-    if node.group_of(&first).is_ok_and(|group| node.leads(group)) {
-        return None;
-    }
+    let group = node.group_of(&first).ok().filter(|&group| !node.leads(group))?;
     let (leader, _) = node.leader_of(&first).filter(|(leader, _)| *leader != node.id())?;
-    let grant = match caller {
+    let grant = match &job.actor.caller {
         Ok(Caller::Trusted) => None,
         Ok(Caller::Granted(grant)) => Some(grant.id.clone()),
         Err(_) => return None,
     };
-    let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
     let is_read_only = steps.iter().all(|step| match &step.work {
         StepWork::Ready(_) => true,
         StepWork::Publish(_) => false,
         StepWork::Data(command, _) => !command.spec.writes(),
         StepWork::Script(call) => call.is_read_only,
     });
+    let proposal = (!is_read_only).then(|| node.delegate(group));
     // Sends only the SHA-1s first, and the script texts if the leader does not have them.
     for with_texts in [false, true] {
         let request = ForwardRequest {
             grant: grant.clone(),
             namespace: context.namespace,
             protocol,
-            timeout_ms: deadline.saturating_duration_since(Instant::now()).as_millis() as u64,
+            // The leader gives up first, so that its refusal arrives before the deadline makes the outcome unknown.
+            timeout_ms: (deadline - KEY_WAIT_MARGIN_MAX).saturating_duration_since(Instant::now()).as_millis()
+                as u64,
+            proposal: proposal.as_ref().map(|proposal| (group, proposal.tag())),
             steps: forwarded_steps(steps, with_texts)?,
         };
-        match node.send_script(leader, request.encode(), deadline).await {
-            Ok(mut response) if response.first() == Some(&EXECUTED) => {
-                // The steps were executed, so they must not run here again, whatever the response contains.
-                let damaged = || {
-                    Value::Error(
-                        "UNKNOWN The leader's response could not be decoded; the command may have \
-                        taken effect"
-                            .to_owned(),
-                    )
-                };
-                return Some(
-                    decode_replies(response.split_off(1)).unwrap_or_else(|_| vec![damaged(); steps.len()]),
-                );
-            }
-            Ok(_) => {}
-            // The writes may have been applied, so running them locally could apply them twice.
-            Err(error) if error.outcome == Some(Outcome::Unknown) && !is_read_only => {
-                return Some(vec![errors::to_reply(&error); steps.len()]);
-            }
+        match node.send_script(leader, &first, request.encode(), deadline).await {
+            Ok(response) => match response.first().copied() {
+                Some(UNKNOWN_SCRIPT) => continue,
+                Some(NOT_EXECUTED) | None => return None,
+                Some(EXECUTED) => {
+                    if let Ok(replies) = decode_replies(response.slice(1..), steps.len()) {
+                        return Some(replies);
+                    }
+                }
+                Some(_) => {}
+            },
+            Err(error) if error.outcome == Some(Outcome::Unknown) => {}
             Err(_) => return None,
         }
+        // The writes may have been committed. The job may run again only if the group rules that out.
+        return recover(proposal.as_ref()?, steps.len(), deadline).await;
     }
     None
 }
 
-/// Decodes the replies of the forwarded steps that were executed: a non-empty prefix of them.
-fn decode_replies(response: Bytes) -> Result<Vec<Value>, DecodeError> {
-    let mut input = Decoder::new(response);
-    let mut replies = vec![Value::encoded(input.bytes()?)];
-    while input.remaining() > 0 {
+/// Returns the replies of a job whose response was lost, or `None` if it changed nothing and never will.
+async fn recover(
+    proposal: &DelegatedProposal<'_>,
+    step_count: usize,
+    deadline: Instant,
+) -> Option<Vec<Value>> {
+    let error = match proposal.recover(deadline).await {
+        Ok(stored) => match decode_replies(stored?, step_count) {
+            Ok(replies) => return Some(replies),
+            Err(error) => {
+                Error::unknown(ErrorKind::Internal, format!("the stored replies are malformed: {error}"))
+            }
+        },
+        Err(error) => error,
+    };
+    Some(vec![errors::to_reply(&error); step_count])
+}
+
+/// Returns the replies that the commit of a batch must store for the nodes that forwarded its jobs.
+///
+/// # Errors
+/// If those nodes disagree about the group, because the key's slot has just migrated. The jobs then commit separately.
+pub(super) fn delegation(
+    jobs: &[Arc<ScriptJob>],
+    results: &[JobReplies],
+) -> Result<Option<Delegation>, Value> {
+    let mut delegation = None;
+    for (job, replies) in jobs.iter().zip(results) {
+        let (Some(Delegator { group, tag, protocol }), Ok(replies)) = (&job.delegator, replies) else {
+            continue;
+        };
+        let all = delegation.get_or_insert_with(|| Delegation { group: *group, results: Vec::new() });
+        if all.group != *group {
+            return Err(Value::err("the scripts of one batch were forwarded to different groups"));
+        }
+        let mut encoded = Vec::new();
+        put_replies(&mut encoded, replies, *protocol);
+        all.results.push((tag.clone(), encoded.into()));
+    }
+    Ok(delegation)
+}
+
+fn put_replies(out: &mut Vec<u8>, replies: &[Value], protocol: RespVersion) {
+    let mut encoded = BytesMut::new();
+    for reply in replies {
+        encoded.clear();
+        encode::put(&mut encoded, reply, protocol);
+        put_bytes(out, &encoded);
+    }
+}
+
+fn decode_replies(encoded: Bytes, step_count: usize) -> Result<Vec<Value>, DecodeError> {
+    let mut input = Decoder::new(encoded);
+    let mut replies = Vec::with_capacity(step_count);
+    for _ in 0..step_count {
         replies.push(Value::encoded(input.bytes()?));
     }
+    input.finish()?;
     Ok(replies)
 }
 
@@ -184,7 +250,7 @@ pub(crate) async fn serve(shared: Arc<RespShared>, message: Bytes) -> Bytes {
                     let ForwardedScript { keys, arguments, is_read_only, .. } = call;
                     StepWork::Script(ScriptCall { script, keys, arguments, is_read_only })
                 }
-                Err(error) if error == no_script() => return not_executed(),
+                Err(error) if error == no_script() => return Bytes::from_static(&[UNKNOWN_SCRIPT]),
                 Err(error) => StepWork::Ready(error),
             },
         };
@@ -192,15 +258,19 @@ pub(crate) async fn serve(shared: Arc<RespShared>, message: Bytes) -> Bytes {
     }
     let deadline = Instant::now() + Duration::from_millis(request.timeout_ms);
     let actor = Actor { caller: Ok(caller), slot: None, origin: Origin::remote(Arc::downgrade(&shared)) };
-    let job = ScriptJob { actor, steps, watched: Vec::new(), is_transaction: false, deadline };
-    let mut out = vec![EXECUTED];
-    // The sender stops waiting at the deadline, so nothing is retried after it.
-    for reply in shared.scripts.run_each(node, job, Some(deadline)).await {
-        let mut encoded = BytesMut::new();
-        encode::put(&mut encoded, &reply, request.protocol);
-        put_bytes(&mut out, &encoded);
+    let protocol = request.protocol;
+    let delegator = request.proposal.map(|(group, tag)| Delegator { group, tag, protocol });
+    let job = ScriptJob { actor, steps, watched: Vec::new(), is_transaction: false, delegator, deadline };
+    // A proposal commits once, so the steps cannot be retried separately here. The sender does that.
+    match shared.scripts.run(node, Arc::new(job)).await {
+        Ok(replies) => {
+            let mut out = vec![EXECUTED];
+            put_replies(&mut out, &replies, protocol);
+            out.into()
+        }
+        Err(error) if errors::is_unknown(&error) => Bytes::from_static(&[UNKNOWN_OUTCOME]),
+        Err(_) => not_executed(),
     }
-    out.into()
 }
 
 /// Resolves a forwarded token id to a caller, or returns `None` if this node does not accept the token.
@@ -230,6 +300,7 @@ impl ForwardRequest {
         put_varint(&mut out, self.namespace.into());
         out.push(self.protocol.number() as u8);
         put_u64(&mut out, self.timeout_ms);
+        put_value(&mut out, &self.proposal);
         let put_arguments = |out: &mut Vec<u8>, arguments: &[Bytes]| {
             put_varint(out, arguments.len() as u64);
             arguments.iter().for_each(|argument| put_bytes(out, argument));
@@ -279,6 +350,7 @@ impl ForwardRequest {
             namespace: input.varint()?.try_into().map_err(|_| DecodeError::Invalid("namespace"))?,
             protocol: if input.u8()? == 3 { RespVersion::Resp3 } else { RespVersion::Resp2 },
             timeout_ms: input.u64()?,
+            proposal: input.value()?,
             steps: (0..input.count()?).map(|_| step(&mut input)).collect::<Result<_, _>>()?,
         };
         input.finish()?;
@@ -288,6 +360,8 @@ impl ForwardRequest {
 
 #[cfg(test)]
 mod tests {
+    use quorate_state::command::{ProposalId, Sender};
+
     use super::*;
 
     #[test]
@@ -303,7 +377,11 @@ mod tests {
             };
             let command = ForwardedStep::Command(bytes("sort"), vec![bytes("k")]);
             let (protocol, steps) = (RespVersion::Resp3, vec![ForwardedStep::Script(script), command]);
-            let request = ForwardRequest { grant, namespace: 7, protocol, timeout_ms: 5_000, steps };
+            let id = ProposalId { sender: Sender { node: 2, incarnation: 9 }, sequence: 4 };
+            let tag = ProposalTag { id, acknowledged_below: 1, acknowledged: vec![3] };
+            let proposal = grant.is_some().then_some((5, tag));
+            let request =
+                ForwardRequest { grant, namespace: 7, protocol, timeout_ms: 5_000, proposal, steps };
             assert_eq!(ForwardRequest::decode(request.encode()).unwrap(), request);
             let encoded = request.encode();
             assert!((0..encoded.len()).all(|len| ForwardRequest::decode(encoded.slice(..len)).is_err()));

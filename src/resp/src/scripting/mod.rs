@@ -6,7 +6,7 @@
 //! Scripts with the same first key are queued and committed in batches, so that a hot key does not cause
 //! repeated conflicts.
 //!
-//! A script takes effect atomically and at most once. A script that raises an error changes nothing. One that
+//! A script takes effect atomically, and once even if the leader fails. A script that raises an error changes nothing. One that
 //! returns an error as its reply keeps its writes.
 
 pub(crate) mod commands;

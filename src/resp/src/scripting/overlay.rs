@@ -15,12 +15,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_base::key::Key;
+use quorate_base::limits::{TXN_COMMANDS_MAX, TXN_PREPARED_BYTES_MAX};
+use quorate_base::mutant;
 use quorate_base::slot::Slot;
 use quorate_common::Few;
 use quorate_common::config::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_net::auth::{Caller, Denied};
-use quorate_node::{Latches, Node, Read};
+use quorate_node::{Delegation, Latches, Node, Read};
 use quorate_redis::commands;
 use quorate_redis::commands::collections::script_rejection;
 use quorate_redis::commands::spec::DataCommand;
@@ -190,6 +192,15 @@ impl Overlay {
     /// # Errors
     /// The error reply if a read fails or the overlay exceeds its limits.
     pub(super) async fn load(&mut self, keys: impl IntoIterator<Item = Key>) -> Result<(), Value> {
+        self.load_with(keys, None).await
+    }
+
+    /// Like [`Self::load`], but `too_large` replaces the error reply of every size limit.
+    async fn load_with(
+        &mut self,
+        keys: impl IntoIterator<Item = Key>,
+        too_large: Option<&Value>,
+    ) -> Result<(), Value> {
         let mut keys: Vec<Key> = keys.into_iter().filter(|key| !self.scratch.has(key)).collect();
         keys.sort_unstable();
         keys.dedup();
@@ -198,7 +209,8 @@ impl Overlay {
         }
         if self.read_set.len() + keys.len() > SCRIPT_KEYS_MAX || self.scratch.bytes() > SCRIPT_DATA_BYTES_MAX
         {
-            return Err(Value::err("the script accesses too many keys or too much data for one transaction"));
+            let detail = "the script accesses too many keys or too much data for one transaction";
+            return Err(too_large.cloned().unwrap_or_else(|| Value::err(detail)));
         }
         let consistency = self.consistency;
         let max_staleness = None;
@@ -211,7 +223,10 @@ impl Overlay {
         let found = self.node.read_consistent(reads.collect(), self.deadline).await;
         self.read_requests += 1;
         for (key, found) in keys.into_iter().zip(found) {
-            let found = found?;
+            let found = found.map_err(|error| match too_large {
+                Some(reply) if error.kind == ErrorKind::TooLarge => reply.clone(),
+                _ => Value::from(error),
+            })?;
             self.read_set.push((key.clone(), found.unchanged()));
             // A stale read reports the time of the last log entry, which may be a second old.
             let now_ms = found.time_ms.max(self.node.time_of(found.group));
@@ -471,10 +486,13 @@ impl Overlay {
         &mut self,
         watched: &[(Key, Condition)],
         latches: Option<Latches>,
+        delegation: Option<Delegation>,
     ) -> Result<bool> {
         let commands = self.scratch.commands();
+        mutant!(TrustDryRuns => self.read_set.retain(|(key, _)| !self.scratch.is_omitted(key)););
         let watched: Vec<_> = self.read_set.iter().chain(watched).cloned().collect();
-        if commands.is_empty() {
+        // A forwarded script that left no record may run again, so one that only publishes must commit too.
+        if commands.is_empty() && (delegation.is_none() || self.messages.is_empty()) {
             // A single read that is not stale is already a consistent snapshot, so it needs no validation.
             let is_consistent = self.consistency != Consistency::Local
                 && self.read_requests == 1
@@ -490,11 +508,19 @@ impl Overlay {
             txn.allow_oom(|key| self.node.group_of(key).ok());
         }
         let (written, publication) =
-            commit_order::write(&self.node, txn, latches, has_messages, self.deadline).await?;
+            commit_order::write(&self.node, txn, latches, delegation, has_messages, self.deadline).await?;
         self.publication = publication;
         match written.reply {
             Reply::Many(_) => Ok(true),
             Reply::Rejected(Rejection::VersionMismatch { .. } | Rejection::Locked) => Ok(false),
+            Reply::Rejected(Rejection::TooLarge) => Err(Error::not_applied(
+                ErrorKind::TooLarge,
+                format!(
+                    "the transaction is too large: the limit is {TXN_COMMANDS_MAX} writes, and \
+                     {TXN_PREPARED_BYTES_MAX} bytes per group if it spans groups; split the work into smaller \
+                     requests, and send FLUSHDB or FLUSHALL on its own"
+                ),
+            )),
             Reply::Rejected(rejection) => Err(Error::not_applied(ErrorKind::TooLarge, rejection.to_string())),
             _ => Err(Error::unknown(
                 ErrorKind::Internal,

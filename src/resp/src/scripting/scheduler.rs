@@ -24,6 +24,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::execute;
+use super::forward::{self, Delegator};
 use super::overlay::{Actor, Overlay};
 use super::thread_pool::{WorkerError, WorkerPool};
 use crate::command_table;
@@ -57,6 +58,8 @@ pub(super) struct ScriptJob {
     pub(super) watched: Vec<(Key, Condition)>,
     /// Whether the steps are those of one `MULTI`, and share its limits.
     pub(super) is_transaction: bool,
+    /// Set if another node forwarded the job, and it may write.
+    pub(super) delegator: Option<Delegator>,
     pub(super) deadline: Instant,
 }
 
@@ -155,16 +158,11 @@ impl ScriptScheduler {
     }
 
     /// Executes commands that are usually committed as one batch, but need not be. If the batch fails, each command
-    /// is retried separately, until `retry_deadline` or else with a new request timeout.
+    /// is retried separately, with a new request timeout.
     ///
     /// Returns the replies of the first commands, at least one. If these replies are large, the remaining commands are
     /// not executed, and the caller submits them again.
-    pub(super) async fn run_each(
-        self: &Arc<Self>,
-        node: &Node,
-        job: ScriptJob,
-        retry_deadline: Option<Instant>,
-    ) -> Vec<Value> {
+    pub(super) async fn run_each(self: &Arc<Self>, node: &Node, job: ScriptJob) -> Vec<Value> {
         let job = Arc::new(job);
         let error = match self.run(node, job.clone()).await {
             Ok(replies) => return replies,
@@ -183,7 +181,8 @@ impl ScriptScheduler {
                 steps: vec![step.clone()],
                 watched: Vec::new(),
                 is_transaction: false,
-                deadline: retry_deadline.unwrap_or_else(|| Instant::now() + REQUEST_TIMEOUT_DEFAULT),
+                delegator: None,
+                deadline: Instant::now() + REQUEST_TIMEOUT_DEFAULT,
             };
             let result = self.run(node, Arc::new(single)).await;
             let reply = result.map_or_else(|error| error, |mut all| all.remove(0));
@@ -303,7 +302,8 @@ impl ScriptScheduler {
             let batch = jobs.to_vec();
             let executed = self.on_worker(node, deadline, move || execute::batch(&batch, overlay)).await;
             let (mut overlay, results) = executed.map_err(not_committed)?;
-            if overlay.commit(watched, latches.take()).await? {
+            let delegation = forward::delegation(jobs, &results).map_err(not_committed)?;
+            if overlay.commit(watched, latches.take(), delegation).await? {
                 return Ok((results, overlay.into_messages()));
             }
             // The commit hit a conflict and changed nothing. If a watched key caused it, the transaction

@@ -293,6 +293,12 @@ pub(crate) const COMMANDS: &[(Spec, ServerCommand)] = &[
         ServerCommand::Reset,
     ),
     (
+        server_spec("server", "role", 1, "2.8.12", "Get the replication role of this node.")
+            .needs(Permission::Token)
+            .differs("Every standalone port is a master. No replicas are listed, and the offset is 0."),
+        ServerCommand::Role,
+    ),
+    (
         server_spec("scripting", "script", -2, "2.6.0", "Manage the script cache.")
             .with(&[UnlimitedArgs])
             .with_subcommands(subcommand_specs::SCRIPT)
@@ -311,6 +317,14 @@ pub(crate) const COMMANDS: &[(Spec, ServerCommand)] = &[
              exist. `quorate namespace list` shows the numbers of named namespaces.",
             ),
         ServerCommand::Select,
+    ),
+    (
+        server_spec("sentinel", "sentinel", -2, "2.8.4", "Discover the master, as from Redis Sentinel.")
+            .needs(Permission::Token)
+            .with(&[NoMulti])
+            .with_subcommands(subcommand_specs::SENTINEL)
+            .differs("Read-only, and on the standalone port only. See `docs/reference/sentinel.md`."),
+        ServerCommand::Sentinel,
     ),
     (
         server_spec("server", "slowlog", -2, "2.2.12", "Inspect the slow log.")

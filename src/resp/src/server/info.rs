@@ -1,4 +1,4 @@
-//! `INFO`: server information and statistics, with the sections and field names that Redis clients expect.
+//! `INFO` and `ROLE`: server information and statistics, with the sections and field names that Redis clients expect.
 //! Fields that do not apply are omitted.
 
 use std::fmt::{Display, Write};
@@ -137,11 +137,28 @@ fn stats(call: &Call<'_>, totals: &Totals) -> InfoLines {
 
 fn replication(call: &Call<'_>, _: &Totals) -> InfoLines {
     match cluster::master(call) {
+        None if call.session.listener_kind == ListenerKind::Standalone => {
+            vec![line("role", "master"), line("connected_slaves", 0)]
+        }
         None => vec![line("role", "master")],
         Some((host, port)) => {
             vec![line("role", "slave"), line("master_host", host), line("master_port", port)]
         }
     }
+}
+
+/// `ROLE`. There is no replication stream, so the offset is 0, as on a Redis server that never had a replica.
+pub(super) fn role(call: &Call<'_>) -> Value {
+    Value::Array(match cluster::master(call) {
+        None => vec![Value::text("master"), Value::Int(0), Value::Array(Vec::new())],
+        Some((host, port)) => vec![
+            Value::text("slave"),
+            Value::Bulk(host.into()),
+            Value::Int(port.into()),
+            Value::text("connected"),
+            Value::Int(0),
+        ],
+    })
 }
 
 fn commandstats(_: &Call<'_>, totals: &Totals) -> InfoLines {

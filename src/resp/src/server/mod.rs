@@ -16,6 +16,7 @@ mod subcommand_specs;
 mod tracking;
 
 use bytes::Bytes;
+pub(crate) use cluster::topology::{host_and_port, redis_node_id};
 pub(crate) use command_specs::COMMANDS;
 pub(crate) use misc_commands::time;
 use quorate_node::Node;
@@ -26,7 +27,7 @@ use quorate_redis::protocol::Value;
 use crate::pubsub::TopicKind;
 use crate::scripting::commands;
 use crate::session::Session;
-use crate::{RespShared, command_table, transaction};
+use crate::{RespShared, command_table, sentinel, transaction};
 
 /// A command about a connection or the server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,8 +62,10 @@ pub(crate) enum ServerCommand {
     Readonly,
     Readwrite,
     Reset,
+    Role,
     Script,
     Select,
+    Sentinel,
     Slowlog,
     Spublish,
     Subscribe(TopicKind),
@@ -132,8 +135,10 @@ pub(crate) async fn run(server: ServerCommand, call: &mut Call<'_>) -> Option<Va
         ServerCommand::Readonly => connection::readonly(call, true),
         ServerCommand::Readwrite => connection::readonly(call, false),
         ServerCommand::Reset => connection::reset(call),
+        ServerCommand::Role => info::role(call),
         ServerCommand::Script => commands::script(call).await,
         ServerCommand::Select => flatten(connection::select(call)),
+        ServerCommand::Sentinel => sentinel::run(call).await,
         ServerCommand::Slowlog => slowlog::run(call),
         ServerCommand::Spublish => pubsub::publish(call, true).await,
         ServerCommand::Subscribe(kind) => pubsub::subscribe(call, kind).await,

@@ -173,6 +173,21 @@ pub(super) const PUBSUB: &[Spec] = &[
         .needs(Permission::CountSubscribers),
 ];
 
+pub(super) const SENTINEL: &[Spec] = &[
+    server_spec("sentinel", "sentinel|get-master-addr-by-name", 3, "2.8.4", "Get the address of the master.")
+        .differs("Returns null if this node cannot reach the master or a majority."),
+    Spec::help("sentinel", "sentinel|help", "6.2.0"),
+    server_spec("sentinel", "sentinel|master", 3, "2.8.4", "Get the state of the master.")
+        .differs("Fields that do not apply are omitted."),
+    server_spec("sentinel", "sentinel|masters", 2, "2.8.4", "List the masters.").differs("There is one."),
+    server_spec("sentinel", "sentinel|myid", 2, "6.2.0", "Get the id of this node."),
+    server_spec("sentinel", "sentinel|replicas", 3, "5.0.0", "List the replicas of the master.")
+        .differs("Always empty."),
+    server_spec("sentinel", "sentinel|sentinels", 3, "2.8.4", "List the other Sentinels.")
+        .differs("Every node with a standalone port is a Sentinel."),
+    server_spec("sentinel", "sentinel|slaves", 3, "2.8.0", "The old name of REPLICAS."),
+];
+
 pub(super) const SLOWLOG: &[Spec] = &[
     server_spec("server", "slowlog|get", -2, "2.2.12", "Get the latest slow operations."),
     Spec::help("server", "slowlog|help", "6.2.0"),

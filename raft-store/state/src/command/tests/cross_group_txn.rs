@@ -214,3 +214,28 @@ fn lock_flag_survives_script() {
         assert_eq!((locks(&fixture.0), &fixture.entry().value[..]), (1, &b"owner"[..]));
     }
 }
+
+#[test]
+fn command_does_not_overtake_a_rejected_one_that_shares_a_key() {
+    let [leaving, next, unrelated] = [b"a", b"b", b"c"].map(|name| Key::new(0, name).unwrap());
+    let delete = |key: &Key| Command::Delete(Delete { key: key.clone(), condition: Condition::None });
+    let release =
+        ReleaseSlots { id: TxnId(1), coordinator: 2, slots: [leaving.slot()].into_iter().collect() };
+    let prepare = Prepare { id: TxnId(1), coordinator: 2, in_order: true, txn: txn(vec![delete(&leaving)]) };
+    for (obstacle, rejection) in [
+        (Command::ReleaseSlots(release), Rejection::NotOwner),
+        (Command::Prepare(prepare), Rejection::Locked),
+    ] {
+        let mut fixture = Fixture::new();
+        fixture.run(obstacle);
+        let pipeline = [
+            Command::Txn(txn(vec![delete(&leaving), set("1")])),
+            Command::Rename(Rename { from: k(), to: next.clone(), if_absent: false }),
+            delete(&next),
+            delete(&unrelated),
+        ];
+        let replies = fixture.0.apply(&arbitrary::packed(2_000, 0, &pipeline)).unwrap().replies;
+        assert_eq!(replies[..3], vec![Reply::Rejected(rejection); 3]);
+        assert!(matches!(replies[3], Reply::Deleted { .. }));
+    }
+}

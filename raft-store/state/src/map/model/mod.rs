@@ -72,7 +72,15 @@ impl Model {
         if time_ms >= self.time_ms {
             (self.time_ms, self.wall_ms) = (time_ms, wall_ms);
         }
-        let replies = commands.iter().map(|c| self.command(c).unwrap_or_else(Reply::Rejected)).collect();
+        let (mut replies, mut retried) = (Vec::new(), BTreeMap::<&Key, Rejection>::new());
+        for command in commands {
+            let earlier = command.keys().find_map(|key| retried.get(key)).cloned();
+            let result = earlier.map_or_else(|| self.command(command), Err);
+            if let Err(rejection @ (Rejection::Locked | Rejection::NotOwner)) = &result {
+                retried.extend(command.keys().map(|key| (key, rejection.clone())));
+            }
+            replies.push(result.unwrap_or_else(Reply::Rejected));
+        }
         let weight = |command: &Command| match command {
             Command::Txn(txn)
             | Command::Prepare(Prepare { txn, .. })
@@ -231,6 +239,9 @@ impl Model {
             Command::Idempotent(c) => self.idempotent(c),
             Command::Import(c) => self.import(c),
             Command::Notify(_) => Ok(Reply::Done),
+            Command::Recover(_) | Command::Delegated(_) => {
+                unreachable!("the model has no sessions, and is never given this command")
+            }
             Command::SkipVersions(_) => {
                 self.version = SkipVersions::after(self.version);
                 Ok(Reply::Done)

@@ -2,8 +2,11 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_base::key::Key;
 
-use crate::command::arbitrary::{cases, commands, key, packed};
-use crate::command::{Command, CommandBatch, Condition, Content, Expiry, Set};
+use crate::command::arbitrary::{cases, commands, key};
+use crate::command::{
+    BatchBuilder, Command, CommandBatch, Condition, Content, Expiry, ProposalId, ProposalTag, Sender, Set,
+    TaggedProposal,
+};
 use crate::map::{ReplayEntry, TtlMap};
 use crate::snapshot::ChunkWriter;
 
@@ -24,15 +27,32 @@ fn sets() -> impl Strategy<Value = Vec<Command>> {
     prop::collection::vec(set, 0..12)
 }
 
+/// The sender of an entry's commands, how far their sequence number lags, and how far their acknowledgement does.
+type Tagging = Option<(u64, u64, u64)>;
+
+fn tagged(time_ms: u64, number: u64, commands: &[Command], tagging: Tagging) -> CommandBatch {
+    let mut builder = BatchBuilder::new();
+    commands.iter().for_each(|command| builder.push(command));
+    if let Some((node, late_by, pending)) = tagging.filter(|_| !commands.is_empty()) {
+        let id =
+            ProposalId { sender: Sender { node, incarnation: 0 }, sequence: number.saturating_sub(late_by) };
+        let acknowledged_below = id.sequence.saturating_sub(pending);
+        let tag = ProposalTag { id, acknowledged_below, acknowledged: vec![number.saturating_sub(3)] };
+        builder.tag(TaggedProposal { tag, commands: 0..commands.len() });
+    }
+    builder.finish(time_ms, number)
+}
+
 /// A log, with flags that split it into replay batches. Time sometimes goes back, as it can after a leader
 /// change.
 fn log() -> impl Strategy<Value = Vec<(CommandBatch, bool)>> {
-    let entry = (-20..60i64, prop_oneof![5 => sets(), 1 => commands()], prop::bool::weighted(0.2));
+    let tagging = prop::option::of((0..2u64, 0..4u64, 0..3u64));
+    let entry = (-20..60i64, prop_oneof![5 => sets(), 1 => commands()], tagging, prop::bool::weighted(0.2));
     prop::collection::vec(entry, 1..60).prop_map(|entries| {
         let mut time_ms = 1_000u64;
-        let entries = entries.into_iter().zip(1..).map(|((by, commands, ends), wall_ms)| {
+        let entries = entries.into_iter().zip(1..).map(|((by, commands, tagging, ends), number)| {
             time_ms = time_ms.saturating_add_signed(by);
-            (packed(time_ms, wall_ms, &commands), ends)
+            (tagged(time_ms, number, &commands, tagging), ends)
         });
         entries.collect()
     })

@@ -490,6 +490,10 @@ impl Transactions {
 
     /// Returns whether the command conflicts with a transaction's lock.
     pub fn is_blocked_by_lock(&self, command: &Command) -> bool {
+        mutant!(ReadLockedSources => if command.nested().chain([command]).any(Command::may_be_too_costly) {
+            let mut written = command.uses().filter(|(_, access)| *access != Access::Reads);
+            return written.any(|(key, _)| self.key_lock(KeyLocation::of(key)).is_some());
+        });
         let is_blocked = |(key, access): (&Key, Access)| {
             self.key_lock(KeyLocation::of(key)).is_some_and(|lock| lock.is_hidden || access != Access::Reads)
         };

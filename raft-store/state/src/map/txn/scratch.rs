@@ -11,7 +11,7 @@ use crate::command::{
     Store, Touch,
 };
 use crate::map::{
-    Entry, FrozenMap, IncomingMigration, KeyLocation, Keyspace, Lookup, Slots, TtlMap, TtlPolicies,
+    Entry, FrozenMap, IncomingMigration, KeyLocation, Keyspace, Lookup, Sessions, Slots, TtlMap, TtlPolicies,
     TtlPolicy, ValuePart,
 };
 use crate::reply_budget::ReplyBudget;
@@ -25,6 +25,7 @@ impl TtlMap {
             txns: self.txns.locks_on(keys),
             incoming: IncomingMigration::default(),
             invalidations: self.invalidations.clone(),
+            sessions: Sessions::default(),
         });
         copy.budget = self.budget.clone();
         let locations = keys.iter().map(|key| KeyLocation::of(key));

@@ -144,6 +144,13 @@ pub const SETTINGS: &[Setting] = &[
         help: "Allow the Redis DEBUG command (for tests only)",
         apply: |s, t| assign(&mut s.node.resp_debug, yes_no(t)),
     },
+    Setting {
+        name: "sentinel-master-name",
+        value: "NAME",
+        default: Some("quorate"),
+        help: "Master name for Redis Sentinel clients; use the same on every node",
+        apply: |s, t| assign(&mut s.node.sentinel_master_name, parsers::master_name(t)),
+    },
     security::TLS_CERT,
     security::TLS_KEY,
     security::TLS_CA,
@@ -298,6 +305,7 @@ pub const SETTINGS: &[Setting] = &[
     process::SLOW_LOG,
     process::LOG_KEYS,
     process::THREADS,
+    process::SHUTDOWN_DELAY,
     process::DRAIN_TIMEOUT,
     process::OTLP_ENDPOINT,
 ];

@@ -18,6 +18,15 @@ pub(super) fn text(text: &str) -> Result<String, String> {
     if text.is_empty() { Err("the value must not be empty".into()) } else { Ok(text.to_owned()) }
 }
 
+/// Parses a Sentinel master name. Clients split Sentinel events at spaces, so the name must have none.
+pub(super) fn master_name(name: &str) -> Result<String, String> {
+    if name.bytes().all(|byte| byte.is_ascii_graphic()) {
+        text(name)
+    } else {
+        Err(format!("`{name}` is not a master name; expected printable ASCII characters without spaces"))
+    }
+}
+
 pub(super) fn number<T: FromStr>(text: &str) -> Result<T, String> {
     text.parse().map_err(|_| format!("`{text}` is not an integer in the valid range"))
 }

@@ -16,6 +16,8 @@ pub struct Settings {
     pub log_format: LogFormat,
     /// The number of threads that serve clients and peers. 0: derived from the number of CPUs.
     pub threads: usize,
+    /// How long a stopping node keeps serving after it has begun to fail `/readyz`, in ms.
+    pub shutdown_delay: u64,
     /// The timeout for a graceful shutdown, in ms.
     pub drain_timeout: u64,
     /// The OTLP collector to which request spans are exported, if any. Requires the `otlp` feature.
@@ -31,7 +33,15 @@ impl Default for Settings {
     fn default() -> Self {
         let (log, log_format) = (LOG_DEFAULT.into(), LogFormat::Human);
         let node = Config::default();
-        Self { node, log, log_format, threads: 0, drain_timeout: 10_000, otlp_endpoint: None }
+        Self {
+            node,
+            log,
+            log_format,
+            threads: 0,
+            shutdown_delay: 3_000,
+            drain_timeout: 10_000,
+            otlp_endpoint: None,
+        }
     }
 }
 
@@ -80,12 +90,20 @@ pub(super) const THREADS: Setting = Setting {
          cores",
     apply: |s, t| assign(&mut s.threads, threads(t)),
 };
+pub(super) const SHUTDOWN_DELAY: Setting = Setting {
+    name: "shutdown-delay",
+    value: "TIME",
+    default: Some("3s"),
+    help: "How long a stopping node keeps serving while /readyz fails, so that load balancers notice; \
+         skipped if no other node is up",
+    apply: |s, t| assign(&mut s.shutdown_delay, duration_ms(t)),
+};
 pub(super) const DRAIN_TIMEOUT: Setting = Setting {
     name: "drain-timeout",
     value: "TIME",
     default: Some("10s"),
-    help: "Timeout for a graceful shutdown: finishing in-flight requests, transferring leadership, closing \
-         the log",
+    help: "Timeout for a graceful shutdown after --shutdown-delay: finishing in-flight requests, stopping \
+         the groups, closing the log",
     apply: |s, t| assign(&mut s.drain_timeout, drain_timeout(t)),
 };
 pub(super) const OTLP_ENDPOINT: Setting = Setting {

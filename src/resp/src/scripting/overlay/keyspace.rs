@@ -148,12 +148,10 @@ impl Overlay {
     }
 
     fn flush(&mut self, namespaces: BTreeSet<NamespaceId>) -> Result<Value, Value> {
-        let too_large = || {
-            Value::err(format_args!(
-                "a script or transaction can flush at most {SCRIPT_KEYS_MAX} keys and {SCRIPT_DATA_BYTES_MAX} \
-                 bytes; send FLUSHDB or FLUSHALL on its own. Nothing was changed"
-            ))
-        };
+        let too_large = Value::err(format_args!(
+            "a script or transaction can flush at most {SCRIPT_KEYS_MAX} keys and {SCRIPT_DATA_BYTES_MAX} bytes, \
+             including the other keys that it accesses; send FLUSHDB or FLUSHALL on its own. Nothing was changed"
+        ));
         let mut keys = Vec::new();
         for namespace in namespaces {
             let fits = self.visit_keys(namespace, &[], |page| {
@@ -161,19 +159,15 @@ impl Overlay {
                 keys.len() <= SCRIPT_KEYS_MAX
             })?;
             if !fits {
-                return Err(self.fail(too_large()));
+                return Err(self.fail(too_large));
             }
         }
         // A flush names no keys, so it is not confined to the slot of a Redis Cluster client.
-        let slot = self.actor.slot.take();
+        let runtime = self.runtime.clone();
         let loaded = keys.chunks(SCRIPT_FLUSH_READ_KEYS).try_for_each(|keys| -> Result<(), Value> {
             self.check_time().map_err(Value::err)?;
-            if self.scratch.bytes() > SCRIPT_DATA_BYTES_MAX {
-                return Err(too_large());
-            }
-            self.ensure_loaded(keys.iter())
+            runtime.block_on(self.load_with(keys.to_vec(), Some(&too_large)))
         });
-        self.actor.slot = slot;
         loaded.map_err(|error| self.fail(error))?;
         for key in keys {
             self.apply(&Command::Delete(Delete { key, condition: Condition::None }), 0)?;

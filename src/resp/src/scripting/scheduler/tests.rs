@@ -29,6 +29,7 @@ fn job(command: &'static DataCommand) -> Arc<ScriptJob> {
         steps: vec![JobStep { context, work: StepWork::Data(command, vec![Bytes::from_static(b"key")]) }],
         watched: Vec::new(),
         is_transaction: false,
+        delegator: None,
         deadline: Instant::now() + Duration::from_secs(60),
     })
 }

@@ -1,6 +1,6 @@
 //! `CLUSTER`: describes nodes and slots to clients of Redis Cluster.
 
-mod topology;
+pub(super) mod topology;
 
 use bytes::Bytes;
 use quorate_base::limits::SCAN_KEYS_MAX;

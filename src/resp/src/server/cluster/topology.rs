@@ -20,10 +20,8 @@ pub(super) struct ClusterReport<'a> {
 }
 
 impl ClusterReport<'_> {
-    /// Returns a node's Redis Cluster id: 40 hex digits derived from the cluster id and the node id.
     pub(super) fn id(&self, node: NodeId) -> String {
-        let (first, second) = (fnv(&self.cluster, 0), fnv(&self.cluster, 1) as u32);
-        format!("{first:016x}{second:08x}{node:016x}")
+        redis_node_id(&self.cluster, node)
     }
 
     /// Returns the host and the port where clients reach a node. If the node has no such address, returns the
@@ -181,7 +179,14 @@ impl ClusterReport<'_> {
     }
 }
 
-fn host_and_port(address: &str) -> (String, u16) {
+/// Returns a node's id for Redis Cluster and Sentinel clients: 40 hex digits derived from the cluster id and the
+/// node id.
+pub(crate) fn redis_node_id(cluster: &str, node: NodeId) -> String {
+    let (first, second) = (fnv(cluster, 0), fnv(cluster, 1) as u32);
+    format!("{first:016x}{second:08x}{node:016x}")
+}
+
+pub(crate) fn host_and_port(address: &str) -> (String, u16) {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, "0"));
     (host.trim_start_matches('[').trim_end_matches(']').to_owned(), port.parse().unwrap_or(0))
 }

@@ -1,0 +1,197 @@
+//! Describes the faults and the history of a round for the check of the failover promise
+//! ([`quorate_checker::failover`]).
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use quorate_checker::failover::{Coverage, Effect, Impairment, Timeline, WriteRequest};
+use quorate_checker::history::{Input, Operation, Outcome};
+
+use super::plan::Kind;
+use crate::client::OPERATION_TIMEOUT;
+use crate::netns::conditions::{CLIENTS, Links};
+
+/// How long a write may take after a node has failed. An election takes at most a second.
+const FAILOVER: Duration = Duration::from_millis(2500);
+/// How long a node may take to start, reconnect and catch up after a fault.
+const RECOVERY: Duration = Duration::from_secs(5);
+
+/// The effects of a round's faults.
+#[derive(Debug)]
+pub(super) struct FailoverLog {
+    epoch: Instant,
+    /// The impairments, each with the number of the fault that ends it, if any.
+    impairments: Vec<(Option<u64>, Impairment)>,
+    leader_changes: Vec<u64>,
+}
+
+impl FailoverLog {
+    /// Creates an empty log. `epoch` is the zero of the history's clock. Without `limits_latency`, any request
+    /// may time out, as it may on an overloaded machine.
+    pub(super) fn new(epoch: Instant, limits_latency: bool) -> Self {
+        let mut log = Self { epoch, impairments: Vec::new(), leader_changes: Vec::new() };
+        if !limits_latency {
+            log.add(None, Effect::Delay, 0);
+        }
+        log
+    }
+
+    pub(super) fn now_ns(&self) -> u64 {
+        self.epoch.elapsed().as_nanos() as u64
+    }
+
+    /// Records a fault that was injected between `from_ns` and now. `leaders` led data groups before it.
+    pub(super) fn begin(&mut self, fault: u64, kind: Kind, nodes: &[u64], from_ns: u64, leaders: &[u64]) {
+        let failures = nodes.iter().map(|&node| Effect::NodeFailure(node));
+        let (until_end_of, effects): (Option<u64>, Vec<Effect>) = match kind {
+            Kind::Kill | Kind::Power | Kind::Boot | Kind::Pause | Kind::Rolling => {
+                if nodes.iter().any(|node| leaders.contains(node)) {
+                    self.leader_changes.push(self.now_ns());
+                }
+                (Some(fault), failures.collect())
+            }
+            // These nodes fail repeatedly, or at an unknown time.
+            Kind::Starve | Kind::FailingDisk => (Some(fault), failures.chain([Effect::Delay]).collect()),
+            Kind::SlowDisk => (Some(fault), vec![Effect::Delay]),
+            // A restarted group advances its time by the wall clock, which can expire the stored results.
+            Kind::FullDisk | Kind::Wall => (Some(fault), vec![Effect::Exemption]),
+            // A group may be left with fewer than three voters, and an interrupted migration blocks its slots.
+            Kind::Voter | Kind::Replace | Kind::Slots => (None, failures.chain([Effect::Delay]).collect()),
+            // A transfer to a node that is down blocks writes briefly.
+            Kind::Leader => {
+                let impairment = Impairment { effect: Effect::Delay, from_ns, to_ns: self.now_ns() };
+                return self.impairments.push((None, impairment));
+            }
+            Kind::Learner | Kind::Snapshot => return,
+            // Recorded by `degrade_links`.
+            Kind::Partition | Kind::Reset | Kind::Delay | Kind::Loss | Kind::Reorder | Kind::Narrow => return,
+        };
+        for effect in effects {
+            self.add(until_end_of, effect, from_ns);
+        }
+    }
+
+    /// Records a network fault that is about to begin.
+    pub(super) fn degrade_links(&mut self, fault: u64, kind: Kind, links: &Links, nodes: &[u64]) {
+        let now_ns = self.now_ns();
+        for effect in network_effects(kind, links, nodes) {
+            self.add(Some(fault), effect, now_ns);
+        }
+    }
+
+    /// Records that a fault has been undone.
+    pub(super) fn end(&mut self, fault: u64) {
+        let now_ns = self.now_ns();
+        for (_, impairment) in self.impairments.iter_mut().filter(|(number, _)| *number == Some(fault)) {
+            impairment.to_ns = now_ns;
+        }
+    }
+
+    /// Checks a history that is sorted by call time.
+    pub(super) fn check(&self, history: &[Operation]) -> Result<Coverage, String> {
+        let timeline = Timeline {
+            impairments: self.impairments.iter().map(|(_, impairment)| *impairment).collect(),
+            leader_changes: self.leader_changes.clone(),
+            failover_ns: FAILOVER.as_nanos() as u64,
+            recovery_ns: RECOVERY.as_nanos() as u64,
+        };
+        timeline.check(&writes(history))
+    }
+
+    fn add(&mut self, until_end_of: Option<u64>, effect: Effect, from_ns: u64) {
+        self.impairments.push((until_end_of, Impairment { effect, from_ns, to_ns: u64::MAX }));
+    }
+}
+
+fn network_effects(kind: Kind, links: &Links, nodes: &[u64]) -> Vec<Effect> {
+    let isolates = |node: u64| {
+        let is_cut_off = |&other: &u64| {
+            other == node || (links.contains(&(node, other)) && links.contains(&(other, node)))
+        };
+        nodes.iter().all(is_cut_off) && links.iter().all(|&(from, to)| from == node || to == node)
+    };
+    let isolated = nodes.iter().copied().find(|&node| isolates(node));
+    if let Some(node) = isolated
+        && matches!(kind, Kind::Partition | Kind::Reset)
+    {
+        return vec![Effect::NodeFailure(node)];
+    }
+    // A leader that only some nodes cannot reach, or that is behind a slow link, is not replaced.
+    let mut effects = vec![Effect::Delay];
+    for &node in nodes {
+        if links.contains(&(node, CLIENTS)) || links.contains(&(CLIENTS, node)) {
+            effects.push(Effect::NodeFailure(node));
+        }
+    }
+    effects
+}
+
+/// The writes of a history. A client notices that an idle connection is broken only on its next request, so
+/// a connection is known to have worked only up to its last success.
+fn writes(history: &[Operation]) -> Vec<WriteRequest> {
+    let mut successes: BTreeMap<(u64, u64), Vec<&Operation>> = BTreeMap::new();
+    let mut writes = Vec::new();
+    for operation in history {
+        let earlier = successes.entry((operation.client, operation.node)).or_default();
+        if !matches!(operation.input, Input::Get(_)) {
+            // The operations of a batch have the same call time.
+            let last_success = earlier.iter().rfind(|other| other.call_ns < operation.call_ns);
+            writes.push(WriteRequest {
+                node: operation.node,
+                connected_ns: last_success.map_or(0, |other| other.call_ns),
+                call_ns: operation.call_ns,
+                return_ns: operation.return_ns,
+                timeout_ns: OPERATION_TIMEOUT.as_nanos() as u64,
+                may_wait: false,
+                unknown: (operation.outcome == Outcome::Unknown).then(|| {
+                    format!(
+                        "{} on {}: {}",
+                        quorate_checker::describe(operation),
+                        operation.key,
+                        operation.error
+                    )
+                }),
+            });
+        }
+        if operation.outcome == Outcome::Ok {
+            earlier.push(operation);
+        }
+    }
+    writes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_complete_isolation_counts_as_the_failure_of_one_node() {
+        let effects =
+            |kind, links: &[(u64, u64)]| network_effects(kind, &links.iter().copied().collect(), &[1, 2, 3]);
+        let isolation = [(2, 1), (1, 2), (2, 3), (3, 2)];
+        assert_eq!(effects(Kind::Partition, &isolation), [Effect::NodeFailure(2)]);
+        assert_eq!(effects(Kind::Loss, &isolation), [Effect::Delay]);
+        assert_eq!(effects(Kind::Partition, &isolation[..3]), [Effect::Delay]);
+        assert_eq!(effects(Kind::Reset, &[(CLIENTS, 3)]), [Effect::Delay, Effect::NodeFailure(3)]);
+    }
+
+    #[test]
+    fn connection_is_known_to_work_up_to_its_last_success() {
+        let write = |node, call_ns, outcome| Operation {
+            node,
+            call_ns,
+            outcome,
+            input: Input::Delete,
+            ..Operation::default()
+        };
+        let history = [
+            write(1, 10, Outcome::Ok),
+            write(2, 20, Outcome::Ok),
+            write(1, 30, Outcome::Fail),
+            write(1, 40, Outcome::Ok),
+            write(1, 40, Outcome::Unknown),
+        ];
+        let connected: Vec<u64> = writes(&history).iter().map(|write| write.connected_ns).collect();
+        assert_eq!(connected, [0, 0, 10, 10, 10]);
+    }
+}

@@ -1,0 +1,136 @@
+//! Proposal ids, and `recover`, which finds out whether a proposal was applied.
+//!
+//! A node tags the commands that it sends to a group. The group keeps their replies until the node acknowledges
+//! them, so a node that loses a reply can ask for it instead of executing the commands twice.
+
+use std::ops::Range;
+
+use quorate_base::NodeId;
+use quorate_base::codec::{DecodeError, Decoder, put_u64, put_varint};
+use serde::{Deserialize, Serialize};
+
+use super::{CommandKind, Rejection, Reply};
+use crate::map::TtlMap;
+
+/// One run of a node's process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Sender {
+    /// The node that accepted the commands from a client.
+    pub node: NodeId,
+    /// A random number that the node chooses when it starts.
+    pub incarnation: u64,
+}
+
+/// Identifies one attempt to execute commands in a group. At most one log entry contains it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProposalId {
+    /// The process that waits for the replies.
+    pub sender: Sender,
+    /// Counts the sender's proposals to this group.
+    pub sequence: u64,
+}
+
+/// The id of a proposal, and the earlier proposals whose replies its sender no longer needs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProposalTag {
+    /// The id of the proposal.
+    pub id: ProposalId,
+    /// Acknowledges all lower sequence numbers. It is at most the proposal's own.
+    pub acknowledged_below: u64,
+    /// Acknowledges proposals that overtook a slow one, such as a write that waits for a lock.
+    pub acknowledged: Vec<u64>,
+}
+
+/// A tag, and the commands of a batch that it applies to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TaggedProposal {
+    /// The tag that the sender gave the commands.
+    pub tag: ProposalTag,
+    /// The positions of the commands in their batch. There is at least one.
+    pub commands: Range<usize>,
+}
+
+impl TaggedProposal {
+    /// Returns the proposal for a batch in which `commands` further commands precede it.
+    pub fn after(&self, commands: usize) -> Self {
+        Self { tag: self.tag.clone(), commands: self.commands.start + commands..self.commands.end + commands }
+    }
+}
+
+/// Appends the proposals of a batch, which must be in the order of their commands. Most proposals are a single short
+/// command, so a repeated sender is omitted and numbers are stored as differences.
+pub fn put_proposals(out: &mut Vec<u8>, proposals: &[TaggedProposal]) {
+    put_varint(out, proposals.len() as u64);
+    let (mut last_sender, mut end) = (None, 0);
+    for TaggedProposal { tag, commands } in proposals {
+        let ProposalId { sender, sequence } = tag.id;
+        let is_new_sender = last_sender.replace(sender) != Some(sender);
+        out.push(u8::from(is_new_sender));
+        if is_new_sender {
+            put_varint(out, sender.node);
+            put_u64(out, sender.incarnation);
+        }
+        put_varint(out, sequence);
+        put_varint(out, sequence.saturating_sub(tag.acknowledged_below));
+        put_varint(out, tag.acknowledged.len() as u64);
+        for &acknowledged in &tag.acknowledged {
+            put_varint(out, acknowledged);
+        }
+        put_varint(out, (commands.start - end) as u64);
+        put_varint(out, commands.len() as u64);
+        end = commands.end;
+    }
+}
+
+/// Reads what [`put_proposals`] wrote for a batch of `command_count` commands.
+pub fn proposals(input: &mut Decoder, command_count: usize) -> Result<Vec<TaggedProposal>, DecodeError> {
+    let invalid = || DecodeError::Invalid("proposal tag");
+    let advance = |position: usize, by: u64| {
+        let moved = usize::try_from(by).ok().and_then(|by| position.checked_add(by));
+        moved.filter(|&moved| moved <= command_count).ok_or_else(invalid)
+    };
+    let count = input.count()?;
+    let mut proposals = Vec::with_capacity(count.min(command_count));
+    let (mut sender, mut end) = (None, 0);
+    for _ in 0..count {
+        if input.bool()? {
+            sender = Some(Sender { node: input.varint()?, incarnation: input.u64()? });
+        }
+        let id = ProposalId { sender: sender.ok_or_else(invalid)?, sequence: input.varint()? };
+        let acknowledged_below = id.sequence.checked_sub(input.varint()?).ok_or_else(invalid)?;
+        let acknowledged = (0..input.count()?).map(|_| input.varint()).collect::<Result<_, _>>()?;
+        let start = advance(end, input.varint()?)?;
+        end = advance(start, input.varint()?)?;
+        if start == end {
+            return Err(invalid());
+        }
+        let tag = ProposalTag { id, acknowledged_below, acknowledged };
+        proposals.push(TaggedProposal { tag, commands: start..end });
+    }
+    Ok(proposals)
+}
+
+/// Settle the outcome of a proposal whose reply was lost.
+///
+/// | Reply | Meaning |
+/// |---|---|
+/// | [`Reply::Recovered`] | The proposal was applied, with these replies |
+/// | `Reply::Decided(false)` | It was not applied, and from now on it never will be |
+/// | [`Rejection::Locked`] | It is in the same log entry as this command. Ask again |
+/// | [`Rejection::Missing`] | Its record has expired, so the outcome is unknown |
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Recover {
+    /// The proposal whose outcome is unknown.
+    pub id: ProposalId,
+}
+
+impl CommandKind for Recover {
+    const TAG: u8 = 75;
+    const NAME: &str = "recover";
+    const KEYED: bool = false;
+
+    fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        let now_ms = map.time_ms();
+        map.sessions.recover(self.id, now_ms)
+    }
+}

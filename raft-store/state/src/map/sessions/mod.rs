@@ -1,0 +1,229 @@
+//! Sessions: the replies that a group keeps for each sender, so that a leader change cannot lose them.
+//!
+//! This is section 6.3 of the Raft dissertation, with the acknowledgements of RIFL (Lee et al., SOSP 2015). A sender
+//! never repeats a proposal. It asks for the outcome with [`Recover`](crate::command::Recover), in the group that it
+//! sent the proposal to, so sessions stay here when slots migrate.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_value, put_varint};
+use quorate_base::limits::{
+    SESSION_BYTES_MAX, SESSION_REPLY_BYTES_MIN, SESSION_TTL_MS, SESSIONS_PER_NODE_MAX,
+};
+use quorate_base::mutant;
+
+use crate::command::{ProposalId, ProposalTag, Rejection, Reply, Sender, TaggedProposal, put_reply_list};
+
+/// The sessions of one group.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Sessions {
+    all: BTreeMap<Sender, Session>,
+    /// A lower bound on the group time at which a session expires. It only saves work, and is not replicated.
+    next_expiry_ms: u64,
+}
+
+#[derive(Debug, Clone, Default)]
+struct Session {
+    /// Proposals with lower sequence numbers are acknowledged or expired. They are never applied from now on.
+    forgotten_below: u64,
+    /// The group time of the sender's last proposal, ms.
+    active_ms: u64,
+    /// By sequence number.
+    records: BTreeMap<u64, Record>,
+    /// The sum of the records' `bytes`.
+    bytes: usize,
+}
+
+#[derive(Debug, Clone)]
+struct Record {
+    outcome: Outcome,
+    /// What the record counts towards [`SESSION_BYTES_MAX`].
+    bytes: usize,
+}
+
+#[derive(Debug, Clone)]
+enum Outcome {
+    /// The proposal is in the log entry that is being applied.
+    Applying,
+    /// The proposal was applied. Contains its encoded [`Replies`](crate::command::Replies).
+    Applied(Arc<[u8]>),
+    /// The sender was told that the proposal was not applied, so it must be refused if it still arrives.
+    Fenced,
+}
+
+impl Session {
+    fn insert(&mut self, sequence: u64, record: Record) {
+        self.bytes += record.bytes;
+        self.records.insert(sequence, record);
+    }
+
+    fn forget_below(&mut self, sequence: u64) {
+        self.forgotten_below = self.forgotten_below.max(sequence);
+        while let Some(first) = self.records.first_entry().filter(|first| *first.key() < sequence) {
+            self.bytes -= first.remove().bytes;
+        }
+    }
+
+    /// Applies a proposal's acknowledgements, and returns whether the proposal may be applied.
+    fn accepts(&mut self, tag: &ProposalTag) -> bool {
+        self.forget_below(tag.acknowledged_below);
+        for &acknowledged in &tag.acknowledged {
+            self.acknowledge(acknowledged);
+        }
+        let is_settled =
+            tag.id.sequence < self.forgotten_below || self.records.contains_key(&tag.id.sequence);
+        !is_settled && self.bytes < SESSION_BYTES_MAX
+    }
+
+    /// Drops a record, unless it is a fence. That stays until `forgotten_below` takes over its purpose.
+    fn acknowledge(&mut self, sequence: u64) {
+        if let Some(record) = self.records.get(&sequence)
+            && !matches!(record.outcome, Outcome::Fenced)
+        {
+            self.bytes -= record.bytes;
+            self.records.remove(&sequence);
+        }
+    }
+}
+
+impl Sessions {
+    /// Applies a proposal's acknowledgements, and returns whether its commands may be applied. If so, the caller
+    /// must [`store`](Self::store) their replies.
+    pub(super) fn admit(&mut self, TaggedProposal { tag, commands }: &TaggedProposal, now_ms: u64) -> bool {
+        let ProposalId { sender, sequence } = tag.id;
+        let session = self.touch(sender, now_ms);
+        if !session.accepts(tag) {
+            return false;
+        }
+        let bytes = commands.len() * SESSION_REPLY_BYTES_MIN;
+        session.insert(sequence, Record { outcome: Outcome::Applying, bytes });
+        true
+    }
+
+    /// Stores the replies of an admitted proposal. `buffer` is scratch space.
+    pub(super) fn store(&mut self, id: ProposalId, time_ms: u64, replies: &[Reply], buffer: &mut Vec<u8>) {
+        // A later proposal in the same entry may have acknowledged this one, after its sender gave up.
+        let Some(session) = self.all.get_mut(&id.sender) else { return };
+        let Some(record) = session.records.get_mut(&id.sequence) else { return };
+        buffer.clear();
+        put_reply_list(buffer, time_ms, replies);
+        let more = buffer.len().saturating_sub(record.bytes);
+        record.outcome = Outcome::Applied(Arc::from(&buffer[..]));
+        record.bytes += more;
+        session.bytes += more;
+    }
+
+    /// Does the same as [`Self::admit`] for a delegated proposal, but leaves it open.
+    pub(crate) fn accepts(&mut self, tag: &ProposalTag, now_ms: u64) -> bool {
+        self.touch(tag.id.sender, now_ms).accepts(tag)
+    }
+
+    /// Stores the result of a delegated proposal that was accepted and has committed.
+    pub(crate) fn store_delegated(&mut self, id: ProposalId, now_ms: u64, result: Bytes) {
+        let mut encoded = Vec::new();
+        put_reply_list(&mut encoded, now_ms, &[Reply::Recovered(result)]);
+        let bytes = encoded.len().max(SESSION_REPLY_BYTES_MIN);
+        let record = Record { outcome: Outcome::Applied(encoded.into()), bytes };
+        self.touch(id.sender, now_ms).insert(id.sequence, record);
+    }
+
+    /// Applies [`Recover`](crate::command::Recover).
+    pub(crate) fn recover(&mut self, id: ProposalId, now_ms: u64) -> Result<Reply, Rejection> {
+        let session = self.touch(id.sender, now_ms);
+        if id.sequence < session.forgotten_below {
+            return Err(Rejection::Missing);
+        }
+        match session.records.get(&id.sequence).map(|record| &record.outcome) {
+            Some(Outcome::Applied(_)) if mutant!(RetryAppliedTwice) => Ok(Reply::Decided(false)),
+            Some(Outcome::Applied(replies)) => Ok(Reply::Recovered(Bytes::from_owner(replies.clone()))),
+            Some(Outcome::Applying) => Err(Rejection::Locked),
+            Some(Outcome::Fenced) => Ok(Reply::Decided(false)),
+            None => {
+                session
+                    .insert(id.sequence, Record { outcome: Outcome::Fenced, bytes: SESSION_REPLY_BYTES_MIN });
+                Ok(Reply::Decided(false))
+            }
+        }
+    }
+
+    /// Drops the records of senders that have been silent for [`SESSION_TTL_MS`]. The emptied session stays, so that
+    /// an expired proposal is not mistaken for one that never arrived.
+    pub(super) fn expire(&mut self, now_ms: u64) {
+        if now_ms < self.next_expiry_ms {
+            return;
+        }
+        self.next_expiry_ms = now_ms.saturating_add(SESSION_TTL_MS);
+        for session in self.all.values_mut() {
+            let Some((&last, _)) = session.records.last_key_value() else { continue };
+            let expiry_ms = session.active_ms.saturating_add(SESSION_TTL_MS);
+            if expiry_ms <= now_ms {
+                session.forget_below(last.saturating_add(1));
+            } else {
+                self.next_expiry_ms = self.next_expiry_ms.min(expiry_ms);
+            }
+        }
+    }
+
+    /// Returns a sender's session, which is created if necessary, and postpones its expiry.
+    fn touch(&mut self, sender: Sender, now_ms: u64) -> &mut Session {
+        if !self.all.contains_key(&sender) {
+            // Only one incarnation of a node is alive, but the last messages of earlier ones may still arrive.
+            let of_node = self.all.iter().filter(|(other, _)| other.node == sender.node);
+            if of_node.clone().count() >= SESSIONS_PER_NODE_MAX
+                && let Some((&oldest, _)) = of_node.min_by_key(|(_, session)| session.active_ms)
+            {
+                self.all.remove(&oldest);
+            }
+        }
+        let session = self.all.entry(sender).or_default();
+        session.active_ms = now_ms;
+        session
+    }
+
+    /// Returns the size of all records, in bytes.
+    pub(super) fn bytes(&self) -> u64 {
+        self.all.values().map(|session| session.bytes as u64).sum()
+    }
+
+    /// Returns the encoded sessions, or nothing if there are none.
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        for (sender, session) in &self.all {
+            put_value(&mut out, &(sender, session.forgotten_below, session.active_ms));
+            put_varint(&mut out, session.records.len() as u64);
+            for (sequence, record) in &session.records {
+                put_value(&mut out, &(sequence, record.bytes as u32));
+                let replies = match &record.outcome {
+                    Outcome::Applied(replies) => Some(&replies[..]),
+                    // Snapshots are taken between log entries, when no proposal is being applied.
+                    Outcome::Applying | Outcome::Fenced => None,
+                };
+                put_option(&mut out, replies, put_bytes);
+            }
+        }
+        out
+    }
+
+    /// Reads what [`Self::encode`] wrote.
+    pub(crate) fn decode(encoded: Bytes) -> Result<Self, DecodeError> {
+        let (mut input, mut sessions) = (Decoder::new(encoded), Self::default());
+        while input.remaining() > 0 && !mutant!(SnapshotOmitsResults) {
+            let (sender, forgotten_below, active_ms) = input.value()?;
+            let mut session = Session { forgotten_below, active_ms, ..Session::default() };
+            for _ in 0..input.count()? {
+                let (sequence, bytes): (u64, u32) = input.value()?;
+                let replies = input.option(Decoder::bytes)?;
+                let outcome =
+                    replies.map_or(Outcome::Fenced, |replies| Outcome::Applied(Arc::from(&replies[..])));
+                session.insert(sequence, Record { outcome, bytes: bytes as usize });
+            }
+            sessions.all.insert(sender, session);
+        }
+        Ok(sessions)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,192 @@
+use bytes::Bytes;
+use quorate_base::codec::Decoder;
+use quorate_base::key::Key;
+use quorate_base::limits::{SESSION_BYTES_MAX, SESSION_TTL_MS, SESSIONS_PER_NODE_MAX};
+
+use crate::command::{
+    BatchBuilder, Command, CommandBatch, Condition, Content, Delegated, Expiry, Get, Incr, ProposalId,
+    ProposalTag, Recover, Rejection, ReleaseSlots, Reply, Sender, Set, TaggedProposal, Txn, TxnId, replies,
+};
+use crate::map::{Lookup, SlotSet, TtlMap};
+use crate::snapshot::{ChunkWriter, SnapshotValidator, read_all};
+
+const SENDER: Sender = Sender { node: 2, incarnation: 77 };
+const REFUSED: Reply = Reply::Rejected(Rejection::NotAdmitted);
+const NOT_APPLIED: Reply = Reply::Decided(false);
+const UNKNOWN: Reply = Reply::Rejected(Rejection::Missing);
+
+fn key() -> Key {
+    Key::new(0, b"k").unwrap()
+}
+
+fn incr() -> Command {
+    Command::Incr(Incr { key: key(), by: 1, init: Some(0), condition: Condition::None })
+}
+
+fn recover(sequence: u64) -> Command {
+    Command::Recover(Recover { id: ProposalId { sender: SENDER, sequence } })
+}
+
+fn tag(sequence: u64, acknowledged_below: u64, acknowledged: &[u64]) -> Option<ProposalTag> {
+    let id = ProposalId { sender: SENDER, sequence };
+    Some(ProposalTag { id, acknowledged_below, acknowledged: acknowledged.to_vec() })
+}
+
+/// Applies one log entry at `time_ms`.
+fn apply_at(map: &mut TtlMap, time_ms: u64, commands: &[(Option<ProposalTag>, Command)]) -> Vec<Reply> {
+    let mut builder = BatchBuilder::new();
+    for (position, (tag, command)) in commands.iter().enumerate() {
+        builder.push(command);
+        if let Some(tag) = tag.clone() {
+            builder.tag(TaggedProposal { tag, commands: position..position + 1 });
+        }
+    }
+    let entry = CommandBatch::from_bytes(builder.finish(time_ms, 0).as_bytes().clone()).unwrap();
+    map.apply(&entry).unwrap().replies
+}
+
+fn apply(map: &mut TtlMap, tag: Option<ProposalTag>, command: Command) -> Reply {
+    apply_at(map, 1, &[(tag, command)]).remove(0)
+}
+
+fn recovered(map: &mut TtlMap, sequence: u64) -> Reply {
+    match apply(map, None, recover(sequence)) {
+        Reply::Recovered(encoded) => replies(&mut Decoder::new(encoded)).unwrap().replies.remove(0),
+        other => other,
+    }
+}
+
+fn counter(map: &TtlMap) -> Option<Bytes> {
+    match map.get(&key()) {
+        Lookup::Hit(found) => Some(found.value),
+        _ => None,
+    }
+}
+
+fn restored(map: &TtlMap) -> TtlMap {
+    let chunks: Vec<Vec<u8>> = ChunkWriter::new(map.freeze()).collect();
+    let mut validator = SnapshotValidator::new(&[]);
+    chunks.iter().for_each(|chunk| validator.push(chunk).unwrap());
+    validator.finish().unwrap();
+    let restored = read_all(2, &chunks).unwrap();
+    assert_eq!(restored.digest(), map.digest());
+    restored
+}
+
+#[test]
+fn reply_is_kept_until_it_is_acknowledged() {
+    let mut map = TtlMap::owning_all();
+    let first = apply(&mut map, tag(0, 0, &[]), incr());
+    let second = apply(&mut map, tag(1, 0, &[]), incr());
+    assert_eq!((recovered(&mut map, 0), recovered(&mut map, 1)), (first, second.clone()));
+    apply(&mut map, tag(2, 1, &[]), incr());
+    assert_eq!((recovered(&mut map, 0), recovered(&mut map, 1)), (UNKNOWN, second));
+    assert_eq!(counter(&map).unwrap(), "3");
+}
+
+#[test]
+fn proposal_that_arrives_after_its_recovery_is_never_applied() {
+    let mut map = TtlMap::owning_all();
+    assert_eq!(recovered(&mut map, 1), NOT_APPLIED);
+    // The retry acknowledges proposal 1 while proposal 0 is still pending.
+    apply(&mut map, tag(2, 0, &[1]), incr());
+    assert_eq!(apply(&mut restored(&map), tag(1, 0, &[]), incr()), REFUSED);
+    apply(&mut map, tag(3, 3, &[]), incr());
+    assert_eq!(apply(&mut map, tag(1, 0, &[]), incr()), REFUSED);
+    assert_eq!(counter(&map).unwrap(), "2");
+}
+
+#[test]
+fn recovery_in_the_entry_of_its_proposal_must_ask_again() {
+    for order in [[0, 1], [1, 0]] {
+        let mut map = TtlMap::owning_all();
+        let both = [(tag(0, 0, &[]), incr()), (None, recover(0))];
+        let replies = apply_at(&mut map, 1, &order.map(|index| both[index].clone()));
+        assert_eq!(replies[order[1]], Reply::Rejected(Rejection::Locked));
+        assert_eq!(recovered(&mut map, 0), replies[order[0]]);
+    }
+}
+
+#[test]
+fn reply_survives_a_snapshot_and_the_migration_of_its_slot() {
+    let mut map = TtlMap::owning_all();
+    let reply = apply(&mut map, tag(0, 0, &[]), incr());
+    let release = ReleaseSlots { id: TxnId(1), coordinator: 2, slots: SlotSet::all() };
+    assert!(matches!(apply(&mut map, None, Command::ReleaseSlots(release)), Reply::Reassigned(_)));
+    assert_eq!(recovered(&mut restored(&map), 0), reply);
+}
+
+#[test]
+fn expired_proposal_is_unknown_and_is_not_applied_again() {
+    let mut map = TtlMap::owning_all();
+    apply(&mut map, tag(5, 4, &[]), incr());
+    apply_at(&mut map, SESSION_TTL_MS, &[]);
+    assert_ne!(map.session_bytes(), 0);
+    apply_at(&mut map, SESSION_TTL_MS + 1, &[]);
+    assert_eq!(map.session_bytes(), 0);
+    let mut map = restored(&map);
+    assert_eq!((recovered(&mut map, 5), recovered(&mut map, 6)), (UNKNOWN, NOT_APPLIED));
+    assert_eq!(apply(&mut map, tag(4, 4, &[]), incr()), REFUSED);
+    assert_eq!(counter(&map).unwrap(), "1");
+}
+
+#[test]
+fn full_session_refuses_proposals_and_keeps_its_replies() {
+    let mut map = TtlMap::owning_all();
+    let value = Bytes::from(vec![7; SESSION_BYTES_MAX / 2]);
+    let set = Set {
+        key: key(),
+        value,
+        content: Content::Octets,
+        expiry: Expiry::Never,
+        condition: Condition::None,
+    };
+    apply(&mut map, None, Command::Set(set));
+    let get = || Command::Get(Get::full(key()));
+    let found = apply(&mut map, tag(0, 0, &[]), get());
+    apply(&mut map, tag(1, 0, &[]), get());
+    assert_eq!(apply(&mut map, tag(2, 0, &[]), get()), REFUSED);
+    assert!(recovered(&mut restored(&map), 0) == found);
+    assert!(apply(&mut map, tag(3, 0, &[1, 2]), get()) == found);
+}
+
+#[test]
+fn restarts_of_a_node_leave_a_limited_number_of_sessions() {
+    let mut map = TtlMap::owning_all();
+    let reply = apply(&mut map, tag(0, 0, &[]), incr());
+    for incarnation in 0..2 * SESSIONS_PER_NODE_MAX as u64 {
+        let id = ProposalId { sender: Sender { node: 3, incarnation }, sequence: 0 };
+        let tag = ProposalTag { id, acknowledged_below: 0, acknowledged: Vec::new() };
+        apply_at(&mut map, 2 + incarnation, &[(Some(tag), incr())]);
+    }
+    assert_eq!(map.sessions.all.len(), 1 + SESSIONS_PER_NODE_MAX);
+    assert_eq!(recovered(&mut map, 0), reply);
+}
+
+/// Increments the counter on behalf of these proposals, if it meets the condition. Each result is its sequence number.
+fn delegated(sequences: &[u64], condition: Condition) -> Command {
+    let result = |&sequence: &u64| (tag(sequence, 0, &[]).unwrap(), Bytes::from(sequence.to_string()));
+    let commit = Box::new(Command::Txn(Txn { watched: vec![(key(), condition)], commands: vec![incr()] }));
+    Command::Delegated(Delegated { results: sequences.iter().map(result).collect(), commit })
+}
+
+#[test]
+fn delegated_commit_stores_each_result_only_if_it_succeeds() {
+    let mut map = TtlMap::owning_all();
+    let conflict = apply(&mut map, None, delegated(&[0, 1], Condition::Present));
+    assert!(matches!(conflict, Reply::Rejected(_)), "{conflict:?}");
+    assert!(matches!(apply(&mut map, None, delegated(&[0, 1], Condition::Absent)), Reply::Many(_)));
+    let mut map = restored(&map);
+    assert_eq!(recovered(&mut map, 0), Reply::Recovered("0".into()));
+    assert_eq!(recovered(&mut map, 1), Reply::Recovered("1".into()));
+    assert_eq!(counter(&map), Some("1".into()));
+}
+
+#[test]
+fn delegated_commit_is_rejected_if_one_proposal_is_fenced() {
+    let mut map = TtlMap::owning_all();
+    assert_eq!(recovered(&mut map, 1), NOT_APPLIED);
+    let reply = apply(&mut map, None, delegated(&[0, 1], Condition::Absent));
+    assert_eq!((reply, counter(&map)), (Reply::Rejected(Rejection::Missing), None));
+    assert!(matches!(apply(&mut map, None, delegated(&[0], Condition::Absent)), Reply::Many(_)));
+}

@@ -1,0 +1,168 @@
+//! Node liveness: a thread that notifies the peers while this node's event loop is stalled, so that they do
+//! not mistake one slow command for a failure (`docs/decisions/liveness.md`).
+//!
+//! The thread drives both ends of [`Lane::Liveness`], so an established connection needs the event loop of
+//! neither node. It sends stall notices only during a stall, and for at most [`STALL_MAX`]. A dead or paused
+//! process sends none. In a simulation, the thread is a task of the node's only runtime.
+
+use std::future::pending;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::runtime::{Builder, Handle, RuntimeMetrics};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep};
+
+use super::Lane;
+use super::context::{LastContact, TransportContext};
+use super::options::{SUSPECT_HEARTBEATS, stall_threshold};
+use super::shared_state::TransportShared;
+use crate::limits::STALL_MAX;
+
+/// The progress of this node's event loop.
+#[derive(Debug, Default)]
+pub(super) struct EventLoop {
+    last_heartbeat: LastContact,
+    last_stall: LastContact,
+}
+
+impl EventLoop {
+    /// Records that the event loop has run the heartbeat task.
+    pub(super) fn record_heartbeat(&self, context: &TransportContext) {
+        // After a process pause, this task may run before the liveness thread.
+        if self.time_until_stall(context).is_zero() {
+            self.last_stall.record(context);
+        }
+        self.last_heartbeat.record(context);
+    }
+
+    /// Returns whether the event loop is stalled or has only just resumed.
+    pub(super) fn is_stalled(&self, context: &TransportContext) -> bool {
+        self.time_until_stall(context).is_zero() || is_recent(&self.last_stall, context)
+    }
+
+    fn time_until_stall(&self, context: &TransportContext) -> Duration {
+        let since_heartbeat = self.last_heartbeat.ago(context).unwrap_or_default();
+        stall_threshold(context.heartbeat).saturating_sub(since_heartbeat)
+    }
+}
+
+/// Returns whether a stall still explains a silence. After the stall, messages get as long to arrive as the
+/// failure detector always allows.
+pub(super) fn is_recent(stall: &LastContact, context: &TransportContext) -> bool {
+    stall.ago(context).is_some_and(|ago| ago < context.heartbeat * SUSPECT_HEARTBEATS)
+}
+
+/// Starts liveness for the current runtime.
+pub(super) async fn start(shared: &Arc<TransportShared>) -> io::Result<()> {
+    let context = &shared.context;
+    let runtime = if context.net.is_simulated() { Handle::current() } else { start_thread(context).await? };
+    context.liveness_runtime.get_or_init(|| runtime);
+    let workers = Workers { metrics: Handle::current().metrics(), last_sample: Vec::new() };
+    let task = context.task_monitor.essential("liveness", report_stalls(Arc::clone(shared), workers));
+    context.spawn_for(Lane::Liveness, task);
+    Ok(())
+}
+
+/// Starts a thread with a runtime of its own. It ends when the transport stops or its runtime is dropped.
+async fn start_thread(context: &TransportContext) -> io::Result<Handle> {
+    let (started_tx, started) = oneshot::channel();
+    let (running, stopped) = oneshot::channel::<()>();
+    std::thread::Builder::new().name("liveness".into()).spawn(move || {
+        let runtime = Builder::new_current_thread().enable_all().build();
+        // Sending fails only if the start was cancelled, and then `running` is dropped too.
+        match runtime {
+            Ok(runtime) => {
+                let _ = started_tx.send(Ok(runtime.handle().clone()));
+                let _ = runtime.block_on(stopped);
+            }
+            Err(error) => drop(started_tx.send(Err(error))),
+        }
+    })?;
+    let runtime = started.await.map_err(io::Error::other)??;
+    context.spawn(async move {
+        let _running = running;
+        pending::<()>().await;
+    });
+    Ok(runtime)
+}
+
+async fn report_stalls(shared: Arc<TransportShared>, mut workers: Workers) {
+    let context = &shared.context;
+    let mut stalled_since = None;
+    loop {
+        let time_until_stall = context.event_loop.time_until_stall(context);
+        if workers.any_blocked() || time_until_stall.is_zero() {
+            if stalled_since.get_or_insert_with(Instant::now).elapsed() < STALL_MAX {
+                context.event_loop.last_stall.record(context);
+                shared.peers.send_stall_notices();
+            }
+        } else {
+            stalled_since = None;
+        }
+        let pause = if stalled_since.is_some() { Duration::ZERO } else { time_until_stall };
+        sleep(pause.max(context.heartbeat)).await;
+    }
+}
+
+/// The worker threads of the event loop. If one of several is blocked, node heartbeats may continue. But the
+/// task that it woke last, such as a Raft core, waits in its LIFO slot, from which no other worker steals.
+struct Workers {
+    metrics: RuntimeMetrics,
+    /// Each worker's count of parks and unparks, which is even while it runs, and its busy time. tokio
+    /// publishes both when a worker parks, and every few dozen polls.
+    last_sample: Vec<(u64, Duration)>,
+}
+
+impl Workers {
+    /// Returns whether one of several workers has been running without progress since the last call.
+    fn any_blocked(&mut self) -> bool {
+        let metrics = &self.metrics;
+        if metrics.num_workers() == 1 {
+            return false;
+        }
+        let sample: Vec<(u64, Duration)> = (0..metrics.num_workers())
+            .map(|worker| {
+                (metrics.worker_park_unpark_count(worker), metrics.worker_total_busy_duration(worker))
+            })
+            .collect();
+        let is_blocked = sample
+            .iter()
+            .zip(&self.last_sample)
+            .any(|(now, before)| now == before && now.0.is_multiple_of(2));
+        self.last_sample = sample;
+        is_blocked
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use super::*;
+
+    #[test]
+    fn blocked_worker_is_detected_and_idle_workers_are_not() {
+        let runtime = Builder::new_multi_thread().worker_threads(2).build().unwrap();
+        let mut workers = Workers { metrics: runtime.metrics(), last_sample: Vec::new() };
+        let mut await_blocked = |expected: bool| {
+            let deadline = Instant::now() + Duration::from_secs(30);
+            workers.any_blocked();
+            while workers.any_blocked() != expected {
+                assert!(Instant::now() < deadline, "never saw blocked = {expected}");
+                std::thread::yield_now();
+            }
+        };
+        let (release, released) = mpsc::channel::<()>();
+        let (blocking, blocked) = mpsc::channel();
+        runtime.spawn(async move {
+            blocking.send(()).unwrap();
+            released.recv().unwrap_err()
+        });
+        blocked.recv().unwrap();
+        await_blocked(true);
+        drop(release);
+        await_blocked(false);
+    }
+}

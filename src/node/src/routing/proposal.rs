@@ -1,0 +1,201 @@
+//! Exactly-once writes across leader changes (`docs/decisions/exactly-once.md`).
+//!
+//! Each attempt to execute a batch gets a proposal id. If its outcome is unknown, the node asks the same group, which
+//! either returns the stored replies or promises never to apply that attempt. Only then is the batch sent again.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use parking_lot::Mutex;
+use quorate_base::codec::Decoder;
+use quorate_base::{GroupId, NodeId, mutant};
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::namespace::ReplicationMode;
+use quorate_common::trace;
+use quorate_group::Batch;
+use quorate_net::limits::PROPOSAL_BYTES_MAX;
+use quorate_state::command::{
+    Command, ProposalId, ProposalTag, Recover, Rejection, Replies, Reply, Sender, replies,
+};
+use quorate_util::outcome::Outcome;
+use quorate_util::random;
+use tokio::time::{Instant, sleep};
+
+use super::Requests;
+use super::router::{Attempt, queue_full, too_large, unknown};
+use crate::limits::ROUTE_PAUSE;
+
+/// The proposals of this process that are waiting for their replies.
+#[derive(Debug)]
+pub(crate) struct Proposals {
+    sender: Sender,
+    groups: Mutex<BTreeMap<GroupId, Window>>,
+}
+
+/// The proposals to one group, from the oldest pending one to the newest.
+#[derive(Debug, Default)]
+struct Window {
+    /// The sequence number of the first element of `is_pending`.
+    first: u64,
+    is_pending: VecDeque<bool>,
+    /// Proposals that finished ahead of an older one, since the last tag was issued.
+    finished: Vec<u64>,
+}
+
+/// A proposal whose replies the group must keep. Dropping it acknowledges them, with the next proposal to the group.
+#[derive(Debug)]
+pub(crate) struct PendingProposal<'a> {
+    proposals: &'a Proposals,
+    group: GroupId,
+    tag: ProposalTag,
+}
+
+impl Proposals {
+    pub(super) fn new(node: NodeId) -> Self {
+        Self { sender: Sender { node, incarnation: random::bits64() }, groups: Mutex::default() }
+    }
+
+    pub(crate) fn begin(&self, group: GroupId) -> PendingProposal<'_> {
+        let mut groups = self.groups.lock();
+        let window = groups.entry(group).or_default();
+        let id = ProposalId { sender: self.sender, sequence: window.first + window.is_pending.len() as u64 };
+        window.is_pending.push_back(true);
+        let acknowledged_below = window.first;
+        let acknowledged =
+            window.finished.drain(..).filter(|&sequence| sequence > acknowledged_below).collect();
+        PendingProposal { proposals: self, group, tag: ProposalTag { id, acknowledged_below, acknowledged } }
+    }
+}
+
+impl PendingProposal<'_> {
+    pub(crate) fn id(&self) -> ProposalId {
+        self.tag.id
+    }
+
+    /// Returns the tag for the proposal's batch. At most one copy of the batch may reach the log.
+    pub(crate) fn tag(&self) -> ProposalTag {
+        self.tag.clone()
+    }
+}
+
+impl Drop for PendingProposal<'_> {
+    fn drop(&mut self) {
+        let mut groups = self.proposals.groups.lock();
+        let Some(window) = groups.get_mut(&self.group) else { return };
+        let sequence = self.tag.id.sequence;
+        window.is_pending[(sequence - window.first) as usize] = false;
+        if sequence > window.first {
+            window.finished.push(sequence);
+        }
+        while window.is_pending.front() == Some(&false) {
+            window.is_pending.pop_front();
+            window.first += 1;
+        }
+    }
+}
+
+impl Requests {
+    /// Executes a batch of writes exactly once, at whichever node leads the group. The outcome is unknown only if no
+    /// leader responds before the deadline, or if the batch is `async`.
+    ///
+    /// Rejects oversized batches: they fit into no frame, so the leader would appear unreachable.
+    pub(crate) async fn write_group(
+        &self,
+        group: GroupId,
+        mut batch: Batch,
+        deadline: Instant,
+    ) -> Result<Replies> {
+        if batch.commands.len() > PROPOSAL_BYTES_MAX {
+            return Err(too_large(group));
+        }
+        trace::record(|stats| stats.group = Some(group));
+        let replies = loop {
+            // An `async` write is acknowledged before it is applied, so its group must not be able to refuse it.
+            let proposal = (batch.replication != ReplicationMode::Async).then(|| self.proposals.begin(group));
+            if let Some(proposal) = &proposal {
+                batch = batch.with_proposal(proposal.tag());
+            }
+            let attempt = |node| self.try_write(node, group, &batch, deadline);
+            match (self.until_done(group, deadline, attempt).await, &proposal) {
+                (Ok(replies), _)
+                    if replies.replies.first() == Some(&Reply::Rejected(Rejection::NotAdmitted)) =>
+                {
+                    // Backpressure. The next proposal acknowledges the replies that arrive in the meantime.
+                    sleep(ROUTE_PAUSE).await;
+                    if Instant::now() + ROUTE_PAUSE >= deadline {
+                        return Err(queue_full(group));
+                    }
+                }
+                (Ok(replies), _) => break replies,
+                (Err(error), Some(proposal))
+                    if error.outcome == Some(Outcome::Unknown) && Instant::now() + ROUTE_PAUSE < deadline =>
+                {
+                    mutant!(RetryProposed => continue);
+                    mutant!(DecideTwice => if batch.is_txn_step { return Err(error) });
+                    // Recovery is rare, so its state is kept out of the future of every write.
+                    if let Some(replies) = Box::pin(self.recover(group, proposal.id(), deadline)).await? {
+                        break replies;
+                    }
+                }
+                (Err(error), _) => return Err(error),
+            }
+        };
+        replies
+            .decompressed()
+            .map_err(|error| Error::unknown(ErrorKind::Internal, error.to_string()).group(group))
+    }
+
+    /// Returns the replies to a pending proposal, or `None` if it was not applied and never will be. Their values may
+    /// be compressed.
+    ///
+    /// # Errors
+    /// With an unknown outcome, if the group does not respond before the deadline or has forgotten the proposal.
+    pub(crate) async fn recover(
+        &self,
+        group: GroupId,
+        id: ProposalId,
+        deadline: Instant,
+    ) -> Result<Option<Replies>> {
+        let batch = &Batch::new(&[Command::Recover(Recover { id })]);
+        // `Recover` is idempotent, so every failed attempt is repeated.
+        let attempt = |node| async move {
+            match self.try_write(node, group, batch, deadline).await {
+                Attempt::Finished(Err(error)) => Attempt::Unavailable(error.detail),
+                Attempt::Finished(Ok(response))
+                    if response.replies == [Reply::Rejected(Rejection::Locked)] =>
+                {
+                    Attempt::Unavailable("it is applying the write".into())
+                }
+                other => other,
+            }
+        };
+        let response = self.until_done(group, deadline, attempt).await;
+        match response.map_err(|error| unknown(group, deadline, error.detail))?.replies.pop() {
+            Some(Reply::Decided(false)) => Ok(None),
+            Some(Reply::Recovered(encoded)) => replies(&mut Decoder::new(encoded))
+                .map(Some)
+                .map_err(|error| unknown(group, deadline, format!("its stored reply is malformed: {error}"))),
+            _ => Err(unknown(group, deadline, "its stored reply has expired".into())),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn acknowledgements(proposal: &PendingProposal<'_>) -> (u64, u64, Vec<u64>) {
+        let tag = proposal.tag();
+        (tag.id.sequence, tag.acknowledged_below, tag.acknowledged)
+    }
+
+    #[test]
+    fn slow_proposal_does_not_hold_back_the_acknowledgement_of_later_ones() {
+        let proposals = Proposals::new(1);
+        let slow = proposals.begin(1);
+        drop(proposals.begin(1));
+        assert_eq!(acknowledgements(&proposals.begin(1)), (2, 0, vec![1]));
+        assert_eq!(acknowledgements(&proposals.begin(2)), (0, 0, vec![]));
+        drop(slow);
+        assert_eq!(acknowledgements(&proposals.begin(1)), (3, 3, vec![]));
+    }
+}
