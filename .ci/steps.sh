@@ -42,3 +42,15 @@ install_missing() {
 skippable() {
     "$@" || (($? == 77))
 }
+
+# Runs a command with its temporary files in memory, if 4 GiB are free. The disk of a shared CI machine can stall
+# for longer than a request timeout. Tests of crashes and disk faults use simulated disks, so they lose nothing.
+in_memory() {
+    local free_kib
+    free_kib=$(df --output=avail /dev/shm 2>/dev/null | tail -n 1) || true
+    if ((${free_kib:-0} > 4 << 20)); then
+        TMPDIR=/dev/shm "$@"
+    else
+        "$@"
+    fi
+}

@@ -52,8 +52,8 @@ await() {
     return 1
 }
 
-# Prints the total CPU time of all started processes, in hundredths of a second.
-cpu_ticks() { for pid in "${pids[@]}"; do cat "/proc/$pid/stat"; done | awk '{ all += $14 + $15 } END { print all + 0 }'; }
+# Prints the total CPU time of all started processes and their exited children, in hundredths of a second.
+cpu_ticks() { for pid in "${pids[@]}"; do cat "/proc/$pid/stat"; done | awk '{ all += $14 + $15 + $16 + $17 } END { print all + 0 }'; }
 
 # Whether a port takes connections.
 listens() { (exec 3<>"/dev/tcp/$host/$1"); }

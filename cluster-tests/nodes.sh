@@ -12,6 +12,7 @@
 #
 # Sets `work` (a temporary directory) and `http`, `resp`, `resp_cluster` (ports on 127.0.0.1, indexed by node).
 # QUORATE_BIN is the server binary (default: build it).
+# DATA_GROUPS is the number of data groups, unless the script passes --groups (default: 3).
 
 # The exit status of a skipped test, as in Automake.
 readonly EXIT_SKIPPED=77
@@ -19,6 +20,7 @@ readonly EXIT_SKIPPED=77
 readonly READY_TENTHS_MAX=300
 # Ports are chosen below the kernel's ephemeral range.
 readonly PORT_FIRST=12000 PORT_COUNT=18000
+readonly DATA_GROUPS=${DATA_GROUPS:-3}
 
 nodes_root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 work=$(mktemp -d)
@@ -91,6 +93,7 @@ start_cluster() {
     done
     for node in "${nodes[@]}"; do
         flags[$node]="--seeds $seeds --bootstrap-expect ${#nodes[@]} $*"
+        [[ $* == *--groups* ]] || flags[$node]+=" --groups $DATA_GROUPS"
         # Disable rebalancing unless the caller sets it, so that leaders stay where the script puts them.
         [[ $* == *--rebalance* ]] || flags[$node]+=" --rebalance no"
         start "$node"

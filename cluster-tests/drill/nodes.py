@@ -44,7 +44,7 @@ class Node:
         command = [
             self.cluster.binary, "serve", "--id", self.number, "--data-dir", self.data, "--http", self.instance,
             "--peer", f"127.0.0.1:{self.peer}", "--resp", f"127.0.0.1:{self.resp}", "--resp-cluster", "none",
-            "--seeds", peers, "--bootstrap-expect", len(NODES), "--auth", "yes",
+            "--seeds", peers, "--bootstrap-expect", len(NODES), "--groups", len(NODES), "--auth", "yes",
             "--tls-cert", self.tls / f"node-{self.number}.pem", "--tls-key", self.tls / f"node-{self.number}.key",
             "--tls-ca", self.cluster.ca_path, "--root-token-file", self.cluster.root_token, *LIMIT_FLAGS,
         ]

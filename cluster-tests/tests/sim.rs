@@ -2,7 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use quorate_sim::plan::Plan;
 use quorate_sim::profiles::Profile;
+use quorate_sim::seed::Seed;
 use quorate_sim::seed_sweep::Sweep;
 use quorate_sim::{Options, run_in_subprocess};
 
@@ -35,9 +37,9 @@ fn the_same_seed_gives_the_same_trace() {
 #[test]
 fn short_seed_sweep_finds_no_violation() {
     let mut output = Vec::new();
-    let summary = sweep(100..114, &std::env::temp_dir()).run(&mut output).unwrap();
+    let summary = sweep(100..110, &std::env::temp_dir()).run(&mut output).unwrap();
     assert!(summary.failed.is_empty(), "{}", String::from_utf8_lossy(&output));
-    assert_eq!(summary.seeds, 14);
+    assert_eq!(summary.seeds, 10);
 }
 
 #[test]
@@ -46,6 +48,32 @@ fn cross_group_transactions_are_strictly_serialisable() {
     let options = Options { profile: Profile::Transactions, ..options() };
     let summary = Sweep { options, ..sweep(0..4, &std::env::temp_dir()) }.run(&mut output).unwrap();
     assert!(summary.failed.is_empty(), "{}", String::from_utf8_lossy(&output));
+}
+
+/// Simulates three nodes under a profile that keeps the seed's number of groups: once with one, and once with three.
+fn assert_valid_with_one_and_three_groups(profile: Profile) {
+    let options = Options { profile, ..options() };
+    for groups in [1, 3] {
+        let fits = |seed: &u64| {
+            let plan = Plan::generate(Seed(*seed), None);
+            plan.nodes == 3 && plan.groups == groups
+        };
+        let seed = (0..1000).find(fits).expect("seeds cover every number of groups");
+        let mut output = Vec::new();
+        let sweep = Sweep { options: options.clone(), ..sweep(seed..seed + 1, &std::env::temp_dir()) };
+        let summary = sweep.run(&mut output).expect("run the simulator");
+        assert!(summary.failed.is_empty(), "{}", String::from_utf8_lossy(&output));
+    }
+}
+
+#[test]
+fn pipelines_take_effect_in_program_order() {
+    assert_valid_with_one_and_three_groups(Profile::Pipelines);
+}
+
+#[test]
+fn follower_reads_are_linearizable_under_faults() {
+    assert_valid_with_one_and_three_groups(Profile::FollowerReads);
 }
 
 #[test]

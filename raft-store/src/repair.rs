@@ -229,7 +229,13 @@ mod tests {
     fn transaction_steps_and_metadata_changes_are_never_skipped() {
         let (id, txn) = (TxnId(1), Txn { watched: Vec::new(), commands: vec![delete(b"a")] });
         for command in [
-            Command::Prepare(Prepare { id, coordinator: 2, in_order: false, txn: txn.clone() }),
+            Command::Prepare(Prepare {
+                id,
+                coordinator: 2,
+                in_order: false,
+                is_pipeline: false,
+                txn: txn.clone(),
+            }),
             Command::Decide(Decide { id, start_ms: 0, participants: vec![2], in_order: false, txn }),
             Command::Finish(Finish { id, commits: true }),
             Command::AssignSlots(AssignSlots { epoch: 1, slots: SlotSet::all() }),

@@ -22,7 +22,7 @@ if [[ -z ${REDIS_SOURCE:-} ]]; then
     export REDIS_SOURCE=$work/source/redis
 fi
 
-start_cluster 1 --groups 3 --value-max 8MiB
+start_cluster 1 --value-max 8MiB
 status=0
 "$here/run.sh" 127.0.0.1 "${resp[1]}" plain 2>"$work/plain.log" || status=1
 "$here/run.sh" 127.0.0.1 "${resp_cluster[1]}" cluster 2>"$work/cluster.log" || status=1

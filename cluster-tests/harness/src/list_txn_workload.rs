@@ -1,5 +1,6 @@
 //! A Redis protocol workload of list transactions across all groups, mixing scripts, `MULTI`, `MGET` and
-//! single commands. [`quorate_checker::transactions`] checks the history.
+//! single commands. Pipelines combine them with `SET` and `MSET`. [`quorate_checker::transactions`] checks the
+//! history.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -29,7 +30,29 @@ const LISTS: u64 = 6;
 const LIST_LIFETIME: Duration = Duration::from_secs(5);
 /// Most lists in one transaction.
 const LISTS_MAX: usize = 4;
-/// Longest pause between two transactions of a client.
+/// The methods of transactions that are sent alone.
+const METHODS: [TxnMethod; 5] =
+    [TxnMethod::Script, TxnMethod::DiscoveringScript, TxnMethod::Multi, TxnMethod::Single, TxnMethod::Read];
+/// The share of requests that are pipelines.
+const PIPELINE_SHARE: f64 = 0.4;
+/// The range of the number of transactions in a pipeline.
+const PIPELINE_TRANSACTIONS: std::ops::RangeInclusive<usize> = 2..=4;
+/// Most lists in one transaction of a pipeline.
+const PIPELINED_LISTS_MAX: usize = 2;
+/// The methods of transactions in a pipeline, repeated by weight. Scripts are rare, because they end a batch.
+const PIPELINED_METHODS: [TxnMethod; 8] = [
+    TxnMethod::Single,
+    TxnMethod::Single,
+    TxnMethod::Single,
+    TxnMethod::Set,
+    TxnMethod::Set,
+    TxnMethod::Multi,
+    TxnMethod::Multi,
+    TxnMethod::Script,
+];
+/// How many of the newest lists of `SET` and `MSET` are read. Their writes are often still in flight.
+const RECENT_SET_LISTS: u64 = 3;
+/// Longest pause between two requests of a client.
 const PAUSE_MS_MAX: u64 = 40;
 /// The size of each client's range of elements, which keeps elements unique.
 const ELEMENTS_STEP: u64 = 1_000_000;
@@ -47,6 +70,7 @@ impl ListClients {
     pub fn start(nodes: &[(u64, SocketAddr)], clients: u64, seed: u64) -> Self {
         let (stop, stopped) = watch::channel(false);
         let (succeeded, epoch) = (Arc::<AtomicU64>::default(), Instant::now());
+        let next_set_list = Arc::new(AtomicU64::new(RECENT_SET_LISTS));
         let mut tasks = JoinSet::new();
         for id in 0..clients {
             let client = ListClient {
@@ -56,6 +80,7 @@ impl ListClients {
                 nodes: nodes.iter().map(|(_, address)| *address).collect(),
                 epoch,
                 appended: 0,
+                next_set_list: next_set_list.clone(),
                 succeeded: succeeded.clone(),
             };
             tasks.spawn(client.run(stopped.clone()));
@@ -75,6 +100,7 @@ impl ListClients {
         while let Some(seen) = self.tasks.join_next().await {
             history.extend(seen?);
         }
+        // The sort is stable, so the transactions of a pipeline stay adjacent.
         history.sort_by_key(|transaction| transaction.call_ns);
         let file = dir.join(HISTORY);
         std::fs::write(&file, edn::transactions_to_text(&history))?;
@@ -91,6 +117,8 @@ struct ListClient {
     nodes: Vec<SocketAddr>,
     epoch: Instant,
     appended: u64,
+    /// The number of the next list that any client writes with `SET` or `MSET`.
+    next_set_list: Arc<AtomicU64>,
     succeeded: Arc<AtomicU64>,
 }
 
@@ -98,52 +126,105 @@ impl ListClient {
     async fn run(mut self, stopped: watch::Receiver<bool>) -> Vec<Transaction> {
         let mut history = Vec::new();
         while !*stopped.borrow() {
-            let transaction = self.transact().await;
-            self.succeeded.fetch_add(u64::from(transaction.outcome == Outcome::Ok), Ordering::Relaxed);
-            history.push(transaction);
+            for transaction in self.request().await {
+                self.succeeded.fetch_add(u64::from(transaction.outcome == Outcome::Ok), Ordering::Relaxed);
+                history.push(transaction);
+            }
             sleep(Duration::from_millis(self.random.random_range(0..=PAUSE_MS_MAX))).await;
         }
         history
     }
 
-    async fn transact(&mut self) -> Transaction {
+    /// Sends one transaction or a pipeline of them to a random node.
+    async fn request(&mut self) -> Vec<Transaction> {
         let node = self.nodes.choose(&mut self.random).copied().expect("there are nodes");
-        let (operations, method) = self.choose();
+        let is_pipeline = self.random.random_bool(PIPELINE_SHARE);
+        let sent = if is_pipeline { self.choose_pipeline() } else { vec![self.choose(&METHODS, LISTS_MAX)] };
         let call_ns = self.epoch.elapsed().as_nanos() as u64;
-        let (outcome, lists) = self.resp.transact(node, &operations, method).await;
-        let return_ns = self.epoch.elapsed().as_nanos() as u64;
-        // Without a reply, the read results are unknown.
-        let seen = |((key, element), list): (ListOperation, Option<&Vec<u64>>)| match element {
-            Some(element) => Some(MicroOp::Append { key, element }),
-            None => Some(MicroOp::Read { key, list: list?.clone() }),
+        let results = match &sent[..] {
+            [(operations, method)] => vec![self.resp.transact(node, operations, *method).await],
+            all => self.resp.pipeline(node, all).await,
         };
-        let numbered = operations.into_iter().enumerate();
-        let operations = numbered.filter_map(|(at, operation)| seen((operation, lists.get(at)))).collect();
-        Transaction { client: self.id, call_ns, return_ns, outcome, operations }
+        let return_ns = self.epoch.elapsed().as_nanos() as u64;
+        let mut transactions = Vec::new();
+        for (position, ((operations, _), (outcome, lists))) in sent.into_iter().zip(results).enumerate() {
+            transactions.push(Transaction {
+                client: self.id,
+                call_ns,
+                return_ns,
+                outcome,
+                operations: observed(operations, &lists),
+                continues_pipeline: position > 0,
+            });
+        }
+        transactions
     }
 
-    /// Chooses lists, whether to read each or to append to it, and by which commands.
-    fn choose(&mut self) -> (Vec<ListOperation>, TxnMethod) {
-        let generation = self.epoch.elapsed().as_secs() / LIST_LIFETIME.as_secs();
-        let mut lists: Vec<String> = (0..LISTS).map(|list| format!("list-{list}-{generation}")).collect();
-        lists.shuffle(&mut self.random);
-        lists.truncate(self.random.random_range(1..=LISTS_MAX));
-        let method = [
-            TxnMethod::Script,
-            TxnMethod::DiscoveringScript,
-            TxnMethod::Multi,
-            TxnMethod::Single,
-            TxnMethod::Read,
-        ];
-        let method = method.choose(&mut self.random).copied().unwrap_or(TxnMethod::Script);
-        if method == TxnMethod::Single {
-            lists.truncate(1);
+    /// A third of the pipelines only read, since a node executes those differently.
+    fn choose_pipeline(&mut self) -> Vec<(Vec<ListOperation>, TxnMethod)> {
+        let only_reads = self.random.random_ratio(1, 3);
+        let mut pipeline = Vec::new();
+        for _ in 0..self.random.random_range(PIPELINE_TRANSACTIONS) {
+            pipeline.push(if only_reads || self.random.random_ratio(1, 4) {
+                self.choose_read()
+            } else {
+                self.choose(&PIPELINED_METHODS, PIPELINED_LISTS_MAX)
+            });
         }
+        pipeline
+    }
+
+    /// Chooses a `GET` or an `MGET`. Half of them read the lists that `SET` and `MSET` wrote last.
+    fn choose_read(&mut self) -> (Vec<ListOperation>, TxnMethod) {
+        let mut lists: Vec<String> = if self.random.random() {
+            let next = self.next_set_list.load(Ordering::Relaxed);
+            (next - RECENT_SET_LISTS..next).map(set_list).collect()
+        } else {
+            self.shared_lists()
+        };
+        lists.shuffle(&mut self.random);
+        let method = if self.random.random_ratio(1, 4) { TxnMethod::Read } else { TxnMethod::Single };
+        lists.truncate(if method == TxnMethod::Read { PIPELINED_LISTS_MAX } else { 1 });
+        (lists.into_iter().map(|list| (list, None)).collect(), method)
+    }
+
+    /// Chooses one of the methods, lists, and whether to read each list or to append to it.
+    fn choose(&mut self, methods: &[TxnMethod], lists_max: usize) -> (Vec<ListOperation>, TxnMethod) {
+        let method = methods.choose(&mut self.random).copied().expect("there are methods");
+        let count = if method == TxnMethod::Single { 1 } else { self.random.random_range(1..=lists_max) };
+        let lists: Vec<String> = if method == TxnMethod::Set {
+            (0..count).map(|_| set_list(self.next_set_list.fetch_add(1, Ordering::Relaxed))).collect()
+        } else {
+            let mut lists = self.shared_lists();
+            lists.shuffle(&mut self.random);
+            lists.truncate(count);
+            lists
+        };
         let mut operation = |list| {
-            let appends = method != TxnMethod::Read && self.random.random();
+            let appends = method == TxnMethod::Set || (method != TxnMethod::Read && self.random.random());
             self.appended += u64::from(appends);
             (list, appends.then_some(self.id * ELEMENTS_STEP + self.appended))
         };
         (lists.into_iter().map(&mut operation).collect(), method)
     }
+
+    /// The lists that all clients currently append to.
+    fn shared_lists(&self) -> Vec<String> {
+        let generation = self.epoch.elapsed().as_secs() / LIST_LIFETIME.as_secs();
+        (0..LISTS).map(|list| format!("list-{list}-{generation}")).collect()
+    }
+}
+
+/// The key of a list that is written only once, so that setting it is equivalent to appending to it.
+fn set_list(number: u64) -> String {
+    format!("list-set-{number}")
+}
+
+/// Pairs operations with the lists in their reply. Reads without a reply are omitted.
+fn observed(operations: Vec<ListOperation>, lists: &[Vec<u64>]) -> Vec<MicroOp> {
+    let seen = |(at, (key, element)): (usize, ListOperation)| match element {
+        Some(element) => Some(MicroOp::Append { key, element }),
+        None => Some(MicroOp::Read { key, list: lists.get(at)?.clone() }),
+    };
+    operations.into_iter().enumerate().filter_map(seen).collect()
 }

@@ -92,7 +92,7 @@ impl Client {
     pub(crate) fn new(id: u64, seed: Seed, plan: &Plan) -> Self {
         let random = seed.split("client", id).stream("choices");
         let generator = OperationGenerator::new(id, plan);
-        let pinned = id < plan.lease_readers;
+        let pinned = id < plan.pinned_readers;
         Self {
             id,
             process: id,

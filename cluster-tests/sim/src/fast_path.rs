@@ -50,10 +50,9 @@ async fn execute_fast_path(
 /// Reads, all of one consistency.
 async fn get(node: &Node, operations: &Operations) -> Option<Vec<OperationResult>> {
     let (name, input) = operations.first()?;
-    let slots = keys(operations).map(|key| key.slot());
-    let replica = node.led_replica(slots, read(name, input).consistency).await?;
+    let reads = node.confirm_reads(keys(operations), read(name, input).consistency).await?;
     let mut seen = Vec::new();
-    node.read_in_place(&replica, Protocol::Resp, keys(operations), |value| {
+    node.read_in_place(&reads, Protocol::Resp, |value| {
         let value = value.map(|value| String::from_utf8_lossy(value).into_owned());
         seen.push(done(Output::Read(value.map(|value| Seen { value, version: None }))));
         true

@@ -23,7 +23,8 @@ pub(crate) struct OperationGenerator {
     client: u64,
     keys: u64,
     ttl_ms: u64,
-    lease_reads_only: bool,
+    /// The consistency of the reads of a client that only reads.
+    only_reads: Option<Consistency>,
     written: u64,
     /// The last key observed, with a condition that holds until the key changes.
     last_seen: Option<(String, Expect)>,
@@ -31,8 +32,8 @@ pub(crate) struct OperationGenerator {
 
 impl OperationGenerator {
     pub(crate) fn new(client: u64, plan: &Plan) -> Self {
-        let lease_reads_only = client < plan.lease_readers;
-        Self { client, keys: plan.keys, ttl_ms: plan.ttl_ms, lease_reads_only, written: 0, last_seen: None }
+        let only_reads = (client < plan.pinned_readers).then_some(plan.pinned_reads);
+        Self { client, keys: plan.keys, ttl_ms: plan.ttl_ms, only_reads, written: 0, last_seen: None }
     }
 
     /// Records a result for use in later conditions.
@@ -48,8 +49,8 @@ impl OperationGenerator {
 
     /// The next operations: one, or a batch of reads or of writes on different keys.
     pub(crate) fn choose(&mut self, random: &mut StdRng) -> Vec<(String, Input)> {
-        if self.lease_reads_only {
-            return vec![(self.key(random), Input::Get(Consistency::Lease))];
+        if let Some(consistency) = self.only_reads {
+            return vec![(self.key(random), Input::Get(consistency))];
         }
         let count = if random.random_bool(0.15) { random.random_range(2..=BATCH_MAX) } else { 1 };
         let reads = random.random_bool(0.5);

@@ -4,6 +4,7 @@
 //! random half of the possible features. A feature that is always on can mask bugs, and omitting some makes
 //! rare combinations more likely.
 
+use quorate_checker::history::Consistency;
 use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -143,11 +144,15 @@ pub struct Plan {
     pub link: Link,
     /// The number of clients.
     pub clients: u64,
-    /// How many of the first clients are pinned to one node and only do lease reads. Other clients get stuck
-    /// on a partitioned node and send it no request at the moment its lease expires.
-    pub lease_readers: u64,
+    /// How many of the first clients are pinned to one node and only read. Other clients get stuck on a
+    /// partitioned node and send it no request at the moment its lease expires.
+    pub pinned_readers: u64,
+    /// The consistency of the pinned clients' reads.
+    pub pinned_reads: Consistency,
     /// The number of additional clients that run transactions.
     pub txn_clients: u64,
+    /// The percentage of those clients' requests that are pipelines.
+    pub pipeline_percent: u32,
     /// The largest key quota of the eviction workload's namespace. 0 disables the workload.
     pub eviction_keys_max: u64,
     /// Whether the read-through workload runs, with its origin database.
@@ -189,8 +194,10 @@ impl Plan {
             sync_ns: one_of(random, &[(MS / 10, MS), (MS, 3 * MS), (MS / 10, 20 * MS)]),
             link: link(random),
             clients: random.random_range(3..=8),
-            lease_readers: 0,
+            pinned_readers: 0,
+            pinned_reads: Consistency::Lease,
             txn_clients: one_of(&mut seed.stream("transactions"), &[0, 2, 4]),
+            pipeline_percent: one_of(&mut seed.stream("pipelines"), &[0, 25, 50]),
             eviction_keys_max: one_of(&mut seed.stream("crowd"), &[0, 0, 10, 60]),
             has_origin: seed.stream("has origin").random_bool(0.3),
             durability: DurabilityMode::None,

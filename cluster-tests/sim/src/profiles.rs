@@ -2,6 +2,7 @@
 //! Swarm testing finds those too, but needs many more seeds.
 
 use clap::ValueEnum;
+use quorate_checker::history::Consistency;
 
 use crate::clock::MS;
 use crate::net::Link;
@@ -53,6 +54,11 @@ pub enum Profile {
     /// Committed writes lose their replies, and are retried after a leader change, a restart from snapshots, or
     /// a slot migration.
     Retries,
+    /// Pipelines of reads, writes and transactions on few keys, with slow links, leader changes and slot
+    /// migrations.
+    Pipelines,
+    /// Linearizable reads at every node next to writes, with slow links, partitions, pauses and slot migrations.
+    FollowerReads,
 }
 
 impl Profile {
@@ -78,6 +84,8 @@ impl Profile {
             Self::Async => "async",
             Self::Failover => "failover",
             Self::Retries => "retries",
+            Self::Pipelines => "pipelines",
+            Self::FollowerReads => "follower-reads",
         }
     }
 }
@@ -122,14 +130,14 @@ impl Plan {
             Profile::LateTransfers => Self {
                 faults: vec![Fault::LateTransfer],
                 timing_ms: [50, 250, 500],
-                lease_readers: 9,
+                pinned_readers: 9,
                 fault_interval_ns: 500 * MS,
                 ..quick
             },
             Profile::Elections => Self {
                 faults: vec![Fault::IsolateLeader, Fault::Drift],
                 clients: 33,
-                lease_readers: 9,
+                pinned_readers: 9,
                 fault_interval_ns: 700 * MS,
                 fault_duration_ns: 4000 * MS,
                 ..quick
@@ -137,7 +145,7 @@ impl Plan {
             Profile::Refusals => Self {
                 faults: vec![Fault::RefuseLeader, Fault::Drift],
                 clients: 33,
-                lease_readers: 9,
+                pinned_readers: 9,
                 fault_interval_ns: 700 * MS,
                 fault_duration_ns: 3000 * MS,
                 ..quick
@@ -212,6 +220,8 @@ impl Plan {
                 Self {
                     durability: DurabilityMode::SemiSync,
                     faults: generated.chain(always).collect(),
+                    // Pipelines keep their order only in `sync` namespaces.
+                    pipeline_percent: 0,
                     ..calm
                 }
             }
@@ -271,6 +281,48 @@ impl Plan {
                 link,
                 ..three
             },
+            Profile::Pipelines => Self {
+                faults: vec![
+                    Fault::SlowLink,
+                    Fault::MoveSlots,
+                    Fault::Transfer,
+                    Fault::Kill,
+                    Fault::Pause,
+                    Fault::IsolateLeader,
+                ],
+                groups: self.groups,
+                clients: 1,
+                txn_clients: 8,
+                pipeline_percent: 80,
+                keys: 3,
+                fault_interval_ns: 600 * MS,
+                fault_duration_ns: 1000 * MS,
+                ..three
+            },
+            // A slow link delays a follower's entries and read index responses while the others commit writes.
+            Profile::FollowerReads => Self {
+                faults: vec![
+                    Fault::SlowLink,
+                    Fault::SlowLink,
+                    Fault::Bridge,
+                    Fault::IsolateLeader,
+                    Fault::Pause,
+                    Fault::MoveSlots,
+                    Fault::Transfer,
+                ],
+                nodes: self.nodes,
+                groups: self.groups,
+                replication_factor: self.replication_factor,
+                clients: 2 * self.nodes + 6,
+                pinned_readers: 2 * self.nodes,
+                pinned_reads: Consistency::Linearizable,
+                txn_clients: 2,
+                pipeline_percent: 50,
+                pause_ns: 10 * MS,
+                fault_interval_ns: 400 * MS,
+                fault_duration_ns: 1200 * MS,
+                ..three
+            },
             Profile::Quiescence => Self {
                 faults: calm.faults.iter().copied().filter(|fault| *fault != Fault::MoveSlots).collect(),
                 quiesce_after_ms: 20,
@@ -285,6 +337,7 @@ impl Plan {
                 groups: 3,
                 clients: 2,
                 txn_clients: 12,
+                pipeline_percent: 0,
                 keys: 2,
                 faults: vec![Fault::Kill, Fault::Pause, Fault::IsolateLeader, Fault::Snapshot],
                 snapshot_log: 2 << 10,
@@ -322,6 +375,8 @@ mod tests {
             Profile::Transactions,
             Profile::Failover,
             Profile::Retries,
+            Profile::Pipelines,
+            Profile::FollowerReads,
         ];
         for profile in narrow {
             let restricted = generated.clone().with_profile(profile);

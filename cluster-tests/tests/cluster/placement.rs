@@ -1,11 +1,14 @@
-//! Automatic rebalancing of replicas and leaders when a node returns, is lost, or is drained.
+//! Automatic rebalancing of replicas and leaders when a node returns, is lost, is added or is drained.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::ensure;
+use quorate_base::slot::SLOTS;
+use quorate_checker::history::{Consistency, Input, Outcome};
 use quorate_harness::cluster::{Cluster, Options, with_cluster};
 use quorate_harness::process::run;
+use quorate_harness::workload::Workload;
 use quorate_harness::{admin, binary, wait};
 
 use crate::support::{FAILOVER_MAX, HEALED_WITHIN, every_group_takes_writes, mixed_workload};
@@ -15,6 +18,8 @@ const NEVER_MS: u64 = 3_600_000;
 /// Maximum time for leaders to be rebalanced after a node returns: ten seconds, plus slack for concurrent
 /// tests.
 const SPREAD_WITHIN: Duration = Duration::from_secs(30);
+/// Maximum time for new groups to get their replicas and slots, including one retry after a failure.
+const GROWN_WITHIN: Duration = Duration::from_secs(120);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leaders_are_rebalanced_when_a_node_returns() -> anyhow::Result<()> {
@@ -98,6 +103,52 @@ async fn cli_rebalances_and_shrinks_a_cluster() -> anyhow::Result<()> {
             groups.iter().all(|group| group.voters == [2, 3, 4]).then_some(())
         })
         .await
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cluster_that_grows_to_six_nodes_spreads_its_data_without_a_client_error() -> anyhow::Result<()> {
+    let options = Options {
+        groups: Some(0),
+        replace_after: Some(NEVER_MS),
+        runs_alone: true,
+        timeout: Some(2 * GROWN_WITHIN),
+        ..Options::default()
+    };
+    with_cluster(3, options, async |cluster| {
+        assert_eq!(admin::data_groups(cluster).await?, [1]);
+        let workload = Workload { clients: 4, rate: Some(40.0), ..Workload::default() };
+        let keys = workload.keys;
+        let running = workload.start(cluster.endpoints());
+        running.await_writes(20, FAILOVER_MAX).await?;
+        for _ in 0..3 {
+            cluster.add_node().await?;
+        }
+        running.use_nodes(cluster.endpoints());
+        let at = cluster.http(1)?;
+        wait::until("each node stores about half of the slots", GROWN_WITHIN, async || {
+            running.await_writes(5, FAILOVER_MAX).await.ok()?;
+            let mut groups = admin::cluster(at).await.ok()?.groups;
+            groups.retain(|group| group.id != 0);
+            let stored = |node: u64| -> u32 {
+                groups.iter().filter(|group| group.voters.contains(&node)).map(|group| group.slots).sum()
+            };
+            let slots = u32::from(SLOTS);
+            let is_migrated = groups.iter().all(|group| group.slots >= slots / groups.len() as u32);
+            // If the last node starts late, there are five groups, and a node stores two or three of them.
+            let is_spread = (1..=6).all(|node| (slots / 3..slots * 2 / 3).contains(&stored(node)));
+            (is_migrated && is_spread).then_some(())
+        })
+        .await?;
+        running.await_writes(20, FAILOVER_MAX).await?;
+        let history = running.stop_and_check(cluster, keys).await?;
+        let mut errors: Vec<_> =
+            history.iter().filter(|operation| operation.outcome != Outcome::Ok).collect();
+        // The workload's local reads demand a staleness bound, which a new replica may not have yet.
+        errors.retain(|operation| !matches!(operation.input, Input::Get(Consistency::Local)));
+        ensure!(errors.is_empty(), "{errors:?}");
+        Ok(())
     })
     .await
 }

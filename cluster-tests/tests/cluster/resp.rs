@@ -13,7 +13,7 @@ use crate::support::{FAILOVER_MAX, every_group_takes_writes, registers};
 /// Writes acknowledged between two faults.
 const WRITES: u64 = 300;
 /// Transactions that succeed between two faults.
-const TRANSACTIONS: u64 = 60;
+const TRANSACTIONS: u64 = 80;
 /// Number of clients that run transactions.
 const LIST_CLIENTS: u64 = 6;
 /// Enough keys to cover each of five groups.
@@ -31,7 +31,8 @@ async fn registers_are_linearizable_over_the_cluster_port_while_nodes_die() -> a
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn transactions_and_scripts_are_strictly_serialisable_while_nodes_die() -> anyhow::Result<()> {
-    with_cluster(3, Options::default(), async |cluster| {
+    // On a small machine, the nodes of the other tests have one thread.
+    with_cluster(3, Options { groups: Some(3), threads: Some(4), ..Options::default() }, async |cluster| {
         let lists = ListClients::start(&cluster.endpoints_for(Protocol::Resp), LIST_CLIENTS, rand::random());
         for id in cluster.ids() {
             lists.await_successes(TRANSACTIONS, FAILOVER_MAX).await?;

@@ -77,6 +77,7 @@ impl TlsCluster {
             ("--resp-cluster", "none".into()),
             ("--seeds", seeds.join(",")),
             ("--bootstrap-expect", NODES.to_string()),
+            ("--groups", NODES.to_string()),
             ("--log-segment", "4MiB".into()),
             ("--tls-cert", certs.join(format!("node-{id}.pem")).display().to_string()),
             ("--tls-key", certs.join(format!("node-{id}.key")).display().to_string()),

@@ -40,7 +40,7 @@ use quorate_base::limits::{
 };
 use quorate_base::{GroupId, mutant};
 use quorate_snapshots::{SnapshotStore, StoredSnapshot};
-use quorate_state::command::{CommandBatch, Replies};
+use quorate_state::command::{Command, CommandBatch, Replies};
 use quorate_state::map::{ChangeRecord, Dropped, KeyEvent, TtlMap};
 use quorate_state::snapshot::InvalidSnapshot;
 pub use restore::{SnapshotPreloads, replay_offline};
@@ -85,6 +85,23 @@ pub trait ApplyObserver: Send + Sync {
     /// Called with all changes made by one log entry and the resulting map version, before [`Self::applied`].
     /// Not called for entries replayed at startup.
     fn on_changes(&self, _log_id: &LogId, _version: u64, _changes: Vec<ChangeRecord>) {}
+
+    /// Returns whether [`Self::on_reads`] should be called.
+    fn wants_reads(&self) -> bool {
+        false
+    }
+
+    /// Called with the keys of the `Get` commands of one log entry, and the map after that entry.
+    fn on_reads(&self, _keys: &[Key], _map: &TtlMap) {}
+}
+
+fn collect_read_keys(command: &Command, keys: &mut Vec<Key>) {
+    if let Command::Get(get) = command {
+        keys.push(get.key.clone());
+    }
+    for nested in command.nested() {
+        collect_read_keys(nested, keys);
+    }
 }
 
 impl ApplyObserver for () {
@@ -197,9 +214,18 @@ impl GroupStateMachine {
         map.events().enable(self.observer.wants_events());
         map.change_feed().enable(self.observer.wants_changes());
         let moved_slots = map.is_migrating();
+        let mut read_keys = self.observer.wants_reads().then(Vec::new);
         let replies = catch_apply_panic(self.group, |tracker| {
-            map.apply_observed(packed, |command| tracker.record(log_id, command))
+            map.apply_observed(packed, |command| {
+                tracker.record(log_id, command);
+                if let (Some(keys), Some((_, command))) = (&mut read_keys, command) {
+                    collect_read_keys(command, keys);
+                }
+            })
         })?;
+        if let Some(keys) = &read_keys {
+            self.observer.on_reads(keys, &map);
+        }
         let (dropped, events) = (map.take_dropped(), map.events().take());
         if replies.is_ok() {
             // Publish under the lock, so that a reader of the map sees matching changes and log id.

@@ -89,6 +89,10 @@ pub(crate) fn node_memory(entries_bytes: u64) -> u64 {
     NODE_BYTES + log + entries_bytes + entries_bytes * FRAGMENTATION_PERCENT / 100
 }
 
+fn automatic_groups(args: &PlanArgs) -> u64 {
+    quorate_node::groups_for(args.nodes as usize, args.replication_factor as usize) as u64
+}
+
 fn plan(args: &PlanArgs) -> ClusterPlan {
     let (nodes, replicas) = (args.nodes, args.replication_factor.min(args.nodes));
     let payload = args.key_bytes + args.value_bytes;
@@ -105,7 +109,7 @@ fn plan(args: &PlanArgs) -> ClusterPlan {
         disk_bytes: keys * payload * DISK_FACTOR + LOG_BYTES,
         network_bytes_per_second: network_bytes / nodes,
         cores: busy_us as f64 / 1e6 / nodes as f64,
-        groups: (args.keys * payload).div_ceil(GROUP_BYTES).max(nodes),
+        groups: (args.keys * payload).div_ceil(GROUP_BYTES).max(automatic_groups(args)),
     }
 }
 
@@ -132,7 +136,11 @@ pub(crate) fn run(args: &PlanArgs, mut output: Output) -> Result<(), Failure> {
             plan.cores
         );
     }
-    text += &format!("The cluster needs --groups {}.", plan.groups);
+    if plan.groups > automatic_groups(args) {
+        text += &format!("The cluster needs --groups {}.", plan.groups);
+    } else {
+        text += &format!("The default number of data groups ({}) is enough.", plan.groups);
+    }
     Ok(output.line(&text)?)
 }
 
@@ -164,7 +172,7 @@ mod tests {
         let three = plan(&args(6_000_000, 100));
         let six = plan(&PlanArgs { nodes: 6, ..args(6_000_000, 100) });
         let expiring = plan(&PlanArgs { ttl: true, ..args(6_000_000, 100) });
-        assert_eq!((three.keys, six.keys, six.groups), (6_000_000, 3_000_000, 6));
+        assert_eq!((three.keys, three.groups, six.keys, six.groups), (6_000_000, 1, 3_000_000, 6));
         assert!(expiring.memory_bytes > three.memory_bytes && six.cores < three.cores);
     }
 }

@@ -27,13 +27,13 @@ pub(crate) enum GroupCommand {
         /// The group
         group: GroupId,
     },
-    /// Add groups, and migrate a share of the slots to each
+    /// Add groups, and migrate a share of the slots to each; groups are then no longer added automatically
     Add {
         /// Number of groups to add
         #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=i64::from(GROUPS_ADDED_MAX)))]
         count: u32,
     },
-    /// Migrate a group's slots to the other groups, and remove it
+    /// Migrate a group's slots to the other groups, and remove it; groups are then no longer added automatically
     Remove {
         /// The group
         group: GroupId,

@@ -60,6 +60,7 @@ pub(crate) fn raise_open_file_limit(connections: usize) {
 
 /// Returns the runtime of a node with this many threads. 0 means half as many threads as there are cores. The
 /// other cores are for the threads of the log, which write at the same time, and for the kernel.
+/// `available_parallelism` respects the CPU quota of a cgroup, and so the CPU limit of a container.
 ///
 /// A request passes through many small tasks. Across threads, each step costs a wake-up, which takes 10 µs or
 /// more on a virtual machine; within one thread it costs almost nothing. A node therefore uses few threads,

@@ -348,11 +348,11 @@ pub struct RebalanceView {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct MoveView {
-    /// `add-replica`, `remove-replica`, `lead` or `move-slots`.
+    /// `add-replica`, `remove-replica`, `lead`, `move-slots` or `add-groups`.
     pub kind: String,
-    /// The group; for a slot migration, the destination group.
+    /// The group; for a slot migration, the destination group; for `add-groups`, a new group.
     pub group: GroupId,
-    /// The node that gains or loses the replica, or becomes leader; absent for a slot migration.
+    /// The node that gains or loses the replica, or becomes leader; absent for a slot migration and for `add-groups`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,
     /// The reason for the move.

@@ -7,7 +7,7 @@
 //! | [`config`] | [`config::Config`], and its loading from flags, environment and file |
 //! | [`namespace`] | Namespace settings |
 //! | [`api_types`] | The JSON types of the admin API |
-//! | [`metrics`] | Metrics in the Prometheus text format |
+//! | [`metrics`], [`per_thread`] | Metrics in the Prometheus text format, and counters with a copy per thread |
 //! | [`trace`] | Request tracing, the slow log and the log filter |
 //! | [`client_memory`], [`rate_limit`] | Limits on the memory and the request rate of clients |
 //! | [`task_supervision`] | Supervision of long-lived tasks, and cooperative yielding |
@@ -28,6 +28,7 @@ pub mod error;
 pub mod limits;
 pub mod metrics;
 pub mod namespace;
+pub mod per_thread;
 pub mod rate_limit;
 pub mod task_supervision;
 pub mod trace;

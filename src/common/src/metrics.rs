@@ -19,15 +19,71 @@ use std::time::Duration;
 use prometheus::core::Metric as _;
 use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
 pub use prometheus::{Histogram, TEXT_FORMAT};
-use prometheus::{HistogramOpts, TextEncoder};
+use prometheus::{HistogramOpts, TextEncoder, proto};
+
+use crate::per_thread::PerThread;
 
 /// The upper bounds of the buckets for request latency, in microseconds.
 pub const REQUEST_BUCKETS_US: [u64; 11] =
     [250, 500, 1_000, 2_500, 10_000, 50_000, 100_000, 200_000, 500_000, 1_000_000, 5_000_000];
 
-/// Returns a histogram for the latency of client requests, in seconds.
-pub fn request_histogram() -> Histogram {
-    histogram(REQUEST_BUCKETS_US.map(|bound| bound as f64 / 1e6))
+/// A histogram for the latency of client requests, in seconds. Each thread records in a copy of its own.
+#[derive(Debug, Default)]
+pub struct RequestHistogram(PerThread<ThreadHistogram>);
+
+#[derive(Debug)]
+struct ThreadHistogram(Histogram);
+
+impl Default for ThreadHistogram {
+    fn default() -> Self {
+        Self(histogram(REQUEST_BUCKETS_US.map(|bound| bound as f64 / 1e6)))
+    }
+}
+
+impl RequestHistogram {
+    /// Records `requests` requests that each took `elapsed`.
+    pub fn observe(&self, requests: u64, elapsed: Duration) {
+        let histogram = &self.0.local().0;
+        let seconds = elapsed.as_secs_f64();
+        if requests == 1 {
+            return histogram.observe(seconds);
+        }
+        // A local histogram updates the atomics once for the whole batch.
+        let batch = histogram.local();
+        for _ in 0..requests {
+            batch.observe(seconds);
+        }
+        batch.flush();
+    }
+
+    /// Returns the number of values in each bucket (not cumulative), followed by the number above the last bound.
+    pub fn bucket_counts(&self) -> Vec<u64> {
+        let merged = self.merged();
+        let mut counts = Vec::new();
+        let mut below = 0;
+        for bucket in merged.get_bucket() {
+            counts.push(bucket.cumulative_count() - below);
+            below = bucket.cumulative_count();
+        }
+        counts.push(merged.get_sample_count() - below);
+        counts
+    }
+
+    fn merged(&self) -> proto::Histogram {
+        let mut buckets = ThreadHistogram::default().0.metric().get_histogram().get_bucket().to_vec();
+        let mut merged = proto::Histogram::default();
+        for copy in self.0.copies() {
+            let metric = copy.0.metric();
+            let snapshot = metric.get_histogram();
+            for (bucket, more) in buckets.iter_mut().zip(snapshot.get_bucket()) {
+                bucket.set_cumulative_count(bucket.cumulative_count() + more.cumulative_count());
+            }
+            merged.set_sample_count(merged.get_sample_count() + snapshot.get_sample_count());
+            merged.set_sample_sum(merged.get_sample_sum() + snapshot.get_sample_sum());
+        }
+        merged.set_bucket(buckets);
+        merged
+    }
 }
 
 /// Returns a histogram for internal delays, in seconds. Its bounds double from 16 µs to 8.6 s.
@@ -42,20 +98,6 @@ pub fn delay_histogram() -> Histogram {
 pub fn histogram(bounds: impl IntoIterator<Item = f64>) -> Histogram {
     let options = HistogramOpts::new("unnamed", "unnamed").buckets(bounds.into_iter().collect());
     Histogram::with_opts(options).expect("bucket bounds are ascending")
-}
-
-/// Returns the number of values in each bucket (not cumulative), followed by the number above the last bound.
-pub fn bucket_counts(histogram: &Histogram) -> Vec<u64> {
-    let metric = histogram.metric();
-    let snapshot = metric.get_histogram();
-    let mut counts = Vec::new();
-    let mut below = 0;
-    for bucket in snapshot.get_bucket() {
-        counts.push(bucket.cumulative_count() - below);
-        below = bucket.cumulative_count();
-    }
-    counts.push(snapshot.get_sample_count() - below);
-    counts
 }
 
 /// The metric families of one scrape. Families, samples and labels keep the order in which they were added.
@@ -136,7 +178,7 @@ impl Family<'_> {
     }
 }
 
-/// The value of a sample: a number, a `bool` (0 or 1), a [`Duration`] (in seconds) or a [`Histogram`].
+/// The value of a sample: a number, a `bool` (0 or 1), a [`Duration`] (in seconds) or a histogram.
 pub trait Sample {
     /// Converts the value for a family of type `kind`.
     fn into_metric(self, kind: MetricType) -> Metric;
@@ -188,6 +230,14 @@ impl Sample for &Histogram {
     }
 }
 
+impl Sample for &RequestHistogram {
+    fn into_metric(self, _: MetricType) -> Metric {
+        let mut metric = Metric::default();
+        metric.set_histogram(self.merged());
+        metric
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -212,11 +262,17 @@ mod tests {
     }
 
     #[test]
-    fn bucket_counts_include_values_above_the_last_bound() {
-        let sizes = histogram([1.0, 4.0, 16.0, 64.0]);
-        for size in [1.0, 2.0, 3.0, 17.0, 1e6] {
-            sizes.observe(size);
-        }
-        assert_eq!(bucket_counts(&sizes), [1, 2, 0, 1, 1]);
+    fn bucket_counts_include_all_threads_and_values_above_the_last_bound() {
+        let latency = RequestHistogram::default();
+        assert_eq!(latency.bucket_counts(), [0; 12]);
+        latency.observe(1, Duration::from_micros(100));
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                latency.observe(2, Duration::from_micros(100));
+                latency.observe(4, Duration::from_millis(2));
+                latency.observe(1, Duration::from_secs(60));
+            });
+        });
+        assert_eq!(latency.bucket_counts(), [3, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0, 1]);
     }
 }

@@ -6,10 +6,11 @@
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
-use parking_lot::RwLock;
+use arc_swap::ArcSwap;
 
 const NS_PER_S: u64 = 1_000_000_000;
 const NS_PER_MS: u64 = 1_000_000;
@@ -19,7 +20,7 @@ const NS_PER_MS: u64 = 1_000_000;
 pub struct RateLimiter<K> {
     /// Whether any limit is configured. If not, an operation costs only this atomic load.
     enabled: AtomicBool,
-    rates: RwLock<BTreeMap<K, RateLimit>>,
+    rates: ArcSwap<BTreeMap<K, Arc<RateLimit>>>,
 }
 
 #[derive(Debug)]
@@ -31,20 +32,22 @@ struct RateLimit {
 
 impl<K> Default for RateLimiter<K> {
     fn default() -> Self {
-        Self { enabled: AtomicBool::default(), rates: RwLock::default() }
+        Self { enabled: AtomicBool::default(), rates: ArcSwap::default() }
     }
 }
 
 impl<K: Ord> RateLimiter<K> {
-    /// Replaces all limits. An unchanged limit keeps its state.
+    /// Replaces all limits. An unchanged limit keeps its state. Calls must not overlap.
     pub fn set(&self, limits: impl Iterator<Item = (K, u64)>) {
-        let mut rates = self.rates.write();
-        let mut before = std::mem::take(&mut *rates);
+        let before = self.rates.load_full();
+        let mut rates = BTreeMap::new();
         for (key, per_second) in limits {
-            let same = before.remove(&key).filter(|rate| rate.per_second == per_second);
-            rates.insert(key, same.unwrap_or(RateLimit { per_second, next_arrival_ns: AtomicU64::new(0) }));
+            let same = before.get(&key).filter(|rate| rate.per_second == per_second).cloned();
+            let new = || Arc::new(RateLimit { per_second, next_arrival_ns: AtomicU64::new(0) });
+            rates.insert(key, same.unwrap_or_else(new));
         }
         self.enabled.store(!rates.is_empty(), Relaxed);
+        self.rates.store(Arc::new(rates));
     }
 
     /// Returns whether any limit is configured.
@@ -54,7 +57,7 @@ impl<K: Ord> RateLimiter<K> {
 
     /// Returns whether `key` has a limit.
     pub fn has(&self, key: &K) -> bool {
-        self.is_enabled() && self.rates.read().contains_key(key)
+        self.is_enabled() && self.rates.load().contains_key(key)
     }
 
     /// Returns how many ms the next operation must wait, or `None` if it is allowed now.
@@ -65,7 +68,7 @@ impl<K: Ord> RateLimiter<K> {
         if !self.is_enabled() {
             return None;
         }
-        let due_ns = self.rates.read().get(key)?.next_arrival_ns.load(Relaxed);
+        let due_ns = self.rates.load().get(key)?.next_arrival_ns.load(Relaxed);
         let early_ns = due_ns.saturating_sub(now_ns).saturating_sub(NS_PER_S);
         (early_ns > 0).then(|| early_ns.div_ceil(NS_PER_MS))
     }
@@ -78,10 +81,11 @@ impl<K: Ord> RateLimiter<K> {
         if !self.is_enabled() {
             return;
         }
-        if let Some(RateLimit { per_second, next_arrival_ns: due_ns }) = self.rates.read().get(key) {
-            let cost_ns = (operations as u64).saturating_mul(NS_PER_S) / (*per_second).max(1);
+        let rates = self.rates.load();
+        if let Some(rate) = rates.get(key) {
+            let cost_ns = (operations as u64).saturating_mul(NS_PER_S) / rate.per_second.max(1);
             let later = |due_ns: u64| Some(due_ns.max(now_ns).saturating_add(cost_ns));
-            let _ = due_ns.fetch_update(Relaxed, Relaxed, later);
+            let _ = rate.next_arrival_ns.fetch_update(Relaxed, Relaxed, later);
         }
     }
 }

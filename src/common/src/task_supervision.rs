@@ -8,7 +8,8 @@ use std::panic::{self, AssertUnwindSafe};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Once};
 
-use futures_util::FutureExt as _;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use parking_lot::Mutex;
 use tokio::task::yield_now;
 use tokio::time::Instant;
@@ -71,6 +72,16 @@ impl TaskMonitor {
     }
 }
 
+/// Awaits `future`, but polls it only when it has been woken, and not whenever its task runs.
+///
+/// Polling a pending `watch` receiver locks a mutex of the channel. Connections wait for the shutdown signal next to
+/// their sockets, so all threads would otherwise contend for that mutex on every request.
+pub async fn poll_only_when_woken<F: Future>(future: F) -> F::Output {
+    let mut set = FuturesUnordered::new();
+    set.push(future);
+    set.next().await.expect("the set contains one future")
+}
+
 /// Tracks how long a task has run without yielding. A node has few threads, so a task that does not yield
 /// delays heartbeats.
 #[derive(Debug)]
@@ -100,6 +111,22 @@ mod tests {
     use futures_util::FutureExt as _;
 
     use super::*;
+
+    #[test]
+    fn pending_future_is_polled_again_only_after_it_is_woken() {
+        let (sender, mut receiver) = tokio::sync::oneshot::channel();
+        let polls = AtomicU64::new(0);
+        let mut signal = Box::pin(poll_only_when_woken(std::future::poll_fn(|cx| {
+            polls.fetch_add(1, Ordering::Relaxed);
+            receiver.poll_unpin(cx)
+        })));
+        for _ in 0..10 {
+            assert!(signal.as_mut().now_or_never().is_none());
+        }
+        assert_eq!(polls.load(Ordering::Relaxed), 1);
+        sender.send(7).unwrap();
+        assert_eq!(signal.now_or_never(), Some(Ok(7)));
+    }
 
     #[tokio::test]
     async fn yields_only_when_budget_is_exhausted() {

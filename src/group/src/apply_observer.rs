@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use quorate_base::key::Key;
 use quorate_base::{GroupId, NodeId};
-use quorate_state::map::{ChangeRecord, KeyEvent, TtlMap};
+use quorate_state::command::Condition;
+use quorate_state::map::{ChangeRecord, KeyEvent, Position, TtlMap};
 use raft_store::ApplyObserver;
 use raft_store::types::{LeaderId, LogId};
 use tokio::sync::{Notify, watch};
@@ -116,6 +118,18 @@ impl ApplyObserver for AppliedState {
         self.changes.add(ChangePosition::index_of(log_id.index, version), changes);
     }
 
+    fn wants_reads(&self) -> bool {
+        self.evictor.reads().is_enabled()
+    }
+
+    /// Without this, a key that is read only in mixed pipelines or transactions would be evicted as if it were cold.
+    fn on_reads(&self, keys: &[Key], map: &TtlMap) {
+        let reads = self.evictor.reads();
+        for key in keys.iter().filter(|key| map.meets(key, Condition::Present)) {
+            reads.record(key.namespace(), Position::of(key), map.version());
+        }
+    }
+
     fn restored(&self, map: &TtlMap) {
         self.version.store(map.version(), Ordering::Release);
         self.record_snapshot(map.version());
@@ -144,6 +158,11 @@ impl Progress {
     /// Waits until this replica has applied `index`. Returns `false` if the group stops first.
     pub(crate) async fn reached(&self, index: u64) -> bool {
         self.until(|last| last.index >= index).await
+    }
+
+    /// Waits until this replica has applied a committed entry. Returns `false` if the group stops first.
+    pub(crate) async fn reached_entry(&self, entry: LogId) -> bool {
+        self.until(|last| *last >= entry).await
     }
 
     /// Waits until this replica has applied an entry of this leadership or a later one. Returns `false` if

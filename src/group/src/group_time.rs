@@ -13,7 +13,7 @@
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use parking_lot::RwLock;
 use quorate_state::map::TtlMap;
 use quorate_util::clock::{boot_ms, wall_ms};
 use raft_store::types::LeaderId;
@@ -35,7 +35,7 @@ pub(crate) struct GroupClock {
     received_ms: AtomicU64,
     /// This node's latest leader id whose first entry is applied. From then on, this node's clock defines
     /// group time.
-    led: Mutex<Option<LeaderId>>,
+    led: RwLock<Option<LeaderId>>,
 }
 
 impl GroupClock {
@@ -44,7 +44,7 @@ impl GroupClock {
             offset: AtomicI64::new(UNSET),
             has_seen_leader: AtomicBool::new(false),
             received_ms: AtomicU64::new(0),
-            led: Mutex::new(None),
+            led: RwLock::new(None),
         }
     }
 
@@ -59,7 +59,7 @@ impl GroupClock {
     /// Returns whether this node, as leader `leader`, may timestamp entries with its own clock. It may once
     /// all entries from earlier terms are applied.
     pub(crate) fn leads(&self, leader: &LeaderId) -> bool {
-        *self.led.lock() >= Some(*leader)
+        *self.led.read() >= Some(*leader)
     }
 
     /// Records that another node is a live leader. That leader has accounted for any outage of the whole
@@ -74,7 +74,7 @@ impl GroupClock {
         self.advance_to(recorded.resume_time(self.has_seen_leader.load(Ordering::Acquire), wall_ms()));
         // An outage of the whole group counts only once, and this node has now accounted for it.
         self.has_seen_leader.store(true, Ordering::Release);
-        let mut led = self.led.lock();
+        let mut led = self.led.write();
         *led = (*led).max(Some(*leader));
     }
 

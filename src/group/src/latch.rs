@@ -2,6 +2,9 @@
 //!
 //! Latches only give progress. They are not replicated, so the holder's commit still validates what it read. A request
 //! joins the queues of all its keys at once, so requests within one group cannot deadlock.
+//!
+//! Requests that wait for a transaction's lock join the same queues, and later transactions may not lock their keys
+//! first. Otherwise transactions that follow each other on a busy key would starve them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,7 +13,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use quorate_base::key::Key;
 use quorate_base::mutant;
-use quorate_state::command::{Access, Command, Condition, Decide, Delete, Prepare, decode_commands};
+use quorate_state::command::{
+    Access, Command, Condition, Decide, Delete, Invalidation, Prepare, decode_commands,
+};
+use quorate_state::map::SlotSet;
 use tokio::sync::Notify;
 
 use crate::limits::LATCH_TICKETS_MAX;
@@ -33,9 +39,11 @@ pub enum Contended {
 /// The latches of one group, and the writes that wait for them.
 #[derive(Debug, Default)]
 pub(crate) struct LatchTable {
-    /// Whether any latch is granted or requested, so that writes otherwise need not take the mutex.
-    has_latches: AtomicBool,
+    /// Whether any request is queued, so that writes otherwise need not take the mutex.
+    has_requests: AtomicBool,
     state: Mutex<Queues>,
+    /// Notified when a ticket is dropped.
+    ticket_dropped: Notify,
 }
 
 /// Requests are identified by a number that increases in arrival order.
@@ -45,12 +53,16 @@ struct Queues {
     requests: BTreeMap<u64, Request>,
     by_key: BTreeMap<Key, KeyQueue>,
     by_id: BTreeMap<LatchId, u64>,
+    /// The invalidations that wait for a lock.
+    invalidations: BTreeMap<u64, Vec<Invalidation>>,
 }
 
 #[derive(Debug)]
 struct Request {
     /// `None` for a write.
     latch: Option<LatchId>,
+    /// Whether the request will keep others off its keys: it is a latch, or a write that prepares a transaction.
+    is_exclusive: bool,
     keys: Vec<Key>,
     changed: Arc<Notify>,
 }
@@ -59,6 +71,8 @@ struct Request {
 struct KeyQueue {
     latches: BTreeSet<u64>,
     writes: BTreeSet<u64>,
+    /// Those of `writes` that wait for a lock, and so not for a latch.
+    lock_waiters: BTreeSet<u64>,
 }
 
 /// The place of a latch or a write in the queues of its keys. Dropping the ticket gives it up.
@@ -70,29 +84,44 @@ pub struct LatchTicket {
 }
 
 impl Queues {
-    /// A write waits for earlier latches. A latch also waits for earlier writes.
+    /// A write waits for earlier latches. A latch or a prepare also waits for earlier writes.
     fn may_proceed(&self, number: u64) -> bool {
         let Some(request) = self.requests.get(&number) else { return true };
         let has_earlier = |numbers: &BTreeSet<u64>| numbers.first().is_some_and(|&first| first < number);
         let mut queues = request.keys.iter().filter_map(|key| self.by_key.get(key));
-        !queues.any(|queue| {
-            has_earlier(&queue.latches) || (request.latch.is_some() && has_earlier(&queue.writes))
-        })
+        !queues
+            .any(|queue| has_earlier(&queue.latches) || (request.is_exclusive && has_earlier(&queue.writes)))
     }
 
     fn first_latch(&self, key: &Key) -> Option<u64> {
         self.by_key.get(key)?.latches.first().copied()
     }
 
+    /// Returns whether a prepare would take a read lock, without queueing, on a key of a lock waiter up to number `last`.
+    fn starves_lock_waiter(&self, prepare: &Command, last: u64) -> bool {
+        let read = prepare.uses().filter(|(_, access)| *access == Access::Reads);
+        let mut waiters = read.filter_map(|(key, _)| self.by_key.get(key)?.lock_waiters.first().copied());
+        !queues_for_reads(prepare) && waiters.any(|number| number <= last)
+    }
+
+    /// Returns whether a prepare would lock a key with the prefix of a waiting invalidation up to number `last`.
+    fn starves_invalidation(&self, prepare: &Command, last: u64) -> bool {
+        let mut waiting = self.invalidations.range(..=last).flat_map(|(_, all)| all);
+        waiting.any(|invalidation| prepare.keys().any(|key| has_prefix(key, invalidation)))
+    }
+
     fn remove(&mut self, number: u64) {
         let Some(request) = self.requests.remove(&number) else { return };
+        self.invalidations.remove(&number);
         let mut woken = BTreeSet::new();
         for key in &request.keys {
             let Some(queue) = self.by_key.get_mut(key) else { continue };
             queue.writes.remove(&number);
+            queue.lock_waiters.remove(&number);
             let was_latch = queue.latches.remove(&number);
             let next_latch = queue.latches.first().copied();
             woken.extend(next_latch);
+            woken.extend(queue.writes.first().copied());
             if was_latch {
                 woken.extend(queue.writes.range(..next_latch.unwrap_or(u64::MAX)).copied());
             }
@@ -111,7 +140,12 @@ impl Queues {
 }
 
 impl LatchTable {
-    fn enqueue(self: &Arc<Self>, latch: Option<LatchId>, keys: Vec<Key>) -> Result<LatchTicket, Contended> {
+    fn enqueue(
+        self: &Arc<Self>,
+        latch: Option<LatchId>,
+        is_prepare: bool,
+        keys: Vec<Key>,
+    ) -> Result<LatchTicket, Contended> {
         let mut state = self.state.lock();
         if state.requests.len() >= LATCH_TICKETS_MAX {
             return Err(Contended::QueueFull);
@@ -124,15 +158,16 @@ impl LatchTable {
                 state.remove(earlier);
             }
             state.by_id.insert(id, number);
-            self.has_latches.store(true, Ordering::Release);
         }
+        self.has_requests.store(true, Ordering::Release);
         for key in &keys {
             let queue = state.by_key.entry(key.clone()).or_default();
             let numbers = if latch.is_some() { &mut queue.latches } else { &mut queue.writes };
             numbers.insert(number);
         }
         let changed = Arc::new(Notify::new());
-        state.requests.insert(number, Request { latch, keys, changed: changed.clone() });
+        let is_exclusive = latch.is_some() || is_prepare;
+        state.requests.insert(number, Request { latch, is_exclusive, keys, changed: changed.clone() });
         Ok(LatchTicket { table: self.clone(), number, changed })
     }
 
@@ -143,12 +178,63 @@ impl LatchTable {
             return;
         }
         state.remove(number);
-        self.has_latches.store(!state.by_id.is_empty(), Ordering::Release);
+        self.has_requests.store(!state.requests.is_empty(), Ordering::Release);
+        drop(state);
+        self.ticket_dropped.notify_waiters();
     }
 
-    /// Queues a batch if one of its keys is latched.
+    /// Queues a request that waits for a lock. Returns `None` if the queues are full.
+    fn enqueue_lock_waiter(
+        self: &Arc<Self>,
+        keys: Vec<Key>,
+        invalidations: Vec<Invalidation>,
+    ) -> Option<LatchTicket> {
+        let ticket = self.enqueue(None, false, keys.clone()).ok()?;
+        let mut state = self.state.lock();
+        for key in keys {
+            state.by_key.entry(key).or_default().lock_waiters.insert(ticket.number);
+        }
+        if !invalidations.is_empty() {
+            state.invalidations.insert(ticket.number, invalidations);
+        }
+        drop(state);
+        Some(ticket)
+    }
+
+    /// Waits until no prepare in the batch `starves` any of the requests that are queued now.
+    async fn give_way(
+        &self,
+        batch: &Batch,
+        starves: fn(&Queues, &Command, u64) -> bool,
+    ) -> Result<(), Contended> {
+        if batch.latch.is_some() || !self.has_requests.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        let mut prepares = decode_commands(batch.commands.clone(), batch.count as usize).unwrap_or_default();
+        prepares.retain(|command| matches!(command, Command::Prepare(_)));
+        let last = self.state.lock().last_number;
+        loop {
+            let ticket_dropped = self.ticket_dropped.notified();
+            if !prepares.iter().any(|prepare| starves(&self.state.lock(), prepare, last)) {
+                return Ok(());
+            }
+            if batch.is_joined {
+                return Err(Contended::Joined);
+            }
+            if !prepares.iter().all(may_wait) {
+                return Err(Contended::WouldDeadlock);
+            }
+            ticket_dropped.await;
+        }
+    }
+
+    fn has_invalidations(&self) -> bool {
+        self.has_requests.load(Ordering::Acquire) && !self.state.lock().invalidations.is_empty()
+    }
+
+    /// Queues a batch if one of its keys is latched, or if it would lock a key for which others are waiting.
     fn admit(self: &Arc<Self>, batch: &Batch) -> Result<Option<LatchTicket>, Contended> {
-        if !self.has_latches.load(Ordering::Acquire) {
+        if !self.has_requests.load(Ordering::Acquire) {
             return Ok(None);
         }
         let Ok(commands) = decode_commands(batch.commands.clone(), batch.count as usize) else {
@@ -163,24 +249,49 @@ impl LatchTable {
             let is_blocked = latches.iter().any(|&number| Some(number) != own && state.may_proceed(number));
             return if is_blocked { Err(Contended::WouldDeadlock) } else { Ok(None) };
         }
+        let is_prepare = has_prepare(&commands);
+        let would_overtake = is_prepare && keys.iter().any(|key| state.by_key.contains_key(key));
         drop(state);
-        if latches.is_empty() {
+        if latches.is_empty() && !would_overtake {
             Ok(None)
         } else if batch.is_joined {
             Err(Contended::Joined)
         } else if commands.iter().all(may_wait) {
-            self.enqueue(None, keys).map(Some)
+            self.enqueue(None, is_prepare, keys).map(Some)
         } else {
             Err(Contended::WouldDeadlock)
         }
     }
 }
 
-/// Returns the keys on which a command could make a latch holder's commit fail. A prepare locks even the keys that it
-/// only reads. One that belongs to a multi-group read is exempt, because the reader may be the holder.
+/// Returns the keys on which a command could make a latch holder's commit fail.
 fn contended_keys(command: &Command) -> impl Iterator<Item = &Key> {
-    let locks_reads = matches!(command, Command::Prepare(prepare) if !prepare.txn.watched.is_empty());
+    let locks_reads = queues_for_reads(command);
     command.uses().filter(move |(_, access)| locks_reads || *access != Access::Reads).map(|(key, _)| key)
+}
+
+/// A prepare locks even the keys that it only reads. One that may belong to a multi-group read does not queue for them,
+/// because the reader may hold their latch. It only gives way to requests that wait for a lock.
+fn queues_for_reads(command: &Command) -> bool {
+    matches!(command, Command::Prepare(prepare) if prepare.is_pipeline || !prepare.txn.watched.is_empty())
+}
+
+fn invalidations_in(commands: &[Command]) -> impl Iterator<Item = &Invalidation> {
+    commands.iter().flat_map(|command| match command {
+        Command::Invalidate(invalidate) => invalidate.invalidations.as_slice(),
+        _ => &[],
+    })
+}
+
+/// Returns whether the invalidation is by a prefix of this key.
+fn has_prefix(key: &Key, invalidation: &Invalidation) -> bool {
+    matches!(invalidation, Invalidation::Prefix(..))
+        && key.namespace() == invalidation.namespace()
+        && key.user_key().starts_with(invalidation.name())
+}
+
+fn has_prepare(commands: &[Command]) -> bool {
+    commands.iter().any(|command| matches!(command, Command::Prepare(_)))
 }
 
 /// Steps of transactions wait only if they lock their groups in ascending order, which rules out deadlock.
@@ -223,12 +334,15 @@ impl Group {
     /// Latches keys, after the latches and writes that arrived earlier. On return, those writes are applied and no
     /// cross-group transaction locks the keys.
     pub async fn latch(&self, id: LatchId, keys: &[Key]) -> Result<LatchTicket, Contended> {
-        let ticket = self.latches.enqueue(Some(id), keys.to_vec())?;
+        let ticket = self.latches.enqueue(Some(id), false, keys.to_vec())?;
         ticket.ready().await;
         self.batcher.async_writes.await_admitted().await;
         let write = |key: &Key| Command::Delete(Delete { key: key.clone(), condition: Condition::None });
         let writes: Vec<Command> = keys.iter().map(write).collect();
-        self.await_unlocked(&writes).await;
+        if self.is_locked(&writes) {
+            let _waiting = self.hold_back_prepares(keys.to_vec());
+            self.await_unlocked(&writes).await;
+        }
         Ok(ticket)
     }
 
@@ -240,45 +354,88 @@ impl Group {
         }
     }
 
-    /// Waits until no latch and no cross-group transaction holds a key that the batch needs. The caller keeps the ticket
-    /// until it has proposed the batch, so that later latches wait for it. A latch holder's own batch never waits.
-    pub async fn await_keys(&self, batch: &Batch) -> Result<Option<LatchTicket>, Contended> {
-        loop {
-            let ticket = self.latches.admit(batch)?;
-            if let Some(ticket) = &ticket {
-                ticket.ready().await;
-            }
-            if batch.latch.is_some() || !self.leadership.applied.has_locked_keys() {
-                return Ok(ticket);
-            }
-            let commands = decode_commands(batch.commands.clone(), batch.count as usize).unwrap_or_default();
-            if !self.is_locked(&commands) {
-                return Ok(ticket);
-            }
-            if batch.is_joined {
-                return Err(Contended::Joined);
-            }
-            // Without a ticket, check again: a latch may have been requested in the meantime.
-            if !self.await_unlocked(&commands).await || ticket.is_some() {
-                return Ok(ticket);
-            }
+    /// Waits until no latch and no cross-group transaction holds a key that the batch needs. The caller keeps the tickets
+    /// until it has proposed the batch, so that later latches and prepares wait for it. A latch holder's own batch never
+    /// waits.
+    pub async fn await_keys(&self, batch: &Batch) -> Result<Vec<LatchTicket>, Contended> {
+        // Read locks are shared, so overlapping readers could keep a key locked forever. This comes before the batch has
+        // a ticket, so that two readers cannot wait for each other.
+        self.latches.give_way(batch, Queues::starves_lock_waiter).await?;
+        let tickets = self.queue_for_keys(batch).await?;
+        // This comes last, because an invalidation may have arrived in the meantime. It waits for no ticket.
+        if self.latches.has_invalidations() {
+            self.latches.give_way(batch, Queues::starves_invalidation).await?;
         }
+        Ok(tickets)
+    }
+
+    async fn queue_for_keys(&self, batch: &Batch) -> Result<Vec<LatchTicket>, Contended> {
+        let mut tickets = Vec::new();
+        if let Some(ticket) = self.latches.admit(batch)? {
+            ticket.ready().await;
+            tickets.push(ticket);
+        }
+        if batch.latch.is_some() || !self.leadership.applied.has_locked_keys() {
+            return Ok(tickets);
+        }
+        let commands = decode_commands(batch.commands.clone(), batch.count as usize).unwrap_or_default();
+        let must_fail = commands.iter().any(|command| !may_wait(command) && self.would_delay_expiry(command));
+        if !must_fail && !self.is_locked(&commands) {
+            return Ok(tickets);
+        }
+        if batch.is_joined {
+            return Err(Contended::Joined);
+        }
+        if must_fail {
+            return Err(Contended::WouldDeadlock);
+        }
+        // The batch must not wait for earlier requests here: this includes keys that it only reads, and the reader may
+        // have latched them.
+        let keys: Vec<Key> = commands.iter().flat_map(Command::keys).cloned().collect();
+        let invalidations: Vec<Invalidation> = invalidations_in(&commands).cloned().collect();
+        tickets.extend(self.latches.enqueue_lock_waiter(keys, invalidations));
+        self.await_unlocked(&commands).await;
+        Ok(tickets)
+    }
+
+    /// Makes later prepares and latches on these keys wait until the ticket is dropped, unless the queues are full.
+    pub(crate) fn hold_back_prepares(&self, keys: Vec<Key>) -> Option<LatchTicket> {
+        self.latches.enqueue_lock_waiter(keys, Vec::new())
     }
 
     fn is_locked(&self, commands: &[Command]) -> bool {
+        let waiting = || commands.iter().filter(|command| may_wait(command));
+        if waiting().any(|command| self.would_delay_expiry(command)) {
+            return true;
+        }
         let map = self.map.read();
-        commands.iter().any(|command| may_wait(command) && map.txns().is_blocked_by_lock(command))
-    }
-
-    /// Returns `false` if the replica stopped first.
-    async fn await_unlocked(&self, commands: &[Command]) -> bool {
-        loop {
-            let next = self.leadership.progress.index().map_or(0, |index| index + 1);
-            if !self.is_locked(commands) {
+        if invalidations_in(commands).next().is_some() {
+            let locked = map.txns().locked_keys_in(&SlotSet::all());
+            if invalidations_in(commands).any(|one| locked.iter().any(|key| has_prefix(key, one))) {
                 return true;
             }
-            if !self.leadership.progress.reached(next).await {
-                return false;
+        }
+        waiting().any(|command| map.txns().is_blocked_by_lock(command))
+    }
+
+    /// Returns whether a prepare would share the read lock of a key whose deadline has passed. A locked key does not
+    /// expire, so overlapping readers could keep it alive forever.
+    fn would_delay_expiry(&self, command: &Command) -> bool {
+        if !matches!(command, Command::Prepare(_)) {
+            return false;
+        }
+        let (now_ms, map) = (self.now_ms(), self.map.read());
+        let is_undecided = |key: &Key, time_ms: u64| map.view().undecided_since(key, time_ms).is_some();
+        // At time 0, only a write intent counts. The state machine checks those.
+        command.keys().any(|key| is_undecided(key, now_ms) && !is_undecided(key, 0))
+    }
+
+    /// Also returns if the replica stops.
+    async fn await_unlocked(&self, commands: &[Command]) {
+        loop {
+            let next = self.leadership.progress.index().map_or(0, |index| index + 1);
+            if !self.is_locked(commands) || !self.leadership.progress.reached(next).await {
+                return;
             }
         }
     }
@@ -287,6 +444,7 @@ impl Group {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;
+    use quorate_state::command::{Get, Txn, TxnId};
 
     use super::*;
 
@@ -305,9 +463,9 @@ mod tests {
     #[test]
     fn latches_and_writes_proceed_in_arrival_order() {
         let table = Arc::<LatchTable>::default();
-        let first = table.enqueue(Some(1), vec![key("a")]).unwrap();
+        let first = table.enqueue(Some(1), false, vec![key("a")]).unwrap();
         let early = table.admit(&write("a")).unwrap().unwrap();
-        let second = table.enqueue(Some(2), vec![key("a"), key("b")]).unwrap();
+        let second = table.enqueue(Some(2), false, vec![key("a"), key("b")]).unwrap();
         let late = table.admit(&write("b")).unwrap().unwrap();
         assert_eq!([&first, &early, &second, &late].map(is_ready), [true, false, false, false]);
         drop(first);
@@ -317,14 +475,31 @@ mod tests {
         drop(second);
         assert!(is_ready(&late));
         drop(late);
-        assert!(table.state.lock().by_key.is_empty() && !table.has_latches.load(Ordering::Acquire));
+        assert!(table.state.lock().by_key.is_empty() && !table.has_requests.load(Ordering::Acquire));
+    }
+
+    #[test]
+    fn prepare_does_not_overtake_a_write_that_waits_for_a_lock() {
+        let table = Arc::<LatchTable>::default();
+        let prepare = |in_order| {
+            let txn = Txn { watched: Vec::new(), commands: vec![Command::Get(Get::full(key("a")))] };
+            let prepare = Prepare { id: TxnId(1), coordinator: 2, in_order, is_pipeline: true, txn };
+            Batch::new(&[Command::Prepare(prepare)])
+        };
+        let waiting = table.enqueue(None, false, vec![key("a")]).unwrap();
+        assert_eq!(table.admit(&prepare(false)).unwrap_err(), Contended::WouldDeadlock);
+        let queued = table.admit(&prepare(true)).unwrap().unwrap();
+        assert!(table.admit(&write("a")).unwrap().is_none(), "writes lock nothing, so they need not queue");
+        assert!(!is_ready(&queued));
+        drop(waiting);
+        assert!(is_ready(&queued));
     }
 
     #[test]
     fn holders_and_writes_to_other_keys_never_wait() {
         let table = Arc::<LatchTable>::default();
-        let _granted = table.enqueue(Some(1), vec![key("a")]).unwrap();
-        let _requested = table.enqueue(Some(2), vec![key("a"), key("b")]).unwrap();
+        let _granted = table.enqueue(Some(1), false, vec![key("a")]).unwrap();
+        let _requested = table.enqueue(Some(2), false, vec![key("a"), key("b")]).unwrap();
         let waits = |batch: Batch| table.admit(&batch).map(|ticket| ticket.is_some());
         assert_eq!(waits(write("c")), Ok(false));
         assert_eq!(waits(write("a").with_latch(Some(1))), Ok(false));

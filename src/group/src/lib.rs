@@ -62,7 +62,6 @@ pub use membership::{ChangeError, LogFloor, clear, stored_log_end};
 pub use migration::{MigrationSource, ReleasedSlots};
 pub use open_replica::settings;
 use openraft::async_runtime::WatchReceiver as _;
-use parking_lot::Mutex;
 use propose::Batcher;
 pub use propose::{Batch, ProposeError};
 pub use quiesce::keepalive::{receive_keepalive, send_keepalives};
@@ -78,6 +77,7 @@ use quorate_util::clock::boot_ms;
 use quorate_wal::SharedLog;
 use raft_store::types::TypeConfig;
 use raft_store::{CommitGuard, GroupStateMachine, SharedMap, SnapshotPreloads};
+pub use read::follower::{ReadIndex, ReadIndexRequest};
 use read::lease::LeaderLease;
 pub use read::replica_query::{GroupQuery, QueryOutput, QueryResult};
 pub use read::{Follower, LeadershipProof, ReadIndexError};
@@ -168,8 +168,11 @@ pub struct Group {
     commit_guard: CommitGuard,
     outgoing: Arc<OutgoingSnapshot>,
     /// The start of the newest read-index round that this replica has caught up with, in ms of the boot
-    /// clock. That clock also counts the time for which the machine is suspended.
-    fresh_at: Mutex<Option<u64>>,
+    /// clock. That clock also counts the time for which the machine is suspended. The value is one more
+    /// than that time, or 0 before the first round.
+    fresh_at: AtomicU64,
+    /// The highest read index that this replica did not apply in time for a follower read.
+    missed_read_index: AtomicU64,
     /// Whether a round that renews `fresh_at` for stale reads is in flight.
     refreshing: AtomicBool,
     resolving: AtomicBool,
@@ -233,8 +236,7 @@ impl Group {
         // An older leader's entry at that index may have been lost by the group in a power failure.
         let leader = self.leadership.with_metrics(|metrics| metrics.vote.leader_id);
         if self.leadership.progress.last().is_some_and(|last| last.leader_id >= leader) {
-            let mut fresh_at = self.fresh_at.lock();
-            *fresh_at = (*fresh_at).max(Some(started_ms));
+            self.fresh_at.fetch_max(started_ms + 1, Ordering::AcqRel);
         }
         Ok(())
     }
@@ -259,8 +261,9 @@ impl Group {
     /// Returns an upper bound on how far this replica lags behind. It counts from the start of the last
     /// confirmed round, by the boot clock alone. Returns `None` before the first such round.
     pub fn staleness(&self) -> Option<Duration> {
+        let fresh_at = self.fresh_at.load(Ordering::Acquire).checked_sub(1)?;
         // Both times are rounded down to whole milliseconds, so the difference may be one too small.
-        self.fresh_at.lock().map(|fresh_at| Duration::from_millis(boot_ms().saturating_sub(fresh_at) + 1))
+        Some(Duration::from_millis(boot_ms().saturating_sub(fresh_at) + 1))
     }
 
     /// Returns whether the caller is the one that must renew [`Self::staleness`]. If so, it calls

@@ -64,6 +64,13 @@ pub const GROUP_COMMIT_LINGER_MAX: Duration = Duration::from_micros(500);
 pub const GROUP_COMMIT_BYTES_MAX: usize = 256 << 10;
 /// Maximum number of reads that wait for the next read-index round of a group. Further ones get `queue-full`.
 pub const READS_QUEUED_MAX: usize = 65_536;
+/// How long one group may delay a request for read indexes, which other groups share.
+pub const READ_INDEX_WAIT_MAX: Duration = Duration::from_millis(250);
+/// How long a read waits for a follower to apply its read index. After that it is forwarded to the leader.
+pub const FOLLOWER_APPLY_WAIT_MAX: Duration = Duration::from_millis(50);
+/// Maximum number of reads that a follower reports with one request for a read index. Further ones reach the leader
+/// with the access frequency table.
+pub const UNREPORTED_READS_MAX: usize = 4096;
 /// Maximum number of one group's append requests in flight to one peer.
 pub const APPENDS_IN_FLIGHT_MAX: usize = 32;
 /// Maximum bytes of entries in flight to one follower, over all groups. A larger request is sent alone.
@@ -136,6 +143,8 @@ pub const SUSPEND_TOLERANCE_MS: u64 = 20;
 /// How long after the last lease read a leader keeps requesting leases. During that time, failover must wait
 /// for the lease to expire.
 pub const LEASE_DEMAND_DURATION: Duration = Duration::from_secs(2);
+/// The precision with which a leader records the time of the last lease read. Most reads then change nothing.
+pub const LEASE_DEMAND_PRECISION: Duration = Duration::from_millis(10);
 /// Delay between the pre-vote rounds of successive voters in a fast failover.
 pub const FAILOVER_STAGGER: Duration = Duration::from_millis(2);
 /// Initial delay before a voter repeats its failover pre-vote. It doubles up to [`FAILOVER_RETRY_MAX`].

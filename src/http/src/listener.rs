@@ -19,6 +19,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use quorate_common::client_memory::ClientAccount;
+use quorate_common::task_supervision::poll_only_when_woken;
 use quorate_net::listener::{accept, close, finish};
 use quorate_net::tls::{ClientAcceptor, ClientListener, HTTP_PLAINTEXT_ERROR, Port, Stream};
 use quorate_node::{Node, Starting};
@@ -173,7 +174,7 @@ async fn serve_connection(
         result = connection.as_mut() => result,
         // On shutdown, hyper closes a connection from which it has not read anything yet. A zero timeout
         // makes the runtime first poll for a request that has already arrived.
-        () = stopped(&mut stopping) => match timeout(Duration::ZERO, connection.as_mut()).await {
+        () = poll_only_when_woken(stopped(&mut stopping)) => match timeout(Duration::ZERO, connection.as_mut()).await {
             Ok(outcome) => outcome,
             Err(_) => {
                 connection.as_mut().graceful_shutdown();

@@ -16,7 +16,7 @@ use quorate_common::trace::{AccessKind, Protocol, RequestStats, SlowLog, SlowLog
 use quorate_group::WaitingTime;
 use quorate_net::auth::Authenticator;
 use quorate_net::limits::REQUEST_TIMEOUT_MAX;
-use quorate_state::command::{Command, Condition, Encode, Invalidation};
+use quorate_state::command::{Command, Condition, Encode, Invalidation, Reply};
 use quorate_state::map::{CopiedKey, KeyRef};
 use tokio::time::Instant;
 
@@ -133,15 +133,48 @@ impl Node {
         weakest: ReplicationMode,
         deadline: Instant,
     ) -> Vec<Result<WriteOk>> {
-        let Some(first) = writes.first() else { return Vec::new() };
-        trace_request(AccessKind::Write, writes.len(), first.keys().next());
-        let namespaces = writes.iter().filter_map(|write| Some(write.keys().next()?.namespace()));
-        if let Err(error) = self.inner.requests.check_rate_limits(namespaces) {
+        if writes.is_empty() {
+            return Vec::new();
+        }
+        if let Err(error) = self.admit_writes(writes) {
             return vec![Err(error); writes.len()];
         }
         let results = self.inner.requests.write_many(writes, weakest, deadline).await;
         self.inner.requests.operations.written(writes, &results);
         results
+    }
+
+    /// Like [`Self::write_replicated`], but the commands take effect in order for every observer, in any number of groups.
+    /// They may include reads and transactions, and each fails individually.
+    ///
+    /// If a command other than the first fails with `too-large`, so do all later ones. None of them has taken effect, and
+    /// the caller should resubmit them.
+    ///
+    /// If no command returns stored data, writes to different groups are unordered when none is in a `sync` namespace
+    /// or `ordered-pipelines` is off.
+    pub async fn write_pipeline<W: Encode + Sync>(
+        &self,
+        writes: &[W],
+        weakest: ReplicationMode,
+        deadline: Instant,
+    ) -> Vec<Result<WriteOk>> {
+        if writes.is_empty() {
+            return Vec::new();
+        }
+        if let Err(error) = self.admit_writes(writes) {
+            return vec![Err(error); writes.len()];
+        }
+        let results = self.inner.requests.write_pipeline(writes, weakest, deadline).await;
+        self.inner.requests.operations.written(writes, &results);
+        results
+    }
+
+    /// Traces writes, and charges them to the rate limits of their namespaces.
+    fn admit_writes<W: Encode>(&self, writes: &[W]) -> Result<()> {
+        let Some(first) = writes.first() else { return Ok(()) };
+        trace_request(AccessKind::Write, writes.len(), first.keys().next());
+        let namespaces = writes.iter().filter_map(|write| Some(write.keys().next()?.namespace()));
+        self.inner.requests.check_rate_limits(namespaces)
     }
 
     /// Executes one read.
@@ -158,27 +191,39 @@ impl Node {
 
     /// Executes independent reads, batched by group.
     pub async fn read_many(&self, reads: Vec<Read>, deadline: Instant) -> Vec<Result<ReadOk>> {
-        self.read_at_least(reads, usize::MAX, deadline).await
+        if let Err(error) = self.admit_reads(&reads) {
+            return vec![Err(error); reads.len()];
+        }
+        let found = self.inner.requests.read_many(&reads, deadline).await;
+        self.count_reads(&reads, found)
     }
 
-    /// Executes the reads of a pipeline. To limit memory use, reads after the first `required` may fail with
-    /// `too-large`.
-    pub async fn read_at_least(
+    /// Executes the reads of a pipeline. Unless they are `local`, they appear to execute in order, even across groups.
+    /// To limit memory use and time, reads after the first `required` may fail with `too-large`.
+    pub async fn read_pipeline(
         &self,
         reads: Vec<Read>,
         required: usize,
         deadline: Instant,
     ) -> Vec<Result<ReadOk>> {
-        let Some(first) = reads.first() else { return Vec::new() };
-        trace_request(AccessKind::Read, reads.len(), Some((&first.key).into()));
-        if let Err(error) =
-            self.inner.requests.check_rate_limits(reads.iter().map(|read| read.key.namespace()))
-        {
-            return vec![Err(error.without_outcome()); reads.len()];
+        if let Err(error) = self.admit_reads(&reads) {
+            return vec![Err(error); reads.len()];
         }
-        let found = self.inner.requests.read_at_least(&reads, required, deadline).await;
+        let found = self.inner.requests.read_pipeline(&reads, required, deadline).await;
+        self.count_reads(&reads, found)
+    }
+
+    /// Traces reads, and charges them to the rate limits.
+    fn admit_reads(&self, reads: &[Read]) -> Result<()> {
+        let Some(first) = reads.first() else { return Ok(()) };
+        trace_request(AccessKind::Read, reads.len(), Some((&first.key).into()));
+        let namespaces = reads.iter().map(|read| read.key.namespace());
+        self.inner.requests.check_rate_limits(namespaces).map_err(Error::without_outcome)
+    }
+
+    fn count_reads(&self, reads: &[Read], found: Vec<Result<ReadOk>>) -> Vec<Result<ReadOk>> {
         self.inner.requests.lookups.count(&found);
-        self.inner.requests.operations.read(&reads, &found);
+        self.inner.requests.operations.read(reads, &found);
         found
     }
 
@@ -201,17 +246,11 @@ impl Node {
     /// Reads the keys as of a single point in time, even across groups. This guarantee does not apply to
     /// `local` reads.
     pub async fn read_consistent(&self, reads: Vec<Read>, deadline: Instant) -> Vec<Result<ReadOk>> {
-        let Some(first) = reads.first() else { return Vec::new() };
-        trace_request(AccessKind::Read, reads.len(), Some((&first.key).into()));
-        if let Err(error) =
-            self.inner.requests.check_rate_limits(reads.iter().map(|read| read.key.namespace()))
-        {
-            return vec![Err(error.without_outcome()); reads.len()];
+        if let Err(error) = self.admit_reads(&reads) {
+            return vec![Err(error); reads.len()];
         }
         let found = self.inner.requests.read_consistent(&reads, deadline).await;
-        self.inner.requests.lookups.count(&found);
-        self.inner.requests.operations.read(&reads, &found);
-        found
+        self.count_reads(&reads, found)
     }
 
     /// Returns whether all the conditions are true at a single, current point in time.
@@ -333,6 +372,13 @@ impl Node {
     /// Returns the number of keyspace hits and misses for this node's clients.
     pub fn hits_and_misses(&self) -> [u64; 2] {
         self.inner.requests.lookups.counts()
+    }
+
+    /// Counts the replies to a client's `Get` commands as keyspace hits and misses.
+    pub fn count_lookups(&self, replies: &[Reply]) {
+        let hits = replies.iter().filter(|reply| matches!(reply, Reply::Found(Some(_)))).count();
+        let misses = replies.iter().filter(|reply| matches!(reply, Reply::Found(None))).count();
+        self.inner.requests.lookups.add(hits as u64, misses as u64);
     }
 
     /// Returns the total number of keys that have expired in this node's groups since they were created.

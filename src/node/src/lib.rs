@@ -78,6 +78,7 @@ pub use mirror::{
     encode_states,
 };
 use parking_lot::Mutex;
+pub use placement::groups_for;
 pub use placement::rebalance::Rebalancer;
 use quorate_common::client_memory::ClientMemory;
 pub use quorate_common::config::read_consistency::Consistency;
@@ -92,7 +93,7 @@ pub use request_types::{Few, GroupChange, Read, ReadOk, WriteOk};
 pub use resp_bridge::{ChannelMessage, JsonCommands, KeyEventMessage, RedisCommands};
 use routing::Requests;
 pub use routing::latch::Latches;
-pub use routing::{KeyCount, Scan, ScanPage, Scope};
+pub use routing::{ConfirmedReads, KeyCount, Scan, ScanPage, Scope};
 pub use sentinel::{Sentinel, SentinelNode, SentinelView};
 pub use shutdown::StopError;
 pub use start_progress::Starting;

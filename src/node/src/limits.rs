@@ -73,9 +73,30 @@ pub const TXN_OVERDUE_INTERVAL_AFTER_FAILURE: Duration = Duration::from_millis(1
 pub const TXN_DECISIONS_QUEUED_MAX: usize = 4096;
 /// Maximum number of one request's cross-group transactions that run concurrently. Their keys are disjoint.
 pub const CONCURRENT_TXNS_MAX: usize = 64;
+/// How long pipelines wait for the preceding transaction on the same groups, and how long a transaction that combines
+/// several pipelines may take to lock its keys before each of them commits separately.
+pub const PIPELINE_ROUND_MAX: Duration = Duration::from_millis(250);
+/// A pipeline with less time than this until its deadline is not combined with others.
+pub const PIPELINE_COMBINED_TIME_MIN: Duration = Duration::from_secs(1);
+/// Maximum number of commands in a transaction that combines pipelines. Further pipelines commit separately.
+pub const PIPELINE_COMBINED_COMMANDS_MAX: usize = 16_384;
+/// Maximum estimated size of a transaction that combines pipelines, in bytes.
+pub const PIPELINE_COMBINED_BYTES_MAX: usize = 4 << 20;
+/// Maximum number of cross-group writes in a pipeline that is not ordered. Each commits separately, and they may wait
+/// for each other within one deadline. A pipeline with more stays ordered, so that they share a transaction.
+pub const PIPELINE_UNORDERED_TXNS_MAX: usize = 16;
+/// After this time, a pipeline starts no further round of reads, and no command that needs log entries of its own. The
+/// caller resubmits the rest with a new deadline.
+pub const PIPELINE_TIME_SLICE: Duration = Duration::from_millis(500);
 /// Maximum attempts of a consistent multi-key read that conflicts with cross-group transactions. After that,
 /// the keys are read in a transaction.
 pub const CONSISTENT_READ_ATTEMPTS_MAX: usize = 3;
+/// Maximum number of pipelined reads in several groups that are attempted at once. Those that follow a concurrently
+/// written key are repeated.
+pub const ORDERED_READS_MAX: usize = 256;
+/// Maximum number of attempts for one pipeline of reads, once its required reads are done. The caller resubmits the
+/// rest, with a new deadline.
+pub const ORDERED_READ_ROUNDS_MAX: usize = 64;
 /// Longest single attempt of a read. The read is tried again until its own deadline.
 pub const READ_ATTEMPT_MAX: Duration = Duration::from_secs(1);
 /// Maximum rounds of group queries for one scan page. The keys may be anywhere, and few may match the prefix.

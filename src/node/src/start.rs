@@ -22,7 +22,7 @@ use quorate_util::clock::boot_ns;
 use quorate_util::random;
 use quorate_wal::{SharedLog, WalOptions};
 use raft_store::SnapshotPreloads;
-use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::sync::{Semaphore, oneshot};
 
 use crate::cluster::{Cluster, ClusterDeps};
 use crate::limits::{client_memory_default, log_memory_max};
@@ -109,17 +109,16 @@ impl Node {
             resp: advertised(&config.advertise_resp, config.resp),
             resp_cluster: advertised(&config.advertise_resp_cluster, config.resp_cluster),
         };
-        let (authenticator, metadata) = (Arc::new(authenticator(&config)?), watch::Sender::new(None));
+        let authenticator = Arc::new(authenticator(&config)?);
         let (stored_identity, slow_log) = (identity.identity.clone(), SlowLog::new(config.slow_log));
         let config = Arc::new(config);
         let storage = Arc::new(Storage::new(config.clone(), deps, identity, disk));
-        let requests = Arc::new(Requests::new(config, storage.clone(), metadata.subscribe()));
+        let requests = Arc::new(Requests::new(config, storage.clone()));
         let tasks = Arc::new(Mutex::default());
         let deps = ClusterDeps {
             me,
             authenticator: authenticator.clone(),
             security: security.clone(),
-            metadata,
             tasks: tasks.clone(),
         };
         let cluster = Cluster::new(storage.clone(), requests.clone(), deps);

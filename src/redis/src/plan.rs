@@ -175,6 +175,21 @@ impl<T> ReplyBuilder<T> {
     }
 }
 
+impl WriteReplyBuilder {
+    /// Returns a builder for the same plan, executed as a single `Txn` of its commands.
+    pub fn for_transaction(self) -> Self {
+        Self::new(move |context, mut applied| {
+            let results = match applied.pop() {
+                Some(Applied { reply: Reply::Many(replies), time_ms }) => {
+                    replies.into_iter().map(|reply| Applied { reply, time_ms }).collect()
+                }
+                rejected => rejected.into_iter().collect(),
+            };
+            self.build(context, results)
+        })
+    }
+}
+
 impl<T> fmt::Debug for ReplyBuilder<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("ReplyBuilder")

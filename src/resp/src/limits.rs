@@ -9,9 +9,13 @@ pub const RESP_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of one connection's commands that are executed as a batch: as many as fit into one Raft log
 /// entry.
 pub const RESP_BATCH_COMMANDS_MAX: usize = quorate_base::limits::BATCH_COMMANDS_MAX;
-/// Maximum number of one connection's multi-key writes in a batch. They may wait for each other, and share a
-/// deadline.
+/// Maximum number of one connection's writes in a batch that may each need a cross-group transaction of their own,
+/// such as `RENAME`. They may wait for each other, and share a deadline.
 pub const RESP_BATCH_TXNS_MAX: usize = 16;
+/// Maximum number of one connection's commands in a batch whose keys are in several slots. They share a deadline.
+pub const RESP_RUN_CROSS_SLOT_MAX: usize = 256;
+/// Maximum number of commands of a `MULTI`, and of arguments of a read or a `DEL`, that share a batch with writes.
+pub const RESP_RUN_TXN_COMMANDS_MAX: usize = 1024;
 /// A batch of pipelined writes ends at this many bytes of values. `RESTORE` can make them far larger than the requests.
 pub const RESP_RUN_WRITE_BYTES_MAX: usize = 8 << 20;
 /// Maximum size of one connection's command batch, in bytes. A larger command is executed alone.

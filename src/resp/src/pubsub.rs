@@ -123,7 +123,6 @@ impl Mailbox {
         let bytes = message.bytes();
         let account = &self.client.account;
         let queued_bytes = self.bytes.fetch_add(bytes, Relaxed) + bytes;
-        self.stalled_since.lock().get_or_insert_with(Instant::now);
         if queued_bytes > SUBSCRIBER_BYTES_MAX || account.is_evicted() {
             return self.client.close();
         }
@@ -131,6 +130,9 @@ impl Mailbox {
             PushMessage::Published(_) => account.charge(size_of::<QueuedMessage>(), bytes),
             _ => account.charge(size_of::<QueuedMessage>() + bytes, 0),
         };
+        // Locked until the message is queued. Otherwise the connection could find the queue empty and clear the time.
+        let mut stalled_since = self.stalled_since.lock();
+        stalled_since.get_or_insert_with(Instant::now);
         if self.messages.try_send((message, charge)).is_err() {
             self.client.close();
         }
@@ -356,7 +358,8 @@ impl Subscriptions {
 
     fn dequeue(&self, (message, _charge): QueuedMessage) -> PushMessage {
         self.mailbox.bytes.fetch_sub(message.bytes(), Relaxed);
-        *self.mailbox.stalled_since.lock() = (!self.messages.is_empty()).then(Instant::now);
+        let mut stalled_since = self.mailbox.stalled_since.lock();
+        *stalled_since = (!self.messages.is_empty()).then(Instant::now);
         message
     }
 

@@ -1,7 +1,6 @@
 //! Per-connection state: protocol version, database, consistency level, transaction, subscriptions and
 //! credentials. It is independent of the socket and the cluster.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -108,9 +107,6 @@ pub(crate) struct Session {
     /// The permissions of the client's token, or `None` if the client has not authenticated.
     pub(crate) grant: Option<Arc<Grant>>,
     pub(crate) commands: u64,
-    /// Replies to pipelined writes that were executed before an earlier write to another group, by command number. This
-    /// happens when the replies of a batch reach their limit.
-    pub(crate) executed_ahead: BTreeMap<u64, Value>,
     /// Whether the connection closes once its replies are sent.
     pub(crate) closing: bool,
     /// The blocked command, if any. No other command is executed meanwhile.
@@ -123,7 +119,7 @@ pub(crate) struct Session {
     /// Whether the client has used `WAIT`, which disables asynchronous acknowledgement for it.
     pub(crate) uses_wait: bool,
     /// The maximum number of commands in the next run. It is lowered while replies are large, so that fewer
-    /// reads are repeated.
+    /// reads are repeated, and while memory or disk is full, so that a refused write does not fail other commands.
     pub(crate) run_commands_max: usize,
     /// The peak size of the reply buffer since it was allocated.
     pub(crate) output_charge: MemoryCharge,
@@ -131,8 +127,6 @@ pub(crate) struct Session {
     state_charge: MemoryCharge,
     /// The number of watched keys when their memory was last computed, and that memory in bytes.
     watched_size: (usize, usize),
-    /// The number of replies in `executed_ahead` when last measured, and their size in bytes.
-    executed_size: (usize, usize),
     requires_token: bool,
     value_bytes_max: usize,
     consistency_default: Consistency,
@@ -146,7 +140,6 @@ impl Session {
             output_charge: client.account.buffer(),
             state_charge: client.account.buffer(),
             watched_size: (0, 0),
-            executed_size: (0, 0),
             requires_token: config.auth,
             client,
             listener_kind,
@@ -160,7 +153,6 @@ impl Session {
             watched: Vec::new(),
             grant: None,
             commands: 0,
-            executed_ahead: BTreeMap::new(),
             closing: false,
             blocked: None,
             subscriptions: None,
@@ -262,16 +254,10 @@ impl Session {
             let bytes = self.watched.iter().map(|(key, _)| key.as_bytes().len() + ARGUMENT_BYTES).sum();
             self.watched_size = (self.watched.len(), bytes);
         }
-        let executed = self.executed_ahead.len();
-        // Recomputing the total size after each saved reply is sent would take quadratic time.
-        if executed == 0 || executed > self.executed_size.0 {
-            self.executed_size.1 = self.executed_ahead.values().map(Value::bytes).sum();
-        }
-        self.executed_size.0 = executed;
         let queued = self.queue.as_ref().map_or(0, |queue| queue.bytes);
         let subscribed = self.subscriptions.as_ref().map_or(0, Subscriptions::bytes);
         let prefixes = self.tracking.as_ref().map_or(0, |tracking| tracking.prefix_bytes);
-        self.state_charge.set(queued + self.watched_size.1 + self.executed_size.1 + subscribed + prefixes);
+        self.state_charge.set(queued + self.watched_size.1 + subscribed + prefixes);
     }
 
     pub(crate) fn set_protocol(&mut self, protocol: RespVersion) {
@@ -288,6 +274,12 @@ impl Session {
         let queue = self.queue.take()?;
         self.publish_queue_len();
         Some((queue, std::mem::take(&mut self.watched)))
+    }
+
+    /// Forgets the open transaction, if any, because the pipeline resumes before its `MULTI`.
+    pub(crate) fn rewind_transaction(&mut self) {
+        self.queue = None;
+        self.publish_queue_len();
     }
 
     pub(crate) fn mark_transaction_aborted(&mut self) {
@@ -334,7 +326,8 @@ impl Session {
         }
         *self.client.caller.lock() = Some(caller);
         *self.client.user.lock() = Bytes::from(grant.user.clone());
-        self.grant = Some(grant);
+        // Every batch clones this `Arc`, so connections with the same token must not share its reference count.
+        self.grant = Some(Arc::new(Grant::clone(&grant)));
     }
 
     /// Revokes the connection's permissions, and drops its transaction, watched keys and subscriptions.

@@ -4,17 +4,22 @@
 //! version. `EXEC` sends these versions and the commands as one [`Txn`], which the group applies only if
 //! every watched key is unchanged. No other write can come in between, whichever node leads. Commands are
 //! planned as usual, and a read becomes a `Get` at its position in the transaction.
+//!
+//! A pipelined transaction of data commands shares a log entry with the commands around it: see [`plan_batched`].
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_base::key::Key;
 use quorate_common::config::Consistency;
+use quorate_common::error::Error;
 use quorate_common::task_supervision::YieldBudget;
 use quorate_net::limits::PROPOSAL_BYTES_MAX;
 use quorate_node::Node;
 use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
-use quorate_node::{Read, ReadOk};
+use quorate_node::{Read, ReadOk, WriteOk};
+use quorate_redis::commands::spec::Property;
 use quorate_redis::errors;
 use quorate_redis::plan::{Applied, Context, Plan, ReadReplyBuilder, ReadResult, WriteReplyBuilder};
 use quorate_redis::protocol::Value;
@@ -26,17 +31,17 @@ use tokio::time::Instant;
 
 use crate::command_table::CommandKind;
 use crate::commit_order::{self, Message, Publication};
-use crate::limits::{RESP_OUTPUT_BYTES_MAX, RESP_WATCHED_MAX};
+use crate::limits::{RESP_OUTPUT_BYTES_MAX, RESP_RUN_TXN_COMMANDS_MAX, RESP_WATCHED_MAX};
 use crate::scripting::commands as script;
 use crate::server::connection::parse_select;
 use crate::server::{Call, ServerCommand};
 use crate::session::{ListenerKind, Session};
-use crate::{command_table, databases, server};
+use crate::{RespShared, command_table, databases, server};
 
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
 
 /// How the reply of one queued command is derived from the transaction's replies.
-enum QueuedReply<'a> {
+enum QueuedReply {
     Ready(Value),
     /// A read, which consumes this many of the transaction's replies.
     Read(usize, ReadReplyBuilder),
@@ -48,8 +53,12 @@ enum QueuedReply<'a> {
     /// A `PUBLISH` or `SPUBLISH`, whose message is delivered in commit order.
     Publish(Message),
     /// A server command, which is executed after the transaction.
-    Server(ServerCommand, &'a [Bytes]),
+    Server(ServerCommand, Vec<Bytes>),
 }
+
+/// The part of a batched `EXEC` that builds its reply: for each queued command, its row in the command table and
+/// how its reply is derived.
+pub(crate) struct BatchedExec(Vec<(Option<usize>, QueuedReply)>);
 
 pub(crate) fn multi(call: &mut Call<'_>) -> Value {
     if call.session.queue.is_some() {
@@ -136,11 +145,82 @@ pub(crate) async fn exec(call: &mut Call<'_>) -> Value {
     } else {
         apply(call, Txn { watched, commands }, &mut pending).await
     };
-    let rows = queue.frames.iter().map(|frame| command_table::find(&frame[0]).map(|entry| entry.row));
     match applied {
-        Ok(applied) => build_replies(call, rows.zip(pending).collect(), applied, started_at).await,
+        Ok(applied) => build_replies(call, with_rows(&queue.frames, pending), applied, started_at).await,
         Err(value) => value,
     }
+}
+
+/// Ends the open transaction, which watches no keys, and returns it as one store command. Returns `None` and changes
+/// nothing if it needs [`exec`]: because it is large or empty, fails as a whole, or has other than simple data commands.
+pub(crate) async fn plan_batched(
+    node: &Node,
+    context: Context,
+    session: &mut Session,
+) -> Option<(Txn, BatchedExec)> {
+    let queue = session.queue.as_ref()?;
+    let is_simple = |frame: &Frame| {
+        frame.len() <= RESP_RUN_TXN_COMMANDS_MAX
+            && command_table::find(&frame[0]).is_some_and(|entry| {
+                matches!(entry.kind, CommandKind::Data(_)) && !entry.spec.has(Property::SlowToPlan)
+            })
+    };
+    if queue.is_aborted
+        || queue.frames.len() > RESP_RUN_TXN_COMMANDS_MAX
+        || !queue.frames.iter().all(is_simple)
+    {
+        return None;
+    }
+    let queued = in_context(context, &queue.frames);
+    let (pending, commands) = plan_all(node, &queued).await.ok()?;
+    let txn = Txn { watched: Vec::new(), commands };
+    let has_scripts = pending.iter().any(|reply| matches!(reply, QueuedReply::Steps));
+    if has_scripts || txn.commands.is_empty() || check_slots(session, &txn).is_err() {
+        return None;
+    }
+    let exec = BatchedExec(with_rows(&queue.frames, pending));
+    session.end_transaction();
+    Some((txn, exec))
+}
+
+impl BatchedExec {
+    /// Builds the reply to `EXEC` from the result of its store command, and counts the queued commands.
+    pub(crate) fn reply(
+        self,
+        shared: &RespShared,
+        context: &Context,
+        result: Result<WriteOk, Error>,
+        elapsed: Duration,
+    ) -> Value {
+        let (mut replies, time_ms) = match result {
+            Ok(WriteOk { reply: Reply::Many(replies), time_ms, .. }) => (replies.into_iter(), time_ms),
+            Ok(WriteOk { reply, .. }) => return failure_reply(reply),
+            Err(error) => return errors::to_reply(&error),
+        };
+        let mut values = Vec::with_capacity(self.0.len());
+        for (row, queued_reply) in self.0 {
+            let value = data_reply(context, queued_reply, &mut replies, time_ms);
+            shared.metrics.record_call(row, &value, elapsed);
+            values.push(value);
+        }
+        Value::Array(values)
+    }
+}
+
+fn with_rows(frames: &[Frame], pending: Vec<QueuedReply>) -> Vec<(Option<usize>, QueuedReply)> {
+    frames.iter().map(|frame| command_table::find(&frame[0]).map(|entry| entry.row)).zip(pending).collect()
+}
+
+/// Checks that all keys are in one slot, if the client uses the cluster port.
+fn check_slots(session: &Session, txn: &Txn) -> Result<(), Value> {
+    if session.listener_kind == ListenerKind::Cluster {
+        let keys = txn.watched.iter().map(|(key, _)| key).chain(txn.commands.iter().flat_map(Command::keys));
+        let slots: BTreeSet<_> = keys.map(Key::slot).collect();
+        if slots.len() > 1 {
+            return Err(Value::Error(errors::CROSS_SLOT.to_owned()));
+        }
+    }
+    Ok(())
 }
 
 /// Pairs each command with its planning context. `SELECT` changes the context of the commands after it.
@@ -161,10 +241,10 @@ fn in_context(mut context: Context, frames: &[Frame]) -> Vec<(Context, &Frame)> 
 
 /// Plans all queued commands. `RESTORE` can make the plans far larger than the queue, so their total size is
 /// checked after each command.
-async fn plan_all<'a>(
+async fn plan_all(
     node: &Node,
-    queued: &[(Context, &'a Frame)],
-) -> Result<(Vec<QueuedReply<'a>>, Vec<Command>), Value> {
+    queued: &[(Context, &Frame)],
+) -> Result<(Vec<QueuedReply>, Vec<Command>), Value> {
     let mut pending = Vec::new();
     let mut commands = Vec::new();
     let mut bytes = 0;
@@ -178,9 +258,7 @@ async fn plan_all<'a>(
         }
         let planned = commands.len();
         pending.push(plan_one(node, context, frame, &mut commands));
-        // The size of a read is an estimate of its reply, which is not part of the proposal.
-        let writes = commands[planned..].iter().filter(|command| !matches!(command, Command::Get(_)));
-        bytes += writes.map(Command::bytes).sum::<usize>();
+        bytes += commands[planned..].iter().map(Command::bytes).sum::<usize>();
         // The messages travel to the other nodes in one request, so they share the limit.
         if let Some(QueuedReply::Publish(message)) = pending.last() {
             bytes += message.channel.len() + message.text.len();
@@ -195,19 +273,14 @@ async fn plan_all<'a>(
     Ok((pending, commands))
 }
 
-fn plan_one<'a>(
-    node: &Node,
-    context: &Context,
-    frame: &'a [Bytes],
-    commands: &mut Vec<Command>,
-) -> QueuedReply<'a> {
+fn plan_one(node: &Node, context: &Context, frame: &[Bytes], commands: &mut Vec<Command>) -> QueuedReply {
     if let Some(message) = Message::from_frame(frame) {
         return QueuedReply::Publish(message);
     }
     let command = match command_table::find(&frame[0]).map(|entry| entry.kind) {
         Some(CommandKind::Data(command)) => command,
         Some(CommandKind::Server(ServerCommand::Eval(_))) => return QueuedReply::Steps,
-        Some(CommandKind::Server(server)) => return QueuedReply::Server(server, &frame[1..]),
+        Some(CommandKind::Server(server)) => return QueuedReply::Server(server, frame[1..].to_vec()),
         None => return QueuedReply::Ready(Value::Error(ABORTED.to_owned())),
     };
     match databases::plan(node, command, context, &frame[1..]) {
@@ -235,7 +308,7 @@ fn plan_one<'a>(
     }
 }
 
-fn spans_slots(command: &Command) -> bool {
+pub(crate) fn spans_slots(command: &Command) -> bool {
     command.keys().any(|key| Some(key.slot()) != command.key().map(Key::slot))
 }
 
@@ -259,7 +332,7 @@ fn add(command: Command, commands: &mut Vec<Command>) -> Option<usize> {
 }
 
 /// Delivers the messages of a committed transaction, and replaces them with their replies.
-async fn publish(node: &Node, publication: Option<Publication>, pending: &mut [QueuedReply<'_>]) {
+async fn publish(node: &Node, publication: Option<Publication>, pending: &mut [QueuedReply]) {
     let (mut indexes, mut messages) = (Vec::new(), Vec::new());
     for (index, reply) in pending.iter().enumerate() {
         if let QueuedReply::Publish(message) = reply {
@@ -278,7 +351,7 @@ async fn publish(node: &Node, publication: Option<Publication>, pending: &mut [Q
 async fn apply(
     call: &mut Call<'_>,
     txn: Txn,
-    pending: &mut [QueuedReply<'_>],
+    pending: &mut [QueuedReply],
 ) -> Result<(Vec<Reply>, u64), Value> {
     if txn.commands.is_empty() && txn.watched.is_empty() {
         publish(call.node, None, pending).await;
@@ -288,13 +361,7 @@ async fn apply(
     let first_key = |command: &Command| command.keys().next().cloned();
     let tracked: Vec<Option<Key>> =
         if is_tracking { txn.commands.iter().map(first_key).collect() } else { Vec::new() };
-    if call.session.listener_kind == ListenerKind::Cluster {
-        let keys = txn.watched.iter().map(|(key, _)| key).chain(txn.commands.iter().flat_map(Command::keys));
-        let slots: BTreeSet<_> = keys.map(Key::slot).collect();
-        if slots.len() > 1 {
-            return Err(Value::Error(errors::CROSS_SLOT.to_owned()));
-        }
-    }
+    check_slots(call.session, &txn)?;
     let has_messages = pending.iter().any(|reply| matches!(reply, QueuedReply::Publish(_)));
     let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
     let (done, publication) = commit_order::write(call.node, txn, None, None, has_messages, deadline).await?;
@@ -306,21 +373,26 @@ async fn apply(
             publish(call.node, publication, pending).await;
             Ok((replies, done.time_ms))
         }
-        Reply::Rejected(Rejection::VersionMismatch { .. }) => Err(Value::NullArray),
-        Reply::Rejected(rejection) => {
-            Err(Value::Error(format!("EXECABORT Transaction discarded: {rejection}")))
-        }
-        _ => Err(Value::Error(
+        reply => Err(failure_reply(reply)),
+    }
+}
+
+/// Returns the reply to an `EXEC` whose transaction was not applied.
+fn failure_reply(reply: Reply) -> Value {
+    match reply {
+        Reply::Rejected(Rejection::VersionMismatch { .. }) => Value::NullArray,
+        Reply::Rejected(rejection) => Value::Error(format!("EXECABORT Transaction discarded: {rejection}")),
+        _ => Value::Error(
             "UNKNOWN Internal error: unexpected reply type from the store; the transaction \
             may have been applied"
                 .to_owned(),
-        )),
+        ),
     }
 }
 
 async fn build_replies(
     call: &mut Call<'_>,
-    pending: Vec<(Option<usize>, QueuedReply<'_>)>,
+    pending: Vec<(Option<usize>, QueuedReply)>,
     applied: (Vec<Reply>, u64),
     started_at: Instant,
 ) -> Value {
@@ -330,19 +402,6 @@ async fn build_replies(
     let mut reply_bytes = 0;
     for (row, queued_reply) in pending {
         let command_reply = match queued_reply {
-            QueuedReply::Ready(value) => value,
-            // Unreachable: these have already been replaced with their replies.
-            QueuedReply::Steps | QueuedReply::Publish(_) => Value::Error(ABORTED.to_owned()),
-            QueuedReply::Read(count, builder) => {
-                read_reply(&call.context, replies.by_ref().take(count), time_ms, builder)
-            }
-            QueuedReply::Write(counts, builder) => {
-                let replies = counts.into_iter().filter_map(|count| match count {
-                    Some(count) => Some(Reply::Many(replies.by_ref().take(count).collect())),
-                    None => replies.next(),
-                });
-                builder.build(&call.context, replies.map(|reply| Applied { reply, time_ms }).collect())
-            }
             QueuedReply::Server(..) if reply_bytes > RESP_OUTPUT_BYTES_MAX => {
                 Value::err("not executed: the replies of this transaction exceed the size limit")
             }
@@ -350,11 +409,12 @@ async fn build_replies(
                 let Call { shared, node, .. } = *call;
                 // An earlier `SELECT` of the transaction applies, as it did when the permissions were checked.
                 let context = Context { namespace: call.session.namespace, ..call.context };
-                let mut inner = Call { shared, node, context, session: call.session, arguments };
+                let mut inner = Call { shared, node, context, session: call.session, arguments: &arguments };
                 let value = Box::pin(server::run(server, &mut inner)).await.unwrap_or(Value::OK);
                 reply_bytes += value.bytes();
                 value
             }
+            other => data_reply(&call.context, other, &mut replies, time_ms),
         };
         call.shared.metrics.record_call(row, &command_reply, started_at.elapsed());
         values.push(command_reply);
@@ -362,7 +422,34 @@ async fn build_replies(
     Value::Array(values)
 }
 
-fn read_reply(
+/// Builds the reply to a queued data command, and consumes its share of the transaction's `replies`.
+fn data_reply(
+    context: &Context,
+    queued_reply: QueuedReply,
+    replies: &mut impl Iterator<Item = Reply>,
+    time_ms: u64,
+) -> Value {
+    match queued_reply {
+        QueuedReply::Ready(value) => value,
+        QueuedReply::Read(count, builder) => {
+            read_reply(context, replies.by_ref().take(count), time_ms, builder)
+        }
+        QueuedReply::Write(counts, builder) => {
+            let replies = counts.into_iter().filter_map(|count| match count {
+                Some(count) => Some(Reply::Many(replies.by_ref().take(count).collect())),
+                None => replies.next(),
+            });
+            builder.build(context, replies.map(|reply| Applied { reply, time_ms }).collect())
+        }
+        // Unreachable: the callers handle or exclude these.
+        QueuedReply::Steps | QueuedReply::Publish(_) | QueuedReply::Server(..) => {
+            Value::Error(ABORTED.to_owned())
+        }
+    }
+}
+
+/// Builds the reply to a read from the replies of its `Get` commands.
+pub(crate) fn read_reply(
     context: &Context,
     replies: impl Iterator<Item = Reply>,
     time_ms: u64,

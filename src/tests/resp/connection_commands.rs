@@ -20,9 +20,19 @@ async fn hello_selects_the_protocol_version() {
     assert_eq!(redis.call("HELLO 4").await, "-NOPROTO unsupported protocol version");
     assert!(redis.call("HELLO 2 AUTH unknown x").await.starts_with("-WRONGPASS "));
     assert!(redis.call("HELLO 2").await.starts_with("[\"server\""));
+    assert!(!greeted.contains("availability_zone"), "the node has no zone");
     assert_eq!(redis.call("SELECT 0").await, "+OK");
     assert_eq!(redis.call("SELECT 1024").await, "-ERR DB index is out of range");
     assert!(redis.call("AUTH secret").await.starts_with("-ERR AUTH <password> called without any password"));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hello_and_info_report_the_zone() {
+    let cluster = Cluster::single_with(|config| config.zone = "east-1a".to_owned()).await;
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    assert!(redis.call("HELLO").await.ends_with("\"availability_zone\", \"east-1a\"]"));
+    assert!(redis.call("INFO server").await.contains("availability_zone:east-1a"));
     cluster.stop().await;
 }
 

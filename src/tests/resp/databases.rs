@@ -101,7 +101,6 @@ async fn multi_key_commands_span_groups() {
     cluster.stop().await;
 }
 
-/// Pipelined transactions run concurrently if they share no key, and in order otherwise.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pipeline_of_transactions_keeps_their_order() {
     let cluster = Cluster::of(3).await;

@@ -38,7 +38,14 @@ async fn run_client(address: SocketAddr, client: u64, start: Instant) -> Vec<Tra
             let list = seen.map(|element| element.parse().expect(&reply)).collect();
             (Outcome::Ok, vec![MicroOp::Read { key: LIST.to_owned(), list }, append])
         };
-        history.push(Transaction { client, call_ns, return_ns: now_ns(), outcome, operations });
+        history.push(Transaction {
+            client,
+            call_ns,
+            return_ns: now_ns(),
+            outcome,
+            operations,
+            continues_pipeline: false,
+        });
     }
     history
 }

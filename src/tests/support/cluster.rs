@@ -192,7 +192,8 @@ impl Cluster {
         let mut cluster = Self { servers: Vec::new() };
         for (id, peer) in (1..).zip(peers) {
             let (seeds, bootstrap_expect) = (seeds.clone(), seeds.len());
-            let mut config = Config { peer, seeds, bootstrap_expect, ..fresh_config(id) };
+            let mut config =
+                Config { peer, seeds, bootstrap_expect, groups: nodes as u32, ..fresh_config(id) };
             configure(&mut config);
             match Server::start(config).await {
                 Ok(server) => cluster.servers.push(server),

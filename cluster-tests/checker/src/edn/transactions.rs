@@ -1,5 +1,7 @@
 //! Reads and writes the transaction histories of Jepsen and Elle: `:value` is a list of `[:append key
 //! element]`, `[:w key value]` and `[:r key found]`. In a bank workload, a read returns a map of balances.
+//! The additional key `:continues-pipeline` marks a transaction that follows the previously invoked one in a
+//! pipeline.
 //!
 //! The time of a call or return is its position in the history, because not every history has timestamps.
 
@@ -31,7 +33,15 @@ pub fn parse_transactions(text: &str) -> anyhow::Result<Vec<Transaction>> {
         };
         let operations = operations(map.get("value"), outcome).with_context(|| map.to_string())?;
         if map.get("type").as_name() == "invoke" {
-            history.push(Transaction { client, call_ns: position, return_ns: position, outcome, operations });
+            let continues_pipeline = map.get("continues-pipeline").as_bool().unwrap_or(false);
+            history.push(Transaction {
+                client,
+                call_ns: position,
+                return_ns: position,
+                outcome,
+                operations,
+                continues_pipeline,
+            });
             continue;
         }
         let called =
@@ -46,11 +56,14 @@ pub fn transactions_to_text(history: &[Transaction]) -> String {
     let mut lines: Vec<((u64, bool), String)> = Vec::new();
     // After an unknown outcome, a client must continue as a new process, so each transaction gets its own.
     for (process, transaction) in history.iter().enumerate() {
-        let Transaction { call_ns, return_ns, outcome, operations, .. } = transaction;
+        let Transaction { call_ns, return_ns, outcome, operations, continues_pipeline, .. } = transaction;
         let operations: Vec<String> = operations.iter().map(written).collect();
+        let mark = if *continues_pipeline { ", :continues-pipeline true" } else { "" };
         let line = |name, time_ns| {
             let value = operations.join(" ");
-            format!("{{:process {process}, :type :{name}, :f :txn, :value [{value}], :time {time_ns}}}\n")
+            format!(
+                "{{:process {process}, :type :{name}, :f :txn, :value [{value}], :time {time_ns}{mark}}}\n"
+            )
         };
         let name = match outcome {
             Outcome::Ok => "ok",

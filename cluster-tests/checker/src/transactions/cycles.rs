@@ -1,7 +1,8 @@
 //! Finds and classifies a short cycle in each strongly connected component of the dependency graph.
 //!
 //! A component may contain cycles of many kinds. The most severe is the most informative, so the search
-//! starts with the fewest edge types and adds real-time edges only if there is no cycle without them.
+//! starts with the fewest edge types, and adds real-time and program-order edges only if there is no cycle
+//! without them.
 
 use std::collections::VecDeque;
 
@@ -48,6 +49,9 @@ pub(super) fn cycles(graph: &Graph) -> Vec<FoundCycle> {
 
 fn kind(cycle: &[CycleStep]) -> AnomalyKind {
     let count = |relation| cycle.iter().filter(|step| step.relation == relation).count();
+    if count(Relation::ProgramOrder) > 0 {
+        return AnomalyKind::ProgramOrder;
+    }
     let is_real_time = count(Relation::RealTime) > 0;
     match (count(Relation::ReadWrite), count(Relation::WriteRead), is_real_time) {
         (0, 0, false) => AnomalyKind::G0,
@@ -71,7 +75,7 @@ fn worst_cycle(component: &Graph) -> Vec<CycleStep> {
     for with_real_time in [false, true] {
         for (last, single_rw) in kinds {
             let keep = |relation| match relation {
-                Relation::RealTime => with_real_time,
+                Relation::RealTime | Relation::ProgramOrder => with_real_time,
                 Relation::FromJunction => true,
                 other => other <= last,
             };

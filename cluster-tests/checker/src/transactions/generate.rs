@@ -74,7 +74,11 @@ fn plan(options: &TxnHistoryOptions, random: &mut StdRng) -> Vec<(Option<u64>, T
             },
         };
         free.insert((return_ns, client));
-        Some((at_ns, Transaction { client, call_ns, return_ns, outcome, operations: Vec::new() }))
+        let operations = Vec::new();
+        Some((
+            at_ns,
+            Transaction { client, call_ns, return_ns, outcome, operations, continues_pipeline: false },
+        ))
     };
     (0..options.transactions).map_while(|_| one()).collect()
 }

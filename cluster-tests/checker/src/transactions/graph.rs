@@ -14,6 +14,8 @@ pub(super) enum Relation {
     ReadWrite,
     /// This one had returned when the other was called.
     RealTime,
+    /// The other was sent after this one in the same pipeline.
+    ProgramOrder,
     /// An edge leaving a junction. The edge into the junction gives the dependency type.
     FromJunction,
 }
@@ -24,7 +26,7 @@ pub(super) struct Dependency {
     pub(super) from: u32,
     pub(super) relation: Relation,
     pub(super) to: u32,
-    /// The number of the list that implies the edge. Unused for real-time edges.
+    /// The number of the list that implies the edge. Unused for real-time and program-order edges.
     pub(super) list: u32,
 }
 

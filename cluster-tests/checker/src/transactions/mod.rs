@@ -5,6 +5,8 @@
 //! of the appends, which yields a dependency graph of the transactions. A cycle in it means that no serial
 //! order explains the results. The cost is O(n log n) in the size of the history, including the lists read.
 //!
+//! The graph also orders transactions by real time, and the commands of a pipeline by program order.
+//!
 //! For lists the check is also complete: if it finds nothing, the history is strictly serialisable, because
 //! every topological order of the graph explains every result.
 //!
@@ -17,6 +19,7 @@ pub mod generate;
 mod graph;
 mod internal_consistency;
 mod lists;
+mod program_order;
 mod real_time;
 pub mod registers;
 #[cfg(test)]
@@ -53,7 +56,7 @@ fn acknowledged(history: &[Transaction]) -> Vec<bool> {
     history.iter().map(|transaction| transaction.outcome == Outcome::Ok).collect()
 }
 
-/// Adds real-time edges to the graph and returns its cycles. `keys` maps list numbers to keys.
+/// Adds real-time and program-order edges to the graph and returns its cycles. `keys` maps list numbers to keys.
 fn cycles_of(
     history: &[Transaction],
     committed: &[bool],
@@ -61,6 +64,7 @@ fn cycles_of(
     keys: &[&str],
 ) -> Vec<Anomaly> {
     real_time::add_edges(history, committed, &mut graph);
+    program_order::add_edges(history, committed, &mut graph);
     let anomaly = |FoundCycle { kind, length, steps }: FoundCycle| {
         let lines: Vec<String> = steps.iter().map(|step| explain_step(history, keys, *step)).collect();
         let longer =
@@ -77,6 +81,7 @@ fn explain_step(history: &[Transaction], keys: &[&str], step: CycleStep) -> Stri
         Relation::WriteWrite => format!("the next transaction wrote {key} after this one (ww)"),
         Relation::WriteRead => format!("the next transaction read this one's write to {key} (wr)"),
         Relation::ReadWrite => format!("this transaction did not see the next one's write to {key} (rw)"),
+        Relation::ProgramOrder => "this transaction precedes the next one in their pipeline".to_owned(),
         Relation::RealTime | Relation::FromJunction => {
             "this transaction returned before the next was called".to_owned()
         }

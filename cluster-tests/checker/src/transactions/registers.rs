@@ -60,6 +60,7 @@ fn with_external_writes(history: &[Transaction]) -> Vec<Transaction> {
         return_ns: 0,
         outcome: Outcome::Unknown,
         operations: vec![MicroOp::Append { key: (*key).clone(), element: *element }],
+        continues_pipeline: false,
     };
     history.iter().cloned().chain(read.difference(&written).map(other)).collect()
 }

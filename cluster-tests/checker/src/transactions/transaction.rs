@@ -48,6 +48,8 @@ pub struct Transaction {
     pub outcome: Outcome,
     /// The operations, in order. Only `ok` transactions have reads, since read results need a response.
     pub operations: Vec<MicroOp>,
+    /// Whether the client sent it behind the previous transaction of the history, in the same pipeline.
+    pub continues_pipeline: bool,
 }
 
 impl fmt::Display for MicroOp {
@@ -66,7 +68,7 @@ impl fmt::Display for MicroOp {
 
 impl fmt::Display for Transaction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { client, call_ns, return_ns, outcome, operations } = self;
+        let Self { client, call_ns, return_ns, outcome, operations, .. } = self;
         let operations: Vec<String> = operations.iter().map(MicroOp::to_string).collect();
         write!(f, "client {client}, {call_ns}..{return_ns} ns, {outcome:?}: {}", operations.join(", "))
     }

@@ -39,10 +39,12 @@ pub enum AnomalyKind {
     GSingleRealTime,
     /// [`Self::G2`] with a real-time edge.
     G2RealTime,
+    /// A cycle with a program-order edge: the commands of a pipeline took effect out of order.
+    ProgramOrder,
 }
 
 impl AnomalyKind {
-    /// Returns its name, as Elle writes it.
+    /// Returns its name, which is Elle's if Elle has one.
     pub fn name(self) -> &'static str {
         match self {
             Self::Internal => "internal",
@@ -60,6 +62,7 @@ impl AnomalyKind {
             Self::G1cRealTime => "G1c-realtime",
             Self::GSingleRealTime => "G-single-realtime",
             Self::G2RealTime => "G2-realtime",
+            Self::ProgramOrder => "program-order",
         }
     }
 }

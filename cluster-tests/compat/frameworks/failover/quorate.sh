@@ -1,6 +1,5 @@
-# The Quorate deployment for `run`: three nodes with three groups.
+# The Quorate deployment for `run`: three nodes.
 
-readonly GROUP_COUNT=3
 # The server's default, which the documented health check relies on. nodes.sh would otherwise disable the delay.
 export QUORATE_SHUTDOWN_DELAY=3s
 # Ports that the Sentinels report, indexed by node.
@@ -9,10 +8,10 @@ declare -n data_port=resp
 clients+=(node-1 node-2 node-3 haproxy cluster)
 
 deploy() {
-    start_cluster "${NODES[*]}" --groups "$GROUP_COUNT"
+    start_cluster "${NODES[*]}"
     # Job queues require eviction to be disabled.
     request_until_ok 1 PUT /v1/namespaces/default '{"eviction":"none"}'
-    echo "Quorate with $GROUP_COUNT groups. Before each fault, its node becomes the leader of all groups."
+    echo "Quorate with $DATA_GROUPS groups. Before each fault, its node becomes the leader of all groups."
 }
 
 crash() { kill_node "$1"; }
@@ -31,5 +30,5 @@ is_replicated() { true; }
 # The worst case: the fault interrupts every group, including the meta group, which chooses the next master.
 lead_from() {
     local group
-    for ((group = 0; group <= GROUP_COUNT; group++)); do make_leader "$1" "$group"; done
+    for ((group = 0; group <= DATA_GROUPS; group++)); do make_leader "$1" "$group"; done
 }

@@ -81,7 +81,7 @@ impl Cluster {
             // The addresses are not loopback addresses, but only this test can reach them.
             arguments.push("--allow-insecure=yes".to_owned());
         }
-        arguments.extend(self.options.arguments());
+        arguments.extend(self.options.arguments(self.bootstrap_nodes));
         Ok(arguments)
     }
 }

@@ -29,14 +29,19 @@ pub enum NetworkMode {
     },
 }
 
+/// A starting node fills two segments with zeros. At the default size, that delays syncs for seconds on a slow disk.
+const LOG_SEGMENT: u64 = 4 << 20;
+
 /// Options for starting a test cluster.
 #[derive(Debug, Clone, Default)]
 pub struct Options {
-    /// Data groups; `None`: one for each node.
+    /// Data groups; `None`: one for each initial node; `Some(0)`: automatic, which is the server's default.
     pub groups: Option<u32>,
+    /// Worker threads of each node; `None`: `QUORATE_THREADS` if it is set, and otherwise the server's default.
+    pub threads: Option<u64>,
     /// Bytes of log after which a group takes a snapshot.
     pub snapshot_log: Option<u64>,
-    /// Bytes of a log segment.
+    /// Bytes of a log segment; `None`: 4 MiB.
     pub log_segment: Option<u64>,
     /// Snapshot bytes that a node may send per second.
     pub snapshot_rate: Option<u64>,
@@ -65,13 +70,14 @@ pub struct Options {
 }
 
 impl Options {
-    /// These options as flags of `quorate serve`.
-    pub(super) fn arguments(&self) -> impl Iterator<Item = String> {
-        let groups = self.groups.map(u64::from);
+    /// These options as flags of `quorate serve`, for a cluster that starts with this many nodes.
+    pub(super) fn arguments(&self, initial_nodes: u64) -> impl Iterator<Item = String> {
+        let groups = self.groups.map_or(initial_nodes, u64::from);
         let sizes = [
-            ("--groups", groups),
+            ("--groups", Some(groups)),
+            ("--threads", self.threads),
             ("--snapshot-log", self.snapshot_log),
-            ("--log-segment", self.log_segment),
+            ("--log-segment", self.log_segment.or(Some(LOG_SEGMENT))),
             ("--snapshot-rate", self.snapshot_rate),
             ("--memory-max", self.memory_max),
         ];

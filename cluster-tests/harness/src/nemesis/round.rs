@@ -26,7 +26,7 @@ const REPLACE_AFTER_MS: u64 = 3000;
 const KEYS: u64 = 32;
 /// Clients per round, not counting the read-only ones.
 const CLIENTS: u64 = 12;
-/// Clients whose operations are transactions.
+/// Clients whose operations are transactions and pipelines.
 const LIST_CLIENTS: u64 = 4;
 /// How many clients are pinned to a single node.
 const PINNED: u64 = 8;

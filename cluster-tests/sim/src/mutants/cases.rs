@@ -73,10 +73,13 @@ pub(super) const CASES: [Case; Mutant::ALL.len() - NOT_SIMULATED.len()] = [
     case(Mutant::RetryAppliedTwice, 10, Profile::Retries),
     case(Mutant::SnapshotOmitsResults, 10, Profile::Retries),
     case(Mutant::MigrationDropsResults, 20, Profile::Retries),
+    case(Mutant::ReorderPipeline, 20, Profile::Pipelines),
+    case(Mutant::FollowerReadBeforeApplied, 20, Profile::FollowerReads),
+    case(Mutant::JoinReadIndexRequest, 40, Profile::FollowerReads),
 ];
 
 /// Every profile that a case may use.
-pub(super) const PROFILES: [Profile; 16] = [
+pub(super) const PROFILES: [Profile; 18] = [
     Profile::All,
     Profile::Leases,
     Profile::Transfers,
@@ -93,6 +96,8 @@ pub(super) const PROFILES: [Profile; 16] = [
     Profile::Blackout,
     Profile::Async,
     Profile::Retries,
+    Profile::Pipelines,
+    Profile::FollowerReads,
 ];
 
 #[cfg(test)]

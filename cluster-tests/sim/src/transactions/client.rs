@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use quorate_checker::history::{Consistency, Outcome};
-use quorate_checker::transactions::Transaction;
 use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
@@ -14,6 +13,7 @@ use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 
 use super::list_keys::ListNames;
+use super::pipeline::PipelineCommand;
 use super::request::{ListOperation, SeenList, TxnCall, TxnResponse};
 use crate::clock::MS;
 use crate::plan::Plan;
@@ -27,6 +27,8 @@ const TIMEOUT_MS: std::ops::RangeInclusive<u64> = 300..=4000;
 const BACK_OFF_NS: u64 = 50 * MS;
 /// Most lists in one transaction.
 const LISTS_MAX: usize = 4;
+/// The range of the number of commands in a pipeline.
+const PIPELINE_COMMANDS: std::ops::RangeInclusive<usize> = 2..=4;
 /// The size of each client's range of elements, which keeps elements unique.
 const ELEMENTS_STEP: u64 = 1_000_000;
 
@@ -37,7 +39,7 @@ pub(super) struct TxnRequest {
     pub(super) at_ns: u64,
     pub(super) call: TxnCall,
     pub(super) timeout: Duration,
-    pub(super) responder: oneshot::Sender<TxnResponse>,
+    pub(super) responder: oneshot::Sender<Vec<TxnResponse>>,
 }
 
 /// A transaction that is waiting for its response.
@@ -45,15 +47,18 @@ struct Pending {
     call: TxnCall,
     called_ns: u64,
     deadline_ns: u64,
-    response: oneshot::Receiver<TxnResponse>,
+    response: oneshot::Receiver<Vec<TxnResponse>>,
 }
 
 /// One client.
 pub(super) struct TxnClient {
-    id: u64,
+    pub(super) id: u64,
     random: StdRng,
     /// Chooses which conditional transactions use latches.
     latching: StdRng,
+    /// Chooses which requests are pipelines.
+    pipelining: StdRng,
+    pipeline_percent: u32,
     lists: ListNames,
     pending: Option<Pending>,
     /// When the client issues its next request, in ns.
@@ -72,11 +77,14 @@ impl TxnClient {
     pub(super) fn new(id: u64, seed: Seed, plan: &Plan, lists: ListNames) -> Self {
         let random = seed.split("transactions", id).stream("choices");
         let latching = seed.split("transactions", id).stream("latches");
+        let pipelining = seed.split("transactions", id).stream("pipelines");
         let (pause_ns, seen) = (plan.pause_ns, Vec::new());
         Self {
             id,
             random,
             latching,
+            pipelining,
+            pipeline_percent: plan.pipeline_percent,
             lists,
             pending: None,
             idle_until_ns: 0,
@@ -88,23 +96,22 @@ impl TxnClient {
         }
     }
 
-    /// Polls for a response or timeout and returns the completed transaction, if any. The caller sets its
-    /// return time.
-    pub(super) fn poll_response(&mut self, now_ns: u64) -> Option<(Transaction, String)> {
+    /// Polls for a response or timeout. Returns the time of the call and its results, once it has completed.
+    pub(super) fn poll_response(&mut self, now_ns: u64) -> Option<(u64, Vec<TxnResponse>)> {
         let pending = self.pending.as_mut()?;
-        let response = match pending.response.try_recv() {
-            Ok(response) => response,
+        let responses = match pending.response.try_recv() {
+            Ok(responses) => responses,
             Err(TryRecvError::Closed) => pending.lost("the connection broke"),
             Err(TryRecvError::Empty) if now_ns >= pending.deadline_ns => pending.lost("timed out"),
             Err(TryRecvError::Empty) => return None,
         };
         let call_ns = pending.called_ns;
         self.pending = None;
-        let TxnResponse { outcome, operations, seen, error } = response;
-        let pause_ns = if outcome == Outcome::Ok { self.pause_ns } else { self.pause_ns.max(BACK_OFF_NS) };
+        let succeeded = responses.iter().all(|response| response.outcome == Outcome::Ok);
+        let pause_ns = if succeeded { self.pause_ns } else { self.pause_ns.max(BACK_OFF_NS) };
         self.idle_until_ns = now_ns + self.random.random_range(0..=pause_ns);
-        self.seen = seen;
-        Some((Transaction { client: self.id, call_ns, return_ns: 0, outcome, operations }, error))
+        self.seen = responses.iter().flat_map(|response| &response.seen).cloned().collect();
+        Some((call_ns, responses))
     }
 
     /// Returns whether the client is ready to issue its next request.
@@ -133,8 +140,10 @@ impl TxnClient {
     }
 
     fn choose(&mut self, now_ns: u64) -> TxnCall {
-        let mut keys: Vec<String> = self.lists.at(now_ns).collect();
-        keys.shuffle(&mut self.random);
+        if self.pipelining.random_ratio(self.pipeline_percent, 100) {
+            return TxnCall::Pipeline(self.pipeline(now_ns));
+        }
+        let mut keys = self.shuffled_lists(now_ns);
         keys.truncate(self.random.random_range(1..=LISTS_MAX));
         let seen = std::mem::take(&mut self.seen);
         if !seen.is_empty() && self.random.random_bool(0.6) {
@@ -161,6 +170,29 @@ impl TxnClient {
         }
     }
 
+    fn shuffled_lists(&mut self, now_ns: u64) -> Vec<String> {
+        let mut keys: Vec<String> = self.lists.at(now_ns).collect();
+        keys.shuffle(&mut self.random);
+        keys
+    }
+
+    /// A third of the pipelines only read. In the others, a fifth of the commands are transactions on two lists.
+    /// Commands choose their lists independently, so some pipelines read their own writes.
+    fn pipeline(&mut self, now_ns: u64) -> Vec<PipelineCommand> {
+        let only_reads = self.random.random_ratio(1, 3);
+        let mut commands = Vec::new();
+        for _ in 0..self.random.random_range(PIPELINE_COMMANDS) {
+            let mut keys = self.shuffled_lists(now_ns);
+            if only_reads {
+                commands.push(vec![(keys.swap_remove(0), None)]);
+            } else {
+                keys.truncate(if self.random.random_ratio(1, 5) { 2 } else { 1 });
+                commands.push(self.operations(keys));
+            }
+        }
+        commands
+    }
+
     /// Appends to each list or reads it.
     fn operations(&mut self, keys: Vec<String>) -> Vec<ListOperation> {
         let mut operation = |key| {
@@ -173,7 +205,7 @@ impl TxnClient {
 }
 
 impl Pending {
-    fn lost(&self, why: &str) -> TxnResponse {
-        self.call.without_response(Outcome::Unknown, why.to_owned())
+    fn lost(&self, why: &str) -> Vec<TxnResponse> {
+        self.call.without_response(Outcome::Unknown, why)
     }
 }

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use quorate_checker::history::Outcome;
-use quorate_checker::transactions::Transaction;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 
@@ -54,25 +53,17 @@ fn attempt(run: &mut Run, node: u64, list: &str) -> Result<Result<(), String>, V
     let request =
         TxnRequest { node, at_ns: call_ns, call: sent, timeout: ATTEMPT_TIMEOUT, responder: sender };
     run.cluster.deliver_transaction(request);
-    let mut response: Option<TxnResponse> = None;
+    let mut responses: Vec<TxnResponse> = Vec::new();
     run.until("a transaction ends", 2 * UNLOCK_TIMEOUT_NS, |_| {
         match receiver.try_recv() {
-            Ok(received) => response = Some(received),
-            Err(TryRecvError::Closed) => {
-                response = Some(call.without_response(Outcome::Unknown, "closed".into()))
-            }
+            Ok(received) => responses = received,
+            Err(TryRecvError::Closed) => responses = call.without_response(Outcome::Unknown, "closed"),
             Err(TryRecvError::Empty) => {}
         }
-        response.is_some()
+        !responses.is_empty()
     })?;
-    let Some(TxnResponse { outcome, operations, error, .. }) = response else {
-        return Ok(Err(String::new()));
-    };
-    run.cluster.record_transaction(
-        node,
-        ATTEMPT_TIMEOUT.as_nanos() as u64,
-        Transaction { client: CLIENT, call_ns, return_ns: 0, outcome, operations },
-        &error,
-    );
-    Ok(if outcome == Outcome::Ok { Ok(()) } else { Err(error) })
+    let failed = responses.iter().find(|response| response.outcome != Outcome::Ok);
+    let result = failed.map_or(Ok(()), |response| Err(response.error.clone()));
+    run.cluster.record_call(CLIENT, node, call_ns, ATTEMPT_TIMEOUT.as_nanos() as u64, responses);
+    Ok(result)
 }

@@ -1,4 +1,4 @@
-//! Simulated clients that run transactions over lists in several groups.
+//! Simulated clients that run transactions and pipelines over lists in several groups.
 //!
 //! They share nodes and faults with the other clients, but have their own keys and their own history, which
 //! [`quorate_checker::transactions`] checks.
@@ -6,6 +6,7 @@
 mod client;
 mod list_keys;
 mod lock_leaks;
+mod pipeline;
 mod request;
 
 use quorate_checker::failover::WriteRequest;
@@ -16,6 +17,7 @@ use quorate_checker::transactions::{MicroOp, Transaction};
 use self::client::{TxnClient, TxnRequest};
 pub(crate) use self::list_keys::ListNames;
 pub(crate) use self::lock_leaks::check_unlocked;
+use self::request::TxnResponse;
 use crate::cluster::Cluster;
 use crate::outcome::Violation;
 use crate::plan::Plan;
@@ -45,7 +47,7 @@ impl TxnClients {
         !self.clients.iter().any(TxnClient::is_waiting)
     }
 
-    /// Checks the history for strict serialisability.
+    /// Checks the history for strict serialisability and program order.
     pub(crate) fn check(&self) -> Result<(), Violation> {
         let verdict = transactions::check(&self.history);
         if verdict.is_ok() { Ok(()) } else { Err(Violation::new("transactions", verdict.to_string())) }
@@ -58,8 +60,8 @@ impl Cluster {
         let TxnClients { mut clients, requests, history } = std::mem::take(&mut self.transactions);
         self.transactions.history = history;
         for client in &mut clients {
-            if let Some((transaction, error)) = client.poll_response(self.now_ns) {
-                self.record_transaction(client.node, client.timeout_ns, transaction, &error);
+            if let Some((call_ns, responses)) = client.poll_response(self.now_ns) {
+                self.record_call(client.id, client.node, call_ns, client.timeout_ns, responses);
             }
         }
         let nodes: Vec<u64> = self.machines.keys().copied().collect();
@@ -81,7 +83,7 @@ impl Cluster {
         let Some(machine) = self.machines.get(&node) else { return };
         if machine.node().is_none() {
             // The client may have timed out.
-            let _ = responder.send(call.without_response(Outcome::Fail, "connection refused".to_owned()));
+            let _ = responder.send(call.without_response(Outcome::Fail, "connection refused"));
             return;
         }
         machine.spawn(|node| async move {
@@ -89,9 +91,25 @@ impl Cluster {
         });
     }
 
-    /// Adds a transaction to the history, with the current time as its return time.
+    /// Adds the transactions of a call to the history, with the current time as their return time.
+    fn record_call(
+        &mut self,
+        client: u64,
+        node: u64,
+        call_ns: u64,
+        timeout_ns: u64,
+        responses: Vec<TxnResponse>,
+    ) {
+        let return_ns = self.stamp();
+        for (position, TxnResponse { outcome, operations, error, .. }) in responses.into_iter().enumerate() {
+            let continues_pipeline = position > 0;
+            let transaction =
+                Transaction { client, call_ns, return_ns, outcome, operations, continues_pipeline };
+            self.record_transaction(node, timeout_ns, transaction, &error);
+        }
+    }
+
     fn record_transaction(&mut self, node: u64, timeout_ns: u64, transaction: Transaction, error: &str) {
-        let transaction = Transaction { return_ns: self.stamp(), ..transaction };
         let description = format!("{transaction} {error}");
         if transaction.operations.iter().any(|operation| matches!(operation, MicroOp::Append { .. })) {
             self.failover.writes.push(WriteRequest {

@@ -12,6 +12,7 @@ use quorate_state::command::{Append, BitOp, BitOperator, Command, Condition, Con
 use quorate_state::map::Entry;
 use tokio::time::Instant;
 
+use super::pipeline::{self, PipelineCommand};
 use crate::client::ApiPath;
 use crate::fast_path::execute_via;
 use crate::near_cache::NodeNearCache;
@@ -28,7 +29,7 @@ pub(super) struct SeenList {
 /// What to do with a list: append an element, or read it.
 pub(super) type ListOperation = (String, Option<u64>);
 
-/// A transaction that a client sends to a node.
+/// A transaction, or a pipeline of them, that a client sends to a node.
 #[derive(Debug, Clone)]
 pub(super) enum TxnCall {
     /// A consistent multi-key read.
@@ -43,6 +44,8 @@ pub(super) enum TxnCall {
     /// Executes one operation through the single-key API, using the Redis protocol's fast path if the flag is
     /// set.
     Single(ListOperation, bool),
+    /// Executes commands in order. Each is a transaction of its own.
+    Pipeline(Vec<PipelineCommand>),
 }
 
 /// The classified result of a transaction.
@@ -56,25 +59,36 @@ pub(super) struct TxnResponse {
     pub(super) error: String,
 }
 
-impl TxnCall {
+impl TxnResponse {
     /// The result for a transaction that did not succeed. It lists only the appends, since reads have no
     /// effect.
-    pub(super) fn without_response(&self, outcome: Outcome, error: String) -> TxnResponse {
-        let operations = match self {
-            Self::ConsistentRead(..) => &[],
-            Self::Commit(_, operations) | Self::Latched(_, operations, _) | Self::Copied(operations) => {
-                &operations[..]
-            }
-            Self::Single(operation, _) => std::slice::from_ref(operation),
-        };
+    pub(super) fn unsuccessful(operations: &[ListOperation], outcome: Outcome, error: String) -> Self {
         let append =
             |(key, element): &ListOperation| Some(MicroOp::Append { key: key.clone(), element: (*element)? });
         let operations = operations.iter().filter_map(append).collect();
-        TxnResponse { outcome, operations, seen: Vec::new(), error }
+        Self { outcome, operations, seen: Vec::new(), error }
+    }
+}
+
+impl TxnCall {
+    /// The results for a call that did not succeed, one for each of its transactions.
+    pub(super) fn without_response(&self, outcome: Outcome, error: &str) -> Vec<TxnResponse> {
+        let transactions: Vec<&[ListOperation]> = match self {
+            Self::ConsistentRead(..) => vec![&[][..]],
+            Self::Commit(_, operations) | Self::Latched(_, operations, _) | Self::Copied(operations) => {
+                vec![operations.as_slice()]
+            }
+            Self::Single(operation, _) => vec![std::slice::from_ref(operation)],
+            Self::Pipeline(commands) => commands.iter().map(Vec::as_slice).collect(),
+        };
+        transactions
+            .into_iter()
+            .map(|operations| TxnResponse::unsuccessful(operations, outcome, error.to_owned()))
+            .collect()
     }
 
-    /// Executes the transaction at a node.
-    pub(super) async fn execute(self, node: &Node, timeout: Duration) -> TxnResponse {
+    /// Executes the call at a node, and returns one result for each of its transactions.
+    pub(super) async fn execute(self, node: &Node, timeout: Duration) -> Vec<TxnResponse> {
         let deadline = Instant::now() + timeout;
         let response = match &self {
             Self::ConsistentRead(keys, consistency) => {
@@ -86,19 +100,23 @@ impl TxnCall {
             }
             Self::Copied(operations) => copied(node, operations, deadline).await,
             Self::Single(operation, fast_path) => single(node, operation, *fast_path, timeout).await,
+            Self::Pipeline(commands) => return pipeline::execute(node, commands, deadline).await,
         };
-        response.unwrap_or_else(|(outcome, error)| self.without_response(outcome, error))
+        match response {
+            Ok(response) => vec![response],
+            Err((outcome, error)) => self.without_response(outcome, &error),
+        }
     }
 }
 
 /// A successful response, or the outcome and error of a failure.
-type TxnResult = std::result::Result<TxnResponse, (Outcome, String)>;
+pub(super) type TxnResult = std::result::Result<TxnResponse, (Outcome, String)>;
 
-fn done(operations: Vec<MicroOp>) -> TxnResponse {
+pub(super) fn done(operations: Vec<MicroOp>) -> TxnResponse {
     TxnResponse { outcome: Outcome::Ok, operations, seen: Vec::new(), error: String::new() }
 }
 
-fn failed(error: &Error) -> (Outcome, String) {
+pub(super) fn failed(error: &Error) -> (Outcome, String) {
     (outcome_of(error), error.to_string())
 }
 
@@ -192,7 +210,11 @@ fn replies_of(written: Result<WriteOk>) -> std::result::Result<Vec<Reply>, (Outc
     }
 }
 
-fn to_response(watched: &[SeenList], operations: &[ListOperation], replies: &[Reply]) -> TxnResult {
+pub(super) fn to_response(
+    watched: &[SeenList],
+    operations: &[ListOperation],
+    replies: &[Reply],
+) -> TxnResult {
     // The watched lists were unchanged, so they count as reads of this transaction.
     let read = watched.iter().cloned().map(SeenList::read).map(Some);
     let executed = operations.iter().zip(replies).map(|(operation, reply)| to_micro_op(operation, reply));
@@ -200,7 +222,7 @@ fn to_response(watched: &[SeenList], operations: &[ListOperation], replies: &[Re
     all.filter(|_| replies.len() == operations.len()).map(done).ok_or_else(unexpected)
 }
 
-fn command((name, element): &ListOperation) -> Command {
+pub(super) fn command((name, element): &ListOperation) -> Command {
     let key = key(name);
     let Some(element) = element else { return Command::Get(Get::full(key)) };
     Command::Append(Append {
@@ -252,7 +274,7 @@ fn text(element: u64) -> String {
     format!("{element},")
 }
 
-fn elements(entry: Option<&Entry>) -> Vec<u64> {
+pub(super) fn elements(entry: Option<&Entry>) -> Vec<u64> {
     entry.map_or_else(Vec::new, |entry| parsed(&String::from_utf8_lossy(&entry.value)))
 }
 

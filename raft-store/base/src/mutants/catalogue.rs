@@ -131,6 +131,12 @@ catalogue! {
         "the stored replies of proposals are missing after a snapshot is loaded",
     48 MigrationDropsResults "migration-drops-results"
         "a group drops the stored replies of proposals when slots migrate away",
+    49 ReorderPipeline "reorder-pipeline"
+        "the commands of a pipeline are sent to their groups concurrently, so they take effect out of order",
+    50 FollowerReadBeforeApplied "follower-read-before-applied"
+        "a follower serves a linearizable read before it has applied the read index",
+    51 JoinReadIndexRequest "join-read-index-request"
+        "a follower's read joins a request for a read index that is already in flight",
 }
 
 impl Mutant {
@@ -171,6 +177,6 @@ mod tests {
             assert_eq!(mutant.number().to_string().parse(), Ok(mutant));
         }
         assert_eq!("0".parse::<Mutant>(), Err(UnknownMutant("0".to_owned())));
-        assert!(Mutant::ALL.iter().map(|mutant| mutant.number()).eq(1..=48));
+        assert!(Mutant::ALL.iter().map(|mutant| mutant.number()).eq(1..=51));
     }
 }

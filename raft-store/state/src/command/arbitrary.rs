@@ -213,7 +213,7 @@ fn two_phase_commit_step() -> impl Strategy<Value = Command> {
     };
     prop_oneof![
         2 => (id(), txn(), any::<bool>())
-            .prop_map(|(id, txn, in_order)| Command::Prepare(Prepare { id, coordinator: 2, in_order, txn })),
+            .prop_map(|(id, txn, in_order)| Command::Prepare(Prepare { id, coordinator: 2, in_order, is_pipeline: false, txn })),
         4 => (id(), any::<bool>()).prop_map(|(id, commits)| Command::Finish(Finish { id, commits })),
         1 => (id(), txn(), any::<bool>()).prop_map(|(id, txn, in_order)| {
             Command::Decide(Decide { id, start_ms: 1_000, participants: vec![1, 3], in_order, txn })

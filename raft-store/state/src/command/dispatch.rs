@@ -127,6 +127,13 @@ macro_rules! commands {
                 keys.into_iter().flatten().chain(sources).chain(self.stream_keys())
             }
 
+            /// Returns whether the command may be part of a transaction.
+            pub fn can_be_nested(&self) -> bool {
+                match self {
+                    $(Self::$kind(_) => <$kind as CommandKind>::KEYED,)*
+                }
+            }
+
             fn sources(&self) -> &[Key] {
                 match self {
                     $(Self::$kind(c) => CommandKind::sources(c),)*
@@ -236,6 +243,16 @@ impl Command {
     pub fn uses(&self) -> impl Iterator<Item = (&Key, Access)> {
         let compared = self.compared().iter().map(|(key, _)| (key, Access::Reads));
         self.own_keys().chain(compared).chain(self.nested().flat_map(Self::own_keys))
+    }
+
+    /// Returns whether the reply may contain stored data, and so be far larger than the command.
+    pub fn may_return_data(&self) -> bool {
+        match self {
+            Self::Get(_) | Self::MoveElement(_) | Self::ReadGroup(_) => true,
+            // A command that adds elements returns only a number or an id.
+            Self::OnCollection(_) => self.own_growth() != Growth::Data,
+            _ => self.nested().any(Self::may_return_data),
+        }
     }
 
     /// Returns whether the command may be rejected with [`Rejection::TooCostly`].

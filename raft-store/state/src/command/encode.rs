@@ -32,6 +32,9 @@ pub trait Encode {
         None
     }
 
+    /// Returns a copy of the write as a command.
+    fn to_command(&self) -> Command;
+
     /// Returns the write with its values compressed, or `None` if none qualifies.
     fn compressed(&self, threshold: CompressionThreshold<'_>) -> Option<Command>;
 }
@@ -56,6 +59,10 @@ impl Encode for Command {
 
     fn command(&self) -> Option<&Command> {
         Some(self)
+    }
+
+    fn to_command(&self) -> Command {
+        self.clone()
     }
 
     fn compressed(&self, threshold: CompressionThreshold<'_>) -> Option<Command> {
@@ -96,13 +103,16 @@ impl Encode for SimpleSet<'_> {
         KindIndex::Set as usize
     }
 
+    fn to_command(&self) -> Command {
+        let (key, value, content) = (self.key.to_key(), self.value.clone(), Content::Octets);
+        Command::Set(Set { key, value, content, expiry: Expiry::Default, condition: Condition::None })
+    }
+
     fn compressed(&self, threshold: CompressionThreshold<'_>) -> Option<Command> {
         if (self.value.len() as u64) < threshold(self.key.namespace())? {
             return None;
         }
-        let (key, value, content) = (self.key.to_key(), self.value.clone(), Content::Octets);
-        let set = Set { key, value, content, expiry: Expiry::Default, condition: Condition::None };
-        set.compressed(threshold).map(Command::Set)
+        self.to_command().with_compressed(threshold)
     }
 }
 

@@ -1,8 +1,7 @@
-//! `get`: reads a key inside a transaction. Reads outside transactions do not go through the log.
+//! `get`: reads a key in a transaction, or in a pipeline that also writes. Other reads do not go through the log.
 
 use quorate_base::codec::{DecodeError, Decoder};
 use quorate_base::key::Key;
-use quorate_base::limits::BATCH_BYTES_TARGET;
 
 use super::{Access, CommandCodec, CommandKind, Condition, Rejection, Reply, key, put_key};
 use crate::map::{KeyLocation, TtlMap, ValuePart, part, put_part};
@@ -31,9 +30,9 @@ impl CommandKind for Get {
         [Some((&self.key, Access::Reads)), None]
     }
 
-    /// The reply size is unknown in advance, so assume a full batch unless only metadata is requested.
+    /// The reply size is unknown in advance. The budget of the log entry limits it.
     fn bytes(&self) -> usize {
-        if self.part == ValuePart::Metadata { 0 } else { BATCH_BYTES_TARGET }
+        if let ValuePart::Call(call) = &self.part { call.bytes() } else { 0 }
     }
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {

@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 
 use quorate_base::codec::{DecodeError, Decoder, put_value};
 use quorate_base::key::Key;
-use quorate_base::limits::TXN_COMMANDS_MAX;
+use quorate_base::limits::{ENTRY_BUDGET_BYTES, TXN_COMMANDS_MAX};
 
 use super::{Command, CommandCodec, CommandKind, Condition, Decide, Growth, Prepare, Rejection, Reply};
 use crate::map::{KeyLocation, TtlMap};
+use crate::reply_budget::ReplyBudget;
 
 /// Commands of one group, applied atomically. The reply is [`Reply::Many`], with one reply per command, in
 /// order.
@@ -46,6 +47,37 @@ impl Txn {
         let commands = self.commands.iter().flat_map(Command::own_keys).map(|(key, _)| key);
         self.watched.iter().map(|(key, _)| key).chain(commands)
     }
+
+    /// Applies the commands to a scratch map, each with a budget of its own, so that none fails because of another.
+    /// Stops with [`Rejection::OverBudget`] once they have used up the budget of a log entry.
+    pub(super) fn apply_pipeline(&self, scratch: &mut TtlMap) -> Result<Reply, Rejection> {
+        self.check(scratch)?;
+        let mut replies = Vec::with_capacity(self.commands.len());
+        let mut charged_bytes = 0;
+        for command in &self.commands {
+            scratch.budget = ReplyBudget::default();
+            replies.push(command.apply(None, scratch));
+            charged_bytes += scratch.budget.used_bytes();
+            if charged_bytes > ENTRY_BUDGET_BYTES {
+                break;
+            }
+        }
+        // The work counts towards the log entry even if it is discarded.
+        scratch.budget = ReplyBudget::default();
+        scratch.budget.charge_growth(charged_bytes.min(ENTRY_BUDGET_BYTES))?;
+        if charged_bytes > ENTRY_BUDGET_BYTES { Err(Rejection::OverBudget) } else { Ok(Reply::Many(replies)) }
+    }
+
+    /// Checks the size of the transaction, the ownership of its keys, and its conditions.
+    fn check(&self, map: &TtlMap) -> Result<(), Rejection> {
+        if self.commands.len().max(self.watched.len()) > TXN_COMMANDS_MAX {
+            return Err(Rejection::TooLarge);
+        }
+        self.all_keys().try_for_each(|key| map.admit(KeyLocation::of(key), Condition::None).map(drop))?;
+        self.watched
+            .iter()
+            .try_for_each(|(key, condition)| map.admit(KeyLocation::of(key), *condition).map(drop))
+    }
 }
 
 impl Command {
@@ -66,13 +98,7 @@ impl CommandKind for Txn {
     const KEYED: bool = false;
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        if self.commands.len().max(self.watched.len()) > TXN_COMMANDS_MAX {
-            return Err(Rejection::TooLarge);
-        }
-        self.all_keys().try_for_each(|key| map.admit(KeyLocation::of(key), Condition::None).map(drop))?;
-        self.watched
-            .iter()
-            .try_for_each(|(key, condition)| map.admit(KeyLocation::of(key), *condition).map(drop))?;
+        self.check(map)?;
         let first_event = map.events().recorded().len();
         let replies = map.apply_nested(&self.commands);
         map.events().replace_with_carried(first_event, &self.commands);

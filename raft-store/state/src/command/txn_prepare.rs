@@ -32,6 +32,9 @@ pub struct Prepare {
     /// Whether the groups are prepared one at a time, in ascending order. Only then may a leader make the
     /// command wait for locked keys, because the fixed order prevents deadlock.
     pub in_order: bool,
+    /// Whether the commands are independent commands of pipelines, which have a reply budget each. If in total they
+    /// exceed the budget of a log entry, the step is rejected with [`Rejection::OverBudget`], and the sender splits them.
+    pub is_pipeline: bool,
     /// The commands on this group's keys.
     pub txn: Txn,
 }
@@ -46,8 +49,13 @@ impl CommandKind for Prepare {
         // result valid until then.
         let mut scratch = map.scratch_copy(&self.txn.all_keys().collect());
         scratch.events().enable(map.events().is_enabled());
-        let reply = self.txn.apply(&mut scratch)?;
+        let reply = if self.is_pipeline {
+            self.txn.apply_pipeline(&mut scratch)
+        } else {
+            self.txn.apply(&mut scratch)
+        };
         map.budget = scratch.budget.clone();
+        let reply = reply?;
         map.txns.prepare(
             self.id,
             self.coordinator,
@@ -63,13 +71,13 @@ impl CommandKind for Prepare {
 
 impl CommandCodec for Prepare {
     fn put(&self, out: &mut Vec<u8>) {
-        put_value(out, &(self.id, self.coordinator, self.in_order));
+        put_value(out, &(self.id, self.coordinator, self.in_order, self.is_pipeline));
         self.txn.put(out);
     }
 
     fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
-        let (id, coordinator, in_order) = input.value()?;
-        Ok(Self { id, coordinator, in_order, txn: Txn::read(input)? })
+        let (id, coordinator, in_order, is_pipeline) = input.value()?;
+        Ok(Self { id, coordinator, in_order, is_pipeline, txn: Txn::read(input)? })
     }
 }
 

@@ -52,24 +52,31 @@ impl<'a> Change<'a> {
     }
 }
 
-/// The keys of the commands in a log entry that their senders will retry, each with the rejection.
-///
-/// A command can be rejected because of one of its keys. Later commands on its other keys must be retried too, or a
-/// pipeline such as `MSET a 1 b 1; INCR a` would be applied out of order.
+/// The commands of a log entry that their senders will retry. Later commands of the same sender must not overtake them.
 #[derive(Debug, Default)]
-struct RetriedKeys(BTreeMap<Key, Rejection>);
+struct Retried {
+    /// The end of the latest proposal with such a command, and the rejection. The rest of that proposal is retried too.
+    proposal: Option<(usize, Rejection)>,
+    /// The keys of such commands that belong to no proposal, as in `async` namespaces. Their sender is unknown, so they
+    /// keep only the order of each key, as in `MSET a 1 b 1; INCR a`.
+    keys: BTreeMap<Key, Rejection>,
+}
 
-impl RetriedKeys {
-    fn rejection_of(&self, command: &Command) -> Option<Rejection> {
-        if self.0.is_empty() {
-            return None;
+impl Retried {
+    fn rejection_of(&self, position: usize, command: &Command) -> Option<Rejection> {
+        match &self.proposal {
+            Some((end, rejection)) if position < *end => command.key().map(|_| rejection.clone()),
+            _ if self.keys.is_empty() => None,
+            _ => command.keys().find_map(|key| self.keys.get(key)).cloned(),
         }
-        command.keys().find_map(|key| self.0.get(key)).cloned()
     }
 
-    fn record(&mut self, command: &Command, reply: &Reply) {
-        if let Reply::Rejected(rejection @ (Rejection::Locked | Rejection::NotOwner)) = reply {
-            self.0.extend(command.keys().map(|key| (key.clone(), rejection.clone())));
+    fn record(&mut self, position: usize, command: &Command, reply: &Reply, proposals: &[TaggedProposal]) {
+        let Reply::Rejected(rejection @ (Rejection::Locked | Rejection::NotOwner)) = reply else { return };
+        let index = proposals.partition_point(|proposal| proposal.commands.end <= position);
+        match proposals.get(index).filter(|proposal| proposal.commands.contains(&position)) {
+            Some(proposal) => self.proposal = Some((proposal.commands.end, rejection.clone())),
+            None => self.keys.extend(command.keys().map(|key| (key.clone(), rejection.clone()))),
         }
     }
 }
@@ -110,13 +117,13 @@ impl TtlMap {
         // Each command has a budget of its own, so that one client cannot make the command of another fail. To limit the
         // sum, all key commands after the one that fills the entry's budget are retried in a later entry, in order.
         let mut charged_bytes = 0;
-        let mut retried = RetriedKeys::default();
+        let mut retried = Retried::default();
         let replies = self.apply_each(commands, |map, position, command, at| {
             if refused.contains(&position) {
                 return Reply::Rejected(Rejection::NotAdmitted);
             }
             let is_over_budget = charged_bytes >= ENTRY_BUDGET_BYTES && command.key().is_some();
-            let reply = if let Some(rejection) = retried.rejection_of(command) {
+            let reply = if let Some(rejection) = retried.rejection_of(position, command) {
                 Reply::Rejected(rejection)
             } else if is_over_budget || map.txns.is_blocked_by_lock(command) {
                 Reply::Rejected(Rejection::Locked)
@@ -127,7 +134,7 @@ impl TtlMap {
                 charged_bytes += map.budget.used_bytes();
                 reply
             };
-            retried.record(command, &reply);
+            retried.record(position, command, &reply, proposals);
             reply
         });
         observe(None);
@@ -197,6 +204,11 @@ impl TtlMap {
     /// Returns whether a key meets a condition now. It does not if the group does not own the slot.
     pub fn meets(&self, key: &Key, condition: Condition) -> bool {
         self.admit(KeyLocation::of(key), condition).is_ok()
+    }
+
+    /// Like [`Self::meets`], for a borrowed key.
+    pub fn meets_in_place(&self, key: super::KeyRef<'_>, condition: Condition) -> bool {
+        self.admit(key.into(), condition).is_ok()
     }
 
     /// Checks that the group owns the key's slot and that the condition is met. Returns the key's entry,

@@ -11,6 +11,7 @@
 use quorate_base::mutant;
 
 use super::{FoundRecord, InvalidationTable, KeyLocation, KeyRef, Keyspace, Position, Slots, Transactions};
+use crate::command::Condition;
 
 /// The result of a zero-copy lookup, which borrows from the map.
 #[derive(Debug, Clone, Copy)]
@@ -66,6 +67,24 @@ impl<'a> KeyView<'a> {
                 return;
             }
         }
+    }
+
+    /// Returns, for each key, the condition that it has not changed since now, or `None` if the key is locked or not
+    /// owned.
+    pub fn unchanged_conditions<'k>(
+        &self,
+        keys: impl IntoIterator<Item = KeyRef<'k>>,
+    ) -> Vec<Option<Condition>> {
+        let mut conditions = Vec::new();
+        self.read_in_place(keys, |_, found| {
+            conditions.push(match found {
+                FoundInPlace::Hit(found) => Some(Condition::Version(found.record.stamp.version)),
+                FoundInPlace::Miss => Some(Condition::AbsentSince(self.keyspace.version())),
+                FoundInPlace::Locked | FoundInPlace::NotOwner => None,
+            });
+            true
+        });
+        conditions
     }
 
     pub(super) fn look_up(&self, at: KeyLocation<'_>) -> FoundInPlace<'a> {

@@ -121,9 +121,8 @@ impl DemoPlan {
         flag("bootstrap-expect", self.nodes.len().to_string());
         flag("log-segment", LOG_SEGMENT.to_owned());
         flag("shutdown-delay", "0".to_owned());
-        if let Some(groups) = self.groups {
-            flag("groups", groups.to_string());
-        }
+        // The demo shows sharding, which a cluster of three nodes would not use by default.
+        flag("groups", self.groups.unwrap_or(self.nodes.len() as u32).to_string());
         if let Some(certs) = &self.certs {
             let file = |name: String| certs.join(name).display().to_string();
             flag("tls-cert", file(format!("node-{}.pem", node.id)));
@@ -224,6 +223,13 @@ mod tests {
                         --shutdown-delay 0 --groups 8";
         let command = plan.command(&plan.nodes[1]);
         assert!(command.ends_with(expected), "{command}");
+    }
+
+    #[test]
+    fn default_demo_has_three_groups() {
+        let dir = tempfile::tempdir().unwrap();
+        let plan = DemoPlan::new(dir.path(), None, None, [7070, 7170, 7270, 7370]).unwrap();
+        assert!(plan.command(&plan.nodes[0]).ends_with("--groups 3"));
     }
 
     #[test]

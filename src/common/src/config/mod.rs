@@ -48,6 +48,8 @@ pub struct Config {
     pub advertise_resp_cluster: Option<String>,
     /// The default read consistency of Redis connections.
     pub resp_consistency: Consistency,
+    /// Whether the pipelined writes of a Redis connection take effect in order even if they go to different groups.
+    pub ordered_pipelines: bool,
     /// The maximum number of concurrent connections on each of the two Redis ports.
     pub resp_connections: usize,
     /// Whether the Redis protocol's `DEBUG` is allowed: for tests only.
@@ -90,7 +92,7 @@ pub struct Config {
     /// Bootstrap a new cluster once this many empty nodes have found each other. 0: only join an existing
     /// cluster.
     pub bootstrap_expect: usize,
-    /// The number of data groups of a new cluster. 0: one for each initial node.
+    /// The number of data groups of a new cluster. 0: automatic, following the number of nodes.
     pub groups: u32,
     /// The replication factor of a new cluster: the number of voters per group.
     pub replication_factor: usize,
@@ -138,6 +140,7 @@ impl Default for Config {
             advertise_resp: None,
             advertise_resp_cluster: None,
             resp_consistency: Consistency::Linearizable,
+            ordered_pipelines: true,
             resp_connections: crate::limits::RESP_CONNECTIONS_DEFAULT,
             resp_debug: false,
             sentinel_master_name: "quorate".to_owned(),

@@ -21,7 +21,7 @@ use idle::IdleReads;
 pub use idle::ReadReport;
 use invalidation_gc::Sweep;
 pub(crate) use invalidation_gc::SweepStep;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use policy::{Candidate, EvictionContext, choose};
 use quorate_base::key::NamespaceId;
 use quorate_base::slot::SLOTS;
@@ -34,6 +34,7 @@ use tokio::time::Instant;
 use crate::limits::{
     EVICTED_PER_ENTRY_MAX, EVICTION_BACKPRESSURE_DIVISOR, EVICTION_RUN, EVICTION_SAMPLE,
     EVICTION_SAMPLE_PER_KEY, FREQUENCY_KEYS_MIN, FREQUENCY_TRACKING_DIVISOR, LOCK_EXEMPTION_DIVISOR,
+    UNREPORTED_READS_MAX,
 };
 
 /// A group's quotas and eviction policies.
@@ -160,6 +161,9 @@ pub(crate) struct Evictor {
     quotas: RwLock<Arc<GroupQuotas>>,
     /// Access frequencies, tracked once the group is close to its quotas.
     frequency: RwLock<Option<Arc<FrequencyTable>>>,
+    /// On a follower that tracks access frequencies, the positions of the keys read since the last request for a read
+    /// index. The exchange of whole tables would inform the leader too late.
+    unreported: Arc<Mutex<Vec<u64>>>,
     has_quotas: AtomicBool,
     evicts: AtomicBool,
     is_near: AtomicBool,
@@ -241,7 +245,26 @@ impl Evictor {
 
     pub(crate) fn reads(&self) -> ReadRecorder {
         let frequency = self.is_near.load(Ordering::Relaxed).then(|| self.frequency.read().clone()).flatten();
-        ReadRecorder { frequency, idle: self.has_idle.load(Ordering::Relaxed).then(|| self.idle.clone()) }
+        let idle = self.has_idle.load(Ordering::Relaxed).then(|| self.idle.clone());
+        ReadRecorder { frequency, idle, unreported: None }
+    }
+
+    /// Like [`Self::reads`], and also keeps the reads for the leader.
+    pub(crate) fn follower_reads(&self) -> ReadRecorder {
+        let reads = self.reads();
+        ReadRecorder { unreported: reads.frequency.is_some().then(|| self.unreported.clone()), ..reads }
+    }
+
+    pub(crate) fn take_unreported_reads(&self) -> Vec<u64> {
+        std::mem::take(&mut *self.unreported.lock())
+    }
+
+    /// Counts the reads that a follower has reported.
+    pub(crate) fn record_follower_reads(&self, positions: &[u64], version: u64) {
+        let Some(frequency) = self.reads().frequency else { return };
+        for position in positions.iter().copied().filter_map(Position::from_number) {
+            frequency.touch(position, version);
+        }
     }
 
     /// Scans the next range of keys and returns a command that evicts the idle ones, if any. Only the leader
@@ -326,6 +349,8 @@ pub(crate) struct ReadRecorder {
     frequency: Option<Arc<FrequencyTable>>,
     /// Present while any namespace has an idle timeout.
     idle: Option<Arc<IdleReads>>,
+    /// Present on a follower that has a `frequency` table.
+    unreported: Option<Arc<Mutex<Vec<u64>>>>,
 }
 
 impl ReadRecorder {
@@ -337,6 +362,12 @@ impl ReadRecorder {
     pub(crate) fn record(&self, namespace: NamespaceId, position: Position, version: u64) {
         if let Some(frequency) = &self.frequency {
             frequency.touch(position, version);
+        }
+        // The statistics are approximate, so a read does not wait for another thread.
+        if let Some(mut unreported) = self.unreported.as_ref().and_then(|unreported| unreported.try_lock())
+            && unreported.len() < UNREPORTED_READS_MAX
+        {
+            unreported.push(position.to_number());
         }
         if let Some(idle) = &self.idle {
             idle.record(namespace, position);

@@ -15,6 +15,21 @@ fn quotas_are_unknown_until_set() {
     assert!(evictor.has_quotas(), "even if they equal the default");
 }
 
+#[test]
+fn reads_at_a_follower_count_at_the_leader() {
+    let [leader, follower] = [(); 2].map(|()| {
+        let mut cache = Cache::new(EvictionPolicy::Lru, 1);
+        cache.set("key", Expiry::Never, Condition::None);
+        cache
+    });
+    let position = Position::of(&Key::new(0, b"key").unwrap());
+    let is_hot = || leader.evictor.hot_keys(&leader.map).unwrap().has(position);
+    follower.evictor.follower_reads().record(0, position, follower.map.version());
+    assert!(!is_hot());
+    leader.evictor.record_follower_reads(&follower.evictor.take_unreported_reads(), leader.map.version());
+    assert!(is_hot() && follower.evictor.take_unreported_reads().is_empty());
+}
+
 /// A cache with a key quota, without a cluster.
 struct Cache {
     map: TtlMap,
@@ -140,7 +155,13 @@ fn locked_keys_are_not_evicted_and_sampling_terminates() {
     (0..300).for_each(|key| cache.set(&format!("{key}"), Expiry::Never, Condition::None));
     let delete = |key: &Key| Command::Delete(Delete { key: key.clone(), condition: Condition::None });
     let txn = Txn { watched: Vec::new(), commands: keys.iter().map(delete).collect() };
-    cache.apply(&[Command::Prepare(Prepare { id: TxnId(1), coordinator: 2, in_order: false, txn })]);
+    cache.apply(&[Command::Prepare(Prepare {
+        id: TxnId(1),
+        coordinator: 2,
+        in_order: false,
+        is_pipeline: false,
+        txn,
+    })]);
     let own = GroupNamespaceQuota {
         eviction: EvictionPolicy::Lru,
         bytes_max: u64::MAX,

@@ -13,6 +13,7 @@
 //! `semi-sync`. Reads and leadership transfers wait until all earlier acknowledged writes are applied.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use quorate_base::mutant;
@@ -29,6 +30,8 @@ use crate::limits::{ASYNC_BYTES_MAX, ASYNC_LAG_MAX};
 pub(crate) struct AsyncWrites {
     leadership: Leadership,
     backlog: Mutex<Backlog>,
+    /// Whether all acknowledged bytes are settled. It changes under the backlog lock, which reads need not take.
+    is_settled: AtomicBool,
     settled: Notify,
     finished: Notify,
 }
@@ -73,7 +76,13 @@ pub(crate) struct BacklogTicket {
 
 impl AsyncWrites {
     pub(crate) fn new(leadership: Leadership) -> Self {
-        Self { leadership, backlog: Mutex::default(), settled: Notify::new(), finished: Notify::new() }
+        Self {
+            leadership,
+            backlog: Mutex::default(),
+            is_settled: AtomicBool::new(true),
+            settled: Notify::new(),
+            finished: Notify::new(),
+        }
     }
 
     /// Passes a batch and its ticket to `enqueue` under the backlog lock, so that tickets are in log order.
@@ -93,6 +102,7 @@ impl AsyncWrites {
             }
             ReplicationMode::Async if backlog.can_acknowledge(upto, now) && self.will_succeed(&batch) => {
                 backlog.acked_bytes = upto;
+                self.is_settled.store(false, Ordering::Release);
                 TicketKind::Acknowledged { upto, commands }
             }
             _ => TicketKind::Waits,
@@ -128,12 +138,14 @@ impl AsyncWrites {
 
     /// Returns whether every acknowledged write has been applied or has failed.
     pub(crate) fn is_settled(&self) -> bool {
-        let backlog = self.backlog.lock();
-        backlog.settled_bytes == backlog.acked_bytes
+        self.is_settled.load(Ordering::Acquire)
     }
 
     /// Waits until all writes acknowledged before the call have been applied or have failed.
     pub(crate) async fn await_settled(&self) {
+        if self.is_settled() {
+            return;
+        }
         let upto = self.backlog.lock().acked_bytes;
         loop {
             let settled = self.settled.notified();
@@ -205,6 +217,7 @@ impl Drop for BacklogTicket {
             TicketKind::Waits => {}
             TicketKind::Acknowledged { upto, commands } => {
                 backlog.settled_bytes = backlog.settled_bytes.max(upto);
+                self.writes.is_settled.store(backlog.settled_bytes == backlog.acked_bytes, Ordering::Release);
                 backlog.failed += if self.is_applied { 0 } else { u64::from(commands) };
                 self.writes.settled.notify_waiters();
             }

@@ -74,9 +74,10 @@ pub struct Batch {
     /// Whether this process encoded the commands. Commands from other nodes are validated before they are
     /// proposed.
     encoded_here: bool,
-    /// Whether this is a step of a cross-group transaction. It must not be batched with writes that wait for
-    /// a locked key, because it may be the step that unlocks that key.
+    /// Whether this is a step of a cross-group transaction. Between nodes, steps share messages only with each other.
     pub is_txn_step: bool,
+    /// Whether the step settles an outcome. It is sent alone, because it may unlock a key for which other writes wait.
+    pub settles_outcome: bool,
     /// When the commands may be acknowledged.
     pub replication: ReplicationMode,
     /// The latches that the sender holds. Such a batch never waits for a key.
@@ -116,6 +117,7 @@ impl Batch {
             proposals,
             encoded_here: batches.clone().all(|batch| batch.encoded_here),
             is_txn_step: batches.clone().any(|batch| batch.is_txn_step),
+            settles_outcome: false,
             latch: None,
             is_joined: true,
             replication: batches.map(|batch| batch.replication).min().unwrap_or_default(),
@@ -127,6 +129,7 @@ impl Batch {
         let is_txn_step = commands.iter().any(|command| command.borrow().is_txn_step());
         Self {
             is_txn_step,
+            settles_outcome: commands.iter().any(|command| command.borrow().settles_outcome()),
             ..Self::encoded(encode_commands(commands.iter().map(Borrow::borrow)), commands.len())
         }
     }
@@ -138,6 +141,7 @@ impl Batch {
             count: count as u32,
             encoded_here: true,
             is_txn_step: false,
+            settles_outcome: false,
             replication: ReplicationMode::Sync,
             latch: None,
             is_joined: false,

@@ -28,6 +28,8 @@
 //! - A write acknowledged before the read was acknowledged either by this leadership, which applies it first,
 //!   or by an earlier one, whose entries are all applied before this leader serves reads. So the map contains
 //!   it.
+//! - A follower may apply an entry before the leader does, and return it to a client. So the leader also waits
+//!   until it has applied the last commit index that it has sent.
 //!
 //! # Why a promise is never broken
 //! An acknowledgement proves a promise if its append requested one. That is so if the append was sent after
@@ -41,7 +43,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use quorate_base::mutant;
 use quorate_util::clock::suspended_ms;
 use raft_store::types::LeaderId;
@@ -51,7 +53,7 @@ use crate::Raft;
 use crate::apply_observer::Progress;
 use crate::election::leadership::Leadership;
 use crate::election::power_loss::Recovery;
-use crate::limits::{LEASE_DEMAND_DURATION, SUSPEND_TOLERANCE_MS};
+use crate::limits::{LEASE_DEMAND_DURATION, LEASE_DEMAND_PRECISION, SUSPEND_TOLERANCE_MS};
 use crate::membership::LogFloor;
 
 /// The vote hold-off: the period after a restart in which a voter grants no ordinary vote and starts no
@@ -243,7 +245,11 @@ impl Drop for VotePermit {
 
 /// Tracks whether a leader requests leases from its voters.
 #[derive(Debug)]
-pub(crate) struct LeaseDemand(Mutex<DemandState>);
+pub(crate) struct LeaseDemand {
+    state: RwLock<DemandState>,
+    /// The highest commit index that any append has contained.
+    announced_commit: AtomicU64,
+}
 
 #[derive(Debug)]
 struct DemandState {
@@ -256,19 +262,35 @@ struct DemandState {
 
 impl LeaseDemand {
     pub(crate) fn new() -> Self {
-        Self(Mutex::new(DemandState { since: None, last: Instant::now(), transferred: None }))
+        let state = DemandState { since: None, last: Instant::now(), transferred: None };
+        Self { state: RwLock::new(state), announced_commit: AtomicU64::new(0) }
+    }
+
+    /// Records a commit index. Must be called before any follower learns of it.
+    pub(crate) fn announce_commit(&self, index: u64) {
+        self.announced_commit.fetch_max(index, Ordering::AcqRel);
+    }
+
+    pub(crate) fn announced_commit(&self) -> u64 {
+        self.announced_commit.load(Ordering::Acquire)
     }
 
     /// Records a lease read. Returns the time since which every append has requested a lease.
     pub(crate) fn record_read(&self) -> Instant {
-        let mut state = self.0.lock();
+        let DemandState { since, last, .. } = *self.state.read();
+        if let Some(since) = since
+            && last.elapsed() < LEASE_DEMAND_PRECISION
+        {
+            return since;
+        }
+        let mut state = self.state.write();
         state.last = Instant::now();
         let last = state.last;
         *state.since.get_or_insert(last)
     }
 
     pub(crate) fn requests_lease(&self) -> bool {
-        let mut state = self.0.lock();
+        let mut state = self.state.write();
         if state.last.elapsed() >= LEASE_DEMAND_DURATION {
             state.since = None;
         }
@@ -278,18 +300,18 @@ impl LeaseDemand {
     /// Returns whether every append sent from `since` on has requested a lease. `since` comes from
     /// [`Self::record_read`].
     pub(crate) fn is_unbroken(&self, since: Instant) -> bool {
-        self.0.lock().since == Some(since)
+        self.state.read().since == Some(since)
     }
 
     /// Records a leadership transfer. Must be called before any voter learns of it.
     pub(crate) fn record_transfer(&self, leader: LeaderId) {
-        let mut state = self.0.lock();
+        let mut state = self.state.write();
         state.transferred = state.transferred.max(Some(leader));
     }
 
     /// Returns whether this leadership, or a later one of this node, was transferred.
     pub(crate) fn is_transferred(&self, leader: LeaderId) -> bool {
-        self.0.lock().transferred >= Some(leader) && !mutant!(LeaseDuringTransfer)
+        self.state.read().transferred >= Some(leader) && !mutant!(LeaseDuringTransfer)
     }
 }
 

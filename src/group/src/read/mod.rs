@@ -6,13 +6,14 @@
 //! starts.
 //!
 //! **Follower confirmation.** A round proves that a majority had not voted for a later leader at the time of
-//! the read. With three voters, the leader and one follower are a majority. So a node that forwards a read
-//! includes the term in which its replica follows that leader. This is as good as a heartbeat response,
+//! the read. With three voters, the leader and one follower are a majority. So a request for a read index
+//! includes the term in which its sender follows that leader. This is as good as a heartbeat response,
 //! provided that both replicas report their state from after the client's request. Both therefore query their
 //! Raft core: openraft's metrics may be stale, and either replica may meanwhile have voted for another
 //! leader. Once the entries of earlier terms are applied, the leader's commit index then covers every write
 //! acknowledged before the read.
 
+pub(crate) mod follower;
 pub(crate) mod lease;
 pub(crate) mod replica_query;
 
@@ -53,7 +54,7 @@ pub enum ReadIndexError {
 
 /// How a leader may confirm its leadership. If the lease or the follower is not sufficient, it falls back to
 /// a quorum round.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LeadershipProof {
     /// Confirm the leadership with a round of heartbeats to a quorum.
     Quorum,
@@ -75,7 +76,9 @@ impl Group {
             self.batcher.async_writes.await_settled().await;
         }
         let proven = match proof {
-            LeadershipProof::Lease if self.leads_by_lease() => return Ok(()),
+            LeadershipProof::Lease if self.leads_by_lease() => {
+                return self.applied(self.leader_lease.demand.announced_commit()).await;
+            }
             LeadershipProof::Follower(follower) => {
                 // A quiesced group sends nothing to its followers, and the requesting follower may be waiting
                 // for a message from the leader.
@@ -111,7 +114,7 @@ impl Group {
 
     /// Returns this replica as a follower of `leader`, as of a moment after the call. Returns `None` if it
     /// does not follow that node.
-    pub async fn follows(&self, leader: NodeId) -> Option<Follower> {
+    pub(crate) async fn follows(&self, leader: NodeId) -> Option<Follower> {
         let own = self.leader_views.next().await.ok()??;
         (own.leader.node_id == leader).then_some(Follower { node: self.node, term: own.leader.term })
     }
@@ -255,8 +258,8 @@ pub(crate) struct LeaderView {
     leads: bool,
     /// The voters: one set, or two during joint consensus.
     voters: Arc<Vec<BTreeSet<NodeId>>>,
-    /// The last index known to be committed. Other replicas may have applied as much, and show it in local
-    /// reads.
+    /// The last index known to be committed. Other replicas may have applied as much, and show it in
+    /// their reads.
     committed: Option<u64>,
 }
 

@@ -15,6 +15,7 @@ use quorate_state::map::{
 
 use super::{LeadershipProof, ReadIndexError};
 use crate::Group;
+use crate::eviction::ReadRecorder;
 use crate::limits::READ_RESPONSE_BYTES_MAX;
 use crate::watch::{ChangesAfter, ChangesPage};
 
@@ -82,6 +83,8 @@ enum ReadAttempt {
     NeedsTick,
     /// One of the keys has a write intent of an unresolved cross-group transaction.
     Undecided,
+    /// A transaction that was prepared after the read began has a write intent on one of these keys.
+    Overtaken(Vec<Key>),
 }
 
 impl QueryResult {
@@ -106,27 +109,60 @@ impl Group {
         // All reads that share a read index round resume here at the same time.
         wait_for_evictions().await;
         let now_ms = self.now_ms();
+        let mut ticket = None;
         loop {
             let next = self.leadership.progress.index().map_or(0, |index| index + 1);
             match self.try_read(query, now_ms) {
                 ReadAttempt::Ready(result) => return Ok(result),
                 ReadAttempt::NeedsTick => self.tick().await?,
                 ReadAttempt::Undecided => self.applied(next).await?,
+                ReadAttempt::Overtaken(keys) => {
+                    // Transactions that follow each other could starve the read.
+                    ticket = ticket.or_else(|| self.hold_back_prepares(keys));
+                    self.applied(next).await?;
+                }
             }
         }
     }
 
     /// Tries to execute a read that started at `now_ms` by the leader's clock. Transactions prepared later
-    /// need not be awaited: they take effect after this read.
+    /// take effect after a read of one key. A read of several keys must await them, because another of its keys may
+    /// already have a write that followed their commit.
     fn try_read(&self, query: &GroupQuery<impl Borrow<Key>>, now_ms: u64) -> ReadAttempt {
         let map = self.map().read();
         let undecided_ms = undecided_since(&map, query, now_ms);
         if undecided_ms.is_some_and(|since_ms| since_ms <= now_ms) {
             return ReadAttempt::Undecided;
         }
-        let result = self.execute_query(&map, query);
-        self.record_reads(&map, query, &result.output);
-        drop(map);
+        if undecided_ms.is_some()
+            && let GroupQuery::Keys(keys) = query
+            && keys.len() > 1
+        {
+            return ReadAttempt::Overtaken(keys.iter().map(|(key, _)| Key::clone(key.borrow())).collect());
+        }
+        self.read_unless_due(&map, query, now_ms).map_or(ReadAttempt::NeedsTick, ReadAttempt::Ready)
+    }
+
+    /// Executes a linearizable read on a follower that has applied a read index, with which the leader reported the
+    /// time `now_ms`. Returns `None` if the read must be forwarded: a key is locked or due, the map was dropped to
+    /// install a snapshot, or this replica no longer has the requested changes.
+    pub fn read_as_follower(&self, query: &GroupQuery<impl Borrow<Key>>, now_ms: u64) -> Option<QueryResult> {
+        let map = self.map().read();
+        if self.leadership.progress.index().is_none() || undecided_since(&map, query, now_ms).is_some() {
+            return None;
+        }
+        self.read_unless_due(&map, query, now_ms).filter(|result| result.output != QueryOutput::Changes(None))
+    }
+
+    /// Executes a query, unless it finds a key whose deadline has passed at `now_ms`.
+    fn read_unless_due(
+        &self,
+        map: &TtlMap,
+        query: &GroupQuery<impl Borrow<Key>>,
+        now_ms: u64,
+    ) -> Option<QueryResult> {
+        let result = self.execute_query(map, query);
+        self.record_reads(map, query, &result.output);
         let deadline = match &result.output {
             QueryOutput::Keys(found) => found.iter().filter_map(deadline_of).min(),
             QueryOutput::Page(page) => page.deadline,
@@ -136,9 +172,9 @@ impl Group {
             | QueryOutput::NotOwner => None,
         };
         if deadline.is_some_and(|deadline| deadline <= now_ms) {
-            return ReadAttempt::NeedsTick;
+            return None;
         }
-        ReadAttempt::Ready(QueryResult { time_ms: result.time_ms.max(now_ms), ..result })
+        Some(QueryResult { time_ms: result.time_ms.max(now_ms), ..result })
     }
 
     /// Executes a query against this replica's map, which may be stale.
@@ -180,7 +216,7 @@ impl Group {
             GroupQuery::Changes(_) => 0,
             _ => 1,
         });
-        let reads = self.leadership.applied.evictor.reads();
+        let reads = self.read_recorder();
         if let (true, GroupQuery::Keys(keys), QueryOutput::Keys(found)) = (reads.is_enabled(), query, output)
         {
             let there = keys.iter().zip(found).filter(|(_, found)| matches!(found, Lookup::Hit(_)));
@@ -188,6 +224,12 @@ impl Group {
                 reads.record(key.namespace(), Position::of(key), map.version());
             });
         }
+    }
+
+    fn read_recorder(&self) -> ReadRecorder {
+        let evictor = &self.leadership.applied.evictor;
+        let reads = evictor.reads();
+        if reads.is_enabled() && !self.leads() { evictor.follower_reads() } else { reads }
     }
 
     fn count_lookups(&self, count: usize) {
@@ -205,7 +247,9 @@ impl Group {
     /// Returns whether this replica's lease proves that its map contains every write acknowledged before the
     /// call.
     pub fn can_read_by_lease(&self) -> bool {
-        self.batcher.async_writes.is_settled() && self.leads_by_lease()
+        self.batcher.async_writes.is_settled()
+            && self.leads_by_lease()
+            && self.leadership.progress.index() >= Some(self.leader_lease.demand.announced_commit())
     }
 
     pub(crate) fn leads_by_lease(&self) -> bool {
@@ -215,15 +259,16 @@ impl Group {
 
     /// Calls `visit` with the value of each key, in the order of the keys and without copying the values.
     /// Stops when `visit` returns `false`, or at a key for which [`Self::read`] is needed. Only for reads
-    /// that began before [`Self::confirm`] or [`Self::can_read_by_lease`] was called.
+    /// that began before the leadership was confirmed or the read index was requested. `now_ms` is the leader's
+    /// time after that.
     pub fn read_in_place<'k>(
         &self,
         keys: impl IntoIterator<Item = KeyRef<'k>>,
+        now_ms: u64,
         mut visit: impl FnMut(Option<&[u8]>) -> bool,
     ) {
-        let now_ms = self.now_ms();
         let map = self.map.read();
-        let (reads, mut count) = (self.leadership.applied.evictor.reads(), 0);
+        let (reads, mut count) = (self.read_recorder(), 0);
         let keys = keys.into_iter().inspect(|_| count += 1);
         map.view().read_in_place(keys, |position, found| match found {
             // The key's deadline has passed, but only a tick can expire it.

@@ -181,6 +181,9 @@ impl GroupClient {
             lease: self.network.demand.requests_lease(),
             keepalive: self.announces_keepalives(&request),
         };
+        if let Some(committed) = request.leader_commit {
+            self.network.demand.announce_commit(committed.index);
+        }
         let body = wire::body(self.network.group, |out| {
             flags.put(out);
             messages::put_append(out, &request);

@@ -103,7 +103,7 @@ async fn a_replica_never_expires_a_key_by_its_own_clock() {
     let replica = rig.at(behind);
     let seen = || {
         let (key, mut shown) = (key("key"), Vec::new());
-        replica.read_in_place([KeyRef::from(&key)], |value| {
+        replica.read_in_place([KeyRef::from(&key)], replica.now_ms(), |value| {
             shown.push(value.is_some());
             true
         });

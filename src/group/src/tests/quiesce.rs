@@ -73,7 +73,7 @@ async fn quiesced_group() -> (TestGroup, NodeId) {
 
 /// The follower may have missed earlier commits, and learns of them only from an awake leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn forwarded_read_wakes_the_group() {
+async fn follower_read_wakes_the_group() {
     let (rig, leader) = quiesced_group().await;
     let follower = rig.at(rig.others(&[leader])[0]).follows(leader).await.expect("it follows");
     soon(rig.at(leader).read(&one_key("key"), LeadershipProof::Follower(follower))).await.unwrap();

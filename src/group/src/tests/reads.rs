@@ -1,5 +1,6 @@
 //! Tests of linearizable reads: each needs a quorum, and waits until its read index is applied.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_base::NodeId;
@@ -57,7 +58,7 @@ async fn follower_rejects_linearizable_reads() {
     }
 }
 
-/// Executes a read forwarded by `node`, which follows the leader in `term`.
+/// Executes a read for `node`, which follows the leader in `term`.
 async fn read_for(
     rig: &TestGroup,
     leader: NodeId,
@@ -68,7 +69,7 @@ async fn read_for(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn read_forwarded_by_a_voter_needs_no_quorum_round() {
+async fn read_index_for_a_voter_needs_no_quorum_round() {
     let rig = TestGroup::start(4, with_lease(10_000)).await;
     let leader = rig.leader().await;
     rig.write(&VOTERS, set("key", "there")).await;
@@ -78,9 +79,13 @@ async fn read_forwarded_by_a_voter_needs_no_quorum_round() {
     for node in VOTERS {
         rig.filter(node).drop_if(|seen| matches!(seen.service, wire::APPEND | wire::VOTE | wire::POLL));
     }
-    let fresh_at = *rig.at(leader).fresh_at.lock();
+    let fresh_at = rig.at(leader).fresh_at.load(Ordering::Acquire);
     assert_eq!(value(&read_for(&rig, leader, follower, term).await.unwrap()).as_deref(), Some("there"));
-    assert_eq!(*rig.at(leader).fresh_at.lock(), fresh_at, "the follower's confirmation may be stale");
+    assert_eq!(
+        rig.at(leader).fresh_at.load(Ordering::Acquire),
+        fresh_at,
+        "the follower's confirmation may be stale"
+    );
     let other_proofs = [(follower, term - 1), (follower, term + 1), (4, term), (leader, term)];
     for (node, term) in other_proofs {
         let result = tokio::time::timeout(WHILE, read_for(&rig, leader, node, term)).await;

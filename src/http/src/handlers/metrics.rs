@@ -1,6 +1,6 @@
 //! `/metrics`: the metrics of the node and of the HTTP layer, in Prometheus's text format.
 //!
-//! Counting needs no lock: each operation has one row of atomics, and all rows exist from the start.
+//! Counting needs no lock: each thread has one row of atomics for each operation.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -9,7 +9,8 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::http::{Method, StatusCode, header};
 use axum::response::IntoResponse;
-use quorate_common::metrics::{Histogram, Scrape, TEXT_FORMAT, request_histogram};
+use quorate_common::metrics::{RequestHistogram, Scrape, TEXT_FORMAT};
+use quorate_common::per_thread::PerThread;
 
 use crate::AppState;
 
@@ -43,33 +44,28 @@ impl MeasuredOperation {
 }
 
 /// The metrics of the HTTP layer, indexed like [`OPERATIONS`].
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct HttpMetrics {
-    requests: [[AtomicU64; CLASSES]; OPERATIONS.len()],
-    latency: [Histogram; OPERATIONS.len()],
-}
-
-impl Default for HttpMetrics {
-    fn default() -> Self {
-        Self { requests: Default::default(), latency: OPERATIONS.map(|_| request_histogram()) }
-    }
+    requests: PerThread<[[AtomicU64; CLASSES]; OPERATIONS.len()]>,
+    latency: [RequestHistogram; OPERATIONS.len()],
 }
 
 impl HttpMetrics {
     pub(crate) fn record(&self, operation: MeasuredOperation, status: StatusCode, took: Duration) {
         let class = usize::from(status.as_u16() / 100).clamp(1, CLASSES) - 1;
-        self.requests[operation.0][class].fetch_add(1, Relaxed);
-        self.latency[operation.0].observe(took.as_secs_f64());
+        self.requests.local()[operation.0][class].fetch_add(1, Relaxed);
+        self.latency[operation.0].observe(1, took);
     }
 
     pub(crate) fn text(&self) -> String {
         let mut scrape = Scrape::default();
         let help = "HTTP requests, by operation and status class.";
         let mut requests = scrape.counter("quorate_http_requests_total", help);
-        for (operation, row) in OPERATIONS.iter().zip(&self.requests) {
-            for (class, count) in (1..).zip(row) {
-                let class = format!("{class}xx");
-                requests.sample(&[("operation", operation), ("class", &class)], count.load(Relaxed));
+        for (row, operation) in OPERATIONS.iter().enumerate() {
+            for class in 0..CLASSES {
+                let count = self.requests.sum(|rows| &rows[row][class]);
+                let class = format!("{}xx", class + 1);
+                requests.sample(&[("operation", operation), ("class", &class)], count);
             }
         }
         let latency = OPERATIONS.iter().zip(&self.latency);

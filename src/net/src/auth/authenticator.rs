@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use parking_lot::{Mutex, RwLock};
+use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use quorate_common::rate_limit::RateLimiter;
 
 use super::login_limiter::Limiter;
@@ -44,7 +45,9 @@ struct KnownTokens {
 pub struct Authenticator {
     /// The grant of the root token, or `None` if authentication is disabled.
     root: Option<Arc<Grant>>,
-    known: RwLock<KnownTokens>,
+    known: ArcSwap<KnownTokens>,
+    /// Locked while `known` and `rates` are replaced, so that an older registry never replaces a newer one.
+    updating: Mutex<()>,
     confirmed_boot_ms: AtomicU64,
     limiter: Mutex<Limiter>,
     /// Rate limiters (operations per second) of the tokens that have a limit, by token id.
@@ -57,7 +60,8 @@ impl Authenticator {
     pub fn new(root: Option<&Secret>) -> Self {
         Self {
             root: root.map(|secret| Arc::new(Grant::root(secret.digest()))),
-            known: RwLock::default(),
+            known: ArcSwap::default(),
+            updating: Mutex::default(),
             confirmed_boot_ms: AtomicU64::new(NEVER),
             limiter: Mutex::default(),
             rates: RateLimiter::default(),
@@ -72,21 +76,21 @@ impl Authenticator {
 
     /// Returns whether this version of the token registry, or a newer one, is installed.
     pub fn has_version(&self, version: u64) -> bool {
-        self.known.read().version >= version
+        self.known.load().version >= version
     }
 
     /// Installs this version of the token registry, unless a newer one is installed. Version 0 means that
     /// there is no registry yet.
     pub fn update(&self, version: u64, registry: &TokenRegistry) {
-        let mut known = self.known.write();
-        if version < known.version {
+        let _updating = self.updating.lock();
+        if version < self.known.load().version {
             return;
         }
         let rate = |token: &Token| Some((token.id.clone(), token.operations_per_second?));
         self.rates.set(registry.tokens().iter().filter_map(rate));
         let grants =
             registry.tokens().iter().map(|token| (token.id.clone(), Arc::new(Grant::from_token(token))));
-        *known = KnownTokens { version, grants: grants.collect() };
+        self.known.store(Arc::new(KnownTokens { version, grants: grants.collect() }));
     }
 
     /// Records that a quorum confirmed the installed registry, in response to a request sent at
@@ -129,7 +133,7 @@ impl Authenticator {
     /// [`Self::recheck`] to check that this node accepts it too.
     pub fn grant_by_id(&self, id: &str) -> Option<Arc<Grant>> {
         let root = self.root.as_ref().filter(|root| root.id == id);
-        root.cloned().or_else(|| self.known.read().grants.get(id).cloned())
+        root.cloned().or_else(|| self.known.load().grants.get(id).cloned())
     }
 
     /// Checks that the grant of an authenticated client is still valid.
@@ -146,7 +150,7 @@ impl Authenticator {
         if !self.is_confirmed(now) {
             return Err(Denied::Unconfirmed);
         }
-        let known = self.known.read();
+        let known = self.known.load();
         let known = known.grants.get(&grant.id).is_some_and(|known| known.digest == grant.digest);
         if known { Ok(()) } else { Err(Denied::Invalid) }
     }
@@ -183,7 +187,7 @@ impl Authenticator {
         if !is_confirmed {
             return Err(Denied::Unconfirmed);
         }
-        let known = self.known.read().grants.get(id).cloned();
+        let known = self.known.load().grants.get(id).cloned();
         let grant = known.filter(|grant| grant.digest == digest).ok_or(Denied::Invalid)?;
         if grant.is_expired(now.wall_ms) { Err(Denied::Expired) } else { Ok(grant) }
     }

@@ -4,6 +4,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use quorate_common::metrics::Scrape;
+use quorate_common::per_thread::PerThread;
 
 use super::Denied;
 
@@ -23,7 +24,7 @@ const RESULTS: [&str; 8] =
 
 /// The counters by protocol and result. All of them exist from the start.
 #[derive(Debug, Default)]
-pub(super) struct AuthMetrics([[AtomicU64; RESULTS.len()]; PROTOCOLS.len()]);
+pub(super) struct AuthMetrics(PerThread<[[AtomicU64; RESULTS.len()]; PROTOCOLS.len()]>);
 
 impl AuthMetrics {
     pub(super) fn count(&self, protocol: GuardedProtocol, denied: Option<&Denied>) {
@@ -37,16 +38,17 @@ impl AuthMetrics {
             Some(Denied::Forbidden(_)) => 6,
             Some(Denied::Throttled { .. }) => 7,
         };
-        self.0[protocol as usize][result].fetch_add(1, Relaxed);
+        self.0.local()[protocol as usize][result].fetch_add(1, Relaxed);
     }
 
     pub(super) fn text(&self) -> String {
         let mut scrape = Scrape::default();
         let help = "Authentication and authorization decisions, by protocol and result.";
         let mut decisions = scrape.counter("quorate_auth_decisions_total", help);
-        for (protocol, row) in PROTOCOLS.iter().zip(&self.0) {
-            for (result, count) in RESULTS.iter().zip(row) {
-                decisions.sample(&[("protocol", protocol), ("result", result)], count.load(Relaxed));
+        for (row, protocol) in PROTOCOLS.iter().enumerate() {
+            for (column, result) in RESULTS.iter().enumerate() {
+                let count = self.0.sum(|rows| &rows[row][column]);
+                decisions.sample(&[("protocol", protocol), ("result", result)], count);
             }
         }
         scrape.encode()

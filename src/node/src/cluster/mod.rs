@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use quorate_common::api_types::NodeSpec;
 use quorate_net::auth::Authenticator;
 use quorate_net::tls::Security;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
@@ -34,7 +34,6 @@ use crate::membership::address_discovery::AddressDiscovery;
 use crate::membership::bootstrap::Bootstrap;
 use crate::membership::replica_gc::ReplicaGc;
 use crate::membership::{Membership, change_error};
-use crate::metadata::ClusterMetadata;
 use crate::metadata::namespaces::Namespaces;
 use crate::metadata::scripts::Scripts;
 use crate::metadata::store::MetadataStore;
@@ -82,17 +81,16 @@ pub(crate) struct ClusterDeps {
     pub(crate) me: NodeSpec,
     pub(crate) authenticator: Arc<Authenticator>,
     pub(crate) security: Security,
-    pub(crate) metadata: watch::Sender<Option<Arc<ClusterMetadata>>>,
     pub(crate) tasks: Arc<Mutex<Vec<AbortHandle>>>,
 }
 
 impl Cluster {
     pub(crate) fn new(storage: Arc<Storage>, requests: Arc<Requests>, deps: ClusterDeps) -> Arc<Self> {
-        let ClusterDeps { me, authenticator, security, metadata: current, tasks } = deps;
+        let ClusterDeps { me, authenticator, security, tasks } = deps;
         let loads = Arc::new(GroupLoads::default());
         let reconcile_soon = Arc::new(Notify::new());
         Arc::new_cyclic(|this: &Weak<Self>| {
-            let metadata = Arc::new(MetadataStore::new(storage.clone(), requests.clone(), current));
+            let metadata = Arc::new(MetadataStore::new(storage.clone(), requests.clone()));
             let admin = Arc::new(AdminClient::new(storage.clone(), requests.clone(), this.clone()));
             let tokens = Arc::new(Tokens::new(requests.clone(), metadata.clone(), authenticator.clone()));
             let scripts = Arc::new(Scripts::new(storage.clone(), metadata.clone()));

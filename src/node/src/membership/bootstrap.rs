@@ -28,6 +28,7 @@ use super::conflict;
 use crate::limits::{BOOTSTRAP_PROMISE, JOIN_TIMEOUT, META_TIMEOUT, PROBE_INTERVAL, PROBE_TIMEOUT};
 use crate::metadata::store::{MetadataChange, MetadataStore};
 use crate::metadata::{BootstrapPlan, META_GROUP, NodeRecord};
+use crate::placement::groups_for;
 use crate::rpc;
 use crate::rpc::admin::json_response;
 use crate::rpc::{Applicant, JoinResponse, JsonResponse, Objection, ProbeResponse};
@@ -199,16 +200,19 @@ impl Bootstrap {
         if self.storage.cluster_id().is_some() || requested_at.elapsed() > BOOTSTRAP_PROMISE / 2 {
             return Ok(false);
         }
+        let config = &self.storage.config;
+        let adds_groups = config.groups == 0;
         let plan = BootstrapPlan {
             cluster_id: random_id(),
             coordinator: self.storage.id,
-            groups: if self.storage.config.groups == 0 {
-                nodes.len() as u32
+            groups: if adds_groups {
+                groups_for(nodes.len(), config.replication_factor) as u32
             } else {
-                self.storage.config.groups
+                config.groups
             },
-            replication_factor: self.storage.config.replication_factor,
-            rebalances: self.storage.config.rebalance,
+            adds_groups,
+            replication_factor: config.replication_factor,
+            rebalances: config.rebalance,
             initial_nodes: nodes.into_iter().map(node_record).collect(),
         };
         tracing::info!(

@@ -3,6 +3,7 @@
 //! This module contains only data and pure functions. The metadata is an ordinary key, so it uses the same
 //! log, snapshots and reads as any other. Keeping it in one key makes every change atomic.
 
+pub(crate) mod local_copy;
 pub(crate) mod namespaces;
 pub(crate) mod scripts;
 pub(crate) mod store;
@@ -36,6 +37,7 @@ pub(crate) struct BootstrapPlan {
     pub(crate) coordinator: NodeId,
     pub(crate) initial_nodes: BTreeMap<NodeId, NodeRecord>,
     pub(crate) groups: u32,
+    pub(crate) adds_groups: bool,
     pub(crate) replication_factor: usize,
     pub(crate) rebalances: bool,
 }
@@ -72,6 +74,9 @@ pub(crate) struct ClusterMetadata {
     /// The nodes that replicate each data group. Raft membership is authoritative; group leaders copy it
     /// here.
     pub(crate) groups: BTreeMap<GroupId, BTreeSet<NodeId>>,
+    /// Whether the rebalancer adds groups as the cluster grows. False once an operator has chosen their number.
+    #[serde(default)]
+    pub(crate) adds_groups: bool,
     pub(crate) replication_factor: usize,
     /// Whether automatic rebalancing of replicas and leaders is enabled.
     pub(crate) rebalances: bool,
@@ -143,6 +148,7 @@ impl BootstrapPlan {
             removed: BTreeSet::new(),
             drained: BTreeSet::new(),
             groups: data.map(|(&group, nodes)| (group, nodes.iter().copied().collect())).collect(),
+            adds_groups: self.adds_groups,
             replication_factor: self.replication_factor,
             rebalances: self.rebalances,
             slot_migration_paused: false,
@@ -298,6 +304,11 @@ impl ClusterMetadata {
         self.table().balanced_among(&self.groups_with_slots())
     }
 
+    /// Returns the target of a migration that the rebalancer started. Pausing the rebalancer stops it.
+    pub(crate) fn rebalancing_target(&self) -> SlotTable {
+        if self.rebalances { self.balanced_table() } else { self.table() }
+    }
+
     /// Records a slot migration. `groups` and `epochs` are the source and the destination, and their slot
     /// epochs afterwards. Returns `false` and changes nothing if a newer epoch is already recorded for
     /// either.
@@ -357,9 +368,13 @@ impl ClusterMetadata {
         }
     }
 
+    pub(crate) fn next_group_id(&self) -> GroupId {
+        self.groups.keys().chain(&self.removed_groups).max().map_or(1, |last| last + 1)
+    }
+
     /// Adds a group with `node` as its first voter. Returns its id, or `None` if the group limit is reached.
     pub(crate) fn add_group(&mut self, node: NodeId) -> Option<GroupId> {
-        let group = self.groups.keys().chain(&self.removed_groups).max().map_or(1, |last| last + 1);
+        let group = self.next_group_id();
         let is_allowed = group < GROUPS_MAX;
         is_allowed.then(|| self.groups.insert(group, BTreeSet::from([node])));
         is_allowed.then_some(group)
@@ -371,6 +386,10 @@ impl ClusterMetadata {
         if is_free {
             // A manually started migration lifts the suspension caused by an earlier cancellation.
             self.slot_migration_paused &= operation.reason.is_some();
+            // An operator who adds or removes a group has chosen the number of groups.
+            if operation.reason.is_none() && matches!(&*operation.kind, "add-groups" | "remove-group") {
+                self.adds_groups = false;
+            }
             self.record(operation.clone());
         }
         is_free
@@ -467,6 +486,7 @@ pub(super) mod tests {
             coordinator: 1,
             initial_nodes: (1..=nodes).map(|id| (id, record(id))).collect(),
             groups,
+            adds_groups: true,
             replication_factor: 3,
             rebalances: true,
         }
@@ -521,6 +541,18 @@ pub(super) mod tests {
         metadata.record(new_operation(1, "remove-node", None, Some(3)));
         let eligible = [1, 2, 3, 4, 5].map(|node| metadata.may_be_sentinel_master(node));
         assert_eq!(eligible, [false, false, false, true, false]);
+    }
+
+    #[test]
+    fn only_an_operators_change_fixes_the_number_of_groups() {
+        let stays_automatic = |kind: &str, reason: Option<&str>| {
+            let mut metadata = bootstrap(3, 2).initial_metadata();
+            let reason = reason.map(str::to_owned);
+            assert!(metadata.begin_migration(&Operation { reason, ..new_operation(1, kind, None, None) }));
+            metadata.adds_groups
+        };
+        assert!(stays_automatic("add-groups", Some("more nodes")) && stays_automatic("move-slots", None));
+        assert!(!stays_automatic("add-groups", None) && !stays_automatic("remove-group", None));
     }
 
     #[test]

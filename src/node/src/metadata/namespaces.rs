@@ -140,13 +140,14 @@ impl Namespaces {
 
     /// Returns the number of databases, from the local copy of the cluster metadata.
     pub fn databases(&self) -> NamespaceId {
-        self.metadata.get().map_or(NUMBERED_NAMESPACES, |metadata| metadata.databases())
+        self.requests.metadata.with(ClusterMetadata::databases).unwrap_or(NUMBERED_NAMESPACES)
     }
 
     /// Returns whether a database can be used. Only the numbers of named namespaces need the local copy of the
     /// cluster metadata.
     pub fn exists(&self, id: NamespaceId) -> bool {
-        id < NUMBERED_NAMESPACES || self.metadata.get().is_some_and(|metadata| metadata.has_database(id))
+        id < NUMBERED_NAMESPACES
+            || self.requests.metadata.with(|metadata| metadata.has_database(id)) == Some(true)
     }
 
     /// Returns the effective settings of a namespace, from the local copy of the cluster metadata.

@@ -11,13 +11,13 @@ use quorate_state::command::{Command, Condition, Content, Expiry, Rejection, Rep
 use quorate_state::map::{Entry, Lookup, TtlMap, ValuePart};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::local_copy::MetadataReceiver;
 use super::{ClusterMetadata, META_GROUP};
 use crate::limits::{META_CONFLICTS_MAX, META_POLL, META_TIMEOUT};
+use crate::routing::Requests;
 use crate::routing::router::nothing_written;
-use crate::routing::{MetadataReceiver, Requests};
 use crate::rpc::GroupRead;
 use crate::storage::Storage;
 
@@ -52,16 +52,11 @@ impl<T> MetadataChange<T> {
 pub(crate) struct MetadataStore {
     storage: Arc<Storage>,
     requests: Arc<Requests>,
-    current: watch::Sender<Option<Arc<ClusterMetadata>>>,
 }
 
 impl MetadataStore {
-    pub(crate) fn new(
-        storage: Arc<Storage>,
-        requests: Arc<Requests>,
-        current: watch::Sender<Option<Arc<ClusterMetadata>>>,
-    ) -> Self {
-        Self { storage, requests, current }
+    pub(crate) fn new(storage: Arc<Storage>, requests: Arc<Requests>) -> Self {
+        Self { storage, requests }
     }
 
     /// Reads the current metadata and its version, linearizably.
@@ -76,7 +71,6 @@ impl MetadataStore {
         let read = GroupRead {
             group: META_GROUP,
             consistency: Consistency::Linearizable,
-            follower: None,
             timeout_ms: META_TIMEOUT.as_millis() as u64,
             query: query_keys([key]),
         };
@@ -162,7 +156,7 @@ impl MetadataStore {
                 match parse::<ClusterMetadata>(&entry) {
                     Ok(metadata) => {
                         self.storage.replicas.deps().key_events.set_enabled(metadata.has_keyspace_events());
-                        self.current.send_replace(Some(Arc::new(metadata)));
+                        self.requests.metadata.set(metadata);
                     }
                     Err(error) => tracing::error!(%error, "failed to parse the cluster metadata"),
                 }
@@ -183,11 +177,11 @@ impl MetadataStore {
 
     /// Returns the local copy of the cluster metadata, which may be slightly stale.
     pub(crate) fn get(&self) -> Option<Arc<ClusterMetadata>> {
-        self.current.borrow().clone()
+        self.requests.metadata()
     }
 
     pub(crate) fn subscribe(&self) -> MetadataReceiver {
-        self.current.subscribe()
+        self.requests.metadata.subscribe()
     }
 }
 

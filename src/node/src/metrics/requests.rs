@@ -1,7 +1,6 @@
 //! This node's metrics of reads, scans and writes, by protocol: number, consistency, outcome and duration.
 //!
-//! Counting takes no lock. All counters are atomics in a table that exists from the start, so no client can
-//! make it grow.
+//! Counting takes no lock. Each thread has a table of atomics. Its size is fixed, so no client can make it grow.
 
 use std::array;
 use std::fmt::Display;
@@ -12,9 +11,8 @@ use std::time::Duration;
 use quorate_common::api_types::PeriodView;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::Result;
-use quorate_common::metrics::{
-    Family, Histogram, REQUEST_BUCKETS_US, Scrape, bucket_counts, request_histogram,
-};
+use quorate_common::metrics::{Family, REQUEST_BUCKETS_US, RequestHistogram, Scrape};
+use quorate_common::per_thread::{PerThread, ShardedCounter};
 use quorate_common::trace;
 use quorate_common::trace::{AccessKind, Protocol};
 use quorate_state::command::{Command, Encode, Reply};
@@ -44,28 +42,37 @@ struct ProtocolTable {
     writes: [Counts<4>; Command::NAMES.len()],
 }
 
-/// The counters and durations of all operations.
-#[derive(Debug)]
-pub(crate) struct OperationMetrics {
-    tables: [ProtocolTable; PROTOCOLS.len()],
-    latency: [[Histogram; AccessKind::ALL.len()]; Protocol::ALL.len()],
-}
-
-impl Default for OperationMetrics {
+impl Default for ProtocolTable {
     fn default() -> Self {
-        let table = |_| ProtocolTable {
+        Self {
             reads: Default::default(),
             scans: Default::default(),
             writes: array::from_fn(|_| Default::default()),
-        };
-        let latency = Protocol::ALL.map(|_| AccessKind::ALL.map(|_| request_histogram()));
-        Self { tables: array::from_fn(table), latency }
+        }
     }
+}
+
+/// The counters and durations of all operations.
+#[derive(Debug, Default)]
+pub(crate) struct OperationMetrics {
+    tables: PerThread<[ProtocolTable; PROTOCOLS.len()]>,
+    latency: [[RequestHistogram; AccessKind::ALL.len()]; Protocol::ALL.len()],
 }
 
 impl OperationMetrics {
     fn table(&self) -> &ProtocolTable {
-        &self.tables[trace::protocol().map_or(PROTOCOLS.len() - 1, |protocol| protocol as usize)]
+        &self.tables.local()[trace::protocol().map_or(PROTOCOLS.len() - 1, |protocol| protocol as usize)]
+    }
+
+    /// Returns the counters of an index of [`PROTOCOLS`], summed over all threads.
+    fn total(&self, protocol: usize) -> ProtocolTable {
+        let total = ProtocolTable::default();
+        for tables in self.tables.copies() {
+            for (sum, count) in total.counters().zip(tables[protocol].counters()) {
+                sum.fetch_add(count.load(Relaxed), Relaxed);
+            }
+        }
+        total
     }
 
     pub(crate) fn read(&self, reads: &[Read], found: &[Result<ReadOk>]) {
@@ -85,7 +92,7 @@ impl OperationMetrics {
     }
 
     pub(crate) fn read_in_place(&self, protocol: Protocol, consistency: Consistency, hits: u64, misses: u64) {
-        let counts = &self.tables[protocol as usize].reads[consistency as usize];
+        let counts = &self.tables.local()[protocol as usize].reads[consistency as usize];
         counts.iter().zip([hits, misses]).for_each(|(all, count)| {
             all.fetch_add(count, Relaxed);
         });
@@ -109,15 +116,15 @@ impl OperationMetrics {
     }
 
     pub(crate) fn record_latency(&self, protocol: Protocol, kind: AccessKind, elapsed: Duration) {
-        self.latency[protocol as usize][kind as usize].observe(elapsed.as_secs_f64());
+        self.latency[protocol as usize][kind as usize].observe(1, elapsed);
     }
 
     /// Returns the operation counts by protocol, the failure counts, and the call latencies.
     pub(crate) fn sums(&self) -> PeriodView {
-        let [http, resp] = Protocol::ALL.map(|protocol| self.tables[protocol as usize].sums());
+        let [http, resp] = Protocol::ALL.map(|protocol| self.total(protocol as usize).sums());
         let mut latency = vec![0; REQUEST_BUCKETS_US.len() + 1];
         for histogram in self.latency.as_flattened() {
-            for (total, count) in latency.iter_mut().zip(bucket_counts(histogram)) {
+            for (total, count) in latency.iter_mut().zip(histogram.bucket_counts()) {
                 *total += count;
             }
         }
@@ -128,8 +135,8 @@ impl OperationMetrics {
     pub(super) fn metrics(&self, scrape: &mut Scrape) {
         let help = "Operations requested by clients, counted per key.";
         let mut operations = scrape.counter("quorate_operations_total", help);
-        for (protocol, table) in PROTOCOLS.iter().zip(&self.tables) {
-            table.report(protocol, &mut operations);
+        for (index, protocol) in PROTOCOLS.iter().enumerate() {
+            self.total(index).report(protocol, &mut operations);
         }
         let help = "Duration of a call: an HTTP request, or a batch of pipelined commands.";
         let mut latency = scrape.histogram("quorate_operation_seconds", help);
@@ -143,6 +150,10 @@ impl OperationMetrics {
 }
 
 impl ProtocolTable {
+    fn counters(&self) -> impl Iterator<Item = &AtomicU64> {
+        self.reads.iter().flatten().chain(self.scans.iter().flatten()).chain(self.writes.iter().flatten())
+    }
+
     /// Returns the total number of operations and the number of failed ones.
     fn sums(&self) -> (u64, u64) {
         let sum = |counts: &[AtomicU64]| counts.iter().map(|count| count.load(Relaxed)).sum::<u64>();
@@ -181,8 +192,8 @@ impl ProtocolTable {
 /// Keyspace hits and misses for this node's clients. Failed lookups are not counted.
 #[derive(Debug, Default)]
 pub(crate) struct Lookups {
-    hits: AtomicU64,
-    misses: AtomicU64,
+    hits: ShardedCounter,
+    misses: ShardedCounter,
 }
 
 impl Lookups {
@@ -194,13 +205,13 @@ impl Lookups {
     }
 
     pub(crate) fn add(&self, hits: u64, misses: u64) {
-        self.hits.fetch_add(hits, Relaxed);
-        self.misses.fetch_add(misses, Relaxed);
+        self.hits.add(hits);
+        self.misses.add(misses);
     }
 
     /// Returns how many look-ups found a key, and how many did not.
     pub(crate) fn counts(&self) -> [u64; 2] {
-        [&self.hits, &self.misses].map(|count| count.load(Relaxed))
+        [self.hits.total(), self.misses.total()]
     }
 
     pub(super) fn metrics(&self, scrape: &mut Scrape) {

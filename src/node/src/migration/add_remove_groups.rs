@@ -24,7 +24,7 @@ use crate::metadata::store::{MetadataChange, unknown_group};
 use crate::placement::{NodeTrust, PlacedGroup, PlacedNode, Placement};
 
 impl Migration {
-    /// Starts adding groups and migrating a share of the slots to each.
+    /// Starts adding groups and migrating a share of the slots to each. From then on, the rebalancer adds none.
     pub async fn add_groups(self: &Arc<Self>, count: u32) -> Result<Operation> {
         if !(1..=GROUPS_ADDED_MAX).contains(&count) {
             let detail = format!("the number of groups to add must be between 1 and {GROUPS_ADDED_MAX}");
@@ -48,6 +48,30 @@ impl Migration {
             }
             migration.migrate_until(&started, |metadata| metadata.balanced_table()).await?;
             migration.all_have_slots().await
+        });
+        Ok(operation)
+    }
+
+    /// Starts adding groups for the rebalancer until there are `total`, and migrating a share of the slots to
+    /// each. If this is interrupted, the rebalancer's ordinary rules complete it.
+    pub(crate) async fn grow_to(self: &Arc<Self>, total: usize, reason: String) -> Result<Operation> {
+        let operation =
+            Operation { reason: Some(reason), ..self.operations.create("add-groups", None, None) };
+        self.record_migration_start(&operation).await?;
+        let migration = self.clone();
+        let started = operation.clone();
+        self.operations.spawn(&operation, async move {
+            loop {
+                let (metadata, _) = migration.metadata.read().await?;
+                if !metadata.is_running(&started.id) {
+                    return Err(conflict("cancelled".to_owned()));
+                }
+                if !metadata.rebalances || !metadata.adds_groups || metadata.groups.len() >= total {
+                    break;
+                }
+                migration.add_group().await?;
+            }
+            migration.migrate_until(&started, |metadata| metadata.rebalancing_target()).await
         });
         Ok(operation)
     }
@@ -123,6 +147,7 @@ impl Migration {
             replication_factor: metadata.replication_factor,
             nodes: nodes.collect(),
             groups: groups.collect(),
+            sentinel_master: metadata.sentinel_master,
         }
     }
 
@@ -154,7 +179,7 @@ impl Migration {
         }
     }
 
-    /// Starts removing a group. Its slots migrate to the remaining groups.
+    /// Starts removing a group. Its slots migrate to the remaining groups. From then on, the rebalancer adds none.
     pub async fn remove_group(self: &Arc<Self>, group: GroupId) -> Result<Operation> {
         let (metadata, _) = self.metadata.read().await?;
         if !metadata.groups.contains_key(&group) {

@@ -17,7 +17,7 @@ use quorate_state::command::{AcquireSlots, Command, CopySlots, Rejection, Releas
 use quorate_state::map::{CopiedKey, Position, SlotSet};
 use quorate_util::outcome::Outcome;
 use quorate_util::random;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::limits::{
     CLOCKS_COMPARED_MAX, CLOCKS_COMPARED_WITHIN, MIGRATION_CHUNK_BYTES, MIGRATION_CHUNKS_IN_FLIGHT,
@@ -138,7 +138,13 @@ impl Requests {
         if !is_unknown {
             let commits = result.is_ok();
             let groups = if commits { vec![from] } else { vec![from, to] };
-            self.resolve_later(DecidedTxn { id, commits, groups, decider: commits.then_some(to) });
+            self.resolve_later(DecidedTxn {
+                id,
+                commits,
+                groups,
+                decider: commits.then_some(to),
+                _round: None,
+            });
         }
         result
     }
@@ -240,10 +246,7 @@ impl<'a> Destination<'a> {
     }
 
     async fn copy(&mut self, keys: Vec<CopiedKey>) -> Result<()> {
-        self.copy_chunks(split_into_chunks(keys, MIGRATION_CHUNK_BYTES, self.ahead_ms)).await
-    }
-
-    async fn copy_chunks(&mut self, chunks: Vec<Vec<CopiedKey>>) -> Result<()> {
+        let chunks = split_into_chunks(keys, MIGRATION_CHUNK_BYTES, self.ahead_ms);
         let times = try_join_all(chunks.into_iter().map(|keys| self.send(encoded(self.id, keys)))).await?;
         self.time_ms = times.into_iter().fold(self.time_ms, u64::max);
         Ok(())
@@ -315,11 +318,12 @@ impl<'a> Destination<'a> {
         let started_ms = self.time_ms;
         let mut chunks = split_into_chunks(changed, MIGRATION_CHUNK_BYTES, self.ahead_ms);
         let keys = chunks.pop().unwrap_or_default();
-        self.copy_chunks(chunks).await?;
         let ReleasedSlots { slots, epoch, version, removed, invalidated } = given;
-        for known in invalidated {
-            self.apply(Command::ImportInvalidations(known)).await?;
-        }
+        // The source aborts a cut-over that takes too long, so its duration must not grow with the number of batches.
+        let mut batches: Vec<Batch> = chunks.into_iter().map(|keys| encoded(self.id, keys)).collect();
+        batches
+            .extend(invalidated.into_iter().map(|known| Batch::new(&[Command::ImportInvalidations(known)])));
+        try_join_all(batches.into_iter().map(|batch| self.send(batch))).await?;
         let (id, taken) = (self.id, slots.clone());
         let take = AcquireSlots { id, start_ms: started_ms, from, slots, version, removed, keys };
         match self.apply(Command::AcquireSlots(take)).await? {
@@ -360,12 +364,20 @@ async fn release_slots(followed: &MigrationSource, to: GroupId, id: TxnId) -> Re
     let replica = followed.replica();
     let give = Command::ReleaseSlots(ReleaseSlots { id, coordinator: to, slots: followed.slots().clone() });
     let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
+    let mut latch = None;
     loop {
         // Propose locally instead of routing: the local map must reflect the release.
         let response = replica.propose(Batch::new(std::slice::from_ref(&give))).await;
+        drop(latch.take());
         let reply = response.map_err(|error| not_given(replica.id(), &error))?.replies.pop();
         match reply {
-            Some(Reply::Rejected(Rejection::Locked)) if Instant::now() < deadline => sleep(ROUTE_PAUSE).await,
+            Some(Reply::Rejected(Rejection::Locked)) if Instant::now() < deadline => {
+                sleep(ROUTE_PAUSE).await;
+                // Pipelines can keep a busy key locked without a gap. A latch holds back the next transaction.
+                let keys = replica.map().read().txns().locked_keys_in(followed.slots());
+                let latched = timeout_at(deadline, replica.latch(random::bits64(), &keys)).await;
+                latch = latched.ok().and_then(|ticket| ticket.ok());
+            }
             Some(Reply::Rejected(rejection)) => return Err(refused(replica.id(), &rejection)),
             _ => return Ok(()),
         }

@@ -13,6 +13,8 @@
 //! Load is measured in hundredths of an empty group: `BASE_WEIGHT`, plus as much again for a group of average
 //! size, or for the leader of a group with average traffic. Nodes therefore have similar numbers of replicas
 //! and leaderships, unless some groups are much larger or busier.
+//!
+//! The number of groups follows the number of nodes ([`groups_for`]). It never decreases, so it cannot flap.
 
 pub(crate) mod load_stats;
 mod manual_changes;
@@ -78,6 +80,7 @@ pub(crate) struct Placement {
     pub(crate) replication_factor: usize,
     pub(crate) nodes: BTreeMap<NodeId, PlacedNode>,
     pub(crate) groups: BTreeMap<GroupId, PlacedGroup>,
+    pub(crate) sentinel_master: Option<NodeId>,
 }
 
 /// The kind of a rebalancing move.
@@ -110,7 +113,27 @@ impl MoveKind {
     }
 }
 
+/// Returns the number of data groups for a cluster. While every node stores every key, a second group adds no
+/// capacity, and multi-key writes would need a two-phase commit. Beyond that, one group for each node gives all nodes
+/// the same number of replicas and leaderships.
+pub fn groups_for(nodes: usize, replication_factor: usize) -> usize {
+    if nodes > replication_factor { nodes } else { 1 }
+}
+
 impl Placement {
+    /// Returns the number of groups to which the cluster should grow, or `None` if it has enough or must heal first.
+    /// With `has_new_node`, a single additional node does not count: it may be replacing one that is about to leave.
+    fn grown_groups(&self, has_new_node: bool) -> Option<usize> {
+        let nodes = self.nodes.keys().filter(|&&node| self.is_stable(node)).count();
+        let may_be_replacement = has_new_node && nodes == self.groups.len().max(self.replication_factor) + 1;
+        let total = groups_for(nodes, self.replication_factor);
+        if total <= self.groups.len() || may_be_replacement {
+            return None;
+        }
+        let is_healthy = self.groups.values().all(|group| !group.is_stuck) && self.repair().is_none();
+        is_healthy.then_some(total)
+    }
+
     fn replica_move(&self) -> Option<Move> {
         self.repair().or_else(|| self.first(Self::use_another_zone)).or_else(|| self.even_out())
     }
@@ -285,9 +308,20 @@ impl Placement {
         })
     }
 
+    /// Sentinel clients send everything to the master, which need not forward if it leads the only group. The
+    /// leadership moves instead of the master, because clients drop their connections when the master changes.
+    fn lead_from_sentinel_master(&self, group: &PlacedGroup) -> Option<Advice> {
+        let master = self.sentinel_master?;
+        let should_lead = group.leader? != master && group.voters.contains(&master) && self.is_stable(master);
+        should_lead.then(|| (MoveKind::Lead, master, format!("node {master} is the Sentinel master")))
+    }
+
     /// Returns leadership transfers that balance the leader load over stable nodes, as far as their replicas
     /// allow. At most [`LEADERS_MOVED_MAX`] at a time.
     fn leader_moves(&self) -> Vec<Move> {
+        if self.groups.len() == 1 {
+            return self.first(Self::lead_from_sentinel_master).into_iter().collect();
+        }
         let mut leaders: BTreeMap<GroupId, NodeId> =
             self.groups.iter().filter_map(|(&id, group)| Some((id, group.leader?))).collect();
         let weights = self.weights(|load| load.operations, BUSY_OPERATIONS);
@@ -394,6 +428,10 @@ impl Uptime {
         let often = self.failures_ms.len().saturating_sub(1).min(8) as u32;
         let settled_after = (SETTLED_AFTER * 4_u32.pow(often)).min(SETTLED_AFTER_MAX);
         self.is_up && now_ms.saturating_sub(self.since_ms) >= settled_after.as_millis() as u64
+    }
+
+    fn is_new(&self, now_ms: u64, replace_after_ms: u64) -> bool {
+        self.is_up && now_ms.saturating_sub(self.since_ms) < replace_after_ms
     }
 
     fn is_lost(&self, now_ms: u64, replace_after_ms: u64) -> bool {

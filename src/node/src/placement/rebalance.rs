@@ -1,5 +1,5 @@
-//! The rebalancer: while this node leads the meta group, it moves replicas, slots and leaders as planned by
-//! [`crate::placement`].
+//! The rebalancer: while this node leads the meta group, it adds groups and moves replicas, slots and leaders as
+//! planned by [`crate::placement`].
 //!
 //! Manual operations take priority: while one is running, replicas move only to repair a group.
 
@@ -37,6 +37,7 @@ use crate::rpc::admin::AdminClient;
 use crate::storage::Storage;
 
 const UNEVEN_SLOTS: &str = "some groups have far more slots than others";
+const MORE_NODES: &str = "the cluster has more nodes than replicas, so it gets one group for each node";
 const PAUSE_REMEDY: &str = "Pause rebalancing (`quorate rebalance pause`)";
 const CANCELLED_SLOTS: &str = "they stay until `quorate rebalance`, because a move was cancelled";
 
@@ -129,8 +130,19 @@ impl Rebalancer {
         }
     }
 
-    /// Moves one replica, or else slots, or else some leaders. Returns the delay before the next round.
+    /// Adds groups, or else moves one replica, or else slots, or else some leaders. Returns the delay before the
+    /// next round.
     async fn rebalance_once(&self, metadata: &ClusterMetadata, mut placement: Placement) -> Result<Duration> {
+        if abandoned_group(metadata, &placement).is_some() {
+            return self.forget_abandoned_group(&placement).await.map(|()| REBALANCE_INTERVAL);
+        }
+        // New groups go directly to the empty nodes, which copies less than moving the existing replicas first.
+        if may_add_groups(metadata, wall_ms())
+            && let Some(total) = self.grown_groups(metadata, &placement)
+        {
+            tracing::info!(total, reason = MORE_NODES, "add-groups");
+            return self.migration.grow_to(total, MORE_NODES.to_owned()).await.map(|_| REBALANCE_INTERVAL);
+        }
         if let Some(next) = next_replica(metadata, &mut placement, wall_ms()) {
             let has_moved = self.move_replica(next, &placement).await;
             return Ok(if has_moved { Duration::ZERO } else { REBALANCE_INTERVAL });
@@ -152,11 +164,44 @@ impl Rebalancer {
         tracing::info!(reason = UNEVEN_SLOTS, "move-slots");
         let reason = Some(UNEVEN_SLOTS.to_owned());
         let operation = Operation { reason, ..self.operations.create("move-slots", None, None) };
-        // Pausing the rebalancer also stops this migration.
-        let target = |metadata: &ClusterMetadata| {
-            if metadata.rebalances { metadata.balanced_table() } else { metadata.table() }
-        };
+        let target = |metadata: &ClusterMetadata| metadata.rebalancing_target();
         self.migration.start_migration(operation, target).await
+    }
+
+    /// Returns the number of groups to which the cluster should grow. Waits until all nodes that are up have
+    /// settled, so that nodes which join together cause one migration.
+    fn grown_groups(&self, metadata: &ClusterMetadata, placement: &Placement) -> Option<usize> {
+        if !metadata.adds_groups || !self.settling(metadata).is_empty() {
+            return None;
+        }
+        let (now_ms, replace_after_ms) = (boot_ms(), self.storage.config.replace_after);
+        let has_new_node = self.uptimes.lock().values().any(|uptime| uptime.is_new(now_ms, replace_after_ms));
+        placement.grown_groups(has_new_node)
+    }
+
+    /// Returns the addition of groups, if it is planned or running.
+    fn growth_view(&self, metadata: &ClusterMetadata, placement: &Placement) -> Option<MoveView> {
+        let is_running = metadata.running().any(|operation| operation.reason.as_deref() == Some(MORE_NODES));
+        let group = if is_running {
+            *metadata.groups.keys().next_back()?
+        } else {
+            self.grown_groups(metadata, placement)?;
+            metadata.next_group_id()
+        };
+        Some(MoveView { kind: "add-groups".to_owned(), group, node: None, reason: MORE_NODES.to_owned() })
+    }
+
+    async fn forget_abandoned_group(&self, placement: &Placement) -> Result<()> {
+        self.metadata
+            .update(|metadata| {
+                let Some(group) = abandoned_group(metadata, placement) else {
+                    return Ok(MetadataChange::Keep(()));
+                };
+                tracing::info!(group, "removing a new group that lost its quorum before it received slots");
+                metadata.forget_group(group);
+                Ok(MetadataChange::Write(()))
+            })
+            .await
     }
 
     async fn placement(&self, metadata: &ClusterMetadata) -> Placement {
@@ -178,7 +223,12 @@ impl Rebalancer {
             (id, PlacedGroup { voters: voters.clone(), leader, load, is_stuck: leader.is_none() })
         });
         let nodes = self.placed_nodes(metadata, |node| with_free_space.contains(&node));
-        Placement { replication_factor: metadata.replication_factor, nodes, groups: groups.collect() }
+        Placement {
+            replication_factor: metadata.replication_factor,
+            nodes,
+            groups: groups.collect(),
+            sentinel_master: metadata.sentinel_master,
+        }
     }
 
     pub(crate) fn placed_nodes(
@@ -275,7 +325,10 @@ impl Rebalancer {
         if let Some(factor) = replication_factor {
             set_replication_factor(&mut metadata, factor)?;
         }
+        // A node that settles during the query must not be missing from both the plan and this list.
+        let settling = self.settling(&metadata);
         let placement = self.placement(&metadata).await;
+        let growth = self.growth_view(&metadata, &placement);
         let leaderless =
             placement.groups.iter().filter_map(|(&id, group)| group.is_stuck.then_some(id)).collect();
         let promotions = self.meta_group(&placement)?.promotions().map(|(node, reason)| Move {
@@ -290,8 +343,7 @@ impl Rebalancer {
             node: Some(next.node),
             reason: next.reason,
         });
-        let next = views.chain(slot_moves(&metadata)).collect();
-        let settling = self.settling(&metadata);
+        let next = growth.into_iter().chain(views).chain(slot_moves(&metadata)).collect();
         Ok(RebalanceView {
             paused: !metadata.rebalances,
             replication_factor: metadata.replication_factor,
@@ -477,17 +529,41 @@ fn would_be_undone(change: &str, reason: &str, remedies: &str) -> Error {
     Error::not_applied(ErrorKind::Conflict, detail)
 }
 
+/// Returns the rebalancer's operations that failed within [`REBALANCE_PAUSE`].
+fn recent_failures(metadata: &ClusterMetadata, now_ms: u64) -> impl Iterator<Item = &Operation> {
+    metadata.operations.iter().filter(move |operation| {
+        let is_recent = u128::from(now_ms.abs_diff(operation.updated_ms)) < REBALANCE_PAUSE.as_millis();
+        operation.state == OperationState::Failed && operation.reason.is_some() && is_recent
+    })
+}
+
+fn may_add_groups(metadata: &ClusterMetadata, now_ms: u64) -> bool {
+    metadata.running().next().is_none()
+        && !metadata.slot_migration_paused
+        && !recent_failures(metadata, now_ms).any(|failed| failed.kind == "add-groups")
+}
+
+/// Returns a new group that lost a node, and with it its quorum, before it had all its replicas. It owns no slots
+/// and can never elect a leader, so the rebalancer removes it and adds another if the cluster needs one.
+fn abandoned_group(metadata: &ClusterMetadata, placement: &Placement) -> Option<GroupId> {
+    if !metadata.adds_groups || metadata.running().next().is_some() {
+        return None;
+    }
+    placement.groups.iter().find_map(|(&id, group)| {
+        let is_abandoned = group.leader.is_none()
+            && group.voters.iter().any(|&node| placement.trust(node) == NodeTrust::Lost)
+            && !metadata.groups_with_slots().contains(&id);
+        is_abandoned.then_some(id)
+    })
+}
+
 /// Returns the next replica move. During a slot migration, which can take hours, only repairs are made.
 fn next_replica(metadata: &ClusterMetadata, placement: &mut Placement, now_ms: u64) -> Option<Move> {
     if metadata.running().any(|operation| !SLOT_MIGRATION_KINDS.contains(&operation.kind.as_str())) {
         return None;
     }
-    let has_failed = |operation: &&Operation| {
-        let is_recent = u128::from(now_ms.abs_diff(operation.updated_ms)) < REBALANCE_PAUSE.as_millis();
-        operation.state == OperationState::Failed && operation.reason.is_some() && is_recent
-    };
     let mut stuck: BTreeSet<GroupId> =
-        metadata.operations.iter().filter(has_failed).filter_map(|failed| failed.group).collect();
+        recent_failures(metadata, now_ms).filter_map(|failed| failed.group).collect();
     let moves_slots = metadata.running().next().is_some();
     if moves_slots {
         // Groups without slots are being added or removed.
@@ -537,6 +613,7 @@ mod tests {
             replication_factor: 3,
             nodes: (1..=4).map(|id| (id, node(id))).collect(),
             groups: metadata.groups.iter().map(|(&id, voters)| (id, group(voters))).collect(),
+            sentinel_master: None,
         };
         next_replica(&metadata, &mut placement, 100_000).map(|next| next.group)
     }
@@ -551,6 +628,7 @@ mod tests {
             replication_factor: 3,
             nodes: (1..=3).map(|id| (id, node.clone())).collect(),
             groups: (1..).zip(groups).collect(),
+            sentinel_master: None,
         };
         let leaderless = PlacedGroup { leader: None, is_stuck: true, ..group(3) };
         assert!(Balanced::of(&metadata, &placement([group(1), group(2), leaderless])).is_none());
@@ -579,6 +657,39 @@ mod tests {
             assert_eq!(next_group(&running, NodeTrust::Lost), Some(1), "{long}");
         }
         assert_eq!(next_group(&[new_operation(1, "add-voter", Some(2), Some(4))], NodeTrust::Lost), None);
+    }
+
+    #[test]
+    fn groups_are_not_added_during_an_operation_or_after_a_failure_or_cancellation() {
+        let mut metadata = bootstrap(3, 1).initial_metadata();
+        assert!(may_add_groups(&metadata, 100_000));
+        let growth =
+            Operation { reason: Some(MORE_NODES.to_owned()), ..new_operation(1, "add-groups", None, None) };
+        metadata.record(growth.clone());
+        assert!(!may_add_groups(&metadata, 100_000));
+        metadata.record(Operation { state: OperationState::Failed, updated_ms: 99_000, ..growth });
+        assert!(!may_add_groups(&metadata, 100_000) && may_add_groups(&metadata, 200_000));
+        metadata.slot_migration_paused = true;
+        assert!(!may_add_groups(&metadata, 200_000));
+    }
+
+    #[test]
+    fn only_a_new_group_whose_node_is_lost_is_abandoned() {
+        let mut metadata = bootstrap(3, 1).initial_metadata();
+        let new = metadata.add_group(3);
+        let abandoned = |trust: NodeTrust| {
+            // Neither group has a leader, but group 1 owns slots.
+            let group =
+                |voters: &BTreeSet<NodeId>| PlacedGroup { voters: voters.clone(), ..PlacedGroup::default() };
+            let placement = Placement {
+                replication_factor: 3,
+                nodes: (1..=3).map(|id| (id, PlacedNode { zone: String::new(), trust })).collect(),
+                groups: metadata.groups.iter().map(|(&id, voters)| (id, group(voters))).collect(),
+                sentinel_master: None,
+            };
+            abandoned_group(&metadata, &placement)
+        };
+        assert_eq!([NodeTrust::Suspect, NodeTrust::Lost].map(abandoned), [None, new]);
     }
 
     #[test]

@@ -16,6 +16,7 @@ fn placement(zones: &[&str], groups: &[&[NodeId]]) -> Placement {
         replication_factor: 3,
         nodes: (1..).zip(zones.iter().map(node)).collect(),
         groups: (1..).zip(groups.iter().map(group)).collect(),
+        sentinel_master: None,
     }
 }
 
@@ -233,4 +234,69 @@ fn groups_follow_a_changed_replication_factor() {
         settle(&mut cluster);
         assert!(cluster.groups.values().all(|group| group.voters.len() == factor), "{cluster:?}");
     }
+}
+
+#[test]
+fn groups_are_added_only_when_nodes_outnumber_replicas() {
+    let grown = |nodes: usize, groups: usize| {
+        placement(&vec![""; nodes], &vec![&[1, 2, 3][..]; groups]).grown_groups(false)
+    };
+    assert_eq!([3, 4, 6].map(|nodes| grown(nodes, 1)), [None, Some(4), Some(6)]);
+    assert_eq!([2, 5].map(|groups| grown(6, groups)), [Some(6); 2], "an interrupted growth resumes");
+    assert_eq!([3, 5, 6].map(|nodes| grown(nodes, 6)), [None; 3], "groups are never removed");
+}
+
+#[test]
+fn replacement_of_a_node_adds_no_groups() {
+    let mut cluster = placement(&[""; 4], &[&[1, 2, 3]]);
+    assert_eq!(cluster.grown_groups(true), None, "the old node has not been drained yet");
+    for trust in [NodeTrust::Suspect, NodeTrust::Lost] {
+        cluster.nodes.get_mut(&1).unwrap().trust = trust;
+        settle(&mut cluster);
+        assert_eq!(cluster.grown_groups(false), None, "{trust:?}");
+    }
+    assert_eq!(placement(&[""; 7], &[&[1, 2, 3][..]; 6]).grown_groups(true), None);
+    assert_eq!(placement(&[""; 5], &[&[1, 2, 3]]).grown_groups(true), Some(5), "two nodes are growth");
+}
+
+#[test]
+fn groups_are_healed_before_more_are_added() {
+    let mut cluster = placement(&[""; 6], &[&[1, 2]]);
+    assert_eq!(cluster.grown_groups(false), None);
+    settle(&mut cluster);
+    assert_eq!(cluster.grown_groups(false), Some(6));
+    cluster.groups.get_mut(&1).unwrap().is_stuck = true;
+    assert_eq!(cluster.grown_groups(false), None);
+}
+
+#[test]
+fn grown_cluster_has_equal_numbers_of_replicas() {
+    for nodes in 4..=9 {
+        let mut cluster = placement(&vec![""; nodes], &[&[1, 2, 3]]);
+        for id in 2..=cluster.grown_groups(false).unwrap() as GroupId {
+            let leader = cluster.node_for_new_group();
+            let group =
+                PlacedGroup { voters: leader.into_iter().collect(), leader, ..PlacedGroup::default() };
+            cluster.groups.insert(id, group);
+            while let Some(next) = cluster.repair() {
+                cluster.apply_move(&next);
+            }
+        }
+        assert_eq!((cluster.grown_groups(false), cluster.replica_move()), (None, None));
+        assert!(cluster.nodes.keys().all(|&node| replicas(&cluster, node) == 3), "{cluster:?}");
+    }
+}
+
+#[test]
+fn sentinel_master_leads_the_only_group() {
+    let transferees = |groups: &[&[NodeId]], master: NodeId, trust: NodeTrust| {
+        let mut cluster = Placement { sentinel_master: Some(master), ..placement(&[""; 4], groups) };
+        cluster.nodes.get_mut(&master).unwrap().trust = trust;
+        cluster.leader_moves().iter().map(|next| next.node).collect::<Vec<_>>()
+    };
+    assert_eq!(transferees(&[&[1, 2, 3]], 3, NodeTrust::Stable), [3]);
+    assert!(transferees(&[&[1, 2, 3]], 1, NodeTrust::Stable).is_empty(), "it leads already");
+    assert!(transferees(&[&[1, 2, 3]], 3, NodeTrust::Suspect).is_empty());
+    assert!(transferees(&[&[1, 2, 3]], 4, NodeTrust::Stable).is_empty(), "it has no replica");
+    assert!(transferees(&[&[1, 2, 3], &[2, 3, 1]], 3, NodeTrust::Stable).is_empty());
 }

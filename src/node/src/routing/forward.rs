@@ -126,11 +126,13 @@ fn pack_messages(writes: &mut Vec<ForwardedWrite>) -> Vec<Vec<ForwardedWrite>> {
 fn can_batch(first: &ForwardedWrite, other: &ForwardedWrite) -> bool {
     let apart = first.deadline.max(other.deadline) - first.deadline.min(other.deadline);
     let goes_alone = |write: &ForwardedWrite| {
-        write.traced.is_some() || write.batch.is_txn_step || write.batch.latch.is_some()
+        write.traced.is_some() || write.batch.settles_outcome || write.batch.latch.is_some()
     };
     !goes_alone(first)
         && !goes_alone(other)
         && first.group == other.group
+        // Steps conflict more often than other writes, and a message that would wait is resent in parts.
+        && first.batch.is_txn_step == other.batch.is_txn_step
         && apart <= FORWARDED_DEADLINES_WITHIN
 }
 
@@ -190,7 +192,7 @@ mod tests {
 
     use bytes::Bytes;
     use quorate_base::key::Key;
-    use quorate_state::command::{Command, Condition, Delete, Finish, TxnId};
+    use quorate_state::command::{Command, Condition, Delete, Finish, Prepare, Txn, TxnId};
 
     use super::*;
 
@@ -215,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn transaction_steps_are_never_batched() {
+    fn steps_share_messages_unless_they_unlock_keys() {
         let write = |command: &Command| ForwardedWrite {
             group: 1,
             batch: Batch::new(slice::from_ref(command)),
@@ -227,7 +229,18 @@ mod tests {
         let plain = Command::Delete(Delete { key: Key::new(0, b"k").unwrap(), condition: Condition::None });
         assert!(can_batch(&write(&plain), &write(&plain)));
         assert!(!can_batch(&write(&plain), &write(&finish)));
-        assert!(!can_batch(&write(&finish), &write(&plain)));
+        let txn = Txn { watched: Vec::new(), commands: vec![plain.clone()] };
+        let prepare = Command::Prepare(Prepare {
+            id: TxnId(2),
+            coordinator: 2,
+            in_order: true,
+            is_pipeline: false,
+            txn,
+        });
+        assert!(can_batch(&write(&prepare), &write(&prepare)));
+        assert!(!can_batch(&write(&prepare), &write(&plain)));
+        assert!(!can_batch(&write(&prepare), &write(&finish)));
+        assert!(!can_batch(&write(&finish), &write(&prepare)));
     }
 
     #[test]

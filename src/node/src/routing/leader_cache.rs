@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::RwLock;
 use quorate_base::{GroupId, NodeId};
-use quorate_net::transport::{CallError, Health, Lane, Service};
+use quorate_net::transport::{CallError, Health, Lane, Service, Transport};
 use tokio::sync::Notify;
 
 use super::Requests;
@@ -18,17 +18,17 @@ use super::Requests;
 /// The cached leaders of groups that have no replica on this node.
 #[derive(Debug, Default)]
 pub(super) struct LeaderCache {
-    all: Mutex<BTreeMap<GroupId, NodeId>>,
+    all: RwLock<BTreeMap<GroupId, NodeId>>,
     refresh: Notify,
 }
 
 impl Requests {
     pub(crate) fn known_leader(&self, group: GroupId) -> Option<NodeId> {
-        self.leaders.all.lock().get(&group).copied()
+        self.leaders.all.read().get(&group).copied()
     }
 
     pub(crate) fn cache_leader(&self, group: GroupId, leader: Option<NodeId>) {
-        let mut all = self.leaders.all.lock();
+        let mut all = self.leaders.all.write();
         match leader {
             Some(leader) => drop(all.insert(group, leader)),
             None => drop(all.remove(&group)),
@@ -68,16 +68,10 @@ impl Requests {
 
     /// Waits until the health of a node meets a condition, which is checked whenever its state changes.
     pub(crate) async fn await_health(&self, node: NodeId, is_met: fn(&Health) -> bool) {
-        let mut changes = self.transport.watch_health();
-        while !self.transport.health(node).as_ref().is_some_and(is_met) {
-            if changes.changed().await.is_err() {
-                return std::future::pending().await;
-            }
-        }
+        await_health(&self.transport, node, is_met).await;
     }
 
-    /// Calls a node, and stops waiting if it fails. The connections of a paused process stay open, so the call would
-    /// otherwise last until its timeout.
+    /// See [`call_unless_failed`].
     pub(crate) async fn call_unless_failed(
         &self,
         node: NodeId,
@@ -85,11 +79,7 @@ impl Requests {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
-        tokio::select! {
-            biased;
-            response = self.transport.call(node, Lane::Control, service, body, timeout) => response,
-            () = self.await_failure(node) => Err(CallError::Lost("the node has stopped responding".into())),
-        }
+        call_unless_failed(&self.transport, node, service, body, timeout).await
     }
 
     pub(crate) fn request_leader_refresh(&self) {
@@ -98,5 +88,32 @@ impl Requests {
 
     pub(crate) async fn leader_refresh_requested(&self) {
         self.leaders.refresh.notified().await;
+    }
+}
+
+async fn await_health(transport: &Transport, node: NodeId, is_met: fn(&Health) -> bool) {
+    let mut changes = transport.watch_health();
+    while !transport.health(node).as_ref().is_some_and(is_met) {
+        if changes.changed().await.is_err() {
+            return std::future::pending().await;
+        }
+    }
+}
+
+/// Calls a node, and stops waiting if it fails. The connections of a paused process stay open, so the call would
+/// otherwise last until its timeout.
+pub(super) async fn call_unless_failed(
+    transport: &Transport,
+    node: NodeId,
+    service: Service,
+    body: Bytes,
+    timeout: Duration,
+) -> Result<Bytes, CallError> {
+    tokio::select! {
+        biased;
+        response = transport.call(node, Lane::Control, service, body, timeout) => response,
+        () = await_health(transport, node, Health::is_gone) => {
+            Err(CallError::Lost("the node has stopped responding".into()))
+        }
     }
 }

@@ -1,14 +1,18 @@
-//! Routes reads and writes to the leader of their group, which may be this node or another one.
+//! Routes writes to the leader of their group, which may be this node or another one, and reads to the local replica
+//! or else to the leader.
 
 mod admission;
 mod flush;
+mod follower_read;
 mod forward;
 mod keyspace;
 pub(crate) mod latch;
 mod leader_cache;
+mod pipeline;
 pub(crate) mod proposal;
 mod read;
 mod read_fast_path;
+mod read_pipeline;
 pub(crate) mod router;
 mod stale_read;
 mod write;
@@ -18,6 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use admission::FullPeers;
+use follower_read::ReadIndexClient;
 use forward::Forwarder;
 pub use keyspace::{KeyCount, Scan, ScanPage, Scope};
 use leader_cache::LeaderCache;
@@ -31,20 +36,19 @@ use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::rate_limit::RateLimiter;
 use quorate_net::transport::Transport;
 use quorate_util::clock;
+pub use read_fast_path::ConfirmedReads;
 use stale_read::MonotonicReads;
-use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use crate::limits::ROUTE_PAUSE;
 use crate::metadata::ClusterMetadata;
+use crate::metadata::local_copy::LocalMetadata;
 use crate::metrics::{Lookups, OperationMetrics};
 use crate::storage::Storage;
 use crate::txn::consistent_read::KnownVersions;
+use crate::txn::pipeline::SegmentQueues;
 use crate::txn::resolver::ResolverQueue;
 use crate::watch::WatchDispatcher;
-
-/// Receives the local copy of the cluster metadata, which is `None` until the first one arrives.
-pub(crate) type MetadataReceiver = watch::Receiver<Option<Arc<ClusterMetadata>>>;
 
 /// The state that is needed to route requests.
 pub(crate) struct Requests {
@@ -52,13 +56,15 @@ pub(crate) struct Requests {
     pub(crate) config: Arc<Config>,
     transport: Transport,
     pub(crate) storage: Arc<Storage>,
-    metadata: MetadataReceiver,
+    pub(crate) metadata: LocalMetadata,
     forwarder: Forwarder,
+    read_indexes: Arc<ReadIndexClient>,
     pub(crate) proposals: Proposals,
     leaders: LeaderCache,
     /// The newest state of each group that local reads have returned, to keep them monotonic.
     monotonic: MonotonicReads,
     pub(crate) resolved: ResolverQueue,
+    pub(crate) segments: SegmentQueues,
     /// When a slot migration last saw no other writes to the log. Cleared when it sees any.
     pub(crate) disk_seen_idle: Mutex<Option<Instant>>,
     /// New cross-group transactions wait until this time.
@@ -76,19 +82,21 @@ pub(crate) struct Requests {
 }
 
 impl Requests {
-    pub(crate) fn new(config: Arc<Config>, storage: Arc<Storage>, metadata: MetadataReceiver) -> Self {
+    pub(crate) fn new(config: Arc<Config>, storage: Arc<Storage>) -> Self {
         let transport = storage.replicas.deps().transport.clone();
         Self {
             id: config.id,
             proposals: Proposals::new(config.id),
             config,
             forwarder: Forwarder::new(transport.clone()),
+            read_indexes: Arc::new(ReadIndexClient::new(transport.clone())),
             transport,
             storage,
-            metadata,
+            metadata: LocalMetadata::default(),
             leaders: LeaderCache::default(),
             monotonic: MonotonicReads::default(),
             resolved: ResolverQueue::default(),
+            segments: SegmentQueues::default(),
             disk_seen_idle: Mutex::default(),
             txns_pause: Mutex::default(),
             versions: KnownVersions::default(),
@@ -125,30 +133,31 @@ impl Requests {
     }
 
     pub(crate) fn metadata(&self) -> Option<Arc<ClusterMetadata>> {
-        self.metadata.borrow().clone()
+        self.metadata.get()
     }
 
     /// Waits up to [`ROUTE_PAUSE`] for a newer slot table, after a request was misrouted.
     pub(crate) async fn await_table(&self) {
-        let mut metadata = self.metadata.clone();
-        metadata.mark_unchanged();
+        let mut metadata = self.metadata.subscribe();
         // Even after a timeout, the retry may reach the new owner.
         let _ = timeout(ROUTE_PAUSE, metadata.changed()).await;
     }
 
     /// Returns a namespace's compression threshold in bytes.
     pub(crate) fn compress_min_bytes(&self, namespace: NamespaceId) -> Option<u64> {
-        self.metadata()?.settings.get(&namespace)?.compress_min_bytes
+        self.metadata.with(|metadata| metadata.settings.get(&namespace)?.compress_min_bytes).flatten()
     }
 
     pub(crate) fn require_metadata(&self) -> Result<Arc<ClusterMetadata>> {
-        self.metadata().ok_or_else(|| {
-            Error::not_applied(ErrorKind::NotReady, self.storage.describe_wait()).retry_after_ms(500)
-        })
+        self.metadata().ok_or_else(|| self.no_metadata())
+    }
+
+    fn no_metadata(&self) -> Error {
+        Error::not_applied(ErrorKind::NotReady, self.storage.describe_wait()).retry_after_ms(500)
     }
 
     pub(crate) fn group_of(&self, slot: Slot) -> Result<GroupId> {
-        owner_of(&*self.require_metadata()?, slot)
+        self.metadata.with(|metadata| owner_of(metadata, slot)).ok_or_else(|| self.no_metadata())?
     }
 }
 

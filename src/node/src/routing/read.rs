@@ -107,7 +107,7 @@ impl Requests {
             && !trace::enabled()
             && let Some(replica) = self.local_leader(group)
             && let within = deadline.min(Instant::now() + READ_ATTEMPT_MAX)
-            && let Ok(Ok(reading)) = timeout_at(within, replica.read(&query, proof(consistency, None))).await
+            && let Ok(Ok(reading)) = timeout_at(within, replica.read(&query, proof(consistency))).await
         {
             trace::record(|stats| stats.group = Some(group));
             return Ok(GroupResponse { reading, staleness_ms: None });

@@ -11,7 +11,7 @@ use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::trace;
 use quorate_common::trace::TARGET;
-use quorate_group::{Batch, Contended, Follower, LeadershipProof, ProposeError, ReadIndexError};
+use quorate_group::{Batch, Contended, LeadershipProof, ProposeError, ReadIndexError};
 use quorate_net::transport::CallError;
 use quorate_state::command::{Rejection, Replies, Reply};
 use quorate_util::outcome::Outcome;
@@ -40,7 +40,8 @@ pub(crate) enum Attempt<T> {
 }
 
 impl Requests {
-    /// Reads in one group: at its leader or, if the read is local, at any replica.
+    /// Reads in one group: from the local replica if possible, and otherwise at the leader or, if the read is local, at
+    /// any replica.
     pub(crate) async fn read_group(
         &self,
         read: GroupRead<impl ToRead>,
@@ -59,8 +60,18 @@ impl Requests {
                 return Ok(found);
             }
         }
+        if read.consistency != Consistency::Local
+            && !self.is_removed(group)
+            && let Some(found) = self.read_as_follower(&read, deadline).await
+        {
+            return Ok(found);
+        }
         let attempt = |node| self.try_read(node, &read, deadline);
         self.until_done(group, deadline, attempt).await.map_err(Error::without_outcome)
+    }
+
+    fn is_removed(&self, group: GroupId) -> bool {
+        self.metadata.with(|metadata| metadata.removed_groups.contains(&group)) == Some(true)
     }
 
     /// Retries at the probable leader until an attempt finishes or the deadline passes.
@@ -72,7 +83,7 @@ impl Requests {
     ) -> Result<T> {
         let mut tried = 0;
         loop {
-            if self.metadata().is_some_and(|metadata| metadata.removed_groups.contains(&group)) {
+            if self.is_removed(group) {
                 return Err(
                     Error::not_applied(ErrorKind::Moving, format!("group {group} was removed")).group(group)
                 );
@@ -219,8 +230,7 @@ impl Requests {
         if node == self.id {
             return attempt_of(self.read_from_replica(read, deadline).await);
         }
-        let follower = self.follows(node, read.group, read.consistency).await;
-        let read = GroupRead { follower, timeout_ms: millis_until(deadline), ..read.clone() };
+        let read = GroupRead { timeout_ms: millis_until(deadline), ..read.clone() };
         let body = rpc::put_read(&read, trace::current_trace().as_deref());
         let started = Instant::now();
         let response = self.call_unless_failed(node, rpc::READ, body, left(deadline)).await;
@@ -241,8 +251,8 @@ impl Requests {
     ) -> Forwarded<Replies> {
         let Some(replica) = self.storage.replicas.get(group) else { return Err(Declined::NotLeader(None)) };
         self.admit_write(&replica, &batch)?;
-        let _ticket = match timeout_at(wait_deadline(deadline), replica.await_keys(&batch)).await {
-            Ok(Ok(ticket)) => ticket,
+        let _tickets = match timeout_at(wait_deadline(deadline), replica.await_keys(&batch)).await {
+            Ok(Ok(tickets)) => tickets,
             Ok(Err(Contended::WouldDeadlock)) => {
                 let replies = vec![Reply::Rejected(Rejection::Locked); batch.count as usize];
                 return Ok(Replies { time_ms: replica.now_ms(), replies });
@@ -270,14 +280,6 @@ impl Requests {
         }
     }
 
-    /// Returns this node's follower status if it follows the target of a linearizable read. The leader can
-    /// count that as an acknowledgement and skip a heartbeat round.
-    async fn follows(&self, leader: NodeId, group: GroupId, consistency: Consistency) -> Option<Follower> {
-        let replica =
-            self.storage.replicas.get(group).filter(|_| consistency == Consistency::Linearizable)?;
-        replica.follows(leader).await
-    }
-
     /// Reads from the local replica, which must be the leader unless the consistency is `local`.
     pub(crate) async fn read_from_replica(
         &self,
@@ -295,20 +297,16 @@ impl Requests {
             return Ok(self.read_local(&replica, &read.query).await);
         }
         self.admit_leading(&replica)?;
-        let reading = replica.read(&read.query, proof(read.consistency, read.follower));
+        let reading = replica.read(&read.query, proof(read.consistency));
         let span = tracing::debug_span!(target: TARGET, "read", group = read.group);
         let reading = confirmed(read.group, timeout_at(deadline, reading.instrument(span)).await)?;
         Ok(GroupResponse { reading, staleness_ms: None })
     }
 }
 
-/// Returns how the leader must confirm its leadership. `follower` is the node that forwarded the read, if
-/// any.
-pub(super) fn proof(consistency: Consistency, follower: Option<Follower>) -> LeadershipProof {
-    if consistency == Consistency::Lease {
-        return LeadershipProof::Lease;
-    }
-    follower.map_or(LeadershipProof::Quorum, LeadershipProof::Follower)
+/// Returns how the leader must confirm its leadership for a read that it executes itself.
+pub(super) fn proof(consistency: Consistency) -> LeadershipProof {
+    if consistency == Consistency::Lease { LeadershipProof::Lease } else { LeadershipProof::Quorum }
 }
 
 pub(crate) fn attempt_of<T>(response: Forwarded<T>) -> Attempt<T> {

@@ -7,22 +7,20 @@
 //! closed and reopened, and a node without a replica may query a different one each time.
 
 use std::borrow::Borrow;
-use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use quorate_base::GroupId;
 use quorate_base::key::Key;
+use quorate_base::limits::GROUPS_MAX;
 use quorate_group::{Group, GroupQuery, QueryResult};
-use quorate_net::transport::{Lane, Transport};
 use quorate_util::clock::boot_ms;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout;
 
 use super::Requests;
-use super::router::left;
+use super::follower_read::ReadIndexClient;
 use crate::limits::{FIRST_REFRESH_MAX, READ_ATTEMPT_MAX, STALE_REFRESH};
-use crate::rpc;
 use crate::rpc::GroupResponse;
 
 /// A group's state at the time of a read. All states are prefixes of one log, so neither field ever
@@ -33,14 +31,21 @@ pub(super) struct Reached {
     version: u64,
 }
 
-/// The newest state of each group that local reads have returned: at most `GROUPS_MAX` entries.
-#[derive(Debug, Default)]
-pub(super) struct MonotonicReads(Mutex<BTreeMap<GroupId, Reached>>);
+/// The newest time and version that local reads have returned, indexed by group.
+#[derive(Debug)]
+pub(super) struct MonotonicReads(Box<[(AtomicU64, AtomicU64)]>);
+
+impl Default for MonotonicReads {
+    fn default() -> Self {
+        Self((0..GROUPS_MAX).map(|_| Default::default()).collect())
+    }
+}
 
 impl MonotonicReads {
     /// Returns the newest state that local reads have returned so far. Must be called before a read begins.
     pub(super) fn reached(&self, group: GroupId) -> Reached {
-        self.0.lock().get(&group).copied().unwrap_or_default()
+        let Some((time_ms, version)) = self.0.get(group as usize) else { return Reached::default() };
+        Reached { time_ms: time_ms.load(Ordering::Acquire), version: version.load(Ordering::Acquire) }
     }
 
     /// Returns whether a reading is at least as new as `before`, the result of [`Self::reached`] before the
@@ -49,10 +54,10 @@ impl MonotonicReads {
         if reading.time_ms < before.time_ms || reading.version < before.version {
             return false;
         }
-        let mut all = self.0.lock();
-        let newest = all.entry(group).or_default();
-        newest.time_ms = newest.time_ms.max(reading.time_ms);
-        newest.version = newest.version.max(reading.version);
+        if let Some((time_ms, version)) = self.0.get(group as usize) {
+            time_ms.fetch_max(reading.time_ms, Ordering::AcqRel);
+            version.fetch_max(reading.version, Ordering::AcqRel);
+        }
         true
     }
 }
@@ -73,14 +78,14 @@ impl Requests {
         query: &GroupQuery<impl Borrow<Key>>,
     ) -> GroupResponse {
         if replica.staleness().is_none() {
-            refresh(&self.transport, replica, FIRST_REFRESH_MAX).await;
+            refresh(&self.read_indexes, replica, FIRST_REFRESH_MAX).await;
         }
         let (staleness, undecided_ms) = (replica.staleness(), replica.undecided_for_ms(query));
         let reading = replica.read_stale(query);
         if staleness.is_none_or(|staleness| staleness > STALE_REFRESH) && replica.begin_refresh() {
-            let (transport, replica) = (self.transport.clone(), replica.clone());
+            let (read_indexes, replica) = (self.read_indexes.clone(), replica.clone());
             tokio::spawn(async move {
-                refresh(&transport, &replica, READ_ATTEMPT_MAX).await;
+                refresh(&read_indexes, &replica, READ_ATTEMPT_MAX).await;
                 replica.end_refresh();
             });
         }
@@ -91,21 +96,15 @@ impl Requests {
 }
 
 /// Gets a read index from the leader, if it is reachable, and waits until the replica has applied it.
-async fn refresh(transport: &Transport, replica: &Group, within: Duration) {
-    let (started_ms, deadline) = (boot_ms(), Instant::now() + within);
-    let index = if replica.leads() {
-        timeout_at(deadline, replica.read_index(false)).await.ok().and_then(|index| index.ok())
-    } else {
-        request_read_index(transport, replica, deadline).await
+async fn refresh(read_indexes: &ReadIndexClient, replica: &Arc<Group>, within: Duration) {
+    let started_ms = boot_ms();
+    let refreshed = async {
+        let index = if replica.leads() {
+            replica.read_index(false).await.ok()?
+        } else {
+            read_indexes.read_index(replica, replica.leader()?, false).await?.index
+        };
+        replica.caught_up(index, started_ms).await.ok()
     };
-    if let Some(index) = index {
-        let _ = timeout_at(deadline, replica.caught_up(index, started_ms)).await;
-    }
-}
-
-async fn request_read_index(transport: &Transport, replica: &Group, deadline: Instant) -> Option<u64> {
-    let leader = replica.leader()?;
-    let body = quorate_group::replication::wire::body(replica.id(), |_| ());
-    let call = transport.call(leader, Lane::Control, rpc::READ_INDEX, body, left(deadline));
-    rpc::forwarded(call.await.ok()?, quorate_base::codec::Decoder::u64).ok()?.ok()
+    let _ = timeout(within, refreshed).await;
 }

@@ -12,6 +12,7 @@ use quorate_common::namespace::ReplicationMode;
 use quorate_group::Batch;
 use quorate_state::command::{CompressionThreshold, Encode, Rejection, Replies, Reply};
 use quorate_state::map::KeyRef;
+use quorate_util::outcome::Outcome;
 use smallvec::smallvec;
 use tokio::time::Instant;
 
@@ -23,7 +24,7 @@ use crate::txn::contention_timeout;
 use crate::{Few, WriteOk};
 
 /// The results in request order. `None` means that the write must still be sent or retried.
-type WriteResults = Vec<Option<Result<WriteOk>>>;
+pub(super) type WriteResults = Vec<Option<Result<WriteOk>>>;
 
 /// The writes of a request that go to one group.
 struct GroupWrites {
@@ -130,6 +131,24 @@ impl Requests {
         common_group(&*self.require_metadata()?, slots)
     }
 
+    /// Sends some writes to their group, and records the results that are final.
+    pub(super) async fn write_to_group<W: Encode>(
+        &self,
+        (group, indexes): (GroupId, Few<usize>),
+        writes: &[W],
+        results: &mut WriteResults,
+        weakest: ReplicationMode,
+        deadline: Instant,
+    ) {
+        let of = GroupWrites { group, indexes, responses: Few::new(), is_moving: false };
+        let sent = self.write_in_order(of, writes, weakest, deadline).await;
+        let is_moving = sent.is_moving;
+        sent.settle(results, deadline);
+        if is_moving {
+            self.await_table().await;
+        }
+    }
+
     /// Sends the writes of one group, as many at a time as fit into one entry. Stops early if the replies are large, so
     /// that the caller can check their total size.
     async fn write_in_order<W: Encode>(
@@ -156,9 +175,13 @@ impl Requests {
             let is_repeated =
                 is_removed || replies.iter().any(|reply| is_not_owned(reply) || is_locked(reply));
             reply_bytes += replies.iter().map(Reply::data_bytes).sum::<usize>();
+            let is_unknown = response.as_ref().is_err_and(|error| error.outcome == Some(Outcome::Unknown));
             of.responses.push((count, response));
             sent += count;
-            if is_repeated {
+            if is_unknown {
+                of.responses.push((of.indexes.len() - sent, Err(after_unknown_outcome())));
+            }
+            if is_repeated || is_unknown {
                 break;
             }
         }
@@ -166,7 +189,10 @@ impl Requests {
     }
 }
 
-fn common_group(metadata: &ClusterMetadata, slots: impl Iterator<Item = Slot>) -> Result<Option<GroupId>> {
+pub(super) fn common_group(
+    metadata: &ClusterMetadata,
+    slots: impl Iterator<Item = Slot>,
+) -> Result<Option<GroupId>> {
     let mut groups = slots.map(|slot| owner_of(metadata, slot));
     let no_key = || {
         Error::not_applied(ErrorKind::BadRequest, "the command has no key, so it cannot be routed to a group")
@@ -197,6 +223,12 @@ fn refuse_if_full(results: &mut WriteResults) {
     for result in results.iter_mut().filter(|result| result.is_none()) {
         *result = Some(Err(Error::not_applied(ErrorKind::TooLarge, detail.clone())));
     }
+}
+
+/// Returns the error for writes that are not sent because an earlier one, which they would overtake, may still be applied.
+pub(super) fn after_unknown_outcome() -> Error {
+    let detail = "not executed, because an earlier write of the batch has an unknown outcome; try again";
+    Error::not_applied(ErrorKind::Timeout, detail)
 }
 
 /// Encodes at least one of these writes, and as many as fit into one log entry and its response. `from` gives
@@ -272,8 +304,6 @@ fn result_of(result: WriteOk, deadline: Instant) -> Option<Result<WriteOk>> {
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
-
-    use quorate_util::outcome::Outcome;
 
     use super::*;
 

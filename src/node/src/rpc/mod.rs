@@ -35,6 +35,7 @@ pub(crate) const ORDERED_MESSAGES: Service = 23;
 pub(crate) const LATCH: Service = 20;
 pub(crate) const WRITE: Service = 24;
 pub(crate) const READ: Service = 25;
+/// Requests the read indexes of groups that the receiver leads.
 pub(crate) const READ_INDEX: Service = 26;
 pub(crate) const ADMIN: Service = 27;
 

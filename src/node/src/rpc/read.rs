@@ -8,7 +8,7 @@ use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_value
 use quorate_base::key::Key;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::trace::RequestTrace;
-use quorate_group::{Follower, GroupQuery, QueryOutput, QueryResult};
+use quorate_group::{GroupQuery, QueryOutput, QueryResult};
 use quorate_state::map::{
     KeyPage, SlotSpan, entry, lookup, part, put_entry, put_lookup, put_part, slot_spans,
 };
@@ -27,9 +27,6 @@ impl<K: Borrow<Key> + Serialize + Clone + Send + Sync> ToRead for K {}
 pub(crate) struct GroupRead<K = Key> {
     pub(crate) group: GroupId,
     pub(crate) consistency: Consistency,
-    /// For a linearizable read: the node that forwards it, if that node follows the leader it sends the read
-    /// to.
-    pub(crate) follower: Option<Follower>,
     pub(crate) timeout_ms: u64,
     pub(crate) query: GroupQuery<K>,
 }
@@ -41,7 +38,7 @@ impl<K> GroupRead<K> {
         query: GroupQuery<K>,
         deadline: Instant,
     ) -> Self {
-        Self { group, consistency, follower: None, timeout_ms: millis_until(deadline), query }
+        Self { group, consistency, timeout_ms: millis_until(deadline), query }
     }
 }
 
@@ -60,7 +57,7 @@ struct CountedSlots(#[serde(deserialize_with = "slot_spans")] Vec<SlotSpan>);
 /// message's buffer with arguments and values.
 pub(crate) fn put_read(read: &GroupRead<impl ToRead>, trace: Option<&RequestTrace>) -> Bytes {
     super::forward(trace, |out| {
-        put_value(out, &(read.group, read.consistency, read.follower, read.timeout_ms));
+        put_value(out, &(read.group, read.consistency, read.timeout_ms));
         match &read.query {
             GroupQuery::Keys(keys) => {
                 out.push(0);
@@ -79,7 +76,7 @@ pub(crate) fn put_read(read: &GroupRead<impl ToRead>, trace: Option<&RequestTrac
 }
 
 pub(crate) fn read(input: &mut Decoder) -> Result<GroupRead, DecodeError> {
-    let (group, consistency, follower, timeout_ms) = input.value()?;
+    let (group, consistency, timeout_ms) = input.value()?;
     let query = match input.u8()? {
         0 => GroupQuery::Keys(
             (0..input.count()?)
@@ -92,7 +89,7 @@ pub(crate) fn read(input: &mut Decoder) -> Result<GroupRead, DecodeError> {
         4 => GroupQuery::Changes(input.value()?),
         other => return Err(DecodeError::Unknown { what: "query", value: other.into() }),
     };
-    Ok(GroupRead { group, consistency, follower, timeout_ms, query })
+    Ok(GroupRead { group, consistency, timeout_ms, query })
 }
 
 pub(crate) fn put_response(out: &mut Vec<u8>, GroupResponse { reading, staleness_ms }: &GroupResponse) {

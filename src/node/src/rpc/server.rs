@@ -4,18 +4,20 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use quorate_base::GroupId;
-use quorate_base::codec::{DecodeError, Decoder, put_u64};
+use quorate_base::codec::{DecodeError, Decoder, put_value};
 use quorate_common::trace::RequestTrace;
 use quorate_group::replication::wire;
-use quorate_group::{NeedsSnapshot, ReadIndexError, receive_keepalive};
+use quorate_group::{NeedsSnapshot, ReadIndexRequest, receive_keepalive};
 use quorate_net::limits::REQUEST_TIMEOUT_MAX;
 use quorate_net::transport::{CallOrigin, Handler, Responder, Service};
+use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
 use tracing::{Instrument as _, Span};
 
 use super::admin::AdminHandler as _;
-use super::{Applicant, Declined, Forwarded};
+use super::{Applicant, Declined};
 use crate::backup::put_page;
 use crate::{NodeInner, rpc};
 
@@ -61,10 +63,11 @@ impl NodeInner {
             rpc::LATCH => {
                 let (request, requests) = (wire::decode(body, Decoder::value)?, self.requests.clone());
                 let holder = from.node;
-                tokio::spawn(async move { requests.serve_latch(holder, request, responder).await });
+                // A release that overtook its request would leave the keys latched until the deadline.
+                spawn_in_order(async move { requests.serve_latch(holder, request, responder).await });
             }
             rpc::READ => self.serve_read(from, body, responder)?,
-            rpc::READ_INDEX => self.serve_read_index(wire::decode(body, Decoder::u32)?, responder),
+            rpc::READ_INDEX => self.serve_read_indexes(wire::decode(body, Decoder::value)?, responder),
             wire::KEEPALIVE => {
                 let group = |group| self.storage.replicas.get(group);
                 responder.send(receive_keepalive(from.node, body, group)?);
@@ -169,18 +172,22 @@ impl NodeInner {
         tokio::spawn(async move { responder.send(redis.handle_ordered(request).await) });
     }
 
-    fn serve_read_index(&self, group: GroupId, responder: Responder) {
-        let replica = self.storage.replicas.get(group);
+    fn serve_read_indexes(&self, groups: Vec<(GroupId, ReadIndexRequest)>, responder: Responder) {
+        let requests = self.requests.clone();
         tokio::spawn(async move {
-            let index: Forwarded<u64> = match replica {
-                None => Err(Declined::NotLeader(None)),
-                Some(replica) => replica.read_index(false).await.map_err(|error| match error {
-                    ReadIndexError::NotLeader(hint) => Declined::NotLeader(hint),
-                    _ => Declined::NotLeader(None),
-                }),
-            };
-            responder.send(rpc::put_forwarded(&index, |out, &index| put_u64(out, index)));
+            let read_indexes = requests.serve_read_indexes(groups).await;
+            responder.send(wire::encode(|out| put_value(out, &read_indexes)));
         });
+    }
+}
+
+/// Runs `work` until it first waits, and spawns the rest. With several threads, tasks do not start in the order in
+/// which they were spawned.
+fn spawn_in_order(work: impl Future<Output = ()> + Send + 'static) {
+    let mut work = Box::pin(work);
+    // The caller may have exhausted its cooperative budget, which would suspend `work` before it has begun.
+    if unconstrained(work.as_mut()).now_or_never().is_none() {
+        tokio::spawn(work);
     }
 }
 
@@ -200,4 +207,24 @@ fn span_of(trace: Option<Bytes>, from: CallOrigin) -> Result<Span, DecodeError> 
 
 pub(crate) fn deadline(timeout_ms: u64) -> Instant {
     Instant::now() + Duration::from_millis(timeout_ms).min(REQUEST_TIMEOUT_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::{mpsc, oneshot};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn ordered_task_starts_at_once_and_continues_in_the_background() {
+        let (steps, mut seen) = mpsc::channel(2);
+        let (resume, resumed) = oneshot::channel();
+        spawn_in_order(async move {
+            steps.send(1).await.unwrap();
+            steps.send(resumed.await.unwrap()).await.unwrap();
+        });
+        assert_eq!(seen.try_recv(), Ok(1));
+        resume.send(2).unwrap();
+        assert_eq!(seen.recv().await, Some(2));
+    }
 }

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use arc_swap::ArcSwap;
 use futures_util::StreamExt as _;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 use quorate_base::{GroupId, NodeId, blocking};
 use quorate_group::{self, Group, GroupDeps, LogFloor, NeedsSnapshot};
 use raft_store::recovery;
@@ -18,7 +19,8 @@ pub(crate) struct Replicas {
     deps: GroupDeps,
     /// A time at which this process had locked the disk but opened no group yet.
     started: Instant,
-    groups: RwLock<BTreeMap<GroupId, Arc<Group>>>,
+    /// The open groups. Replaced only while `changing` is locked.
+    groups: ArcSwap<BTreeMap<GroupId, Arc<Group>>>,
     /// The groups that stay closed until a peer has sent a snapshot, each with the result of the last
     /// attempt.
     repairs: Mutex<BTreeMap<GroupId, (NeedsSnapshot, String)>>,
@@ -39,7 +41,7 @@ impl Replicas {
         Self {
             deps,
             started: Instant::now(),
-            groups: RwLock::default(),
+            groups: ArcSwap::default(),
             repairs: Mutex::default(),
             floors: Mutex::new(floors),
             retiring: Mutex::default(),
@@ -54,11 +56,24 @@ impl Replicas {
     }
 
     pub(crate) fn get(&self, id: GroupId) -> Option<Arc<Group>> {
-        self.groups.read().get(&id).cloned()
+        self.groups.load().get(&id).cloned()
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<Group>> {
-        self.groups.read().values().cloned().collect()
+        self.groups.load().values().cloned().collect()
+    }
+
+    fn insert(&self, group: Arc<Group>) {
+        let mut groups = BTreeMap::clone(&self.groups.load_full());
+        groups.insert(group.id(), group);
+        self.groups.store(Arc::new(groups));
+    }
+
+    fn remove(&self, id: GroupId) -> Option<Arc<Group>> {
+        let mut groups = BTreeMap::clone(&self.groups.load_full());
+        let removed = groups.remove(&id);
+        self.groups.store(Arc::new(groups));
+        removed
     }
 
     /// Returns whether the node is stopping. If so, no group opens any more.
@@ -79,7 +94,7 @@ impl Replicas {
             waits for a peer's snapshot"
         );
         let group = self.open_or_keep_closed(id).await?;
-        self.groups.write().insert(id, group.clone());
+        self.insert(group.clone());
         self.retiring.lock().remove(&id);
         Ok(group)
     }
@@ -132,7 +147,7 @@ impl Replicas {
         let _changing = self.changing.lock().await;
         anyhow::ensure!(!self.is_stopping(), "the node is stopping");
         let group = self.open_or_keep_closed(id).await?;
-        self.groups.write().insert(id, group);
+        self.insert(group);
         self.repairs.lock().remove(&id);
         Ok(())
     }
@@ -159,7 +174,7 @@ impl Replicas {
         let mut count = 0;
         while let Some(group) = groups.next().await {
             match group? {
-                Ok(group) => drop(self.groups.write().insert(group.id(), group)),
+                Ok(group) => self.insert(group),
                 Err(error) => self.keep_closed(error.downcast()?),
             }
             count += 1;
@@ -183,20 +198,20 @@ impl Replicas {
         // group's leader adds it.
         let blank = |group: &Arc<Group>| group.is_empty() && self.floor(id).is_none();
         let Some(group) = self.get(id).filter(blank) else { return Ok(()) };
-        self.groups.write().remove(&id);
+        self.remove(id);
         group.shutdown().await;
         if quorate_group::stored_log_end(id, &self.deps)?.is_none() {
             recovery::bootstrap(&self.deps.log, id, self.deps.node, voters).await?;
         }
         let group = self.open_or_keep_closed(id).await?;
-        self.groups.write().insert(id, group);
+        self.insert(group);
         Ok(())
     }
 
     /// Closes a replica. Its data stays on disk, so votes and acknowledged entries survive.
     pub(crate) async fn close(&self, id: GroupId) {
         let _changing = self.changing.lock().await;
-        let group = self.groups.write().remove(&id);
+        let group = self.remove(id);
         if let Some(group) = group {
             group.shutdown().await;
         }
@@ -222,7 +237,7 @@ impl Replicas {
             "this node's replica of group {id} needs repair and \
             waits for a peer's snapshot"
         );
-        let group = self.groups.write().remove(&id);
+        let group = self.remove(id);
         if let Some(group) = group {
             self.retiring.lock().insert(id);
             group.shutdown().await;
@@ -248,7 +263,7 @@ impl Replicas {
     pub(crate) async fn close_all(&self) {
         self.stopping.store(true, Ordering::Release);
         let _changing = self.changing.lock().await;
-        let groups = std::mem::take(&mut *self.groups.write());
+        let groups = self.groups.swap(Arc::default());
         futures_util::future::join_all(groups.values().map(|group| group.shutdown())).await;
     }
 }

@@ -164,6 +164,9 @@ async fn no_stale_fill_after_a_prefix_invalidation() {
 /// The origin changes constantly, and the key is removed after each change, whether cached or not. No later
 /// read may return an older value.
 async fn check_no_stale_fill(gone: Removal) {
+    // Each of these tests keeps a core busy in a debug build, and a starved migration is aborted.
+    static ONE_AT_A_TIME: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+    let _running = ONE_AT_A_TIME.lock().await;
     let cluster = Arc::new(TestCluster::start().await);
     let (origin, floor) = (Arc::new(Origin::default()), Arc::new(AtomicU64::new(0)));
     let (is_done, hits) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
@@ -176,6 +179,8 @@ async fn check_no_stale_fill(gone: Removal) {
                 let value = get(cluster.at(id % 3 + 1), "k", &origin, id).await;
                 assert!(value.is_none_or(|value| value >= least), "{value:?} came after {least} was set");
                 hits.fetch_add(usize::from(fetches == origin.fetches.load(SeqCst)), SeqCst);
+                // Readers that never pause would leave no CPU time for the migration.
+                sleep(Duration::from_millis(10 + id)).await;
             }
         })
     };

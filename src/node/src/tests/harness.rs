@@ -43,7 +43,7 @@ impl TestCluster {
         Self::of(3, settings).await
     }
 
-    /// Starts `count` nodes.
+    /// Starts `count` nodes, by default with one data group for each.
     pub(super) async fn of(count: usize, settings: impl Fn(&mut Config)) -> Self {
         for _ in 1..ATTEMPTS {
             if let Ok(cluster) = Self::try_start(count, &settings).await {
@@ -64,6 +64,7 @@ impl TestCluster {
                 peer,
                 seeds: seeds.clone(),
                 bootstrap_expect: count,
+                groups: count as u32,
                 log_segment: 1 << 20,
                 rebalance: false,
                 ..Config::default()

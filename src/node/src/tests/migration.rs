@@ -170,7 +170,8 @@ async fn versions_and_ttls_survive_migration() {
         let (value, content) = (bytes::Bytes::from_static(b"v"), Content::Octets);
         Command::Set(Set { key: key.clone(), value, content, expiry, condition })
     };
-    let ttl_ms = 3_000;
+    // The migration must finish first, even on a loaded machine.
+    let ttl_ms = 15_000;
     let written = Instant::now();
     harness::write(node, set(&brief, Expiry::AfterMs(ttl_ms), Condition::None)).await.unwrap();
     let before = read(node, brief.clone(), Consistency::Linearizable).await.unwrap();

@@ -1,4 +1,4 @@
-//! Self-healing under adverse conditions, and cancelled slot migrations.
+//! Self-healing under adverse conditions, automatic growth, and cancelled slot migrations.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -137,4 +137,47 @@ async fn cancelled_migration_suspends_slot_rebalancing() {
     node.rebalancer().configure(resume).await.unwrap();
     until("slots have spread", || metadata(node).table().slots_of(1).len() <= usize::from(SLOTS / 3 + 1))
         .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn new_cluster_with_more_nodes_than_replicas_has_one_group_for_each() {
+    let cluster = TestCluster::of(2, |config| (config.groups, config.replication_factor) = (0, 1)).await;
+    let metadata = metadata(cluster.at(1));
+    assert_eq!((metadata.groups.len(), metadata.adds_groups), (2, true));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn configured_number_of_groups_is_fixed() {
+    let cluster = TestCluster::of(1, |config| config.groups = 2).await;
+    let metadata = metadata(cluster.at(1));
+    assert_eq!((metadata.groups.len(), metadata.adds_groups), (2, false));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn interrupted_growth_is_completed() {
+    let mut cluster = TestCluster::of(1, |config| {
+        (config.groups, config.replication_factor, config.replace_after) = (0, 1, 2_000);
+    })
+    .await;
+    cluster.join("").await;
+    cluster.join("").await;
+    let node = cluster.at(1);
+    // This is the state after a rebalancer has failed between the first new group and the second.
+    let interrupt = |metadata: &mut ClusterMetadata| {
+        metadata.rebalances = true;
+        Ok(MetadataChange::Write(metadata.add_group(2)))
+    };
+    assert_eq!(node.inner.cluster.metadata.update(interrupt).await.unwrap(), Some(2));
+    until("each node has a third of the slots", || {
+        let metadata = metadata(node);
+        let nodes: BTreeSet<_> = metadata.groups.values().flatten().collect();
+        // The slot table is expensive to build at every poll.
+        let slots = |group: GroupId| -> u16 {
+            let ranges = metadata.slots.iter().filter(|range| range.group == group);
+            ranges.map(|range| range.last - range.first + 1).sum()
+        };
+        nodes.len() == 3 && (1..=3).all(|group| slots(group) >= SLOTS / 3)
+    })
+    .await;
+    assert!(metadata(node).adds_groups);
 }

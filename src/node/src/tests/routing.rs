@@ -198,7 +198,6 @@ async fn read_with_lost_response_is_retried() {
     let read = |timeout_ms| GroupRead {
         group: REMOTE_GROUP,
         consistency: Consistency::Linearizable,
-        follower: None,
         timeout_ms,
         query: one_key(),
     };
@@ -219,7 +218,7 @@ async fn failed_read_has_no_write_outcome() {
     let single = SingleNode::start().await;
     single.introduce(2, DEAD_ADDR);
     let (consistency, query) = (Consistency::Lease, one_key());
-    let read = GroupRead { group: REMOTE_GROUP, consistency, follower: None, timeout_ms: 300, query };
+    let read = GroupRead { group: REMOTE_GROUP, consistency, timeout_ms: 300, query };
     let error = single.inner().requests.read_group(read, within(SECOND / 3)).await.unwrap_err();
     assert_eq!((error.kind, error.outcome), (ErrorKind::NoLeader, None));
 }

@@ -11,8 +11,8 @@ use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind};
 use quorate_common::trace::{Protocol, RequestTrace};
 use quorate_group::{
-    Batch, ChangePosition, ChangesAfter, ChangesPage, Follower, GroupQuery, PositionedChange, QueryOutput,
-    QueryResult, WatchedKeys,
+    Batch, ChangePosition, ChangesAfter, ChangesPage, GroupQuery, PositionedChange, QueryOutput, QueryResult,
+    WatchedKeys,
 };
 use quorate_state::command::{
     Condition, Content, ProposalId, ProposalTag, Rejection, Replies, Reply, Sender, Written, put_replies,
@@ -35,10 +35,6 @@ fn key() -> impl Strategy<Value = Key> {
 
 fn consistency() -> impl Strategy<Value = Consistency> {
     prop_oneof![Just(Consistency::Linearizable), Just(Consistency::Lease), Just(Consistency::Local)]
-}
-
-fn follower() -> impl Strategy<Value = Follower> {
-    any::<(u64, u64)>().prop_map(|(node, term)| Follower { node, term })
 }
 
 fn lookup() -> impl Strategy<Value = Lookup> {
@@ -109,14 +105,8 @@ fn changes() -> impl Strategy<Value = ChangesPage> {
 }
 
 fn read() -> impl Strategy<Value = GroupRead> {
-    (any::<u32>(), consistency(), option::of(follower()), any::<u64>(), query()).prop_map(
-        |(group, consistency, follower, timeout_ms, query)| GroupRead {
-            group,
-            consistency,
-            follower,
-            timeout_ms,
-            query,
-        },
+    (any::<u32>(), consistency(), any::<u64>(), query()).prop_map(
+        |(group, consistency, timeout_ms, query)| GroupRead { group, consistency, timeout_ms, query },
     )
 }
 
@@ -185,8 +175,7 @@ fn read_of_a_slot_out_of_range_is_rejected() {
         values: false,
     };
     for query in [GroupQuery::Page(scan), GroupQuery::Count(slots)] {
-        let read: GroupRead =
-            GroupRead { group: 1, consistency: Consistency::Local, follower: None, timeout_ms: 1, query };
+        let read: GroupRead = GroupRead { group: 1, consistency: Consistency::Local, timeout_ms: 1, query };
         assert!(rpc::traced(rpc::put_read(&read, None), rpc::read).is_err());
     }
 }

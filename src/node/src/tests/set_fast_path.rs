@@ -29,7 +29,7 @@ async fn operation_count_includes_every_path() {
     let single = SingleNode::start().await;
     let group = single.inner().storage.replicas.get(single.node.group_of(&key("a")).unwrap()).unwrap();
     let before = group.operations();
-    group.read_in_place([KeyRef::from(&key("a"))], |_| true);
+    group.read_in_place([KeyRef::from(&key("a"))], group.now_ms(), |_| true);
     let query = GroupQuery::Keys(vec![(key("a"), ValuePart::Full)]);
     let _ = group.read_stale(&query);
     super::harness::write(&single.node, super::harness::set("a", "v")).await.unwrap();

@@ -61,7 +61,6 @@ async fn requests_bypass_cached_leader_that_is_down() {
         let read: GroupRead = GroupRead {
             group,
             consistency: Consistency::Linearizable,
-            follower: None,
             timeout_ms: 0,
             query: GroupQuery::Keys(Vec::new()),
         };

@@ -24,7 +24,7 @@ fn state(version: u64) -> GroupResponse {
 async fn read(single: &SingleNode, other: &FakePeer) -> GroupResponse {
     let (group, consistency) = (REMOTE_GROUP, Consistency::Local);
     let query = GroupQuery::Keys(vec![(key("key"), ValuePart::Full)]);
-    let read = GroupRead { group, consistency, follower: None, timeout_ms: 5000, query };
+    let read = GroupRead { group, consistency, timeout_ms: 5000, query };
     let naming = async {
         loop {
             single.introduce(2, &other.addr());

@@ -18,7 +18,7 @@ use crate::limits::TXN_OVERDUE;
 use crate::{Node, Read};
 
 /// One key of each group, in ascending order of the groups.
-fn one_of_each_group(node: &Node) -> Vec<Key> {
+pub(super) fn one_of_each_group(node: &Node) -> Vec<Key> {
     let groups = 1..=3;
     let first = |group: GroupId| {
         (0..).map(|n| key(&format!("key:{n}"))).find(|key| node.group_of(key).unwrap() == group).unwrap()
@@ -167,7 +167,13 @@ async fn groups_resolve_abandoned_transactions() {
         let id = TxnId(number);
         let old = harness::write(node, set(&keys[0], "old")).await.unwrap();
         let txn = |index: usize| txn(&[], vec![set(&keys[index], "new")]);
-        let prepare = Command::Prepare(Prepare { id, coordinator: 3, in_order: false, txn: txn(0) });
+        let prepare = Command::Prepare(Prepare {
+            id,
+            coordinator: 3,
+            in_order: false,
+            is_pipeline: false,
+            txn: txn(0),
+        });
         requests.write_group(1, Batch::new(&[prepare]), within(LONG)).await.unwrap();
         let decide = Command::Decide(Decide {
             id,

@@ -1,66 +1,145 @@
 //! Consistent multi-key reads across groups.
 //!
-//! The groups are read at slightly different times. If every key's version predates the start of the read, no
-//! key changed in between, so the results are a snapshot as of that start. Otherwise the groups are queried
-//! again. If no key has changed, the results are a snapshot as of a time between the two rounds.
+//! The groups are read at slightly different times, even if all their replicas are on this node. If no key has changed
+//! since the read began, the results are a snapshot as of that start. A local replica shows this without a message.
+//! Otherwise the groups are queried again. If no key has changed, the results are a snapshot as of a time between the
+//! two rounds. Keys that keep changing are read in a transaction.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::future::join_all;
-use parking_lot::Mutex;
 use quorate_base::key::Key;
-use quorate_base::limits::{REPLY_BYTES_MAX, TXN_COMMANDS_MAX};
+use quorate_base::limits::{GROUPS_MAX, REPLY_BYTES_MAX, TXN_COMMANDS_MAX};
 use quorate_base::{GroupId, mutant};
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::{GroupQuery, QueryOutput};
 use quorate_state::command::{Command, Condition, Get, Reply, Txn};
+use quorate_state::map::KeyRef;
 use tokio::time::Instant;
 
 use crate::limits::CONSISTENT_READ_ATTEMPTS_MAX;
+use crate::metadata::META_GROUP;
 use crate::routing::Requests;
 use crate::rpc::GroupRead;
 use crate::{Read, ReadOk, WriteOk};
 
-/// The highest version seen in a response from each group. Has at most `GROUPS_MAX` entries.
-#[derive(Debug, Default)]
-pub(crate) struct KnownVersions(Mutex<BTreeMap<GroupId, u64>>);
+/// The highest version seen in a response, indexed by group.
+#[derive(Debug)]
+pub(crate) struct KnownVersions(Box<[AtomicU64]>);
+
+impl Default for KnownVersions {
+    fn default() -> Self {
+        Self((0..GROUPS_MAX).map(|_| AtomicU64::new(0)).collect())
+    }
+}
 
 impl KnownVersions {
-    fn learn(&self, found: &[&ReadOk]) {
-        let mut known = self.0.lock();
-        for found in found {
-            let version = known.entry(found.group).or_default();
-            *version = found.version.max(*version);
+    fn get(&self, group: GroupId) -> u64 {
+        self.0.get(group as usize).map_or(0, |version| version.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn learn(&self, results: &[Result<ReadOk>]) {
+        for found in results.iter().flatten() {
+            if let Some(version) = self.0.get(found.group as usize)
+                && version.load(Ordering::Acquire) < found.version
+            {
+                version.fetch_max(found.version, Ordering::AcqRel);
+            }
         }
     }
 }
 
-/// Returns whether the results certainly form a snapshot. `before` contains versions that the groups had
-/// reached when the read began.
-///
-/// An absent key proves nothing: it may have expired since, which does not create a version.
-fn is_snapshot(before: &BTreeMap<GroupId, u64>, found: &[&ReadOk]) -> bool {
-    let state = |found: &ReadOk| (found.group, found.version, found.time_ms);
-    let was_there = |found: &&ReadOk| {
-        let known = before.get(&found.group).copied().unwrap_or(0);
+/// The knowledge about a key before a read of it begins.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct KeyStart {
+    group: GroupId,
+    /// A version that the group had reached.
+    known_version: u64,
+    /// The key's state in the local replica.
+    condition: Option<Condition>,
+}
+
+impl KeyStart {
+    /// Returns whether a read found an entry that existed before the read began.
+    fn has_entry_of(&self, found: &ReadOk) -> bool {
+        let Some(entry) = &found.entry else { return false };
         // A cross-group transaction writes entries whose versions predate its commit.
-        found.entry.as_ref().is_some_and(|entry| entry.version.max(found.last_cross_group_commit) <= known)
-    };
-    found.windows(2).all(|pair| state(pair[0]) == state(pair[1])) || found.iter().all(was_there)
+        let is_old = entry.version.max(found.last_cross_group_commit) <= self.known_version;
+        found.group == self.group && (is_old || self.condition == Some(Condition::Version(entry.version)))
+    }
 }
 
 impl Requests {
+    /// Returns, for keys of several groups, the conditions that they stay as the local replicas have them now. One
+    /// group needs none, because its keys are read from one state.
+    pub(crate) fn unchanged_conditions(&self, keys: &[(GroupId, KeyRef<'_>)]) -> Vec<Option<Condition>> {
+        let mut conditions = vec![None; keys.len()];
+        if keys.windows(2).all(|pair| pair[0].0 == pair[1].0) {
+            return conditions;
+        }
+        let mut groups: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
+        for (index, (group, _)) in keys.iter().enumerate() {
+            groups.entry(*group).or_default().push(index);
+        }
+        for (group, indexes) in groups {
+            let Some(replica) = self.storage.replicas.get(group) else { continue };
+            let own_keys = indexes.iter().map(|&index| keys[index].1);
+            let found = replica.map().read().view().unchanged_conditions(own_keys);
+            for (&index, condition) in indexes.iter().zip(found) {
+                conditions[index] = condition;
+            }
+        }
+        conditions
+    }
+
+    /// Returns one [`KeyStart`] for each read. Must be called before the reads begin.
+    pub(crate) fn starts_of(&self, reads: &[Read]) -> Vec<KeyStart> {
+        // No result comes from the meta group, so a key without a group counts as changed.
+        let group_of = |key: &Key| self.group_of(key.slot()).unwrap_or(META_GROUP);
+        let keys: Vec<_> = reads.iter().map(|read| (group_of(&read.key), KeyRef::from(&read.key))).collect();
+        let conditions = self.unchanged_conditions(&keys);
+        let start = |(&(group, _), condition): (&(GroupId, KeyRef<'_>), Option<Condition>)| KeyStart {
+            group,
+            known_version: self.versions.get(group),
+            condition,
+        };
+        keys.iter().zip(conditions).map(start).collect()
+    }
+
+    /// Returns whether `found` is certainly the state that the key had when the read began.
+    pub(crate) fn is_unchanged(&self, start: &KeyStart, key: &Key, found: &ReadOk) -> bool {
+        if found.entry.is_some() {
+            return start.has_entry_of(found);
+        }
+        // An absent key may have been deleted or have expired since. Only a replica that has all changes up to the
+        // read can rule that out.
+        let Some(absent @ Condition::AbsentSince(_)) = start.condition else { return false };
+        let Some(replica) = self.storage.replicas.get(start.group) else { return false };
+        let map = replica.map().read();
+        found.group == start.group && map.version() >= found.version && map.meets(key, absent)
+    }
+
+    /// Returns whether the results of all `reads` certainly form a snapshot.
+    fn is_snapshot(&self, reads: &[Read], starts: &[KeyStart], found: &[&ReadOk]) -> bool {
+        let state = |found: &ReadOk| (found.group, found.version, found.time_ms);
+        found.windows(2).all(|pair| state(pair[0]) == state(pair[1]))
+            || (0..reads.len()).all(|at| self.is_unchanged(&starts[at], &reads[at].key, found[at]))
+    }
+
     /// Reads keys as of a single point in time. This guarantee does not apply to `local` reads.
     pub(crate) async fn read_consistent(&self, reads: &[Read], deadline: Instant) -> Vec<Result<ReadOk>> {
+        if reads.iter().any(|read| read.consistency == Consistency::Local) {
+            return self.read_many(reads, deadline).await;
+        }
         for _ in 0..CONSISTENT_READ_ATTEMPTS_MAX {
-            let before = self.versions.0.lock().clone();
+            let starts = self.starts_of(reads);
             let results = self.read_many(reads, deadline).await;
+            self.versions.learn(&results);
             let found: Vec<&ReadOk> = results.iter().flatten().collect();
-            self.versions.learn(&found);
-            let is_local = reads.iter().any(|read| read.consistency == Consistency::Local);
             let all_succeeded = found.len() == reads.len();
-            if is_local || !all_succeeded || mutant!(ReadBetweenCommits) || is_snapshot(&before, &found) {
+            if !all_succeeded || mutant!(ReadBetweenCommits) || self.is_snapshot(reads, &starts, &found) {
                 return results;
             }
             let keys = reads.iter().map(|read| &read.key);
@@ -167,21 +246,21 @@ mod tests {
     }
 
     #[test]
-    fn results_are_a_snapshot_only_if_no_key_may_have_changed() {
-        let before = BTreeMap::from([(1, 10), (2, 20)]);
-        let old = found(1, 15, Some(10));
-        let of_txn = ReadOk { last_cross_group_commit: 21, ..found(2, 21, Some(20)) };
+    fn entry_is_unchanged_only_if_it_predates_the_read() {
+        let remote = KeyStart { group: 2, known_version: 20, condition: None };
+        let local = KeyStart { condition: Some(Condition::Version(23)), ..remote };
+        let of_txn = |entry| ReadOk { last_cross_group_commit: 25, ..found(2, 25, Some(entry)) };
         let cases = [
-            ("both were there before", found(2, 25, Some(20)), true),
-            ("one was written since", found(2, 25, Some(21)), false),
-            ("one is absent, and may have expired since", found(2, 20, None), false),
-            ("one was prepared before and took effect since", of_txn, false),
-            ("nothing is known of its group", found(3, 7, Some(1)), false),
-            ("both are from one state", found(1, 15, None), true),
-            ("they are from two states of one group", found(1, 16, None), false),
+            ("it was there before", remote, found(2, 25, Some(20)), true),
+            ("it was written since", remote, found(2, 25, Some(21)), false),
+            ("it is absent, and may have expired since", remote, found(2, 20, None), false),
+            ("it was prepared before and took effect since", remote, of_txn(20), false),
+            ("it has moved to another group", remote, found(3, 7, Some(1)), false),
+            ("the local replica had it", local, of_txn(23), true),
+            ("the local replica had an older one", local, found(2, 25, Some(24)), false),
         ];
-        for (case, other, expected) in cases {
-            assert_eq!(is_snapshot(&before, &[&old, &other]), expected, "{case}");
+        for (case, start, found, expected) in cases {
+            assert_eq!(start.has_entry_of(&found), expected, "{case}");
         }
     }
 }

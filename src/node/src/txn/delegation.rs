@@ -106,7 +106,7 @@ impl Requests {
         }
         // The senders' group must decide, so that it stores the results at the commit point. It need not be the highest
         // group, so waiting for a lock could deadlock.
-        let locking = Locking { in_order: false, latch };
+        let locking = Locking { in_order: false, latch, pipeline: None };
         let decider = (group, |_: &GroupReplies| Ok(own));
         let rejection = match self.attempt(shares, decider, results, locking, &mut None, deadline).await {
             Attempt::Finished(result) => return result,

@@ -11,6 +11,7 @@
 
 pub(crate) mod consistent_read;
 pub(crate) mod delegation;
+pub(crate) mod pipeline;
 pub(crate) mod resolver;
 
 use std::collections::BTreeMap;
@@ -18,6 +19,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use pipeline::PipelineSteps;
 use quorate_base::key::Key;
 use quorate_base::limits::REPLY_BYTES_MAX;
 use quorate_base::{GroupId, mutant};
@@ -66,11 +68,13 @@ enum Attempt {
 
 /// How the steps of an attempt treat keys that other transactions hold.
 #[derive(Debug, Clone, Copy)]
-struct Locking {
+struct Locking<'a> {
     /// Whether the groups are prepared in ascending order, so that steps may wait.
     in_order: bool,
     /// The latches that the transaction holds. With latches, no step waits.
     latch: Option<LatchId>,
+    /// Set if the transaction consists of pipelined commands.
+    pipeline: Option<&'a PipelineSteps>,
 }
 
 /// Each group's replies to its share, with its group time.
@@ -119,7 +123,11 @@ impl Requests {
                 Ok(GroupShare { watched: vec![condition], commands: vec![give], indexes: vec![1] })
             };
             let shares = BTreeMap::from([(from, take)]);
-            let locking = Locking { in_order: from < to, latch: latches.as_ref().map(|latches| latches.id) };
+            let locking = Locking {
+                in_order: from < to,
+                latch: latches.as_ref().map(|latches| latches.id),
+                pipeline: None,
+            };
             match self.attempt(shares, (to, give), Vec::new(), locking, &mut reached, deadline).await {
                 Attempt::Finished(Ok(WriteOk { group, time_ms, reply: Reply::Many(mut replies) })) => {
                     return Ok(WriteOk { group, time_ms, reply: replies.swap_remove(0) });
@@ -190,8 +198,8 @@ impl Requests {
                 }
             } else {
                 let last = (decider, |_: &GroupReplies| Ok(last));
-                self.attempt(shares, last, Vec::new(), Locking { in_order, latch }, &mut reached, deadline)
-                    .await
+                let locking = Locking { in_order, latch, pipeline: None };
+                self.attempt(shares, last, Vec::new(), locking, &mut reached, deadline).await
             };
             match attempt {
                 Attempt::Finished(result) => return result,
@@ -234,7 +242,7 @@ impl Requests {
         shares: BTreeMap<GroupId, GroupShare>,
         (decider, last): (GroupId, impl FnOnce(&GroupReplies) -> Result<GroupShare, WriteOk>),
         delegated: Vec<(ProposalTag, Bytes)>,
-        locking: Locking,
+        locking: Locking<'_>,
         reached: &mut ReachedTime,
         deadline: Instant,
     ) -> Attempt {
@@ -249,7 +257,14 @@ impl Requests {
         let id = TxnId(random::bits128());
         let resolve = |commits| {
             let groups = shares.keys().copied().collect();
-            self.resolve_later(DecidedTxn { id, commits, groups, decider: commits.then_some(decider) });
+            let round = locking.pipeline.and_then(|pipeline| pipeline.round.clone());
+            self.resolve_later(DecidedTxn {
+                id,
+                commits,
+                groups,
+                decider: commits.then_some(decider),
+                _round: round,
+            });
         };
         let mut responses = match self.prepare(id, decider, &shares, locking, deadline).await {
             Ok(responses) => responses,
@@ -272,7 +287,7 @@ impl Requests {
                 return Attempt::Finished(Ok(response));
             }
         };
-        let Locking { in_order, latch } = locking;
+        let Locking { in_order, latch, .. } = locking;
         let participants = shares.keys().copied().collect();
         let mut decide =
             Command::Decide(Decide { id, start_ms: started_ms, participants, in_order, txn: last.txn() });
@@ -312,13 +327,21 @@ impl Requests {
         id: TxnId,
         decider: GroupId,
         shares: &BTreeMap<GroupId, GroupShare>,
-        Locking { in_order, latch }: Locking,
+        Locking { in_order, latch, pipeline }: Locking<'_>,
         deadline: Instant,
     ) -> Result<GroupReplies, Attempt> {
         // With one participant the transaction has no locks yet, so waiting cannot deadlock.
         let in_order = in_order || shares.len() == 1;
+        let deadline = pipeline.map_or(deadline, |pipeline| pipeline.prepare_by);
+        let is_pipeline = pipeline.is_some();
         let prepare_one = |(&group, share): (&GroupId, &GroupShare)| {
-            let prepare = Command::Prepare(Prepare { id, coordinator: decider, in_order, txn: share.txn() });
+            let prepare = Command::Prepare(Prepare {
+                id,
+                coordinator: decider,
+                in_order,
+                is_pipeline,
+                txn: share.txn(),
+            });
             async move {
                 let response = self.apply_step(group, prepare, latch, deadline).await;
                 response.map(|replies| (group, replies)).map_err(|(attempt, _)| aborted(attempt))

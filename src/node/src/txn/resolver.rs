@@ -17,6 +17,7 @@ use quorate_state::map::OverdueTxn;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, interval};
 
+use super::pipeline::Round;
 use crate::limits::{
     REQUEST_TIMEOUT_DEFAULT, TXN_DECISIONS_QUEUED_MAX, TXN_OVERDUE, TXN_OVERDUE_AFTER_FAILURE,
     TXN_OVERDUE_INTERVAL, TXN_OVERDUE_INTERVAL_AFTER_FAILURE,
@@ -32,6 +33,8 @@ pub(crate) struct DecidedTxn {
     pub(crate) groups: Vec<GroupId>,
     /// The group that stores the decision until all participants have applied it.
     pub(crate) decider: Option<GroupId>,
+    /// The round of pipelines that lasts until the participants have unlocked their keys.
+    pub(crate) _round: Option<Round>,
 }
 
 /// The queue of decided transactions that await resolution.
@@ -138,13 +141,13 @@ impl Requests {
         let decided = join_all(overdue.into_iter().map(async |overdue| match overdue {
             OverdueTxn::Prepared(id, decider) => {
                 let commits = self.fetch_decision(id, decider).await?;
-                Some(DecidedTxn { id, commits, groups: vec![group], decider: None })
+                Some(DecidedTxn { id, commits, groups: vec![group], decider: None, _round: None })
             }
             OverdueTxn::Committed(id, groups) => {
-                Some(DecidedTxn { id, commits: true, groups, decider: Some(group) })
+                Some(DecidedTxn { id, commits: true, groups, decider: Some(group), _round: None })
             }
             OverdueTxn::AbandonedCopy(id) => {
-                Some(DecidedTxn { id, commits: false, groups: vec![group], decider: None })
+                Some(DecidedTxn { id, commits: false, groups: vec![group], decider: None, _round: None })
             }
         }));
         let decided: Vec<DecidedTxn> = decided.await.into_iter().flatten().collect();

@@ -59,6 +59,9 @@ pub enum Property {
     AsyncAck,
     /// The command fetches missing keys from the origin, in a namespace with a loader.
     ReadThrough,
+    /// The read's cost is proportional to its reply, which the reply budget limits. Like a `fast` read, it may therefore
+    /// go through the log with the writes of its pipeline.
+    RangeRead,
     /// Planning the command can take as long as decoding the largest value, even if the request is short.
     SlowToPlan,
 }

@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use quorate_common::client_memory::MemoryCharge;
-use quorate_common::task_supervision::YieldBudget;
+use quorate_common::task_supervision::{YieldBudget, poll_only_when_woken};
 use quorate_net::tls::Stream;
 use quorate_redis::commands::args::above_value_max;
 use quorate_redis::protocol::Value;
@@ -101,7 +101,7 @@ pub(crate) async fn serve(
     let session = Session::new(client.clone(), listener_kind, &shared.config);
     let mut connection = Connection::new(stream, session, shared);
     let served = async {
-        let reason = connection.serve(pin!(next_signal(&client, stopping))).await;
+        let reason = connection.serve(pin!(poll_only_when_woken(next_signal(&client, stopping)))).await;
         drop(registration);
         connection.close(reason).await
     };
@@ -402,7 +402,7 @@ impl Connection {
                 sent => {
                     self.output.advance(sent);
                     (self.stall_deadline, self.is_not_reading) = (None, false);
-                    self.shared.metrics.bytes_out.fetch_add(sent as u64, Relaxed);
+                    self.shared.metrics.bytes_out.add(sent as u64);
                 }
             }
             if let Some(streamed) = self.streamed.take_if(|_| self.output.is_empty()) {
@@ -465,7 +465,7 @@ impl Connection {
             Ok(Ready::Writable) => self.send(),
             Ok(Ready::Message(message)) => self.push_message(message),
             Ok(Ready::Received(received @ 1..)) => {
-                self.shared.metrics.bytes_in.fetch_add(received as u64, Relaxed);
+                self.shared.metrics.bytes_in.add(received as u64);
                 Ok(())
             }
             Ok(Ready::Received(0)) | Err(_) => Err(CloseReason::Disconnected),
@@ -527,7 +527,7 @@ impl Connection {
             Ok(Ok(Ready::Writable)) => self.send(),
             Ok(Ok(Ready::Received(received @ 1..))) => {
                 self.received_during_shutdown = true;
-                self.shared.metrics.bytes_in.fetch_add(received as u64, Relaxed);
+                self.shared.metrics.bytes_in.add(received as u64);
                 Ok(())
             }
             _ => Err(CloseReason::ByServer),

@@ -1,4 +1,4 @@
-//! The fast path for `GET`s of keys whose group this node leads. These dominate cache traffic, so values are
+//! The fast path for `GET`s of keys of which this node has a replica. These dominate cache traffic, so values are
 //! copied directly from the map into the reply buffer.
 //!
 //! Replies are identical to those of the general path, which handles every command that the fast path
@@ -14,16 +14,17 @@ use quorate_redis::protocol::{Value, encode};
 use quorate_state::map::KeyRef;
 use tokio::time::Instant;
 
-use super::joins_run;
-use crate::acl;
+use super::run::joins_run;
 use crate::limits::RESP_IN_PLACE_BYTES_MAX;
-use crate::session::{ReplyMode, Session};
+use crate::session::{ListenerKind, ReplyMode, Session};
+use crate::{RespShared, acl, command_table, redirect};
 
 pub(super) const GET: &str = "get";
 
-/// Executes as many leading `GET`s of `frames` as possible, or none if they are followed by other reads that
+/// Executes as many leading `GET`s of `frames` as possible, or none if they are followed by other commands that
 /// could be batched with them. Returns the number executed and their request statistics.
 pub(super) async fn execute(
+    shared: &RespShared,
     node: &Node,
     session: &Session,
     (caller, context): (&Result<Caller, Denied>, &Context),
@@ -39,20 +40,26 @@ pub(super) async fn execute(
     if !is_eligible || node.has_rate(context.namespace) || node.has_loader(context.namespace) {
         return (count, stats);
     }
-    let may_read = |key| acl::is_key_allowed(caller, Verb::Read, key);
-    let gets = frames.iter().take_while(|frame| key_of(frame, context).is_some_and(may_read)).count();
-    if gets == 0 || joins_run(frames.get(gets), false) {
+    let may_read = |key: KeyRef<'_>| acl::is_key_allowed(caller, Verb::Read, key);
+    // A follower could serve the read, but cluster clients expect a redirect to the leader.
+    let is_served_here = |frame: &Frame| {
+        session.listener_kind != ListenerKind::Cluster
+            || command_table::find(&frame[0])
+                .is_some_and(|entry| redirect::check(shared, node, session, entry.spec, frame).is_ok())
+    };
+    let is_accepted = |frame: &&Frame| key_of(frame, context).is_some_and(may_read) && is_served_here(frame);
+    let gets = frames.iter().take_while(is_accepted).count();
+    if gets == 0 || joins_run(frames.get(gets)) {
         return (count, stats);
     }
     let keys = frames[..gets].iter().filter_map(|frame| key_of(frame, context));
     let started_at = Instant::now();
-    let slots = keys.clone().map(|key| key.slot());
-    let Some(replica) = node.led_replica(slots, session.read_consistency()).await else {
+    let Some(reads) = node.confirm_reads(keys, session.read_consistency()).await else {
         return (count, stats);
     };
-    (stats.group, stats.timings.read_index) = (Some(replica.group()), started_at.elapsed());
+    (stats.group, stats.timings.read_index) = (Some(reads.group()), started_at.elapsed());
     let end = out.len() + RESP_IN_PLACE_BYTES_MAX;
-    node.read_in_place(&replica, Protocol::Resp, keys, |value| {
+    node.read_in_place(&reads, Protocol::Resp, |value| {
         match value {
             Some(value) => encode::bulk(out, value),
             None => encode::put(out, &Value::Null, session.protocol),

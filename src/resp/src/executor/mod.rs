@@ -1,33 +1,34 @@
-//! The command executor. It splits a pipeline into *runs*: consecutive reads become one request to the node,
-//! and so do consecutive writes. Commands for the same group thus share a read index round or a log entry.
+//! The command executor. It splits a pipeline into *runs*, each of which is one request to the node. Commands for the
+//! same group thus share a read index round or a log entry.
 //!
-//! Replies are sent in command order. A run contains only reads or only writes, so reads and writes of one
-//! connection are never reordered. A command's plan decides which it is, because some commands can do either.
+//! Replies are sent in command order. If a run has a write, its reads and transactions go through the log too, in
+//! order (`docs/decisions/mixed-pipelines.md`). A command's plan decides whether it writes, because some commands can
+//! do either.
 
 mod get_fast_path;
-mod operands;
 mod prepare;
 mod read_through;
+mod run;
 mod script_batch;
 mod set_fast_path;
 mod tracking_invalidations;
 mod unbatched;
 
 use std::collections::BTreeMap;
-use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::BytesMut;
 use quorate_base::key::Key;
-use quorate_common::error::Result;
+use quorate_common::config::Consistency;
+use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::namespace::ReplicationMode;
 use quorate_common::task_supervision::YieldBudget;
 use quorate_common::trace::{Protocol, RequestTrace};
 use quorate_common::{Few, trace};
 use quorate_net::auth::{Caller, Denied};
 use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
-use quorate_node::{CompletedRequest, LoadedKey, Node, Read, WriteOk};
-use quorate_redis::commands::spec::{DataCommand, Property, Spec};
+use quorate_node::{CompletedRequest, LoadedKey, Node, Read, ReadOk, WriteOk};
+use quorate_redis::commands::spec::{DataCommand, Property};
 use quorate_redis::errors;
 use quorate_redis::plan::{Context, KeyspaceOp, PopPlan, ReadReplyBuilder, WriteReplyBuilder};
 use quorate_redis::protocol::parse::Frame;
@@ -36,31 +37,23 @@ use quorate_state::command::{Command, Encode, Reply};
 use quorate_state::map::ValuePart;
 use tokio::time::Instant;
 
-use crate::command_table::CommandKind;
+use self::run::{CommandRun, Step, is_cheap_read};
 use crate::limits::{
-    RESP_BATCH_COMMANDS_MAX, RESP_BATCH_TXNS_MAX, RESP_IN_PLACE_BYTES_MAX, RESP_POOLED_ARGUMENTS_MAX,
-    RESP_RUN_WRITE_BYTES_MAX,
+    RESP_BATCH_COMMANDS_MAX, RESP_IN_PLACE_BYTES_MAX, RESP_POOLED_ARGUMENTS_MAX, RESP_RUN_TXN_COMMANDS_MAX,
 };
 use crate::reply::{hit_reply_limit, read_reply, write_reply};
 use crate::server::ServerCommand;
-use crate::session::{ReplyMode, Session};
-use crate::{RespShared, acl, command_table};
+use crate::session::{ListenerKind, ReplyMode, Session};
+use crate::{RespShared, acl, command_table, transaction};
 
-/// The work that remains to build the reply of one command in a run of pipelined commands.
-enum Step {
-    Ready(Value),
-    Rejected(Value),
-    Queued,
-    /// The command consumes this many of the run's read results.
-    Read(usize, ReadReplyBuilder),
-    /// The command consumes this many of the run's write results.
-    Write(usize, WriteReplyBuilder),
-}
-
-/// A command that has been validated and planned. All variants but `Step` are executed alone.
+/// A command that has been validated and planned. `Step`, `Read` and `Write` always join a run. Most others are
+/// executed alone.
 enum PreparedCommand {
-    /// A command that may be batched with adjacent commands into one request.
-    Step(Step, Few<(Key, ValuePart)>, Few<Command>),
+    /// A command that needs nothing from the node.
+    Step(Step),
+    /// A read of keys in one group.
+    Read(Few<Key>, ValuePart, ReadReplyBuilder),
+    Write(Few<Command>, WriteReplyBuilder),
     Server(ServerCommand),
     Keyspace(KeyspaceOp),
     /// A multi-step command, which is executed like a script.
@@ -71,24 +64,10 @@ enum PreparedCommand {
     Pop(&'static DataCommand, Few<PopPlan>, Value),
     /// A consistent read of keys in several groups.
     CrossGroupRead(Few<Key>, ValuePart, ReadReplyBuilder),
-    /// A read such as `SINTER`, of collections of which this node has a follower replica.
-    ReadOperands(Few<Key>, ReadReplyBuilder),
     /// `XREAD`, which may block.
     ReadStreams(&'static DataCommand),
     /// `XREADGROUP` with `BLOCK`.
     ReadGroup(&'static DataCommand, Few<Command>, WriteReplyBuilder),
-}
-
-/// Consecutive commands that are sent to the node as one request.
-#[derive(Default)]
-struct CommandRun {
-    steps: Vec<(Option<usize>, Step)>,
-    reads: Vec<Read>,
-    writes: Vec<Command>,
-    /// Whether any client reply may depend on a write's result, such as the previous value or the version.
-    needs_replies: bool,
-    /// Whether the reply to a write may contain stored data.
-    returns_data: bool,
 }
 
 /// Executes one run of `frames`, starting at index `at`, and appends the replies to `out`. Returns the index
@@ -110,16 +89,6 @@ pub(crate) async fn execute_run(
         shared.metrics.record_latency(1, None, started_at.elapsed());
         return at + 1;
     };
-    // An earlier run already applied this write and saved its reply, so it must not be executed again.
-    if let Some(reply) = session.executed_ahead.remove(&session.commands) {
-        session.write_reply(&reply, out);
-        session.commands += 1;
-        return at + 1;
-    }
-    let frames = match session.executed_ahead.first_key_value() {
-        Some((executed, _)) => &frames[..at + (executed - session.commands) as usize],
-        None => frames,
-    };
     let first = session.commands + 1;
     let client = session.client.id;
     let context = session.context(node.namespaces().databases());
@@ -139,7 +108,7 @@ pub(crate) async fn execute_run(
     let (gets, stats) = if needs_slow_path {
         Default::default()
     } else {
-        get_fast_path::execute(node, session, (&caller, &context), &frames[at..], out).await
+        get_fast_path::execute(shared, node, session, (&caller, &context), &frames[at..], out).await
     };
     let (next, stats, key, operation, row) = if gets > 0 {
         let row = command_table::find(get_fast_path::GET.as_bytes()).map(|entry| entry.row);
@@ -161,8 +130,8 @@ pub(crate) async fn execute_run(
             uncached: BTreeMap::new(),
         };
         let (next, stats, key) = {
-            // Pinning the future here avoids moving it through each enclosing future.
-            let work = pin!(executor.advance(frames, at, out));
+            // The future is large, and would otherwise be part of every idle connection.
+            let work = Box::pin(executor.advance(frames, at, out));
             trace::with_context(request, work).await
         };
         executor.invalidate_uncached(out);
@@ -229,19 +198,25 @@ impl Executor<'_> {
                 return at + 1;
             }
         };
-        let mut run = CommandRun::default();
         let commands = frames.len() - at;
+        let mut run = CommandRun::new(commands);
+        // Invalidations are written before or after the replies of a run, and loaders fetch keys before a run.
+        let may_mix =
+            commands > 1 && self.session.tracking.is_none() && !self.node.has_loader(self.context.namespace);
+        // A `local` read that follows a logged one could return an older value.
+        let may_log_reads = may_mix && self.session.read_consistency() != Consistency::Local;
         let mut time_slice = YieldBudget::start();
-        let (mut txns, mut write_bytes) = (0, 0);
         for frame in &frames[at..] {
             let entry = command_table::find(&frame[0]);
             let has = |property| entry.is_some_and(|entry| entry.spec.has(property));
             if frame.len() > RESP_POOLED_ARGUMENTS_MAX || has(Property::SlowToPlan) {
                 time_slice.yield_if_exhausted().await;
             }
+            let is_loggable = may_log_reads && entry.is_some_and(|entry| is_cheap_read(entry, frame));
+            let is_queuing = self.session.queue.is_some();
             // Preparing a command updates counters, so skip it if the name alone shows that it cannot join
             // this run.
-            if entry.is_some_and(|entry| run.excludes(entry.spec)) {
+            if run.is_full() || !is_queuing && entry.is_some_and(|entry| run.excludes(entry, is_loggable)) {
                 break;
             }
             let row = entry.map(|entry| entry.row);
@@ -249,21 +224,47 @@ impl Executor<'_> {
                 self.operation = entry.map_or(UNKNOWN, |entry| entry.spec.name);
             }
             match self.prepare(entry, frame) {
-                PreparedCommand::Step(Step::Read(..), ..) if !run.writes.is_empty() => break,
-                PreparedCommand::Step(Step::Write(..), ..) if !run.reads.is_empty() => break,
-                // Large replies can interrupt a run, and a command such as `DEL a b` cannot resume halfway.
-                PreparedCommand::Step(Step::Write(2.., _), ..) if run.returns_data => break,
-                PreparedCommand::Step(step, keys, writes) => {
-                    run.returns_data |= writes.iter().any(may_return_data);
-                    add(&mut run.steps, [(row, step)], commands);
-                    add(&mut run.reads, keys.into_iter().map(|(key, part)| self.read(key, part)), commands);
-                    txns += writes.iter().filter(|write| write.keys().nth(1).is_some()).count();
+                PreparedCommand::Step(step) => run.push_step(row, step),
+                PreparedCommand::Read(..) if !is_loggable && !run.writes.is_empty() => break,
+                PreparedCommand::Read(keys, part, builder) => {
+                    run.is_read_only |= !is_loggable;
+                    run.push_read(row, keys.into_iter().map(|key| self.read(key, part.clone())), builder);
+                }
+                PreparedCommand::CrossGroupRead(keys, part, builder)
+                    if is_loggable && !run.writes.is_empty() =>
+                {
+                    run.push_read(row, keys.into_iter().map(|key| self.read(key, part.clone())), builder);
+                }
+                PreparedCommand::Write(..) if run.is_read_only => break,
+                PreparedCommand::Write(writes, builder) if writes.len() == 1 => {
                     run.needs_replies |= !has(Property::AsyncAck);
-                    write_bytes += writes.iter().map(Command::bytes).sum::<usize>();
-                    add(&mut run.writes, writes, commands);
-                    if txns >= RESP_BATCH_TXNS_MAX || write_bytes >= RESP_RUN_WRITE_BYTES_MAX {
-                        break;
-                    }
+                    run.push_write(row, Step::Write(1, builder), writes);
+                }
+                PreparedCommand::Write(writes, builder)
+                    if may_mix && writes.len() <= RESP_RUN_TXN_COMMANDS_MAX =>
+                {
+                    run.needs_replies = true;
+                    run.push_atomic_write(row, writes, builder);
+                }
+                // Large replies can interrupt a run, and a command such as `DEL a b` cannot resume halfway.
+                PreparedCommand::Write(writes, builder) if run.steps.is_empty() => {
+                    run.needs_replies = true;
+                    run.push_write(row, Step::Write(writes.len(), builder), writes);
+                    break;
+                }
+                // A run that is cut short resumes at a `MULTI`, which could not restore the watched keys.
+                PreparedCommand::Server(ServerCommand::Multi)
+                    if may_mix && !is_queuing && self.session.watched.is_empty() =>
+                {
+                    self.session.begin_transaction();
+                    run.multi_at = Some(run.steps.len());
+                    run.push_step(row, Step::Ready(Value::OK));
+                }
+                PreparedCommand::Server(ServerCommand::Exec) if run.multi_at.is_some() => {
+                    let planned = transaction::plan_batched(self.node, self.context, self.session).await;
+                    let Some((multi_at, (txn, exec))) = run.multi_at.take().zip(planned) else { break };
+                    run.needs_replies = true;
+                    run.push_write(row, Step::Exec(multi_at, exec), Few::from([Command::Txn(txn)]));
                 }
                 _ if !run.steps.is_empty() => break,
                 PreparedCommand::Server(ServerCommand::Eval(_)) => {
@@ -298,37 +299,50 @@ impl Executor<'_> {
     }
 
     /// Sends a run's requests to the node and writes the replies. Returns the number of commands completed.
-    /// Commands whose replies exceeded the batch's limit are left for the next run.
-    async fn finish(&mut self, run: CommandRun, out: &mut BytesMut) -> usize {
-        let reads = run.reads;
-        let writes = run.writes;
+    /// Commands that failed only because of the others are left for the next run.
+    async fn finish(&mut self, mut run: CommandRun, out: &mut BytesMut) -> usize {
+        let reads = std::mem::take(&mut run.reads);
         let deadline = self.deadline();
         let tracked = self.tracked_keys(&reads);
         let count = |(_, step): &(_, Step)| if let Step::Read(count, _) = step { Some(*count) } else { None };
-        let first_command_reads = run.steps.iter().find_map(count);
+        let has_writes = !run.writes.is_empty();
+        let first_command_reads = if has_writes { None } else { run.steps.iter().find_map(count) };
         let uncached = self.uncached_for(&reads);
+        let is_snapshot = reads.len() > 1 && first_command_reads == Some(reads.len());
         let mut found = match first_command_reads {
-            Some(required) => self.node.read_at_least(reads, required, deadline).await,
+            Some(_) if is_snapshot => self.node.read_consistent(reads, deadline).await,
+            Some(required) => self.node.read_pipeline(reads, required, deadline).await,
             None => Vec::new(),
         };
         uncached.complete(&mut found);
-        let written = self.write(&writes, !run.needs_replies).await;
+        // On the cluster port, groups execute their shares independently, unless the run may be cut short.
+        let is_ordered = match run.steps.len() {
+            // A single cross-group write, such as `MSET`, shares the transaction of concurrent pipelines.
+            1 => run.writes.len() == 1,
+            _ => self.session.listener_kind == ListenerKind::Standalone || run.may_return_data(),
+        };
+        let written = self.write(&run.writes, !run.needs_replies, is_ordered).await;
         self.record_versions(&tracked, &found);
         if let Some(tracking) = &mut self.session.tracking {
-            let written = writes.iter().zip(&written);
+            let written = run.writes.iter().zip(&written);
             tracking.record_versions(
                 written.filter_map(|(write, written)| {
                     Some((write.keys().next(), &written.as_ref().ok()?.reply))
                 }),
             );
         }
+        if let Some(retry) = run.find_retry(&written) {
+            run.steps.truncate(retry.step);
+            self.session.rewind_transaction();
+            // Otherwise each run would log the whole rest of the pipeline again, and charge it to the rate limit.
+            self.session.run_commands_max = if retry.is_out_of_space { 1 } else { retry.step + 1 };
+        }
         let (mut found, mut written) = (found.into_iter(), written.into_iter());
         let mut first_read = true;
         let commands = run.steps.len();
         let mut time_slice = YieldBudget::start();
         let elapsed = self.started_at.elapsed();
-        let mut steps = run.steps.into_iter().enumerate();
-        while let Some((completed, (row, step))) = steps.next() {
+        for (completed, (row, step)) in run.steps.into_iter().enumerate() {
             let reply = match step {
                 Step::Ready(value) => value,
                 Step::Rejected(reply) => {
@@ -340,20 +354,22 @@ impl Executor<'_> {
                     self.session.write_reply(&Value::Simple("QUEUED"), out);
                     continue;
                 }
+                Step::Read(_, shape) if has_writes => {
+                    self.logged_read_reply(next_result(&mut written), shape)
+                }
                 Step::Read(count, shape) => {
-                    let mut results = found.as_slice().iter().take(count);
-                    if !std::mem::take(&mut first_read) && results.any(hit_reply_limit) {
+                    let results = &found.as_slice()[..count.min(found.len())];
+                    let is_cut = !std::mem::take(&mut first_read) && results.iter().any(hit_reply_limit);
+                    // A torn read is repeated in shorter runs, until it is the only read and thus a snapshot.
+                    if is_cut || !is_snapshot && may_be_torn(results) {
                         self.session.run_commands_max = completed + 1;
+                        self.session.rewind_transaction();
                         return completed;
                     }
                     read_reply(&self.context, found.by_ref().take(count), shape)
                 }
-                Step::Write(count, _)
-                    if completed > 0 && written.as_slice()[..count].iter().all(hit_reply_limit) =>
-                {
-                    written.by_ref().take(count).for_each(drop);
-                    self.save_executed_replies(steps, written);
-                    return completed;
+                Step::Exec(_, exec) => {
+                    exec.reply(self.shared, &self.context, next_result(&mut written), elapsed)
                 }
                 Step::Write(count, shape) => write_reply(&self.context, written.by_ref().take(count), shape),
             };
@@ -364,34 +380,40 @@ impl Executor<'_> {
         commands
     }
 
+    fn logged_read_reply(&self, result: Result<WriteOk>, builder: ReadReplyBuilder) -> Value {
+        let WriteOk { reply, time_ms, .. } = match result {
+            Ok(ok) => ok,
+            // A read changes nothing, so its outcome is never unknown.
+            Err(error) => return errors::to_reply(&error.without_outcome()),
+        };
+        let replies = match reply {
+            Reply::Many(replies) => Few::from_vec(replies),
+            reply => Few::from([reply]),
+        };
+        self.node.count_lookups(&replies);
+        transaction::read_reply(&self.context, replies.into_iter(), time_ms, builder)
+    }
+
     /// Submits writes. `ok_only` means that their replies are just `OK`. An asynchronous acknowledgement
     /// carries no version, so it is used only then, and only if the client neither tracks keys nor uses
-    /// `WAIT`.
-    async fn write<W: Encode + Sync>(&mut self, writes: &[W], ok_only: bool) -> Vec<Result<WriteOk>> {
+    /// `WAIT`. `is_ordered` keeps the order across groups, too.
+    async fn write<W: Encode + Sync>(
+        &mut self,
+        writes: &[W],
+        ok_only: bool,
+        is_ordered: bool,
+    ) -> Vec<Result<WriteOk>> {
         let allows_async_ack = ok_only && self.session.tracking.is_none() && !self.session.uses_wait;
         let weakest = if allows_async_ack { ReplicationMode::Async } else { ReplicationMode::SemiSync };
-        let written = self.node.write_replicated(writes, weakest, self.deadline()).await;
+        let deadline = self.deadline();
+        let written = if is_ordered {
+            self.node.write_pipeline(writes, weakest, deadline).await
+        } else {
+            self.node.write_replicated(writes, weakest, deadline).await
+        };
         self.session.has_async_write |=
             allows_async_ack && written.iter().flatten().any(|ok| ok.reply == Reply::Done);
         written
-    }
-
-    /// Saves the replies of those remaining `steps` that were already executed, so that they are not executed
-    /// again when the pipeline resumes. Each step is paired with its index in the batch.
-    fn save_executed_replies(
-        &mut self,
-        steps: impl Iterator<Item = (usize, (Option<usize>, Step))>,
-        mut written: std::vec::IntoIter<Result<WriteOk>>,
-    ) {
-        for (index, (row, step)) in steps {
-            let Step::Write(count, builder) = step else { continue };
-            let results: Vec<_> = written.by_ref().take(count).collect();
-            if !results.iter().all(hit_reply_limit) {
-                let reply = write_reply(&self.context, results.into_iter(), builder);
-                self.shared.metrics.record_call(row, &reply, self.started_at.elapsed());
-                self.session.executed_ahead.insert(self.session.commands + index as u64, reply);
-            }
-        }
     }
 
     /// Writes a reply. A large array is encoded in time slices, so that other tasks can run.
@@ -417,37 +439,14 @@ impl Executor<'_> {
     }
 }
 
-impl CommandRun {
-    /// Returns whether a command's name excludes it from the run: it writes and the run has reads, or it
-    /// reads and the run has writes.
-    fn excludes(&self, spec: &Spec) -> bool {
-        if spec.writes() { !self.reads.is_empty() } else { !self.writes.is_empty() }
-    }
+/// Returns whether the keys of one command were read from several states. That happens even in one group, if the values
+/// exceed one response or a slot migrates.
+fn may_be_torn(results: &[Result<ReadOk>]) -> bool {
+    let mut states = results.iter().flatten().map(|found| (found.group, found.version, found.time_ms));
+    states.next().is_some_and(|first| states.any(|state| state != first))
 }
 
-fn may_return_data(write: &Command) -> bool {
-    matches!(
-        write,
-        Command::OnCollection(_) | Command::MoveElement(_) | Command::ReadGroup(_) | Command::Txn(_)
-    )
-}
-
-/// Returns whether `next` would join the preceding run of writes (or of reads, if `writes` is false).
-pub(crate) fn joins_run(next: Option<&Frame>, writes: bool) -> bool {
-    let entry = next.and_then(|frame| command_table::find(&frame[0]));
-    entry.is_some_and(|known| matches!(known.kind, CommandKind::Data(_)) && known.spec.writes() == writes)
-}
-
-/// Appends `items` to `all`. The first append reserves one slot per command, which is what most commands
-/// need.
-fn add<T>(
-    all: &mut Vec<T>,
-    items: impl IntoIterator<Item = T, IntoIter: ExactSizeIterator>,
-    commands: usize,
-) {
-    let items = items.into_iter();
-    if all.is_empty() && items.len() > 0 {
-        all.reserve_exact(commands.max(items.len()));
-    }
-    all.extend(items);
+fn next_result(written: &mut impl Iterator<Item = Result<WriteOk>>) -> Result<WriteOk> {
+    let missing = || Err(Error::unknown(ErrorKind::Internal, "internal error: the write returned no result"));
+    written.next().unwrap_or_else(missing)
 }

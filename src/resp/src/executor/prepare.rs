@@ -1,7 +1,6 @@
 //! Validates a command, then plans it or queues it for `EXEC`.
 
 use bytes::Bytes;
-use quorate_common::Few;
 use quorate_common::error::Result;
 use quorate_net::auth::Denied;
 use quorate_redis::commands::collections::block_timeout;
@@ -34,16 +33,12 @@ impl Executor<'_> {
         if frame.len() > 1
             && entry.is_some_and(|entry| matches!(entry.kind, CommandKind::Server(ServerCommand::Exec)))
         {
-            return PreparedCommand::Step(
-                Step::Rejected(transaction::abort(self.session)),
-                Few::new(),
-                Few::new(),
-            );
+            return PreparedCommand::Step(Step::Rejected(transaction::abort(self.session)));
         }
         let is_executed = is_admitted && self.session.queue.is_none();
         self.session.mark_transaction_aborted();
         let step = if is_executed { Step::Ready(reply) } else { Step::Rejected(reply) };
-        PreparedCommand::Step(step, Few::new(), Few::new())
+        PreparedCommand::Step(step)
     }
 
     /// Checks arity, connection state, permissions and routing, without parsing the arguments.
@@ -124,7 +119,7 @@ impl Executor<'_> {
             queue.push(frame)?;
         }
         self.session.publish_queue_len();
-        Ok(PreparedCommand::Step(Step::Queued, Few::new(), Few::new()))
+        Ok(PreparedCommand::Step(Step::Queued))
     }
 
     /// Returns the context of the next command, which a queued `SELECT` may have changed.
@@ -149,18 +144,11 @@ impl Executor<'_> {
         let plan = databases::plan(self.node, command, &context, arguments)?;
         acl::check_plan(self.node.authenticator(), &self.caller, &command.spec, &self.context, &plan)?;
         Ok(match plan {
-            Plan::Immediate(value) => PreparedCommand::Step(Step::Ready(value), Few::new(), Few::new()),
-            Plan::Read { keys, part, builder } if self.has_local_operand(&command.spec, &keys, &part) => {
-                PreparedCommand::ReadOperands(keys, builder)
-            }
+            Plan::Immediate(value) => PreparedCommand::Step(Step::Ready(value)),
             Plan::Read { keys, part, builder } if self.node.spans_groups(&keys) => {
                 PreparedCommand::CrossGroupRead(keys, part, builder)
             }
-            Plan::Read { keys, part, builder } => {
-                let step = Step::Read(keys.len(), builder);
-                let keys = keys.into_iter().map(|key| (key, part.clone()));
-                PreparedCommand::Step(step, keys.collect(), Few::new())
-            }
+            Plan::Read { keys, part, builder } => PreparedCommand::Read(keys, part, builder),
             Plan::ReadEach { .. } => PreparedCommand::ReadStreams(command),
             Plan::Write { commands, builder } if block_timeout(&command.spec, arguments).is_some() => {
                 PreparedCommand::ReadGroup(command, commands, builder)
@@ -168,9 +156,7 @@ impl Executor<'_> {
             Plan::Write { commands, builder } if commands.len() == 1 && commands[0].may_be_too_costly() => {
                 PreparedCommand::Store(command, Box::new(commands[0].clone()), builder)
             }
-            Plan::Write { commands, builder } => {
-                PreparedCommand::Step(Step::Write(commands.len(), builder), Few::new(), commands)
-            }
+            Plan::Write { commands, builder } => PreparedCommand::Write(commands, builder),
             Plan::Keyspace(keyspace) => PreparedCommand::Keyspace(keyspace),
             Plan::Pop(pops, empty_reply) => PreparedCommand::Pop(command, pops, empty_reply),
             Plan::Steps(_) => PreparedCommand::Steps(command),

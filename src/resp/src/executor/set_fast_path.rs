@@ -12,8 +12,10 @@ use quorate_redis::protocol::parse::Frame;
 use quorate_state::command::SimpleSet;
 use quorate_state::map::KeyRef;
 
-use super::{Executor, joins_run};
+use super::Executor;
+use super::run::joins_run;
 use crate::command_table::CommandEntry;
+use crate::reply::hit_reply_limit;
 use crate::session::ListenerKind;
 use crate::tracking::session::version_of;
 use crate::{acl, command_table, redirect};
@@ -22,7 +24,7 @@ const SET: &[u8] = b"set";
 
 impl Executor<'_> {
     /// Executes the leading option-less `SET`s and returns their number. Executes none if they are followed
-    /// by other writes that would share their run.
+    /// by other commands that would share their run.
     pub(super) async fn execute_simple_sets(&mut self, frames: &[Frame], out: &mut BytesMut) -> usize {
         if self.session.queue.is_some()
             || self.session.is_resp2_subscriber()
@@ -33,13 +35,17 @@ impl Executor<'_> {
         let Some(entry) = command_table::find(SET) else { return 0 };
         let sets: Vec<SimpleSet<'_>> =
             frames.iter().map_while(|frame| self.simple_set(entry, frame)).collect();
-        if sets.is_empty() || joins_run(frames.get(sets.len()), true) {
+        if sets.is_empty() || joins_run(frames.get(sets.len())) {
             return 0;
         }
-        acl::count_allowed(self.node.authenticator(), &self.caller, sets.len());
         self.operation = entry.spec.name;
         self.session.client.record_command(Some(entry.row));
-        let written = self.write(&sets, true).await;
+        let is_ordered = sets.len() > 1 && self.session.listener_kind == ListenerKind::Standalone;
+        let mut written = self.write(&sets, true, is_ordered).await;
+        // The commands that did not fit into the request are left for the next run.
+        let executed = written.iter().rposition(|result| !hit_reply_limit(result)).map_or(1, |last| last + 1);
+        written.truncate(executed);
+        acl::count_allowed(self.node.authenticator(), &self.caller, executed);
         let elapsed = self.started_at.elapsed();
         if let Some(tracking) = &mut self.session.tracking {
             for (set, written) in sets.iter().zip(&written) {
@@ -52,7 +58,7 @@ impl Executor<'_> {
             self.shared.metrics.record_call(Some(entry.row), &reply, elapsed);
             self.session.write_reply(&reply, out);
         }
-        sets.len()
+        executed
     }
 
     /// Returns the key and value of an option-less `SET`, or `None` for another command or a `SET` that must

@@ -93,15 +93,7 @@ impl Executor<'_> {
                 let reads: Vec<Read> = keys.into_iter().map(|key| self.read(key, part.clone())).collect();
                 Some(self.read_consistent(reads, builder).await)
             }
-            PreparedCommand::ReadOperands(keys, builder) => {
-                let reads: Vec<Read> = keys.into_iter().map(|key| self.read(key, ValuePart::Full)).collect();
-                let tracked = self.tracked_keys(&reads);
-                let deadline = self.deadline();
-                let found = super::operands::read(node, &reads, deadline).await;
-                self.record_versions(&tracked, &found);
-                Some(read_reply(&context, found.into_iter(), builder))
-            }
-            PreparedCommand::Step(..) => None,
+            PreparedCommand::Step(_) | PreparedCommand::Read(..) | PreparedCommand::Write(..) => None,
         }
     }
 

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use quorate_node::Node;
 
-use super::{CommandCounters, RespMetrics};
+use super::RespMetrics;
 use crate::command_table;
 
 /// The values of all counters at one moment.
@@ -33,16 +33,6 @@ pub(crate) struct CommandStats {
 }
 
 impl CommandStats {
-    fn of(row: &CommandCounters) -> Self {
-        let failed = row.failed.load(Relaxed);
-        Self {
-            calls: row.succeeded.load(Relaxed) + failed,
-            total_us: row.total_us.load(Relaxed),
-            rejected: row.rejected.load(Relaxed),
-            failed,
-        }
-    }
-
     fn since(self, before: Self) -> Self {
         Self {
             calls: self.calls.saturating_sub(before.calls),
@@ -78,7 +68,7 @@ impl RespMetrics {
 
     fn totals(&self, node: &Node) -> Totals {
         let errors = self.errors.lock().clone();
-        let rows = self.rows.iter().map(CommandStats::of).enumerate();
+        let rows = (0..=command_table::rows()).map(|row| (row, self.command_stats(row)));
         let processed = rows.clone().map(|(_, calls)| calls.calls).sum();
         let named =
             rows.filter(|(row, calls)| *row < command_table::rows() && *calls != CommandStats::default());
@@ -87,8 +77,8 @@ impl RespMetrics {
         let stats = BTreeMap::from([
             ("total_connections_received", count(&self.accepted)),
             ("total_commands_processed", processed),
-            ("total_net_input_bytes", count(&self.bytes_in)),
-            ("total_net_output_bytes", count(&self.bytes_out)),
+            ("total_net_input_bytes", self.bytes_in.total()),
+            ("total_net_output_bytes", self.bytes_out.total()),
             ("rejected_connections", count(&self.rejected)),
             ("expired_keys", node.expired_keys()),
             ("evicted_keys", node.evicted_keys()),

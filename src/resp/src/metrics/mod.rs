@@ -10,9 +10,10 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use info_counters::Totals;
+use info_counters::{CommandStats, Totals};
 use parking_lot::Mutex;
-use quorate_common::metrics::{Histogram, Scrape, request_histogram};
+use quorate_common::metrics::{RequestHistogram, Scrape};
+use quorate_common::per_thread::{PerThread, ShardedCounter};
 use quorate_redis::protocol::Value;
 use quorate_util::clock::boot_ms;
 
@@ -28,13 +29,22 @@ struct CommandCounters {
     total_us: AtomicU64,
 }
 
+/// Counters indexed like the command table, plus a last entry for unknown commands.
+#[derive(Debug)]
+struct CommandRows(Vec<CommandCounters>);
+
+impl Default for CommandRows {
+    fn default() -> Self {
+        Self((0..=command_table::rows()).map(|_| CommandCounters::default()).collect())
+    }
+}
+
 /// The metrics of all listeners of the Redis protocol.
 #[derive(Debug)]
 pub(crate) struct RespMetrics {
-    /// Counters indexed like the command table, plus a last entry for unknown commands.
-    rows: Vec<CommandCounters>,
+    rows: PerThread<CommandRows>,
     /// The command latency histogram. Each command is counted with the latency of its batch.
-    latency: Histogram,
+    latency: RequestHistogram,
     /// Error counts by error code. Scripts can invent codes, so their number is limited.
     errors: Mutex<BTreeMap<String, u64>>,
     /// The values of the counters when `CONFIG RESETSTAT` was last called.
@@ -48,15 +58,15 @@ pub(crate) struct RespMetrics {
     pub(crate) malformed: AtomicU64,
     /// When the last warning about a foreign protocol was logged, in ms since boot.
     warned_ms: AtomicU64,
-    pub(crate) bytes_in: AtomicU64,
-    pub(crate) bytes_out: AtomicU64,
+    pub(crate) bytes_in: ShardedCounter,
+    pub(crate) bytes_out: ShardedCounter,
 }
 
 impl RespMetrics {
     pub(crate) fn new() -> Self {
         Self {
-            rows: (0..=command_table::rows()).map(|_| CommandCounters::default()).collect(),
-            latency: request_histogram(),
+            rows: PerThread::default(),
+            latency: RequestHistogram::default(),
             errors: Mutex::default(),
             reset: Mutex::default(),
             open: AtomicU64::new(0),
@@ -65,13 +75,13 @@ impl RespMetrics {
             stalled: AtomicU64::new(0),
             malformed: AtomicU64::new(0),
             warned_ms: AtomicU64::new(0),
-            bytes_in: AtomicU64::new(0),
-            bytes_out: AtomicU64::new(0),
+            bytes_in: ShardedCounter::default(),
+            bytes_out: ShardedCounter::default(),
         }
     }
 
     pub(crate) fn record_successes(&self, row: usize, commands: u64) {
-        self.rows[row].succeeded.fetch_add(commands, Relaxed);
+        self.row(Some(row)).succeeded.fetch_add(commands, Relaxed);
     }
 
     /// Records an executed command with its reply and latency. `row` is its index in the command table.
@@ -87,7 +97,18 @@ impl RespMetrics {
     }
 
     fn row(&self, row: Option<usize>) -> &CommandCounters {
-        &self.rows[row.unwrap_or(self.rows.len() - 1)]
+        &self.rows.local().0[row.unwrap_or_else(command_table::rows)]
+    }
+
+    /// Returns the counters of a row of the command table, summed over all threads.
+    fn command_stats(&self, row: usize) -> CommandStats {
+        let failed = self.rows.sum(|rows| &rows.0[row].failed);
+        CommandStats {
+            calls: self.rows.sum(|rows| &rows.0[row].succeeded) + failed,
+            total_us: self.rows.sum(|rows| &rows.0[row].total_us),
+            rejected: self.rows.sum(|rows| &rows.0[row].rejected),
+            failed,
+        }
     }
 
     fn count_if_error(&self, reply: &Value) -> bool {
@@ -103,19 +124,9 @@ impl RespMetrics {
     /// Records the latency of a batch of `commands`. Pass `row` if they are all the same command, to add the
     /// time to its total too.
     pub(crate) fn record_latency(&self, commands: u64, row: Option<usize>, elapsed: Duration) {
-        let seconds = elapsed.as_secs_f64();
-        if commands == 1 {
-            self.latency.observe(seconds);
-        } else {
-            // A local histogram updates the shared atomics once for the whole batch.
-            let batch = self.latency.local();
-            for _ in 0..commands {
-                batch.observe(seconds);
-            }
-            batch.flush();
-        }
+        self.latency.observe(commands, elapsed);
         if let Some(row) = row {
-            self.rows[row].total_us.fetch_add(micros(elapsed).saturating_mul(commands), Relaxed);
+            self.row(Some(row)).total_us.fetch_add(micros(elapsed).saturating_mul(commands), Relaxed);
         }
     }
 
@@ -132,10 +143,10 @@ impl RespMetrics {
         let mut scrape = Scrape::default();
         let mut commands =
             scrape.counter("quorate_resp_commands_total", "RESP commands, by name and outcome.");
-        for (at, row) in self.rows.iter().enumerate() {
+        for at in 0..=command_table::rows() {
             let name = if at < command_table::rows() { command_table::name_of(at) } else { "unknown" };
-            let errors = row.failed.load(Relaxed) + row.rejected.load(Relaxed);
-            for (outcome, count) in [("ok", row.succeeded.load(Relaxed)), ("error", errors)] {
+            let CommandStats { calls, rejected, failed, .. } = self.command_stats(at);
+            for (outcome, count) in [("ok", calls - failed), ("error", failed + rejected)] {
                 if count > 0 {
                     commands.sample(&[("command", &name), ("outcome", &outcome)], count);
                 }
@@ -149,11 +160,15 @@ impl RespMetrics {
             ("connections_refused", "RESP connections rejected by the connection limit.", &self.rejected),
             ("connections_stalled", "RESP connections closed after a write timeout.", &self.stalled),
             ("connections_malformed", "RESP connections closed after a protocol error.", &self.malformed),
-            ("bytes_in", "Bytes received from RESP clients.", &self.bytes_in),
-            ("bytes_out", "Bytes sent to RESP clients.", &self.bytes_out),
         ] {
             scrape.counter(&format!("quorate_resp_{name}_total"), help).value(count.load(Relaxed));
         }
+        scrape
+            .counter("quorate_resp_bytes_in_total", "Bytes received from RESP clients.")
+            .value(self.bytes_in.total());
+        scrape
+            .counter("quorate_resp_bytes_out_total", "Bytes sent to RESP clients.")
+            .value(self.bytes_out.total());
         scrape.encode()
     }
 }

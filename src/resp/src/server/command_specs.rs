@@ -281,7 +281,7 @@ pub(crate) const COMMANDS: &[(Spec, ServerCommand)] = &[
         ServerCommand::Readonly,
     ),
     (
-        server_spec("cluster", "readwrite", 1, "3.0.0", "Read from leaders again.")
+        server_spec("cluster", "readwrite", 1, "3.0.0", "Stop allowing stale reads.")
             .needs(Permission::Token)
             .with(&[Stateful]),
         ServerCommand::Readwrite,

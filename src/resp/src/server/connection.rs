@@ -166,7 +166,7 @@ fn parse_hello_options(arguments: &[Bytes]) -> Result<HelloOptions, Value> {
 
 fn hello_reply(call: &Call<'_>) -> Value {
     let role = if cluster::master(call).is_some() { "replica" } else { "master" };
-    Value::Map(vec![
+    let mut fields = vec![
         (Value::text("server"), Value::text("redis")),
         (Value::text("version"), Value::text(HELLO_VERSION)),
         (Value::text("proto"), Value::Int(call.session.protocol.number())),
@@ -174,5 +174,11 @@ fn hello_reply(call: &Call<'_>) -> Value {
         (Value::text("mode"), Value::text(info::mode(call))),
         (Value::text("role"), Value::text(role)),
         (Value::text("modules"), Value::Array(Vec::new())),
-    ])
+    ];
+    // As in Valkey, the field is absent without a zone.
+    let zone = &call.node.config().zone;
+    if !zone.is_empty() {
+        fields.push((Value::text("availability_zone"), Value::Bulk(zone.clone().into())));
+    }
+    Value::Map(fields)
 }

@@ -95,6 +95,7 @@ fn server(call: &Call<'_>, _: &Totals) -> InfoLines {
         line("tcp_port", call.session.client.local.port()),
         line("uptime_in_seconds", up),
         line("uptime_in_days", up / 86_400),
+        line("availability_zone", &call.node.config().zone),
     ]
 }
 

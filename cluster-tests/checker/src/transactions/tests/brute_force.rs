@@ -20,11 +20,25 @@ fn any_order(history: &[Transaction], left: &[usize], lists: &Lists) -> bool {
     let Some(first_return_ns) = left.iter().filter(is_ok).map(|at| history[*at].return_ns).min() else {
         return true;
     };
-    left.iter().filter(|at| history[**at].call_ns <= first_return_ns).any(|&next| {
+    let may_be_next =
+        |at: &&usize| history[**at].call_ns <= first_return_ns && !overtakes(history, left, **at);
+    left.iter().filter(may_be_next).any(|&next| {
         let rest: Vec<usize> = left.iter().copied().filter(|at| *at != next).collect();
         let after = apply(&history[next], lists.clone());
         after.is_some_and(|after| any_order(history, &rest, &after))
     })
+}
+
+/// Returns whether an acknowledged transaction that is left precedes `next` in its pipeline.
+fn overtakes(history: &[Transaction], left: &[usize], next: usize) -> bool {
+    let mut earlier = (0..next).rev().take_while(|at| history[at + 1].continues_pipeline);
+    earlier.any(|at| history[at].outcome == Outcome::Ok && left.contains(&at))
+}
+
+fn is_valid(history: &[Transaction]) -> bool {
+    let possible: Vec<usize> =
+        (0..history.len()).filter(|at| history[*at].outcome != Outcome::Fail).collect();
+    any_order(history, &possible, &Lists::new())
 }
 
 /// Returns the lists after a transaction, if they explain what it read.
@@ -80,9 +94,7 @@ fn checker_agrees_with_brute_force() {
     let mut verdicts = [0, 0];
     for seed in 0..HISTORIES {
         let history = unisolated_history(&mut StdRng::seed_from_u64(seed));
-        let possible: Vec<usize> =
-            (0..history.len()).filter(|at| history[*at].outcome != Outcome::Fail).collect();
-        let expected = any_order(&history, &possible, &Lists::new());
+        let expected = is_valid(&history);
         let verdict = check(&history);
         let lines: Vec<String> = history.iter().map(Transaction::to_string).collect();
         assert_eq!(verdict.is_ok(), expected, "seed {seed}: {verdict}{}", lines.join("\n"));
@@ -92,4 +104,20 @@ fn checker_agrees_with_brute_force() {
         verdicts.iter().all(|count| count * 10 > HISTORIES),
         "too few valid or too few invalid histories: {verdicts:?}"
     );
+}
+
+#[test]
+fn checker_agrees_with_brute_force_on_pipelines() {
+    let mut reordered = 0;
+    for seed in 0..HISTORIES / 4 {
+        let random = &mut StdRng::seed_from_u64(seed);
+        let mut history = unisolated_history(random);
+        for transaction in &mut history[1..] {
+            transaction.continues_pipeline = random.random();
+        }
+        let verdict = check(&history);
+        assert_eq!(verdict.is_ok(), is_valid(&history), "seed {seed}: {verdict}{history:#?}");
+        reordered += verdict.anomalies.iter().filter(|found| found.kind == AnomalyKind::ProgramOrder).count();
+    }
+    assert!(reordered > 0);
 }

@@ -1,6 +1,7 @@
 //! Tests each transaction anomaly with a minimal history, and the checker with thousands of generated ones.
 
 mod brute_force;
+mod pipelines;
 mod public_histories;
 
 use super::generate::{TxnHistoryOptions, generate};
@@ -17,7 +18,7 @@ fn with(outcome: Outcome, call_ns: u64, return_ns: u64, operations: &str) -> Tra
         }
     };
     let operations = operations.split_whitespace().map(operation).collect();
-    Transaction { client: call_ns, call_ns, return_ns, outcome, operations }
+    Transaction { client: call_ns, call_ns, return_ns, outcome, operations, continues_pipeline: false }
 }
 
 fn ok(call_ns: u64, return_ns: u64, operations: &str) -> Transaction {

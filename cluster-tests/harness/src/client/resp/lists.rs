@@ -38,6 +38,8 @@ pub enum TxnMethod {
     Read,
     /// `GET` or `APPEND`, if there is one operation.
     Single,
+    /// `SET` or `MSET`, if all operations append to lists that nothing else ever writes.
+    Set,
 }
 
 impl RespClient {
@@ -49,15 +51,28 @@ impl RespClient {
         operations: &[ListOperation],
         method: TxnMethod,
     ) -> (Outcome, Vec<Vec<u64>>) {
-        let changes = operations.iter().any(|(_, element)| element.is_some());
-        let lost = if changes { Outcome::Unknown } else { Outcome::Fail };
-        match self.send_all(node, &commands(operations, method)).await {
-            Err(SendError::NotSent(_)) => (Outcome::Fail, Vec::new()),
-            Ok(Value::Error(text)) if !text.starts_with("UNKNOWN ") => (Outcome::Fail, Vec::new()),
-            Ok(Value::Array(replies)) if replies.len() == operations.len() => lists(&replies, lost),
-            Ok(reply) if method == TxnMethod::Single => lists(&[reply], lost),
-            _ => (lost, Vec::new()),
+        classify(operations, method, self.send_all(node, &commands(operations, method)).await)
+    }
+
+    /// Sends transactions as one pipeline, and returns the result of each as [`Self::transact`] does.
+    pub async fn pipeline(
+        &mut self,
+        node: SocketAddr,
+        transactions: &[(Vec<ListOperation>, TxnMethod)],
+    ) -> Vec<(Outcome, Vec<Vec<u64>>)> {
+        let mut all = Vec::new();
+        // The reply to a transaction's last command is its result.
+        let mut last_commands = Vec::new();
+        for (operations, method) in transactions {
+            all.extend(commands(operations, *method));
+            last_commands.push(all.len() - 1);
         }
+        let replies = self.send_pipeline(node, &all).await;
+        transactions
+            .iter()
+            .zip(last_commands)
+            .map(|((operations, method), last)| classify(operations, *method, replies[last].clone()))
+            .collect()
     }
 
     /// Sends commands over one connection and returns the reply to the last one, which is the only one with
@@ -73,6 +88,23 @@ impl RespClient {
             })?;
         }
         self.send(node, last, deadline).await
+    }
+}
+
+fn classify(
+    operations: &[ListOperation],
+    method: TxnMethod,
+    reply: Result<Value, SendError>,
+) -> (Outcome, Vec<Vec<u64>>) {
+    let changes = operations.iter().any(|(_, element)| element.is_some());
+    let lost = if changes { Outcome::Unknown } else { Outcome::Fail };
+    match reply {
+        Err(SendError::NotSent(_)) => (Outcome::Fail, Vec::new()),
+        Ok(Value::Error(text)) if !text.starts_with("UNKNOWN ") => (Outcome::Fail, Vec::new()),
+        Ok(Value::Array(replies)) if replies.len() == operations.len() => lists(&replies, lost),
+        Ok(Value::Simple(_)) if method == TxnMethod::Set => (Outcome::Ok, vec![Vec::new(); operations.len()]),
+        Ok(reply) if method == TxnMethod::Single => lists(&[reply], lost),
+        _ => (lost, Vec::new()),
     }
 }
 
@@ -112,6 +144,11 @@ fn commands(operations: &[ListOperation], method: TxnMethod) -> Vec<Vec<String>>
         }
         TxnMethod::Read => vec![bare("MGET").into_iter().chain(keys()).collect()],
         TxnMethod::Single => operations.iter().map(single).collect(),
+        TxnMethod::Set => {
+            let name = if operations.len() == 1 { "SET" } else { "MSET" };
+            let pairs = operations.iter().flat_map(|(key, element)| [key.clone(), text(element)]);
+            vec![bare(name).into_iter().chain(pairs).collect()]
+        }
     }
 }
 
@@ -127,6 +164,16 @@ mod tests {
         for wrong in [bulk("1,x,"), Value::Error("ERR".into())] {
             assert_eq!(lists(&[wrong], Outcome::Unknown), (Outcome::Unknown, vec![]));
         }
+    }
+
+    #[test]
+    fn several_new_lists_are_written_with_mset() {
+        let operations = [("a".to_owned(), Some(6)), ("b".to_owned(), Some(7))];
+        assert_eq!(commands(&operations, TxnMethod::Set), [["MSET", "a", "6,", "b", "7,"]]);
+        assert_eq!(commands(&operations[..1], TxnMethod::Set), [["SET", "a", "6,"]]);
+        let outcome = |reply| classify(&operations, TxnMethod::Set, reply).0;
+        assert_eq!(outcome(Ok(Value::Simple("OK".into()))), Outcome::Ok);
+        assert_eq!(outcome(Err(SendError::NoReply("closed".into()))), Outcome::Unknown);
     }
 
     #[test]

@@ -12,7 +12,7 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 
 use quorate_checker::history::{Consistency, Expect, Expires, Input, Outcome, Output, Seen};
-use quorate_test_resp::{Connection, Value};
+use quorate_test_resp::{Connection, Value, push_command};
 use tokio::time::{Instant, timeout_at};
 
 pub use self::lists::{ListOperation, TxnMethod};
@@ -68,20 +68,56 @@ impl RespClient {
 
     /// Sends one command. The connection is dropped if it fails.
     async fn send(&mut self, to: SocketAddr, args: &[String], deadline: Instant) -> Result<Value, SendError> {
-        let mut connection = match self.connections.remove(&to) {
-            Some(connection) => connection,
-            None => {
-                let connected = timeout_at(deadline, Connection::connect(to)).await;
-                let connected = connected.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()));
-                *self.opened.entry(to).or_default() += 1;
-                connected.map_err(|error| SendError::NotSent(error.to_string()))?
-            }
-        };
+        let mut connection = self.take_connection(to, deadline).await?;
         let result = timeout_at(deadline, connection.request(args)).await;
         let result = result.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()));
         let reply = result.map_err(|error| SendError::NoReply(error.to_string()))?;
         self.connections.insert(to, connection);
         Ok(reply)
+    }
+
+    /// Sends commands in one write, and returns a result for each. The connection is dropped if it fails.
+    async fn send_pipeline(
+        &mut self,
+        to: SocketAddr,
+        commands: &[Vec<String>],
+    ) -> Vec<Result<Value, SendError>> {
+        let deadline = Instant::now() + OPERATION_TIMEOUT;
+        let mut connection = match self.take_connection(to, deadline).await {
+            Ok(connection) => connection,
+            Err(error) => return vec![Err(error); commands.len()],
+        };
+        let mut request = Vec::new();
+        for args in commands {
+            push_command(args, &mut request);
+        }
+        let mut replies = Vec::new();
+        let exchange = async {
+            connection.send(&request).await?;
+            for _ in commands {
+                replies.push(Ok(connection.read_reply().await?));
+            }
+            Ok::<(), std::io::Error>(())
+        };
+        let result = timeout_at(deadline, exchange).await;
+        match result.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into())) {
+            Ok(()) => {
+                self.connections.insert(to, connection);
+            }
+            Err(error) => replies.resize(commands.len(), Err(SendError::NoReply(error.to_string()))),
+        }
+        replies
+    }
+
+    /// Takes the open connection to a node, or opens one.
+    async fn take_connection(&mut self, to: SocketAddr, deadline: Instant) -> Result<Connection, SendError> {
+        if let Some(connection) = self.connections.remove(&to) {
+            return Ok(connection);
+        }
+        let connected = timeout_at(deadline, Connection::connect(to)).await;
+        let connected = connected.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()));
+        *self.opened.entry(to).or_default() += 1;
+        connected.map_err(|error| SendError::NotSent(error.to_string()))
     }
 }
 

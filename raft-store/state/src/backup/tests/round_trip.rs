@@ -256,7 +256,16 @@ fn collections_count_towards_the_limit_for_prepared_transactions() {
         let call = CollectionCall { command, arguments: vec![element.clone()] };
         let push = Command::OnCollection(OnCollection { key: key(&id.to_string()), call });
         let txn = Txn { watched: Vec::new(), commands: vec![push] };
-        apply(&mut map, Command::Prepare(Prepare { id: TxnId(id), coordinator: 2, in_order: false, txn }))
+        apply(
+            &mut map,
+            Command::Prepare(Prepare {
+                id: TxnId(id),
+                coordinator: 2,
+                in_order: false,
+                is_pipeline: false,
+                txn,
+            }),
+        )
     };
     assert!((0..3).all(|id| matches!(prepare(id), Reply::Many(_))));
     assert_eq!(prepare(3), Reply::Rejected(Rejection::Locked));

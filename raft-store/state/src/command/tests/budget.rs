@@ -131,9 +131,23 @@ fn prepared_collections_count_towards_the_snapshot_header_limit() {
             id: TxnId(number as u128),
             coordinator: 2,
             in_order: true,
+            is_pipeline: false,
             txn,
         }))
     };
     assert!(matches!(prepare(1), Reply::Many(_)));
     assert_eq!(prepare(2), Reply::Rejected(Rejection::Locked));
+}
+
+#[test]
+fn prepare_of_a_pipeline_that_exceeds_the_entry_budget_is_rejected_as_a_whole() {
+    let mut fixture = Fixture::new();
+    fixture.run(set(&"x".repeat(ENTRY_BUDGET_BYTES / 3)));
+    let prepare = |reads: usize| {
+        let txn = Txn { watched: vec![], commands: vec![Command::Get(Get::full(k())); reads] };
+        Command::Prepare(Prepare { id: TxnId(1), coordinator: 2, in_order: false, is_pipeline: true, txn })
+    };
+    assert_eq!(fixture.run(prepare(3)), OVER_BUDGET);
+    assert!(!fixture.0.txns().has_locked_keys());
+    assert!(matches!(fixture.run(prepare(2)), Reply::Many(replies) if replies.len() == 2));
 }

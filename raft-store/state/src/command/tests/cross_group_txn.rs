@@ -16,7 +16,13 @@ fn txn(commands: Vec<Command>) -> Txn {
 }
 
 fn prepare(commands: Vec<Command>) -> Command {
-    Command::Prepare(Prepare { id: ID, coordinator: 2, in_order: false, txn: txn(commands) })
+    Command::Prepare(Prepare {
+        id: ID,
+        coordinator: 2,
+        in_order: false,
+        is_pipeline: false,
+        txn: txn(commands),
+    })
 }
 
 fn finish(commits: bool) -> Command {
@@ -79,7 +85,8 @@ fn failed_prepare_locks_nothing() {
     fixture.run(set("old"));
     let watched = vec![(k(), Condition::Absent)];
     let txn = Txn { watched, commands: vec![set("new")] };
-    let rejected = Command::Prepare(Prepare { id: ID, coordinator: 2, in_order: true, txn });
+    let rejected =
+        Command::Prepare(Prepare { id: ID, coordinator: 2, in_order: true, is_pipeline: false, txn });
     assert_eq!(fixture.rejected(rejected), mismatch(Some(1)));
     assert!(!fixture.0.has_txns());
 }
@@ -221,7 +228,13 @@ fn command_does_not_overtake_a_rejected_one_that_shares_a_key() {
     let delete = |key: &Key| Command::Delete(Delete { key: key.clone(), condition: Condition::None });
     let release =
         ReleaseSlots { id: TxnId(1), coordinator: 2, slots: [leaving.slot()].into_iter().collect() };
-    let prepare = Prepare { id: TxnId(1), coordinator: 2, in_order: true, txn: txn(vec![delete(&leaving)]) };
+    let prepare = Prepare {
+        id: TxnId(1),
+        coordinator: 2,
+        in_order: true,
+        is_pipeline: false,
+        txn: txn(vec![delete(&leaving)]),
+    };
     for (obstacle, rejection) in [
         (Command::ReleaseSlots(release), Rejection::NotOwner),
         (Command::Prepare(prepare), Rejection::Locked),

@@ -110,8 +110,8 @@ fn two_phase_commit_encoding_is_stable() {
     };
     let cases: [(Command, &[u8]); 5] = [
         (
-            Command::Prepare(Prepare { id, coordinator: 3, in_order: true, txn: txn() }),
-            b"\x13\x82\x80\x80\x80\x80\x80\x80\x80\x80\x02\x03\x01\x01\x03\0\0k\x01\x01\x1c\x03\0\x07j\0",
+            Command::Prepare(Prepare { id, coordinator: 3, in_order: true, is_pipeline: false, txn: txn() }),
+            b"\x13\x82\x80\x80\x80\x80\x80\x80\x80\x80\x02\x03\x01\0\x01\x03\0\0k\x01\x01\x1c\x03\0\x07j\0",
         ),
         (
             Command::Finish(Finish { id, commits: true }),

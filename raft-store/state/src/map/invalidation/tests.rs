@@ -120,7 +120,10 @@ fn invalidation_waits_for_locked_keys() {
     use crate::command::{Finish, Prepare, TxnId};
     let mut map = TtlMap::owning_all();
     let txn = Txn { watched: Vec::new(), commands: vec![set("a", &["red"], Condition::None)] };
-    apply(&mut map, Command::Prepare(Prepare { id: TxnId(1), coordinator: 2, in_order: false, txn }));
+    apply(
+        &mut map,
+        Command::Prepare(Prepare { id: TxnId(1), coordinator: 2, in_order: false, is_pipeline: false, txn }),
+    );
     let all = |one| Command::Invalidate(Invalidate { slots: SlotSet::all(), invalidations: vec![one] });
     for one in [tag("red"), prefix("a")] {
         assert_eq!(apply(&mut map, all(one)), Reply::Rejected(Rejection::Locked));

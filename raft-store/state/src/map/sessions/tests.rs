@@ -4,8 +4,9 @@ use quorate_base::key::Key;
 use quorate_base::limits::{SESSION_BYTES_MAX, SESSION_TTL_MS, SESSIONS_PER_NODE_MAX};
 
 use crate::command::{
-    BatchBuilder, Command, CommandBatch, Condition, Content, Delegated, Expiry, Get, Incr, ProposalId,
-    ProposalTag, Recover, Rejection, ReleaseSlots, Reply, Sender, Set, TaggedProposal, Txn, TxnId, replies,
+    BatchBuilder, Command, CommandBatch, Condition, Content, Delegated, Expiry, Get, Incr, Prepare,
+    ProposalId, ProposalTag, Recover, Rejection, ReleaseSlots, Reply, Sender, Set, TaggedProposal, Txn,
+    TxnId, replies,
 };
 use crate::map::{Lookup, SlotSet, TtlMap};
 use crate::snapshot::{ChunkWriter, SnapshotValidator, read_all};
@@ -189,4 +190,22 @@ fn delegated_commit_is_rejected_if_one_proposal_is_fenced() {
     let reply = apply(&mut map, None, delegated(&[0, 1], Condition::Absent));
     assert_eq!((reply, counter(&map)), (Reply::Rejected(Rejection::Missing), None));
     assert!(matches!(apply(&mut map, None, delegated(&[0], Condition::Absent)), Reply::Many(_)));
+}
+
+#[test]
+fn retried_command_holds_back_the_rest_of_its_proposal_only() {
+    let mut map = TtlMap::owning_all();
+    let txn = Txn { watched: Vec::new(), commands: vec![incr()] };
+    let prepare = Prepare { id: TxnId(1), coordinator: 2, in_order: false, is_pipeline: false, txn };
+    apply(&mut map, None, Command::Prepare(prepare));
+    let other = Command::Get(Get::full(Key::new(0, b"other").unwrap()));
+    let mut builder = BatchBuilder::new();
+    for command in [&other, &incr(), &other, &other] {
+        builder.push(command);
+    }
+    builder.tag(TaggedProposal { tag: tag(0, 0, &[]).unwrap(), commands: 0..3 });
+    builder.tag(TaggedProposal { tag: tag(1, 0, &[]).unwrap(), commands: 3..4 });
+    let locked = Reply::Rejected(Rejection::Locked);
+    let expected = [Reply::Found(None), locked.clone(), locked, Reply::Found(None)];
+    assert_eq!(map.apply(&builder.finish(1, 0)).unwrap().replies, expected);
 }

@@ -504,6 +504,11 @@ impl Transactions {
         self.locked_slots().any(|slot| slots.contains(slot))
     }
 
+    /// Returns the locked keys in these slots.
+    pub fn locked_keys_in(&self, slots: &SlotSet) -> Vec<Key> {
+        self.locked_keys().map(|(key, _)| key).filter(|key| slots.contains(key.slot())).cloned().collect()
+    }
+
     pub(super) fn has_locks_in(&self, slot: Slot) -> bool {
         self.locked_slots().any(|locked| locked == slot)
     }

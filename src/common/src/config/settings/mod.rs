@@ -131,6 +131,14 @@ pub const SETTINGS: &[Setting] = &[
         },
     },
     Setting {
+        name: "ordered-pipelines",
+        value: "yes|no",
+        default: Some("yes"),
+        help: "Whether pipelined writes to different groups become visible in order, as in Redis; no is faster \
+             with several groups",
+        apply: |s, t| assign(&mut s.node.ordered_pipelines, yes_no(t)),
+    },
+    Setting {
         name: "resp-connections",
         value: "N",
         default: Some("10000"),
@@ -167,7 +175,7 @@ pub const SETTINGS: &[Setting] = &[
         name: "zone",
         value: "NAME",
         default: None,
-        help: "Failure zone of this node, used for replica placement",
+        help: "Failure zone of this node, used for replica placement and reported by INFO and HELLO",
         apply: |s, t| assign(&mut s.node.zone, Ok(t.to_owned())),
     },
     Setting {
@@ -190,7 +198,8 @@ pub const SETTINGS: &[Setting] = &[
         name: "groups",
         value: "N",
         default: Some("0"),
-        help: "Number of data groups of a new cluster; 0: one for each initial node",
+        help: "Fixed number of data groups of a new cluster; 0: one, and one for each node once there are more \
+             nodes than replicas",
         apply: |s, t| assign(&mut s.node.groups, number(t)),
     },
     Setting {
@@ -213,7 +222,8 @@ pub const SETTINGS: &[Setting] = &[
         name: "replace-after",
         value: "TIME",
         default: Some("5m"),
-        help: "How long a node may be down before its replicas are replaced on other nodes",
+        help: "How long a node may be down before its replicas are replaced on other nodes, and how long a single \
+             additional node must be up before groups are added for it",
         apply: |s, t| assign(&mut s.node.replace_after, duration_ms(t)),
     },
     Setting {

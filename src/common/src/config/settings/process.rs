@@ -87,7 +87,7 @@ pub(super) const THREADS: Setting = Setting {
     value: "N",
     default: Some("0"),
     help: "Number of threads that serve clients and peers, excluding log I/O threads; 0: half the number of \
-         cores",
+         cores, or of the container's CPU limit",
     apply: |s, t| assign(&mut s.threads, threads(t)),
 };
 pub(super) const SHUTDOWN_DELAY: Setting = Setting {

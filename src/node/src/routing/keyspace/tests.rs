@@ -29,6 +29,7 @@ fn metadata() -> ClusterMetadata {
         coordinator: 1,
         initial_nodes,
         groups: GROUPS,
+        adds_groups: false,
         replication_factor: 1,
         rebalances: false,
     };

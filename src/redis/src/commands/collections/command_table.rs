@@ -2,7 +2,7 @@
 //! store has a command of the same name.
 
 use super::super::spec::{
-    DataCommand, GROW, GROW_FAST, KeyPositions, READ, READ_FAST, Spec, WRITE, WRITE_FAST,
+    DataCommand, GROW, GROW_FAST, KeyPositions, Property, READ, READ_FAST, Spec, WRITE, WRITE_FAST,
 };
 
 const RANGE: &str = "O(log N + M) for M returned members";
@@ -35,12 +35,15 @@ pub(super) const HASH: &[DataCommand] = &[
         .docs("2.0.0", "O(1) for each field", "Get the values of several hash fields.")
         .on_collection(),
     Spec::new("hash", "hgetall", 2, READ, KeyPositions::ONE)
+        .with(&[Property::RangeRead])
         .docs("2.0.0", "O(N) for N fields", "Get all fields and values of a hash.")
         .on_collection(),
     Spec::new("hash", "hkeys", 2, READ, KeyPositions::ONE)
+        .with(&[Property::RangeRead])
         .docs("2.0.0", "O(N) for N fields", "Get all fields of a hash.")
         .on_collection(),
     Spec::new("hash", "hvals", 2, READ, KeyPositions::ONE)
+        .with(&[Property::RangeRead])
         .docs("2.0.0", "O(N) for N fields", "Get all values of a hash.")
         .on_collection(),
     Spec::new("hash", "hlen", 2, READ_FAST, KeyPositions::ONE)
@@ -92,9 +95,11 @@ pub(super) const LIST: &[DataCommand] = &[
         .docs("1.0.0", "O(1)", "Get the length of a list.")
         .on_collection(),
     Spec::new("list", "lindex", 3, READ, KeyPositions::ONE)
+        .with(&[Property::RangeRead])
         .docs("1.0.0", "O(log N)", "Get the list element at an index.")
         .on_collection(),
     Spec::new("list", "lrange", 4, READ, KeyPositions::ONE)
+        .with(&[Property::RangeRead])
         .docs("1.0.0", "O(N) for N returned elements", "Get a range of list elements.")
         .on_collection(),
     Spec::new("list", "lpos", -3, READ, KeyPositions::ONE)
@@ -123,6 +128,7 @@ pub(super) const SET: &[DataCommand] = &[
         .docs("6.2.0", "O(1) for each member", "Check whether each of several values is a member of a set.")
         .on_collection(),
     Spec::new("set", "smembers", 2, READ, KeyPositions::ONE)
+        .with(&[Property::RangeRead])
         .docs("1.0.0", "O(N) for N members", "Get all members of a set.")
         .on_collection(),
     Spec::new("set", "srandmember", -2, READ, KeyPositions::ONE)
@@ -177,21 +183,27 @@ pub(super) const SORTED_SET: &[DataCommand] = &[
         .docs("2.0.0", "O(log N)", "Get the rank of a member, by descending score.")
         .on_collection(),
     Spec::new("sorted-set", "zrange", -4, READ, KeyPositions::ONE)
+        .with(&[Property::RangeRead])
         .docs("1.2.0", RANGE, "Get members by rank, score or lexicographical range.")
         .on_collection(),
     Spec::new("sorted-set", "zrevrange", -4, READ, KeyPositions::ONE)
+        .with(&[Property::RangeRead])
         .docs("1.2.0", RANGE, "Get members in a range of ranks, by descending score.")
         .on_collection(),
     Spec::new("sorted-set", "zrangebyscore", -4, READ, KeyPositions::ONE)
+        .with(&[Property::RangeRead])
         .docs("1.0.5", RANGE, "Get members in a range of scores.")
         .on_collection(),
     Spec::new("sorted-set", "zrevrangebyscore", -4, READ, KeyPositions::ONE)
+        .with(&[Property::RangeRead])
         .docs("2.2.0", RANGE, "Get members in a range of scores, in descending order.")
         .on_collection(),
     Spec::new("sorted-set", "zrangebylex", -4, READ, KeyPositions::ONE)
+        .with(&[Property::RangeRead])
         .docs("2.8.9", RANGE, "Get members in a lexicographical range.")
         .on_collection(),
     Spec::new("sorted-set", "zrevrangebylex", -4, READ, KeyPositions::ONE)
+        .with(&[Property::RangeRead])
         .docs("2.8.9", RANGE, "Get members in a lexicographical range, in descending order.")
         .on_collection(),
     Spec::new("sorted-set", "zrandmember", -2, READ, KeyPositions::ONE)

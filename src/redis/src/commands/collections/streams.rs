@@ -15,7 +15,7 @@ use super::super::args::{
     unknown_subcommand, write_one,
 };
 use super::super::spec::{
-    DataCommand, GROW, GROW_FAST, KeyPositions, READ, READ_FAST, Spec, WRITE, WRITE_FAST,
+    DataCommand, GROW, GROW_FAST, KeyPositions, Property, READ, READ_FAST, Spec, WRITE, WRITE_FAST,
 };
 use super::{plan, write_reply};
 use crate::plan::{Context, Plan, ReadReplyBuilder, WriteReplyBuilder};
@@ -30,9 +30,11 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         .docs("5.0.0", "O(1)", "Get the number of entries in a stream.")
         .on_collection(),
     Spec::new("stream", "xrange", -4, READ, KeyPositions::ONE)
+        .with(&[Property::RangeRead])
         .docs("5.0.0", "O(N) for N returned entries", "Get the entries in a range of ids.")
         .on_collection(),
     Spec::new("stream", "xrevrange", -4, READ, KeyPositions::ONE)
+        .with(&[Property::RangeRead])
         .docs("5.0.0", "O(N) for N returned entries", "Get the entries in a range of ids, in reverse order.")
         .on_collection(),
     Spec::new("stream", "xdel", -3, WRITE_FAST, KeyPositions::ONE)

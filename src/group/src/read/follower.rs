@@ -1,0 +1,113 @@
+//! Follower reads: a follower obtains a read index from the leader, applies it, and then reads its own map (Raft
+//! dissertation, section 6.4). The node sends the requests; this module is what both replicas do with them.
+//!
+//! The leader confirms its leadership as it does for a read of its own, and responds with the last entry that it has
+//! applied and with its clock. The index is a whole log id, because after a power loss a follower may have applied
+//! another entry at the same index.
+
+use std::sync::atomic::Ordering;
+
+use futures_util::FutureExt as _;
+use openraft::raft::AppendEntriesRequest;
+use quorate_base::{NodeId, mutant};
+use raft_store::types::{LeaderId, LogId, Vote};
+use serde::{Deserialize, Serialize};
+use tokio::task::coop::unconstrained;
+use tokio::time::timeout;
+
+use super::LeadershipProof;
+use crate::Group;
+use crate::limits::{FOLLOWER_APPLY_WAIT_MAX, READ_INDEX_WAIT_MAX};
+
+/// A follower's request for the read index of one group.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadIndexRequest {
+    proof: LeadershipProof,
+    /// The positions of the keys that the follower has read since its last request. The leader needs them to select
+    /// eviction victims.
+    read_positions: Vec<u64>,
+}
+
+/// A committed entry that covers every write acknowledged before the request was created.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadIndex {
+    term: u64,
+    node_id: NodeId,
+    /// The index of the entry.
+    pub index: u64,
+    /// The leader's clock when it responded, in ms.
+    pub time_ms: u64,
+}
+
+impl ReadIndex {
+    fn log_id(&self) -> LogId {
+        LogId { leader_id: LeaderId { term: self.term, node_id: self.node_id }, index: self.index }
+    }
+}
+
+impl Group {
+    /// Creates a request to `leader` that serves the reads that began before this call.
+    pub async fn read_index_request(&self, leader: NodeId, is_lease: bool) -> ReadIndexRequest {
+        let proof = if is_lease {
+            LeadershipProof::Lease
+        } else {
+            let follower = timeout(READ_INDEX_WAIT_MAX, self.follows(leader)).await.ok().flatten();
+            follower.map_or(LeadershipProof::Quorum, LeadershipProof::Follower)
+        };
+        ReadIndexRequest { proof, read_positions: self.leadership.applied.evictor.take_unreported_reads() }
+    }
+
+    /// Responds to a follower's request. Returns `None` if this replica cannot confirm its leadership in time.
+    pub async fn serve_read_index(&self, request: &ReadIndexRequest) -> Option<ReadIndex> {
+        // A leader that has lost its quorum would delay every request, and with it the reads of other groups.
+        if self.leader() != Some(self.node) {
+            return None;
+        }
+        let applied = &self.leadership.applied;
+        applied.evictor.record_follower_reads(&request.read_positions, applied.version());
+        timeout(READ_INDEX_WAIT_MAX, self.confirm(request.proof)).await.ok()?.ok()?;
+        let last = self.leadership.progress.last()?;
+        let LeaderId { term, node_id } = last.leader_id;
+        Some(ReadIndex { term, node_id, index: last.index, time_ms: self.now_ms() })
+    }
+
+    /// Passes a read index to Raft as a commit index, in the form of the heartbeat that its leader could have sent.
+    /// The leader's own message may come up to [`crate::limits::COMMIT_DELAY_MAX`] later.
+    pub fn learn_commit(&self, read_index: &ReadIndex) {
+        let committed = read_index.log_id();
+        let LeaderId { term, node_id } = committed.leader_id;
+        // The first appends of a new leader must pass the divergence check of `Inbound`.
+        let is_next = |last: LogId| last.leader_id == committed.leader_id && last.index < committed.index;
+        if node_id == self.node || !self.leadership.progress.last().is_some_and(is_next) {
+            return;
+        }
+        let heartbeat = AppendEntriesRequest {
+            vote: Vote::new_committed(term, node_id),
+            prev_log_id: None,
+            entries: Vec::new(),
+            leader_commit: Some(committed),
+        };
+        // The first poll queues the message. The response would wait for the disk, and is not needed.
+        let _ = unconstrained(self.raft.append_entries(heartbeat)).now_or_never();
+    }
+
+    /// Waits briefly until this replica has applied a read index, and returns whether it has.
+    pub async fn await_read_index(&self, read_index: &ReadIndex) -> bool {
+        if mutant!(FollowerReadBeforeApplied) {
+            return true;
+        }
+        let reached = self.leadership.progress.reached_entry(read_index.log_id());
+        let is_applied = timeout(FOLLOWER_APPLY_WAIT_MAX, reached).await.unwrap_or(false);
+        if !is_applied {
+            self.missed_read_index.fetch_max(read_index.index, Ordering::Relaxed);
+        }
+        is_applied
+    }
+
+    /// Returns whether reads should not wait for this replica, because it is installing a snapshot, or has still not
+    /// applied the index for which an earlier read waited in vain.
+    pub fn is_lagging(&self) -> bool {
+        let missed = self.missed_read_index.load(Ordering::Relaxed);
+        self.leadership.progress.index().is_none_or(|applied| applied < missed)
+    }
+}

@@ -1,0 +1,109 @@
+//! Tests of follower reads: the read index, and the reads that must go to the leader.
+
+use std::sync::Arc;
+
+use futures_util::FutureExt as _;
+use quorate_base::NodeId;
+use quorate_state::command::Expiry;
+use quorate_state::map::Lookup;
+
+use super::harness::*;
+use super::helpers::*;
+use crate::replication::wire;
+use crate::{Group, ReadIndex};
+
+/// Returns a group in which every replica has "key", its leader, and a follower.
+async fn start() -> (TestGroup, NodeId, NodeId) {
+    let rig = TestGroup::start(3, with_lease(10_000)).await;
+    let leader = rig.leader().await;
+    rig.write(&VOTERS, set("key", "old")).await;
+    rig.converged(&VOTERS).await;
+    let follower = rig.others(&[leader])[0];
+    (rig, leader, follower)
+}
+
+/// Requests a read index. A request can time out on a loaded machine.
+async fn read_index(rig: &TestGroup, leader: NodeId, follower: NodeId) -> ReadIndex {
+    soon(async {
+        loop {
+            let request = rig.at(follower).read_index_request(leader, false).await;
+            if let Some(read_index) = rig.at(leader).serve_read_index(&request).await {
+                return read_index;
+            }
+            pass(POLL).await;
+        }
+    })
+    .await
+}
+
+fn has_new_value(replica: &Group) -> bool {
+    value(&replica.read_stale(&one_key("key"))).as_deref() == Some("new")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn follower_applies_a_read_index_without_another_append() {
+    let (rig, leader, follower) = start().await;
+    let (replica, before) = (rig.at(follower), rig.at(leader).metrics().last_log_index);
+    let has_entry = move |replica: &Group| replica.metrics().last_log_index > before;
+    let watched = Arc::clone(&replica);
+    rig.filter(follower).drop_if(move |seen| seen.service == wire::APPEND && has_entry(&watched));
+    rig.write(&[leader], set("key", "new")).await;
+    until("the follower has the entry", || has_entry(&replica)).await;
+    replica.learn_commit(&read_index(&rig, leader, follower).await);
+    until("the follower has applied the entry", || has_new_value(&replica)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn follower_that_misses_a_read_index_lags_until_it_has_applied_it() {
+    let (rig, leader, follower) = start().await;
+    let replica = rig.at(follower);
+    assert!(!replica.is_lagging());
+    rig.filter(follower).drop_if(|seen| seen.service == wire::APPEND);
+    rig.write(&[leader], set("key", "new")).await;
+    let read_index = read_index(&rig, leader, follower).await;
+    replica.learn_commit(&read_index);
+    assert!(!replica.await_read_index(&read_index).await && replica.is_lagging());
+    rig.filter(follower).drop_if(|_| false);
+    until("the follower has caught up", || !replica.is_lagging()).await;
+    assert!(replica.await_read_index(&read_index).await && has_new_value(&replica));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn follower_declines_a_key_that_is_due_by_the_leaders_time() {
+    let (rig, _, follower) = start().await;
+    rig.write(&VOTERS, set_for("key", "new", Expiry::AfterMs(3_600_000))).await;
+    let replica = rig.at(follower);
+    until("the follower has the key", || has_new_value(&replica)).await;
+    let found = replica.read_stale(&one_key("key")).into_lookups().next();
+    let Some(Lookup::Hit(entry)) = found else { panic!("{found:?}") };
+    let deadline = entry.deadline.unwrap();
+    assert_eq!(replica.read_as_follower(&one_key("key"), deadline - 1).unwrap().time_ms, deadline - 1);
+    assert_eq!(replica.read_as_follower(&one_key("key"), deadline), None);
+}
+
+/// A client may already have read the new value from the follower.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn lease_read_is_never_older_than_a_follower() {
+    let (rig, leader, follower) = start().await;
+    let replica = rig.at(leader);
+    until("the leader has a lease", || replica.can_read_by_lease()).await;
+    let paused = Paused::at(&replica);
+    let writer = Arc::clone(&replica);
+    let write = tokio::spawn(async move { propose(&writer, set("key", "new")).await });
+    until("the follower has applied the write", || has_new_value(&rig.at(follower))).await;
+    assert!(!replica.can_read_by_lease());
+    drop(paused);
+    soon(write).await.unwrap().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn leader_without_a_quorum_declines_a_read_index_at_once() {
+    let (rig, leader, follower) = start().await;
+    let request = rig.at(follower).read_index_request(leader, true).await;
+    for other in rig.others(&[leader]) {
+        rig.filter(other).drop_if(|seen| seen.service == wire::APPEND);
+    }
+    let replica = rig.at(leader);
+    let is_declined = || replica.serve_read_index(&request).now_or_never() == Some(None);
+    until("the leader declines without waiting", is_declined).await;
+}

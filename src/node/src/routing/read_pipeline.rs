@@ -1,0 +1,120 @@
+//! Pipelined reads, which appear to execute in order although their groups are read concurrently.
+//!
+//! A key that has not changed since the reads began is as good as read at that moment. The first key that has changed
+//! was read at some later time, and so were the keys of the same group that directly follow it. The remaining reads
+//! may have happened earlier, so they are repeated. Each round therefore completes at least one read, regardless of
+//! concurrent writes.
+
+use quorate_common::config::read_consistency::Consistency;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_group::limits::READ_RESPONSE_BYTES_MAX;
+use tokio::time::Instant;
+
+use super::Requests;
+use crate::limits::{ORDERED_READ_ROUNDS_MAX, ORDERED_READS_MAX, PIPELINE_TIME_SLICE, READ_BATCH_BYTES_MAX};
+use crate::{Read, ReadOk};
+
+impl Requests {
+    /// Like [`Self::read_at_least`], and the reads appear to execute in order, unless they are `local`.
+    pub(crate) async fn read_pipeline(
+        &self,
+        reads: &[Read],
+        required: usize,
+        deadline: Instant,
+    ) -> Vec<Result<ReadOk>> {
+        if reads.len() == 1 || reads.iter().any(|read| read.consistency == Consistency::Local) {
+            return self.read_at_least(reads, required, deadline).await;
+        }
+        let mut results = Vec::with_capacity(reads.len());
+        let (mut bytes, mut rounds, started) = (0, 0, Instant::now());
+        while results.len() < reads.len() {
+            let required = required.saturating_sub(results.len());
+            // Slow rounds must not add up to a timeout.
+            let is_late = rounds > 0 && started.elapsed() >= PIPELINE_TIME_SLICE;
+            let is_full = match required {
+                0 => is_late || bytes >= READ_RESPONSE_BYTES_MAX || rounds >= ORDERED_READ_ROUNDS_MAX,
+                _ => bytes >= READ_BATCH_BYTES_MAX,
+            };
+            if is_full {
+                let detail = format!(
+                    "key not read: the earlier reads of this pipeline returned {bytes} bytes in {rounds} rounds; \
+                     request fewer keys at once"
+                );
+                results.resize(reads.len(), Err(Error::of_read(ErrorKind::TooLarge, detail)));
+                break;
+            }
+            let next = self.next_round(&reads[results.len()..]);
+            let starts = self.starts_of(next);
+            let mut found = self.read_at_least(next, required, deadline).await;
+            self.versions.learn(&found);
+            let count =
+                count_in_order(&found, |at, found| self.is_unchanged(&starts[at], &next[at].key, found));
+            found.truncate(count);
+            let entries = found.iter().flatten().filter_map(|found| found.entry.as_ref());
+            bytes += entries.map(|entry| entry.uncompressed_bytes()).sum::<usize>();
+            rounds += 1;
+            results.append(&mut found);
+        }
+        results
+    }
+
+    /// Returns the reads of the next round. It never ends between two keys of one group, which may belong to one
+    /// command.
+    fn next_round<'r>(&self, reads: &'r [Read]) -> &'r [Read] {
+        let group_of = |at: usize| self.group_of(reads[at].key.slot()).ok();
+        let end = (ORDERED_READS_MAX..reads.len()).find(|&at| group_of(at) != group_of(at - 1));
+        &reads[..end.unwrap_or(reads.len())]
+    }
+}
+
+/// Returns the number of leading results that appear to have been read in order. A failed read observes nothing.
+fn count_in_order(results: &[Result<ReadOk>], is_unchanged: impl Fn(usize, &ReadOk) -> bool) -> usize {
+    let mut latest: Option<&ReadOk> = None;
+    for (at, found) in results.iter().enumerate() {
+        let Ok(found) = found else { continue };
+        if let Some(latest) = latest
+            && (latest.group != found.group
+                || latest.version > found.version
+                || latest.time_ms > found.time_ms)
+        {
+            return at;
+        }
+        if latest.is_some() || !is_unchanged(at, found) {
+            latest = Some(found);
+        }
+    }
+    results.len()
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_base::GroupId;
+
+    use super::*;
+
+    /// Counts reads that are given as their group, its version, and whether the key is unchanged.
+    fn count(reads: &[(GroupId, u64, bool)]) -> usize {
+        let found = |&(group, version, _): &(GroupId, u64, bool)| {
+            Ok(ReadOk {
+                group,
+                entry: None,
+                version,
+                last_cross_group_commit: 0,
+                time_ms: 9,
+                consistency: Consistency::Linearizable,
+                staleness_ms: None,
+            })
+        };
+        let results: Vec<Result<ReadOk>> = reads.iter().map(found).collect();
+        count_in_order(&results, |at, _| reads[at].2)
+    }
+
+    #[test]
+    fn reads_in_other_groups_are_repeated_after_a_changed_key() {
+        assert_eq!(count(&[(1, 5, true), (2, 7, true), (1, 5, true)]), 3);
+        assert_eq!(count(&[(1, 5, true), (2, 7, false)]), 2);
+        assert_eq!(count(&[(2, 7, false), (1, 5, true)]), 1);
+        assert_eq!(count(&[(1, 5, true), (2, 7, false), (2, 7, true), (2, 8, false), (1, 5, true)]), 4);
+        assert_eq!(count(&[(2, 8, false), (2, 7, true)]), 1, "the first read was retried after the second");
+    }
+}

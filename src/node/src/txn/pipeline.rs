@@ -1,0 +1,231 @@
+//! Commits the segments of pipelines that span groups (`docs/decisions/pipeline-order.md`).
+//!
+//! Segments that need the same groups wait in one queue. In each round, everything in the queue commits as one
+//! transaction, so concurrent segments share their log entries and cannot conflict with each other. If that transaction
+//! does not commit, each segment gets one of its own, so that no client fails because of another.
+
+use std::collections::BTreeMap;
+use std::mem::take;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use quorate_base::GroupId;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::trace;
+use quorate_state::command::{Command, Reply, Txn};
+use quorate_util::outcome::Outcome;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::yield_now;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::{Attempt, GroupReplies, GroupShare, Locking, contention_timeout};
+use crate::WriteOk;
+use crate::limits::{
+    PIPELINE_COMBINED_BYTES_MAX, PIPELINE_COMBINED_COMMANDS_MAX, PIPELINE_COMBINED_TIME_MIN,
+    PIPELINE_ROUND_MAX,
+};
+use crate::routing::Requests;
+use crate::routing::router::left;
+
+/// A round lasts until all clones of this are dropped, which is when its keys are unlocked. A message on the channel
+/// reports that a segment has committed separately.
+pub(crate) type Round = mpsc::Sender<()>;
+
+/// The segments that wait for the next round, by their groups. Each queue has a task, which removes it when it is idle.
+#[derive(Debug, Default)]
+pub(crate) struct SegmentQueues(Mutex<BTreeMap<Vec<GroupId>, Queue>>);
+
+#[derive(Debug, Default)]
+struct Queue {
+    /// The commands of all segments, in order.
+    commands: Vec<Command>,
+    bytes: usize,
+    segments: Vec<QueuedSegment>,
+}
+
+#[derive(Debug)]
+struct QueuedSegment {
+    /// The number of commands.
+    count: usize,
+    deadline: Instant,
+    dispatch: oneshot::Sender<Dispatch>,
+}
+
+/// How a segment leaves its queue.
+#[derive(Debug)]
+enum Dispatch {
+    /// The segment was part of a combined transaction, which committed or has an unknown outcome.
+    Combined(Result<WriteOk>),
+    /// The commands were not applied, and the caller must commit them.
+    Separate(Vec<Command>, Option<Round>),
+}
+
+/// The options for the steps of a transaction that consists of pipelined commands.
+#[derive(Debug)]
+pub(super) struct PipelineSteps {
+    /// When to abort if the keys are not locked yet.
+    pub(super) prepare_by: Instant,
+    pub(super) round: Option<Round>,
+}
+
+impl Requests {
+    /// Commits commands atomically. Each has its keys in one of `groups`, which are sorted, and `bytes` is their estimated
+    /// size. The reply is [`Reply::Many`], or a rejection if they are too large for one transaction.
+    pub(crate) async fn commit_segment(
+        self: &Arc<Self>,
+        groups: Vec<GroupId>,
+        commands: Vec<Command>,
+        bytes: usize,
+        deadline: Instant,
+    ) -> Result<WriteOk> {
+        let Ok(Ok(dispatch)) =
+            timeout_at(deadline, self.enqueue_segment(groups, commands, bytes, deadline)).await
+        else {
+            let detail =
+                "the write may or may not have been applied: its transaction was not decided in time";
+            return Err(Error::unknown(ErrorKind::Timeout, detail));
+        };
+        let (commands, round) = match dispatch {
+            Dispatch::Combined(result) => return result,
+            Dispatch::Separate(commands, round) => (commands, round),
+        };
+        let steps = PipelineSteps { prepare_by: deadline, round };
+        let result = self.commit_pipelined(&Txn { watched: Vec::new(), commands }, &steps, deadline).await;
+        if let Some(round) = steps.round {
+            // If the channel is full, the round has been notified already.
+            let _ = round.try_send(());
+        }
+        result
+    }
+
+    fn enqueue_segment(
+        self: &Arc<Self>,
+        groups: Vec<GroupId>,
+        commands: Vec<Command>,
+        bytes: usize,
+        deadline: Instant,
+    ) -> oneshot::Receiver<Dispatch> {
+        let (dispatch, dispatched) = oneshot::channel();
+        // A traced request commits in its own task, which has its trace.
+        let may_wait = left(deadline) >= PIPELINE_COMBINED_TIME_MIN && trace::current_trace().is_none();
+        let mut queues = self.segments.0.lock();
+        let queue = queues.entry(groups).or_insert_with_key(|groups| {
+            tokio::spawn(self.clone().run_rounds(groups.clone()));
+            Queue::default()
+        });
+        let fits = queue.commands.len() + commands.len() <= PIPELINE_COMBINED_COMMANDS_MAX
+            && queue.bytes + bytes <= PIPELINE_COMBINED_BYTES_MAX;
+        if may_wait && fits {
+            queue.segments.push(QueuedSegment { count: commands.len(), deadline, dispatch });
+            queue.commands.extend(commands);
+            queue.bytes += bytes;
+        } else {
+            // The receiver is still here, so this cannot fail.
+            let _ = dispatch.send(Dispatch::Separate(commands, None));
+        }
+        dispatched
+    }
+
+    /// Dispatches the segments of one queue until it is empty.
+    async fn run_rounds(self: Arc<Self>, groups: Vec<GroupId>) {
+        loop {
+            // Let other ready tasks add their segments.
+            yield_now().await;
+            let Some(queue) = self.segments.take(&groups) else { return };
+            let (round, mut committed) = mpsc::channel(1);
+            let is_alone = queue.segments.len() == 1;
+            if is_alone {
+                dispatch_separately(queue.segments, queue.commands, round);
+            } else {
+                tokio::spawn(self.clone().commit_combined(queue, round));
+            }
+            // The next transaction would probably find locked keys, and the clients of this one need the time to send
+            // their next segments. With a single client, waiting would only add latency.
+            let end = async {
+                while committed.recv().await.is_some() {
+                    if is_alone && !self.segments.has_waiting(&groups) {
+                        break;
+                    }
+                }
+            };
+            let _ = timeout(PIPELINE_ROUND_MAX, end).await;
+        }
+    }
+
+    async fn commit_combined(self: Arc<Self>, Queue { commands, segments, .. }: Queue, round: Round) {
+        let Some(deadline) = segments.iter().map(|segment| segment.deadline).max() else { return };
+        let txn = Txn { watched: Vec::new(), commands };
+        let prepare_by = deadline.min(Instant::now() + PIPELINE_ROUND_MAX);
+        let steps = PipelineSteps { prepare_by, round: Some(round.clone()) };
+        // A receiver is gone if its request was cancelled or has timed out.
+        match self.commit_pipelined(&txn, &steps, deadline).await {
+            Ok(WriteOk { group, time_ms, reply: Reply::Many(replies) }) => {
+                let mut replies = replies.into_iter();
+                for QueuedSegment { count, dispatch, .. } in segments {
+                    let reply = Reply::Many(replies.by_ref().take(count).collect());
+                    let _ = dispatch.send(Dispatch::Combined(Ok(WriteOk { group, time_ms, reply })));
+                }
+            }
+            Err(error) if error.outcome == Some(Outcome::Unknown) => {
+                for segment in segments {
+                    let _ = segment.dispatch.send(Dispatch::Combined(Err(error.clone())));
+                }
+            }
+            _ => dispatch_separately(segments, txn.commands, round),
+        }
+    }
+
+    /// Runs two-phase commit until it succeeds, or until `steps.prepare_by`.
+    async fn commit_pipelined(&self, txn: &Txn, steps: &PipelineSteps, deadline: Instant) -> Result<WriteOk> {
+        let (mut in_order, mut reached) = (false, None);
+        loop {
+            let mut shares = self.shares(txn)?;
+            let Some((decider, mut last)) = shares.pop_last() else {
+                return Err(Error::not_applied(ErrorKind::Internal, "internal error: the segment is empty"));
+            };
+            // A decision cannot be undone, so the decider prepares too if its commands could exceed their budget. It also
+            // does if it would otherwise wait for keys beyond `prepare_by`.
+            if !last.commands.iter().all(needs_no_budget) || (in_order && steps.prepare_by < deadline) {
+                shares.insert(decider, take(&mut last));
+            }
+            let decision = (decider, |_: &GroupReplies| Ok::<GroupShare, WriteOk>(last));
+            let locking = Locking { in_order, latch: None, pipeline: Some(steps) };
+            match self.attempt(shares, decision, Vec::new(), locking, &mut reached, deadline).await {
+                Attempt::Finished(result) => return result,
+                Attempt::Retry if Instant::now() >= steps.prepare_by => return Err(contention_timeout()),
+                Attempt::Retry => in_order = true,
+                Attempt::Moving(group) => self.await_move(group, steps.prepare_by).await?,
+            }
+        }
+    }
+}
+
+impl SegmentQueues {
+    /// Takes the segments of a queue, or removes the queue if it has none.
+    fn take(&self, groups: &[GroupId]) -> Option<Queue> {
+        let mut queues = self.0.lock();
+        let queue = take(queues.get_mut(groups)?);
+        if queue.segments.is_empty() {
+            queues.remove(groups);
+            return None;
+        }
+        Some(queue)
+    }
+
+    fn has_waiting(&self, groups: &[GroupId]) -> bool {
+        self.0.lock().get(groups).is_some_and(|queue| !queue.segments.is_empty())
+    }
+}
+
+fn dispatch_separately(segments: Vec<QueuedSegment>, commands: Vec<Command>, round: Round) {
+    let mut commands = commands.into_iter();
+    for QueuedSegment { count, dispatch, .. } in segments {
+        let own = commands.by_ref().take(count).collect();
+        let _ = dispatch.send(Dispatch::Separate(own, Some(round.clone())));
+    }
+}
+
+/// Returns whether a command neither returns nor generates stored data.
+fn needs_no_budget(command: &Command) -> bool {
+    matches!(command, Command::Set(_) | Command::Delete(_) | Command::Incr(_) | Command::Expire(_))
+}
