@@ -18,6 +18,11 @@ pub const RESP_RUN_CROSS_SLOT_MAX: usize = 256;
 pub const RESP_RUN_TXN_COMMANDS_MAX: usize = 1024;
 /// A batch of pipelined writes ends at this many bytes of values. `RESTORE` can make them far larger than the requests.
 pub const RESP_RUN_WRITE_BYTES_MAX: usize = 8 << 20;
+/// A read of a larger value does not share a batch with writes, because every replica would store its reply.
+pub const RESP_LOGGED_VALUE_BYTES_MAX: usize = 16 << 10;
+/// Maximum estimated size of all values that a batch with writes reads. All connections of a node share the space for
+/// stored replies.
+pub const RESP_RUN_READ_BYTES_MAX: usize = 128 << 10;
 /// Maximum size of one connection's command batch, in bytes. A larger command is executed alone.
 pub const RESP_BATCH_BYTES_MAX: usize = 4 << 20;
 /// How long the messages of a transaction wait for the outcome of another one that writes the same key.

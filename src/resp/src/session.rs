@@ -121,6 +121,8 @@ pub(crate) struct Session {
     /// The maximum number of commands in the next run. It is lowered while replies are large, so that fewer
     /// reads are repeated, and while memory or disk is full, so that a refused write does not fail other commands.
     pub(crate) run_commands_max: usize,
+    /// Whether reads stay out of the log, because a logged read had a large reply and so had every run of reads since.
+    pub(crate) has_large_reads: bool,
     /// The peak size of the reply buffer since it was allocated.
     pub(crate) output_charge: MemoryCharge,
     /// The memory of the transaction, the watched keys, the subscriptions and the tracking prefixes.
@@ -137,6 +139,7 @@ impl Session {
         *client.caller.lock() = (!config.auth).then_some(Caller::Trusted);
         Self {
             run_commands_max: RESP_BATCH_COMMANDS_MAX,
+            has_large_reads: false,
             output_charge: client.account.buffer(),
             state_charge: client.account.buffer(),
             watched_size: (0, 0),

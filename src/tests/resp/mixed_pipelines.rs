@@ -149,16 +149,44 @@ async fn logged_reads_count_as_hits_and_misses() {
     cluster.stop().await;
 }
 
-/// The replies exceed the budget of a log entry and of a batch. The length of each value shows when it was read.
+#[tokio::test(flavor = "multi_thread")]
+async fn reads_of_large_values_are_not_logged() {
+    let cluster = Cluster::single().await;
+    let server = &cluster.servers[0];
+    let mut redis = Redis::connect(server.resp).await;
+    assert_eq!(redis.call("SETRANGE large 19999 x").await, ":20000");
+    assert_eq!(redis.call("SETRANGE medium 9999 x").await, ":10000");
+    let many = format!("MGET{}", " medium".repeat(20));
+    for read in ["GET large", "GETRANGE large 0 -1", "MGET a large", many.as_str()] {
+        redis.send(&[read, "SET a 1", read].map(request).concat()).await;
+        redis.skip_reply().await;
+        assert_eq!(redis.read_reply().await, "+OK");
+        redis.skip_reply().await;
+    }
+    pipeline(server.resp, &script(&[("SET a 2", "+OK"), ("GET a", "\"2\"")])).await;
+    let metrics = server.client.get("/metrics").await;
+    let logged: u64 = String::from_utf8_lossy(&metrics.body)
+        .lines()
+        .filter(|line| line.starts_with("quorate_operations_total{protocol=\"resp\""))
+        .filter(|line| line.contains("operation=\"get\"") || line.contains("operation=\"txn\""))
+        .map(|line| line.rsplit_once(' ').unwrap().1.parse::<u64>().unwrap())
+        .sum();
+    assert_eq!(logged, 1, "only the read of the small value is logged");
+    cluster.stop().await;
+}
+
+/// The replies exceed the budget of a log entry and of a batch, because the pipeline itself creates the value, so that
+/// its size cannot be estimated. The length of each value shows when it was read.
 #[tokio::test(flavor = "multi_thread")]
 async fn large_reads_see_exactly_the_preceding_writes() {
     const ROUNDS: usize = 20;
     const VALUE_BYTES: usize = 1_000_000;
     let cluster = Cluster::single_with(|config| config.groups = 3).await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
-    assert_eq!(redis.call(&format!("SET a {}", "x".repeat(VALUE_BYTES))).await, "+OK");
+    let create = request(&format!("SETRANGE a {} x", VALUE_BYTES - 1));
     let round = ["APPEND a x", "GET a", "MULTI", "INCR b", "GET a", "EXEC", "INCR c"].map(request).concat();
-    redis.send(&round.repeat(ROUNDS)).await;
+    redis.send(&[create, round.repeat(ROUNDS)].concat()).await;
+    assert_eq!(redis.read_reply().await, format!(":{VALUE_BYTES}"));
     for count in 1..=ROUNDS {
         let len = VALUE_BYTES + count;
         let bulk_bytes = format!("${len}\r\n\r\n").len() + len;

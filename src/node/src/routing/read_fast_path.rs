@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use quorate_base::GroupId;
-use quorate_base::key::NamespaceId;
+use quorate_base::key::{Key, NamespaceId};
 use quorate_common::Few;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::trace::Protocol;
 use quorate_group::Group;
 use quorate_state::command::Condition;
-use quorate_state::map::KeyRef;
+use quorate_state::map::{KeyRef, Lookup, ValuePart};
 use tokio::time::{Instant, timeout_at};
 
 use super::Requests;
@@ -71,6 +71,23 @@ impl Node {
     /// enforces it.
     pub fn has_rate(&self, namespace: NamespaceId) -> bool {
         self.inner.requests.rates.has(&namespace)
+    }
+
+    /// Estimates how many bytes of a value a read would return, from the local replica, which may be stale. Returns 0
+    /// if there is no local replica, and for a collection command, whose reply is unknown until it is executed.
+    pub fn estimate_read_bytes(&self, key: &Key, part: &ValuePart) -> usize {
+        let value_len = || {
+            let replica = self.inner.storage.replicas.get(self.group_of(key).ok()?)?;
+            let found = replica.map().read().get_part(key, &ValuePart::Metadata);
+            if let Lookup::Hit(entry) = found { Some(entry.len as usize) } else { None }
+        };
+        match part {
+            ValuePart::Full | ValuePart::UnlessLarge => value_len().unwrap_or(0),
+            ValuePart::Range(ends) => {
+                value_len().and_then(|len| ends.within(len)).map_or(0, |range| range.len())
+            }
+            ValuePart::Metadata | ValuePart::Call(_) | ValuePart::DryRun(_) => 0,
+        }
     }
 
     /// Prepares linearizable or lease reads of these keys for [`Self::read_in_place`]. Returns `None` unless this node

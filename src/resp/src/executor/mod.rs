@@ -35,11 +35,13 @@ use quorate_redis::protocol::parse::Frame;
 use quorate_redis::protocol::{Value, encode};
 use quorate_state::command::{Command, Encode, Reply};
 use quorate_state::map::ValuePart;
+use quorate_util::outcome::Outcome;
 use tokio::time::Instant;
 
 use self::run::{CommandRun, Step, is_cheap_read};
 use crate::limits::{
-    RESP_BATCH_COMMANDS_MAX, RESP_IN_PLACE_BYTES_MAX, RESP_POOLED_ARGUMENTS_MAX, RESP_RUN_TXN_COMMANDS_MAX,
+    RESP_BATCH_COMMANDS_MAX, RESP_IN_PLACE_BYTES_MAX, RESP_LOGGED_VALUE_BYTES_MAX, RESP_POOLED_ARGUMENTS_MAX,
+    RESP_RUN_TXN_COMMANDS_MAX,
 };
 use crate::reply::{hit_reply_limit, read_reply, write_reply};
 use crate::server::ServerCommand;
@@ -204,7 +206,8 @@ impl Executor<'_> {
         let may_mix =
             commands > 1 && self.session.tracking.is_none() && !self.node.has_loader(self.context.namespace);
         // A `local` read that follows a logged one could return an older value.
-        let may_log_reads = may_mix && self.session.read_consistency() != Consistency::Local;
+        let may_log_reads =
+            may_mix && self.session.read_consistency() != Consistency::Local && !self.session.has_large_reads;
         let mut time_slice = YieldBudget::start();
         for frame in &frames[at..] {
             let entry = command_table::find(&frame[0]);
@@ -223,7 +226,11 @@ impl Executor<'_> {
             if run.steps.is_empty() {
                 self.operation = entry.map_or(UNKNOWN, |entry| entry.spec.name);
             }
-            match self.prepare(entry, frame) {
+            let prepared = self.prepare(entry, frame);
+            if !run.reserve_reads(self.node, &prepared) {
+                break;
+            }
+            match prepared {
                 PreparedCommand::Step(step) => run.push_step(row, step),
                 PreparedCommand::Read(..) if !is_loggable && !run.writes.is_empty() => break,
                 PreparedCommand::Read(keys, part, builder) => {
@@ -263,6 +270,7 @@ impl Executor<'_> {
                 PreparedCommand::Server(ServerCommand::Exec) if run.multi_at.is_some() => {
                     let planned = transaction::plan_batched(self.node, self.context, self.session).await;
                     let Some((multi_at, (txn, exec))) = run.multi_at.take().zip(planned) else { break };
+                    run.count_txn_reads(self.node, &txn);
                     run.needs_replies = true;
                     run.push_write(row, Step::Exec(multi_at, exec), Few::from([Command::Txn(txn)]));
                 }
@@ -339,10 +347,14 @@ impl Executor<'_> {
         }
         let (mut found, mut written) = (found.into_iter(), written.into_iter());
         let mut first_read = true;
+        // Covers the reads whose size cannot be estimated.
+        let watches_reads = has_writes || self.session.has_large_reads;
+        let mut largest_read = 0;
         let commands = run.steps.len();
         let mut time_slice = YieldBudget::start();
         let elapsed = self.started_at.elapsed();
         for (completed, (row, step)) in run.steps.into_iter().enumerate() {
+            let is_read = matches!(step, Step::Read(..));
             let reply = match step {
                 Step::Ready(value) => value,
                 Step::Rejected(reply) => {
@@ -373,6 +385,10 @@ impl Executor<'_> {
                 }
                 Step::Write(count, shape) => write_reply(&self.context, written.by_ref().take(count), shape),
             };
+            if watches_reads && is_read {
+                largest_read = reply.bytes().max(largest_read);
+                self.session.has_large_reads = largest_read > RESP_LOGGED_VALUE_BYTES_MAX;
+            }
             self.shared.metrics.record_call(row, &reply, elapsed);
             self.send_reply(&reply, out).await;
             time_slice.yield_if_exhausted().await;
@@ -384,7 +400,12 @@ impl Executor<'_> {
         let WriteOk { reply, time_ms, .. } = match result {
             Ok(ok) => ok,
             // A read changes nothing, so its outcome is never unknown.
-            Err(error) => return errors::to_reply(&error.without_outcome()),
+            Err(mut error) => {
+                if error.outcome == Some(Outcome::Unknown) {
+                    error.detail = "no result arrived for the batch that contained this read".to_owned();
+                }
+                return errors::to_reply(&error.without_outcome());
+            }
         };
         let replies = match reply {
             Reply::Many(replies) => Few::from_vec(replies),

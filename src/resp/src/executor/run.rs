@@ -6,7 +6,7 @@
 
 use quorate_common::Few;
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_node::{Read, WriteOk};
+use quorate_node::{Node, Read, WriteOk};
 use quorate_redis::commands::spec::Property;
 use quorate_redis::plan::{ReadReplyBuilder, WriteReplyBuilder};
 use quorate_redis::protocol::Value;
@@ -14,9 +14,11 @@ use quorate_redis::protocol::parse::Frame;
 use quorate_state::command::{Access, Command, Get, Growth, Txn};
 use quorate_util::outcome::Outcome;
 
+use super::PreparedCommand;
 use crate::command_table::{self, CommandEntry, CommandKind};
 use crate::limits::{
-    RESP_BATCH_TXNS_MAX, RESP_RUN_CROSS_SLOT_MAX, RESP_RUN_TXN_COMMANDS_MAX, RESP_RUN_WRITE_BYTES_MAX,
+    RESP_BATCH_TXNS_MAX, RESP_LOGGED_VALUE_BYTES_MAX, RESP_RUN_CROSS_SLOT_MAX, RESP_RUN_READ_BYTES_MAX,
+    RESP_RUN_TXN_COMMANDS_MAX, RESP_RUN_WRITE_BYTES_MAX,
 };
 use crate::server::ServerCommand;
 use crate::transaction::{BatchedExec, spans_slots};
@@ -56,6 +58,8 @@ pub(super) struct CommandRun {
     /// How many of those may need a cross-group transaction of their own.
     txns: usize,
     write_bytes: usize,
+    /// The estimated size of the values that logged reads and transactions return.
+    read_bytes: usize,
 }
 
 /// The point from which the commands of a run are executed again.
@@ -84,6 +88,43 @@ impl CommandRun {
         self.cross_slot >= RESP_RUN_CROSS_SLOT_MAX
             || self.txns >= RESP_BATCH_TXNS_MAX
             || self.write_bytes >= RESP_RUN_WRITE_BYTES_MAX
+            || self.read_bytes > RESP_RUN_READ_BYTES_MAX
+    }
+
+    /// Accounts for the reads that would be logged if `command` joined the run. Returns `false` if their values are too
+    /// large, in which case the run must end before the command. An empty run accepts every command.
+    pub(super) fn reserve_reads(&mut self, node: &Node, command: &PreparedCommand) -> bool {
+        let add_value = |total: usize, bytes: usize| {
+            (bytes <= RESP_LOGGED_VALUE_BYTES_MAX && total + bytes <= RESP_RUN_READ_BYTES_MAX)
+                .then_some(total + bytes)
+        };
+        let total = match command {
+            PreparedCommand::Read(keys, part, _) | PreparedCommand::CrossGroupRead(keys, part, _)
+                if !self.writes.is_empty() =>
+            {
+                keys.iter()
+                    .map(|key| node.estimate_read_bytes(key, part))
+                    .try_fold(self.read_bytes, add_value)
+            }
+            PreparedCommand::Write(..) | PreparedCommand::Server(ServerCommand::Multi)
+                if !self.is_read_only =>
+            {
+                let mut sizes = self.reads.iter().map(|read| node.estimate_read_bytes(&read.key, &read.part));
+                sizes.try_fold(self.read_bytes, add_value)
+            }
+            _ => return true,
+        };
+        self.read_bytes = total.unwrap_or(self.read_bytes);
+        total.is_some()
+    }
+
+    /// Accounts for the reads of a `MULTI` block. They are logged whatever their size, but may fill the run.
+    pub(super) fn count_txn_reads(&mut self, node: &Node, txn: &Txn) {
+        for command in &txn.commands {
+            if let Command::Get(Get { key, part }) = command {
+                self.read_bytes += node.estimate_read_bytes(key, part);
+            }
+        }
     }
 
     pub(super) fn push_step(&mut self, row: Option<usize>, step: Step) {

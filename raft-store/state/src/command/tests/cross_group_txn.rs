@@ -205,6 +205,37 @@ fn lock_flag_survives_cross_group_transaction() {
 }
 
 #[test]
+fn watch_sees_a_key_that_a_prepared_transaction_creates_and_deletes() {
+    for commits in [false, true] {
+        let mut fixture = Fixture::new();
+        fixture.run(prepare(vec![set("1"), delete(Condition::None)]));
+        assert_eq!(fixture.rejected(get(k())), Rejection::Locked);
+        fixture.run(finish(commits));
+        let watched = vec![(k(), Condition::AbsentSince(0))];
+        let reply = fixture.run(Command::Txn(Txn { watched, commands: Vec::new() }));
+        assert_eq!(reply == Reply::Rejected(mismatch(None)), commits);
+        assert_eq!(fixture.0.get(&k()), Lookup::Miss);
+    }
+}
+
+#[test]
+fn watch_sees_a_key_that_a_script_creates_and_deletes() {
+    let mut scratch = crate::map::DryRun::new(0, &Default::default());
+    scratch.add(&k(), None, 0);
+    scratch.run(&set("1"));
+    scratch.run(&delete(Condition::None));
+    for commit in [Command::Txn(txn(scratch.commands())), prepare(scratch.commands())] {
+        let mut fixture = Fixture::new();
+        fixture.run(commit);
+        fixture.run(finish(true));
+        let watched = vec![(k(), Condition::AbsentSince(0))];
+        assert_eq!(fixture.rejected(Command::Txn(Txn { watched, commands: Vec::new() })), mismatch(None));
+    }
+    scratch.roll_back_to(0);
+    assert_eq!(scratch.commands(), []);
+}
+
+#[test]
 fn lock_flag_survives_script() {
     for replaces in [false, true] {
         let mut fixture = Fixture::new();

@@ -60,7 +60,13 @@ impl Model {
         let keys: BTreeMap<Key, bool> =
             txn.keys().map(|key| (key.clone(), self.visible(key).is_some())).collect();
         let version = |model: &Self, key| model.entries.get(key).map(|entry| entry.version);
-        let changed = keys.keys().filter(|key| version(self, key) != version(&scratch, key));
+        let was_transient = |key: &Key| {
+            !scratch.entries.contains_key(key)
+                && scratch.removed.get(&key.slot()).is_some_and(|removed| *removed > self.version)
+                && txn.uses().any(|(used, access)| used == key && access != Access::Reads)
+        };
+        let changed =
+            keys.keys().filter(|key| was_transient(key) || version(self, key) != version(&scratch, key));
         let writes = changed.map(|key| (key.clone(), scratch.entries.get(key).cloned())).collect();
         self.version = scratch.version;
         self.prepared.insert(c.id, ModelTxn { keys, writes, ..ModelTxn::default() });

@@ -231,11 +231,19 @@ impl Transactions {
         invalidations: &InvalidationTable,
     ) -> Result<(), Rejection> {
         let view = KeyView::new(keyspace, self, invalidations);
+        let uses = txn.commands.iter().flat_map(Command::uses);
+        let written: BTreeSet<&Key> =
+            uses.filter(|(_, access)| *access != Access::Reads).map(|(key, _)| key).collect();
         let lock_key = |key: &Key| {
             let at = KeyLocation::of(key);
             let (before, after) = (keyspace.stored(at), scratch.stored(at));
             let version = |entry: &Option<Entry>| entry.as_ref().map(|entry| entry.version);
-            let change = (version(&after) != version(&before)).then_some(after);
+            // A key that was created and removed again needs a write intent too, or a `WATCH` would miss it. It has
+            // left a new tombstone version, which may also stem from another key in the slot.
+            let was_transient = after.is_none()
+                && scratch.slots().tombstone_version(at.slot) > keyspace.version()
+                && written.contains(key);
+            let change = (was_transient || version(&after) != version(&before)).then_some(after);
             let is_lock = change.is_some() && scratch.is_lock(at);
             LockedKey { key: key.detached(), is_present: view.visible(at).is_some(), change, is_lock }
         };

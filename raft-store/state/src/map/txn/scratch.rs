@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use quorate_base::key::Key;
 use quorate_base::limits::DRY_RUN_REPLY_BYTES_MAX;
 
 use crate::collection::CollectionCall;
 use crate::command::{
-    Access, BitOp, Command, Condition, DEADLINE_MS_MAX, Delete, Expiry, MoveMember, Persist, Reply, Set,
-    Store, Touch,
+    Access, BitOp, Command, Condition, Content, DEADLINE_MS_MAX, Delete, Expiry, MoveMember, Persist, Reply,
+    Set, Store, Touch,
 };
 use crate::map::{
     Entry, FrozenMap, IncomingMigration, KeyLocation, Keyspace, Lookup, Sessions, Slots, TtlMap, TtlPolicies,
@@ -55,6 +56,8 @@ pub struct DryRun {
     map: TtlMap,
     /// The keys added to the dry run, each with its entry before any command ran.
     read: BTreeMap<Key, Option<Entry>>,
+    /// The keys that were absent when they were read, and have existed since.
+    created: BTreeSet<Key>,
     /// The commands that succeeded, in order.
     executed: Vec<Command>,
     /// The bytes that the commands on each key have charged to their reply budgets.
@@ -75,6 +78,7 @@ impl DryRun {
         Self {
             map: empty(time_ms, ttl_policies.iter().map(exact).collect()),
             read: BTreeMap::new(),
+            created: BTreeSet::new(),
             executed: Vec::new(),
             charged: BTreeMap::new(),
             omitted: BTreeSet::new(),
@@ -177,6 +181,10 @@ impl DryRun {
             if self.is_omitted(key) && self.entry(key, &ValuePart::Metadata).is_none() {
                 self.omitted.remove(key);
             }
+            let was_absent = self.read.get(key).is_some_and(Option::is_none);
+            if was_absent && self.map.keyspace.find(KeyLocation::of(key)).is_some() {
+                self.created.insert(key.clone());
+            }
         }
         if self.map.budget.used_bytes() > 0 {
             for key in command.keys() {
@@ -261,6 +269,7 @@ impl DryRun {
             entry.iter().for_each(|entry| add_read(&mut self.map.keyspace, key, entry));
         }
         self.charged.clear();
+        self.created.clear();
         self.omitted = self.added_omitted().cloned().collect();
         let mut commands = std::mem::take(&mut self.executed);
         commands.truncate(count);
@@ -307,6 +316,10 @@ impl DryRun {
                 continue;
             }
             let Some(change) = self.change(key.clone(), before.as_ref()) else {
+                if self.created.contains(key) {
+                    commands.extend(create_and_delete(key));
+                    continue;
+                }
                 // Deleting an absent key still matters, because it revokes a fill lease.
                 let done = done.get(key).and_then(Option::as_ref).filter(|_| before.is_none());
                 let deletes = |command: &&&Command| matches!(command, Command::Delete(_));
@@ -375,6 +388,16 @@ impl DryRun {
     }
 }
 
+/// Returns the commands that commit a key that was created and removed again. They raise its tombstone version, so
+/// that a `WATCH` of the key fails.
+fn create_and_delete(key: &Key) -> [Command; 2] {
+    let (value, content, expiry, condition) = (Bytes::new(), Content::Octets, Expiry::Never, Condition::None);
+    [
+        Command::Set(Set { key: key.clone(), value, content, expiry, condition }),
+        Command::Delete(Delete { key: key.clone(), condition }),
+    ]
+}
+
 fn value_bytes(command: &Command) -> usize {
     if let Command::Set(_) = command { command.bytes() } else { 0 }
 }
@@ -388,10 +411,8 @@ fn empty(time_ms: u64, ttl_policies: TtlPolicies) -> TtlMap {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-
     use super::*;
-    use crate::command::{Content, Incr};
+    use crate::command::Incr;
 
     fn entry(value: &'static str, deadline: Option<u64>) -> Entry {
         let (value, len) = (Bytes::from_static(value.as_bytes()), value.len() as u64);
