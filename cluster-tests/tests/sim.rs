@@ -77,6 +77,15 @@ fn follower_reads_are_linearizable_under_faults() {
 }
 
 #[test]
+fn large_values_are_staged_in_chunks_and_never_partly_visible() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = Options { profile: Profile::Chunks, ..options() };
+    let outcome = run_in_subprocess(&binary_path(), 1, &options, dir.path()).unwrap();
+    assert!(outcome.violation.is_none(), "{:?}", outcome.violation);
+    assert!(outcome.staged_chunks_max >= 12, "only {} chunks were staged", outcome.staged_chunks_max);
+}
+
+#[test]
 fn writes_across_leader_changes_are_applied_once_with_known_outcomes() {
     let mut across_leader_change = 0;
     for profile in [Profile::Failover, Profile::Retries] {

@@ -69,7 +69,11 @@ pub enum SkipError {
 pub(crate) fn is_skippable(group: GroupId, command: &Command) -> bool {
     let is_bulk = matches!(
         command,
-        Command::Import(_) | Command::Flush(_) | Command::Invalidate(_) | Command::Evict(_)
+        Command::Import(_)
+            | Command::Flush(_)
+            | Command::Invalidate(_)
+            | Command::Evict(_)
+            | Command::ApplyStaged(_)
     );
     // The cluster metadata, which includes the members, is stored as ordinary keys in the meta group.
     group != META_GROUP && !command.is_txn_step() && (is_bulk || command.key().is_some())

@@ -112,6 +112,33 @@ async fn backup_restores_to_any_group_count_and_versions_increase() {
     }
 }
 
+/// Returns JSON lines with a list and a string that each span several chunks and backup pages.
+fn large_lines() -> String {
+    let elements: Vec<String> = (0..1500).map(|number| format!("{number:01000}")).collect();
+    let list = json!({ "key": "list", "type": "list", "value": elements });
+    format!("{list}\n{}\n", json!({ "key": "string", "value": "s".repeat(1_500_000) }))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn large_values_survive_import_backup_restore_and_export() {
+    let (cluster, dir) = (Cluster::single_with(groups(3)).await, tempfile::tempdir().unwrap());
+    let location = dir.path().to_str().unwrap();
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    let result = text(&cluster, &["import", "-"], large_lines().as_bytes());
+    assert!(result.starts_with("2 keys written, in"), "{result}");
+    text(&cluster, &["backup", "create", location], b"");
+    redis.call("rpush list last").await;
+    text(&cluster, &["backup", "create", "--incremental", location], b"");
+    let expected = exported(&cluster);
+    redis.call("flushall").await;
+    for start in ["2 keys written, in", "0 keys written, 2 already existed"] {
+        let result = text(&cluster, &["backup", "restore", location], b"");
+        assert!(result.starts_with(start), "{result}");
+    }
+    assert_eq!(redis.call("llen list").await, ":1501");
+    assert!(exported(&cluster) == expected);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_keeps_database_numbers_that_are_free() {
     let (source, target, dir) =

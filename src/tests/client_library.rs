@@ -168,3 +168,48 @@ async fn near_cache_reads_its_own_writes() {
     cache.delete("k").await.unwrap();
     assert_eq!(version().await, None);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn empty_and_longest_keys_work_over_both_protocols() {
+    let cluster = Cluster::of(3).await;
+    let client = client(&cluster);
+    let mut redis = crate::support::Redis::connect(cluster.servers[1].resp).await;
+    let (longest, overlong) = ("%".repeat(65_536), "%".repeat(65_537));
+    client.put("", "empty").await.unwrap();
+    client.put(&longest, "longest").await.unwrap();
+    assert_eq!(redis.call_args(&["MGET", "", &overlong, &longest]).await, r#"["empty", nil, "longest"]"#);
+    assert_eq!(redis.call_args(&["RENAME", &longest, ""]).await, "+OK");
+    assert_eq!(client.get("").await.unwrap().unwrap().value.text(), Some("longest"));
+    assert!(client.get(&longest).await.unwrap().is_none());
+    assert_eq!(
+        redis.call_args(&["EVAL", "return redis.call('del', unpack(KEYS))", "2", "", &longest]).await,
+        ":1"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn event_of_a_large_value_has_no_value_and_the_client_reads_it() {
+    use http_body_util::BodyExt;
+
+    let cluster = Cluster::single().await;
+    let client = client(&cluster);
+    let mut changes = client.changes(WatchOptions::default());
+    assert!(matches!(changes.next().await.unwrap(), ChangeEvent::Reset));
+    let request = quorate_client::ApiRequest::new(axum::http::Method::GET, "/v1/watch/default");
+    let mut body = client.open(&request).await.unwrap();
+    let text = "x".repeat(300_000);
+    let version = client.put("large", text.as_str()).await.unwrap().version;
+    let mut events = String::new();
+    while !events.contains(r#""large":true}"#) {
+        let data = body.frame().await.unwrap().unwrap().into_data().unwrap();
+        events += std::str::from_utf8(&data).unwrap();
+        assert!(events.len() < 10_000, "the event has the value");
+    }
+    assert!(events.contains(&format!(r#"{{"key":"large","version":{version},"#)), "{events}");
+    loop {
+        if let ChangeEvent::Put { entry, is_too_large, .. } = changes.next().await.unwrap() {
+            assert!(!is_too_large && entry.unwrap().value.text() == Some(text.as_str()));
+            break;
+        }
+    }
+}

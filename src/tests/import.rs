@@ -35,7 +35,7 @@ async fn an_invalid_key_stops_the_import_before_any_write_unless_it_is_skipped()
     let mut lines = valid_lines();
     for invalid in [
         json!({ "key": "large", "value": "x".repeat(VALUE_BYTES_MAX + 1) }),
-        json!({ "key": "k".repeat(2000), "value": 1 }),
+        json!({ "key": "k".repeat(65_537), "value": 1 }),
         json!({ "key": "empty", "type": "list", "value": [] }),
         json!({ "key": "tagged", "type": "list", "value": ["a"], "tags": ["t"] }),
         json!({ "key": "media", "value_b64": "", "content_type": "" }),
@@ -53,6 +53,16 @@ async fn an_invalid_key_stops_the_import_before_any_write_unless_it_is_skipped()
     let result = text(&cluster, &["import", "-", "--skip-invalid"], lines.as_bytes());
     assert!(result.starts_with("100 keys written, 6 skipped as invalid"), "{result}");
     assert_eq!(redis.call("dbsize").await, ":100");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_overlong_key_is_reported_and_the_import_continues() {
+    let (cluster, mut redis) = cluster_with_small_values().await;
+    let line = |len: usize| json!({ "key": "k".repeat(len), "value": 1 }).to_string();
+    let lines = [0, 65_537, 65_536].map(line).join("\n");
+    let result = text(&cluster, &["import", "-"], lines.as_bytes());
+    assert!(result.starts_with("2 keys written, 1 skipped as invalid"), "{result}");
+    assert_eq!(redis.call("dbsize").await, ":2");
 }
 
 #[tokio::test(flavor = "multi_thread")]

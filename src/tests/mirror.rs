@@ -18,7 +18,10 @@ struct Pair {
 
 impl Pair {
     async fn new() -> Self {
-        let clusters = [Cluster::of(3).await, Cluster::of(1).await];
+        Self::of([Cluster::of(3).await, Cluster::of(1).await])
+    }
+
+    fn of(clusters: [Cluster; 2]) -> Self {
         let clients = clusters
             .each_ref()
             .map(|cluster| Client::connect([cluster.servers[0].http.to_string()]).unwrap());
@@ -121,4 +124,63 @@ async fn bidirectional_mirrors_converge_despite_interruptions() {
     pair.agree("last", Some("2")).await;
     pair.clients[0].delete("last").await.unwrap();
     pair.agree("last", None).await;
+}
+
+/// Appends about 600 KB to a list, which then needs several chunks.
+async fn grow_list(redis: &mut Redis, key: &str) -> String {
+    redis.call(&format!("RPUSH {key}{}", format!(" {}", "x".repeat(10_000)).repeat(60))).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn large_values_and_unusual_keys_are_mirrored_in_both_directions() {
+    let pair = Pair::new().await;
+    let [from, to] = &pair.clients;
+    let mut source = pair.redis(0).await;
+    for _ in 0..3 {
+        grow_list(&mut source, "list").await;
+    }
+    let longest = "k".repeat(65_536);
+    from.put("", "empty").await.unwrap();
+    from.put(&longest, "longest").await.unwrap();
+    let _mirrors = [pair.mirror(0).await, pair.mirror(1).await];
+    let has_length = async |expected: &str| {
+        let length = pair.redis(1).await.call("LLEN list").await;
+        assert!([":0", ":180", ":240"].contains(&length.as_str()), "a partial list is visible: {length}");
+        (length == expected).then_some(())
+    };
+    eventually("the initial copy of the list", async || has_length(":180").await).await;
+    assert_eq!(grow_list(&mut source, "list").await, ":240");
+    eventually("the longer list", async || has_length(":240").await).await;
+    pair.agree("", Some("empty")).await;
+    pair.agree(&longest, Some("longest")).await;
+    let text = "y".repeat(300_000);
+    to.put("text", text.as_str()).await.unwrap();
+    let entry = eventually("a large string", async || from.get("text").await.unwrap()).await;
+    assert!(entry.value.text() == Some(text.as_str()));
+    from.delete("list").await.unwrap();
+    eventually("the deletion", async || has_length(":0").await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rejected_key_is_reported_and_does_not_stop_the_others() {
+    let small = Cluster::single_with(|config| config.memory_max = 1 << 20).await;
+    let pair = Pair::of([Cluster::single().await, small]);
+    let [from, to] = &pair.clients;
+    let mut source = pair.redis(0).await;
+    for _ in 0..3 {
+        grow_list(&mut source, "list").await;
+    }
+    let mirror = Arc::new(Mirror::new(from.clone(), to.clone(), "").await.unwrap());
+    let running = mirror.clone();
+    let task = tokio::spawn(async move { running.run().await.unwrap() });
+    let reason = eventually("the key is reported", async || {
+        // A node that has just started does not enforce its quotas yet, so keep changing the key.
+        pair.redis(0).await.call("RPUSH list x").await;
+        mirror.stats().failed_keys().remove(&b"list"[..])
+    })
+    .await;
+    assert!(reason.contains("--memory-max"), "{reason}");
+    from.put("other", "1").await.unwrap();
+    pair.agree("other", Some("1")).await;
+    assert!(!task.is_finished());
 }

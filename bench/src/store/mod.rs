@@ -1,5 +1,6 @@
 //! In-process benchmarks of the storage layer: memory, CPU time, pauses and disk usage. They need no server.
 
+mod complexity;
 mod expiry;
 mod latency;
 mod log;
@@ -29,6 +30,8 @@ pub(crate) enum StoreCommand {
     MemoryOne(memory::OneArguments),
     /// CPU time of single map operations.
     Map(map::MapArguments),
+    /// Growth of each data command's CPU time with the size of its data. Fails if it exceeds what Redis documents.
+    Complexity(complexity::ComplexityArguments),
     /// Pause, write latency, memory and disk usage during a snapshot.
     Snapshot(snapshot::SnapshotArguments),
     /// Startup time: opening the log and snapshots and loading all maps.
@@ -48,6 +51,7 @@ pub(crate) fn run(command: StoreCommand, json: bool) -> anyhow::Result<()> {
         StoreCommand::Memory(arguments) => memory::run(&arguments)?,
         StoreCommand::MemoryOne(arguments) => return memory::run_one(&arguments),
         StoreCommand::Map(arguments) => map::run(&arguments)?,
+        StoreCommand::Complexity(arguments) => return complexity::run(&arguments, json),
         StoreCommand::Snapshot(arguments) => snapshot::run(&arguments)?,
         StoreCommand::Start(arguments) => startup::run(&arguments)?,
         StoreCommand::StartOne(arguments) => return startup::run_one(&arguments),

@@ -14,7 +14,7 @@ from typing import Callable
 from resp import is_error, is_null
 
 EQUAL = (None, None)
-KEY_LENGTH_ERROR = r"-ERR (a key must not be empty|key of \d+ bytes exceeds the limit)"
+KEY_LENGTH_ERROR = r"-ERR key of \d+ bytes exceeds the limit"
 # The reply to the transaction of `Generator.watch` if it is not aborted.
 WATCH_COMMITTED = ["*", "+OK", ":1"]
 KNOWN = []
@@ -111,9 +111,9 @@ def sort_elements(reply, stride=1):
     return [reply[0]] + [item for group in groups for item in group]
 
 
-@known("Keys", "1 to 1,024 bytes", ends_case=True)
+@known("Keys", "at most 64 KiB", ends_case=True)
 def key_length(exchange):
-    has_invalid_key = any(not 1 <= len(argument) <= 1024 for argument in exchange.command)
+    has_invalid_key = any(len(argument) > 65536 for argument in exchange.command)
     is_length_error = is_error(exchange.quorate) and re.match(KEY_LENGTH_ERROR, exchange.quorate)
     if has_invalid_key and is_length_error:
         return EQUAL

@@ -7,6 +7,7 @@
 
 use std::cell::{Cell, RefCell};
 
+use quorate_base::limits::CHUNK_BYTES;
 use quorate_base::simulation::World;
 use rand::RngCore;
 use rand::rngs::StdRng;
@@ -37,6 +38,8 @@ pub struct Clock {
     /// How fast this machine's clocks run, in parts per million above true time.
     fast_ppm: Cell<i64>,
     random: RefCell<StdRng>,
+    /// The size of the chunks in which the machine sends large values, in bytes.
+    pub(crate) chunk_bytes: usize,
 }
 
 impl Clock {
@@ -51,6 +54,7 @@ impl Clock {
             wall_offset_ms: Cell::new((WALL_START_MS - base_ns / MS).cast_signed()),
             fast_ppm: Cell::new(0),
             random: RefCell::new(random),
+            chunk_bytes: CHUNK_BYTES,
         }
     }
 
@@ -133,6 +137,10 @@ impl World for Clock {
 
     fn random_u64(&self) -> u64 {
         self.random.borrow_mut().next_u64()
+    }
+
+    fn chunk_bytes(&self) -> usize {
+        self.chunk_bytes
     }
 }
 

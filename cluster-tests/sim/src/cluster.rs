@@ -10,6 +10,7 @@ use std::path::Path;
 use quorate_checker::failover::WriteRequest;
 use quorate_checker::history::{Operation, Outcome};
 use quorate_common::config::Config;
+use quorate_node::Node;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 
@@ -101,7 +102,8 @@ impl Cluster {
     pub(crate) fn add(&mut self, number: u64, dir: &Path, expect: usize) {
         let config = self.config(number, dir, expect);
         let seed = self.seed.split("machine", number);
-        let clock = Clock::new(seed.stream("world"));
+        let mut clock = Clock::new(seed.stream("world"));
+        clock.chunk_bytes = self.plan.chunk_bytes;
         let mut machine =
             Machine::new(config, clock, seed.stream("machine"), self.network.clone(), self.trace.clone());
         machine.sync_ns = self.plan.sync_ns;
@@ -237,6 +239,11 @@ impl Cluster {
     /// Whether no client is waiting for a response.
     pub(crate) fn quiet(&self) -> bool {
         !self.clients.iter().any(Client::is_waiting) && self.transactions.quiet()
+    }
+
+    /// The most chunks of large values that any node has staged now.
+    pub(crate) fn staged_chunks(&self) -> u64 {
+        self.machines.values().filter_map(Machine::node).map(Node::staged_chunks).max().unwrap_or(0)
     }
 
     /// Numbers of machines for which `which` holds.

@@ -123,7 +123,17 @@ fn simulate(number: u64, options: &Options, trace: &Trace) -> Outcome {
     let history = std::mem::take(&mut run.cluster.history);
     let transactions = std::mem::take(&mut run.cluster.transactions.history);
     let trace_hash = trace.hash();
-    Outcome { seed: number, violation, trace_hash, simulated_s, failover, history, transactions }
+    let staged_chunks_max = run.staged_chunks_max;
+    Outcome {
+        seed: number,
+        violation,
+        trace_hash,
+        simulated_s,
+        failover,
+        staged_chunks_max,
+        history,
+        transactions,
+    }
 }
 
 /// The parent directory for identity files. In memory if possible, since every change is synced.

@@ -22,7 +22,7 @@ pub struct Options {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Violation {
     /// The name of the invariant, or `history`, `transactions`, `shown-expired`, `unknown-outcome`, `liveness`,
-    /// `panic` or `stuck`.
+    /// `staged-leak`, `panic` or `stuck`.
     pub kind: String,
     /// A human-readable description.
     pub detail: String,
@@ -47,6 +47,8 @@ pub struct Outcome {
     pub simulated_s: f64,
     /// The writes that the check of the failover promise applied to.
     pub failover: Coverage,
+    /// The most chunks of large values that one node had staged at a time. Only sampled if chunks are small.
+    pub staged_chunks_max: u64,
     /// The clients' history. Not serialised.
     #[serde(skip)]
     pub history: Vec<Operation>,
@@ -65,6 +67,7 @@ impl Outcome {
             trace_hash: 0,
             simulated_s: 0.0,
             failover: Coverage::default(),
+            staged_chunks_max: 0,
             history,
             transactions,
         }

@@ -4,6 +4,7 @@
 //! random half of the possible features. A feature that is always on can mask bugs, and omitting some makes
 //! rare combinations more likely.
 
+use quorate_base::limits::CHUNK_BYTES;
 use quorate_checker::history::Consistency;
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -153,6 +154,12 @@ pub struct Plan {
     pub txn_clients: u64,
     /// The percentage of those clients' requests that are pipelines.
     pub pipeline_percent: u32,
+    /// The size of the chunks in which nodes send large values, in bytes.
+    pub chunk_bytes: usize,
+    /// The number of additional clients whose values span several chunks.
+    pub large_value_clients: u64,
+    /// Whether the simulation continues until no value is staged, which may take another simulated minute.
+    pub checks_staged_leaks: bool,
     /// The largest key quota of the eviction workload's namespace. 0 disables the workload.
     pub eviction_keys_max: u64,
     /// Whether the read-through workload runs, with its origin database.
@@ -183,6 +190,7 @@ impl Plan {
         let random = &mut seed.stream("plan");
         let nodes = if random.random_bool(0.7) { 3 } else { 5 };
         let default_seconds = random.random_range(8..=20);
+        let small_chunk_bytes = small_chunk_bytes(seed);
         Self {
             nodes,
             groups: random.random_range(1..=3),
@@ -198,6 +206,9 @@ impl Plan {
             pinned_reads: Consistency::Lease,
             txn_clients: one_of(&mut seed.stream("transactions"), &[0, 2, 4]),
             pipeline_percent: one_of(&mut seed.stream("pipelines"), &[0, 25, 50]),
+            chunk_bytes: small_chunk_bytes.unwrap_or(CHUNK_BYTES),
+            large_value_clients: u64::from(small_chunk_bytes.is_some()),
+            checks_staged_leaks: false,
             eviction_keys_max: one_of(&mut seed.stream("crowd"), &[0, 0, 10, 60]),
             has_origin: seed.stream("has origin").random_bool(0.3),
             durability: DurabilityMode::None,
@@ -250,6 +261,12 @@ impl Plan {
         ];
         self.faults.iter().all(|fault| steady.contains(fault))
     }
+}
+
+/// The chunk size, if this seed replaces the real one.
+fn small_chunk_bytes(seed: Seed) -> Option<usize> {
+    let random = &mut seed.stream("chunks");
+    random.random_bool(0.25).then(|| one_of(random, &[96, 256]))
 }
 
 /// The slot migration fault, if this seed enables it.

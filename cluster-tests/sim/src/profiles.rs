@@ -2,6 +2,7 @@
 //! Swarm testing finds those too, but needs many more seeds.
 
 use clap::ValueEnum;
+use quorate_base::limits::CHUNK_BYTES;
 use quorate_checker::history::Consistency;
 
 use crate::clock::MS;
@@ -59,6 +60,9 @@ pub enum Profile {
     Pipelines,
     /// Linearizable reads at every node next to writes, with slow links, partitions, pauses and slot migrations.
     FollowerReads,
+    /// Values that span many small chunks are written, copied between groups and migrated, with crashes, partitions,
+    /// leader changes and snapshots.
+    Chunks,
 }
 
 impl Profile {
@@ -86,6 +90,7 @@ impl Profile {
             Self::Retries => "retries",
             Self::Pipelines => "pipelines",
             Self::FollowerReads => "follower-reads",
+            Self::Chunks => "chunks",
         }
     }
 }
@@ -93,7 +98,12 @@ impl Profile {
 impl Plan {
     /// Restricts this plan to a profile.
     pub(crate) fn with_profile(self, profile: Profile) -> Self {
-        let calm = Self { faults_during_bootstrap: false, ..self.clone() };
+        let calm = Self {
+            faults_during_bootstrap: false,
+            chunk_bytes: CHUNK_BYTES,
+            large_value_clients: 0,
+            ..self.clone()
+        };
         let three = Self {
             eviction_keys_max: 0,
             has_origin: false,
@@ -323,6 +333,31 @@ impl Plan {
                 fault_duration_ns: 1200 * MS,
                 ..three
             },
+            Profile::Chunks => Self {
+                faults: vec![
+                    Fault::MoveSlots,
+                    Fault::MoveSlots,
+                    Fault::MoveSlots,
+                    Fault::Kill,
+                    Fault::PowerLoss,
+                    Fault::IsolateLeader,
+                    Fault::Transfer,
+                    Fault::Snapshot,
+                ],
+                chunk_bytes: 64,
+                large_value_clients: 4,
+                checks_staged_leaks: true,
+                timing_ms: [20, 100, 200],
+                groups: 3,
+                clients: 1,
+                keys: 2,
+                pause_ns: 60 * MS,
+                snapshot_log: 8 << 10,
+                fault_interval_ns: 400 * MS,
+                fault_duration_ns: 600 * MS,
+                link,
+                ..three
+            },
             Profile::Quiescence => Self {
                 faults: calm.faults.iter().copied().filter(|fault| *fault != Fault::MoveSlots).collect(),
                 quiesce_after_ms: 20,
@@ -377,6 +412,7 @@ mod tests {
             Profile::Retries,
             Profile::Pipelines,
             Profile::FollowerReads,
+            Profile::Chunks,
         ];
         for profile in narrow {
             let restricted = generated.clone().with_profile(profile);

@@ -17,6 +17,7 @@ use crate::outcome::{Options, Violation};
 use crate::plan::{Fault, Plan};
 use crate::seed::Seed;
 use crate::trace::Trace;
+use crate::transactions::check_transfers;
 use crate::{liveness, panics, replication_modes};
 
 /// The time limit for a fault-free bootstrap, in simulated ns.
@@ -27,6 +28,8 @@ const QUIET_WITHIN_NS: u64 = 10 * SECOND;
 /// A running simulation.
 pub(crate) struct Run {
     pub(crate) cluster: Cluster,
+    /// The most chunks that one node has had staged at a time.
+    pub(crate) staged_chunks_max: u64,
     nemesis: Nemesis,
     observer: ReplicaObserver,
 }
@@ -37,7 +40,7 @@ impl Run {
         trace.event(format!("{plan:?}"));
         let observer = ReplicaObserver::new(&plan);
         let cluster = Cluster::new(seed, plan, dir, trace);
-        Self { cluster, nemesis: Nemesis::new(seed, dir), observer }
+        Self { cluster, staged_chunks_max: 0, nemesis: Nemesis::new(seed, dir), observer }
     }
 
     /// Runs all phases. Returns the coverage of the failover check, or the first violation.
@@ -56,6 +59,8 @@ impl Run {
         liveness::check(self)?;
         check_history(&self.cluster.history, &self.cluster.plan)?;
         self.cluster.transactions.check()?;
+        // A bug that damages chunks also fails large writes. The history describes it better, so it is checked first.
+        check_transfers(self)?;
         self.cluster.failover.timeline.leader_changes = std::mem::take(&mut self.observer.leader_changes);
         self.cluster.failover.check()
     }
@@ -81,6 +86,9 @@ impl Run {
         self.cluster.tick();
         if let Some(detail) = panics::take() {
             return Err(Violation::new("panic", detail));
+        }
+        if self.cluster.plan.large_value_clients > 0 {
+            self.staged_chunks_max = self.staged_chunks_max.max(self.cluster.staged_chunks());
         }
         self.observer.observe(&self.cluster)
     }

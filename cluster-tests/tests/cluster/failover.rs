@@ -10,9 +10,7 @@ use crate::support::{FAILOVER_MAX, every_group_takes_writes, mixed_workload};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_of_surviving_nodes_see_no_error_and_commands_execute_once() -> anyhow::Result<()> {
-    // `.ci/full` also runs three groups, with a release build. A debug build is too slow for that on a busy machine:
-    // cross-group scripts that queue for one key time out even without a fault.
-    let plan = Plan { kills: 3, pauses: 1, groups: 1, seed: seed::from_env_or_random(), keep: None };
+    let plan = Plan { kills: 3, pauses: 1, groups: 3, seed: seed::from_env_or_random(), keep: None };
     let mut report = Vec::new();
     plan.run(&mut report).await.with_context(|| String::from_utf8_lossy(&report).into_owned())
 }

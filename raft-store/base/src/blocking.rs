@@ -4,9 +4,14 @@
 //! so that the outcome is deterministic, and a caller that awaits it yields once afterwards.
 
 use std::panic::resume_unwind;
+use std::sync::LazyLock;
 use std::thread;
 
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
 use tokio::task::{JoinError, spawn_blocking, yield_now};
+
+use crate::limits::{BACKGROUND_FREES_MAX, COMPUTE_THREADS_MAX, COMPUTE_THREADS_MIN};
 
 /// The number of cores in a simulated world, whatever the machine has.
 #[cfg(any(test, feature = "simulation"))]
@@ -47,9 +52,67 @@ pub fn spawn(work: impl FnOnce() + Send + 'static) {
     }
 }
 
-/// Frees `value` in the background, because that may take long.
+/// Runs CPU-bound work for a client on a bounded number of threads, in FIFO order. If this future is dropped, the work
+/// or its result is freed in the background.
+///
+/// # Panics
+/// If the work panics.
+pub async fn compute<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    static THREADS: LazyLock<Semaphore> =
+        LazyLock::new(|| Semaphore::new((cores() / 2).clamp(COMPUTE_THREADS_MIN, COMPUTE_THREADS_MAX)));
+    let work = FreeOnDrop(Some(work));
+    // Simulated worlds share a process, and must not affect each other.
+    let permit = if runs_inline() { None } else { THREADS.acquire().await.ok() };
+    let done = run(move || {
+        let _permit = permit;
+        let work = work.into_inner();
+        FreeOnDrop(Some(work()))
+    });
+    let error = match done.await {
+        Ok(result) => return result.into_inner(),
+        Err(error) => error,
+    };
+    if error.is_panic() {
+        resume_unwind(error.into_panic());
+    }
+    // The runtime is shutting down, and is about to drop the caller.
+    std::future::pending().await
+}
+
+/// Runs `work` like [`compute`] if it is heavy, and otherwise at once.
+pub async fn compute_if<T: Send + 'static>(is_heavy: bool, work: impl FnOnce() -> T + Send + 'static) -> T {
+    if is_heavy { compute(work).await } else { work() }
+}
+
+/// Passes its value to [`free`] unless the value is taken out.
+struct FreeOnDrop<T: Send + 'static>(Option<T>);
+
+impl<T: Send + 'static> FreeOnDrop<T> {
+    fn into_inner(mut self) -> T {
+        self.0.take().expect("only this method and `drop` take the value")
+    }
+}
+
+impl<T: Send + 'static> Drop for FreeOnDrop<T> {
+    fn drop(&mut self) {
+        if let Some(value) = self.0.take() {
+            free(value);
+        }
+    }
+}
+
+/// Frees `value` in the background, because that may take long. Frees it at once if too many values are waiting, or if
+/// there is no runtime.
 pub fn free(value: impl Send + 'static) {
-    spawn(move || drop(value));
+    static QUEUE: Semaphore = Semaphore::const_new(BACKGROUND_FREES_MAX);
+    if Handle::try_current().is_err() {
+        return;
+    }
+    if runs_inline() {
+        spawn(move || drop(value));
+    } else if let Ok(permit) = QUEUE.try_acquire() {
+        spawn(move || drop((value, permit)));
+    }
 }
 
 /// Runs `work` on all pieces in parallel, and returns the results in order. The calling thread handles the

@@ -30,11 +30,8 @@ pub const NAMESPACE_BYTES: usize = size_of::<NamespaceId>();
 /// The reason why a key is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
-    /// The key is empty.
-    #[error("a key must not be empty")]
-    Empty,
     /// The key has more than [`KEY_BYTES_MAX`] bytes.
-    #[error("key of {0} bytes exceeds the limit of {KEY_BYTES_MAX} bytes")]
+    #[error("key of {0} bytes exceeds the limit of {KEY_BYTES_MAX} bytes; use a shorter key")]
     TooLong(usize),
     /// Stored or received bytes are too short to hold a namespace.
     #[error("a stored key has no namespace prefix")]
@@ -57,8 +54,7 @@ impl Key {
 
     /// Reads the bytes that [`Key::as_bytes`] returned. The key shares their buffer.
     pub fn from_stored(bytes: Bytes) -> Result<Self, KeyError> {
-        let user_key = bytes.get(NAMESPACE_BYTES..).filter(|user_key| !user_key.is_empty());
-        check_user_key(user_key.ok_or(KeyError::Malformed)?)?;
+        check_user_key(bytes.get(NAMESPACE_BYTES..).ok_or(KeyError::Malformed)?)?;
         Ok(Self(bytes))
     }
 
@@ -101,13 +97,9 @@ impl Key {
     }
 }
 
-/// Checks that a user key is neither empty nor too long.
+/// Checks that a user key is not too long. As in Redis, it may be empty.
 pub fn check_user_key(user_key: &[u8]) -> Result<(), KeyError> {
-    match user_key.len() {
-        0 => Err(KeyError::Empty),
-        1..=KEY_BYTES_MAX => Ok(()),
-        len => Err(KeyError::TooLong(len)),
-    }
+    if user_key.len() <= KEY_BYTES_MAX { Ok(()) } else { Err(KeyError::TooLong(user_key.len())) }
 }
 
 impl Serialize for Key {
@@ -134,9 +126,9 @@ mod tests {
 
     #[test]
     fn key_length_is_validated_for_new_and_stored_keys() {
-        assert_eq!(Key::new(0, b""), Err(KeyError::Empty));
+        assert_eq!(Key::from_stored(Bytes::from_static(b"\0\0")), Ok(Key::new(0, b"").unwrap()));
         assert_eq!(Key::new(0, &[b'k'; KEY_BYTES_MAX + 1]), Err(KeyError::TooLong(KEY_BYTES_MAX + 1)));
-        for short in [&b""[..], b"\0", b"\0\0"] {
+        for short in [&b""[..], b"\0"] {
             assert_eq!(Key::from_stored(Bytes::copy_from_slice(short)), Err(KeyError::Malformed));
         }
         let longest = Key::new(7, &[b'k'; KEY_BYTES_MAX]).unwrap();
@@ -147,7 +139,7 @@ mod tests {
 
     #[test]
     fn idempotency_record_shares_slot_with_key() {
-        for name in [&b"a"[..], b"{t}b", b"}{", b"{}x"] {
+        for name in [&b"a"[..], b"", b"{t}b", b"}{", b"{}x"] {
             let key = Key::new(3, name).unwrap();
             assert_eq!(key.idempotency_record(b"id").slot(), key.slot());
         }

@@ -5,6 +5,7 @@
 //!   impose.
 //! - [`blocking::run`] runs blocking work. Call it instead of `spawn_blocking`, so that the simulator can run
 //!   the work inline.
+//! - [`chunk_size::chunk_bytes`] is the size of the chunks in which large data is sent.
 //! - [`mutants`] selects seeded bugs, which show that the tests can fail.
 //!
 //! With the feature `simulation`, the module of that name lets a simulator replace the clocks and random
@@ -18,6 +19,7 @@
 pub mod mutants;
 
 pub mod blocking;
+pub mod chunk_size;
 pub mod codec;
 pub mod key;
 pub mod limits;

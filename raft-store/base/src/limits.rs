@@ -1,19 +1,42 @@
 //! All limits of the store. A value that exceeds a limit is rejected, never truncated.
 
 /// Longest key, in bytes, without its namespace.
-pub const KEY_BYTES_MAX: usize = 1024;
+pub const KEY_BYTES_MAX: usize = 64 << 10;
 /// Longest value an adapter accepts unless configured otherwise, in bytes.
-pub const VALUE_BYTES_MAX_DEFAULT: usize = 1 << 20;
-/// Longest value the store itself accepts, in bytes, whatever the configuration says.
+pub const VALUE_BYTES_MAX_DEFAULT: usize = VALUE_BYTES_CEILING;
+/// Longest string or element of a collection that the store itself accepts, in bytes, whatever the configuration says.
 pub const VALUE_BYTES_CEILING: usize = 64 << 20;
+/// Longest value that is compressed, in bytes. Compressing or decompressing it stalls a thread of the event loop.
+pub const COMPRESSED_VALUE_BYTES_MAX: usize = 8 << 20;
 /// The largest reply to one command or transaction, in bytes. It fits one value of the largest size.
 pub const REPLY_BYTES_MAX: usize = VALUE_BYTES_CEILING + (1 << 20);
+/// A read that would process more bytes of a collection runs outside the map's lock and off the event loop. This is
+/// also the size of the pieces in which a large reply is sent.
+pub const HEAVY_READ_BYTES: usize = 256 << 10;
+/// Like [`HEAVY_READ_BYTES`] for strings, whose bytes are cheaper to process.
+pub const HEAVY_STRING_BYTES: usize = 2 << 20;
+/// A read of a collection with more arguments is heavy, whatever it returns.
+pub const HEAVY_READ_ARGUMENTS: usize = 4096;
+/// The most elements in one piece of a streamed range.
+pub const RANGE_PIECE_ELEMENTS_MAX: usize = 4096;
+/// Heavy reads use half of the cores, but at least this many threads, so that one slow read does not delay all others.
+pub const COMPUTE_THREADS_MIN: usize = 2;
+/// The most threads for heavy reads. Each may be building a reply of [`REPLY_BYTES_MAX`].
+pub const COMPUTE_THREADS_MAX: usize = 8;
+/// A value above this size is freed in the background, in bytes.
+pub const BACKGROUND_FREE_BYTES: usize = 256 << 10;
+/// The most values of one log entry, and the most tasks of a process, that wait to be freed in the background. Further
+/// ones are freed at once, which slows down their producer.
+pub const BACKGROUND_FREES_MAX: usize = 256;
 /// The bytes that each element of a reply counts in addition to its payload. Without it, a reply of empty strings
 /// would be free.
 pub const REPLY_ELEMENT_OVERHEAD_BYTES: usize = 16;
-/// The most bytes that the compressed strings of one RDB value expand to, in total. It is above the limit for a value
-/// because RDB also stores framing and deleted stream entries.
-pub const DUMP_DECOMPRESSED_BYTES_MAX: usize = 2 * VALUE_BYTES_CEILING;
+/// A `RESTORE` payload may expand to [`VALUE_BYTES_CEILING`], or else to this multiple of its size. A node decodes it,
+/// so the factor covers only what an uncompressed payload needs.
+pub const RESTORE_EXPANSION_MAX: usize = 4;
+/// An RDB value that the command line imports may expand to [`VALUE_BYTES_CEILING`], or else to this multiple of its
+/// size. LZF expands by at most 132, and a sorted set stores each member twice.
+pub const IMPORT_EXPANSION_MAX: usize = 264;
 /// Longest content type kept with a value, in bytes.
 pub const CONTENT_TYPE_BYTES_MAX: usize = 127;
 /// The maximum total size of a value's tags in bytes, counting one extra byte per tag.
@@ -42,8 +65,6 @@ pub const INVALIDATIONS_BYTES_MAX: usize = 8 << 20;
 /// The most bytes of keyspace events that the commit of a dry run carries. With more, it emits the events of the
 /// writes that it consists of.
 pub const CARRIED_EVENTS_BYTES_MAX: usize = 1 << 20;
-/// The most commands in one transaction, and the most keys that it watches.
-pub const TXN_COMMANDS_MAX: usize = 65_536;
 /// When the commands of a log entry have charged this many bytes to their budgets, the entry's remaining commands are
 /// rejected and proposed again.
 pub const ENTRY_BUDGET_BYTES: usize = 8 << 20;
@@ -53,11 +74,12 @@ pub const COMMAND_WORK_BYTES_MAX: usize = 2 << 20;
 /// The bytes that each member and key of a set operation counts towards [`COMMAND_WORK_BYTES_MAX`], in addition to its
 /// length.
 pub const MEMBER_WORK_BYTES: usize = 256;
-/// The maximum total size of a group's prepared transactions in bytes, including keys and entries. They are
-/// stored in the snapshot header.
+/// The maximum total size of a group's prepared transactions in bytes, including keys and entries. Further ones wait,
+/// and a larger one is prepared alone.
 pub const TXN_PREPARED_BYTES_MAX: usize = 48 << 20;
-/// The bytes that a prepared transaction may take besides one collection that exceeds [`TXN_PREPARED_BYTES_MAX`].
-pub const TXN_PREPARED_SLACK_BYTES: usize = 256 << 10;
+/// The most bytes that a changed collection counts towards [`TXN_PREPARED_BYTES_MAX`]. Its write intent shares all
+/// unchanged pages with the stored collection.
+pub const TXN_PREPARED_COLLECTION_BYTES_MAX: usize = 16 << 10;
 /// The most commit and abort records of cross-group transactions that a group stores.
 pub const TXNS_DECIDED_MAX: usize = 65_536;
 /// The time after which a cross-group transaction can no longer commit, in ms of group time. It equals the
@@ -68,15 +90,27 @@ pub const TXN_DECIDED_WITHIN_MS: u64 = 60_000;
 pub const TXN_ABORT_RECORD_TTL_MS: u64 = 600_000;
 /// The most dirty keys tracked during a slot migration. Beyond this, the copy restarts.
 pub const DIRTY_KEYS_MAX: usize = 1 << 20;
+/// The most bytes of dirty keys tracked during a slot migration. Beyond this, the copy restarts.
+pub const DIRTY_KEYS_BYTES_MAX: usize = 256 << 20;
 /// How long a group keeps the staged keys of an abandoned slot migration, in ms of group time.
 pub const STAGED_SLOTS_TTL_MS: u64 = 60_000;
+/// The size of the chunks in which large data is sent, in bytes. Senders call
+/// [`chunk_bytes`](crate::chunk_size::chunk_bytes), which the simulator can override.
+pub const CHUNK_BYTES: usize = 256 << 10;
+/// After a changed item, this many items of two clones of a collection are searched for one that both have.
+pub const DIFF_WINDOW_ITEMS: usize = 4096;
+/// The most values that are staged in one group at a time.
+pub const STAGED_VALUES_MAX: usize = 1024;
+/// How long a group keeps a staged value after its latest chunk, in ms of group time.
+pub const STAGED_VALUE_TTL_MS: u64 = 60_000;
 /// An import raises the version counter at most to this value, so that versions stay exact in JSON. An entry with a larger
 /// version is imported nevertheless: otherwise one such import would make every later backup impossible to restore.
 pub const IMPORTED_VERSION_MAX: u64 = 1 << 52;
 /// The bytes of records in one page of a backup, before compression. The last record may make it larger.
 pub const BACKUP_PAGE_BYTES: usize = 1 << 20;
-/// The largest page of a backup, in bytes before compression. It fits one value of the largest size.
-pub const BACKUP_PAGE_BYTES_MAX: usize = BACKUP_PAGE_BYTES + VALUE_BYTES_CEILING + (1 << 20);
+/// The largest frame of a backup that a reader accepts, in bytes before compression. Pages are far smaller, but the
+/// header lists every namespace.
+pub const BACKUP_PAGE_BYTES_MAX: usize = 64 << 20;
 /// Longest text of a decimal number, in bytes, as in Redis.
 pub const FLOAT_TEXT_BYTES_MAX: usize = 5 * 1024 - 1;
 /// The most digits of a decimal number before its point: one fewer than the largest x87 `long double` has.
@@ -105,6 +139,8 @@ pub const EXPIRED_PENDING_REMOVED_MAX: usize = 2048;
 pub const SCAN_KEYS_MAX: usize = 4096;
 /// The most entries that one scan page visits, whether or not it returns them. The map is locked meanwhile.
 pub const SCAN_VISITED_MAX: usize = 8192;
+/// A visited entry counts once more towards [`SCAN_VISITED_MAX`] for this many bytes of its key, which a scan hashes.
+pub const SCAN_VISIT_KEY_BYTES: usize = 512;
 /// The most bytes of keys and values in one scan page. The first value is returned whatever its size.
 pub const SCAN_BYTES_MAX: usize = 8 << 20;
 /// The bytes of encoded entries in one snapshot chunk, before compression. This is a little less than a power
@@ -112,9 +148,8 @@ pub const SCAN_BYTES_MAX: usize = 8 << 20;
 /// compress just fit into one.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 252 << 10;
 /// The largest snapshot chunk that the snapshot store takes, in bytes before compression. The largest chunk is
-/// a header with a prepared collection of the largest size, the invalidations and the transaction decisions.
-pub const SNAPSHOT_CHUNK_BYTES_MAX: usize =
-    VALUE_BYTES_CEILING + TXN_PREPARED_SLACK_BYTES + INVALIDATIONS_BYTES_MAX + (6 << 20);
+/// a header with the invalidations. Large values span several chunks.
+pub const SNAPSHOT_CHUNK_BYTES_MAX: usize = INVALIDATIONS_BYTES_MAX + (8 << 20);
 /// The size of one database value, in bytes. A longer chunk is split into pieces, because the database writes
 /// a value in one go, which stalls WAL syncs. Two pieces fit into one database slot, as two chunks do.
 pub const SNAPSHOT_PIECE_BYTES: usize = 255 << 10;
@@ -167,9 +202,6 @@ pub const FREED_FOR_REUSE_BYTES: u64 = 72 << 20;
 /// The most groups in one cluster, including the meta group.
 pub const GROUPS_MAX: u32 = 1025;
 
-const _: () = assert!(VALUE_BYTES_MAX_DEFAULT <= VALUE_BYTES_CEILING);
-const _: () =
-    assert!(TXN_PREPARED_BYTES_MAX + INVALIDATIONS_BYTES_MAX + (8 << 20) <= SNAPSHOT_CHUNK_BYTES_MAX);
 /// Maximum nesting depth of a collection reply from a peer. `XINFO STREAM FULL`, the deepest, has 8 levels.
 pub const COLLECTION_REPLY_DEPTH_MAX: usize = 16;
 

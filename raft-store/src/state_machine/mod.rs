@@ -236,13 +236,15 @@ impl GroupStateMachine {
         if !events.is_empty() {
             self.observer.on_key_events(events);
         }
-        if let Some(mut dropped) = dropped {
-            // Freeing millions of entries takes a while, so no task waits for it.
-            quorate_base::blocking::spawn(move || {
+        // Freeing millions of entries or elements takes a while, so no task waits for it.
+        match dropped {
+            Some(mut dropped) if dropped.has_slots() => quorate_base::blocking::spawn(move || {
                 if !moved_slots || dropped.free(FREED_FOR_REUSE_BYTES) {
                     free(dropped);
                 }
-            });
+            }),
+            Some(values) => quorate_base::blocking::free(values),
+            None => {}
         }
         replies.map_err(|error| self.corrupt(format_args!("entry {log_id} does not decode: {error}")))
     }

@@ -4,6 +4,7 @@
 //! [`command::Reply`] for each. Reads use [`map::TtlMap::get`]. [`map::TtlMap::freeze`] returns a cheap
 //! copy-on-write view, which [`snapshot`] encodes while the map keeps changing.
 //!
+//! [`chunk`] transfers large values in pieces.
 //! [`collection`] implements the Redis collection types, [`reply_budget`] limits the size of replies, [`backup`] is
 //! the format of backups, and [`rdb`] is Redis's dump format.
 //!
@@ -13,6 +14,7 @@
 #![forbid(unsafe_code)]
 
 pub mod backup;
+pub mod chunk;
 pub mod collection;
 pub mod command;
 pub mod hyperloglog;

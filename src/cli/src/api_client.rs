@@ -14,7 +14,7 @@ use quorate_net::tls::Dialer;
 use quorate_util::outcome::Outcome;
 use serde::de::DeserializeOwned;
 
-use crate::error::{Exit, Failure, Subject, failure_of};
+use crate::error::{Exit, Failure, KeyName, Subject, failure_of};
 
 /// The title of the failure when no endpoint accepted a connection.
 pub(crate) const UNREACHABLE: &str = "No node could be reached";
@@ -32,6 +32,13 @@ impl CliRequest {
     pub(crate) fn new(method: Method, path: impl Into<String>, about: Subject) -> Self {
         let is_write = method != Method::GET && method != Method::HEAD;
         Self { request: ApiRequest::new(method, path), is_write, about }
+    }
+
+    /// Creates a request for one key. `query` is empty or begins with `?`.
+    pub(crate) fn for_key(method: Method, name: KeyName, query: &str) -> Self {
+        let is_write = method != Method::GET && method != Method::HEAD;
+        let request = ApiRequest::for_key(method, &name.ns, name.key.as_bytes(), query);
+        Self { request, is_write, about: Subject::Key(name) }
     }
 
     /// Creates a `GET` request about the cluster as a whole.

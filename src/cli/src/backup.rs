@@ -15,7 +15,7 @@ use quorate_node::backup::repository::{
     BackupHead, BackupKeys, BackupSchedule, BackupStorage, BackupStorageError, SavedBackup, StoredBackup,
     save_observed,
 };
-use quorate_state::backup::{BackupFrame, BackupRecord, records};
+use quorate_state::backup::{BackupFrame, count_keys};
 use quorate_state::map::CopiedKey;
 use quorate_util::clock::wall_ms;
 use serde_json::json;
@@ -235,13 +235,7 @@ fn count_frame(counter: &Counter, frame: &BackupFrame) {
         BackupFrame::Head(text) => {
             counter.set_total(serde_json::from_slice::<BackupHead>(text).map_or(0, |head| head.stored_keys));
         }
-        BackupFrame::Page(page) => {
-            let keys = |record: &BackupRecord| match record {
-                BackupRecord::Key(_) => 1,
-                BackupRecord::Unchanged(_, versions) => versions.len() as u64,
-            };
-            counter.add(records(page).unwrap_or_default().iter().map(keys).sum());
-        }
+        BackupFrame::Page(page) => counter.add(count_keys(page).unwrap_or_default()),
         BackupFrame::End(_) | BackupFrame::Failure(_) => {}
     }
 }

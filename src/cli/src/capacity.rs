@@ -5,9 +5,9 @@
 //! |---|---|
 //! | bytes per key | the map's own memory accounting, and the resident memory of nodes with 3 million keys |
 //! | disk | the size limit of the snapshot store, and the log |
-//! | CPU time | `bench/README.md`: 64 clients, three groups on three nodes |
+//! | CPU time | `bench/README.md`: 64 clients on three nodes with `--groups 3`; the default of one group may need less |
 
-use quorate_common::config::units;
+use quorate_common::config::{Config, units};
 use serde::Serialize;
 
 use crate::error::Failure;
@@ -34,8 +34,6 @@ const HEADROOM_DIVISOR: u64 = 4;
 /// Disk bytes per byte of keys and values: the current snapshot, the next one, and headroom.
 const DISK_FACTOR: u64 = 3;
 const LOG_BYTES: u64 = 512 << 20;
-/// The recommended maximum data size of a group, and so of one snapshot, in bytes.
-const GROUP_BYTES: u64 = 8 << 30;
 /// Cluster-wide CPU time per write, in µs: a fixed cost, and a cost per replica.
 const WRITE_US: [u64; 2] = [30, 30];
 /// Cluster-wide CPU time per linearizable read, in µs.
@@ -89,8 +87,10 @@ pub(crate) fn node_memory(entries_bytes: u64) -> u64 {
     NODE_BYTES + log + entries_bytes + entries_bytes * FRAGMENTATION_PERCENT / 100
 }
 
-fn automatic_groups(args: &PlanArgs) -> u64 {
-    quorate_node::groups_for(args.nodes as usize, args.replication_factor as usize) as u64
+/// Returns the number of data groups with default settings, if the entries are spread evenly. Each split halves a group.
+fn automatic_groups(args: &PlanArgs, entries_bytes: u64) -> u64 {
+    let initial = quorate_node::groups_for(args.nodes as usize, args.replication_factor as usize) as u64;
+    initial * entries_bytes.div_ceil(initial * Config::default().split_size).next_power_of_two()
 }
 
 fn plan(args: &PlanArgs) -> ClusterPlan {
@@ -99,7 +99,8 @@ fn plan(args: &PlanArgs) -> ClusterPlan {
     let deadline = if args.ttl { DEADLINE_BYTES } else { 0 };
     let large = if args.value_bytes > LARGE_BYTES { LARGE_EXTRA_BYTES } else { 0 };
     let keys = (args.keys * replicas).div_ceil(nodes);
-    let memory_bytes = node_memory(keys * (payload + ENTRY_EXTRA_BYTES + deadline + large));
+    let entry_bytes = payload + ENTRY_EXTRA_BYTES + deadline + large;
+    let memory_bytes = node_memory(keys * entry_bytes);
     let network_bytes = (payload + MESSAGE_EXTRA_BYTES) * (args.writes * replicas + args.reads);
     let busy_us = args.writes * (WRITE_US[0] + WRITE_US[1] * replicas) + args.reads * READ_US;
     ClusterPlan {
@@ -109,7 +110,7 @@ fn plan(args: &PlanArgs) -> ClusterPlan {
         disk_bytes: keys * payload * DISK_FACTOR + LOG_BYTES,
         network_bytes_per_second: network_bytes / nodes,
         cores: busy_us as f64 / 1e6 / nodes as f64,
-        groups: (args.keys * payload).div_ceil(GROUP_BYTES).max(automatic_groups(args)),
+        groups: automatic_groups(args, args.keys * entry_bytes),
     }
 }
 
@@ -136,11 +137,7 @@ pub(crate) fn run(args: &PlanArgs, mut output: Output) -> Result<(), Failure> {
             plan.cores
         );
     }
-    if plan.groups > automatic_groups(args) {
-        text += &format!("The cluster needs --groups {}.", plan.groups);
-    } else {
-        text += &format!("The default number of data groups ({}) is enough.", plan.groups);
-    }
+    text += &format!("Data groups with default settings: {}", plan.groups);
     Ok(output.line(&text)?)
 }
 
@@ -173,6 +170,7 @@ mod tests {
         let six = plan(&PlanArgs { nodes: 6, ..args(6_000_000, 100) });
         let expiring = plan(&PlanArgs { ttl: true, ..args(6_000_000, 100) });
         assert_eq!((three.keys, three.groups, six.keys, six.groups), (6_000_000, 1, 3_000_000, 6));
+        assert_eq!(plan(&args(40_000_000, 100)).groups, 4);
         assert!(expiring.memory_bytes > three.memory_bytes && six.cores < three.cores);
     }
 }

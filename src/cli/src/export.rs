@@ -11,7 +11,8 @@ use quorate_common::error::Error;
 use quorate_http::write_exported;
 use quorate_node::backup::repository::BackupHead;
 use quorate_redis::protocol::encode;
-use quorate_state::backup::{BackupFrame, BackupKey, BackupReader, BackupRecord, records};
+use quorate_state::backup::{BackupFrame, BackupKey, BackupReader, BackupRecord, PageReader};
+use quorate_state::collection::Collection;
 use quorate_state::command::Content;
 use quorate_state::map::{CopiedKey, Entry};
 use quorate_state::rdb::RdbValue;
@@ -19,6 +20,7 @@ use quorate_state::rdb::RdbValue;
 use crate::api_client::read_failed;
 use crate::command_context::ApiSession;
 use crate::error::{Exit, Failure, NAMESPACE_DEFAULT};
+use crate::limits::{EXPORT_COMMAND_BYTES, EXPORT_RESTORE_BYTES_MAX};
 use crate::progress::{self, Progress, Unit};
 
 /// The output format of an export.
@@ -53,6 +55,7 @@ pub(crate) async fn run(mut session: ApiSession, args: ExportArgs) -> Result<(),
     let response = session.client.inner().open(&request).await;
     let mut response = response.map_err(read_failed)?;
     let (mut reader, mut namespace) = (BackupReader::default(), None);
+    let mut pages = PageReader::default();
     let broken = |reason: String| Failure::new(Exit::Unavailable, "The export was interrupted", reason);
     while let Some(chunk) = response.frame().await {
         let chunk = chunk.map_err(|error| broken(error.to_string()))?.into_data().unwrap_or_default();
@@ -66,7 +69,7 @@ pub(crate) async fn run(mut session: ApiSession, args: ExportArgs) -> Result<(),
                 }
                 BackupFrame::Page(page) => {
                     let mut out = Vec::with_capacity(page.len());
-                    for record in records(&page).map_err(|error| broken(error.to_string()))? {
+                    for record in pages.read(&page).map_err(|error| broken(error.to_string()))? {
                         progress.counter.add(1);
                         if let BackupRecord::Key(BackupKey { copied, .. }) = record
                             && Some(copied.key.namespace()) == namespace
@@ -84,7 +87,7 @@ pub(crate) async fn run(mut session: ApiSession, args: ExportArgs) -> Result<(),
                         return Ok(());
                     }
                 }
-                BackupFrame::End(_) => return Ok(()),
+                BackupFrame::End(_) => return pages.finish().map_err(|error| broken(error.to_string())),
                 BackupFrame::Failure(reason) => return Err(broken(parse::<Error>(&reason)?.detail)),
             }
         }
@@ -120,6 +123,15 @@ fn write(out: &mut Vec<u8>, format: ExportFormat, copied: CopiedKey) -> Result<(
 
 fn put_command(out: &mut Vec<u8>, key: &[u8], entry: Entry) {
     let deadline = entry.deadline.map(|deadline| deadline.to_string());
+    if let Content::Collection(collection) = &entry.content
+        && entry.uncompressed_bytes() > EXPORT_RESTORE_BYTES_MAX
+        && put_elements(out, key, collection)
+    {
+        if let Some(deadline) = deadline {
+            encode::command(out, &[b"PEXPIREAT".as_slice(), key, deadline.as_bytes()]);
+        }
+        return;
+    }
     let dumped = match entry.content {
         Content::Collection(collection) => Bytes::from(RdbValue::Collection(collection).dump()),
         _ => {
@@ -130,4 +142,62 @@ fn put_command(out: &mut Vec<u8>, key: &[u8], entry: Entry) {
     };
     let deadline = deadline.unwrap_or_else(|| "0".to_owned());
     encode::command(out, &[b"RESTORE".as_slice(), key, deadline.as_bytes(), &dumped, b"REPLACE", b"ABSTTL"]);
+}
+
+/// Appends commands of limited size that rebuild a collection, because servers limit the size of a `RESTORE` payload.
+/// Returns `false` for a stream, whose consumer groups only `RESTORE` preserves exactly.
+fn put_elements(out: &mut Vec<u8>, key: &[u8], collection: &Collection) -> bool {
+    match collection {
+        Collection::List(list) => put_batches(out, b"RPUSH", key, list.iter().map(|element| [element])),
+        Collection::Set(set) => put_batches(out, b"SADD", key, set.iter().map(|(member, _)| [member])),
+        Collection::Hash(hash) => {
+            put_batches(out, b"HSET", key, hash.iter().map(|(field, value)| [field, value]))
+        }
+        Collection::SortedSet(set) => {
+            let pairs =
+                set.iter().map(|(score, member)| [format!("{score:?}").into_bytes(), member.to_vec()]);
+            put_batches(out, b"ZADD", key, pairs);
+        }
+        Collection::Stream(_) => return false,
+    }
+    true
+}
+
+fn put_batches<T: AsRef<[u8]>, const N: usize>(
+    out: &mut Vec<u8>,
+    command: &[u8],
+    key: &[u8],
+    elements: impl Iterator<Item = [T; N]>,
+) {
+    encode::command(out, &[b"DEL".as_slice(), key]);
+    let mut elements = elements.peekable();
+    while elements.peek().is_some() {
+        let mut batch: Vec<T> = Vec::new();
+        let mut bytes = 0;
+        while bytes < EXPORT_COMMAND_BYTES
+            && let Some(element) = elements.next()
+        {
+            // The framing counts too, or a command could contain any number of empty elements.
+            bytes += element.iter().map(|part| part.as_ref().len() + "$0\r\n\r\n".len()).sum::<usize>();
+            batch.extend(element);
+        }
+        let mut arguments = vec![command, key];
+        arguments.extend(batch.iter().map(|part| part.as_ref()));
+        encode::command(out, &arguments);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_collection_is_exported_in_several_commands() {
+        let list = Collection::List((0..5).map(|_| vec![b'x'; EXPORT_COMMAND_BYTES / 2]).collect());
+        let mut out = Vec::new();
+        assert!(put_elements(&mut out, b"k", &list));
+        let text = String::from_utf8(out).unwrap();
+        assert!(text.starts_with("*2\r\n$3\r\nDEL\r\n"));
+        assert_eq!((text.matches("RPUSH").count(), text.matches("\nx").count()), (3, 5));
+    }
 }

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::api_client::CliRequest;
 use crate::command_context::ApiSession;
-use crate::error::{Exit, Failure, KeyName, NAMESPACE_DEFAULT, Subject};
+use crate::error::{Exit, Failure, KeyName, NAMESPACE_DEFAULT};
 use crate::output::{Format, print_if_terminal};
 
 /// A key and its namespace.
@@ -30,8 +30,7 @@ pub(crate) struct KeyArgs {
 impl KeyArgs {
     pub(crate) fn request(&self, method: hyper::Method, query: &str) -> CliRequest {
         let mark = if query.is_empty() { "" } else { "?" };
-        let (ns, key) = (encode(&self.ns), encode(&self.key));
-        CliRequest::new(method, format!("/v1/kv/{ns}/{key}{mark}{query}"), Subject::Key(self.name()))
+        CliRequest::for_key(method, self.name(), &format!("{mark}{query}"))
     }
 
     pub(crate) fn missing(&self) -> Failure {

@@ -30,6 +30,16 @@ pub const IMPORT_CATCH_UP_ROUNDS_MAX: usize = 20;
 pub const IMPORT_SAMPLE_KEYS: usize = 1000;
 /// The largest difference between two TTLs that a cut-over accepts.
 pub const IMPORT_TTL_TOLERANCE: Duration = Duration::from_secs(5);
+/// The largest value that a cut-over compares, in bytes. Of a larger one, it compares only the type and the TTL.
+pub const IMPORT_COMPARED_BYTES_MAX: usize = 8 << 20;
+/// An import waits until a value of more bytes than this is stored before it reads the next one, to limit its memory.
+pub const IMPORT_CONCURRENT_VALUE_BYTES_MAX: usize = 16 << 20;
+/// How many times an import starts to send a large value. A slot migration makes it start again.
+pub const IMPORT_TRANSFER_ATTEMPTS_MAX: u32 = 5;
+/// The largest collection that an export writes as one `RESTORE` command, in bytes.
+pub const EXPORT_RESTORE_BYTES_MAX: usize = 16 << 20;
+/// The bytes of elements after which an export of a larger collection begins the next command.
+pub const EXPORT_COMMAND_BYTES: usize = 256 << 10;
 /// The largest chunk of an import's ledger, in bytes.
 pub const IMPORT_LEDGER_CHUNK_BYTES: usize = 256 << 10;
 /// Loading one chunk of a ledger takes about as long as loading this many key ids.

@@ -52,6 +52,7 @@ fn line(name: &str, data: &Value) -> String {
     let key = text_or_base64(data, "key", "key_b64").unwrap_or_else(|| data.to_string());
     match text_or_base64(data, "value", "value_b64") {
         Some(value) => format!("{name} {key} {value}"),
+        None if data["large"] == true => format!("{name} {key} (too large to read over HTTP)"),
         None => format!("{name} {key}"),
     }
 }

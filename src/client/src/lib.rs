@@ -276,8 +276,7 @@ impl Client {
     }
 
     fn request_with(&self, method: Method, key: &[u8], query: &str) -> ApiRequest {
-        let path = format!("/v1/kv/{}/{}{query}", encode(self.namespace.as_bytes()), encode(key));
-        ApiRequest::new(method, path).routing_key(key)
+        ApiRequest::for_key(method, &self.namespace, key, query)
     }
 }
 

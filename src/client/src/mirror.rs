@@ -3,6 +3,8 @@
 //! The destination merges key states idempotently and in any order, so the mirror only has to deliver each
 //! changed state eventually. It may crash at any time, and two mirrors may do the same work.
 
+mod backlog;
+
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -15,23 +17,29 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use hyper::Method;
 use hyper::header::HeaderName;
+use parking_lot::Mutex;
 use quorate_util::clock;
 use serde::Deserialize;
 use serde_json::json;
-use tokio::time::{Instant, sleep};
+use tokio::sync::Notify;
+use tokio::time::sleep;
 
+use self::backlog::Backlog;
 use crate::entry::decode_key;
 use crate::watch::RawEvent;
 use crate::{ApiRequest, ApiResponse, ChangeStream, Client, ClientError, WatchOptions, encode};
 
 /// The header with the number of key states in a response.
 const KEYS: HeaderName = HeaderName::from_static("x-quorate-keys");
+/// The header with the indexes of the keys whose values are too large for a response.
+const LARGE: HeaderName = HeaderName::from_static("x-quorate-large");
 const BATCH_KEYS_MAX: usize = 500;
+/// A request for key states ends at this many bytes of keys in base64.
+const BATCH_KEY_BYTES_MAX: usize = 1 << 20;
 const PAGES_IN_FLIGHT: usize = 8;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The interval of the change feed's progress events.
 const PROGRESS: Duration = Duration::from_millis(250);
-const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The statistics of a mirror.
 #[derive(Debug, Default)]
@@ -44,9 +52,17 @@ pub struct MirrorStats {
     pub copies: AtomicU64,
     /// All changes up to this boot clock time, in ns, have been mirrored. 0 until a full copy is complete.
     mirrored_ns: AtomicU64,
+    /// The last error of each key that could not be mirrored.
+    failed: Mutex<BTreeMap<Bytes, String>>,
 }
 
 impl MirrorStats {
+    /// Returns the keys that could not be mirrored, each with the reason. The mirror keeps retrying them, and its lag
+    /// grows meanwhile.
+    pub fn failed_keys(&self) -> BTreeMap<Bytes, String> {
+        self.failed.lock().clone()
+    }
+
     /// Returns how far the destination lags behind the source. `None` during the first full copy.
     pub fn lag(&self) -> Option<Duration> {
         let mirrored_ns = Some(self.mirrored_ns.load(Relaxed)).filter(|mirrored_ns| *mirrored_ns > 0)?;
@@ -64,6 +80,8 @@ pub struct Mirror {
     /// The key under which the destination stores the mirror's cursor, and a client for that key's namespace.
     cursor_key: (String, Client),
     stats: MirrorStats,
+    backlog: Mutex<Backlog>,
+    backlog_changed: Notify,
 }
 
 /// A cluster's id, and its namespace for mirror cursors.
@@ -97,8 +115,10 @@ struct NamedKey {
     time_ms: u64,
 }
 
-/// Maps base64 keys to the time and version of their deletion, if they were deleted.
-type KeyBatch = BTreeMap<String, Option<(u64, u64)>>;
+/// The time and version of a key's deletion, if it was deleted.
+type Deletion = Option<(u64, u64)>;
+/// Keys in base64.
+type KeyBatch = BTreeMap<String, Deletion>;
 
 impl NamedKey {
     fn encoded(self) -> Option<String> {
@@ -121,9 +141,18 @@ impl Mirror {
         let cursor_key = format!("{}/{}/{prefix}", source.cluster_id, from.namespace);
         let cursor_key = (cursor_key, to.namespace(&target.cursors));
         let (prefix, stats) = (prefix.to_owned(), MirrorStats::default());
-        let mirror = Self { from, to, prefix, from_id: source.cluster_id, cursor_key, stats };
+        let mirror = Self {
+            from,
+            to,
+            prefix,
+            from_id: source.cluster_id,
+            cursor_key,
+            stats,
+            backlog: Mutex::default(),
+            backlog_changed: Notify::new(),
+        };
         // Merging an empty batch creates the namespaces that the destination needs.
-        mirror.merge(Bytes::new()).await?;
+        mirror.to.call(&mirror.merge_request(Bytes::new())).await?;
         Ok(mirror)
     }
 
@@ -135,8 +164,15 @@ impl Mirror {
     /// Mirrors changes indefinitely. Resumes from the saved cursor, or starts with a full copy.
     ///
     /// # Errors
-    /// If a cluster rejects a request with a permanent error.
+    /// If a cluster rejects a request with a permanent error, unless that concerns only [some keys](MirrorStats::failed_keys).
     pub async fn run(&self) -> Result<(), ClientError> {
+        // The cursor that an earlier run left there may be past keys whose transfer it did not finish.
+        *self.backlog.lock() = Backlog::default();
+        self.stats.failed.lock().clear();
+        tokio::try_join!(self.copy_and_follow(), self.drain_backlog()).map(drop)
+    }
+
+    async fn copy_and_follow(&self) -> Result<(), ClientError> {
         let (key, saved) = &self.cursor_key;
         let after = retry_temporary(|| saved.get(key)).await?;
         let after = after.and_then(|entry| entry.value.text().map(str::to_owned));
@@ -158,19 +194,11 @@ impl Mirror {
 
     /// Mirrors changes. Returns `false` when a full copy is needed.
     async fn follow(&self, changes: &mut ChangeStream) -> Result<bool, ClientError> {
-        let mut saved = Instant::now();
         while self.mirror_next_batch(changes).await? {
-            if let Some(known_ns) = changes.caught_up_ns() {
-                self.stats.mirrored_ns.store(known_ns, Relaxed);
-            }
-            if saved.elapsed() >= SAVE_INTERVAL
-                && let Some(cursor) = changes.cursor()
-            {
-                saved = Instant::now();
-                let (key, to) = &self.cursor_key;
-                // If saving the cursor fails, a restarted mirror only repeats some work.
-                let _ = to.put(key, cursor).await;
-            }
+            let mut backlog = self.backlog.lock();
+            backlog.cursor = changes.cursor().map(str::to_owned);
+            backlog.caught_up_ns = changes.caught_up_ns();
+            self.backlog_changed.notify_one();
         }
         Ok(false)
     }
@@ -238,22 +266,52 @@ impl Mirror {
         of.call(&ApiRequest::new(Method::GET, path)).await?.parse()
     }
 
-    /// Reads the states of these keys from the source and merges them into the destination.
+    /// Mirrors the states of these keys. If the destination rejects one, the backlog finds out which.
     async fn mirror_keys(&self, mut keys: KeyBatch, only_removed: bool) -> Result<(), ClientError> {
+        match self.merge_keys(&mut keys, only_removed).await {
+            Err(error) if is_caused_by_key(&error) => {
+                self.defer(keys);
+                Ok(())
+            }
+            result => result,
+        }
+    }
+
+    /// Reads the states of these keys from the source and merges them into the destination, or adds them to the backlog
+    /// if their values are large. After an error, `keys` contains those that are not done.
+    async fn merge_keys(&self, keys: &mut KeyBatch, only_removed: bool) -> Result<(), ClientError> {
+        let mut count_max = keys.len();
         while !keys.is_empty() {
-            let states = retry_temporary(|| self.states(&keys, only_removed)).await?;
-            let count =
-                states.headers.get(KEYS).and_then(|count| count.to_str().ok()?.parse().ok()).unwrap_or(0);
-            let merged = retry_temporary(|| self.merge(states.body.clone())).await?;
-            self.stats.applied.fetch_add(merged.applied, Relaxed);
-            self.stats.stale.fetch_add(merged.stale, Relaxed);
+            let requested = first_keys(keys, count_max);
+            let request = self.states_request(&requested, &format!("gone={only_removed}"));
+            let states = retry_temporary(|| self.from.call(&request)).await?;
+            let request = self.merge_request(states.body.clone());
+            self.count_merged(&retry_temporary(|| self.to.call(&request)).await?)?;
             // The remaining keys did not fit into the response.
-            keys = keys.into_iter().skip(count).collect();
+            let count = header_numbers(&states, KEYS).first().copied().unwrap_or(0);
+            let large = header_numbers(&states, LARGE);
+            let mut deferred = KeyBatch::new();
+            for (index, (key, deleted)) in requested.into_iter().take(count).enumerate() {
+                keys.remove(&key);
+                if large.contains(&index) {
+                    deferred.insert(key, deleted);
+                }
+            }
+            self.defer(deferred);
+            // The source would read many more values than fit, for nothing.
+            count_max = 2 * count + 1;
         }
         Ok(())
     }
 
-    async fn states(&self, keys: &KeyBatch, only_removed: bool) -> Result<ApiResponse, ClientError> {
+    fn defer(&self, keys: KeyBatch) {
+        if !keys.is_empty() {
+            self.backlog.lock().keys.extend(keys);
+            self.backlog_changed.notify_one();
+        }
+    }
+
+    fn states_request(&self, keys: &KeyBatch, query: &str) -> ApiRequest {
         let requested = keys.iter().map(|(key, deleted)| match deleted {
             Some((time_ms, version)) => {
                 json!({ "key_b64": key, "deleted_ms": time_ms, "deleted_version": version })
@@ -261,16 +319,46 @@ impl Mirror {
             None => json!({ "key_b64": key }),
         });
         let body = json!({ "keys": requested.collect::<Vec<_>>() });
-        let path =
-            format!("/v1/mirror/{}/states?gone={only_removed}", encode(self.from.namespace.as_bytes()));
-        self.from.call(&ApiRequest::new(Method::POST, path).json(&body).idempotent()).await
+        let path = format!("/v1/mirror/{}/states?{query}", encode(self.from.namespace.as_bytes()));
+        ApiRequest::new(Method::POST, path).json(&body).idempotent()
     }
 
-    async fn merge(&self, states: Bytes) -> Result<Merged, ClientError> {
+    fn merge_request(&self, states: Bytes) -> ApiRequest {
         let path = format!("/v1/mirror/{}?from={}", encode(self.to.namespace.as_bytes()), self.from_id);
-        let request = ApiRequest::new(Method::POST, path).bytes(states).idempotent();
-        self.to.call(&request).await?.parse()
+        ApiRequest::new(Method::POST, path).bytes(states).idempotent()
     }
+
+    /// Adds the result of a merge to the statistics. Returns the number of states that it covers.
+    fn count_merged(&self, response: &ApiResponse) -> Result<u64, ClientError> {
+        let Merged { applied, stale } = response.parse()?;
+        self.stats.applied.fetch_add(applied, Relaxed);
+        self.stats.stale.fetch_add(stale, Relaxed);
+        Ok(applied + stale)
+    }
+}
+
+/// Returns as many of the first keys as fit into one request.
+fn first_keys(keys: &KeyBatch, count_max: usize) -> KeyBatch {
+    let mut first = KeyBatch::new();
+    let mut bytes = 0;
+    for (key, deleted) in keys.iter().take(count_max) {
+        first.insert(key.clone(), *deleted);
+        bytes += key.len();
+        if bytes >= BATCH_KEY_BYTES_MAX {
+            break;
+        }
+    }
+    first
+}
+
+fn header_numbers(response: &ApiResponse, name: HeaderName) -> Vec<usize> {
+    let text = response.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    text.split(',').filter_map(|number| number.parse().ok()).collect()
+}
+
+/// Returns whether other keys may succeed where this request has failed.
+fn is_caused_by_key(error: &ClientError) -> bool {
+    matches!(error, ClientError::Rejected(problem) if matches!(problem.status, 400 | 413 | 422 | 500 | 507))
 }
 
 async fn cluster(client: &Client) -> Result<MirroredCluster, ClientError> {

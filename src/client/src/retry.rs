@@ -9,6 +9,8 @@ use std::fmt;
 use std::future::ready;
 use std::time::Duration;
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt, Limited};
@@ -19,8 +21,12 @@ use quorate_util::random;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout_at};
 
-use crate::{Client, ClientError, IDEMPOTENCY_KEY, PeerError, ProblemDetails, ResponseBody};
+use crate::{Client, ClientError, IDEMPOTENCY_KEY, PeerError, ProblemDetails, ResponseBody, encode};
 
+/// The header with a key that is too long for the path, in base64.
+const KEY: HeaderName = HeaderName::from_static("x-quorate-key");
+/// The longest key that is sent in the path. A URL has at most 64 KiB, and percent-encoding may triple the key.
+const PATH_KEY_BYTES_MAX: usize = 16 << 10;
 /// The longest request timeout that a node accepts.
 const NODE_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// How much longer than the node's own timeout the client waits for the response to a write.
@@ -45,6 +51,17 @@ impl ApiRequest {
     pub fn new(method: Method, path: impl Into<String>) -> Self {
         let (headers, body) = Default::default();
         Self { method, path: path.into(), headers, body, key: None, idempotent: false, timeout: None }
+    }
+
+    /// Creates a request for one key under `/v1/kv`. `query` is empty or begins with `?`.
+    pub fn for_key(method: Method, namespace: &str, key: &[u8], query: &str) -> Self {
+        let path = |key: &[u8]| format!("/v1/kv/{}/{}{query}", encode(namespace.as_bytes()), encode(key));
+        let request = if key.len() <= PATH_KEY_BYTES_MAX {
+            Self::new(method, path(key))
+        } else {
+            Self::new(method, path(&[])).header(KEY, BASE64.encode(key))
+        };
+        request.routing_key(key)
     }
 
     /// Adds a header.

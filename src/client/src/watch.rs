@@ -1,6 +1,7 @@
 //! The client side of the change feed (`docs/guides/change-data-capture.md`). If a connection breaks, the stream resumes from its
 //! cursor on the next node.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -13,10 +14,12 @@ use serde::de::DeserializeOwned;
 use tokio::time::{sleep, timeout};
 
 use crate::entry::{ReceivedEntry, decode_key};
-use crate::{ApiRequest, Client, ClientError, FetchedEntry, ResponseBody, encode};
+use crate::{ApiRequest, ApiResponse, Client, ClientError, FetchedEntry, ResponseBody, encode};
 
 /// The header that carries the resume cursor (HTML standard, "server-sent events").
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
+/// The field that marks an event without its large value.
+const LARGE_FIELD: &str = r#","large":true"#;
 const EVENT_END: &[u8] = b"\n\n";
 /// The maximum size of an event, in bytes. It fits the largest entry.
 const EVENT_BYTES_MAX: usize = 256 << 20;
@@ -27,6 +30,12 @@ const CONNECTION_LIFETIME: Duration = Duration::from_secs(20);
 const CLOCK_DRIFT_PARTS: u64 = 100;
 /// How late a progress event may be before the connection counts as dead.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
+/// The timeout for reading a value that was too large for its event.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often reading such a value may end without a complete response before its event is delivered without it.
+const FETCH_FAILURES_MAX: usize = 3;
+/// The most keys for which a stream remembers that it has read a version ahead of its events.
+const KEYS_AHEAD_MAX: usize = 1024;
 const NS_PER_MS: u64 = 1_000_000;
 
 /// Options for watching keys.
@@ -34,7 +43,7 @@ const NS_PER_MS: u64 = 1_000_000;
 pub struct WatchOptions {
     /// Watch only keys with this prefix. The empty prefix matches the entire namespace.
     pub prefix: String,
-    /// Whether events include the entry.
+    /// Whether events include the entry. The stream reads a large value with a separate request.
     pub values: bool,
     /// The interval of progress events, which confirm that no change is missing. At least 100 ms.
     pub progress: Duration,
@@ -62,6 +71,8 @@ pub enum ChangeEvent {
         version: u64,
         /// The entry, if values were requested. `None` if the key has changed again; that change follows.
         entry: Option<FetchedEntry>,
+        /// Whether the entry is missing because its value is too large to read over HTTP.
+        is_too_large: bool,
     },
     /// A key was removed.
     Removed {
@@ -114,6 +125,10 @@ struct ReceivedChange {
     /// The prefix or tag of an invalidation.
     prefix: Option<String>,
     tag: Option<String>,
+    version: u64,
+    time_ms: u64,
+    /// Whether the node left out the value because of its size.
+    large: bool,
 }
 
 /// The data of a `progress` event.
@@ -132,6 +147,10 @@ pub struct ChangeStream {
     last_event_id: Option<String>,
     /// All changes up to this boot clock time, in ns, have been received.
     caught_up_ns: Option<u64>,
+    /// The next event, if its large value must still be read. The cursor is before it.
+    unfetched: Option<RawEvent>,
+    /// The versions of large values that were newer than their event. Earlier events of these keys need no read.
+    ahead: BTreeMap<Bytes, u64>,
 }
 
 #[derive(Debug)]
@@ -147,7 +166,15 @@ struct EventConnection {
 impl ChangeStream {
     pub(crate) fn new(client: Client, options: WatchOptions) -> Self {
         let last = options.after.clone();
-        Self { client, options, connection: None, last_event_id: last, caught_up_ns: None }
+        Self {
+            client,
+            options,
+            connection: None,
+            last_event_id: last,
+            caught_up_ns: None,
+            unfetched: None,
+            ahead: BTreeMap::new(),
+        }
     }
 
     /// Waits for the next event. Once the stream has started, it reconnects for as long as no node is
@@ -166,7 +193,12 @@ impl ChangeStream {
                 let received: ReceivedEntry = event.parse()?;
                 let version = received.version;
                 let entry = received.has_value().then(|| received.entry()).transpose()?;
-                ChangeEvent::Put { key: event.key()?, version, entry }
+                ChangeEvent::Put {
+                    key: event.key()?,
+                    version,
+                    entry,
+                    is_too_large: event.lacks_large_value(),
+                }
             }
             "delete" => event.removal(RemovalCause::Delete)?,
             "expire" => event.removal(RemovalCause::Expire)?,
@@ -202,11 +234,52 @@ impl ChangeStream {
         if self.connection.is_none() { self.connect().await } else { Ok(()) }
     }
 
-    /// Returns the next event if it is already buffered.
+    /// Returns the next event if it is already buffered and needs no separate read of its value.
     pub fn try_receive(&mut self) -> Option<RawEvent> {
+        if self.unfetched.is_some() {
+            return None;
+        }
         let event = self.connection.as_mut()?.next_event()?;
+        if event.lacks_large_value() {
+            self.unfetched = Some(event);
+            return None;
+        }
         self.advance(&event);
         Some(event)
+    }
+
+    /// Gives an event the data that it would have had with a small value. Leaves it unchanged if the value cannot be
+    /// read over HTTP.
+    async fn fetch_value(&mut self, event: &mut RawEvent) -> Result<(), ClientError> {
+        let ReceivedChange { version, time_ms, .. } = event.parse()?;
+        let key = event.key()?;
+        if self.ahead.get(&key).is_none_or(|ahead| *ahead <= version) {
+            self.ahead.remove(&key);
+            let response = match read_large_entry(&self.client, &key).await {
+                Ok(response) => Some(response),
+                Err(error) if error.is_miss() => None,
+                Err(ClientError::Rejected(problem)) if matches!(problem.status, 401 | 403) => {
+                    return Err(ClientError::Rejected(problem));
+                }
+                Err(_) => return Ok(()),
+            };
+            if let Some(response) = response {
+                let current = response.parse::<ReceivedChange>()?.version;
+                if current == version {
+                    let entry = String::from_utf8_lossy(&response.body);
+                    let fields = entry.trim_end().strip_suffix('}').unwrap_or_default();
+                    event.data = format!("{fields},\"time_ms\":{time_ms}}}");
+                    return Ok(());
+                }
+                if self.ahead.len() >= KEYS_AHEAD_MAX {
+                    self.ahead.clear();
+                }
+                self.ahead.insert(key, current);
+            }
+        }
+        // The key has changed again, and that event follows.
+        event.data = event.data.replace(LARGE_FIELD, "");
+        Ok(())
     }
 
     fn advance(&mut self, event: &RawEvent) {
@@ -222,6 +295,16 @@ impl ChangeStream {
     /// Waits for the next raw event, reconnecting as needed.
     pub async fn receive(&mut self) -> Result<RawEvent, ClientError> {
         loop {
+            if let Some(event) = self.try_receive() {
+                return Ok(event);
+            }
+            // The event stays in `unfetched` meanwhile, in case this future is dropped.
+            if let Some(mut event) = self.unfetched.clone() {
+                self.fetch_value(&mut event).await?;
+                self.unfetched = None;
+                self.advance(&event);
+                return Ok(event);
+            }
             let Some(connection) = &mut self.connection else {
                 match self.connect().await {
                     Err(error) if self.last_event_id.is_none() || !error.is_temporary() => return Err(error),
@@ -230,10 +313,6 @@ impl ChangeStream {
                 }
                 continue;
             };
-            if let Some(event) = connection.next_event() {
-                self.advance(&event);
-                return Ok(event);
-            }
             let silence_max = self.options.progress + SILENCE_MAX;
             match timeout(silence_max, connection.body.frame()).await {
                 Ok(Some(Ok(frame))) if connection.received.len() < EVENT_BYTES_MAX => {
@@ -262,6 +341,21 @@ impl ChangeStream {
         let body = self.client.open(&request).await?;
         self.connection = Some(EventConnection { body, received: BytesMut::new(), searched: 0, sent_ns });
         Ok(())
+    }
+}
+
+/// Reads an entry, and retries for as long as the cluster is unavailable.
+async fn read_large_entry(client: &Client, key: &[u8]) -> Result<ApiResponse, ClientError> {
+    let request = client.request(Method::GET, key).timeout(FETCH_TIMEOUT);
+    let mut failures = 0;
+    loop {
+        match client.call(&request).await {
+            Err(error) if error.is_temporary() && failures < FETCH_FAILURES_MAX => {
+                failures += usize::from(matches!(error, ClientError::NoResponse { .. }));
+                sleep(RETRY_PAUSE).await;
+            }
+            result => return result,
+        }
     }
 }
 
@@ -294,6 +388,12 @@ impl EventConnection {
 }
 
 impl RawEvent {
+    /// Returns whether this is a `put` whose value was left out because of its size.
+    pub fn lacks_large_value(&self) -> bool {
+        // The search spares most events a second parse. A JSON value may contain the same text.
+        self.data.contains(LARGE_FIELD) && self.parse::<ReceivedChange>().is_ok_and(|change| change.large)
+    }
+
     pub(crate) fn parse<T: DeserializeOwned>(&self) -> Result<T, ClientError> {
         serde_json::from_str(&self.data)
             .map_err(|error| ClientError::Invalid(format!("invalid `{}` event: {error}", self.name)))

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 pub enum ErrorKind {
     /// The request is malformed.
     BadRequest,
-    /// The key is empty, too long or badly encoded.
+    /// The key is too long or badly encoded.
     BadKey,
     /// The key is absent or expired.
     Miss,

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quorate_base::key::Key;
 use quorate_base::mutant;
 use quorate_base::slot::Slot;
 use quorate_state::command::{ImportInvalidations, TxnId};
@@ -28,6 +29,14 @@ pub struct ReleasedSlots {
     pub removed: Vec<(Slot, u64)>,
     /// The invalidations in these slots whose entries may still be stored.
     pub invalidated: Vec<ImportInvalidations>,
+}
+
+impl Group {
+    /// Returns each slot that this replica owns, in ascending order, with the size of its entries in bytes.
+    pub fn slot_sizes(&self) -> Vec<(Slot, u64)> {
+        let map = self.map.read();
+        map.migration_source().slot_sizes(map.owned().1)
+    }
 }
 
 impl MigrationSource {
@@ -60,7 +69,12 @@ impl MigrationSource {
     pub fn take_dirty_keys(&self) -> Option<Vec<CopiedKey>> {
         let changed = self.replica.map.write().dirty_keys().take()?;
         mutant!(ForgetChanged => return Some(Vec::new()));
-        Some(self.replica.map.read().migration_source().copy_keys(changed))
+        Some(self.copy_keys(changed))
+    }
+
+    /// Returns the current state of these keys. Large values are shared, not copied.
+    pub fn copy_keys(&self, keys: impl IntoIterator<Item = Key>) -> Vec<CopiedKey> {
+        self.replica.map.read().migration_source().copy_keys(keys)
     }
 
     /// Returns the slots that this transaction releases. The replica must have applied it.

@@ -7,7 +7,7 @@ import { listen, state } from './state.js';
 import { table } from './table.js';
 
 const MARKS = { running: '… running', done: '✓ done', failed: '▲ failed' };
-const MOVES_SLOTS = ['move-slots', 'add-groups', 'remove-group'];
+const MOVES_SLOTS = ['move-slots', 'add-groups', 'split-group', 'remove-group'];
 
 function about({ group, node }) {
   const parts = [group !== null && format.groupName(group), node !== null && `node ${node}`];

@@ -1,9 +1,17 @@
 //! Extraction of the namespace and key from a request's raw path.
 //!
 //! The key is everything after `/v1/kv/{ns}/`, strictly percent-decoded once. It is never normalised: `a//b`,
-//! `a/../b` and non-UTF-8 bytes are ordinary keys.
+//! `a/../b` and non-UTF-8 bytes are ordinary keys. A key that is too long for a URL is sent in a header instead.
 
+use axum::http::request::Parts;
+use axum::http::{HeaderName, HeaderValue, header};
+use axum::response::Response;
 use quorate_common::error::{Error, ErrorKind, Result};
+
+use crate::value_encoding::decode_base64;
+
+/// The header with the key in base64, for a path whose key is empty.
+const KEY: HeaderName = HeaderName::from_static("x-quorate-key");
 
 /// The namespace and key in a data path. The namespace is not looked up yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -14,9 +22,27 @@ pub(crate) struct DataPath {
 
 const PREFIXES: [&str; 2] = ["/v1/kv/", "/v1/raw/"];
 
-/// Splits a data path into namespace and key. The key may be empty here. The error is `bad-key` for a badly
-/// encoded key, and `not-found` for a path without a key part.
-pub(crate) fn parse(path: &str) -> Result<DataPath> {
+/// Returns the namespace and key of a request, from its path and its `X-Quorate-Key` header.
+pub(crate) fn parse_request(parts: &Parts) -> Result<DataPath> {
+    let path = parse(parts.uri.path())?;
+    let Some(encoded) = parts.headers.get(KEY) else { return Ok(path) };
+    let bad_key = |detail: &str| Error::not_applied(ErrorKind::BadKey, detail);
+    if !path.key.is_empty() {
+        return Err(bad_key("a key in the path and X-Quorate-Key are mutually exclusive"));
+    }
+    let key = encoded.to_str().ok().and_then(decode_base64);
+    Ok(DataPath { key: key.ok_or_else(|| bad_key("X-Quorate-Key is not base64"))?, ..path })
+}
+
+/// Keeps HTTP caches from confusing the keys that share the path of the empty key.
+pub(crate) async fn vary_by_key(mut response: Response) -> Response {
+    response.headers_mut().append(header::VARY, HeaderValue::from(KEY));
+    response
+}
+
+/// Splits a data path into namespace and key. The error is `bad-key` for a badly encoded key, and `not-found` for
+/// a path without a key part.
+fn parse(path: &str) -> Result<DataPath> {
     let rest = PREFIXES.iter().find_map(|view| path.strip_prefix(view));
     let Some((namespace, key)) = rest.and_then(|rest| rest.split_once('/')) else {
         return Err(Error::not_applied(

@@ -49,7 +49,7 @@ impl KeyRequest {
     pub(crate) fn parse(node: &Node, parts: &Parts, known: &[&str]) -> Result<Self> {
         let query = Query::parse(parts.uri.query(), &[&["timeout"], known].concat())?;
         let deadline = query.deadline()?;
-        let data_path = key_path::parse(parts.uri.path())?;
+        let data_path = key_path::parse_request(parts)?;
         let target = resolve_key(node, data_path.namespace, &data_path.key)?;
         let caller = auth::caller(node, &parts.extensions)?;
         caller.check_key(auth::verb(&parts.method), &target.key)?;

@@ -38,7 +38,7 @@ mod write_request;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::middleware::from_fn_with_state;
+use axum::middleware::{from_fn_with_state, map_response};
 use axum::routing::{MethodRouter, delete, get, post, put};
 pub use listener::{ServedRoutes, serve, serve_with_grace_period};
 pub use middleware::auth::{ENDPOINTS, Endpoint, RouteAccess};
@@ -75,12 +75,15 @@ impl AppState {
     }
 
     fn body_bytes_max(&self) -> usize {
-        crate::limits::body_bytes_max(self.value_bytes_max())
+        self.value_body_bytes_max().min(crate::limits::BODY_BYTES_MAX)
+    }
+
+    fn value_body_bytes_max(&self) -> usize {
+        crate::limits::value_body_bytes_max(self.value_bytes_max())
     }
 }
 
-/// Builds the API router. Keys come from the undecoded path. An empty key is routed so that its handler can
-/// reject it.
+/// Builds the API router. Keys come from the undecoded path.
 fn router(app: AppState) -> Router {
     let routes = routes();
     let guarded = match app.node.authenticator().is_enabled() {
@@ -95,9 +98,9 @@ fn routes() -> Router<AppState> {
     let bytes = || get(raw::get).put(raw::put).delete(kv::delete);
     Routes::default()
         .route("/v1/kv/{ns}", get(kv::scan))
-        .route("/v1/kv/{ns}/", entry())
+        .route("/v1/kv/{ns}/", entry().layer(map_response(key_path::vary_by_key)))
         .route("/v1/kv/{ns}/{*key}", entry())
-        .route("/v1/raw/{ns}/", bytes())
+        .route("/v1/raw/{ns}/", bytes().layer(map_response(key_path::vary_by_key)))
         .route("/v1/raw/{ns}/{*key}", bytes())
         .route("/v1/watch/{ns}", get(watch::watch))
         .route("/v1/mirror/{ns}", get(mirror::show).post(mirror::merge))
@@ -105,6 +108,7 @@ fn routes() -> Router<AppState> {
         .route("/v1/backup", post(backup::backup))
         .route("/v1/backup/schedule", get(backup::show).put(backup::set).delete(backup::delete))
         .route("/v1/import/{ns}", post(backup::import))
+        .route("/v1/import/{ns}/chunks", post(backup::import_chunk))
         .route("/v1/locks/{ns}/{name}", get(locks::get).put(locks::put).delete(locks::delete))
         .route("/v1/invalidate", post(invalidate::post))
         .route("/v1/batch", post(batch::batch))

@@ -3,19 +3,27 @@
 use quorate_common::limits::LOG_FILTER_BYTES_MAX;
 use std::time::Duration;
 
-/// Returns the largest HTTP body, in bytes. It holds a value of the largest size as a JSON string in which
-/// every byte is escaped (`\\u0001`), and the JSON around it.
-pub const fn body_bytes_max(value_bytes_max: usize) -> usize {
-    value_bytes_max * 6 + (64 << 10)
+/// Returns the largest HTTP body that contains values, in bytes. It holds a value of the largest size in base64, and a
+/// value of up to 16 MiB as a JSON string in which every byte is escaped (`\\u0001`).
+pub fn value_body_bytes_max(value_bytes_max: usize) -> usize {
+    (value_bytes_max * 6).min(quorate_base::limits::VALUE_BYTES_CEILING / 2 * 3) + (64 << 10)
 }
+/// The largest HTTP body that contains no values, in bytes.
+pub const BODY_BYTES_MAX: usize = 6 << 20;
+/// Maximum number of array elements and object fields in a JSON body. Parsing needs far more memory for each than its text.
+pub const JSON_ELEMENTS_MAX: usize = 4 << 20;
+/// Maximum number of commands in one request to `/v1/redis/pipeline` or `/v1/redis/multi-exec`.
+pub const REDIS_COMMANDS_MAX: usize = 10_000;
+/// Each time this many more bytes of a request body have arrived, the rest gets the default request timeout.
+pub const BODY_PROGRESS_BYTES: usize = 4 << 20;
 /// Maximum number of operations in one `POST /v1/batch`.
 pub const BATCH_OPERATIONS_MAX: usize = 1000;
 /// Maximum number of HTTP connections that one node serves at once.
 pub const HTTP_CONNECTIONS_MAX: usize = 16_384;
 /// How long an HTTP client may take to send the head of a request, or stay idle between two requests.
 pub const HTTP_HEAD_TIMEOUT: Duration = Duration::from_secs(30);
-/// Longest head of an HTTP request, in bytes.
-pub const HTTP_HEAD_BYTES_MAX: usize = 64 << 10;
+/// Longest head of an HTTP request, in bytes. It fits the longest key in base64.
+pub const HTTP_HEAD_BYTES_MAX: usize = 96 << 10;
 /// How long requests in flight may take to finish when the HTTP listener stops.
 pub const HTTP_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum bytes of a refused body that are read and discarded, so that the client receives the reason for
@@ -32,5 +40,5 @@ pub const SCAN_LIMIT_DEFAULT: usize = 100;
 pub const SCAN_LIMIT_MAX: usize = 1000;
 /// How long a watch stream may continue after its node starts to shut down, or its token becomes invalid.
 pub const WATCH_ENDS_WITHIN: Duration = Duration::from_secs(5);
-/// Maximum size of an import request body, in bytes. A collection of the maximum size fits.
-pub const IMPORT_BODY_BYTES_MAX: usize = quorate_base::limits::VALUE_BYTES_CEILING + (2 << 20);
+/// Maximum size of an import request body, in bytes. A large value is sent in chunks, one in each request.
+pub const IMPORT_BODY_BYTES_MAX: usize = 4 << 20;

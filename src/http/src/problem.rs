@@ -90,7 +90,7 @@ pub(crate) const fn describe(kind: ErrorKind) -> (StatusCode, &'static str, &'st
     use StatusCode as S;
     match kind {
         ErrorKind::BadRequest => (S::BAD_REQUEST, "bad-request", "Invalid request"),
-        ErrorKind::BadKey => (S::BAD_REQUEST, "bad-key", "The key is empty, too long or badly encoded"),
+        ErrorKind::BadKey => (S::BAD_REQUEST, "bad-key", "The key is too long or badly encoded"),
         ErrorKind::Miss => (S::NOT_FOUND, "miss", "No such key"),
         ErrorKind::UnknownNamespace => (S::NOT_FOUND, "unknown-namespace", "No such namespace"),
         ErrorKind::UnknownNode => (S::NOT_FOUND, "unknown-node", "No such node"),

@@ -4,30 +4,46 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{HeaderMap, header};
 use bytes::Bytes;
-use http_body_util::{BodyExt, LengthLimitError, Limited};
+use http_body_util::BodyExt;
 use hyper::body::Body as _;
 use quorate_common::api_types;
 use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout_at};
 
 use crate::AppState;
+use crate::limits::{BODY_PROGRESS_BYTES, JSON_ELEMENTS_MAX};
 use crate::problem::bad_request;
 
 const DETAIL_CHARS_MAX: usize = 200;
 
-/// Reads a request body. One that declares more than `bytes_max` is rejected unread.
-pub(crate) async fn read(body: Body, bytes_max: usize, deadline: Instant) -> Result<Bytes> {
+/// Reads a request body. One that declares more than `bytes_max` is rejected unread. The progress of a large body
+/// extends the deadline.
+pub(crate) async fn read(mut body: Body, bytes_max: usize, mut deadline: Instant) -> Result<Bytes> {
     if body.size_hint().lower() > bytes_max as u64 {
         return Err(too_large(bytes_max));
     }
-    match timeout_at(deadline, Limited::new(body, bytes_max).collect()).await {
-        Ok(Ok(collected)) => Ok(collected.to_bytes()),
-        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large(bytes_max)),
-        Ok(Err(error)) => Err(bad_request(format!("incomplete request body: {error}"))),
-        Err(_) => Err(Error::not_applied(ErrorKind::Timeout, "timed out reading the request body")),
+    let timed_out = |_| Error::not_applied(ErrorKind::Timeout, "timed out reading the request body");
+    let mut bytes: Vec<u8> = Vec::new();
+    while let Some(frame) = timeout_at(deadline, body.frame()).await.map_err(timed_out)? {
+        let frame = frame.map_err(|error| bad_request(format!("incomplete request body: {error}")))?;
+        let Ok(data) = frame.into_data() else { continue };
+        let len = bytes.len() + data.len();
+        if len > bytes_max {
+            return Err(too_large(bytes_max));
+        }
+        // Most bodies arrive in one piece, which need not be copied.
+        if bytes.is_empty() && body.is_end_stream() {
+            return Ok(data);
+        }
+        if len / BODY_PROGRESS_BYTES > bytes.len() / BODY_PROGRESS_BYTES {
+            deadline = deadline.max(Instant::now() + REQUEST_TIMEOUT_DEFAULT);
+        }
+        bytes.extend_from_slice(&data);
     }
+    Ok(bytes.into())
 }
 
 pub(crate) async fn read_json(
@@ -37,7 +53,32 @@ pub(crate) async fn read_json(
     deadline: Instant,
 ) -> Result<Bytes> {
     expect_json(headers)?;
-    read(body, bytes_max, deadline).await
+    let text = read(body, bytes_max, deadline).await?;
+    let elements = if text.len() > JSON_ELEMENTS_MAX { count_elements(&text) } else { 0 };
+    if elements > JSON_ELEMENTS_MAX {
+        let detail = format!(
+            "the JSON body has {elements} elements, and the limit is {JSON_ELEMENTS_MAX}; send large documents to /v1/raw"
+        );
+        return Err(Error::not_applied(ErrorKind::TooLarge, detail));
+    }
+    Ok(text)
+}
+
+/// Returns an upper bound on the number of array elements and object fields, without parsing them.
+fn count_elements(json: &[u8]) -> usize {
+    let mut count = 0;
+    let mut is_in_string = false;
+    let mut is_escaped = false;
+    for &byte in json {
+        match byte {
+            _ if is_escaped => is_escaped = false,
+            b'\\' => is_escaped = true,
+            b'"' => is_in_string = !is_in_string,
+            b',' | b'[' | b'{' if !is_in_string => count += 1,
+            _ => {}
+        }
+    }
+    count
 }
 
 pub(crate) async fn read_object<T: DeserializeOwned>(
@@ -124,6 +165,11 @@ mod tests {
     async fn stalled_body_times_out() {
         let silent = Body::from_stream(stream::pending::<Result<&str, std::io::Error>>());
         assert_eq!(read(silent, 4, Instant::now()).await.unwrap_err().kind, ErrorKind::Timeout);
+    }
+
+    #[test]
+    fn elements_inside_strings_are_not_counted() {
+        assert_eq!(count_elements(br#"{"a,\"[":[1,2,"\\"],"b":3}"#), 5);
     }
 
     #[test]

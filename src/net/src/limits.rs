@@ -8,6 +8,9 @@ pub const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 pub const FRAME_BYTES_MAX: usize = 80 << 20;
 /// Maximum bytes queued for one peer on one lane. Further messages are refused and not sent.
 pub const PEER_QUEUE_BYTES_MAX: usize = 128 << 20;
+/// Maximum bytes of the fragmented messages in one direction of a peer connection. They do not count towards
+/// [`PEER_QUEUE_BYTES_MAX`], so they cannot displace Raft messages. Further ones fail, and their senders retry.
+pub const PEER_FRAGMENTED_BYTES_MAX: usize = 256 << 20;
 /// Maximum number of messages queued for one peer on one lane.
 pub const PEER_QUEUE_MESSAGES_MAX: usize = 65_536;
 /// How long a client may take to complete a TLS handshake.
@@ -45,8 +48,8 @@ const _: () = assert!(
 const _: () = assert!(quorate_base::limits::SNAPSHOT_CHUNK_BYTES_MAX + (1 << 20) <= FRAME_BYTES_MAX);
 /// Maximum number of tokens of one cluster.
 pub const TOKENS_MAX: usize = 1024;
-/// Longest text of a rule, in bytes. Its prefix is no longer than a key.
-pub const TOKEN_RULE_BYTES_MAX: usize = quorate_base::limits::KEY_BYTES_MAX + 256;
+/// Longest text of a rule, in bytes. It fits a key prefix of 1 KiB.
+pub const TOKEN_RULE_BYTES_MAX: usize = 1024 + 256;
 /// Number of random bytes in the secret of a token.
 pub const TOKEN_SECRET_BYTES: usize = 32;
 /// Shortest root token, in bytes. In hexadecimal digits it has 128 bits.

@@ -16,6 +16,7 @@ use quorate_common::trace::{AccessKind, Protocol, RequestStats, SlowLog, SlowLog
 use quorate_group::WaitingTime;
 use quorate_net::auth::Authenticator;
 use quorate_net::limits::REQUEST_TIMEOUT_MAX;
+use quorate_state::backup::ImportChunk;
 use quorate_state::command::{Command, Condition, Encode, Invalidation, Reply};
 use quorate_state::map::{CopiedKey, KeyRef};
 use tokio::time::Instant;
@@ -307,6 +308,18 @@ impl Node {
     ) -> Result<ImportCounts> {
         trace_request(AccessKind::Write, keys.len(), None);
         self.inner.requests.import(keys, replaces, deadline).await
+    }
+
+    /// Imports one chunk of a large value. The key is written after the last one. Fails with `conflict` if the transfer
+    /// must start again. If the result counts an existing key, no further chunks are needed.
+    pub async fn import_chunk(
+        &self,
+        chunk: ImportChunk,
+        replaces: bool,
+        deadline: Instant,
+    ) -> Result<ImportCounts> {
+        trace_request(AccessKind::Write, 1, None);
+        self.inner.requests.import_chunk(chunk, replaces, deadline).await
     }
 
     /// Applies invalidations. After this returns, no linearizable read sees the invalidated keys. Not atomic

@@ -73,6 +73,7 @@ pub use metadata::namespaces::Namespaces;
 pub use metadata::scripts::Scripts;
 pub use metadata::tokens::{TokenRequest, Tokens};
 pub use migration::Migration;
+pub use mirror::transfer::{MirroredParts, is_mirrored_part};
 pub use mirror::{
     CURSORS as MIRROR_CURSORS, KnownDeletion, MergeCounts, MirroredState, StateRank, decode_states,
     encode_states,
@@ -92,6 +93,7 @@ pub use read_through::lease::{FillLease, FillOptions, FillToken};
 pub use request_types::{Few, GroupChange, Read, ReadOk, WriteOk};
 pub use resp_bridge::{ChannelMessage, JsonCommands, KeyEventMessage, RedisCommands};
 use routing::Requests;
+pub use routing::heavy_read::RangeReader;
 pub use routing::latch::Latches;
 pub use routing::{ConfirmedReads, KeyCount, Scan, ScanPage, Scope};
 pub use sentinel::{Sentinel, SentinelNode, SentinelView};
@@ -101,6 +103,7 @@ use storage::Storage;
 pub use storage::identity::stored_node;
 use tokio::task::AbortHandle;
 pub use txn::delegation::{DelegatedProposal, Delegation};
+pub use txn::staged_writes::StagedWrites;
 pub use watch::{DeliveredChange, GroupChanges, WatchCursor, WatchEvent, WatchSpec, Watcher};
 
 /// The package version.

@@ -18,6 +18,8 @@ pub const UNCACHEABLE_MS: u64 = 1000;
 pub const LOAD_WRITE_WITHIN: Duration = Duration::from_secs(5);
 /// Maximum number of concurrent read-through fetches per namespace on one node. Further ones wait.
 pub const CONCURRENT_LOADS_MAX: usize = 64;
+/// Longest key that read-through fetches, in bytes. Servers reject longer URLs, which would open the circuit breaker.
+pub const LOADED_KEY_BYTES_MAX: usize = 2048;
 /// Number of consecutive failures after which an origin's circuit breaker opens.
 pub const ORIGIN_FAILURES_MAX: u32 = 5;
 /// Initial time for which an origin's circuit breaker stays open. It doubles with each further failure.
@@ -30,6 +32,8 @@ pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 pub const BROADCAST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of keyspace events in one broadcast.
 pub const KEY_EVENTS_BATCH_MAX: usize = 1024;
+/// A broadcast of keyspace events ends at this many bytes of events.
+pub const KEY_EVENTS_BATCH_BYTES_MAX: usize = 256 << 10;
 /// How long keyspace events pause before checking again whether the subscribers have caught up.
 pub const KEY_EVENTS_PAUSE: Duration = Duration::from_millis(5);
 /// How long subscribers that are reading may delay one burst of keyspace events. One that needs longer falls behind.
@@ -38,8 +42,6 @@ pub const KEY_EVENTS_PAUSE_MAX: Duration = Duration::from_secs(30);
 pub const REMOTE_BLOCK_MAX: Duration = Duration::from_secs(5);
 /// How long a leader remembers the cancellation of a blocked client's wait, in case it has overtaken the wait.
 pub const WAIT_CANCELLATION_KEPT: Duration = Duration::from_secs(1);
-/// Maximum number of commands of one transaction that wait for `EXEC`.
-pub const RESP_QUEUED_COMMANDS_MAX: usize = 10_000;
 /// Maximum number of admin operations in the cluster's history.
 pub const OPERATIONS_KEPT_MAX: usize = 64;
 /// Maximum number of forwarded writes queued for one peer. Each waits for one scheduler yield, so that
@@ -60,10 +62,36 @@ pub const ROUTE_PAUSE: Duration = Duration::from_millis(10);
 pub const LATCH_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// How long before its deadline a request stops waiting for a latched or locked key, at most.
 pub const KEY_WAIT_MARGIN_MAX: Duration = Duration::from_millis(200);
+/// A command of up to this many chunks is written as one log entry. A larger one is staged first.
+pub const UNSTAGED_CHUNKS_MAX: usize = 8;
+/// The most chunks of one large value that are proposed at a time.
+pub const STAGED_CHUNKS_IN_FLIGHT: usize = 4;
+/// The time that a request has left, at least, after some chunks of its large value were committed.
+pub const STAGING_PROGRESS_TIMEOUT: Duration = REQUEST_TIMEOUT_DEFAULT;
+/// A round of changes to large values counts as short if it has at most this many chunks.
+pub const CATCH_UP_CHUNKS_MAX: u64 = 8;
+/// The most rounds in which a cross-group write catches up with a large value before it latches its keys.
+pub const CATCH_UP_ROUNDS_MAX: usize = 8;
+/// The most attempts of a cross-group write that extend its deadline.
+pub const EXTENDED_ATTEMPTS_MAX: usize = 2 * CATCH_UP_ROUNDS_MAX;
+/// How long a request waits for this node's replica to catch up before it fetches a collection from the leader.
+pub const FETCH_REPLICA_WAIT_MAX: Duration = Duration::from_millis(100);
+/// How often it checks the replica meanwhile.
+pub const FETCH_REPLICA_POLL: Duration = Duration::from_millis(2);
+/// The most collections that other nodes fetch from a node at a time.
+pub const FETCHES_SERVED_MAX: usize = 4096;
+/// How long a node keeps a collection for a fetch that is neither continued nor released.
+pub const FETCH_IDLE_MAX: Duration = Duration::from_secs(60);
 /// Time after which a group's leader resolves an unfinished cross-group transaction.
 pub const TXN_OVERDUE: Duration = Duration::from_millis(750);
 /// Replaces [`TXN_OVERDUE`] for a transaction that was prepared when a node failed, which may be its coordinator.
 pub const TXN_OVERDUE_AFTER_FAILURE: Duration = Duration::from_millis(40);
+/// A cross-group transaction sends heartbeats if its estimated size in one group is at least this many bytes.
+pub const TXN_LARGE_BYTES: usize = 256 << 10;
+/// The pause between two heartbeats of a large cross-group transaction.
+pub const TXN_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a heartbeat keeps a transaction from being overdue. It exceeds the longest stall that a node survives.
+pub const TXN_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a group's leader checks for overdue cross-group transactions.
 pub const TXN_OVERDUE_INTERVAL: Duration = Duration::from_millis(250);
 /// Replaces [`TXN_OVERDUE_INTERVAL`] just after a node has failed.
@@ -216,6 +244,13 @@ pub const SNAPSHOT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub const VIEW_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often an operation is checked while a client waits for it.
 pub const OPERATION_POLL: Duration = Duration::from_millis(50);
+/// Maximum number of range reads that a node streams at once.
+pub const FROZEN_VIEWS_MAX: usize = 16_384;
+/// The frozen views of range reads may retain `memory-max` divided by this number in data that has since been deleted or
+/// replaced. Beyond that, the largest ones are dropped.
+pub const FROZEN_VIEWS_MEMORY_DIVISOR: u64 = 4;
+/// How long a frozen view is kept if no piece of it is read.
+pub const FROZEN_VIEW_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum bytes of values that one batch of reads returns. Its further reads get `too-large`.
 pub const READ_BATCH_BYTES_MAX: usize = 64 << 20;
 /// When the replies to a batch of writes contain this many bytes, its remaining writes are not proposed. They get
@@ -260,18 +295,28 @@ pub const LOCK_OWNER_BYTES_MAX: usize = 256;
 pub const MIRROR_TOMBSTONE_TTL: Duration = Duration::from_secs(24 * 3600);
 /// Maximum attempts to read or merge mirrored keys that are modified concurrently.
 pub const MIRROR_TRIES_MAX: usize = 20;
+/// A list of mirrored key states ends at this many bytes of keys and values.
+pub const MIRROR_STATES_BYTES_MAX: usize = 2 << 20;
+/// Maximum number of large values that a node sends to mirrors at a time.
+pub const MIRROR_TRANSFERS_MAX: usize = 64;
+/// How long a node keeps a large value for a mirror that requests no further part of it, at least.
+pub const MIRROR_TRANSFER_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The default of `client-memory-max` is `memory-max` divided by this number.
 const CLIENT_MEMORY_DIVISOR: u64 = 8;
-/// The default of `client-memory-max` is large enough for this many values of the maximum size.
+/// The default of `client-memory-max` is large enough for this many values of the maximum size, unless they take
+/// more than `memory-max` divided by this number.
 const CLIENT_MEMORY_VALUES_MIN: u64 = 4;
 /// Returns the default limit for all client buffers of a node, in bytes.
 pub fn client_memory_default(memory_max: u64, value_bytes_max: usize) -> u64 {
-    let for_values = CLIENT_MEMORY_VALUES_MIN * value_bytes_max as u64;
+    let for_values =
+        (CLIENT_MEMORY_VALUES_MIN * value_bytes_max as u64).min(memory_max / CLIENT_MEMORY_VALUES_MIN);
     (memory_max / CLIENT_MEMORY_DIVISOR).max(CLIENT_MEMORY_BYTES_MIN).max(for_values)
 }
 /// Maximum number of changes queued for a watcher. After an overflow, the watcher re-reads them from the
 /// change buffer.
 pub const WATCHER_QUEUE_MAX: usize = 4096;
+/// A change counts once more towards [`WATCHER_QUEUE_MAX`] for this many bytes of its key.
+pub const WATCHER_QUEUE_KEY_BYTES: usize = 1024;
 /// Maximum number of values read in one batch for a watcher that requested values.
 pub const WATCHER_ENTRIES_AT_ONCE: usize = 16;
 /// How often a node confirms that its watchers have received every change.
@@ -305,6 +350,12 @@ pub const SETTLED_AFTER: Duration = Duration::from_secs(4);
 pub const SETTLED_AFTER_MAX: Duration = Duration::from_secs(300);
 /// How long a node failure counts towards flap detection.
 pub const FLAP_WINDOW: Duration = Duration::from_secs(600);
+/// A split avoids moving a slot that is larger than its group divided by this number.
+pub const SPLIT_LARGE_SLOT_DIVISOR: u64 = 16;
+/// A split uses an existing group instead of a new one if that is smaller than the source divided by this number.
+pub const SPLIT_SMALL_GROUP_DIVISOR: u64 = 4;
+/// Each half of a split may exceed its memory quota by one part in this many, so that a full cache can be split.
+pub const SPLIT_QUOTA_EXCESS_DIVISOR: u64 = 16;
 /// Maximum number of groups that one request adds.
 pub const GROUPS_ADDED_MAX: u32 = 64;
 /// Bytes migrated in one step, or one slot if that is larger. The destination group must store all of a
@@ -339,12 +390,24 @@ pub const MIGRATION_DIRTY_KEYS_MAX: usize = 64;
 pub const MIGRATION_ROUNDS_MAX: usize = 8;
 /// Timeout of one migration step, and how long a slot migration retries before it fails.
 pub const MIGRATION_TIMEOUT: Duration = Duration::from_secs(60);
+/// The most steps in a row that outlast [`MIGRATION_TIMEOUT`], as the copy of a large value may, and move no slot.
+pub const MIGRATION_LONG_STEPS_MAX: usize = 5;
+/// A migration stages a value if it is larger than this many chunks.
+pub const MIGRATION_STAGED_CHUNKS_MIN: usize = 4;
+/// How often a migration shows the destination that it is alive while it stages a value.
+pub const MIGRATION_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
+/// A large collection with less time to live than this gets its deadline only at the cut-over, in ms.
+pub const MIGRATION_SHORT_TTL_MS: u64 = 600_000;
 /// Delay before a failed migration step is retried.
 pub const MIGRATION_RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Maximum number of backups that a node serves concurrently.
 pub const CONCURRENT_BACKUPS_MAX: usize = 4;
 /// How long a node keeps a backup checkpoint that is no longer being read.
 pub const CHECKPOINT_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often a backup renews the checkpoints of the groups that it is not reading.
+pub const CHECKPOINT_KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
+/// How often a node measures the memory that a backup checkpoint retains.
+pub const CHECKPOINT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for fetching one backup page from another node.
 pub const BACKUP_PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of backup pages that are read ahead of the client.

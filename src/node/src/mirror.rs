@@ -16,16 +16,20 @@
 //! A stamp is written atomically with its entry, under the same key in a separate namespace, so both are in
 //! the same group.
 
+pub(crate) mod transfer;
+
 use bytes::Bytes;
+use quorate_base::chunk_size::chunk_bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
 use quorate_base::key::{Key, NamespaceId};
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_state::command::{Command, Condition, Content, Delete, Expiry, Reply, Set, Txn};
 use quorate_state::map::{Entry, ValuePart, entry, put_entry};
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::limits::{MIRROR_TOMBSTONE_TTL, MIRROR_TRIES_MAX};
+use crate::limits::{MIRROR_STATES_BYTES_MAX, MIRROR_TOMBSTONE_TTL, MIRROR_TRIES_MAX};
 use crate::{Node, Read, ReadOk};
 
 /// The name suffix of the namespace that stores stamps: the ranks of mirrored changes.
@@ -57,8 +61,15 @@ pub enum MirroredState {
     Absent(Option<StateRank>, u64),
 }
 
+impl MirroredState {
+    /// Returns whether [`Node::mirrored_states`] has left out the value, which needs [`Node::mirrored_parts`].
+    pub fn is_large(&self) -> bool {
+        matches!(self, Self::Entry(_, entry, _) if entry.len > chunk_bytes() as u64)
+    }
+}
+
 /// A deletion reported by the change feed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownDeletion {
     /// The group time of the deletion, in ms.
     pub time_ms: u64,
@@ -192,7 +203,7 @@ impl EntryAndStamp<'_> {
 impl Node {
     /// Returns the states of the keys, in order. Each key comes with the deletion that the change feed
     /// reported for it, if any. With `only_gone`, a missing key is always [`MirroredState::Absent`]. The
-    /// result is truncated at the response size limit.
+    /// result is truncated at the response size limit, and [large](MirroredState::is_large) values are left out.
     pub async fn mirrored_states(
         &self,
         namespace: &str,
@@ -204,10 +215,12 @@ impl Node {
             (self.namespace(namespace)?, self.ensure_namespace(&format!("{namespace}{STAMPS}")).await?);
         let cluster = self.own_cluster()?;
         let mut states = Vec::with_capacity(keys.len());
+        let part = if only_gone { ValuePart::Metadata } else { ValuePart::UpTo(chunk_bytes() as u64) };
+        let mut bytes = 0;
         for _ in 0..MIRROR_TRIES_MAX {
             let left = &keys[states.len()..];
             let found = self
-                .read_with_stamps(left.iter().map(|(key, _)| key), (own, stamps), ValuePart::Full, deadline)
+                .read_with_stamps(left.iter().map(|(key, _)| key), (own, stamps), part.clone(), deadline)
                 .await?;
             let pairs = found.chunks(2).zip(left);
             for (pair, (key, deleted)) in pairs {
@@ -224,6 +237,10 @@ impl Node {
                     break;
                 }
                 states.push((key.clone(), found.state(&cluster, *deleted, only_gone)));
+                bytes += key.len() + found.entry.entry.as_ref().map_or(0, Entry::uncompressed_bytes);
+                if bytes >= MIRROR_STATES_BYTES_MAX {
+                    return Ok(states);
+                }
             }
             if states.len() == keys.len() {
                 return Ok(states);
@@ -450,10 +467,12 @@ pub fn encode_states(states: &[(Bytes, MirroredState)]) -> Vec<u8> {
 /// # Errors
 /// If the data is malformed or has another format version.
 pub fn decode_states(bytes: Bytes) -> Result<Vec<(Bytes, MirroredState)>> {
-    read_states(Decoder::new(bytes)).map_err(|error| {
-        let detail = format!("the mirrored key data is malformed or from an incompatible version: {error}");
-        Error::not_applied(ErrorKind::BadRequest, detail)
-    })
+    read_states(Decoder::new(bytes)).map_err(malformed)
+}
+
+fn malformed(error: DecodeError) -> Error {
+    let detail = format!("the mirrored key data is malformed or from an incompatible version: {error}");
+    Error::not_applied(ErrorKind::BadRequest, detail)
 }
 
 fn read_states(mut input: Decoder) -> Result<Vec<(Bytes, MirroredState)>, DecodeError> {

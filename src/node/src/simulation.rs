@@ -82,6 +82,11 @@ impl Node {
         Some(self.inner.storage.replicas.get(group)?.probe(digest))
     }
 
+    /// Returns the number of chunks in the staged values of this node's replicas.
+    pub fn staged_chunks(&self) -> u64 {
+        self.inner.storage.replicas.all().iter().map(|group| group.map().read().staged_chunks()).sum()
+    }
+
     /// Returns the keys whose slots the local replica of a group serves.
     pub fn served_keys(&self, group: GroupId, keys: &[Key]) -> Vec<Key> {
         let Some(replica) = self.inner.storage.replicas.get(group) else { return Vec::new() };

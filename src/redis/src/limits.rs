@@ -19,19 +19,20 @@ pub const RESP_ANNOUNCED_ARGUMENTS_MAX: usize = i32::MAX as usize;
 /// (`proto-max-bulk-len`). An argument longer than a value may be is discarded as it arrives, and the command
 /// is refused.
 pub const RESP_ANNOUNCED_BULK_BYTES_MAX: usize = 512 << 20;
-/// Returns the most bytes of one command of the Redis protocol, if values have up to `value_bytes_max`.
+/// Returns the most bytes of one command of the Redis protocol, if values have up to `value_bytes_max`. A low value limit
+/// does not lower it.
 pub const fn resp_command_bytes_max(value_bytes_max: usize) -> usize {
-    2 * value_bytes_max + (64 << 20)
+    let ceiling = quorate_base::limits::VALUE_BYTES_CEILING;
+    (2 << 20) + if value_bytes_max > ceiling { value_bytes_max } else { ceiling }
 }
 /// Maximum bytes of intermediate results of a composite command such as `SORT` or `GEOSEARCHSTORE`, which may
 /// read a collection twice.
 pub const RESP_STEP_REPLIES_BYTES_MAX: usize = 2 * quorate_base::limits::REPLY_BYTES_MAX;
-/// Maximum number of wildcards (`*`, `?` and `[…]`) in a glob pattern. No pattern that can match a key has
-/// more.
-pub const GLOB_WILDCARDS_MAX: usize = 4 * quorate_base::limits::KEY_BYTES_MAX;
+/// Maximum number of wildcards (`*`, `?` and `[…]`) in a glob pattern.
+pub const GLOB_WILDCARDS_MAX: usize = 4096;
 /// Maximum bytes that the piece of a glob pattern between two `*` may match if it has `?` or `[…]`. Searching
-/// for such a piece takes up to this many steps for each byte of the string.
-pub const GLOB_SEARCHED_BYTES_MAX: usize = quorate_base::limits::KEY_BYTES_MAX;
+/// for such a piece takes a 64th of this many steps for each byte of the string.
+pub const GLOB_SEARCHED_BYTES_MAX: usize = 1024;
 /// Longest script, in bytes.
 pub const SCRIPT_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of scripts that a thread keeps compiled.

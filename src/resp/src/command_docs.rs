@@ -43,8 +43,8 @@ Any other error means that it was not.
 
 | Topic | Difference |
 |---|---|
-| Keys | A key has 1 to 1,024 bytes. Databases 0 to 1,023 always exist, and named namespaces add higher numbers. |
-| Values | A string or an element has at most `--value-max` bytes (1 MiB by default), and a collection at most 64 MiB. |
+| Keys | A key has at most 64 KiB. Databases 0 to 1,023 always exist, and named namespaces add higher numbers. |
+| Values | A string or an element has at most `--value-max` bytes (64 MiB by default). Only memory limits a collection. |
 | Order | Where Redis leaves an order unspecified, it may differ: sets, hashes, keys, scans, `SORT` of a set without sorting or of elements with equal `ALPHA` weights, and a geo search without `ASC` or `DESC`. So may the elements that a random command picks, and the fields of maps that pass through a script. |
 | Floating-point replies | Scores and coordinates have the shortest form that parses to the same double, as scores do since Redis 7.2: `0.1`, not `0.10000000000000001`. A score of `-0` is stored as `0`. |
 | Floating-point arguments | Hexadecimal numbers such as `0x10` are rejected. |

@@ -8,6 +8,8 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
+use quorate_base::blocking;
+use quorate_base::limits::HEAVY_READ_BYTES;
 use quorate_net::auth::Caller;
 use quorate_node::{JsonCommands, KeyEventMessage, RedisCommands};
 use quorate_redis::protocol::Value;
@@ -69,7 +71,13 @@ async fn execute_json(shared: Arc<RespShared>, request: JsonCommands) -> Vec<Jso
     let Some(out) = execute(shared, caller, &commands).await else {
         return vec![json!({ "error": EVICTED }); if is_transaction { 1 } else { count }];
     };
-    let mut reader = ReplyReader { remaining: &out, base64 };
+    let is_heavy = out.len() > HEAVY_READ_BYTES;
+    blocking::compute_if(is_heavy, move || to_json(&out, count, is_transaction, base64)).await
+}
+
+/// Converts the encoded replies to `count` commands.
+fn to_json(replies: &[u8], count: usize, is_transaction: bool, base64: bool) -> Vec<Json> {
+    let mut reader = ReplyReader { remaining: replies, base64 };
     if !is_transaction {
         return (0..count).map(|_| reader.result()).collect();
     }

@@ -28,6 +28,7 @@ mod connection;
 mod databases;
 mod executor;
 mod keyspace;
+mod large_reply;
 pub mod limits;
 mod listener;
 mod metrics;
@@ -43,6 +44,7 @@ mod transaction;
 
 use std::sync::{Arc, Weak};
 
+use blocking::BlockedQueues;
 use client_registry::Clients;
 pub use command_info::changed_keys;
 use metrics::RespMetrics;
@@ -73,6 +75,7 @@ struct RespShared {
     cluster: Clients,
     routes: TopologyCache,
     scripts: Arc<ScriptScheduler>,
+    blocked: Arc<BlockedQueues>,
     broker: Arc<Broker>,
     reorder_buffer: parking_lot::Mutex<commit_order::ReorderBuffer>,
     tracker: Arc<Tracker>,
@@ -94,6 +97,7 @@ impl Resp {
             cluster: Clients::new(memory.clone()),
             routes: TopologyCache::default(),
             scripts: Arc::default(),
+            blocked: Arc::default(),
             broker: Arc::new(Broker::new(&memory)),
             reorder_buffer: parking_lot::Mutex::default(),
             tracker: Arc::new(Tracker::new(&memory)),

@@ -64,21 +64,26 @@ pub const RESP_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long one attempt of a blocking pop waits to read its keys. Without a quorum, the command must still time out
 /// before its client does, or a later attempt could pop an element for a client that has left.
 pub const BLOCKED_READ_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum number of a node's clients that wait at the leader with the same pop on the same keys. The others queue on
+/// their own node, where they cost nothing.
+pub const BLOCKED_CLIENTS_ACTIVE_MAX: usize = 32;
 /// Maximum bytes of matching keys that `KEYS` returns. With more, it is refused.
 pub const RESP_KEYS_BYTES_MAX: usize = 64 << 20;
 /// Longest `DEBUG SLEEP`.
 pub const RESP_DEBUG_SLEEP_MAX: Duration = Duration::from_secs(60);
 /// Idle time after which TCP keepalive probes check whether the client is still connected.
 pub const RESP_KEEPALIVE: Duration = Duration::from_secs(300);
-/// Maximum bytes of the commands of one transaction that wait for `EXEC`.
-pub const RESP_QUEUED_BYTES_MAX: usize = 64 << 20;
+/// Maximum bytes of the commands of one transaction that wait for `EXEC`. It fits one value of the largest size.
+pub const RESP_QUEUED_BYTES_MAX: usize = quorate_net::limits::PROPOSAL_BYTES_MAX;
+/// An argument of at least this many bytes fills most of its read buffer, so it is kept without being copied.
+pub const RESP_SHARED_ARGUMENT_BYTES_MIN: usize = 2 * RESP_READ_AHEAD_BYTES_MAX;
 /// Maximum number of arguments of a server command whose cost for each argument is high, such as `COMMAND
 /// DOCS` or `CONFIG GET`.
 pub const RESP_SERVER_ARGUMENTS_MAX: usize = 1024;
 /// Longest name of a connection or of its library, in bytes.
 pub const RESP_NAME_BYTES_MAX: usize = 256;
-/// Maximum number of keys that one connection may watch.
-pub const RESP_WATCHED_MAX: usize = 10_000;
+/// Maximum memory of the keys that one connection watches, in bytes.
+pub const RESP_WATCHED_BYTES_MAX: usize = 64 << 20;
 /// Longest time for which a listener reuses what it knows about slots and leaders.
 pub const RESP_TOPOLOGY_TTL: Duration = Duration::from_millis(20);
 
@@ -102,6 +107,9 @@ pub const SUBSCRIPTIONS_MAX: usize = 1 << 20;
 pub const SUBSCRIBER_MESSAGES_MAX: usize = 1 << 17;
 /// Maximum bytes of messages queued for one subscriber: the default of Redis.
 pub const SUBSCRIBER_BYTES_MAX: usize = 32 << 20;
+/// The most that one message counts towards [`SUBSCRIBER_BYTES_MAX`], so that a message of the largest size does not
+/// disconnect its subscribers. The client memory limit counts all of it.
+pub const SUBSCRIBER_MESSAGE_BYTES_MAX: usize = SUBSCRIBER_BYTES_MAX / 4;
 /// With this many bytes queued for one of their subscribers, keyspace notifications pause so that it can catch up.
 pub const SUBSCRIBER_BACKLOG_BYTES: usize = 1 << 20;
 /// Keyspace notifications do not pause for a subscriber whose socket has been full for this long. Linux reports a socket
@@ -126,11 +134,13 @@ pub const SCRIPTS_WAITING_MAX: usize = 10_000;
 pub const SCRIPT_TASKS_QUEUED_MAX: usize = 16_384;
 /// Maximum number of scripts with the same first key that commit as one batch.
 pub const SCRIPT_BATCH_MAX: usize = 64;
+/// Number of a cross-group script's first keys by which it can join the queue of other scripts.
+pub const SCRIPT_SHARED_KEYS_MAX: usize = 16;
 /// Maximum number of keys that a batch of scripts may read or write.
-pub const SCRIPT_KEYS_MAX: usize = quorate_base::limits::TXN_COMMANDS_MAX;
+pub const SCRIPT_KEYS_MAX: usize = 65_536;
 /// Number of keys that `FLUSHDB` in a script or transaction reads at once.
 pub const SCRIPT_FLUSH_READ_KEYS: usize = 512;
-/// Maximum bytes of keys and values that a batch of scripts may read or write.
+/// Maximum bytes of keys and values that a batch of scripts may read or write, not counting large collections.
 pub const SCRIPT_DATA_BYTES_MAX: u64 = 64 << 20;
 /// Maximum number of large collections that a batch of scripts leaves at other nodes. Further ones are fetched.
 pub const SCRIPT_REMOTE_KEYS_MAX: usize = 16;
@@ -139,10 +149,10 @@ pub const SCRIPT_REMOTE_CALLS_MAX: usize = 256;
 /// Maximum bytes that a command such as `BITOP` processes for source keys that it names again. A worker thread cannot be
 /// interrupted within a command, and [`SCRIPT_DATA_BYTES_MAX`] counts each key only once.
 pub const SCRIPT_REPEATED_SOURCE_BYTES_MAX: usize = 2 * quorate_base::limits::REPLY_BYTES_MAX;
-/// How long a script waits for this node's replica to catch up before it fetches a collection from the leader.
-pub const SCRIPT_REPLICA_WAIT_MAX: std::time::Duration = std::time::Duration::from_millis(100);
-/// How often it checks the replica meanwhile.
-pub const SCRIPT_REPLICA_POLL: std::time::Duration = std::time::Duration::from_millis(2);
+/// How much later than its deadline a command on large collections, or the transfer of a script's result, may end.
+pub const SCRIPT_EXTENSION_MAX: Duration = Duration::from_secs(45);
+/// A `DUMP` or `RESTORE` of more bytes than this runs on a worker thread, like a script.
+pub const RESP_INLINE_DUMP_BYTES_MAX: usize = 256 << 10;
 /// Maximum bytes of writes and messages that a script or a transaction buffers until its commit. It fits one
 /// value of the largest size.
 pub const SCRIPT_WRITE_BYTES_MAX: usize = quorate_base::limits::REPLY_BYTES_MAX;

@@ -22,10 +22,10 @@ use tokio::time::Instant;
 
 use crate::client_registry::RespClient;
 use crate::limits::{
-    SUBSCRIBER_BACKLOG_BYTES, SUBSCRIBER_BYTES_MAX, SUBSCRIBER_MESSAGES_MAX, SUBSCRIBER_OUTPUT_BYTES_MAX,
-    SUBSCRIBER_STALL_TIMEOUT, SUBSCRIPTIONS_MAX,
+    SUBSCRIBER_BACKLOG_BYTES, SUBSCRIBER_BYTES_MAX, SUBSCRIBER_MESSAGE_BYTES_MAX, SUBSCRIBER_MESSAGES_MAX,
+    SUBSCRIBER_OUTPUT_BYTES_MAX, SUBSCRIBER_STALL_TIMEOUT, SUBSCRIPTIONS_MAX,
 };
-use crate::session::{ListenerKind, Session};
+use crate::session::{ListenerKind, Session, detach_argument};
 use crate::tracking::session::INVALIDATIONS;
 
 /// The memory overhead of a subscription, in bytes: its entries in the connection's set and in the broker.
@@ -70,6 +70,11 @@ struct MessagePayload {
 type QueuedMessage = (PushMessage, MemoryCharge);
 
 impl PushMessage {
+    /// Returns what the message counts towards the size of a [`Mailbox`].
+    fn queued_bytes(&self) -> usize {
+        self.bytes().min(SUBSCRIBER_MESSAGE_BYTES_MAX)
+    }
+
     fn bytes(&self) -> usize {
         match self {
             Self::Published(message) => message.payload.charge.bytes(),
@@ -122,7 +127,8 @@ impl Mailbox {
     pub(crate) fn put(&self, message: PushMessage) {
         let bytes = message.bytes();
         let account = &self.client.account;
-        let queued_bytes = self.bytes.fetch_add(bytes, Relaxed) + bytes;
+        let counted = message.queued_bytes();
+        let queued_bytes = self.bytes.fetch_add(counted, Relaxed) + counted;
         if queued_bytes > SUBSCRIBER_BYTES_MAX || account.is_evicted() {
             return self.client.close();
         }
@@ -204,10 +210,9 @@ impl Broker {
         !backlogged.is_empty()
     }
 
-    /// Copies a message, because a short argument would keep the whole buffer of its sender alive.
-    fn payload(&self, channel: &[u8], text: &[u8]) -> Arc<MessagePayload> {
+    fn payload(&self, channel: &Bytes, text: &Bytes) -> Arc<MessagePayload> {
         let charge = self.account.charge(size_of::<MessagePayload>() + channel.len() + text.len(), 0);
-        let (channel, text) = (Bytes::copy_from_slice(channel), Bytes::copy_from_slice(text));
+        let (channel, text) = (detach_argument(channel), detach_argument(text));
         Arc::new(MessagePayload { channel, text, charge })
     }
 
@@ -357,7 +362,7 @@ impl Subscriptions {
     }
 
     fn dequeue(&self, (message, _charge): QueuedMessage) -> PushMessage {
-        self.mailbox.bytes.fetch_sub(message.bytes(), Relaxed);
+        self.mailbox.bytes.fetch_sub(message.queued_bytes(), Relaxed);
         let mut stalled_since = self.mailbox.stalled_since.lock();
         *stalled_since = (!self.messages.is_empty()).then(Instant::now);
         message
@@ -470,6 +475,17 @@ mod tests {
         mailbox.set_socket_full_since(None);
         assert!(mailbox.is_catching_up());
         assert!(subscriber.try_next().is_some() && !mailbox.is_catching_up());
+    }
+
+    #[tokio::test]
+    async fn message_above_the_queue_limit_is_delivered() {
+        let broker = Arc::new(Broker::new(&Arc::default()));
+        let mut subscriber = Subscriptions::new(&broker, &RespClient::for_test(), ListenerKind::Standalone);
+        subscriber.add(TopicKind::Channel, b"c");
+        for len in [SUBSCRIBER_BYTES_MAX + 1, 1] {
+            broker.publish(false, &Bytes::from_static(b"c"), &Bytes::from(vec![0; len]));
+        }
+        assert_eq!(subscriber.queued(), 2);
     }
 
     #[tokio::test]

@@ -1,6 +1,7 @@
 //! Per-connection state: protocol version, database, consistency level, transaction, subscriptions and
 //! credentials. It is independent of the socket and the cluster.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -9,7 +10,6 @@ use quorate_base::key::{DEFAULT_NAMESPACE, Key, NamespaceId};
 use quorate_common::client_memory::MemoryCharge;
 use quorate_common::config::{Config, Consistency};
 use quorate_net::auth::{Caller, Grant};
-use quorate_node::limits::RESP_QUEUED_COMMANDS_MAX;
 use quorate_redis::commands::spec::Property;
 use quorate_redis::errors;
 use quorate_redis::plan::Context;
@@ -23,7 +23,8 @@ use crate::acl::may_subscribe;
 use crate::blocking::BlockedCommand;
 use crate::client_registry::RespClient;
 use crate::command_table::CommandEntry;
-use crate::limits::{RESP_BATCH_COMMANDS_MAX, RESP_QUEUED_BYTES_MAX};
+use crate::large_reply::LargeReply;
+use crate::limits::{RESP_BATCH_COMMANDS_MAX, RESP_QUEUED_BYTES_MAX, RESP_SHARED_ARGUMENT_BYTES_MIN};
 use crate::pubsub::{Broker, PushMessage, Subscriptions};
 use crate::tracking::session::{Tracking, invalidation};
 
@@ -54,6 +55,51 @@ pub(crate) const ARGUMENT_BYTES: usize = size_of::<Bytes>() + 32;
 /// Watched keys, each with a condition that fails once the key changes.
 pub(crate) type Watched = Vec<(Key, Condition)>;
 
+/// The keys that a connection watches.
+#[derive(Debug, Default)]
+pub(crate) struct WatchedKeys {
+    conditions: BTreeMap<Key, Condition>,
+    bytes: usize,
+}
+
+impl WatchedKeys {
+    /// Returns the memory that a watched key uses.
+    pub(crate) fn bytes_of(key: &Key) -> usize {
+        key.as_bytes().len() + ARGUMENT_BYTES
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.conditions.is_empty()
+    }
+
+    pub(crate) fn contains(&self, key: &Key) -> bool {
+        self.conditions.contains_key(key)
+    }
+
+    /// Adds a key that is not watched yet.
+    pub(crate) fn insert(&mut self, key: Key, unchanged: Condition) {
+        self.bytes += Self::bytes_of(&key);
+        self.conditions.insert(key, unchanged);
+    }
+
+    pub(crate) fn clear(&mut self) {
+        *self = Self::default();
+    }
+}
+
+/// Returns an argument for long-term storage. A short one is copied, because it would keep a much larger read buffer alive.
+pub(crate) fn detach_argument(argument: &Bytes) -> Bytes {
+    if argument.len() < RESP_SHARED_ARGUMENT_BYTES_MIN {
+        Bytes::copy_from_slice(argument)
+    } else {
+        argument.clone()
+    }
+}
+
 /// The commands between `MULTI` and `EXEC`.
 #[derive(Debug, Default)]
 pub(crate) struct QueuedCommands {
@@ -69,20 +115,19 @@ pub(crate) struct QueuedCommands {
 impl QueuedCommands {
     /// Queues a command, or returns an error if the queue is full. An aborted transaction discards further
     /// commands.
-    ///
-    /// Arguments are copied, because they may share a much larger read buffer.
     pub(crate) fn push(&mut self, frame: &[Bytes]) -> Result<(), Value> {
         if self.is_aborted {
             return Ok(());
         }
         self.bytes += frame.iter().map(|argument| argument.len() + ARGUMENT_BYTES).sum::<usize>();
-        if self.frames.len() >= RESP_QUEUED_COMMANDS_MAX || self.bytes > RESP_QUEUED_BYTES_MAX {
-            return Err(Value::err(
-                "too many commands are queued in this transaction, or they are too large; \
-                split it",
-            ));
+        if self.bytes > RESP_QUEUED_BYTES_MAX {
+            return Err(Value::err(format_args!(
+                "the transaction is too large: its commands have {} bytes, and the limit is {RESP_QUEUED_BYTES_MAX}; \
+                 split it",
+                self.bytes
+            )));
         }
-        self.frames.push(frame.iter().map(|argument| Bytes::copy_from_slice(argument)).collect());
+        self.frames.push(frame.iter().map(detach_argument).collect());
         Ok(())
     }
 }
@@ -103,7 +148,7 @@ pub(crate) struct Session {
     /// Whether the client reads from replicas (`READONLY`).
     pub(crate) readonly: bool,
     pub(crate) queue: Option<QueuedCommands>,
-    pub(crate) watched: Watched,
+    pub(crate) watched: WatchedKeys,
     /// The permissions of the client's token, or `None` if the client has not authenticated.
     pub(crate) grant: Option<Arc<Grant>>,
     pub(crate) commands: u64,
@@ -111,6 +156,10 @@ pub(crate) struct Session {
     pub(crate) closing: bool,
     /// The blocked command, if any. No other command is executed meanwhile.
     pub(crate) blocked: Option<BlockedCommand>,
+    /// Whether the owner of the session sends `large_reply` after each run.
+    pub(crate) streams_replies: bool,
+    /// The rest of the run's last reply.
+    pub(crate) large_reply: Option<Box<LargeReply>>,
     pub(crate) subscriptions: Option<Subscriptions>,
     /// The state of `CLIENT TRACKING`. It uses the mailbox of `subscriptions`.
     pub(crate) tracking: Option<Tracking>,
@@ -127,8 +176,6 @@ pub(crate) struct Session {
     pub(crate) output_charge: MemoryCharge,
     /// The memory of the transaction, the watched keys, the subscriptions and the tracking prefixes.
     state_charge: MemoryCharge,
-    /// The number of watched keys when their memory was last computed, and that memory in bytes.
-    watched_size: (usize, usize),
     requires_token: bool,
     value_bytes_max: usize,
     consistency_default: Consistency,
@@ -142,7 +189,6 @@ impl Session {
             has_large_reads: false,
             output_charge: client.account.buffer(),
             state_charge: client.account.buffer(),
-            watched_size: (0, 0),
             requires_token: config.auth,
             client,
             listener_kind,
@@ -153,11 +199,13 @@ impl Session {
             consistency: config.resp_consistency,
             readonly: false,
             queue: None,
-            watched: Vec::new(),
+            watched: WatchedKeys::default(),
             grant: None,
             commands: 0,
             closing: false,
             blocked: None,
+            streams_replies: false,
+            large_reply: None,
             subscriptions: None,
             tracking: None,
             has_async_write: false,
@@ -253,14 +301,10 @@ impl Session {
 
     /// Charges the memory that the session keeps between commands.
     pub(crate) fn charge_state(&mut self) {
-        if self.watched_size.0 != self.watched.len() {
-            let bytes = self.watched.iter().map(|(key, _)| key.as_bytes().len() + ARGUMENT_BYTES).sum();
-            self.watched_size = (self.watched.len(), bytes);
-        }
         let queued = self.queue.as_ref().map_or(0, |queue| queue.bytes);
         let subscribed = self.subscriptions.as_ref().map_or(0, Subscriptions::bytes);
         let prefixes = self.tracking.as_ref().map_or(0, |tracking| tracking.prefix_bytes);
-        self.state_charge.set(queued + self.watched_size.1 + subscribed + prefixes);
+        self.state_charge.set(queued + self.watched.bytes() + subscribed + prefixes);
     }
 
     pub(crate) fn set_protocol(&mut self, protocol: RespVersion) {
@@ -276,7 +320,7 @@ impl Session {
     pub(crate) fn end_transaction(&mut self) -> Option<(QueuedCommands, Watched)> {
         let queue = self.queue.take()?;
         self.publish_queue_len();
-        Some((queue, std::mem::take(&mut self.watched)))
+        Some((queue, std::mem::take(&mut self.watched).conditions.into_iter().collect()))
     }
 
     /// Forgets the open transaction, if any, because the pipeline resumes before its `MULTI`.
@@ -362,10 +406,9 @@ mod tests {
     }
 
     #[test]
-    fn transaction_queue_is_limited_in_commands_and_bytes() {
+    fn transaction_queue_is_limited_by_bytes_only() {
         let mut commands = QueuedCommands::default();
-        let pushed = (0..=RESP_QUEUED_COMMANDS_MAX).filter(|_| commands.push(&frame(1, 1)).is_ok()).count();
-        assert_eq!(pushed, RESP_QUEUED_COMMANDS_MAX);
+        assert!((0..100_000).all(|_| commands.push(&frame(1, 1)).is_ok()));
         for (arguments, len) in [(2, 1 << 20), (1 << 16, 0)] {
             let mut queue = QueuedCommands::default();
             let pushed = (0..1000).take_while(|_| queue.push(&frame(arguments, len)).is_ok()).count();

@@ -31,11 +31,12 @@ use tokio::time::Instant;
 
 use crate::command_table::CommandKind;
 use crate::commit_order::{self, Message, Publication};
-use crate::limits::{RESP_OUTPUT_BYTES_MAX, RESP_RUN_TXN_COMMANDS_MAX, RESP_WATCHED_MAX};
+use crate::limits::{RESP_OUTPUT_BYTES_MAX, RESP_RUN_TXN_COMMANDS_MAX, RESP_WATCHED_BYTES_MAX};
 use crate::scripting::commands as script;
+use crate::scripting::offload::{is_offloaded, is_slow_to_plan};
 use crate::server::connection::parse_select;
 use crate::server::{Call, ServerCommand};
-use crate::session::{ListenerKind, Session};
+use crate::session::{ListenerKind, Session, WatchedKeys};
 use crate::{RespShared, command_table, databases, server};
 
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
@@ -86,16 +87,17 @@ pub(crate) async fn watch(call: &mut Call<'_>) -> Result<Value, Value> {
     if call.session.queue.is_some() {
         return Err(Value::err("WATCH inside MULTI is not allowed"));
     }
-    let keys = call.arguments.iter().map(|key| Key::new(call.context.namespace, key));
-    let mut keys: BTreeSet<Key> = keys.collect::<Result<_, _>>().map_err(Value::err)?;
+    // A key above the length limit is never stored, so it cannot change.
+    let keys = call.arguments.iter().filter_map(|key| Key::new(call.context.namespace, key).ok());
+    let mut keys: BTreeSet<Key> = keys.collect();
     // A key that is already watched keeps the version it had when it was first watched.
-    let already_watched: BTreeSet<&Key> = call.session.watched.iter().map(|(key, _)| key).collect();
-    keys.retain(|key| !already_watched.contains(key));
-    if call.session.watched.len() + keys.len() > RESP_WATCHED_MAX {
-        return Err(Value::err(
-            "too many keys are watched on this connection; WATCH fewer keys, or call \
-            UNWATCH",
-        ));
+    keys.retain(|key| !call.session.watched.contains(key));
+    let bytes = call.session.watched.bytes() + keys.iter().map(WatchedKeys::bytes_of).sum::<usize>();
+    if bytes > RESP_WATCHED_BYTES_MAX {
+        return Err(Value::err(format_args!(
+            "the watched keys would use {bytes} bytes, and the limit is {RESP_WATCHED_BYTES_MAX}; WATCH fewer keys, \
+             or call UNWATCH"
+        )));
     }
     let consistency = Consistency::Linearizable;
     let max_staleness = None;
@@ -110,7 +112,7 @@ pub(crate) async fn watch(call: &mut Call<'_>) -> Result<Value, Value> {
         // A pipelining client may continue without reading this reply, so a key that could not be read counts
         // as changed.
         let unchanged = found.as_ref().map_or(Condition::Version(u64::MAX), ReadOk::unchanged);
-        call.session.watched.push((key, unchanged));
+        call.session.watched.insert(key, unchanged);
         failed = failed.and(found.map(drop));
     }
     failed.map(|()| Value::OK).map_err(Value::from)
@@ -283,7 +285,11 @@ fn plan_one(node: &Node, context: &Context, frame: &[Bytes], commands: &mut Vec<
         Some(CommandKind::Server(server)) => return QueuedReply::Server(server, frame[1..].to_vec()),
         None => return QueuedReply::Ready(Value::Error(ABORTED.to_owned())),
     };
+    if is_slow_to_plan(&command.spec, &frame[1..]) {
+        return QueuedReply::Steps;
+    }
     match databases::plan(node, command, context, &frame[1..]) {
+        Ok(plan) if is_offloaded(node, &command.spec, &plan) => QueuedReply::Steps,
         Ok(Plan::Immediate(value)) | Err(value) => QueuedReply::Ready(value),
         Ok(Plan::Read { keys, part, builder }) => {
             let count = keys.len();

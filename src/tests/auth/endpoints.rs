@@ -70,7 +70,7 @@ fn rules(access: RouteAccess, pattern: &str, method: &str) -> (&'static [&'stati
         RouteAccess::Keys if pattern.starts_with("/v1/locks") => {
             (&["write on default prefix lock:"], vec!["read on *", "write on default prefix user:", "admin"])
         }
-        // Any caller with key permissions gets past authorisation, and then the empty key is rejected.
+        // No prefix covers the empty key.
         RouteAccess::Keys if pattern.ends_with('/') => (&["read,write on *"], vec!["admin", "metrics"]),
         RouteAccess::Keys if reads => (
             &["read on default prefix user:"],

@@ -61,8 +61,7 @@ async fn curl_default_content_type_is_treated_as_json() {
 async fn bad_keys() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
-    let long = "k".repeat(1025);
-    for key in ["", "%", "%4", "a%zz", long.as_str()] {
+    for key in ["%", "%4", "a%zz"] {
         for view in ["kv", "raw"] {
             let path = format!("/v1/{view}/default/{key}");
             client.put(&path, r#"{"value":1}"#).await.not_applied(400, "bad-key");
@@ -70,7 +69,12 @@ async fn bad_keys() {
             client.delete(&path).await.not_applied(400, "bad-key");
         }
     }
-    client.put(&format!("/v1/kv/default/{}", "k".repeat(1024)), r#"{"value":1}"#).await.json(201);
+    let long = "a2tr".repeat(22_000);
+    for (path, key) in [("/v1/kv/default/", "?"), ("/v1/kv/default/", &long), ("/v1/kv/default/a", "YQ==")] {
+        let header = [("X-Quorate-Key", key)];
+        client.send("PUT", path, &header, r#"{"value":1}"#).await.not_applied(400, "bad-key");
+    }
+    client.put(&format!("/v1/kv/default/{}", "k".repeat(60_000)), r#"{"value":1}"#).await.json(201);
     client.put(&format!("/v1/kv/default/{}", "%ff".repeat(1024)), r#"{"value":1}"#).await.json(201);
     cluster.stop().await;
 }

@@ -65,7 +65,7 @@ async fn invalid_operation_does_not_affect_others() {
         {"op": "set", "key": "a", "value": 1},
         {"op": "pop", "key": "a"},
         {"op": "get"},
-        {"op": "get", "key": ""},
+        {"op": "get", "key": "k".repeat(65_537)},
         {"op": "get", "key": "a", "key_b64": "YQ=="},
         {"op": "get", "key": "a", "value": 1},
         {"op": "set", "key": "a", "value": 1, "ttl_ms": 0},

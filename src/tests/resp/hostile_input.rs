@@ -1,6 +1,5 @@
 //! Hostile input: malformed, huge or incomplete requests, and short commands that are expensive.
 
-use quorate_node::limits::RESP_QUEUED_COMMANDS_MAX;
 use quorate_redis::limits::RESP_ARGUMENTS_MAX;
 use quorate_resp::limits::RESP_SERVER_ARGUMENTS_MAX;
 
@@ -50,10 +49,10 @@ async fn incomplete_requests_do_not_block_other_clients() {
 async fn maximum_argument_count_gets_a_reply() {
     let cluster = Cluster::single().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
-    let mut bytes = format!("*{RESP_ARGUMENTS_MAX}\r\n$3\r\nDEL\r\n").into_bytes();
+    let mut bytes = format!("*{RESP_ARGUMENTS_MAX}\r\n$3\r\nGET\r\n").into_bytes();
     bytes.extend(b"$0\r\n\r\n".repeat(RESP_ARGUMENTS_MAX - 1));
     redis.send(&bytes).await;
-    assert!(redis.read_reply().await.starts_with("-ERR "), "a key must not be empty");
+    assert!(redis.read_reply().await.starts_with("-ERR "), "GET takes one key");
     assert_eq!(redis.call("PING").await, "+PONG");
     cluster.stop().await;
 }
@@ -62,27 +61,22 @@ async fn maximum_argument_count_gets_a_reply() {
 async fn oversized_transaction_is_aborted() {
     let cluster = Cluster::single().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
-    let refused = "-ERR too many commands are queued in this transaction, or they are too large; split it";
-    let all = [request("MULTI"), request("SET a 1").repeat(RESP_QUEUED_COMMANDS_MAX + 1), request("EXEC")];
-    redis.send(&all.concat()).await;
-    assert_eq!(redis.read_reply().await, "+OK");
-    for number in 0..RESP_QUEUED_COMMANDS_MAX {
-        assert_eq!(redis.read_reply().await, "+QUEUED", "command {number}");
-    }
-    assert_eq!(redis.read_reply().await, refused);
     let aborted = "-EXECABORT Transaction discarded because of previous errors.";
-    assert_eq!(redis.read_reply().await, aborted);
     // Empty arguments are short on the wire, but each counts towards the limit.
     redis.call("MULTI").await;
+    redis.call("SET a 1").await;
     let many =
         [format!("*{}\r\n$3\r\nDEL\r\n", 1 << 17).into_bytes(), b"$0\r\n\r\n".repeat((1 << 17) - 1)].concat();
     let mut replies = Vec::new();
-    for _ in 0..9 {
+    for _ in 0..10 {
         redis.send(&many).await;
         replies.push(redis.read_reply().await);
     }
-    assert_eq!((replies[0].as_str(), replies[8].as_str()), ("+QUEUED", "+QUEUED"), "{replies:?}");
-    assert!(replies.iter().any(|reply| reply == refused), "{replies:?}");
+    assert_eq!((replies[0].as_str(), replies[9].as_str()), ("+QUEUED", "+QUEUED"), "{replies:?}");
+    assert!(
+        replies.iter().any(|reply| reply.starts_with("-ERR the transaction is too large")),
+        "{replies:?}"
+    );
     assert_eq!(redis.call("EXEC").await, aborted);
     assert_eq!(redis.call("EXISTS a").await, ":0");
     cluster.stop().await;

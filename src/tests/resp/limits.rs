@@ -106,7 +106,7 @@ async fn oversized_command_is_rejected_without_disconnecting() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn oversized_command_aborts_the_transaction() {
-    let cluster = Cluster::single().await;
+    let cluster = Cluster::single_with(|config| config.value_max = 1 << 20).await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     let long = format!("SET {{a}}1 {}", "v".repeat(3 << 20));
     let refused = too_long(1 << 20);

@@ -48,12 +48,12 @@ async fn pipelined_gets_are_correct_on_every_node_and_consistency_level() {
 async fn commands_between_gets_take_effect() {
     let cluster = Cluster::single().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
-    let long = format!("GET {}", "k".repeat(1025));
+    let long = format!("GET {}", "k".repeat(65_537));
     let script = [
         ("GET b", "nil"),
         ("SET b 2", "+OK"),
         ("get b", "\"2\""),
-        (&long, "-ERR key of 1025 bytes exceeds the limit of 1024 bytes"),
+        (&long, "nil"),
         ("GET b", "\"2\""),
         ("CLIENT REPLY SKIP", ""),
         ("GET b", ""),

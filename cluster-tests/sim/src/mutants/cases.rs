@@ -76,10 +76,12 @@ pub(super) const CASES: [Case; Mutant::ALL.len() - NOT_SIMULATED.len()] = [
     case(Mutant::ReorderPipeline, 20, Profile::Pipelines),
     case(Mutant::FollowerReadBeforeApplied, 20, Profile::FollowerReads),
     case(Mutant::JoinReadIndexRequest, 40, Profile::FollowerReads),
+    case(Mutant::ExposePartialValue, 10, Profile::Chunks),
+    case(Mutant::ForgetCollectionChanges, 40, Profile::Chunks),
 ];
 
 /// Every profile that a case may use.
-pub(super) const PROFILES: [Profile; 18] = [
+pub(super) const PROFILES: [Profile; 19] = [
     Profile::All,
     Profile::Leases,
     Profile::Transfers,
@@ -98,6 +100,7 @@ pub(super) const PROFILES: [Profile; 18] = [
     Profile::Retries,
     Profile::Pipelines,
     Profile::FollowerReads,
+    Profile::Chunks,
 ];
 
 #[cfg(test)]

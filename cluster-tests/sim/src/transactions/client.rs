@@ -12,6 +12,7 @@ use rand::seq::SliceRandom;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 
+use super::large_values::{LargeAction, STAGED_ELEMENT_CHUNKS, large_list};
 use super::list_keys::ListNames;
 use super::pipeline::PipelineCommand;
 use super::request::{ListOperation, SeenList, TxnCall, TxnResponse};
@@ -25,6 +26,8 @@ const NETWORK_DELAY_NS: u64 = MS;
 const TIMEOUT_MS: std::ops::RangeInclusive<u64> = 300..=4000;
 /// Longest pause after a transaction that failed, ns.
 const BACK_OFF_NS: u64 = 50 * MS;
+/// Longest pause of a client with large values, ns. Their lists are never deleted, so they must grow slowly.
+const LARGE_VALUE_PAUSE_NS: u64 = 200 * MS;
 /// Most lists in one transaction.
 const LISTS_MAX: usize = 4;
 /// The range of the number of commands in a pipeline.
@@ -59,6 +62,8 @@ pub(super) struct TxnClient {
     /// Chooses which requests are pipelines.
     pipelining: StdRng,
     pipeline_percent: u32,
+    /// The chunk size in bytes, if this client uses the lists of large elements.
+    chunk_bytes: Option<usize>,
     lists: ListNames,
     pending: Option<Pending>,
     /// When the client issues its next request, in ns.
@@ -85,6 +90,7 @@ impl TxnClient {
             latching,
             pipelining,
             pipeline_percent: plan.pipeline_percent,
+            chunk_bytes: None,
             lists,
             pending: None,
             idle_until_ns: 0,
@@ -94,6 +100,11 @@ impl TxnClient {
             node: 0,
             timeout_ns: 0,
         }
+    }
+
+    /// Makes the client use only the lists of large elements.
+    pub(super) fn with_large_values(self, plan: &Plan) -> Self {
+        Self { chunk_bytes: Some(plan.chunk_bytes), pause_ns: LARGE_VALUE_PAUSE_NS, ..self }
     }
 
     /// Polls for a response or timeout. Returns the time of the call and its results, once it has completed.
@@ -140,6 +151,9 @@ impl TxnClient {
     }
 
     fn choose(&mut self, now_ns: u64) -> TxnCall {
+        if let Some(chunk_bytes) = self.chunk_bytes {
+            return self.large_value_call(now_ns, chunk_bytes);
+        }
         if self.pipelining.random_ratio(self.pipeline_percent, 100) {
             return TxnCall::Pipeline(self.pipeline(now_ns));
         }
@@ -168,6 +182,23 @@ impl TxnClient {
             5..7 => TxnCall::Copied(self.operations(keys)),
             _ => TxnCall::Commit(Vec::new(), self.operations(keys)),
         }
+    }
+
+    fn large_value_call(&mut self, now_ns: u64, chunk_bytes: usize) -> TxnCall {
+        // There are at least two lists, which begin in different groups if there are several.
+        let lists = self.shuffled_lists(now_ns);
+        self.appended += 1;
+        let element = self.id * ELEMENTS_STEP + self.appended;
+        let action = match self.random.random_range(0..10) {
+            0..4 => LargeAction::Append { element, bytes: self.random.random_range(0..3 * chunk_bytes) },
+            4..6 => LargeAction::Append { element, bytes: STAGED_ELEMENT_CHUNKS * chunk_bytes },
+            6..8 => LargeAction::Read,
+            _ => LargeAction::ReadCopy {
+                copy: format!("{}-copy-{element}", lists[1]),
+                renamed: format!("{}-renamed-{element}", lists[0]),
+            },
+        };
+        TxnCall::Large(large_list(&lists[0]), action)
     }
 
     fn shuffled_lists(&mut self, now_ns: u64) -> Vec<String> {

@@ -4,8 +4,9 @@
 //! [`quorate_checker::transactions`] checks.
 
 mod client;
+mod final_checks;
+mod large_values;
 mod list_keys;
-mod lock_leaks;
 mod pipeline;
 mod request;
 
@@ -15,8 +16,8 @@ use quorate_checker::transactions;
 use quorate_checker::transactions::{MicroOp, Transaction};
 
 use self::client::{TxnClient, TxnRequest};
+pub(crate) use self::final_checks::{check_transfers, check_unlocked, read_large_lists};
 pub(crate) use self::list_keys::ListNames;
-pub(crate) use self::lock_leaks::check_unlocked;
 use self::request::TxnResponse;
 use crate::cluster::Cluster;
 use crate::outcome::Violation;
@@ -25,6 +26,8 @@ use crate::seed::Seed;
 
 /// The id of the first transaction client. Lower ids belong to the other clients.
 const FIRST_CLIENT: u64 = 100;
+/// The id of the first client with large values.
+const FIRST_LARGE_VALUE_CLIENT: u64 = 2000;
 
 /// All transaction clients.
 #[derive(Default)]
@@ -39,7 +42,11 @@ impl TxnClients {
     pub(crate) fn new(seed: Seed, plan: &Plan) -> Self {
         let lists = ListNames::new(plan);
         let client = |nth| TxnClient::new(FIRST_CLIENT + nth, seed, plan, lists.clone());
-        Self { clients: (0..plan.txn_clients).map(client).collect(), ..Self::default() }
+        let large = |nth| {
+            TxnClient::new(FIRST_LARGE_VALUE_CLIENT + nth, seed, plan, lists.clone()).with_large_values(plan)
+        };
+        let clients = (0..plan.txn_clients).map(client).chain((0..plan.large_value_clients).map(large));
+        Self { clients: clients.collect(), ..Self::default() }
     }
 
     /// Returns whether no client is waiting for a response.
@@ -111,7 +118,10 @@ impl Cluster {
 
     fn record_transaction(&mut self, node: u64, timeout_ns: u64, transaction: Transaction, error: &str) {
         let description = format!("{transaction} {error}");
-        if transaction.operations.iter().any(|operation| matches!(operation, MicroOp::Append { .. })) {
+        let appends =
+            transaction.operations.iter().any(|operation| matches!(operation, MicroOp::Append { .. }));
+        // A transfer that makes progress may outlast its client's timeout, even without a fault.
+        if appends && transaction.client < FIRST_LARGE_VALUE_CLIENT {
             self.failover.writes.push(WriteRequest {
                 node,
                 connected_ns: transaction.call_ns,

@@ -12,6 +12,7 @@ use quorate_state::command::{Append, BitOp, BitOperator, Command, Condition, Con
 use quorate_state::map::Entry;
 use tokio::time::Instant;
 
+use super::large_values::LargeAction;
 use super::pipeline::{self, PipelineCommand};
 use crate::client::ApiPath;
 use crate::fast_path::execute_via;
@@ -46,6 +47,8 @@ pub(super) enum TxnCall {
     Single(ListOperation, bool),
     /// Executes commands in order. Each is a transaction of its own.
     Pipeline(Vec<PipelineCommand>),
+    /// Executes one operation on a list of large elements.
+    Large(String, LargeAction),
 }
 
 /// The classified result of a transaction.
@@ -74,6 +77,9 @@ impl TxnCall {
     /// The results for a call that did not succeed, one for each of its transactions.
     pub(super) fn without_response(&self, outcome: Outcome, error: &str) -> Vec<TxnResponse> {
         let transactions: Vec<&[ListOperation]> = match self {
+            Self::Large(list, action) => {
+                return vec![TxnResponse::unsuccessful(&[action.operation(list)], outcome, error.to_owned())];
+            }
             Self::ConsistentRead(..) => vec![&[][..]],
             Self::Commit(_, operations) | Self::Latched(_, operations, _) | Self::Copied(operations) => {
                 vec![operations.as_slice()]
@@ -100,6 +106,7 @@ impl TxnCall {
             }
             Self::Copied(operations) => copied(node, operations, deadline).await,
             Self::Single(operation, fast_path) => single(node, operation, *fast_path, timeout).await,
+            Self::Large(list, action) => action.execute(node, list, deadline).await,
             Self::Pipeline(commands) => return pipeline::execute(node, commands, deadline).await,
         };
         match response {

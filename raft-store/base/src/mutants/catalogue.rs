@@ -137,6 +137,10 @@ catalogue! {
         "a follower serves a linearizable read before it has applied the read index",
     51 JoinReadIndexRequest "join-read-index-request"
         "a follower's read joins a request for a read index that is already in flight",
+    52 ExposePartialValue "expose-partial-value"
+        "a staged value counts as complete without the contents of its last chunk",
+    53 ForgetCollectionChanges "forget-collection-changes"
+        "a slot migration misses the changes to a large collection that it has already copied",
 }
 
 impl Mutant {
@@ -177,6 +181,6 @@ mod tests {
             assert_eq!(mutant.number().to_string().parse(), Ok(mutant));
         }
         assert_eq!("0".parse::<Mutant>(), Err(UnknownMutant("0".to_owned())));
-        assert!(Mutant::ALL.iter().map(|mutant| mutant.number()).eq(1..=51));
+        assert!(Mutant::ALL.iter().map(|mutant| mutant.number()).eq(1..=53));
     }
 }

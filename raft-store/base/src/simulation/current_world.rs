@@ -15,6 +15,10 @@ pub trait World {
     fn wall_ms(&self) -> u64;
     /// Returns 64 random bits.
     fn random_u64(&self) -> u64;
+    /// Returns the size of the chunks in which this machine sends large data, in bytes.
+    fn chunk_bytes(&self) -> usize {
+        crate::limits::CHUNK_BYTES
+    }
 }
 
 thread_local! {

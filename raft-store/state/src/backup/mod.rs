@@ -23,13 +23,15 @@ use bytes::{Buf, Bytes, BytesMut};
 use quorate_base::codec::{Decoder, put_u32};
 use quorate_base::limits::BACKUP_PAGE_BYTES_MAX;
 
+mod import_chunk;
 mod page;
 #[cfg(test)]
 mod tests;
 
-pub use page::{BackupKey, BackupPage, BackupRecord, Unchanged, records};
+pub use import_chunk::ImportChunk;
+pub use page::{BackupKey, BackupPage, BackupRecord, PageReader, PageWriter, Unchanged, count_keys};
 
-const MAGIC: &[u8] = b"QBAK\x01";
+const MAGIC: &[u8] = b"QBAK\x02";
 const HEADER_BYTES: usize = 1 + 3 * size_of::<u32>();
 
 /// One frame of a backup.
@@ -37,7 +39,7 @@ const HEADER_BYTES: usize = 1 + 3 * size_of::<u32>();
 pub enum BackupFrame {
     /// The first frame.
     Head(Bytes),
-    /// Compressed records, for [`records`].
+    /// Compressed records, for a [`PageReader`].
     Page(Bytes),
     /// The last frame of a complete backup.
     End(Bytes),
@@ -66,7 +68,7 @@ pub struct BackupWriter {
 }
 
 impl BackupWriter {
-    /// Returns the bytes of the next frame. The body of a page is already compressed, by [`BackupPage`].
+    /// Returns the bytes of the next frame. The body of a page is already compressed, by [`PageWriter`].
     pub fn frame(&mut self, frame: &BackupFrame) -> Bytes {
         let (kind, body) = match frame {
             BackupFrame::Head(body) => (0, body),

@@ -1,17 +1,24 @@
 //! Backup pages: compressed sequences of key records.
+//!
+//! A large value is a record with the key and an empty value, followed by one record for each [chunk](crate::chunk).
+//! The chunks continue on the next pages, so that the size of a page does not depend on the size of a value.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Bytes, BytesMut};
-use quorate_base::codec::{DecodeError, Decoder, put_varint};
+use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_varint};
+use quorate_base::key::Key;
 use quorate_base::limits::{BACKUP_PAGE_BYTES, BACKUP_PAGE_BYTES_MAX};
 use quorate_base::slot::{SLOTS, Slot};
 
+use crate::chunk::{Value, ValueAssembler, ValueWriter};
 use crate::map::{CopiedKey, Position, TtlMap, copied, put_copied};
 
 const KEY: u8 = 0;
 const UNCHANGED: u8 = 1;
 const HOT_KEY: u8 = 2;
+const LARGE_KEY: u8 = 3;
+const CHUNK: u8 = 4;
 
 /// A key in a backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,47 +43,114 @@ pub enum BackupRecord {
 pub struct BackupPage {
     /// The records, compressed.
     pub records: Bytes,
-    /// The number of keys in the page, including unchanged ones.
+    /// The number of keys that the page adds to the backup, including unchanged ones.
     pub keys: u64,
     /// The position from which to continue, or `None` at the end of the slots.
     pub next: Option<Position>,
 }
 
-impl BackupPage {
+/// Writes the pages of one map. It keeps its position in a large value, so each page must be requested once, in order.
+#[derive(Debug)]
+pub struct PageWriter {
+    chunk_bytes: usize,
+    /// The large values that are not written completely. Each has its key until that is written.
+    large: VecDeque<(Option<BackupKey>, ValueWriter)>,
+    /// The position that follows the large values.
+    next: Option<Position>,
+}
+
+impl PageWriter {
+    /// Creates a writer that splits values of more than `chunk_bytes` into chunks.
+    pub fn new(chunk_bytes: usize) -> Self {
+        Self { chunk_bytes, large: VecDeque::new(), next: None }
+    }
+
     /// Returns a page of the map's records from position `from`, at most up to the end of slot `last`. For an
     /// entry whose version is at most `known` for its slot, only the version is stored.
-    pub fn of(
+    pub fn page(
+        &mut self,
         map: &TtlMap,
         from: Position,
         last: Slot,
         known: impl Fn(Slot) -> u64,
         is_hot: impl Fn(Position) -> bool,
-    ) -> Self {
-        let mut records = Vec::with_capacity(BACKUP_PAGE_BYTES + BACKUP_PAGE_BYTES / 8);
+    ) -> BackupPage {
+        let mut records = Vec::with_capacity(BACKUP_PAGE_BYTES + BACKUP_PAGE_BYTES / 2);
+        let mut keys = 0;
+        if self.large.is_empty() {
+            keys = self.put_entries(&mut records, map, from, last, known, is_hot);
+        }
+        self.put_chunks(&mut records);
+        let next = if self.large.is_empty() { self.next } else { Some(from) };
+        BackupPage { records: compress(&records), keys, next }
+    }
+
+    /// Appends entries until the page is full or one is large. Returns their number.
+    fn put_entries(
+        &mut self,
+        records: &mut Vec<u8>,
+        map: &TtlMap,
+        from: Position,
+        last: Slot,
+        known: impl Fn(Slot) -> u64,
+        is_hot: impl Fn(Position) -> bool,
+    ) -> u64 {
         let (mut unchanged, mut keys, mut scratch) = (Vec::new(), 0, BytesMut::new());
         let ahead_ms = map.wall_ms().wrapping_sub(map.time_ms()) as i64;
-        let (mut before, mut next) = (from, None);
+        let mut before = from;
+        self.next = None;
         for (position, entry) in map.view().client_entries(from, last) {
-            // Never split keys with the same position across pages.
-            if records.len() >= BACKUP_PAGE_BYTES && position != before {
-                next = Some(position);
+            let is_full = records.len() + size_of::<u64>() * unchanged.len() >= BACKUP_PAGE_BYTES;
+            // The next page could not start between two keys with the same position.
+            if (is_full || !self.large.is_empty()) && position != before {
+                self.next = Some(position);
                 break;
             }
             if position.slot() != before.slot() {
-                put_unchanged(&mut records, before.slot(), &mut unchanged);
+                put_unchanged(records, before.slot(), &mut unchanged);
             }
             (before, keys) = (position, keys + 1);
             let version = entry.record.stamp.version;
             if version <= known(position.slot()) {
                 unchanged.push(version);
+                continue;
+            }
+            let mut copied = CopiedKey::of(&entry, &mut scratch).shifted(ahead_ms);
+            if is_full || copied.entry.as_ref().is_some_and(|entry| entry.stored_bytes() > self.chunk_bytes) {
+                let chunks = ValueWriter::new(take_value(&mut copied), self.chunk_bytes);
+                self.large.push_back((Some(BackupKey { copied, is_hot: is_hot(position) }), chunks));
             } else {
                 records.push(if is_hot(position) { HOT_KEY } else { KEY });
-                put_copied(&mut records, &CopiedKey::of(&entry, &mut scratch).shifted(ahead_ms));
+                put_copied(records, &copied);
             }
         }
-        put_unchanged(&mut records, before.slot(), &mut unchanged);
-        Self { records: compress(&records), keys, next }
+        put_unchanged(records, before.slot(), &mut unchanged);
+        keys
     }
+
+    fn put_chunks(&mut self, records: &mut Vec<u8>) {
+        while records.len() < BACKUP_PAGE_BYTES {
+            let Some((key, chunks)) = self.large.front_mut() else { return };
+            if let Some(key) = key.take() {
+                records.extend([LARGE_KEY, u8::from(key.is_hot)]);
+                put_copied(records, &key.copied);
+            }
+            if let Some(chunk) = chunks.next() {
+                records.push(CHUNK);
+                put_bytes(records, &chunk);
+            } else {
+                self.large.pop_front();
+            }
+        }
+    }
+}
+
+/// Takes the value out of a key's entry, and leaves an empty string.
+pub(super) fn take_value(copied: &mut CopiedKey) -> Value {
+    let Some(entry) = &mut copied.entry else { return Value::default() };
+    let value = Value::of(entry);
+    *entry = Value::default().into_entry(entry);
+    value
 }
 
 fn put_unchanged(out: &mut Vec<u8>, slot: Slot, versions: &mut Vec<u64>) {
@@ -105,20 +179,113 @@ fn decompress(packed: &[u8]) -> Option<Bytes> {
     uncompressed.flatten().filter(|uncompressed| uncompressed.len() == len).map(Bytes::from)
 }
 
+/// A record as a page stores it.
+enum PageRecord {
+    Complete(BackupRecord),
+    /// A key whose value follows in chunks.
+    LargeKey(BackupKey),
+    Chunk(Bytes),
+}
+
+/// Reads the pages of a backup in order, and assembles the large values.
+#[derive(Debug, Default)]
+pub struct PageReader {
+    /// The key whose chunks are being read.
+    large: Option<(BackupKey, ValueAssembler)>,
+    discards: bool,
+}
+
+impl PageReader {
+    /// Makes the reader validate large values without keeping them. It returns their keys with empty strings.
+    pub fn discard_large_values(&mut self) {
+        self.discards = true;
+    }
+
+    /// Returns the records that end in this page.
+    ///
+    /// # Errors
+    /// If the page is corrupt, or a large value is invalid.
+    pub fn read(&mut self, page: &[u8]) -> Result<Vec<BackupRecord>, DecodeError> {
+        let mut records = Vec::new();
+        for record in decode(page)? {
+            match record {
+                PageRecord::Chunk(chunk) => records.extend(self.push(&chunk)?.map(BackupRecord::Key)),
+                PageRecord::Complete(record) => {
+                    self.finish()?;
+                    records.push(record);
+                }
+                PageRecord::LargeKey(key) => {
+                    self.finish()?;
+                    let assembler = ValueAssembler::new();
+                    self.large = Some((key, if self.discards { assembler.discarding() } else { assembler }));
+                }
+            }
+        }
+        Ok(records)
+    }
+
+    /// Returns the key whose value is incomplete. After an error, that value may be the cause.
+    pub fn incomplete_key(&self) -> Option<&Key> {
+        self.large.as_ref().map(|(key, _)| &key.copied.key)
+    }
+
+    /// Checks that the pages so far do not end inside a value.
+    ///
+    /// # Errors
+    /// If they do.
+    pub fn finish(&self) -> Result<(), DecodeError> {
+        if self.large.is_some() {
+            Err(DecodeError::Invalid("value: its last chunk is missing"))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Adds a chunk. Returns its key if it is the last one.
+    fn push(&mut self, chunk: &[u8]) -> Result<Option<BackupKey>, DecodeError> {
+        let (_, assembler) = self.large.as_mut().ok_or(DecodeError::Invalid("chunk: it has no key"))?;
+        let is_complete = assembler.push(chunk)?;
+        let Some((mut key, assembler)) = self.large.take_if(|_| is_complete) else { return Ok(None) };
+        if let Some(entry) = &mut key.copied.entry
+            && !self.discards
+        {
+            *entry = assembler.finish()?.into_entry(entry);
+        }
+        Ok(Some(key))
+    }
+}
+
+/// Returns the number of keys that begin in a page, including unchanged ones.
+///
+/// # Errors
 /// If the page is corrupt.
-pub fn records(page: &[u8]) -> Result<Vec<BackupRecord>, DecodeError> {
+pub fn count_keys(page: &[u8]) -> Result<u64, DecodeError> {
+    let keys = |record: &PageRecord| match record {
+        PageRecord::Complete(BackupRecord::Key(_)) | PageRecord::LargeKey(_) => 1,
+        PageRecord::Complete(BackupRecord::Unchanged(_, versions)) => versions.len() as u64,
+        PageRecord::Chunk(_) => 0,
+    };
+    Ok(decode(page)?.iter().map(keys).sum())
+}
+
+fn decode(page: &[u8]) -> Result<Vec<PageRecord>, DecodeError> {
     let uncompressed = decompress(page).ok_or(DecodeError::Invalid("compressed page"))?;
     let (mut input, mut records) = (Decoder::new(uncompressed), Vec::new());
     while input.remaining() > 0 {
         records.push(match input.u8()? {
             tag @ (KEY | HOT_KEY) => {
-                BackupRecord::Key(BackupKey { copied: copied(&mut input)?, is_hot: tag == HOT_KEY })
+                let key = BackupKey { copied: copied(&mut input)?, is_hot: tag == HOT_KEY };
+                PageRecord::Complete(BackupRecord::Key(key))
             }
+            LARGE_KEY => {
+                PageRecord::LargeKey(BackupKey { is_hot: input.bool()?, copied: copied(&mut input)? })
+            }
+            CHUNK => PageRecord::Chunk(input.bytes()?),
             UNCHANGED => {
                 let slot = Slot::try_from(input.varint()?).ok().filter(|slot| *slot < SLOTS);
                 let slot = slot.ok_or(DecodeError::Invalid("slot"))?;
                 let versions = (0..input.count()?).map(|_| input.varint()).collect::<Result<_, _>>()?;
-                BackupRecord::Unchanged(slot, versions)
+                PageRecord::Complete(BackupRecord::Unchanged(slot, versions))
             }
             value => return Err(DecodeError::Unknown { what: "record", value: value.into() }),
         });

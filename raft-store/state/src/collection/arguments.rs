@@ -122,17 +122,28 @@ impl Sampler {
         ((u128::from(mixed ^ mixed >> 31) * limit as u128) >> 64) as usize
     }
 
-    /// Returns `count` distinct indexes below `len`, or all of them if there are fewer (Floyd's algorithm;
-    /// Bentley, "Programming Pearls", CACM 1987).
-    pub(super) fn distinct(&mut self, count: usize, len: usize) -> BTreeSet<usize> {
-        let mut sampled = BTreeSet::new();
-        for last in len.saturating_sub(count)..len {
-            let index = self.below(last + 1);
-            if !sampled.insert(index) {
-                sampled.insert(last);
+    /// Returns `count` distinct indexes below `len` in ascending order, or all of them if there are fewer.
+    pub(super) fn distinct(&mut self, count: usize, len: usize) -> Vec<usize> {
+        if count >= len {
+            return (0..len).collect();
+        }
+        if count <= len / DENSE_SAMPLE_DIVISOR {
+            let mut sampled = BTreeSet::new();
+            self.floyd(count, len, |index| sampled.insert(index));
+            return sampled.into_iter().collect();
+        }
+        let mut is_sampled = vec![false; len];
+        self.floyd(count, len, |index| !std::mem::replace(&mut is_sampled[index], true));
+        (0..len).filter(|index| is_sampled[*index]).collect()
+    }
+
+    /// Floyd's sampling algorithm (Bentley, "Programming Pearls", CACM 1987). `insert` returns whether an index is new.
+    fn floyd(&mut self, count: usize, len: usize, mut insert: impl FnMut(usize) -> bool) {
+        for last in len - count..len {
+            if !insert(self.below(last + 1)) {
+                insert(last);
             }
         }
-        sampled
     }
 
     /// Samples indexes below `len` for `SRANDMEMBER`, `HRANDFIELD` and `ZRANDMEMBER`. They are distinct if `count` is
@@ -150,13 +161,15 @@ impl Sampler {
         }
         if count >= 0 || len == 0 {
             budget.check_elements(times.min(len))?;
-            return Ok(self.distinct(times, len).into_iter().collect());
+            return Ok(self.distinct(times, len));
         }
         budget.check_elements(times)?;
         Ok((0..times).map(|_| self.below(len)).collect())
     }
 }
 
+/// A sample of more than 1/N of the indexes is marked in an array, which is faster than a tree.
+const DENSE_SAMPLE_DIVISOR: usize = 64;
 /// The maximum size of a sample with repetition.
 const SAMPLE_COUNT_MAX: usize = 1 << 20;
 

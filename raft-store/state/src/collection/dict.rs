@@ -5,6 +5,7 @@
 
 use quorate_base::codec::put_bytes;
 
+use super::paged_list::bulk::{BULK_CHANGES_MIN, SearchResult};
 use super::paged_list::{PagedList, split_item};
 use super::validation::are_distinct;
 use crate::map::{KeyRef, hash_of};
@@ -24,6 +25,14 @@ pub struct Dict {
 
 /// A name and its value.
 pub type NameAndValue<'a> = (&'a [u8], &'a [u8]);
+
+/// What happens to a name or member.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Update<V> {
+    Keep,
+    Set(V),
+    Remove,
+}
 
 impl Dict {
     /// Returns the number of names.
@@ -56,46 +65,142 @@ impl Dict {
         let mut is_new = false;
         self.update(name, |current| {
             is_new = current.is_none();
-            Some(value)
+            Update::Set(value)
         });
         is_new
     }
 
-    /// Calls `new` with the current value of a name and stores the result, unless it is `None`. Returns
-    /// whether a value was stored.
-    pub(super) fn update<V: AsRef<[u8]>>(
-        &mut self,
-        name: &[u8],
-        new: impl FnOnce(Option<&[u8]>) -> Option<V>,
-    ) -> bool {
-        let found = self.find(name);
-        let Some(value) = new(found.ok().map(|(_, item)| decode_item(item).1)) else { return false };
-        let is_large =
-            self.len() >= SMALL_COUNT_MAX || name.len().max(value.as_ref().len()) > SMALL_BYTES_MAX;
-        match found {
-            Ok((at, _)) => self.items.replace(at, &encode_item(name, value.as_ref())),
-            Err(at) => self.items.insert(at, &encode_item(name, value.as_ref())),
-        }
-        if is_large && !self.is_hashed {
-            self.convert_to_hash_order();
-        }
-        true
+    /// Inserts or overwrites names, in order. Returns the number of new names.
+    pub fn insert_all<T: AsRef<[u8]>>(&mut self, pairs: &[[T; 2]]) -> usize {
+        let before = self.len();
+        self.update_all(pairs, |[name, _]| name.as_ref(), |[_, value], _| Update::Set(value));
+        self.len() - before
+    }
+
+    /// Inserts the names that are absent, with empty values. Returns their number.
+    pub fn insert_names<T: AsRef<[u8]>>(&mut self, names: &[T]) -> usize {
+        let before = self.len();
+        self.update_all(
+            names,
+            |name| name.as_ref(),
+            |_, current| if current.is_some() { Update::Keep } else { Update::Set(b"") },
+        );
+        self.len() - before
     }
 
     pub(super) fn insert_if_absent(&mut self, name: &[u8], value: &[u8]) -> bool {
-        self.update(name, |current| current.is_none().then_some(value))
+        let before = self.len();
+        self.update(name, |current| if current.is_some() { Update::Keep } else { Update::Set(value) });
+        self.len() > before
     }
 
     /// Removes a name. Returns whether it existed.
     pub fn remove(&mut self, name: &[u8]) -> bool {
-        let found = self.find(name).map(|(at, _)| at);
-        found.into_iter().for_each(|at| self.items.remove(at..at + 1));
-        found.is_ok()
+        self.remove_all(&[name]) > 0
+    }
+
+    /// Removes names. Returns how many existed.
+    pub(super) fn remove_all<T: AsRef<[u8]>>(&mut self, names: &[T]) -> usize {
+        let before = self.len();
+        self.update_all(names, |name| name.as_ref(), |_, _| Update::<[u8; 0]>::Remove);
+        before - self.len()
+    }
+
+    /// Calls `new` with the current value of a name and applies the result.
+    pub(super) fn update<V: AsRef<[u8]>>(
+        &mut self,
+        name: &[u8],
+        new: impl FnOnce(Option<&[u8]>) -> Update<V>,
+    ) {
+        let found = self.find(name);
+        let update = new(found.ok().map(|(_, item)| decode_item(item).1));
+        let (Ok((at, _)) | Err(at)) = found;
+        let old = at..at + usize::from(found.is_ok());
+        match update {
+            Update::Keep => (),
+            Update::Remove => self.items.remove(old),
+            Update::Set(value) => {
+                let is_large =
+                    self.len() >= SMALL_COUNT_MAX || name.len().max(value.as_ref().len()) > SMALL_BYTES_MAX;
+                self.items.splice(old, &[&encode_item(name, value.as_ref())]);
+                if is_large && !self.is_hashed {
+                    self.convert_to_hash_order();
+                }
+            }
+        }
+    }
+
+    /// Has the same result as [`Self::update`] for each argument in order.
+    fn update_all<'a, A, V: AsRef<[u8]>>(
+        &mut self,
+        mut arguments: &'a [A],
+        name_of: impl Fn(&'a A) -> &'a [u8],
+        mut new: impl FnMut(&'a A, Option<&[u8]>) -> Update<V>,
+    ) {
+        while let [argument, rest @ ..] = arguments {
+            if self.should_merge(arguments.len()) {
+                return self.merge(arguments, name_of, new, |_, _, _| ());
+            }
+            self.update(name_of(argument), |current| new(argument, current));
+            arguments = rest;
+        }
+    }
+
+    /// Returns whether `count` updates can and should be made by [`Self::merge`].
+    pub(super) fn should_merge(&self, count: usize) -> bool {
+        self.is_hashed && count >= BULK_CHANGES_MIN
+    }
+
+    /// Updates a dictionary that is in hash order in one pass. `new` receives the arguments for the same name in their
+    /// order. `on_change` then receives the name, its old value and its new one.
+    pub(super) fn merge<'a, A, V: AsRef<[u8]>>(
+        &mut self,
+        arguments: &'a [A],
+        name_of: impl Fn(&'a A) -> &'a [u8],
+        mut new: impl FnMut(&'a A, Option<&[u8]>) -> Update<V>,
+        mut on_change: impl FnMut(&[u8], Option<&[u8]>, Option<&[u8]>),
+    ) {
+        let mut sorted: Vec<(SortKey<'a>, usize)> =
+            arguments.iter().map(name_of).map(sort_key).zip(0..).collect();
+        sorted.sort_unstable();
+        let groups = || sorted.chunk_by(|one, next| one.0 == next.0);
+        let targets: Vec<SortKey<'a>> = groups().map(|group| group[0].0).collect();
+        let (mut removed, mut added) = (Vec::new(), Vec::new());
+        for (group, found) in groups().zip(self.find_all(&targets)) {
+            let (Ok((at, _)) | Err(at)) = found;
+            let old = found.ok().map(|(_, item)| decode_item(item).1);
+            // The outer `None` means that the name keeps its old value.
+            let mut latest: Option<Option<V>> = None;
+            for (_, position) in group {
+                let current = latest.as_ref().map_or(old, |value| value.as_ref().map(V::as_ref));
+                match new(&arguments[*position], current) {
+                    Update::Keep => (),
+                    Update::Set(value) => latest = Some(Some(value)),
+                    Update::Remove => latest = Some(None),
+                }
+            }
+            let Some(value) = latest else { continue };
+            let ((_, name), _) = group[0];
+            let value: Option<&[u8]> = value.as_ref().map(V::as_ref);
+            removed.extend(old.map(|_| at));
+            added.extend(value.map(|value| (at, encode_item(name, value))));
+            on_change(name, old, value);
+        }
+        self.items.edit(&removed, &added);
+    }
+
+    /// Iterates over the names and values at `indexes`.
+    pub(super) fn select(&self, indexes: &[usize]) -> impl Iterator<Item = NameAndValue<'_>> {
+        self.items.select(indexes).map(decode_item)
     }
 
     /// Returns the name at an index, and its value.
     pub fn at(&self, index: usize) -> Option<NameAndValue<'_>> {
         self.items.get(index).map(decode_item)
+    }
+
+    pub(super) fn iter_from(&self, index: usize) -> impl Iterator<Item = NameAndValue<'_>> {
+        self.items.iter_from(index).map(decode_item)
     }
 
     /// Returns the names and values.
@@ -109,8 +214,9 @@ impl Dict {
         if !self.is_hashed {
             return (0, self.iter().collect());
         }
-        let is_before = |item: &[u8]| u64::from(hash(decode_item(item).0)) < cursor;
-        let start = self.items.partition_point(is_before);
+        let Ok(cursor) = u32::try_from(cursor) else { return (0, Vec::new()) };
+        // The empty name precedes all others with the same hash.
+        let (Ok((start, _)) | Err(start)) = self.find_hashed((cursor, &[]));
         let (mut page, mut last) = (Vec::new(), None);
         for (name, value) in self.items.iter_from(start).map(decode_item) {
             let hash = hash(name);
@@ -133,11 +239,21 @@ impl Dict {
                 .find(|(_, item)| decode_item(item).0 == name)
                 .ok_or(self.len());
         }
-        let target = (hash(name), name);
+        self.find_hashed(sort_key(name))
+    }
+
+    fn find_hashed(&self, target: SortKey<'_>) -> SearchResult<'_> {
         self.items.search((target.0, |item| hash(decode_item(item).0)), |item| {
-            let (other, _) = decode_item(item);
-            (hash(other), other).cmp(&target)
+            sort_key(decode_item(item).0).cmp(&target)
         })
+    }
+
+    fn find_all<'a>(&'a self, targets: &[SortKey<'a>]) -> Vec<SearchResult<'a>> {
+        self.items.search_all(
+            targets,
+            |item| sort_key(decode_item(item).0),
+            |target| self.find_hashed(*target),
+        )
     }
 
     fn convert_to_hash_order(&mut self) {
@@ -149,17 +265,26 @@ impl Dict {
         (self.items, self.is_hashed) = (items.into_iter().collect(), true);
     }
 
-    pub(super) fn is_valid(&self) -> bool {
-        if !self.items.iter().all(|item| split_item(item).is_some()) {
+    /// Returns whether the items from index `start` on are well-formed, unique and in order.
+    pub(super) fn is_valid_from(&self, start: usize) -> bool {
+        if !self.items.iter_from(start).all(|item| split_item(item).is_some()) {
             return false;
         }
-        let names = self.iter().map(|(name, _)| name);
+        let first = if self.is_hashed { start.saturating_sub(1) } else { 0 };
+        let names = self.items.iter_from(first).map(|item| decode_item(item).0);
         if self.is_hashed {
             names.map(|name| (hash(name), name)).is_sorted_by(|one, next| one < next)
         } else {
             self.len() <= SMALL_COUNT_MAX && are_distinct(names)
         }
     }
+}
+
+/// The position of a name in hash order.
+type SortKey<'a> = (u32, &'a [u8]);
+
+fn sort_key(name: &[u8]) -> SortKey<'_> {
+    (hash(name), name)
 }
 
 fn hash(name: &[u8]) -> u32 {
@@ -200,7 +325,7 @@ mod tests {
                     }
                     None => prop_assert_eq!(dict.remove(&name), model.remove(&name).is_some()),
                 }
-                prop_assert!(dict.is_valid());
+                prop_assert!(dict.is_valid_from(0));
             }
             let all: BTreeMap<_, _> = dict.iter().map(|(name, value)| (name.to_vec(), value.to_vec())).collect();
             prop_assert_eq!(all.len(), dict.len());
@@ -217,6 +342,25 @@ mod tests {
         }
     }
 
+    proptest! {
+        #[test]
+        fn bulk_updates_match_single_updates(
+            steps in proptest::collection::vec((0..3_u8, proptest::collection::vec((any::<u8>(), 0..67_usize), 0..60)), 1..6)
+        ) {
+            let (mut bulk, mut single) = (Dict::default(), Dict::default());
+            for (action, pairs) in steps {
+                let pairs: Vec<[Vec<u8>; 2]> = pairs.into_iter().map(|(name, len)| [vec![name], vec![7; len]]).collect();
+                let names: Vec<&[u8]> = pairs.iter().map(|[name, _]| &name[..]).collect();
+                let (found, expected) = match action {
+                    0 => (bulk.remove_all(&names), names.iter().filter(|name| single.remove(name)).count()),
+                    1 => (bulk.insert_names(&names), names.iter().filter(|name| single.insert_if_absent(name, b"")).count()),
+                    _ => (bulk.insert_all(&pairs), pairs.iter().filter(|[name, value]| single.insert(name, value)).count()),
+                };
+                prop_assert_eq!((found, &bulk), (expected, &single));
+            }
+        }
+    }
+
     #[test]
     fn small_dict_keeps_insertion_order() {
         let mut dict = Dict::default();
@@ -225,6 +369,6 @@ mod tests {
         }
         assert!(dict.iter().map(|(name, _)| name).eq([&b"zero"[..], b"one", b"two"]));
         dict.insert(&[b'x'; SMALL_BYTES_MAX + 1], b"");
-        assert!(dict.is_hashed() && dict.is_valid() && dict.len() == 4);
+        assert!(dict.is_hashed() && dict.is_valid_from(0) && dict.len() == 4);
     }
 }

@@ -2,23 +2,19 @@
 
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_varint};
-use quorate_base::limits::VALUE_BYTES_CEILING;
+use quorate_base::limits::{HEAVY_READ_ARGUMENTS, HEAVY_READ_BYTES, VALUE_BYTES_CEILING};
 
+use super::selection::{Selection, Selector};
 use super::stream::{entries, groups, info};
 use super::zset::commands;
 use super::{
-    Collection, CollectionKind, CollectionReply, Dict, ELEMENT_OVERHEAD_BYTES_MAX, EntryStream, PagedList,
-    SortedSet, geo, hash, list, set,
+    Collection, CollectionKind, CollectionReply, Dict, EntryStream, PagedList, SortedSet, geo, hash, list,
+    set,
 };
 use crate::command::{Growth, Rejection};
 use crate::reply_budget::ReplyBudget;
 
-/// The most bytes that a command adds beyond its arguments, such as the digits of a sum or the initial score
-/// dictionary of a sorted set.
-const GROWTH_EXTRA_BYTES_MAX: usize = 64 << 10;
-
-/// The result of a collection command. A rejected command has modified nothing, except that stream commands
-/// may fail midway.
+/// The result of a collection command. A rejected command has modified nothing.
 pub(super) type CommandResult = Result<CollectionReply, Rejection>;
 
 /// A command on one collection: an entry in the command table of its type.
@@ -34,8 +30,12 @@ pub struct CollectionCommand {
     /// Returns whether Redis reports `WRONGTYPE` for these arguments before an argument error that it also reports
     /// for a missing key.
     checks_type_first: fn(&[Bytes]) -> bool,
-    /// Whether the command validates everything before it modifies a stream. Other stream commands may fail midway.
-    validates_first: bool,
+    /// Returns `true` if the arguments are known to be valid, which saves the dry run.
+    accepts: fn(&[Bytes]) -> bool,
+    /// Whether a read may do work that the size of its reply does not limit.
+    is_scanning: bool,
+    /// For a read that returns consecutive elements, the function that finds them.
+    selector: Option<Selector>,
 }
 
 /// An input that is not deterministic, and is therefore logged as a command's last argument: a little-endian `u64`.
@@ -82,7 +82,9 @@ impl CollectionCommand {
             implicit_argument: None,
             growth: Growth::Data,
             checks_type_first: |_| false,
-            validates_first: false,
+            accepts: |_| false,
+            is_scanning: false,
+            selector: None,
         }
     }
 
@@ -108,8 +110,21 @@ impl CollectionCommand {
         Self { checks_type_first, ..self }
     }
 
-    pub(super) const fn validates_first(self) -> Self {
-        Self { validates_first: true, ..self }
+    pub(super) const fn accepts(self, accepts: fn(&[Bytes]) -> bool) -> Self {
+        Self { accepts, ..self }
+    }
+
+    pub(super) const fn scanning(self) -> Self {
+        Self { is_scanning: true, ..self }
+    }
+
+    pub(super) const fn selects(self, selector: Selector) -> Self {
+        Self { selector: Some(selector), ..self }
+    }
+
+    /// Returns whether the command reads a range of elements, which may be the whole collection.
+    pub fn reads_range(&self) -> bool {
+        self.selector.is_some()
     }
 
     /// Looks up a command by its lower-case name.
@@ -174,7 +189,7 @@ impl CollectionCall {
     /// If the arguments are invalid for every collection.
     pub fn new(command: &'static CollectionCommand, arguments: Vec<Bytes>) -> Result<Self, Rejection> {
         let call = Self { command, arguments };
-        if (command.checks_type_first)(&call.arguments) {
+        if (command.accepts)(&call.arguments) || (command.checks_type_first)(&call.arguments) {
             return Ok(call);
         }
         match call.execute(&mut command.kind().empty(), &mut ReplyBudget::default()) {
@@ -202,11 +217,29 @@ impl CollectionCall {
         }
     }
 
+    /// Executes a read-only command if it succeeds with little work. `stored_bytes` is the size of the collection.
+    pub(crate) fn try_light_read(
+        &self,
+        collection: &Collection,
+        stored_bytes: usize,
+    ) -> Option<CollectionReply> {
+        let may_take_long = self.command.is_scanning && stored_bytes > HEAVY_READ_BYTES;
+        if may_take_long || self.arguments.len() > HEAVY_READ_ARGUMENTS {
+            return None;
+        }
+        self.execute_read(Some(collection), &mut ReplyBudget::new(HEAVY_READ_BYTES)).ok()
+    }
+
+    /// Returns the elements that the command returns, if it reads a range that is not empty.
+    pub fn select(&self, collection: &Collection) -> Option<Selection> {
+        let selector = self.command.selector.filter(|_| collection.kind() == self.command.kind())?;
+        selector(collection, &self.arguments).filter(|selection| selection.count() > 0)
+    }
+
     /// Executes the command.
     ///
     /// # Errors
-    /// The same as [`Self::execute_read`]. The collection may then be partially modified, and the caller must discard
-    /// it.
+    /// The same as [`Self::execute_read`]. The collection is then unchanged.
     pub fn execute(&self, collection: &mut Collection, budget: &mut ReplyBudget) -> CommandResult {
         let arguments = &self.arguments[..];
         match (&self.command.handler, &mut *collection) {
@@ -222,37 +255,24 @@ impl CollectionCall {
     /// Executes the command atomically. Returns the reply and whether the collection changed.
     ///
     /// # Errors
-    /// The same as [`Self::execute_read`], and if the collection would become too large.
+    /// The same as [`Self::execute_read`], and if an argument is longer than an element may be.
     pub(crate) fn apply(
         &self,
         collection: &mut Collection,
         budget: &mut ReplyBudget,
     ) -> Result<(CollectionReply, bool), Rejection> {
-        let (fingerprint, before) =
-            (collection.fingerprint(), self.may_fail_late(collection).then(|| collection.clone()));
-        let rejection = match self.execute(collection, budget) {
-            Ok(_) if collection.encoded_len() > VALUE_BYTES_CEILING => Rejection::TooLarge,
-            Ok(reply) => return Ok((reply, !collection.is_unchanged_since(&fingerprint))),
-            Err(rejection) => rejection,
-        };
-        if let Some(before) = before {
-            *collection = before;
+        if self.arguments.iter().any(|argument| argument.len() > VALUE_BYTES_CEILING) {
+            return Err(Rejection::TooLarge);
         }
+        let fingerprint = collection.fingerprint();
+        let outcome = self.execute(collection, budget);
+        let is_changed = !collection.is_unchanged_since(&fingerprint);
         debug_assert!(
-            collection.is_unchanged_since(&fingerprint),
+            outcome.is_ok() || !is_changed,
             "rejected {} modified the collection",
             self.command.name
         );
-        Err(rejection)
-    }
-
-    /// Returns whether the command may be rejected after it has modified the collection.
-    fn may_fail_late(&self, collection: &Collection) -> bool {
-        // A sorted set stores each member twice.
-        let growth_max =
-            2 * (self.bytes() + self.arguments.len() * ELEMENT_OVERHEAD_BYTES_MAX) + GROWTH_EXTRA_BYTES_MAX;
-        collection.kind() == CollectionKind::Stream && !self.command.validates_first
-            || collection.encoded_len() + growth_max > VALUE_BYTES_CEILING
+        Ok((outcome?, is_changed))
     }
 
     pub(crate) fn bytes(&self) -> usize {

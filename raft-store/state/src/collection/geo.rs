@@ -18,8 +18,8 @@ pub(super) const COMMANDS: &[CollectionCommand] = &[
     CollectionCommand::new("geodist", Handler::ReadZset(geodist)),
     CollectionCommand::new("geohash", Handler::ReadZset(geohash)),
     CollectionCommand::new("geopos", Handler::ReadZset(geopos)),
-    CollectionCommand::new("geosearch", Handler::ReadZset(geosearch)).checks_type_first(|_| true),
-    CollectionCommand::new("geoquery", Handler::ReadZset(geoquery)).checks_type_first(|_| true),
+    CollectionCommand::new("geosearch", Handler::ReadZset(geosearch)).scanning().checks_type_first(|_| true),
+    CollectionCommand::new("geoquery", Handler::ReadZset(geoquery)).scanning().checks_type_first(|_| true),
 ];
 
 const LONGITUDE_MAX: f64 = 180.0;

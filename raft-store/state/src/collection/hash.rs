@@ -4,27 +4,31 @@ use bytes::Bytes;
 
 use super::arguments::{Sampler, arity_error, count_and_option, exactly, integer, redis_error, syntax_error};
 use super::dispatch::{CollectionCommand, CommandResult, Handler};
+use super::selection::{Projection, Selection};
 use super::{CollectionReply, Dict, NameAndValue};
 use crate::command::{Rejection, decimal_sum, parse_integer};
 use crate::reply_budget::ReplyBudget;
 
 pub(super) const COMMANDS: &[CollectionCommand] = &[
-    CollectionCommand::new("hset", Handler::WriteHash(hset)),
-    CollectionCommand::new("hmset", Handler::WriteHash(hmset)),
+    CollectionCommand::new("hset", Handler::WriteHash(hset)).accepts(are_pairs),
+    CollectionCommand::new("hmset", Handler::WriteHash(hmset)).accepts(are_pairs),
     CollectionCommand::new("hsetnx", Handler::WriteHash(hsetnx)),
     CollectionCommand::new("hdel", Handler::WriteHash(hdel)).non_growing(),
     CollectionCommand::new("hincrby", Handler::WriteHash(hincrby)),
     CollectionCommand::new("hincrbyfloat", Handler::WriteHash(hincrbyfloat)),
     CollectionCommand::new("hget", Handler::ReadHash(hget)),
     CollectionCommand::new("hmget", Handler::ReadHash(hmget)),
-    CollectionCommand::new("hgetall", Handler::ReadHash(hgetall)),
-    CollectionCommand::new("hkeys", Handler::ReadHash(hkeys)),
-    CollectionCommand::new("hvals", Handler::ReadHash(hvals)),
+    CollectionCommand::new("hgetall", Handler::ReadHash(hgetall))
+        .selects(|all, _| Some(Selection::all(all, Projection::Pairs))),
+    CollectionCommand::new("hkeys", Handler::ReadHash(hkeys))
+        .selects(|all, _| Some(Selection::all(all, Projection::Names))),
+    CollectionCommand::new("hvals", Handler::ReadHash(hvals))
+        .selects(|all, _| Some(Selection::all(all, Projection::Values))),
     CollectionCommand::new("hlen", Handler::ReadHash(hlen)),
     CollectionCommand::new("hstrlen", Handler::ReadHash(hstrlen)),
     CollectionCommand::new("hexists", Handler::ReadHash(hexists)),
     CollectionCommand::new("hrandfield", Handler::ReadHash(hrandfield)).with_seed(),
-    CollectionCommand::new("hscan", Handler::ReadHash(hscan)),
+    CollectionCommand::new("hscan", Handler::ReadHash(hscan)).scanning(),
 ];
 
 fn hset(hash: &mut Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
@@ -37,11 +41,14 @@ fn hmset(hash: &mut Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandRe
 
 /// Sets the field-value pairs in `arguments`, and returns the number of new fields.
 fn put_all(hash: &mut Dict, arguments: &[Bytes], command: &str) -> Result<usize, Rejection> {
-    let (pairs, rest) = arguments.as_chunks::<2>();
-    if !rest.is_empty() || pairs.is_empty() {
+    if !are_pairs(arguments) {
         return Err(arity_error(command));
     }
-    Ok(pairs.iter().filter(|[field, value]| hash.insert(field, value)).count())
+    Ok(hash.insert_all(arguments.as_chunks::<2>().0))
+}
+
+fn are_pairs(arguments: &[Bytes]) -> bool {
+    !arguments.is_empty() && arguments.len().is_multiple_of(2)
 }
 
 fn hsetnx(hash: &mut Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
@@ -50,7 +57,7 @@ fn hsetnx(hash: &mut Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandR
 }
 
 fn hdel(hash: &mut Dict, fields: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
-    Ok(CollectionReply::count(fields.iter().filter(|field| hash.remove(field)).count()))
+    Ok(CollectionReply::count(hash.remove_all(fields)))
 }
 
 fn hincrby(hash: &mut Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {

@@ -9,13 +9,14 @@ use super::arguments::{
     redis_error, syntax_error,
 };
 use super::dispatch::{CollectionCommand, CommandResult, Handler};
-use super::{CollectionReply, PagedList};
+use super::selection::{Projection, Selection};
+use super::{Collection, CollectionReply, PagedList};
 use crate::command::Rejection;
 use crate::reply_budget::ReplyBudget;
 
 pub(super) const COMMANDS: &[CollectionCommand] = &[
-    CollectionCommand::new("lpush", Handler::WriteList(lpush)),
-    CollectionCommand::new("rpush", Handler::WriteList(rpush)),
+    CollectionCommand::new("lpush", Handler::WriteList(lpush)).accepts(|_| true),
+    CollectionCommand::new("rpush", Handler::WriteList(rpush)).accepts(|_| true),
     CollectionCommand::new("lpushx", Handler::WriteList(lpushx)),
     CollectionCommand::new("rpushx", Handler::WriteList(rpushx)),
     CollectionCommand::new("lpop", Handler::WriteList(lpop)).non_growing(),
@@ -26,8 +27,8 @@ pub(super) const COMMANDS: &[CollectionCommand] = &[
     CollectionCommand::new("linsert", Handler::WriteList(linsert)),
     CollectionCommand::new("llen", Handler::ReadList(llen)),
     CollectionCommand::new("lindex", Handler::ReadList(lindex)),
-    CollectionCommand::new("lrange", Handler::ReadList(lrange)),
-    CollectionCommand::new("lpos", Handler::ReadList(lpos)),
+    CollectionCommand::new("lrange", Handler::ReadList(lrange)).selects(select_range),
+    CollectionCommand::new("lpos", Handler::ReadList(lpos)).scanning(),
 ];
 
 fn lpush(list: &mut PagedList, elements: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
@@ -102,16 +103,29 @@ fn lset(list: &mut PagedList, arguments: &[Bytes], _: &mut ReplyBudget) -> Comma
 fn lrem(list: &mut PagedList, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     let [count, element] = exactly(arguments)?;
     let count = integer(count)?;
-    let mut found: Vec<usize> =
-        list.iter().enumerate().filter(|(_, other)| *other == element).map(|(at, _)| at).collect();
     let limit =
         if count == 0 { usize::MAX } else { usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX) };
+    let mut found: Vec<usize> = positions(list, element, count < 0, usize::MAX).take(limit).collect();
     if count < 0 {
-        found.drain(..found.len().saturating_sub(limit));
+        found.reverse();
     }
-    found.truncate(limit);
-    found.iter().rev().for_each(|&at| list.remove(at..at + 1));
+    list.edit(&found, &[]);
     Ok(CollectionReply::count(found.len()))
+}
+
+/// Lazily yields the indexes of `element` among the first or the last `len_max` elements, nearest first.
+fn positions<'a>(
+    list: &'a PagedList,
+    element: &'a [u8],
+    from_end: bool,
+    len_max: usize,
+) -> Box<dyn Iterator<Item = usize> + 'a> {
+    let matching = move |(other, at): (&[u8], usize)| (other == element).then_some(at);
+    if from_end {
+        Box::new(list.iter_rev().zip((0..list.len()).rev()).take(len_max).filter_map(matching))
+    } else {
+        Box::new(list.iter().zip(0..).take(len_max).filter_map(matching))
+    }
 }
 
 fn ltrim(list: &mut PagedList, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
@@ -160,6 +174,15 @@ fn lrange(list: &PagedList, arguments: &[Bytes], budget: &mut ReplyBudget) -> Co
         .map(CollectionReply::List)
 }
 
+fn select_range(collection: &Collection, arguments: &[Bytes]) -> Option<Selection> {
+    let Collection::List(list) = collection else { return None };
+    Some(Selection {
+        indexes: range(list, arguments).ok()?,
+        is_reversed: false,
+        projection: Projection::Names,
+    })
+}
+
 fn lpos(list: &PagedList, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
     let (element, options) = arguments.split_first().ok_or_else(syntax_error)?;
     let (pairs, rest) = options.as_chunks::<2>();
@@ -185,15 +208,7 @@ fn lpos(list: &PagedList, arguments: &[Bytes], budget: &mut ReplyBudget) -> Comm
     let len_max = if len_max == 0 { usize::MAX } else { len_max };
     let skipped = usize::try_from(rank.unsigned_abs() - 1).unwrap_or(usize::MAX);
     let limit = count.map_or(1, |count| if count == 0 { usize::MAX } else { count });
-    let found = |(at, other): (usize, &[u8])| (other == element).then_some(at);
-    let found: Vec<usize> = if rank > 0 {
-        list.iter().enumerate().take(len_max).filter_map(found).skip(skipped).take(limit).collect()
-    } else {
-        let first = list.len().saturating_sub(len_max);
-        let found: Vec<_> =
-            list.iter_from(first).zip(first..).map(|(other, at)| (at, other)).filter_map(found).collect();
-        found.into_iter().rev().skip(skipped).take(limit).collect()
-    };
+    let found: Vec<usize> = positions(list, element, rank < 0, len_max).skip(skipped).take(limit).collect();
     for _ in &found {
         budget.charge(0)?;
     }

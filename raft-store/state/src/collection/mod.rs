@@ -16,7 +16,9 @@ mod geo;
 mod hash;
 mod list;
 pub(crate) mod paged_list;
+mod parts;
 mod reply;
+mod selection;
 mod set;
 pub(crate) mod stream;
 pub(crate) mod validation;
@@ -30,8 +32,9 @@ pub use dispatch::{CollectionCall, CollectionCommand, ImplicitArgument};
 pub use geo::GeoPosition;
 pub use paged_list::PagedList;
 use quorate_base::codec::{DecodeError, Decoder};
-use quorate_base::limits::{DRY_RUN_REPLY_BYTES_MAX, VALUE_BYTES_CEILING};
+use quorate_base::limits::DRY_RUN_REPLY_BYTES_MAX;
 pub use reply::CollectionReply;
+pub use selection::Selection;
 use serde::{Deserialize, Serialize};
 pub use stream::groups::NO_GROUP;
 pub use stream::{EntryStream, StreamId};
@@ -84,8 +87,6 @@ const LIST: u8 = 1;
 const SET: u8 = 2;
 const SORTED_SET: u8 = 3;
 const STREAM: u8 = 4;
-/// The maximum overhead of one element in bytes, such as its length prefix and score.
-const ELEMENT_OVERHEAD_BYTES_MAX: usize = 32;
 /// Set in the type tag if a dictionary is ordered by hash, or if a sorted set has a score dictionary.
 const IS_HASHED: u8 = 0x80;
 
@@ -157,11 +158,6 @@ impl Collection {
         }
     }
 
-    /// Returns whether an element of `bytes` bytes can be added within the value size limit.
-    pub(crate) fn has_capacity_for(&self, bytes: u32) -> bool {
-        self.encoded_len() + bytes as usize + ELEMENT_OVERHEAD_BYTES_MAX <= VALUE_BYTES_CEILING
-    }
-
     /// Executes commands on a copy, as [`ValuePart::DryRun`](crate::map::ValuePart::DryRun) describes.
     pub(crate) fn dry_run(&self, calls: &[CollectionCall]) -> Option<Bytes> {
         let (mut copy, mut budget) = (self.clone(), ReplyBudget::new(DRY_RUN_REPLY_BYTES_MAX));
@@ -173,6 +169,32 @@ impl Collection {
             }
         }
         last.map(|reply| reply.encode())
+    }
+
+    /// Returns the bytes of the pages that this clone does not share with `current`, the key's present value.
+    pub fn retained_bytes(&self, current: Option<&Self>) -> usize {
+        let current = current.map(Self::parts).unwrap_or_default();
+        let lists = self.parts().into_iter().enumerate();
+        lists
+            .map(|(at, list)| {
+                current.get(at).map_or(list.encoded_len(), |current| list.bytes_not_in(current))
+            })
+            .sum()
+    }
+
+    /// Returns whether this is probably a modified clone of `other`. It takes constant time.
+    pub(crate) fn is_derived_from(&self, other: &Self) -> bool {
+        self.elements().shares_an_end_with(other.elements())
+    }
+
+    /// Returns the list that has one item for each element, in the order of range reads.
+    fn elements(&self) -> &PagedList {
+        match self {
+            Self::Hash(dict) | Self::Set(dict) => &dict.items,
+            Self::List(items) => items,
+            Self::SortedSet(set) => &set.order,
+            Self::Stream(stream) => &stream.entries,
+        }
     }
 
     pub(crate) fn fingerprint(&self) -> CollectionFingerprint {

@@ -2,14 +2,17 @@
 //!
 //! Items are packed into pages of about 1 KiB, and pages are grouped into runs. Clones share both, so
 //! modifying a shared list copies only one page and the page pointers of one run, however long the list is.
-//! Two levels suffice because a collection is at most
-//! [`VALUE_BYTES_CEILING`](quorate_base::limits::VALUE_BYTES_CEILING) bytes.
+//! Finding an index adds up the counts of runs and pages from the nearer end: a few steps at either end of the
+//! list, and at most about 2,000 additions in 500 MB.
 //!
 //! ```text
 //! List  ── run ── page    (length varint, item), …     no page and no run is empty
 //!       │      └─ page
 //!       └─ run
 //! ```
+
+pub(crate) mod bulk;
+pub(crate) mod diff;
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -68,10 +71,6 @@ impl PagedList {
         self.count
     }
 
-    pub(super) fn pages(&self) -> usize {
-        self.runs.iter().map(|run| run.pages.len()).sum()
-    }
-
     /// Returns whether there are no items.
     pub fn is_empty(&self) -> bool {
         self.count == 0
@@ -93,6 +92,17 @@ impl PagedList {
     /// Returns the items.
     pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
         self.iter_from(0)
+    }
+
+    /// Iterates over the items from the last to the first.
+    pub(super) fn iter_rev(&self) -> impl Iterator<Item = &[u8]> {
+        let pages = self.runs.iter().flat_map(|run| run.pages.iter()).rev();
+        pages.flat_map(|page| items_in(&page.bytes).collect::<Vec<_>>().into_iter().rev())
+    }
+
+    /// Like [`Self::search`], for items that are cheap to compare.
+    pub(super) fn search_by(&self, order: impl Fn(&[u8]) -> Ordering) -> Result<(usize, &[u8]), usize> {
+        self.search_pages(|page| order(page.first()), &order)
     }
 
     /// Binary-searches a sorted list. `order` compares an item with the target. Returns the item with its
@@ -120,8 +130,16 @@ impl PagedList {
         let run = self.runs.partition_point(|run| is_before(&run.pages[0])).saturating_sub(1);
         let Some(PageRun { pages, .. }) = self.runs.get(run) else { return Err(0) };
         let page = pages.partition_point(is_before).saturating_sub(1);
-        let before: usize = self.runs[..run].iter().map(|run| run.count).sum();
-        let start = before + pages[..page].iter().map(|page| page.count as usize).sum::<usize>();
+        let start = count_before(&self.runs[..], run, self.count, |run| run.count)
+            + count_before(&pages[..], page, self.runs[run].count, |page| page.count as usize);
+        if pages[page].count == 1 {
+            // The item may be huge, and `page_order` compares it by its cached prefix.
+            return match page_order(&pages[page]) {
+                Ordering::Less => Err(start + 1),
+                Ordering::Equal => Ok((start, pages[page].first())),
+                Ordering::Greater => Err(start),
+            };
+        }
         let mut items = Vec::with_capacity(pages[page].count as usize);
         items.extend(items_in(&pages[page].bytes));
         items.binary_search_by(|item| order(item)).map(|at| (start + at, items[at])).map_err(|at| start + at)
@@ -131,7 +149,7 @@ impl PagedList {
     /// first.
     pub fn partition_point(&self, is_before: impl Fn(&[u8]) -> bool) -> usize {
         let order = |item: &[u8]| if is_before(item) { Ordering::Less } else { Ordering::Greater };
-        let (Ok((at, _)) | Err(at)) = self.search_pages(|page| order(page.first()), order);
+        let (Ok((at, _)) | Err(at)) = self.search_by(order);
         at
     }
 
@@ -154,9 +172,45 @@ impl PagedList {
     pub fn splice(&mut self, range: Range<usize>, mut added: &[&[u8]]) {
         let (mut start, mut remaining) = (range.start, range.len());
         while remaining > 0 || !added.is_empty() {
-            remaining -= self.splice_page(self.position(start), remaining, added);
+            let position = self.position(start);
+            remaining -= if added.is_empty() && self.covers_page(position, remaining) {
+                self.remove_pages(position, remaining)
+            } else {
+                self.splice_page(position, remaining, added)
+            };
             (start, added) = (start + added.len(), &[]);
         }
+    }
+
+    /// Returns whether the `count` items from `position` on begin with a whole page.
+    fn covers_page(&self, position: ItemPosition, count: usize) -> bool {
+        position.item == 0 && count >= self.runs[position.run].pages[position.page].count as usize
+    }
+
+    /// Drops the whole runs, or else the whole pages of one run, that lie within the `count` items from `position` on.
+    /// Returns the number of items removed.
+    fn remove_pages(&mut self, position: ItemPosition, count: usize) -> usize {
+        let runs = Arc::make_mut(&mut self.runs);
+        let size = |page: &ItemPage| page.bytes.len();
+        let removed = if position.page == 0 && count >= runs[position.run].count {
+            let (len, removed) = leading_parts(&runs[position.run..], count, |run| run.count);
+            for run in runs.drain(position.run..position.run + len) {
+                self.bytes -= run.pages.iter().map(size).sum::<usize>();
+            }
+            removed
+        } else {
+            let run = &mut runs[position.run];
+            let pages = Arc::make_mut(&mut run.pages);
+            let (len, removed) = leading_parts(&pages[position.page..], count, |page| page.count as usize);
+            self.bytes -=
+                pages.drain(position.page..position.page + len).map(|page| size(&page)).sum::<usize>();
+            merge_small_pages(pages, position.page..position.page);
+            run.count -= removed;
+            rebalance_run(runs, position.run);
+            removed
+        };
+        self.count -= removed;
+        removed
     }
 
     /// Replaces up to `removed` items of one page, starting at `position`. Returns the number removed.
@@ -168,6 +222,16 @@ impl PagedList {
         }
         let run = &mut runs[position.run];
         let pages = Arc::make_mut(&mut run.pages);
+        // Items that are inserted next to a huge one get pages of their own, so that it is not copied.
+        let is_beside_huge =
+            removed == 0 && pages.get(position.page).is_some_and(|page| page.bytes.len() > PAGE_BYTES_MAX);
+        let position = if is_beside_huge {
+            let page = position.page + position.item;
+            pages.insert(page, ItemPage::new(&[], 0));
+            ItemPosition { page, item: 0, ..position }
+        } else {
+            position
+        };
         let (old, count) =
             pages.get(position.page).map_or((&[][..], 0), |page| (&page.bytes, page.count as usize));
         let removed = removed.min(count - position.item);
@@ -192,20 +256,13 @@ impl PagedList {
 
     /// Returns the position of an index. An index equal to the length maps to the end of the last page.
     fn position(&self, index: usize) -> ItemPosition {
-        let (mut remaining, last) = (index, self.runs.len().saturating_sub(1));
-        for (at, run) in self.runs.iter().enumerate() {
-            if remaining < run.count || at == last {
-                let last = run.pages.len() - 1;
-                for (page, of) in run.pages.iter().enumerate() {
-                    if remaining < of.count as usize || page == last {
-                        return ItemPosition { run: at, page, item: remaining };
-                    }
-                    remaining -= of.count as usize;
-                }
-            }
-            remaining -= run.count;
+        if self.runs.is_empty() {
+            return ItemPosition::after(0);
         }
-        ItemPosition::after(0)
+        let (run, index) = locate(&self.runs[..], index, self.count, |run| run.count);
+        let PageRun { pages, count } = &self.runs[run];
+        let (page, item) = locate(&pages[..], index, *count, |page| page.count as usize);
+        ItemPosition { run, page, item }
     }
 
     fn is_end(&self, position: ItemPosition) -> bool {
@@ -222,7 +279,17 @@ impl PagedList {
     }
 
     pub(super) fn encoded_len(&self) -> usize {
-        varint_len(self.count) + varint_len(self.bytes) + self.bytes
+        self.encoded_len_with(0, 0)
+    }
+
+    /// Returns the encoded length of the list with `count` more items, which take `bytes` with their length prefixes.
+    pub(super) fn encoded_len_with(&self, count: usize, bytes: usize) -> usize {
+        varint_len(self.count + count) + varint_len(self.bytes + bytes) + self.bytes + bytes
+    }
+
+    /// Returns the size of the items with their length prefixes.
+    pub(super) fn item_bytes(&self) -> usize {
+        self.bytes
     }
 
     /// Appends the item count, the total size in bytes, and the items.
@@ -334,6 +401,44 @@ impl ItemPosition {
     }
 }
 
+/// Returns the part (run or page) that contains the item at `index`, and the item's index in it. The parts contain
+/// `total` items. An index equal to `total` maps to the end of the last part.
+fn locate<T>(parts: &[T], index: usize, total: usize, count_of: impl Fn(&T) -> usize) -> (usize, usize) {
+    if index < total / 2 {
+        let (part, start) = leading_parts(parts, index, count_of);
+        return (part, index - start);
+    }
+    let mut start = total;
+    for (at, part) in parts.iter().enumerate().rev() {
+        start -= count_of(part);
+        if start <= index {
+            return (at, index - start);
+        }
+    }
+    (0, index)
+}
+
+/// Returns how many of the first parts contain at most `count` items in total, and the number of those items.
+fn leading_parts<T>(parts: &[T], count: usize, count_of: impl Fn(&T) -> usize) -> (usize, usize) {
+    let mut items = 0;
+    for (at, part) in parts.iter().enumerate() {
+        if items + count_of(part) > count {
+            return (at, items);
+        }
+        items += count_of(part);
+    }
+    (parts.len(), items)
+}
+
+/// Returns the number of items before the part at `at`. The parts contain `total` items.
+fn count_before<T>(parts: &[T], at: usize, total: usize, count_of: impl Fn(&T) -> usize) -> usize {
+    if at <= parts.len() / 2 {
+        parts[..at].iter().map(count_of).sum()
+    } else {
+        total - parts[at..].iter().map(count_of).sum::<usize>()
+    }
+}
+
 fn item_offset(bytes: &[u8], index: usize) -> usize {
     let rest = (0..index).fold(bytes, |rest, _| split_item(rest).map_or(&[], |(_, rest)| rest));
     bytes.len() - rest.len()
@@ -357,7 +462,7 @@ fn replace_page(
             let chunks = [&bytes[..start], &bytes[start..end], &bytes[end..]];
             chunks.iter().flat_map(|chunk| split_into_pages(chunk, PAGE_BYTES_MAX)).collect()
         }
-        None => split_into_pages(bytes, bytes.len().div_ceil(bytes.len().div_ceil(PAGE_BYTES_MAX).max(1))),
+        None => split_evenly(bytes),
     };
     let new_pages = new.len();
     pages.splice(at..pages.len().min(at + 1), new);
@@ -371,8 +476,7 @@ fn rebalance_run(runs: &mut Vec<PageRun>, at: usize) {
     if pages.is_empty() {
         runs.remove(at);
     } else if pages.len() > RUN_PAGES_MAX {
-        let size = pages.len().div_ceil(pages.len().div_ceil(RUN_PAGES_MAX));
-        let new_runs = pages.chunks(size).map(PageRun::from_pages).collect::<Vec<_>>();
+        let new_runs = split_into_runs(pages);
         runs.splice(at..at + 1, new_runs);
     } else if let Some([left, right]) = runs.get(at..at + 2)
         && left.pages.len() + right.pages.len() <= RUN_PAGES_MAX / 2
@@ -380,6 +484,17 @@ fn rebalance_run(runs: &mut Vec<PageRun>, at: usize) {
         let both = PageRun::from_pages(&[&left.pages[..], &right.pages].concat());
         runs.splice(at..at + 2, [both]);
     }
+}
+
+/// Groups pages into runs of about equal length.
+fn split_into_runs(pages: &[ItemPage]) -> Vec<PageRun> {
+    let runs = pages.len().div_ceil(RUN_PAGES_MAX).max(1);
+    pages.chunks(pages.len().div_ceil(runs).max(1)).map(PageRun::from_pages).collect()
+}
+
+/// Splits packed items into pages of about equal size.
+fn split_evenly(bytes: &[u8]) -> Vec<ItemPage> {
+    split_into_pages(bytes, bytes.len().div_ceil(bytes.len().div_ceil(PAGE_BYTES_MAX).max(1)))
 }
 
 /// Splits packed items into pages of at most `max` bytes. A longer item gets its own page.
@@ -495,6 +610,33 @@ mod tests {
         }
 
         #[test]
+        fn bulk_changes_match_vec_model(
+            lens in proptest::collection::vec(0..50_usize, 0..100),
+            removed in proptest::collection::btree_set(0..100_usize, 0..60),
+            added in proptest::collection::vec((0..101_usize, 0..50_usize), 0..12),
+            range in (0..100_usize, 0..100_usize),
+        ) {
+            let old: Vec<Vec<u8>> = lens.iter().enumerate().map(|(at, len)| vec![at as u8; *len]).collect();
+            let removed: Vec<usize> = removed.into_iter().filter(|at| *at < old.len()).collect();
+            let mut added: Vec<_> = added.iter().map(|(at, len)| (at % (old.len() + 1), vec![0xff; *len])).collect();
+            added.sort();
+            let mut items: PagedList = old.iter().collect();
+            prop_assert!(items.select(&removed).eq(removed.iter().map(|at| &old[*at][..])));
+            let mut model = Vec::new();
+            for index in 0..=old.len() {
+                model.extend(added.iter().filter(|(at, _)| *at == index).map(|(_, item)| item.clone()));
+                model.extend(old.get(index).filter(|_| !removed.contains(&index)).cloned());
+            }
+            items.edit(&removed, &added);
+            check(&items, &model);
+            prop_assert!(items.iter_rev().eq(model.iter().rev().map(Vec::as_slice)));
+            let range = range.0.min(model.len())..(range.0 + range.1).min(model.len());
+            items.remove(range.clone());
+            model.drain(range);
+            check(&items, &model);
+        }
+
+        #[test]
         fn search_matches_binary_search(numbers in proptest::collection::btree_set(any::<u16>(), 0..300)) {
             let items: PagedList = numbers.iter().map(|number| number.to_be_bytes()).collect();
             let prefix_of = |item: &[u8]| u32::from(item[0]) << 8 | u32::from(item[1]);
@@ -516,6 +658,18 @@ mod tests {
             let pages: usize = items.runs.iter().map(|run| run.pages.len()).sum();
             assert_eq!(pages, 20);
         }
+    }
+
+    #[test]
+    fn changes_next_to_a_huge_item_do_not_copy_it() {
+        let mut items: PagedList = [vec![7_u8; 1000]].into_iter().collect();
+        // The clone keeps the address from being reused.
+        let before = items.clone();
+        items.insert(1, b"after");
+        items.insert(0, b"before");
+        items.insert(1, b"between");
+        items.edit(&[1, 3], &[(2, vec![1]), (3, vec![2]), (4, vec![3])]);
+        assert_eq!(items.get(2).map(<[u8]>::as_ptr), before.get(0).map(<[u8]>::as_ptr));
     }
 
     #[test]

@@ -4,20 +4,22 @@ use bytes::Bytes;
 
 use super::arguments::{Sampler, exactly, positive, syntax_error};
 use super::dispatch::{CollectionCommand, CommandResult, Handler};
+use super::selection::{Projection, Selection};
 use super::{CollectionReply, Dict, hash};
 use crate::command::parse_integer;
 use crate::reply_budget::ReplyBudget;
 
 pub(super) const COMMANDS: &[CollectionCommand] = &[
-    CollectionCommand::new("sadd", Handler::WriteSet(sadd)),
+    CollectionCommand::new("sadd", Handler::WriteSet(sadd)).accepts(|_| true),
     CollectionCommand::new("srem", Handler::WriteSet(srem)).non_growing(),
     CollectionCommand::new("spop", Handler::WriteSet(spop)).with_seed().non_growing(),
     CollectionCommand::new("scard", Handler::ReadSet(scard)),
     CollectionCommand::new("sismember", Handler::ReadSet(sismember)),
     CollectionCommand::new("smismember", Handler::ReadSet(smismember)),
-    CollectionCommand::new("smembers", Handler::ReadSet(smembers)),
+    CollectionCommand::new("smembers", Handler::ReadSet(smembers))
+        .selects(|all, _| Some(Selection::all(all, Projection::Names))),
     CollectionCommand::new("srandmember", Handler::ReadSet(srandmember)).with_seed(),
-    CollectionCommand::new("sscan", Handler::ReadSet(sscan)),
+    CollectionCommand::new("sscan", Handler::ReadSet(sscan)).scanning(),
 ];
 
 /// The most members of a set with the `intset` encoding, as in Redis.
@@ -28,11 +30,11 @@ pub(super) fn is_intset(set: &Dict) -> bool {
 }
 
 fn sadd(set: &mut Dict, members: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
-    Ok(CollectionReply::count(members.iter().filter(|member| set.insert_if_absent(member, b"")).count()))
+    Ok(CollectionReply::count(set.insert_names(members)))
 }
 
 fn srem(set: &mut Dict, members: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
-    Ok(CollectionReply::count(members.iter().filter(|member| set.remove(member)).count()))
+    Ok(CollectionReply::count(set.remove_all(members)))
 }
 
 fn spop(set: &mut Dict, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
@@ -43,18 +45,12 @@ fn spop(set: &mut Dict, arguments: &[Bytes], budget: &mut ReplyBudget) -> Comman
         _ => return Err(syntax_error()),
     };
     budget.check_elements(count.min(set.len()))?;
-    let mut members = Vec::new();
-    for (member, _) in sampler.distinct(count, set.len()).into_iter().filter_map(|at| set.at(at)) {
-        budget.charge(member.len())?;
-        members.push(Bytes::copy_from_slice(member));
-    }
-    for member in &members {
-        set.remove(member);
-    }
-    let mut members = members.into_iter().map(CollectionReply::Bytes);
+    let indexes = sampler.distinct(count, set.len());
+    let mut members = CollectionReply::copy_all(set.select(&indexes).map(|(member, _)| member), budget)?;
+    set.items.edit(&indexes, &[]);
     Ok(match arguments {
-        [] => members.next().unwrap_or(CollectionReply::Null),
-        _ => CollectionReply::Set(members.collect()),
+        [] => members.pop().unwrap_or(CollectionReply::Null),
+        _ => CollectionReply::Set(members),
     })
 }
 

@@ -1,50 +1,80 @@
 //! The invariants of collections. [`Collection::check`] is the only validation: `RESTORE`, imports, mirrors, backups and
-//! snapshots all call it, so a value that one of them accepts is accepted by all.
+//! snapshots all call it, so a value that one of them accepts is accepted by all. A value that arrives in chunks goes
+//! through the same steps, a few items at a time.
 //!
 //! The invariants are inductive: every command preserves them, and relies on nothing else. The backup
 //! round-trip tests check this property.
 
 use quorate_base::codec::DecodeError;
-use quorate_base::limits::VALUE_BYTES_CEILING;
 
 use super::Collection;
-use super::paged_list::PagedList;
-use super::stream::{ConsumerGroup, EntryStream, ID_BYTES, StreamId};
-
-/// The bytes of a pending entry in front of its consumer's name: the ID, the delivery time and the delivery count.
-pub(crate) const PENDING_HEAD_BYTES: usize = ID_BYTES + 2 * size_of::<u64>();
+use super::paged_list::{PagedList, split_item};
+use super::stream::group_tables::Table;
+use super::stream::{EntryStream, ID_BYTES, StreamId};
 
 impl Collection {
     /// Checks the collection's invariants, in linear time apart from dictionary lookups.
     pub(crate) fn check(&self) -> Result<(), DecodeError> {
-        if self.encoded_len() > VALUE_BYTES_CEILING {
-            return Err(DecodeError::TooLarge(VALUE_BYTES_CEILING));
-        }
-        require(!self.is_empty(), "collection: it is empty")?;
+        (0..self.parts().len()).try_for_each(|list| self.check_items(list, 0))?;
+        self.check_counts(0)
+    }
+
+    /// Checks the items of one of [`Self::parts`] from index `start` on. All earlier items and lists must be valid.
+    pub(crate) fn check_items(&self, list: usize, start: usize) -> Result<(), DecodeError> {
         match self {
             Self::Hash(fields) => {
-                require(fields.is_valid(), "hash: a field is malformed, duplicate or out of order")
+                require(fields.is_valid_from(start), "hash: a field is malformed, duplicate or out of order")
             }
-            Self::Set(members) => require(
-                members.is_valid() && members.iter().all(|(_, value)| value.is_empty()),
-                "set: a member is malformed, duplicate or out of order",
-            ),
+            Self::Set(members) => {
+                let has_no_value = |item: &[u8]| split_item(item).is_some_and(|(_, value)| value.is_empty());
+                require(
+                    members.is_valid_from(start) && members.items.iter_from(start).all(has_no_value),
+                    "set: a member is malformed, duplicate or out of order",
+                )
+            }
             Self::List(_) => Ok(()),
+            Self::SortedSet(set) => {
+                let is_valid = match &set.scores {
+                    Some(scores) if list == 0 => scores.is_valid_from(start),
+                    _ => set.is_valid_from(start),
+                };
+                require(is_valid, "sorted set: a member or score is malformed, duplicate or out of order")
+            }
+            Self::Stream(stream) => match Table::ALL.get(list) {
+                Some(table) => stream.groups.check_rows(*table, start).map_err(DecodeError::Invalid),
+                None => stream.check_entries(start),
+            },
+        }
+    }
+
+    /// Checks the invariants that need all items, in constant time. `discarded` is the number of items that
+    /// [`Self::discard_checked`] has removed.
+    pub(crate) fn check_counts(&self, discarded: usize) -> Result<(), DecodeError> {
+        require(!self.is_empty(), "collection: it is empty")?;
+        let len = self.len() + discarded;
+        match self {
+            Self::Hash(_) | Self::Set(_) | Self::List(_) => Ok(()),
             Self::SortedSet(set) => require(
-                set.is_valid(),
-                "sorted set: a member or score is malformed, duplicate or out of order",
+                set.scores.as_ref().is_none_or(|scores| scores.len() == len),
+                "sorted set: a member is missing from the order",
             ),
-            Self::Stream(stream) => stream.check(),
+            Self::Stream(stream) => {
+                require(
+                    stream.entries_added >= len as u64,
+                    "stream: its entries-added counter is below its length",
+                )?;
+                stream.groups.check_counts().map_err(DecodeError::Invalid)
+            }
         }
     }
 }
 
 impl EntryStream {
-    /// Checks the stream's invariants. Deleted, delivered and pending IDs may exceed the last ID, because
+    /// Checks the entries from index `start` on. Deleted, delivered and pending IDs may exceed the last ID, because
     /// `XSETID` can lower it.
-    pub(super) fn check(&self) -> Result<(), DecodeError> {
-        let mut top = StreamId::ZERO;
-        for item in self.entries.iter() {
+    fn check_entries(&self, start: usize) -> Result<(), DecodeError> {
+        let mut top = start.checked_sub(1).and_then(|index| self.id_at(index)).unwrap_or(StreamId::ZERO);
+        for item in self.entries.iter_from(start) {
             require(
                 item.get(ID_BYTES..).is_some_and(are_field_pairs),
                 "stream: an entry has malformed fields",
@@ -53,31 +83,7 @@ impl EntryStream {
             require(id > top, "stream: its entry IDs do not increase")?;
             top = id;
         }
-        require(top <= self.last_id, "stream: its last ID is below its top entry")?;
-        require(
-            self.entries_added >= self.len() as u64,
-            "stream: its entries-added counter is below its length",
-        )?;
-        require(
-            self.groups.iter().is_sorted_by(|one, next| one.name < next.name),
-            "stream: a consumer group is duplicate or out of order",
-        )?;
-        self.groups.iter().try_for_each(ConsumerGroup::check)
-    }
-}
-
-impl ConsumerGroup {
-    fn check(&self) -> Result<(), DecodeError> {
-        require(self.consumers.is_valid(), "stream: a consumer is malformed, duplicate or out of order")?;
-        for item in self.pending.iter() {
-            let has_consumer =
-                item.get(PENDING_HEAD_BYTES..).is_some_and(|name| self.consumers.contains(name));
-            require(has_consumer, "stream: a pending entry has no consumer")?;
-        }
-        require(
-            self.pending.iter().map(StreamId::from_item).is_sorted_by(|one, next| one < next),
-            "stream: a pending entry is duplicate or out of order",
-        )
+        require(top <= self.last_id, "stream: its last ID is below its top entry")
     }
 }
 
@@ -101,7 +107,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::collection::stream::PendingEntry;
+    use crate::collection::stream::group_tables::PendingEntry;
     use crate::collection::{Dict, SortedSet};
 
     fn id(ms: u64) -> StreamId {
@@ -111,10 +117,10 @@ mod tests {
     fn stream(change: impl FnOnce(&mut EntryStream)) -> Collection {
         let mut stream = EntryStream::default();
         stream.add(id(5), &["f".into(), "v".into()]);
-        let mut group = ConsumerGroup { name: "g".into(), ..ConsumerGroup::default() };
-        group.touch_consumer(b"c", 1);
-        group.insert(&PendingEntry { id: id(5), delivered_ms: 1, delivery_count: 1, consumer: "c".into() });
-        stream.groups.push(group);
+        let group = stream.groups.create(b"g", StreamId::ZERO).unwrap();
+        stream.groups.touch_consumer(group, b"c", 1);
+        let pending = PendingEntry { id: id(5), delivered_ms: 1, delivery_count: 1, consumer: b"c" };
+        stream.groups.change_pending(group, &[(id(5), Some(pending))].into());
         change(&mut stream);
         Collection::Stream(Box::new(stream))
     }
@@ -138,8 +144,11 @@ mod tests {
             (stream(|stream| stream.add(id(6), &["f".into()])), "malformed fields"),
             (stream(|stream| stream.add(id(6), &[] as &[Bytes])), "malformed fields"),
             (stream(|stream| stream.entries.insert(1, b"short")), "malformed fields"),
-            (stream(|stream| stream.groups.push(stream.groups[0].clone())), "consumer group"),
-            (stream(|stream| stream.groups[0].consumers = Dict::default()), "no consumer"),
+            (stream(|stream| stream.groups.lists[0].insert(0, b"short")), "consumer group"),
+            (stream(|stream| stream.groups.lists[0].remove(0..1)), "no consumer group"),
+            (stream(|stream| stream.groups.lists[1].remove(0..1)), "no consumer"),
+            (stream(|stream| stream.groups.lists[2].remove(0..1)), "not pending"),
+            (stream(|stream| stream.groups.lists[3].remove(0..1)), "no consumer"),
             (Collection::Hash(dict([b"\x01ax", b"\x01ay"].into_iter().collect())), "hash"),
             (Collection::Set(dict([b"\x01a", b"\x01a"].into_iter().collect())), "set"),
             (Collection::Set(dict(many)), "set"),

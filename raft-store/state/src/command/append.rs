@@ -3,9 +3,8 @@
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
 use quorate_base::key::Key;
-use quorate_base::limits::VALUE_BYTES_CEILING;
 
-use super::string_edit::uncompressed_value;
+use super::string_edit::ValueEdit;
 use super::{
     Access, CommandCodec, CommandKind, Condition, Content, Growth, Rejection, Reply, content, put_content,
 };
@@ -63,16 +62,12 @@ impl CommandKind for Append {
         let at = KeyLocation::of(&self.key);
         let current = map.admit_string(at, self.condition)?;
         let content = self.new_content(current)?;
-        let before = uncompressed_value(current.as_ref())?;
-        let len_max = self.len_max.min(VALUE_BYTES_CEILING as u64);
-        if (before.len() + self.suffix.len()) as u64 > len_max {
-            return Err(Rejection::TooLarge);
-        }
-        let decompressed = before.len().saturating_sub(current.map_or(0, |found| found.value().len()));
-        let value = RecordValue::Owned([&before[..], &self.suffix].concat().into());
         let stamp = current.map(|found| found.record.stamp);
-        map.budget.charge_growth(decompressed)?;
-        map.write_value(at, stamp, &content, value).map(Reply::Written)
+        let start = current.map_or(0, |found| found.uncompressed_len());
+        let mut edit = ValueEdit::new(current, start + self.suffix.len() as u64, self.len_max)?;
+        let mut bytes = edit.take(map, at, self.suffix.len())?;
+        bytes[start as usize..].copy_from_slice(&self.suffix);
+        map.write_value(at, stamp, &content, RecordValue::Owned(bytes.freeze())).map(Reply::Written)
     }
 }
 

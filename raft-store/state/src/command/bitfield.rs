@@ -1,14 +1,18 @@
 //! Integers of 1 to 64 bits inside a string. Bit 0 is the most significant bit of the first byte.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use quorate_base::key::Key;
 use serde::{Deserialize, Serialize};
 
-use super::string_edit::ValueEdit;
+use super::string_edit::{ValueEdit, uncompressed_value};
 use super::{Access, CommandKind, Condition, Growth, Rejection, Reply};
 use crate::collection::CollectionReply;
 use crate::map::{KeyLocation, TtlMap};
+
+/// The most bytes that one field touches.
+const FIELD_BYTES_MAX: usize = 9;
 
 /// The position and type of an integer inside a string.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,12 +108,24 @@ impl FieldOp {
         if let Self::Get(_) = self { 0 } else { self.field().positions().end.div_ceil(8) }
     }
 
-    /// Returns the subcommand's reply, and whether it changed `value`.
-    fn run(self, value: &mut [u8]) -> (CollectionReply, bool) {
-        let field = self.field();
+    /// Runs the subcommand on `value` with the bytes in `changes` replaced, and adds the bytes that it changes.
+    fn run(self, value: &[u8], changes: &mut BTreeMap<usize, u8>) -> CollectionReply {
+        let first = self.field().offset as usize / 8;
+        let byte = |at: usize| changes.get(&at).or(value.get(at)).copied().unwrap_or(0);
+        let before: [u8; FIELD_BYTES_MAX] = std::array::from_fn(|index| byte(first + index));
+        let mut after = before;
+        let reply = self.run_at_start(&mut after);
+        let changed = (0..FIELD_BYTES_MAX).filter(|index| after[*index] != before[*index]);
+        changes.extend(changed.map(|index| (first + index, after[index])));
+        reply
+    }
+
+    /// Runs the subcommand on the bytes that begin with the first byte of its field.
+    fn run_at_start(self, value: &mut [u8]) -> CollectionReply {
+        let field = BitField { offset: self.field().offset % 8, ..self.field() };
         let before = field.get(value);
         let (requested, overflow) = match self {
-            Self::Get(_) => return (CollectionReply::Int(before as i64), false),
+            Self::Get(_) => return CollectionReply::Int(before as i64),
             // As in Redis, an unsigned field interprets a negative number as a very large one.
             Self::Set(_, number, overflow) if !field.is_signed => {
                 (i128::from(number.cast_unsigned()), overflow)
@@ -117,10 +133,10 @@ impl FieldOp {
             Self::Set(_, number, overflow) => (i128::from(number), overflow),
             Self::Add(_, by, overflow) => (before + i128::from(by), overflow),
         };
-        let Some(after) = overflow.fit(field, requested) else { return (CollectionReply::Null, false) };
+        let Some(after) = overflow.fit(field, requested) else { return CollectionReply::Null };
         field.put(value, after);
         let returned = if let Self::Set(..) = self { before } else { after };
-        (CollectionReply::Int(returned as i64), after != before)
+        CollectionReply::Int(returned as i64)
     }
 }
 
@@ -165,16 +181,16 @@ impl CommandKind for EditBitFields {
         let at = KeyLocation::of(&self.key);
         let current = map.admit_string(at, Condition::None)?;
         let len = self.ops.iter().map(FieldOp::needed_len).max().unwrap_or(0) as u64;
-        let mut is_changed = len > current.as_ref().map_or(0, |found| found.uncompressed_len());
-        let mut edit = ValueEdit::new(current, len, self.len_max)?;
-        let mut replies = Vec::with_capacity(self.ops.len());
-        for op in &self.ops {
-            let (reply, has_changed) = op.run(&mut edit.bytes);
-            replies.push(reply);
-            is_changed |= has_changed;
-        }
-        if is_changed {
-            edit.write(map, at, self.ops.len() * size_of::<i64>())?;
+        let edit = ValueEdit::new(current, len, self.len_max)?;
+        let before = uncompressed_value(current.as_ref())?;
+        let mut changes = BTreeMap::new();
+        let replies = self.ops.iter().map(|op| op.run(&before, &mut changes)).collect();
+        if !changes.is_empty() || len > before.len() as u64 {
+            edit.write(map, at, self.ops.len() * size_of::<i64>(), |bytes| {
+                for (index, byte) in changes {
+                    bytes[index] = byte;
+                }
+            })?;
         }
         Ok(Reply::Collection(CollectionReply::List(replies).encode()))
     }

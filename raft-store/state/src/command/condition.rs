@@ -22,9 +22,8 @@ pub enum Condition {
     AbsentSince(u64),
     /// The key is absent or is a string. A collection is rejected with [`Rejection::WrongType`].
     StringOrAbsent,
-    /// The key is absent, or is a collection of this type with capacity for an element of this many bytes.
-    /// Otherwise the command is rejected with [`Rejection::WrongType`] or [`Rejection::TooLarge`].
-    HasCapacity(CollectionKind, u32),
+    /// The key is absent or is a collection of this type. Any other value is rejected with [`Rejection::WrongType`].
+    CollectionOrAbsent(CollectionKind),
     /// None of the new value's tags was invalidated since the group had this version. Only `Set` evaluates
     /// this condition.
     TagsSince(u64),
@@ -39,7 +38,7 @@ impl Condition {
         tombstone_version: impl FnOnce() -> u64,
     ) -> Result<(), Rejection> {
         let is_met = match self {
-            Self::None | Self::StringOrAbsent | Self::HasCapacity(..) | Self::TagsSince(_) => true,
+            Self::None | Self::StringOrAbsent | Self::CollectionOrAbsent(_) | Self::TagsSince(_) => true,
             Self::Absent => current.is_none(),
             Self::Present => current.is_some(),
             Self::Version(version) => current == Some(version),

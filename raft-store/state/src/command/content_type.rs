@@ -5,7 +5,7 @@ use quorate_base::codec::{DecodeError, Decoder, put_bytes};
 use quorate_base::limits::CONTENT_TYPE_BYTES_MAX;
 
 use super::tags::{Tags, tags};
-use super::{Rejection, uncompressed_len};
+use super::{Rejection, TxnId, put_txn_id, txn_id, uncompressed_len};
 use crate::collection::Collection;
 
 /// The content type of a value.
@@ -28,17 +28,22 @@ pub enum Content {
     /// A hash, list, set, sorted set or stream. The value bytes are empty. After a partial read, this is an
     /// empty collection of the same type.
     Collection(Collection),
+    /// Stands for the value and the content type that were [staged](super::Stage) with this ID. The value bytes are
+    /// empty. It appears only in commands, which are rejected with [`Rejection::Aborted`] if that value is incomplete
+    /// or gone. In a transaction, the whole transaction is.
+    Staged(TxnId),
 }
 
 const COMPRESSED: u8 = 4;
 const COLLECTION: u8 = 5;
 const TAGGED: u8 = 6;
+const STAGED: u8 = 7;
 
 impl Content {
     /// Rejects an invalid media type or invalid tags. This runs at apply time rather than during decoding, so
     /// if an adapter lets one through, the client gets an error and the log stays readable.
     pub(crate) fn check(&self) -> Result<(), Rejection> {
-        if self.tags().is_some_and(|tags| !tags.are_valid()) {
+        if matches!(self.base(), Self::Staged(_)) || self.tags().is_some_and(|tags| !tags.are_valid()) {
             return Err(Rejection::WrongContent);
         }
         match self.media() {
@@ -47,6 +52,10 @@ impl Content {
             }
             _ => Ok(()),
         }
+    }
+
+    pub(crate) fn staged_id(&self) -> Option<TxnId> {
+        if let Self::Staged(id) = self { Some(*id) } else { None }
     }
 
     /// Returns the underlying content type, without compression and tags.
@@ -95,7 +104,7 @@ impl Content {
     /// Returns the byte that identifies the underlying content type in storage and on the wire.
     pub(crate) fn tag(&self) -> u8 {
         match self {
-            Self::Octets | Self::Collection(_) => 0,
+            Self::Octets | Self::Collection(_) | Self::Staged(_) => 0,
             Self::Json => 1,
             Self::Text => 2,
             Self::Media(_) => 3,
@@ -127,6 +136,10 @@ pub fn put_content(out: &mut Vec<u8>, content: &Content) {
         out.push(COLLECTION);
         return collection.encode(out);
     }
+    if let Content::Staged(id) = content {
+        out.push(STAGED);
+        return put_txn_id(out, *id);
+    }
     if let Some(tags) = content.tags() {
         out.push(TAGGED);
         put_bytes(out, tags.as_bytes());
@@ -145,6 +158,7 @@ pub fn content(input: &mut Decoder) -> Result<Content, DecodeError> {
             Ok(Content::Compressed(Box::new(uncompressed_content(tag, input)?)))
         }
         COLLECTION => Collection::decode(input).map(Content::Collection),
+        STAGED => txn_id(input).map(Content::Staged),
         tag => uncompressed_content(tag, input),
     }
 }

@@ -2,7 +2,6 @@
 
 use quorate_base::codec::{DecodeError, Decoder, put_value, put_varint};
 use quorate_base::key::Key;
-use quorate_base::limits::TXN_COMMANDS_MAX;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -255,6 +254,17 @@ impl Command {
         }
     }
 
+    /// Returns the key whose value the command replaces without reading it, if there is one.
+    pub fn overwritten_key(&self) -> Option<&Key> {
+        match self {
+            Self::Set(set) => Some(&set.key),
+            Self::Rename(rename) if rename.from != rename.to => Some(&rename.to),
+            Self::Copy(copy) if copy.from != copy.to => Some(&copy.to),
+            Self::Store(store) if !store.sources.contains(&store.to) => Some(&store.to),
+            _ => None,
+        }
+    }
+
     /// Returns whether the command may be rejected with [`Rejection::TooCostly`].
     pub fn may_be_too_costly(&self) -> bool {
         !self.sources().is_empty()
@@ -264,6 +274,7 @@ impl Command {
     pub fn is_txn_step(&self) -> bool {
         let prepares = matches!(self, Self::Prepare(_) | Self::ReleaseSlots(_));
         prepares
+            || matches!(self, Self::ApplyStaged(staged) if staged.is_txn_step)
             || matches!(self.without_delegation(), Self::Decide(_) | Self::AcquireSlots(_))
             || self.settles_outcome()
     }
@@ -282,9 +293,7 @@ impl Command {
             Self::Txn(txn) => {
                 let is_unconditional =
                     |command: &Self| matches!(command, Self::Set(set) if set.always_succeeds());
-                txn.watched.is_empty()
-                    && txn.commands.len() <= TXN_COMMANDS_MAX
-                    && txn.commands.iter().all(is_unconditional)
+                txn.watched.is_empty() && txn.commands.iter().all(is_unconditional)
             }
             _ => false,
         }

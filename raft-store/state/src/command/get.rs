@@ -43,7 +43,10 @@ impl CommandKind for Get {
         let entry = found.to_part(&self.part, &mut budget);
         map.budget = budget;
         // Charge only value reads here: a collection command has already charged its reply.
-        if matches!(self.part, ValuePart::Full | ValuePart::UnlessLarge | ValuePart::Range(_)) {
+        if matches!(
+            self.part,
+            ValuePart::Full | ValuePart::UnlessLarge | ValuePart::UpTo(_) | ValuePart::Range(_)
+        ) {
             map.budget.charge(entry.uncompressed_bytes())?;
         }
         Ok(Reply::Found(Some(Box::new(entry))))

@@ -63,7 +63,9 @@ impl CommandKind for PfAdd {
         let Some(after) = hyperloglog::add(&before, &self.hashes)? else {
             return Ok(Reply::Length(before.len() as u64));
         };
-        ValueEdit::replacing(current, after, self.len_max)?.write(map, at, self.bytes()).map(Reply::Written)
+        ValueEdit::replacing(current, after, self.len_max)?
+            .write(map, at, self.bytes(), |_| ())
+            .map(Reply::Written)
     }
 }
 
@@ -108,6 +110,8 @@ impl CommandKind for PfMerge {
         }
         let at = KeyLocation::of(&self.to);
         let current = map.admit_string(at, Condition::None)?;
-        ValueEdit::replacing(current, merged.encode(), self.len_max)?.write(map, at, 0).map(Reply::Written)
+        ValueEdit::replacing(current, merged.encode(), self.len_max)?
+            .write(map, at, 0, |_| ())
+            .map(Reply::Written)
     }
 }

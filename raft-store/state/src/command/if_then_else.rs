@@ -3,7 +3,6 @@
 
 use quorate_base::codec::{DecodeError, Decoder, put_value};
 use quorate_base::key::Key;
-use quorate_base::limits::TXN_COMMANDS_MAX;
 
 use super::{Command, CommandCodec, CommandKind, Condition, Rejection, Reply};
 use crate::map::{KeyLocation, TtlMap};
@@ -11,9 +10,7 @@ use crate::map::{KeyLocation, TtlMap};
 /// Apply one of two command lists within a group. The reply is [`Reply::Branched`]: which branch was taken,
 /// and one reply for each of its commands. A rejected command does not stop the others.
 ///
-/// Nothing is changed in these cases:
-/// - The group does not own the slot of some key, in either branch ([`Rejection::NotOwner`]).
-/// - There are more than `TXN_COMMANDS_MAX` comparisons, or commands in a branch ([`Rejection::TooLarge`]).
+/// Nothing is changed if the group does not own the slot of some key, in either branch ([`Rejection::NotOwner`]).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Branch {
     /// The keys to compare, and the condition for each of them. The first branch is taken if all conditions
@@ -46,9 +43,6 @@ impl CommandKind for Branch {
     const KEYED: bool = false;
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        if self.max_branch_len().max(self.compared.len()) > TXN_COMMANDS_MAX {
-            return Err(Rejection::TooLarge);
-        }
         self.all_keys().try_for_each(|key| map.admit(KeyLocation::of(key), Condition::None).map(drop))?;
         let succeeded =
             self.compared.iter().all(|(key, condition)| map.admit(KeyLocation::of(key), *condition).is_ok());

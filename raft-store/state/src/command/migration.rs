@@ -38,6 +38,9 @@ impl CommandKind for CopySlots {
     }
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        if TtlMap::names_staged(&self.keys) {
+            return map.with_staged(&self.keys, |map, keys| Self { keys, ..self.clone() }.apply(map));
+        }
         map.incoming.copy_slots(self, &mut map.keyspace, &map.txns).map(|()| Reply::Done)
     }
 }
@@ -112,6 +115,9 @@ impl CommandKind for AcquireSlots {
     }
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        if TtlMap::names_staged(&self.keys) {
+            return map.with_staged(&self.keys, |map, keys| Self { keys, ..self.clone() }.apply(map));
+        }
         map.incoming.acquire_slots(self, &mut map.keyspace, &mut map.txns).map(Reply::Reassigned)
     }
 }
@@ -190,7 +196,12 @@ impl CommandKind for Import {
     const KEYED: bool = false;
 
     fn growth(&self) -> Growth {
-        if self.keys.is_empty() { Growth::None } else { Growth::Data }
+        match &self.keys[..] {
+            [] => Growth::None,
+            // A staged value already counts as memory.
+            [copied] if copied.staged_id().is_some() => Growth::Metadata,
+            _ => Growth::Data,
+        }
     }
 
     fn bytes(&self) -> usize {
@@ -198,6 +209,9 @@ impl CommandKind for Import {
     }
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        if TtlMap::names_staged(&self.keys) {
+            return map.with_staged(&self.keys, |map, keys| Self { keys, ..self.clone() }.apply(map));
+        }
         map.import(self)
     }
 }

@@ -8,6 +8,7 @@
 //! client can append a log entry that crashes the replicas.
 
 mod append;
+mod apply_staged;
 #[cfg(test)]
 pub(crate) mod arbitrary;
 mod batch;
@@ -41,6 +42,7 @@ mod reply;
 mod set;
 mod set_range;
 mod skip_versions;
+mod stage;
 mod store;
 mod string_edit;
 mod tags;
@@ -52,6 +54,7 @@ mod txn_prepare;
 mod value_compression;
 
 pub use append::Append;
+pub use apply_staged::ApplyStaged;
 pub use batch::{BatchBuilder, CommandBatch, decode_commands, encode_commands};
 pub use bit_op::{BitOp, BitOperator};
 pub use bitfield::{BitField, EditBitFields, FieldOp, Overflow};
@@ -89,6 +92,7 @@ pub use reply::{Rejection, Replies, Reply, Written, put_replies, put_reply, repl
 pub use set::Set;
 pub use set_range::{SetBit, SetRange};
 pub use skip_versions::SkipVersions;
+pub use stage::{Stage, StageStart};
 pub use store::{Store, StoreQuery};
 pub use tags::{InvalidTags, Tags};
 pub(crate) use tags::{are_tags, tags_in};
@@ -194,6 +198,10 @@ commands! {
     Recover,
     /// Commit a transaction on behalf of other nodes, and store their results.
     Delegated,
+    /// Add a chunk to a large value, which a later command writes.
+    Stage,
+    /// Execute a large command that was staged in chunks.
+    ApplyStaged,
 }
 
 fn put_key(out: &mut Vec<u8>, key: &Key) {

@@ -43,7 +43,7 @@ impl MoveElement {
     pub fn push_command(&self, popped: &Reply) -> Option<((Key, Condition), Command)> {
         let Reply::Collection(reply) = popped else { return None };
         let Ok(CollectionReply::Bytes(element)) = CollectionReply::decode(reply.clone()) else { return None };
-        let condition = Condition::HasCapacity(self.push.0.kind(), element.len() as u32);
+        let condition = Condition::CollectionOrAbsent(self.push.0.kind());
         let call = CollectionCall { command: self.push.0, arguments: vec![Bytes::copy_from_slice(&element)] };
         let push = Command::OnCollection(OnCollection { key: self.to.clone(), call });
         Some(((self.to.clone(), condition), push))

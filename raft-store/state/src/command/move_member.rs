@@ -24,12 +24,13 @@ pub struct MoveMember {
 }
 
 impl MoveMember {
-    pub(crate) fn reply(is_member: bool) -> Reply {
+    /// Returns the reply of the command, which is also that of its first step.
+    pub fn reply(is_member: bool) -> Reply {
         Reply::Collection(CollectionReply::Int(is_member.into()).encode())
     }
 
     /// Returns the commands that move the member, given that the source has it.
-    pub(crate) fn steps(&self) -> impl Iterator<Item = OnCollection> {
+    pub fn steps(&self) -> impl Iterator<Item = OnCollection> {
         let steps = [("srem", &self.from), ("sadd", &self.to)].into_iter().filter(|_| self.from != self.to);
         steps.filter_map(|(name, key)| {
             let command = CollectionCommand::find(name.as_bytes())?;
@@ -68,8 +69,7 @@ impl CommandKind for MoveMember {
             },
         };
         // The destination must be a set even if nothing is added. After this check, neither step can fail.
-        let added_bytes = if is_member { self.member.len() as u32 } else { 0 };
-        map.admit(to, Condition::HasCapacity(CollectionKind::Set, added_bytes))?;
+        map.admit(to, Condition::CollectionOrAbsent(CollectionKind::Set))?;
         for step in self.steps().filter(|_| is_member) {
             if let Reply::Rejected(rejection) = Command::OnCollection(step).apply(None, map) {
                 return Err(rejection);

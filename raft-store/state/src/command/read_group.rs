@@ -2,7 +2,6 @@
 
 use quorate_base::codec::{DecodeError, Decoder, put_varint};
 use quorate_base::key::Key;
-use quorate_base::limits::TXN_COMMANDS_MAX;
 
 use super::{Access, CommandCodec, CommandKind, Condition, Growth, OnCollection, Rejection, Reply};
 use crate::collection::{CollectionReply, NO_GROUP};
@@ -62,9 +61,6 @@ impl CommandKind for ReadGroup {
     }
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        if self.streams.len() > TXN_COMMANDS_MAX {
-            return Err(Rejection::TooLarge);
-        }
         for stream in &self.streams {
             map.admit(KeyLocation::of(&stream.key), Condition::None)?;
         }

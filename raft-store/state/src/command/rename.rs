@@ -1,6 +1,7 @@
 //! `rename` and `copy`: give the value of one key to another.
 
 use quorate_base::key::Key;
+use quorate_base::limits::VALUE_BYTES_CEILING;
 use serde::{Deserialize, Serialize};
 
 use super::{Access, CommandKind, Condition, Growth, Rejection, Reply, Written};
@@ -73,6 +74,13 @@ pub struct Copy {
     pub replace: bool,
 }
 
+impl Copy {
+    /// Returns `false` if these encoded commands certainly contain no `Copy`. This is much faster than decoding them.
+    pub fn may_be_in(commands: &[u8]) -> bool {
+        commands.contains(&Self::TAG)
+    }
+}
+
 impl CommandKind for Copy {
     const TAG: u8 = 15;
     const NAME: &str = "copy";
@@ -93,7 +101,8 @@ impl CommandKind for Copy {
         if self.from == self.to || replaced.is_some() && !self.replace {
             return Err(Rejection::ConditionNotMet);
         }
-        map.budget.charge(entry.uncompressed_bytes())?;
+        // A copy of a collection shares its pages, so it is cheap however large it is.
+        map.budget.charge(entry.uncompressed_bytes().min(VALUE_BYTES_CEILING))?;
         let value = RecordValue::Owned(entry.value);
         let change = Change::new(&entry.content, value, replaced, entry.deadline, map.time_ms());
         map.write(to, change).map(Reply::Written)

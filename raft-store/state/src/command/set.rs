@@ -6,9 +6,10 @@ use quorate_base::key::Key;
 use quorate_base::limits::VALUE_BYTES_CEILING;
 
 use super::{
-    Access, CommandCodec, CommandKind, Condition, Content, Expiry, Growth, Rejection, Reply, content, key,
-    put_content, put_key,
+    Access, Command, CommandCodec, CommandKind, Condition, Content, Expiry, Growth, Rejection, Reply, TxnId,
+    content, key, put_content, put_key,
 };
+use crate::chunk::Value;
 use crate::map::{Change, KeyLocation, RecordValue, Stamp, TtlMap};
 
 /// Write a value. An existing key keeps its creation time.
@@ -44,12 +45,20 @@ impl Set {
     }
 }
 
+impl Command {
+    /// Returns the ID of the staged value that the command writes, if it is such a [`Set`].
+    pub(crate) fn staged_id(&self) -> Option<TxnId> {
+        if let Self::Set(set) = self { set.content.staged_id() } else { None }
+    }
+}
+
 impl CommandKind for Set {
     const TAG: u8 = 1;
     const NAME: &str = "set";
 
     fn growth(&self) -> Growth {
-        Growth::Data
+        // A staged value already counts as memory.
+        if self.content.staged_id().is_some() { Growth::Metadata } else { Growth::Data }
     }
 
     fn keys(&self) -> [Option<(&Key, Access)>; 2] {
@@ -67,11 +76,20 @@ impl CommandKind for Set {
     fn apply_at(&self, at: Option<KeyLocation<'_>>, map: &mut TtlMap) -> Result<Reply, Rejection> {
         let at = at.unwrap_or_else(|| KeyLocation::of(&self.key));
         let current = map.admit(at, self.condition)?.map(|found| found.record.stamp);
-        map.invalidations.check_tags(at, &self.content, self.condition)?;
         let allows_jitter = matches!(self.condition, Condition::None | Condition::TagsSince(_));
         let expiry = if allows_jitter { self.expiry } else { self.expiry.without_jitter() };
         let deadline = map.keyspace.deadline(at, expiry, current);
-        map.write(at, self.change(current, deadline, map.time_ms())).map(Reply::Written)
+        let change = self.change(current, deadline, map.time_ms());
+        let Some(id) = self.content.staged_id() else {
+            map.invalidations.check_tags(at, &self.content, self.condition)?;
+            return map.write(at, change).map(Reply::Written);
+        };
+        let Value { content, bytes } = map.staged.get(id)?.clone();
+        map.invalidations.check_tags(at, &content, self.condition)?;
+        let written =
+            map.write(at, Change { content: &content, value: RecordValue::Owned(bytes), ..change })?;
+        map.staged.remove(id);
+        Ok(Reply::Written(written))
     }
 }
 

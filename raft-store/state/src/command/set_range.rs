@@ -54,9 +54,10 @@ impl CommandKind for SetRange {
         }
         let offset = if self.offset == Self::AT_END { len } else { self.offset };
         let end = offset.checked_add(self.value.len() as u64).ok_or(Rejection::TooLarge)?;
-        let mut edit = ValueEdit::new(current, end, self.len_max)?;
-        edit.bytes[offset as usize..end as usize].copy_from_slice(&self.value);
-        edit.write(map, at, self.value.len()).map(Reply::Written)
+        let overwrite = |bytes: &mut [u8]| bytes[offset as usize..end as usize].copy_from_slice(&self.value);
+        ValueEdit::new(current, end, self.len_max)?
+            .write(map, at, self.value.len(), overwrite)
+            .map(Reply::Written)
     }
 }
 
@@ -106,10 +107,10 @@ impl CommandKind for SetBit {
         let old = usize::try_from(byte).ok().and_then(|byte| before.get(byte));
         let was = old.is_some_and(|old| old & mask != 0);
         if old.is_none() || was != self.bit {
-            let mut edit = ValueEdit::new(current, byte + 1, self.len_max)?;
-            let target = &mut edit.bytes[byte as usize];
-            *target = if self.bit { *target | mask } else { *target & !mask };
-            edit.write(map, at, 1)?;
+            ValueEdit::new(current, byte + 1, self.len_max)?.write(map, at, 1, |bytes| {
+                let target = &mut bytes[byte as usize];
+                *target = if self.bit { *target | mask } else { *target & !mask };
+            })?;
         }
         Ok(Reply::Bit(was))
     }

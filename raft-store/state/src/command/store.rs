@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_base::key::Key;
-use quorate_base::limits::{MEMBER_WORK_BYTES, VALUE_BYTES_CEILING};
+use quorate_base::limits::MEMBER_WORK_BYTES;
 use serde::{Deserialize, Serialize};
 
 use super::{Access, CommandKind, Condition, Content, Expiry, Growth, Rejection, Reply};
@@ -74,15 +74,10 @@ impl StoreQuery {
             Self::Range(arguments) => range(arguments, sources, budget)?,
         };
         let mut result = self.kind().empty();
-        for (member, score) in members {
-            if let Collection::SortedSet(set) = &mut result {
-                set.insert(member, score);
-            } else if let Collection::Set(set) = &mut result {
-                set.insert(member, b"");
-            }
-            if result.encoded_len() > VALUE_BYTES_CEILING {
-                return Err(Rejection::TooLarge);
-            }
+        if let Collection::SortedSet(set) = &mut result {
+            set.insert_all(&members.collect::<Vec<_>>());
+        } else if let Collection::Set(set) = &mut result {
+            set.insert_names(&members.map(|(member, _)| member).collect::<Vec<_>>());
         }
         Ok(result)
     }
@@ -95,8 +90,6 @@ fn combine<'a>(
 ) -> Result<Members<'a>, Rejection> {
     for set in combination.visited(sources) {
         budget.charge_work(set.len().saturating_mul(MEMBER_WORK_BYTES).saturating_add(set.encoded_len()))?;
-        // This also limits a dry run that names one large set many times.
-        budget.charge_growth(set.encoded_len())?;
     }
     Ok(combination.members(sources))
 }
@@ -112,7 +105,6 @@ fn range<'a>(
     budget.charge_work(ranks.len().saturating_mul(MEMBER_WORK_BYTES))?;
     for (_, member) in set.iter_from(ranks.start).take(ranks.len()) {
         budget.charge_work(member.len())?;
-        budget.charge(member.len())?;
     }
     Ok(Box::new(set.iter_from(ranks.start).take(ranks.len()).map(|(score, member)| (member, score))))
 }

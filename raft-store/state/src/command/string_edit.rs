@@ -1,16 +1,26 @@
 //! Shared code of the commands that modify a byte range of a string.
+//!
+//! A large string is modified in place, unless a snapshot or a reply still shares it. The cost of an edit then depends
+//! on the bytes that it writes, not on the length of the string.
 
 use std::borrow::Cow;
 
+use bytes::{Bytes, BytesMut};
 use quorate_base::limits::VALUE_BYTES_CEILING;
 
 use super::{Content, Rejection, Written};
 use crate::map::{FoundRecord, KeyLocation, RecordValue, Stamp, TtlMap};
 
+/// A large string that outgrows its allocation gets 1/N more, so that appending takes amortised constant time.
+const SPARE_CAPACITY_DIVISOR: usize = 8;
+
 /// A string value that is being modified.
 #[derive(Debug)]
 pub(super) struct ValueEdit {
-    pub(super) bytes: Vec<u8>,
+    /// A copy of the value, or `None` if it is large and will be taken out of the map.
+    copy: Option<BytesMut>,
+    /// The length after the edit.
+    len: usize,
     content: Content,
     /// The version and timestamps of the key's current entry, if the key exists.
     current: Option<Stamp>,
@@ -30,16 +40,15 @@ pub(super) fn check_len(len: u64, len_max: u64) -> Result<(), Rejection> {
 }
 
 impl ValueEdit {
-    /// Copies the key's current value, or starts with an empty one, and adds zeros up to `len` bytes. Fails
+    /// Prepares to edit the key's current value, or an empty one, with zeros added up to `len` bytes. Fails
     /// if the value would be longer than `len_max` or `VALUE_BYTES_CEILING`.
     pub(super) fn new(current: Option<FoundRecord<'_>>, len: u64, len_max: u64) -> Result<Self, Rejection> {
         let before = uncompressed_value(current.as_ref())?;
         let len = len.max(before.len() as u64);
         check_len(len, len_max)?;
-        let mut bytes = Vec::with_capacity(len as usize);
-        bytes.extend_from_slice(&before);
-        bytes.resize(len as usize, 0);
-        Self::replacing(current, bytes, len_max)
+        let is_in_place = current.is_some_and(|found| found.record.is_large() && !found.record.is_compressed);
+        let copy = (!is_in_place).then(|| copy_with_capacity(&before, len as usize));
+        Ok(Self::of(current, copy, len as usize))
     }
 
     /// Like [`Self::new`], for a caller that has already computed the new value.
@@ -48,31 +57,71 @@ impl ValueEdit {
         bytes: Vec<u8>,
         len_max: u64,
     ) -> Result<Self, Rejection> {
-        check_len(bytes.len() as u64, len_max)?;
-        Ok(Self {
-            bytes,
+        let len = bytes.len();
+        check_len(len as u64, len_max)?;
+        Ok(Self::of(current, Some(BytesMut::from(Bytes::from(bytes))), len))
+    }
+
+    fn of(current: Option<FoundRecord<'_>>, copy: Option<BytesMut>, len: usize) -> Self {
+        Self {
+            copy,
+            len,
             content: current.map_or(Content::Octets, |found| found.record.uncompressed_content()),
             current: current.map(|found| found.record.stamp),
             stored_len: current.map_or(0, |found| found.value().len()),
-        })
+        }
     }
 
-    /// Writes the value, preserving its deadline and media type. Text remains text if it is still UTF-8. JSON
-    /// becomes octets, because the result was not validated as JSON.
+    /// Returns the padded value. It may have been taken out of the map, so the caller must write it, with a valid content
+    /// type. Everything else that could make that write fail is checked first.
     ///
     /// The request supplied `supplied_len` bytes. Growth beyond that, such as zero padding, is charged to the budget.
-    pub(super) fn write(
-        self,
+    pub(super) fn take(
+        &mut self,
         map: &mut TtlMap,
         at: KeyLocation<'_>,
         supplied_len: usize,
+    ) -> Result<BytesMut, Rejection> {
+        self.content.check()?;
+        map.budget.charge_growth(self.len.saturating_sub(self.stored_len + supplied_len))?;
+        let mut bytes = match self.copy.take() {
+            Some(copy) => copy,
+            None => {
+                let stored = map.keyspace.take_large_string(at).expect("the edited key has a large string");
+                let spare = if self.len > stored.len() { self.len / SPARE_CAPACITY_DIVISOR } else { 0 };
+                match stored.try_into_mut() {
+                    Ok(unique) if unique.capacity() >= self.len => unique,
+                    Ok(unique) => copy_with_capacity(&unique, self.len + spare),
+                    Err(shared) => copy_with_capacity(&shared, self.len + spare),
+                }
+            }
+        };
+        bytes.resize(self.len, 0);
+        Ok(bytes)
+    }
+
+    /// Writes the value after `change` has modified it, preserving its deadline and media type. Text remains text if it
+    /// is still UTF-8. JSON becomes octets, because the result was not validated as JSON.
+    pub(super) fn write(
+        mut self,
+        map: &mut TtlMap,
+        at: KeyLocation<'_>,
+        supplied_len: usize,
+        change: impl FnOnce(&mut [u8]),
     ) -> Result<Written, Rejection> {
-        map.budget.charge_growth(self.bytes.len().saturating_sub(self.stored_len + supplied_len))?;
+        let mut bytes = self.take(map, at, supplied_len)?;
+        change(&mut bytes[..]);
         let content = self.content.map_base(|base| match base {
-            Content::Text if std::str::from_utf8(&self.bytes).is_err() => Content::Octets,
+            Content::Text if std::str::from_utf8(&bytes).is_err() => Content::Octets,
             Content::Json => Content::Octets,
             other => other,
         });
-        map.write_value(at, self.current, &content, RecordValue::Owned(self.bytes.into()))
+        map.write_value(at, self.current, &content, RecordValue::Owned(bytes.freeze()))
     }
+}
+
+fn copy_with_capacity(bytes: &[u8], capacity: usize) -> BytesMut {
+    let mut copy = BytesMut::with_capacity(capacity);
+    copy.extend_from_slice(bytes);
+    copy
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use quorate_base::codec::{DecodeError, Decoder, put_value};
 use quorate_base::key::Key;
-use quorate_base::limits::{ENTRY_BUDGET_BYTES, TXN_COMMANDS_MAX};
+use quorate_base::limits::ENTRY_BUDGET_BYTES;
 
 use super::{Command, CommandCodec, CommandKind, Condition, Decide, Growth, Prepare, Rejection, Reply};
 use crate::map::{KeyLocation, TtlMap};
@@ -20,7 +20,7 @@ use crate::reply_budget::ReplyBudget;
 /// - The group does not own the slot of some key ([`Rejection::NotOwner`]).
 /// - A watched key does not meet its condition ([`Rejection::VersionMismatch`] with the version of the first
 ///   such key).
-/// - There are more than `TXN_COMMANDS_MAX` commands or watched keys ([`Rejection::TooLarge`]).
+/// - A staged value that a command writes is incomplete or gone ([`Rejection::Aborted`]).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Txn {
     /// The watched keys, and the condition for each of them.
@@ -38,8 +38,7 @@ impl Txn {
         let growing = self.commands.iter().filter(|command| command.growth() != Growth::None);
         let keys: BTreeMap<G, &Key> =
             growing.filter_map(Command::key).map(|key| (group_of(key), key)).collect();
-        let capacity = TXN_COMMANDS_MAX.saturating_sub(self.watched.len());
-        self.watched.extend(keys.into_values().take(capacity).map(|key| (key.clone(), Condition::None)));
+        self.watched.extend(keys.into_values().map(|key| (key.clone(), Condition::None)));
     }
 
     /// Returns every key, the watched ones first. A key that is named twice appears twice.
@@ -68,12 +67,13 @@ impl Txn {
         if charged_bytes > ENTRY_BUDGET_BYTES { Err(Rejection::OverBudget) } else { Ok(Reply::Many(replies)) }
     }
 
-    /// Checks the size of the transaction, the ownership of its keys, and its conditions.
+    /// Checks the ownership of the keys, and the conditions.
     fn check(&self, map: &TtlMap) -> Result<(), Rejection> {
-        if self.commands.len().max(self.watched.len()) > TXN_COMMANDS_MAX {
-            return Err(Rejection::TooLarge);
-        }
         self.all_keys().try_for_each(|key| map.admit(KeyLocation::of(key), Condition::None).map(drop))?;
+        // Otherwise a rename could delete its source without writing its destination.
+        for id in self.commands.iter().filter_map(Command::staged_id) {
+            map.staged.get(id)?;
+        }
         self.watched
             .iter()
             .try_for_each(|(key, condition)| map.admit(KeyLocation::of(key), *condition).map(drop))

@@ -64,6 +64,7 @@ impl CommandKind for Prepare {
             &mut map.keyspace,
             &map.invalidations,
         )?;
+        map.staged.mark_prepared(self.id, &self.txn);
         map.txns.defer_events(self.id, scratch.events().take());
         Ok(reply)
     }
@@ -82,7 +83,7 @@ impl CommandCodec for Prepare {
 }
 
 /// Commit or abort a prepared transaction, and unlock its keys. An unknown ID is a no-op, so the command is
-/// safe to retry.
+/// safe to retry. Aborting the ID of a [staged value](super::Stage) drops that value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finish {
     /// The transaction ID.

@@ -10,7 +10,7 @@
 use bytes::Bytes;
 use quorate_base::codec::DecodeError;
 use quorate_base::key::NamespaceId;
-use quorate_base::limits::VALUE_BYTES_CEILING;
+use quorate_base::limits::{COMPRESSED_VALUE_BYTES_MAX, VALUE_BYTES_CEILING};
 
 use super::{Branch, Command, Content, Set, Txn};
 
@@ -42,7 +42,10 @@ impl Set {
     /// Returns the command with its value compressed, if the value reaches the threshold and shrinks enough.
     pub(super) fn compressed(&self, threshold: CompressionThreshold<'_>) -> Option<Self> {
         let is_long = self.value.len() as u64 >= threshold(self.key.namespace())?;
-        if !is_long || matches!(self.content, Content::Compressed(_)) {
+        if !is_long
+            || self.value.len() > COMPRESSED_VALUE_BYTES_MAX
+            || matches!(self.content, Content::Compressed(_))
+        {
             return None;
         }
         let value = compress(&self.value);
@@ -106,6 +109,7 @@ mod tests {
         let noise: Vec<u8> = (0..400_u32).map(|n| (n * n * 7 / 5) as u8 ^ (n.pow(3) >> 7) as u8).collect();
         assert_eq!(set(7, "a".repeat(99)).compressed(FROM), None);
         assert_eq!(set(0, "a".repeat(500)).compressed(FROM), None);
+        assert!(set(7, vec![0; COMPRESSED_VALUE_BYTES_MAX + 1]).compressed(FROM).is_none());
         assert_eq!(set(7, noise).compressed(FROM), None);
         let compressed = set(7, "a".repeat(500)).compressed(FROM).unwrap();
         assert!(compressed.value.len() < 50);

@@ -118,10 +118,14 @@ impl TtlMap {
         // sum, all key commands after the one that fills the entry's budget are retried in a later entry, in order.
         let mut charged_bytes = 0;
         let mut retried = Retried::default();
+        let mut weight: usize = commands.iter().map(Command::weight).sum();
         let replies = self.apply_each(commands, |map, position, command, at| {
             if refused.contains(&position) {
                 return Reply::Rejected(Rejection::NotAdmitted);
             }
+            let staged = if let Command::ApplyStaged(apply) = command { apply.take(map) } else { None };
+            weight += staged.as_ref().map_or(0, Command::weight);
+            let command = staged.as_ref().unwrap_or(command);
             let is_over_budget = charged_bytes >= ENTRY_BUDGET_BYTES && command.key().is_some();
             let reply = if let Some(rejection) = retried.rejection_of(position, command) {
                 Reply::Rejected(rejection)
@@ -144,7 +148,6 @@ impl TtlMap {
                 self.sessions.store(tag.id, self.keyspace.time_ms(), &replies[commands.clone()], &mut buffer);
             }
         }
-        let weight = commands.iter().map(Command::weight).sum();
         remove_expired(weight, &mut self.keyspace, &self.txns, &mut self.events);
         replies
     }
@@ -225,11 +228,10 @@ impl TtlMap {
         if condition == Condition::StringOrAbsent && current.is_some_and(|found| found.record.is_collection) {
             return Err(Rejection::WrongType);
         }
-        if let (Condition::HasCapacity(kind, bytes), Some(found)) = (condition, &current) {
-            let collection = found.collection().filter(|collection| collection.kind() == kind);
-            if !collection.ok_or(Rejection::WrongType)?.has_capacity_for(bytes) {
-                return Err(Rejection::TooLarge);
-            }
+        if let (Condition::CollectionOrAbsent(kind), Some(found)) = (condition, &current)
+            && found.collection().is_none_or(|collection| collection.kind() != kind)
+        {
+            return Err(Rejection::WrongType);
         }
         condition
             .check(current.map(|found| found.record.stamp.version), || self.keyspace.tombstone_version(at))?;
@@ -258,7 +260,8 @@ impl TtlMap {
         );
         content.check()?;
         let len = content.uncompressed_len(value.as_bytes()).map_err(|_| Rejection::WrongContent)?;
-        if len.max(value.as_bytes().len()) > VALUE_BYTES_CEILING {
+        if len.max(value.as_bytes().len()) > VALUE_BYTES_CEILING && !matches!(content, Content::Collection(_))
+        {
             return Err(Rejection::TooLarge);
         }
         let deadline = self.keyspace.cap_deadline(at, deadline);
@@ -301,6 +304,7 @@ impl TtlMap {
     /// Commits or aborts a prepared transaction, and unlocks its keys and slots. An abort also drops the keys
     /// staged for it.
     pub(crate) fn finish_txn(&mut self, id: TxnId, commits: bool) {
+        self.staged.finish(id, commits, &mut self.keyspace);
         if !commits {
             self.incoming.drop_staged(Some(id), &mut self.keyspace);
         }

@@ -4,13 +4,16 @@
 //! change feed in step with the slot tables. It stores entries but does not decide whether they are visible:
 //! that also depends on transactions and invalidations (see [`KeyView`](super::KeyView)).
 
+use std::fmt::Debug;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use quorate_base::key::{IDEMPOTENCY_RECORDS, Key, NamespaceId};
+use quorate_base::limits::{BACKGROUND_FREE_BYTES, BACKGROUND_FREES_MAX};
 use quorate_base::slot::Slot;
 
 use super::leaf::{EntrySummary, NewEntry};
-use super::record::{INLINE_VALUE_BYTES_MAX, put_head};
+use super::record::{INLINE_VALUE_BYTES_MAX, LargeValue, put_head};
 use super::{
     ChangeFeed, ChangeKind, DirtyKeys, Entry, ExpiryIndex, ExpiryItem, FoundRecord, KeyLocation, Record,
     RecordValue, RemovalCause, SlotSet, SlotTable, Slots, SlotsBuilder, Stamp, TtlPolicies, Usage, usage,
@@ -31,6 +34,8 @@ pub struct Keyspace {
     expiry_index: ExpiryIndex,
     /// The tables of slots that were migrated or flushed, until they are freed.
     dropped: Vec<Arc<SlotTable>>,
+    /// The large values that were removed or replaced, until they are freed.
+    dropped_values: Vec<DroppedValue>,
     /// A reusable buffer for encoding records.
     scratch: Vec<u8>,
     dirty_keys: DirtyKeys,
@@ -66,9 +71,17 @@ impl MapHeader {
 #[derive(Debug)]
 pub struct Dropped {
     tables: Vec<Arc<SlotTable>>,
+    _values: Vec<DroppedValue>,
 }
 
+type DroppedValue = Box<dyn Debug + Send + Sync>;
+
 impl Dropped {
+    /// Returns whether whole slots were detached, and not only single values.
+    pub fn has_slots(&self) -> bool {
+        !self.tables.is_empty()
+    }
+
     /// Frees entries until they add up to `bytes`, by the map's accounting. Returns `false` if there are not
     /// enough left.
     pub fn free(&mut self, bytes: u64) -> bool {
@@ -263,6 +276,7 @@ impl Keyspace {
         created: bool,
     ) {
         self.dirty_keys.mark(at);
+        self.retire(at, Some(content));
         let old = store(&mut self.slots, &mut self.scratch, at, stamp, content, value);
         if old.is_some() && created {
             self.header.expired_total += 1;
@@ -290,7 +304,22 @@ impl Keyspace {
     /// Returns a key's collection if it is stored out of line. After modifying it, the caller must write or
     /// delete the key, because the record stores its length.
     pub(crate) fn large_collection(&mut self, at: KeyLocation<'_>) -> Option<&mut Collection> {
-        self.slots.table_mut(at.slot)?.leaf_mut(at.hash, at.key)?.large_collection(at.hash, at.key)
+        match self.large_mut(at)? {
+            LargeValue::Collection(collection) => Some(collection),
+            LargeValue::Bytes(_) => None,
+        }
+    }
+
+    /// Moves a key's string out of the map if it is stored out of line. The caller must then write the key.
+    pub(crate) fn take_large_string(&mut self, at: KeyLocation<'_>) -> Option<Bytes> {
+        match self.large_mut(at)? {
+            LargeValue::Bytes(bytes) => Some(std::mem::take(bytes)),
+            LargeValue::Collection(_) => None,
+        }
+    }
+
+    fn large_mut(&mut self, at: KeyLocation<'_>) -> Option<&mut LargeValue> {
+        self.slots.table_mut(at.slot)?.leaf_mut(at.hash, at.key)?.large_mut(at.hash, at.key)
     }
 
     /// Removes an existing key and increments the version, so the key gets a higher version if it is
@@ -312,6 +341,7 @@ impl Keyspace {
     pub(super) fn remove(&mut self, at: KeyLocation<'_>) -> bool {
         let KeyLocation { slot, hash, key } = at;
         self.dirty_keys.mark(at);
+        self.retire(at, None);
         let old = self.slots.remove(slot, hash, key);
         if let Some(deadline) = old.as_ref().and_then(|old| old.deadline) {
             self.expiry_index.remove(ExpiryItem::new(deadline, slot, hash));
@@ -357,13 +387,43 @@ impl Keyspace {
         self.dropped.extend(tables.into_iter().map(|(_, table)| table));
     }
 
+    /// Keeps the value of a key for [`Self::take_dropped`] if it is large. Call it before the key is removed, or written
+    /// with `replacement`.
+    fn retire(&mut self, at: KeyLocation<'_>, replacement: Option<&Content>) {
+        // The size of the slot saves most writes the lookup.
+        let table = self.slots.table(at.slot).filter(|table| table.bytes() > BACKGROUND_FREE_BYTES as u64);
+        let found = table.and_then(|table| table.get(at.hash, at.key));
+        let Some(found) = found.filter(|found| found.record.value_len > BACKGROUND_FREE_BYTES) else {
+            return;
+        };
+        let is_freed = match (found.collection(), replacement) {
+            (Some(old), Some(Content::Collection(new))) => !new.is_derived_from(&old),
+            (Some(_), _) | (None, None) => true,
+            // A string is one allocation, and another reference would prevent edits in place.
+            (None, Some(_)) => false,
+        };
+        if is_freed {
+            let entry = found.to_entry();
+            self.free_later(entry);
+        }
+    }
+
+    /// Keeps a value that is slow to free for [`Self::take_dropped`].
+    pub(super) fn free_later(&mut self, value: impl Debug + Send + Sync + 'static) {
+        if self.dropped_values.len() < BACKGROUND_FREES_MAX {
+            self.dropped_values.push(Box::new(value));
+        }
+    }
+
     pub(super) fn take_dropped(&mut self) -> Option<Dropped> {
         let tables = std::mem::take(&mut self.dropped);
-        (!tables.is_empty()).then_some(Dropped { tables })
+        let values = std::mem::take(&mut self.dropped_values);
+        (!tables.is_empty() || !values.is_empty()).then_some(Dropped { tables, _values: values })
     }
 
     pub(super) fn into_dropped(mut self) -> Dropped {
-        Dropped { tables: SlotSet::all().iter().filter_map(|slot| self.slots.take(slot)).collect() }
+        let tables = SlotSet::all().iter().filter_map(|slot| self.slots.take(slot)).collect();
+        Dropped { tables, _values: self.dropped_values }
     }
 
     /// Takes up to `max` expired items out of the expiry index. The caller must pass the key of each to
@@ -376,6 +436,7 @@ impl Keyspace {
 
     pub(super) fn remove_expired(&mut self, at: KeyLocation<'_>) {
         self.dirty_keys.mark(at);
+        self.retire(at, None);
         self.slots.remove(at.slot, at.hash, at.key);
         self.record_removal(at, RemovalCause::Expire);
     }

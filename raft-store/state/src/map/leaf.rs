@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use quorate_base::key::NamespaceId;
-use quorate_base::limits::SMALL_COLLECTION_BYTES_MAX;
+use quorate_base::limits::{HEAVY_STRING_BYTES, SMALL_COLLECTION_BYTES_MAX};
 use quorate_base::slot::Slot;
 
 use super::expiry_index::ExpiryItem;
@@ -84,14 +84,22 @@ impl FoundRecord<'_> {
     }
 
     /// Returns the entry with the requested part of its value. A large value is shared if it is requested in
-    /// full; anything else is copied. Only a full value stays compressed.
+    /// full, and so is a very long range; anything else is copied. Only a full value stays compressed.
     pub(crate) fn to_part(self, part: &ValuePart, budget: &mut ReplyBudget) -> Entry {
+        if let ValuePart::UpTo(bytes) = part {
+            let part = if self.uncompressed_len() <= *bytes { ValuePart::Full } else { ValuePart::Metadata };
+            return self.to_part(&part, budget);
+        }
         if let Some(collection) = self.collection() {
             return self.collection_part(collection, part, budget);
         }
         let is_full = matches!(part, ValuePart::Full | ValuePart::UnlessLarge);
         let shared = match self.large {
             Some(LargeValue::Bytes(bytes)) if is_full => Some(bytes.clone()),
+            Some(LargeValue::Bytes(bytes)) if !self.record.is_compressed => {
+                let range = part.of(bytes);
+                (range.len() > HEAVY_STRING_BYTES).then(|| bytes.slice_ref(range))
+            }
             _ => None,
         };
         let should_decompress = !is_full && self.record.is_compressed;
@@ -183,7 +191,7 @@ impl FoundRecord<'_> {
     }
 
     /// Returns the uncompressed length of the value in bytes.
-    pub(crate) fn uncompressed_len(&self) -> u64 {
+    pub fn uncompressed_len(&self) -> u64 {
         let len = self.record.is_compressed.then(|| uncompressed_len(self.value()).ok()).flatten();
         len.unwrap_or(self.record.value_len) as u64
     }
@@ -199,6 +207,10 @@ impl FoundRecord<'_> {
 }
 
 impl Leaf {
+    pub(super) fn page_address(&self) -> usize {
+        self.page.address()
+    }
+
     pub(super) fn new(page: RecordPage, large: Vec<LargeValue>) -> Self {
         Self { page, large: Some(large).filter(|large| !large.is_empty()).map(Arc::new) }
     }
@@ -227,14 +239,11 @@ impl Leaf {
         self.page.find(hash, key).ok().map(|at| self.at(at))
     }
 
-    /// Returns a key's collection if it is stored out of line.
-    pub(super) fn large_collection(&mut self, hash: KeyHash, key: KeyRef<'_>) -> Option<&mut Collection> {
+    /// Returns a key's value if it is stored out of line.
+    pub(super) fn large_mut(&mut self, hash: KeyHash, key: KeyRef<'_>) -> Option<&mut LargeValue> {
         let at = self.page.find(hash, key).ok().filter(|at| self.page.record(*at).is_large())?;
         let rank = self.rank(at);
-        match &mut Arc::make_mut(self.large.as_mut()?)[rank] {
-            LargeValue::Collection(collection) => Some(collection),
-            LargeValue::Bytes(_) => None,
-        }
+        Arc::make_mut(self.large.as_mut()?).get_mut(rank)
     }
 
     /// Returns the index of the first record with the hash fragment (tag) of `hash`, or where it would be.
@@ -275,7 +284,17 @@ impl Leaf {
             .map(|record| record.key)
     }
 
-    /// Stores an entry. Returns information about the entry that it replaced, if any.
+    /// Returns the index of a new entry that cannot join this leaf, because it or the leaf's record needs a page to
+    /// itself.
+    pub(super) fn separate_index(&self, entry: &NewEntry<'_>) -> Option<usize> {
+        if entry.record.len().max(self.page.len()) <= PAGE_BYTES_MAX {
+            return None;
+        }
+        self.page.find(entry.hash, entry.key).err()
+    }
+
+    /// Stores an entry that has no [`Self::separate_index`]. Returns information about the entry that it replaced, if
+    /// any.
     pub(super) fn put(&mut self, entry: NewEntry<'_>) -> Option<EntrySummary> {
         let found = self.page.find(entry.hash, entry.key);
         let (Ok(at) | Err(at)) = found;
@@ -313,7 +332,12 @@ impl Leaf {
 
     /// Splits the leaf about in half by bytes and returns the upper half. Needs at least two records.
     pub(super) fn split(&mut self) -> Self {
-        let (middle, count) = (self.page.middle(), self.count());
+        self.split_off(self.page.middle())
+    }
+
+    /// Removes and returns the records from index `middle` on, which must leave records on both sides.
+    pub(super) fn split_off(&mut self, middle: usize) -> Self {
+        let count = self.count();
         let rank = if self.large.is_some() { self.rank(middle) } else { 0 };
         let mut large = self.large.as_deref().cloned().unwrap_or_default();
         let upper = Self::new(RecordPage::of(&[self.piece(middle, count)]), large.split_off(rank));

@@ -12,6 +12,7 @@
 //!         │            └─ ChangeFeed, DirtyKeys   local observers of every write
 //!         ├─ Transactions        locks, write intents and decisions; outgoing migrations
 //!         ├─ IncomingMigration   slots that are staged but not owned yet
+//!         ├─ StagedValues        large values that arrive in chunks and are not written yet
 //!         ├─ InvalidationTable   invalidated prefixes and tags
 //!         ├─ Sessions            replies that their senders have not acknowledged
 //!         └─ KeyEvents           keyspace events (local)
@@ -24,6 +25,7 @@ mod active_expiry;
 mod apply;
 mod bulk_load;
 mod byte_range;
+mod deferred_read;
 mod eviction;
 mod expiry_index;
 mod fill_lease;
@@ -43,11 +45,13 @@ mod page;
 mod read_result;
 mod record;
 mod replay;
+mod retained;
 mod scan;
 mod sessions;
 mod slot_set;
 mod slot_tree;
 mod slots;
+mod staged;
 #[cfg(test)]
 mod tests;
 mod tombstone_versions;
@@ -60,6 +64,7 @@ mod watch;
 pub(crate) use apply::Change;
 pub(crate) use bulk_load::SlotsBuilder;
 pub use byte_range::IndexRange;
+pub use deferred_read::{DeferredRead, ViewHandle};
 pub use eviction::EvictionCandidate;
 pub(crate) use expiry_index::{ExpiryIndex, ExpiryItem};
 pub(crate) use fill_lease::revoke_fill_lease;
@@ -86,6 +91,7 @@ pub(crate) use sessions::Sessions;
 pub use slot_set::{SlotSet, put_slot_set, slot_set};
 pub(crate) use slot_tree::SlotTable;
 pub(crate) use slots::Slots;
+pub(crate) use staged::StagedValues;
 pub use ttl_policy::{JITTER_PERCENT_MAX, TtlPolicies, TtlPolicy};
 pub use txn::scratch::DryRun;
 pub use txn::{OverdueTxn, Transactions};
@@ -107,6 +113,7 @@ pub struct TtlMap {
     pub(crate) incoming: IncomingMigration,
     pub(crate) invalidations: InvalidationTable,
     pub(crate) sessions: Sessions,
+    pub(crate) staged: StagedValues,
     /// The budget of the command that is being applied. Nested commands share it.
     pub(crate) budget: ReplyBudget,
     events: KeyEvents,
@@ -121,6 +128,7 @@ pub struct FrozenMap {
     pub(crate) incoming: IncomingMigration,
     pub(crate) invalidations: InvalidationTable,
     pub(crate) sessions: Sessions,
+    pub(crate) staged: StagedValues,
 }
 
 /// Returns the slots that may have entries: the owned ones, and those migrating in or out.
@@ -152,7 +160,7 @@ impl TtlMap {
     }
 
     pub(crate) fn from_parts(state: FrozenMap, expiry_index: ExpiryIndex) -> Self {
-        let FrozenMap { header, slots, mut txns, incoming, invalidations, sessions } = state;
+        let FrozenMap { header, slots, mut txns, incoming, invalidations, sessions, staged } = state;
         let mut keyspace = Keyspace::new(header, slots, expiry_index);
         txns.attach(&mut keyspace);
         Self {
@@ -161,6 +169,7 @@ impl TtlMap {
             incoming,
             invalidations,
             sessions,
+            staged,
             budget: ReplyBudget::default(),
             events: KeyEvents::default(),
         }
@@ -175,6 +184,7 @@ impl TtlMap {
             incoming: self.incoming.clone(),
             invalidations: self.invalidations.clone(),
             sessions: self.sessions.clone(),
+            staged: self.staged.clone(),
         }
     }
 
@@ -263,9 +273,9 @@ impl TtlMap {
         self.keyspace.slots().key_count()
     }
 
-    /// Returns the bytes of these entries, as [`MapStats::bytes`].
+    /// Returns the bytes of these entries, as [`MapStats::bytes`], plus those of the staged values.
     pub fn bytes(&self) -> u64 {
-        self.keyspace.slots().bytes()
+        self.keyspace.slots().bytes() + self.staged.bytes()
     }
 
     /// Returns the bytes of the replies that are stored until their senders acknowledge them.
@@ -300,15 +310,17 @@ impl TtlMap {
         !self.txns.is_empty() || self.incoming.slots().is_some()
     }
 
-    /// Returns the unfinished transactions that were prepared or committed at or before `time_ms`, and an incoming
-    /// migration that has stalled.
+    /// Returns the unfinished transactions that were prepared or committed at or before `time_ms`, and the incoming
+    /// migration and staged values that have stalled.
     pub fn overdue(&self, time_ms: u64) -> Vec<OverdueTxn> {
         let mut overdue = self.txns.overdue(time_ms);
         overdue.extend(self.incoming.abandoned(self.time_ms()).map(OverdueTxn::AbandonedCopy));
+        overdue.extend(self.staged.abandoned(time_ms).map(OverdueTxn::AbandonedCopy));
         overdue
     }
 
-    /// Takes the entries of migrated or flushed slots, if any. Freeing millions of entries is slow, so the
+    /// Takes the entries of migrated or flushed slots and the removed large values, if any.
+    /// Freeing millions of entries is slow, so the
     /// caller does this after applying log entries and drops the result off the critical path.
     pub fn take_dropped(&mut self) -> Option<Dropped> {
         self.keyspace.take_dropped()

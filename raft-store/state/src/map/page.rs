@@ -8,6 +8,9 @@
 //! sorted by (hash, key), so the tags are sorted too. A lookup binary-searches the tags, which touches only
 //! one or two cache lines, and then compares the few records with an equal tag.
 //!
+//! A record that is longer than [`PAGE_BYTES_MAX`] has a page to itself. With a very long key, its end does not fit
+//! into 16 bits, so it is stored modulo 2¹⁶ and the upper bits follow from the length of the page.
+//!
 //! Spare bytes let a replaced record grow slightly without reallocating the page:
 //! - Every page has the bytes that the allocator rounds up to, which are free.
 //! - A page that was reallocated because a record grew slightly has [`SPARE_BYTES`] more.
@@ -18,7 +21,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::key_hash::{KeyHash, KeyRef, hash_of};
-use super::record::{PAGED_RECORD_BYTES_MAX, Record, key_of};
+use super::record::{BESIDES_KEY_BYTES_MAX, Record, key_of};
 
 /// A page longer than this is split, so a write copies at most this much. A larger limit lowers the page
 /// overhead per entry.
@@ -38,8 +41,9 @@ const ALLOCATION_HEAD_BYTES: usize = 3 * size_of::<usize>();
 const COUNT_BYTES: usize = size_of::<u16>();
 /// The size of a record's directory entry in a page: its hash fragment (tag) and end offset.
 const DIRECTORY_ENTRY_BYTES: usize = 2 * size_of::<u16>();
-// The largest page exists only for a moment: a full page and one more record.
-const _: () = assert!(PAGE_BYTES_MAX + PAGED_RECORD_BYTES_MAX + DIRECTORY_ENTRY_BYTES <= u16::MAX as usize);
+// The largest page of several records exists only for a moment: a full page that one write has made longer.
+const _: () =
+    assert!(2 * PAGE_BYTES_MAX + BESIDES_KEY_BYTES_MAX + LOADED_EXTRA_BYTES_MAX <= u16::MAX as usize);
 const _: () = assert!(SPARE_BYTES + ALLOCATED_BYTES_STEP <= SPARE_BYTES_MAX);
 /// The most bytes that a loaded page may have beyond those counted when its last record was added: the tag
 /// and end of that record, and the spare bytes.
@@ -58,6 +62,11 @@ pub(super) enum Piece<'a> {
 }
 
 impl RecordPage {
+    /// Returns a number that is equal exactly for pages that share their allocation.
+    pub(super) fn address(&self) -> usize {
+        self.0.as_ptr().addr()
+    }
+
     pub(super) fn of(pieces: &[Piece<'_>]) -> Self {
         Self::with_spare(pieces, 0)
     }
@@ -102,7 +111,7 @@ impl RecordPage {
         let (directory, bytes) = self.0.split_at(COUNT_BYTES + self.count() * DIRECTORY_ENTRY_BYTES);
         let ends = &directory[COUNT_BYTES + self.count() * 2..].as_chunks().0[..=at];
         let start = if let [.., before, _] = ends { u16::from_le_bytes(*before) } else { 0 };
-        &bytes[start.into()..u16::from_le_bytes(ends[at]).into()]
+        &bytes[start.into()..full_end(u16::from_le_bytes(ends[at]), bytes.len())]
     }
 
     pub(super) fn record(&self, at: usize) -> Record<'_> {
@@ -195,7 +204,11 @@ impl RecordPage {
     pub(super) fn start(&self, at: usize) -> usize {
         let count = self.count();
         let records = COUNT_BYTES + count * DIRECTORY_ENTRY_BYTES;
-        if at == 0 { records } else { records + usize::from(self.u16_at(1 + count + at - 1)) }
+        if at == 0 {
+            records
+        } else {
+            records + full_end(self.u16_at(1 + count + at - 1), self.len() - records)
+        }
     }
 
     fn u16_at(&self, index: usize) -> u16 {
@@ -241,6 +254,15 @@ impl Piece<'_> {
             Self::Single(_, record) => out.copy_from_slice(&(start + record.len() as u16).to_le_bytes()),
         }
     }
+}
+
+/// Returns the end of a record, given its low 16 bits and the page's bytes of records and spare.
+fn full_end(end: u16, available: usize) -> usize {
+    if available <= usize::from(u16::MAX) {
+        return end.into();
+    }
+    let spare = (available as u16).wrapping_sub(end);
+    available - usize::from(spare)
 }
 
 fn tag_of(hash: KeyHash) -> u16 {

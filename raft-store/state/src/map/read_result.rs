@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
-use quorate_base::limits::{SMALL_COLLECTION_BYTES_MAX, VALUE_BYTES_CEILING};
+use quorate_base::limits::SMALL_COLLECTION_BYTES_MAX;
 
 use super::IndexRange;
+use crate::chunk::Value;
 use crate::collection::CollectionCall;
 use crate::command::{Content, content, decompress, put_content};
 
@@ -26,6 +27,8 @@ pub enum ValuePart {
     /// Executes these commands on a copy of a collection, and returns the encoded reply of the last. Returns no bytes
     /// if one is rejected, the replies exceed `DRY_RUN_REPLY_BYTES_MAX`, or the collection becomes empty.
     DryRun(Vec<CollectionCall>),
+    /// The entire value if its [length](Entry::len) is at most this many bytes, and otherwise only the metadata.
+    UpTo(u64),
 }
 
 impl ValuePart {
@@ -33,7 +36,8 @@ impl ValuePart {
     pub fn of<'a>(&self, value: &'a [u8]) -> &'a [u8] {
         match self {
             Self::Full | Self::UnlessLarge => value,
-            Self::Metadata | Self::Call(_) | Self::DryRun(_) => &[],
+            Self::UpTo(bytes) if value.len() as u64 <= *bytes => value,
+            Self::UpTo(_) | Self::Metadata | Self::Call(_) | Self::DryRun(_) => &[],
             Self::Range(ends) => ends.within(value.len()).map_or(&[], |range| &value[range]),
         }
     }
@@ -54,6 +58,10 @@ pub fn put_part(out: &mut Vec<u8>, part: &ValuePart) {
             call.encode(out);
         }
         ValuePart::UnlessLarge => out.push(4),
+        ValuePart::UpTo(bytes) => {
+            out.push(6);
+            put_varint(out, *bytes);
+        }
         ValuePart::DryRun(calls) => {
             out.push(5);
             put_varint(out, calls.len() as u64);
@@ -74,6 +82,7 @@ pub fn part(input: &mut Decoder) -> Result<ValuePart, DecodeError> {
             let count = input.count()?;
             ValuePart::DryRun((0..count).map(|_| CollectionCall::decode(input)).collect::<Result<_, _>>()?)
         }
+        6 => ValuePart::UpTo(input.varint()?),
         other => return Err(DecodeError::Unknown { what: "value part", value: other.into() }),
     })
 }
@@ -104,14 +113,7 @@ impl Entry {
     /// # Errors
     /// If no command could have produced the value.
     pub fn validate(&self) -> Result<(), DecodeError> {
-        self.content.check().map_err(|_| DecodeError::Invalid("content type or tags"))?;
-        match &self.content {
-            _ if self.value.len() > VALUE_BYTES_CEILING => Err(DecodeError::TooLarge(VALUE_BYTES_CEILING)),
-            Content::Collection(collection) if self.value.is_empty() => collection.check(),
-            Content::Collection(_) => Err(DecodeError::Trailing(self.value.len())),
-            Content::Compressed(_) => decompress(&self.value).map(drop),
-            _ => Ok(()),
-        }
+        Value::of(self).validate()
     }
 
     /// Returns whether the entry is a large collection that was read without its elements.

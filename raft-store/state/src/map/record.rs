@@ -30,18 +30,12 @@ use crate::command::{Content, DEADLINE_MS_MAX, Tags, are_tags, tags_in};
 
 /// The longest value that is stored in a page. A longer one has an allocation of its own, which reads share.
 pub(super) const INLINE_VALUE_BYTES_MAX: usize = if cfg!(test) { 8 } else { 1024 };
-/// Most bytes of a record in a page: flags, lengths, key, four numbers, media type, value.
-pub(super) const PAGED_RECORD_BYTES_MAX: usize = 1
-    + 2
-    + 2
-    + KEY_BYTES_MAX
-    + 4 * 10
-    + 3
-    + CONTENT_TYPE_BYTES_MAX
-    + 2
-    + TAGS_BYTES_MAX
-    + 4
-    + INLINE_VALUE_BYTES_MAX;
+/// Most bytes of a record in a page besides its key: flags, lengths, four numbers, media type, value.
+pub(super) const BESIDES_KEY_BYTES_MAX: usize =
+    1 + 2 + 3 + 4 * 10 + 3 + CONTENT_TYPE_BYTES_MAX + 2 + TAGS_BYTES_MAX + 7 + INLINE_VALUE_BYTES_MAX;
+
+/// No machine has the memory for such a collection. The limit only keeps sums of corrupt lengths from overflowing.
+const COLLECTION_BYTES_MAX: usize = 1 << 48;
 
 const CONTENT_BITS: u8 = 0b0011;
 const HAS_DEADLINE: u8 = 0b0100;
@@ -156,7 +150,7 @@ impl<'a> Record<'a> {
         let base = ContentInfo { content, media: &[], tags: &[] };
         let content_info = if content == MEDIA { input.content_info()? } else { base };
         let value_len = usize::try_from(input.varint()?).unwrap_or(usize::MAX);
-        if value_len > VALUE_BYTES_CEILING {
+        if value_len > if is_collection { COLLECTION_BYTES_MAX } else { VALUE_BYTES_CEILING } {
             return Err(DecodeError::Invalid("value length"));
         }
         let (head, after) = bytes.split_at(bytes.len() - input.0.len());
@@ -355,7 +349,7 @@ impl<'a> Input<'a> {
             namespace = NamespaceId::from_le_bytes([bytes[0], bytes[1]]);
         }
         let len = usize::try_from(self.varint()?).unwrap_or(usize::MAX);
-        if has_namespace != (namespace != 0) || len == 0 || len > KEY_BYTES_MAX {
+        if has_namespace != (namespace != 0) || len > KEY_BYTES_MAX {
             return Err(DecodeError::Invalid("key"));
         }
         Ok(KeyRef { namespace, user_key: self.take(len)? })

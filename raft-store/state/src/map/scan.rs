@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 use quorate_base::key::{IDEMPOTENCY_RECORDS, Key, NamespaceId};
-use quorate_base::limits::{SCAN_BYTES_MAX, SCAN_KEYS_MAX, SCAN_VISITED_MAX};
+use quorate_base::limits::{SCAN_BYTES_MAX, SCAN_KEYS_MAX, SCAN_VISIT_KEY_BYTES, SCAN_VISITED_MAX};
 use quorate_base::slot::{SLOTS, Slot};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -141,7 +141,7 @@ impl<'a> KeyView<'a> {
                 builder.page.next = Some(position);
                 break;
             }
-            builder.visit(position);
+            builder.visit(position, &found);
             if request.matches(&found) && self.is_alive(&found) {
                 builder.push(request, found);
             }
@@ -236,9 +236,9 @@ impl ScanPageBuilder {
         self.bytes == 0 || self.bytes + bytes <= request.bytes.min(SCAN_BYTES_MAX)
     }
 
-    fn visit(&mut self, position: Position) {
+    fn visit(&mut self, position: Position, found: &FoundRecord<'_>) {
         self.last = Some(position);
-        self.visited += 1;
+        self.visited += 1 + found.record.key.user_key.len() / SCAN_VISIT_KEY_BYTES;
     }
 
     fn push(&mut self, request: &ScanRequest, found: FoundRecord<'_>) {

@@ -24,7 +24,7 @@ pub(super) fn read(
         value_type::HASH_ZIPLIST | value_type::SORTED_SET_ZIPLIST => PackedEncoding::Ziplist,
         _ => PackedEncoding::Listpack,
     };
-    let (mut dict, mut sorted) = (Dict::default(), SortedSet::default());
+    let (mut dict, mut sorted) = (Dict::default(), SortedSetLoader::default());
     match value_type {
         value_type::LIST
         | value_type::LIST_ZIPLIST
@@ -64,17 +64,17 @@ pub(super) fn read(
                 } else {
                     text_score(input)?
                 };
-                add_scored(&mut sorted, &member, score, budget)?;
+                sorted.add(member, score, budget)?;
             }
-            Ok(Collection::SortedSet(sorted))
+            sorted.flush().map(|()| Collection::SortedSet(sorted.set))
         }
         value_type::SORTED_SET_ZIPLIST | value_type::SORTED_SET_LISTPACK => {
             let mut pairs = PackedElements::new(encoding, string(input, budget)?)?;
             while let Some(member) = pairs.next_element()? {
                 let score = double(&pairs.required_element()?).ok_or(DecodeError::Invalid("score"))?;
-                add_scored(&mut sorted, &member, score, budget)?;
+                sorted.add(member, score, budget)?;
             }
-            Ok(Collection::SortedSet(sorted))
+            sorted.flush().map(|()| Collection::SortedSet(sorted.set))
         }
         value => Err(value_type::unknown(value)),
     }
@@ -92,7 +92,7 @@ fn list(value_type: u8, input: &mut Decoder, budget: &mut DecodeBudget) -> Resul
             _ => Some(PackedEncoding::Ziplist),
         };
         let node = string(input, budget)?;
-        let mut push = |element: Bytes| budget.store(element.len()).map(|()| list.push(&element));
+        let mut push = |element: Bytes| budget.store_element(&element).map(|()| list.push(&element));
         let Some(encoding) = encoding else {
             push(node)?;
             continue;
@@ -112,7 +112,8 @@ pub(super) fn add_name(
     value: &[u8],
     budget: &mut DecodeBudget,
 ) -> Result<(), DecodeError> {
-    budget.store(1 + name.len() + value.len())?;
+    budget.store_element(name)?;
+    budget.store_element(value)?;
     if dict.insert(name, value) {
         Ok(())
     } else {
@@ -120,19 +121,32 @@ pub(super) fn add_name(
     }
 }
 
-fn add_scored(
-    set: &mut SortedSet,
-    member: &[u8],
-    score: f64,
-    budget: &mut DecodeBudget,
-) -> Result<(), DecodeError> {
-    if score.is_nan() || set.score(member).is_some() {
-        return Err(DecodeError::Invalid("sorted set: a score is NaN or a member is duplicate"));
+/// Builds a sorted set in batches, which is faster than inserting each member.
+#[derive(Default)]
+struct SortedSetLoader {
+    set: SortedSet,
+    batch: Vec<(Bytes, f64)>,
+}
+
+impl SortedSetLoader {
+    const BATCH_MEMBERS: usize = 1 << 18;
+    const INVALID: DecodeError = DecodeError::Invalid("sorted set: a score is NaN or a member is duplicate");
+
+    fn add(&mut self, member: Bytes, score: f64, budget: &mut DecodeBudget) -> Result<(), DecodeError> {
+        if score.is_nan() {
+            return Err(Self::INVALID);
+        }
+        // A large sorted set stores each member twice: in its score order and in its dictionary.
+        budget.store_element(&member)?;
+        budget.store(member.len() + 2 * size_of::<f64>())?;
+        self.batch.push((member, score));
+        if self.batch.len() < Self::BATCH_MEMBERS { Ok(()) } else { self.flush() }
     }
-    // A large sorted set stores each member twice: in its score order and in its dictionary.
-    budget.store(2 * (member.len() + size_of::<f64>()))?;
-    set.insert(member, score);
-    Ok(())
+
+    fn flush(&mut self) -> Result<(), DecodeError> {
+        let batch = std::mem::take(&mut self.batch);
+        if self.set.insert_all(&batch) == batch.len() { Ok(()) } else { Err(Self::INVALID) }
+    }
 }
 
 /// Reads a score as Redis 3 and older wrote it.

@@ -23,8 +23,10 @@ pub(super) fn read(
     value_type: u8,
     is_valkey: bool,
     input: &mut Decoder,
+    budget: &mut DecodeBudget,
 ) -> Result<Option<(RdbValue, FieldDeadlines)>, DecodeError> {
-    let (mut hash, mut deadlines, budget) = (Dict::default(), Vec::new(), &mut DecodeBudget::default());
+    let mut hash = Dict::default();
+    let mut deadlines = Vec::new();
     match value_type {
         VALKEY_HASH if is_valkey => {
             for _ in 0..count(input)? {

@@ -94,6 +94,8 @@ pub struct RdbReader {
     /// Chunks received since the buffer was assembled.
     chunks: Vec<Bytes>,
     chunks_len: usize,
+    /// Whether `rest` is known to end inside its first item.
+    is_incomplete: bool,
     /// After an incomplete item, decoding is not retried until this many bytes are available.
     retry_at_bytes: usize,
     offset: u64,
@@ -133,6 +135,16 @@ impl RdbReader {
     /// If the file is corrupt or comes from a newer version.
     pub fn next_item(&mut self) -> Result<Option<RdbItem>, RdbFileError> {
         loop {
+            if self.is_incomplete {
+                if self.chunks.is_empty() || self.rest.len() + self.chunks_len < self.retry_at_bytes {
+                    return Ok(None);
+                }
+                self.merge_chunks();
+                // Wait for twice as many bytes next time. Parsing a large value again for each chunk would
+                // take quadratic time.
+                self.retry_at_bytes = 2 * self.rest.len();
+                self.is_incomplete = false;
+            }
             let mut input = Decoder::new(self.rest.clone());
             let item =
                 if self.version == 0 { self.read_header(&mut input)? } else { self.read_item(&mut input) };
@@ -145,15 +157,7 @@ impl RdbReader {
                         return Ok(item);
                     }
                 }
-                Err(DecodeError::UnexpectedEnd { .. }) => {
-                    if self.chunks.is_empty() || self.rest.len() + self.chunks_len < self.retry_at_bytes {
-                        return Ok(None);
-                    }
-                    self.merge_chunks();
-                    // Wait for twice as many bytes, so that a large value is not parsed a quadratic number of
-                    // times.
-                    self.retry_at_bytes = 2 * self.rest.len();
-                }
+                Err(DecodeError::UnexpectedEnd { .. }) => self.is_incomplete = true,
                 Err(DecodeError::Invalid(CHECKSUM)) => return Err(RdbFileError::Checksum),
                 Err(error) => return Err(RdbFileError::Corrupt { offset: self.offset, reason: error }),
             }
@@ -215,12 +219,14 @@ impl RdbReader {
                 opcode::END => return self.verify_checksum(input).map(|()| Some(RdbItem::End)),
                 value_type => value_type,
             };
-            let key = string(input, &mut DecodeBudget::default())?;
+            let key = string(input, &mut DecodeBudget::new(0, 0))?;
             if value_type == MODULE_VALUE {
                 return skip_module(input).map(|()| Some(RdbItem::Skipped("a key with a value of a module")));
             }
-            let (mut encoded, database) = (input.clone(), self.database);
-            skip_value::value(value_type, self.is_valkey, input)?;
+            let mut after = input.clone();
+            skip_value::value(value_type, self.is_valkey, &mut after)?;
+            let mut encoded = Decoder::new(input.take(input.remaining() - after.remaining())?);
+            let database = self.database;
             return Ok(Some(match RdbValue::read_with_fields(value_type, self.is_valkey, &mut encoded) {
                 Ok((value, field_deadlines)) => {
                     RdbItem::Key(Box::new(RdbKey { database, key, value, deadline_ms, field_deadlines }))

@@ -13,7 +13,7 @@ mod strings;
 
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_u64};
-use quorate_base::limits::{DUMP_DECOMPRESSED_BYTES_MAX, VALUE_BYTES_CEILING};
+use quorate_base::limits::{IMPORT_EXPANSION_MAX, RESTORE_EXPANSION_MAX, VALUE_BYTES_CEILING};
 use strings::{put_length, put_string, string};
 use thiserror::Error;
 
@@ -92,7 +92,7 @@ impl RdbValue {
     }
 
     /// Like [`Self::load`], but also accepts hashes with per-field TTLs, and returns the deadlines of those
-    /// fields.
+    /// fields. It is meant for imports, so the value may expand by [`IMPORT_EXPANSION_MAX`].
     ///
     /// # Errors
     /// As for [`Self::load`].
@@ -105,23 +105,33 @@ impl RdbValue {
         Ok(found)
     }
 
+    /// Decodes the value that `input` consists of.
     fn read_with_fields(
         value_type: u8,
         is_valkey: bool,
         input: &mut Decoder,
     ) -> Result<(Self, FieldDeadlines), DecodeError> {
-        match field_ttl::read(value_type, is_valkey, input)? {
+        let budget = &mut DecodeBudget::new(input.remaining(), IMPORT_EXPANSION_MAX);
+        match field_ttl::read(value_type, is_valkey, input, budget)? {
             Some(found) => Ok(found),
-            None => Ok((Self::read(value_type, input)?, FieldDeadlines::new())),
+            None => Ok((Self::read_within(value_type, input, budget)?, FieldDeadlines::new())),
         }
     }
 
     /// Decodes a value of the given RDB type.
     ///
     /// # Errors
-    /// If the value is invalid, if its type is unknown, or if it expands beyond the value size limit.
+    /// If the value is invalid, if its type is unknown, or if it expands by more than [`RESTORE_EXPANSION_MAX`].
     pub fn read(value_type: u8, input: &mut Decoder) -> Result<Self, DecodeError> {
-        let budget = &mut DecodeBudget::default();
+        let budget = &mut DecodeBudget::new(input.remaining(), RESTORE_EXPANSION_MAX);
+        Self::read_within(value_type, input, budget)
+    }
+
+    fn read_within(
+        value_type: u8,
+        input: &mut Decoder,
+        budget: &mut DecodeBudget,
+    ) -> Result<Self, DecodeError> {
         let collection = match value_type {
             value_type::STRING => return string(input, budget).map(Self::String),
             value_type::STREAM | value_type::STREAM_2 | value_type::STREAM_3 => {
@@ -209,31 +219,50 @@ fn update_checksum(sum: u64, bytes: &[u8]) -> u64 {
 /// Limits the memory and time needed to decode one RDB value. A small payload can describe a huge value:
 /// strings are compressed, stream entries share their field names, and pending entries share their consumer's
 /// name.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct DecodeBudget {
     decompressed: usize,
     stored: usize,
+    stored_max: usize,
 }
 
 impl DecodeBudget {
+    /// Creates the budget for a value of `encoded_bytes`. It may reach the size of the largest string, or else
+    /// `expansion_max` times its encoded size.
+    fn new(encoded_bytes: usize, expansion_max: usize) -> Self {
+        let stored_max = encoded_bytes.saturating_mul(expansion_max).max(VALUE_BYTES_CEILING);
+        Self { decompressed: 0, stored: 0, stored_max }
+    }
+
     /// Charges the decode budget for a compressed string, by its declared uncompressed length.
     fn decompress(&mut self, bytes: usize) -> Result<(), DecodeError> {
+        check_element_len(bytes)?;
         self.decompressed = self.decompressed.saturating_add(bytes);
-        if bytes > VALUE_BYTES_CEILING || self.decompressed > DUMP_DECOMPRESSED_BYTES_MAX {
-            return Err(DecodeError::TooLarge(VALUE_BYTES_CEILING));
+        // RDB also stores framing and deleted stream entries.
+        if self.decompressed / 2 > self.stored_max {
+            return Err(DecodeError::TooLarge(self.stored_max));
         }
         Ok(())
     }
 
-    /// Charges the decode budget for a stored element, plus one byte for its length. The value's exact size
-    /// is checked at the end.
+    /// Charges the decode budget for a stored element, plus one byte for its length.
     fn store(&mut self, bytes: usize) -> Result<(), DecodeError> {
         self.stored = self.stored.saturating_add(bytes + 1);
-        if self.stored > VALUE_BYTES_CEILING {
-            return Err(DecodeError::TooLarge(VALUE_BYTES_CEILING));
+        if self.stored > self.stored_max {
+            return Err(DecodeError::TooLarge(self.stored_max));
         }
         Ok(())
     }
+
+    /// Checks the length of an element, and charges the decode budget for it.
+    fn store_element(&mut self, element: &[u8]) -> Result<(), DecodeError> {
+        check_element_len(element.len())?;
+        self.store(element.len())
+    }
+}
+
+fn check_element_len(bytes: usize) -> Result<(), DecodeError> {
+    if bytes > VALUE_BYTES_CEILING { Err(DecodeError::TooLarge(VALUE_BYTES_CEILING)) } else { Ok(()) }
 }
 
 #[cfg(test)]

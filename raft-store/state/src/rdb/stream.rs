@@ -3,15 +3,16 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_u64};
 
 use super::listpack::{PackedElements, PackedEncoding};
 use super::strings::{count, number, put_length, put_string, string};
 use super::{DecodeBudget, value_type};
 use crate::collection::paged_list::PagedListBuilder;
-use crate::collection::stream::{ConsumerGroup, EntryStream, ID_BYTES, PendingEntry, StreamId};
-use crate::collection::validation::PENDING_HEAD_BYTES;
+use crate::collection::stream::group_tables::{
+    ConsumerGroup, GroupTables, PENDING_HEAD_BYTES, PendingChanges, PendingEntry,
+};
+use crate::collection::stream::{EntryStream, ID_BYTES, StreamId};
 use crate::command::parse_integer;
 
 const INVALID: DecodeError = DecodeError::Invalid("stream");
@@ -42,9 +43,8 @@ pub(super) fn read(
         stream.entries_added = number(input)?;
     }
     for _ in 0..count(input)? {
-        stream.groups.push(read_group(value_type, input, budget)?);
+        read_group(&mut stream.groups, value_type, input, budget)?;
     }
-    stream.groups.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(stream)
 }
 
@@ -79,7 +79,7 @@ fn read_entries(
         let id = StreamId { ms: first.ms.wrapping_add_signed(ms), seq: first.seq.wrapping_add_signed(seq) };
         let (is_live, mut fields) = (flags & IS_DELETED == 0, PagedListBuilder::default());
         let mut push = |element: &[u8]| match is_live {
-            true => budget.store(element.len()).map(|()| fields.push(element)),
+            true => budget.store_element(element).map(|()| fields.push(element)),
             false => Ok(()),
         };
         if flags & HAS_MASTER_FIELDS != 0 {
@@ -102,14 +102,15 @@ fn read_entries(
 }
 
 fn read_group(
+    groups: &mut GroupTables,
     value_type: u8,
     input: &mut Decoder,
     budget: &mut DecodeBudget,
-) -> Result<ConsumerGroup, DecodeError> {
+) -> Result<(), DecodeError> {
     let name = string(input, budget)?;
-    budget.store(size_of::<ConsumerGroup>() + name.len())?;
-    let name = Bytes::copy_from_slice(&name);
-    let mut group = ConsumerGroup { name, last_delivered: id(input)?, ..ConsumerGroup::default() };
+    budget.store(size_of::<u64>() + ID_BYTES + name.len())?;
+    let group = groups.create(&name, id(input)?);
+    let group = group.ok_or(DecodeError::Invalid("stream: a consumer group is duplicate"))?;
     if value_type != value_type::STREAM {
         number(input)?; // Entries read, which is derived from the last delivered ID.
     }
@@ -126,24 +127,21 @@ fn read_group(
             input.u64()?; // The consumer's active time.
         }
         budget.store(consumer.len() + size_of::<u64>())?;
-        if !group.touch_consumer(&consumer, seen_ms) {
+        if !groups.touch_consumer(group, &consumer, seen_ms) {
             return Err(DecodeError::Invalid("stream: a consumer is duplicate"));
         }
+        let mut pending = PendingChanges::new();
         for _ in 0..count(input)? {
-            // Each pending entry stores its consumer's name.
-            budget.store(consumer.len())?;
+            // Each pending entry stores its consumer's name in two tables.
+            budget.store(2 * consumer.len())?;
             let id = raw_id(input)?;
-            let (delivered_ms, times) = delivered.remove(&id).ok_or(INVALID)?;
-            group.insert(&PendingEntry {
-                id,
-                delivered_ms,
-                delivery_count: times,
-                consumer: consumer.clone(),
-            });
+            let (delivered_ms, delivery_count) = delivered.remove(&id).ok_or(INVALID)?;
+            pending.insert(id, Some(PendingEntry { id, delivered_ms, delivery_count, consumer: &consumer }));
         }
+        groups.change_pending(group, &pending);
     }
     // Every pending entry must belong to a consumer.
-    if delivered.is_empty() { Ok(group) } else { Err(INVALID) }
+    if delivered.is_empty() { Ok(()) } else { Err(INVALID) }
 }
 
 pub(super) fn put(out: &mut Vec<u8>, stream: &EntryStream) {
@@ -172,8 +170,8 @@ pub(super) fn put(out: &mut Vec<u8>, stream: &EntryStream) {
     put_id(out, entries.first().map_or(StreamId::ZERO, |(id, _)| *id));
     put_id(out, stream.max_deleted_id);
     put_length(out, stream.entries_added);
-    put_length(out, stream.groups.len() as u64);
-    stream.groups.iter().for_each(|group| put_group(out, group));
+    put_length(out, stream.groups.count() as u64);
+    stream.groups.sorted().into_iter().for_each(|group| put_group(out, group));
 }
 
 fn put_id(out: &mut Vec<u8>, id: StreamId) {
@@ -181,22 +179,22 @@ fn put_id(out: &mut Vec<u8>, id: StreamId) {
     put_length(out, id.seq);
 }
 
-fn put_group(out: &mut Vec<u8>, group: &ConsumerGroup) {
-    put_string(out, &group.name);
+fn put_group(out: &mut Vec<u8>, group: ConsumerGroup<'_>) {
+    put_string(out, group.name);
     put_id(out, group.last_delivered);
     put_length(out, READ_UNKNOWN);
-    put_length(out, group.pending.len() as u64);
+    put_length(out, group.pending_len() as u64);
     for entry in group.pending_from(StreamId::ZERO) {
         out.extend_from_slice(&entry.id.to_bytes());
         put_u64(out, entry.delivered_ms);
         put_length(out, entry.delivery_count);
     }
-    put_length(out, group.consumers.len() as u64);
-    for (consumer, seen_ms) in group.consumers.iter() {
+    put_length(out, group.consumer_count() as u64);
+    for (consumer, seen_ms) in group.consumers() {
         put_string(out, consumer);
-        put_u64(out, seen_ms.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes)));
+        put_u64(out, seen_ms);
         put_length(out, group.pending_count(consumer) as u64);
-        let own = group.pending_from(StreamId::ZERO).filter(|entry| entry.consumer == consumer);
+        let own = group.pending_of(consumer, StreamId::ZERO);
         own.for_each(|entry| out.extend_from_slice(&entry.id.to_bytes()));
     }
 }

@@ -1,21 +1,30 @@
-//! The snapshot header: the first chunk, which contains the entry count and all state except the entries and
-//! sessions.
+//! The chunks that precede the entries of a snapshot.
+//!
+//! ```text
+//! header         one chunk        the counts, and all state whose size has a fixed limit
+//! state          0 or more chunks the transactions, staged values and sessions, without their large values
+//! large values   0 or more chunks those values, one after the other, in the chunk format
+//! ```
 
+use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_u64, put_value, put_varint};
+use quorate_base::limits::SNAPSHOT_CHUNK_BYTES;
 use quorate_base::slot::{SLOTS, Slot};
 
+use crate::chunk::detached::DetachedValues;
+use crate::chunk::{ValueAssembler, ValueWriter};
 use crate::map::{
-    FrozenMap, IncomingMigration, InvalidationTable, MapHeader, SlotSet, Transactions, invalidated,
-    put_invalidated, put_slot_set, put_txns, slot_set, txns, used_slots,
+    FrozenMap, IncomingMigration, InvalidationTable, MapHeader, Sessions, SlotSet, StagedValues,
+    Transactions, invalidated, put_invalidated, put_slot_set, put_txns, slot_set, txns, used_slots,
 };
 
 pub(super) const FORMAT_NAME: &str = "snapshot format";
 const MAGIC: &[u8; 4] = b"QMAP";
 /// The snapshot format version, which covers the chunks and the records in them.
-const FORMAT: u8 = 9;
+const FORMAT: u8 = 10;
 
-/// Everything in a snapshot except the entries and sessions.
-#[derive(Debug)]
+/// Everything in a snapshot except the entries.
+#[derive(Debug, Default)]
 pub(super) struct Header {
     pub(super) head: MapHeader,
     pub(super) keys: u64,
@@ -25,15 +34,99 @@ pub(super) struct Header {
     pub(super) txns: Transactions,
     pub(super) incoming: IncomingMigration,
     pub(super) invalidations: InvalidationTable,
-    /// The number of chunks between the header and the entries, which contain the sessions.
-    pub(super) session_chunks: u32,
+    pub(super) staged: StagedValues,
+    pub(super) sessions: Sessions,
     /// The slots that may have entries.
     pub(super) used: SlotSet,
 }
 
-pub(super) fn encode(
-    FrozenMap { header: head, slots, txns, incoming, invalidations, .. }: &FrozenMap,
-    session_chunks: u32,
+/// Returns the chunks that precede the entries. Large values are encoded lazily.
+pub(super) fn chunks(map: &FrozenMap, value_chunk_bytes: usize) -> Box<dyn Iterator<Item = Vec<u8>> + Send> {
+    // The pieces of a staged string are about as large as a chunk, and must not all be copied into the state.
+    let mut detached =
+        DetachedValues { inline_bytes_max: value_chunk_bytes / 4, ..DetachedValues::default() };
+    let mut state = Vec::new();
+    let sessions = map.sessions.encode();
+    if !map.txns.is_empty() || !map.staged.is_empty() || !sessions.is_empty() {
+        put_txns(&mut state, &map.txns, &mut detached);
+        map.staged.put(&mut state, &mut detached);
+        state.extend(sessions);
+    }
+    let state: Vec<Vec<u8>> = state.chunks(SNAPSHOT_CHUNK_BYTES).map(<[u8]>::to_vec).collect();
+    let header = encode(map, state.len(), detached.values.len());
+    let values =
+        detached.values.into_iter().flat_map(move |value| ValueWriter::new(value, value_chunk_bytes));
+    Box::new(std::iter::once(header).chain(state).chain(values.map(Vec::from)))
+}
+
+/// Reads the chunks that precede the entries.
+#[derive(Debug, Default)]
+pub(super) struct HeaderReader {
+    /// Whether large values are only checked, not kept.
+    discards: bool,
+    header: Option<Header>,
+    state_chunks_left: usize,
+    values_left: usize,
+    state: Vec<u8>,
+    detached: DetachedValues,
+    assembler: Option<ValueAssembler>,
+}
+
+impl HeaderReader {
+    /// Creates a reader for validation, whose result lacks the elements of large collections.
+    pub(super) fn discarding() -> Self {
+        Self { discards: true, ..Self::default() }
+    }
+
+    /// Adds the next chunk. Returns the header if the entries follow.
+    pub(super) fn push(&mut self, chunk: &[u8]) -> Result<Option<Header>, DecodeError> {
+        if self.header.is_none() {
+            let (header, counts) = decode(Decoder::new(Bytes::copy_from_slice(chunk)))?;
+            self.header = Some(header);
+            (self.state_chunks_left, self.values_left) = counts;
+        } else if self.state_chunks_left > 0 {
+            self.state.extend_from_slice(chunk);
+            self.state_chunks_left -= 1;
+        } else {
+            self.push_value_chunk(chunk)?;
+        }
+        let is_complete = self.state_chunks_left == 0 && self.values_left == 0;
+        let Some(mut header) = self.header.take_if(|_| is_complete) else { return Ok(None) };
+        if !self.state.is_empty() {
+            let mut input = Decoder::new(std::mem::take(&mut self.state).into());
+            header.txns = txns(&mut input, &header.head, &mut self.detached)?;
+            header.staged = StagedValues::read(&mut input, &mut self.detached)?;
+            let len = input.remaining();
+            header.sessions = Sessions::decode(input.take(len)?)?;
+        }
+        if !self.detached.values.is_empty() {
+            return Err(DecodeError::Invalid("number of large values"));
+        }
+        header.used = used_slots(&header.head.owned, &header.txns, &header.incoming);
+        Ok(Some(header))
+    }
+
+    fn push_value_chunk(&mut self, chunk: &[u8]) -> Result<(), DecodeError> {
+        // A staged value is incomplete, so the invariants of collections do not hold.
+        let mut assembler = match self.assembler.take() {
+            Some(assembler) => assembler,
+            None if self.discards => ValueAssembler::trusting().discarding(),
+            None => ValueAssembler::trusting(),
+        };
+        if assembler.push(chunk)? {
+            self.detached.values.push_back(assembler.finish()?);
+            self.values_left -= 1;
+        } else {
+            self.assembler = Some(assembler);
+        }
+        Ok(())
+    }
+}
+
+fn encode(
+    FrozenMap { header: head, slots, incoming, invalidations, .. }: &FrozenMap,
+    state_chunks: usize,
+    values: usize,
 ) -> Vec<u8> {
     let mut out = MAGIC.to_vec();
     out.push(FORMAT);
@@ -48,16 +141,16 @@ pub(super) fn encode(
         put_varint(&mut out, slot.into());
         put_varint(&mut out, version);
     }
-    put_txns(&mut out, txns);
     incoming.put(&mut out);
     put_varint(&mut out, head.evicted_total);
     put_value(&mut out, &head.ttl_policies);
     put_invalidated(&mut out, invalidations);
-    put_value(&mut out, &session_chunks);
+    put_value(&mut out, &(state_chunks, values));
     out
 }
 
-pub(super) fn decode(mut input: Decoder) -> Result<Header, DecodeError> {
+/// Decodes the first chunk. Also returns the number of state chunks and of large values.
+fn decode(mut input: Decoder) -> Result<(Header, (usize, usize)), DecodeError> {
     if &input.take(MAGIC.len())?[..] != MAGIC {
         return Err(DecodeError::Invalid("snapshot magic"));
     }
@@ -69,16 +162,13 @@ pub(super) fn decode(mut input: Decoder) -> Result<Header, DecodeError> {
     let owned = slot_set(&mut input)?;
     let removed = removed(&mut input, version)?;
     let mut head = MapHeader { time_ms, wall_ms, version, expired_total, epoch, ..MapHeader::owning(owned) };
-    let txns = txns(&mut input, &head)?;
     let incoming = IncomingMigration::read(&mut input)?;
     head.evicted_total = input.varint()?;
     head.ttl_policies = input.value()?;
     let invalidations = invalidated(&mut input)?;
-    let session_chunks = input.value()?;
+    let counts = input.value()?;
     input.finish()?;
-
-    let used = used_slots(&head.owned, &txns, &incoming);
-    Ok(Header { head, keys, removed, txns, incoming, invalidations, session_chunks, used })
+    Ok((Header { head, keys, removed, incoming, invalidations, ..Header::default() }, counts))
 }
 
 /// Reads the tombstone version of each slot. `newest` is the version of the map.

@@ -2,18 +2,25 @@
 //!
 //! The codec does not store or send chunks; the snapshot store adds compression and checksums. The first
 //! chunk is the header: group time, wall clock, version counter, owned slots, counts, and the versions of
-//! removed keys. The sessions follow, if there are any.
-//! The other chunks contain the entries as consecutive records with their values, ordered by
-//! slot, hash and key. The same map produces the same bytes on every replica.
+//! removed keys. The transactions, staged values and sessions follow, if there are any, and then the large values
+//! among them. The other chunks contain the entries as consecutive records with their values, ordered by slot, hash
+//! and key. The same map produces the same bytes on every replica.
 //!
-//! A chunk is closed once it reaches `SNAPSHOT_CHUNK_BYTES`, so it exceeds that by at most one entry. An
-//! entry never spans two chunks.
+//! A chunk is closed once it reaches `SNAPSHOT_CHUNK_BYTES`, so it exceeds that by at most one entry. If a value is
+//! larger than that, its record ends the chunk, and the value follows in the [chunk format](crate::chunk):
+//!
+//! ```text
+//! record, record, …, record without its value
+//! 0xff, slot u16, chunk of the value           repeated; no record begins with 0xff
+//! ```
 
-use std::collections::VecDeque;
 use std::fmt;
 
+use quorate_base::chunk_size::chunk_bytes;
 use quorate_base::limits::SNAPSHOT_CHUNK_BYTES;
+use quorate_base::slot::{Slot, slot_of};
 
+use crate::chunk::{Value, ValueWriter};
 use crate::map::{FrozenMap, Leaf, TtlMap};
 
 mod header;
@@ -26,11 +33,18 @@ mod validator;
 pub use reader::{read, read_all};
 pub use validator::{InvalidSnapshot, SnapshotValidator};
 
+/// The first byte of a chunk that contains a piece of the previous record's value.
+const VALUE_CHUNK: u8 = 0xff;
+
 /// A lazy iterator over the chunks of a frozen map. It releases each leaf once it is written, so the
 /// copy-on-write overhead of the live map shrinks as the snapshot progresses.
 pub struct ChunkWriter {
-    /// The chunks of the header and the sessions that are not returned yet.
-    leading: VecDeque<Vec<u8>>,
+    /// The chunks that precede the entries and are not returned yet.
+    leading: Box<dyn Iterator<Item = Vec<u8>> + Send>,
+    /// The size of a chunk of a large value, and of the largest value that is stored with its record.
+    value_chunk_bytes: usize,
+    /// The large value that is being written, and the slot of its key.
+    value: Option<(Slot, ValueWriter)>,
     leaves: Box<dyn Iterator<Item = Leaf> + Send>,
     /// The leaf that is being written. `next` is its next entry.
     leaf: Option<Leaf>,
@@ -46,13 +60,15 @@ impl fmt::Debug for ChunkWriter {
 impl ChunkWriter {
     /// Creates a writer that starts at the beginning of `map`.
     pub fn new(map: FrozenMap) -> Self {
-        let mut leading: VecDeque<_> =
-            map.sessions.encode().chunks(SNAPSHOT_CHUNK_BYTES).map(<[u8]>::to_vec).collect();
-        leading.push_front(header::encode(&map, leading.len() as u32));
+        Self::with_value_chunks(map, chunk_bytes().min(SNAPSHOT_CHUNK_BYTES))
+    }
+
+    pub(crate) fn with_value_chunks(map: FrozenMap, value_chunk_bytes: usize) -> Self {
+        let leading = header::chunks(&map, value_chunk_bytes);
         let leaves_of =
             |table: std::sync::Arc<crate::map::SlotTable>| table.leaves().cloned().collect::<Vec<_>>();
         let leaves = Box::new(map.slots.into_tables().flat_map(leaves_of));
-        Self { leading, leaves, leaf: None, next: 0 }
+        Self { leading, value_chunk_bytes, value: None, leaves, leaf: None, next: 0 }
     }
 
     fn fill(&mut self, chunk: &mut Vec<u8>) {
@@ -61,8 +77,18 @@ impl ChunkWriter {
                 Some(leaf) if self.next < leaf.count() => {
                     let entry = leaf.at(self.next);
                     chunk.extend_from_slice(entry.record.head);
-                    entry.put_value(chunk);
                     self.next += 1;
+                    if entry.record.value_len > self.value_chunk_bytes {
+                        // The record already has the content type of a string.
+                        let value = match entry.collection() {
+                            Some(collection) => Value::from(collection.into_owned()),
+                            None => Value::from(entry.to_entry().value),
+                        };
+                        let writer = ValueWriter::new(value, self.value_chunk_bytes);
+                        self.value = Some((slot_of(entry.record.key.user_key), writer));
+                        return;
+                    }
+                    entry.put_value(chunk);
                 }
                 _ => {
                     (self.leaf, self.next) = (self.leaves.next(), 0);
@@ -79,9 +105,15 @@ impl Iterator for ChunkWriter {
     type Item = Vec<u8>;
 
     fn next(&mut self) -> Option<Vec<u8>> {
-        if let Some(chunk) = self.leading.pop_front() {
+        if let Some(chunk) = self.leading.next() {
             return Some(chunk);
         }
+        if let Some((slot, writer)) = &mut self.value
+            && let Some(chunk) = writer.next()
+        {
+            return Some([&[VALUE_CHUNK][..], &slot.to_le_bytes()[..], &chunk[..]].concat());
+        }
+        self.value = None;
         let mut chunk = Vec::with_capacity(SNAPSHOT_CHUNK_BYTES + (SNAPSHOT_CHUNK_BYTES >> 6));
         self.fill(&mut chunk);
         Some(chunk).filter(|chunk| !chunk.is_empty())
@@ -95,7 +127,7 @@ impl FrozenMap {
     /// detects corruption and bugs, but does not protect against an adversary.
     pub fn digest(self) -> u64 {
         let (mut crc, mut len) = (crc32fast::Hasher::new(), 0u64);
-        for chunk in ChunkWriter::new(self) {
+        for chunk in ChunkWriter::with_value_chunks(self, SNAPSHOT_CHUNK_BYTES) {
             crc.update(&chunk);
             len += chunk.len() as u64;
         }

@@ -3,15 +3,14 @@
 
 use std::ops::Range;
 
-use bytes::Bytes;
 use quorate_base::blocking::parallel_map;
-use quorate_base::codec::{DecodeError, Decoder};
+use quorate_base::codec::DecodeError;
 use quorate_base::key::Key;
 use quorate_base::slot::SLOTS;
 
-use super::header::{self, Header};
+use super::header::{Header, HeaderReader};
 use super::slot_builder::{SlotRangeLoader, Span};
-use crate::map::{ExpiryIndex, ExpiryItem, FrozenMap, Sessions, Slots, TtlMap};
+use crate::map::{ExpiryIndex, ExpiryItem, FrozenMap, Slots, TtlMap};
 
 /// Loads a map from a snapshot of `chunks` chunks, using `readers` threads. The callback `chunk` fills a
 /// buffer with the chunk of the given number, counted from 0. All data is validated, except the values of the
@@ -28,22 +27,20 @@ pub fn read<E>(
 where
     E: From<DecodeError> + Send,
 {
-    if chunks == 0 {
-        return Err(DecodeError::Invalid("snapshot header").into());
-    }
+    let mut header_reader = HeaderReader::default();
     let mut buffer = Vec::new();
-    chunk(0, &mut buffer)?;
-    let header = header::decode(Decoder::new(Bytes::from(buffer)))?;
-    if header.session_chunks >= chunks {
-        return Err(DecodeError::Invalid("number of session chunks").into());
-    }
-    let (mut sessions, mut buffer) = (Vec::new(), Vec::new());
-    for number in 1..=header.session_chunks {
-        chunk(number, &mut buffer)?;
-        sessions.extend_from_slice(&buffer);
-    }
-    let sessions = Sessions::decode(sessions.into())?;
-    let parts = parallel_map(split_into_tasks(readers, 1 + header.session_chunks..chunks, &chunk)?, |task| {
+    let mut first = 0;
+    let header = loop {
+        if first == chunks {
+            return Err(DecodeError::Invalid("snapshot header").into());
+        }
+        chunk(first, &mut buffer)?;
+        first += 1;
+        if let Some(header) = header_reader.push(&buffer)? {
+            break header;
+        }
+    };
+    let parts = parallel_map(split_into_tasks(readers, first..chunks, &chunk)?, |task| {
         let (mut loader, mut buffer) = (SlotRangeLoader::new(&header, exempt, task.span), Vec::new());
         for number in task.chunks.start..chunks {
             chunk(number, &mut buffer)?;
@@ -55,7 +52,7 @@ where
         }
         Ok::<_, E>(loader.finish())
     });
-    Ok(merge_into_map(header, sessions, parts.into_iter().collect::<Result<_, E>>()?)?)
+    Ok(merge_into_map(header, parts.into_iter().collect::<Result<_, E>>()?)?)
 }
 
 /// Reads a map like [`read`], from chunks in memory.
@@ -84,13 +81,19 @@ fn split_into_tasks<E: From<DecodeError>>(
 ) -> Result<Vec<ReadTask>, E> {
     let count = chunks.len() as u32;
     let readers = readers.clamp(1, count.max(1));
-    let (mut tasks, mut buffer) = (Vec::new(), Vec::new());
+    let mut tasks: Vec<ReadTask> = Vec::new();
+    let mut buffer = Vec::new();
     let (mut start, mut after) = (chunks.start, None);
     for reader in 1..readers {
         let next = chunks.start + (u64::from(count) * u64::from(reader) / u64::from(readers)) as u32;
         chunk(next, &mut buffer)?;
         let through = SlotRangeLoader::first_slot(&buffer)?;
-        tasks.push(ReadTask { chunks: start..next, span: Span { after, through } });
+        if let Some(last) = tasks.last_mut().filter(|last| last.span.through == through) {
+            // A task without slots would read the rest of this large slot for nothing.
+            last.chunks.end = next;
+        } else {
+            tasks.push(ReadTask { chunks: start..next, span: Span { after, through } });
+        }
         (start, after) = (next, Some(through));
     }
     tasks.push(ReadTask { chunks: start..chunks.end, span: Span { after, through: SLOTS - 1 } });
@@ -98,12 +101,8 @@ fn split_into_tasks<E: From<DecodeError>>(
 }
 
 /// Merges the loaded slot ranges into a map. Fails if the entry count differs from the header's.
-fn merge_into_map(
-    header: Header,
-    sessions: Sessions,
-    parts: Vec<(Slots, Vec<ExpiryItem>)>,
-) -> Result<TtlMap, DecodeError> {
-    let Header { head, keys, removed, txns, incoming, invalidations, .. } = header;
+fn merge_into_map(header: Header, parts: Vec<(Slots, Vec<ExpiryItem>)>) -> Result<TtlMap, DecodeError> {
+    let Header { head, keys, removed, txns, incoming, invalidations, staged, sessions, .. } = header;
     let mut parts = parts.into_iter();
     let (mut slots, mut deadlines) = parts.next().unwrap_or_default();
     for (more, more_deadlines) in parts {
@@ -114,6 +113,6 @@ fn merge_into_map(
         return Err(DecodeError::Invalid("number of entries"));
     }
     removed.into_iter().for_each(|(slot, version)| slots.record_tombstone(slot, version));
-    let state = FrozenMap { header: head, slots, txns, incoming, invalidations, sessions };
+    let state = FrozenMap { header: head, slots, txns, incoming, invalidations, sessions, staged };
     Ok(TtlMap::from_parts(state, ExpiryIndex::from_items(deadlines)))
 }

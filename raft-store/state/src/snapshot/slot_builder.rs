@@ -2,10 +2,13 @@
 
 use quorate_base::codec::DecodeError;
 use quorate_base::key::{Key, NamespaceId};
-use quorate_base::slot::{Slot, slot_of};
+use quorate_base::slot::{SLOTS, Slot, slot_of};
 
 use super::header::Header;
+use super::{InvalidSnapshot, VALUE_CHUNK};
+use crate::chunk::{ValueAssembler, is_last};
 use crate::collection::Collection;
+use crate::command::Content;
 use crate::map::{ExpiryItem, KeyHash, KeyRef, Record, RecordValue, Slots, SlotsBuilder, hash_of};
 
 /// A range of consecutive slots.
@@ -18,18 +21,14 @@ pub(super) struct Span {
 
 /// Checks each record of a snapshot against the header and the previous record.
 #[derive(Debug, Default)]
-pub(super) struct RecordSequence {
-    pub(super) count: u64,
+struct RecordSequence {
+    count: u64,
     last: Option<(Slot, KeyHash, NamespaceId)>,
     last_key: Vec<u8>,
 }
 
 impl RecordSequence {
-    pub(super) fn check(
-        &mut self,
-        header: &Header,
-        record: &Record<'_>,
-    ) -> Result<(Slot, KeyHash), DecodeError> {
+    fn check(&mut self, header: &Header, record: &Record<'_>) -> Result<(Slot, KeyHash), DecodeError> {
         let (slot, hash) = (slot_of(record.key.user_key), hash_of(record.key));
         let (stamp, sort_key) = (record.stamp, Some((slot, hash, record.key.namespace)));
         let rules = [
@@ -53,64 +52,185 @@ impl RecordSequence {
     }
 }
 
-pub(super) fn next_record<'a>(rest: &mut &'a [u8]) -> Result<(Record<'a>, &'a [u8]), DecodeError> {
-    let record = Record::read(rest)?;
-    let short = DecodeError::UnexpectedEnd { need: record.value_len, have: record.after.len() };
-    let (value, after) = record.after.split_at_checked(record.value_len).ok_or(short)?;
-    *rest = after;
-    Ok((record, value))
-}
-
-/// Decodes and validates the value of a record. The value of an `exempt` key is only decoded.
-pub(super) fn decode_value<'a>(
+/// Decodes and validates the value that a record's chunk contains. The value of an exempt key is only decoded.
+fn decode_value<'a>(
     record: &Record<'_>,
     value: &'a [u8],
-    exempt: &[Key],
+    is_exempt: bool,
 ) -> Result<RecordValue<'a>, DecodeError> {
     if !record.is_collection {
         return Ok(RecordValue::Borrowed(value));
     }
     let collection = Collection::from_bytes(value)?;
-    if !exempt.iter().any(|key| KeyRef::from(key) == record.key) {
+    if !is_exempt {
         collection.check()?;
     }
     Ok(RecordValue::Collection(collection))
+}
+
+/// Returns the slot and the chunk within, if a snapshot chunk contains a piece of a large value.
+fn value_chunk(chunk: &[u8]) -> Option<(Slot, &[u8])> {
+    let [VALUE_CHUNK, low, high, rest @ ..] = chunk else { return None };
+    Some((Slot::from_le_bytes([*low, *high]), rest))
+}
+
+/// A record whose value follows in further chunks.
+#[derive(Debug)]
+struct PendingRecord {
+    head: Vec<u8>,
+    slot: Slot,
+    hash: KeyHash,
+    /// `None` if another reader loads the slot.
+    assembler: Option<ValueAssembler>,
+}
+
+/// Validates the chunks of the entries, in order, and decodes the values of a range of slots.
+#[derive(Debug)]
+pub(super) struct RecordReader<'a> {
+    exempt: &'a [Key],
+    span: Span,
+    /// Whether large values are only checked, not kept.
+    discards: bool,
+    sequence: RecordSequence,
+    pending: Option<PendingRecord>,
+}
+
+impl<'a> RecordReader<'a> {
+    fn new(exempt: &'a [Key], span: Span) -> Self {
+        Self { exempt, span, discards: false, sequence: RecordSequence::default(), pending: None }
+    }
+
+    /// Creates a reader that validates all slots, and keeps as little of a large collection as it can.
+    pub(super) fn discarding(exempt: &'a [Key]) -> Self {
+        Self { discards: true, ..Self::new(exempt, Span { after: None, through: SLOTS - 1 }) }
+    }
+
+    /// Returns the number of complete entries so far.
+    pub(super) fn count(&self) -> u64 {
+        self.sequence.count - u64::from(self.pending.is_some())
+    }
+
+    /// Reads the next chunk, and calls `add` for each entry in the range of slots that it completes.
+    pub(super) fn push(
+        &mut self,
+        header: &Header,
+        chunk: &[u8],
+        mut add: impl FnMut(Slot, KeyHash, &Record<'_>, RecordValue<'_>),
+    ) -> Result<(), InvalidSnapshot> {
+        if let Some((slot, piece)) = value_chunk(chunk) {
+            return self.push_value_chunk(slot, piece, add);
+        }
+        if self.pending.is_some() {
+            return Err(DecodeError::Invalid("order of entries").into());
+        }
+        let mut rest = chunk;
+        while !rest.is_empty() {
+            let record = Record::read(rest)?;
+            let (slot, hash) = self.sequence.check(header, &record)?;
+            let is_in_span = self.span.after < Some(slot) && slot <= self.span.through;
+            let is_exempt = self.exempt.iter().any(|key| KeyRef::from(key) == record.key);
+            if record.after.is_empty() && record.value_len > 0 {
+                let assembler = if is_exempt { ValueAssembler::trusting() } else { ValueAssembler::new() };
+                let assembler = if self.discards { assembler.discarding() } else { assembler };
+                let head = record.head.to_vec();
+                self.pending =
+                    Some(PendingRecord { head, slot, hash, assembler: is_in_span.then_some(assembler) });
+                break;
+            }
+            let Some((value, after)) = record.after.split_at_checked(record.value_len) else {
+                return Err(
+                    DecodeError::UnexpectedEnd { need: record.value_len, have: record.after.len() }.into()
+                );
+            };
+            rest = after;
+            if is_in_span {
+                let value =
+                    decode_value(&record, value, is_exempt).map_err(|error| invalid(&record, error))?;
+                add(slot, hash, &record, value);
+            }
+        }
+        Ok(())
+    }
+
+    fn push_value_chunk(
+        &mut self,
+        slot: Slot,
+        chunk: &[u8],
+        mut add: impl FnMut(Slot, KeyHash, &Record<'_>, RecordValue<'_>),
+    ) -> Result<(), InvalidSnapshot> {
+        if self.span.after == Some(slot) && self.sequence.count == 0 {
+            // This reader starts within a value that the previous one loads.
+            return Ok(());
+        }
+        let Some(mut pending) = self.pending.take().filter(|pending| pending.slot == slot) else {
+            return Err(DecodeError::Invalid("order of entries").into());
+        };
+        if let Some(assembler) = &mut pending.assembler {
+            assembler.push(chunk).map_err(|error| invalid(&Record::from_validated(&pending.head), error))?;
+        }
+        if !is_last(chunk) {
+            self.pending = Some(pending);
+            return Ok(());
+        }
+        let Some(assembler) = pending.assembler else { return Ok(()) };
+        let record = Record::from_validated(&pending.head);
+        let len = assembler.bytes();
+        let value = assembler.finish()?;
+        let value = match value.content {
+            Content::Collection(collection) if record.is_collection && len == record.value_len => {
+                RecordValue::Collection(collection)
+            }
+            Content::Octets if !record.is_collection && len == record.value_len => {
+                RecordValue::Owned(value.bytes)
+            }
+            _ => return Err(DecodeError::Invalid("type or length of a large value").into()),
+        };
+        add(slot, pending.hash, &record, value);
+        Ok(())
+    }
+}
+
+fn invalid(record: &Record<'_>, error: DecodeError) -> InvalidSnapshot {
+    InvalidSnapshot::Value { key: record.key.to_key(), error }
 }
 
 /// Builds the tables for a range of slots from chunks supplied in order. It must not be used after an error.
 #[derive(Debug)]
 pub(super) struct SlotRangeLoader<'a> {
     header: &'a Header,
-    exempt: &'a [Key],
-    span: Span,
+    records: RecordReader<'a>,
     slots: SlotsBuilder,
     deadlines: Vec<ExpiryItem>,
-    sequence: RecordSequence,
 }
 
 impl<'a> SlotRangeLoader<'a> {
     pub(super) fn new(header: &'a Header, exempt: &'a [Key], span: Span) -> Self {
-        let (slots, deadlines, sequence) = Default::default();
-        Self { header, exempt, span, slots, deadlines, sequence }
+        Self {
+            header,
+            records: RecordReader::new(exempt, span),
+            slots: SlotsBuilder::default(),
+            deadlines: Vec::new(),
+        }
     }
 
     pub(super) fn first_slot(chunk: &[u8]) -> Result<Slot, DecodeError> {
-        Ok(slot_of(Record::read(chunk)?.key.user_key))
+        match value_chunk(chunk) {
+            Some((slot, _)) => Ok(slot),
+            None => Ok(slot_of(Record::read(chunk)?.key.user_key)),
+        }
     }
 
     /// Adds the next chunk. Returns whether it has entries beyond this loader's slot range.
     pub(super) fn push(&mut self, chunk: &[u8]) -> Result<bool, DecodeError> {
-        let mut rest = chunk;
-        while !rest.is_empty() {
-            let (record, value) = next_record(&mut rest)?;
-            let (slot, hash) = self.sequence.check(self.header, &record)?;
-            if self.span.after < Some(slot) && slot <= self.span.through {
-                self.slots.push(slot, hash, &record, decode_value(&record, value, self.exempt)?);
-                self.deadlines
-                    .extend(record.stamp.deadline.map(|deadline| ExpiryItem::new(deadline, slot, hash)));
-            }
+        let pushed = self.records.push(self.header, chunk, |slot, hash, record, value| {
+            self.slots.push(slot, hash, record, value);
+            self.deadlines
+                .extend(record.stamp.deadline.map(|deadline| ExpiryItem::new(deadline, slot, hash)));
+        });
+        if let Err(InvalidSnapshot::Value { error, .. } | InvalidSnapshot::Structure(error)) = pushed {
+            return Err(error);
         }
-        Ok(self.sequence.last.is_some_and(|(slot, ..)| slot > self.span.through))
+        Ok(self.records.sequence.last.is_some_and(|(slot, ..)| slot > self.records.span.through))
     }
 
     /// Returns the tables, and the entries with a deadline in order of slot and hash.

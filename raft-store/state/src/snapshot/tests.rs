@@ -8,6 +8,8 @@ use quorate_base::limits::SNAPSHOT_CHUNK_BYTES;
 use quorate_base::slot::slot_of;
 
 use super::*;
+use crate::chunk::tests::collection_of;
+use crate::collection::CollectionKind;
 use crate::command::arbitrary::{cases, packed};
 use crate::command::*;
 use crate::map::{Lookup, TtlMap};
@@ -67,10 +69,10 @@ fn the_bytes_of_a_snapshot_are_fixed() {
     let copied = Command::Copy(Copy { from: Key::new(0, b"k").unwrap(), to: other(), replace: false });
     let deleted = Command::Delete(Delete { key: other(), condition: Condition::None });
     let mut map = map_of(&[set("k", vec![b'v'])]);
-    assert_eq!(chunks(&map), [[header(9, 1), vec![0; 8]].concat(), entry()]);
+    assert_eq!(chunks(&map), [[header(10, 1), vec![0; 7]].concat(), entry()]);
     map.apply(&packed(100, 7_000, &[copied, deleted])).unwrap();
     // One slot (7629) has a removed key with version 2.
-    assert_eq!(chunks(&map), [[header(9, 3), b"\x01\xcd\x3b\x02\0\0\0\0\0\0\0".to_vec()].concat(), entry()]);
+    assert_eq!(chunks(&map), [[header(10, 3), b"\x01\xcd\x3b\x02\0\0\0\0\0\0".to_vec()].concat(), entry()]);
 }
 
 /// Returns the first fields of a header, for a map with the one entry of `entry()`.
@@ -103,8 +105,8 @@ fn entry() -> Vec<u8> {
 
 #[test]
 fn unknown_format_is_refused_by_name() {
-    for format in [8, 10] {
-        let refused = read(&[[header(format, 1), vec![0; 8]].concat(), entry()]).unwrap_err();
+    for format in [9, 11] {
+        let refused = read(&[[header(format, 1), vec![0; 7]].concat(), entry()]).unwrap_err();
         assert_eq!(refused, DecodeError::Unknown { what: "snapshot format", value: format.into() });
     }
 }
@@ -112,7 +114,7 @@ fn unknown_format_is_refused_by_name() {
 #[test]
 fn invalid_removed_key_versions_are_rejected() {
     for removed in [&b"\x01\x05\x02"[..], b"\x01\x05\0", b"\x01\x80\x80\x01\x01", b"\x02\x05\x01\x05\x01"] {
-        let refused = read(&[[header(9, 1), removed.to_vec()].concat(), entry()]).unwrap_err();
+        let refused = read(&[[header(10, 1), removed.to_vec()].concat(), entry()]).unwrap_err();
         assert_eq!(refused, DecodeError::Invalid("versions of removed keys"), "{removed:?}");
     }
 }
@@ -134,8 +136,32 @@ fn chunks_are_size_limited_and_round_trip() {
 #[test]
 fn value_larger_than_a_chunk_round_trips() {
     let map = map_of(&[set("a", vec![1; 3 * SNAPSHOT_CHUNK_BYTES]), set("b", vec![2])]);
-    assert_eq!(chunks(&map).iter().map(Vec::len).filter(|&len| len > SNAPSHOT_CHUNK_BYTES).count(), 1);
+    assert!(chunks(&map).iter().all(|chunk| chunk.len() < SNAPSHOT_CHUNK_BYTES + 100));
     assert_eq!(read(&chunks(&map)).unwrap().digest(), map.digest());
+}
+
+#[test]
+fn readers_may_start_within_a_large_value() {
+    let kinds = [CollectionKind::Hash, CollectionKind::SortedSet, CollectionKind::Stream];
+    let mut commands = vec![set("{a}small", vec![1]), set("{a}large", vec![2; 300]), set("z", vec![3])];
+    for kind in kinds {
+        let key = Key::new(0, kind.name().as_bytes()).unwrap();
+        let content = Content::Collection(collection_of(kind, 12));
+        let (expiry, condition) = (Expiry::Never, Condition::None);
+        commands.push(Command::Set(Set { key, value: Bytes::new(), content, expiry, condition }));
+    }
+    let map = map_of(&commands);
+    let complete: Vec<_> = ChunkWriter::with_value_chunks(map.freeze(), 100).collect();
+    assert!(complete.iter().filter(|chunk| chunk[0] == VALUE_CHUNK).count() > 10);
+    assert_eq!(read(&complete).unwrap().digest(), map.digest());
+    for at in 1..complete.len() {
+        let mut missing = complete.clone();
+        missing.remove(at);
+        assert!(read(&missing).is_err(), "without chunk {at}");
+        let mut repeated = complete.clone();
+        repeated.insert(at, complete[at].clone());
+        assert!(read(&repeated).is_err(), "chunk {at} twice");
+    }
 }
 
 #[test]
@@ -174,7 +200,7 @@ fn entries_inconsistent_with_the_header_are_rejected() {
 #[test]
 fn another_format_is_refused() {
     let mut header = chunks(&TtlMap::new());
-    for format in [2, 10] {
+    for format in [2, 11] {
         header[0][4] = format;
         let refused = read(&header).unwrap_err();
         assert_eq!(refused, DecodeError::Unknown { what: "snapshot format", value: format.into() });
@@ -275,4 +301,13 @@ proptest! {
             prop_assert_eq!(map.validate(), Ok(()));
         }
     }
+}
+
+#[test]
+fn empty_and_longest_keys_survive_a_snapshot() {
+    let longest = format!("{{t}}{}", "k".repeat(quorate_base::limits::KEY_BYTES_MAX - 3));
+    let names = ["", "{t}a", &longest, "{t}b"];
+    let map = map_of(&names.map(|name| set(name, vec![1])));
+    let loaded = read(&chunks(&map)).unwrap();
+    assert_eq!((loaded.key_count(), loaded.digest()), (4, map.digest()));
 }

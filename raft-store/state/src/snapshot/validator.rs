@@ -1,14 +1,12 @@
 //! Snapshot validation: checks that a snapshot will load, one chunk at a time and without building the map.
 //! It runs the same checks as the reader.
 
-use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder};
+use quorate_base::codec::DecodeError;
 use quorate_base::key::Key;
 use quorate_base::limits::SNAPSHOT_CHUNK_BYTES_MAX;
 
-use super::header::{self, FORMAT_NAME, Header};
-use super::slot_builder::{RecordSequence, decode_value, next_record};
-use crate::map::Sessions;
+use super::header::{FORMAT_NAME, Header, HeaderReader};
+use super::slot_builder::RecordReader;
 
 /// The reason why a snapshot does not load although its checksums are correct.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -36,56 +34,43 @@ impl InvalidSnapshot {
 /// Validates a snapshot from its chunks, which must be supplied in order.
 #[derive(Debug)]
 pub struct SnapshotValidator<'a> {
-    exempt: &'a [Key],
+    header_reader: HeaderReader,
     header: Option<Header>,
-    /// The chunks of the sessions so far.
-    sessions: Vec<Vec<u8>>,
-    sequence: RecordSequence,
+    records: RecordReader<'a>,
 }
 
 impl<'a> SnapshotValidator<'a> {
     /// Creates a validator that accepts what [`read`](super::read) accepts with the same `exempt` keys.
     pub fn new(exempt: &'a [Key]) -> Self {
-        Self { exempt, header: None, sessions: Vec::new(), sequence: RecordSequence::default() }
+        Self {
+            header_reader: HeaderReader::discarding(),
+            header: None,
+            records: RecordReader::discarding(exempt),
+        }
     }
 
     /// Checks the next chunk.
     ///
     /// # Errors
     /// If the chunk would not load.
-    pub fn push(&mut self, mut chunk: &[u8]) -> Result<(), InvalidSnapshot> {
+    pub fn push(&mut self, chunk: &[u8]) -> Result<(), InvalidSnapshot> {
         if chunk.len() > SNAPSHOT_CHUNK_BYTES_MAX {
             return Err(DecodeError::Invalid("snapshot chunk: it is too large to be stored").into());
         }
         let Some(header) = &self.header else {
-            self.header = Some(header::decode(Decoder::new(Bytes::copy_from_slice(chunk)))?);
+            self.header = self.header_reader.push(chunk)?;
             return Ok(());
         };
-        if self.sessions.len() < header.session_chunks as usize {
-            self.sessions.push(chunk.to_vec());
-            return Ok(());
-        }
-        while !chunk.is_empty() {
-            let (record, value) = next_record(&mut chunk)?;
-            self.sequence.check(header, &record)?;
-            if let Err(error) = decode_value(&record, value, self.exempt) {
-                return Err(InvalidSnapshot::Value { key: record.key.to_key(), error });
-            }
-        }
-        Ok(())
+        self.records.push(header, chunk, |_, _, _, _| ())
     }
 
     /// Checks that the snapshot is complete.
     ///
     /// # Errors
-    /// If the sessions are invalid, or the header or some keys are missing.
+    /// If the header or some keys are missing.
     pub fn finish(self) -> Result<(), InvalidSnapshot> {
-        Sessions::decode(self.sessions.concat().into())?;
         match self.header {
-            Some(header) if self.sessions.len() < header.session_chunks as usize => {
-                Err(DecodeError::Invalid("number of session chunks").into())
-            }
-            Some(header) if header.keys == self.sequence.count => Ok(()),
+            Some(header) if header.keys == self.records.count() => Ok(()),
             Some(_) => Err(DecodeError::Invalid("number of entries").into()),
             None => Err(DecodeError::Invalid("snapshot header").into()),
         }

@@ -1,4 +1,5 @@
 //! Bulk-writes keys to a cluster: batched, with several requests in flight, and optionally rate-limited.
+//! A large value is sent in chunks, one in each request.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -6,11 +7,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::Method;
+use quorate_base::chunk_size::chunk_bytes;
 use quorate_base::codec::put_varint;
 use quorate_base::slot::Slot;
 use quorate_client::{ApiRequest, ApiResponse, Client, ClientError};
-use quorate_state::map::{CopiedKey, put_copied};
+use quorate_state::backup::ImportChunk;
+use quorate_state::chunk::is_last;
+use quorate_state::command::TxnId;
+use quorate_state::map::{CopiedKey, Entry, put_copied};
 use quorate_util::outcome::Outcome;
+use quorate_util::random;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -18,6 +24,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::api_client::write_failed;
 use crate::command_context::ApiSession;
 use crate::error::{Exit, Failure};
+use crate::limits::{IMPORT_CONCURRENT_VALUE_BYTES_MAX, IMPORT_TRANSFER_ATTEMPTS_MAX};
 use crate::output::Format;
 use crate::progress::{Counter, Progress, Unit};
 
@@ -143,6 +150,16 @@ impl KeySender {
         key: CopiedKey,
         replaces: bool,
     ) -> Result<(), Failure> {
+        let bytes = key.entry.as_ref().map_or(0, Entry::uncompressed_bytes);
+        if bytes > chunk_bytes() {
+            self.wait_for_capacity(1).await?;
+            let path = import_path(namespace, "/chunks", replaces);
+            self.in_flight.spawn(send_large(self.client.clone(), path, key, self.acknowledged.clone()));
+            if bytes > IMPORT_CONCURRENT_VALUE_BYTES_MAX {
+                self.wait_for_in_flight(0).await?;
+            }
+            return Ok(());
+        }
         if !self.waiting.contains_key(namespace) {
             self.waiting.insert(namespace.to_owned(), Default::default());
         }
@@ -219,14 +236,19 @@ impl KeySender {
     }
 
     async fn send(&mut self, namespace: &str, body: Bytes, keys: u64, replaces: bool) -> Result<(), Failure> {
+        self.wait_for_capacity(keys).await?;
+        let request = import_request(import_path(namespace, "", replaces), body);
+        self.in_flight.spawn(send_batch(self.client.clone(), request, keys, self.acknowledged.clone()));
+        Ok(())
+    }
+
+    /// Waits until another request may be in flight, and the rate limit allows this many keys.
+    async fn wait_for_capacity(&mut self, keys: u64) -> Result<(), Failure> {
         self.wait_for_in_flight(IN_FLIGHT_MAX - 1).await?;
         self.sent += keys;
         if let Some(rate) = self.rate {
             sleep_until(self.started + Duration::from_secs_f64(self.sent as f64 / rate.max(1) as f64)).await;
         }
-        let path = format!("/v1/import/{}?replace={replaces}", quorate_client::encode(namespace.as_bytes()));
-        let request = ApiRequest::new(Method::POST, path).bytes(body).idempotent().timeout(RETRY_TIMEOUT);
-        self.in_flight.spawn(send_batch(self.client.clone(), request, keys, self.acknowledged.clone()));
         Ok(())
     }
 
@@ -241,6 +263,14 @@ impl KeySender {
     }
 }
 
+fn import_path(namespace: &str, suffix: &str, replaces: bool) -> String {
+    format!("/v1/import/{}{suffix}?replace={replaces}", quorate_client::encode(namespace.as_bytes()))
+}
+
+fn import_request(path: String, body: Bytes) -> ApiRequest {
+    ApiRequest::new(Method::POST, path).bytes(body).idempotent().timeout(RETRY_TIMEOUT)
+}
+
 /// Sends a batch of `keys` keys. Also returns whether any attempt had an unknown outcome.
 async fn send_batch(
     client: Client,
@@ -249,12 +279,54 @@ async fn send_batch(
     acknowledged: Counter,
 ) -> (Result<SentCounts, ClientError>, bool) {
     let (response, is_uncertain) = call_with_retries(&client, &request).await;
-    let done =
-        response.and_then(|response| response.parse::<SentCounts>()).inspect(|_| acknowledged.add(keys));
-    (
-        done.map(|done| SentCounts { expired: keys.saturating_sub(done.written + done.existing), ..done }),
-        is_uncertain,
-    )
+    let done = response.and_then(|response| response.parse::<SentCounts>());
+    (done.map(|done| acknowledge(done, keys, &acknowledged)), is_uncertain)
+}
+
+/// Counts `keys` keys as progress. Those that the response does not count had expired.
+fn acknowledge(done: SentCounts, keys: u64, acknowledged: &Counter) -> SentCounts {
+    acknowledged.add(keys);
+    SentCounts { expired: keys.saturating_sub(done.written + done.existing), ..done }
+}
+
+/// Sends a key with a large value, and starts again if the cluster loses its chunks. Also returns whether an attempt to
+/// write the key had an unknown outcome.
+async fn send_large(
+    client: Client,
+    path: String,
+    key: CopiedKey,
+    acknowledged: Counter,
+) -> (Result<SentCounts, ClientError>, bool) {
+    let mut is_uncertain = false;
+    let mut attempts = 0;
+    loop {
+        attempts += 1;
+        let done = send_chunks(&client, &path, key.clone(), &mut is_uncertain).await;
+        let is_lost = matches!(&done, Err(ClientError::Rejected(problem)) if problem.kind() == "conflict");
+        if !is_lost || attempts >= IMPORT_TRANSFER_ATTEMPTS_MAX {
+            return (done.map(|done| acknowledge(done, 1, &acknowledged)), is_uncertain);
+        }
+    }
+}
+
+/// Sends the chunks of one transfer. Each has its own timeout and retries, so the transfer survives the loss of a node.
+async fn send_chunks(
+    client: &Client,
+    path: &str,
+    key: CopiedKey,
+    is_uncertain: &mut bool,
+) -> Result<SentCounts, ClientError> {
+    let mut done = SentCounts::default();
+    for chunk in ImportChunk::split(TxnId(random::bits128()), key, chunk_bytes()) {
+        let request = import_request(path.to_owned(), chunk.encode().into());
+        let (response, is_unknown) = call_with_retries(client, &request).await;
+        *is_uncertain |= is_unknown && is_last(&chunk.chunk);
+        done = response?.parse()?;
+        if done.existing > 0 {
+            break;
+        }
+    }
+    Ok(done)
 }
 
 /// Sends an idempotent request with retries. Also returns whether any attempt's outcome is unknown.

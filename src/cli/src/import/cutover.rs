@@ -8,6 +8,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use quorate_http::entry_json;
+use quorate_state::command::Content;
 use quorate_state::map::Entry;
 use quorate_util::clock::wall_ms;
 use quorate_util::outcome::Outcome;
@@ -22,8 +23,8 @@ use super::redis_client::RedisReply;
 use super::validate::describe;
 use crate::error::{Exit, Failure};
 use crate::limits::{
-    IMPORT_CATCH_UP_ROUNDS_MAX, IMPORT_FETCH_KEYS, IMPORT_REPORTED_KEYS_MAX, IMPORT_SAMPLE_KEYS,
-    IMPORT_TTL_TOLERANCE,
+    IMPORT_CATCH_UP_ROUNDS_MAX, IMPORT_COMPARED_BYTES_MAX, IMPORT_FETCH_KEYS, IMPORT_REPORTED_KEYS_MAX,
+    IMPORT_SAMPLE_KEYS, IMPORT_TTL_TOLERANCE,
 };
 use crate::output::{notice, warn, warn_labelled};
 use crate::process_setup::Signals;
@@ -262,24 +263,32 @@ impl RunningImport<'_, '_> {
                 break;
             }
             let values = self.source.fetch(namespace, keys, &mut self.importer.checker).await?;
-            let (mut names, mut expected) = (Vec::new(), Vec::new());
+            let mut pairs = Vec::new();
             for (key, value) in keys.iter().zip(values) {
                 if value.is_some() || self.ledger.contains(namespace, key_id(key)) {
-                    names.push(key.clone());
-                    expected.push(value.and_then(|value| value.entry));
+                    pairs.push((key.clone(), value.and_then(|value| value.entry)));
                 }
             }
-            let found = self.importer.target.entries(namespace, &names).await?;
-            for ((key, expected), found) in names.iter().zip(expected).zip(found) {
-                if let Some(reason) = difference(expected.as_ref(), found, comparison.limits_ttl) {
-                    comparison
-                        .differences
-                        .insert(format!("namespace {namespace}, {}", describe(key, reason)));
+            let (large, small): (Vec<_>, Vec<_>) =
+                pairs.into_iter().partition(|(_, expected)| expected.as_ref().is_some_and(is_large));
+            for (pairs, with_values) in [(small, true), (large, false)] {
+                let names: Vec<Bytes> = pairs.iter().map(|(key, _)| key.clone()).collect();
+                let found = self.importer.target.entries(namespace, &names, with_values).await?;
+                for ((key, expected), found) in pairs.iter().zip(found) {
+                    if let Some(reason) = difference(expected.as_ref(), found, comparison.limits_ttl) {
+                        comparison
+                            .differences
+                            .insert(format!("namespace {namespace}, {}", describe(key, reason)));
+                    }
                 }
             }
         }
         Ok(())
     }
+}
+
+fn is_large(entry: &Entry) -> bool {
+    entry.uncompressed_bytes() > IMPORT_COMPARED_BYTES_MAX
 }
 
 /// Returns how the target's entry differs from the source's. A key that is about to expire may be absent on either side.
@@ -297,7 +306,15 @@ fn difference(source: Option<&Entry>, target: Option<Value>, limits_ttl: bool) -
         (Some(_), None) => return (!is_expiring(source_ttl)).then_some("it is missing in this cluster"),
         (Some(source), Some(target)) => (source, target),
     };
-    if entry_json(source).map(comparable).ok() != Some(comparable(target)) {
+    if is_large(source) {
+        let kind = match &source.content {
+            Content::Collection(collection) => Some(collection.kind().name()),
+            _ => None,
+        };
+        if target["type"].as_str() != kind {
+            return Some("the types differ");
+        }
+    } else if entry_json(source).map(comparable).ok() != Some(comparable(target)) {
         return Some("the values differ");
     }
     let (source_ttl, target_ttl) = (source_ttl.unwrap_or(u64::MAX), target_ttl.unwrap_or(u64::MAX));

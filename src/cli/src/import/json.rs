@@ -116,12 +116,14 @@ fn collection(kind: &str, value: &RawValue, is_text: bool) -> Result<Collection,
             Ok(Collection::Set(set))
         }
         "zset" => {
-            let mut set = SortedSet::default();
+            let mut members = Vec::new();
             for (member, score) in parse::<Vec<(String, serde_json::Value)>>(value)? {
                 let score =
                     score.as_f64().or_else(|| score.as_str()?.parse().ok()).filter(|score| !score.is_nan());
-                set.insert(&string(member)?, score.ok_or("a sorted set score is not a number")?);
+                members.push((string(member)?, score.ok_or("a sorted set score is not a number")?));
             }
+            let mut set = SortedSet::default();
+            set.insert_all(&members);
             Ok(Collection::SortedSet(set))
         }
         other => Err(format!("unknown type {other:?}: a collection must be hash, list, set or zset")),

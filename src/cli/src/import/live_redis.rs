@@ -350,7 +350,7 @@ impl RunningImport<'_, '_> {
                 }
             }
             if !replaces {
-                let existing = self.importer.target.entries(namespace, &new_keys).await?;
+                let existing = self.importer.target.entries(namespace, &new_keys, false).await?;
                 let mut absent = Vec::new();
                 for (value, existing) in new_values.into_iter().zip(existing) {
                     match existing {

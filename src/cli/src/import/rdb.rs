@@ -13,7 +13,7 @@ use quorate_state::rdb::{RdbItem, RdbKey, RdbReader, RdbValue};
 use quorate_util::clock::wall_ms;
 
 use super::FieldTtl;
-use super::validate::describe;
+use super::validate::{describe, describe_overlong};
 use crate::error::{Exit, Failure};
 use crate::progress::Counter;
 
@@ -86,7 +86,7 @@ pub(super) fn entry(
     content: Content,
     deadline: Option<u64>,
 ) -> Result<CopiedKey, String> {
-    let key = Key::new(DEFAULT_NAMESPACE, key).map_err(|error| describe(key, &error.to_string()))?;
+    let key = Key::new(DEFAULT_NAMESPACE, key).map_err(|_| describe_overlong(key))?;
     let (len, now_ms) = (value.len() as u64, wall_ms());
     let entry = Entry { value, len, content, version: 0, deadline, created_ms: now_ms, modified_ms: now_ms };
     Ok(CopiedKey { key, entry: Some(entry), is_lock: false })

@@ -90,11 +90,13 @@ impl ImportTarget {
         TargetScan { target: self.clone(), namespace: namespace.to_owned(), cursor: None, is_finished: false }
     }
 
-    /// Reads keys, in the JSON form of the HTTP API. A batch does not invoke the namespace's loader.
+    /// Reads keys, in the JSON form of the HTTP API. A batch does not invoke the namespace's loader. Without
+    /// `values`, they are returned empty.
     pub(super) async fn entries(
         &self,
         namespace: &str,
         keys: &[Bytes],
+        values: bool,
     ) -> Result<Vec<Option<Value>>, Failure> {
         #[derive(Default, Deserialize)]
         struct Response {
@@ -105,8 +107,9 @@ impl ImportTarget {
             let before = entries.len();
             let get = |key: &Bytes| json!({ "op": "get", "ns": namespace, "key_b64": BASE64.encode(key) });
             let body = json!({ "operations": keys[before..].iter().map(get).collect::<Vec<_>>() });
-            let response: Option<Response> =
-                self.read(ApiRequest::new(Method::POST, "/v1/batch").json(&body)).await?;
+            let response: Option<Response> = self
+                .read(ApiRequest::new(Method::POST, format!("/v1/batch?values={values}")).json(&body))
+                .await?;
             for result in response.unwrap_or_default().results {
                 match result["status"].as_u64() {
                     Some(200) => entries.push(Some(result)),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_base::key::NUMBERED_NAMESPACES;
-use quorate_base::limits::VALUE_BYTES_CEILING;
+use quorate_base::limits::KEY_BYTES_MAX;
 use quorate_state::command::Content;
 use quorate_state::map::CopiedKey;
 
@@ -15,6 +15,8 @@ use crate::limits::IMPORT_REPORTED_KEYS_MAX;
 use crate::output::warn_labelled;
 
 const SHOWN_KEY_BYTES: usize = 100;
+/// Ends the problem of a key above the length limit. No setting admits such a key, so it is always skipped.
+const OVERLONG_KEY: &str = "it needs a shorter name";
 
 /// Checks keys against the limits of the target cluster.
 pub(super) struct KeyChecker {
@@ -51,9 +53,6 @@ impl KeyChecker {
         };
         let bytes = entry.uncompressed_bytes();
         let is_collection = matches!(entry.content, Content::Collection(_));
-        if is_collection && bytes > VALUE_BYTES_CEILING {
-            return describe(format!("the collection has {bytes} bytes, the limit is {VALUE_BYTES_CEILING}"));
-        }
         if !is_collection && bytes > value_bytes_max {
             return describe(format!(
                 "the value has {bytes} bytes, the limit is {value_bytes_max} (--value-max of the nodes)"
@@ -70,24 +69,32 @@ impl KeyChecker {
         if !self.problems.insert(key_id(problem.as_bytes())) {
             return;
         }
+        let is_skipped = self.skips_invalid || problem.ends_with(OVERLONG_KEY);
         if self.problems.len() <= IMPORT_REPORTED_KEYS_MAX {
-            let label = if self.skips_invalid { "skipped" } else { "invalid" };
+            let label = if is_skipped { "skipped" } else { "invalid" };
             warn_labelled(&format!("{label}: {problem}"));
         }
-        self.first_problem.get_or_insert(problem);
+        if !is_skipped {
+            self.first_problem.get_or_insert(problem);
+        }
     }
 
     /// Fails if an invalid key was reported, unless such keys are skipped.
     pub(super) fn require_valid(&self) -> Result<(), Failure> {
         match &self.first_problem {
-            Some(first) if !self.skips_invalid => Err(invalid_keys(self.invalid_keys(), first)),
-            _ => Ok(()),
+            Some(first) => Err(invalid_keys(self.invalid_keys(), first)),
+            None => Ok(()),
         }
     }
 
     pub(super) fn invalid_keys(&self) -> u64 {
         self.problems.len() as u64
     }
+}
+
+/// Describes a key above the length limit.
+pub(super) fn describe_overlong(key: &[u8]) -> String {
+    describe(key, &format!("the key has {} bytes, the limit is {KEY_BYTES_MAX}; {OVERLONG_KEY}", key.len()))
 }
 
 pub(super) fn describe(key: &[u8], reason: &str) -> String {

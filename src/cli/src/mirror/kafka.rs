@@ -12,6 +12,7 @@ use hyper::Method;
 use quorate_client::{ApiRequest, ChangeStream, Client, RawEvent, WatchOptions, decode_key, encode};
 use quorate_util::clock;
 use rskafka::chrono::DateTime;
+use rskafka::client::error::{Error as KafkaError, ProtocolError};
 use rskafka::client::partition::{Compression, PartitionClient, UnknownTopicHandling};
 use rskafka::client::{Client as Kafka, ClientBuilder};
 use rskafka::record::Record;
@@ -19,13 +20,19 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use tokio::time::{Instant, timeout};
 
+use super::SHOWN_KEY_BYTES;
 use crate::api_client::read_failed;
 use crate::error::{Exit, Failure};
+use crate::output::warn;
 
 pub(super) const SCHEME: &str = "kafka://";
 /// The namespace in which the source cluster stores the mirror's cursor.
 const CURSORS: &str = "mirrors";
 const BATCH_EVENTS_MAX: usize = 1000;
+/// The largest batch of records, in bytes. A broker accepts about twice as much by default.
+const BATCH_BYTES_MAX: usize = 512 << 10;
+/// The largest record that is sent, in bytes. By default, a broker closes the connection at 100 MiB.
+const RECORD_BYTES_MAX: usize = 96 << 20;
 const PAGE_KEYS: usize = 500;
 const BETWEEN_PAGES: Duration = Duration::from_millis(1);
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -112,7 +119,11 @@ impl KafkaMirror {
         };
         let mut next = Some(next.map_err(read_failed)?);
         let (mut records, mut needs_full_copy) = (Vec::new(), false);
-        while let Some(RawEvent { name, data, .. }) = next {
+        while let Some(event) = next {
+            if event.lacks_large_value() {
+                warn_without_value(&record(&event.name, &event.data)?, "it is too large to read over HTTP");
+            }
+            let RawEvent { name, data, .. } = event;
             match name.as_str() {
                 "progress" => {}
                 "put" | "delete" | "expire" | "evict" => records.push(record(&name, &data)?),
@@ -146,12 +157,63 @@ impl KafkaMirror {
             let hash = crc32fast::hash(record.key.as_deref().unwrap_or_default()) as usize;
             by_partition.entry(hash % self.partitions.len()).or_default().push(record);
         }
-        let writes = by_partition.into_iter().map(|(partition, records)| {
-            self.partitions[partition].produce(records, Compression::NoCompression)
-        });
+        let writes = by_partition
+            .into_iter()
+            .map(|(partition, records)| produce(&self.partitions[partition], records));
         futures_util::future::try_join_all(writes).await.map_err(kafka_failure)?;
         Ok(())
     }
+}
+
+/// Writes records in order, in batches that a broker accepts by default.
+async fn produce(partition: &PartitionClient, records: Vec<Record>) -> rskafka::client::error::Result<()> {
+    let mut batch = Vec::new();
+    let mut batch_bytes = 0;
+    for record in records {
+        let bytes = record.approximate_size();
+        if batch_bytes + bytes > BATCH_BYTES_MAX && !batch.is_empty() {
+            partition.produce(std::mem::take(&mut batch), Compression::NoCompression).await?;
+            batch_bytes = 0;
+        }
+        if bytes > BATCH_BYTES_MAX {
+            produce_large(partition, record).await?;
+        } else {
+            batch_bytes += bytes;
+            batch.push(record);
+        }
+    }
+    if !batch.is_empty() {
+        partition.produce(batch, Compression::NoCompression).await?;
+    }
+    Ok(())
+}
+
+/// Writes a large record. If it exceeds the topic's limit, writes only a reference to its value.
+async fn produce_large(partition: &PartitionClient, record: Record) -> rskafka::client::error::Result<()> {
+    let (key, headers) = (record.key.clone(), record.headers.clone());
+    let value = Some(br#"{"large":true}"#.to_vec());
+    let reference = Record { key, value, headers, timestamp: record.timestamp };
+    let bytes = record.approximate_size();
+    if bytes <= RECORD_BYTES_MAX {
+        match partition.produce(vec![record], Compression::NoCompression).await {
+            Err(KafkaError::ServerError {
+                protocol_error: ProtocolError::MessageTooLarge | ProtocolError::RecordListTooLarge,
+                ..
+            }) => {}
+            result => return result.map(drop),
+        }
+    }
+    warn_without_value(
+        &reference,
+        &format!("its {bytes} bytes exceed the topic's max.message.bytes, or {RECORD_BYTES_MAX}"),
+    );
+    partition.produce(vec![reference], Compression::NoCompression).await.map(drop)
+}
+
+fn warn_without_value(record: &Record, reason: &str) {
+    let key = record.key.as_deref().unwrap_or_default();
+    let shown = key[..key.len().min(SHOWN_KEY_BYTES)].escape_ascii();
+    warn(&format!("Key \"{shown}\" is written without its value: {reason}"));
 }
 
 async fn partitions(kafka: &Kafka, topic: &str) -> rskafka::client::error::Result<Vec<PartitionClient>> {

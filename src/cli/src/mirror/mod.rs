@@ -16,13 +16,16 @@ use tokio::time::sleep;
 use crate::api_client::read_failed;
 use crate::command_context::ApiSession;
 use crate::error::{Failure, NAMESPACE_DEFAULT};
-use crate::output::notice;
+use crate::output::{notice, warn};
 use crate::text_format::plural;
 
 #[cfg(feature = "kafka")]
 mod kafka;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+/// The most failed keys that one progress report names.
+const REPORTED_KEYS_MAX: usize = 5;
+const SHOWN_KEY_BYTES: usize = 100;
 
 const KAFKA: &str = "for kafka://HOST:PORT/TOPIC, build with: cargo build --release --features kafka";
 
@@ -81,6 +84,14 @@ pub(crate) async fn run(session: ApiSession, args: MirrorArgs) -> Result<(), Fai
 async fn report_progress(stats: &MirrorStats) {
     loop {
         sleep(PROGRESS_INTERVAL).await;
+        let failed = stats.failed_keys();
+        for (key, reason) in failed.iter().take(REPORTED_KEYS_MAX) {
+            let shown = key[..key.len().min(SHOWN_KEY_BYTES)].escape_ascii();
+            warn(&format!(
+                "Key \"{shown}\" is not mirrored yet ({} in total): {reason}",
+                plural(failed.len() as u64, "key")
+            ));
+        }
         let applied = stats.applied.load(Relaxed);
         match stats.lag() {
             Some(lag) => {
@@ -100,5 +111,9 @@ fn render_metrics(stats: &MirrorStats) -> String {
     let help = "Key states sent to the destination, by result.";
     scrape.counter("quorate_mirror_states_total", help).by("result", states);
     scrape.counter("quorate_mirror_copies_total", "Full copies started.").value(stats.copies.load(Relaxed));
+    let failed = stats.failed_keys().len() as f64;
+    scrape
+        .gauge("quorate_mirror_failed_keys", "Keys that could not be mirrored and are being retried.")
+        .value(failed);
     scrape.encode()
 }

@@ -92,8 +92,10 @@ pub struct Config {
     /// Bootstrap a new cluster once this many empty nodes have found each other. 0: only join an existing
     /// cluster.
     pub bootstrap_expect: usize,
-    /// The number of data groups of a new cluster. 0: automatic, following the number of nodes.
+    /// The number of data groups of a new cluster. 0: automatic, following the number of nodes and the data size.
     pub groups: u32,
+    /// The size above which a group is split, in bytes, unless the number of groups is fixed. 0: never.
+    pub split_size: u64,
     /// The replication factor of a new cluster: the number of voters per group.
     pub replication_factor: usize,
     /// Whether a new cluster rebalances replicas and leaders automatically.
@@ -162,6 +164,7 @@ impl Default for Config {
             seeds: Vec::new(),
             bootstrap_expect: 0,
             groups: 0,
+            split_size: 2 << 30,
             replication_factor: 3,
             rebalance: true,
             replace_after: 300_000,

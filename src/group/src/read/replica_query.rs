@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use quorate_base::key::{Key, NamespaceId};
+use quorate_base::limits::HEAVY_STRING_BYTES;
 use quorate_common::client_memory::wait_for_evictions;
 use quorate_state::command::Condition;
 use quorate_state::map::{
@@ -23,7 +24,7 @@ use crate::watch::{ChangesAfter, ChangesPage};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum GroupQuery<K = Key> {
     /// The entries of these keys, each with the requested part of its value. If they exceed the size limit of
-    /// one result, only the first ones are returned.
+    /// one result, only the first ones are returned. Heavy reads are [deferred](TtlMap::get_or_defer).
     Keys(Vec<(K, ValuePart)>),
     /// The next page of a scan.
     Page(ScanRequest),
@@ -273,6 +274,7 @@ impl Group {
         map.view().read_in_place(keys, |position, found| match found {
             // The key's deadline has passed, but only a tick can expire it.
             FoundInPlace::Hit(found) if found.deadline().is_some_and(|deadline| deadline <= now_ms) => false,
+            FoundInPlace::Hit(found) if found.uncompressed_len() > HEAVY_STRING_BYTES as u64 => false,
             FoundInPlace::Hit(found) => {
                 reads.record(found.namespace(), position, map.version());
                 found.uncompressed().is_ok_and(|value| visit(Some(&value)))
@@ -301,11 +303,11 @@ fn undecided_since(map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, now_ms: u
 fn look_up(map: &TtlMap, keys: &[(impl Borrow<Key>, ValuePart)]) -> Vec<Lookup> {
     let (mut bytes, mut found) = (0, Vec::with_capacity(keys.len()));
     for (key, part) in keys {
-        let one = map.get_part(key.borrow(), part);
+        let one = map.get_or_defer(key.borrow(), part);
         #[cfg(feature = "mutants")]
         let one = crate::mutants::by_own_clock(one);
         if let Lookup::Hit(entry) = &one {
-            bytes += entry.uncompressed_bytes();
+            bytes += entry.unshared_bytes();
         }
         if bytes > READ_RESPONSE_BYTES_MAX && !found.is_empty() {
             break;

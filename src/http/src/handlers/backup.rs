@@ -1,5 +1,6 @@
 //! Backup and import endpoints, used by `quorate backup`, `import` and `export`. `POST /v1/backup` streams a
 //! consistent copy of all keys. `POST /v1/import/{ns}` stores entries from a backup or from another store.
+//! A large value goes to `POST /v1/import/{ns}/chunks` instead, one chunk at a time.
 
 use axum::body::Body;
 use axum::extract::{Request, State};
@@ -7,10 +8,12 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::IntoResponse;
 use futures_util::stream;
 use quorate_base::codec::{DecodeError, Decoder};
-use quorate_base::key::{DEFAULT_NAMESPACE, Key};
+use quorate_base::key::{DEFAULT_NAMESPACE, Key, NamespaceId};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_net::auth::Verb;
+use quorate_node::ImportCounts;
 use quorate_node::backup::repository::{BackupHead, BackupSchedule};
+use quorate_state::backup::ImportChunk;
 use quorate_state::command::Content;
 use quorate_state::map::{CopiedKey, copied_keys};
 use serde::Serialize;
@@ -77,35 +80,55 @@ pub(crate) async fn import(State(app): State<AppState>, request: Request) -> Api
     let body = request_body::read(request.into_body(), IMPORT_BODY_BYTES_MAX, deadline).await?;
     let keys = read_keys(Decoder::new(body))
         .map_err(|error| bad_request(format!("invalid import data: {error}")))?;
-    let into_namespace = |copied: CopiedKey| {
-        // Collections have a separate size limit.
+    let prepare = |copied: CopiedKey| {
+        // Only memory limits a collection.
         let len = copied.entry.as_ref().map_or(0, |entry| match entry.content {
             Content::Collection(_) => 0,
             _ => entry.uncompressed_bytes(),
         });
-        if len > values_max {
-            let detail = format!(
-                "the value of {} is {len} bytes; the limit is {values_max}",
-                copied.key.user_key().escape_ascii()
-            );
-            return Err(Error::not_applied(ErrorKind::TooLarge, detail));
-        }
-        if copied.key.namespace() == namespace {
-            return Ok(copied);
-        }
-        let key = Key::new(namespace, copied.key.user_key());
-        Ok(CopiedKey {
-            key: key.map_err(|error| Error::not_applied(ErrorKind::BadKey, error.to_string()))?,
-            ..copied
-        })
+        check_string_len(&copied.key, len as u64, values_max)?;
+        into_namespace(copied, namespace)
     };
-    let keys: Vec<CopiedKey> = keys.into_iter().map(into_namespace).collect::<Result<_>>()?;
-    let result = app.node.import(keys, replaces, deadline).await?;
-    json(&ImportedView {
-        written: result.written,
-        existing: result.existing,
-        value_bytes_max: values_max as u64,
+    let keys: Vec<CopiedKey> = keys.into_iter().map(prepare).collect::<Result<_>>()?;
+    respond(app.node.import(keys, replaces, deadline).await?, values_max)
+}
+
+pub(crate) async fn import_chunk(State(app): State<AppState>, request: Request) -> ApiResult {
+    let (name, query, deadline) =
+        mirror::parse_namespace_request(&app, &request, Verb::Write, &["replace", "timeout"])?;
+    let namespace = app.node.namespace(&name)?;
+    let replaces = query.flag("replace")?;
+    let values_max = app.node.config().value_max;
+    let body = request_body::read(request.into_body(), IMPORT_BODY_BYTES_MAX, deadline).await?;
+    let mut chunk =
+        ImportChunk::decode(body).map_err(|error| bad_request(format!("invalid import data: {error}")))?;
+    check_string_len(&chunk.key.key, chunk.string_bytes, values_max)?;
+    chunk.key = into_namespace(chunk.key, namespace)?;
+    respond(app.node.import_chunk(chunk, replaces, deadline).await?, values_max)
+}
+
+fn check_string_len(key: &Key, len: u64, values_max: usize) -> Result<()> {
+    if len <= values_max as u64 {
+        return Ok(());
+    }
+    let key = key.user_key().escape_ascii();
+    let detail = format!("the value of {key} is {len} bytes; the limit is {values_max} (--value-max)");
+    Err(Error::not_applied(ErrorKind::TooLarge, detail))
+}
+
+fn into_namespace(copied: CopiedKey, namespace: NamespaceId) -> Result<CopiedKey> {
+    if copied.key.namespace() == namespace {
+        return Ok(copied);
+    }
+    let key = Key::new(namespace, copied.key.user_key());
+    Ok(CopiedKey {
+        key: key.map_err(|error| Error::not_applied(ErrorKind::BadKey, error.to_string()))?,
+        ..copied
     })
+}
+
+fn respond(ImportCounts { written, existing }: ImportCounts, values_max: usize) -> ApiResult {
+    json(&ImportedView { written, existing, value_bytes_max: values_max as u64 })
 }
 
 fn read_keys(mut input: Decoder) -> Result<Vec<CopiedKey>, DecodeError> {

@@ -77,12 +77,13 @@ struct Results {
 
 pub(crate) async fn batch(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
-    let query = Query::parse(parts.uri.query(), &["timeout", "consistency", "max_staleness"])?;
+    let query = Query::parse(parts.uri.query(), &["timeout", "consistency", "max_staleness", "values"])?;
     let deadline = query.deadline()?;
     query.freshness()?;
+    query.flag("values")?;
     idempotency::reject_idempotency_key(&parts.headers)?;
     let caller = auth::caller(&app.node, &parts.extensions)?;
-    let text = request_body::read_json(&parts.headers, body, app.body_bytes_max(), deadline).await?;
+    let text = request_body::read_json(&parts.headers, body, app.value_body_bytes_max(), deadline).await?;
     let batch: BatchBody<'_> = request_body::object(&text)?;
     if batch.operations.len() > BATCH_OPERATIONS_MAX {
         let detail = format!("too many operations: the limit is {BATCH_OPERATIONS_MAX} per batch");
@@ -110,10 +111,8 @@ pub(crate) fn parse(
         let (consistency, max_staleness) = query.freshness()?;
         let key = target.key.clone();
         caller.check_key(Verb::Read, &key)?;
-        return Ok(BatchOperation::Read(
-            target,
-            Read { key, consistency, max_staleness, part: ValuePart::Full },
-        ));
+        let part = if query.get("values") == Some("false") { ValuePart::Metadata } else { ValuePart::Full };
+        return Ok(BatchOperation::Read(target, Read { key, consistency, max_staleness, part }));
     }
     let edit = fields.write_operation(&["ns", "key", "key_b64", "if_version"], app.value_bytes_max())?;
     let command = edit.command(target.key.clone(), condition(&fields)?);
@@ -198,6 +197,11 @@ async fn execute_reads(
     let mut budget = YieldBudget::start();
     for (target, found) in targets.into_iter().zip(found) {
         results.push(match found {
+            Ok(found) if response::is_heavy(&found.entry) => {
+                let target = target.clone();
+                let item = move || read_item(&target, ResponseMeta::from_read(&found), found.entry.as_ref());
+                quorate_base::blocking::compute(item).await?
+            }
             Ok(found) => read_item(target, ResponseMeta::from_read(&found), found.entry.as_ref())?,
             Err(error) => problem(&error.without_outcome())?,
         });

@@ -2,6 +2,7 @@
 
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
+use quorate_base::blocking;
 
 use super::scan;
 use crate::key_request::{KeyRequest, ReadOutcome, read_key};
@@ -22,9 +23,12 @@ pub(crate) async fn get(State(app): State<AppState>, request: Request) -> ApiRes
         ReadOutcome::Entry(target, found, lease) => (target, found, lease),
         ReadOutcome::Response(response) => return Ok(response),
     };
-    let response = response::from_read(&target, &ResponseMeta::from_read(&found), found.entry.as_ref())?;
-    let headers = found.entry.as_ref().map(|entry| hit_headers(&found, entry, lease));
-    json_with(StatusCode::OK, headers.unwrap_or_default(), &response.body)
+    blocking::compute_if(response::is_heavy(&found.entry), move || -> ApiResult {
+        let response = response::from_read(&target, &ResponseMeta::from_read(&found), found.entry.as_ref())?;
+        let headers = found.entry.as_ref().map(|entry| hit_headers(&found, entry, lease));
+        json_with(StatusCode::OK, headers.unwrap_or_default(), &response.body)
+    })
+    .await
 }
 
 pub(crate) async fn put(State(app): State<AppState>, request: Request) -> ApiResult {
@@ -35,7 +39,8 @@ pub(crate) async fn put(State(app): State<AppState>, request: Request) -> ApiRes
         return Ok(redirect);
     }
     let text =
-        request_body::read_json(&parts.headers, body, app.body_bytes_max(), key_request.deadline).await?;
+        request_body::read_json(&parts.headers, body, app.value_body_bytes_max(), key_request.deadline)
+            .await?;
     let fields = OperationFields::parse(&text)?;
     if let Some(ttl_ms) = fields.absent()? {
         return key_request.write_absent(&app, ttl_ms, condition).await;
@@ -53,7 +58,8 @@ pub(crate) async fn patch(State(app): State<AppState>, request: Request) -> ApiR
         return Ok(redirect);
     }
     let text =
-        request_body::read_json(&parts.headers, body, app.body_bytes_max(), key_request.deadline).await?;
+        request_body::read_json(&parts.headers, body, app.value_body_bytes_max(), key_request.deadline)
+            .await?;
     let operation = OperationFields::parse(&text)?.patch(app.value_bytes_max())?;
     key_request.write(&app, operation, condition).await
 }

@@ -1,19 +1,24 @@
 //! `/v1/mirror/{ns}`: the endpoints that `quorate mirror` uses on both clusters. Key states are passed from
 //! one cluster to the other as opaque bytes.
 
+use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::IntoResponse;
 use bytes::Bytes;
+use futures_util::stream;
 use quorate_base::key::DEFAULT_NAMESPACE;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_net::auth::Verb;
-use quorate_node::{KnownDeletion, MIRROR_CURSORS, MirroredState, decode_states, encode_states};
+use quorate_node::{
+    KnownDeletion, MIRROR_CURSORS, MirroredParts, MirroredState, decode_states, encode_states,
+    is_mirrored_part,
+};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::operations::text_segment;
-use crate::limits::BATCH_OPERATIONS_MAX;
+use crate::limits::{BATCH_OPERATIONS_MAX, BODY_BYTES_MAX};
 use crate::middleware::auth;
 use crate::problem::ApiResult;
 use crate::query_string::Query;
@@ -23,9 +28,11 @@ use crate::write_request::non_null;
 use crate::{AppState, request_body};
 
 const NAMESPACE_SEGMENT: usize = 2;
-const QUERY: [&str; 3] = ["from", "gone", "timeout"];
+const QUERY: [&str; 4] = ["from", "gone", "parts", "timeout"];
 /// The header that reports how many of the requested keys a response covers.
 const KEYS: HeaderName = HeaderName::from_static("x-quorate-keys");
+/// The header that lists the indexes of the requested keys whose values are too large for the response.
+const LARGE: HeaderName = HeaderName::from_static("x-quorate-large");
 const OCTETS: HeaderValue = HeaderValue::from_static("application/octet-stream");
 
 /// The keys whose states are requested.
@@ -73,7 +80,7 @@ pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiRe
 }
 
 /// `POST …/states`: returns the states of the given keys. With `gone`, returns only those of keys that do not
-/// exist.
+/// exist. With `parts`, streams the state of a single key, whose value may have any size.
 pub(crate) async fn states(State(app): State<AppState>, request: Request) -> ApiResult {
     let (namespace, query, deadline) = parse_namespace_request(&app, &request, Verb::Read, &QUERY)?;
     let only_gone = query.flag("gone")?;
@@ -84,16 +91,33 @@ pub(crate) async fn states(State(app): State<AppState>, request: Request) -> Api
     }
     let keys: Option<Vec<_>> = requested.keys.iter().map(decode_key).collect();
     let keys = keys.ok_or_else(|| Error::not_applied(ErrorKind::BadKey, "key_b64 is not base64"))?;
+    if query.flag("parts")? {
+        let [(key, deleted)] = &keys[..] else {
+            return Err(Error::not_applied(ErrorKind::InvalidValue, "parts requires exactly one key").into());
+        };
+        let parts = app.node.mirrored_parts(&namespace, key, *deleted, deadline).await?;
+        let body = Body::from_stream(stream::try_unfold(parts, next_frame));
+        return Ok(([(header::CONTENT_TYPE, OCTETS)], body).into_response());
+    }
     let mut states = app.node.mirrored_states(&namespace, &keys, only_gone, deadline).await?;
     let headers = [(header::CONTENT_TYPE, OCTETS), (KEYS, HeaderValue::from(states.len()))];
+    let large = states.iter().enumerate().filter(|(_, (_, state))| !only_gone && state.is_large());
+    let large = large.map(|(index, _)| index.to_string()).collect::<Vec<_>>().join(",");
     // Omit absent keys unless `gone` is set. A changed key that no longer exists causes a later event, and it
     // may only have been evicted.
     states.retain(|(_, state)| match state {
-        MirroredState::Entry(..) => !only_gone,
+        MirroredState::Entry(..) => !only_gone && !state.is_large(),
         MirroredState::Deleted(..) => true,
         MirroredState::Absent(..) => only_gone,
     });
-    Ok((StatusCode::OK, headers, encode_states(&states)).into_response())
+    Ok((StatusCode::OK, headers, [(LARGE, large)], encode_states(&states)).into_response())
+}
+
+/// Returns the next part, after its length in four little-endian bytes.
+async fn next_frame(mut parts: MirroredParts) -> Result<Option<(Bytes, MirroredParts)>> {
+    let Some(part) = parts.next_part().await? else { return Ok(None) };
+    let frame = [&(part.len() as u32).to_le_bytes()[..], &part[..]].concat();
+    Ok(Some((frame.into(), parts)))
 }
 
 fn decode_key(requested: &RequestedKey) -> Option<(Bytes, Option<KnownDeletion>)> {
@@ -104,9 +128,13 @@ fn decode_key(requested: &RequestedKey) -> Option<(Bytes, Option<KnownDeletion>)
 
 pub(crate) async fn merge(State(app): State<AppState>, request: Request) -> ApiResult {
     let (namespace, query, deadline) = parse_namespace_request(&app, &request, Verb::Write, &QUERY)?;
-    let from = query.get("from").unwrap_or_default().to_owned();
-    let states = request_body::read(request.into_body(), app.body_bytes_max(), deadline).await?;
-    let counts = app.node.merge(&namespace, &from.into(), decode_states(states)?, deadline).await?;
+    let from = Bytes::from(query.get("from").unwrap_or_default().to_owned());
+    let body = request_body::read(request.into_body(), BODY_BYTES_MAX, deadline).await?;
+    let counts = if is_mirrored_part(&body) {
+        app.node.merge_part(&namespace, &from, body, deadline).await?
+    } else {
+        app.node.merge(&namespace, &from, decode_states(body)?, deadline).await?
+    };
     json(&MergedView { applied: counts.applied, stale: counts.stale })
 }
 

@@ -29,7 +29,10 @@ pub(crate) async fn get(State(app): State<AppState>, request: Request) -> ApiRes
     let (parts, _) = request.into_parts();
     match read_key(&app, &parts).await? {
         ReadOutcome::Response(response) => Ok(response),
-        ReadOutcome::Entry(_, found, lease) => Ok(hit_response(found, lease)),
+        ReadOutcome::Entry(_, found, lease) => {
+            let is_heavy = crate::response::is_heavy(&found.entry);
+            Ok(quorate_base::blocking::compute_if(is_heavy, move || hit_response(found, lease)).await)
+        }
     }
 }
 

@@ -4,11 +4,13 @@
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, StatusCode};
 use bytes::Bytes;
+use quorate_base::blocking;
+use quorate_base::limits::HEAVY_STRING_BYTES;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_node::JsonCommands;
-use quorate_node::limits::RESP_QUEUED_COMMANDS_MAX;
 use serde_json::Value;
 
+use crate::limits::REDIS_COMMANDS_MAX;
 use crate::middleware::auth;
 use crate::problem::{ApiResult, bad_request};
 use crate::query_string::Query;
@@ -19,18 +21,18 @@ const ENCODING: &str = "upstash-encoding";
 
 pub(crate) async fn single(State(app): State<AppState>, request: Request) -> ApiResult {
     let replies = execute(&app, request, false, |body| Ok(vec![parse_arguments(body)?])).await?;
-    respond(replies.first().unwrap_or(&Value::Null))
+    respond(replies.into_iter().next().unwrap_or(Value::Null)).await
 }
 
 /// Executes commands in order, but not atomically.
 pub(crate) async fn pipeline(State(app): State<AppState>, request: Request) -> ApiResult {
-    respond(&Value::Array(execute(&app, request, false, commands).await?))
+    respond(Value::Array(execute(&app, request, false, commands).await?)).await
 }
 
 pub(crate) async fn transaction(State(app): State<AppState>, request: Request) -> ApiResult {
     let mut replies = execute(&app, request, true, commands).await?;
     let is_refused = replies.len() == 1 && replies[0].get("error").is_some();
-    respond(&if is_refused { replies.remove(0) } else { Value::Array(replies) })
+    respond(if is_refused { replies.remove(0) } else { Value::Array(replies) }).await
 }
 
 async fn execute(
@@ -43,7 +45,7 @@ async fn execute(
     let deadline = Query::parse(parts.uri.query(), &["timeout"])?.deadline()?;
     idempotency::reject_idempotency_key(&parts.headers)?;
     let caller = auth::caller(&app.node, &parts.extensions)?;
-    let text = request_body::read_json(&parts.headers, body, app.body_bytes_max(), deadline).await?;
+    let text = request_body::read_json(&parts.headers, body, app.value_body_bytes_max(), deadline).await?;
     let body = serde_json::from_slice(&text).map_err(|error| bad_request(format!("bad JSON: {error}")))?;
     let commands = parse(body)?;
     let redis = app.node.redis();
@@ -54,12 +56,10 @@ async fn execute(
 
 fn commands(body: Value) -> Result<Vec<Vec<Bytes>>> {
     match body {
-        Value::Array(commands) if commands.len() <= RESP_QUEUED_COMMANDS_MAX => {
+        Value::Array(commands) if commands.len() <= REDIS_COMMANDS_MAX => {
             commands.into_iter().map(parse_arguments).collect()
         }
-        Value::Array(_) => {
-            Err(bad_request(format!("too many commands: the limit is {RESP_QUEUED_COMMANDS_MAX}")))
-        }
+        Value::Array(_) => Err(bad_request(format!("too many commands: the limit is {REDIS_COMMANDS_MAX}"))),
         _ => Err(bad_request("expected an array of commands")),
     }
 }
@@ -78,12 +78,24 @@ fn parse_arguments(command: Value) -> Result<Vec<Bytes>> {
     }
 }
 
-fn respond(reply: &Value) -> ApiResult {
+/// Returns what is left of `budget` bytes after `value`, or `None` as soon as they are exceeded.
+fn charge(budget: usize, value: &Value) -> Option<usize> {
+    let budget = budget.checked_sub(size_of::<Value>())?;
+    match value {
+        Value::String(text) => budget.checked_sub(text.len()),
+        Value::Array(values) => values.iter().try_fold(budget, charge),
+        Value::Object(fields) => fields.values().try_fold(budget, charge),
+        Value::Null | Value::Bool(_) | Value::Number(_) => Some(budget),
+    }
+}
+
+async fn respond(reply: Value) -> ApiResult {
     let status = match reply.get("error").and_then(Value::as_str) {
         None => StatusCode::OK,
         Some(error) if error.starts_with("UNKNOWN ") => StatusCode::INTERNAL_SERVER_ERROR,
         Some(error) if error.starts_with("NOPERM ") => StatusCode::FORBIDDEN,
         Some(_) => StatusCode::BAD_REQUEST,
     };
-    json_with(status, HeaderMap::new(), reply)
+    let is_heavy = charge(HEAVY_STRING_BYTES, &reply).is_none();
+    blocking::compute_if(is_heavy, move || json_with(status, HeaderMap::new(), &reply)).await
 }

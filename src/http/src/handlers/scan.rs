@@ -8,9 +8,10 @@ use axum::http::request::Parts;
 use axum::response::IntoResponse;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64_URL;
+use quorate_base::blocking;
 use quorate_common::error::{Error, Result};
 use quorate_net::auth::Verb;
-use quorate_node::{Scan, Scope};
+use quorate_node::{Consistency, Scan, ScanPage, Scope};
 use serde::Serialize;
 
 use crate::AppState;
@@ -18,7 +19,7 @@ use crate::limits::{SCAN_LIMIT_DEFAULT, SCAN_LIMIT_MAX};
 use crate::middleware::auth;
 use crate::problem::{ApiResult, bad_request};
 use crate::query_string::Query;
-use crate::response::{EntryDetails, EntryRow, freshness_headers, json};
+use crate::response::{EntryDetails, EntryRow, freshness_headers, is_heavy, json};
 
 /// The first byte of a cursor: its format version.
 const CURSOR_FORMAT: u8 = 1;
@@ -53,6 +54,12 @@ pub(crate) async fn scan(app: &AppState, namespace: &str, parts: &Parts) -> ApiR
     )?;
     let page =
         app.node.scan_prefix(scan, prefix.as_bytes(), deadline).await.map_err(Error::without_outcome)?;
+    let is_heavy = is_heavy(page.found.iter().filter_map(|(_, entry)| entry.as_ref()));
+    let namespace = namespace.to_owned();
+    blocking::compute_if(is_heavy, move || page_response(&namespace, &page, consistency)).await
+}
+
+fn page_response(namespace: &str, page: &ScanPage, consistency: Consistency) -> ApiResult {
     let rows = page.found.iter().zip(&page.times_ms).map(|((key, entry), &time_ms)| EntryRow {
         key: key.user_key(),
         details: entry.as_ref().map(|entry| EntryDetails::new(entry, time_ms)),

@@ -66,7 +66,7 @@ pub(crate) async fn txn(State(app): State<AppState>, request: Request) -> ApiRes
     let query = Query::parse(parts.uri.query(), &["timeout"])?;
     let deadline = query.deadline()?;
     let caller = auth::caller(&app.node, &parts.extensions)?;
-    let text = request_body::read_json(&parts.headers, body, app.body_bytes_max(), deadline).await?;
+    let text = request_body::read_json(&parts.headers, body, app.value_body_bytes_max(), deadline).await?;
     let txn: TxnRequest<'_> = request_body::object(&text)?;
     let compared = txn.compare.iter().map(|one| one.condition(&app)).collect::<Result<_>>()?;
     let then = operations(&app, &caller, &query, &txn.then, txn.compare.len())?;

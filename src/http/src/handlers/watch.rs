@@ -47,6 +47,9 @@ struct ChangedKey<'a> {
     version: Option<u64>,
     /// The group time of the change.
     time_ms: u64,
+    /// Whether the value was left out because of its size.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    large: bool,
 }
 
 /// The data of an `invalidate` event, which covers all keys in some slots, or those with a prefix or tag.
@@ -248,5 +251,5 @@ fn write_change(out: &mut Vec<u8>, delivered: &DeliveredChange) -> serde_json::R
     let details = delivered.entry.as_ref().map(|entry| EntryDetails::new(entry, delivered.time_ms));
     let version = details.is_none().then_some(*version);
     let row = EntryRow { key: key.user_key(), details };
-    serde_json::to_writer(out, &ChangedKey { row, version, time_ms: *time_ms })
+    serde_json::to_writer(out, &ChangedKey { row, version, time_ms: *time_ms, large: delivered.is_large })
 }

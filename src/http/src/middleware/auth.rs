@@ -52,6 +52,7 @@ pub const ENDPOINTS: &[Endpoint] = &[
     ("/v1/backup", &["POST"], RouteAccess::Admin),
     ("/v1/backup/schedule", &["GET", "HEAD", "PUT", "DELETE"], RouteAccess::Admin),
     ("/v1/import/{ns}", &["POST"], RouteAccess::Keys),
+    ("/v1/import/{ns}/chunks", &["POST"], RouteAccess::Keys),
     ("/v1/locks/{ns}/{name}", &["GET", "HEAD", "PUT", "DELETE"], RouteAccess::Keys),
     ("/v1/invalidate", &["POST"], RouteAccess::Keys),
     ("/v1/batch", &["POST"], RouteAccess::Keys),

@@ -33,7 +33,8 @@ const PATH_PARAMETERS: [Parameter; 6] = [
     path("ns", "The namespace; `default` always exists", || json!({ "type": "string", "minLength": 1 })),
     path(
         "key",
-        "The key, percent-encoded; at most 1 KiB once decoded",
+        "The key, percent-encoded; at most 64 KiB once decoded. If it is too long for a URL, leave it empty and \
+         send it in base64 in the header `X-Quorate-Key`",
         || json!({ "type": "string", "minLength": 1, "maxLength": KEY_BYTES_MAX }),
     ),
     path(
@@ -88,7 +89,7 @@ pub(super) const VALUES: Parameter = query("values", "`false`: keys only (defaul
 pub(super) const ONE_KEY: Parameter = query(
     "key",
     "Only this key. Overrides `prefix`",
-    || json!({ "type": "string", "minLength": 1, "maxLength": KEY_BYTES_MAX }),
+    || json!({ "type": "string", "maxLength": KEY_BYTES_MAX }),
 );
 pub(super) const PROGRESS: Parameter = query(
     "progress",
@@ -112,6 +113,7 @@ pub(super) const LAST_EVENT_ID: Parameter = header(
     || json!({ "type": "string" }),
 );
 pub(super) const GONE: Parameter = query("gone", "Only return the states of keys that do not exist", flag);
+pub(super) const PARTS: Parameter = query("parts", "Stream the state of a single key in parts", flag);
 pub(super) const REPLACE: Parameter = query("replace", "Overwrite existing keys", flag);
 pub(super) const ORIGIN: Parameter =
     query("from", "The id of the source cluster", || json!({ "type": "string" }));
@@ -191,7 +193,7 @@ const REQUEST_ID: Parameter = header(
     || json!({ "type": "string" }),
 );
 
-const ALL: [&Parameter; 34] = [
+const ALL: [&Parameter; 35] = [
     &TIMEOUT,
     &WAIT,
     &CONSISTENCY,
@@ -208,6 +210,7 @@ const ALL: [&Parameter; 34] = [
     &STREAM_DURATION,
     &LAST_EVENT_ID,
     &GONE,
+    &PARTS,
     &REPLACE,
     &ORIGIN,
     &OWNER,

@@ -7,6 +7,7 @@ pub(crate) use entry::{EntryDetails, EntryRow};
 pub use entry::{entry_json, write_exported};
 use quorate_base::GroupId;
 use quorate_base::key::Key;
+use quorate_base::limits::HEAVY_READ_BYTES;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_node::{FillLease, ReadOk, WriteOk};
@@ -274,6 +275,11 @@ pub(crate) fn hit_headers(read: &ReadOk, entry: &Entry, lease: FillLease) -> Hea
 
 pub(crate) fn ascii(text: String) -> HeaderValue {
     HeaderValue::try_from(text).expect("server-generated header values are ASCII")
+}
+
+/// Returns whether serialising these entries would stall the event loop.
+pub(crate) fn is_heavy<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> bool {
+    entries.into_iter().map(Entry::work_bytes).sum::<usize>() > HEAVY_READ_BYTES
 }
 
 pub(crate) fn json_with<T: Serialize>(status: StatusCode, mut headers: HeaderMap, body: &T) -> ApiResult {

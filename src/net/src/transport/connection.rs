@@ -14,6 +14,7 @@ use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
 
 use super::context::TransportContext;
+use super::fragment::Reassembly;
 use super::frame::{FrameError, FrameKind, PeerFrame, Split, split};
 use super::handshake::HandshakeError;
 use super::network_backend::PeerStream;
@@ -51,6 +52,8 @@ pub(super) trait ConnectionEnd: Sync {
     fn heartbeat(&self);
     /// Records that bytes arrived.
     fn record_contact(&self);
+    /// Records that a fragment with this call number arrived.
+    fn record_fragment(&self, _call: u64) {}
     /// Handles one frame.
     fn receive(&self, frame: PeerFrame) -> Result<(), CloseReason>;
 }
@@ -104,11 +107,17 @@ async fn read_all(
     contact: &AtomicBool,
     context: &TransportContext,
 ) -> Result<(), CloseReason> {
+    let mut reassembly = Reassembly::default();
     loop {
         while let Some(frame) = reader.next(FRAME_BYTES_MAX)? {
-            if frame.kind != FrameKind::Heartbeat {
-                context.counters.frames_in.add(1);
-                end.receive(frame)?;
+            if frame.kind == FrameKind::Heartbeat {
+                continue;
+            }
+            context.counters.frames_in.add(1);
+            let call = frame.call;
+            match reassembly.add(frame)? {
+                Some(frame) => end.receive(frame)?,
+                None => end.record_fragment(call),
             }
         }
         let bytes = reader.fill(input).await?;

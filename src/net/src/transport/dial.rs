@@ -8,6 +8,7 @@ use tokio::io::AsyncWriteExt;
 
 use super::connection::{CloseReason, FrameReader};
 use super::context::TransportContext;
+use super::fragment::Reassembly;
 use super::frame::{FrameKind, PeerFrame};
 use super::handshake::{HandshakeError, Hello, Welcome};
 use super::network_backend::PeerStream;
@@ -126,8 +127,10 @@ async fn send_call(
     let lost = |error: CloseReason| CallError::Lost(format!("{addr}: {error}"));
     stream.write_all(&call.to_bytes()).await.map_err(|error| lost(error.into()))?;
     stream.flush().await.map_err(|error| lost(error.into()))?;
+    let mut reassembly = Reassembly::default();
     loop {
         let frame = reader.read(&mut stream, FRAME_BYTES_MAX).await.map_err(lost)?;
+        let Some(frame) = reassembly.add(frame).map_err(|error| lost(error.into()))? else { continue };
         match frame.kind {
             FrameKind::Heartbeat => {}
             FrameKind::Response | FrameKind::Dropped => return result_of(frame),

@@ -29,10 +29,13 @@ pub(super) enum FrameKind {
     Cluster,
     /// The notice that the sender's process is alive, but its event loop is stalled.
     Stalled,
+    /// Announces a large frame that is sent in fragments.
+    BeginFragments,
+    Fragment,
 }
 
 impl FrameKind {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 11] = [
         Self::Hello,
         Self::Welcome,
         Self::Refuse,
@@ -42,9 +45,11 @@ impl FrameKind {
         Self::Heartbeat,
         Self::Cluster,
         Self::Stalled,
+        Self::BeginFragments,
+        Self::Fragment,
     ];
 
-    fn from_wire(byte: u8) -> Option<Self> {
+    pub(super) fn from_wire(byte: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|&kind| kind as u8 == byte)
     }
 }
@@ -67,6 +72,8 @@ pub(super) enum FrameError {
     TooShort,
     #[error("a frame of unknown kind {0}")]
     UnknownKind(u8),
+    #[error("a fragment that does not match its announcement")]
+    BadFragment,
 }
 
 impl PeerFrame {

@@ -24,12 +24,19 @@ use super::dial::{Dialled, NoConnection, dial};
 use super::failure_detector::FailureDetector;
 use super::frame::{FrameKind, PeerFrame};
 use super::handshake::{Hello, PROTOCOL_VERSION};
-use super::options::{BACKOFF_MAX, BACKOFF_MIN};
+use super::options::{BACKOFF_MAX, BACKOFF_MIN, FRAGMENT_TIMEOUT};
 use super::pending_calls::{CallResult, Pending, result_of};
 use super::send_queue::SendQueue;
 use super::stats::PeerStats;
 use super::{CallError, Lane, Service};
 use crate::limits::{PEER_QUEUE_BYTES_MAX, PEER_QUEUE_MESSAGES_MAX};
+
+/// Whether later calls on the same link may overtake a large call.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum CallOrder {
+    Ordered,
+    Unordered,
+}
 
 /// The outbound connection to one peer for one lane (traffic class).
 #[derive(Debug)]
@@ -65,7 +72,12 @@ impl Link {
     }
 
     /// Queues a call, and starts to connect if the link is idle.
-    pub(super) fn call(self: &Arc<Self>, service: Service, body: Bytes) -> Result<WaitingCall, CallError> {
+    pub(super) fn call(
+        self: &Arc<Self>,
+        service: Service,
+        body: Bytes,
+        order: CallOrder,
+    ) -> Result<WaitingCall, CallError> {
         let mut state = self.state.lock();
         state.last_used = Instant::now();
         let dial = match &state.phase {
@@ -74,7 +86,7 @@ impl Link {
             LinkPhase::Idle => true,
             LinkPhase::Dialling | LinkPhase::Connected => false,
         };
-        let waiting = self.enqueue(&mut state, service, body)?;
+        let waiting = self.enqueue(&mut state, service, body, order)?;
         if dial {
             self.dial(&mut state);
         }
@@ -88,13 +100,19 @@ impl Link {
         state: &mut LinkState,
         service: Service,
         body: Bytes,
+        order: CallOrder,
     ) -> Result<WaitingCall, CallError> {
         let call = state.last_call + 1;
         let full = || CallError::NotSent(format!("the send queue for node {} is full", self.node));
         if state.pending.len() >= PEER_QUEUE_MESSAGES_MAX {
             return Err(full());
         }
-        state.queue.push(PeerFrame { kind: FrameKind::Call, service, call, body }).map_err(|_| full())?;
+        let frame = PeerFrame { kind: FrameKind::Call, service, call, body };
+        let queued = match order {
+            CallOrder::Ordered => state.queue.push(frame),
+            CallOrder::Unordered => state.queue.push_unordered(frame),
+        };
+        queued.map_err(|_| full())?;
         state.last_call = call;
         Ok(WaitingCall { link: Arc::clone(self), call, result: state.pending.add(call), done: false })
     }
@@ -273,6 +291,9 @@ impl super::connection::ConnectionEnd for Link {
     fn take(&self, batch: &mut Vec<PeerFrame>) -> Result<(), CloseReason> {
         let LinkState { queue, pending, .. } = &mut *self.state.lock();
         queue.take(batch, |frame| frame.kind != FrameKind::Call || pending.mark_sent(frame.call));
+        if let Some(fragment) = batch.last().filter(|frame| frame.kind == FrameKind::Fragment) {
+            pending.record_fragment(fragment.call);
+        }
         Ok(())
     }
 
@@ -285,6 +306,10 @@ impl super::connection::ConnectionEnd for Link {
         if self.lane != Lane::Liveness {
             self.detector.record_contact(&self.context);
         }
+    }
+
+    fn record_fragment(&self, call: u64) {
+        self.state.lock().pending.record_fragment(call);
     }
 
     fn receive(&self, frame: PeerFrame) -> Result<(), CloseReason> {
@@ -332,12 +357,23 @@ pub(super) struct WaitingCall {
 
 impl WaitingCall {
     pub(super) async fn wait(mut self, timeout: Duration) -> Result<Bytes, CallError> {
-        let result = tokio::time::timeout(timeout, &mut self.result).await;
+        let mut result = tokio::time::timeout(timeout, &mut self.result).await;
+        while result.is_err()
+            && let Some(deadline) = self.extended_deadline()
+        {
+            result = tokio::time::timeout_at(deadline, &mut self.result).await;
+        }
         self.done = result.is_ok();
         match result {
             Ok(result) => result.unwrap_or_else(|_| Err(CallError::Lost("the peer link was closed".into()))),
             Err(_) => self.timed_out(),
         }
+    }
+
+    /// Returns a deadline in the future if the call or its response is being transferred in fragments.
+    fn extended_deadline(&self) -> Option<Instant> {
+        let deadline = self.link.state.lock().pending.last_fragment(self.call)? + FRAGMENT_TIMEOUT;
+        (deadline > Instant::now()).then_some(deadline)
     }
 
     fn timed_out(&mut self) -> Result<Bytes, CallError> {

@@ -7,7 +7,9 @@
 //! Guarantees:
 //! - Calls to one node and lane are handled in the order in which they were made. A broken connection ends
 //!   that order, and changes the sender's connection number.
-//! - Every call ends within its timeout.
+//! - Large responses and large [unordered calls](Transport::call_unordered) are sent in fragments, so they delay
+//!   other messages by at most one fragment and the contents of the socket buffers.
+//! - Every call ends within its timeout, or at most a second after its last fragment.
 //! - Lanes and peers do not block one another.
 //! - Every queue is bounded.
 //! - Nodes of different clusters never exchange a call once both know their cluster.
@@ -17,6 +19,7 @@ mod context;
 mod dial;
 mod failure_detector;
 pub mod failure_detector_state;
+mod fragment;
 mod frame;
 mod handshake;
 mod inbound;
@@ -49,6 +52,7 @@ use tokio::sync::watch;
 pub use self::failure_detector_state::{Evidence, Health, PeerState};
 use self::frame::HEADER_BYTES;
 use self::handshake::{Hello, PROTOCOL_VERSION};
+use self::link::CallOrder;
 pub use self::network_backend::Net;
 use self::options::Tuning;
 pub use self::responder::Responder;
@@ -209,11 +213,35 @@ impl Transport {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
+        self.call_with(node, lane, CallOrder::Ordered, service, body, timeout).await
+    }
+
+    /// Like [`Self::call`] on [`Lane::Control`], but later calls may overtake this one if it is large. Use it for
+    /// calls that contain values, which would otherwise delay Raft messages.
+    pub async fn call_unordered(
+        &self,
+        node: NodeId,
+        service: Service,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, CallError> {
+        self.call_with(node, Lane::Control, CallOrder::Unordered, service, body, timeout).await
+    }
+
+    async fn call_with(
+        &self,
+        node: NodeId,
+        lane: Lane,
+        order: CallOrder,
+        service: Service,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, CallError> {
         check_size(&body)?;
         if node == self.shared.context.node {
             return self.shared.call_self(service, body, timeout).await;
         }
-        let waiting = self.shared.peers.link(node, lane)?.call(service, body)?;
+        let waiting = self.shared.peers.link(node, lane)?.call(service, body, order)?;
         waiting.wait(timeout).await
     }
 

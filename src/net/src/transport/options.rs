@@ -35,6 +35,10 @@ pub(super) const WRITE_BATCH_BYTES: usize = 1 << 20;
 /// The largest body that is copied next to its header. Larger bodies are written from where they are in
 /// memory.
 pub(super) const COPY_BYTES_MAX: usize = 16 << 10;
+/// The body size of a fragment. A larger response or unordered call is sent in fragments.
+pub(super) const FRAGMENT_BYTES: usize = 256 << 10;
+/// A call does not time out within this time after one of its fragments was sent or received.
+pub(super) const FRAGMENT_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) const READ_BUFFER_BYTES: usize = 64 << 10;
 
 /// The transport's timeouts and inbound connection limit, which tests can lower.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::CallError;
 use super::frame::{FrameKind, PeerFrame};
@@ -23,6 +24,8 @@ struct PendingCall {
     result_tx: oneshot::Sender<CallResult>,
     /// Whether the frame was handed to the socket. From then on the call may have arrived.
     sent: bool,
+    /// When a fragment of the call or its response was last sent or received.
+    last_fragment: Option<Instant>,
 }
 
 /// The calls that await a response, by number.
@@ -38,7 +41,7 @@ impl Pending {
 
     pub(super) fn add(&mut self, call: u64) -> oneshot::Receiver<CallResult> {
         let (result_tx, result) = oneshot::channel();
-        self.calls.insert(call, PendingCall { result_tx, sent: false });
+        self.calls.insert(call, PendingCall { result_tx, sent: false, last_fragment: None });
         result
     }
 
@@ -46,6 +49,16 @@ impl Pending {
     /// which case the frame must not be sent.
     pub(super) fn mark_sent(&mut self, call: u64) -> bool {
         self.calls.get_mut(&call).map(|call| call.sent = true).is_some()
+    }
+
+    pub(super) fn record_fragment(&mut self, call: u64) {
+        if let Some(call) = self.calls.get_mut(&call) {
+            call.last_fragment = Some(Instant::now());
+        }
+    }
+
+    pub(super) fn last_fragment(&self, call: u64) -> Option<Instant> {
+        self.calls.get(&call)?.last_fragment
     }
 
     /// Completes one call. The response to a cancelled call is dropped.

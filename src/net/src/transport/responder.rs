@@ -10,6 +10,7 @@ use tokio::sync::{Notify, oneshot};
 use super::CallError;
 use super::connection::CloseReason;
 use super::frame::{FrameKind, PeerFrame};
+use super::options::FRAGMENT_BYTES;
 use super::pending_calls::CallResult;
 use super::send_queue::SendQueue;
 use crate::limits::{FRAME_BYTES_MAX, PEER_QUEUE_BYTES_MAX, PEER_QUEUE_MESSAGES_MAX};
@@ -98,9 +99,16 @@ impl Outbox {
         if state.closed.is_some() {
             return;
         }
+        let is_fragmented = body.len() > FRAGMENT_BYTES;
+        let mut queued = state.queue.push_unordered(PeerFrame { kind, service: 0, call, body });
+        // A few large responses fill their queue even if the peer is healthy, so only this call fails.
+        if queued.is_err() && is_fragmented {
+            let body = Bytes::from_static(b"too many large responses are queued");
+            queued = state.queue.push(PeerFrame { kind: FrameKind::Dropped, service: 0, call, body });
+        }
         // If a peer does not read its responses, close the connection. Dropping individual responses would
         // leave their callers waiting.
-        if state.queue.push(PeerFrame { kind, service: 0, call, body }).is_err() {
+        if queued.is_err() {
             state.close(Closed::Full);
         }
         drop(state);

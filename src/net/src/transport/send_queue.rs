@@ -5,8 +5,10 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use tokio::sync::Notify;
 
+use super::fragment;
 use super::frame::{FrameKind, PeerFrame};
-use super::options::WRITE_BATCH_BYTES;
+use super::options::{FRAGMENT_BYTES, WRITE_BATCH_BYTES};
+use crate::limits::PEER_FRAGMENTED_BYTES_MAX;
 
 /// The error returned when the send queue is full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,19 +21,38 @@ pub(super) struct SendQueue {
     bytes: usize,
     messages_max: usize,
     bytes_max: usize,
+    /// The large frames that others may overtake. Each write has one fragment, in round-robin order.
+    fragmented: VecDeque<FragmentedFrame>,
+    /// The sum of their `len`. The receiver needs that much memory until a frame is complete.
+    fragmented_bytes: usize,
+}
+
+#[derive(Debug)]
+struct FragmentedFrame {
+    /// The frame with the part of its body that is not sent yet.
+    rest: PeerFrame,
+    /// The length of the whole body.
+    len: usize,
 }
 
 impl SendQueue {
     pub(super) fn new(messages_max: usize, bytes_max: usize) -> Self {
-        Self { frames: VecDeque::new(), bytes: 0, messages_max, bytes_max }
+        Self {
+            frames: VecDeque::new(),
+            bytes: 0,
+            messages_max,
+            bytes_max,
+            fragmented: VecDeque::new(),
+            fragmented_bytes: 0,
+        }
     }
 
     pub(super) fn len(&self) -> usize {
-        self.frames.len()
+        self.frames.len() + self.fragmented.len()
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.bytes
+        self.bytes + self.fragmented_bytes
     }
 
     pub(super) fn push(&mut self, frame: PeerFrame) -> Result<(), Full> {
@@ -41,6 +62,20 @@ impl SendQueue {
         }
         self.bytes = bytes;
         self.frames.push_back(frame);
+        Ok(())
+    }
+
+    /// Like [`Self::push`], but a large frame is sent in fragments, so later frames may arrive before it.
+    pub(super) fn push_unordered(&mut self, frame: PeerFrame) -> Result<(), Full> {
+        let len = frame.body.len();
+        if len <= FRAGMENT_BYTES {
+            return self.push(frame);
+        }
+        if self.fragmented_bytes + len > PEER_FRAGMENTED_BYTES_MAX {
+            return Err(Full);
+        }
+        self.fragmented_bytes += len;
+        self.fragmented.push_back(FragmentedFrame { rest: frame, len });
         Ok(())
     }
 
@@ -63,8 +98,8 @@ impl SendQueue {
         }
     }
 
-    /// Moves about [`WRITE_BATCH_BYTES`] of frames to `batch`, dropping those for which `keep` returns
-    /// `false`.
+    /// Moves about [`WRITE_BATCH_BYTES`] of frames and one fragment to `batch`, dropping the frames for which
+    /// `keep` returns `false`. A frame whose first fragment was taken is always completed.
     pub(super) fn take(&mut self, batch: &mut Vec<PeerFrame>, mut keep: impl FnMut(&PeerFrame) -> bool) {
         let mut taken = 0;
         while taken < WRITE_BATCH_BYTES
@@ -76,9 +111,27 @@ impl SendQueue {
                 batch.push(frame);
             }
         }
+        while let Some(FragmentedFrame { mut rest, len }) = self.fragmented.pop_front() {
+            if rest.body.len() == len {
+                if !keep(&rest) {
+                    self.fragmented_bytes -= len;
+                    continue;
+                }
+                batch.push(fragment::begin(&rest));
+            }
+            batch.push(fragment::split_next(&mut rest));
+            if rest.body.is_empty() {
+                self.fragmented_bytes -= len;
+            } else {
+                self.fragmented.push_back(FragmentedFrame { rest, len });
+            }
+            break;
+        }
     }
 
     pub(super) fn clear(&mut self) {
+        self.fragmented.clear();
+        self.fragmented_bytes = 0;
         self.frames.clear();
         self.bytes = 0;
     }
@@ -105,6 +158,30 @@ mod tests {
         queue.take(&mut batch, |frame| frame.call != 1);
         assert_eq!((batch.len(), batch[0].call, queue.len(), queue.bytes()), (1, 2, 0, 0));
         assert_eq!(queue.push(frame(3, 10)), Ok(()));
+    }
+
+    #[test]
+    fn smaller_frames_overtake_a_fragmented_one() {
+        let mut queue = SendQueue::new(10, usize::MAX);
+        let numbered = |call: u64, len: usize| {
+            let body: Vec<u8> = (0..len).map(|at| (at % 251) as u8).collect();
+            PeerFrame { body: body.into(), ..frame(call, 0) }
+        };
+        let sent = [numbered(1, 3 * FRAGMENT_BYTES), numbered(2, FRAGMENT_BYTES + 1), numbered(3, 5)];
+        let mut batch = Vec::new();
+        for next in &sent {
+            queue.push_unordered(next.clone()).unwrap();
+            queue.take(&mut batch, |_| true);
+        }
+        queue.push_unordered(frame(4, 2 * FRAGMENT_BYTES)).unwrap();
+        for _ in 0..3 {
+            queue.take(&mut batch, |frame| frame.call != 4);
+        }
+        assert_eq!((queue.len(), queue.bytes()), (0, 0));
+        let mut reassembly = fragment::Reassembly::default();
+        let received: Vec<_> = batch.into_iter().filter_map(|frame| reassembly.add(frame).unwrap()).collect();
+        assert_eq!(received.len(), 3);
+        assert!(received[0] == sent[2] && received.contains(&sent[0]) && received.contains(&sent[1]));
     }
 
     #[test]

@@ -1,19 +1,26 @@
 //! Bulk import of entries from a backup or another store, batched into log entries.
+//!
+//! A large value arrives in one request for each chunk. Only its group keeps the state of that transfer, so the client can
+//! continue at any node. The group drops the chunks of a transfer that stalls.
 
 use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use quorate_base::GroupId;
+use quorate_base::limits::STAGED_VALUES_MAX;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::Batch;
-use quorate_state::command::{Command, Import, Rejection, Replies, Reply};
-use quorate_state::map::{CopiedKey, Position};
+use quorate_state::backup::ImportChunk;
+use quorate_state::chunk::is_last;
+use quorate_state::command::{Command, Content, Import, Rejection, Replies, Reply, Stage, StageStart};
+use quorate_state::map::{CopiedKey, Position, ValuePart};
 use tokio::time::{Instant, sleep};
 
 use crate::limits::{IMPORT_CHUNK_BYTES, ROUTE_PAUSE};
 use crate::routing::Requests;
-use crate::routing::router::{moving, partly_applied, should_reroute};
+use crate::routing::router::{moving, nothing_written, partly_applied, should_reroute};
 use crate::txn::contention_timeout;
+use crate::{Consistency, Read};
 
 /// The result of an import. Entries that had already expired are not counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -61,6 +68,47 @@ impl Requests {
         Ok(counts)
     }
 
+    /// Stages one chunk of a large value, and imports the key after the last one. Nothing is staged if the key exists
+    /// and is not to be replaced. A chunk may be repeated.
+    pub(crate) async fn import_chunk(
+        &self,
+        ImportChunk { id, sequence, stored_bytes, mut key, chunk, .. }: ImportChunk,
+        replaces: bool,
+        deadline: Instant,
+    ) -> Result<ImportCounts> {
+        if sequence == 0 && !replaces {
+            let reads = [Read::new(key.key.clone(), Consistency::Linearizable, ValuePart::Metadata)];
+            let found = self.read_many(&reads, deadline).await.pop().transpose().map_err(nothing_written)?;
+            if found.is_some_and(|found| found.entry.is_some()) {
+                return Ok(ImportCounts { written: 0, existing: 1 });
+            }
+        }
+        let group = self.group_of(key.key.slot())?;
+        let ends_value = is_last(&chunk);
+        let start = (sequence == 0).then_some(StageStart::Value { bytes: stored_bytes });
+        let batch = Batch::new(&[Command::Stage(Stage { id, sequence, start, chunk })]);
+        let mut written = self.write_group(group, batch, deadline).await.map_err(nothing_written)?;
+        match written.replies.pop() {
+            Some(Reply::Length(chunks)) if chunks > sequence => {}
+            Some(Reply::Rejected(Rejection::InvalidArgument(reason))) => {
+                return Err(Error::not_applied(ErrorKind::InvalidValue, reason.to_string()).group(group));
+            }
+            Some(Reply::Rejected(Rejection::TooMany)) => {
+                let detail =
+                    format!("{STAGED_VALUES_MAX} large values are being sent to group {group}; try again");
+                return Err(Error::not_applied(ErrorKind::QueueFull, detail).group(group));
+            }
+            _ => return Err(transfer_lost(group)),
+        }
+        if !ends_value {
+            return Ok(ImportCounts::default());
+        }
+        if let Some(entry) = &mut key.entry {
+            entry.content = Content::Staged(id);
+        }
+        self.import(vec![key], replaces, deadline).await
+    }
+
     /// Splits keys by group, into chunks of one log entry each.
     fn import_chunks(&self, mut keys: Vec<CopiedKey>) -> Result<Vec<(GroupId, Vec<CopiedKey>)>> {
         // Inserting in the map's own order is several times faster.
@@ -87,6 +135,14 @@ impl Requests {
     }
 }
 
+fn transfer_lost(group: GroupId) -> Error {
+    let detail = format!(
+        "group {group} lacks the earlier chunks of the value, because the transfer stalled or the slot migrated; send \
+         the value again"
+    );
+    Error::not_applied(ErrorKind::Conflict, detail).group(group)
+}
+
 /// Returns a group's import counts, or `None` to retry because it did not own all slots or a key was locked.
 fn counts_of(group: GroupId, response: Result<Replies>, deadline: Instant) -> Result<Option<ImportCounts>> {
     let reply = match response {
@@ -100,6 +156,7 @@ fn counts_of(group: GroupId, response: Result<Replies>, deadline: Instant) -> Re
         }
         Some(Reply::Rejected(Rejection::NotOwner)) => moving(group, deadline),
         Some(Reply::Rejected(Rejection::Locked)) => (Instant::now() >= deadline).then(contention_timeout),
+        Some(Reply::Rejected(Rejection::Aborted)) => Some(transfer_lost(group)),
         Some(Reply::Rejected(rejection)) => {
             Some(Error::not_applied(ErrorKind::InvalidValue, rejection.to_string()).group(group))
         }

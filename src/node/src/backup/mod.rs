@@ -38,8 +38,8 @@ use tokio::time::{Instant, sleep};
 use crate::backup::repository::{BackupEnd, BackupHead, SavedNamespace, SavedSlots};
 use crate::cluster::operation_tracker::Operations;
 use crate::limits::{
-    ADMIN_RPC_TIMEOUT, BACKUP_PAGE_TIMEOUT, BACKUP_PAGES_AHEAD, BACKUP_THROTTLE_FACTOR, ROUTE_PAUSE,
-    TXNS_PAUSE_MAX, TXNS_PAUSE_MIN,
+    ADMIN_RPC_TIMEOUT, BACKUP_PAGE_TIMEOUT, BACKUP_PAGES_AHEAD, BACKUP_THROTTLE_FACTOR,
+    CHECKPOINT_KEEP_ALIVE_INTERVAL, ROUTE_PAUSE, TXNS_PAUSE_MAX, TXNS_PAUSE_MIN,
 };
 use crate::metadata::store::MetadataStore;
 use crate::routing::Requests;
@@ -232,7 +232,19 @@ impl Backups {
             version: map.version(),
             keys: map.stats().keys,
         };
-        self.storage.checkpoints.insert((id, group), (map, replica.hot_keys()), base_versions)?;
+        let storage = Arc::downgrade(&self.storage);
+        let current_map = move || {
+            let replica = storage.upgrade()?.replicas.get(group)?;
+            Some(replica.map().read().frozen_view())
+        };
+        let memory_max = self.storage.config.memory_max;
+        self.storage.checkpoints.insert(
+            (id, group),
+            (map, replica.hot_keys()),
+            base_versions,
+            memory_max,
+            current_map,
+        )?;
         Ok(view)
     }
 
@@ -324,11 +336,30 @@ impl ClusterCheckpoint {
         Ok(next == SLOTS && settled.into_iter().all(|is_settled| is_settled))
     }
 
+    /// Reads an empty range of slots from the checkpoints of the other groups, so that they do not expire while a large
+    /// group is being read. A failure shows when their own pages are read.
+    async fn keep_others_alive(&self, current: GroupId) {
+        let mut requests = Vec::new();
+        for (&group, info) in &self.groups {
+            if group != current {
+                let request =
+                    PageRequest { checkpoint: (self.id, group), from: Position::start_of(1), last: 0 };
+                requests.push(self.backups.checkpoint_page(info.node, request));
+            }
+        }
+        drop(join_all(requests).await);
+    }
+
     /// Sends all pages in order of slot.
     async fn read(self, pages: &mpsc::Sender<Result<BackupPage>>) {
+        let mut kept_alive_at = Instant::now();
         for (first, last, group) in self.spans() {
             let mut from = Some(Position::start_of(first));
             while let Some(start) = from {
+                if kept_alive_at.elapsed() >= CHECKPOINT_KEEP_ALIVE_INTERVAL {
+                    self.keep_others_alive(group).await;
+                    kept_alive_at = Instant::now();
+                }
                 let request = PageRequest { checkpoint: (self.id, group), from: start, last };
                 let (started, before) = (Instant::now(), self.backups.requests.entries_written());
                 let page = self.backups.checkpoint_page(self.groups[&group].node, request).await;

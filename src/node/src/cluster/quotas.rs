@@ -172,6 +172,15 @@ impl<'a> Shares<'a> {
     }
 }
 
+/// Returns a group's memory quota in bytes, given the memory limits of the nodes.
+pub(crate) fn group_quota(
+    metadata: &ClusterMetadata,
+    memory_max: &BTreeMap<NodeId, u64>,
+    group: GroupId,
+) -> Option<u64> {
+    Some(Shares::of(metadata, memory_max).quotas_of(group)?.bytes_max)
+}
+
 /// Returns the memory available for keys under a node's memory limit, after subtracting the log and the
 /// reserve.
 fn keys_bytes_max(memory_max: u64) -> u64 {

@@ -109,6 +109,7 @@ impl NodeMonitor {
         let mut overhead_min = u64::MAX;
         loop {
             self.storage.watch_replicas();
+            self.storage.check_views();
             quorate_alloc::free_cached_blocks();
             let used = self.storage.measure_memory();
             let overhead =

@@ -1,4 +1,4 @@
-//! Adding and removing data groups.
+//! Adding, splitting and removing data groups.
 //!
 //! A new group starts with one voter, which initialises it on seeing it in the cluster metadata. The other
 //! replicas are added by ordinary membership changes, and then slots migrate to it. A group is removed only
@@ -19,8 +19,9 @@ use super::Migration;
 use crate::GroupChange;
 use crate::limits::{ADMIN_RPC_TIMEOUT, CATCH_UP_TIMEOUT, GROUPS_ADDED_MAX, OPERATION_POLL};
 use crate::membership::conflict;
-use crate::metadata::ClusterMetadata;
 use crate::metadata::store::{MetadataChange, unknown_group};
+use crate::metadata::{ClusterMetadata, SPLIT_KIND};
+use crate::placement::split::Split;
 use crate::placement::{NodeTrust, PlacedGroup, PlacedNode, Placement};
 
 impl Migration {
@@ -76,6 +77,28 @@ impl Migration {
         Ok(operation)
     }
 
+    /// Starts a split for the rebalancer. If this is interrupted, the planner resumes it from the groups' sizes.
+    pub(crate) async fn split_group(self: &Arc<Self>, split: Split) -> Result<Operation> {
+        let Split { from, to, slots, reason } = split;
+        let operation =
+            Operation { reason: Some(reason), ..self.operations.create(SPLIT_KIND, Some(from), None) };
+        self.record_migration_start(&operation).await?;
+        let migration = self.clone();
+        let started = operation.clone();
+        self.operations.spawn(&operation, async move {
+            let to = match to {
+                Some(group) => group,
+                None => migration.add_group().await?,
+            };
+            migration.all_have_slots().await?;
+            let target = move |metadata: &ClusterMetadata| {
+                if metadata.rebalances { metadata.table().with(&slots, to) } else { metadata.table() }
+            };
+            migration.migrate_until(&started, target).await
+        });
+        Ok(operation)
+    }
+
     /// Fails if a group is left without slots because too few nodes are up for all its replicas.
     async fn all_have_slots(&self) -> Result<()> {
         let (metadata, _) = self.metadata.read().await?;
@@ -91,7 +114,7 @@ impl Migration {
     }
 
     /// Adds a group without slots, and waits until it has all its replicas.
-    async fn add_group(&self) -> Result<()> {
+    async fn add_group(&self) -> Result<GroupId> {
         let (metadata, _) = self.metadata.read().await?;
         let first = self.current_placement(&metadata).node_for_new_group();
         let first = first.ok_or_else(|| {
@@ -113,7 +136,7 @@ impl Migration {
             let (metadata, _) = self.metadata.read().await?;
             let is_led = self.admin.view_from_leader(group).await.is_ok();
             match self.current_placement(&metadata).missing_replica(group).filter(|_| is_led) {
-                None if is_led => return Ok(()),
+                None if is_led => return Ok(group),
                 Some(node) => match self.await_change(group, GroupChange::AddVoter(node)).await {
                     // The group's previous membership change is still finishing, so retry.
                     Err(error) if error.kind == ErrorKind::OperationRunning && Instant::now() < until => {

@@ -7,23 +7,29 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::future::try_join_all;
 use futures_util::stream::{self, FuturesUnordered};
+use quorate_base::key::Key;
 use quorate_base::{GroupId, blocking};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::{Batch, Group, LeadershipProof, MigrationSource, ProposeError, ReleasedSlots};
-use quorate_state::command::{AcquireSlots, Command, CopySlots, Rejection, ReleaseSlots, Reply, TxnId};
+use quorate_state::command::{
+    AcquireSlots, Command, Content, CopySlots, Rejection, ReleaseSlots, Reply, TxnId,
+};
 use quorate_state::map::{CopiedKey, Position, SlotSet};
 use quorate_util::outcome::Outcome;
 use quorate_util::random;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::large_values::{SentCollections, is_large};
 use crate::limits::{
-    CLOCKS_COMPARED_MAX, CLOCKS_COMPARED_WITHIN, MIGRATION_CHUNK_BYTES, MIGRATION_CHUNKS_IN_FLIGHT,
-    MIGRATION_DIRTY_KEYS_MAX, MIGRATION_IDLE_CHUNK_BYTES, MIGRATION_IDLE_VALID_FOR, MIGRATION_ROUNDS_MAX,
-    MIGRATION_STEP_BYTES, MIGRATION_THROTTLE_FACTOR, MIGRATION_THROTTLE_PAUSE_MAX, REQUEST_TIMEOUT_DEFAULT,
-    ROUTE_PAUSE, migration_idle_step_bytes,
+    CATCH_UP_CHUNKS_MAX, CLOCKS_COMPARED_MAX, CLOCKS_COMPARED_WITHIN, MIGRATION_CHUNK_BYTES,
+    MIGRATION_CHUNKS_IN_FLIGHT, MIGRATION_DIRTY_KEYS_MAX, MIGRATION_IDLE_CHUNK_BYTES,
+    MIGRATION_IDLE_VALID_FOR, MIGRATION_KEEPALIVE_INTERVAL, MIGRATION_ROUNDS_MAX, MIGRATION_STEP_BYTES,
+    MIGRATION_THROTTLE_FACTOR, MIGRATION_THROTTLE_PAUSE_MAX, REQUEST_TIMEOUT_DEFAULT, ROUTE_PAUSE,
+    migration_idle_step_bytes,
 };
 use crate::routing::Requests;
 use crate::routing::router::nothing_written;
@@ -40,6 +46,9 @@ pub(crate) struct MigratedSlots {
 /// The position of the next keys to copy, or `None` when all have been read.
 type UnreadKeys = Option<Position>;
 
+/// The encoded keys of one read, and the keys that were left out because their values are large.
+type ReadKeys = (Vec<Batch>, Vec<Key>);
+
 /// The destination group of a migration in progress. Nothing is decided until the commit is sent to it.
 struct Destination<'a> {
     requests: &'a Requests,
@@ -49,6 +58,7 @@ struct Destination<'a> {
     ahead_ms: i64,
     /// A group time that the destination has reached, in ms.
     time_ms: u64,
+    sent: SentCollections,
 }
 
 /// Throttles a copy while other writes use this node's disk. It checks the log after each round of chunks.
@@ -165,13 +175,17 @@ impl Requests {
         id: TxnId,
     ) -> Result<MigratedSlots> {
         let mut destination = Destination::begin(self, followed, to, id).await?;
-        destination.time_ms = destination.copy_all(followed).await?;
+        let (time_ms, large) = destination.copy_all(followed).await?;
+        destination.time_ms = time_ms;
+        for keys in large.chunks(MIGRATION_CHUNKS_IN_FLIGHT) {
+            destination.copy(followed.copy_keys(keys.iter().cloned()), followed.replica().now_ms()).await?;
+        }
         // Catch up on the keys changed meanwhile, so that few are left for the cut-over.
         for _ in 0..MIGRATION_ROUNDS_MAX {
             let changed = followed.take_dirty_keys().ok_or_else(tracking_lost)?;
             let is_little = changed.len() <= MIGRATION_DIRTY_KEYS_MAX;
-            destination.copy(changed).await?;
-            if is_little {
+            let chunks = destination.copy(changed, followed.replica().now_ms()).await?;
+            if is_little && chunks <= CATCH_UP_CHUNKS_MAX {
                 break;
             }
         }
@@ -180,6 +194,7 @@ impl Requests {
         // Keys can still expire. Read the changed keys first, so that the removal versions read next cover
         // any key omitted here.
         let mut changed = followed.take_dirty_keys().ok_or_else(tracking_lost)?;
+        changed.extend(followed.copy_keys(destination.sent.lacking_deadlines(&changed)));
         let given = followed.released_by(id).ok_or_else(tracking_lost)?;
         changed.retain(|copied| given.slots.contains(copied.key.slot()));
         destination.commit(followed.replica().id(), given, changed).await
@@ -193,7 +208,8 @@ impl<'a> Destination<'a> {
         group: GroupId,
         id: TxnId,
     ) -> Result<Self> {
-        let mut destination = Self { requests, group, id, ahead_ms: 0, time_ms: 0 };
+        let mut destination =
+            Self { requests, group, id, ahead_ms: 0, time_ms: 0, sent: SentCollections::default() };
         // Once leadership is confirmed, the local clock is the source's group time.
         let confirmed = followed.replica().confirm(LeadershipProof::Quorum).await;
         confirmed.map_err(|error| Error::not_applied(ErrorKind::NoLeader, error.to_string()))?;
@@ -245,11 +261,57 @@ impl<'a> Destination<'a> {
         }
     }
 
-    async fn copy(&mut self, keys: Vec<CopiedKey>) -> Result<()> {
+    /// Sends keys before the cut-over, at the source's time `now_ms`. Returns the number of chunks of large values.
+    async fn copy(&mut self, keys: Vec<CopiedKey>, now_ms: u64) -> Result<u64> {
+        let (large, keys): (Vec<_>, Vec<_>) = keys.into_iter().partition(is_large);
+        self.sent.forget(&keys);
         let chunks = split_into_chunks(keys, MIGRATION_CHUNK_BYTES, self.ahead_ms);
         let times = try_join_all(chunks.into_iter().map(|keys| self.send(encoded(self.id, keys)))).await?;
         self.time_ms = times.into_iter().fold(self.time_ms, u64::max);
-        Ok(())
+        self.copy_large(&large, Some(now_ms)).await
+    }
+
+    /// Sends keys with large values, a few at a time. Returns the number of chunks.
+    async fn copy_large(&mut self, keys: &[CopiedKey], now_ms: Option<u64>) -> Result<u64> {
+        let mut total = 0;
+        for some in keys.chunks(MIGRATION_CHUNKS_IN_FLIGHT) {
+            let mut sends = Vec::with_capacity(some.len());
+            for copied in some {
+                sends.push(self.send_large(copied.clone(), now_ms));
+            }
+            let sent = tokio::select! {
+                biased;
+                sent = try_join_all(sends) => sent?,
+                error = self.keep_alive() => return Err(error),
+            };
+            for (chunks, time_ms) in sent {
+                total += chunks;
+                self.time_ms = self.time_ms.max(time_ms);
+            }
+        }
+        Ok(total)
+    }
+
+    /// Stages a value and gives it to its key. Returns the number of chunks and the destination's group time.
+    async fn send_large(&self, mut copied: CopiedKey, now_ms: Option<u64>) -> Result<(u64, u64)> {
+        let Some(entry) = &mut copied.entry else { return Ok((0, self.time_ms)) };
+        let (start, writer) = self.sent.send(&copied.key, entry, now_ms);
+        let mut deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
+        let staged = self.requests.stage(self.group, start, writer, &mut deadline).await?;
+        entry.content = Content::Staged(staged.id);
+        entry.value = Bytes::new();
+        let time_ms = self.send(encoded(self.id, vec![copied.shifted(self.ahead_ms)])).await?;
+        Ok((staged.chunks(), time_ms))
+    }
+
+    /// Keeps the destination from dropping the copied keys as abandoned. Returns only if that fails.
+    async fn keep_alive(&self) -> Error {
+        loop {
+            sleep(MIGRATION_KEEPALIVE_INTERVAL).await;
+            if let Err(error) = self.send(encoded(self.id, Vec::new())).await {
+                return error;
+            }
+        }
     }
 
     /// Sends one chunk and returns the destination's group time.
@@ -257,9 +319,10 @@ impl<'a> Destination<'a> {
         Ok(self.apply_batch(chunk).await.map_err(nothing_written)?.1)
     }
 
-    /// Sends all keys of the slots and returns the destination's group time. Reading and sending are
-    /// pipelined, so that CPU and disk work concurrently.
-    async fn copy_all(&self, followed: &MigrationSource) -> Result<u64> {
+    /// Sends the keys of the slots, except those with large values, which it returns with the destination's group
+    /// time. Reading and sending are pipelined, so that CPU and disk work concurrently.
+    async fn copy_all(&self, followed: &MigrationSource) -> Result<(u64, Vec<Key>)> {
+        let mut large = Vec::new();
         let read = |rest| self.read(followed, rest);
         let mut unsent = pin!(stream::try_unfold(Some(Position::default()), read).fuse());
         let (mut throttle, mut in_flight) = (CopyThrottle::begin(self.requests), FuturesUnordered::new());
@@ -276,10 +339,12 @@ impl<'a> Destination<'a> {
                         throttle.pause().await;
                     }
                 }
-                Some(chunks) = unsent.next(), if in_flight.len() < throttle.concurrency => {
-                    in_flight.extend(chunks?.into_iter().map(|chunk| self.send(chunk)));
+                Some(keys) = unsent.next(), if in_flight.len() < throttle.concurrency => {
+                    let (chunks, left_out) = keys?;
+                    large.extend(left_out);
+                    in_flight.extend(chunks.into_iter().map(|chunk| self.send(chunk)));
                 }
-                else => return Ok(time_ms),
+                else => return Ok((time_ms, large)),
             }
         }
     }
@@ -290,7 +355,7 @@ impl<'a> Destination<'a> {
         &self,
         followed: &MigrationSource,
         rest: UnreadKeys,
-    ) -> Result<Option<(Vec<Batch>, UnreadKeys)>> {
+    ) -> Result<Option<(ReadKeys, UnreadKeys)>> {
         let Some(from) = rest else { return Ok(None) };
         let bytes =
             if self.requests.is_disk_idle() { MIGRATION_IDLE_CHUNK_BYTES } else { MIGRATION_CHUNK_BYTES };
@@ -298,10 +363,10 @@ impl<'a> Destination<'a> {
             (followed.frozen_view(), followed.slots().clone(), self.id, self.ahead_ms);
         let read = blocking::run(move || {
             let (keys, rest) = map.migration_source().copy_chunk(&slots, from, bytes);
-            Some((
-                split_into_chunks(keys, bytes, ahead_ms).into_iter().map(|keys| encoded(id, keys)).collect(),
-                rest,
-            ))
+            let (large, keys): (Vec<_>, Vec<_>) = keys.into_iter().partition(is_large);
+            let chunks = split_into_chunks(keys, bytes, ahead_ms).into_iter().map(|keys| encoded(id, keys));
+            let read: ReadKeys = (chunks.collect(), large.into_iter().map(|copied| copied.key).collect());
+            Some((read, rest))
         });
         read.await.map_err(|error| {
             Error::not_applied(ErrorKind::Internal, format!("failed to read the migrating keys: {error}"))
@@ -316,6 +381,10 @@ impl<'a> Destination<'a> {
         changed: Vec<CopiedKey>,
     ) -> Result<MigratedSlots> {
         let started_ms = self.time_ms;
+        let (large, changed): (Vec<_>, Vec<_>) = changed.into_iter().partition(is_large);
+        // Without heartbeats, the source would abort a cut-over that takes a few more round trips.
+        let _heartbeats = (!large.is_empty()).then(|| self.requests.send_txn_heartbeats(self.id));
+        self.copy_large(&large, None).await?;
         let mut chunks = split_into_chunks(changed, MIGRATION_CHUNK_BYTES, self.ahead_ms);
         let keys = chunks.pop().unwrap_or_default();
         let ReleasedSlots { slots, epoch, version, removed, invalidated } = given;
@@ -341,7 +410,7 @@ impl<'a> Destination<'a> {
 fn split_into_chunks(keys: Vec<CopiedKey>, bytes: usize, ahead_ms: i64) -> Vec<Vec<CopiedKey>> {
     let (mut chunks, mut size) = (Vec::new(), bytes);
     for copied in keys {
-        // A very large value gets its own chunk, so that the proposal stays within the size limit.
+        // A value that fills a chunk gets one of its own.
         if size.max(copied.bytes()) >= bytes {
             chunks.push(Vec::new());
             size = 0;

@@ -6,6 +6,7 @@
 
 mod add_remove_groups;
 pub(crate) mod copy;
+mod large_values;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +21,7 @@ use quorate_state::map::{SlotSet, SlotSpan};
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::operation_tracker::Operations;
-use crate::limits::{ADMIN_RPC_TIMEOUT, MIGRATION_RETRY_PAUSE, MIGRATION_TIMEOUT};
+use crate::limits::{ADMIN_RPC_TIMEOUT, MIGRATION_LONG_STEPS_MAX, MIGRATION_RETRY_PAUSE, MIGRATION_TIMEOUT};
 use crate::membership::{GroupLocks, Membership, conflict};
 use crate::metadata::ClusterMetadata;
 use crate::metadata::store::{MetadataChange, MetadataStore, unknown_group};
@@ -101,11 +102,18 @@ impl Migration {
     ) -> Result<()> {
         let started = Instant::now();
         let (mut moved, mut since) = (0, started);
+        let mut long_steps = 0;
+        let mut left_before = u32::MAX;
         loop {
             let (metadata, _) = self.metadata.read().await?;
             let (table, target) = (metadata.table(), target(&metadata));
             let Some((from, to, slots)) = table.next_move(&target) else { return Ok(()) };
             let left = table.distance(&target) as u32;
+            // A long step may have succeeded after its call timed out.
+            if left < left_before {
+                long_steps = 0;
+            }
+            left_before = left;
             let progress = progress(moved, left, started.elapsed());
             let detail = format!("{progress}; now from group {from} to group {to}");
             let record_progress = |operation: &mut Operation| {
@@ -116,7 +124,16 @@ impl Migration {
                 return Err(conflict(format!("cancelled; {moved} slots moved")));
             }
             let request = AdminRequest::MigrateSlots { group: from, to, slots: slots.spans() };
-            match self.admin.call_leader::<u32>(from, &request, Instant::now() + MIGRATION_TIMEOUT).await {
+            let deadline = Instant::now() + MIGRATION_TIMEOUT;
+            let result = self.admin.call_leader::<u32>(from, &request, deadline).await;
+            // A step that copies a large value continues for as long as it makes progress.
+            let is_running = result.as_ref().is_err_and(|error| error.kind == ErrorKind::OperationRunning);
+            let is_long = Instant::now() >= deadline;
+            long_steps += usize::from(is_long);
+            if is_running || is_long && long_steps <= MIGRATION_LONG_STEPS_MAX {
+                since = Instant::now();
+            }
+            match result {
                 Ok(given) if given > 0 => (moved, since) = (moved + given, Instant::now()),
                 Err(error) if since.elapsed() > MIGRATION_TIMEOUT => return Err(error),
                 Ok(_) if since.elapsed() > MIGRATION_TIMEOUT => {

@@ -14,6 +14,8 @@ use quorate_common::namespace::LoaderSettings;
 use quorate_state::command::{Content, Expiry};
 use rustls::{ClientConfig, RootCertStore};
 
+use crate::limits::LOADED_KEY_BYTES_MAX;
+
 /// The HTTP client for origins, initialised on first use.
 #[derive(Debug, Default)]
 pub(super) struct Fetcher(OnceLock<HttpPeers>);
@@ -38,6 +40,10 @@ impl Fetcher {
         key: &Key,
         bytes_max: usize,
     ) -> Result<OriginResponse, String> {
+        // The URL of the empty key names something else, such as a list of all resources.
+        if !(1..=LOADED_KEY_BYTES_MAX).contains(&key.user_key().len()) {
+            return Ok(OriginResponse { value: None, expiry: Some(Expiry::Default) });
+        }
         let request = Request::get(settings.url_of(&encode(key.user_key())));
         let request = request.body(Bytes::new()).map_err(|error| error.to_string())?;
         let origins = self.0.get_or_init(|| HttpPeers::new(trusted()));

@@ -10,10 +10,12 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
+use quorate_base::chunk_size::chunk_bytes;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::error::{Error, ErrorKind};
 use quorate_group::{Batch, Group};
-use quorate_state::command::{Command, Growth, decode_commands};
+use quorate_state::command::{Command, Copy as CopyKey, Growth, Stage, decode_commands};
+use quorate_state::map::{Lookup, ValuePart};
 
 use super::Requests;
 use crate::limits::{
@@ -78,6 +80,22 @@ impl Requests {
             self.storage.measure_memory();
         }
         let (used, limit) = (self.storage.memory_bytes(), self.config.memory_max);
+        // A copy is at most as large as the data, so it always fits while half of the memory is free.
+        let may_overflow = used > limit / 2 && used < limit && !replica.can_evict();
+        let copied = || may_overflow.then(|| copied_bytes(replica, batch)).flatten();
+        if let Some(bytes) = Stage::declared_bytes(&batch.commands).or_else(copied) {
+            let available = if replica.can_evict() { limit } else { limit.saturating_sub(used) };
+            if bytes > available && replica.has_quotas() {
+                let detail = format!(
+                    "a value of {bytes} bytes does not fit into the memory of node {}, which uses {used} of \
+                     {limit} bytes; raise --memory-max or delete keys",
+                    self.id
+                );
+                return Err(Declined::Error(
+                    Error::not_applied(ErrorKind::QuotaExceeded, detail).group(replica.id()),
+                ));
+            }
+        }
         if used < limit || replica.can_evict() {
             return Ok(());
         }
@@ -126,6 +144,24 @@ impl Requests {
         let others = voters.iter().copied().filter(|&node| node != self.id).collect();
         is_majority(self.full_peers.with_free_space(&others), &voters)
     }
+}
+
+/// Returns the size of the large values that the batch copies to other keys, if it has any.
+fn copied_bytes(replica: &Group, batch: &Batch) -> Option<u64> {
+    if !CopyKey::may_be_in(&batch.commands) {
+        return None;
+    }
+    let commands = decode_commands(batch.commands.clone(), batch.count as usize).ok()?;
+    let mut bytes = None;
+    for command in commands.iter().flat_map(|command| command.nested().chain([command])) {
+        if let Command::Copy(copy) = command
+            && let Lookup::Hit(source) = replica.map().read().get_part(&copy.from, &ValuePart::Metadata)
+            && source.len > chunk_bytes() as u64
+        {
+            *bytes.get_or_insert(0) += source.len;
+        }
+    }
+    bytes
 }
 
 fn only_settles_outcomes(batch: &Batch) -> bool {

@@ -17,8 +17,8 @@ use quorate_base::{GroupId, NodeId};
 use quorate_common::trace;
 use quorate_common::trace::RequestTrace;
 use quorate_group::Batch;
-use quorate_net::transport::{CallError, Lane, Transport};
-use quorate_state::command::Replies;
+use quorate_net::transport::{CallError, Transport};
+use quorate_state::command::{ApplyStaged, Replies, Stage};
 use quorate_util::outcome::Outcome;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::yield_now;
@@ -55,8 +55,8 @@ impl Forwarder {
         Self { transport, queues: Mutex::default() }
     }
 
-    /// Forwards a write to another node. Completes by the deadline, and may time out up to
-    /// [`FORWARDED_DEADLINES_WITHIN`] earlier.
+    /// Forwards a write to another node. Completes by the deadline unless a large message is still being transferred,
+    /// and may time out up to [`FORWARDED_DEADLINES_WITHIN`] earlier.
     pub(crate) async fn write(
         &self,
         node: NodeId,
@@ -126,7 +126,12 @@ fn pack_messages(writes: &mut Vec<ForwardedWrite>) -> Vec<Vec<ForwardedWrite>> {
 fn can_batch(first: &ForwardedWrite, other: &ForwardedWrite) -> bool {
     let apart = first.deadline.max(other.deadline) - first.deadline.min(other.deadline);
     let goes_alone = |write: &ForwardedWrite| {
-        write.traced.is_some() || write.batch.settles_outcome || write.batch.latch.is_some()
+        // The leader looks for a staged command, and for the declared size of a large value, only in the first command.
+        Stage::declared_bytes(&write.batch.commands).is_some()
+            || ApplyStaged::first_of(&write.batch.commands).is_some()
+            || write.traced.is_some()
+            || write.batch.settles_outcome
+            || write.batch.latch.is_some()
     };
     !goes_alone(first)
         && !goes_alone(other)
@@ -159,7 +164,7 @@ async fn call_write(transport: &Transport, node: NodeId, message: &[ForwardedWri
     let deadline = message.iter().map(|write| write.deadline).min().unwrap_or_else(Instant::now);
     let batch = Batch::joined(message.iter().map(|write| &write.batch));
     let body = rpc::put_write(message[0].group, millis_until(deadline), &batch, message[0].traced.as_deref());
-    let response = transport.call(node, Lane::Control, rpc::WRITE, body, left(deadline)).await?;
+    let response = transport.call_unordered(node, rpc::WRITE, body, left(deadline)).await?;
     match rpc::forwarded(response, quorate_state::command::replies) {
         Ok(Ok(written)) if written.replies.len() != batch.count as usize => {
             let (replies, commands) = (written.replies.len(), batch.count);

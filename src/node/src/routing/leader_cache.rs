@@ -109,9 +109,17 @@ pub(super) async fn call_unless_failed(
     body: Bytes,
     timeout: Duration,
 ) -> Result<Bytes, CallError> {
+    let call = async {
+        // The release of a latch must not overtake its request.
+        if service == crate::rpc::LATCH {
+            transport.call(node, Lane::Control, service, body, timeout).await
+        } else {
+            transport.call_unordered(node, service, body, timeout).await
+        }
+    };
     tokio::select! {
         biased;
-        response = transport.call(node, Lane::Control, service, body, timeout) => response,
+        response = call => response,
         () = await_health(transport, node, Health::is_gone) => {
             Err(CallError::Lost("the node has stopped responding".into()))
         }

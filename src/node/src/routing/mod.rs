@@ -2,10 +2,13 @@
 //! or else to the leader.
 
 mod admission;
+pub(crate) mod fetch;
 mod flush;
 mod follower_read;
 mod forward;
+pub(crate) mod heavy_read;
 mod keyspace;
+pub(crate) mod large_command;
 pub(crate) mod latch;
 mod leader_cache;
 mod pipeline;
@@ -14,6 +17,7 @@ mod read;
 mod read_fast_path;
 mod read_pipeline;
 pub(crate) mod router;
+pub(crate) mod staging;
 mod stale_read;
 mod write;
 
@@ -22,6 +26,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use admission::FullPeers;
+use fetch::ServedFetches;
 use follower_read::ReadIndexClient;
 use forward::Forwarder;
 pub use keyspace::{KeyCount, Scan, ScanPage, Scope};
@@ -44,8 +49,10 @@ use crate::limits::ROUTE_PAUSE;
 use crate::metadata::ClusterMetadata;
 use crate::metadata::local_copy::LocalMetadata;
 use crate::metrics::{Lookups, OperationMetrics};
+use crate::mirror::transfer::OutgoingTransfers;
 use crate::storage::Storage;
 use crate::txn::consistent_read::KnownVersions;
+use crate::txn::heartbeat::TxnHeartbeats;
 use crate::txn::pipeline::SegmentQueues;
 use crate::txn::resolver::ResolverQueue;
 use crate::watch::WatchDispatcher;
@@ -64,13 +71,16 @@ pub(crate) struct Requests {
     /// The newest state of each group that local reads have returned, to keep them monotonic.
     monotonic: MonotonicReads,
     pub(crate) resolved: ResolverQueue,
+    pub(crate) txn_heartbeats: TxnHeartbeats,
     pub(crate) segments: SegmentQueues,
+    fetches: ServedFetches,
     /// When a slot migration last saw no other writes to the log. Cleared when it sees any.
     pub(crate) disk_seen_idle: Mutex<Option<Instant>>,
     /// New cross-group transactions wait until this time.
     pub(crate) txns_pause: Mutex<Option<Instant>>,
     pub(crate) versions: KnownVersions,
     pub(crate) dispatcher: WatchDispatcher,
+    pub(crate) mirror_transfers: Arc<OutgoingTransfers>,
     pub(crate) full_peers: FullPeers,
     /// The `memory-max` of the other nodes, as last polled.
     pub(crate) memory_max: Mutex<BTreeMap<NodeId, u64>>,
@@ -96,11 +106,14 @@ impl Requests {
             leaders: LeaderCache::default(),
             monotonic: MonotonicReads::default(),
             resolved: ResolverQueue::default(),
+            txn_heartbeats: TxnHeartbeats::default(),
             segments: SegmentQueues::default(),
+            fetches: ServedFetches::default(),
             disk_seen_idle: Mutex::default(),
             txns_pause: Mutex::default(),
             versions: KnownVersions::default(),
             dispatcher: WatchDispatcher::default(),
+            mirror_transfers: Arc::default(),
             full_peers: FullPeers::default(),
             memory_max: Mutex::default(),
             rates: RateLimiter::default(),

@@ -94,18 +94,18 @@ impl Drop for PendingProposal<'_> {
 }
 
 impl Requests {
-    /// Executes a batch of writes exactly once, at whichever node leads the group. The outcome is unknown only if no
+    /// Executes a batch of writes exactly once, in one log entry, at whichever node leads the group. The outcome is unknown only if no
     /// leader responds before the deadline, or if the batch is `async`.
     ///
     /// Rejects oversized batches: they fit into no frame, so the leader would appear unreachable.
-    pub(crate) async fn write_group(
+    pub(super) async fn write_entry(
         &self,
         group: GroupId,
         mut batch: Batch,
         deadline: Instant,
     ) -> Result<Replies> {
         if batch.commands.len() > PROPOSAL_BYTES_MAX {
-            return Err(too_large(group));
+            return Err(too_large(group, batch.commands.len()));
         }
         trace::record(|stats| stats.group = Some(group));
         let replies = loop {

@@ -13,10 +13,11 @@ use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::trace;
 use quorate_group::limits::READ_RESPONSE_BYTES_MAX;
 use quorate_group::{GroupQuery, QueryOutput};
-use quorate_state::map::{Lookup, ValuePart};
+use quorate_state::map::{DeferredRead, Lookup, ValuePart};
 use tokio::time::{Instant, timeout_at};
 
 use super::Requests;
+use super::heavy_read::decompress_large;
 use super::router::{moving, proof, should_reroute};
 use crate::limits::{NO_LEADER_RETRY_AFTER_MS, READ_ATTEMPT_MAX, READ_BATCH_BYTES_MAX};
 use crate::rpc::{GroupRead, GroupResponse};
@@ -51,6 +52,7 @@ impl Requests {
                 async move { (group, indexes, self.read_keys(group, consistency, keys, deadline).await) }
             });
             for (group, indexes, mut response) in join_all(requests).await {
+                decompress_large(&mut response, |at| Some(reads[*indexes.get(at)?].part.clone())).await;
                 for (at, index) in indexes.into_iter().enumerate() {
                     results[index] = take_result(group, &reads[index], &mut response, at, deadline);
                 }
@@ -65,7 +67,7 @@ impl Requests {
             }
             missing = left;
             // Charge the results so far to the client's buffer: they stay in memory during retries.
-            let bytes = result_bytes(&results);
+            let bytes: usize = results.iter().flatten().flatten().map(|found| self.result_bytes(found)).sum();
             charge = charge.or_else(current_client_buffer);
             if let Some(charge) = &mut charge {
                 charge.set(bytes);
@@ -75,6 +77,18 @@ impl Requests {
             if bytes >= bytes_max {
                 refuse_remaining(&mut results, bytes_max);
             }
+        }
+    }
+
+    pub(super) fn result_bytes(&self, found: &ReadOk) -> usize {
+        let Some(entry) = &found.entry else { return 0 };
+        // Counts a view handle like a full response, because the reads after it are repeated anyway.
+        if matches!(entry.deferred(), Some(DeferredRead::Remote(_))) {
+            READ_RESPONSE_BYTES_MAX
+        } else if self.storage.replicas.get(found.group).is_some() {
+            entry.unshared_bytes()
+        } else {
+            entry.uncompressed_bytes()
         }
     }
 
@@ -114,15 +128,6 @@ impl Requests {
         }
         self.read_group(GroupRead::new(group, consistency, query, deadline), deadline).await
     }
-}
-
-fn result_bytes(results: &ReadResults) -> usize {
-    results
-        .iter()
-        .flatten()
-        .flatten()
-        .filter_map(|read| Some(read.entry.as_ref()?.uncompressed_bytes()))
-        .sum()
 }
 
 fn refuse_remaining(results: &mut ReadResults, bytes_max: usize) {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use quorate_base::GroupId;
 use quorate_base::key::{Key, NamespaceId};
+use quorate_base::limits::HEAVY_READ_BYTES;
 use quorate_common::Few;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::trace::Protocol;
@@ -74,7 +75,7 @@ impl Node {
     }
 
     /// Estimates how many bytes of a value a read would return, from the local replica, which may be stale. Returns 0
-    /// if there is no local replica, and for a collection command, whose reply is unknown until it is executed.
+    /// for a command on a small collection. Without a local replica, only a range of a collection counts as large.
     pub fn estimate_read_bytes(&self, key: &Key, part: &ValuePart) -> usize {
         let value_len = || {
             let replica = self.inner.storage.replicas.get(self.group_of(key).ok()?)?;
@@ -83,11 +84,28 @@ impl Node {
         };
         match part {
             ValuePart::Full | ValuePart::UnlessLarge => value_len().unwrap_or(0),
+            ValuePart::UpTo(bytes) => value_len().filter(|len| *len as u64 <= *bytes).unwrap_or(0),
             ValuePart::Range(ends) => {
                 value_len().and_then(|len| ends.within(len)).map_or(0, |range| range.len())
             }
-            ValuePart::Metadata | ValuePart::Call(_) | ValuePart::DryRun(_) => 0,
+            ValuePart::Call(call) => self.estimate_call_bytes(key, part, call.command.reads_range()),
+            ValuePart::Metadata | ValuePart::DryRun(_) => 0,
         }
+    }
+
+    fn estimate_call_bytes(&self, key: &Key, part: &ValuePart, reads_range: bool) -> usize {
+        let Some(replica) = self.group_of(key).ok().and_then(|group| self.inner.storage.replicas.get(group))
+        else {
+            return if reads_range { HEAVY_READ_BYTES } else { 0 };
+        };
+        let map = replica.map().read();
+        let metadata = map.get_part(key, &ValuePart::Metadata);
+        if matches!(metadata, Lookup::Hit(entry) if entry.len > HEAVY_READ_BYTES as u64)
+            && let Lookup::Hit(entry) = map.get_or_defer(key, part)
+        {
+            return entry.unshared_bytes();
+        }
+        0
     }
 
     /// Prepares linearizable or lease reads of these keys for [`Self::read_in_place`]. Returns `None` unless this node

@@ -50,8 +50,7 @@ impl Requests {
             let count =
                 count_in_order(&found, |at, found| self.is_unchanged(&starts[at], &next[at].key, found));
             found.truncate(count);
-            let entries = found.iter().flatten().filter_map(|found| found.entry.as_ref());
-            bytes += entries.map(|entry| entry.uncompressed_bytes()).sum::<usize>();
+            bytes += found.iter().flatten().map(|found| self.result_bytes(found)).sum::<usize>();
             rounds += 1;
             results.append(&mut found);
         }

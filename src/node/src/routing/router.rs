@@ -6,12 +6,14 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use quorate_base::{GroupId, NodeId};
+use quorate_base::limits::HEAVY_STRING_BYTES;
+use quorate_base::{GroupId, NodeId, blocking};
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::trace;
 use quorate_common::trace::TARGET;
 use quorate_group::{Batch, Contended, LeadershipProof, ProposeError, ReadIndexError};
+use quorate_net::limits::PROPOSAL_BYTES_MAX;
 use quorate_net::transport::CallError;
 use quorate_state::command::{Rejection, Replies, Reply};
 use quorate_util::outcome::Outcome;
@@ -20,6 +22,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tracing::Instrument as _;
 
 use super::Requests;
+use super::large_command::staged_batch;
 use crate::limits::{
     KEY_WAIT_MARGIN_MAX, LEADER_CHECK_INTERVAL, NO_LEADER_RETRY_AFTER_MS, READ_ATTEMPT_MAX, ROUTE_PAUSE,
 };
@@ -235,8 +238,11 @@ impl Requests {
         let started = Instant::now();
         let response = self.call_unless_failed(node, rpc::READ, body, left(deadline)).await;
         record_forwarded(started);
+        // Decoding a collection copies it.
+        let is_large = response.as_ref().is_ok_and(|response| response.len() > HEAVY_STRING_BYTES);
+        let decode = move || response.map(|response| rpc::forwarded(response, rpc::response));
         // Reads have no side effects, so any failure can be retried on another node.
-        match response.map(|response| rpc::forwarded(response, rpc::response)) {
+        match blocking::compute_if(is_large, decode).await {
             Ok(Ok(response)) => attempt_of(response),
             Ok(Err(error)) => Attempt::Unavailable(error.to_string()),
             Err(error) => Attempt::Unavailable(error.to_string()),
@@ -251,7 +257,9 @@ impl Requests {
     ) -> Forwarded<Replies> {
         let Some(replica) = self.storage.replicas.get(group) else { return Err(Declined::NotLeader(None)) };
         self.admit_write(&replica, &batch)?;
-        let _tickets = match timeout_at(wait_deadline(deadline), replica.await_keys(&batch)).await {
+        let staged = staged_batch(&replica, &batch);
+        let waiting = replica.await_keys(staged.as_ref().unwrap_or(&batch));
+        let _tickets = match timeout_at(wait_deadline(deadline), waiting).await {
             Ok(Ok(tickets)) => tickets,
             Ok(Err(Contended::WouldDeadlock)) => {
                 let replies = vec![Reply::Rejected(Rejection::Locked); batch.count as usize];
@@ -264,11 +272,12 @@ impl Requests {
             }
         };
         let span = tracing::debug_span!(target: TARGET, "propose", group, commands = batch.count);
+        let bytes = batch.commands.len();
         match timeout_at(deadline, replica.propose(batch).instrument(span)).await {
             Ok(Ok(replies)) => Ok(replies),
             Ok(Err(error)) => {
                 self.storage.check_disk.notify_one();
-                Err(declined(group, deadline, error))
+                Err(declined(group, bytes, deadline, error))
             }
             Err(_) => Err(Declined::Error(unknown(
                 group,
@@ -346,11 +355,11 @@ pub(crate) fn millis_until(deadline: Instant) -> u64 {
     left(deadline).as_millis() as u64
 }
 
-fn declined(group: GroupId, deadline: Instant, error: ProposeError) -> Declined {
+fn declined(group: GroupId, bytes: usize, deadline: Instant, error: ProposeError) -> Declined {
     match error {
         ProposeError::NotLeader(hint) => Declined::NotLeader(hint),
         ProposeError::QueueFull => Declined::Error(queue_full(group)),
-        ProposeError::TooLarge => Declined::Error(too_large(group)),
+        ProposeError::TooLarge => Declined::Error(too_large(group, bytes)),
         ProposeError::Malformed(error) => {
             Declined::Error(Error::not_applied(ErrorKind::BadRequest, error.to_string()).group(group))
         }
@@ -358,13 +367,10 @@ fn declined(group: GroupId, deadline: Instant, error: ProposeError) -> Declined 
     }
 }
 
-pub(super) fn too_large(group: GroupId) -> Error {
-    Error::not_applied(
-        ErrorKind::TooLarge,
-        "the batch of writes to one group is too large for one Raft \
-        proposal; split it",
-    )
-    .group(group)
+pub(super) fn too_large(group: GroupId, bytes: usize) -> Error {
+    let detail =
+        format!("the write has {bytes} bytes in one group, and the limit is {PROPOSAL_BYTES_MAX}; split it");
+    Error::not_applied(ErrorKind::TooLarge, detail).group(group)
 }
 
 pub(super) fn queue_full(group: GroupId) -> Error {

@@ -16,11 +16,12 @@ use quorate_util::outcome::Outcome;
 use smallvec::smallvec;
 use tokio::time::Instant;
 
+use super::large_command::unstaged_bytes_max;
 use super::router::{moving, should_reroute};
 use super::{Requests, owner_of};
 use crate::limits::{CONCURRENT_TXNS_MAX, WRITE_BATCH_REPLY_BYTES_MAX};
 use crate::metadata::ClusterMetadata;
-use crate::txn::contention_timeout;
+use crate::txn::{after_progress, contention_timeout};
 use crate::{Few, WriteOk};
 
 /// The results in request order. `None` means that the write must still be sent or retried.
@@ -156,7 +157,7 @@ impl Requests {
         mut of: GroupWrites,
         writes: &[W],
         weakest: ReplicationMode,
-        deadline: Instant,
+        mut deadline: Instant,
     ) -> GroupWrites {
         let keys = of.indexes.iter().flat_map(|&index| writes[index].keys());
         let configured = self
@@ -167,7 +168,11 @@ impl Requests {
         while sent < of.indexes.len() && reply_bytes < ENTRY_BUDGET_BYTES {
             let from = |namespace| self.compress_min_bytes(namespace);
             let (batch, count) = next_batch(writes, &of.indexes[sent..], &from);
+            let is_staged = count == 1 && batch.commands.len() > unstaged_bytes_max();
             let response = self.write_group(of.group, batch.with_replication(replication), deadline).await;
+            if is_staged && response.is_ok() {
+                deadline = after_progress(deadline);
+            }
             let replies = response.as_ref().map_or(&[][..], |response| &response.replies);
             let is_removed = response.as_ref().is_err_and(|error| should_reroute(error, deadline));
             of.is_moving = is_removed || replies.iter().any(is_not_owned);

@@ -33,11 +33,17 @@ pub(crate) const JOIN: Service = 19;
 pub(crate) const ORDERED_MESSAGES: Service = 23;
 /// Acquires or releases a latch at the leader of a group.
 pub(crate) const LATCH: Service = 20;
+/// Reports that the sender is still coordinating a large cross-group transaction.
+pub(crate) const TXN_HEARTBEAT: Service = 22;
+/// Reads a large collection in chunks.
+pub(crate) const FETCH: Service = 37;
 pub(crate) const WRITE: Service = 24;
 pub(crate) const READ: Service = 25;
 /// Requests the read indexes of groups that the receiver leads.
 pub(crate) const READ_INDEX: Service = 26;
 pub(crate) const ADMIN: Service = 27;
+/// Reads a piece of a frozen view, or releases the view.
+pub(crate) const FROZEN_VIEW: Service = 36;
 
 pub(crate) const SCRIPT: Service = 29;
 
@@ -45,6 +51,9 @@ pub(crate) const SCRIPT: Service = 29;
 pub(crate) const BROADCAST: Service = 30;
 
 pub(crate) const CHECKPOINT_PAGE: Service = 31;
+
+/// Requests a part of a large value for a mirror.
+pub(crate) const MIRRORED_PART: Service = 35;
 
 /// Requests a snapshot that covers a given entry.
 pub(crate) const SNAPSHOT_REQUEST: Service = 28;
@@ -156,6 +165,10 @@ pub(crate) enum AdminRequest {
         group: GroupId,
         to: GroupId,
         slots: Vec<SlotSpan>,
+    },
+    /// Returns the `Division` of a group for a split, if it has one.
+    Divide {
+        group: GroupId,
     },
     /// Returns the rebalancing plan, for another replication factor if one is given.
     Rebalance {

@@ -19,6 +19,7 @@ use tracing::{Instrument as _, Span};
 use super::admin::AdminHandler as _;
 use super::{Applicant, Declined};
 use crate::backup::put_page;
+use crate::mirror::transfer::put_encoded_part;
 use crate::{NodeInner, rpc};
 
 /// Passes the requests of peers to the node, as long as the node exists.
@@ -66,7 +67,19 @@ impl NodeInner {
                 // A release that overtook its request would leave the keys latched until the deadline.
                 spawn_in_order(async move { requests.serve_latch(holder, request, responder).await });
             }
+            rpc::TXN_HEARTBEAT => {
+                self.requests.txn_heartbeats.record(wire::decode(body, Decoder::value)?, from.node);
+                responder.send(Bytes::new());
+            }
+            rpc::FETCH => {
+                let (request, requests) = (wire::decode(body, Decoder::value)?, self.requests.clone());
+                tokio::spawn(async move { requests.serve_fetch(request, responder).await });
+            }
             rpc::READ => self.serve_read(from, body, responder)?,
+            rpc::FROZEN_VIEW => {
+                let (request, requests) = (wire::decode(body, Decoder::value)?, self.requests.clone());
+                tokio::spawn(async move { responder.send(requests.serve_view(request).await) });
+            }
             rpc::READ_INDEX => self.serve_read_indexes(wire::decode(body, Decoder::value)?, responder),
             wire::KEEPALIVE => {
                 let group = |group| self.storage.replicas.get(group);
@@ -78,6 +91,13 @@ impl NodeInner {
                 tokio::spawn(async move {
                     let page = storage.checkpoints.page(request).await.map_err(Declined::Error);
                     responder.send(rpc::put_forwarded(&page, put_page));
+                });
+            }
+            rpc::MIRRORED_PART => {
+                let (request, requests) = (wire::decode(body, Decoder::value)?, self.requests.clone());
+                tokio::spawn(async move {
+                    let part = requests.serve_mirrored_part(request).await;
+                    responder.send(rpc::put_forwarded(&part, put_encoded_part));
                 });
             }
             rpc::SCRIPT => self.serve_script(body, responder),
@@ -155,7 +175,7 @@ impl NodeInner {
         let (requests, span) = (self.requests.clone(), span_of(trace, from)?);
         let work = async move {
             let outcome = requests.read_from_replica(&read, deadline(read.timeout_ms)).await;
-            responder.send(rpc::put_forwarded(&outcome, rpc::put_response));
+            responder.send(requests.encode_for_peer(read, outcome).await);
         };
         tokio::spawn(work.instrument(span));
         Ok(())

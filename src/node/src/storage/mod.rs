@@ -1,6 +1,7 @@
 //! The storage of this node: its replicas of groups, their disk and snapshots, and the identity of the node.
 
 mod disk_monitor;
+mod frozen_views;
 pub(crate) mod identity;
 mod replica_registry;
 pub mod snapshot_policy;
@@ -11,18 +12,23 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 pub(crate) use disk_monitor::{DiskMonitor, free_bytes};
+pub(crate) use frozen_views::FrozenView;
+use frozen_views::FrozenViews;
 pub(crate) use identity::{ClusterMembership, IdentityFile, NodeIdentity, random_id};
 use parking_lot::Mutex;
-use quorate_base::{GroupId, NodeId};
+use quorate_base::{GroupId, NodeId, blocking};
 use quorate_common::config::Config;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::{Group, GroupDeps, SnapshotReceiver};
 use quorate_net::transport::{PeerState, Transport};
+use quorate_state::command::Content;
+use quorate_state::map::Lookup;
 pub(crate) use replica_registry::Replicas;
 use snapshot_scheduler::Snapshots;
 use tokio::sync::{Notify, watch};
 
 use crate::backup::Checkpoints;
+use crate::limits::FROZEN_VIEWS_MEMORY_DIVISOR;
 use crate::metadata::META_GROUP;
 use crate::metrics::LeaderChanges;
 
@@ -39,9 +45,10 @@ pub(crate) struct Storage {
     pub(crate) disk: DiskMonitor,
     pub(crate) snapshots: Snapshots,
     pub(crate) checkpoints: Arc<Checkpoints>,
+    pub(crate) views: FrozenViews,
     pub(crate) repairing: Mutex<Option<(GroupId, SnapshotReceiver)>>,
     pub(crate) leader_changes: LeaderChanges,
-    /// The memory used by the maps and the log, in bytes, as last measured.
+    /// The memory used by the maps, the frozen views and the log, in bytes, as last measured.
     memory: AtomicU64,
     /// Whether the log failed. If so, this node's state and its disk may differ.
     pub(crate) log_failed: AtomicBool,
@@ -69,6 +76,7 @@ impl Storage {
             disk,
             snapshots: Snapshots::default(),
             checkpoints: Arc::default(),
+            views: FrozenViews::default(),
             repairing: Mutex::default(),
             leader_changes: LeaderChanges::default(),
             memory: AtomicU64::new(0),
@@ -121,9 +129,25 @@ impl Storage {
 
     pub(crate) fn measure_memory(&self) -> u64 {
         let maps: u64 = self.replicas.all().iter().map(|group| group.memory_bytes()).sum();
-        let used = maps + self.replicas.deps().log.stats().memory_bytes();
+        let retained = self.views.retained_bytes() + self.checkpoints.retained_bytes();
+        let used = maps + retained + self.replicas.deps().log.stats().memory_bytes();
         self.memory.store(used, Ordering::Relaxed);
         used
+    }
+
+    /// Measures and limits the memory of frozen views in the background.
+    pub(crate) fn check_views(self: &Arc<Self>) {
+        if !self.views.is_in_use() {
+            return;
+        }
+        let storage = self.clone();
+        blocking::spawn(move || {
+            storage.views.enforce_limits(storage.config.memory_max / FROZEN_VIEWS_MEMORY_DIVISOR, |view| {
+                let replica = storage.replicas.get(view.group)?;
+                let Lookup::Hit(entry) = replica.map().read().get(&view.key) else { return None };
+                if let Content::Collection(collection) = entry.content { Some(collection) } else { None }
+            });
+        });
     }
 
     /// Counts leader changes, and fails the node if a replica has stopped unexpectedly.

@@ -1,11 +1,15 @@
-//! A backup shows all groups at one moment.
+//! A backup shows all groups at one moment, and an import never shows a part of a value.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use quorate_state::backup::{BackupFrame, BackupReader, BackupRecord, records};
-use quorate_state::command::{Command, Txn};
+use bytes::Bytes;
+use quorate_base::key::Key;
+use quorate_common::error::ErrorKind;
+use quorate_state::backup::{BackupFrame, BackupReader, BackupRecord, ImportChunk, PageReader};
+use quorate_state::command::{Command, Content, Txn, TxnId};
+use quorate_state::map::{CopiedKey, Entry};
 
 use super::fakes::{SingleNode, within};
 use super::harness;
@@ -15,11 +19,12 @@ use super::harness::LONG;
 async fn values(single: &SingleNode) -> BTreeSet<Vec<u8>> {
     let mut backup = single.node.backups().start(None, within(LONG)).await.unwrap();
     let (mut reader, mut values) = (BackupReader::default(), BTreeSet::new());
+    let mut pages = PageReader::default();
     while let Some(bytes) = backup.next().await {
         reader.push(&bytes);
         while let Some(frame) = reader.next_frame().unwrap() {
             let BackupFrame::Page(page) = frame else { continue };
-            for record in records(&page).unwrap() {
+            for record in pages.read(&page).unwrap() {
                 let BackupRecord::Key(key) = record else { panic!("a full backup contains only keys") };
                 values.insert(key.copied.entry.unwrap().value.to_vec());
             }
@@ -55,4 +60,35 @@ async fn backup_never_contains_a_partial_transaction() {
     }
     has_ended.store(true, Ordering::Relaxed);
     assert!(writer.await.unwrap() >= 30);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn imported_value_is_invisible_until_its_last_chunk() {
+    let single = SingleNode::start().await;
+    let value = Bytes::from(vec![7; 1000]);
+    let entry = Entry {
+        value: value.clone(),
+        len: 1000,
+        content: Content::Octets,
+        version: 1,
+        deadline: None,
+        created_ms: 0,
+        modified_ms: 0,
+    };
+    let key = CopiedKey { key: Key::new(0, b"large").unwrap(), entry: Some(entry), is_lock: false };
+    let chunks: Vec<ImportChunk> = ImportChunk::split(TxnId(1), key, 100).collect();
+    let import = |chunk: ImportChunk| single.node.import_chunk(chunk, false, within(LONG));
+    let (last, others) = chunks.split_last().unwrap();
+
+    let huge = ImportChunk { stored_bytes: u64::MAX, ..others[0].clone() };
+    assert_eq!(import(last.clone()).await.unwrap_err().kind, ErrorKind::Conflict);
+    // A client repeats a chunk whose response it has lost.
+    for chunk in others.iter().flat_map(|chunk| [chunk, chunk]) {
+        assert_eq!(import(chunk.clone()).await.unwrap().written, 0);
+    }
+    assert!(values(&single).await.is_empty());
+    assert_eq!(import(last.clone()).await.unwrap().written, 1);
+    assert_eq!(values(&single).await, BTreeSet::from([value.to_vec()]));
+    // An existing key is reported before its value needs any memory.
+    assert_eq!(import(huge).await.unwrap().existing, 1);
 }

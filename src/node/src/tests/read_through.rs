@@ -76,7 +76,7 @@ impl Origin {
 
 /// A cluster with a namespace that loads its keys, and the number of that namespace.
 async fn loading(settings: LoaderSettings) -> (TestCluster, u16) {
-    let cluster = TestCluster::start().await;
+    let cluster = TestCluster::of(3, |config| config.value_max = 1 << 20).await;
     let loader = Some(settings);
     let namespace_settings = NamespaceSettings { loader, ..NamespaceSettings::default() };
     cluster.at(1).namespaces().change("loaded", |own| *own = namespace_settings.clone()).await.unwrap();

@@ -156,6 +156,29 @@ async fn transfers_between_groups_keep_the_sum() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn heartbeats_keep_a_prepared_transaction_from_being_aborted() {
+    let single = SingleNode::start().await;
+    let requests = &single.inner().requests;
+    let keys = one_of_each_group(&single.node);
+    let start_ms = harness::write(&single.node, set(&keys[2], "old")).await.unwrap().time_ms;
+    let (slow, abandoned) = (TxnId(1), TxnId(2));
+    let _heartbeats = requests.send_txn_heartbeats(slow);
+    let other = key(&format!("{{{}}}other", std::str::from_utf8(keys[0].user_key()).unwrap()));
+    for (id, key) in [(slow, &keys[0]), (abandoned, &other)] {
+        let txn = txn(&[], vec![set(key, "new")]);
+        let prepare =
+            Command::Prepare(Prepare { id, coordinator: 3, in_order: false, is_pipeline: false, txn });
+        requests.write_group(1, Batch::new(&[prepare]), within(LONG)).await.unwrap();
+    }
+    // This write waits until the later transaction is aborted, so the earlier one is overdue too.
+    harness::write(&single.node, set(&other, "free")).await.unwrap();
+    let decide = Decide { id: slow, start_ms, participants: vec![1], in_order: false, txn: txn(&[], vec![]) };
+    let decided =
+        requests.write_group(3, Batch::new(&[Command::Decide(decide)]), within(LONG)).await.unwrap();
+    assert_eq!(decided.replies, [Reply::Many(Vec::new())]);
+}
+
 /// The coordinator fails either before or after the decision.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn groups_resolve_abandoned_transactions() {
@@ -200,9 +223,10 @@ async fn groups_resolve_abandoned_transactions() {
 async fn a_contended_read_that_exceeds_a_transaction_fails_instead_of_tearing() {
     let single = SingleNode::start().await;
     let keys = one_of_each_group(&single.node);
-    let (consistency, part) = (Consistency::Linearizable, ValuePart::Metadata);
+    harness::write(&single.node, set(&keys[0], &"x".repeat(1 << 20))).await.unwrap();
+    let (consistency, part) = (Consistency::Linearizable, ValuePart::Full);
     let read = |key: &Key| Read { key: key.clone(), consistency, max_staleness: None, part: part.clone() };
-    let mut reads = vec![read(&keys[0]); quorate_base::limits::TXN_COMMANDS_MAX + 1];
+    let mut reads = vec![read(&keys[0]); (quorate_base::limits::REPLY_BYTES_MAX >> 20) + 1];
     reads.push(read(&keys[1]));
     // This is the last step of a read whose keys keep changing.
     let results = single.inner().requests.read_by_transaction(&reads, within(LONG)).await;

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::future::join_all;
 use quorate_base::key::Key;
-use quorate_base::limits::{GROUPS_MAX, REPLY_BYTES_MAX, TXN_COMMANDS_MAX};
+use quorate_base::limits::{GROUPS_MAX, REPLY_BYTES_MAX};
 use quorate_base::{GroupId, mutant};
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
@@ -205,8 +205,8 @@ impl Requests {
 /// Fails reads that do not fit into a transaction. Separate reads could return a part of another transaction.
 fn too_large(reads: &[Read]) -> Vec<Result<ReadOk>> {
     let detail = format!(
-        "the {} keys kept changing, and are too large to read in one transaction (at most {TXN_COMMANDS_MAX} keys per group, \
-         and {REPLY_BYTES_MAX} bytes); retry, or read fewer keys at once",
+        "the {} keys kept changing, and are too large to read in one transaction (at most \
+         {REPLY_BYTES_MAX} bytes); retry, or read fewer keys at once",
         reads.len()
     );
     vec![Err(Error::of_read(ErrorKind::TooLarge, detail)); reads.len()]

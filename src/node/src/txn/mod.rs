@@ -11,8 +11,10 @@
 
 pub(crate) mod consistent_read;
 pub(crate) mod delegation;
+pub(crate) mod heartbeat;
 pub(crate) mod pipeline;
 pub(crate) mod resolver;
+pub(crate) mod staged_writes;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,13 +33,19 @@ use quorate_state::command::{
     Branch, Command, Condition, Decide, Delegated, Encode, MoveElement, Prepare, ProposalTag, Rejection,
     Replies, Reply, Txn, TxnId,
 };
-use quorate_state::map::{DryRun, ValuePart};
+use quorate_state::map::{DryRun, Entry, ValuePart};
 use quorate_util::outcome::Outcome;
 use quorate_util::random;
 use resolver::DecidedTxn;
+use staged_writes::StagedWrites;
 use tokio::time::{Instant, sleep_until};
 
+use crate::limits::{
+    CATCH_UP_CHUNKS_MAX, CATCH_UP_ROUNDS_MAX, EXTENDED_ATTEMPTS_MAX, REQUEST_TIMEOUT_DEFAULT, TXN_LARGE_BYTES,
+};
 use crate::routing::Requests;
+use crate::routing::fetch::Fetched;
+use crate::routing::large_command::unstaged_bytes_max;
 use crate::routing::router::{moving, nothing_written, should_reroute};
 use crate::rpc::GroupRead;
 use crate::{Latches, Read, ReadOk, WriteOk};
@@ -54,6 +62,13 @@ struct GroupShare {
 impl GroupShare {
     fn txn(&self) -> Txn {
         Txn { watched: self.watched.clone(), commands: self.commands.clone() }
+    }
+
+    /// Returns whether transferring and applying the share may take much longer than a usual step.
+    fn is_large(&self) -> bool {
+        let watched = self.watched.iter().map(|watched| size_of_val(watched) + watched.0.as_bytes().len());
+        watched.chain(self.commands.iter().map(Encode::bytes)).sum::<usize>()
+            >= TXN_LARGE_BYTES.min(unstaged_bytes_max())
     }
 }
 
@@ -91,7 +106,7 @@ impl Requests {
                     self.commit(txn, deadline).await
                 }
                 Command::MoveElement(moved) => self.move_element(moved, deadline).await,
-                other => self.commit_optimistically(other, deadline).await,
+                other => Box::pin(self.commit_optimistically(other, deadline)).await,
             };
             // A slot migration may change which execution path applies, so choose again on retry.
             if !result.as_ref().is_err_and(|error| should_reroute(error, deadline)) {
@@ -266,6 +281,10 @@ impl Requests {
                 _round: round,
             });
         };
+        // The segments of pipelines are small, and have deadlines that other clients depend on.
+        let is_large = |share: &GroupShare| locking.pipeline.is_none() && share.is_large();
+        let has_large_participant = shares.values().any(is_large);
+        let heartbeats = has_large_participant.then(|| self.send_txn_heartbeats(id));
         let mut responses = match self.prepare(id, decider, &shares, locking, deadline).await {
             Ok(responses) => responses,
             Err(attempt) => {
@@ -287,6 +306,8 @@ impl Requests {
                 return Attempt::Finished(Ok(response));
             }
         };
+        let _heartbeats = heartbeats.or_else(|| is_large(&last).then(|| self.send_txn_heartbeats(id)));
+        let deadline = if has_large_participant { after_progress(deadline) } else { deadline };
         let Locking { in_order, latch, .. } = locking;
         let participants = shares.keys().copied().collect();
         let mut decide =
@@ -332,9 +353,9 @@ impl Requests {
     ) -> Result<GroupReplies, Attempt> {
         // With one participant the transaction has no locks yet, so waiting cannot deadlock.
         let in_order = in_order || shares.len() == 1;
-        let deadline = pipeline.map_or(deadline, |pipeline| pipeline.prepare_by);
+        let mut deadline = pipeline.map_or(deadline, |pipeline| pipeline.prepare_by);
         let is_pipeline = pipeline.is_some();
-        let prepare_one = |(&group, share): (&GroupId, &GroupShare)| {
+        let prepare_one = |group: GroupId, share: &GroupShare, deadline: Instant| {
             let prepare = Command::Prepare(Prepare {
                 id,
                 coordinator: decider,
@@ -348,11 +369,18 @@ impl Requests {
             }
         };
         if !in_order {
-            return join_all(shares.iter().map(prepare_one)).await.into_iter().collect();
+            let mut steps = Vec::with_capacity(shares.len());
+            for (&group, share) in shares {
+                steps.push(prepare_one(group, share, deadline));
+            }
+            return join_all(steps).await.into_iter().collect();
         }
         let mut responses = Vec::with_capacity(shares.len() + 1);
-        for share in shares {
-            responses.push(prepare_one(share).await?);
+        for (&group, share) in shares {
+            responses.push(prepare_one(group, share, deadline).await?);
+            if !is_pipeline && share.is_large() {
+                deadline = after_progress(deadline);
+            }
         }
         Ok(responses)
     }
@@ -405,27 +433,50 @@ impl Requests {
 
     /// Executes a command optimistically: reads its keys, runs it on a scratch map, and commits the resulting
     /// writes if the keys are unchanged. After a conflict, it latches the keys and retries.
-    async fn commit_optimistically(&self, command: &Command, deadline: Instant) -> Result<WriteOk> {
-        let mut has_conflicted = false;
+    ///
+    /// A large collection is staged first. Further rounds send what has changed meanwhile, so that the keys are latched
+    /// only for a short last round.
+    async fn commit_optimistically(&self, command: &Command, mut deadline: Instant) -> Result<WriteOk> {
+        let mut fetched = BTreeMap::new();
+        let mut staged = StagedWrites::default();
+        let mut should_latch = false;
+        let mut rounds = 0;
+        let mut extensions = 0;
+        // The latches must last for a round that is as long as the previous one.
+        let mut round_time = Duration::ZERO;
         loop {
             let mut latches = None;
-            if has_conflicted {
+            if should_latch {
                 let keys: Vec<Key> = command.keys().cloned().collect();
-                latches = Some(self.latch(&keys, deadline).await?);
+                latches = Some(self.latch(&keys, deadline + 2 * round_time).await?);
             }
-            has_conflicted = true;
-            let compared = match command {
-                Command::Branch(branch) => branch.compared.iter().map(|(key, _)| key).collect(),
-                other => other.keys().collect::<Vec<_>>(),
-            };
-            let (mut scratch, watched) = self.load_scratch(compared, deadline).await?;
-            let ((succeeded, commands), scratch_reply) = match command {
+            let started_at = Instant::now();
+            let deadline_before = deadline;
+            let (mut scratch, watched) = self.load_scratch(command, &mut fetched, &mut deadline).await?;
+            let ((succeeded, mut commands), scratch_reply) = match command {
                 Command::Branch(branch) => (choose_branch(&mut scratch, branch), None),
                 other => {
                     let reply = scratch.run(other);
-                    ((true, scratch.commands()), Some(reply))
+                    let share_group = |one: &Key, other: &Key| {
+                        matches!(self.group_of_keys([one.slot(), other.slot()].into_iter()), Ok(Some(_)))
+                    };
+                    ((true, scratch.commands_within(share_group)), Some(reply))
                 }
             };
+            let chunks = self.stage_writes(&mut staged, &mut commands, &mut deadline).await?;
+            extensions += usize::from(deadline > deadline_before);
+            if extensions > EXTENDED_ATTEMPTS_MAX {
+                return Err(contention_timeout());
+            }
+            if chunks > CATCH_UP_CHUNKS_MAX {
+                round_time = started_at.elapsed();
+                if !should_latch {
+                    rounds += 1;
+                    should_latch = rounds >= CATCH_UP_ROUNDS_MAX;
+                    continue;
+                }
+            }
+            should_latch = true;
             let is_branch = scratch_reply.is_none();
             let latch = latches.as_ref().map(|latches| latches.id);
             let result = self.commit_as(&Txn { watched, commands }, latch, deadline).await?;
@@ -449,29 +500,50 @@ impl Requests {
         }
     }
 
-    /// Reads keys into a scratch map. Also returns the conditions that the keys are unchanged.
+    /// Reads the keys that a command needs into a scratch map. Also returns the conditions that they are unchanged.
+    /// `fetched` keeps the collections that came from other nodes.
     async fn load_scratch(
         &self,
-        keys: Vec<&Key>,
-        deadline: Instant,
+        command: &Command,
+        fetched: &mut BTreeMap<Key, Option<Fetched>>,
+        deadline: &mut Instant,
     ) -> Result<(DryRun, Vec<(Key, Condition)>)> {
-        let mut keys: Vec<Key> = keys.into_iter().cloned().collect();
+        let mut keys: Vec<Key> = match command {
+            Command::Branch(branch) => branch.compared.iter().map(|(key, _)| key.clone()).collect(),
+            other => other.keys().cloned().collect(),
+        };
         keys.sort_unstable();
         keys.dedup();
-        let read = |key: &Key| Read::new(key.clone(), Consistency::Linearizable, ValuePart::Full);
+        let read = |key: &Key| Read::new(key.clone(), Consistency::Linearizable, ValuePart::UnlessLarge);
         let reads: Vec<Read> = keys.iter().map(read).collect();
-        let found = self.read_many(&reads, deadline).await.into_iter().collect::<Result<Vec<ReadOk>>>();
+        let found = self.read_many(&reads, *deadline).await.into_iter().collect::<Result<Vec<ReadOk>>>();
         let found = found.map_err(not_applied)?;
         let ttl_policies = self.metadata().map(|metadata| metadata.ttl_policies()).unwrap_or_default();
         let mut scratch = DryRun::new(found.first().map_or(0, |found| found.time_ms), &ttl_policies);
         scratch.record_events(self.metadata().is_some_and(|metadata| metadata.has_keyspace_events()));
         let mut watched = Vec::with_capacity(keys.len());
-        for (key, found) in keys.into_iter().zip(found) {
-            watched.push((key.clone(), found.unchanged()));
+        for (key, mut found) in keys.into_iter().zip(found) {
+            let needs_elements =
+                !matches!(command, Command::Branch(_)) && command.overwritten_key() != Some(&key);
+            let mut unchanged = found.unchanged();
+            if let Some(&Entry { version, .. }) = found.entry.as_ref().filter(|entry| entry.is_omitted())
+                && needs_elements
+            {
+                let previous = fetched.entry(key.clone()).or_default();
+                found.entry = self.fetch_collection(&key, version, previous, deadline).await?;
+                // If the collection is gone, the version that was read makes the commit fail.
+                unchanged = found.entry.as_ref().map_or(unchanged, |entry| Condition::Version(entry.version));
+            }
+            watched.push((key.clone(), unchanged));
             scratch.add(&key, found.entry, found.time_ms);
         }
         Ok((scratch, watched))
     }
+}
+
+/// Returns the deadline of a large request that has just completed a step.
+pub(crate) fn after_progress(deadline: Instant) -> Instant {
+    deadline.max(Instant::now() + REQUEST_TIMEOUT_DEFAULT)
 }
 
 /// Evaluates a branch's conditions. Returns whether they are met, and the commands to execute.

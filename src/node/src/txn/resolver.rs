@@ -1,7 +1,8 @@
 //! Resolves cross-group transactions: sends the decision to the participants, which then release their locks.
 //!
 //! The coordinator does this after replying to its client. If it fails, the group leaders take over for
-//! transactions that have been pending for [`TXN_OVERDUE`], or sooner if they notice the failure.
+//! transactions that have been pending for [`TXN_OVERDUE`], or sooner if they notice the failure. Large transactions
+//! postpone this with heartbeats.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -48,6 +49,12 @@ impl Default for ResolverQueue {
     fn default() -> Self {
         let (queue, receiver) = mpsc::channel(TXN_DECISIONS_QUEUED_MAX);
         Self { queue, receiver: parking_lot::Mutex::new(Some(receiver)) }
+    }
+}
+
+impl ResolverQueue {
+    pub(crate) fn sender(&self) -> mpsc::Sender<DecidedTxn> {
+        self.queue.clone()
     }
 }
 
@@ -133,7 +140,8 @@ impl Requests {
     /// Resolves a group's overdue transactions, whose coordinator has failed or is slow.
     async fn resolve_overdue(self: Arc<Self>, replica: Arc<Group>, age: Duration) {
         let before_ms = replica.now_ms().saturating_sub(age.as_millis() as u64);
-        let overdue = replica.map().read().overdue(before_ms);
+        let mut overdue = replica.map().read().overdue(before_ms);
+        overdue.retain(|txn| !matches!(txn, OverdueTxn::Prepared(id, _) if self.has_live_coordinator(*id)));
         if overdue.is_empty() || !replica.begin_resolving() {
             return;
         }

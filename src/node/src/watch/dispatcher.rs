@@ -19,7 +19,8 @@ use tokio::time::{Instant, sleep, timeout};
 use super::WatchCursor;
 use super::merger::{ChangeMerger, SourcedChange};
 use crate::limits::{
-    REQUEST_TIMEOUT_DEFAULT, ROUTE_PAUSE, WATCH_CONFIRMED_EVERY, WATCH_CONFIRMED_WITHIN, WATCHER_QUEUE_MAX,
+    REQUEST_TIMEOUT_DEFAULT, ROUTE_PAUSE, WATCH_CONFIRMED_EVERY, WATCH_CONFIRMED_WITHIN,
+    WATCHER_QUEUE_KEY_BYTES, WATCHER_QUEUE_MAX,
 };
 use crate::routing::Requests;
 
@@ -63,7 +64,9 @@ struct PendingChanges {
 impl Inbox {
     fn put(&self, batch: &Arc<ChangeBatch>) {
         let mut waiting = self.waiting.lock();
-        waiting.changes += batch.changes.len();
+        let keys = batch.changes.iter().filter_map(|sourced| sourced.change.key());
+        let key_bytes: usize = keys.map(|key| key.user_key().len()).sum();
+        waiting.changes += batch.changes.len() + key_bytes / WATCHER_QUEUE_KEY_BYTES;
         if waiting.changes > WATCHER_QUEUE_MAX {
             waiting.is_incomplete = true;
         }

@@ -14,7 +14,9 @@ use quorate_state::map::KeyEvent;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 
-use crate::limits::{KEY_EVENTS_BATCH_MAX, KEY_EVENTS_PAUSE, KEY_EVENTS_PAUSE_MAX};
+use crate::limits::{
+    KEY_EVENTS_BATCH_BYTES_MAX, KEY_EVENTS_BATCH_MAX, KEY_EVENTS_PAUSE, KEY_EVENTS_PAUSE_MAX,
+};
 use crate::metadata::ClusterMetadata;
 use crate::routing::Requests;
 use crate::{ChannelMessage, RedisCommands};
@@ -32,7 +34,10 @@ pub(crate) async fn publish_keyspace_events(
         let led: Vec<KeyEvent> = led.collect();
         let Some(subscribers) = redis.lock().clone() else { continue };
         let deadline = Instant::now() + KEY_EVENTS_PAUSE_MAX;
-        for batch in led.chunks(KEY_EVENTS_BATCH_MAX) {
+        let mut rest = &led[..];
+        while !rest.is_empty() {
+            let (batch, later) = rest.split_at(batch_len(rest));
+            rest = later;
             let mut messages = Vec::new();
             for event in batch {
                 messages.extend(
@@ -52,6 +57,17 @@ pub(crate) async fn publish_keyspace_events(
             yield_now().await;
         }
     }
+}
+
+/// Returns how many of these events form the next broadcast.
+fn batch_len(events: &[KeyEvent]) -> usize {
+    let mut bytes = 0;
+    let fits = |event: &&KeyEvent| {
+        let has_capacity = bytes < KEY_EVENTS_BATCH_BYTES_MAX;
+        bytes += event.bytes();
+        has_capacity
+    };
+    events.iter().take(KEY_EVENTS_BATCH_MAX).take_while(fits).count()
 }
 
 impl ClusterMetadata {

@@ -21,6 +21,7 @@ pub(crate) use dispatcher::WatchDispatcher;
 use dispatcher::{BATCH_CHANGES_MAX, ChangeBatch, Inbox};
 use merger::{ChangeMerger, SourcedChange, read_page};
 use quorate_base::GroupId;
+use quorate_base::chunk_size::chunk_bytes;
 use quorate_base::key::{Key, NamespaceId};
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::ErrorKind;
@@ -53,14 +54,20 @@ pub struct WatchSpec {
 pub struct DeliveredChange {
     batch: Arc<ChangeBatch>,
     index: usize,
-    /// The written entry. `None` if values were not requested, or if the key has changed again, which a later
-    /// event reports.
+    /// The written entry. `None` if values were not requested, if the value is large, or if the key has changed
+    /// again, which a later event reports.
     pub entry: Option<Box<Entry>>,
+    /// Whether the entry was left out because its value is large. The watcher must read it.
+    pub is_large: bool,
     /// The group time at which the entry was read, ms.
     pub time_ms: u64,
 }
 
 impl DeliveredChange {
+    fn without_entry(batch: &Arc<ChangeBatch>, index: usize) -> Self {
+        Self { batch: batch.clone(), index, entry: None, is_large: false, time_ms: 0 }
+    }
+
     /// Returns the record that describes this change.
     pub fn change(&self) -> &ChangeRecord {
         &self.sourced().change
@@ -155,7 +162,7 @@ impl Requests {
             change,
         });
         let batch = Arc::new(ChangeBatch { changes: sourced.collect(), text: OnceLock::new() });
-        let delivered = |index| DeliveredChange { batch: batch.clone(), index, entry: None, time_ms: 0 };
+        let delivered = |index| DeliveredChange::without_entry(&batch, index);
         let count = batch.changes.len();
         Some(GroupChanges { changes: (0..count).map(delivered).collect(), is_last: count < CHANGES_PAGE_MAX })
     }
@@ -277,7 +284,7 @@ impl Watcher {
         let (batches, done) = &self.waiting;
         let Some(batch) = batches.front() else { return };
         let at_once = if self.watch.values { WATCHER_ENTRIES_AT_ONCE } else { BATCH_CHANGES_MAX };
-        let delivered = |index| DeliveredChange { batch: batch.clone(), index, entry: None, time_ms: 0 };
+        let delivered = |index| DeliveredChange::without_entry(batch, index);
         let mut chunk: Vec<_> = (*done..batch.changes.len()).take(at_once).map(delivered).collect();
         if self.watch.values {
             // The local replica may lag behind the key's current owner, so fall back to a linearizable read.
@@ -304,6 +311,7 @@ impl Watcher {
         chunk: &mut Vec<DeliveredChange>,
         consistency: Consistency,
     ) -> Result<(), ()> {
+        let value_bytes_max = chunk_bytes() as u64;
         let is_missing = |delivered: &DeliveredChange| delivered.entry.is_none() && delivered.time_ms == 0;
         let key = |delivered: &DeliveredChange| match &delivered.change().kind {
             ChangeKind::Put(key) if is_missing(delivered) => Some(key.clone()),
@@ -312,7 +320,7 @@ impl Watcher {
         let (indexes, reads): (Vec<usize>, Vec<Read>) = (0..)
             .zip(chunk.iter())
             .filter_map(|(index, delivered)| Some((index, key(delivered)?)))
-            .map(|(index, key)| (index, Read::new(key, consistency, ValuePart::Full)))
+            .map(|(index, key)| (index, Read::new(key, consistency, ValuePart::UpTo(value_bytes_max))))
             .unzip();
         if reads.is_empty() {
             return Ok(());
@@ -325,7 +333,9 @@ impl Watcher {
                     let (version, expected) =
                         (entry.as_ref().map(|entry| entry.version), delivered.change().version);
                     if version >= Some(expected) || consistency == Consistency::Linearizable {
-                        delivered.entry = entry.filter(|entry| entry.version == expected).map(Box::new);
+                        let entry = entry.filter(|entry| entry.version == expected);
+                        delivered.is_large = entry.as_ref().is_some_and(|entry| entry.len > value_bytes_max);
+                        delivered.entry = if delivered.is_large { None } else { entry.map(Box::new) };
                         delivered.time_ms = time_ms;
                     }
                 }

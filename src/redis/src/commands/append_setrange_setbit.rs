@@ -14,13 +14,13 @@ use crate::protocol::Value;
 
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("string", "append", 3, GROW_FAST, KeyPositions::ONE)
-        .docs("2.0.0", "O(N) for a value of N bytes", "Append bytes to the value of a key.")
+        .docs("2.0.0", "O(1), amortised", "Append bytes to the value of a key.")
         .planned_by(append),
     Spec::new("string", "setrange", 4, GROW, KeyPositions::ONE)
-        .docs("2.2.0", "O(N) for a value of N bytes", "Overwrite part of a string, starting at an offset.")
+        .docs("2.2.0", "O(1), amortised", "Overwrite part of a string, starting at an offset.")
         .planned_by(setrange),
     Spec::new("bitmap", "setbit", 4, GROW, KeyPositions::ONE)
-        .docs("2.2.0", "O(N) for a value of N bytes", "Set or clear the bit at an offset.")
+        .docs("2.2.0", "O(1), amortised", "Set or clear the bit at an offset.")
         .planned_by(setbit),
 ];
 

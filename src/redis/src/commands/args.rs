@@ -1,7 +1,7 @@
 //! Helpers shared by the planners: argument parsing, plan construction and Redis's error replies.
 
 use bytes::Bytes;
-use quorate_base::key::Key;
+use quorate_base::key::{Key, check_user_key};
 use quorate_common::Few;
 use quorate_state::command::{Command, Content, Rejection, Reply};
 use quorate_state::map::{Entry, ValuePart};
@@ -60,6 +60,11 @@ pub(super) fn keys(context: &Context, args: &[Bytes]) -> Result<Few<Key>, Value>
     args.iter().map(|arg| key(context, arg)).collect()
 }
 
+/// Returns the keys that may exist, for a read or a deletion. A key above the length limit is never stored.
+pub(super) fn storable_keys(context: &Context, args: &[Bytes]) -> Few<Key> {
+    args.iter().filter_map(|arg| Key::new(context.namespace, arg).ok()).collect()
+}
+
 pub(super) fn value(context: &Context, arg: &Bytes) -> Result<Bytes, Value> {
     if arg.len() > context.value_bytes_max {
         Err(above_value_max(context.value_bytes_max))
@@ -94,6 +99,34 @@ pub(super) fn read_one(key: Key, to_reply: impl FnOnce(Option<Entry>) -> Value +
         entry => to_reply(entry),
     };
     read_metadata(key, string_reply).with_part(ValuePart::Full)
+}
+
+/// Plans a read of the keys in `args`. `builder` gets a result for each, in which a key above the length limit is
+/// missing.
+pub(super) fn read_keys(
+    context: &Context,
+    args: &[Bytes],
+    part: ValuePart,
+    builder: ReadReplyBuilder,
+) -> Plan {
+    let keys = storable_keys(context, args);
+    if keys.len() == args.len() {
+        return Plan::Read { keys, part, builder };
+    }
+    let storable: Vec<bool> = args.iter().map(|arg| check_user_key(arg).is_ok()).collect();
+    let builder = ReadReplyBuilder::new(move |context, found| {
+        let mut found = found.into_iter();
+        let result = |is_storable: bool| {
+            let read = if is_storable { found.next() } else { None };
+            read.unwrap_or(ReadResult { entry: None, time_ms: 0 })
+        };
+        builder.build(context, storable.into_iter().map(result).collect())
+    });
+    if keys.is_empty() {
+        Plan::Immediate(builder.build(context, Few::new()))
+    } else {
+        Plan::Read { keys, part, builder }
+    }
 }
 
 pub(super) fn is_collection(entry: &Entry) -> bool {

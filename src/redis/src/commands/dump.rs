@@ -15,6 +15,7 @@ use crate::protocol::Value;
 
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("generic", "dump", 2, READ, KeyPositions::ONE)
+        .with(&[Property::EncodesValue])
         .docs("2.6.0", "O(N) for N bytes", "Serialize a value in Redis's format.")
         .differs("Uses the simplest encoding of each type, which Redis 5 can read. Streams need Redis 7.")
         .planned_by(dump),

@@ -7,7 +7,7 @@ use quorate_state::command::{Command, Condition, Delete, Expire, ExpireCondition
 use quorate_state::map::{IndexRange, ValuePart};
 
 use super::args::{
-    PlanResult, at_least, exactly, integer, is_collection, is_keyword, key, keys, read_one, read_value,
+    PlanResult, at_least, exactly, integer, is_collection, is_keyword, key, read_keys, read_one, read_value,
     syntax_error,
 };
 use super::atomic_plan::read_string_then;
@@ -55,7 +55,7 @@ fn mget(context: &Context, args: &[Bytes]) -> PlanResult {
         let values = found.into_iter().map(|found| string_entry(found).map(|entry| entry.value));
         Value::Array(values.map(Value::bulk_or_null).collect())
     });
-    Ok(Plan::Read { keys: keys(context, args)?, part: ValuePart::Full, builder })
+    Ok(read_keys(context, args, ValuePart::Full, builder))
 }
 
 fn strlen(context: &Context, args: &[Bytes]) -> PlanResult {

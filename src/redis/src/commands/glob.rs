@@ -3,13 +3,15 @@
 //!
 //! Stars split a pattern into fixed-length segments. The first segment must match at the start and the last
 //! at the end. For each other segment the leftmost match is optimal, because the next star can skip whatever
-//! follows it. Matching takes linear time, except when searching for a segment with wildcards, so the length
-//! of such segments is limited.
+//! follows it. Matching takes linear time, except that the search for a segment with wildcards takes one step
+//! per 64 bytes of the segment for each byte of the text, so the length of such segments is limited.
 
 use memchr::memmem;
 
 use crate::limits::{GLOB_SEARCHED_BYTES_MAX, GLOB_WILDCARDS_MAX};
 use crate::protocol::Value;
+
+const BYTE_VALUES: usize = 256;
 
 /// A glob pattern. `*` matches any bytes, `?` one byte, and `[a-z]` or `[^a]` one byte of a class. `\`
 /// escapes the next byte.
@@ -129,7 +131,49 @@ impl GlobSegment {
         if self.wildcards.is_empty() {
             return memmem::find(text, &self.tail);
         }
-        text.windows(self.len).position(|window| self.matches(window))
+        // With few positions to try, the table of the bit-parallel search would cost more than it saves.
+        if text.len() < self.len + BYTE_VALUES {
+            return text.windows(self.len).position(|window| self.matches(window));
+        }
+        self.find_bit_parallel(text)
+    }
+
+    /// The shift-and algorithm (Baeza-Yates and Gonnet, "A new approach to text searching", 1992). Bit N of the state
+    /// is set if the segment's first N + 1 positions match the bytes just read.
+    fn find_bit_parallel(&self, text: &[u8]) -> Option<usize> {
+        let words = self.len.div_ceil(64);
+        let masks = self.masks(words);
+        let mut state = vec![0_u64; words];
+        let last_bit = 1_u64 << ((self.len - 1) % 64);
+        let end = text.iter().position(|&byte| {
+            let mut carry = 1;
+            for (word, mask) in state.iter_mut().zip(&masks[usize::from(byte) * words..]) {
+                let shifted = (*word << 1) | carry;
+                carry = *word >> 63;
+                *word = shifted & mask;
+            }
+            state[words - 1] & last_bit != 0
+        });
+        end.map(|end| end + 1 - self.len)
+    }
+
+    /// Returns, for each byte value, `words` words with a bit for each position that accepts it.
+    fn masks(&self, words: usize) -> Vec<u64> {
+        let mut masks = vec![0_u64; BYTE_VALUES * words];
+        let mut accept = |at: usize, byte: u8| masks[usize::from(byte) * words + at / 64] |= 1 << (at % 64);
+        let mut at = 0;
+        let wildcards = self.wildcards.iter().map(|(literal, class)| (literal, Some(class)));
+        for (literal, class) in wildcards.chain([(&self.tail, None)]) {
+            for &byte in literal {
+                accept(at, byte);
+                at += 1;
+            }
+            for byte in (0..=u8::MAX).filter(|&byte| class.is_some_and(|class| class.contains(byte))) {
+                accept(at, byte);
+            }
+            at += 1;
+        }
+        masks
     }
 }
 
@@ -196,8 +240,6 @@ impl ByteSet {
 
 #[cfg(test)]
 mod tests {
-    use quorate_base::limits::KEY_BYTES_MAX;
-
     use super::*;
 
     fn matches(pattern: &str, key: &str) -> bool {
@@ -222,14 +264,14 @@ mod tests {
 
     #[test]
     fn many_stars_do_not_cause_backtracking() {
-        let key = "a".repeat(KEY_BYTES_MAX);
-        let pattern = "a*".repeat(KEY_BYTES_MAX / 2);
+        let key = "a".repeat(GLOB_SEARCHED_BYTES_MAX);
+        let pattern = "a*".repeat(GLOB_SEARCHED_BYTES_MAX / 2);
         assert!(matches(&pattern, &key));
         assert!(!matches(&format!("{pattern}b"), &key));
     }
 
     #[test]
-    fn patterns_longer_than_a_key_match() {
+    fn long_literal_patterns_match() {
         let long = "a".repeat(1 << 18);
         for pattern in [long.clone(), format!("{long}*"), format!("*{long}"), format!("*{long}*")] {
             assert!(matches(&pattern, &long) && !matches(&pattern, &long[1..]));
@@ -240,10 +282,10 @@ mod tests {
     }
 
     #[test]
-    fn limits_reject_only_patterns_that_match_no_key() {
+    fn only_patterns_above_the_limits_are_rejected() {
         let searched = |len| format!("*{}*", "?".repeat(len));
-        assert!(matches(&searched(KEY_BYTES_MAX), &"a".repeat(KEY_BYTES_MAX)));
-        assert!(matches(&("*?".repeat(KEY_BYTES_MAX) + "*"), &"a".repeat(KEY_BYTES_MAX)));
+        assert!(matches(&searched(GLOB_SEARCHED_BYTES_MAX), &"a".repeat(GLOB_SEARCHED_BYTES_MAX)));
+        assert!(matches(&("*?".repeat(GLOB_SEARCHED_BYTES_MAX) + "*"), &"a".repeat(GLOB_SEARCHED_BYTES_MAX)));
         assert!(Glob::try_new(searched(GLOB_SEARCHED_BYTES_MAX + 1).as_bytes()).is_err());
         assert!(Glob::try_new("?".repeat(GLOB_WILDCARDS_MAX + 1).as_bytes()).is_err());
     }
@@ -273,6 +315,13 @@ mod tests {
             let mut rest = pattern.as_bytes();
             let tokens: Vec<_> = std::iter::from_fn(|| next_token(&mut rest)).collect();
             proptest::prop_assert_eq!(glob.matches(key.as_bytes()), naive_match(&tokens, key.as_bytes()));
+        }
+
+        #[test]
+        fn bit_parallel_search_finds_the_first_match(pattern in "[a?]{1,140}b?", text in "(a{0,150}[bc]){0,4}") {
+            let segment = &Glob::new(pattern.as_bytes()).segments[0];
+            let expected = text.as_bytes().windows(segment.len).position(|window| segment.matches(window));
+            proptest::prop_assert_eq!(segment.find_bit_parallel(text.as_bytes()), expected);
         }
 
         #[test]

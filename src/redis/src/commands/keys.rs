@@ -8,8 +8,8 @@ use quorate_state::command::{Command, Condition, Content, Copy, Delete, Rejectio
 use quorate_state::map::{Entry, ValuePart};
 
 use super::args::{
-    PlanResult, at_least, exactly, fallback_reply, is_keyword, key, keys, read_metadata, small_integer,
-    syntax_error, write_one,
+    PlanResult, at_least, exactly, fallback_reply, is_keyword, key, read_keys, read_metadata, small_integer,
+    storable_keys, syntax_error, write_one,
 };
 use super::spec::{DataCommand, GROW, KeyPositions, READ_FAST, Spec, WRITE, WRITE_FAST};
 use crate::plan::{Applied, Context, Plan, ReadReplyBuilder, WriteReplyBuilder};
@@ -51,7 +51,10 @@ pub(super) const COMMANDS: &[DataCommand] = &[
 /// Plans `DEL` and `UNLINK`, which are identical here. Each key is a separate store command.
 fn del(context: &Context, args: &[Bytes]) -> PlanResult {
     let delete = |key| Command::Delete(Delete { key, condition: Condition::None });
-    let commands = keys(context, args)?.into_iter().map(delete).collect();
+    let commands: Few<Command> = storable_keys(context, args).into_iter().map(delete).collect();
+    if commands.is_empty() {
+        return Ok(Plan::Immediate(Value::Int(0)));
+    }
     Ok(Plan::Write { commands, builder: WriteReplyBuilder::new(|_, applied| deleted(applied)) })
 }
 
@@ -71,7 +74,7 @@ fn exists(context: &Context, args: &[Bytes]) -> PlanResult {
     let builder = ReadReplyBuilder::new(|_, found| {
         Value::count(found.iter().filter(|found| found.entry.is_some()).count())
     });
-    Ok(Plan::Read { keys: keys(context, args)?, part: ValuePart::Metadata, builder })
+    Ok(read_keys(context, args, ValuePart::Metadata, builder))
 }
 
 fn key_type(context: &Context, args: &[Bytes]) -> PlanResult {

@@ -1,7 +1,6 @@
 //! `MSET` and `MSETNX`: set several keys atomically.
 
 use bytes::Bytes;
-use quorate_base::limits::TXN_COMMANDS_MAX;
 use quorate_state::command::{Command, Condition, Expiry, Rejection, Reply};
 
 use super::args::{PlanResult, arity_error, fallback_reply, key, value, write_one};
@@ -47,10 +46,6 @@ fn pairs(context: &Context, args: &[Bytes], command: &str) -> Result<Vec<Command
 
 fn all_set(reply: Reply, success: Value) -> Value {
     match reply {
-        // Each value is within the size limit, so `TooLarge` means too many keys.
-        Reply::Rejected(Rejection::TooLarge) => {
-            Value::err(format_args!("too many keys: at most {TXN_COMMANDS_MAX} can be set atomically"))
-        }
         Reply::Written(_) | Reply::Done => success,
         Reply::Many(replies) => {
             let failure = replies.into_iter().find(|reply| !matches!(reply, Reply::Written(_)));

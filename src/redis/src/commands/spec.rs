@@ -2,7 +2,9 @@
 //! of the command table, and the source of `COMMAND`, `COMMAND DOCS` and the command reference.
 
 use bytes::Bytes;
+use quorate_base::key::check_user_key;
 
+use super::args::read_keys;
 use crate::plan::{Context, Plan, Planner};
 use crate::protocol::Value;
 
@@ -64,6 +66,8 @@ pub enum Property {
     RangeRead,
     /// Planning the command can take as long as decoding the largest value, even if the request is short.
     SlowToPlan,
+    /// Building the reply encodes the whole value of the key.
+    EncodesValue,
 }
 
 /// The permission that a command needs, before the keys of its plan are checked.
@@ -285,6 +289,22 @@ impl DataCommand {
     /// # Errors
     /// The error reply for invalid arguments.
     pub fn plan(&self, context: &Context, args: &[Bytes]) -> Result<Plan, Value> {
+        self.run_planner(context, args).or_else(|error| self.plan_overlong_read(context, args).ok_or(error))
+    }
+
+    /// Plans the read of a single key above the length limit, which is never stored, as the read of a missing key.
+    fn plan_overlong_read(&self, context: &Context, args: &[Bytes]) -> Option<Plan> {
+        let (name, rest) = args.split_first()?;
+        if self.spec.keys != KeyPositions::ONE || check_user_key(name).is_ok() {
+            return None;
+        }
+        // The key does not affect the reply, so any valid one can stand in for it.
+        let renamed = [&[Bytes::new()][..], rest].concat();
+        let Ok(Plan::Read { part, builder, .. }) = self.run_planner(context, &renamed) else { return None };
+        Some(read_keys(context, &args[..1], part, builder))
+    }
+
+    fn run_planner(&self, context: &Context, args: &[Bytes]) -> Result<Plan, Value> {
         match self.planner {
             Some(planner) => planner(context, args),
             None => super::collections::plan(self.spec.name, context, args),

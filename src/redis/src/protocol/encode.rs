@@ -3,7 +3,9 @@
 //! Every [`Value`] is written as exactly one reply, whatever it contains: line breaks in simple strings and
 //! errors are replaced.
 
-use bytes::{BufMut, BytesMut};
+use std::vec::IntoIter;
+
+use bytes::{BufMut, Bytes, BytesMut};
 
 use super::Value;
 
@@ -71,6 +73,102 @@ pub fn put(out: &mut BytesMut, value: &Value, protocol: RespVersion) {
         (Value::Bool(is), RespVersion::Resp3) => line(out, b'#', if *is { b"t" } else { b"f" }),
         (Value::Verbatim(text), RespVersion::Resp2) => bulk(out, text.as_bytes()),
         (Value::Verbatim(text), RespVersion::Resp3) => verbatim(out, text),
+    }
+}
+
+/// Encodes a large reply piece by piece, to the same bytes as [`put`], and frees its elements along the way.
+#[derive(Debug, Default)]
+pub struct PieceEncoder {
+    protocol: RespVersion,
+    /// A stack, whose top is encoded next.
+    pending: Vec<Pending>,
+}
+
+#[derive(Debug)]
+enum Pending {
+    Raw(Bytes),
+    Value(Value),
+    Values(IntoIter<Value>),
+    Pairs { pairs: IntoIter<(Value, Value)>, is_nested: bool },
+}
+
+impl PieceEncoder {
+    /// Creates an encoder that begins with `value`, if there is one.
+    pub fn new(value: Option<Value>, protocol: RespVersion) -> Self {
+        Self { protocol, pending: value.into_iter().map(Pending::Value).collect() }
+    }
+
+    /// Returns whether everything has been encoded.
+    pub fn is_done(&self) -> bool {
+        self.pending.is_empty()
+    }
+
+    /// Continues with the elements of `part`, a part of an aggregate. For the first part, `total` is the number of
+    /// elements in all parts, and the aggregate's header is appended to `out`.
+    pub fn add_part(&mut self, out: &mut BytesMut, part: Value, total: Option<usize>) {
+        let is_resp3 = self.protocol == RespVersion::Resp3;
+        let of_pairs =
+            |pairs: Vec<(Value, Value)>, is_nested| Pending::Pairs { pairs: pairs.into_iter(), is_nested };
+        let (kind, factor, elements) = match part {
+            Value::Set(values) if is_resp3 => (b'~', 1, Pending::Values(values.into_iter())),
+            Value::Array(values) | Value::Set(values) => (b'*', 1, Pending::Values(values.into_iter())),
+            Value::Map(pairs) | Value::Named(pairs) if is_resp3 => (b'%', 1, of_pairs(pairs, false)),
+            Value::Pairs(pairs) if is_resp3 => (b'*', 1, of_pairs(pairs, true)),
+            Value::Named(pairs) => (b'*', 1, of_pairs(pairs, true)),
+            Value::Map(pairs) | Value::Pairs(pairs) => (b'*', 2, of_pairs(pairs, false)),
+            other => return put(out, &other, self.protocol),
+        };
+        if let Some(total) = total {
+            length(out, kind, factor * total);
+        }
+        self.pending.push(elements);
+    }
+
+    /// Appends to `out` until it has about `bytes` bytes, or everything has been encoded.
+    pub fn write(&mut self, out: &mut BytesMut, bytes: usize) {
+        while out.len() < bytes
+            && let Some(next) = self.pending.pop()
+        {
+            match next {
+                Pending::Raw(mut raw) => {
+                    let len = raw.len().min(bytes - out.len());
+                    out.put_slice(&raw.split_to(len));
+                    if !raw.is_empty() {
+                        self.pending.push(Pending::Raw(raw));
+                    }
+                }
+                Pending::Value(value) => self.begin(out, value, bytes),
+                Pending::Values(mut values) => {
+                    let Some(value) = values.next() else { continue };
+                    self.pending.push(Pending::Values(values));
+                    self.begin(out, value, bytes);
+                }
+                Pending::Pairs { mut pairs, is_nested } => {
+                    let Some((one, other)) = pairs.next() else { continue };
+                    if is_nested {
+                        array(out, 2);
+                    }
+                    self.pending.extend([Pending::Pairs { pairs, is_nested }, Pending::Value(other)]);
+                    self.begin(out, one, bytes);
+                }
+            }
+        }
+    }
+
+    fn begin(&mut self, out: &mut BytesMut, value: Value, piece_bytes: usize) {
+        let total = match &value {
+            Value::Array(values) | Value::Set(values) => Some(values.len()),
+            Value::Map(pairs) | Value::Pairs(pairs) | Value::Named(pairs) => Some(pairs.len()),
+            _ => None,
+        };
+        match value {
+            Value::Bulk(text) if text.len() > piece_bytes => {
+                bulk_length(out, text.len());
+                self.pending.extend([Pending::Raw(Bytes::from_static(b"\r\n")), Pending::Raw(text)]);
+            }
+            Value::Encoded(raw) => self.pending.push(Pending::Raw(raw)),
+            value => self.add_part(out, value, total),
+        }
     }
 }
 
@@ -191,6 +289,14 @@ mod tests {
             let mut out = BytesMut::new();
             put(&mut out, value, protocol);
             assert_eq!(out, expected.as_bytes(), "{protocol:?}");
+            let mut encoder = PieceEncoder::new(Some(value.clone()), protocol);
+            let mut joined = Vec::new();
+            while !encoder.is_done() {
+                let mut piece = BytesMut::new();
+                encoder.write(&mut piece, 2);
+                joined.extend_from_slice(&piece);
+            }
+            assert_eq!(joined, expected.as_bytes(), "{protocol:?} in pieces");
         }
     }
 
@@ -215,6 +321,8 @@ mod tests {
         assert_put(&Value::Double(2e-7), "$5\r\n2e-07\r\n", ",2e-07\r\n");
         let pairs = Value::Pairs(vec![(Value::text("a"), Value::Int(1))]);
         assert_put(&pairs, "*2\r\n$1\r\na\r\n:1\r\n", "*1\r\n*2\r\n$1\r\na\r\n:1\r\n");
+        let named = Value::Named(vec![(Value::text("a"), Value::Int(1))]);
+        assert_put(&named, "*1\r\n*2\r\n$1\r\na\r\n:1\r\n", "%1\r\n$1\r\na\r\n:1\r\n");
         assert_put(&Value::Bool(true), ":1\r\n", "#t\r\n");
         assert_put(&Value::Verbatim("ab".into()), "$2\r\nab\r\n", "=6\r\ntxt:ab\r\n");
     }

@@ -10,7 +10,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_u64, put_varint};
 use quorate_base::key::Key;
-use quorate_base::limits::TXN_COMMANDS_MAX;
 use quorate_base::{NodeId, mutant};
 use quorate_common::error::Result;
 use quorate_node::limits::BROADCAST_TIMEOUT;
@@ -73,7 +72,7 @@ pub(crate) async fn write(
     // One version per slot is enough, because a slot is never split between groups.
     let slots: BTreeMap<_, _> = keys.iter().map(|key| (key.slot(), key)).collect();
     let command_count = txn.commands.len();
-    if slots.is_empty() || command_count + slots.len() > TXN_COMMANDS_MAX {
+    if slots.is_empty() {
         return Ok((commit(node, txn, latches, delegation, deadline).await?, None));
     }
     txn.commands.extend(slots.values().map(|&key| Command::NextVersion(NextVersion { key: key.clone() })));

@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use quorate_common::client_memory::MemoryCharge;
+use quorate_common::error::Error;
 use quorate_common::task_supervision::{YieldBudget, poll_only_when_woken};
 use quorate_net::tls::Stream;
 use quorate_redis::commands::args::above_value_max;
@@ -36,6 +37,7 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::blocking::BlockedCommand;
 use crate::client_registry::RespClient;
+use crate::large_reply::LargeReply;
 use crate::limits::{
     RESP_BATCH_BYTES_MAX, RESP_BATCH_COMMANDS_MAX, RESP_LINGER_TIMEOUT, RESP_OUTPUT_BYTES_MAX,
     RESP_OUTPUT_PAUSE_BYTES, RESP_OUTPUT_PAUSE_TIMEOUT, RESP_POOLED_BUFFER_BYTES_MAX,
@@ -59,6 +61,8 @@ enum CloseReason {
     Stalled,
     /// Client buffers exceed their total memory limit, and this client's are among the largest.
     Evicted,
+    /// The rest of a partly sent reply is unavailable. RESP has no way to report that.
+    Truncated(Box<Error>),
 }
 
 /// A connection with its buffers.
@@ -98,7 +102,8 @@ pub(crate) async fn serve(
     let clients = shared.clients(listener_kind);
     let client = clients.register(stream.peer_addr()?, stream.local_addr()?);
     let registration = Registration(shared.clone(), listener_kind, client.id);
-    let session = Session::new(client.clone(), listener_kind, &shared.config);
+    let mut session = Session::new(client.clone(), listener_kind, &shared.config);
+    session.streams_replies = true;
     let mut connection = Connection::new(stream, session, shared);
     let served = async {
         let reason = connection.serve(pin!(poll_only_when_woken(next_signal(&client, stopping)))).await;
@@ -277,6 +282,9 @@ impl Connection {
                 .await;
             self.session.charge_state();
             self.send()?;
+            if let Some(reply) = self.session.large_reply.take() {
+                Box::pin(self.stream_reply(reply)).await?;
+            }
             if self.session.closing {
                 return Err(CloseReason::ByCommand);
             }
@@ -287,6 +295,21 @@ impl Connection {
             if at < frames.len() || !self.input.is_empty() {
                 self.pause_for_reader().await?;
                 self.time_slice.yield_if_exhausted().await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Encodes the rest of a large reply as the client reads it.
+    async fn stream_reply(&mut self, mut reply: Box<LargeReply>) -> Result<(), CloseReason> {
+        while let Some(piece) =
+            reply.next_piece().await.map_err(|error| CloseReason::Truncated(Box::new(error)))?
+        {
+            self.output.extend_from_slice(&piece);
+            self.send()?;
+            self.pause_for_reader().await?;
+            while self.output.len() >= RESP_OUTPUT_BYTES_MAX {
+                self.send_when_writable().await?;
             }
         }
         Ok(())
@@ -356,7 +379,7 @@ impl Connection {
                 }
             },
             reply = client.unblocked() => blocked.finish_with(reply),
-            () = blocked.wait(node) => {}
+            () = blocked.wait(node, &self.shared.blocked) => {}
             message = message => return Ok(Some(message)),
         }
         Ok(None)
@@ -552,6 +575,10 @@ impl Connection {
         let mut is_idle = matches!(reason, CloseReason::ByServer) && !self.received_during_shutdown;
         match reason {
             CloseReason::Disconnected | CloseReason::Evicted => return Ok(()),
+            CloseReason::Truncated(error) => {
+                tracing::warn!(%addr, %error, "disconnected a Redis client in the middle of a large reply");
+                return Ok(());
+            }
             CloseReason::Stalled => {
                 self.shared.metrics.stalled.fetch_add(1, Relaxed);
                 let bytes = self.output.len();

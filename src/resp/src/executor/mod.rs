@@ -10,6 +10,7 @@ mod prepare;
 mod read_through;
 mod run;
 mod script_batch;
+mod send_reply;
 mod set_fast_path;
 mod tracking_invalidations;
 mod unbatched;
@@ -18,6 +19,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use quorate_base::blocking;
 use quorate_base::key::Key;
 use quorate_common::config::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
@@ -31,21 +33,22 @@ use quorate_node::{CompletedRequest, LoadedKey, Node, Read, ReadOk, WriteOk};
 use quorate_redis::commands::spec::{DataCommand, Property};
 use quorate_redis::errors;
 use quorate_redis::plan::{Context, KeyspaceOp, PopPlan, ReadReplyBuilder, WriteReplyBuilder};
+use quorate_redis::protocol::Value;
 use quorate_redis::protocol::parse::Frame;
-use quorate_redis::protocol::{Value, encode};
 use quorate_state::command::{Command, Encode, Reply};
 use quorate_state::map::ValuePart;
 use quorate_util::outcome::Outcome;
 use tokio::time::Instant;
 
 use self::run::{CommandRun, Step, is_cheap_read};
+use crate::large_reply::is_heavy;
 use crate::limits::{
-    RESP_BATCH_COMMANDS_MAX, RESP_IN_PLACE_BYTES_MAX, RESP_LOGGED_VALUE_BYTES_MAX, RESP_POOLED_ARGUMENTS_MAX,
+    RESP_BATCH_COMMANDS_MAX, RESP_LOGGED_VALUE_BYTES_MAX, RESP_POOLED_ARGUMENTS_MAX,
     RESP_RUN_TXN_COMMANDS_MAX,
 };
 use crate::reply::{hit_reply_limit, read_reply, write_reply};
 use crate::server::ServerCommand;
-use crate::session::{ListenerKind, ReplyMode, Session};
+use crate::session::{ListenerKind, Session};
 use crate::{RespShared, acl, command_table, transaction};
 
 /// A command that has been validated and planned. `Step`, `Read` and `Write` always join a run. Most others are
@@ -196,7 +199,7 @@ impl Executor<'_> {
         let frames = match self.load_missing(&frames[at..]).await {
             Ok(loaded) => &frames[..at + loaded],
             Err(error) => {
-                self.send_reply(&error, out).await;
+                self.send_reply(error, true, out).await;
                 return at + 1;
             }
         };
@@ -288,7 +291,7 @@ impl Executor<'_> {
                     let elapsed = self.started_at.elapsed();
                     self.shared.metrics.record_call(row, reply.as_ref().unwrap_or(&Value::OK), elapsed);
                     if let Some(reply) = reply {
-                        self.send_reply(&reply, out).await;
+                        self.send_reply(reply, true, out).await;
                     }
                     return at + 1;
                 }
@@ -378,6 +381,19 @@ impl Executor<'_> {
                         self.session.rewind_transaction();
                         return completed;
                     }
+                    if is_heavy(results) {
+                        let results: Vec<_> = found.by_ref().take(count).collect();
+                        // The later reads are repeated, so that their results do not wait for a slow client.
+                        if !found.as_slice().is_empty() {
+                            blocking::free(found);
+                        }
+                        Box::pin(self.send_heavy_read(row, results, shape, out)).await;
+                        if completed + 1 < commands {
+                            self.session.run_commands_max = completed + 1;
+                            self.session.rewind_transaction();
+                        }
+                        return completed + 1;
+                    }
                     read_reply(&self.context, found.by_ref().take(count), shape)
                 }
                 Step::Exec(_, exec) => {
@@ -390,7 +406,7 @@ impl Executor<'_> {
                 self.session.has_large_reads = largest_read > RESP_LOGGED_VALUE_BYTES_MAX;
             }
             self.shared.metrics.record_call(row, &reply, elapsed);
-            self.send_reply(&reply, out).await;
+            self.send_reply(reply, completed + 1 == commands, out).await;
             time_slice.yield_if_exhausted().await;
         }
         commands
@@ -435,28 +451,6 @@ impl Executor<'_> {
         self.session.has_async_write |=
             allows_async_ack && written.iter().flatten().any(|ok| ok.reply == Reply::Done);
         written
-    }
-
-    /// Writes a reply. A large array is encoded in time slices, so that other tasks can run.
-    async fn send_reply(&mut self, reply: &Value, out: &mut BytesMut) {
-        let protocol = self.session.protocol;
-        let bytes = reply.bytes();
-        if self.session.reply_mode == ReplyMode::On && !self.session.reserve_output(out.len() + bytes) {
-            return;
-        }
-        match reply {
-            Value::Array(values)
-                if self.session.reply_mode == ReplyMode::On && bytes > RESP_IN_PLACE_BYTES_MAX =>
-            {
-                let mut time_slice = YieldBudget::start();
-                encode::array(out, values.len());
-                for value in values {
-                    encode::put(out, value, protocol);
-                    time_slice.yield_if_exhausted().await;
-                }
-            }
-            _ => self.session.write_reply(reply, out),
-        }
     }
 }
 

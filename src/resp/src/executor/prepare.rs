@@ -14,6 +14,7 @@ use super::{Executor, PreparedCommand, Step};
 use crate::command_table::{CommandEntry, CommandKind};
 use crate::limits::RESP_SERVER_ARGUMENTS_MAX;
 use crate::reply::unknown_command;
+use crate::scripting::offload::{is_offloaded, is_slow_to_plan};
 use crate::server::ServerCommand;
 use crate::session::ListenerKind;
 use crate::{acl, databases, redirect, server, transaction};
@@ -131,6 +132,10 @@ impl Executor<'_> {
     /// Queues a data command, unless the caller lacks permission for it. As in Redis, other errors are
     /// reported by `EXEC`.
     fn queue_data(&mut self, command: &DataCommand, frame: &Frame) -> Result<PreparedCommand, Value> {
+        // The worker thread checks the permission when it plans the command.
+        if is_slow_to_plan(&command.spec, &frame[1..]) {
+            return self.queue(frame);
+        }
         let context = self.queue_context();
         let plan = command.plan(&context, &frame[1..]);
         if let Ok(plan) = &plan {
@@ -140,9 +145,15 @@ impl Executor<'_> {
     }
 
     fn plan(&self, command: &'static DataCommand, arguments: &[Bytes]) -> Result<PreparedCommand, Value> {
+        if is_slow_to_plan(&command.spec, arguments) {
+            return Ok(PreparedCommand::Steps(command));
+        }
         let context = Context { seed: random::bits64(), ..self.context };
         let plan = databases::plan(self.node, command, &context, arguments)?;
         acl::check_plan(self.node.authenticator(), &self.caller, &command.spec, &self.context, &plan)?;
+        if is_offloaded(self.node, &command.spec, &plan) {
+            return Ok(PreparedCommand::Steps(command));
+        }
         Ok(match plan {
             Plan::Immediate(value) => PreparedCommand::Step(Step::Ready(value)),
             Plan::Read { keys, part, builder } if self.node.spans_groups(&keys) => {

@@ -26,9 +26,9 @@ impl Executor<'_> {
         let replies = script::eval_batch(&mut call, &requests).await;
         let executed = replies.len();
         let elapsed = self.started_at.elapsed();
-        for ((entry, ..), reply) in calls.iter().zip(replies) {
+        for (at, ((entry, ..), reply)) in calls.iter().zip(replies).enumerate() {
             self.shared.metrics.record_call(Some(entry.row), &reply, elapsed);
-            self.send_reply(&reply, out).await;
+            self.send_reply(reply, at + 1 == executed, out).await;
         }
         executed
     }

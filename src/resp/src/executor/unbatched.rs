@@ -103,7 +103,7 @@ impl Executor<'_> {
         let mut found = self.node.read_consistent(reads, self.deadline()).await;
         uncached.complete(&mut found);
         self.record_versions(&tracked, &found);
-        read_reply(&self.context, found.into_iter(), builder)
+        self.build_read_reply(found, builder).await
     }
 
     /// Attempts a blocking `XREADGROUP`. Reads the streams first, so an idle consumer costs no log entry.

@@ -12,7 +12,7 @@ use quorate_base::GroupId;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_value, put_varint};
 use quorate_common::error::{Error, ErrorKind};
 use quorate_net::auth::Caller;
-use quorate_node::limits::KEY_WAIT_MARGIN_MAX;
+use quorate_node::limits::{KEY_WAIT_MARGIN_MAX, REQUEST_TIMEOUT_DEFAULT};
 use quorate_node::{DelegatedProposal, Delegation, Node};
 use quorate_redis::errors;
 use quorate_redis::lua::{Script, ScriptCall};
@@ -28,6 +28,7 @@ use super::commands::no_script;
 use super::overlay::{Actor, Origin};
 use super::scheduler::{JobReplies, JobStep, ScriptJob, StepWork};
 use crate::command_table::CommandKind;
+use crate::limits::SCRIPT_EXTENSION_MAX;
 use crate::{RespShared, acl, command_table};
 
 /// Response tag: nothing was changed, because the receiver does not know the token or the job failed.
@@ -105,6 +106,12 @@ pub(super) async fn run(
         StepWork::Script(call) => call.is_read_only,
     });
     let proposal = (!is_read_only).then(|| node.delegate(group));
+    // The leader extends the deadline of a command on large values. The call still ends if that node fails.
+    let respond_by = if job.has_only_commands() {
+        deadline + SCRIPT_EXTENSION_MAX + REQUEST_TIMEOUT_DEFAULT
+    } else {
+        deadline
+    };
     // Sends only the SHA-1s first, and the script texts if the leader does not have them.
     for with_texts in [false, true] {
         let request = ForwardRequest {
@@ -117,7 +124,7 @@ pub(super) async fn run(
             proposal: proposal.as_ref().map(|proposal| (group, proposal.tag())),
             steps: forwarded_steps(steps, with_texts)?,
         };
-        match node.send_script(leader, &first, request.encode(), deadline).await {
+        match node.send_script(leader, &first, request.encode(), respond_by).await {
             Ok(response) => match response.first().copied() {
                 Some(UNKNOWN_SCRIPT) => continue,
                 Some(NOT_EXECUTED) | None => return None,
@@ -132,7 +139,8 @@ pub(super) async fn run(
             Err(_) => return None,
         }
         // The writes may have been committed. The job may run again only if the group rules that out.
-        return recover(proposal.as_ref()?, steps.len(), deadline).await;
+        let recover_by = deadline.max(respond_by.min(Instant::now() + REQUEST_TIMEOUT_DEFAULT));
+        return recover(proposal.as_ref()?, steps.len(), recover_by).await;
     }
     None
 }

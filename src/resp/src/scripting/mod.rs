@@ -12,7 +12,9 @@
 pub(crate) mod commands;
 mod execute;
 mod forward;
+pub(crate) mod offload;
 mod overlay;
+mod queues;
 mod scheduler;
 mod thread_pool;
 

@@ -15,21 +15,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_base::key::Key;
-use quorate_base::limits::{TXN_COMMANDS_MAX, TXN_PREPARED_BYTES_MAX};
 use quorate_base::mutant;
 use quorate_base::slot::Slot;
 use quorate_common::Few;
 use quorate_common::config::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_net::auth::{Caller, Denied};
-use quorate_node::{Delegation, Latches, Node, Read};
+use quorate_node::{Delegation, Latches, Node, Read, StagedWrites};
 use quorate_redis::commands;
 use quorate_redis::commands::collections::script_rejection;
 use quorate_redis::commands::spec::DataCommand;
 use quorate_redis::lua::{LimitExceeded, Script, ScriptHost};
 use quorate_redis::plan::{Applied, Context, Plan, PopPlan, ReadResult};
 use quorate_redis::protocol::Value;
-use quorate_state::command::{Access, Command, Condition, Rejection, Reply, Txn};
+use quorate_state::command::{Access, Command, Condition, Content, Rejection, Reply, Txn};
 use quorate_state::map::{DryRun, Entry, ValuePart};
 use quorate_state::reply_budget::ReplyBudget;
 use quorate_util::{clock, random};
@@ -38,7 +37,7 @@ use tokio::time::Instant;
 
 use self::memory::MemoryCheck;
 pub(super) use self::server_commands::Origin;
-use super::scheduler::panicked;
+use super::scheduler::{deadline_exceeded, panicked};
 use crate::command_table::{CommandEntry, CommandKind};
 use crate::commit_order::{self, Message, Publication};
 use crate::databases;
@@ -84,7 +83,15 @@ pub(super) struct Overlay {
     write_budget: ReplyBudget,
     /// The read set: for each key read, the condition that it is unchanged.
     read_set: Vec<(Key, Condition)>,
+    /// The total length of the keys in `read_set`. A missing key takes no memory in `scratch`.
+    read_key_bytes: u64,
     read_requests: usize,
+    /// Whether a key in the read set is a large collection.
+    has_large_collections: bool,
+    /// The bytes of `scratch` that are large collections as they were read. They usually share a replica's memory.
+    shared_bytes: u64,
+    /// The size of the largest collection that one command has created. The limits on bytes exempt it.
+    largest_result_bytes: usize,
     /// The number of dry runs at other nodes so far.
     remote_calls: usize,
     /// The reason why nothing may be committed. A script cannot clear it by catching the error.
@@ -115,7 +122,11 @@ impl Overlay {
             publication: None,
             write_budget: ReplyBudget::new(SCRIPT_WRITE_BYTES_MAX),
             read_set: Vec::new(),
+            read_key_bytes: 0,
             read_requests: 0,
+            has_large_collections: false,
+            shared_bytes: 0,
+            largest_result_bytes: 0,
             remote_calls: 0,
             failed: None,
             actor,
@@ -144,6 +155,14 @@ impl Overlay {
 
     pub(super) fn deadline(&self) -> Instant {
         self.deadline
+    }
+
+    pub(super) fn set_deadline(&mut self, deadline: Instant) {
+        self.deadline = deadline;
+    }
+
+    pub(super) fn has_large_collections(&self) -> bool {
+        self.has_large_collections
     }
 
     /// Lets the following commands run for `limit` in total, but not past the deadline.
@@ -207,7 +226,10 @@ impl Overlay {
         if keys.is_empty() {
             return Ok(());
         }
-        if self.read_set.len() + keys.len() > SCRIPT_KEYS_MAX || self.scratch.bytes() > SCRIPT_DATA_BYTES_MAX
+        let own_bytes =
+            self.scratch.bytes().saturating_sub(self.shared_bytes + self.largest_result_bytes as u64);
+        if self.read_set.len() + keys.len() > SCRIPT_KEYS_MAX
+            || own_bytes.max(self.read_key_bytes) > SCRIPT_DATA_BYTES_MAX
         {
             let detail = "the script accesses too many keys or too much data for one transaction";
             return Err(too_large.cloned().unwrap_or_else(|| Value::err(detail)));
@@ -218,7 +240,7 @@ impl Overlay {
             key: key.clone(),
             consistency,
             max_staleness,
-            part: self.part_to_load(key),
+            part: ValuePart::UnlessLarge,
         });
         let found = self.node.read_consistent(reads.collect(), self.deadline).await;
         self.read_requests += 1;
@@ -228,6 +250,7 @@ impl Overlay {
                 _ => Value::from(error),
             })?;
             self.read_set.push((key.clone(), found.unchanged()));
+            self.read_key_bytes += key.user_key().len() as u64;
             // A stale read reports the time of the last log entry, which may be a second old.
             let now_ms = found.time_ms.max(self.node.time_of(found.group));
             let before_ms = found
@@ -235,9 +258,20 @@ impl Overlay {
                 .as_ref()
                 .and_then(|entry| entry.deadline)
                 .map_or(now_ms, |deadline| deadline.saturating_sub(1));
-            let is_omitted = found.entry.as_ref().is_some_and(Entry::is_omitted);
-            self.scratch.add(&key, found.entry, now_ms.min(before_ms).max(found.time_ms));
-            if is_omitted && self.scratch.added_omitted().count() > SCRIPT_REMOTE_KEYS_MAX {
+            let omitted_version =
+                found.entry.as_ref().filter(|entry| entry.is_omitted()).map(|entry| entry.version);
+            self.has_large_collections |= omitted_version.is_some();
+            let local = omitted_version.and_then(|version| {
+                self.node.local_collection(&key, version).filter(|local| local.version == version)
+            });
+            let is_shared = local.is_some();
+            let bytes_before = self.scratch.bytes();
+            self.scratch.add(&key, local.or(found.entry), now_ms.min(before_ms).max(found.time_ms));
+            if is_shared {
+                self.shared_bytes += self.scratch.bytes() - bytes_before;
+            } else if omitted_version.is_some()
+                && self.scratch.added_omitted().count() > SCRIPT_REMOTE_KEYS_MAX
+            {
                 self.fetch(&key).await?;
             }
         }
@@ -282,10 +316,19 @@ impl Overlay {
         if let Command::Set(_) = command {
             growth = growth.max(command.bytes());
         }
+        if growth > self.largest_result_bytes && self.has_created_collection(command) {
+            growth = std::mem::replace(&mut self.largest_result_bytes, growth);
+        }
         if growth > prepaid_bytes {
             self.charge_write(growth - prepaid_bytes)?;
         }
         Ok(Applied { reply, time_ms: self.scratch.time_ms() })
+    }
+
+    /// Returns whether a command has just replaced the value of a key with a collection.
+    fn has_created_collection(&self, command: &Command) -> bool {
+        let entry = command.overwritten_key().and_then(|key| self.scratch.entry(key, &ValuePart::Metadata));
+        entry.is_some_and(|entry| matches!(entry.content, Content::Collection(_)))
     }
 
     /// Returns the bytes that a command processes because it names a source key more than once.
@@ -478,7 +521,8 @@ impl Overlay {
     }
 
     /// Commits the buffered writes if every key in the read set is unchanged and the `watched` conditions
-    /// hold. Returns `false` on a conflict.
+    /// hold. Returns `false` on a conflict. Staging large values extends the deadline, but the commit does not begin
+    /// after `commit_by`.
     ///
     /// # Errors
     /// Fails like any write.
@@ -487,8 +531,16 @@ impl Overlay {
         watched: &[(Key, Condition)],
         latches: Option<Latches>,
         delegation: Option<Delegation>,
+        staged: &mut StagedWrites,
+        commit_by: Instant,
     ) -> Result<bool> {
-        let commands = self.scratch.commands();
+        let mut commands =
+            self.scratch.commands_within(|one, other| !self.node.spans_groups(&[one.clone(), other.clone()]));
+        self.node.stage_writes(staged, &mut commands, &mut self.deadline).await?;
+        // The fence of a forwarded script expires, so its commit must not be arbitrarily late.
+        if Instant::now() > commit_by {
+            return Err(deadline_exceeded());
+        }
         mutant!(TrustDryRuns => self.read_set.retain(|(key, _)| !self.scratch.is_omitted(key)););
         let watched: Vec<_> = self.read_set.iter().chain(watched).cloned().collect();
         // A forwarded script that left no record may run again, so one that only publishes must commit too.
@@ -513,14 +565,11 @@ impl Overlay {
         match written.reply {
             Reply::Many(_) => Ok(true),
             Reply::Rejected(Rejection::VersionMismatch { .. } | Rejection::Locked) => Ok(false),
-            Reply::Rejected(Rejection::TooLarge) => Err(Error::not_applied(
-                ErrorKind::TooLarge,
-                format!(
-                    "the transaction is too large: the limit is {TXN_COMMANDS_MAX} writes, and \
-                     {TXN_PREPARED_BYTES_MAX} bytes per group if it spans groups; split the work into smaller \
-                     requests, and send FLUSHDB or FLUSHALL on its own"
-                ),
-            )),
+            // A staged value is missing, for example because its key has migrated to another group.
+            Reply::Rejected(Rejection::Aborted) => {
+                *staged = StagedWrites::default();
+                Ok(false)
+            }
             Reply::Rejected(rejection) => Err(Error::not_applied(ErrorKind::TooLarge, rejection.to_string())),
             _ => Err(Error::unknown(
                 ErrorKind::Internal,

@@ -1,9 +1,10 @@
-//! The script scheduler. It queues jobs by their first key, executes each queue in batches, and retries a
+//! The script scheduler. It queues jobs by their keys, executes each queue in batches, and retries a
 //! batch that conflicts with another writer.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
@@ -11,9 +12,9 @@ use parking_lot::Mutex;
 use quorate_base::key::Key;
 use quorate_common::config::Consistency;
 use quorate_common::error::{Error, ErrorKind};
-use quorate_node::Node;
 use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
-use quorate_redis::commands::spec::DataCommand;
+use quorate_node::{Node, StagedWrites};
+use quorate_redis::commands::spec::{DataCommand, Property};
 use quorate_redis::errors;
 use quorate_redis::lua::{self, Script, ScriptCall};
 use quorate_redis::plan::Context;
@@ -26,11 +27,12 @@ use tokio::time::Instant;
 use super::execute;
 use super::forward::{self, Delegator};
 use super::overlay::{Actor, Overlay};
+use super::queues::{Pushed, Queues, SharedKey, Waiting};
 use super::thread_pool::{WorkerError, WorkerPool};
 use crate::command_table;
 use crate::commit_order::{self, Message, Publication};
 use crate::limits::{
-    SCRIPT_BATCH_MAX, SCRIPT_BATCH_REPLY_BYTES_MAX, SCRIPTS_KNOWN_BYTES_MAX, SCRIPTS_WAITING_MAX,
+    SCRIPT_BATCH_REPLY_BYTES_MAX, SCRIPT_EXTENSION_MAX, SCRIPT_SHARED_KEYS_MAX, SCRIPTS_KNOWN_BYTES_MAX,
 };
 
 /// One command or script call within a job of the script scheduler.
@@ -72,13 +74,23 @@ struct QueuedJob {
     reply_tx: oneshot::Sender<JobReplies>,
 }
 
+/// The contention that a queue has seen since it was last empty. It selects how a cross-group batch begins, because a
+/// failed two-phase commit costs several round trips.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Contention {
+    None,
+    /// The previous batch may still have write intents, which a stale read would miss.
+    Queued,
+    /// There are other writers. An optimistic commit would wait behind their latches, fail, and then wait again.
+    Conflicted,
+}
+
 /// The script scheduler and script cache of a node.
 #[derive(Default)]
 pub(crate) struct ScriptScheduler {
     threads: WorkerPool,
     cache: Mutex<ScriptCache>,
-    /// The jobs waiting for each key that currently has a running batch.
-    queues: Mutex<BTreeMap<Key, VecDeque<QueuedJob>>>,
+    queues: Mutex<Queues<QueuedJob>>,
 }
 
 impl std::fmt::Debug for ScriptScheduler {
@@ -149,7 +161,13 @@ impl ScriptScheduler {
         let (reply_tx, reply_rx) = oneshot::channel();
         let queued = QueuedJob { job, reply_tx };
         match first {
-            None => drop(tokio::spawn(self.clone().execute_batch(node.clone(), vec![queued]))),
+            None => {
+                let (scheduler, node) = (self.clone(), node.clone());
+                tokio::spawn(async move {
+                    let mut contention = Contention::None;
+                    scheduler.execute_batch(&node, vec![queued], &mut contention).await;
+                });
+            }
             Some(key) => self.enqueue(node, key, queued)?,
         }
         let lost =
@@ -195,49 +213,40 @@ impl ScriptScheduler {
         replies
     }
 
-    /// Queues a job behind its first key, or starts it if no job is running on that key.
+    /// Queues a job behind a batch that uses its keys, or starts it if there is none.
     fn enqueue(self: &Arc<Self>, node: &Node, key: Key, queued: QueuedJob) -> Result<(), Value> {
-        let mut queues = self.queues.lock();
-        let Some(queue) = queues.get_mut(&key) else {
-            queues.insert(key.clone(), VecDeque::new());
-            drop(tokio::spawn(self.clone().serve(node.clone(), key, queued)));
-            return Ok(());
-        };
-        if queue.len() >= SCRIPTS_WAITING_MAX {
-            return Err(Value::Error("BUSY too many scripts are queued for this key; try again".to_owned()));
+        let shared_keys = queued.job.shared_keys(node);
+        // A job with watched keys runs alone, so that a failed condition can be attributed to it.
+        let runs_alone = !queued.job.watched.is_empty();
+        let pushed = self.queues.lock().push(&key, Waiting { job: queued, shared_keys, runs_alone });
+        match pushed {
+            Pushed::Started(first) => drop(tokio::spawn(self.clone().serve(node.clone(), key, first))),
+            Pushed::Queued => {}
+            Pushed::QueueFull => {
+                return Err(Value::Error(
+                    "BUSY too many scripts are queued for this key; try again".to_owned(),
+                ));
+            }
         }
-        queue.push_back(queued);
         Ok(())
     }
 
-    /// Executes the jobs of a key until its queue is empty.
+    /// Executes the jobs of a queue until it is empty.
     async fn serve(self: Arc<Self>, node: Node, key: Key, first: QueuedJob) {
         let mut next = vec![first];
+        let mut contention = Contention::None;
         while !next.is_empty() {
             // After a panic the queue must still be served, or the key would be blocked forever.
-            drop(AssertUnwindSafe(self.clone().execute_batch(node.clone(), next)).catch_unwind().await);
-            next = self.next_batch(&key);
+            drop(AssertUnwindSafe(self.execute_batch(&node, next, &mut contention)).catch_unwind().await);
+            contention = contention.max(Contention::Queued);
+            next = self.queues.lock().next_batch(&key);
         }
-    }
-
-    /// Takes the next batch from a key's queue. If the queue is empty, removes it.
-    fn next_batch(&self, key: &Key) -> Vec<QueuedJob> {
-        let mut queues = self.queues.lock();
-        let Some(queue) = queues.get_mut(key) else { return Vec::new() };
-        // A job with watched keys runs alone, so that a failed condition can be attributed to it.
-        let batch_len =
-            queue.iter().take(SCRIPT_BATCH_MAX).take_while(|next| next.job.watched.is_empty()).count();
-        let next: Vec<_> = queue.drain(..batch_len.max(1).min(queue.len())).collect();
-        if next.is_empty() {
-            queues.remove(key);
-        }
-        next
     }
 
     /// Executes jobs as one batch. If that fails and a retry is safe, retries each job separately.
-    async fn execute_batch(self: Arc<Self>, node: Node, queued: Vec<QueuedJob>) {
+    async fn execute_batch(&self, node: &Node, queued: Vec<QueuedJob>, contention: &mut Contention) {
         let (jobs, clients): (Vec<_>, Vec<_>) = queued.into_iter().map(|one| (one.job, one.reply_tx)).unzip();
-        let failed = match self.execute_and_publish(&node, &jobs).await {
+        let failed = match self.execute_and_publish(node, &jobs, contention).await {
             Ok(results) => {
                 for (client, result) in clients.into_iter().zip(results) {
                     let _ = client.send(result);
@@ -253,7 +262,7 @@ impl ScriptScheduler {
             return;
         }
         for (job, client) in jobs.into_iter().zip(clients) {
-            let results = self.execute_and_publish(&node, &[job]).await;
+            let results = self.execute_and_publish(node, &[job], contention).await;
             drop(client.send(results.map_or_else(|failed| Err(failed.reply), |mut all| all.remove(0))));
         }
     }
@@ -264,8 +273,10 @@ impl ScriptScheduler {
         &self,
         node: &Node,
         jobs: &[Arc<ScriptJob>],
+        contention: &mut Contention,
     ) -> Result<Vec<JobReplies>, BatchFailure> {
-        let (mut results, (publication, messages)) = self.execute_with_retries(node, jobs).await?;
+        let (mut results, (publication, messages)) =
+            self.execute_with_retries(node, jobs, contention).await?;
         let counts = commit_order::publish(node, publication, &messages).await;
         for (job, replies) in jobs.iter().zip(&mut results) {
             for (step, reply) in job.steps.iter().zip(replies.iter_mut().flatten()) {
@@ -283,11 +294,14 @@ impl ScriptScheduler {
         &self,
         node: &Node,
         jobs: &[Arc<ScriptJob>],
+        contention: &mut Contention,
     ) -> Result<(Vec<JobReplies>, (Option<Publication>, Vec<Message>)), BatchFailure> {
         // The first attempt uses stale reads, which are usually current. This is safe because the commit
         // validates every version that was read.
         let mut consistency = Consistency::Local;
-        let deadline = jobs.iter().map(|job| job.deadline).min().unwrap_or_else(Instant::now);
+        let mut deadline = jobs.iter().map(|job| job.deadline).min().unwrap_or_else(Instant::now);
+        let extended = deadline + SCRIPT_EXTENSION_MAX;
+        let mut staged = StagedWrites::default();
         let mut keys: Vec<Key> = jobs.iter().flat_map(|job| job.keys()).collect();
         let watched: &[_] = if let [job] = jobs { &job.watched } else { &[] };
         let not_committed = |reply| BatchFailure { reply, is_final: false };
@@ -295,17 +309,39 @@ impl ScriptScheduler {
             return Err(not_committed(timed_out()));
         }
         let mut latches = None;
+        if *contention != Contention::None && spans_groups(node, &keys) {
+            consistency = Consistency::Linearizable;
+            if *contention == Contention::Conflicted {
+                keys.sort_unstable();
+                keys.dedup();
+                latches = Some(node.latch(&keys, deadline).await?);
+            }
+        }
         loop {
+            let started_at = Instant::now();
             let identity = (jobs[0].actor.clone(), jobs[0].steps[0].context);
             let mut overlay = Overlay::new(node.clone(), identity, consistency, deadline);
             overlay.load(keys).await.map_err(not_committed)?;
             let batch = jobs.to_vec();
-            let executed = self.on_worker(node, deadline, move || execute::batch(&batch, overlay)).await;
+            // Unlike a script, a command always ends, so one on large values gets the time that it needs.
+            let is_long = jobs.iter().all(|job| job.has_only_commands())
+                && (overlay.has_large_collections() || jobs.iter().any(|job| job.is_slow_to_plan()));
+            if is_long {
+                overlay.set_deadline(extended);
+            }
+            let run_by = overlay.deadline();
+            let executed = self.on_worker(node, run_by, move || execute::batch(&batch, overlay)).await;
             let (mut overlay, results) = executed.map_err(not_committed)?;
+            if is_long {
+                overlay.set_deadline(deadline + started_at.elapsed());
+            }
             let delegation = forward::delegation(jobs, &results).map_err(not_committed)?;
-            if overlay.commit(watched, latches.take(), delegation).await? {
+            if overlay.commit(watched, latches.take(), delegation, &mut staged, extended).await? {
                 return Ok((results, overlay.into_messages()));
             }
+            // The latches must last for another attempt that is as long as this one.
+            let hold = if overlay.deadline() > deadline { 2 * started_at.elapsed() } else { Duration::ZERO };
+            deadline = overlay.deadline().min(extended);
             // The commit hit a conflict and changed nothing. If a watched key caused it, the transaction
             // aborts. Otherwise it is retried.
             if !watched.is_empty() && !node.are_unchanged(watched, deadline).await.unwrap_or(true) {
@@ -314,10 +350,11 @@ impl ScriptScheduler {
             if Instant::now() >= deadline {
                 return Err(BatchFailure::from(conflict_timeout()));
             }
+            *contention = Contention::Conflicted;
             consistency = Consistency::Linearizable;
             // The next attempt will probably access the same keys, so prefetch them in one request.
             keys = overlay.into_keys();
-            latches = Some(node.latch(&keys, deadline).await?);
+            latches = Some(node.latch(&keys, deadline + hold).await?);
         }
     }
 }
@@ -335,11 +372,24 @@ impl From<Error> for BatchFailure {
     }
 }
 
+fn spans_groups(node: &Node, keys: &[Key]) -> bool {
+    let Some((first, others)) = keys.split_first() else { return false };
+    let group = node.group_of(first).ok();
+    others.iter().any(|key| node.group_of(key).ok() != group)
+}
+
 fn conflict_timeout() -> Error {
     Error::not_applied(
         ErrorKind::Timeout,
         "timed out retrying the script: other clients kept changing its keys",
     )
+}
+
+pub(super) fn deadline_exceeded() -> Error {
+    let seconds = (REQUEST_TIMEOUT_DEFAULT + SCRIPT_EXTENSION_MAX).as_secs();
+    let detail =
+        format!("the large result was not transferred within {seconds} seconds; nothing was changed");
+    Error::not_applied(ErrorKind::Timeout, detail)
 }
 
 pub(super) fn timed_out() -> Value {
@@ -354,8 +404,28 @@ pub(super) fn panicked() -> Value {
 }
 
 impl ScriptJob {
+    /// Returns whether the job has neither scripts nor the time limit of a transaction.
+    pub(super) fn has_only_commands(&self) -> bool {
+        !self.is_transaction && self.steps.iter().all(|step| matches!(step.work, StepWork::Data(..)))
+    }
+
+    fn is_slow_to_plan(&self) -> bool {
+        let is_slow = |step: &JobStep| matches!(step.work, StepWork::Data(command, _) if command.spec.has(Property::SlowToPlan));
+        self.steps.iter().any(is_slow)
+    }
+
     fn keys(&self) -> impl Iterator<Item = Key> {
         self.steps.iter().flat_map(JobStep::keys)
+    }
+
+    /// Returns the job's first keys if they span groups.
+    fn shared_keys(&self, node: &Node) -> Vec<SharedKey> {
+        let keys: Vec<Key> = self.keys().take(SCRIPT_SHARED_KEYS_MAX).collect();
+        if !spans_groups(node, &keys) {
+            return Vec::new();
+        }
+        let Ok(group) = node.group_of(&keys[0]) else { return Vec::new() };
+        keys.into_iter().map(|key| (group, key)).collect()
     }
 }
 

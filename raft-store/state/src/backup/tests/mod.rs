@@ -1,3 +1,4 @@
+mod large_values;
 mod round_trip;
 
 use bytes::Bytes;
@@ -13,11 +14,15 @@ use crate::map::{CopiedKey, Lookup, Position, TtlMap};
 /// Returns all records of a map, as an incremental backup on top of the versions up to `known`.
 fn all(map: &TtlMap, known: impl Fn(Slot) -> u64 + Copy) -> Vec<BackupRecord> {
     let (mut all, mut from) = (Vec::new(), Some(Position::default()));
+    // With small chunks, many of the values count as large.
+    let mut writer = PageWriter::new(24);
+    let mut reader = PageReader::default();
     while let Some(start) = from {
-        let page = BackupPage::of(map, start, SLOTS - 1, known, |_| false);
-        all.extend(records(&page.records).unwrap());
+        let page = writer.page(map, start, SLOTS - 1, known, |_| false);
+        all.extend(reader.read(&page.records).unwrap());
         from = page.next;
     }
+    reader.finish().unwrap();
     all
 }
 

@@ -246,16 +246,14 @@ fn invalidations_are_limited_in_bytes() {
     );
 }
 
-/// The header of a snapshot stores prepared transactions, and must fit into one chunk.
 #[test]
-fn collections_count_towards_the_limit_for_prepared_transactions() {
+fn prepared_transactions_are_limited_in_bytes() {
     let mut map = TtlMap::owning_all();
-    let element = Bytes::from(vec![0; TXN_PREPARED_BYTES_MAX / 4]);
+    let value = Bytes::from(vec![0; TXN_PREPARED_BYTES_MAX / 4]);
     let mut prepare = |id: u128| {
-        let command = CollectionCommand::find(b"rpush").unwrap();
-        let call = CollectionCall { command, arguments: vec![element.clone()] };
-        let push = Command::OnCollection(OnCollection { key: key(&id.to_string()), call });
-        let txn = Txn { watched: Vec::new(), commands: vec![push] };
+        let (content, expiry, condition) = (Content::Octets, Expiry::Never, Condition::None);
+        let write = Set { key: key(&id.to_string()), value: value.clone(), content, expiry, condition };
+        let txn = Txn { watched: Vec::new(), commands: vec![Command::Set(write)] };
         apply(
             &mut map,
             Command::Prepare(Prepare {

@@ -1,24 +1,29 @@
 //! Stream commands that add, remove and read entries, without consumer groups.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 
 use super::{EntryStream, StreamEntry, StreamId};
-use crate::collection::CollectionReply;
 use crate::collection::arguments::{arity_error, exactly, integer, is_keyword, redis_error, syntax_error};
 use crate::collection::dispatch::{CollectionCommand, CommandResult, Handler};
+use crate::collection::selection::{Projection, Selection};
+use crate::collection::{Collection, CollectionReply};
 use crate::command::Rejection;
 use crate::reply_budget::ReplyBudget;
 
 /// The command table. `xread` is the single-stream step of `XREAD`, and `xlast` returns the last generated
 /// ID.
 pub(crate) const COMMANDS: &[CollectionCommand] = &[
-    CollectionCommand::new("xadd", Handler::WriteStream(xadd)).validates_first().with_wall_clock(),
+    CollectionCommand::new("xadd", Handler::WriteStream(xadd)).with_wall_clock(),
     CollectionCommand::new("xdel", Handler::WriteStream(xdel)).non_growing(),
     CollectionCommand::new("xtrim", Handler::WriteStream(xtrim)).non_growing(),
     CollectionCommand::new("xsetid", Handler::WriteStream(xsetid)),
     CollectionCommand::new("xlen", Handler::ReadStream(xlen)),
-    CollectionCommand::new("xrange", Handler::ReadStream(xrange)),
-    CollectionCommand::new("xrevrange", Handler::ReadStream(xrevrange)),
+    CollectionCommand::new("xrange", Handler::ReadStream(xrange))
+        .selects(|stream, arguments| select_range(stream, arguments, false)),
+    CollectionCommand::new("xrevrange", Handler::ReadStream(xrevrange))
+        .selects(|stream, arguments| select_range(stream, arguments, true)),
     CollectionCommand::new("xread", Handler::ReadStream(xread)).checks_type_first(|_| true),
     CollectionCommand::new("xlast", Handler::ReadStream(xlast)),
 ];
@@ -230,7 +235,7 @@ fn xdel(stream: &mut EntryStream, ids: &[Bytes], _: &mut ReplyBudget) -> Command
         return Ok(CollectionReply::Int(0));
     }
     let ids = ids.iter().map(|text| id(text)).collect::<Result<Vec<_>, _>>()?;
-    Ok(CollectionReply::count(ids.into_iter().filter(|id| stream.delete(*id)).count()))
+    Ok(CollectionReply::count(stream.delete(&ids)))
 }
 
 fn xsetid(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
@@ -260,8 +265,8 @@ fn xsetid(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) ->
     if stream.is_absent {
         return Err(Rejection::Missing);
     }
-    let top = stream.len().checked_sub(1).and_then(|top| stream.iter_from(top).next());
-    if top.is_some_and(|(top, _)| top > last) {
+    let top = stream.len().checked_sub(1).and_then(|top| stream.id_at(top));
+    if top.is_some_and(|top| top > last) {
         return Err(state_error("ERR The ID specified in XSETID is smaller than the target stream top item"));
     }
     if added.is_some_and(|added| added < stream.len() as u64) {
@@ -282,13 +287,11 @@ fn xlen(stream: &EntryStream, _: &[Bytes], _: &mut ReplyBudget) -> CommandResult
 }
 
 fn xrange(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
-    let [start, end, options @ ..] = arguments else { return Err(syntax_error()) };
-    range(stream, start, end, options, false, budget)
+    range(stream, arguments, false, budget)
 }
 
 fn xrevrange(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
-    let [end, start, options @ ..] = arguments else { return Err(syntax_error()) };
-    range(stream, start, end, options, true, budget)
+    range(stream, arguments, true, budget)
 }
 
 /// Returns up to `count` entries after an ID. A count of 0 means no limit.
@@ -330,13 +333,34 @@ pub(crate) fn parse_id_range(start: &[u8], end: &[u8]) -> Result<(StreamId, Stre
 
 fn range(
     stream: &EntryStream,
-    start: &[u8],
-    end: &[u8],
-    options: &[Bytes],
+    arguments: &[Bytes],
     is_reversed: bool,
     budget: &mut ReplyBudget,
 ) -> CommandResult {
-    let (start, end) = parse_id_range(start, end)?;
+    let Some(indexes) = range_indexes(stream, arguments, is_reversed)? else {
+        return Ok(CollectionReply::NullArray);
+    };
+    let mut entries = entry_replies(stream.iter_from(indexes.start).take(indexes.len()), budget)?;
+    if is_reversed {
+        entries.reverse();
+    }
+    Ok(CollectionReply::List(entries))
+}
+
+fn select_range(collection: &Collection, arguments: &[Bytes], is_reversed: bool) -> Option<Selection> {
+    let Collection::Stream(stream) = collection else { return None };
+    let indexes = range_indexes(stream, arguments, is_reversed).ok()??;
+    Some(Selection { indexes, is_reversed, projection: Projection::Pairs })
+}
+
+/// Returns the indexes of the entries of `XRANGE` or `XREVRANGE`, or `None` if the reply is null.
+fn range_indexes(
+    stream: &EntryStream,
+    arguments: &[Bytes],
+    is_reversed: bool,
+) -> Result<Option<Range<usize>>, Rejection> {
+    let [from, to, options @ ..] = arguments else { return Err(syntax_error()) };
+    let (start, end) = if is_reversed { parse_id_range(to, from)? } else { parse_id_range(from, to)? };
     let mut count = usize::MAX;
     for option in options.chunks(2) {
         match option {
@@ -347,15 +371,11 @@ fn range(
         }
     }
     if count == 0 && !stream.is_absent {
-        return Ok(CollectionReply::NullArray);
+        return Ok(None);
     }
     let first = stream.index_of(start);
     let after = end.next().map_or(stream.len(), |next| stream.index_of(next));
     let len = after.saturating_sub(first);
     let first = if is_reversed { after - len.min(count) } else { first };
-    let mut entries = entry_replies(stream.iter_from(first).take(len.min(count)), budget)?;
-    if is_reversed {
-        entries.reverse();
-    }
-    Ok(CollectionReply::List(entries))
+    Ok(Some(first..first + len.min(count)))
 }

@@ -1,13 +1,12 @@
 //! Consumer group commands for streams.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 
 use super::entries::{
     ID_REPLY_BYTES, entry_reply, id, id_reply, parse_count, parse_id_range, state_error, take_time,
 };
-use super::{ConsumerGroup, EntryStream, PendingEntry, StreamId};
+use super::group_tables::{ConsumerGroup, GroupId, PendingChanges, PendingEntry};
+use super::{EntryStream, StreamId};
 use crate::collection::CollectionReply;
 use crate::collection::arguments::{exactly, integer, is_keyword, redis_error, syntax_error};
 use crate::collection::dispatch::{CollectionCommand, CommandResult, Handler};
@@ -24,7 +23,7 @@ pub(crate) const COMMANDS: &[CollectionCommand] = &[
     CollectionCommand::new("xack", Handler::WriteStream(xack)).non_growing(),
     CollectionCommand::new("xclaim", Handler::WriteStream(xclaim)).with_wall_clock().consuming(),
     CollectionCommand::new("xautoclaim", Handler::WriteStream(xautoclaim)).with_wall_clock().consuming(),
-    CollectionCommand::new("xpending", Handler::ReadStream(xpending)).with_wall_clock(),
+    CollectionCommand::new("xpending", Handler::ReadStream(xpending)).scanning().with_wall_clock(),
 ];
 
 /// The error for a missing stream or group. Commands do not know their key, so the caller adds the names.
@@ -61,9 +60,11 @@ fn xgroup(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) ->
         ));
     }
     if is_keyword(subcommand, "destroy") {
-        let before = stream.groups.len();
-        stream.groups.retain(|group| group.name != *name);
-        return Ok(CollectionReply::flag(stream.groups.len() < before));
+        let Some(group) = stream.groups.get(name).map(|group| group.id) else {
+            return Ok(CollectionReply::Int(0));
+        };
+        stream.groups.destroy(group);
+        return Ok(CollectionReply::Int(1));
     }
     let last_id = stream.last_id;
     if is_keyword(subcommand, "create") {
@@ -74,28 +75,24 @@ fn xgroup(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) ->
             [] => Err(syntax_error()),
         };
     }
-    let group = stream.group_mut(name)?;
+    let group = stream.group(name)?.id;
     match rest {
         [last] | [last, _, _] if is_keyword(subcommand, "setid") => {
-            group.last_delivered = match &last[..] {
+            let last = match &last[..] {
                 b"$" => last_id,
                 b"-" => StreamId::ZERO,
                 b"+" => StreamId::MAX,
                 text => id(text)?,
             };
+            stream.groups.set_last_delivered(group, last);
             Ok(CollectionReply::Done)
         }
-        [consumer] if is_keyword(subcommand, "createconsumer") => Ok(CollectionReply::flag(
-            !group.consumers.contains(consumer) && group.touch_consumer(consumer, now_ms),
-        )),
+        [consumer] if is_keyword(subcommand, "createconsumer") => {
+            let exists = stream.group(name)?.has_consumer(consumer);
+            Ok(CollectionReply::flag(!exists && stream.groups.touch_consumer(group, consumer, now_ms)))
+        }
         [consumer] if is_keyword(subcommand, "delconsumer") => {
-            let pending: Vec<_> =
-                group.pending_from(StreamId::ZERO).filter(|entry| entry.consumer == *consumer).collect();
-            for entry in &pending {
-                group.remove(entry.id);
-            }
-            group.consumers.remove(consumer);
-            Ok(CollectionReply::count(pending.len()))
+            Ok(CollectionReply::count(stream.groups.remove_consumer(group, consumer)))
         }
         _ => Err(subcommand_syntax("XGROUP", subcommand)),
     }
@@ -130,12 +127,9 @@ fn parse_mkstream(subcommand: &[u8], mut options: &[Bytes]) -> Result<bool, Reje
 }
 
 fn create(stream: &mut EntryStream, name: &Bytes, last: StreamId) -> CommandResult {
-    let at = stream.groups.partition_point(|group| group.name < *name);
-    if stream.groups.get(at).is_some_and(|group| group.name == *name) {
+    if stream.groups.create(name, last).is_none() {
         return Err(state_error("BUSYGROUP Consumer Group name already exists"));
     }
-    let name = Bytes::copy_from_slice(name);
-    stream.groups.insert(at, ConsumerGroup { name, last_delivered: last, ..ConsumerGroup::default() });
     stream.is_absent = false;
     Ok(CollectionReply::Done)
 }
@@ -160,25 +154,23 @@ fn xreadgroup(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyB
         return redeliver(stream, name, consumer, (start, count), now_ms, budget);
     }
     let first = group.last_delivered.next().map_or(stream.len(), |next| stream.index_of(next));
-    let (mut ids, mut entries) = (Vec::new(), Vec::new());
+    let (mut delivered, mut entries, mut last) = (PendingChanges::new(), Vec::new(), None);
     for entry in stream.iter_from(first).take(count) {
-        ids.push(entry.0);
+        let id = entry.0;
+        last = Some(id);
         entries.push(entry_reply(entry, budget)?);
-    }
-    if entries.is_empty() {
-        return Ok(CollectionReply::Null);
-    }
-    let group = stream.group_mut(name)?;
-    group.touch_consumer(consumer, now_ms);
-    for id in &ids {
-        group.last_delivered = *id;
         if no_ack != "1" {
             // Each pending entry stores the name of its consumer.
             budget.charge(consumer.len())?;
-            let consumer = Bytes::copy_from_slice(consumer);
-            group.insert(&PendingEntry { id: *id, delivered_ms: now_ms, delivery_count: 1, consumer });
+            delivered
+                .insert(id, Some(PendingEntry { id, delivered_ms: now_ms, delivery_count: 1, consumer }));
         }
     }
+    let Some(last) = last else { return Ok(CollectionReply::Null) };
+    let group = group.id;
+    stream.groups.set_last_delivered(group, last);
+    stream.groups.touch_consumer(group, consumer, now_ms);
+    stream.groups.change_pending(group, &delivered);
     Ok(CollectionReply::List(entries))
 }
 
@@ -201,8 +193,8 @@ fn redeliver(
     budget: &mut ReplyBudget,
 ) -> CommandResult {
     let group = stream.group(name)?;
-    let (mut replies, mut delivered) = (Vec::new(), Vec::new());
-    for entry in group.pending_from(start).filter(|entry| entry.consumer == consumer).take(count) {
+    let (mut replies, mut delivered) = (Vec::new(), PendingChanges::new());
+    for entry in group.pending_of(consumer, start).take(count) {
         let Some(found) = stream.get(entry.id) else {
             budget.charge(ID_REPLY_BYTES)?;
             replies.push(CollectionReply::List(vec![id_reply(entry.id), CollectionReply::NullArray]));
@@ -211,25 +203,26 @@ fn redeliver(
         replies.push(entry_reply(found, budget)?);
         // Each pending entry stores the name of its consumer.
         budget.charge(consumer.len())?;
-        delivered.push(PendingEntry {
-            delivered_ms: now_ms,
-            delivery_count: entry.delivery_count.saturating_add(1),
-            ..entry
-        });
+        let delivery_count = entry.delivery_count.saturating_add(1);
+        let again = PendingEntry { id: entry.id, delivered_ms: now_ms, delivery_count, consumer };
+        delivered.insert(entry.id, Some(again));
     }
-    let group = stream.group_mut(name)?;
-    group.touch_consumer(consumer, now_ms);
-    for entry in &delivered {
-        group.insert(entry);
-    }
+    let group = group.id;
+    stream.groups.touch_consumer(group, consumer, now_ms);
+    stream.groups.change_pending(group, &delivered);
     Ok(CollectionReply::List(replies))
 }
 
 fn xack(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     let [name, ids @ ..] = arguments else { return Err(syntax_error()) };
-    let Ok(group) = stream.group_mut(name) else { return Ok(CollectionReply::Int(0)) };
-    let ids = ids.iter().map(|text| id(text)).collect::<Result<Vec<_>, _>>()?;
-    Ok(CollectionReply::count(ids.into_iter().filter(|id| group.remove(*id)).count()))
+    let Some(group) = stream.groups.get(name).map(|group| group.id) else {
+        return Ok(CollectionReply::Int(0));
+    };
+    let mut acknowledged = PendingChanges::new();
+    for text in ids {
+        acknowledged.insert(id(text)?, None);
+    }
+    Ok(CollectionReply::count(stream.groups.change_pending(group, &acknowledged)))
 }
 
 /// The options of `XCLAIM`.
@@ -289,55 +282,78 @@ impl ClaimOptions {
 fn xclaim(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
     let (now_ms, arguments) = take_time(arguments)?;
     let [name, consumer, idle, rest @ ..] = arguments else { return Err(syntax_error()) };
-    stream.group(name)?;
+    let group = stream.group(name)?;
     let idle_ms = u64::try_from(integer_or(idle, "Invalid min-idle-time argument for XCLAIM")?).unwrap_or(0);
     let ids: Vec<StreamId> = rest.iter().map_while(|text| StreamId::parse(text, 0)).collect();
     let options = ClaimOptions::parse(&rest[ids.len()..], now_ms)?;
-    let group = stream.group_mut(name)?;
-    if let Some(last) = options.last.filter(|last| *last > group.last_delivered) {
-        group.last_delivered = last;
-    }
+    let last_delivered = group.last_delivered.max(options.last.unwrap_or_default());
+    let mut claims = Claims { consumer, now_ms, idle_ms, options, changes: PendingChanges::new() };
     let mut claimed = Vec::new();
     for id in ids {
-        claimed.extend(claim(stream, name, consumer, id, (now_ms, idle_ms), &options, budget)?);
+        claimed.extend(claims.claim(stream, group, id, budget)?);
     }
+    let group = group.id;
+    stream.groups.set_last_delivered(group, last_delivered);
+    claims.commit(stream, group);
     Ok(CollectionReply::List(claimed))
 }
 
-/// Transfers a pending entry to `consumer` if it has been idle long enough. A deleted entry is removed from
-/// the pending list.
-fn claim(
-    stream: &mut EntryStream,
-    name: &[u8],
-    consumer: &Bytes,
-    id: StreamId,
-    (now_ms, idle_ms): (u64, u64),
-    options: &ClaimOptions,
-    budget: &mut ReplyBudget,
-) -> Result<Option<CollectionReply>, Rejection> {
-    let found = stream.get(id);
-    let group = stream.group_mut(name)?;
-    let pending = group.get(id);
-    let Some(found) = found else {
-        group.remove(id);
-        return Ok(None);
-    };
-    let before = match pending {
-        Some(pending) if now_ms.saturating_sub(pending.delivered_ms) < idle_ms => return Ok(None),
-        Some(pending) => pending.delivery_count,
-        // Redis counts the creation of the pending entry as a delivery.
-        None if options.is_forced => 1,
-        None => return Ok(None),
-    };
-    let delivery_count =
-        options.delivery_count.unwrap_or(before.saturating_add(u64::from(!options.only_ids)));
-    let delivered_ms = options.delivered_ms.unwrap_or(now_ms);
-    // Each pending entry stores the name of its consumer.
-    budget.charge(consumer.len())?;
-    let consumer_name = Bytes::copy_from_slice(consumer);
-    group.insert(&PendingEntry { id, delivered_ms, delivery_count, consumer: consumer_name });
-    group.touch_consumer(consumer, now_ms);
-    Ok(Some(if options.only_ids { id_reply(id) } else { entry_reply(found, budget)? }))
+/// The changes of one `XCLAIM` or `XAUTOCLAIM`. They are collected first, because a rejected command must change nothing.
+struct Claims<'a> {
+    consumer: &'a [u8],
+    now_ms: u64,
+    idle_ms: u64,
+    options: ClaimOptions,
+    changes: PendingChanges<'a>,
+}
+
+impl Claims<'_> {
+    /// Transfers a pending entry to the consumer if it has been idle long enough. A deleted entry is removed from
+    /// the pending list.
+    fn claim(
+        &mut self,
+        stream: &EntryStream,
+        group: ConsumerGroup<'_>,
+        id: StreamId,
+        budget: &mut ReplyBudget,
+    ) -> Result<Option<CollectionReply>, Rejection> {
+        if stream.find(id).is_none() {
+            self.changes.insert(id, None);
+            return Ok(None);
+        }
+        let (options, consumer) = (&self.options, self.consumer);
+        // An ID may be named twice.
+        let pending = match self.changes.get(&id) {
+            Some(changed) => *changed,
+            None => group.pending(id),
+        };
+        let before = match pending {
+            Some(pending) if self.now_ms.saturating_sub(pending.delivered_ms) < self.idle_ms => {
+                return Ok(None);
+            }
+            Some(pending) => pending.delivery_count,
+            // Redis counts the creation of the pending entry as a delivery.
+            None if options.is_forced => 1,
+            None => return Ok(None),
+        };
+        let delivery_count =
+            options.delivery_count.unwrap_or(before.saturating_add(u64::from(!options.only_ids)));
+        let delivered_ms = options.delivered_ms.unwrap_or(self.now_ms);
+        // Each pending entry stores the name of its consumer.
+        budget.charge(consumer.len())?;
+        self.changes.insert(id, Some(PendingEntry { id, delivered_ms, delivery_count, consumer }));
+        if options.only_ids {
+            return Ok(Some(id_reply(id)));
+        }
+        stream.get(id).map(|entry| entry_reply(entry, budget)).transpose()
+    }
+
+    fn commit(self, stream: &mut EntryStream, group: GroupId) {
+        if self.changes.values().any(Option::is_some) {
+            stream.groups.touch_consumer(group, self.consumer, self.now_ms);
+        }
+        stream.groups.change_pending(group, &self.changes);
+    }
 }
 
 fn xautoclaim(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
@@ -362,25 +378,21 @@ fn xautoclaim(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyB
         };
     }
     let group = stream.group(name)?;
-    let scanned: Vec<_> = group.pending_from(start).take(count.saturating_mul(PENDING_SCANNED)).collect();
+    let mut claims = Claims { consumer, now_ms, idle_ms, options, changes: PendingChanges::new() };
     let (mut next, mut claimed, mut deleted) = (StreamId::ZERO, Vec::new(), Vec::new());
-    for entry in &scanned {
-        if claimed.len() + deleted.len() >= count {
+    for (scanned, entry) in group.pending_from(start).enumerate() {
+        if claimed.len() + deleted.len() >= count || scanned >= count.saturating_mul(PENDING_SCANNED) {
             next = entry.id;
             break;
         }
-        if stream.get(entry.id).is_none() {
+        if stream.find(entry.id).is_none() {
             budget.charge(ID_REPLY_BYTES)?;
             deleted.push(id_reply(entry.id));
         }
-        claimed.extend(claim(stream, name, consumer, entry.id, (now_ms, idle_ms), &options, budget)?);
+        claimed.extend(claims.claim(stream, group, entry.id, budget)?);
     }
-    if next == StreamId::ZERO
-        && let Some(last) = scanned.last().filter(|_| scanned.len() == count.saturating_mul(PENDING_SCANNED))
-    {
-        let group = stream.group(name)?;
-        next = last.id.next().and_then(|next| group.pending_from(next).next()).map_or(next, |entry| entry.id);
-    }
+    let group = group.id;
+    claims.commit(stream, group);
     Ok(CollectionReply::list([
         id_reply(next),
         CollectionReply::List(claimed),
@@ -403,38 +415,38 @@ fn xpending(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget)
     let (count, consumer) = (usize::try_from(integer(count)?).unwrap_or(0), rest.first());
     let (start, end) = parse_id_range(start, end)?;
     let group = stream.group(name)?;
-    let idle = |entry: &PendingEntry| now_ms.saturating_sub(entry.delivered_ms);
-    let is_match =
-        |entry: &PendingEntry| idle(entry) >= idle_ms && consumer.is_none_or(|name| entry.consumer == *name);
-    let entries = group.pending_from(start).take_while(|entry| entry.id <= end).filter(is_match).take(count);
+    let idle = |entry: &PendingEntry<'_>| now_ms.saturating_sub(entry.delivered_ms);
+    let entries: Box<dyn Iterator<Item = PendingEntry<'_>> + '_> = match consumer {
+        Some(consumer) => Box::new(group.pending_of(consumer, start)),
+        None => Box::new(group.pending_from(start)),
+    };
     let mut replies = Vec::new();
-    for entry in entries {
+    for entry in
+        entries.take_while(|entry| entry.id <= end).filter(|entry| idle(entry) >= idle_ms).take(count)
+    {
         budget.charge(PENDING_REPLY_BYTES + entry.consumer.len())?;
         let [idle, delivery_count] =
             [idle(&entry), entry.delivery_count].map(|number| CollectionReply::count(number as usize));
-        let consumer = CollectionReply::Bytes(entry.consumer);
+        let consumer = CollectionReply::Bytes(Bytes::copy_from_slice(entry.consumer));
         replies.push(CollectionReply::list([id_reply(entry.id), consumer, idle, delivery_count]));
     }
     Ok(CollectionReply::List(replies))
 }
 
-fn pending_summary(group: &ConsumerGroup, budget: &mut ReplyBudget) -> CommandResult {
-    let (mut counts, mut ends) = (BTreeMap::<Bytes, usize>::new(), None);
-    for entry in group.pending_from(StreamId::ZERO) {
-        *counts.entry(entry.consumer).or_default() += 1;
-        ends = Some((ends.map_or(entry.id, |(first, _)| first), entry.id));
-    }
-    let Some((first, last)) = ends else {
+fn pending_summary(group: ConsumerGroup<'_>, budget: &mut ReplyBudget) -> CommandResult {
+    let Some((first, last)) = group.pending_bounds() else {
         use CollectionReply::{Int, Null, NullArray};
         return Ok(CollectionReply::list([Int(0), Null, Null, NullArray]));
     };
-    for name in counts.keys() {
-        budget.charge(PENDING_REPLY_BYTES + name.len())?;
+    let mut consumers = Vec::new();
+    for (name, _) in group.consumers() {
+        let count = group.pending_count(name);
+        if count > 0 {
+            budget.charge(PENDING_REPLY_BYTES + name.len())?;
+            let row = [Bytes::copy_from_slice(name), Bytes::from(count.to_string())];
+            consumers.push(CollectionReply::list(row.map(CollectionReply::Bytes)));
+        }
     }
-    let consumer = |(name, count): (Bytes, usize)| {
-        CollectionReply::list([name, Bytes::from(count.to_string())].map(CollectionReply::Bytes))
-    };
-    let consumers = CollectionReply::List(counts.into_iter().map(consumer).collect());
-    let count = CollectionReply::count(group.pending.len());
-    Ok(CollectionReply::List(vec![count, id_reply(first), id_reply(last), consumers]))
+    let count = CollectionReply::count(group.pending_len());
+    Ok(CollectionReply::List(vec![count, id_reply(first), id_reply(last), CollectionReply::List(consumers)]))
 }

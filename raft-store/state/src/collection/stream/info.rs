@@ -3,19 +3,23 @@
 use bytes::Bytes;
 
 use super::entries::{entry_replies, entry_reply, id_reply, parse_count, take_time};
+use super::group_tables::ConsumerGroup;
 use super::groups::{PENDING_REPLY_BYTES, subcommand_syntax};
-use super::{ConsumerGroup, EntryStream, StreamId};
+use super::{EntryStream, StreamId};
+use crate::collection::CollectionReply;
 use crate::collection::arguments::{integer, is_keyword, syntax_error};
 use crate::collection::dispatch::{CollectionCommand, CommandResult, Handler};
-use crate::collection::{CollectionReply, NameAndValue};
 use crate::command::Rejection;
 use crate::reply_budget::ReplyBudget;
 
 pub(crate) const COMMANDS: &[CollectionCommand] =
-    &[CollectionCommand::new("xinfo", Handler::ReadStream(xinfo)).with_wall_clock()];
+    &[CollectionCommand::new("xinfo", Handler::ReadStream(xinfo)).scanning().with_wall_clock()];
 
 /// The default `COUNT` of `XINFO STREAM FULL`.
 const INFO_ENTRIES: usize = 10;
+
+/// The entries in a node of Redis's radix tree. Reporting pages instead would make the reply differ between replicas.
+const NODE_ENTRIES: usize = 100;
 
 /// The bytes that a group or consumer is charged in a reply, besides its name: field names and integers.
 const DESCRIPTION_BYTES: usize = 256;
@@ -39,10 +43,11 @@ fn xinfo(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) ->
             full_stream_info(stream, count, budget)?
         }
         [subcommand] if is_keyword(subcommand, "groups") => {
-            for group in &stream.groups {
+            let groups = stream.groups.sorted();
+            for group in &groups {
                 budget.charge(DESCRIPTION_BYTES + group.name.len())?;
             }
-            CollectionReply::list(stream.groups.iter().map(|group| fields(group_info(stream, group))))
+            CollectionReply::list(groups.into_iter().map(|group| fields(group_info(stream, group))))
         }
         [subcommand, name] if is_keyword(subcommand, "consumers") => {
             consumers(stream.group(name)?, now_ms, budget)?
@@ -70,7 +75,7 @@ fn stream_info(stream: &EntryStream, budget: &mut ReplyBudget) -> Result<InfoFie
     };
     let mut info = counts(stream);
     info.extend([
-        ("groups", CollectionReply::count(stream.groups.len())),
+        ("groups", CollectionReply::count(stream.groups.count())),
         ("first-entry", entry(Some(0))?),
         ("last-entry", entry(stream.len().checked_sub(1))?),
     ]);
@@ -78,11 +83,11 @@ fn stream_info(stream: &EntryStream, budget: &mut ReplyBudget) -> Result<InfoFie
 }
 
 fn counts(stream: &EntryStream) -> InfoFields {
-    let first = stream.iter_from(0).next().map_or(StreamId::ZERO, |(id, _)| id);
+    let first = stream.id_at(0).unwrap_or_default();
     vec![
         ("length", CollectionReply::count(stream.len())),
-        ("radix-tree-keys", CollectionReply::count(stream.entries.pages())),
-        ("radix-tree-nodes", CollectionReply::count(stream.entries.pages())),
+        ("radix-tree-keys", CollectionReply::count(stream.len().div_ceil(NODE_ENTRIES))),
+        ("radix-tree-nodes", CollectionReply::count(stream.len().div_ceil(NODE_ENTRIES))),
         ("last-generated-id", id_reply(stream.last_id)),
         ("max-deleted-entry-id", id_reply(stream.max_deleted_id)),
         ("entries-added", number(stream.entries_added)),
@@ -90,24 +95,24 @@ fn counts(stream: &EntryStream) -> InfoFields {
     ]
 }
 
-fn group_info(stream: &EntryStream, group: &ConsumerGroup) -> InfoFields {
+fn group_info(stream: &EntryStream, group: ConsumerGroup<'_>) -> InfoFields {
     vec![
-        ("name", CollectionReply::Bytes(group.name.clone())),
-        ("consumers", CollectionReply::count(group.consumers.len())),
-        ("pending", CollectionReply::count(group.pending.len())),
+        ("name", CollectionReply::Bytes(Bytes::copy_from_slice(group.name))),
+        ("consumers", CollectionReply::count(group.consumer_count())),
+        ("pending", CollectionReply::count(group.pending_len())),
         ("last-delivered-id", id_reply(group.last_delivered)),
         ("entries-read", entries_read(stream, group)),
         ("lag", CollectionReply::count(lag(stream, group))),
     ]
 }
 
-fn lag(stream: &EntryStream, group: &ConsumerGroup) -> usize {
+fn lag(stream: &EntryStream, group: ConsumerGroup<'_>) -> usize {
     group.last_delivered.next().map_or(0, |next| stream.len() - stream.index_of(next))
 }
 
 /// Returns the number of entries added up to the group's last delivered ID. It is unknown (null) once a later
 /// entry was deleted.
-fn entries_read(stream: &EntryStream, group: &ConsumerGroup) -> CollectionReply {
+fn entries_read(stream: &EntryStream, group: ConsumerGroup<'_>) -> CollectionReply {
     let read = stream.entries_added.saturating_sub(lag(stream, group) as u64);
     if read > 0 && stream.max_deleted_id <= group.last_delivered {
         number(read)
@@ -116,50 +121,40 @@ fn entries_read(stream: &EntryStream, group: &ConsumerGroup) -> CollectionReply 
     }
 }
 
-fn consumers(group: &ConsumerGroup, now_ms: u64, budget: &mut ReplyBudget) -> CommandResult {
+fn consumers(group: ConsumerGroup<'_>, now_ms: u64, budget: &mut ReplyBudget) -> CommandResult {
     let mut consumers = Vec::new();
-    for (name, seen) in sorted_consumers(group) {
+    for (name, seen_ms) in group.consumers() {
         budget.charge(DESCRIPTION_BYTES)?;
         consumers.push(fields(vec![
             ("name", CollectionReply::copy(name, budget)?),
             ("pending", CollectionReply::count(group.pending_count(name))),
-            ("idle", number(now_ms.saturating_sub(seen_ms(seen)))),
+            ("idle", number(now_ms.saturating_sub(seen_ms))),
         ]));
     }
     Ok(CollectionReply::List(consumers))
 }
 
-fn seen_ms(seen: &[u8]) -> u64 {
-    seen.first_chunk().map_or(0, |seen| u64::from_be_bytes(*seen))
-}
-
-/// Returns the consumers of a group in the order of their names, each with the time when it was last seen.
-fn sorted_consumers(group: &ConsumerGroup) -> impl Iterator<Item = NameAndValue<'_>> {
-    let mut consumers: Vec<_> = group.consumers.iter().collect();
-    consumers.sort_unstable();
-    consumers.into_iter()
-}
-
 /// `XINFO STREAM FULL`: at most `count` entries, and at most `count` pending entries per group and consumer.
 fn full_stream_info(stream: &EntryStream, count: usize, budget: &mut ReplyBudget) -> CommandResult {
     let mut groups = Vec::new();
-    for group in &stream.groups {
+    for group in stream.groups.sorted() {
         budget.charge(DESCRIPTION_BYTES + group.name.len())?;
         let mut pending = Vec::new();
         for entry in group.pending_from(StreamId::ZERO).take(count) {
             budget.charge(PENDING_REPLY_BYTES + entry.consumer.len())?;
-            let (id, consumer) = (id_reply(entry.id), CollectionReply::Bytes(entry.consumer));
+            let (id, consumer) =
+                (id_reply(entry.id), CollectionReply::Bytes(Bytes::copy_from_slice(entry.consumer)));
             let row = [id, consumer, number(entry.delivered_ms), number(entry.delivery_count)];
             pending.push(CollectionReply::list(row));
         }
         let consumers =
-            sorted_consumers(group).map(|(name, seen)| full_consumer_info(group, name, seen, count, budget));
+            group.consumers().map(|(name, seen_ms)| full_consumer_info(group, name, seen_ms, count, budget));
         groups.push(fields(vec![
-            ("name", CollectionReply::Bytes(group.name.clone())),
+            ("name", CollectionReply::Bytes(Bytes::copy_from_slice(group.name))),
             ("last-delivered-id", id_reply(group.last_delivered)),
             ("entries-read", entries_read(stream, group)),
             ("lag", CollectionReply::count(lag(stream, group))),
-            ("pel-count", CollectionReply::count(group.pending.len())),
+            ("pel-count", CollectionReply::count(group.pending_len())),
             ("pending", CollectionReply::List(pending)),
             ("consumers", CollectionReply::List(consumers.collect::<Result<_, _>>()?)),
         ]));
@@ -171,22 +166,22 @@ fn full_stream_info(stream: &EntryStream, count: usize, budget: &mut ReplyBudget
 }
 
 fn full_consumer_info(
-    group: &ConsumerGroup,
+    group: ConsumerGroup<'_>,
     name: &[u8],
-    seen: &[u8],
+    seen_ms: u64,
     count: usize,
     budget: &mut ReplyBudget,
 ) -> CommandResult {
     budget.charge(DESCRIPTION_BYTES)?;
     let mut pending = Vec::new();
-    for entry in group.pending_from(StreamId::ZERO).filter(|entry| entry.consumer == name).take(count) {
+    for entry in group.pending_of(name, StreamId::ZERO).take(count) {
         budget.charge(PENDING_REPLY_BYTES)?;
         let row = [id_reply(entry.id), number(entry.delivered_ms), number(entry.delivery_count)];
         pending.push(CollectionReply::list(row));
     }
     Ok(fields(vec![
         ("name", CollectionReply::copy(name, budget)?),
-        ("seen-time", number(seen_ms(seen))),
+        ("seen-time", number(seen_ms)),
         ("pel-count", CollectionReply::count(group.pending_count(name))),
         ("pending", CollectionReply::List(pending)),
     ]))

@@ -1,17 +1,18 @@
 //! The stream data structure: entries in ID order, and consumer groups.
 
 pub(super) mod entries;
+pub(crate) mod group_tables;
 pub(super) mod groups;
 pub(super) mod info;
 
 use std::fmt;
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_varint};
+use quorate_base::codec::{DecodeError, Decoder, put_varint};
 
 use self::entries::state_error;
+use self::group_tables::{ConsumerGroup, GroupTables};
 use self::groups::NO_GROUP;
-use super::dict::Dict;
 use super::paged_list::PagedList;
 use crate::command::Rejection;
 
@@ -84,46 +85,10 @@ pub struct EntryStream {
     /// The largest id that `XDEL` deleted. Trimming does not count.
     pub(crate) max_deleted_id: StreamId,
     pub(crate) entries_added: u64,
-    /// The consumer groups, sorted by name.
-    pub(crate) groups: Vec<ConsumerGroup>,
+    pub(crate) groups: GroupTables,
     /// Whether this value stands in for a key that does not exist. Unlike the other types, a stream exists without
     /// elements, so its contents cannot show that. Never true for a stored stream.
     pub(super) is_absent: bool,
-}
-
-/// A consumer group.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct ConsumerGroup {
-    pub(crate) name: Bytes,
-    pub(crate) last_delivered: StreamId,
-    /// The pending entries list (PEL), in ID order. See [`PendingEntry`].
-    pub(crate) pending: PagedList,
-    /// Maps each consumer to its last-seen time, in Unix milliseconds.
-    pub(crate) consumers: Dict,
-}
-
-/// An entry that was delivered to a consumer but not yet acknowledged.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct PendingEntry {
-    pub(crate) id: StreamId,
-    pub(crate) delivered_ms: u64,
-    pub(crate) delivery_count: u64,
-    pub(crate) consumer: Bytes,
-}
-
-impl PendingEntry {
-    fn to_item(&self) -> Vec<u8> {
-        let numbers = [self.delivered_ms, self.delivery_count].map(u64::to_be_bytes);
-        [&self.id.to_bytes()[..], &numbers[0], &numbers[1], &self.consumer].concat()
-    }
-
-    fn from_item(item: &[u8]) -> Self {
-        let number = |at: usize| item.get(at..at + 8).and_then(|bytes| bytes.first_chunk().copied());
-        let number = |at| number(at).map_or(0, u64::from_be_bytes);
-        let consumer = Bytes::copy_from_slice(item.get(ID_BYTES + 16..).unwrap_or_default());
-        let (delivered_ms, delivery_count) = (number(ID_BYTES), number(ID_BYTES + 8));
-        Self { id: StreamId::from_item(item), delivered_ms, delivery_count, consumer }
-    }
 }
 
 /// An entry's ID, and its alternating fields and values.
@@ -162,8 +127,18 @@ impl EntryStream {
         self.entries.partition_point(|item| StreamId::from_item(item) < id)
     }
 
+    /// Returns the index of the entry with this ID.
+    pub(super) fn find(&self, id: StreamId) -> Option<usize> {
+        self.entries.search_by(|item| StreamId::from_item(item).cmp(&id)).ok().map(|(index, _)| index)
+    }
+
     pub(super) fn get(&self, id: StreamId) -> Option<StreamEntry> {
-        self.iter_from(self.index_of(id)).next().filter(|(found, _)| *found == id)
+        self.iter_from(self.find(id)?).next()
+    }
+
+    /// Returns the ID of an entry without copying its fields.
+    pub(super) fn id_at(&self, index: usize) -> Option<StreamId> {
+        self.entries.get(index).map(StreamId::from_item)
     }
 
     /// Iterates over all entries: each ID with its alternating fields and values.
@@ -183,28 +158,24 @@ impl EntryStream {
         self.entries.remove(0..count);
     }
 
-    pub(super) fn delete(&mut self, id: StreamId) -> bool {
-        let at = self.index_of(id);
-        let exists = self.entries.get(at).is_some_and(|item| StreamId::from_item(item) == id);
-        if exists {
-            self.entries.remove(at..at + 1);
-            self.max_deleted_id = self.max_deleted_id.max(id);
+    /// Deletes the entries with these IDs. Returns how many existed.
+    pub(super) fn delete(&mut self, ids: &[StreamId]) -> usize {
+        let mut indexes: Vec<usize> = ids.iter().filter_map(|id| self.find(*id)).collect();
+        indexes.sort_unstable();
+        indexes.dedup();
+        if let Some(highest) = indexes.last().and_then(|index| self.id_at(*index)) {
+            self.max_deleted_id = self.max_deleted_id.max(highest);
         }
-        exists
+        self.entries.edit(&indexes, &[]);
+        indexes.len()
     }
 
-    pub(super) fn group(&self, name: &[u8]) -> Result<&ConsumerGroup, Rejection> {
-        self.groups.iter().find(|group| group.name == name).ok_or_else(|| state_error(NO_GROUP))
-    }
-
-    pub(super) fn group_mut(&mut self, name: &[u8]) -> Result<&mut ConsumerGroup, Rejection> {
-        self.groups.iter_mut().find(|group| group.name == name).ok_or_else(|| state_error(NO_GROUP))
+    pub(super) fn group(&self, name: &[u8]) -> Result<ConsumerGroup<'_>, Rejection> {
+        self.groups.get(name).ok_or_else(|| state_error(NO_GROUP))
     }
 
     pub(super) fn lists(&self) -> impl Iterator<Item = &PagedList> {
-        [&self.entries]
-            .into_iter()
-            .chain(self.groups.iter().flat_map(|group| [&group.pending, &group.consumers.items]))
+        std::iter::once(&self.entries).chain(&self.groups.lists)
     }
 
     /// Appends the header: all state that is not stored in the lists.
@@ -212,71 +183,24 @@ impl EntryStream {
         out.extend_from_slice(&self.last_id.to_bytes());
         out.extend_from_slice(&self.max_deleted_id.to_bytes());
         put_varint(out, self.entries_added);
-        put_varint(out, self.groups.len() as u64);
-        for group in &self.groups {
-            put_bytes(out, &group.name);
-            out.extend_from_slice(&group.last_delivered.to_bytes());
-            out.push(u8::from(group.consumers.is_hashed));
-        }
     }
 
     pub(super) fn decode(input: &mut Decoder) -> Result<Self, DecodeError> {
-        let id = |input: &mut Decoder| Ok(StreamId::from_item(&input.take(ID_BYTES)?));
-        let (last_id, max_deleted_id, entries_added) = (id(input)?, id(input)?, input.varint()?);
-        let mut groups = Vec::new();
-        for _ in 0..input.count()? {
-            // Copy the group name: a shared slice would keep the whole input buffer in memory.
-            let (name, last_delivered) = (Bytes::copy_from_slice(&input.bytes()?), id(input)?);
-            let consumers = Dict { is_hashed: input.bool()?, ..Dict::default() };
-            groups.push(ConsumerGroup { name, last_delivered, pending: PagedList::default(), consumers });
-        }
+        let last_id = StreamId::from_item(&input.take(ID_BYTES)?);
+        let max_deleted_id = StreamId::from_item(&input.take(ID_BYTES)?);
+        let entries_added = input.varint()?;
         let entries = PagedList::decode(input)?;
-        for group in &mut groups {
-            group.pending = PagedList::decode(input)?;
-            group.consumers.items = PagedList::decode(input)?;
+        let mut groups = GroupTables::default();
+        for list in &mut groups.lists {
+            *list = PagedList::decode(input)?;
         }
         Ok(Self { entries, last_id, max_deleted_id, entries_added, groups, is_absent: false })
     }
 }
 
-impl ConsumerGroup {
-    /// Returns the index of the first pending entry with this id or a larger one.
-    pub(super) fn index_of(&self, id: StreamId) -> usize {
-        self.pending.partition_point(|item| StreamId::from_item(item) < id)
-    }
-
-    pub(super) fn get(&self, id: StreamId) -> Option<PendingEntry> {
-        self.pending_from(id).next().filter(|entry| entry.id == id)
-    }
-
-    pub(crate) fn pending_from(&self, id: StreamId) -> impl Iterator<Item = PendingEntry> {
-        self.pending.iter_from(self.index_of(id)).map(PendingEntry::from_item)
-    }
-
-    pub(crate) fn insert(&mut self, entry: &PendingEntry) {
-        let at = self.index_of(entry.id);
-        let replaced = usize::from(self.get(entry.id).is_some());
-        self.pending.splice(at..at + replaced, &[&entry.to_item()]);
-    }
-
-    pub(super) fn remove(&mut self, id: StreamId) -> bool {
-        let (at, exists) = (self.index_of(id), self.get(id).is_some());
-        self.pending.remove(at..at + usize::from(exists));
-        exists
-    }
-
-    /// Updates a consumer's last-seen time, creating the consumer if needed. Returns whether it is new.
-    pub(crate) fn touch_consumer(&mut self, consumer: &[u8], now_ms: u64) -> bool {
-        self.consumers.insert(consumer, &now_ms.to_be_bytes())
-    }
-
-    pub(crate) fn pending_count(&self, consumer: &[u8]) -> usize {
-        self.pending_from(StreamId::ZERO).filter(|entry| entry.consumer == consumer).count()
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use super::group_tables::PendingEntry;
     use super::*;
 
     #[test]
@@ -300,15 +224,16 @@ mod tests {
         let (mut stream, id) = (EntryStream::default(), |seq| StreamId { ms: 7, seq });
         (1..50).for_each(|seq| stream.add(id(seq), &["field".into(), "value".into()]));
         stream.trim(3);
-        assert!(stream.delete(id(10)) && !stream.delete(id(10)));
-        let mut group = ConsumerGroup { name: "g".into(), last_delivered: id(5), ..ConsumerGroup::default() };
-        let pending = PendingEntry { id: id(4), delivered_ms: 1, delivery_count: 2, consumer: "c".into() };
-        group.insert(&pending);
-        group.insert(&pending);
-        group.touch_consumer(b"c", 9);
-        assert_eq!((group.pending_count(b"c"), group.get(id(4)), group.pending.len()), (1, Some(pending), 1));
-        stream.groups.push(group);
-        assert!(stream.check().is_ok() && stream.len() == 45);
+        assert_eq!((stream.delete(&[id(10), id(10)]), stream.delete(&[id(10)])), (1, 0));
+        let group = stream.groups.create(b"g", id(5)).unwrap();
+        let pending = PendingEntry { id: id(4), delivered_ms: 1, delivery_count: 2, consumer: b"c" };
+        stream.groups.change_pending(group, &[(id(4), Some(pending))].into());
+        stream.groups.touch_consumer(group, b"c", 9);
+        assert_eq!(stream.group(b"g").unwrap().pending(id(4)), Some(pending));
+        assert!(
+            crate::collection::Collection::Stream(Box::new(stream.clone())).check().is_ok()
+                && stream.len() == 45
+        );
         let mut out = Vec::new();
         stream.encode_header(&mut out);
         stream.lists().for_each(|items| items.encode(&mut out));

@@ -8,13 +8,15 @@ use crate::collection::arguments::{
     Sampler, count_and_option, double, exactly, integer, is_keyword, parse_index_range, parse_score_bound,
     positive, redis_error, syntax_error,
 };
+use crate::collection::dict::Update;
 use crate::collection::dispatch::{CollectionCommand, CommandResult, Handler};
-use crate::collection::{CollectionReply, Dict, SortedSet, hash};
+use crate::collection::selection::{Projection, Selection};
+use crate::collection::{Collection, CollectionReply, Dict, SortedSet, hash};
 use crate::command::Rejection;
 use crate::reply_budget::ReplyBudget;
 
 pub(crate) const COMMANDS: &[CollectionCommand] = &[
-    CollectionCommand::new("zadd", Handler::WriteZset(zadd)),
+    CollectionCommand::new("zadd", Handler::WriteZset(zadd)).accepts(are_scores_valid),
     CollectionCommand::new("zincrby", Handler::WriteZset(zincrby)),
     CollectionCommand::new("zrem", Handler::WriteZset(zrem)).non_growing(),
     CollectionCommand::new("zremrangebyrank", Handler::WriteZset(zremrangebyrank)).non_growing(),
@@ -29,14 +31,20 @@ pub(crate) const COMMANDS: &[CollectionCommand] = &[
     CollectionCommand::new("zlexcount", Handler::ReadZset(zlexcount)),
     CollectionCommand::new("zrank", Handler::ReadZset(zrank)),
     CollectionCommand::new("zrevrank", Handler::ReadZset(zrevrank)),
-    CollectionCommand::new("zrange", Handler::ReadZset(zrange)),
-    CollectionCommand::new("zrevrange", Handler::ReadZset(zrevrange)),
-    CollectionCommand::new("zrangebyscore", Handler::ReadZset(zrangebyscore)),
-    CollectionCommand::new("zrevrangebyscore", Handler::ReadZset(zrevrangebyscore)),
-    CollectionCommand::new("zrangebylex", Handler::ReadZset(zrangebylex)),
-    CollectionCommand::new("zrevrangebylex", Handler::ReadZset(zrevrangebylex)),
+    CollectionCommand::new("zrange", Handler::ReadZset(zrange))
+        .selects(|set, arguments| select_range(set, arguments, RangeBy::Rank, false, true)),
+    CollectionCommand::new("zrevrange", Handler::ReadZset(zrevrange))
+        .selects(|set, arguments| select_range(set, arguments, RangeBy::Rank, true, false)),
+    CollectionCommand::new("zrangebyscore", Handler::ReadZset(zrangebyscore))
+        .selects(|set, arguments| select_range(set, arguments, RangeBy::Score, false, false)),
+    CollectionCommand::new("zrevrangebyscore", Handler::ReadZset(zrevrangebyscore))
+        .selects(|set, arguments| select_range(set, arguments, RangeBy::Score, true, false)),
+    CollectionCommand::new("zrangebylex", Handler::ReadZset(zrangebylex))
+        .selects(|set, arguments| select_range(set, arguments, RangeBy::Lex, false, false)),
+    CollectionCommand::new("zrevrangebylex", Handler::ReadZset(zrevrangebylex))
+        .selects(|set, arguments| select_range(set, arguments, RangeBy::Lex, true, false)),
     CollectionCommand::new("zrandmember", Handler::ReadZset(zrandmember)).with_seed(),
-    CollectionCommand::new("zscan", Handler::ReadZset(zscan)),
+    CollectionCommand::new("zscan", Handler::ReadZset(zscan)).scanning(),
 ];
 
 /// The options of `ZADD`.
@@ -105,19 +113,31 @@ fn zadd(set: &mut SortedSet, arguments: &[Bytes], _: &mut ReplyBudget) -> Comman
     let pairs: Vec<(f64, &Bytes)> =
         pairs.iter().map(|[text, member]| score((text, member))).collect::<Result<_, Rejection>>()?;
     let (mut added, mut changed, mut last) = (0, 0, Ok(None));
-    for (given, member) in pairs {
-        set.update(member, |current| {
+    set.update_all(
+        &pairs,
+        |(_, member)| &member[..],
+        |(given, _), current| {
             // Only `INCR` can fail, and it allows a single pair, so nothing has been modified yet.
-            last = options.score(current, given);
-            let score = last.as_ref().ok()?.filter(|score| current != Some(*score))?;
-            (added, changed) = (added + usize::from(current.is_none()), changed + 1);
-            Some(score)
-        });
-    }
+            last = options.score(current, *given);
+            match last {
+                Ok(Some(score)) if current != Some(score) => {
+                    added += usize::from(current.is_none());
+                    changed += 1;
+                    Update::Set(score)
+                }
+                _ => Update::Keep,
+            }
+        },
+    );
     Ok(match (options.increment, last?) {
         (true, score) => score.map_or(CollectionReply::Null, CollectionReply::Double),
         (false, _) => CollectionReply::count(if options.count_changed { changed } else { added }),
     })
+}
+
+fn are_scores_valid(arguments: &[Bytes]) -> bool {
+    AddOptions::parse(arguments)
+        .is_ok_and(|(_, pairs)| pairs.iter().all(|[score, _]| double(score).is_some()))
 }
 
 fn zincrby(set: &mut SortedSet, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
@@ -126,7 +146,7 @@ fn zincrby(set: &mut SortedSet, arguments: &[Bytes], budget: &mut ReplyBudget) -
 }
 
 fn zrem(set: &mut SortedSet, members: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
-    Ok(CollectionReply::count(members.iter().filter(|member| set.remove(member)).count()))
+    Ok(CollectionReply::count(set.remove_all(members)))
 }
 
 fn zremrangebyrank(set: &mut SortedSet, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
@@ -412,6 +432,24 @@ fn range(
 ) -> CommandResult {
     let ([first, last], options) = arguments.split_first_chunk().ok_or_else(syntax_error)?;
     RangeQuery::parse(options, by, is_reversed, is_zrange)?.execute(set, first, last, budget)
+}
+
+fn select_range(
+    collection: &Collection,
+    arguments: &[Bytes],
+    by: RangeBy,
+    is_reversed: bool,
+    is_zrange: bool,
+) -> Option<Selection> {
+    let Collection::SortedSet(set) = collection else { return None };
+    let ([first, last], options) = arguments.split_first_chunk()?;
+    let query = RangeQuery::parse(options, by, is_reversed, is_zrange).ok()?;
+    let projection = if query.with_scores { Projection::Pairs } else { Projection::Names };
+    Some(Selection {
+        indexes: query.ranks(set, first, last).ok()?,
+        is_reversed: query.is_reversed,
+        projection,
+    })
 }
 
 /// Returns the ranks of the members that `ZRANGE` selects with these arguments.

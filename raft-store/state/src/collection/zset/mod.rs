@@ -4,14 +4,18 @@ pub(super) mod commands;
 
 use std::ops::Range;
 
-use super::dict::Dict;
+use super::dict::{Dict, Update};
 use super::paged_list::PagedList;
+use super::paged_list::bulk::{BULK_CHANGES_MIN, SearchResult};
 use super::validation::are_distinct;
 
 const SCORE_BYTES: usize = size_of::<f64>();
 /// A set with more members, or with a longer member, gets a score dictionary. Redis uses the same limits.
 const SMALL_COUNT_MAX: usize = 128;
 const SMALL_BYTES_MAX: usize = 64;
+
+/// If more than 1/N of the members is removed, the score dictionary is scanned instead of searched for each.
+const SCAN_DIVISOR: usize = if cfg!(test) { 4 } else { 32 };
 
 /// A sorted set. Clones share their pages.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -53,27 +57,34 @@ impl SortedSet {
 
     /// Inserts a member or updates its score.
     pub fn insert(&mut self, member: &[u8], score: f64) {
-        self.update(member, |_| Some(score));
+        self.update(member, |_| Update::Set(score));
     }
 
-    /// Calls `new` with the member's current score and stores the result, unless it is `None`.
-    pub(super) fn update(&mut self, member: &[u8], new: impl FnOnce(Option<f64>) -> Option<f64>) {
-        let (mut current, mut score) = (None, None);
+    /// Inserts members or updates their scores, in order. Returns the number of new members.
+    pub fn insert_all<T: AsRef<[u8]>>(&mut self, members: &[(T, f64)]) -> usize {
+        let before = self.len();
+        self.update_all(members, |(member, _)| member.as_ref(), |(_, score), _| Update::Set(*score));
+        self.len() - before
+    }
+
+    /// Calls `new` with the member's current score and applies the result.
+    fn update(&mut self, member: &[u8], new: impl FnOnce(Option<f64>) -> Update<f64>) {
+        let (mut current, mut update) = (None, Update::Keep);
         if let Some(scores) = &mut self.scores {
             scores.update(member, |bytes| {
                 current = bytes.map(|bytes| decode_item(bytes).0);
-                score = new(current);
-                score.map(encode_score)
+                update = new(current);
+                encode_update(update)
             });
         } else {
             current = self.score(member);
-            score = new(current);
+            update = new(current);
         }
-        let Some(score) = score else { return };
-        if let Some(current) = current {
+        if let (Some(current), Update::Set(_) | Update::Remove) = (current, update) {
             let at = self.index_of(&encode_item(current, member));
             self.order.remove(at..at + 1);
         }
+        let Update::Set(score) = update else { return };
         let item = encode_item(score, member);
         self.order.insert(self.index_of(&item), &item);
         if self.scores.is_none() && (self.len() > SMALL_COUNT_MAX || member.len() > SMALL_BYTES_MAX) {
@@ -81,11 +92,56 @@ impl SortedSet {
         }
     }
 
+    /// Has the same result as [`Self::update`] for each argument in order. `new` receives the arguments for the same
+    /// member in their order.
+    pub(super) fn update_all<'a, A>(
+        &mut self,
+        mut arguments: &'a [A],
+        member_of: impl Fn(&'a A) -> &'a [u8],
+        mut new: impl FnMut(&'a A, Option<f64>) -> Update<f64>,
+    ) {
+        while let [argument, rest @ ..] = arguments {
+            if let Some(scores) = self.scores.as_mut().filter(|scores| scores.should_merge(arguments.len())) {
+                let (mut removed, mut added) = (Vec::new(), Vec::new());
+                scores.merge(
+                    arguments,
+                    member_of,
+                    |argument, bytes| encode_update(new(argument, bytes.map(|bytes| decode_item(bytes).0))),
+                    |member, before, after| {
+                        removed.extend(before.map(|score| [score, member].concat()));
+                        added.extend(after.map(|score| [score, member].concat()));
+                    },
+                );
+                return self.edit_order(removed, added);
+            }
+            self.update(member_of(argument), |current| new(argument, current));
+            arguments = rest;
+        }
+    }
+
+    fn edit_order(&mut self, mut removed: Vec<Vec<u8>>, mut added: Vec<Vec<u8>>) {
+        removed.sort_unstable();
+        added.sort_unstable();
+        let removed = self.indexes_of(&removed);
+        let added: Vec<(usize, Vec<u8>)> = self.indexes_of(&added).into_iter().zip(added).collect();
+        self.order.edit(&removed, &added);
+    }
+
+    /// Returns [`Self::index_of`] for each of the sorted items.
+    fn indexes_of<'a>(&'a self, items: &'a [Vec<u8>]) -> Vec<usize> {
+        let targets: Vec<&'a [u8]> = items.iter().map(Vec::as_slice).collect();
+        let found = self.order.search_all(&targets, |item| item, |item| self.find(item));
+        found.into_iter().map(|(Ok((at, _)) | Err(at))| at).collect()
+    }
+
     fn index_of(&self, item: &[u8]) -> usize {
-        let prefix_of = |item: &[u8]| item.first_chunk().map_or(0, |score| u32::from_be_bytes(*score));
-        let (Ok((at, _)) | Err(at)) =
-            self.order.search((prefix_of(item), prefix_of), |other| other.cmp(item));
+        let (Ok((at, _)) | Err(at)) = self.find(item);
         at
+    }
+
+    fn find(&self, item: &[u8]) -> SearchResult<'_> {
+        let prefix_of = |item: &[u8]| item.first_chunk().map_or(0, |score| u32::from_be_bytes(*score));
+        self.order.search((prefix_of(item), prefix_of), |other| other.cmp(item))
     }
 
     fn build_score_dict(&self) -> Dict {
@@ -98,16 +154,28 @@ impl SortedSet {
 
     /// Removes a member. Returns whether it existed.
     pub fn remove(&mut self, member: &[u8]) -> bool {
-        let rank = self.rank(member);
-        rank.into_iter().for_each(|rank| self.remove_ranks(rank..rank + 1));
-        rank.is_some()
+        self.remove_all(&[member]) > 0
+    }
+
+    /// Removes members. Returns how many existed.
+    pub(super) fn remove_all<T: AsRef<[u8]>>(&mut self, members: &[T]) -> usize {
+        let before = self.len();
+        self.update_all(members, |member| member.as_ref(), |_, _| Update::Remove);
+        before - self.len()
     }
 
     /// Removes the members in a range of ranks.
     pub fn remove_ranks(&mut self, ranks: Range<usize>) {
         if let Some(scores) = &mut self.scores {
-            for item in self.order.iter_from(ranks.start).take(ranks.len()) {
-                scores.remove(decode_item(item).1);
+            if ranks.len() == self.order.len() {
+                scores.items.remove(ranks.clone());
+            } else if ranks.len() >= BULK_CHANGES_MIN.max(self.order.len() / SCAN_DIVISOR) {
+                let indexes = score_indexes(&self.order, scores, &ranks);
+                scores.items.edit(&indexes, &[]);
+            } else {
+                let items = self.order.iter_from(ranks.start).take(ranks.len());
+                let members: Vec<&[u8]> = items.map(|item| decode_item(item).1).collect();
+                scores.remove_all(&members);
             }
         }
         self.order.remove(ranks);
@@ -144,22 +212,45 @@ impl SortedSet {
         start
     }
 
-    /// Returns whether all items are well-formed and in order, no member appears twice, and the score
-    /// dictionary matches.
-    pub(super) fn is_valid(&self) -> bool {
+    #[cfg(test)]
+    fn is_valid(&self) -> bool {
+        self.is_empty() && self.scores.as_ref().is_none_or(Dict::is_empty)
+            || super::Collection::SortedSet(self.clone()).check().is_ok()
+    }
+
+    /// Returns whether the members from rank `start` on are well-formed, unique, in order, and in the score
+    /// dictionary, which must be valid.
+    pub(super) fn is_valid_from(&self, start: usize) -> bool {
         // A member is found by the bytes of its score, so each score must have only one encoding.
         let has_score = |item: &[u8]| {
             let score = decode_item(item).0;
             !score.is_nan() && item.starts_with(&encode_score(score))
         };
-        if !self.order.iter().all(has_score) || !self.order.iter().is_sorted_by(|one, next| one < next) {
+        let is_sorted = self.order.iter_from(start.saturating_sub(1)).is_sorted_by(|one, next| one < next);
+        if !is_sorted || !self.order.iter_from(start).all(has_score) {
             return false;
         }
         let Some(scores) = &self.scores else {
             return self.len() <= SMALL_COUNT_MAX && are_distinct(self.iter().map(|(_, member)| member));
         };
         let agrees = |item: &[u8]| scores.get(decode_item(item).1) == item.get(..SCORE_BYTES);
-        scores.is_valid() && scores.len() == self.len() && self.order.iter().all(agrees)
+        self.order.iter_from(start).all(agrees)
+    }
+}
+
+/// Returns the indexes in `scores` of the members with these ranks, which must not be empty. Nothing is hashed or searched.
+fn score_indexes(order: &PagedList, scores: &Dict, ranks: &Range<usize>) -> Vec<usize> {
+    let at = |rank| order.get(rank).map(decode_item).unwrap_or_default();
+    let removed = at(ranks.start)..=at(ranks.end - 1);
+    let members = scores.iter().map(|(member, score)| (decode_item(score).0, member));
+    members.enumerate().filter(|(_, scored)| removed.contains(scored)).map(|(index, _)| index).collect()
+}
+
+fn encode_update(update: Update<f64>) -> Update<[u8; SCORE_BYTES]> {
+    match update {
+        Update::Keep => Update::Keep,
+        Update::Set(score) => Update::Set(encode_score(score)),
+        Update::Remove => Update::Remove,
     }
 }
 
@@ -219,6 +310,40 @@ mod tests {
             let loaded = SortedSet { order: set.order.iter().collect(), scores: None };
             prop_assert_eq!(first(&set), first(&loaded), "the result differs on a replica that loaded a snapshot");
             prop_assert_eq!(set.count_before(|(score, _)| score < 3.0), model.values().filter(|score| **score < 3).count());
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn bulk_changes_match_single_changes(
+            steps in proptest::collection::vec((0..4_u8, proptest::collection::vec((any::<u8>(), -9..9_i32), 0..80)), 1..6)
+        ) {
+            let mut bulk = SortedSet::default();
+            bulk.insert(&[0; SMALL_BYTES_MAX + 1], 0.0);
+            let mut single = bulk.clone();
+            for (action, pairs) in steps {
+                let pairs: Vec<([u8; 1], f64)> = pairs.into_iter().map(|(member, score)| ([member], score.into())).collect();
+                let mut removed: Vec<Vec<u8>> = Vec::new();
+                if action == 0 {
+                    removed.extend(pairs.iter().map(|(member, _)| member.to_vec()));
+                    bulk.remove_all(&removed);
+                } else if action == 1 {
+                    let start = pairs.len().min(bulk.len()) % 3;
+                    let ranks = start..pairs.len().min(bulk.len());
+                    removed.extend(bulk.iter_from(start).take(ranks.len()).map(|(_, member)| member.to_vec()));
+                    bulk.remove_ranks(ranks);
+                } else {
+                    bulk.insert_all(&pairs);
+                    for (member, score) in &pairs {
+                        single.insert(member, *score);
+                    }
+                }
+                for member in &removed {
+                    single.remove(member);
+                }
+                prop_assert_eq!(&bulk, &single);
+                prop_assert!(bulk.is_valid());
+            }
         }
     }
 

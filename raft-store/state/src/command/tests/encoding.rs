@@ -180,8 +180,8 @@ fn decodes(tag: u8, fields: impl Serialize) -> bool {
 #[test]
 fn derived_decoders_validate_their_fields() {
     let key = |len: usize| decodes(Delete::TAG, (vec![0_u8; 2 + len], Condition::None));
-    assert!(key(1) && key(KEY_BYTES_MAX));
-    assert!(!key(0) && !key(KEY_BYTES_MAX + 1));
+    assert!(key(0) && key(KEY_BYTES_MAX));
+    assert!(!key(KEY_BYTES_MAX + 1));
 
     let slot_set = |words: u16| decodes(AssignSlots::TAG, (1_u64, vec![1_u64; words.into()]));
     assert!(slot_set(SLOTS / 64) && !slot_set(SLOTS / 64 + 1));

@@ -1,7 +1,5 @@
 //! Tests of the atomic if-then-else command.
 
-use quorate_base::limits::TXN_COMMANDS_MAX;
-
 use super::*;
 use crate::map::SlotSet;
 
@@ -65,8 +63,6 @@ fn group_must_own_every_key() {
         assert!(command.keys().any(|key| *key == far()));
         assert_eq!(fixture.run(command), Reply::Rejected(Rejection::NotOwner));
     }
-    let too_many = branch(vec![], vec![], vec![set("v"); TXN_COMMANDS_MAX + 1]);
-    assert_eq!(fixture.run(too_many), Reply::Rejected(Rejection::TooLarge));
     assert_eq!(fixture.0.stats().keys, 0);
 }
 

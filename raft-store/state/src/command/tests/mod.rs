@@ -1,10 +1,12 @@
 //! Example-based tests of each command's effect on a map.
 
+mod apply_staged;
 mod budget;
 mod cross_group_txn;
 mod encoding;
 mod if_then_else;
 mod redis;
+mod staging;
 mod store;
 mod strings;
 mod ttl_policy;

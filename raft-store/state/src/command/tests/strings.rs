@@ -41,6 +41,28 @@ fn bit_fields_are_validated_and_written_only_if_they_change() {
 }
 
 #[test]
+fn large_string_is_edited_in_place_unless_it_is_shared() {
+    let mut fixture = Fixture::new();
+    fixture.run(set(&"x".repeat(4096)));
+    fixture.run(append(b"a", Content::Octets));
+    let address = fixture.entry().value.as_ptr();
+    let set_range = Command::SetRange(SetRange { key: k(), offset: 1, value: "r".into(), len_max: u64::MAX });
+    for command in [
+        append(b"b", Content::Octets),
+        Command::SetBit(SetBit { key: k(), offset: 7, bit: true, len_max: u64::MAX }),
+        set_field(16, 8, 0),
+    ] {
+        fixture.run(command);
+        assert_eq!(fixture.entry().value.as_ptr(), address);
+    }
+    let (shared, frozen) = (fixture.entry(), fixture.0.frozen_view());
+    fixture.run(set_range);
+    assert!(shared.value.starts_with(b"yx\0x") && shared.value.ends_with(b"xab"));
+    assert!(fixture.entry().value.starts_with(b"yr\0x"));
+    assert!(matches!(frozen.get(&k()), Lookup::Hit(entry) if entry == shared));
+}
+
+#[test]
 fn commands_with_too_much_source_data_are_too_costly_for_the_log() {
     let (to, len_max) = (|| Key::new(0, b"to").unwrap(), u64::MAX);
     let mut fixture = Fixture::new();

@@ -1,6 +1,6 @@
 //! Single-group transaction tests: watched keys guard all commands, which then succeed or fail individually.
 
-use quorate_base::limits::{TXN_COMMANDS_MAX, VALUE_BYTES_CEILING};
+use quorate_base::limits::VALUE_BYTES_CEILING;
 
 use super::*;
 use crate::map::SlotSet;
@@ -162,12 +162,9 @@ fn group_must_own_every_slot() {
 }
 
 #[test]
-fn transaction_size_is_limited() {
+fn transaction_is_limited_by_bytes_only() {
     let mut fixture = Fixture::new();
-    let of = |watched, commands| txn(vec![(k(), None); watched], vec![get(); commands]);
-    assert_eq!(fixture.rejected(of(TXN_COMMANDS_MAX + 1, 0)), Rejection::TooLarge);
-    assert_eq!(fixture.rejected(of(0, TXN_COMMANDS_MAX + 1)), Rejection::TooLarge);
-    assert_eq!(many(&mut fixture, vec![], vec![get(); TXN_COMMANDS_MAX]).len(), TXN_COMMANDS_MAX);
+    assert_eq!(many(&mut fixture, vec![], vec![get(); 70_000]).len(), 70_000);
 
     fixture.run(set(&"x".repeat(VALUE_BYTES_CEILING / 2)));
     let replies = many(&mut fixture, vec![], vec![get(), get(), get(), delete(Condition::None)]);

@@ -30,7 +30,7 @@ use super::{
     put_slot_set, slot_set,
 };
 use crate::command::{
-    AcquireSlots, AssignSlots, CopySlots, DEADLINE_MS_MAX, Rejection, TxnId, put_txn_id, txn_id,
+    AcquireSlots, AssignSlots, Content, CopySlots, DEADLINE_MS_MAX, Rejection, TxnId, put_txn_id, txn_id,
 };
 
 /// The estimated overhead of an entry in a command, excluding its key and value.
@@ -85,7 +85,8 @@ impl CopiedKey {
         self.entry.as_ref().is_none_or(|entry| {
             let len = entry.content.uncompressed_len(&entry.value);
             entry.content.check().is_ok()
-                && len.is_ok_and(|len| len.max(entry.value.len()) <= VALUE_BYTES_CEILING)
+                && (matches!(entry.content, Content::Collection(_))
+                    || len.is_ok_and(|len| len.max(entry.value.len()) <= VALUE_BYTES_CEILING))
         })
     }
 }

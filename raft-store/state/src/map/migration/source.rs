@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use bytes::BytesMut;
 use quorate_base::key::Key;
-use quorate_base::limits::{BATCH_BYTES_TARGET, DIRTY_KEYS_MAX};
+use quorate_base::limits::{BATCH_BYTES_TARGET, DIRTY_KEYS_BYTES_MAX, DIRTY_KEYS_MAX};
 use quorate_base::slot::{SLOTS, Slot};
 use quorate_base::{GroupId, mutant};
 
@@ -62,6 +62,11 @@ impl<'a> MigrationSource<'a> {
         self.0.tombstone_versions().filter(|(slot, _)| slots.contains(*slot)).collect()
     }
 
+    /// Returns each of these slots with the size of its entries in bytes.
+    pub fn slot_sizes(&self, slots: &SlotSet) -> Vec<(Slot, u64)> {
+        slots.iter().map(|slot| (slot, self.0.table(slot).map_or(0, SlotTable::bytes))).collect()
+    }
+
     /// Returns a prefix of these slots whose entries total about `bytes`, and at least one slot.
     pub fn first_slots(&self, slots: &SlotSet, bytes: u64) -> SlotSet {
         let mut size = 0;
@@ -82,6 +87,8 @@ pub struct DirtyKeys {
     /// The tracked slots, or `None` if tracking is off.
     slots: Option<SlotSet>,
     keys: BTreeSet<Key>,
+    /// The total length of `keys`.
+    key_bytes: usize,
     /// Whether an entire slot was emptied, or more keys changed than can be tracked.
     is_incomplete: bool,
 }
@@ -94,13 +101,17 @@ impl DirtyKeys {
 
     /// Returns the keys changed since the last call, or `None` if tracking is off or incomplete.
     pub fn take(&mut self) -> Option<BTreeSet<Key>> {
+        self.key_bytes = 0;
         (self.slots.is_some() && !self.is_incomplete).then(|| std::mem::take(&mut self.keys))
     }
 
     pub(crate) fn mark(&mut self, at: KeyLocation<'_>) {
-        if self.slots.as_ref().is_some_and(|tracked| tracked.contains(at.slot)) {
-            self.keys.insert(at.key.to_key());
-            self.is_incomplete |= self.keys.len() > DIRTY_KEYS_MAX;
+        if self.slots.as_ref().is_some_and(|tracked| tracked.contains(at.slot))
+            && !self.is_incomplete
+            && self.keys.insert(at.key.to_key())
+        {
+            self.key_bytes += at.key.user_key.len();
+            self.is_incomplete = self.keys.len() > DIRTY_KEYS_MAX || self.key_bytes > DIRTY_KEYS_BYTES_MAX;
         }
     }
 

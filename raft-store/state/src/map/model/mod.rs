@@ -242,6 +242,9 @@ impl Model {
             Command::Recover(_) | Command::Delegated(_) => {
                 unreachable!("the model has no sessions, and is never given this command")
             }
+            Command::Stage(_) | Command::ApplyStaged(_) => {
+                unreachable!("the model has no staged values, and is never given this command")
+            }
             Command::SkipVersions(_) => {
                 self.version = SkipVersions::after(self.version);
                 Ok(Reply::Done)
@@ -283,7 +286,7 @@ impl Model {
             (Condition::StringOrAbsent, _) if entry.as_ref().is_some_and(is_collection) => {
                 Err(Rejection::WrongType)
             }
-            (Condition::HasCapacity(kind, _), Some(_))
+            (Condition::CollectionOrAbsent(kind), Some(_))
                 if !entry.as_ref().is_some_and(|entry| is_of(entry, kind)) =>
             {
                 Err(Rejection::WrongType)
@@ -291,7 +294,7 @@ impl Model {
             (
                 Condition::None
                 | Condition::StringOrAbsent
-                | Condition::HasCapacity(..)
+                | Condition::CollectionOrAbsent(_)
                 | Condition::TagsSince(_),
                 _,
             )

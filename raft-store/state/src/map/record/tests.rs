@@ -51,7 +51,7 @@ fn non_canonical_and_invalid_records_are_rejected() {
     let cases: [(&[u8], &str); 11] = [
         (b"\x10\0\0\x01k\x01\x01\0", "a namespace that needs no bytes"),
         (b"\x20\x01k\x01\x01\0", "an unknown flag"),
-        (b"\0\0\x01\x01\0", "an empty key"),
+        (b"\0\x81\x80\x04", "a key above the size limit"),
         (b"\0\x81\0k\x01\x01\0", "a longer varint than needed"),
         (b"\0\x01k\xff\xff\xff\xff\xff\xff\xff\xff\xff\x02\x01\0", "a varint of 65 bits"),
         (b"\x08\x01k\x01\x01\0\0", "a modified flag with a zero offset"),

@@ -5,12 +5,11 @@
 //! sent the proposal to, so sessions stay here when slots migrate.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_value, put_varint};
 use quorate_base::limits::{
-    SESSION_BYTES_MAX, SESSION_REPLY_BYTES_MIN, SESSION_TTL_MS, SESSIONS_PER_NODE_MAX,
+    DETACHED_BYTES_MAX, SESSION_BYTES_MAX, SESSION_REPLY_BYTES_MIN, SESSION_TTL_MS, SESSIONS_PER_NODE_MAX,
 };
 use quorate_base::mutant;
 
@@ -48,7 +47,7 @@ enum Outcome {
     /// The proposal is in the log entry that is being applied.
     Applying,
     /// The proposal was applied. Contains its encoded [`Replies`](crate::command::Replies).
-    Applied(Arc<[u8]>),
+    Applied(Bytes),
     /// The sender was told that the proposal was not applied, so it must be refused if it still arrives.
     Fenced,
 }
@@ -110,7 +109,9 @@ impl Sessions {
         buffer.clear();
         put_reply_list(buffer, time_ms, replies);
         let more = buffer.len().saturating_sub(record.bytes);
-        record.outcome = Outcome::Applied(Arc::from(&buffer[..]));
+        // Large replies, such as that of a `GETDEL`, are not copied a second time.
+        let encoded = if buffer.len() < DETACHED_BYTES_MAX { buffer.clone() } else { std::mem::take(buffer) };
+        record.outcome = Outcome::Applied(encoded.into_boxed_slice().into());
         record.bytes += more;
         session.bytes += more;
     }
@@ -125,7 +126,7 @@ impl Sessions {
         let mut encoded = Vec::new();
         put_reply_list(&mut encoded, now_ms, &[Reply::Recovered(result)]);
         let bytes = encoded.len().max(SESSION_REPLY_BYTES_MIN);
-        let record = Record { outcome: Outcome::Applied(encoded.into()), bytes };
+        let record = Record { outcome: Outcome::Applied(encoded.into_boxed_slice().into()), bytes };
         self.touch(id.sender, now_ms).insert(id.sequence, record);
     }
 
@@ -137,7 +138,7 @@ impl Sessions {
         }
         match session.records.get(&id.sequence).map(|record| &record.outcome) {
             Some(Outcome::Applied(_)) if mutant!(RetryAppliedTwice) => Ok(Reply::Decided(false)),
-            Some(Outcome::Applied(replies)) => Ok(Reply::Recovered(Bytes::from_owner(replies.clone()))),
+            Some(Outcome::Applied(replies)) => Ok(Reply::Recovered(replies.clone())),
             Some(Outcome::Applying) => Err(Rejection::Locked),
             Some(Outcome::Fenced) => Ok(Reply::Decided(false)),
             None => {
@@ -215,8 +216,8 @@ impl Sessions {
             for _ in 0..input.count()? {
                 let (sequence, bytes): (u64, u32) = input.value()?;
                 let replies = input.option(Decoder::bytes)?;
-                let outcome =
-                    replies.map_or(Outcome::Fenced, |replies| Outcome::Applied(Arc::from(&replies[..])));
+                let outcome = replies
+                    .map_or(Outcome::Fenced, |replies| Outcome::Applied(Bytes::copy_from_slice(&replies)));
                 session.insert(sequence, Record { outcome, bytes: bytes as usize });
             }
             sessions.all.insert(sender, session);

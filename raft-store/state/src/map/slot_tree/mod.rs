@@ -180,6 +180,13 @@ impl TableBranch {
             self.children.push(Child { hash, node: TableNode::Leaf(Leaf::of(entry)) });
             return None;
         };
+        if let TableNode::Leaf(leaf) = &mut child.node
+            && let Some(index) = leaf.separate_index(&entry)
+        {
+            let upper = (0 < index && index < leaf.count()).then(|| leaf.split_off(index));
+            self.insert_leaves(at + usize::from(index > 0), Leaf::of(entry), upper);
+            return None;
+        }
         let size = child.node.size();
         let old = match &mut child.node {
             TableNode::Leaf(leaf) => leaf.put(entry),
@@ -190,6 +197,19 @@ impl TableBranch {
             self.rebalance(at);
         }
         old
+    }
+
+    /// Inserts a leaf at `at`, followed by the `upper` part of a leaf that was split for it.
+    fn insert_leaves(&mut self, at: usize, leaf: Leaf, upper: Option<Leaf>) {
+        let child = |leaf: Leaf| {
+            let hash = leaf.first().0;
+            Child { hash, node: TableNode::Leaf(leaf) }
+        };
+        self.children.splice(at..at, std::iter::once(leaf).chain(upper).map(child));
+        // The small leaves on either side of a long record may now fit with their other neighbours.
+        for changed in (at.saturating_sub(1)..=at + 1).rev() {
+            self.rebalance(changed);
+        }
     }
 
     fn remove(&mut self, hash: KeyHash, key: KeyRef<'_>) -> Option<EntrySummary> {

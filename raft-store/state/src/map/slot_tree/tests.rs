@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_base::key::Key;
+use quorate_base::limits::KEY_BYTES_MAX;
 
 use super::super::key_hash::hash_of;
 use super::super::record::{RecordValue, Stamp, put_head};
@@ -14,7 +15,46 @@ use crate::command::Content;
 use crate::command::arbitrary::cases;
 
 fn key(number: u16) -> Key {
-    Key::new(number % 2, &number.to_be_bytes()).unwrap()
+    let Some(rank) = number.checked_sub(UNUSUAL_KEYS_FROM) else {
+        return Key::new(number % 2, &number.to_be_bytes()).unwrap();
+    };
+    // The lengths around 65,500 make records on both sides of the largest 16-bit offset.
+    let len = match usize::from(rank) {
+        0 => 0,
+        rank if rank % 2 == 0 => 100 * rank,
+        rank => KEY_BYTES_MAX + 1 - rank,
+    };
+    let mut name = vec![0; len];
+    if let Some(first) = name.first_mut() {
+        *first = rank as u8 % 4;
+    }
+    Key::new(0, &name).unwrap()
+}
+
+/// The keys from this number on are empty or long.
+const UNUSUAL_KEYS_FROM: u16 = 60_000;
+
+#[test]
+fn empty_and_long_keys_mix_with_short_ones() {
+    let mut table = filled(0..600);
+    let unusual = UNUSUAL_KEYS_FROM..UNUSUAL_KEYS_FROM + 32;
+    for number in unusual.clone() {
+        assert_eq!(put(&mut table, number, 2, 3), None);
+        assert_eq!(put(&mut table, number - UNUSUAL_KEYS_FROM + 600, 1, 3), None);
+    }
+    assert_eq!(table.validate(), Ok(()));
+    for (new_version, value_len) in [(3, 8), (4, 0), (5, 100)] {
+        for number in unusual.clone() {
+            assert!(put(&mut table, number, new_version, value_len).is_some());
+            assert_eq!(version(&table, number), Some(new_version));
+        }
+    }
+    assert_eq!(table.validate(), Ok(()));
+    for number in unusual {
+        assert!(remove(&mut table, number).is_some());
+    }
+    assert_eq!((table.validate(), table.key_count()), (Ok(()), 632));
+    assert!((0..632).all(|number| version(&table, number) == Some(1)));
 }
 
 /// Puts an entry whose value is `value_len` times the version's last byte.

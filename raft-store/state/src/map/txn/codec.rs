@@ -3,19 +3,23 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u32, put_u64, put_varint};
+use quorate_base::codec::{
+    DecodeError, Decoder, put_bytes, put_option, put_u32, put_u64, put_value, put_varint,
+};
 use quorate_base::key::{Key, NamespaceId};
 use quorate_base::slot::Slot;
 
 use super::{Decision, GroupTxns, LockedKey, PreparedTxn};
+use crate::chunk::Value;
+use crate::chunk::detached::DetachedValues;
 use crate::command::{DEADLINE_MS_MAX, put_txn_id, txn_id};
-use crate::map::{Entry, MapHeader, Transactions, entry, put_entry, put_slot_set, slot_set};
+use crate::map::{Entry, MapHeader, Transactions, put_slot_set, slot_set};
 
 /// The flags of a locked key.
 const IS_PRESENT: u8 = 1;
 const IS_LOCK: u8 = 2;
 
-pub(crate) fn put_txns(out: &mut Vec<u8>, txns: &Transactions) {
+pub(crate) fn put_txns(out: &mut Vec<u8>, txns: &Transactions, detached: &mut DetachedValues) {
     let none = GroupTxns::default();
     let GroupTxns { prepared, decided, .. } = txns.shared.as_deref().unwrap_or(&none);
     put_varint(out, prepared.len() as u64);
@@ -27,7 +31,9 @@ pub(crate) fn put_txns(out: &mut Vec<u8>, txns: &Transactions) {
         for LockedKey { key, is_present, change, is_lock } in keys {
             put_bytes(out, key.as_bytes());
             out.push((u8::from(*is_present) * IS_PRESENT) | (u8::from(*is_lock) * IS_LOCK));
-            put_option(out, change.as_ref(), |out, entry| put_option(out, entry.as_ref(), put_entry));
+            put_option(out, change.as_ref(), |out, entry| {
+                put_option(out, entry.as_ref(), |out, entry| put_intent(out, entry, detached))
+            });
         }
         put_varint(out, flushed.len() as u64);
         for (namespace, slot) in flushed {
@@ -51,6 +57,11 @@ pub(crate) fn put_txns(out: &mut Vec<u8>, txns: &Transactions) {
     }
 }
 
+fn put_intent(out: &mut Vec<u8>, entry: &Entry, detached: &mut DetachedValues) {
+    put_value(out, &(entry.version, entry.deadline, entry.created_ms, entry.modified_ms));
+    detached.put(out, Value::of(entry));
+}
+
 fn flushed(input: &mut Decoder) -> Result<BTreeSet<(NamespaceId, Slot)>, DecodeError> {
     let mut flushed = BTreeSet::new();
     for _ in 0..input.count()? {
@@ -62,13 +73,17 @@ fn flushed(input: &mut Decoder) -> Result<BTreeSet<(NamespaceId, Slot)>, DecodeE
     Ok(flushed)
 }
 
-pub(crate) fn txns(input: &mut Decoder, head: &MapHeader) -> Result<Transactions, DecodeError> {
+pub(crate) fn txns(
+    input: &mut Decoder,
+    head: &MapHeader,
+    detached: &mut DetachedValues,
+) -> Result<Transactions, DecodeError> {
     let mut txns = GroupTxns::default();
     for _ in 0..input.count()? {
         let id = txn_id(input)?;
         let (coordinator, since_ms) = (input.u32()?, input.u64()?);
         let keys: Vec<LockedKey> =
-            (0..input.count()?).map(|_| locked_key(input, head)).collect::<Result<_, _>>()?;
+            (0..input.count()?).map(|_| locked_key(input, head, detached)).collect::<Result<_, _>>()?;
         let flushed = flushed(input)?;
         let slots = input.option(slot_set)?;
         txns.lock(id, PreparedTxn { coordinator, since_ms, keys, flushed, slots, events: Vec::new() });
@@ -86,10 +101,14 @@ pub(crate) fn txns(input: &mut Decoder, head: &MapHeader) -> Result<Transactions
     Ok(Transactions { shared: (!txns.is_empty()).then(|| Arc::new(txns)), last_commit: 0 })
 }
 
-fn locked_key(input: &mut Decoder, head: &MapHeader) -> Result<LockedKey, DecodeError> {
+fn locked_key(
+    input: &mut Decoder,
+    head: &MapHeader,
+    detached: &mut DetachedValues,
+) -> Result<LockedKey, DecodeError> {
     let key = Key::from_stored(input.bytes()?).ok().filter(|key| head.owned.contains(key.slot()));
     let key = key.ok_or(DecodeError::Invalid("locked key"))?.detached();
-    let new = |input: &mut Decoder| input.option(entry)?.map(|entry| validate_entry(entry, head)).transpose();
+    let new = |input: &mut Decoder| input.option(|input| intent(input, head, detached));
     let (flags, change) = (input.u8()?, input.option(new)?);
     let is_lock = flags & IS_LOCK != 0;
     let has_deadline = change.iter().flatten().any(|entry: &Entry| entry.deadline.is_some());
@@ -99,13 +118,21 @@ fn locked_key(input: &mut Decoder, head: &MapHeader) -> Result<LockedKey, Decode
     Ok(LockedKey { key, is_present: flags & IS_PRESENT != 0, change, is_lock })
 }
 
-fn validate_entry(entry: Entry, head: &MapHeader) -> Result<Entry, DecodeError> {
-    let Entry { version, deadline, created_ms, modified_ms, len, ref value, ref content } = entry;
+fn intent(
+    input: &mut Decoder,
+    head: &MapHeader,
+    detached: &mut DetachedValues,
+) -> Result<Entry, DecodeError> {
+    let (version, deadline, created_ms, modified_ms): (u64, Option<u64>, u64, u64) = input.value()?;
+    let Value { content, bytes } = detached.read(input)?;
+    let len = content.uncompressed_len(&bytes)? as u64;
     let fits = version <= head.version
         && created_ms <= modified_ms
         && modified_ms <= head.time_ms
         && deadline.is_none_or(|deadline| deadline <= DEADLINE_MS_MAX)
-        && content.uncompressed_len(value).is_ok_and(|uncompressed| uncompressed as u64 == len)
         && content.check().is_ok();
-    if fits { Ok(entry) } else { Err(DecodeError::Invalid("entry of a prepared transaction")) }
+    if !fits {
+        return Err(DecodeError::Invalid("entry of a prepared transaction"));
+    }
+    Ok(Entry { value: bytes, len, content, version, deadline, created_ms, modified_ms })
 }

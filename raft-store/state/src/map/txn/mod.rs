@@ -27,8 +27,8 @@ use std::sync::Arc;
 
 use quorate_base::key::{Key, NamespaceId};
 use quorate_base::limits::{
-    TXN_ABORT_RECORD_TTL_MS, TXN_DECIDED_WITHIN_MS, TXN_PREPARED_BYTES_MAX, TXN_PREPARED_SLACK_BYTES,
-    TXNS_DECIDED_MAX,
+    TXN_ABORT_RECORD_TTL_MS, TXN_DECIDED_WITHIN_MS, TXN_PREPARED_BYTES_MAX,
+    TXN_PREPARED_COLLECTION_BYTES_MAX, TXNS_DECIDED_MAX,
 };
 use quorate_base::slot::Slot;
 use quorate_base::{GroupId, mutant};
@@ -38,7 +38,7 @@ use super::{
     Entry, InvalidationTable, KeyEvent, KeyEvents, KeyLocation, KeyRef, KeyView, Keyspace, SlotSet,
     revoke_fill_lease,
 };
-use crate::command::{Access, Command, Rejection, Txn, TxnId};
+use crate::command::{Access, Command, Content, Rejection, Txn, TxnId};
 
 pub(crate) use self::codec::{put_txns, txns};
 
@@ -115,16 +115,22 @@ pub enum OverdueTxn {
     Prepared(TxnId, GroupId),
     /// The transaction committed here. These participants may not have finished yet.
     Committed(TxnId, Vec<GroupId>),
-    /// An incoming slot migration was abandoned.
+    /// An incoming slot migration or a staged value was abandoned.
     AbandonedCopy(TxnId),
 }
 
 impl PreparedTxn {
-    /// Returns about how many bytes the transaction takes in memory and in a snapshot.
+    /// Returns about how many bytes the transaction takes in memory. This must not depend on which pages are shared,
+    /// because that differs between replicas.
     fn bytes(&self) -> usize {
         const KEY_EXTRA_BYTES: usize = 64;
-        let value =
-            |locked: &LockedKey| locked.change.iter().flatten().map(Entry::stored_bytes).sum::<usize>();
+        let value = |locked: &LockedKey| match &locked.change {
+            Some(Some(Entry { content: Content::Collection(collection), .. })) => {
+                collection.encoded_len().min(TXN_PREPARED_COLLECTION_BYTES_MAX)
+            }
+            Some(Some(entry)) => entry.value.len(),
+            _ => 0,
+        };
         self.keys.iter().map(|locked| KEY_EXTRA_BYTES + locked.key.as_bytes().len() + value(locked)).sum()
     }
 
@@ -257,13 +263,7 @@ impl Transactions {
         let (since_ms, flushed) = (keyspace.time_ms(), BTreeSet::new());
         let txn = PreparedTxn { coordinator, since_ms, keys, flushed, slots: None, events: Vec::new() };
         let (bytes, prepared_bytes) = (txn.bytes(), self.prepared().map(PreparedTxn::bytes).sum::<usize>());
-        // A single collection may be larger than the limit. It must stay writable, so it is prepared alone.
-        let changed = txn.keys.iter().filter_map(|locked| locked.change.as_ref()?.as_ref());
-        let largest_collection =
-            changed.map(|entry| entry.stored_bytes() - entry.value.len()).max().unwrap_or(0);
-        if bytes > TXN_PREPARED_BYTES_MAX.max(largest_collection + TXN_PREPARED_SLACK_BYTES) {
-            return Err(Rejection::TooLarge);
-        }
+        // A transaction that exceeds the limit is prepared alone.
         if prepared_bytes > 0 && bytes + prepared_bytes > TXN_PREPARED_BYTES_MAX {
             return Err(Rejection::Locked);
         }
@@ -458,7 +458,7 @@ impl Transactions {
 }
 
 impl Transactions {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.shared.is_none()
     }
 

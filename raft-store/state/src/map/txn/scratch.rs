@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use quorate_base::chunk_size::chunk_bytes;
 use quorate_base::key::Key;
-use quorate_base::limits::DRY_RUN_REPLY_BYTES_MAX;
+use quorate_base::limits::{DRY_RUN_REPLY_BYTES_MAX, SMALL_COLLECTION_BYTES_MAX};
 
 use crate::collection::CollectionCall;
 use crate::command::{
@@ -27,6 +28,7 @@ impl TtlMap {
             incoming: IncomingMigration::default(),
             invalidations: self.invalidations.clone(),
             sessions: Sessions::default(),
+            staged: self.staged.clone(),
         });
         copy.budget = self.budget.clone();
         let locations = keys.iter().map(|key| KeyLocation::of(key));
@@ -139,7 +141,7 @@ impl DryRun {
     }
 
     /// Returns whether a key is a collection whose elements are not here. Only its metadata can be read. Commands may
-    /// delete it or change its deadline. A collection command is only recorded: the caller must find its reply.
+    /// delete it, overwrite it or change its deadline. A collection command is only recorded: the caller must find its reply.
     pub fn is_omitted(&self, key: &Key) -> bool {
         self.omitted.contains(key)
     }
@@ -187,60 +189,61 @@ impl DryRun {
             }
         }
         if self.map.budget.used_bytes() > 0 {
-            for key in command.keys() {
+            for key in written_keys(command) {
                 *self.charged.entry(key.clone()).or_default() += self.map.budget.used_bytes();
             }
         }
-        if !matches!(reply, Reply::Rejected(_)) {
-            match command {
-                // An element move is recorded as a pop and a push, so that each command has one key.
-                Command::MoveElement(moved) => {
-                    self.executed.push(moved.pop_command());
-                    self.executed.extend(moved.push_command(&reply).map(|(_, push)| push));
-                }
-                Command::MoveMember(moved) => {
-                    let steps = moved.steps().filter(|_| reply == MoveMember::reply(true));
-                    self.executed.extend(steps.map(Command::OnCollection));
-                }
-                Command::ReadGroup(read) => {
-                    self.executed.extend(read.streams.iter().cloned().map(Command::OnCollection));
-                }
-                // An empty result is a deletion, which revokes a fill lease even if the key was absent.
-                Command::Store(Store { to, .. }) | Command::BitOp(BitOp { to, .. })
-                    if self.entry(to, &ValuePart::Metadata).is_none() =>
-                {
-                    self.executed
-                        .push(Command::Delete(Delete { key: to.clone(), condition: Condition::None }));
-                }
-                command => self.executed.push(command.clone()),
-            }
-        }
+        self.record(command, &reply);
         reply
+    }
+
+    /// Records a command that has been applied, unless it was rejected.
+    fn record(&mut self, command: &Command, reply: &Reply) {
+        if matches!(reply, Reply::Rejected(_)) {
+            return;
+        }
+        if let Some(key) = command.overwritten_key() {
+            self.omitted.remove(key);
+        }
+        match command {
+            // An element move is recorded as a pop and a push, so that each command has one key.
+            Command::MoveElement(moved) => {
+                self.executed.push(moved.pop_command());
+                self.executed.extend(moved.push_command(reply).map(|(_, push)| push));
+            }
+            Command::MoveMember(moved) => {
+                let steps = moved.steps().filter(|_| *reply == MoveMember::reply(true));
+                self.executed.extend(steps.map(Command::OnCollection));
+            }
+            Command::ReadGroup(read) => {
+                self.executed.extend(read.streams.iter().cloned().map(Command::OnCollection));
+            }
+            // An empty result is a deletion, which revokes a fill lease even if the key was absent.
+            Command::Store(Store { to, .. }) | Command::BitOp(BitOp { to, .. })
+                if self.entry(to, &ValuePart::Metadata).is_none() =>
+            {
+                self.executed.push(Command::Delete(Delete { key: to.clone(), condition: Condition::None }));
+            }
+            // Separate commands can be replayed on their keys. A store needs the state right after it.
+            Command::Txn(txn) if !txn.commands.iter().any(Command::may_be_too_costly) => {
+                let Reply::Many(replies) = reply else { return };
+                for (nested, reply) in txn.commands.iter().zip(replies) {
+                    self.record(nested, reply);
+                }
+            }
+            command => self.executed.push(command.clone()),
+        }
     }
 
     /// Returns the commands that modified each key, or `None` if one of them cannot be replayed on that key
     /// alone.
     fn commands_by_key(&self) -> BTreeMap<&Key, Option<Vec<&Command>>> {
-        use Command::{Delete, Expire, OnCollection, Persist, Set, SetBit, SetRange, Touch};
         let mut each = BTreeMap::new();
         for command in &self.executed {
-            let is_single = matches!(
-                command,
-                OnCollection(_)
-                    | Expire(_)
-                    | Touch(_)
-                    | Persist(_)
-                    | Delete(_)
-                    | Set(_)
-                    | SetBit(_)
-                    | Command::EditBitFields(_)
-                    | Command::PfAdd(_)
-                    | SetRange(_)
-            );
-            for (key, _) in command.uses().filter(|(_, access)| *access != Access::Reads) {
+            for key in written_keys(command) {
                 let done = each.entry(key).or_insert_with(|| Some(Vec::new()));
                 match done {
-                    Some(done) if is_single => done.push(command),
+                    Some(done) if is_replayable(command) => done.push(command),
                     done => *done = None,
                 }
             }
@@ -304,13 +307,24 @@ impl DryRun {
     /// Returns the commands that commit the dry run: one per changed key, or the original commands if they
     /// are smaller than the value.
     pub fn commands(&self) -> Vec<Command> {
+        self.commands_within(|_, _| false)
+    }
+
+    /// Like [`Self::commands`], but replays the renames and copies of large values if `share_group` is true for their
+    /// keys.
+    pub fn commands_within(&self, share_group: impl Fn(&Key, &Key) -> bool) -> Vec<Command> {
         let (mut commands, done) = (Vec::new(), self.commands_by_key());
         // The commands had a budget each, but share one when replayed as a transaction. A rejection there
         // would apply only part of the work, so keys whose commands do not fit are written in full.
         let mut budget = ReplyBudget::default();
         // An omitted collection cannot be written in full, so its commands get their share first.
         let _ = budget.charge_growth(self.added_omitted().count() * DRY_RUN_REPLY_BYTES_MAX);
-        for (key, before) in &self.read {
+        let renamed = self.renamed_keys(share_group, &mut budget);
+        if !renamed.is_empty() {
+            let is_replayed = |command: &&Command| written_keys(command).any(|key| renamed.contains(key));
+            commands.extend(self.executed.iter().filter(is_replayed).cloned());
+        }
+        for (key, before) in self.read.iter().filter(|(key, _)| !renamed.contains(*key)) {
             if self.is_omitted(key) {
                 commands.extend(done.get(key).into_iter().flatten().flatten().copied().cloned());
                 continue;
@@ -335,7 +349,7 @@ impl DryRun {
             }
             match done.get(key) {
                 Some(Some(done))
-                    if done.iter().map(|command| command.bytes()).sum::<usize>() < value_bytes(&change)
+                    if is_cheaper(done, &change)
                         && budget.charge_growth(self.charged.get(key).copied().unwrap_or(0)).is_ok() =>
                 {
                     commands.extend(done.iter().copied().cloned());
@@ -345,6 +359,35 @@ impl DryRun {
         }
         self.map.events.carry_with(&mut commands, &self.omitted);
         commands
+    }
+
+    /// Returns the keys of the renames and copies within a group, if one of them has a large value and all their
+    /// commands can be replayed. Charges those commands to `budget`.
+    fn renamed_keys(
+        &self,
+        share_group: impl Fn(&Key, &Key) -> bool,
+        budget: &mut ReplyBudget,
+    ) -> BTreeSet<&Key> {
+        let is_local_rename = |command: &Command| match command {
+            Command::Rename(rename) => share_group(&rename.from, &rename.to),
+            Command::Copy(copy) => share_group(&copy.from, &copy.to),
+            _ => false,
+        };
+        let keys: BTreeSet<&Key> =
+            self.executed.iter().filter(|command| is_local_rename(command)).flat_map(Command::keys).collect();
+        let is_large = |key: &&Key| {
+            self.entry(key, &ValuePart::Metadata).is_some_and(|entry| entry.len > chunk_bytes() as u64)
+        };
+        let can_replay = |command: &Command| {
+            is_replayable(command)
+                || is_local_rename(command)
+                || !written_keys(command).any(|key| keys.contains(key))
+        };
+        let charged: usize = keys.iter().filter_map(|key| self.charged.get(*key)).sum();
+        let is_replayed = keys.iter().any(is_large)
+            && self.executed.iter().all(can_replay)
+            && budget.charge_growth(charged).is_ok();
+        if is_replayed { keys } else { BTreeSet::new() }
     }
 
     /// Returns the command that writes a key as a distributed lock, if the dry run made it one. Only a write
@@ -373,8 +416,12 @@ impl DryRun {
         // that is updated constantly would never expire.
         let has_same_deadline = before.is_some_and(|before| before.deadline == deadline);
         // An unchanged value need not be sent.
-        let is_value =
-            |before: &Entry| !before.is_omitted() && before.value == value && before.content == content;
+        // Comparing a large collection would take longer than replaying its commands.
+        let is_value = |before: &Entry| {
+            let is_large = matches!(before.content, Content::Collection(_))
+                && before.len > SMALL_COLLECTION_BYTES_MAX as u64;
+            !is_large && before.value == value && before.content == content
+        };
         let is_same = !has_same_deadline && before.is_some_and(is_value);
         Some(match left_ms {
             Some(ttl_ms) if is_same => Command::Touch(Touch { key, ttl_ms, condition }),
@@ -398,8 +445,33 @@ fn create_and_delete(key: &Key) -> [Command; 2] {
     ]
 }
 
-fn value_bytes(command: &Command) -> usize {
-    if let Command::Set(_) = command { command.bytes() } else { 0 }
+/// Returns whether a command has one key, and has the same effect on it when it is replayed in its group.
+fn is_replayable(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::OnCollection(_)
+            | Command::Expire(_)
+            | Command::Touch(_)
+            | Command::Persist(_)
+            | Command::Delete(_)
+            | Command::Set(_)
+            | Command::SetBit(_)
+            | Command::EditBitFields(_)
+            | Command::PfAdd(_)
+            | Command::SetRange(_)
+    )
+}
+
+fn written_keys(command: &Command) -> impl Iterator<Item = &Key> {
+    command.uses().filter(|(_, access)| *access != Access::Reads).map(|(key, _)| key)
+}
+
+/// Returns whether replaying commands is cheaper than writing their result. A large result is applied in chunks, so it
+/// is preferred to commands of a similar size, such as the push of `SORT … STORE`.
+fn is_cheaper(commands: &[&Command], result: &Command) -> bool {
+    let bytes: usize = commands.iter().map(|command| command.bytes()).sum();
+    let weight = if bytes > chunk_bytes() { 2 } else { 1 };
+    matches!(result, Command::Set(_)) && weight * bytes < result.bytes()
 }
 
 fn empty(time_ms: u64, ttl_policies: TtlPolicies) -> TtlMap {
@@ -492,6 +564,45 @@ mod tests {
         assert_eq!(scratch.commands(), [pop.clone(), pop.clone()]);
         scratch.fill(&list, full);
         assert_eq!(scratch.run(&pop), replica.run(&pop));
+    }
+
+    fn on(name: &str, command: &str, arguments: Vec<Bytes>) -> Command {
+        let command = crate::collection::CollectionCommand::find(command.as_bytes()).unwrap();
+        let call = CollectionCall::new(command, arguments).unwrap();
+        Command::OnCollection(crate::command::OnCollection { key: key(name), call })
+    }
+
+    /// Returns a dry run in which `large` is a list of 1 MB, and `other` is absent.
+    fn with_large_list() -> DryRun {
+        let mut replica = DryRun::new(1_000, &TtlPolicies::new());
+        replica.add(&key("large"), None, 1_000);
+        replica.run(&on("large", "rpush", vec![Bytes::from(vec![0; 1_000]); 1_000]));
+        assert!(matches!(replica.commands()[..], [Command::Set(_)]), "a large result can be staged");
+        let mut scratch = DryRun::new(1_000, &TtlPolicies::new());
+        scratch.add(&key("large"), replica.entry(&key("large"), &ValuePart::Full), 1_000);
+        scratch.add(&key("other"), None, 1_000);
+        scratch
+    }
+
+    #[test]
+    fn rename_of_a_large_value_is_replayed_within_a_group() {
+        let mut scratch = with_large_list();
+        let rename = crate::command::Rename { from: key("large"), to: key("other"), if_absent: false };
+        let commands =
+            [on("large", "lpop", Vec::new()), Command::Rename(rename), on("other", "rpop", Vec::new())];
+        for command in &commands {
+            scratch.run(command);
+        }
+        assert_eq!(scratch.commands_within(|_, _| true), commands);
+        assert!(matches!(scratch.commands()[..], [Command::Delete(_), Command::Set(_)]));
+    }
+
+    #[test]
+    fn transaction_on_a_large_collection_commits_its_commands() {
+        let mut scratch = with_large_list();
+        let commands = vec![on("large", "lpop", Vec::new()), on("large", "rpop", Vec::new())];
+        scratch.run(&Command::Txn(crate::command::Txn { watched: Vec::new(), commands: commands.clone() }));
+        assert_eq!(scratch.commands(), commands);
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use quorate_base::key::Key;
-use quorate_base::limits::{CARRIED_EVENTS_BYTES_MAX, TXN_COMMANDS_MAX};
+use quorate_base::limits::CARRIED_EVENTS_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
 use crate::collection::{CollectionCall, CollectionKind};
@@ -138,9 +138,7 @@ impl KeyEvents {
                 carried.push(Notify { key: set.key.clone(), events: Vec::new() });
             }
         }
-        if commands.len() + carried.len() < TXN_COMMANDS_MAX {
-            commands.extend(carried.into_iter().map(Command::Notify));
-        }
+        commands.extend(carried.into_iter().map(Command::Notify));
     }
 
     /// Replaces the events of a transaction, which start at index `first`, with those that its commands carry.

@@ -110,3 +110,28 @@ fn reader_continues_after_oversized_value() {
     assert!(matches!(reader.next_item(), Ok(Some(RdbItem::Key(dumped))) if dumped.key == "b"));
     assert_eq!(reader.next_item(), Ok(Some(RdbItem::End)));
 }
+
+#[test]
+fn an_imported_collection_may_exceed_the_largest_string() {
+    let mut file = [&b"REDIS0004"[..], &[value_type::LIST, 1, b'l', 63]].concat();
+    for byte in 0..63 {
+        put_compressed(&mut file, byte, VALUE_BYTES_CEILING / 264 / 60);
+    }
+    file.push(0xff);
+    let mut reader = RdbReader::default();
+    for piece in file.chunks(1000) {
+        assert_eq!(reader.next_item(), Ok(None));
+        reader.push(Bytes::copy_from_slice(piece));
+    }
+    reader.flush();
+    let Ok(Some(RdbItem::Key(key))) = reader.next_item() else { panic!("the list is not imported") };
+    assert!(matches!(key.value, RdbValue::Collection(list) if list.len() == 63));
+    assert_eq!(reader.next_item(), Ok(Some(RdbItem::End)));
+}
+
+#[test]
+fn an_imported_value_expands_in_proportion_to_its_size() {
+    let stream = [shared_field_name(2000, 100_000), vec![0]].concat();
+    let read = RdbValue::read_with_fields(value_type::STREAM, false, &mut Decoder::new(stream.into()));
+    assert_eq!(read.map(|_| 0), TOO_LARGE);
+}

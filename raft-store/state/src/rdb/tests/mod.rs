@@ -81,9 +81,9 @@ fn loads_redis_7_stream_with_groups() {
         (stream.entries_added, stream.last_id.to_string(), stream.max_deleted_id.to_string()),
         (3, "6-0".into(), "5-2".into())
     );
-    let group = &stream.groups[0];
+    let group = stream.groups.sorted()[0];
     assert_eq!(
-        (&group.name[..], group.last_delivered.to_string(), group.pending_count(b"me")),
+        (group.name, group.last_delivered.to_string(), group.pending_count(b"me")),
         (&b"g"[..], "5-1".into(), 1)
     );
     assert_eq!(RdbValue::load(&value.dump().into()).unwrap(), value);

@@ -32,10 +32,21 @@ pub(super) fn add(document: &mut Document) {
         .description("Existing keys are left unchanged unless `replace` is set.")
         .params(&[&REPLACE])
         .optional_body(bytes())
-        .json_response(200, "The numbers of keys written and skipped", &[], imported)
+        .json_response(200, "The numbers of keys written and skipped", &[], imported.clone())
         .errors(&[BadKey, InvalidValue, QuotaExceeded, DiskFull, UnknownNamespace])
         .errors(BODY_ERRORS);
     document.add("post", "/v1/import/{ns}", import);
+    let chunk = base_operation("importChunk", "Import one chunk of a large value")
+        .description(
+            "The key is written after the last chunk. A chunk may be repeated, also at another node. After a \
+             conflict, the transfer must start again. It ends early if the response counts an existing key.",
+        )
+        .params(&[&REPLACE])
+        .optional_body(bytes())
+        .json_response(200, "The numbers of keys written and skipped", &[], imported)
+        .errors(&[BadKey, Conflict, InvalidValue, QuotaExceeded, DiskFull, UnknownNamespace])
+        .errors(BODY_ERRORS);
+    document.add("post", "/v1/import/{ns}/chunks", chunk);
 }
 
 fn schedule(document: &mut Document) {

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::handlers::mirror::{MergedView, MirrorView};
 use crate::openapi::document::Document;
 use crate::openapi::operation_builder::OperationSpec;
-use crate::openapi::parameters::{GONE, ORIGIN, TIMEOUT};
+use crate::openapi::parameters::{GONE, ORIGIN, PARTS, TIMEOUT};
 use crate::openapi::problems::{BODY_ERRORS, COMMON_ERRORS};
 use crate::openapi::schemas::reference;
 
@@ -21,7 +21,7 @@ pub(super) fn add(document: &mut Document) {
         base_operation("showMirrored", "Show the cluster id").json_response(200, "The cluster", &[], cluster);
     document.add("get", "/v1/mirror/{ns}", show);
     let merge = base_operation("mergeStates", "Merge key states from another cluster")
-        .description("A state is applied only if it is newer than the local one.")
+        .description("A state is applied only if it is newer than the local one. Both counts are 0 for a part that is not the last.")
         .params(&[&ORIGIN])
         .optional_body(states())
         .json_response(200, "The numbers of states applied and ignored", &[], merged)
@@ -31,9 +31,10 @@ pub(super) fn add(document: &mut Document) {
     let read = base_operation("readStates", "Read the states of keys, for another cluster")
         .description(
             "`X-Quorate-Keys` is the number of requested keys that the response covers. The others \
-             exceeded the response size limit.",
+             exceeded the response size limit. `X-Quorate-Large` lists the indexes of the keys whose values need \
+             `parts`. Each part follows its length in four little-endian bytes, and is merged with a request of its own.",
         )
-        .params(&[&GONE])
+        .params(&[&GONE, &PARTS])
         .json_body(reference("MirroredKeys"), json!({ "keys": [{ "key_b64": "dXNlcjo0Mg==" }] }))
         .response(200, "The states", &[], states())
         .errors(&[BadKey, Conflict, OperationRunning, InvalidValue])

@@ -80,9 +80,10 @@ fn batch() -> OperationSpec {
     let schema = json!({ "type": "object", "required": ["results"], "properties": { "results": results } });
     OperationSpec::new(TAG, "batch", "Execute independent operations on any keys, in order")
         .description(
-            "At most 1,000 operations. Each has its own status, and a failure does not affect the others.",
+            "At most 1,000 operations. Each has its own status, and a failure does not affect the others. \
+             With `values=false`, reads return empty values.",
         )
-        .params(&[&TIMEOUT, &CONSISTENCY, &MAX_STALENESS])
+        .params(&[&TIMEOUT, &CONSISTENCY, &MAX_STALENESS, &VALUES])
         .json_body(reference("BatchBody"), batch_example())
         .json_response(200, "One result for each operation", &[], schema)
         .errors(COMMON_ERRORS)

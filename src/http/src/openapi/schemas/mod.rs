@@ -76,9 +76,8 @@ fn namespace() -> Value {
 }
 
 fn name() -> Value {
-    let key =
-        json!({ "type": "string", "minLength": 1, "maxLength": KEY_BYTES_MAX, "description": "The key" });
-    json!({ "key": key, "key_b64": fields(&[base64("The key, if it is not valid UTF-8"), json!({ "minLength": 4 })]) })
+    let key = json!({ "type": "string", "maxLength": KEY_BYTES_MAX, "description": "The key" });
+    json!({ "key": key, "key_b64": base64("The key, if it is not valid UTF-8") })
 }
 
 fn content() -> Value {

@@ -28,7 +28,7 @@ pub(super) fn all() -> [(&'static str, Value); 7] {
 /// A key whose state is requested, and its deletion if the mirror has seen one.
 fn mirrored_key() -> Value {
     let own = json!({
-        "key_b64": fields(&[base64("The key"), json!({ "minLength": 4 })]),
+        "key_b64": base64("The key"),
         "deleted_ms": count("The deletion time reported by a watch"),
         "deleted_version": count("The version with which it was deleted"),
     });

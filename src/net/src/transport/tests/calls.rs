@@ -83,6 +83,23 @@ async fn stalled_lane_does_not_block_the_other() {
 }
 
 #[tokio::test]
+async fn small_call_overtakes_a_large_unordered_one() {
+    let (handler, mut calls) = collect();
+    let (one, _two) = pair(handler).await;
+    let large = Bytes::from(vec![7; 3 << 20]);
+    let responding = async {
+        for len in [5, large.len()] {
+            let (_, body, responder) = calls.recv().await.unwrap();
+            assert_eq!(body.len(), len);
+            responder.send(body);
+        }
+    };
+    let (echoed, small, ()) =
+        tokio::join!(one.call_unordered(2, 0, large.clone(), LONG), call(&one, 2, "small"), responding);
+    assert!(echoed.unwrap() == large && small.is_ok());
+}
+
+#[tokio::test]
 async fn call_is_lost_when_dropped_or_timed_out() {
     let (handler, mut calls) = collect();
     let (one, _two) = pair(handler).await;

@@ -12,6 +12,7 @@ use super::super::options::Tuning;
 use super::super::{CallError, Lane, Net, Responder, Transport, TransportConfig};
 use super::harness::*;
 use crate::limits::PEER_QUEUE_BYTES_MAX;
+use crate::transport::options::FRAGMENT_BYTES;
 
 async fn listener_for(one: &Transport) -> TcpListener {
     let listener = TcpListener::bind(any_port()).await.unwrap();
@@ -147,15 +148,16 @@ async fn a_peer_moved_or_removed_loses_its_connections() {
 
 #[tokio::test]
 async fn peer_that_reads_no_responses_is_disconnected() {
-    let large = Bytes::from(vec![0; PEER_QUEUE_BYTES_MAX / 2 - 100]);
+    let large = Bytes::from(vec![0; FRAGMENT_BYTES]);
     let handler = FnHandler(move |_, _, _, responder: Responder| responder.send(large.clone()));
     let tuning = Tuning { liveness: 2 * LONG, ..Tuning::default() };
     let two = start_at(2, any_port(), tuning, Arc::new(handler)).await;
     let (mut raw, _welcome) = Raw::hello(&two, HELLO).await;
     let call = PeerFrame { kind: FrameKind::Call, service: 0, call: 1, body: Bytes::new() };
-    raw.stream.write_all(&call.to_bytes().repeat(4)).await.unwrap();
-    // One response may be in the socket, and two fit into the queue.
-    until(|| two.stats().frames_in >= 3 && two.stats().inbound == 0).await;
+    let fitting = PEER_QUEUE_BYTES_MAX / FRAGMENT_BYTES - 1;
+    // Some responses may be in the socket.
+    raw.stream.write_all(&call.to_bytes().repeat(2 * fitting)).await.unwrap();
+    until(|| two.stats().frames_in >= fitting as u64 && two.stats().inbound == 0).await;
 }
 
 #[tokio::test]

@@ -1,11 +1,13 @@
 //! Reads the keys of a backup. An incremental backup is merged with its full backup: both are sorted by slot,
-//! so they are read in a single pass.
+//! so they are read in a single pass. Each file has at most a page and one large value in memory.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use quorate_base::codec::DecodeError;
+use quorate_base::key::Key;
 use quorate_base::slot::{SLOTS, Slot};
-use quorate_state::backup::{BackupFrame, BackupKey, BackupReader, BackupRecord, Unchanged, records};
+use quorate_state::backup::{BackupFrame, BackupKey, BackupReader, BackupRecord, PageReader, Unchanged};
 use quorate_state::map::Entry;
 
 use super::storage::StorageReader;
@@ -16,6 +18,7 @@ pub struct OpenBackup {
     name: String,
     reader: StorageReader,
     frames: BackupReader,
+    pages: PageReader,
     end: Option<BackupEnd>,
     bytes_read: u64,
 }
@@ -23,13 +26,21 @@ pub struct OpenBackup {
 /// A reader of all keys of a backup, including those that an incremental backup inherits.
 pub struct BackupKeys {
     newer: OpenBackup,
-    /// The full backup that this one is based on, and the keys that are unchanged since then.
-    base: Option<(OpenBackup, Unchanged)>,
+    base: Option<BaseBackup>,
     /// The first slot for which the `newer` backup has not been read completely.
     through: Slot,
     found: VecDeque<BackupKey>,
     count: u64,
     bytes_total: u64,
+}
+
+/// The full backup that an incremental one is based on.
+struct BaseBackup {
+    file: OpenBackup,
+    /// The records that wait until the incremental backup has been read past their slots.
+    page: Vec<BackupRecord>,
+    has_ended: bool,
+    unchanged: Unchanged,
 }
 
 impl std::fmt::Debug for OpenBackup {
@@ -47,16 +58,36 @@ impl std::fmt::Debug for BackupKeys {
 impl OpenBackup {
     async fn new(storage: &BackupStorage, name: &str) -> BackupResult<Self> {
         let (name, reader) = (name.to_owned(), storage.open(name).await?);
-        Ok(Self { name, reader, frames: BackupReader::default(), end: None, bytes_read: 0 })
+        Ok(Self {
+            name,
+            reader,
+            frames: BackupReader::default(),
+            pages: PageReader::default(),
+            end: None,
+            bytes_read: 0,
+        })
     }
 
     fn damaged(&self, reason: impl ToString) -> BackupStorageError {
         BackupStorageError::Damaged { name: self.name.clone(), reason: reason.to_string() }
     }
 
+    fn invalid(&self, key: Option<&Key>, error: &DecodeError) -> BackupStorageError {
+        let Some(key) = key else { return self.damaged(error) };
+        let name = key.user_key().escape_ascii();
+        self.damaged(format!("key \"{name}\" in namespace {}: {error}", key.namespace()))
+    }
+
+    /// Returns the next records, of which there is at least one, or `None` at the end.
     async fn page(&mut self) -> BackupResult<Option<Vec<BackupRecord>>> {
-        let page = self.packed_page().await?;
-        page.map(|page| records(&page)).transpose().map_err(|error| self.damaged(error))
+        while let Some(page) = self.packed_page().await? {
+            let read = self.pages.read(&page);
+            let records = read.map_err(|error| self.invalid(self.pages.incomplete_key(), &error))?;
+            if !records.is_empty() {
+                return Ok(Some(records));
+            }
+        }
+        self.pages.finish().map(|()| None).map_err(|error| self.invalid(self.pages.incomplete_key(), &error))
     }
 
     async fn packed_page(&mut self) -> BackupResult<Option<Bytes>> {
@@ -106,7 +137,8 @@ impl BackupKeys {
                 let base =
                     base.ok_or_else(|| missing(format!("the backup {id} that it is based on is missing")))?;
                 bytes_total += base.bytes;
-                Some((OpenBackup::new(storage, &base.name).await?, Unchanged::default()))
+                let file = OpenBackup::new(storage, &base.name).await?;
+                Some(BaseBackup { file, page: Vec::new(), has_ended: false, unchanged: Unchanged::default() })
             }
         };
         let newer = OpenBackup::new(storage, name).await?;
@@ -134,57 +166,67 @@ impl BackupKeys {
     }
 
     /// Reads every byte and decodes every value, with the validation that a restore applies. Returns the number of keys.
-    /// Calls `observe` with each batch of keys and the number of bytes read so far.
+    /// Calls `observe` with each batch of keys and the number of bytes read so far. Large values are not
+    /// kept, so their keys have empty strings.
     ///
     /// # Errors
     /// If the backup is damaged, or a value is invalid.
     pub async fn check(mut self, mut observe: impl FnMut(&[BackupKey], u64)) -> BackupResult<u64> {
+        self.newer.pages.discard_large_values();
+        if let Some(base) = &mut self.base {
+            base.file.pages.discard_large_values();
+        }
         while let Some(keys) = self.next().await? {
-            observe(&keys, self.newer.bytes_read + self.base.as_ref().map_or(0, |(base, _)| base.bytes_read));
+            observe(&keys, self.newer.bytes_read + self.base.as_ref().map_or(0, |base| base.file.bytes_read));
             for BackupKey { copied, .. } in keys {
                 if let Some(Err(error)) = copied.entry.as_ref().map(Entry::validate) {
-                    let (key, namespace) = (copied.key.user_key().escape_ascii(), copied.key.namespace());
-                    return Err(self
-                        .newer
-                        .damaged(format!("key \"{key}\" in namespace {namespace}: {error}")));
+                    return Err(self.newer.invalid(Some(&copied.key), &error));
                 }
             }
         }
         Ok(self.count)
     }
 
-    /// Reads the next page of the full backup, after reading the incremental one past that page's slots.
-    /// Returns `false` at the end.
+    /// Takes the keys of one page of either backup. Returns `false` at the end.
     async fn read_next_page(&mut self) -> BackupResult<bool> {
-        let Some((mut base, mut unchanged)) = self.base.take() else {
+        let Some(mut base) = self.base.take() else {
             return self.read_newer(&mut Unchanged::default()).await;
         };
-        let page = base.page().await?;
-        let last = page.iter().flatten().map(BackupRecord::slot).max();
+        let has_more = self.merge_next_page(&mut base).await;
+        self.base = Some(base);
+        has_more
+    }
+
+    async fn merge_next_page(&mut self, base: &mut BaseBackup) -> BackupResult<bool> {
+        if base.page.is_empty() && !base.has_ended {
+            base.page = base.file.page().await?.unwrap_or_default();
+            base.has_ended = base.page.is_empty();
+        }
         // The incremental backup lists which keys are unchanged, so it must be read past this page's last
         // slot first.
-        while self.through <= last.unwrap_or(SLOTS) && self.read_newer(&mut unchanged).await? {}
-        let has_ended = page.is_none();
-        for record in page.into_iter().flatten() {
+        if self.through <= base.page.last().map_or(SLOTS, BackupRecord::slot) {
+            self.read_newer(&mut base.unchanged).await?;
+            return Ok(true);
+        }
+        for record in std::mem::take(&mut base.page) {
             if let BackupRecord::Key(key) = record
                 && key
                     .copied
                     .entry
                     .as_ref()
-                    .is_some_and(|entry| unchanged.take(key.copied.key.slot(), entry.version))
+                    .is_some_and(|entry| base.unchanged.take(key.copied.key.slot(), entry.version))
             {
                 self.found.push_back(key);
             }
         }
-        if has_ended && !unchanged.is_empty() {
+        if base.has_ended && !base.unchanged.is_empty() {
             return Err(self.newer.damaged(format!(
                 "its base backup {} lacks keys that this incremental backup \
                 refers to",
-                base.name
+                base.file.name
             )));
         }
-        self.base = Some((base, unchanged));
-        Ok(!has_ended)
+        Ok(!base.has_ended)
     }
 
     /// Reads one more page of the newer backup. Returns `false` at the end.

@@ -4,9 +4,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream;
 use quorate_base::key::Key;
+use quorate_base::limits::CHUNK_BYTES;
 use quorate_base::slot::SLOTS;
 use quorate_common::error::{Error, ErrorKind};
-use quorate_state::backup::{BackupFrame, BackupKey, BackupPage, BackupWriter};
+use quorate_state::backup::{BackupFrame, BackupKey, BackupWriter, PageWriter};
 use quorate_state::command::{BatchBuilder, Command, Condition, Content, Delete, Expiry, Set};
 use quorate_state::map::{Position, TtlMap};
 use tempfile::TempDir;
@@ -58,11 +59,15 @@ impl Source {
             versions: vec![SavedSlots { first: 0, last: SLOTS - 1, version: self.map.version() }],
         };
         let (mut frames, mut keys) = (vec![BackupFrame::Head(json(&head))], 0);
+        let mut writer = PageWriter::new(CHUNK_BYTES);
         for first in (0..SLOTS).step_by(4096) {
-            let page =
-                BackupPage::of(&self.map, Position::start_of(first), first + 4095, |_| known, |_| false);
-            keys += page.keys;
-            frames.push(BackupFrame::Page(page.records));
+            let mut from = Some(Position::start_of(first));
+            while let Some(start) = from {
+                let page = writer.page(&self.map, start, first + 4095, |_| known, |_| false);
+                from = page.next;
+                keys += page.keys;
+                frames.push(BackupFrame::Page(page.records));
+            }
         }
         frames.push(BackupFrame::End(json(&BackupEnd { keys })));
         frames
@@ -112,6 +117,22 @@ async fn full_and_incremental_backups_round_trip() {
     assert!(old.len() == 300 && old.iter().all(|(_, value)| value == "old"));
     assert_eq!(new.iter().filter(|(_, value)| value == "new").count(), 50);
     assert_eq!(new.iter().map(|(key, _)| key).collect::<BTreeSet<_>>().len(), 250);
+}
+
+#[tokio::test]
+async fn incremental_backup_merges_large_values() {
+    let mut source = Source::new();
+    let (old, new) = ("o".repeat(3 << 19), "n".repeat(3 << 19));
+    for key in 0..3 {
+        source.set(key, &old);
+    }
+    let full = source.save(source.frames("whole", 1_000, None)).await.unwrap();
+    source.set(0, &new);
+    source.delete(1);
+    let incremental = source.save(source.frames("part", 2_000, Some(&full.head))).await.unwrap();
+    source.check(&incremental.name).await.unwrap();
+    let expected = [("key:0".to_owned(), new), ("key:2".to_owned(), old)];
+    assert!(source.read(&incremental.name).await.unwrap() == expected);
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ use quorate_util::outcome::Outcome;
 use super::*;
 
 fn error_of(error: ProposeError, deadline: Instant) -> Error {
-    match declined(7, deadline, error) {
+    match declined(7, 0, deadline, error) {
         Declined::Error(error) => error,
         other => panic!("this is no error for a client: {other:?}"),
     }
@@ -19,7 +19,7 @@ fn error_of(error: ProposeError, deadline: Instant) -> Error {
 fn proposal_errors_map_to_the_right_outcome() {
     let now = Instant::now();
     let later = now + Duration::from_secs(60);
-    assert_eq!(declined(7, later, ProposeError::NotLeader(Some(2))), Declined::NotLeader(Some(2)));
+    assert_eq!(declined(7, 0, later, ProposeError::NotLeader(Some(2))), Declined::NotLeader(Some(2)));
     let full = error_of(ProposeError::QueueFull, later);
     assert_eq!((full.kind, full.outcome), (ErrorKind::QueueFull, Some(Outcome::NotApplied)));
     let malformed = error_of(ProposeError::Malformed(DecodeError::Invalid("key")), later);

@@ -98,7 +98,7 @@ fn plan_read(
     let part = ValuePart::Call(call.clone());
     let builder =
         ReadReplyBuilder::new(move |_, mut found| match found.pop().and_then(|found| found.entry) {
-            Some(entry) => CollectionReply::decode(entry.value).map_or_else(|_| unexpected_reply(), to_value),
+            Some(entry) => entry.call_reply(&call).map_or_else(|_| unexpected_reply(), to_value),
             None => call
                 .execute_read(None, &mut ReplyBudget::default())
                 .map_or_else(|rejection| rejected(&rejection), to_value),
@@ -106,7 +106,8 @@ fn plan_read(
     Plan::Read { keys: Few::from([key]), part, builder }
 }
 
-fn to_value(reply: CollectionReply) -> Value {
+/// Converts the reply of a collection command.
+pub fn to_value(reply: CollectionReply) -> Value {
     let all = |replies: Vec<CollectionReply>| replies.into_iter().map(to_value).collect();
     let pairs =
         |pairs: Vec<(_, _)>| pairs.into_iter().map(|(one, other)| (to_value(one), to_value(other))).collect();

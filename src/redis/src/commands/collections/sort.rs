@@ -199,8 +199,8 @@ fn lookup_pattern(
         budget.charge(prefix.len() + element.len() + suffix.len()).map_err(Value::err)?;
         keys.push(Bytes::from([prefix, element, suffix].concat()));
     }
-    // A key of an invalid length does not exist, which is not an error here.
-    let is_valid = |key: &Bytes| (1..=KEY_BYTES_MAX).contains(&key.len());
+    // A key above the length limit does not exist, which is not an error here.
+    let is_valid = |key: &Bytes| key.len() <= KEY_BYTES_MAX;
     let valid: Vec<Bytes> = keys.iter().filter(|key| is_valid(key)).cloned().collect();
     if valid.is_empty() {
         return Ok(vec![None; elements.len()]);

@@ -88,10 +88,18 @@ fn key_length_is_limited() {
         &mut server,
         &[
             (&format!("SET {longest} v"), "OK"),
-            (&format!("SET {longer} v"), "(error) ERR key of 1025 bytes exceeds the limit of 1024 bytes"),
-            ("EXISTS \"\"", "(error) ERR a key must not be empty"),
-            ("MGET a \"\"", "(error) ERR a key must not be empty"),
-            ("DEL a \"\"", "(error) ERR a key must not be empty"),
+            (
+                &format!("SET {longer} v"),
+                "(error) ERR key of 65537 bytes exceeds the limit of 65536 bytes; use a shorter key",
+            ),
+            ("SET \"\" e", "OK"),
+            (&format!("GET {longer}"), "(nil)"),
+            (&format!("TTL {longer}"), "(integer) -2"),
+            (&format!("HLEN {longer}"), "(integer) 0"),
+            (&format!("MGET {longest} {longer} \"\""), "1) \"v\"\n2) (nil)\n3) \"e\""),
+            (&format!("EXISTS {longer} \"\""), "(integer) 1"),
+            (&format!("DEL {longer}"), "(integer) 0"),
+            (&format!("DEL {longest} {longer} \"\""), "(integer) 2"),
         ],
     );
 }

@@ -1,7 +1,5 @@
 //! Tests that invalid commands are rejected with Redis's error texts and change nothing.
 
-use quorate_base::limits::TXN_COMMANDS_MAX;
-
 use super::cli_format::format_reply;
 use super::fake_server::Server;
 
@@ -36,7 +34,6 @@ const INVALID_COMMANDS: &[(&str, &str)] = &[
     ("FLUSHALL NOW", "ERR syntax error"),
     ("FLUSHDB SYNC ASYNC", "ERR syntax error"),
     ("GET", "ERR wrong number of arguments for 'get' command"),
-    ("GET \"\"", "ERR a key must not be empty"),
 ];
 
 #[test]
@@ -73,15 +70,5 @@ fn oversized_values_are_rejected_by_every_write_command() {
         assert_eq!(format_reply(&server.call(&format!("{line} {oversized}"))), too_long, "{line}");
     }
     assert_eq!(format_reply(&server.call("APPEND k x")), too_long);
-    assert_eq!(server.version("l"), None);
-}
-
-#[test]
-fn mset_with_too_many_keys_sets_nothing() {
-    let mut server = Server::new();
-    let largest = format!("MSET{}", " k v".repeat(TXN_COMMANDS_MAX));
-    assert_eq!(format_reply(&server.call(&largest)), "OK\n");
-    let error = format!("(error) ERR too many keys: at most {TXN_COMMANDS_MAX} can be set atomically\n");
-    assert_eq!(format_reply(&server.call(&format!("{largest} l v"))), error);
     assert_eq!(server.version("l"), None);
 }

@@ -60,7 +60,12 @@ pub enum ProtocolError {
     #[error("string exceeds maximum allowed size (proto-max-bulk-len)")]
     LongArgument,
     /// The command has too many arguments, or their total size is too large.
-    #[error("the command has too many arguments, or their total size is too large")]
+    #[error(
+        "the command has too many arguments, or their total size is too large: the limits are {} arguments and {} bytes; \
+         split it",
+        RESP_ARGUMENTS_MAX,
+        resp_command_bytes_max(0)
+    )]
     LongCommand,
 }
 

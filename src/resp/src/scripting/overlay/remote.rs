@@ -10,23 +10,16 @@
 use quorate_base::key::Key;
 use quorate_common::config::Consistency;
 use quorate_node::Read;
+use quorate_redis::commands::keys::type_of;
 use quorate_redis::protocol::Value;
 use quorate_state::collection::CollectionCall;
-use quorate_state::command::{Command, Condition, Reply};
+use quorate_state::command::{Command, Condition, MoveElement, MoveMember, Rejection, Reply};
 use quorate_state::map::{Entry, ValuePart};
-use tokio::time::{Instant, sleep};
 
 use super::Overlay;
-use crate::limits::{SCRIPT_REMOTE_CALLS_MAX, SCRIPT_REPLICA_POLL, SCRIPT_REPLICA_WAIT_MAX};
+use crate::limits::SCRIPT_REMOTE_CALLS_MAX;
 
 impl Overlay {
-    /// Returns the part of a key to load. A read from this node's own map shares the value, whatever its size.
-    pub(super) fn part_to_load(&self, key: &Key) -> ValuePart {
-        let is_stale = self.consistency == Consistency::Local;
-        let is_here = |group| if is_stale { self.node.has_replica(group) } else { self.node.leads(group) };
-        if self.node.group_of(key).is_ok_and(is_here) { ValuePart::Full } else { ValuePart::UnlessLarge }
-    }
-
     /// Reads a part of a loaded key.
     pub(super) fn read_part(&mut self, key: &Key, part: &ValuePart) -> Result<Option<Entry>, Value> {
         if self.scratch.is_omitted(key) {
@@ -46,7 +39,7 @@ impl Overlay {
     /// Executes a command on an omitted collection. Returns `None` if the command can now run on the copies.
     pub(super) fn apply_remotely(&mut self, command: &Command) -> Result<Option<Reply>, Value> {
         for key in command.keys() {
-            if !self.scratch.is_omitted(key) {
+            if !self.scratch.is_omitted(key) || command.overwritten_key() == Some(key) {
                 continue;
             }
             match command {
@@ -57,10 +50,46 @@ impl Overlay {
                         return Ok(Some(Reply::Collection(entry.value)));
                     }
                 }
+                Command::MoveElement(moved) => return self.move_element(moved).map(Some),
+                Command::MoveMember(moved) if moved.from != moved.to => {
+                    return self.move_member(moved).map(Some);
+                }
                 _ => drop(self.need(key, None)?),
             }
         }
         Ok(None)
+    }
+
+    /// Executes a move as a pop and a push, which need no elements.
+    fn move_element(&mut self, moved: &MoveElement) -> Result<Reply, Value> {
+        let savepoint = self.savepoint();
+        let popped = self.apply(&moved.pop_command(), 0)?.reply;
+        let Some((_, push)) = moved.push_command(&popped) else { return Ok(popped) };
+        let pushed = self.apply(&push, 0)?.reply;
+        if matches!(pushed, Reply::Rejected(_)) {
+            self.rollback(savepoint);
+            return Ok(pushed);
+        }
+        Ok(popped)
+    }
+
+    fn move_member(&mut self, moved: &MoveMember) -> Result<Reply, Value> {
+        let kinds = [&moved.from, &moved.to]
+            .map(|key| type_of(self.scratch.entry(key, &ValuePart::Metadata).as_ref()));
+        match kinds {
+            ["none", _] => return Ok(MoveMember::reply(false)),
+            ["set", "set" | "none"] => {}
+            _ => return Ok(Reply::Rejected(Rejection::WrongType)),
+        }
+        let mut steps = moved.steps().map(Command::OnCollection);
+        let (Some(remove), Some(add)) = (steps.next(), steps.next()) else {
+            return Err(Value::err("internal error: unknown command step"));
+        };
+        let removed = self.apply(&remove, 0)?.reply;
+        if removed == MoveMember::reply(true) {
+            self.apply(&add, 0)?;
+        }
+        Ok(removed)
     }
 
     /// Returns an entry with the reply to `call`, or else loads the elements. Blocks the worker thread.
@@ -80,7 +109,8 @@ impl Overlay {
         if let Some(call) = call
             && self.remote_calls < SCRIPT_REMOTE_CALLS_MAX
         {
-            if self.fill_from_replica(key).await? {
+            if let Some(entry) = self.node.local_collection(key, self.version_read(key).unwrap_or(0)) {
+                self.fill(key, Some(entry));
                 return Ok(None);
             }
             self.remote_calls += 1;
@@ -95,48 +125,27 @@ impl Overlay {
         Ok(None)
     }
 
-    /// Loads the elements of an omitted collection, from this node's replica if it catches up soon.
+    /// Loads the elements of an omitted collection.
     pub(super) async fn fetch(&mut self, key: &Key) -> Result<(), Value> {
-        let until = Instant::now() + SCRIPT_REPLICA_WAIT_MAX;
-        while self.has_replica_of(key) && Instant::now() < until {
-            if self.fill_from_replica(key).await? {
-                return Ok(());
-            }
-            sleep(SCRIPT_REPLICA_POLL).await;
-        }
-        let entry = self.read_current(key, ValuePart::Full).await?;
-        self.scratch.fill(key, entry);
+        let version = self.version_read(key).unwrap_or(0);
+        let entry = self.node.fetch_collection(key, version, self.deadline).await?;
+        self.fill(key, entry);
         Ok(())
     }
 
-    /// Loads the elements from this node's replica. Returns `false` if there is none, or it is behind.
-    async fn fill_from_replica(&mut self, key: &Key) -> Result<bool, Value> {
-        if !self.has_replica_of(key) {
-            return Ok(false);
-        }
-        let entry = self.read_entry(key, Consistency::Local, ValuePart::Full).await?;
-        let Some(entry) = entry.filter(|entry| Some(entry.version) >= self.version_read(key)) else {
-            return Ok(false);
-        };
-        self.note_version(key, Some(&entry));
-        self.scratch.fill(key, Some(entry));
-        Ok(true)
+    fn fill(&mut self, key: &Key, entry: Option<Entry>) {
+        self.note_version(key, entry.as_ref());
+        let bytes_before = self.scratch.bytes();
+        self.scratch.fill(key, entry);
+        self.shared_bytes += self.scratch.bytes().saturating_sub(bytes_before);
     }
 
     async fn read_current(&mut self, key: &Key, part: ValuePart) -> Result<Option<Entry>, Value> {
-        let entry = self.read_entry(key, Consistency::Linearizable, part).await?;
+        let read =
+            Read { key: key.clone(), consistency: Consistency::Linearizable, max_staleness: None, part };
+        let entry = self.node.read(read, self.deadline).await?.entry;
         self.note_version(key, entry.as_ref());
         Ok(entry)
-    }
-
-    async fn read_entry(
-        &self,
-        key: &Key,
-        consistency: Consistency,
-        part: ValuePart,
-    ) -> Result<Option<Entry>, Value> {
-        let read = Read { key: key.clone(), consistency, max_staleness: None, part };
-        Ok(self.node.read(read, self.deadline).await?.entry)
     }
 
     /// If a key has changed since it was loaded, the reads are no longer one snapshot and must be validated.
@@ -151,9 +160,5 @@ impl Overlay {
             Condition::Version(version) if read == key => Some(*version),
             _ => None,
         })
-    }
-
-    fn has_replica_of(&self, key: &Key) -> bool {
-        self.node.group_of(key).is_ok_and(|group| self.node.has_replica(group))
     }
 }

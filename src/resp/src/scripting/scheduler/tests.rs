@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 use std::sync::Weak;
-use std::time::Duration;
 
 use quorate_common::config::Config;
 use quorate_common::task_supervision;

@@ -1,0 +1,149 @@
+//! Executes Redis commands on one map, with the planners and the state machine of a node but without a log.
+
+use anyhow::{Context as _, bail};
+use bytes::Bytes;
+use quorate_base::key::Key;
+use quorate_base::limits::VALUE_BYTES_CEILING;
+use quorate_base::slot::SLOTS;
+use quorate_common::Few;
+use quorate_redis::commands::spec::DataCommand;
+use quorate_redis::commands::{find, find_step};
+use quorate_redis::plan::{Applied, Context, KeyspaceOp, Plan, ReadResult};
+use quorate_redis::protocol::Value;
+use quorate_state::command::{BatchBuilder, Command, Flush, Rejection, Reply};
+use quorate_state::map::{DryRun, Lookup, Position, ScanRequest, SlotSet, TtlMap, TtlPolicies, ValuePart};
+
+const TIME_MS: u64 = 1_000;
+const WALL_MS: u64 = 1_800_000_000_000;
+
+pub(super) struct Executor {
+    map: TtlMap,
+    context: Context,
+}
+
+impl Executor {
+    pub(super) fn new() -> Self {
+        let context = Context {
+            namespace: 0,
+            databases: 16,
+            value_bytes_max: VALUE_BYTES_CEILING,
+            wall_ms: WALL_MS,
+            seed: 0,
+        };
+        Self { map: TtlMap::owning_all(), context }
+    }
+
+    /// Returns a copy-on-write copy. No key may have a deadline, because the copy has no expiry index.
+    pub(super) fn fork(&self) -> Self {
+        Self { map: self.map.frozen_view(), context: self.context }
+    }
+
+    /// Executes a command. An error reply is an error, because its time says nothing about the command.
+    pub(super) fn call(&mut self, arguments: &[Bytes]) -> anyhow::Result<Value> {
+        let (name, rest) = arguments.split_first().context("the command is empty")?;
+        let command = find(name).with_context(|| format!("unknown command {name:?}"))?;
+        anyhow::ensure!(
+            command.spec.accepts_arity(arguments.len()),
+            "wrong number of arguments for {name:?}"
+        );
+        self.context.seed += 1;
+        match self.execute(command, rest) {
+            Value::Error(error) => bail!("{name:?} failed: {error}"),
+            reply => Ok(reply),
+        }
+    }
+
+    fn execute(&mut self, command: &DataCommand, arguments: &[Bytes]) -> Value {
+        let context = self.context;
+        let plan = match command.plan(&context, arguments) {
+            Ok(plan) => plan,
+            Err(error) => return error,
+        };
+        match plan {
+            Plan::Immediate(reply) => reply,
+            Plan::Read { keys, part, builder } => {
+                builder.build(&context, keys.iter().map(|key| self.read(key, &part)).collect())
+            }
+            Plan::ReadEach { reads, builder } => {
+                builder.build(&context, reads.iter().map(|(key, part)| self.read(key, part)).collect())
+            }
+            Plan::Write { commands, builder } => {
+                builder.build(&context, commands.iter().map(|command| self.write(command)).collect())
+            }
+            Plan::Pop(pops, nothing) => {
+                let mut replies = pops
+                    .into_iter()
+                    .map(|pop| pop.builder.build(&context, Few::from([self.write(&pop.command)])));
+                replies.find(|reply| !reply.is_null()).unwrap_or(nothing)
+            }
+            Plan::Steps(steps) => {
+                let mut call = |name: &'static str, arguments: Vec<Bytes>| match self
+                    .execute(find_step(name).expect("a step is a command"), &arguments)
+                {
+                    failed @ Value::Error(_) => Err(failed),
+                    reply => Ok(reply),
+                };
+                steps.run(&mut call).unwrap_or_else(|failed| failed)
+            }
+            Plan::Keyspace(operation) => Value::count(self.on_keyspace(&operation)),
+        }
+    }
+
+    fn read(&self, key: &Key, part: &ValuePart) -> ReadResult {
+        let entry = match self.map.get_part(key, part) {
+            Lookup::Hit(entry) => Some(entry),
+            _ => None,
+        };
+        ReadResult { entry, time_ms: TIME_MS }
+    }
+
+    fn write(&mut self, command: &Command) -> Applied {
+        let mut batch = BatchBuilder::new();
+        batch.push(command);
+        let applied = self.map.apply(&batch.finish(TIME_MS, WALL_MS));
+        let mut reply = applied.expect("a batch that was just built decodes").replies.remove(0);
+        if reply == Reply::Rejected(Rejection::TooCostly) {
+            // A node computes such a command outside the log, on a copy of its keys.
+            let mut copy = DryRun::new(TIME_MS, &TtlPolicies::new());
+            for key in command.keys() {
+                copy.add(key, self.read(key, &ValuePart::Full).entry, TIME_MS);
+            }
+            reply = copy.run(command);
+        }
+        Applied { reply, time_ms: TIME_MS }
+    }
+
+    /// Does one group's share of a command on the keyspace. Returns the number of keys that it found.
+    fn on_keyspace(&mut self, operation: &KeyspaceOp) -> usize {
+        match operation {
+            KeyspaceOp::Scan(scan) => self.scan(scan.limit),
+            KeyspaceOp::Keys(_) => self.scan(usize::MAX),
+            KeyspaceOp::Random => self.scan(1),
+            KeyspaceOp::Size => self.map.key_count() as usize,
+            KeyspaceOp::Flush | KeyspaceOp::FlushAll => {
+                let namespace = (*operation == KeyspaceOp::Flush).then_some(0);
+                self.write(&Command::Flush(Flush { namespace, slots: SlotSet::all() }));
+                0
+            }
+        }
+    }
+
+    fn scan(&self, limit: usize) -> usize {
+        let (mut found, mut next) = (0, Some(Position::default()));
+        while let Some(from) = next.filter(|_| found < limit) {
+            let request = ScanRequest {
+                namespace: 0,
+                slots: vec![(0, SLOTS - 1)],
+                from,
+                prefix: Vec::new(),
+                limit,
+                bytes: usize::MAX,
+                values: false,
+            };
+            let page = self.map.view().scan(&request).expect("the map owns every slot");
+            found += page.found.len();
+            next = page.next;
+        }
+        found
+    }
+}

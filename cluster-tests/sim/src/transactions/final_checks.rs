@@ -1,0 +1,121 @@
+//! Checks that after healing, no list stays locked by a transaction, large values can be read and written, and none
+//! stays staged.
+
+use std::time::Duration;
+
+use quorate_base::limits::STAGED_VALUE_TTL_MS;
+use quorate_checker::history::Outcome;
+use tokio::sync::oneshot;
+use tokio::sync::oneshot::error::TryRecvError;
+
+use super::client::TxnRequest;
+use super::large_values::{LargeAction, STAGED_ELEMENT_CHUNKS, large_list};
+use super::request::{TxnCall, TxnResponse};
+use super::{FIRST_CLIENT, ListNames};
+use crate::clock::{MS, SECOND};
+use crate::outcome::Violation;
+use crate::run::Run;
+
+/// How long a list may stay locked while its group and the deciding group have leaders, in simulated ns. The
+/// product promises about a second, but an attempt that finds the list locked may take up to [`ATTEMPT_TIMEOUT`].
+const UNLOCK_TIMEOUT_NS: u64 = 10 * SECOND;
+/// How long an abandoned value may stay staged, in simulated ns.
+const STAGED_TIMEOUT_NS: u64 = STAGED_VALUE_TTL_MS * MS + 30 * SECOND;
+/// The timeout of one attempt.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The client of these transactions.
+const CLIENT: u64 = 10 * FIRST_CLIENT;
+/// The base of this client's elements, above those of all other clients. The call time is added to it.
+const FIRST_ELEMENT: u64 = 1_000_000_000_000;
+
+/// Appends to and reads every list that was ever used, rotating through the nodes.
+pub(crate) fn check_unlocked(run: &mut Run) -> Result<(), Violation> {
+    if run.cluster.plan.txn_clients == 0 {
+        return Ok(());
+    }
+    let lists = ListNames::new(&run.cluster.plan).until(run.cluster.now_ns);
+    call_each(run, lists, "is still locked", |list, element| {
+        TxnCall::Commit(Vec::new(), vec![(list.to_owned(), Some(element)), (list.to_owned(), None)])
+    })
+}
+
+/// Adds a read of every list of large elements to the history.
+pub(crate) fn read_large_lists(run: &mut Run) -> Result<(), Violation> {
+    if run.cluster.plan.large_value_clients == 0 {
+        return Ok(());
+    }
+    let lists = ListNames::new(&run.cluster.plan).until(run.cluster.now_ns);
+    call_each(run, lists, "cannot be read", |list, _| TxnCall::Large(large_list(list), LargeAction::Read))
+}
+
+/// Checks that writes in chunks succeed, and that the values of interrupted transfers are dropped.
+pub(crate) fn check_transfers(run: &mut Run) -> Result<(), Violation> {
+    if run.cluster.plan.large_value_clients == 0 {
+        return Ok(());
+    }
+    let lists = ListNames::new(&run.cluster.plan).until(0);
+    let bytes = STAGED_ELEMENT_CHUNKS * run.cluster.plan.chunk_bytes;
+    call_each(run, lists, "accepts no large write", |list, element| {
+        TxnCall::Large(large_list(list), LargeAction::Append { element, bytes })
+    })?;
+    let until_ns = run.cluster.now_ns + STAGED_TIMEOUT_NS;
+    while run.cluster.plan.checks_staged_leaks && run.cluster.staged_chunks() > 0 {
+        if run.cluster.now_ns >= until_ns {
+            let chunks = run.cluster.staged_chunks();
+            let detail = format!("{chunks} chunks are still staged; {}", run.cluster.describe());
+            return Err(Violation::new("staged-leak", detail));
+        }
+        run.tick()?;
+    }
+    Ok(())
+}
+
+/// Repeats a call for each list until it succeeds, rotating through the nodes. `call` gets the list and an unused
+/// element.
+fn call_each(
+    run: &mut Run,
+    lists: Vec<String>,
+    problem: &str,
+    call: impl Fn(&str, u64) -> TxnCall,
+) -> Result<(), Violation> {
+    let nodes = run.cluster.numbers(|machine| machine.node().is_some());
+    for (list, node) in lists.into_iter().zip(nodes.into_iter().cycle()) {
+        let until_ns = run.cluster.now_ns + UNLOCK_TIMEOUT_NS;
+        while let Err(error) = attempt(run, node, |element| call(&list, element))? {
+            if run.cluster.now_ns >= until_ns {
+                let detail = format!("{list} {problem}: {error}; {}", run.cluster.describe());
+                return Err(Violation::new("liveness", detail));
+            }
+            run.tick()?;
+        }
+    }
+    Ok(())
+}
+
+/// Makes one call with an unused element. The inner error says why that did not succeed.
+fn attempt(
+    run: &mut Run,
+    node: u64,
+    call: impl FnOnce(u64) -> TxnCall,
+) -> Result<Result<(), String>, Violation> {
+    let call_ns = run.cluster.stamp();
+    let call = call(FIRST_ELEMENT + call_ns);
+    let (sender, mut receiver) = oneshot::channel();
+    let sent = call.clone();
+    let request =
+        TxnRequest { node, at_ns: call_ns, call: sent, timeout: ATTEMPT_TIMEOUT, responder: sender };
+    run.cluster.deliver_transaction(request);
+    let mut responses: Vec<TxnResponse> = Vec::new();
+    run.until("a transaction ends", 2 * UNLOCK_TIMEOUT_NS, |_| {
+        match receiver.try_recv() {
+            Ok(received) => responses = received,
+            Err(TryRecvError::Closed) => responses = call.without_response(Outcome::Unknown, "closed"),
+            Err(TryRecvError::Empty) => {}
+        }
+        !responses.is_empty()
+    })?;
+    let failed = responses.iter().find(|response| response.outcome != Outcome::Ok);
+    let result = failed.map_or(Ok(()), |response| Err(response.error.clone()));
+    run.cluster.record_call(CLIENT, node, call_ns, ATTEMPT_TIMEOUT.as_nanos() as u64, responses);
+    Ok(result)
+}

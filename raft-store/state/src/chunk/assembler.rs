@@ -1,0 +1,205 @@
+//! Builds a value from its chunks, and validates each item when it arrives.
+
+use bytes::Bytes;
+use quorate_base::codec::{DecodeError, Decoder, put_option, put_value, put_varint};
+
+use super::detached::DetachedValues;
+use super::{CONTINUES, ENDS_SEGMENT, ENDS_VALUE, Value};
+use crate::command::{Content, content};
+
+/// Builds a value from chunks that are supplied in order. Clones share the data.
+///
+/// No input makes it panic. It must not be used after an error.
+#[derive(Debug, Clone, Default)]
+pub struct ValueAssembler {
+    /// The value so far, or the base of the changes until the head has arrived.
+    value: Option<Value>,
+    /// The pieces of an incomplete segment.
+    pieces: Vec<Bytes>,
+    /// The list of the latest splice.
+    list: usize,
+    has_head: bool,
+    is_complete: bool,
+    /// Whether the chunks are trusted. They are then not validated, and may carry changes.
+    is_trusted: bool,
+    /// What was dropped, if the value is not needed.
+    discarded: Option<Discarded>,
+}
+
+/// The items that were dropped from the last list of a collection.
+#[derive(Debug, Clone, Copy, Default)]
+struct Discarded {
+    count: usize,
+    /// Their size with their length prefixes.
+    bytes: usize,
+}
+
+impl ValueAssembler {
+    /// Creates an assembler for a whole value from any source. It accepts exactly the values that
+    /// [`Entry::validate`](crate::map::Entry::validate) accepts.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Creates an assembler that applies the chunks of [`ValueWriter::changes`](super::ValueWriter::changes) to `base`.
+    /// It checks only their framing, so they must come from a node of the cluster.
+    pub fn changing(base: Value) -> Self {
+        Self { value: Some(base), ..Self::trusting() }
+    }
+
+    /// Creates an assembler for a whole value that checks only the framing.
+    pub(crate) fn trusting() -> Self {
+        Self { is_trusted: true, ..Self::default() }
+    }
+
+    /// Makes an assembler for a whole value drop the items of a collection as soon as it can. It validates the same,
+    /// but the value that it returns is useless.
+    pub fn discarding(self) -> Self {
+        Self { discarded: Some(Discarded::default()), ..self }
+    }
+
+    /// Adds the next chunk. Returns whether the value is complete.
+    ///
+    /// # Errors
+    /// If the chunk is malformed, follows the last one, or makes the value invalid.
+    pub fn push(&mut self, chunk: &[u8]) -> Result<bool, DecodeError> {
+        let (kind, payload) = match chunk.split_first() {
+            _ if self.is_complete => {
+                return Err(DecodeError::Invalid("chunk: its value is already complete"));
+            }
+            Some((&CONTINUES, payload)) if !payload.is_empty() => {
+                self.pieces.push(Bytes::copy_from_slice(payload));
+                return Ok(false);
+            }
+            Some((&kind, payload)) if kind == ENDS_SEGMENT || kind == ENDS_VALUE => (kind, payload),
+            _ => return Err(DecodeError::Invalid("chunk")),
+        };
+        let mut segment = Vec::with_capacity(self.piece_bytes() + payload.len());
+        for piece in self.pieces.drain(..) {
+            segment.extend_from_slice(&piece);
+        }
+        segment.extend_from_slice(payload);
+        let mut input = Decoder::new(segment.into());
+        if !self.has_head {
+            self.read_head(&mut input)?;
+        }
+        while input.remaining() > 0 {
+            self.splice(&mut input)?;
+        }
+        if kind == ENDS_VALUE {
+            self.check_complete()?;
+            self.is_complete = true;
+        }
+        Ok(self.is_complete)
+    }
+
+    /// Returns the value once it is complete.
+    pub fn value(&self) -> Option<&Value> {
+        self.value.as_ref().filter(|_| self.is_complete)
+    }
+
+    /// Returns the value.
+    ///
+    /// # Errors
+    /// If its last chunk is missing.
+    pub fn finish(self) -> Result<Value, DecodeError> {
+        self.value().cloned().ok_or(DecodeError::Invalid("value: its last chunk is missing"))
+    }
+
+    /// Returns the size of the data so far, in bytes, including what was discarded.
+    pub fn bytes(&self) -> usize {
+        let collection = self.value.as_ref().and_then(Value::collection);
+        let value_bytes = match (collection, self.discarded) {
+            (Some(collection), Some(Discarded { count, bytes })) => collection.encoded_len_with(count, bytes),
+            _ => self.value.as_ref().map_or(0, Value::stored_bytes),
+        };
+        value_bytes + self.piece_bytes()
+    }
+
+    fn piece_bytes(&self) -> usize {
+        self.pieces.iter().map(Bytes::len).sum()
+    }
+
+    fn read_head(&mut self, input: &mut Decoder) -> Result<(), DecodeError> {
+        let base = self.value.take();
+        let value = match content(input)? {
+            Content::Collection(mut collection) => {
+                if collection.parts().iter().any(|list| !list.is_empty()) {
+                    return Err(DecodeError::Invalid("chunk: its head contains elements"));
+                }
+                let base = base.as_ref().and_then(Value::collection);
+                if let Some(base) = base.filter(|base| base.has_same_parts(&collection)) {
+                    for (list, old) in collection.parts_mut().into_iter().zip(base.parts()) {
+                        *list = old.clone();
+                    }
+                }
+                Value::from(collection)
+            }
+            content => {
+                let len = input.remaining();
+                Value { content, bytes: input.take(len)? }
+            }
+        };
+        self.value = Some(value);
+        self.has_head = true;
+        Ok(())
+    }
+
+    fn splice(&mut self, input: &mut Decoder) -> Result<(), DecodeError> {
+        let Some(Value { content: Content::Collection(collection), .. }) = &mut self.value else {
+            return Err(DecodeError::Trailing(input.remaining()));
+        };
+        let index = usize::from(input.u8()?);
+        let following = input.varint()?;
+        let removed = input.varint()?;
+        let items: Vec<Bytes> = (0..input.u32()?).map(|_| input.bytes()).collect::<Result<_, _>>()?;
+        let is_allowed = self.is_trusted || following == 0 && removed == 0 && index >= self.list;
+        let list = collection.parts_mut().into_iter().nth(index);
+        let Some(list) =
+            list.filter(|list| is_allowed && following.saturating_add(removed) <= list.len() as u64)
+        else {
+            return Err(DecodeError::Invalid("chunk: the position of its elements"));
+        };
+        let end = list.len() - following as usize;
+        let start = end - removed as usize;
+        list.splice(start..end, &items.iter().map(|item| &item[..]).collect::<Vec<_>>());
+        self.list = index;
+        if !self.is_trusted {
+            collection.check_items(index, start)?;
+        }
+        if let Some(discarded) = &mut self.discarded {
+            let (count, bytes) = collection.discard_checked();
+            discarded.count += count;
+            discarded.bytes += bytes;
+        }
+        Ok(())
+    }
+
+    fn check_complete(&self) -> Result<(), DecodeError> {
+        let Some(value) = self.value.as_ref().filter(|_| !self.is_trusted) else { return Ok(()) };
+        match value.collection() {
+            Some(collection) => collection.check_counts(self.discarded.unwrap_or_default().count),
+            None => value.validate(),
+        }
+    }
+
+    /// Appends the state of an assembler that does not discard, for a snapshot.
+    pub(crate) fn put(&self, out: &mut Vec<u8>, detached: &mut DetachedValues) {
+        put_value(out, &(self.list, self.has_head, self.is_complete, self.is_trusted));
+        put_option(out, self.value.clone(), |out, value| detached.put(out, value));
+        put_varint(out, self.pieces.len() as u64);
+        for piece in &self.pieces {
+            detached.put(out, piece.clone().into());
+        }
+    }
+
+    pub(crate) fn read(input: &mut Decoder, detached: &mut DetachedValues) -> Result<Self, DecodeError> {
+        let (list, has_head, is_complete, is_trusted) = input.value()?;
+        let value = input.option(|input| detached.read(input))?;
+        let mut pieces = Vec::new();
+        for _ in 0..input.count()? {
+            pieces.push(detached.read(input)?.bytes);
+        }
+        Ok(Self { value, pieces, list, has_head, is_complete, is_trusted, discarded: None })
+    }
+}

@@ -1,0 +1,75 @@
+//! A collection as a sequence of lists, in the order in which [chunks](crate::chunk) carry them.
+//!
+//! The invariants of a list refer only to earlier lists, so each item can be checked when it arrives.
+
+use super::{Collection, Dict, PagedList, SortedSet};
+
+impl Collection {
+    /// Returns the lists in the order of their transfer.
+    pub(crate) fn parts(&self) -> Vec<&PagedList> {
+        match self {
+            Self::Hash(dict) | Self::Set(dict) => vec![&dict.items],
+            Self::List(items) => vec![items],
+            Self::SortedSet(set) => {
+                set.scores.iter().map(|scores| &scores.items).chain([&set.order]).collect()
+            }
+            Self::Stream(stream) => stream.groups.lists.iter().chain([&stream.entries]).collect(),
+        }
+    }
+
+    /// Like [`Self::parts`]. The caller is responsible for the invariants.
+    pub(crate) fn parts_mut(&mut self) -> Vec<&mut PagedList> {
+        match self {
+            Self::Hash(dict) | Self::Set(dict) => vec![&mut dict.items],
+            Self::List(items) => vec![items],
+            Self::SortedSet(SortedSet { order, scores }) => {
+                scores.iter_mut().map(|scores| &mut scores.items).chain([order]).collect()
+            }
+            Self::Stream(stream) => {
+                let stream = &mut **stream;
+                stream.groups.lists.iter_mut().chain([&mut stream.entries]).collect()
+            }
+        }
+    }
+
+    /// Returns whether the lists of both collections correspond. Only then may one take pages from the other, because
+    /// a page caches a search prefix that depends on its list.
+    pub(crate) fn has_same_parts(&self, other: &Self) -> bool {
+        self.kind() == other.kind() && self.parts().len() == other.parts().len()
+    }
+
+    /// Returns everything about the collection except the items of its lists.
+    pub(crate) fn without_items(&self) -> Self {
+        let mut shape = self.clone();
+        for list in shape.parts_mut() {
+            *list = PagedList::default();
+        }
+        shape
+    }
+
+    /// Removes the items that are not needed to check further ones, and returns their number and size. They all
+    /// belong to the last list.
+    pub(crate) fn discard_checked(&mut self) -> (usize, usize) {
+        let list = match self {
+            Self::Hash(Dict { items, is_hashed: true })
+            | Self::Set(Dict { items, is_hashed: true })
+            | Self::SortedSet(SortedSet { order: items, scores: Some(_) })
+            | Self::List(items) => items,
+            Self::Stream(stream) => &mut stream.entries,
+            // Each element of a small collection is compared with all others.
+            Self::Hash(_) | Self::Set(_) | Self::SortedSet(_) => return (0, 0),
+        };
+        let count = list.len().saturating_sub(1);
+        let before = list.item_bytes();
+        list.remove(0..count);
+        (count, before - list.item_bytes())
+    }
+
+    /// Returns the encoded length that the collection would have without calls of [`Self::discard_checked`], given the
+    /// sums of their results.
+    pub(crate) fn encoded_len_with(&self, count: usize, bytes: usize) -> usize {
+        let growth =
+            self.parts().last().map_or(0, |list| list.encoded_len_with(count, bytes) - list.encoded_len());
+        self.encoded_len() + growth
+    }
+}

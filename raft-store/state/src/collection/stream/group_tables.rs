@@ -1,0 +1,440 @@
+//! The consumer groups of a stream, stored as four sorted tables that all groups share.
+//!
+//! A stream therefore consists of a fixed number of lists, and cloning, measuring or comparing it takes constant
+//! time however many groups it has. Counts are differences of two indexes.
+//!
+//! ```text
+//! table       row                                              order
+//! Groups      group ID, last delivered ID, group name          group ID
+//! Consumers   group ID, last-seen time, consumer               group ID, consumer
+//! Pending     group ID, entry ID, time, deliveries, consumer   group ID, entry ID
+//! Owners      group ID, entry ID, consumer                     group ID, consumer, entry ID
+//! ```
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use siphasher::sip::SipHasher13;
+
+use super::{ID_BYTES, StreamId};
+use crate::collection::PagedList;
+
+const NUMBER_BYTES: usize = size_of::<u64>();
+/// The bytes that a pending entry takes, besides two copies of its consumer's name.
+pub(crate) const PENDING_HEAD_BYTES: usize = Table::Pending.head_bytes() + Table::Owners.head_bytes();
+
+/// Identifies a group in the tables. It is a hash of the name, so that equal streams are stored alike whatever their
+/// history. A stream refuses a second group with the same hash.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct GroupId(u64);
+
+impl GroupId {
+    fn of(name: &[u8]) -> Self {
+        Self(SipHasher13::new_with_keys(0, 0).hash(name))
+    }
+
+    fn of_row(row: &[u8]) -> Self {
+        Self(number_at(row, 0))
+    }
+
+    fn to_bytes(self) -> [u8; NUMBER_BYTES] {
+        self.0.to_be_bytes()
+    }
+}
+
+/// One of the tables. Each refers only to earlier ones.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Table {
+    Groups,
+    Consumers,
+    /// The pending entries lists (PEL) of the groups.
+    Pending,
+    /// The pending entries of each consumer: an index of [`Self::Pending`].
+    Owners,
+}
+
+/// The sort key of a row. A table sets the columns by which it is not ordered to their lowest value.
+type RowKey<'a> = (GroupId, &'a [u8], StreamId);
+
+const NO_CONSUMER: &[u8] = &[];
+
+impl Table {
+    pub(crate) const ALL: [Self; 4] = [Self::Groups, Self::Consumers, Self::Pending, Self::Owners];
+
+    /// Returns the size of the columns before the name.
+    const fn head_bytes(self) -> usize {
+        match self {
+            Self::Groups | Self::Owners => NUMBER_BYTES + ID_BYTES,
+            Self::Consumers => 2 * NUMBER_BYTES,
+            Self::Pending => 3 * NUMBER_BYTES + ID_BYTES,
+        }
+    }
+
+    fn name(self, row: &[u8]) -> &[u8] {
+        row.get(self.head_bytes()..).unwrap_or_default()
+    }
+
+    fn key(self, row: &[u8]) -> RowKey<'_> {
+        let group = GroupId::of_row(row);
+        match self {
+            Self::Groups => (group, NO_CONSUMER, StreamId::ZERO),
+            Self::Consumers => (group, self.name(row), StreamId::ZERO),
+            Self::Pending => (group, NO_CONSUMER, entry_id(row)),
+            Self::Owners => (group, self.name(row), entry_id(row)),
+        }
+    }
+}
+
+fn number_at(row: &[u8], offset: usize) -> u64 {
+    row.get(offset..).and_then(|rest| rest.first_chunk()).map_or(0, |bytes| u64::from_be_bytes(*bytes))
+}
+
+fn entry_id(row: &[u8]) -> StreamId {
+    StreamId::from_item(row.get(NUMBER_BYTES..).unwrap_or_default())
+}
+
+/// An entry that was delivered to a consumer but not yet acknowledged.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct PendingEntry<'a> {
+    pub(crate) id: StreamId,
+    pub(crate) delivered_ms: u64,
+    pub(crate) delivery_count: u64,
+    pub(crate) consumer: &'a [u8],
+}
+
+/// The new state of pending entries by ID. `None` removes an entry, if it is pending.
+pub(crate) type PendingChanges<'a> = BTreeMap<StreamId, Option<PendingEntry<'a>>>;
+
+impl<'a> PendingEntry<'a> {
+    fn from_row(row: &'a [u8]) -> Self {
+        Self {
+            id: entry_id(row),
+            delivered_ms: number_at(row, NUMBER_BYTES + ID_BYTES),
+            delivery_count: number_at(row, 2 * NUMBER_BYTES + ID_BYTES),
+            consumer: Table::Pending.name(row),
+        }
+    }
+
+    fn to_row(self, group: GroupId) -> Vec<u8> {
+        let [time, count] = [self.delivered_ms, self.delivery_count].map(u64::to_be_bytes);
+        [&group.to_bytes()[..], &self.id.to_bytes(), &time, &count, self.consumer].concat()
+    }
+}
+
+/// All consumer groups of a stream. Clones share their pages.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(crate) struct GroupTables {
+    /// The rows of each table, in the order of [`Table::ALL`].
+    pub(crate) lists: [PagedList; 4],
+}
+
+/// A view of one consumer group.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ConsumerGroup<'a> {
+    tables: &'a GroupTables,
+    pub(crate) id: GroupId,
+    pub(crate) name: &'a [u8],
+    pub(crate) last_delivered: StreamId,
+}
+
+impl GroupTables {
+    pub(crate) fn count(&self) -> usize {
+        self.list(Table::Groups).len()
+    }
+
+    pub(crate) fn get(&self, name: &[u8]) -> Option<ConsumerGroup<'_>> {
+        let (_, row) = self.find(Table::Groups, (GroupId::of(name), NO_CONSUMER, StreamId::ZERO)).ok()?;
+        Some(self.view(row)).filter(|group| group.name == name)
+    }
+
+    /// Returns the groups in the order of their names.
+    pub(crate) fn sorted(&self) -> Vec<ConsumerGroup<'_>> {
+        let mut groups: Vec<_> = self.list(Table::Groups).iter().map(|row| self.view(row)).collect();
+        groups.sort_unstable_by_key(|group| group.name);
+        groups
+    }
+
+    /// Adds a group. Returns `None` if it exists.
+    pub(crate) fn create(&mut self, name: &[u8], last_delivered: StreamId) -> Option<GroupId> {
+        let group = GroupId::of(name);
+        let index = self.find(Table::Groups, (group, NO_CONSUMER, StreamId::ZERO)).err()?;
+        let row = [&group.to_bytes()[..], &last_delivered.to_bytes(), name].concat();
+        self.list_mut(Table::Groups).insert(index, &row);
+        Some(group)
+    }
+
+    pub(crate) fn destroy(&mut self, group: GroupId) {
+        for table in Table::ALL {
+            let rows = self.group_rows(table, group);
+            self.list_mut(table).remove(rows);
+        }
+    }
+
+    pub(crate) fn set_last_delivered(&mut self, group: GroupId, id: StreamId) {
+        if let Ok((index, row)) = self.find(Table::Groups, (group, NO_CONSUMER, StreamId::ZERO))
+            && entry_id(row) != id
+        {
+            let row = [&group.to_bytes()[..], &id.to_bytes(), Table::Groups.name(row)].concat();
+            self.list_mut(Table::Groups).replace(index, &row);
+        }
+    }
+
+    /// Updates a consumer's last-seen time, creating the consumer if needed. Returns whether it is new.
+    pub(crate) fn touch_consumer(&mut self, group: GroupId, consumer: &[u8], now_ms: u64) -> bool {
+        let found = self.find(Table::Consumers, (group, consumer, StreamId::ZERO)).map(|(index, _)| index);
+        let row = [&group.to_bytes()[..], &now_ms.to_be_bytes(), consumer].concat();
+        match found {
+            Ok(index) => self.list_mut(Table::Consumers).replace(index, &row),
+            Err(index) => self.list_mut(Table::Consumers).insert(index, &row),
+        }
+        found.is_err()
+    }
+
+    /// Removes a consumer and its pending entries. Returns the number of those.
+    pub(crate) fn remove_consumer(&mut self, group: GroupId, consumer: &[u8]) -> usize {
+        let owned = self.owner_rows(group, consumer, StreamId::ZERO);
+        let keys = self.rows(Table::Owners, owned.clone()).map(|row| (group, NO_CONSUMER, entry_id(row)));
+        let pending: Vec<usize> = keys.map(|key| self.index_of(Table::Pending, key)).collect();
+        self.list_mut(Table::Pending).edit(&pending, &[]);
+        self.list_mut(Table::Owners).remove(owned);
+        if let Ok((index, _)) = self.find(Table::Consumers, (group, consumer, StreamId::ZERO)) {
+            self.list_mut(Table::Consumers).remove(index..index + 1);
+        }
+        pending.len()
+    }
+
+    /// Adds, replaces and removes pending entries. The caller creates their consumers. Returns how many of the IDs were
+    /// pending before.
+    pub(crate) fn change_pending(&mut self, group: GroupId, changes: &PendingChanges<'_>) -> usize {
+        let (mut removed, mut added) = (Vec::new(), Vec::new());
+        let (mut old_owners, mut new_owners) = (Vec::new(), Vec::new());
+        for (id, new) in changes {
+            let found = self.find(Table::Pending, (group, NO_CONSUMER, *id));
+            let (Ok((index, _)) | Err(index)) = found;
+            let old_owner = found.ok().map(|(_, row)| Table::Pending.name(row));
+            let new_owner = new.map(|entry| entry.consumer);
+            removed.extend(old_owner.map(|_| index));
+            added.extend(new.map(|entry| (index, entry.to_row(group))));
+            if old_owner != new_owner {
+                old_owners.extend(old_owner.map(|owner| self.index_of(Table::Owners, (group, owner, *id))));
+                new_owners.extend(new_owner.map(|owner| (owner, *id)));
+            }
+        }
+        old_owners.sort_unstable();
+        new_owners.sort_unstable();
+        let mut owner_rows = Vec::with_capacity(new_owners.len());
+        for (owner, id) in new_owners {
+            let row = [&group.to_bytes()[..], &id.to_bytes(), owner].concat();
+            owner_rows.push((self.index_of(Table::Owners, (group, owner, id)), row));
+        }
+        self.list_mut(Table::Pending).edit(&removed, &added);
+        self.list_mut(Table::Owners).edit(&old_owners, &owner_rows);
+        removed.len()
+    }
+
+    #[cfg(test)]
+    fn check(&self) -> Result<(), &'static str> {
+        Table::ALL.into_iter().try_for_each(|table| self.check_rows(table, 0))?;
+        self.check_counts()
+    }
+
+    /// Checks the rows of a table from index `start` on.
+    pub(crate) fn check_rows(&self, table: Table, start: usize) -> Result<(), &'static str> {
+        let mut previous = start.checked_sub(1).and_then(|index| self.list(table).get(index));
+        for row in self.list(table).iter_from(start) {
+            self.check_row(table, previous.replace(row), row)?;
+        }
+        Ok(())
+    }
+
+    /// Checks a row against the one before it and against the earlier tables.
+    fn check_row(&self, table: Table, previous: Option<&[u8]>, row: &[u8]) -> Result<(), &'static str> {
+        let is_in_order = previous.is_none_or(|previous| table.key(previous) < table.key(row));
+        if row.len() < table.head_bytes() || !is_in_order {
+            return Err("stream: a consumer group, consumer or pending entry is malformed or out of order");
+        }
+        let (group, name) = (GroupId::of_row(row), table.name(row));
+        let (is_met, violation) = match table {
+            Table::Groups => (group == GroupId::of(name), "stream: a consumer group has the wrong ID"),
+            Table::Consumers => (
+                self.find(Table::Groups, (group, NO_CONSUMER, StreamId::ZERO)).is_ok(),
+                "stream: a consumer has no consumer group",
+            ),
+            Table::Pending => (
+                self.find(Table::Consumers, (group, name, StreamId::ZERO)).is_ok(),
+                "stream: a pending entry has no consumer",
+            ),
+            Table::Owners => (
+                self.pending(group, entry_id(row)).is_some_and(|entry| entry.consumer == name),
+                "stream: a consumer has an entry that is not pending",
+            ),
+        };
+        if is_met { Ok(()) } else { Err(violation) }
+    }
+
+    /// Checks the one invariant that [`Self::check_rows`] cannot: every pending entry is in the index.
+    pub(crate) fn check_counts(&self) -> Result<(), &'static str> {
+        let is_met = self.list(Table::Pending).len() == self.list(Table::Owners).len();
+        if is_met { Ok(()) } else { Err("stream: a pending entry has no consumer") }
+    }
+
+    fn list(&self, table: Table) -> &PagedList {
+        &self.lists[table as usize]
+    }
+
+    fn list_mut(&mut self, table: Table) -> &mut PagedList {
+        &mut self.lists[table as usize]
+    }
+
+    fn view<'a>(&'a self, row: &'a [u8]) -> ConsumerGroup<'a> {
+        let name = Table::Groups.name(row);
+        ConsumerGroup { tables: self, id: GroupId::of_row(row), name, last_delivered: entry_id(row) }
+    }
+
+    fn pending(&self, group: GroupId, id: StreamId) -> Option<PendingEntry<'_>> {
+        let (_, row) = self.find(Table::Pending, (group, NO_CONSUMER, id)).ok()?;
+        Some(PendingEntry::from_row(row))
+    }
+
+    /// Returns the row with this key and its index, or else its insertion index.
+    fn find(&self, table: Table, key: RowKey<'_>) -> Result<(usize, &[u8]), usize> {
+        self.list(table).search_by(|row| table.key(row).cmp(&key))
+    }
+
+    /// Returns the index of the first row with this key or a larger one.
+    fn index_of(&self, table: Table, key: RowKey<'_>) -> usize {
+        let (Ok((index, _)) | Err(index)) = self.find(table, key);
+        index
+    }
+
+    fn rows(&self, table: Table, range: Range<usize>) -> impl Iterator<Item = &[u8]> {
+        self.list(table).iter_from(range.start).take(range.len())
+    }
+
+    fn group_rows(&self, table: Table, group: GroupId) -> Range<usize> {
+        let list = self.list(table);
+        let start = list.partition_point(|row| GroupId::of_row(row) < group);
+        start..list.partition_point(|row| GroupId::of_row(row) <= group)
+    }
+
+    /// Returns the rows of a consumer's pending entries from `start` on.
+    fn owner_rows(&self, group: GroupId, consumer: &[u8], start: StreamId) -> Range<usize> {
+        let last = (group, consumer, StreamId::MAX);
+        let end = self.list(Table::Owners).partition_point(|row| Table::Owners.key(row) <= last);
+        self.index_of(Table::Owners, (group, consumer, start))..end
+    }
+}
+
+impl<'a> ConsumerGroup<'a> {
+    pub(crate) fn consumer_count(self) -> usize {
+        self.tables.group_rows(Table::Consumers, self.id).len()
+    }
+
+    pub(crate) fn has_consumer(self, consumer: &[u8]) -> bool {
+        self.tables.find(Table::Consumers, (self.id, consumer, StreamId::ZERO)).is_ok()
+    }
+
+    /// Iterates over the consumers in the order of their names, each with its last-seen time in Unix milliseconds.
+    pub(crate) fn consumers(self) -> impl Iterator<Item = (&'a [u8], u64)> {
+        let rows = self.tables.rows(Table::Consumers, self.tables.group_rows(Table::Consumers, self.id));
+        rows.map(|row| (Table::Consumers.name(row), number_at(row, NUMBER_BYTES)))
+    }
+
+    /// Returns the number of pending entries of all consumers.
+    pub(crate) fn pending_len(self) -> usize {
+        self.tables.group_rows(Table::Pending, self.id).len()
+    }
+
+    /// Returns the number of pending entries of one consumer.
+    pub(crate) fn pending_count(self, consumer: &[u8]) -> usize {
+        self.tables.owner_rows(self.id, consumer, StreamId::ZERO).len()
+    }
+
+    /// Returns the lowest and the highest pending ID.
+    pub(crate) fn pending_bounds(self) -> Option<(StreamId, StreamId)> {
+        let mut rows = self.tables.group_rows(Table::Pending, self.id);
+        let first = rows.next()?;
+        let id_at = |index| self.tables.list(Table::Pending).get(index).map(entry_id);
+        id_at(first).zip(id_at(rows.next_back().unwrap_or(first)))
+    }
+
+    pub(crate) fn pending(self, id: StreamId) -> Option<PendingEntry<'a>> {
+        self.tables.pending(self.id, id)
+    }
+
+    /// Iterates over the pending entries from `start` on.
+    pub(crate) fn pending_from(self, start: StreamId) -> impl Iterator<Item = PendingEntry<'a>> {
+        let first = self.tables.index_of(Table::Pending, (self.id, NO_CONSUMER, start));
+        let rows = self.tables.list(Table::Pending).iter_from(first);
+        rows.take_while(move |row| GroupId::of_row(row) == self.id).map(PendingEntry::from_row)
+    }
+
+    /// Iterates over the pending entries of one consumer from `start` on.
+    pub(crate) fn pending_of(
+        self,
+        consumer: &[u8],
+        start: StreamId,
+    ) -> impl Iterator<Item = PendingEntry<'a>> + use<'a> {
+        let rows = self.tables.rows(Table::Owners, self.tables.owner_rows(self.id, consumer, start));
+        rows.filter_map(move |row| self.pending(entry_id(row)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const NAMES: [&[u8]; 3] = [b"", b"a", b"ab"];
+
+    proptest! {
+        #[test]
+        fn pending_entries_match_model(
+            steps in prop::collection::vec(
+                (0..3_usize, 0..3_usize, 0..8_u8, prop::collection::vec((0..30_u64, any::<bool>()), 0..8)),
+                1..30,
+            )
+        ) {
+            let mut tables = GroupTables::default();
+            let mut model = BTreeMap::<(usize, StreamId), PendingEntry>::new();
+            for (number, consumer, action, ids) in steps {
+                let (name, consumer) = (NAMES[number], NAMES[consumer]);
+                tables.create(name, StreamId::ZERO);
+                let group = GroupId::of(name);
+                let before = model.len();
+                if action == 0 {
+                    tables.destroy(group);
+                    model.retain(|(of, _), _| *of != number);
+                } else if action == 1 {
+                    model.retain(|(of, _), entry| *of != number || entry.consumer != consumer);
+                    prop_assert_eq!(tables.remove_consumer(group, consumer), before - model.len());
+                } else {
+                    let mut changes = PendingChanges::new();
+                    for (ms, is_added) in ids {
+                        let id = StreamId { ms, seq: 0 };
+                        let entry = PendingEntry { id, delivered_ms: ms, delivery_count: 2, consumer };
+                        changes.insert(id, is_added.then_some(entry));
+                        model.remove(&(number, id));
+                        model.extend(is_added.then_some(((number, id), entry)));
+                    }
+                    tables.touch_consumer(group, consumer, 7);
+                    tables.change_pending(group, &changes);
+                }
+                prop_assert_eq!(tables.check(), Ok(()));
+            }
+            for (number, name) in NAMES.into_iter().enumerate() {
+                let Some(group) = tables.get(name) else { continue };
+                let all: Vec<_> = model.iter().filter(|((of, _), _)| *of == number).map(|(_, entry)| *entry).collect();
+                prop_assert!(group.pending_from(StreamId::ZERO).eq(all.iter().copied()));
+                prop_assert_eq!(group.pending_len(), all.len());
+                prop_assert_eq!(group.pending_bounds(), all.first().zip(all.last()).map(|(first, last)| (first.id, last.id)));
+                for consumer in NAMES {
+                    let own: Vec<_> = all.iter().copied().filter(|entry| entry.consumer == consumer).collect();
+                    prop_assert_eq!(group.pending_count(consumer), own.len());
+                    prop_assert!(group.pending_of(consumer, StreamId::ZERO).eq(own));
+                }
+            }
+        }
+    }
+}

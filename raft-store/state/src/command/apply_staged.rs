@@ -1,0 +1,73 @@
+//! `apply_staged`: executes a command that is too large for one log entry, and whose encoding was staged in chunks.
+
+use bytes::Bytes;
+use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
+
+use super::{Command, CommandCodec, CommandKind, Rejection, Reply, TxnId, decode_commands};
+use crate::map::TtlMap;
+
+/// Execute the command that a [staged value](super::Stage) encodes, as if it were at this position of the log entry.
+/// The staged value is dropped whatever the reply is. If it is incomplete, gone or malformed, nothing is changed
+/// ([`Rejection::Aborted`]).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ApplyStaged {
+    /// The ID of the staged value.
+    pub id: TxnId,
+    /// Whether the command is a step of a cross-group transaction, which a repair must not skip.
+    pub is_txn_step: bool,
+    /// The rest of the encoding, if it is longer than a string may be.
+    pub tail: Bytes,
+}
+
+impl ApplyStaged {
+    /// Returns the first of these encoded commands, if it is of this kind.
+    pub fn first_of(commands: &Bytes) -> Option<Self> {
+        if commands.first() != Some(&Self::TAG) {
+            return None;
+        }
+        Self::read(&mut Decoder::new(commands.slice(1..))).ok()
+    }
+
+    /// Returns the encoded command, if the map has all its chunks.
+    pub fn encoded(&self, map: &TtlMap) -> Option<Bytes> {
+        let staged = &map.staged.get(self.id).ok()?.bytes;
+        if self.tail.is_empty() {
+            return Some(staged.clone());
+        }
+        Some([&staged[..], &self.tail[..]].concat().into())
+    }
+
+    /// Removes the staged value from the map, and returns its command.
+    pub(crate) fn take(&self, map: &mut TtlMap) -> Option<Command> {
+        let encoded = self.encoded(map);
+        map.staged.remove(self.id);
+        decode_commands(encoded?, 1).ok()?.pop()
+    }
+}
+
+impl CommandKind for ApplyStaged {
+    const TAG: u8 = 90;
+    const NAME: &str = "apply_staged";
+    const KEYED: bool = false;
+
+    fn bytes(&self) -> usize {
+        self.tail.len()
+    }
+
+    /// [`TtlMap::apply`] replaces this command before it checks the locks, so this runs only if that has failed.
+    fn apply(&self, _map: &mut TtlMap) -> Result<Reply, Rejection> {
+        Err(Rejection::Aborted)
+    }
+}
+
+impl CommandCodec for ApplyStaged {
+    fn put(&self, out: &mut Vec<u8>) {
+        put_value(out, &(self.id, self.is_txn_step));
+        put_bytes(out, &self.tail);
+    }
+
+    fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
+        let (id, is_txn_step) = input.value()?;
+        Ok(Self { id, is_txn_step, tail: input.bytes()? })
+    }
+}

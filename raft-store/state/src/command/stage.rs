@@ -1,0 +1,91 @@
+//! `stage`: adds one chunk to a staged value, which a later command writes to a key.
+
+use bytes::Bytes;
+use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
+use quorate_base::key::Key;
+use serde::{Deserialize, Serialize};
+
+use super::{CommandCodec, CommandKind, Growth, Rejection, Reply, TxnId};
+use crate::map::TtlMap;
+
+/// Add a [chunk](crate::chunk) to a staged value. The value is invisible until a [`Set`](super::Set), or an entry of
+/// an [`Import`](super::Import) or of a slot migration, names it with [`Content::Staged`](super::Content::Staged). A
+/// [`Finish`](super::Finish) that aborts the ID drops it.
+///
+/// The reply is [`Reply::Length`] with the number of chunks that the group has. A chunk with any other sequence number
+/// is ignored, so chunks may be repeated or reordered. An invalid chunk is rejected with
+/// [`Rejection::InvalidArgument`], and drops the value.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Stage {
+    /// The random ID of the transfer.
+    pub id: TxnId,
+    /// The number of chunks before this one.
+    pub sequence: u64,
+    /// What the chunks carry. Only the first chunk says it.
+    pub start: Option<StageStart>,
+    /// The chunk to add.
+    pub chunk: Bytes,
+}
+
+/// What the chunks of a staged value carry. If the base of changes is missing, the first chunk is rejected with
+/// [`Rejection::Aborted`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StageStart {
+    /// A whole value, which is validated and may therefore come from outside the cluster.
+    Value {
+        /// The size of the value. The leader refuses the first chunk if that many bytes do not fit into its memory.
+        bytes: u64,
+    },
+    /// Changes to the complete staged value with this ID, which the new one replaces.
+    ChangesToStaged(TxnId),
+    /// Changes to the value of a key, which may be in a slot that is migrating to the group. The key is not modified.
+    ChangesToKey {
+        /// The key whose value is the base.
+        key: Key,
+        /// The version that the key must have.
+        version: u64,
+    },
+}
+
+impl Stage {
+    /// Returns the size of the value that the first of these encoded commands begins to stage, if it does.
+    pub fn declared_bytes(commands: &Bytes) -> Option<u64> {
+        if commands.first() != Some(&Self::TAG) {
+            return None;
+        }
+        match Self::read(&mut Decoder::new(commands.slice(1..))).ok()?.start? {
+            StageStart::Value { bytes } => Some(bytes),
+            StageStart::ChangesToStaged(_) | StageStart::ChangesToKey { .. } => None,
+        }
+    }
+}
+
+impl CommandKind for Stage {
+    const TAG: u8 = 60;
+    const NAME: &str = "stage";
+    const KEYED: bool = false;
+
+    fn growth(&self) -> Growth {
+        Growth::Data
+    }
+
+    fn bytes(&self) -> usize {
+        self.chunk.len()
+    }
+
+    fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        map.staged.append(self, &map.keyspace).map(Reply::Length)
+    }
+}
+
+impl CommandCodec for Stage {
+    fn put(&self, out: &mut Vec<u8>) {
+        put_value(out, &(self.id, self.sequence, &self.start));
+        put_bytes(out, &self.chunk);
+    }
+
+    fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
+        let (id, sequence, start) = input.value()?;
+        Ok(Self { id, sequence, start, chunk: input.bytes()? })
+    }
+}

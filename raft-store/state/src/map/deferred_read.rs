@@ -1,0 +1,290 @@
+//! Heavy reads, which return a copy-on-write clone of their value, so that the reader can do the work without the map's
+//! lock. Commands in the log never defer their reads, so nothing here affects the replicated state.
+
+use bytes::Bytes;
+use quorate_base::NodeId;
+use quorate_base::codec::{DecodeError, Decoder, put_value};
+use quorate_base::key::Key;
+use quorate_base::limits::{HEAVY_READ_BYTES, HEAVY_STRING_BYTES};
+use serde::{Deserialize, Serialize};
+
+use super::{Entry, FoundInPlace, FoundRecord, KeyLocation, Lookup, TtlMap, ValuePart};
+use crate::collection::{CollectionCall, CollectionReply, Selection};
+use crate::command::Content;
+use crate::reply_budget::ReplyBudget;
+
+/// The first byte of an encoded [`DeferredRead`]. No encoded [`CollectionReply`] begins with it.
+const DEFERRED: u8 = u8::MAX;
+
+/// The work that remains of a [`ValuePart::Call`]. It takes the place of the reply in the entry's value.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DeferredRead {
+    /// The command must be executed on the entry's collection.
+    Call,
+    /// The reply consists of these elements of the entry's collection, which was read from this key.
+    Range(Key, Selection),
+    /// The reply must be fetched piece by piece. The entry has no elements.
+    Remote(ViewHandle),
+}
+
+/// Identifies a frozen view from which a node serves the pieces of a range read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ViewHandle {
+    /// The node that has the view.
+    pub node: NodeId,
+    /// That node's ID for the view.
+    pub id: u64,
+    /// The number of elements in the reply.
+    pub count: usize,
+}
+
+impl DeferredRead {
+    /// Returns the value of an entry for which [`Entry::deferred`] returns this.
+    pub fn encode(&self) -> Bytes {
+        let mut out = vec![DEFERRED];
+        put_value(&mut out, self);
+        out.into()
+    }
+}
+
+impl TtlMap {
+    /// Like [`Self::get_part`], but does little work whatever the size of the value. The reader must pass the entry to
+    /// [`Entry::call_reply`] or, if it is compressed, to [`Entry::decompress_part`].
+    pub fn get_or_defer(&self, key: &Key, part: &ValuePart) -> Lookup {
+        match self.view().look_up(KeyLocation::of(key)) {
+            FoundInPlace::Hit(found) => Lookup::Hit(read_or_defer(found, key, part)),
+            FoundInPlace::Miss | FoundInPlace::Locked => Lookup::Miss,
+            FoundInPlace::NotOwner => Lookup::NotOwner,
+        }
+    }
+}
+
+fn read_or_defer(found: FoundRecord<'_>, key: &Key, part: &ValuePart) -> Entry {
+    if let ValuePart::Call(call) = part
+        && let Some(collection) = found.collection()
+    {
+        let stored_bytes = found.record.value_len;
+        let (value, included) = match call.try_light_read(&collection, stored_bytes) {
+            Some(reply) => (reply.encode(), collection.kind().empty()),
+            None => {
+                let range =
+                    call.select(&collection).map(|selection| DeferredRead::Range(key.clone(), selection));
+                (range.unwrap_or(DeferredRead::Call).encode(), collection.into_owned())
+            }
+        };
+        return found.record.to_entry(value, stored_bytes as u64, Content::Collection(included));
+    }
+    if matches!(part, ValuePart::Range(_))
+        && found.record.is_compressed
+        && found.uncompressed_len() > HEAVY_STRING_BYTES as u64
+    {
+        return found.to_entry();
+    }
+    found.to_part(part, &mut ReplyBudget::default())
+}
+
+impl Entry {
+    fn is_deferred(&self) -> bool {
+        matches!(self.content, Content::Collection(_)) && self.value.first() == Some(&DEFERRED)
+    }
+
+    /// Returns the remaining work if the entry is the result of a heavy collection command.
+    pub fn deferred(&self) -> Option<DeferredRead> {
+        if self.is_deferred() { Decoder::new(self.value.slice(1..)).value().ok() } else { None }
+    }
+
+    /// Returns the reply to the command with which the entry was read, and executes the command if it was deferred.
+    ///
+    /// # Errors
+    /// If the reply is corrupt or at another node.
+    pub fn call_reply(self, call: &CollectionCall) -> Result<CollectionReply, DecodeError> {
+        match (self.deferred(), &self.content) {
+            (Some(DeferredRead::Call | DeferredRead::Range(..)), Content::Collection(collection)) => {
+                let reply = call.execute_read(Some(collection), &mut ReplyBudget::default());
+                Ok(reply.unwrap_or_else(CollectionReply::Rejected))
+            }
+            _ => CollectionReply::decode(self.value),
+        }
+    }
+
+    /// Replaces a deferred command with its encoded reply, and drops the collection's elements.
+    pub fn execute_deferred(&mut self, call: &CollectionCall) {
+        if self.is_deferred()
+            && let Content::Collection(collection) = &mut self.content
+        {
+            let reply = call.execute_read(Some(&*collection), &mut ReplyBudget::default());
+            self.value = reply.unwrap_or_else(CollectionReply::Rejected).encode();
+            *collection = collection.kind().empty();
+        }
+    }
+
+    /// Returns whether the value is compressed and takes long to decompress.
+    pub fn is_slow_to_decompress(&self) -> bool {
+        matches!(self.content, Content::Compressed(_)) && self.len > HEAVY_STRING_BYTES as u64
+    }
+
+    /// Decompresses a compressed value and keeps the part that was requested. A corrupt value stays as it is.
+    pub fn decompress_part(&mut self, part: &ValuePart) {
+        if matches!(self.content, Content::Compressed(_))
+            && let Ok(entry) = self.clone().decompressed()
+        {
+            *self = entry;
+            if matches!(part, ValuePart::Range(_)) {
+                self.value = Bytes::copy_from_slice(part.of(&self.value));
+            }
+        }
+    }
+
+    /// Estimates the work of building a reply from the entry. A total above [`HEAVY_READ_BYTES`] is too much for the event
+    /// loop.
+    pub fn work_bytes(&self) -> usize {
+        match self.content {
+            Content::Collection(_) if self.is_deferred() => HEAVY_READ_BYTES + 1,
+            Content::Collection(_) => self.stored_bytes(),
+            _ => self.value.len() / (HEAVY_STRING_BYTES / HEAVY_READ_BYTES),
+        }
+    }
+
+    /// Returns the size of an entry from this node's own map, for limiting a batch of reads. The pages of a large
+    /// collection are shared with the map, so it has a fixed size.
+    pub fn unshared_bytes(&self) -> usize {
+        match &self.content {
+            Content::Collection(_) if self.is_deferred() => HEAVY_READ_BYTES,
+            Content::Collection(collection) => {
+                self.value.len() + collection.encoded_len().min(HEAVY_READ_BYTES)
+            }
+            _ => self.uncompressed_bytes(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::collection::CollectionCommand;
+    use crate::command::arbitrary::packed;
+    use crate::command::{Command, Condition, Delete, OnCollection};
+
+    const ELEMENTS: usize = 40;
+
+    fn key(name: &str) -> Key {
+        Key::new(0, name.as_bytes()).unwrap()
+    }
+
+    fn call(line: &str) -> CollectionCall {
+        let mut words = line.split(' ').map(|word| Bytes::from(word.to_owned()));
+        CollectionCall {
+            command: CollectionCommand::find(&words.next().unwrap()).unwrap(),
+            arguments: words.collect(),
+        }
+    }
+
+    fn write(map: &mut TtlMap, name: &str, line: &str) {
+        let command = Command::OnCollection(OnCollection { key: key(name), call: call(line) });
+        map.apply(&packed(1, 0, &[command])).unwrap();
+    }
+
+    /// Returns a map with one collection of each type, each a few pieces long.
+    fn filled() -> TtlMap {
+        let mut map = TtlMap::owning_all();
+        for number in 1..=ELEMENTS {
+            let text = format!("{number:02}{}", "x".repeat(HEAVY_READ_BYTES / 16));
+            write(&mut map, "hash", &format!("hset {text} v{text}"));
+            write(&mut map, "list", &format!("rpush {text}"));
+            write(&mut map, "set", &format!("sadd {text}"));
+            write(&mut map, "zset", &format!("zadd {number} {text}"));
+            // The last argument stands for the eight bytes of the time.
+            write(&mut map, "stream", &format!("xadd {number}-1 f {text} 00000000"));
+        }
+        map
+    }
+
+    fn read(map: &TtlMap, name: &str, line: &str) -> Entry {
+        let Lookup::Hit(entry) = map.get_or_defer(&key(name), &ValuePart::Call(call(line))) else {
+            panic!("no {name}")
+        };
+        entry
+    }
+
+    fn join(whole: CollectionReply, piece: CollectionReply) -> CollectionReply {
+        use CollectionReply::{List, Map, Pairs, Set};
+        match (whole, piece) {
+            (List(whole), List(piece)) => List([whole, piece].concat()),
+            (Set(whole), Set(piece)) => Set([whole, piece].concat()),
+            (Map(whole), Map(piece)) => Map([whole, piece].concat()),
+            (Pairs(whole), Pairs(piece)) => Pairs([whole, piece].concat()),
+            _ => panic!("the pieces have different types"),
+        }
+    }
+
+    #[test]
+    fn pieces_of_a_range_add_up_to_its_reply() {
+        let map = filled();
+        for (name, lines) in [
+            ("hash", "hgetall;hkeys;hvals"),
+            ("list", "lrange 0 -1;lrange 3 -4"),
+            ("set", "smembers"),
+            (
+                "zset",
+                "zrange 0 -1 withscores;zrevrange 2 35;zrangebyscore 2 +inf limit 1 30;zrevrangebyscore 38 (1",
+            ),
+            ("zset", "zrange +inf 3 byscore rev;zrangebylex - +;zrevrangebylex + - limit 2 33"),
+            ("stream", "xrange - +;xrevrange 38 2 count 30"),
+        ] {
+            for line in lines.split(';') {
+                let entry = read(&map, name, line);
+                let Some(DeferredRead::Range(_, selection)) = entry.deferred() else {
+                    panic!("{line} is light")
+                };
+                let Content::Collection(collection) = &entry.content else { panic!("not a collection") };
+                let (mut skipped, mut pieces) = (0, Vec::new());
+                while skipped < selection.count() {
+                    let (count, piece) = selection.piece(collection, skipped);
+                    skipped += count;
+                    pieces.push(CollectionReply::decode(piece).unwrap());
+                }
+                assert!(pieces.len() > 1, "{line}");
+                assert!(pieces.into_iter().reduce(join) == entry.call_reply(&call(line)).ok(), "{line}");
+            }
+        }
+    }
+
+    #[test]
+    fn only_heavy_commands_clone_the_collection() {
+        let map = filled();
+        for (name, line) in
+            [("list", "lindex 0"), ("list", "lrange 0 1"), ("set", "scard"), ("hash", "hget f")]
+        {
+            assert!(read(&map, name, line).is_omitted(), "{line}");
+        }
+        for (name, line) in [("list", "lpos x"), ("set", "sscan 0 10"), ("set", "srandmember -100 00000000")]
+        {
+            assert_eq!(read(&map, name, line).deferred(), Some(DeferredRead::Call), "{line}");
+        }
+    }
+
+    #[test]
+    fn frozen_view_retains_only_the_pages_that_were_replaced() {
+        let mut map = filled();
+        let list = |map: &TtlMap| match read(map, "list", "lrange 0 -1").content {
+            Content::Collection(list) => list,
+            _ => panic!("not a collection"),
+        };
+        let view = list(&map);
+        assert_eq!(view.retained_bytes(Some(&list(&map))), 0);
+        write(&mut map, "list", "lset 7 x");
+        let retained = view.retained_bytes(Some(&list(&map)));
+        assert!(retained > 0 && retained < view.retained_bytes(None) / 10, "{retained}");
+    }
+
+    #[test]
+    fn large_values_are_freed_outside_the_map() {
+        let mut map = filled();
+        map.take_dropped();
+        write(&mut map, "list", "lpop");
+        assert!(map.take_dropped().is_none(), "a write in place drops nothing");
+        let delete = Command::Delete(Delete { key: key("list"), condition: Condition::None });
+        map.apply(&packed(1, 0, &[delete])).unwrap();
+        assert!(map.take_dropped().is_some());
+    }
+}

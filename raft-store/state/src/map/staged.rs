@@ -1,0 +1,194 @@
+//! Staged values: large values that arrive in chunks, and are invisible until one small command writes them to a key.
+//!
+//! They are replicated like the entries, so a transfer continues after a leader change. The sender aborts a transfer
+//! that fails. If it cannot, the leader does so after [`STAGED_VALUE_TTL_MS`] without progress.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_base::codec::{DecodeError, Decoder, put_value, put_varint};
+use quorate_base::limits::{STAGED_VALUE_TTL_MS, STAGED_VALUES_MAX};
+use quorate_base::mutant;
+
+use super::{CopiedKey, KeyLocation, Keyspace, TtlMap};
+use crate::chunk::detached::DetachedValues;
+use crate::chunk::{ENDS_VALUE, Value, ValueAssembler, is_last};
+use crate::command::{Command, Rejection, Reply, Stage, StageStart, Txn, TxnId};
+
+/// The staged values of a group, by the ID of their transfer. Clones share the data.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct StagedValues(BTreeMap<TxnId, Arc<StagedValue>>);
+
+#[derive(Debug, Clone)]
+struct StagedValue {
+    assembler: ValueAssembler,
+    /// The number of chunks so far.
+    chunks: u64,
+    /// The group time at which the last chunk arrived, ms.
+    since_ms: u64,
+    /// The size of the key's value on which this one is based. They share their pages, so only growth counts.
+    shared_bytes: usize,
+    /// The prepared transaction that writes the value. If that aborts, the next attempt needs the value again.
+    prepared_by: Option<TxnId>,
+}
+
+impl StagedValues {
+    /// Applies a [`Stage`]. Returns the number of chunks that the value has.
+    pub(crate) fn append(&mut self, command: &Stage, keyspace: &Keyspace) -> Result<u64, Rejection> {
+        let Stage { id, sequence, start, chunk } = command;
+        if let Some(start) = start
+            && *sequence == 0
+            && !self.0.contains_key(id)
+        {
+            let staged = self.begin(start, keyspace)?;
+            self.0.insert(*id, Arc::new(staged));
+        }
+        let Some(staged) = self.0.get_mut(id) else { return Ok(0) };
+        if staged.chunks != *sequence {
+            return Ok(staged.chunks);
+        }
+        let is_cut_short = mutant!(ExposePartialValue) && *sequence > 0 && is_last(chunk);
+        let staged = Arc::make_mut(staged);
+        if let Err(error) = staged.assembler.push(if is_cut_short { &[ENDS_VALUE][..] } else { &chunk[..] }) {
+            self.0.remove(id);
+            return Err(Rejection::InvalidArgument(error.to_string().into()));
+        }
+        staged.chunks += 1;
+        staged.since_ms = keyspace.time_ms();
+        Ok(staged.chunks)
+    }
+
+    fn begin(&mut self, start: &StageStart, keyspace: &Keyspace) -> Result<StagedValue, Rejection> {
+        if self.0.len() >= STAGED_VALUES_MAX {
+            return Err(Rejection::TooMany);
+        }
+        let (assembler, shared_bytes) = match start {
+            StageStart::Value { .. } => (ValueAssembler::new(), 0),
+            StageStart::ChangesToStaged(id) => {
+                let base = self.get(*id)?.clone();
+                (ValueAssembler::changing(base), self.0.remove(id).map_or(0, |old| old.shared_bytes))
+            }
+            StageStart::ChangesToKey { key, version } => {
+                let entry = keyspace.stored(KeyLocation::of(key)).filter(|entry| entry.version == *version);
+                let base = Value::of(&entry.ok_or(Rejection::Aborted)?);
+                let shared_bytes = base.stored_bytes() - base.bytes.len();
+                (ValueAssembler::changing(base), shared_bytes)
+            }
+        };
+        Ok(StagedValue {
+            assembler,
+            chunks: 0,
+            since_ms: keyspace.time_ms(),
+            shared_bytes,
+            prepared_by: None,
+        })
+    }
+
+    /// Returns a staged value. Fails with [`Rejection::Aborted`] if it is incomplete or was dropped.
+    pub(crate) fn get(&self, id: TxnId) -> Result<&Value, Rejection> {
+        self.0.get(&id).and_then(|staged| staged.assembler.value()).ok_or(Rejection::Aborted)
+    }
+
+    pub(crate) fn remove(&mut self, id: TxnId) {
+        self.0.remove(&id);
+    }
+
+    /// Records that the prepared transaction `id` writes the staged values that `txn` names.
+    pub(crate) fn mark_prepared(&mut self, id: TxnId, txn: &Txn) {
+        for staged_id in txn.commands.iter().filter_map(Command::staged_id) {
+            if let Some(staged) = self.0.get_mut(&staged_id) {
+                Arc::make_mut(staged).prepared_by = Some(id);
+            }
+        }
+    }
+
+    /// Drops the values that a committed transaction has written, or the value of an aborted transfer.
+    pub(super) fn finish(&mut self, id: TxnId, commits: bool, keyspace: &mut Keyspace) {
+        if commits {
+            self.0.retain(|_, staged| staged.prepared_by != Some(id));
+        } else if let Some(staged) = self.0.remove(&id) {
+            keyspace.free_later(staged);
+        }
+    }
+
+    /// Returns the IDs of the transfers that had stalled by group time `time_ms`.
+    pub(super) fn abandoned(&self, time_ms: u64) -> impl Iterator<Item = TxnId> {
+        let stalled = self
+            .0
+            .iter()
+            .filter(move |(_, staged)| time_ms.saturating_sub(staged.since_ms) >= STAGED_VALUE_TTL_MS);
+        stalled.map(|(id, _)| *id)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.0
+            .values()
+            .map(|staged| staged.assembler.bytes().saturating_sub(staged.shared_bytes) as u64)
+            .sum()
+    }
+
+    pub(crate) fn put(&self, out: &mut Vec<u8>, detached: &mut DetachedValues) {
+        put_varint(out, self.0.len() as u64);
+        for (id, staged) in &self.0 {
+            put_value(out, &(id, staged.chunks, staged.since_ms, staged.shared_bytes, staged.prepared_by));
+            staged.assembler.put(out, detached);
+        }
+    }
+
+    pub(crate) fn read(input: &mut Decoder, detached: &mut DetachedValues) -> Result<Self, DecodeError> {
+        let mut values = BTreeMap::new();
+        for _ in 0..input.count()? {
+            let (id, chunks, since_ms, shared_bytes, prepared_by) = input.value()?;
+            let assembler = ValueAssembler::read(input, detached)?;
+            values
+                .insert(id, Arc::new(StagedValue { assembler, chunks, since_ms, shared_bytes, prepared_by }));
+        }
+        Ok(Self(values))
+    }
+}
+
+impl CopiedKey {
+    /// Returns the ID of the staged value that the entry names, if any.
+    pub fn staged_id(&self) -> Option<TxnId> {
+        self.entry.as_ref()?.content.staged_id()
+    }
+}
+
+impl TtlMap {
+    /// Returns the number of chunks in all staged values.
+    pub fn staged_chunks(&self) -> u64 {
+        self.staged.0.values().map(|staged| staged.chunks).sum()
+    }
+
+    /// Returns whether some of these keys name staged values.
+    pub(crate) fn names_staged(keys: &[CopiedKey]) -> bool {
+        keys.iter().any(|copied| copied.staged_id().is_some())
+    }
+
+    /// Calls `apply` with a copy of `keys` that contains the staged values which they name. Drops those values if
+    /// it succeeds.
+    pub(crate) fn with_staged(
+        &mut self,
+        keys: &[CopiedKey],
+        apply: impl FnOnce(&mut Self, Vec<CopiedKey>) -> Result<Reply, Rejection>,
+    ) -> Result<Reply, Rejection> {
+        let mut resolved = keys.to_vec();
+        for entry in resolved.iter_mut().filter_map(|copied| copied.entry.as_mut()) {
+            if let Some(id) = entry.content.staged_id() {
+                // Only a sender's bug could stage another reference, but resolving it again might never end.
+                let value = self.staged.get(id)?;
+                value.content.check()?;
+                *entry = value.clone().into_entry(entry);
+            }
+        }
+        let reply = apply(self, resolved)?;
+        for id in keys.iter().filter_map(CopiedKey::staged_id) {
+            self.staged.remove(id);
+        }
+        Ok(reply)
+    }
+}

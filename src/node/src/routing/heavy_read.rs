@@ -1,0 +1,261 @@
+//! Completes heavy reads off the event loop (`docs/decisions/heavy-reads.md`).
+//!
+//! A replica returns a frozen clone for a heavy read. The reader on the same node works on that clone. For a peer, the
+//! replica's node executes the command, or keeps the clone of a range read and serves it piece by piece.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
+use quorate_base::key::Key;
+use quorate_base::limits::{HEAVY_READ_BYTES, REPLY_BYTES_MAX};
+use quorate_base::{GroupId, blocking};
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_group::limits::READ_RESPONSE_BYTES_MAX;
+use quorate_group::replication::wire;
+use quorate_group::{GroupQuery, QueryOutput};
+use quorate_state::collection::Selection;
+use quorate_state::command::Content;
+use quorate_state::map::{DeferredRead, Entry, Lookup, ValuePart, ViewHandle};
+use serde::{Deserialize, Serialize};
+use tokio::runtime::Handle;
+
+use super::Requests;
+use crate::limits::REQUEST_TIMEOUT_DEFAULT;
+use crate::rpc::{Declined, Forwarded, GroupRead, GroupResponse};
+use crate::storage::FrozenView;
+use crate::{Node, ReadOk, rpc};
+
+/// The request of the `FROZEN_VIEW` RPC.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) enum ViewRequest {
+    Piece { id: u64, skipped: usize },
+    Release { id: u64 },
+}
+
+/// Reads the reply to a range read piece by piece, from a frozen view on this node or another. Dropping it releases the
+/// view.
+pub struct RangeReader {
+    requests: Arc<Requests>,
+    view: ViewHandle,
+    /// The number of elements returned so far.
+    skipped: usize,
+}
+
+impl Node {
+    /// Returns a reader for the reply if `found` is the result of a heavy range read.
+    ///
+    /// # Errors
+    /// If the node has too many frozen views.
+    pub fn range_reader(&self, found: &ReadOk) -> Result<Option<RangeReader>> {
+        let requests = &self.inner.requests;
+        let Some(entry) = &found.entry else { return Ok(None) };
+        let view = match entry.deferred() {
+            Some(DeferredRead::Range(key, selection)) => {
+                requests.keep_view(found.group, key, selection, entry)?
+            }
+            Some(DeferredRead::Remote(view)) => view,
+            Some(DeferredRead::Call) | None => return Ok(None),
+        };
+        Ok(Some(RangeReader { requests: requests.clone(), view, skipped: 0 }))
+    }
+}
+
+impl RangeReader {
+    /// Returns the number of elements in the whole reply.
+    pub fn count(&self) -> usize {
+        self.view.count
+    }
+
+    /// Returns the next elements as an encoded `CollectionReply`, or `None` after the last.
+    ///
+    /// # Errors
+    /// If the view was dropped, or its node is unreachable.
+    pub async fn next_piece(&mut self) -> Result<Option<Bytes>> {
+        let ViewHandle { node, id, count } = self.view;
+        if self.skipped >= count {
+            return Ok(None);
+        }
+        let (elements, piece) = if node == self.requests.id {
+            self.requests.storage.views.piece(id, self.skipped).await?
+        } else {
+            self.fetch_piece().await?
+        };
+        self.skipped += elements;
+        Ok(Some(piece))
+    }
+
+    async fn fetch_piece(&self) -> Result<(usize, Bytes)> {
+        let ViewHandle { node, id, .. } = self.view;
+        let failed = |why: String| {
+            Error::of_read(
+                ErrorKind::NoLeader,
+                format!("failed to read a large reply from node {node}: {why}; retry"),
+            )
+        };
+        let body = wire::encode(|out| put_value(out, &ViewRequest::Piece { id, skipped: self.skipped }));
+        let response =
+            self.requests.call_unless_failed(node, rpc::FROZEN_VIEW, body, REQUEST_TIMEOUT_DEFAULT).await;
+        match rpc::forwarded(response.map_err(|error| failed(error.to_string()))?, decode_piece) {
+            Ok(Ok(piece)) => Ok(piece),
+            Ok(Err(Declined::Error(error))) => Err(error),
+            Ok(Err(Declined::NotLeader(_))) => Err(failed("unexpected response".to_owned())),
+            Err(error) => Err(failed(error.to_string())),
+        }
+    }
+}
+
+impl Drop for RangeReader {
+    fn drop(&mut self) {
+        let ViewHandle { node, id, .. } = self.view;
+        if node == self.requests.id {
+            self.requests.storage.views.remove(id);
+        } else if let Ok(runtime) = Handle::try_current() {
+            let requests = self.requests.clone();
+            let body = wire::encode(|out| put_value(out, &ViewRequest::Release { id }));
+            // If the message is lost, the view expires.
+            runtime.spawn(async move {
+                requests
+                    .call_unless_failed(node, rpc::FROZEN_VIEW, body, REQUEST_TIMEOUT_DEFAULT)
+                    .await
+                    .is_ok()
+            });
+        }
+    }
+}
+
+fn decode_piece(input: &mut Decoder) -> Result<(usize, Bytes), DecodeError> {
+    match input.value::<usize>()? {
+        0 => Err(DecodeError::Invalid("piece without elements")),
+        elements => Ok((elements, input.bytes()?)),
+    }
+}
+
+impl Requests {
+    fn keep_view(&self, group: GroupId, key: Key, selection: Selection, entry: &Entry) -> Result<ViewHandle> {
+        let Content::Collection(collection) = &entry.content else {
+            return Err(Error::of_read(
+                ErrorKind::Internal,
+                "internal error: a range read has no collection",
+            ));
+        };
+        let count = selection.count();
+        let view =
+            FrozenView { group, key, version: entry.version, collection: collection.clone(), selection };
+        Ok(ViewHandle { node: self.id, id: self.storage.views.insert(view)?, count })
+    }
+
+    /// Returns the response to a peer's `FROZEN_VIEW` request.
+    pub(crate) async fn serve_view(&self, request: ViewRequest) -> Bytes {
+        match request {
+            ViewRequest::Piece { id, skipped } => {
+                let piece = self.storage.views.piece(id, skipped).await.map_err(Declined::Error);
+                let is_large = piece.as_ref().is_ok_and(|(_, piece)| piece.len() > READ_RESPONSE_BYTES_MAX);
+                let encode = move || {
+                    rpc::put_forwarded(&piece, |out, (elements, piece)| {
+                        put_value(out, elements);
+                        put_bytes(out, piece);
+                    })
+                };
+                blocking::compute_if(is_large, encode).await
+            }
+            ViewRequest::Release { id } => {
+                self.storage.views.remove(id);
+                Bytes::new()
+            }
+        }
+    }
+
+    /// Completes the deferred commands of a peer's read, and encodes the response.
+    pub(crate) async fn encode_for_peer(
+        self: Arc<Self>,
+        read: GroupRead,
+        mut outcome: Forwarded<GroupResponse>,
+    ) -> Bytes {
+        let work_bytes: usize = match outcome.as_ref().map(|response| &response.reading.output) {
+            Ok(QueryOutput::Keys(found)) => found.iter().filter_map(entry_of).map(Entry::work_bytes).sum(),
+            Ok(QueryOutput::Page(page)) => {
+                page.found.iter().filter_map(|(_, entry)| entry.as_ref()).map(Entry::work_bytes).sum()
+            }
+            _ => 0,
+        };
+        let encode = move || {
+            if let Ok(response) = &mut outcome
+                && let QueryOutput::Keys(found) = &mut response.reading.output
+                && let GroupQuery::Keys(keys) = &read.query
+                && let Err(error) = self.complete_for_peer(read.group, keys, found)
+            {
+                outcome = Err(Declined::Error(error));
+            }
+            rpc::put_forwarded(&outcome, rpc::put_response)
+        };
+        blocking::compute_if(work_bytes > HEAVY_READ_BYTES, encode).await
+    }
+
+    /// Replaces frozen clones with replies or view handles, and truncates the results to the size of one response.
+    fn complete_for_peer(
+        &self,
+        group: GroupId,
+        keys: &[(Key, ValuePart)],
+        found: &mut Vec<Lookup>,
+    ) -> Result<()> {
+        let (mut bytes, mut count) = (0, 0);
+        for ((_, part), lookup) in keys.iter().zip(found.iter_mut()) {
+            if let Lookup::Hit(entry) = lookup {
+                if let Some(DeferredRead::Range(key, selection)) = entry.deferred() {
+                    entry.value =
+                        DeferredRead::Remote(self.keep_view(group, key, selection, entry)?).encode();
+                    if let Content::Collection(collection) = &mut entry.content {
+                        *collection = collection.kind().empty();
+                    }
+                    // The peer streams only the first such reply of a pipeline, and then repeats the later reads.
+                    count += 1;
+                    break;
+                }
+                if let ValuePart::Call(call) = part {
+                    entry.execute_deferred(call);
+                }
+                bytes += entry.uncompressed_bytes();
+            }
+            if bytes > READ_RESPONSE_BYTES_MAX && count > 0 {
+                break;
+            }
+            if bytes > REPLY_BYTES_MAX + HEAVY_READ_BYTES {
+                let detail = format!(
+                    "the value has {bytes} bytes, but at most {REPLY_BYTES_MAX} can be read from another node at once; \
+                     send the command to the leader of group {group}"
+                );
+                return Err(Error::of_read(ErrorKind::TooLarge, detail).group(group));
+            }
+            count += 1;
+        }
+        found.truncate(count);
+        Ok(())
+    }
+}
+
+fn entry_of(lookup: &Lookup) -> Option<&Entry> {
+    if let Lookup::Hit(entry) = lookup { Some(entry) } else { None }
+}
+
+/// Decompresses the large values of a response. `parts` returns the requested part of the key at an index.
+pub(super) async fn decompress_large(
+    response: &mut Result<GroupResponse>,
+    parts: impl Fn(usize) -> Option<ValuePart>,
+) {
+    let Ok(GroupResponse { reading, .. }) = response else { return };
+    let QueryOutput::Keys(found) = &mut reading.output else { return };
+    for (at, lookup) in found.iter_mut().enumerate() {
+        if let Lookup::Hit(entry) = lookup
+            && entry.is_slow_to_decompress()
+            && let Some(part) = parts(at)
+        {
+            let mut large = entry.clone();
+            *entry = blocking::compute(move || {
+                large.decompress_part(&part);
+                large
+            })
+            .await;
+        }
+    }
+}

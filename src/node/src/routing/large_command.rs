@@ -1,0 +1,94 @@
+//! Writes a command that is much larger than a chunk as several log entries (`docs/decisions/large-commands.md`).
+//!
+//! The encoded command is staged like a string, which changes no key. One small proposal then executes it, so it is
+//! atomic and exactly-once like any other write.
+
+use quorate_base::GroupId;
+use quorate_base::chunk_size::chunk_bytes;
+use quorate_base::limits::VALUE_BYTES_CEILING;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::namespace::ReplicationMode;
+use quorate_group::{Batch, Group};
+use quorate_net::limits::PROPOSAL_BYTES_MAX;
+use quorate_state::chunk::ValueWriter;
+use quorate_state::command::{
+    ApplyStaged, Command, Growth, Rejection, Replies, Reply, StageStart, decode_commands,
+};
+use tokio::time::Instant;
+
+use super::Requests;
+use super::router::too_large;
+use crate::limits::UNSTAGED_CHUNKS_MAX;
+use crate::metadata::META_GROUP;
+use crate::txn::after_progress;
+
+/// Returns the size of the largest command that is written as one log entry, in bytes.
+pub(crate) fn unstaged_bytes_max() -> usize {
+    UNSTAGED_CHUNKS_MAX * chunk_bytes()
+}
+
+/// Returns the batch that `batch` executes if it names a staged command, so that the leader can wait for its keys.
+pub(super) fn staged_batch(replica: &Group, batch: &Batch) -> Option<Batch> {
+    let apply = ApplyStaged::first_of(&batch.commands)?;
+    let mut staged = batch.clone();
+    staged.commands = apply.encoded(&replica.map().read())?;
+    Some(staged)
+}
+
+impl Requests {
+    /// Like [`Self::write_entry`], but stages a large command first. Its progress extends the deadline.
+    pub(crate) async fn write_group(
+        &self,
+        group: GroupId,
+        batch: Batch,
+        deadline: Instant,
+    ) -> Result<Replies> {
+        // Senders put a large command into a batch of its own.
+        if batch.count == 1 && batch.commands.len() > unstaged_bytes_max() && group != META_GROUP {
+            // Boxing keeps the state of a transfer out of the future of every write.
+            return Box::pin(self.write_large(group, batch, deadline)).await;
+        }
+        self.write_entry(group, batch, deadline).await
+    }
+
+    async fn write_large(&self, group: GroupId, batch: Batch, deadline: Instant) -> Result<Replies> {
+        let bytes = batch.commands.len();
+        if bytes > PROPOSAL_BYTES_MAX {
+            return Err(too_large(group, bytes));
+        }
+        let decoded = decode_commands(batch.commands.clone(), 1).ok().and_then(|mut commands| commands.pop());
+        // Imports and slot migrations have no keys in this sense. They stage their large values themselves.
+        let Some((is_txn_step, runs_when_full)) = decoded
+            .filter(|command| command.key().is_some())
+            .map(|command| (command.is_txn_step(), command.growth() != Growth::Data || command.allows_oom()))
+        else {
+            return self.write_entry(group, batch, deadline).await;
+        };
+        // Receiving and encoding the command may have used up much of the time.
+        let mut deadline = after_progress(deadline);
+        let mut head = batch.commands.clone();
+        let tail = head.split_off(bytes.min(VALUE_BYTES_CEILING));
+        let start = StageStart::Value { bytes: bytes as u64 };
+        let writer = ValueWriter::new(head.into(), chunk_bytes());
+        let staged = match self.stage(group, start, writer, &mut deadline).await {
+            Ok(staged) => staged,
+            // A full node has no memory for the chunks, but must still accept a `DEL` of many keys.
+            Err(error) if error.kind == ErrorKind::QuotaExceeded && runs_when_full => {
+                return self.write_entry(group, batch, deadline).await;
+            }
+            Err(error) => return Err(error),
+        };
+        // An `async` write has no proposal id, so a leader change would make its outcome unknown.
+        let apply = Batch::new(&[Command::ApplyStaged(ApplyStaged { id: staged.id, is_txn_step, tail })])
+            .with_latch(batch.latch)
+            .with_replication(batch.replication.min(ReplicationMode::SemiSync));
+        drop(batch);
+        let written = self.write_entry(group, apply, deadline).await?;
+        if !is_txn_step && written.replies == [Reply::Rejected(Rejection::Aborted)] {
+            let detail =
+                format!("the transfer of a write of {bytes} bytes stalled and was aborted; try again");
+            return Err(Error::not_applied(ErrorKind::Timeout, detail).group(group));
+        }
+        Ok(written)
+    }
+}

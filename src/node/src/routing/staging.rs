@@ -1,0 +1,155 @@
+//! Sends a large value to a group in chunks, so that one small command can write it (`docs/decisions/large-values.md`).
+//!
+//! Staging changes no key, so every error is `not_applied`.
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use quorate_base::{GroupId, blocking};
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_group::Batch;
+use quorate_state::chunk::{ValueWriter, is_last};
+use quorate_state::command::{Command, Rejection, Reply, Stage, StageStart, TxnId};
+use quorate_util::random;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+use super::Requests;
+use super::router::nothing_written;
+use crate::limits::{STAGED_CHUNKS_IN_FLIGHT, STAGING_PROGRESS_TIMEOUT};
+use crate::txn::resolver::DecidedTxn;
+
+/// A value that is being staged in a group. Keep it until the command that names it has finished: dropping it
+/// removes the value from the group, unless it was written.
+#[derive(Debug)]
+pub(crate) struct Staged {
+    /// The ID for `Content::Staged` and `StageStart::ChangesToStaged`.
+    pub(crate) id: TxnId,
+    group: GroupId,
+    start: StageStart,
+    /// The number of chunks that the group has.
+    chunks: u64,
+    /// Where to send the abort. `None` if the value is kept for a later request.
+    resolver: Option<mpsc::Sender<DecidedTxn>>,
+}
+
+impl Staged {
+    pub(crate) fn group(&self) -> GroupId {
+        self.group
+    }
+
+    pub(crate) fn chunks(&self) -> u64 {
+        self.chunks
+    }
+
+    /// Leaves the value in the group, for [`Requests::resume_staging`]. The leader drops it if it stalls.
+    pub(crate) fn keep(mut self) {
+        self.resolver = None;
+    }
+
+    fn batch(&self, sequence: u64, chunk: &Bytes) -> Batch {
+        let start = (sequence == 0).then(|| self.start.clone());
+        Batch::new(&[Command::Stage(Stage { id: self.id, sequence, start, chunk: chunk.clone() })])
+    }
+}
+
+impl Drop for Staged {
+    fn drop(&mut self) {
+        let Some(resolver) = &self.resolver else { return };
+        let abort =
+            DecidedTxn { id: self.id, commits: false, groups: vec![self.group], decider: None, _round: None };
+        // If the queue is full, the leader drops the value once it has stalled.
+        let _ = resolver.try_send(abort);
+    }
+}
+
+impl Requests {
+    /// Stages all chunks of `writer`, which are encoded off the event loop. Progress extends `deadline`.
+    pub(crate) async fn stage(
+        &self,
+        group: GroupId,
+        start: StageStart,
+        mut writer: ValueWriter,
+        deadline: &mut Instant,
+    ) -> Result<Staged> {
+        let mut staged = self.begin_staging(group, start);
+        loop {
+            let encode = move || {
+                let chunks: Vec<Bytes> = writer.by_ref().take(STAGED_CHUNKS_IN_FLIGHT).collect();
+                // The writer may own the last reference to the value, so it is also dropped on this thread.
+                let has_more = chunks.last().is_some_and(|chunk| !is_last(chunk));
+                (chunks, has_more.then_some(writer))
+            };
+            let (chunks, rest) = blocking::run(encode)
+                .await
+                .map_err(|error| Error::not_applied(ErrorKind::Internal, error.to_string()))?;
+            self.stage_chunks(&mut staged, &chunks, deadline).await?;
+            let Some(rest) = rest else { return Ok(staged) };
+            writer = rest;
+        }
+    }
+
+    /// Begins a transfer whose chunks the caller passes to [`Self::stage_chunks`]. Nothing is sent yet.
+    pub(crate) fn begin_staging(&self, group: GroupId, start: StageStart) -> Staged {
+        self.resume_staging(group, start, TxnId(random::bits128()), 0)
+    }
+
+    /// Like [`Self::begin_staging`], for a transfer of which an earlier request has sent this many chunks.
+    pub(crate) fn resume_staging(&self, group: GroupId, start: StageStart, id: TxnId, chunks: u64) -> Staged {
+        Staged { id, group, start, chunks, resolver: Some(self.resolved.sender()) }
+    }
+
+    /// Sends the next chunks of a value, a few at a time, and waits until they are committed. After each step,
+    /// `deadline` is at least [`STAGING_PROGRESS_TIMEOUT`] away.
+    pub(crate) async fn stage_chunks(
+        &self,
+        staged: &mut Staged,
+        mut chunks: &[Bytes],
+        deadline: &mut Instant,
+    ) -> Result<()> {
+        while !chunks.is_empty() {
+            let window = &chunks[..chunks.len().min(STAGED_CHUNKS_IN_FLIGHT)];
+            let accepted = self.stage_window(staged, window, *deadline).await?;
+            staged.chunks += accepted as u64;
+            chunks = &chunks[accepted..];
+            *deadline = (*deadline).max(Instant::now() + STAGING_PROGRESS_TIMEOUT);
+        }
+        Ok(())
+    }
+
+    /// Returns how many of the chunks the group has accepted, which is at least one. It ignores those that overtake an
+    /// earlier one, as they may after a leader change.
+    async fn stage_window(&self, staged: &Staged, window: &[Bytes], deadline: Instant) -> Result<usize> {
+        let group = staged.group;
+        let mut writes = Vec::new();
+        for (sequence, chunk) in (staged.chunks..).zip(window) {
+            writes.push(self.write_entry(group, staged.batch(sequence, chunk), deadline));
+        }
+        let mut accepted = 0;
+        let mut failure = None;
+        for result in join_all(writes).await {
+            match result.map(|mut written| written.replies.pop()) {
+                Ok(Some(Reply::Length(count))) => {
+                    accepted = accepted.max(count.saturating_sub(staged.chunks))
+                }
+                Ok(Some(Reply::Rejected(rejection))) => return Err(rejected(group, &rejection)),
+                Ok(_) => {}
+                Err(error) => failure = failure.or(Some(nothing_written(error))),
+            }
+        }
+        if accepted == 0 {
+            return Err(failure.unwrap_or_else(|| rejected(group, &Rejection::Aborted)));
+        }
+        Ok(window.len().min(accepted as usize))
+    }
+}
+
+fn rejected(group: GroupId, rejection: &Rejection) -> Error {
+    let (kind, reason) = match rejection {
+        Rejection::InvalidArgument(reason) => (ErrorKind::InvalidValue, reason.to_string()),
+        Rejection::TooMany => {
+            (ErrorKind::QueueFull, "too many transfers are in progress; try again".to_owned())
+        }
+        _ => (ErrorKind::Timeout, "the transfer stalled and was aborted; try again".to_owned()),
+    };
+    Error::not_applied(kind, format!("cannot transfer a large value to group {group}: {reason}")).group(group)
+}

@@ -1,0 +1,76 @@
+//! Heartbeats of large cross-group transactions, which may take longer than [`TXN_OVERDUE`](crate::limits::TXN_OVERDUE).
+//!
+//! While the coordinator works on such a transaction, it notifies all nodes, and leaders do not abort it. The heartbeats
+//! are not replicated. Losing them can only cause an abort, which is always safe before the decision.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use quorate_base::NodeId;
+use quorate_base::codec::put_value;
+use quorate_group::replication::wire;
+use quorate_net::transport::Lane;
+use quorate_state::command::TxnId;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+
+use crate::limits::{TXN_HEARTBEAT_INTERVAL, TXN_HEARTBEAT_TIMEOUT};
+use crate::routing::Requests;
+use crate::rpc;
+
+/// The coordinator of each large transaction, and the time of its last heartbeat.
+#[derive(Debug, Default)]
+pub(crate) struct TxnHeartbeats(Mutex<BTreeMap<TxnId, (NodeId, Instant)>>);
+
+impl TxnHeartbeats {
+    pub(crate) fn record(&self, id: TxnId, coordinator: NodeId) {
+        let mut heartbeats = self.0.lock();
+        heartbeats.retain(|_, (_, received_at)| received_at.elapsed() < TXN_HEARTBEAT_TIMEOUT);
+        heartbeats.insert(id, (coordinator, Instant::now()));
+    }
+}
+
+/// Sends the heartbeats of a transaction until it is dropped.
+#[derive(Debug)]
+pub(crate) struct HeartbeatSender(JoinHandle<()>);
+
+impl Drop for HeartbeatSender {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+impl Requests {
+    pub(crate) fn send_txn_heartbeats(&self, id: TxnId) -> HeartbeatSender {
+        let nodes: Vec<NodeId> =
+            self.metadata().map(|metadata| metadata.nodes.keys().copied().collect()).unwrap_or_default();
+        let transport = self.storage.transport.clone();
+        let body = wire::encode(|out| put_value(out, &id));
+        HeartbeatSender(tokio::spawn(async move {
+            loop {
+                let mut calls = Vec::with_capacity(nodes.len());
+                for &node in &nodes {
+                    let body = body.clone();
+                    calls.push(transport.call(
+                        node,
+                        Lane::Control,
+                        rpc::TXN_HEARTBEAT,
+                        body,
+                        TXN_HEARTBEAT_INTERVAL,
+                    ));
+                }
+                join_all(calls).await;
+                sleep(TXN_HEARTBEAT_INTERVAL).await;
+            }
+        }))
+    }
+
+    /// Returns whether a node that has not failed is still working on the transaction.
+    pub(super) fn has_live_coordinator(&self, id: TxnId) -> bool {
+        let last = self.txn_heartbeats.0.lock().get(&id).copied();
+        last.is_some_and(|(coordinator, received_at)| {
+            received_at.elapsed() < TXN_HEARTBEAT_TIMEOUT && !self.has_failed(coordinator)
+        })
+    }
+}

@@ -1,0 +1,89 @@
+//! Stages the large collections that a transaction writes, so that its log entries stay small.
+//!
+//! The values stay staged after a conflict, and the next attempt sends only what has changed.
+
+use quorate_base::blocking;
+use quorate_base::chunk_size::chunk_bytes;
+use quorate_base::key::Key;
+use quorate_common::error::Result;
+use quorate_state::chunk::{Value, ValueWriter};
+use quorate_state::command::{Command, Content, StageStart};
+use tokio::runtime::Handle;
+use tokio::time::Instant;
+
+use crate::Node;
+use crate::routing::Requests;
+use crate::routing::staging::Staged;
+
+/// The values that the latest attempt of a transaction has staged. Dropping this removes those that were not written.
+#[derive(Debug, Default)]
+pub struct StagedWrites(Vec<StagedWrite>);
+
+#[derive(Debug)]
+struct StagedWrite {
+    key: Key,
+    staged: Staged,
+    value: Value,
+}
+
+impl Drop for StagedWrite {
+    fn drop(&mut self) {
+        // This may be the last clone.
+        if Handle::try_current().is_ok() {
+            blocking::free(std::mem::take(&mut self.value));
+        }
+    }
+}
+
+impl Node {
+    /// Stages each large collection that one of the commands sets, and makes the command name the staged value. Progress
+    /// extends `deadline`. `writes` must outlive the commit.
+    pub async fn stage_writes(
+        &self,
+        writes: &mut StagedWrites,
+        commands: &mut [Command],
+        deadline: &mut Instant,
+    ) -> Result<()> {
+        self.inner.requests.stage_writes(writes, commands, deadline).await.map(drop)
+    }
+}
+
+impl Requests {
+    /// See [`Node::stage_writes`]. Returns the number of chunks that were sent.
+    pub(super) async fn stage_writes(
+        &self,
+        writes: &mut StagedWrites,
+        commands: &mut [Command],
+        deadline: &mut Instant,
+    ) -> Result<u64> {
+        let mut earlier = std::mem::take(&mut writes.0);
+        let mut chunks = 0;
+        for command in commands {
+            let Command::Set(set) = command else { continue };
+            let Content::Collection(collection) = &set.content else { continue };
+            let value = Value::from(collection.clone());
+            if value.stored_bytes() <= chunk_bytes() {
+                continue;
+            }
+            let group = self.group_of(set.key.slot())?;
+            let at = earlier.iter().position(|write| write.key == set.key && write.staged.group() == group);
+            let base = at.map(|at| earlier.swap_remove(at));
+            let (start, writer) = match &base {
+                Some(base) => (
+                    StageStart::ChangesToStaged(base.staged.id),
+                    ValueWriter::changes(&base.value, value.clone(), chunk_bytes()),
+                ),
+                None => (
+                    StageStart::Value { bytes: value.stored_bytes() as u64 },
+                    ValueWriter::new(value.clone(), chunk_bytes()),
+                ),
+            };
+            // Boxing keeps the state of a transfer out of the future of every transaction.
+            let staged = Box::pin(self.stage(group, start, writer, deadline)).await?;
+            chunks += staged.chunks();
+            set.content = Content::Staged(staged.id);
+            writes.0.push(StagedWrite { key: set.key.clone(), staged, value });
+        }
+        Ok(chunks)
+    }
+}
