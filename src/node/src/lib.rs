@@ -99,6 +99,7 @@ pub use routing::{ConfirmedReads, KeyCount, Scan, ScanPage, Scope};
 pub use sentinel::{Sentinel, SentinelNode, SentinelView};
 pub use shutdown::StopError;
 pub use start_progress::Starting;
+pub use storage::MemoryCharge;
 use storage::Storage;
 pub use storage::identity::stored_node;
 use tokio::task::AbortHandle;

@@ -125,7 +125,8 @@ pub const ORDERED_READS_MAX: usize = 256;
 /// Maximum number of attempts for one pipeline of reads, once its required reads are done. The caller resubmits the
 /// rest, with a new deadline.
 pub const ORDERED_READ_ROUNDS_MAX: usize = 64;
-/// Longest single attempt of a read. The read is tried again until its own deadline.
+/// Longest single attempt of a read. The read is tried again until its own deadline. After one timeout, it waits for a
+/// responsive leader to build and send the response, which may be large.
 pub const READ_ATTEMPT_MAX: Duration = Duration::from_secs(1);
 /// Maximum rounds of group queries for one scan page. The keys may be anywhere, and few may match the prefix.
 pub const SCAN_ROUNDS_MAX: usize = 32;
@@ -396,6 +397,8 @@ pub const MIGRATION_LONG_STEPS_MAX: usize = 5;
 pub const MIGRATION_STAGED_CHUNKS_MIN: usize = 4;
 /// How often a migration shows the destination that it is alive while it stages a value.
 pub const MIGRATION_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
+/// How often a migration measures the memory that its clones of large collections retain.
+pub const MIGRATION_MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 /// A large collection with less time to live than this gets its deadline only at the cut-over, in ms.
 pub const MIGRATION_SHORT_TTL_MS: u64 = 600_000;
 /// Delay before a failed migration step is retried.

@@ -52,11 +52,16 @@ impl BlockedQueues {
 }
 
 impl QueueTicket {
-    /// Waits until the client is active, which it then stays.
-    async fn activate(&mut self) {
+    /// Waits until the client is active, which it then stays. Returns whether it had to queue.
+    async fn activate(&mut self) -> bool {
         if self.permit.is_none() {
+            self.permit = self.permits.clone().try_acquire_owned().ok();
+        }
+        let must_queue = self.permit.is_none();
+        if must_queue {
             self.permit = self.permits.clone().acquire_owned().await.ok();
         }
+        must_queue
     }
 }
 
@@ -92,6 +97,8 @@ pub(crate) struct BlockedCommand {
     /// The queue that the command joins when it first waits.
     queue: Option<QueueId>,
     ticket: Option<Box<QueueTicket>>,
+    /// Whether the command is `XREADGROUP`.
+    is_consumer: bool,
     blocked_at: Instant,
     attempted_at: Instant,
     deadline: Option<Instant>,
@@ -132,6 +139,7 @@ pub(crate) fn after_attempt(
             keys,
             queue,
             ticket: None,
+            is_consumer: spec.keys == KeyPositions::STREAMS_OF_GROUP,
             blocked_at: attempted_at,
             attempted_at,
             deadline,
@@ -158,8 +166,13 @@ impl BlockedCommand {
         }
         let deadline = self.deadline;
         let woken = async {
-            if let Some(ticket) = &mut self.ticket {
-                ticket.activate().await;
+            // The leader reports the deletion of a stream only to active consumers, so one that has queued must look
+            // for itself.
+            if let Some(ticket) = &mut self.ticket
+                && ticket.activate().await
+                && self.is_consumer
+            {
+                return;
             }
             node.await_elements(&self.keys, self.blocked_at, self.attempted_at).await;
         };

@@ -90,3 +90,23 @@ async fn every_client_in_a_long_queue_of_blocked_clients_gets_one_element() {
     assert_eq!(replies.len(), count);
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_consumer_in_a_long_queue_learns_that_its_stream_was_deleted() {
+    let cluster = Cluster::single().await;
+    let mut admin = Redis::connect(cluster.servers[0].resp).await;
+    assert_eq!(admin.call("XGROUP CREATE s g $ MKSTREAM").await, "+OK");
+    let mut clients = Vec::new();
+    for _ in 0..2 * BLOCKED_CLIENTS_ACTIVE_MAX {
+        let mut client = Redis::connect(cluster.servers[0].resp).await;
+        client.send(&request("XREADGROUP GROUP g c BLOCK 0 STREAMS s >")).await;
+        clients.push(client);
+    }
+    assert_eq!(admin.call("XREADGROUP GROUP g c BLOCK 200 STREAMS s >").await, "nil");
+    assert_eq!(admin.call("DEL s").await, ":1");
+    for client in &mut clients {
+        let reply = client.read_reply().await;
+        assert!(reply.starts_with('-'), "{reply}");
+    }
+    cluster.stop().await;
+}

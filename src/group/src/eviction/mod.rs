@@ -8,6 +8,7 @@ mod frequency;
 mod idle;
 mod invalidation_gc;
 mod policy;
+mod refusal;
 #[cfg(test)]
 mod tests;
 
@@ -95,22 +96,24 @@ impl GroupQuotas {
         is_near(map.bytes(), self.bytes_max) || self.namespaces.iter().any(is_own_near)
     }
 
+    /// The slot table lags behind a migration. Until it catches up, the quotas grow with the slots that are
+    /// stored here. Otherwise the arriving keys would cause evictions although memory is free.
+    fn scaled(&self, max: u64, stored_slots: u64) -> u64 {
+        if stored_slots <= self.slots {
+            return max;
+        }
+        let scaled = u128::from(max) * u128::from(stored_slots) / u128::from(self.slots.max(1));
+        u64::try_from(scaled).unwrap_or(u64::MAX)
+    }
+
     /// Returns by how much the map, plus `overhead` bytes, exceeds the group's quota and each namespace's
     /// quota.
     fn excesses(&self, map: &TtlMap, overhead: u64) -> Vec<(Option<NamespaceId>, Excess)> {
         if !self.allow_eviction() {
             return Vec::new();
         }
-        // The slot table lags behind a migration. Until it catches up, the quotas grow with the slots that are
-        // stored here. Otherwise the arriving keys would cause evictions although memory is free.
         let stored_slots = map.stored_slot_count() as u64;
-        let scaled = |max: u64| {
-            if stored_slots <= self.slots {
-                return max;
-            }
-            let scaled = u128::from(max) * u128::from(stored_slots) / u128::from(self.slots.max(1));
-            u64::try_from(scaled).unwrap_or(u64::MAX)
-        };
+        let scaled = |max: u64| self.scaled(max, stored_slots);
         let total =
             Excess { bytes: (map.bytes() + overhead).saturating_sub(scaled(self.bytes_max)), keys: 0 };
         let evictable = self.namespaces.iter().filter(|(_, own)| own.eviction != EvictionPolicy::None);
@@ -171,6 +174,8 @@ pub(crate) struct Evictor {
     is_far_over: AtomicBool,
     /// Whether the last eviction attempt found no evictable key.
     is_stuck: AtomicBool,
+    /// Whether a namespace that does not evict may have reached its quota.
+    has_full_namespace: AtomicBool,
     /// The reads in namespaces with an idle timeout, and whether any such namespace exists.
     pub(crate) idle: Arc<IdleReads>,
     has_idle: AtomicBool,
@@ -210,6 +215,7 @@ impl Evictor {
         }
         self.evicts.store(quotas.allow_eviction(), Ordering::Relaxed);
         self.is_near.store(is_near, Ordering::Relaxed);
+        self.has_full_namespace.store(quotas.has_full_namespace(map), Ordering::Relaxed);
         let excesses = quotas.excesses(map, self.bytes());
         let is_far =
             |(_, excess): &(_, Excess)| excess.bytes > quotas.bytes_max / EVICTION_BACKPRESSURE_DIVISOR;

@@ -149,6 +149,23 @@ fn no_eviction_policy_evicts_nothing() {
 }
 
 #[test]
+fn full_namespace_that_does_not_evict_refuses_only_new_keys() {
+    let is_refused = |cache: &Cache, name: &str| {
+        let key = Key::new(0, name.as_bytes()).unwrap();
+        let (content, expiry, condition) = (Content::Octets, Expiry::Never, Condition::None);
+        let set = Command::Set(Set { key, value: Bytes::new(), content, expiry, condition });
+        cache.evictor.refusal(&cache.map, &[set]).is_some()
+    };
+    for eviction in [EvictionPolicy::None, EvictionPolicy::Lru] {
+        let mut cache = Cache::new(eviction, 1);
+        assert!(!is_refused(&cache, "new"));
+        cache.set("old", Expiry::Never, Condition::None);
+        assert!(!is_refused(&cache, "old"));
+        assert_eq!(is_refused(&cache, "new"), eviction == EvictionPolicy::None);
+    }
+}
+
+#[test]
 fn locked_keys_are_not_evicted_and_sampling_terminates() {
     let mut cache = Cache::new(EvictionPolicy::Lru, 300);
     let keys: Vec<Key> = (0..300).map(|key| Key::new(0, format!("{key}").as_bytes()).unwrap()).collect();

@@ -4,16 +4,20 @@
 //! dirty. A string is sent again as a whole.
 
 use std::collections::BTreeMap;
+use std::sync::Weak;
 
 use parking_lot::Mutex;
 use quorate_base::chunk_size::chunk_bytes;
 use quorate_base::key::Key;
-use quorate_base::mutant;
+use quorate_base::{blocking, mutant};
+use quorate_group::Group;
 use quorate_state::chunk::{Value, ValueWriter};
 use quorate_state::command::{Content, StageStart};
 use quorate_state::map::{CopiedKey, Entry};
+use tokio::time::sleep;
 
-use crate::limits::{MIGRATION_SHORT_TTL_MS, MIGRATION_STAGED_CHUNKS_MIN};
+use crate::limits::{MIGRATION_MEASURE_INTERVAL, MIGRATION_SHORT_TTL_MS, MIGRATION_STAGED_CHUNKS_MIN};
+use crate::storage::MemoryCharge;
 
 /// The large collections that the destination has.
 #[derive(Debug, Default)]
@@ -25,6 +29,27 @@ struct SentCollection {
     version: u64,
     /// Whether the destination has the key without its deadline.
     lacks_deadline: bool,
+}
+
+impl Drop for SentCollection {
+    fn drop(&mut self) {
+        // This is the last clone if the key was deleted.
+        blocking::free(std::mem::take(&mut self.value));
+    }
+}
+
+/// Counts what the clones no longer share with the source replica towards the node's memory, until the migration ends.
+pub(super) async fn charge_clones(
+    sent: Weak<SentCollections>,
+    source: Weak<Group>,
+    mut charge: MemoryCharge,
+) {
+    loop {
+        sleep(MIGRATION_MEASURE_INTERVAL).await;
+        let (Some(sent), Some(source)) = (sent.upgrade(), source.upgrade()) else { return };
+        let Ok(bytes) = blocking::run(move || sent.retained_bytes(&source)).await else { return };
+        charge.set(bytes);
+    }
 }
 
 /// Returns whether a key's value must be staged.
@@ -60,6 +85,21 @@ impl SentCollections {
             }
         }
         (StageStart::Value { bytes: value.stored_bytes() as u64 }, ValueWriter::new(value, chunk_bytes()))
+    }
+
+    fn retained_bytes(&self, source: &Group) -> u64 {
+        let (keys, values): (Vec<Key>, Vec<Value>) =
+            self.0.lock().iter().map(|(key, sent)| (key.clone(), sent.value.clone())).unzip();
+        let current = source.map().read().migration_source().copy_keys(keys);
+        let mut bytes = 0;
+        for (value, copied) in values.iter().zip(&current) {
+            let Content::Collection(clone) = &value.content else { continue };
+            bytes += match copied.entry.as_ref().map(|entry| &entry.content) {
+                Some(Content::Collection(collection)) => clone.retained_bytes(Some(collection)),
+                _ => clone.retained_bytes(None),
+            };
+        }
+        bytes as u64
     }
 
     /// Forgets the keys that are replaced with these small values or removals.

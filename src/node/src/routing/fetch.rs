@@ -31,6 +31,7 @@ use crate::limits::{
     REQUEST_TIMEOUT_DEFAULT,
 };
 use crate::rpc::{Declined, Forwarded};
+use crate::storage::MemoryCharge;
 use crate::txn::after_progress;
 use crate::{Node, rpc};
 
@@ -71,6 +72,7 @@ pub(crate) struct Fetched {
     node: NodeId,
     id: u64,
     value: Value,
+    charge: MemoryCharge,
 }
 
 impl Drop for Fetched {
@@ -94,14 +96,22 @@ impl Node {
     }
 
     /// Returns a key's entry with all its elements, at this version or a later one. Returns `None` if the key has changed
-    /// and is no longer a collection. Progress extends the deadline.
+    /// and is no longer a collection. Progress extends the deadline. Also returns the charge for a copy from another
+    /// node, which the caller keeps for as long as the entry.
     pub async fn fetch_collection(
         &self,
         key: &Key,
         version: u64,
         mut deadline: Instant,
-    ) -> Result<Option<Entry>> {
-        self.inner.requests.fetch_collection(key, version, &mut None, &mut deadline).await
+    ) -> Result<(Option<Entry>, MemoryCharge)> {
+        let requests = &self.inner.requests;
+        let mut fetched = None;
+        let entry = requests.fetch_collection(key, version, &mut fetched, &mut deadline).await?;
+        let mut charge = requests.storage.memory_charge();
+        if let Some(fetched) = &mut fetched {
+            std::mem::swap(&mut charge, &mut fetched.charge);
+        }
+        Ok((entry, charge))
     }
 }
 
@@ -139,7 +149,9 @@ impl Requests {
         loop {
             let chunk = self.fetch_chunk(&fetched, *deadline).await?;
             *deadline = after_progress(*deadline);
-            if assembler.push(&chunk).map_err(fetch_failed)? {
+            let is_complete = assembler.push(&chunk).map_err(fetch_failed)?;
+            fetched.charge.set(assembler.bytes() as u64);
+            if is_complete {
                 break;
             }
         }
@@ -170,7 +182,13 @@ impl Requests {
     ) -> Attempt<(Fetched, Opened)> {
         let id = random::bits64();
         // Created before the call, so that a cancelled request is released too.
-        let fetched = Fetched { transport: self.transport.clone(), node, id, value: Value::default() };
+        let fetched = Fetched {
+            transport: self.transport.clone(),
+            node,
+            id,
+            value: Value::default(),
+            charge: self.storage.memory_charge(),
+        };
         let request = FetchRequest::Open { id, group, key: key.clone(), base };
         let read = |input: &mut Decoder| input.option(|input| Ok((map::entry(input)?, input.bool()?)));
         match self.call_fetch(node, request, deadline).await.map(|body| rpc::forwarded(body, read)) {

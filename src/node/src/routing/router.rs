@@ -4,6 +4,7 @@
 //! its deadline fails with `no-leader`, not applied. `proposal` handles the writes whose outcome is unknown.
 
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorate_base::limits::HEAVY_STRING_BYTES;
@@ -69,7 +70,8 @@ impl Requests {
         {
             return Ok(found);
         }
-        let attempt = |node| self.try_read(node, &read, deadline);
+        let has_timed_out = AtomicBool::new(false);
+        let attempt = |node| self.try_read(node, &read, &has_timed_out, deadline);
         self.until_done(group, deadline, attempt).await.map_err(Error::without_outcome)
     }
 
@@ -207,10 +209,11 @@ impl Requests {
         &self,
         node: NodeId,
         read: &GroupRead<impl ToRead>,
+        has_timed_out: &AtomicBool,
         deadline: Instant,
     ) -> Attempt<GroupResponse> {
         let reached = self.monotonic.reached(read.group);
-        match self.try_any_read(node, read, deadline).await {
+        match self.try_any_read(node, read, has_timed_out, deadline).await {
             Attempt::Finished(Ok(found))
                 if read.consistency == Consistency::Local
                     && !self.monotonic.admit(read.group, reached, &found.reading) =>
@@ -225,18 +228,33 @@ impl Requests {
         &self,
         node: NodeId,
         read: &GroupRead<impl ToRead>,
+        has_timed_out: &AtomicBool,
         deadline: Instant,
     ) -> Attempt<GroupResponse> {
         // Reads are safe to retry, so limit each attempt instead of spending the entire deadline on one.
-        let deadline = deadline.min(Instant::now() + READ_ATTEMPT_MAX);
+        let attempt_deadline = deadline.min(Instant::now() + READ_ATTEMPT_MAX);
         tracing::debug!(target: TARGET, group = read.group, node, "route");
         if node == self.id {
-            return attempt_of(self.read_from_replica(read, deadline).await);
+            return attempt_of(self.read_from_replica(read, attempt_deadline).await);
         }
-        let read = GroupRead { timeout_ms: millis_until(deadline), ..read.clone() };
+        let read = GroupRead { timeout_ms: millis_until(attempt_deadline), ..read.clone() };
         let body = rpc::put_read(&read, trace::current_trace().as_deref());
         let started = Instant::now();
-        let response = self.call_unless_failed(node, rpc::READ, body, left(deadline)).await;
+        let mut call = pin!(self.call_unless_failed(node, rpc::READ, body, left(deadline)));
+        let mut wait = left(attempt_deadline);
+        let response = loop {
+            if let Ok(response) = timeout(wait, &mut call).await {
+                break response;
+            }
+            // The first timeout may be a lost response. After that, a responsive leader is probably still executing a
+            // heavy read or sending a large value, which another retry would only start again.
+            let is_first_timeout = !has_timed_out.swap(true, Ordering::Relaxed);
+            let is_replaced = self.presumed_leader(read.group).is_some_and(|leader| leader != node);
+            if is_first_timeout || is_replaced || self.is_unresponsive(node) {
+                break Err(CallError::Lost("no response in time".into()));
+            }
+            wait = LEADER_CHECK_INTERVAL;
+        };
         record_forwarded(started);
         // Decoding a collection copies it.
         let is_large = response.as_ref().is_ok_and(|response| response.len() > HEAVY_STRING_BYTES);
@@ -258,7 +276,11 @@ impl Requests {
         let Some(replica) = self.storage.replicas.get(group) else { return Err(Declined::NotLeader(None)) };
         self.admit_write(&replica, &batch)?;
         let staged = staged_batch(&replica, &batch);
-        let waiting = replica.await_keys(staged.as_ref().unwrap_or(&batch));
+        let executed = staged.as_ref().unwrap_or(&batch);
+        if let Some(detail) = replica.namespace_quota_refusal(executed) {
+            return Err(Declined::Error(Error::not_applied(ErrorKind::QuotaExceeded, detail).group(group)));
+        }
+        let waiting = replica.await_keys(executed);
         let _tickets = match timeout_at(wait_deadline(deadline), waiting).await {
             Ok(Ok(tickets)) => tickets,
             Ok(Err(Contended::WouldDeadlock)) => {

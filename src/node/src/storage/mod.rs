@@ -3,6 +3,7 @@
 mod disk_monitor;
 mod frozen_views;
 pub(crate) mod identity;
+mod memory_charge;
 mod replica_registry;
 pub mod snapshot_policy;
 mod snapshot_scheduler;
@@ -15,6 +16,7 @@ pub(crate) use disk_monitor::{DiskMonitor, free_bytes};
 pub(crate) use frozen_views::FrozenView;
 use frozen_views::FrozenViews;
 pub(crate) use identity::{ClusterMembership, IdentityFile, NodeIdentity, random_id};
+pub use memory_charge::MemoryCharge;
 use parking_lot::Mutex;
 use quorate_base::{GroupId, NodeId, blocking};
 use quorate_common::config::Config;
@@ -50,6 +52,8 @@ pub(crate) struct Storage {
     pub(crate) leader_changes: LeaderChanges,
     /// The memory used by the maps, the frozen views and the log, in bytes, as last measured.
     memory: AtomicU64,
+    /// The sum of all [`MemoryCharge`]s.
+    charged_bytes: Arc<AtomicU64>,
     /// Whether the log failed. If so, this node's state and its disk may differ.
     pub(crate) log_failed: AtomicBool,
     pub(crate) check_disk: Notify,
@@ -80,6 +84,7 @@ impl Storage {
             repairing: Mutex::default(),
             leader_changes: LeaderChanges::default(),
             memory: AtomicU64::new(0),
+            charged_bytes: Arc::default(),
             log_failed: AtomicBool::new(false),
             check_disk: Notify::new(),
             repaired: Notify::new(),
@@ -127,9 +132,16 @@ impl Storage {
         self.memory.load(Ordering::Relaxed)
     }
 
+    /// Returns a charge of 0 bytes.
+    pub(crate) fn memory_charge(&self) -> MemoryCharge {
+        MemoryCharge::new(self.charged_bytes.clone())
+    }
+
     pub(crate) fn measure_memory(&self) -> u64 {
         let maps: u64 = self.replicas.all().iter().map(|group| group.memory_bytes()).sum();
-        let retained = self.views.retained_bytes() + self.checkpoints.retained_bytes();
+        let retained = self.views.retained_bytes()
+            + self.checkpoints.retained_bytes()
+            + self.charged_bytes.load(Ordering::Relaxed);
         let used = maps + retained + self.replicas.deps().log.stats().memory_bytes();
         self.memory.store(used, Ordering::Relaxed);
         used

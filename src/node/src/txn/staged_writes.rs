@@ -7,8 +7,7 @@ use quorate_base::chunk_size::chunk_bytes;
 use quorate_base::key::Key;
 use quorate_common::error::Result;
 use quorate_state::chunk::{Value, ValueWriter};
-use quorate_state::command::{Command, Content, StageStart};
-use tokio::runtime::Handle;
+use quorate_state::command::{Command, Content, Expiry, StageStart};
 use tokio::time::Instant;
 
 use crate::Node;
@@ -29,9 +28,7 @@ struct StagedWrite {
 impl Drop for StagedWrite {
     fn drop(&mut self) {
         // This may be the last clone.
-        if Handle::try_current().is_ok() {
-            blocking::free(std::mem::take(&mut self.value));
-        }
+        blocking::free(std::mem::take(&mut self.value));
     }
 }
 
@@ -58,7 +55,8 @@ impl Requests {
     ) -> Result<u64> {
         let mut earlier = std::mem::take(&mut writes.0);
         let mut chunks = 0;
-        for command in commands {
+        let started_at = Instant::now();
+        for command in commands.iter_mut() {
             let Command::Set(set) = command else { continue };
             let Content::Collection(collection) = &set.content else { continue };
             let value = Value::from(collection.clone());
@@ -83,6 +81,15 @@ impl Requests {
             chunks += staged.chunks();
             set.content = Content::Staged(staged.id);
             writes.0.push(StagedWrite { key: set.key.clone(), staged, value });
+        }
+        // A TTL counts from the commit, so the transfer would lengthen it.
+        for command in commands {
+            if let Command::Set(set) = command
+                && matches!(set.content, Content::Staged(_))
+                && let Expiry::AfterMs(ttl_ms) = &mut set.expiry
+            {
+                *ttl_ms = ttl_ms.saturating_sub(started_at.elapsed().as_millis() as u64).max(1);
+            }
         }
         Ok(chunks)
     }

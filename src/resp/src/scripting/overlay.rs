@@ -21,7 +21,7 @@ use quorate_common::Few;
 use quorate_common::config::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_net::auth::{Caller, Denied};
-use quorate_node::{Delegation, Latches, Node, Read, StagedWrites};
+use quorate_node::{Delegation, Latches, MemoryCharge, Node, Read, StagedWrites};
 use quorate_redis::commands;
 use quorate_redis::commands::collections::script_rejection;
 use quorate_redis::commands::spec::DataCommand;
@@ -90,6 +90,8 @@ pub(super) struct Overlay {
     has_large_collections: bool,
     /// The bytes of `scratch` that are large collections as they were read. They usually share a replica's memory.
     shared_bytes: u64,
+    /// Counts the collections that were fetched from other nodes towards this node's memory.
+    fetch_charges: Vec<MemoryCharge>,
     /// The size of the largest collection that one command has created. The limits on bytes exempt it.
     largest_result_bytes: usize,
     /// The number of dry runs at other nodes so far.
@@ -126,6 +128,7 @@ impl Overlay {
             read_requests: 0,
             has_large_collections: false,
             shared_bytes: 0,
+            fetch_charges: Vec::new(),
             largest_result_bytes: 0,
             remote_calls: 0,
             failed: None,

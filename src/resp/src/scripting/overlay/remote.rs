@@ -128,7 +128,8 @@ impl Overlay {
     /// Loads the elements of an omitted collection.
     pub(super) async fn fetch(&mut self, key: &Key) -> Result<(), Value> {
         let version = self.version_read(key).unwrap_or(0);
-        let entry = self.node.fetch_collection(key, version, self.deadline).await?;
+        let (entry, charge) = self.node.fetch_collection(key, version, self.deadline).await?;
+        self.fetch_charges.push(charge);
         self.fill(key, entry);
         Ok(())
     }
