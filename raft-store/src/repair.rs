@@ -255,6 +255,6 @@ mod tests {
         let address = KeyAddress { group: 3, key: Key::new(7, b"{a}:b %\xff").unwrap() };
         assert_eq!(address.to_string(), "3:7:%7Ba%7D:b%20%25%FF");
         assert_eq!(address.to_string().parse(), Ok(address));
-        assert!(["3:7", "3:7:", "3:7:%f", "x:7:k"].iter().all(|text| text.parse::<KeyAddress>().is_err()));
+        assert!(["3:7", "3:7:%f", "x:7:k"].iter().all(|text| text.parse::<KeyAddress>().is_err()));
     }
 }

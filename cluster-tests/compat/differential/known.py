@@ -132,6 +132,16 @@ def invalid_utf8_in_errors(exchange):
         return exchange.redis.encode("latin-1").decode(errors="replace").encode().decode("latin-1"), exchange.quorate
 
 
+@known("Error messages", "names its limit")
+def limit_in_size_errors(exchange):
+    def without_limit(reply):
+        if isinstance(reply, list):
+            return [without_limit(item) for item in reply]
+        return re.sub(r"(?<=\(proto-max-bulk-len\)): the [^)]*\)", "", reply) if is_error(reply) else reply
+
+    return exchange.redis, without_limit(exchange.quorate)
+
+
 @known("Error messages", "NUL byte")
 def nul_in_errors(exchange):
     if is_error(exchange.redis) and is_error(exchange.quorate) and "\0" in exchange.quorate:

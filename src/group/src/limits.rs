@@ -40,6 +40,8 @@ pub const READ_REPORT_KEYS_MAX: usize = 65_536;
 pub const KEY_EVENTS_WAITING_BYTES_MAX: usize = 32 << 20;
 /// How long a woken blocked client has to pop an element before the next waiter is woken.
 pub const WAKEUP_TIMEOUT: Duration = Duration::from_secs(1);
+/// Up to this many clients that are blocked on a key are woken one at a time, so they receive its elements in order.
+pub const WAKEUPS_IN_ORDER_MAX: usize = 8;
 /// An access frequency table sized for at most this many keys is never shrunk.
 pub const FREQUENCY_KEYS_MIN: usize = 4096;
 /// A group tracks access frequencies while its free capacity is less than its quota divided by this number.

@@ -122,7 +122,10 @@ fn truncated_message(error: &serde_json::Error) -> String {
 }
 
 fn too_large(bytes_max: usize) -> Error {
-    Error::not_applied(ErrorKind::TooLarge, format!("request body too large: the limit is {bytes_max} bytes"))
+    let detail = format!(
+        "request body too large: the limit is {bytes_max} bytes; for values, it depends on --value-max"
+    );
+    Error::not_applied(ErrorKind::TooLarge, detail)
 }
 
 #[cfg(test)]

@@ -76,7 +76,8 @@ impl HttpValue {
         if self.bytes.len() <= bytes_max {
             return Ok(self);
         }
-        let detail = format!("value too large: {} bytes, the limit is {bytes_max}", self.bytes.len());
+        let detail =
+            format!("value too large: {} bytes, the limit is {bytes_max} (--value-max)", self.bytes.len());
         Err(Error::not_applied(ErrorKind::TooLarge, detail))
     }
 }

@@ -51,7 +51,7 @@ Any other error means that it was not.
 | Integer overflow | Redis overflows when `RESTORE` gets a TTL near 2^63, or `BITFIELD` with `OVERFLOW SAT` a value near -2^63. Quorate saturates. |
 | Patterns | A glob pattern has at most 4,096 wildcards, and at most 1,024 characters between two `*` if they include `?` or `[…]`. Literals are not limited. `**` matches the empty string, as `*` does. |
 | Time | TTLs and idle times are measured by the cluster's own clock, and may differ by milliseconds. A later expiry time than the year 10889 is reduced to that. |
-| Error messages | Where a message quotes an argument, invalid UTF-8 is replaced by U+FFFD, and a NUL byte does not end the quotation. The error of a script has no line number if it comes from a tail call such as `return redis.call(…)`. |
+| Error messages | Where a message quotes an argument, invalid UTF-8 is replaced by U+FFFD, and a NUL byte does not end the quotation. A size error also names its limit. The error of a script has no line number if it comes from a tail call such as `return redis.call(…)`. |
 ";
 
 /// Returns the Markdown text of the command reference.

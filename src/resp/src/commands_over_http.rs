@@ -117,7 +117,10 @@ async fn execute(shared: Arc<RespShared>, caller: Caller, commands: &[Frame]) ->
     }
     for _ in at..commands.len() {
         session.write_reply(
-            &Value::err("not executed: the replies to the preceding commands exceed the size limit"),
+            &Value::err(format_args!(
+                "not executed: the replies to the preceding commands reached the limit of \
+                 {RESP_OUTPUT_BYTES_MAX} bytes; send this command in another request"
+            )),
             &mut out,
         );
     }

@@ -104,7 +104,9 @@ impl Matched {
 
     pub(crate) fn into_reply(self) -> Value {
         if self.bytes > RESP_KEYS_BYTES_MAX {
-            return Value::err("too many matching keys for one reply; use SCAN");
+            return Value::err(format_args!(
+                "too many matching keys for one reply of {RESP_KEYS_BYTES_MAX} bytes; use SCAN"
+            ));
         }
         Value::Array(self.keys)
     }

@@ -408,9 +408,10 @@ async fn build_replies(
     let mut reply_bytes = 0;
     for (row, queued_reply) in pending {
         let command_reply = match queued_reply {
-            QueuedReply::Server(..) if reply_bytes > RESP_OUTPUT_BYTES_MAX => {
-                Value::err("not executed: the replies of this transaction exceed the size limit")
-            }
+            QueuedReply::Server(..) if reply_bytes > RESP_OUTPUT_BYTES_MAX => Value::err(format_args!(
+                "not executed: the replies of this transaction exceed the limit of {RESP_OUTPUT_BYTES_MAX} \
+                     bytes; split it"
+            )),
             QueuedReply::Server(server, arguments) => {
                 let Call { shared, node, .. } = *call;
                 // An earlier `SELECT` of the transaction applies, as it did when the permissions were checked.

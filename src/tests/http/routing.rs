@@ -24,16 +24,17 @@ async fn redirect_points_to_the_leader() {
     let redirect_header = [("X-Quorate-Route", "redirect")];
     let mut redirects = Vec::new();
     for index in 0..3 {
-        let reply = cluster.client(index).send("PUT", path, &redirect_header, body).await;
-        match reply.status {
-            307 => redirects.push(reply.header("location").to_owned()),
-            status => assert!([200, 201].contains(&status), "{reply:?}"),
-        }
+        // A node that does not know the leader yet cannot redirect. After a forwarded write, it does.
         assert_eq!(
             cluster.client(index).send("PUT", path, &[("X-Quorate-Route", "forward")], body).await.status
                 / 100,
             2
         );
+        let reply = cluster.client(index).send("PUT", path, &redirect_header, body).await;
+        match reply.status {
+            307 => redirects.push(reply.header("location").to_owned()),
+            status => assert!([200, 201].contains(&status), "{reply:?}"),
+        }
     }
     assert_eq!(redirects.len(), 2, "all but the leader redirect");
     let leader = cluster

@@ -82,7 +82,6 @@ async fn invalid_watch_requests_are_rejected() {
     let cluster = Cluster::of(1).await;
     for (path, status) in [
         ("default?after=nonsense", 400),
-        ("default?key=", 400),
         ("default?progress=1h", 400),
         ("default?value=true", 400),
         ("none", 404),

@@ -94,7 +94,7 @@ async fn server_command_replies_in_a_transaction_are_limited() {
     }
     let reply = redis.read_reply().await;
     assert!(
-        reply.ends_with("-ERR not executed: the replies of this transaction exceed the size limit, +OK]")
+        reply.ends_with("-ERR not executed: the replies of this transaction exceed the limit of 67108864 bytes; split it, +OK]")
     );
     cluster.stop().await;
 }

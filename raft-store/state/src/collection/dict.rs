@@ -14,6 +14,8 @@ use crate::map::{KeyRef, hash_of};
 /// same limits.
 const SMALL_COUNT_MAX: usize = 128;
 const SMALL_BYTES_MAX: usize = 64;
+/// The number of names that [`Dict::contains_pairs`] sorts at a time, which bounds its memory.
+const LOOKUP_BATCH_NAMES: usize = if cfg!(test) { 50 } else { 1 << 18 };
 
 /// A map from names to values. Clones share their pages.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -58,6 +60,30 @@ impl Dict {
     /// Returns whether the name exists.
     pub fn contains(&self, name: &[u8]) -> bool {
         self.find(name).is_ok()
+    }
+
+    /// Returns whether each name exists and has the given value. Many names are looked up in hash order, so that
+    /// they share the reads of a page.
+    pub(super) fn contains_pairs<'a>(&'a self, mut pairs: impl Iterator<Item = NameAndValue<'a>>) -> bool {
+        if !self.is_hashed {
+            return pairs.all(|(name, value)| self.get(name) == Some(value));
+        }
+        loop {
+            let mut batch: Vec<(SortKey<'a>, &'a [u8])> = pairs
+                .by_ref()
+                .take(LOOKUP_BATCH_NAMES)
+                .map(|(name, value)| (sort_key(name), value))
+                .collect();
+            if batch.is_empty() {
+                return true;
+            }
+            batch.sort_unstable();
+            let (targets, values): (Vec<SortKey<'a>>, Vec<&'a [u8]>) = batch.into_iter().unzip();
+            let mut results = self.find_all(&targets).into_iter().zip(values);
+            if !results.all(|(found, value)| found.is_ok_and(|(_, item)| decode_item(item).1 == value)) {
+                return false;
+            }
+        }
     }
 
     /// Inserts or overwrites a name. Returns whether the name is new.

@@ -5,7 +5,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_value, put_varint};
-use quorate_base::limits::REPLY_BYTES_MAX;
+use quorate_base::limits::{REPLY_BYTES_MAX, VALUE_BYTES_CEILING};
 use serde::{Deserialize, Serialize};
 
 use super::Content;
@@ -99,8 +99,8 @@ pub enum Rejection {
     /// invalid.
     #[error("the operation is not valid for the value's content type")]
     WrongContent,
-    /// The value would be longer than allowed, or a transaction or branch is larger than allowed.
-    #[error("the value or transaction would exceed its size limit")]
+    /// The value would be longer than allowed.
+    #[error("the value would exceed the limit that --value-max sets (at most {VALUE_BYTES_CEILING} bytes)")]
     TooLarge,
     /// The group does not own the slot: the router's table is outdated.
     #[error("the group does not own this slot")]

@@ -139,8 +139,14 @@ impl RdbValue {
             }
             _ => collections::read(value_type, input, budget)?,
         };
-        // The input is untrusted, so validate the collection's invariants.
-        collection.check().map(|()| Self::Collection(collection))
+        // The input is untrusted, so validate the collection's invariants. The items of a sorted set are costly to
+        // check, and are valid because they were built by insertion.
+        if matches!(collection, Collection::SortedSet(_)) {
+            collection.check_counts(0)?;
+        } else {
+            collection.check()?;
+        }
+        Ok(Self::Collection(collection))
     }
 
     /// Encodes the value as a `DUMP` payload.

@@ -125,7 +125,7 @@ impl LiveSource {
                 }
                 match self.decode(database, key, &payload, deadline_ms) {
                     Ok(None) => {}
-                    Ok(Some(value)) => match checker.problem(namespace, &value).await? {
+                    Ok(Some(value)) => match checker.problem(namespace, &value, true).await? {
                         Some(problem) => checker.report(problem),
                         None => values[index] = Some(value),
                     },

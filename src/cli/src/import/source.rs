@@ -116,7 +116,7 @@ impl KeySource<'_> {
                 SourceItem::Invalid(problem) => checker.report(problem),
                 SourceItem::Key(namespace, key) => {
                     let deadline = key.entry.as_ref().and_then(|entry| entry.deadline);
-                    if let Some(problem) = checker.problem(namespace, &key).await? {
+                    if let Some(problem) = checker.problem(namespace, &key, self.is_dump()).await? {
                         checker.report(problem);
                     } else if deadline.is_some_and(|deadline| deadline <= now_ms) {
                         survey.expired += 1;
@@ -151,16 +151,22 @@ impl KeySource<'_> {
             let problem = match item {
                 SourceItem::Unsupported(_) => return Ok(()),
                 SourceItem::Invalid(problem) => problem,
-                SourceItem::Key(namespace, key) => match checker.problem(namespace, &key).await? {
-                    Some(problem) => problem,
-                    None => return take(namespace, key).await,
-                },
+                SourceItem::Key(namespace, key) => {
+                    match checker.problem(namespace, &key, self.is_dump()).await? {
+                        Some(problem) => problem,
+                        None => return take(namespace, key).await,
+                    }
+                }
             };
             // The source file may have changed since the validation pass.
             checker.report(problem);
             checker.require_valid()
         })
         .await
+    }
+
+    fn is_dump(&self) -> bool {
+        matches!(self, Self::Dump { .. })
     }
 
     /// Calls `take` with each item. `read` counts the bytes of a file, or the keys of a backup.

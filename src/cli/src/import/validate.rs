@@ -34,10 +34,12 @@ impl KeyChecker {
         Self { target, value_bytes_max: None, skips_invalid, problems: BTreeSet::new(), first_problem: None }
     }
 
+    /// Returns why a key cannot be imported. `is_from_rdb` says that the RDB decoder has already validated its value.
     pub(super) async fn problem(
         &mut self,
         namespace: &str,
         key: &CopiedKey,
+        is_from_rdb: bool,
     ) -> Result<Option<String>, Failure> {
         let Some(entry) = &key.entry else { return Ok(None) };
         let describe = |reason: String| Ok(Some(describe(key.key.user_key(), &reason)));
@@ -57,6 +59,9 @@ impl KeyChecker {
             return describe(format!(
                 "the value has {bytes} bytes, the limit is {value_bytes_max} (--value-max of the nodes)"
             ));
+        }
+        if is_collection && is_from_rdb {
+            return Ok(None);
         }
         match entry.validate() {
             Ok(()) => Ok(None),

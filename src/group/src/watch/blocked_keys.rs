@@ -5,6 +5,9 @@
 //! [`WAKEUP_TIMEOUT`] if it has not. Wake-ups are only hints: a lost or spurious one costs time but never
 //! loses an element.
 //!
+//! That costs one commit for each client. If more than [`WAKEUPS_IN_ORDER_MAX`] clients wait, one is therefore woken
+//! for each element, and their pops share log entries.
+//!
 //! Reading a stream consumes nothing, so all of its waiters are woken whenever it changes.
 
 use std::collections::BTreeMap;
@@ -20,7 +23,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
 use crate::Group;
-use crate::limits::WAKEUP_TIMEOUT;
+use crate::limits::{WAKEUP_TIMEOUT, WAKEUPS_IN_ORDER_MAX};
 
 /// A waiter's position in the FIFO queue: its arrival time and a tie-breaking id.
 type QueuePosition = (Instant, u64);
@@ -49,6 +52,8 @@ struct BlockedKey {
     clients: BTreeMap<QueuePosition, KeyWaiter>,
     /// The key's version and the time at the last wake-up.
     last_wakeup: Option<(u64, Instant)>,
+    /// An estimate of the number of woken clients that have yet to pop.
+    woken: usize,
     /// Whether the key was a stream at the last check.
     was_stream: bool,
 }
@@ -63,6 +68,7 @@ struct KeyWaiter {
 #[derive(Debug, Clone, Copy)]
 struct CollectionState {
     version: u64,
+    len: usize,
     is_stream: bool,
 }
 
@@ -138,20 +144,52 @@ impl BlockedKey {
                 *self.last_wakeup.insert(last.unwrap_or_else(|| (collection.version, Instant::now())));
             let behind = self.clients.extract_if(.., |_, client| client.last_attempt < changed);
             behind.for_each(|(_, client)| client.wakeup.notify_one());
-        } else if last.is_none_or(|(_, at)| at.elapsed() >= WAKEUP_TIMEOUT)
+        } else {
+            self.wake_first(collection);
+            self.wake_batch(collection);
+        }
+    }
+
+    /// Wakes one waiter if the key has changed or the last wake-up has timed out. This does not depend on the estimate
+    /// of woken clients, so a wrong estimate cannot stall the queue.
+    fn wake_first(&mut self, collection: CollectionState) {
+        let recent = self.last_wakeup.filter(|(_, at)| at.elapsed() < WAKEUP_TIMEOUT);
+        // Each pop advances the version, so there were at most this many.
+        let pops = recent.map_or(usize::MAX, |(version, _)| collection.version.abs_diff(version) as usize);
+        if pops > 0
             && let Some((_, client)) = self.clients.pop_first()
         {
             client.wakeup.notify_one();
+            self.woken = (self.woken.saturating_sub(pops) + 1).min(collection.len);
             self.last_wakeup = Some((collection.version, Instant::now()));
+        }
+    }
+
+    /// If the queue is long, wakes a waiter for each element that no woken client is about to pop.
+    fn wake_batch(&mut self, collection: CollectionState) {
+        let Some((_, changed)) = self.last_wakeup else { return };
+        if self.clients.len() + self.woken <= WAKEUPS_IN_ORDER_MAX {
+            return;
+        }
+        // A client that has tried since the change cannot pop from this key, for example because of its type.
+        let behind = self.clients.extract_if(.., |_, client| client.last_attempt < changed);
+        for (_, client) in behind.take(collection.len.saturating_sub(self.woken)) {
+            client.wakeup.notify_one();
+            self.woken += 1;
         }
     }
 }
 
 /// Returns the state of a key if it holds a collection, which is never empty.
 fn collection_state(map: &TtlMap, key: &Key) -> Option<CollectionState> {
-    let Lookup::Hit(entry) = map.get_part(key, &ValuePart::Metadata) else { return None };
+    // The metadata has no element count. A full value shares its data with the map.
+    let Lookup::Hit(entry) = map.get_part(key, &ValuePart::Full) else { return None };
     let Content::Collection(collection) = &entry.content else { return None };
-    Some(CollectionState { version: entry.version, is_stream: collection.kind() == CollectionKind::Stream })
+    Some(CollectionState {
+        version: entry.version,
+        len: collection.len(),
+        is_stream: collection.kind() == CollectionKind::Stream,
+    })
 }
 
 /// A client that waits for some keys. Dropping it ends the wait.
@@ -245,7 +283,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn waiters_wake_in_fifo_order_one_per_change() {
-        let list = |version| Some(CollectionState { version, is_stream: false });
+        let list = |version| Some(CollectionState { version, len: 3, is_stream: false });
         let (mut blocked, [_, first, second]) = blocked_key([2, 0, 1]);
         for _ in 0..3 {
             blocked.wake_ready(list(7));
@@ -260,8 +298,28 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn long_queue_wakes_one_waiter_per_element() {
+        let list = |version, len| Some(CollectionState { version, len, is_stream: false });
+        let (mut blocked, last_attempt) = (BlockedKey::default(), Instant::now());
+        for number in 0..100 {
+            blocked
+                .clients
+                .insert((last_attempt, number), KeyWaiter { wakeup: Arc::default(), last_attempt });
+        }
+        tokio::time::advance(WAKEUP_TIMEOUT).await;
+        blocked.wake_ready(list(7, 1));
+        assert_eq!(blocked.clients.len(), 99);
+        for _ in 0..3 {
+            blocked.wake_ready(list(9, 40));
+        }
+        assert_eq!(blocked.clients.keys().next(), Some(&(last_attempt, 41)));
+        blocked.wake_ready(list(19, 30));
+        assert_eq!(blocked.clients.len(), 58, "the remaining elements already have woken clients");
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn wakeup_of_a_departed_client_passes_to_the_next_waiter() {
-        let list = Some(CollectionState { version: 7, is_stream: false });
+        let list = Some(CollectionState { version: 7, len: 3, is_stream: false });
         let (all, keys) = (BlockedKeys::default(), [Key::new(0, b"k").unwrap()]);
         let (mut blocked, _) = blocked_key([0, 1, 2]);
         let position = *blocked.clients.keys().next().unwrap();
@@ -275,7 +333,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn all_stream_waiters_wake_once_per_change() {
-        let stream = |version| Some(CollectionState { version, is_stream: true });
+        let stream = |version| Some(CollectionState { version, len: 3, is_stream: true });
         let (mut blocked, wakeups) = blocked_key([0, 1, 2]);
         tokio::time::advance(WAKEUP_TIMEOUT).await;
         blocked.wake_ready(stream(7));

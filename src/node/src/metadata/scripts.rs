@@ -43,7 +43,9 @@ impl Scripts {
         let key = key(sha)?;
         let used = self.storage.replicas.get(META_GROUP).map_or(0, |meta| meta.map().read().stats().bytes);
         if used + code.len() as u64 > SCRIPTS_LOADED_BYTES_MAX {
-            let detail = "the script cache is full; free it with SCRIPT FLUSH";
+            let detail = format!(
+                "the script cache is full: the limit is {SCRIPTS_LOADED_BYTES_MAX} bytes; free it with SCRIPT FLUSH"
+            );
             return Err(Error::not_applied(ErrorKind::TooLarge, detail));
         }
         let (content, condition) = (Content::Octets, Condition::None);

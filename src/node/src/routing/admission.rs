@@ -112,8 +112,10 @@ impl Requests {
             // The eviction policy is not known yet. Make the router retry shortly.
             return Err(Declined::NotLeader(None));
         }
-        let detail =
-            format!("node {} has reached its memory limit of {} bytes", self.id, self.config.memory_max);
+        let detail = format!(
+            "node {} has reached its memory limit of {} bytes (--memory-max)",
+            self.id, self.config.memory_max
+        );
         Err(Declined::Error(Error::not_applied(ErrorKind::QuotaExceeded, detail).group(replica.id())))
     }
 

@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use quorate_base::limits::STAGED_VALUES_MAX;
 use quorate_base::{GroupId, blocking};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::Batch;
@@ -146,9 +147,10 @@ impl Requests {
 fn rejected(group: GroupId, rejection: &Rejection) -> Error {
     let (kind, reason) = match rejection {
         Rejection::InvalidArgument(reason) => (ErrorKind::InvalidValue, reason.to_string()),
-        Rejection::TooMany => {
-            (ErrorKind::QueueFull, "too many transfers are in progress; try again".to_owned())
-        }
+        Rejection::TooMany => (
+            ErrorKind::QueueFull,
+            format!("the limit of {STAGED_VALUES_MAX} transfers is reached; try again"),
+        ),
         _ => (ErrorKind::Timeout, "the transfer stalled and was aborted; try again".to_owned()),
     };
     Error::not_applied(kind, format!("cannot transfer a large value to group {group}: {reason}")).group(group)

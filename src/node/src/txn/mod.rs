@@ -37,7 +37,7 @@ use quorate_state::map::{DryRun, Entry, ValuePart};
 use quorate_util::outcome::Outcome;
 use quorate_util::random;
 use resolver::DecidedTxn;
-use staged_writes::StagedWrites;
+use staged_writes::{StagedWrites, has_staged_value};
 use tokio::time::{Instant, sleep_until};
 
 use crate::limits::{
@@ -219,7 +219,8 @@ impl Requests {
             match attempt {
                 Attempt::Finished(result) => return result,
                 Attempt::Retry if Instant::now() >= deadline => return Err(contention_timeout()),
-                Attempt::Retry if in_order && latch.is_some() => {
+                // A staged value does not migrate with its slot, and only the caller can stage it again.
+                Attempt::Retry if in_order && (latch.is_some() || has_staged_value(txn)) => {
                     return Ok(WriteOk {
                         group: decider,
                         time_ms: 0,
@@ -489,6 +490,12 @@ impl Requests {
                 Reply::Rejected(Rejection::VersionMismatch { .. } | Rejection::Locked) => {
                     return Err(contention_timeout());
                 }
+                // A staged value is missing, for example because its key has migrated to the group of the other keys.
+                Reply::Rejected(Rejection::Aborted) if Instant::now() < deadline => {
+                    staged = StagedWrites::default();
+                    continue;
+                }
+                Reply::Rejected(Rejection::Aborted) => return Err(contention_timeout()),
                 Reply::Many(replies) if is_branch => Reply::Branched { succeeded, replies },
                 Reply::Many(_) => {
                     let by_ms = result.time_ms.wrapping_sub(scratch.time_ms()) as i64;

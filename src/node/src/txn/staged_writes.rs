@@ -7,7 +7,7 @@ use quorate_base::chunk_size::chunk_bytes;
 use quorate_base::key::Key;
 use quorate_common::error::Result;
 use quorate_state::chunk::{Value, ValueWriter};
-use quorate_state::command::{Command, Content, Expiry, StageStart};
+use quorate_state::command::{Command, Content, Expiry, StageStart, Txn};
 use tokio::time::Instant;
 
 use crate::Node;
@@ -30,6 +30,12 @@ impl Drop for StagedWrite {
         // This may be the last clone.
         blocking::free(std::mem::take(&mut self.value));
     }
+}
+
+pub(super) fn has_staged_value(txn: &Txn) -> bool {
+    txn.commands
+        .iter()
+        .any(|command| matches!(command, Command::Set(set) if matches!(set.content, Content::Staged(_))))
 }
 
 impl Node {

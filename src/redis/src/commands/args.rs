@@ -26,16 +26,12 @@ pub(super) fn unknown_subcommand(command: &str, subcommand: &[u8]) -> Value {
     Value::err(format_args!("unknown subcommand '{subcommand}'. Try {command} HELP."))
 }
 
-/// `ERR string exceeds maximum allowed size (proto-max-bulk-len)`.
-pub fn too_long() -> Value {
-    Value::err("string exceeds maximum allowed size (proto-max-bulk-len)")
-}
+/// Redis's error for an oversized value. Clients match only the start of an error, so details may follow it.
+const TOO_LONG: &str = "string exceeds maximum allowed size (proto-max-bulk-len)";
 
-/// The error of [`too_long`], followed by the limit and its setting. Clients match only the start.
+/// Redis's error for an oversized value, followed by the limit and its setting.
 pub fn above_value_max(bytes_max: usize) -> Value {
-    Value::err(format_args!(
-        "string exceeds maximum allowed size (proto-max-bulk-len): the limit is {bytes_max} bytes (--value-max)"
-    ))
+    Value::err(format_args!("{TOO_LONG}: the limit is {bytes_max} bytes (--value-max)"))
 }
 
 /// Returns exactly `N` arguments. Arity was already checked, so a mismatch is a command table bug.
@@ -173,7 +169,7 @@ pub(super) fn rejected(rejection: &Rejection) -> Value {
         Rejection::Missing => Value::err("no such key"),
         Rejection::NotANumber => Value::err("value is not an integer or out of range"),
         Rejection::Overflow => Value::err("increment or decrement would overflow"),
-        Rejection::TooLarge => too_long(),
+        Rejection::TooLarge => Value::err(format_args!("{TOO_LONG}: {rejection}")),
         Rejection::NotAFloat => Value::err("value is not a valid float"),
         Rejection::NotOwner | Rejection::Locked | Rejection::Aborted | Rejection::NotAdmitted => {
             Value::Error(format!("{}: {rejection}", crate::errors::NOT_EXECUTED))

@@ -1,6 +1,7 @@
 //! Plans that combine several store commands into one atomic transaction.
 
 use quorate_base::key::Key;
+use quorate_base::limits::REPLY_BYTES_MAX;
 use quorate_state::command::{Command, Condition, Get, Rejection, Reply, Txn};
 use quorate_state::map::{Entry, ValuePart};
 
@@ -50,7 +51,10 @@ pub(super) fn read_then(
     write_one(Command::Txn(txn), |reply| match pair(reply) {
         Ok((Reply::Found(before), reply)) => to_reply(before.map(|before| *before), reply),
         // In a large transaction the reads can exceed their combined size limit. The write was still applied.
-        Ok(_) => Value::Error("UNKNOWN The command was executed, but its reply is too large".to_owned()),
+        Ok(_) => Value::Error(format!(
+            "UNKNOWN The command was executed, but its reply is too large: the limit is {REPLY_BYTES_MAX} bytes \
+             per command or transaction; use smaller transactions"
+        )),
         Err(reply) => fallback_reply(reply),
     })
 }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use quorate_state::command::{BitField, Command, EditBitFields, FieldOp, Overflow};
 
 use super::args::{
-    PlanResult, at_least, integer, is_keyword, key, parse_integer, read_value, syntax_error, too_long,
+    PlanResult, above_value_max, at_least, integer, is_keyword, key, parse_integer, read_value, syntax_error,
     write_one,
 };
 use super::bitmap::READ_BYTES_MAX;
@@ -96,7 +96,7 @@ fn bitfield(context: &Context, args: &[Bytes], may_write: bool) -> PlanResult {
         return Err(Value::err("BITFIELD_RO only supports the GET subcommand"));
     }
     if len > context.value_bytes_max {
-        return Err(too_long());
+        return Err(above_value_max(context.value_bytes_max));
     }
     let edit = EditBitFields { key: key(context, name)?, ops, len_max: context.value_bytes_max as u64 };
     Ok(write_one(Command::EditBitFields(edit), write_reply))

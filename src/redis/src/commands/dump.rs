@@ -6,8 +6,8 @@ use quorate_state::map::{Entry, ValuePart};
 use quorate_state::rdb::RdbValue;
 
 use super::args::{
-    PlanResult, at_least, exactly, fallback_reply, integer, is_keyword, key, read_metadata, syntax_error,
-    too_long, write_one,
+    PlanResult, above_value_max, at_least, exactly, fallback_reply, integer, is_keyword, key, read_metadata,
+    syntax_error, write_one,
 };
 use super::spec::{DataCommand, GROW, KeyPositions, Property, READ, Spec};
 use crate::plan::Context;
@@ -110,7 +110,9 @@ fn restore(context: &Context, args: &[Bytes]) -> PlanResult {
 fn parse_ttl_and_value(context: &Context, ttl: &[u8], dump: &Bytes) -> Result<(u64, Content, Bytes), Value> {
     let ttl = parse_in_range(ttl, i64::MAX, "Invalid TTL value, must be >= 0")?;
     match RdbValue::load(dump).map_err(Value::err)? {
-        RdbValue::String(value) if value.len() > context.value_bytes_max => Err(too_long()),
+        RdbValue::String(value) if value.len() > context.value_bytes_max => {
+            Err(above_value_max(context.value_bytes_max))
+        }
         RdbValue::String(value) => Ok((ttl, Content::Octets, value)),
         RdbValue::Collection(collection) => Ok((ttl, Content::Collection(collection), Bytes::new())),
     }

@@ -70,7 +70,10 @@ impl LcsOptions {
 
 fn to_value(a: &[u8], b: &[u8], options: LcsOptions) -> Value {
     let Some(table) = LcsTable::of(a, b) else {
-        return Value::err("Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len");
+        return Value::err(format_args!(
+            "Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len: the product of the \
+             lengths, each plus 1, has a fixed limit of {LCS_CELLS_MAX}; compare shorter strings"
+        ));
     };
     let len = Value::count(table.at(a.len(), b.len()));
     if options.len {

@@ -234,7 +234,10 @@ impl Overlay {
         if self.read_set.len() + keys.len() > SCRIPT_KEYS_MAX
             || own_bytes.max(self.read_key_bytes) > SCRIPT_DATA_BYTES_MAX
         {
-            let detail = "the script accesses too many keys or too much data for one transaction";
+            let detail = format!(
+                "the script accesses too many keys or too much data for one transaction: the limits are \
+                 {SCRIPT_KEYS_MAX} keys and {SCRIPT_DATA_BYTES_MAX} bytes; split it"
+            );
             return Err(too_large.cloned().unwrap_or_else(|| Value::err(detail)));
         }
         let consistency = self.consistency;

@@ -13,7 +13,7 @@ use quorate_net::auth::Verb;
 use quorate_net::limits::REQUEST_TIMEOUT_MAX;
 use quorate_node::limits::{IDEMPOTENCY_KEY_BYTES_MAX, REQUEST_TIMEOUT_DEFAULT};
 use quorate_node::{FillLease, FillOptions, FillToken, IdempotencyKey, Read, WriteOk};
-use quorate_redis::commands::args::{is_keyword, syntax_error, too_long};
+use quorate_redis::commands::args::{above_value_max, is_keyword, syntax_error};
 use quorate_redis::errors;
 use quorate_redis::plan::{Applied, Plan};
 use quorate_redis::protocol::Value;
@@ -138,7 +138,7 @@ pub(super) async fn set(call: &mut Call<'_>) -> Result<Value, Value> {
     let [key, value, options @ ..] = call.arguments else { return Err(syntax_error()) };
     let CacheOptions { px_ms, token, tags, .. } = CacheOptions::parse(options, SET_OPTIONS)?;
     if value.len() > call.context.value_bytes_max {
-        return Err(too_long());
+        return Err(above_value_max(call.context.value_bytes_max));
     }
     let key = authorized_key(call, key, &[Verb::Write])?;
     let expiry = px_ms.map_or(Expiry::Default, Expiry::JitteredMs);

@@ -233,8 +233,9 @@ impl SortedSet {
         let Some(scores) = &self.scores else {
             return self.len() <= SMALL_COUNT_MAX && are_distinct(self.iter().map(|(_, member)| member));
         };
-        let agrees = |item: &[u8]| scores.get(decode_item(item).1) == item.get(..SCORE_BYTES);
-        self.order.iter_from(start).all(agrees)
+        // Every item starts with a score, as checked above.
+        let items = self.order.iter_from(start).filter_map(|item| item.split_at_checked(SCORE_BYTES));
+        scores.contains_pairs(items.map(|(score, member)| (member, score)))
     }
 }
 

@@ -120,7 +120,7 @@ fn commit_of_a_script_never_exceeds_the_budget() {
 }
 
 #[test]
-fn prepared_collections_count_towards_the_snapshot_header_limit() {
+fn new_elements_count_towards_the_limit_of_prepared_transactions() {
     let mut fixture = Fixture::new();
     let element = "x".repeat(25 * MIB);
     let mut prepare = |number: usize| {

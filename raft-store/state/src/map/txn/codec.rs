@@ -23,10 +23,13 @@ pub(crate) fn put_txns(out: &mut Vec<u8>, txns: &Transactions, detached: &mut De
     let none = GroupTxns::default();
     let GroupTxns { prepared, decided, .. } = txns.shared.as_deref().unwrap_or(&none);
     put_varint(out, prepared.len() as u64);
-    for (id, PreparedTxn { coordinator, since_ms, keys, flushed, slots, events: _ }) in prepared {
+    for (id, PreparedTxn { coordinator, since_ms, command_bytes, keys, flushed, slots, events: _ }) in
+        prepared
+    {
         put_txn_id(out, *id);
         put_u32(out, *coordinator);
         put_u64(out, *since_ms);
+        put_varint(out, *command_bytes);
         put_varint(out, keys.len() as u64);
         for LockedKey { key, is_present, change, is_lock } in keys {
             put_bytes(out, key.as_bytes());
@@ -81,12 +84,15 @@ pub(crate) fn txns(
     let mut txns = GroupTxns::default();
     for _ in 0..input.count()? {
         let id = txn_id(input)?;
-        let (coordinator, since_ms) = (input.u32()?, input.u64()?);
+        let (coordinator, since_ms, command_bytes) = (input.u32()?, input.u64()?, input.varint()?);
         let keys: Vec<LockedKey> =
             (0..input.count()?).map(|_| locked_key(input, head, detached)).collect::<Result<_, _>>()?;
         let flushed = flushed(input)?;
         let slots = input.option(slot_set)?;
-        txns.lock(id, PreparedTxn { coordinator, since_ms, keys, flushed, slots, events: Vec::new() });
+        txns.lock(
+            id,
+            PreparedTxn { coordinator, since_ms, command_bytes, keys, flushed, slots, events: Vec::new() },
+        );
     }
     for _ in 0..input.count()? {
         let (id, since_ms) = (txn_id(input)?, input.u64()?);

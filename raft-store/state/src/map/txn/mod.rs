@@ -60,6 +60,8 @@ struct GroupTxns {
 struct PreparedTxn {
     coordinator: GroupId,
     since_ms: u64,
+    /// The size of its commands. It stands for the elements that they add to large collections.
+    command_bytes: u64,
     keys: Vec<LockedKey>,
     /// The namespaces flushed since the prepare, by slot. A retried flush may omit slots that it already
     /// covered.
@@ -131,7 +133,9 @@ impl PreparedTxn {
             Some(Some(entry)) => entry.value.len(),
             _ => 0,
         };
-        self.keys.iter().map(|locked| KEY_EXTRA_BYTES + locked.key.as_bytes().len() + value(locked)).sum()
+        let keys =
+            self.keys.iter().map(|locked| KEY_EXTRA_BYTES + locked.key.as_bytes().len() + value(locked));
+        keys.sum::<usize>().max(self.command_bytes as usize)
     }
 
     /// Returns whether the transaction writes any key, or a flush removes one when it finishes.
@@ -261,7 +265,16 @@ impl Transactions {
             return Err(Rejection::Aborted);
         }
         let (since_ms, flushed) = (keyspace.time_ms(), BTreeSet::new());
-        let txn = PreparedTxn { coordinator, since_ms, keys, flushed, slots: None, events: Vec::new() };
+        let command_bytes = txn.commands.iter().map(Command::bytes).sum::<usize>() as u64;
+        let txn = PreparedTxn {
+            coordinator,
+            since_ms,
+            command_bytes,
+            keys,
+            flushed,
+            slots: None,
+            events: Vec::new(),
+        };
         let (bytes, prepared_bytes) = (txn.bytes(), self.prepared().map(PreparedTxn::bytes).sum::<usize>());
         // A transaction that exceeds the limit is prepared alone.
         if prepared_bytes > 0 && bytes + prepared_bytes > TXN_PREPARED_BYTES_MAX {
@@ -300,6 +313,7 @@ impl Transactions {
         }
         let txn = PreparedTxn {
             coordinator,
+            command_bytes: 0,
             since_ms: now_ms,
             keys: Vec::new(),
             flushed: BTreeSet::new(),

@@ -125,7 +125,8 @@ fn oversized_lcs_is_rejected() {
     let mut server = Server::new();
     let value = "x".repeat(2048);
     server.call(&format!("MSET a {value} b {value}x"));
-    let error = "(error) ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len";
+    let error = "(error) ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len: the product \
+                 of the lengths, each plus 1, has a fixed limit of 4194304; compare shorter strings";
     assert_replies(&mut server, &[("LCS a b LEN", error)]);
 }
 

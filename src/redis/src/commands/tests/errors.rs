@@ -16,7 +16,11 @@ const INVALID_COMMANDS: &[(&str, &str)] = &[
     ("EXPIRE k 1 OOPS", "ERR Unsupported option OOPS"),
     ("DECRBY k -9223372036854775808", "ERR decrement would overflow"),
     ("SETRANGE k -1 x", "ERR offset is out of range"),
-    ("SETRANGE k 1048576 x", "ERR string exceeds maximum allowed size (proto-max-bulk-len)"),
+    (
+        "SETRANGE k 1048576 x",
+        "ERR string exceeds maximum allowed size (proto-max-bulk-len): \
+         the value would exceed the limit that --value-max sets (at most 67108864 bytes)",
+    ),
     ("SETBIT k 8388608 1", "ERR bit offset is not an integer or out of range"),
     ("SETBIT k 0 2", "ERR bit is not an integer or out of range"),
     ("BITPOS k 2", "ERR The bit argument must be 1 or 0."),
@@ -59,10 +63,13 @@ fn rejected_commands_change_nothing() {
 #[test]
 fn oversized_values_are_rejected_by_every_write_command() {
     let mut server = Server::new();
-    let too_long = "(error) ERR string exceeds maximum allowed size (proto-max-bulk-len)\n";
+    let prefix = "(error) ERR string exceeds maximum allowed size (proto-max-bulk-len)";
+    let too_long = format!(
+        "{prefix}: the value would exceed the limit that --value-max sets (at most 67108864 bytes)\n"
+    );
     let (largest, oversized) = ("x".repeat(1 << 20), "x".repeat((1 << 20) + 1));
     assert_eq!(format_reply(&server.call(&format!("SET k {largest}"))), "OK\n");
-    let with_limit = format!("{}: the limit is 1048576 bytes (--value-max)\n", too_long.trim_end());
+    let with_limit = format!("{prefix}: the limit is 1048576 bytes (--value-max)\n");
     for line in ["SET l", "SETNX l", "GETSET l", "MSET l", "SETEX l 1"] {
         assert_eq!(format_reply(&server.call(&format!("{line} {oversized}"))), with_limit, "{line}");
     }
