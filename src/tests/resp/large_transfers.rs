@@ -109,6 +109,21 @@ async fn large_list_is_renamed_across_groups_while_it_is_written() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn large_expiring_string_is_renamed_across_groups() {
+    let cluster = two_nodes().await;
+    let to = in_other_group(&cluster.servers[0].node, "from");
+    let mut redis = Redis::connect(address_without_replica(&cluster, "from")).await;
+    let value = "x".repeat(5 << 20);
+    assert_eq!(redis.call(&format!("SET from {value} EX 1000")).await, "+OK");
+    assert_eq!(redis.call(&format!("RENAME from {to}")).await, "+OK");
+    assert_eq!(redis.call(&format!("STRLEN {to}")).await, format!(":{}", value.len()));
+    let ttl: i64 = redis.call(&format!("TTL {to}")).await[1..].parse().unwrap();
+    assert!((1..=1000).contains(&ttl), "{ttl}");
+    assert_eq!(redis.call("EXISTS from").await, ":0");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn large_set_is_stored_and_moved_from_across_groups() {
     let cluster = two_nodes().await;
     let to = in_other_group(&cluster.servers[0].node, "from");

@@ -14,10 +14,11 @@ use quorate_base::chunk_size::chunk_bytes;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::error::{Error, ErrorKind};
 use quorate_group::{Batch, Group};
-use quorate_state::command::{Command, Copy as CopyKey, Growth, Stage, decode_commands};
+use quorate_state::command::{Command, Copy as CopyKey, Expiry, Growth, Stage, decode_commands};
 use quorate_state::map::{Lookup, ValuePart};
 
 use super::Requests;
+use crate::cluster::quotas::group_quota;
 use crate::limits::{
     MEMORY_REMEASURE_BYTES, MEMORY_RESERVE_DIVISOR, MEMORY_SCRIPT_RESERVE_DIVISOR, PEER_DISKS_INTERVAL,
 };
@@ -117,6 +118,32 @@ impl Requests {
             self.id, self.config.memory_max
         );
         Err(Declined::Error(Error::not_applied(ErrorKind::QuotaExceeded, detail).group(replica.id())))
+    }
+
+    /// Rejects a command that writes an evictable string larger than the group's share of memory. Eviction would
+    /// remove the other keys of the group, and then the string.
+    ///
+    /// The sender checks this, because the first chunk does not tell the leader whether the value is evictable.
+    pub(super) fn check_group_share(&self, group: GroupId, command: &Command) -> Result<(), Error> {
+        let Some(metadata) = self.metadata() else { return Ok(()) };
+        let mut memory_max = self.memory_max.lock().clone();
+        memory_max.insert(self.id, self.config.memory_max);
+        let Some(share) = group_quota(&metadata, &memory_max, group) else { return Ok(()) };
+        for command in command.nested().chain([command]) {
+            let Command::Set(set) = command else { continue };
+            let bytes = set.value.len() as u64;
+            // The policies only ask whether there is a deadline.
+            let deadline =
+                (!matches!(set.expiry, Expiry::Default | Expiry::Never | Expiry::Keep)).then_some(u64::MAX);
+            if bytes > share && metadata.eviction_of(set.key.namespace()).can_evict(deadline, false) {
+                let detail = format!(
+                    "a value of {bytes} bytes does not fit into group {group}, whose share of memory is {share} \
+                     bytes; raise --memory-max"
+                );
+                return Err(Error::not_applied(ErrorKind::QuotaExceeded, detail).group(group));
+            }
+        }
+        Ok(())
     }
 
     pub(crate) fn check_voter_disks(&self, replica: &Group) -> Result<(), Declined> {

@@ -57,6 +57,9 @@ impl Requests {
             return Err(too_large(group, bytes));
         }
         let decoded = decode_commands(batch.commands.clone(), 1).ok().and_then(|mut commands| commands.pop());
+        if let Some(command) = &decoded {
+            self.check_group_share(group, command)?;
+        }
         // Imports and slot migrations have no keys in this sense. They stage their large values themselves.
         let Some((is_txn_step, runs_when_full)) = decoded
             .filter(|command| command.key().is_some())

@@ -1,4 +1,4 @@
-//! Stages the large collections that a transaction writes, so that its log entries stay small.
+//! Stages the large values that a transaction writes, so that its log entries stay small.
 //!
 //! The values stay staged after a conflict, and the next attempt sends only what has changed.
 
@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use crate::Node;
 use crate::routing::Requests;
+use crate::routing::large_command::unstaged_bytes_max;
 use crate::routing::staging::Staged;
 
 /// The values that the latest attempt of a transaction has staged. Dropping this removes those that were not written.
@@ -39,7 +40,7 @@ pub(super) fn has_staged_value(txn: &Txn) -> bool {
 }
 
 impl Node {
-    /// Stages each large collection that one of the commands sets, and makes the command name the staged value. Progress
+    /// Stages each large collection or expiring string that one of the commands sets, and makes the command name the staged value. Progress
     /// extends `deadline`. `writes` must outlive the commit.
     pub async fn stage_writes(
         &self,
@@ -64,14 +65,31 @@ impl Requests {
         let started_at = Instant::now();
         for command in commands.iter_mut() {
             let Command::Set(set) = command else { continue };
-            let Content::Collection(collection) = &set.content else { continue };
-            let value = Value::from(collection.clone());
-            if value.stored_bytes() <= chunk_bytes() {
+            let is_staged = match &set.content {
+                Content::Collection(collection) => {
+                    Value::from(collection.clone()).stored_bytes() > chunk_bytes()
+                }
+                // Other strings are staged with the whole transaction, whose TTLs cannot be corrected afterwards.
+                _ => matches!(set.expiry, Expiry::AfterMs(_)) && set.value.len() > unstaged_bytes_max(),
+            };
+            if !is_staged {
                 continue;
             }
+            let value = Value { content: set.content.clone(), bytes: std::mem::take(&mut set.value) };
             let group = self.group_of(set.key.slot())?;
             let at = earlier.iter().position(|write| write.key == set.key && write.staged.group() == group);
-            let base = at.map(|at| earlier.swap_remove(at));
+            let base = match at.map(|at| earlier.swap_remove(at)) {
+                // A changed string is sent whole.
+                Some(base) if !value.bytes.is_empty() => {
+                    if base.value.bytes == value.bytes && base.value.content == value.content {
+                        set.content = Content::Staged(base.staged.id);
+                        writes.0.push(base);
+                        continue;
+                    }
+                    None
+                }
+                base => base,
+            };
             let (start, writer) = match &base {
                 Some(base) => (
                     StageStart::ChangesToStaged(base.staged.id),
@@ -91,7 +109,7 @@ impl Requests {
         // A TTL counts from the commit, so the transfer would lengthen it.
         for command in commands {
             if let Command::Set(set) = command
-                && matches!(set.content, Content::Staged(_))
+                && chunks > 0
                 && let Expiry::AfterMs(ttl_ms) = &mut set.expiry
             {
                 *ttl_ms = ttl_ms.saturating_sub(started_at.elapsed().as_millis() as u64).max(1);
