@@ -142,7 +142,7 @@ async fn cluster_that_grows_to_six_nodes_spreads_its_data_without_a_client_error
         })
         .await?;
         running.await_writes(20, FAILOVER_MAX).await?;
-        let history = running.stop_and_check(cluster, keys).await?;
+        let history = running.stop_and_check_after_migration(cluster, keys).await?;
         let mut errors: Vec<_> =
             history.iter().filter(|operation| operation.outcome != Outcome::Ok).collect();
         // The workload's local reads demand a staleness bound, which a new replica may not have yet.

@@ -122,7 +122,26 @@ impl RunningWorkload {
     pub async fn stop_and_check(self, cluster: &Cluster, keys: u64) -> anyhow::Result<Vec<Operation>> {
         let seed = self.seed;
         let nodes = cluster.endpoints_for(self.shared.protocol);
-        let history = self.finish(&nodes, keys).await?;
+        Self::check(cluster, seed, self.finish(&nodes, keys).await?).await
+    }
+
+    /// Like [`Self::stop_and_check`], for a run in which keys have migrated. Each group has its own time, so the times
+    /// that the operations on a key report cannot be compared.
+    pub async fn stop_and_check_after_migration(
+        self,
+        cluster: &Cluster,
+        keys: u64,
+    ) -> anyhow::Result<Vec<Operation>> {
+        let seed = self.seed;
+        let nodes = cluster.endpoints_for(self.shared.protocol);
+        let mut history = self.finish(&nodes, keys).await?;
+        for operation in &mut history {
+            operation.time_ms = None;
+        }
+        Self::check(cluster, seed, history).await
+    }
+
+    async fn check(cluster: &Cluster, seed: u64, history: Vec<Operation>) -> anyhow::Result<Vec<Operation>> {
         let file = cluster.dir().join("history.jsonl");
         history::write(&file, &history)?;
         let checking = tokio::task::spawn_blocking(move || (quorate_checker::check(&history), history));
