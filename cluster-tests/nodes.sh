@@ -6,12 +6,14 @@
 #   stop NODE                    sends SIGTERM and waits for the node to exit
 #   restart_node NODE            restarts a killed or stopped node and waits until it is ready
 #   make_leader NODE GROUP       transfers the leadership of a group to a node
+#   find_redis                   installs redis-server unless REDIS_SERVER is set, or skips the test
 #   start_redis [FLAG…]          starts a Redis on `free_port` and waits until it listens
 #   skip REASON                  exits with status 77: a prerequisite is missing
 #   fetch_packages PACKAGE…      installs Debian packages, or fails if that is impossible
 #
 # Sets `work` (a temporary directory) and `http`, `resp`, `resp_cluster` (ports on 127.0.0.1, indexed by node).
 # QUORATE_BIN is the server binary (default: build it).
+# REDIS_SERVER is the binary that `start_redis` starts, of Redis or Valkey (default: redis-server).
 # DATA_GROUPS is the number of data groups, unless the script passes --groups (default: 3).
 
 # The exit status of a skipped test, as in Automake.
@@ -163,11 +165,16 @@ restart_node() {
 
 make_leader() { request_until_ok "$1" PUT "/v1/cluster/groups/$2/leader" "{\"node\":$1}"; }
 
+find_redis() {
+    [[ -n ${REDIS_SERVER:-} ]] || command -v redis-server >/dev/null || fetch_packages redis-server ||
+        skip "redis-server cannot be installed"
+}
+
 start_redis() {
     find_port
     local name=redis-$free_port tenths
     mkdir "$work/$name"
-    redis-server --port "$free_port" --save '' --dir "$work/$name" "$@" >"$work/$name.log" 2>&1 </dev/null &
+    "${REDIS_SERVER:-redis-server}" --port "$free_port" --save '' --dir "$work/$name" "$@" >"$work/$name.log" 2>&1 </dev/null &
     pids[$name]=$!
     for ((tenths = 0; tenths < READY_TENTHS_MAX; tenths++)); do
         is_listening "$free_port" && return

@@ -112,6 +112,64 @@ async fn backup_restores_to_any_group_count_and_versions_increase() {
     }
 }
 
+/// Hashes in slot 5474. The second is large enough to travel in chunks.
+const EXPIRING_HASHES: [(&str, usize); 2] = [("{user}small", 1), ("{user}large", 1_100_000)];
+
+/// Checks that the field `later` expires at this Unix time, and that `kept` never does.
+async fn assert_field_deadlines(cluster: &Cluster, expected: u64, step: &str) {
+    for (key, _) in EXPIRING_HASHES {
+        let read = async || {
+            let mut redis = Redis::connect(cluster.servers[0].resp).await;
+            let reply = redis.call(&format!("hexpiretime {key} fields 2 later kept")).await;
+            (!reply.starts_with('-')).then_some(reply)
+        };
+        let reply = eventually("the hash can be read", read).await;
+        let seconds = reply.strip_prefix("[:").and_then(|rest| rest.strip_suffix(", :-1]"));
+        let deadline = seconds.and_then(|seconds| seconds.parse::<u64>().ok());
+        // Elections and slow replies move the Unix time that corresponds to a group time.
+        assert!(deadline.is_some_and(|at| at.abs_diff(expected) < 120), "{key} after {step}: {reply}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn field_deadlines_survive_slot_migration_failover_and_restore() {
+    let mut source = Cluster::of_with(3, |config| config.groups = 2).await;
+    let slots = "/v1/cluster/slots?wait=30s";
+    source.client(0).post(slots, r#"{"first":0,"last":16383,"to":1}"#).await.json(200);
+    let mut redis = Redis::connect(source.servers[0].resp).await;
+    let later = whole_second_in(5000);
+    for (key, bytes) in EXPIRING_HASHES {
+        assert_eq!(redis.call(&format!("hset {key} kept {}", "v".repeat(bytes))).await, ":1");
+        assert_eq!(redis.call(&format!("hsetex {key} exat {later} fields 1 later v")).await, ":1");
+        assert_eq!(redis.call(&format!("hsetex {key} ex 2 fields 1 soon v")).await, ":1");
+    }
+
+    source.client(0).post(slots, r#"{"first":5474,"last":5474,"to":2}"#).await.json(200);
+    assert_field_deadlines(&source, later, "the migration").await;
+
+    source.client(0).send("PUT", "/v1/cluster/groups/2/leader", &[], r#"{"node":3}"#).await.json(200);
+    source.servers.remove(2).kill();
+    assert_field_deadlines(&source, later, "the failover").await;
+
+    let (target, dir) = (Cluster::single().await, tempfile::tempdir().unwrap());
+    let location = dir.path().to_str().unwrap();
+    // The other groups may still be electing their leaders.
+    let back_up = async || run(&source, &["backup", "create", location], b"").status.success().then_some(());
+    eventually("a backup is taken", back_up).await;
+    text(&target, &["backup", "restore", location], b"");
+    assert_field_deadlines(&target, later, "the restore").await;
+
+    for cluster in [&source, &target] {
+        for (key, _) in EXPIRING_HASHES {
+            let has_expired = async || {
+                let mut redis = Redis::connect(cluster.servers[0].resp).await;
+                (redis.call(&format!("hlen {key}")).await == ":2").then_some(())
+            };
+            eventually("the field with the short TTL expires", has_expired).await;
+        }
+    }
+}
+
 /// Returns JSON lines with a list and a string that each span several chunks and backup pages.
 fn large_lines() -> String {
     let elements: Vec<String> = (0..1500).map(|number| format!("{number:01000}")).collect();
@@ -200,14 +258,18 @@ async fn export_round_trips_as_json_and_as_commands() {
 #[tokio::test(flavor = "multi_thread")]
 async fn rdb_file_is_imported() {
     let cluster = Cluster::single().await;
-    let dump =
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("cluster-tests/data/rdb/hash_as_listpack_with_hfe.rdb");
+    let dump = Path::new(env!("CARGO_MANIFEST_DIR")).join("cluster-tests/data/rdb/redis_8_8.rdb");
     let dump = dump.to_str().unwrap();
-    let refused = run(&cluster, &["import", dump], b"");
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("--field-ttl"));
-    text(&cluster, &["import", dump, "--field-ttl=never"], b"");
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
-    assert_eq!(redis.call("hget listpack-hfe F2").await, "\"V2\"");
+    let dry_run = run(&cluster, &["import", dump, "--dry-run"], b"");
+    let printed = String::from_utf8_lossy(&dry_run.stderr);
+    assert!(printed.contains("array (2 keys)") && printed.contains("vectorset (1 key)"), "{printed}");
+    assert!(!run(&cluster, &["import", dump], b"").status.success());
+    assert_eq!(redis.call("dbsize").await, ":0");
+    text(&cluster, &["import", dump, "--skip-invalid"], b"");
+    assert_eq!(redis.call("dbsize").await, ":23");
+    assert_eq!(redis.call("fcall answer 0").await, ":42");
+    assert_eq!(redis.call("hpersist hash:small-with-deadlines fields 2 a c").await, "[:1, :-1]");
 }
 
 #[tokio::test(flavor = "multi_thread")]

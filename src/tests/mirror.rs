@@ -139,6 +139,7 @@ async fn large_values_and_unusual_keys_are_mirrored_in_both_directions() {
     for _ in 0..3 {
         grow_list(&mut source, "list").await;
     }
+    assert_eq!(source.call(&format!("HSETEX hash EX 5000 FIELDS 1 f {}", "x".repeat(300_000))).await, ":1");
     let longest = "k".repeat(65_536);
     from.put("", "empty").await.unwrap();
     from.put(&longest, "longest").await.unwrap();
@@ -151,6 +152,12 @@ async fn large_values_and_unusual_keys_are_mirrored_in_both_directions() {
     eventually("the initial copy of the list", async || has_length(":180").await).await;
     assert_eq!(grow_list(&mut source, "list").await, ":240");
     eventually("the longer list", async || has_length(":240").await).await;
+    let field_ttl = async || {
+        let reply = pair.redis(1).await.call("HTTL hash FIELDS 1 f").await;
+        reply.strip_prefix("[:")?.strip_suffix(']')?.parse::<u64>().ok()
+    };
+    let seconds = eventually("the large hash", field_ttl).await;
+    assert!((4_800..=5_001).contains(&seconds), "{seconds}");
     pair.agree("", Some("empty")).await;
     pair.agree(&longest, Some("longest")).await;
     let text = "y".repeat(300_000);
@@ -164,6 +171,8 @@ async fn large_values_and_unusual_keys_are_mirrored_in_both_directions() {
 #[tokio::test(flavor = "multi_thread")]
 async fn rejected_key_is_reported_and_does_not_stop_the_others() {
     let small = Cluster::single_with(|config| config.memory_max = 1 << 20).await;
+    // The list may arrive before the quotas are enforced, and must not keep the node full.
+    small.client(0).put("/v1/namespaces/default", r#"{"eviction":"allkeys-s3-fifo"}"#).await.json(200);
     let pair = Pair::of([Cluster::single().await, small]);
     let [from, to] = &pair.clients;
     let mut source = pair.redis(0).await;

@@ -121,10 +121,15 @@ impl Nodes {
     async fn snapshots_taken(&self) {
         self.assert_replicas_equal().await;
         let current = format!("quorate_group_snapshot_changes_behind{{group=\"{GROUP}\"}} 0\n");
+        let path = format!("/v1/cluster/groups/{GROUP}?local=true");
+        let applied = self.http(0).await.get(&path).await.json(200)["applied"].as_u64();
         for node in NODES {
             let http = self.http(node).await;
+            // The count can be too high, and an entry that changes nothing may not be worth a snapshot.
             let is_current = async || {
-                String::from_utf8_lossy(&http.get("/metrics").await.body).contains(&current).then_some(())
+                let covers_all = http.get(&path).await.json(200)["snapshot"].as_u64() >= applied;
+                let metrics = http.get("/metrics").await.body;
+                (covers_all || String::from_utf8_lossy(&metrics).contains(&current)).then_some(())
             };
             eventually("the snapshot has all changes", is_current).await;
         }

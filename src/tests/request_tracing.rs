@@ -111,7 +111,7 @@ async fn slow_write(process: &Process, delay: Duration) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn slow_operation_is_recorded_and_logged_without_its_key() {
+async fn slow_operation_is_recorded_with_its_key_and_logged_without() {
     let process = Process::start_with(&["--slow-log=300ms"]);
     let client = process.ready().await;
     slow_write(&process, Duration::from_millis(400)).await;
@@ -133,12 +133,12 @@ async fn slow_operation_is_recorded_and_logged_without_its_key() {
     assert!(slow["queued_ms"].is_number() && slow.get("forwarded_ms").is_none(), "{slow}");
     let line = process.wait_for_log("slow operation").await;
     assert_eq!((&line["level"], &line["fields"]["request_id"]), (&json!("WARN"), &json!("s-1")), "{line}");
-    assert!(!format!("{view}{line}").contains("private"), "{view} {line}");
+    assert!(slow["key"] == "private" && !line.to_string().contains("private"), "{view} {line}");
 
     let mut redis = Redis::connect(process.resp).await;
     assert_eq!(redis.call("SLOWLOG LEN").await, ":1");
     let output = redis.call("SLOWLOG GET 5").await;
-    assert!(output.contains("[\"write\", \"1 key of 7 bytes\"], \"s-1\", \"\"]"), "{output}");
+    assert!(output.contains("[\"WRITE\", \"private\"], \"127.0.0.1:"), "{output}");
     assert_eq!(
         redis.call("CONFIG GET slowlog-log-slower-than").await,
         "[\"slowlog-log-slower-than\", \"300000\"]"
@@ -154,13 +154,12 @@ async fn slow_operation_is_recorded_and_logged_without_its_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn slow_log_can_include_keys_or_be_disabled() {
+async fn slow_log_can_write_keys_to_the_log_or_be_disabled() {
     let process = Process::start_with(&["--slow-log=50ms", "--log-keys=yes"]);
-    let client = process.ready().await;
+    process.ready().await;
     slow_write(&process, Duration::from_millis(60)).await;
-    let of_it = |slow: &Value| slow["request_id"] == "s-1" && slow["key"] == "private";
-    let view = client.get("/v1/slow").await.json(200);
-    assert!(view["slow"].as_array().unwrap().iter().any(of_it), "{view}");
+    let line: Value = process.wait_for_log("slow operation").await;
+    assert_eq!(line["fields"]["key"], "private", "{line}");
 
     let process = Process::start_with(&["--slow-log=0"]);
     let client = process.ready().await;

@@ -21,6 +21,7 @@ pub mod failover;
 pub mod generate;
 #[cfg(test)]
 mod generated_history_tests;
+pub mod hash_field;
 pub mod history;
 #[cfg(test)]
 mod history_builder;

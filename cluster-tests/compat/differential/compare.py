@@ -4,14 +4,18 @@ import time
 from collections import Counter
 from dataclasses import dataclass, field
 
-from generate import BATCH_SCRIPT, CALL_SCRIPTS, words
+from generate import BATCH_SCRIPT, CALL_SCRIPTS, FUNCTION_NAMES, SCRIPT_LIBRARY, words
+from grammar import REDIS_8, VALKEY_9
 from known import KNOWN
 from resp import Connection, execute, is_error
+from versions import VERSION_DIFFERENCES
 
 # The generator selects no other database.
 DATABASES = (b"0", b"1")
 # Quorate converts between the wall clock and group time, which may shift a time by this much.
 CLOCK_TOLERANCE_MS = 1000
+FUNCTION_NOT_FOUND = "-ERR Function not found"
+SCRIPT_OF_FUNCTION = {name: script for script, name in FUNCTION_NAMES.items()}
 READ_VALUE = {
     "+string": "GET",
     "+hash": "HGETALL",
@@ -54,11 +58,21 @@ class Result:
     succeeded: set = field(default_factory=set)
 
 
+def script_of(command):
+    """Returns the script that a command runs, directly or as a function of `SCRIPT_LIBRARY`."""
+    if len(command) > 2 and command[0] in (b"EVAL", b"EVAL_RO"):
+        return command[1]
+    if len(command) > 2 and command[0] in (b"FCALL", b"FCALL_RO"):
+        return SCRIPT_OF_FUNCTION.get(command[1].removesuffix(b"_ro"))
+
+
 def run_case(ports, case):
     commands = [command for step in case.steps for command in step]
-    setup = [[b"FLUSHALL"], [b"HELLO", b"%d" % case.protocol]]
-    with Connection("Redis", ports.redis) as redis, Connection("Quorate", ports.quorate) as quorate:
-        comparison = Comparison([redis, quorate])
+    setup = [[b"FLUSHALL"], words("FUNCTION FLUSH"), [b"FUNCTION", b"LOAD", SCRIPT_LIBRARY], [b"HELLO", b"%d" % case.protocol]]
+    # Valkey 9.1.0 sometimes stops replying in the middle of these pipelines.
+    pipelines = ports.reference != VALKEY_9
+    with Connection("Redis", ports.redis, pipelines) as redis, Connection("Quorate", ports.quorate) as quorate:
+        comparison = Comparison([redis, quorate], ports.reference)
         for replies in execute([redis, quorate], setup):
             if any(is_error(reply) for reply in replies):
                 raise ConnectionError(f"cannot start a case: {replies}")
@@ -70,8 +84,9 @@ def run_case(ports, case):
 
 
 class Comparison:
-    def __init__(self, connections):
+    def __init__(self, connections, reference):
         self.connections = connections
+        self.reference = reference
         self.result = Result()
         self.started = time.monotonic()
         self.elapsed_ms = 0
@@ -106,11 +121,14 @@ class Comparison:
             for key, kind in zip(keys, self.run([[b"TYPE", key] for key in keys])):
                 name, *arguments = words("PFCOUNT" if key.startswith(b"hll") else READ_VALUE[kind])
                 reads += [[name, *([b"STREAM"] if name == b"XINFO" else []), key, *arguments], [b"PTTL", key]]
-            self.run(reads)
+            hashes = [(read[1], reply) for read, reply in zip(reads, self.run(reads)) if read[0] == b"HGETALL"]
+            if self.reference == REDIS_8:
+                self.run([[b"HPTTL", key, b"FIELDS", b"%d" % (len(reply) // 2), *reply[1::2]] for key, reply in hashes])
+        self.run([words("FUNCTION LIST WITHCODE")])
 
     def compare(self, command, redis, quorate, in_script):
         if redis != "+QUEUED" or quorate != "+QUEUED":
-            if command[0] in (b"EVAL", b"EVAL_RO") and len(command) > 2 and command[1] in CALL_SCRIPTS:
+            if script_of(command) in CALL_SCRIPTS and redis != FUNCTION_NOT_FOUND:
                 self.result.succeeded.add(command[0])
                 return self.compare(command[3 + int(command[2]) :], redis, quorate, in_script=True)
             nested = self.nested_commands(command)
@@ -132,7 +150,7 @@ class Comparison:
     def nested_commands(self, command):
         if command == [b"EXEC"]:
             return self.queued
-        if command[1:2] != [BATCH_SCRIPT]:
+        if script_of(command) != BATCH_SCRIPT:
             return []
         commands, at = [], 3 + int(command[2])
         while at < len(command):
@@ -143,7 +161,7 @@ class Comparison:
 
     def is_known(self, exchange):
         remaining, applied = Exchange(**vars(exchange)), []
-        for entry in KNOWN:
+        for entry in VERSION_DIFFERENCES[self.reference] + KNOWN:
             if entry.commands and exchange.name not in entry.commands:
                 continue
             replies = entry.remove(remaining)

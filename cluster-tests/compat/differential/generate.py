@@ -23,6 +23,13 @@ BATCH_SCRIPT = (
     b"local replies, i = {}, 1 while i <= #ARGV do local n = tonumber(ARGV[i]) "
     b"replies[#replies + 1] = redis.pcall(unpack(ARGV, i + 1, i + n)) i = i + n + 1 end return replies"
 )
+# The same scripts as functions, each also with the suffix `_ro` and the flag `no-writes`. Every case starts with this library.
+FUNCTION_NAMES = dict(zip([*CALL_SCRIPTS, BATCH_SCRIPT], [b"call", b"pcall", b"pcall3", b"batch"]))
+SCRIPT_LIBRARY = b"#!lua name=scripts\n" + b" ".join(
+    b"redis.register_function{function_name='%s', callback=function(KEYS, ARGV) %s end, flags={%s}}" % (name + suffix, script, flags)
+    for script, name in FUNCTION_NAMES.items()
+    for suffix, flags in [(b"", b""), (b"_ro", b"'no-writes'")]
+)
 # DUMP payloads differ between the servers, but restoring them must give the same value.
 COPY_SCRIPT = b"local v = redis.call('dump', KEYS[1]) return v and redis.call('restore', KEYS[2], 0, v, 'replace')"
 # Cursors differ between the servers, but a full iteration must return the same elements.
@@ -55,8 +62,8 @@ def words(text):
     return [encode(word) for word in text.split()]
 
 
-def generate_case(seed):
-    generator = Generator(seed)
+def generate_case(seed, reference):
+    generator = Generator(seed, reference)
     steps = [[words("SET fixed-string text"), words("RPUSH fixed-list a")]]
     while len(steps) < STEPS_PER_CASE:
         steps += generator.steps()
@@ -64,15 +71,17 @@ def generate_case(seed):
 
 
 class Generator:
-    def __init__(self, seed):
+    def __init__(self, seed, reference):
         self.random = random.Random(seed)
+        self.reference = reference
         self.values = grammar.Values(self.random)
+        available = grammar.families(reference)
         # A case concentrates on a few families, so that their values get a long history (swarm testing).
-        families = self.random.sample(sorted(grammar.FAMILIES), self.random.choice([1, 1, 2, 3, len(grammar.FAMILIES)]))
-        self.templates = [template for family in families for template in grammar.FAMILIES[family]]
-        self.templates += self.random.sample(grammar.FAMILIES["generic"], 3)
+        families = self.random.sample(sorted(available), self.random.choice([1, 1, 2, 3, len(available)]))
+        self.templates = [template for family in families for template in available[family]]
+        self.templates += self.random.sample(available["generic"], 3)
         if "generic" in families:
-            self.templates += [templates[0] for templates in grammar.FAMILIES.values()] * 3
+            self.templates += [templates[0] for templates in available.values()] * 3
 
     def steps(self):
         dice = self.random.random()
@@ -93,8 +102,8 @@ class Generator:
             command = template.generate(self.values)
             if self.random.random() < MUTATION_PROBABILITY and command[:2] != [b"ZADD", b"lex"]:
                 self.mutate(command, template.keywords)
-            if is_repeatable(command) and not (is_nested and command[0] in KEYSPACE_COMMANDS):
-                return with_context(command)
+            if is_repeatable(command) and not (is_nested and command[0] in KEYSPACE_COMMANDS | {b"FUNCTION"}):
+                return (consumers_of(command) if self.reference != grammar.REDIS_7 else []) + with_context(command)
 
     def mutate(self, command, keywords):
         """Damages the arguments, but not the name."""
@@ -140,19 +149,19 @@ class Generator:
         return [[b"EXISTS", key], [b"WATCH", key], [b"DUMP", key], *step, *unwatch, *check]
 
     def script(self):
-        name = self.random.choice([b"EVAL"] * 9 + [b"EVAL_RO"])
+        name = self.random.choice([b"EVAL"] * 9 + [b"EVAL_RO"] + [b"FCALL"] * 3 + [b"FCALL_RO"])
         keys = [encode(self.values.key()) for _ in range(self.random.randint(0, 2))]
         commands = self.step(is_nested=True)
         if len(commands) == 1 and self.random.random() < 0.6:
-            return [[name, self.random.choice(CALL_SCRIPTS), encode(len(keys)), *keys, *commands[0]]]
+            return call(name, self.random.choice(CALL_SCRIPTS), keys, commands[0])
         for _ in range(self.random.randint(0, 3)):
             commands += self.step(is_nested=True)
         arguments = [argument for command in commands for argument in [encode(len(command)), *command]]
-        return [[name, BATCH_SCRIPT, encode(len(keys)), *keys, *arguments]]
+        return call(name, BATCH_SCRIPT, keys, arguments)
 
     def special(self):
         values, choice = self.values, self.random.choice
-        kind = choice(["large", "copy", "copy", "scan", "lua", "lua", "auto-id", "flush"])
+        kind = choice(["large", "copy", "copy", "scan", "lua", "lua", "auto-id", "flush", "client"])
         if kind == "large":
             return [self.large_value()]
         if kind == "copy":
@@ -163,6 +172,12 @@ class Generator:
         if kind == "lua":
             script = encode("return " + choice(LUA_VALUES).strip())
             return [[b"EVAL", script, encode(choice([1, 1, 1, 1, 1, 3, -1, "x"])), b"s1", encode(values.integer())]]
+        if kind == "client":
+            # No client has this ID. A valid WAITAOF is not comparable, because the reference has no AOF and no replicas.
+            commands = [f"CLIENT UNBLOCK {choice([2**62, 'x', ''])} {choice(['', 'TIMEOUT', 'ERROR', 'x'])}"]
+            if self.reference != grammar.REDIS_7:
+                commands.append("WAITAOF " + choice(["0 0", "x 0 0", "2 0 0", "0 -1 0", "0 0 x", "0 0 -1"]))
+            return [words(choice(commands))]
         if kind == "auto-id":
             return [words(f"XADD x2 {grammar.FUTURE_MS} a 1"), words("XADD x2 * a 2")]
         return [words(choice(["FLUSHDB", "FLUSHDB SYNC", "FLUSHALL ASYNC", "FLUSHDB x", "EXEC", "DISCARD"]))]
@@ -183,6 +198,12 @@ class Generator:
         return words(" ".join([start] + [element.format(number, number % 7) for number in numbers]))
 
 
+def call(name, script, keys, arguments):
+    """Runs a script with EVAL, or its function in `SCRIPT_LIBRARY` with FCALL."""
+    target = script if name.startswith(b"EVAL") else FUNCTION_NAMES[script] + name[5:].lower()
+    return [[name, target, encode(len(keys)), *keys, *arguments]]
+
+
 def with_context(command):
     name, key = command[0], command[1:2]
     if name == b"RANDOMKEY":
@@ -197,6 +218,16 @@ def with_context(command):
     if name in LISTINGS and key:
         return [[LISTINGS[name], *key, *(words("0 -1 WITHSCORES") if name == b"ZRANDMEMBER" else [])], command]
     return [command]
+
+
+def consumers_of(command):
+    """Returns commands that create the consumer of a command. Since Redis 7.2 it exists even if it has received nothing."""
+    upper = [argument.upper() for argument in command]
+    if command[0] == b"XREADGROUP":
+        names = [command[at + 1 : at + 3] for at in range(len(command) - 2) if upper[at] == b"GROUP"]
+        streams = [argument for argument in command[1:] if argument.decode("latin-1") in grammar.ANY_KEY]
+        return [[b"XGROUP", b"CREATECONSUMER", stream, *name] for name in names for stream in streams]
+    return [[b"XGROUP", b"CREATECONSUMER", *command[1:4]]] if command[0] in (b"XCLAIM", b"XAUTOCLAIM") else []
 
 
 def number(argument):
@@ -216,13 +247,15 @@ def is_repeatable(command):
     def any_between(low, arguments, high):
         return any(low < number(argument) < high for argument in arguments)
 
-    if name in (b"SET", b"GETEX"):
+    if name in (b"SET", b"GETEX", b"MSETEX", b"HSETEX", b"HGETEX"):
         return not any_between(0, after(b"EX", b"PX"), 10**6)
     if name == b"RESTORE" and command[2:3] == [encode(grammar.I64_MAX)]:
         # Redis overflows a signed integer when it adds the time, which is undefined in C.
         return False
     if name in (b"SETEX", b"PSETEX", b"RESTORE"):
         return not any_between(0, command[2:3], 10**6)
+    if name.startswith(b"H") and b"EXPIRE" in name and b"FIELDS" in upper[2:3]:
+        return name.endswith(b"TIME")
     if b"EXPIRE" in name:
         # The edge values are the only TTLs that occur twice, and then GT and LT depend on the time.
         is_compared = b"GT" in upper or b"LT" in upper
@@ -256,7 +289,7 @@ def is_repeatable(command):
         # Elements with equal weights are in no specified order.
         has_ties = b"ALPHA" in upper and any(b"*" in pattern for pattern in after(b"BY"))
         return not (has_ties and (b"STORE" in upper or b"LIMIT" in upper))
-    if name.startswith(b"GEO") or name.startswith(b"PF") or b"LEX" in name or b"BYLEX" in upper:
+    if name.startswith(b"GEO") or name.startswith(b"PF") or name.startswith(b"Z") and b"LEX" in name or b"BYLEX" in upper:
         return uses_reserved_keys(command, after(b"STORE", b"STOREDIST"))
     return name != b"ZRANGESTORE" or not RESERVED_KEYS.intersection(command[1:2]) and b"lex" not in command[3:]
 

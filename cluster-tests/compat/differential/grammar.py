@@ -4,7 +4,11 @@ In a template, a lower-case word names a method of `Values`, and any other word 
 `{a|b}` a required one, and `{a b}+` repeats one to three times. A leading number is the template's weight (default 1).
 """
 
+import functools
 import re
+
+# The servers with which Quorate is compared.
+REDIS_7, REDIS_8, VALKEY_9 = "Redis 7", "Redis 8", "Valkey 9"
 
 I64_MAX = 2**63 - 1
 U64_MAX = 2**64 - 1
@@ -226,6 +230,50 @@ TEMPLATES = {
         XINFO GROUPS stream
         XINFO CONSUMERS stream group
     """,
+    "function": """
+        4 FUNCTION LOAD [REPLACE] code
+        FUNCTION DELETE library
+        2 FUNCTION LIST [LIBRARYNAME library] [WITHCODE]
+        FUNCTION {STATS|DUMP|KILL|FLUSH [SYNC|ASYNC]}
+        FUNCTION RESTORE libraries [FLUSH|APPEND|REPLACE]
+        8 {FCALL|FCALL|FCALL_RO} function {1 string value|2 string string value|0|count string}
+    """,
+}
+
+# Templates that need a newer server than Redis 7.0, by reference and family. Valkey has commands for field expiry too, but
+# where the two differ, Quorate follows Redis.
+NEWER_TEMPLATES = {
+    REDIS_8: {
+        "string": """
+            2 SET string value {IFEQ|IFNE} value [GET] [EX seconds|PXAT at_millis|KEEPTTL]
+            DELEX string [{IFEQ|IFNE} value]
+            2 MSETEX {1 string value|2 string value string value|count string value} [NX|XX] [EX seconds|PX millis|EXAT at_seconds|PXAT at_millis|KEEPTTL]
+        """,
+        "hash": """
+            2 HEXPIRE hash seconds [NX|XX|GT|LT] FIELDS {1 member|2 member member|count member}
+            HPEXPIRE hash millis [NX|XX|GT|LT] FIELDS {1 member|3 member member member}
+            HEXPIREAT hash at_seconds [NX|XX|GT|LT] FIELDS {1 member|2 member member}
+            HPEXPIREAT hash at_millis [NX|XX|GT|LT] FIELDS {1 member|2 member member}
+            4 {HTTL|HPTTL|HEXPIRETIME|HPEXPIRETIME} hash FIELDS {1 member|3 member member member|count member}
+            2 {HPERSIST|HGETDEL} hash FIELDS {1 member|2 member member|count member}
+            2 HGETEX hash [EX seconds|PX millis|EXAT at_seconds|PXAT at_millis|PERSIST] FIELDS {1 member|2 member member|count member}
+            3 HSETEX hash [FNX|FXX] [EX seconds|PX millis|EXAT at_seconds|PXAT at_millis|KEEPTTL] FIELDS {1 member value|2 member value member value|count member value}
+            HSCAN hash cursor [MATCH pattern] COUNT page NOVALUES
+        """,
+        "zset": "{ZRANK|ZREVRANK} zset member WITHSCORE",
+        "stream": """
+            XREAD [COUNT count] STREAMS stream +
+            2 XDELEX stream [KEEPREF|DELREF|ACKED] IDS {1 id|2 id id|count id}
+            2 XACKDEL stream group [KEEPREF|DELREF|ACKED] IDS {1 id|2 id id|count id}
+        """,
+    },
+    VALKEY_9: {
+        "string": """
+            2 SET string value IFEQ value [GET] [EX seconds|PXAT at_millis|KEEPTTL]
+            2 DELIFEQ string value
+        """,
+        "zset": "{ZRANK|ZREVRANK} zset member WITHSCORE",
+    },
 }
 
 # Values in the DUMP format: a string, a list, an integer set, a sorted set, a hash, and a stream without entries or groups.
@@ -237,6 +285,23 @@ PAYLOADS = [
     "10121200000004008161020101816202817802ff0a0078074c6bd9d7051f",
     "13000000000000000000000a00e93ec18a73056b7c",
 ]
+
+
+# Function libraries. `one` has two versions, and `three` has a function of the same name as one of `two`.
+LIBRARIES = [
+    "#!lua name=one\nredis.register_function('put', function(keys, args) return {redis.call('set', keys[1], args[1])} end)",
+    "#!lua name=one\nredis.register_function('put', function(keys, args) return {#keys, args} end)",
+    "#!lua name=two\nlocal function get(keys) return {redis.pcall('get', keys[1] or 's1')} end\n"
+    "redis.register_function{function_name='get', callback=get, flags={'no-writes'}, description='reads'}\n"
+    "redis.register_function{function_name='bad', callback=function() return {redis.pcall('del', 's1')} end, flags={'no-writes'}}",
+    "#!LUA name=three\nredis.register_function('get', function() return 3 end)",
+]
+INVALID_LIBRARIES = ["", "return 1", "#!lua\n", "#!lua name=one\n", "#!js name=one\n", "#!lua name=a-b\n", "#!lua name=one x=y\n"]
+# The reply of Redis 7.0 to FUNCTION DUMP with a third version of `one`.
+LIBRARY_PAYLOAD = (
+    "f5404623216c7561206e616d653d6f6e650a72656469732e72656769737465725f66756e6374696f6e28277075"
+    "74272c2066756e6374696f6e28292072657475726e203120656e64290a0004f9314fb5664dee"
+)
 
 
 def encode(value):
@@ -360,6 +425,19 @@ class Values:
         payload = bytes.fromhex(self.choice(PAYLOADS))
         return self.mostly(payload, [b"", payload[1:], payload[:-1] + b"x"])
 
+    def code(self):
+        return self.mostly(self.choice(LIBRARIES), INVALID_LIBRARIES, 0.15)
+
+    def library(self):
+        return self.mostly(self.choice(["one", "two", "three"]), ["ONE", "t*", "", "absent"], 0.2)
+
+    def libraries(self):
+        payload = bytes.fromhex(LIBRARY_PAYLOAD)
+        return self.mostly(payload, [b"", payload[1:], payload[:-1] + b"x"])
+
+    def function(self):
+        return self.mostly(self.choice(["put", "get", "bad"]), ["PUT", "", "absent"])
+
     def by(self):
         return self.choice(["nosort", "nosort", "w_*", "h_*->a", "s*", "*"])
 
@@ -464,4 +542,16 @@ def weighted(text):
     return [template for template in templates for _ in range(template.weight)]
 
 
-FAMILIES = {family: weighted(text) for family, text in TEMPLATES.items()}
+@functools.cache
+def families(reference):
+    """Returns the templates of each family that the reference supports."""
+    newer = NEWER_TEMPLATES.get(reference, {})
+    return {family: weighted(text) + weighted(newer.get(family, "")) for family, text in TEMPLATES.items()}
+
+
+def command_names(reference):
+    return {name.decode() for templates in families(reference).values() for template in templates for name in first_words(template.nodes)}
+
+
+def first_words(nodes):
+    return [nodes[0]] if isinstance(nodes[0], bytes) else [word for choice in nodes[0][0] for word in first_words(choice)]

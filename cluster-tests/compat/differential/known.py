@@ -1,4 +1,4 @@
-"""The known differences from Redis 7.0. Any other difference fails the test.
+"""The known differences from every version of Redis. Any other difference, unless it is in versions.py, fails the test.
 
 Each one quotes its entry in docs/reference/redis-compatibility.md, and `check_documented` fails if the entry is gone. Its function gets an
 `Exchange` whose replies differ, and returns the two replies without that difference, or None if it does not apply.
@@ -100,6 +100,10 @@ def are_close_times(redis, quorate, tolerance):
     return abs(redis - quorate) <= tolerance + redis / 2**52
 
 
+def has_no_values(exchange):
+    return exchange.name == "HSCAN" and b"NOVALUES" in exchange.upper[3:]
+
+
 def sort_key(group):
     return (group[0] != b"", repr(group))
 
@@ -122,8 +126,8 @@ def key_length(exchange):
 @known("Error messages", "tail call")
 def line_of_tail_call(exchange):
     is_tail_call = exchange.in_script or any(argument.startswith(b"local v = redis.call") for argument in exchange.command)
-    if is_tail_call and is_error(exchange.redis) and is_error(exchange.quorate) and "@user_script" not in exchange.quorate:
-        return exchange.redis.removesuffix(", on @user_script:1."), exchange.quorate
+    if is_tail_call and is_error(exchange.redis) and is_error(exchange.quorate) and "@user_" not in exchange.quorate:
+        return re.sub(r", on @user_(script:1|function:2)\.$", "", exchange.redis), exchange.quorate
 
 
 @known("Error messages", "invalid UTF-8")
@@ -152,10 +156,19 @@ def nul_in_errors(exchange):
 def unordered_elements(exchange):
     if not are_aggregates(exchange):
         return None
-    stride = 2 if exchange.name in ("HGETALL", "HSCAN", "ZSCAN") else 1
+    stride = 2 if exchange.name in ("HGETALL", "HSCAN", "ZSCAN") and not has_no_values(exchange) else 1
     if exchange.name.endswith("SCAN"):
         return both(exchange, lambda page: [*page[:2], sort_elements(page[2], stride)])
     return both(exchange, lambda reply: sort_elements(reply, stride))
+
+
+@known("Order", "unspecified", "FUNCTION")
+def unordered_libraries(exchange):
+    def sort_library(library):
+        return [sort_elements(item) if name == b"functions" else item for name, item in zip([None, *library], library)]
+
+    if exchange.upper[1:2] == [b"LIST"] and are_aggregates(exchange):
+        return both(exchange, lambda reply: sort_elements([reply[0], *map(sort_library, reply[1:])]))
 
 
 @known("Order", "`SORT`", "SORT SORT_RO")
@@ -167,13 +180,13 @@ def unordered_sort(exchange):
         return both(exchange, len if b"LIMIT" in exchange.upper else sort_elements)
 
 
-@known("Order", "maps that pass through a script", "XINFO")
+@known("Order", "maps that pass through a script", "XINFO LCS")
 def unordered_lua_maps(exchange):
     def sort_maps(reply):
         if not isinstance(reply, list):
             return reply
         items = [sort_maps(item) for item in reply[1:]]
-        if b"name" in items[::2] or b"last-generated-id" in items[::2]:
+        if any(name in items[::2] for name in (b"name", b"last-generated-id", b"matches")):
             # Lua drops a field whose value is null, and `group_counters` does not compare these two.
             fields = [field for field in zip(items[::2], items[1::2]) if field[0] not in (b"entries-read", b"lag")]
             items = [item for field in sorted(fields) for item in field]
@@ -210,7 +223,7 @@ def random_elements(exchange):
 
 
 SCORE_COMMANDS = """ZADD ZINCRBY ZSCORE ZMSCORE ZRANGE ZREVRANGE ZRANGEBYSCORE ZREVRANGEBYSCORE ZPOPMIN ZPOPMAX ZMPOP BZPOPMIN
-    BZPOPMAX BZMPOP ZUNION ZINTER ZDIFF ZSCAN"""
+    BZPOPMAX BZMPOP ZRANK ZREVRANK ZUNION ZINTER ZDIFF ZSCAN"""
 
 
 @known("Floating-point replies", "shortest", SCORE_COMMANDS)
@@ -258,6 +271,31 @@ def exact_decimals(exchange):
         return EQUAL
 
 
+@known("`DELEX`", "even if the key is missing", "DELEX")
+def invalid_condition(exchange):
+    is_invalid = len(exchange.command) == 4 and exchange.upper[2] not in (b"IFEQ", b"IFNE")
+    # Redis checks the key and its type first.
+    is_about_key = exchange.redis == ":0" or is_error(exchange.redis) and "of string type" in exchange.redis
+    if is_invalid and is_about_key and is_error(exchange.quorate) and "Invalid condition" in exchange.quorate:
+        return EQUAL
+    if is_error(exchange.redis):
+        return exchange.redis.replace("IFEQ, IFNE, IFDEQ, or IFDNE", "IFEQ or IFNE"), exchange.quorate
+
+
+@known("`FUNCTION LOAD`", "Invalid code is reported before an existing library", "FUNCTION")
+def invalid_code_of_existing_library(exchange):
+    if is_error(exchange.redis) and is_error(exchange.quorate) and re.fullmatch(r"-ERR Library '\w+' already exists", exchange.redis):
+        if re.match(r"-ERR (No functions registered|Error compiling function|Error registering functions)", exchange.quorate):
+            return EQUAL
+
+
+@known("`FUNCTION LOAD`", "first 128 bytes, untrimmed", "FUNCTION")
+def quoted_option(exchange):
+    prefix = "-ERR Unknown option given: "
+    if all(is_error(reply) and reply.startswith(prefix) for reply in (exchange.redis, exchange.quorate)):
+        return exchange.redis[: len(prefix) + 128].rstrip(" "), exchange.quorate.rstrip(" ")
+
+
 @known("`LPOS`", "as in Redis 7.2", "LPOS")
 def smallest_rank(exchange):
     if b"%d" % -(2**63) in exchange.command and is_error(exchange.quorate) and "value must between" in exchange.quorate:
@@ -282,9 +320,9 @@ def lcs_limit(exchange):
         return EQUAL
 
 
-@known("Time", "own clock", "TTL PTTL EXPIRETIME PEXPIRETIME")
+@known("Time", "own clock", "TTL PTTL EXPIRETIME PEXPIRETIME HTTL HPTTL HEXPIRETIME HPEXPIRETIME")
 def expiry_times(exchange):
-    tolerance = exchange.elapsed_ms if exchange.name.startswith("P") else exchange.elapsed_ms // 1000 + 1
+    tolerance = exchange.elapsed_ms if exchange.name.startswith(("P", "HP")) else exchange.elapsed_ms // 1000 + 1
     return merged(exchange, lambda redis, quorate, _: are_close_times(redis, quorate, tolerance))
 
 
@@ -311,7 +349,7 @@ def delivery_times(exchange):
         if len(path) >= 3 and path[-3][1] == b"pending":
             # A pending entry of a group names its consumer before the time; one of a consumer does not.
             return index == (1 if any(name == b"consumers" for _, name in path) else 2)
-        return name in (b"idle", b"seen-time")
+        return name in (b"idle", b"inactive", b"seen-time", b"active-time")
 
     return merged(exchange, is_time)
 
@@ -333,6 +371,12 @@ def encodings(exchange):
         return EQUAL
 
 
+@known("`OBJECT ENCODING`", "never `listpackex`", "OBJECT")
+def encoding_with_field_ttls(exchange):
+    if exchange.redis == b"listpackex" and exchange.quorate == b"listpack":
+        return EQUAL
+
+
 @known("`OBJECT REFCOUNT`", "Always 1", "OBJECT")
 def shared_integers(exchange):
     # Redis also counts the references of a queued or running command to its argument.
@@ -340,9 +384,9 @@ def shared_integers(exchange):
         return EQUAL
 
 
-@known("`DUMP`", "simplest encoding of each type", "DUMP")
+@known("`DUMP`", "simplest encoding of each type", "DUMP FUNCTION")
 def dump_payloads(exchange):
-    if isinstance(exchange.redis, bytes) and isinstance(exchange.quorate, bytes):
+    if b"DUMP" in exchange.upper[:2] and isinstance(exchange.redis, bytes) and isinstance(exchange.quorate, bytes):
         return EQUAL
 
 
@@ -383,5 +427,5 @@ def watched_no_op(exchange):
 @known("Patterns", "`**` matches the empty string", "SSCAN HSCAN ZSCAN")
 def stars_match_empty(exchange):
     if b"**" in exchange.command and are_aggregates(exchange) and exchange.quorate[2][1:2] == [b""]:
-        rest = exchange.quorate[2][2 if exchange.name == "SSCAN" else 3 :]
+        rest = exchange.quorate[2][2 if exchange.name == "SSCAN" or has_no_values(exchange) else 3 :]
         return exchange.redis, [*exchange.quorate[:2], ["*", *rest]]

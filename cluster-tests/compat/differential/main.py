@@ -1,4 +1,4 @@
-"""Runs random cases on Redis 7.0 and Quorate, shrinks those that differ, and prints how to replay them."""
+"""Runs random cases on a reference server and on Quorate, shrinks those that differ, and prints how to replay them."""
 
 import argparse
 import os
@@ -9,6 +9,7 @@ import time
 from collections import Counter
 from pathlib import Path
 
+import grammar
 import known
 from compare import run_case
 from generate import Case, generate_case, words
@@ -18,14 +19,14 @@ DOCUMENT = Path(__file__).resolve().parents[3] / "docs" / "reference" / "redis-c
 # Every command in these sections of the document must succeed at least once in a run of this many commands.
 COVERED_SECTIONS = "Bitmap Generic Geo Hash Hyperloglog List Set Sorted-set Stream String Transactions".split()
 COVERAGE_COMMANDS_MIN = 50_000
-# WAIT reports replicas, and the Redis under test has none.
-NOT_COVERED = {"WAIT"}
+# These report replicas and syncs, and the Redis under test has neither.
+NOT_COVERED = {"WAIT", "WAITAOF"}
 PROGRESS_SECONDS = 30
 
 
 def parse_options():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--redis", type=int, required=True, help="port of a Redis 7.0 (all its data is deleted)")
+    parser.add_argument("--redis", type=int, required=True, help="port of a Redis 7.0, Redis 8.8 or Valkey 9.1 (all its data is deleted)")
     parser.add_argument("--quorate", type=int, required=True, help="port of a Quorate node (all its data is deleted)")
     parser.add_argument("--commands", type=int, default=100_000, help="commands to compare (default: %(default)s)")
     parser.add_argument("--seed", type=int, default=random.randrange(10**9), help="seed of the first case (default: random)")
@@ -60,8 +61,8 @@ def shrink(options, case, difference):
 
 
 def replay_command(seed):
-    nodes = os.environ.get("QUORATE_NODES")
-    return (f"QUORATE_NODES='{nodes}' " if nodes else "") + f"cluster-tests/compat/differential/run --seed {seed} --commands 1"
+    variables = [f"{name}='{os.environ[name]}' " for name in ("REDIS_SERVER", "QUORATE_NODES", "DATA_GROUPS") if name in os.environ]
+    return "".join(variables) + f"cluster-tests/compat/differential/run --seed {seed} --commands 1"
 
 
 def report(options, seed, case, difference):
@@ -83,17 +84,25 @@ def documented_commands(text):
     return names - NOT_COVERED
 
 
+def identify(redis):
+    [[info]] = execute([redis], [words("INFO server")])
+    if b"valkey_version:" in info:
+        return grammar.VALKEY_9
+    return grammar.REDIS_7 if b"redis_version:7.0." in info else grammar.REDIS_8
+
+
 def main():
     options, document = parse_options(), DOCUMENT.read_text()
     failures = [f"{DOCUMENT.name}: {problem}" for problem in known.check_documented(document)]
     with Connection("Redis", options.redis) as redis:
         execute([redis], [words(f"CONFIG SET {name} {value}") for _, _, name, value in known.REDIS_SETTINGS])
+        options.reference = identify(redis)
 
-    print(f"seed {options.seed}", flush=True)
+    print(f"{options.reference}, seed {options.seed}", flush=True)
     seed, compared, accepted, succeeded, reported = options.seed, 0, Counter(), set(), set()
     started = last_progress = time.monotonic()
     while compared < options.commands and len(reported) < options.max_differences:
-        case = generate_case(seed)
+        case = generate_case(seed, options.reference)
         try:
             result = run_case(options, case)
             for difference in result.differences:
@@ -113,7 +122,9 @@ def main():
     print("documented differences:", ", ".join(f"{name} {count}" for name, count in accepted.most_common()) or "none")
     if reported:
         failures.append(f"{len(reported)} kinds of difference that {DOCUMENT.name} does not list")
-    untested = documented_commands(document) - succeeded
+    own = grammar.command_names(options.reference)
+    for_other_references = set().union(*map(grammar.command_names, grammar.NEWER_TEMPLATES)) - own
+    untested = (documented_commands(document) | own) - for_other_references - succeeded
     if untested and compared >= COVERAGE_COMMANDS_MIN:
         failures.append(f"never succeeded, so grammar.py needs a template for: {' '.join(sorted(untested))}")
     if failures:

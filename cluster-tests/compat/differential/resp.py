@@ -11,8 +11,9 @@ SHOWN_BYTES_MAX = 600
 
 
 class Connection:
-    def __init__(self, name, port):
+    def __init__(self, name, port, pipelines=True):
         self.name = name
+        self.pipelines = pipelines
         self.socket = socket.create_connection(("127.0.0.1", port), REPLY_TIMEOUT_SECONDS)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.input = self.socket.makefile("rb")
@@ -23,6 +24,10 @@ class Connection:
     def __exit__(self, *_):
         self.input.close()
         self.socket.close()
+
+    def call(self, request):
+        self.socket.sendall(request)
+        return self.read()
 
     def read(self):
         line = self.input.readline()
@@ -38,15 +43,12 @@ class Connection:
 
 
 def execute(connections, commands):
-    """Sends the commands to all servers as one pipeline. Returns the replies of each server."""
-    request = bytearray()
-    for command in commands:
-        request += b"*%d\r\n" % len(command)
-        for argument in command:
-            request += b"$%d\r\n%s\r\n" % (len(argument), argument)
+    """Sends the commands to all servers, as one pipeline where that is enabled. Returns the replies of each server."""
+    requests = [b"*%d\r\n" % len(command) + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in command) for command in commands]
     for connection in connections:
-        connection.socket.sendall(request)
-    return [[connection.read() for _ in commands] for connection in connections]
+        if connection.pipelines:
+            connection.socket.sendall(b"".join(requests))
+    return [[connection.read() if connection.pipelines else connection.call(request) for request in requests] for connection in connections]
 
 
 def is_error(reply):

@@ -6,15 +6,38 @@ import time
 
 import redis
 
+import dataset
+
 DATABASES = (0, 1, 5)
 NAMES = 300
 SECONDS_MAX = 90
-# Deadlines are transferred as remaining TTLs, and the two reads are not simultaneous.
-TTL_TOLERANCE_MS = 200
+# Commands that only some servers have. Each {name} is replaced by a random value.
+NEWER_COMMANDS = (
+    "HPEXPIRE {hash} {ttl} FIELDS 2 {field} f0",
+    "HPERSIST {hash} FIELDS 1 {field}",
+    "HSETEX {hash} PX {ttl} FIELDS 1 {field} {value}",
+    "HGETEX {hash} PX {ttl} FIELDS 1 {field}",
+    "HGETDEL {hash} FIELDS 1 {field}",
+    "HINCRBYFLOAT {hash} {field} 0.5",
+    "MSETEX 2 {string} {value} {number} 1 PX {ttl}",
+    "SET {string} {value} IFEQ 1",
+    "DELEX {string} IFNE 1",
+    "DELIFEQ {string} 1",
+    "INCREX {number} BYINT 2 PX {ttl}",
+    "XADD {stream} IDMP producer {value} * f {value}",
+    "XADD {stream} * f {value}",
+    "XGROUP CREATE {stream} group 0 MKSTREAM",
+    "XREADGROUP GROUP group {field} COUNT 2 STREAMS {stream} >",
+    "XREADGROUP GROUP group {field} COUNT 2 CLAIM 0 STREAMS {stream} >",
+    "XACKDEL {stream} group IDS 1 {id}",
+    "XDELEX {stream} DELREF IDS 1 {id}",
+    "XNACK {stream} group FAIL IDS 1 {id}",
+    "XTRIM {stream} MAXLEN 1 ACKED",
+)
 
 
 def connect(port):
-    return [redis.Redis(port=port, db=database) for database in DATABASES]
+    return [dataset.connect(port, database) for database in DATABASES]
 
 
 def change(rng, client):
@@ -23,7 +46,22 @@ def change(rng, client):
     def key(kind):
         return f"{kind}:{rng.randrange(NAMES)}"
 
+    def newer_command():
+        # Few names, because most of these commands need an earlier one on the same key.
+        values = {kind: f"{kind}:{rng.randrange(8)}" for kind in ("string", "number", "hash", "stream")}
+        first = client.execute_command("XRANGE", values["stream"], "-", "+", "COUNT", 1)
+        values["id"] = first[0][0].decode() if first else "1-1"
+        values |= {"field": f"f{rng.randrange(9)}", "ttl": rng.choice((1, 1000, 1_000_000)), "value": rng.random()}
+        client.execute_command(*rng.choice(NEWER_COMMANDS).format(**values).split())
+
+    def change_library():
+        name = f"library{rng.randrange(5)}"
+        arguments = rng.choice((["LOAD", "REPLACE", dataset.library(name, rng.randrange(1000))], ["DELETE", name]))
+        client.execute_command("FUNCTION", *arguments)
+
     changes = [
+        *[newer_command] * 10,
+        lambda: change_library() if rng.randrange(30) == 0 else None,
         lambda: client.set(key("string"), rng.random()),
         lambda: client.hset(key("hash"), f"f{rng.randrange(9)}", rng.random()),
         lambda: client.lpush(key("list"), rng.random()),
@@ -43,7 +81,7 @@ def change(rng, client):
     try:
         rng.choice(changes)()
     except redis.ResponseError as error:
-        # Other errors are expected, such as renaming a missing key.
+        # Other errors are expected, such as renaming a missing key, or a command that this server lacks.
         return "NOREPLICAS" not in str(error)
     return True
 
@@ -57,31 +95,15 @@ def write(port):
     print(f"{count} changes were made before the Redis refused more")
 
 
-def value(client, key):
-    kind = client.type(key).decode()
-    read = {
-        "string": client.get,
-        "hash": client.hgetall,
-        "list": lambda key: client.lrange(key, 0, -1),
-        "zset": lambda key: client.zrange(key, 0, -1, withscores=True),
-        "set": client.smembers,
-        "stream": client.xrange,
-        "none": lambda key: None,
-    }
-    return kind, read[kind](key)
-
-
 def compare(old_port, new_port):
     # Wait for short TTLs to expire, because the two servers are not read at the same instant.
     time.sleep(2)
     count, mismatches = 0, []
     for old, new in zip(connect(old_port), connect(new_port)):
-        names = [set(client.keys()) for client in (old, new)]
-        mismatches += [(key, "only in one of them") for key in names[0] ^ names[1]]
-        for key in names[0] & names[1]:
-            count += 1
-            if value(old, key) != value(new, key) or abs(old.pttl(key) - new.pttl(key)) > TTL_TOLERANCE_MS:
-                mismatches.append((key, value(old, key), value(new, key)))
+        count += old.dbsize()
+        mismatches += dataset.differences(old, new)
+    if dataset.libraries(old) != dataset.libraries(new):
+        sys.exit(f"the libraries differ: {dataset.libraries(old)} and {dataset.libraries(new)}")
     if mismatches or count == 0:
         sys.exit(f"{len(mismatches)} of {count} keys differ, such as {mismatches[:3]}")
     print(f"{count} keys are equal")

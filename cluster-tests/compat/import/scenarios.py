@@ -1,6 +1,6 @@
 """Checks imports from a running Redis or Valkey: scenarios.py QUORATE_BIN HTTP_PORT RESP_PORT REDIS_PORT [NAME...].
 
-The Redis must have 2,000 databases, and MSET and FUNCTION renamed to NEWMSET and NEWFUNCTION. Both servers are flushed.
+The Redis must have 2,000 databases, and MSET and PUBLISH renamed to NEWMSET and NEWPUBLISH. Both servers are flushed.
 """
 
 import contextlib
@@ -10,6 +10,8 @@ import sys
 import time
 
 import redis
+
+import dataset
 
 QUORATE_BIN, HTTP_PORT, RESP_PORT, REDIS_PORT = sys.argv[1:5]
 URL = f"redis://127.0.0.1:{REDIS_PORT}"
@@ -79,6 +81,105 @@ def force_full_resync():
     source(9).delete("filler")
 
 
+def raw_clients():
+    return dataset.connect(REDIS_PORT), dataset.connect(RESP_PORT)
+
+
+def assert_equal_contents():
+    old, new = raw_clients()
+    differences = dataset.differences(old, new)
+    assert not differences, differences
+    assert dataset.libraries(old) == dataset.libraries(new)
+
+
+def save_dump():
+    source().save()
+    return source().config_get("dir")["dir"] + "/dump.rdb"
+
+
+def check_a_file_with_every_type_and_encoding():
+    old, new = raw_clients()
+    dataset.fill(old)
+    run(url=save_dump())
+    assert_equal_contents()
+    assert new.execute_command("FCALL", "answer", 0) == 42
+
+
+def check_a_full_resync_with_every_type_and_encoding():
+    dataset.fill(dataset.connect(REDIS_PORT))
+    force_full_resync()
+    assert "Verified" in run("--cut-over")
+    assert_equal_contents()
+
+
+def check_changes_with_every_type_and_encoding():
+    with following():
+        dataset.fill(dataset.connect(REDIS_PORT))
+    assert_equal_contents()
+
+
+def check_restore_in_both_directions():
+    old, new = raw_clients()
+    dataset.fill(old)
+    # Valkey has its own format for field deadlines, and refuses that of Redis.
+    is_valkey = "valkey_version" in source().info("server")
+    for sender, receiver in ((old, new), (new, old)):
+        for key in sender.execute_command("KEYS", "*"):
+            if receiver is old and is_valkey and key.endswith(b"with-deadlines"):
+                continue
+            deadline_ms = max(sender.execute_command("PEXPIRETIME", key), 0)
+            receiver.execute_command("RESTORE", key, deadline_ms, sender.dump(key), "REPLACE", "ABSTTL")
+        differences = dataset.differences(old, new)
+        assert not differences, differences
+
+
+def check_unsupported_types_are_named_and_skipped_only_on_request():
+    types = dataset.fill_unsupported(dataset.connect(REDIS_PORT))
+    if not types:
+        return
+    source().set("supported", 1)
+    force_full_resync()
+    for url in (URL, save_dump()):
+        printed = run("--dry-run", url=url, status=1)
+        assert all(f"unsupported type: {name}" in printed for name in types), printed
+        run(url=url, status=1)
+        assert target().dbsize() == 0
+    assert "1 key written, 3 skipped" in run("--skip-invalid")
+    with following("--skip-invalid"):
+        source().delete("supported")
+        source().execute_command("ARSET", "supported", 0, "an array now")
+    assert target().dbsize() == 0
+
+
+def check_only_imported_libraries_are_replaced_and_deleted():
+    old, new = raw_clients()
+
+    def load(client, name, result):
+        client.execute_command("FUNCTION", "LOAD", "REPLACE", dataset.library(name, result))
+
+    def results():
+        return {name.decode(): new.execute_command("FCALL", name, 0) for name in dataset.libraries(new)}
+
+    load(new, "own", 1)
+    load(old, "own", 2)
+    load(old, "imported", 3)
+    force_full_resync()
+    run("--dry-run")
+    assert results() == {"own": 1}
+    with following():
+        assert results() == {"own": 1, "imported": 3}
+        load(old, "imported", 4)
+        load(old, "later", 5)
+        wait_for_import()
+        assert results() == {"own": 1, "imported": 4, "later": 5}
+        old.execute_command("FUNCTION", "DELETE", "later")
+    assert results() == {"own": 1, "imported": 4}
+    assert 'library "own"' in run("--cut-over", status=4)
+    old.execute_command("FUNCTION", "DELETE", "imported")
+    run("--replace")
+    assert results() == {"own": 2}
+
+
 def check_unknown_commands_get_their_keys_from_the_source():
     source().set("b", "old")
     with following():
@@ -91,8 +192,8 @@ def check_unknown_commands_get_their_keys_from_the_source():
 
 def check_an_unknown_command_without_keys_stops_the_import():
     with following(status=6) as process:
-        source().execute_command("NEWFUNCTION", "FLUSH")
-    assert "NEWFUNCTION" in process.stderr.read()
+        source().execute_command("NEWPUBLISH", "channel", "message")
+    assert "NEWPUBLISH" in process.stderr.read()
     source().set("after", 1)
     run()
     assert strings(target()) == {"after": "1"}
@@ -262,8 +363,9 @@ def main():
     checks = {name.removeprefix("check_"): check for name, check in globals().items() if name.startswith("check_")}
     for name in sys.argv[5:] or checks:
         source().config_set("min-replicas-to-write", 0)
-        source().flushall()
-        target().flushall()
+        for client in (source(), target()):
+            client.flushall()
+            client.execute_command("FUNCTION", "FLUSH")
         checks[name]()
         print(f"ok {name}", flush=True)
 

@@ -4,23 +4,21 @@
 #
 #   both.sh
 #
-# QUORATE_BIN is the server binary (default: build it). REDIS_SOURCE is an unpacked Redis 7.0 source tree (default: Debian's).
+# QUORATE_BIN is the server binary (default: build it). run.sh describes REDIS_UNITS, REDIS_SOURCE and REDIS_8_SOURCE.
 # Exits with 77 if a prerequisite is missing.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 # These tests only check replies, so the data can live in memory.
 [[ -n ${TMPDIR:-} || ! -w /dev/shm ]] || export TMPDIR=/dev/shm
 source "$here/../../nodes.sh"
+source "$here/sources.sh"
 
 command -v tclsh >/dev/null || fetch_packages tcl || skip "no tclsh here"
-if [[ -z ${REDIS_SOURCE:-} ]]; then
-    command -v dpkg-source >/dev/null || fetch_packages dpkg-dev || skip "no dpkg-source here"
-    "$here/fetch.sh" "$work/source" >"$work/fetch.log" 2>&1 || {
-        tail -n 3 "$work/fetch.log"
-        skip "Debian's source package of redis cannot be downloaded"
-    }
-    export REDIS_SOURCE=$work/source/redis
-fi
+[[ -n ${REDIS_SOURCE:-} ]] || command -v dpkg-source >/dev/null || fetch_packages dpkg-dev || skip "no dpkg-source here"
+fetch_sources "$work" >"$work/fetch.log" 2>&1 || {
+    tail -n 3 "$work/fetch.log"
+    skip "Debian's source packages of redis cannot be downloaded"
+}
 
 start_cluster 1 --value-max 8MiB
 status=0

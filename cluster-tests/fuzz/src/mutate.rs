@@ -69,6 +69,22 @@ impl Mutator {
         let extra = if takes_more { self.below(EXTRA_MAX + 1) } else { usize::from(self.below(16) == 0) };
         let mut args = vec![spec.name.as_bytes().to_vec()];
         args.extend((0..needed + extra).map(|_| self.argument()));
+        // Random arguments almost never form a counted list.
+        if let Some((before, keyword)) = counted_list(spec.name)
+            && self.below(4) > 0
+        {
+            let count = 1 + self.below(3);
+            args.truncate(1 + before);
+            args.extend([keyword.into(), count.to_string().into_bytes()]);
+            let values = if spec.name == "hsetex" { 2 * count } else { count };
+            for _ in 0..values {
+                args.push(if keyword == "IDS" {
+                    format!("{}-0", self.below(4)).into()
+                } else {
+                    self.argument()
+                });
+            }
+        }
         // Mostly use one key per data type, or most commands would fail with `WRONGTYPE`.
         let own_key = match spec.group {
             "hash" | "list" | "set" | "sorted-set" | "stream" => Some(spec.group.as_bytes().to_vec()),
@@ -148,6 +164,19 @@ pub(crate) fn run(count: u64, input: impl Fn(&mut Mutator) -> Vec<u8>, check: im
         let bytes = input(&mut Mutator::of(number));
         let checked = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| check(&bytes)));
         assert!(checked.is_ok(), "QUORATE_FUZZ_FIRST={number} is the input {}", bytes.escape_ascii());
+    }
+}
+
+/// Returns the number of arguments before a command's `KEYWORD count element…` list, and the keyword.
+fn counted_list(command: &str) -> Option<(usize, &'static str)> {
+    match command {
+        "hexpire" | "hpexpire" | "hexpireat" | "hpexpireat" => Some((2, "FIELDS")),
+        "httl" | "hpttl" | "hexpiretime" | "hpexpiretime" | "hpersist" | "hgetdel" | "hgetex" | "hsetex" => {
+            Some((1, "FIELDS"))
+        }
+        "xdelex" => Some((1, "IDS")),
+        "xackdel" => Some((2, "IDS")),
+        _ => None,
     }
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_base::key::DEFAULT_NAMESPACE;
+use quorate_checker::hash_field;
 use quorate_checker::history::{Input, Outcome, Output, Seen};
 use quorate_common::trace::Protocol;
 use quorate_node::Node;
@@ -27,6 +28,7 @@ pub(crate) async fn execute_via(
     (api, near): (ApiPath, NodeNearCache),
 ) -> Vec<OperationResult> {
     let fast_results = match api {
+        _ if operations.iter().any(|(name, _)| hash_field::split(name).is_some()) => None,
         ApiPath::Full => None,
         ApiPath::Resp => execute_fast_path(node, &operations, timeout).await,
         ApiPath::NearCache => near.execute(node, &operations, timeout).await,

@@ -30,6 +30,7 @@ mod eviction_workload;
 mod failover;
 mod fast_path;
 mod faults;
+mod hash_fields;
 pub mod invariants;
 mod liveness;
 mod machine;

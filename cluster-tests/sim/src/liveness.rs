@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use quorate_base::GroupId;
 use quorate_base::slot::Slot;
+use quorate_checker::hash_field::FieldReply;
 use quorate_checker::history::{Consistency, Input, Operation, Outcome};
 use quorate_common::api_types::OperationState;
+use quorate_node::Read;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -17,7 +19,7 @@ use crate::plan::Fault;
 use crate::request::{OperationResult, execute};
 use crate::run::Run;
 use crate::transactions::{check_unlocked, read_large_lists};
-use crate::{eviction_check, operation_generator, read_through, replication_modes, request};
+use crate::{eviction_check, hash_fields, operation_generator, read_through, replication_modes, request};
 
 /// The time limit for each step, in simulated ns. It exceeds the product's own timeouts: an unresponsive
 /// learner is abandoned after 15 s, and a leaderless replica queries its peers after 10 s.
@@ -26,6 +28,8 @@ const WITHIN_NS: u64 = 60 * SECOND;
 const OPERATION_MAX: Duration = Duration::from_secs(5);
 /// The TTL of the key that is migrated between groups, in ms.
 const MOVING_TTL_MS: u64 = 60_000;
+/// The hash that is migrated with that key, because it is in the same slot. Its field `0` has the same TTL.
+const MOVING_HASH: &str = "field-{moving}";
 /// How much the migrations may extend that TTL, in ms: the time its new owners take to start serving it.
 const MOVED_LATE_MS_MAX: u64 = 400;
 /// The client id of the liveness operations.
@@ -59,12 +63,14 @@ pub(crate) fn check(run: &mut Run) -> Result<(), Violation> {
     check_deadline(run, numbers[0])
 }
 
-/// Migrates a key with a TTL through all groups, and checks that the TTL was not extended.
+/// Migrates a key and a hash field with a TTL through all groups, and checks that the TTLs were not extended.
 fn check_deadline(run: &mut Run, number: u64) -> Result<(), Violation> {
     if !run.cluster.plan.faults.contains(&Fault::MoveSlots) {
         return Ok(());
     }
     let (name, write) = ("moving", Input::Set { value: "v".to_owned(), ttl_ms: Some(MOVING_TTL_MS) });
+    let field = format!("{MOVING_HASH}.0");
+    retry_until_ok(run, number, &field, &write)?;
     retry_until_ok(run, number, name, &write)?;
     let written_ns = run.cluster.now_ns;
     let slot = request::key(name).slot();
@@ -89,12 +95,49 @@ fn check_deadline(run: &mut Run, number: u64) -> Result<(), Violation> {
         }
     }
     let passed_ms = (run.cluster.now_ns - written_ns) / MS;
+    check_field_ttl(run, number, passed_ms)?;
+    retry_until_ok(run, number, &field, &Input::Get(Consistency::Linearizable))?;
     let left_ms = retry_until_ok(run, number, name, &Input::Get(Consistency::Linearizable))?;
     if left_ms.is_none_or(|left_ms| left_ms + passed_ms <= MOVING_TTL_MS + MOVED_LATE_MS_MAX) {
         return Ok(());
     }
     let detail = format!("after {passed_ms} of {MOVING_TTL_MS} ms a key has {left_ms:?} ms left");
     Err(Violation::new("deadline-reset", detail))
+}
+
+/// Checks the TTL of the migrated hash field, which was written at least `passed_ms` ago.
+fn check_field_ttl(run: &mut Run, number: u64, passed_ms: u64) -> Result<(), Violation> {
+    let (sender, mut response) = oneshot::channel();
+    if let Some(machine) = run.cluster.machines.get(&number) {
+        machine.spawn(move |node| async move {
+            let (part, builder) = hash_fields::plan_ttl_read(MOVING_HASH, "0");
+            let read = Read { part, ..request::read(MOVING_HASH, &Input::default()) };
+            let found = node.read_many(vec![read], Instant::now() + OPERATION_MAX).await.pop();
+            if let Some(Ok(found)) = found {
+                let _ = sender.send(hash_fields::field_reply(&hash_fields::read_reply(builder, found)));
+            }
+        });
+    } else {
+        return Ok(());
+    }
+    let mut reply = None;
+    run.until("the TTL of a hash field is read", WITHIN_NS, |_| match response.try_recv() {
+        Ok(received) => {
+            reply = received;
+            true
+        }
+        Err(error) => error == oneshot::error::TryRecvError::Closed,
+    })?;
+    let left_max_ms = (MOVING_TTL_MS + MOVED_LATE_MS_MAX).saturating_sub(passed_ms) as i64;
+    match reply {
+        // -1 means that the field has lost its deadline.
+        Some(FieldReply::Integer(left_ms)) if left_ms == -1 || left_ms > left_max_ms => {
+            let detail =
+                format!("after {passed_ms} of {MOVING_TTL_MS} ms a hash field has {left_ms} ms left");
+            Err(Violation::new("deadline-reset", detail))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Starts a slot migration through a node. The receiver yields whether it succeeded.

@@ -1,8 +1,9 @@
 //! Generates the simulated clients' operations: a small mix over few keys, for high contention.
 //!
 //! Each key has one kind, with operations whose results are distinguishable: registers, counters, lists, and
-//! registers with TTLs short enough to expire during the run.
+//! registers and hash fields with TTLs short enough to expire during the run.
 
+use quorate_checker::hash_field;
 use quorate_checker::history::{Consistency, Expect, Input, Operation, Output};
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -16,7 +17,9 @@ const BATCH_MAX: usize = 4;
 /// Probe keys per group, enough to make it almost certain that every group gets one.
 const PROBES_PER_GROUP: u32 = 4;
 /// The key prefix of each kind.
-const KINDS: [&str; 4] = ["register", "counter", "list", "lease"];
+const KINDS: [&str; 5] = ["register", "counter", "list", "lease", hash_field::PREFIX];
+/// The number of fields of each hash. With so few, hashes often expire as a whole.
+const FIELDS: u64 = 2;
 
 /// The operation generator of one client.
 pub(crate) struct OperationGenerator {
@@ -77,7 +80,12 @@ impl OperationGenerator {
             Some((key, _)) if random.random_bool(0.3) => key.clone(),
             _ => {
                 let kind = KINDS[random.random_range(0..KINDS.len())];
-                format!("{kind}-{}", random.random_range(0..self.keys))
+                let key = format!("{kind}-{}", random.random_range(0..self.keys));
+                if kind == hash_field::PREFIX {
+                    format!("{key}.{}", random.random_range(0..FIELDS))
+                } else {
+                    key
+                }
             }
         }
     }
@@ -89,12 +97,31 @@ impl OperationGenerator {
         if key.starts_with("list") {
             return Input::Append { value: format!("{},", self.value()) };
         }
+        if key.starts_with(hash_field::PREFIX) {
+            return self.write_field(random);
+        }
         match random.random_range(0..10) {
             0 => Input::Delete,
             1..4 => {
                 Input::Cas { expect: self.expect(key), value: self.value(), ttl_ms: self.ttl(key, random) }
             }
             _ => Input::Set { value: self.value(), ttl_ms: self.ttl(key, random) },
+        }
+    }
+
+    fn write_field(&mut self, random: &mut StdRng) -> Input {
+        // The TTLs range from a few ms to the plan's, so that some expire between two writes and others outlast a fault.
+        let halvings: u32 = random.random_range(0..6);
+        let ttl_ms_max: u64 = self.ttl_ms >> halvings;
+        let ttl_ms = random.random_range(1..=ttl_ms_max.max(1));
+        match random.random_range(0..20) {
+            0 => Input::Delete,
+            1 => Input::Persist,
+            2 => Input::Set { value: self.value(), ttl_ms: None },
+            3..6 => Input::Touch { ttl_ms },
+            6..8 => Input::Cas { expect: Expect::Present, value: self.value(), ttl_ms: Some(ttl_ms) },
+            8..14 => Input::Cas { expect: Expect::Absent, value: self.value(), ttl_ms: Some(ttl_ms) },
+            _ => Input::Set { value: self.value(), ttl_ms: Some(ttl_ms) },
         }
     }
 
@@ -117,7 +144,17 @@ impl OperationGenerator {
 
 /// Every key clients use.
 pub(crate) fn all(plan: &Plan) -> Vec<String> {
-    KINDS.iter().flat_map(|kind| (0..plan.keys).map(move |number| format!("{kind}-{number}"))).collect()
+    let mut names = Vec::new();
+    for kind in KINDS {
+        for number in 0..plan.keys {
+            if kind == hash_field::PREFIX {
+                names.extend((0..FIELDS).map(|field| format!("{kind}-{number}.{field}")));
+            } else {
+                names.push(format!("{kind}-{number}"));
+            }
+        }
+    }
+    names
 }
 
 /// Dedicated probe keys, enough that every group owns some under any slot table.

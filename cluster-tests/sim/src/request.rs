@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_base::key::{DEFAULT_NAMESPACE, Key};
 use quorate_base::limits::VALUE_BYTES_CEILING;
+use quorate_checker::hash_field;
 use quorate_checker::history::{Consistency, Expect, Input, Outcome, Output, Seen};
 use quorate_common::config::read_consistency::Consistency as Fresh;
 use quorate_common::error::Error;
@@ -15,6 +16,8 @@ use quorate_state::command::{
 use quorate_state::map::ValuePart;
 use quorate_util::outcome::Outcome as ErrorOutcome;
 use tokio::time::Instant;
+
+use crate::hash_fields;
 
 /// The classified result of one operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,14 +59,28 @@ pub(crate) async fn execute(
     let deadline = Instant::now() + timeout;
     if operations.iter().all(|(_, input)| is_read(input)) {
         let reads = operations.iter().map(|(key, input)| read(key, input)).collect();
-        return node.read_many(reads, deadline).await.into_iter().map(classify_read).collect();
+        let results = node.read_many(reads, deadline).await;
+        return operations
+            .iter()
+            .zip(results)
+            .map(|((name, _), result)| classify_read(name, result))
+            .collect();
     }
     let commands: Vec<Command> = operations.iter().map(|(key, input)| command(key, input)).collect();
     let results = node.write_many(&commands, deadline).await;
-    operations.iter().zip(results).map(|((_, input), result)| classify_write(input, result)).collect()
+    let mut classified = Vec::with_capacity(operations.len());
+    for ((name, input), result) in operations.iter().zip(results) {
+        classified.push(match (hash_fields::plan_write(name, input), result) {
+            (Some((_, builder)), Ok(written)) => hash_fields::write_result(input, builder, written),
+            (_, result) => classify_write(input, result),
+        });
+    }
+    classified
 }
 
+/// Returns the key of this name or, for a hash field, the key of its hash.
 pub(crate) fn key(name: &str) -> Key {
+    let name = hash_field::split(name).map_or(name, |(hash, _)| hash);
     Key::new(DEFAULT_NAMESPACE, name.as_bytes()).expect("keys of a simulation are short")
 }
 
@@ -73,10 +90,14 @@ pub(crate) fn read(name: &str, input: &Input) -> Read {
         Input::Get(Consistency::Local) => Fresh::Local,
         _ => Fresh::Linearizable,
     };
-    Read { key: key(name), consistency, max_staleness: None, part: ValuePart::Full }
+    let part = hash_fields::plan_read(name).map_or(ValuePart::Full, |(part, _)| part);
+    Read { key: key(name), consistency, max_staleness: None, part }
 }
 
 fn command(name: &str, input: &Input) -> Command {
+    if let Some((command, _)) = hash_fields::plan_write(name, input) {
+        return command;
+    }
     let key = key(name);
     let set = |key, value: &str, expiry, condition| {
         let value = Bytes::copy_from_slice(value.as_bytes());
@@ -113,11 +134,14 @@ fn condition(expect: &Expect) -> Condition {
     }
 }
 
-fn classify_read(result: Result<ReadOk, Error>) -> OperationResult {
+fn classify_read(name: &str, result: Result<ReadOk, Error>) -> OperationResult {
     let found = match result {
         Ok(found) => found,
         Err(error) => return OperationResult::failed(error.to_string()),
     };
+    if let Some((_, builder)) = hash_fields::plan_read(name) {
+        return hash_fields::read_result(builder, found);
+    }
     let text = |value: &Bytes| String::from_utf8_lossy(value).into_owned();
     let seen = found.entry.as_ref().map(|e| Seen { value: text(&e.value), version: Some(e.version) });
     OperationResult {

@@ -5,7 +5,7 @@ use quorate_checker::history::{Input, Outcome, Output};
 use quorate_harness::client::RespClient;
 use quorate_harness::cluster::{Cluster, Options, with_cluster};
 use quorate_harness::list_txn_workload::ListClients;
-use quorate_harness::workload::{Protocol, Workload};
+use quorate_harness::workload::{Kind, Protocol, Workload};
 use quorate_harness::{admin, wait};
 
 use crate::support::{FAILOVER_MAX, every_group_takes_writes, registers};
@@ -87,7 +87,7 @@ async fn serve_every_key(cluster: &Cluster, protocol: Protocol) -> anyhow::Resul
 
 async fn registers_are_linearizable(protocol: Protocol) -> anyhow::Result<()> {
     with_cluster(3, Options::default(), async |cluster| {
-        let workload = Workload { protocol, ..registers() };
+        let workload = Workload { protocol, mix: "register=3,field".parse()?, ..registers() };
         let keys = workload.keys;
         let running = workload.start(cluster.endpoints_for(protocol));
         for id in cluster.ids() {
@@ -103,6 +103,11 @@ async fn registers_are_linearizable(protocol: Protocol) -> anyhow::Result<()> {
         let history = running.stop_and_check(cluster, keys).await?;
         let read = history.iter().filter(|op| matches!(op.output, Some(Output::Read(Some(_)))));
         assert!(read.count() > 0, "reads see what was written");
+        let mut fields = history.iter().filter(|op| Kind::of(&op.key) == Some(Kind::Field));
+        assert!(
+            fields.any(|op| op.outcome == Outcome::Ok && op.input.ttl_ms().is_some()),
+            "fields get deadlines"
+        );
         assert!(
             history.iter().any(|op| op.outcome != Outcome::Ok),
             "expected some operation to fail when a node was killed"

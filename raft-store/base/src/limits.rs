@@ -135,6 +135,15 @@ pub const EXPIRED_REMOVED_PER_COMMAND: usize = 2;
 pub const EXPIRED_PENDING_SHARE: usize = 32;
 /// The most expired keys that an entry removes from the backlog. This limits the time to apply one entry.
 pub const EXPIRED_PENDING_REMOVED_MAX: usize = 2048;
+/// The most due hash fields that a log entry removes, besides those of the keys that its commands use.
+pub const EXPIRED_FIELDS_REMOVED_PER_ENTRY: usize = 4096;
+/// The most due hash fields that a log entry removes from the keys that its commands use. A command whose keys have more
+/// is retried in a later entry.
+pub const EXPIRED_FIELDS_BEFORE_COMMANDS_MAX: usize = 16_384;
+/// How many more due fields a log entry removes for each of its commands.
+pub const EXPIRED_FIELDS_REMOVED_PER_COMMAND: usize = 16;
+/// The most hashes from which a log entry removes due fields. Each command adds [`EXPIRED_REMOVED_PER_COMMAND`].
+pub const EXPIRED_HASHES_PER_ENTRY: usize = 1024;
 /// The most keys in one scan page, not counting further keys at the same position as the last one.
 pub const SCAN_KEYS_MAX: usize = 4096;
 /// The most entries that one scan page visits, whether or not it returns them. The map is locked meanwhile.

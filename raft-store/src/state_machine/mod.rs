@@ -87,12 +87,12 @@ pub trait ApplyObserver: Send + Sync {
     fn on_changes(&self, _log_id: &LogId, _version: u64, _changes: Vec<ChangeRecord>) {}
 
     /// Returns whether [`Self::on_reads`] should be called.
-    fn wants_reads(&self) -> bool {
+    fn wants_reads(&self, _log_id: &LogId) -> bool {
         false
     }
 
     /// Called with the keys of the `Get` commands of one log entry, and the map after that entry.
-    fn on_reads(&self, _keys: &[Key], _map: &TtlMap) {}
+    fn on_reads(&self, _log_id: &LogId, _keys: &[Key], _map: &TtlMap) {}
 }
 
 fn collect_read_keys(command: &Command, keys: &mut Vec<Key>) {
@@ -214,7 +214,7 @@ impl GroupStateMachine {
         map.events().enable(self.observer.wants_events());
         map.change_feed().enable(self.observer.wants_changes());
         let moved_slots = map.is_migrating();
-        let mut read_keys = self.observer.wants_reads().then(Vec::new);
+        let mut read_keys = self.observer.wants_reads(&log_id).then(Vec::new);
         let replies = catch_apply_panic(self.group, |tracker| {
             map.apply_observed(packed, |command| {
                 tracker.record(log_id, command);
@@ -224,7 +224,7 @@ impl GroupStateMachine {
             })
         })?;
         if let Some(keys) = &read_keys {
-            self.observer.on_reads(keys, &map);
+            self.observer.on_reads(&log_id, keys, &map);
         }
         let (dropped, events) = (map.take_dropped(), map.events().take());
         if replies.is_ok() {

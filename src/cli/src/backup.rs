@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use futures_util::StreamExt;
 use http_body_util::BodyExt;
 use hyper::Method;
@@ -24,6 +26,7 @@ use tokio::time::Instant;
 use crate::api_client::{CliRequest, read_failed, write_failed};
 use crate::command_context::ApiSession;
 use crate::error::{Exit, Failure, Subject};
+use crate::import::functions::load_library;
 use crate::import::{KeySender, SentCounts, print_restore_result};
 use crate::output::{Format, warn};
 use crate::progress::{Counter, Progress, Unit};
@@ -85,7 +88,7 @@ pub(crate) enum BackupCommand {
 /// The options of a restore.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(crate) struct RestoreArgs {
-    /// Overwrite existing keys; by default they are kept
+    /// Overwrite existing keys and function libraries; by default they are kept
     #[arg(long)]
     pub(crate) replace: bool,
     /// Restore only this namespace
@@ -222,7 +225,8 @@ pub(crate) async fn take_backup(
     let progress = Progress::start(format, "copying", Unit::Keys);
     let mut request = ApiRequest::new(Method::POST, "/v1/backup").idempotent();
     if let Some(since) = since {
-        request = request.json(&json!(since.head));
+        // The cluster does not need the libraries, and they could exceed the size limit of a request.
+        request = request.json(&json!(BackupHead { libraries: Vec::new(), ..since.head }));
     }
     let response = client.open(&request).await.map_err(read_failed)?;
     let observe = |frame: &BackupFrame| count_frame(&progress.counter, frame);
@@ -316,6 +320,7 @@ async fn restore(
     let counts = check(keys, session.output.format).await?;
     let names = namespace_names(&head, options.ns.as_deref())?;
     create_namespaces(session, &head, options.ns.as_deref()).await?;
+    restore_libraries(session, &head, &names, options.replace).await?;
     let later_ms = if options.keep_ttl { wall_ms().saturating_sub(head.taken_ms) } else { 0 };
     let mut sender = KeySender::new(session, options.replace, options.rate);
     let _progress =
@@ -327,6 +332,9 @@ async fn restore(
                 if let Some(deadline) = copied.entry.as_mut().and_then(|entry| entry.deadline.as_mut()) {
                     *deadline += later_ms;
                 }
+                if let Some(entry) = &mut copied.entry {
+                    entry.content.shift_field_deadlines(later_ms.cast_signed());
+                }
                 sender.put(namespace, copied).await
             })
             .await?;
@@ -336,6 +344,28 @@ async fn restore(
     }
     .await;
     sender.finish(result).await.map(|((), counts)| counts)
+}
+
+/// Loads the function libraries that these namespaces own.
+pub(crate) async fn restore_libraries(
+    session: &ApiSession,
+    head: &BackupHead,
+    names: &BTreeMap<NamespaceId, String>,
+    replaces: bool,
+) -> Result<(), Failure> {
+    let client = session.client.inner();
+    for library in &head.libraries {
+        let Some(namespace) = names.get(&library.namespace) else { continue };
+        let code = BASE64_STANDARD.decode(&library.code).map_err(|error| {
+            Failure::new(
+                Exit::Error,
+                "The backup cannot be used",
+                format!("invalid function library: {error}"),
+            )
+        })?;
+        load_library(&client, namespace, &code, replaces).await?;
+    }
+    Ok(())
 }
 
 /// Calls `take` with each key of a backup that is in one of these namespaces. `is_hot` selects only the recently read keys, or only
@@ -365,7 +395,7 @@ pub(crate) async fn each_key(
 /// Returns whether a namespace is empty and still has its initial settings.
 fn is_untouched(namespace: &NamespaceView) -> bool {
     let initial =
-        NamespaceSettings { eviction: Some(EvictionPolicy::S3Fifo), ..NamespaceSettings::default() };
+        NamespaceSettings { eviction: Some(EvictionPolicy::INITIAL), ..NamespaceSettings::default() };
     namespace.keys == 0 && [initial, NamespaceSettings::default()].contains(&namespace.settings)
 }
 

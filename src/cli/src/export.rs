@@ -151,7 +151,15 @@ fn put_elements(out: &mut Vec<u8>, key: &[u8], collection: &Collection) -> bool 
         Collection::List(list) => put_batches(out, b"RPUSH", key, list.iter().map(|element| [element])),
         Collection::Set(set) => put_batches(out, b"SADD", key, set.iter().map(|(member, _)| [member])),
         Collection::Hash(hash) => {
-            put_batches(out, b"HSET", key, hash.iter().map(|(field, value)| [field, value]))
+            put_batches(out, b"HSET", key, hash.iter().map(|(field, value)| [field, value]));
+            for (field, _) in hash.iter() {
+                if let Some(deadline) = hash.deadline(field).map(|deadline| deadline.to_string()) {
+                    encode::command(
+                        out,
+                        &[b"HPEXPIREAT".as_slice(), key, deadline.as_bytes(), b"FIELDS", b"1", field],
+                    );
+                }
+            }
         }
         Collection::SortedSet(set) => {
             let pairs =

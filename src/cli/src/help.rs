@@ -11,7 +11,7 @@ pub(crate) const SECTIONS: &[(&str, &[&str])] = &[
     ("Backup and migration", &["backup", "import", "export", "mirror"]),
     ("Cluster", &["status", "node", "rebalance", "group", "slots", "operation", "plan"]),
     ("Security", &["token", "tls"]),
-    ("Troubleshooting", &["doctor", "log", "repair"]),
+    ("Troubleshooting", &["doctor", "hotkeys", "bigkeys", "slowlog", "log", "repair"]),
     ("Other", &["completion", "man", "openapi", "version"]),
 ];
 

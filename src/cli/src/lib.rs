@@ -24,6 +24,7 @@ mod export;
 mod group;
 mod help;
 mod import;
+mod key_stats;
 mod kv;
 pub mod limits;
 mod log_filter;
@@ -40,6 +41,7 @@ mod reference_docs;
 mod repair;
 mod scan;
 mod serve;
+mod slow_log;
 mod status;
 mod text_format;
 mod tls;
@@ -82,6 +84,10 @@ enum Subcommands {
     Incr(kv::IncrArgs),
     /// List keys
     Scan(scan::ScanArgs),
+    /// List the keys with the most recent reads and writes
+    Hotkeys(key_stats::ReportArgs),
+    /// List the keys that use the most memory
+    Bigkeys(key_stats::ReportArgs),
     /// Print changes to keys until interrupted
     Watch(watch::WatchArgs),
     /// Continuously mirror keys to another cluster or to Kafka
@@ -122,6 +128,8 @@ enum Subcommands {
     /// Show or change the log filter of a running node
     #[command(subcommand)]
     Log(log_filter::LogCommand),
+    /// Show the slow operations of all nodes, with their commands, keys and clients
+    Slowlog(slow_log::SlowLogArgs),
     /// Estimate the memory, disk and CPU needed for a data set and load
     Plan(capacity::PlanArgs),
     /// Check or repair the data directory of a stopped node
@@ -175,6 +183,8 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Subcommands::Del(args) => run_with_session("del", cli.global, kv::del, args),
         Subcommands::Incr(args) => run_with_session("incr", cli.global, kv::incr, args),
         Subcommands::Scan(args) => run_with_session("scan", cli.global, scan::run, args),
+        Subcommands::Hotkeys(args) => run_with_session("hotkeys", cli.global, key_stats::hot_keys, args),
+        Subcommands::Bigkeys(args) => run_with_session("bigkeys", cli.global, key_stats::big_keys, args),
         Subcommands::Watch(args) => run_with_session("watch", cli.global, watch::run, args),
         Subcommands::Mirror(args) => run_with_session("mirror", cli.global, mirror::run, args),
         Subcommands::Backup(command) => run_with_session("backup", cli.global, backup::run, command),
@@ -192,6 +202,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Subcommands::Rebalance(args) => run_with_session("rebalance", cli.global, rebalance::run, args),
         Subcommands::Namespace(command) => run_with_session("namespace", cli.global, namespace::run, command),
         Subcommands::Token(command) => run_with_session("token", cli.global, token::run, command),
+        Subcommands::Slowlog(args) => run_with_session("slowlog", cli.global, slow_log::run, args),
         Subcommands::Log(command) => run_with_session("log", cli.global, log_filter::run, command),
     }
 }

@@ -30,6 +30,10 @@ pub const IMPORT_CATCH_UP_ROUNDS_MAX: usize = 20;
 pub const IMPORT_SAMPLE_KEYS: usize = 1000;
 /// The largest difference between two TTLs that a cut-over accepts.
 pub const IMPORT_TTL_TOLERANCE: Duration = Duration::from_secs(5);
+/// How often a cut-over compares a differing key again before it fails.
+pub const IMPORT_RECHECKS_MAX: usize = 2;
+/// The delay before a cut-over compares a differing key again.
+pub const IMPORT_RECHECK_DELAY: Duration = Duration::from_millis(200);
 /// The largest value that a cut-over compares, in bytes. Of a larger one, it compares only the type and the TTL.
 pub const IMPORT_COMPARED_BYTES_MAX: usize = 8 << 20;
 /// An import waits until a value of more bytes than this is stored before it reads the next one, to limit its memory.

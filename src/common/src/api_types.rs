@@ -43,6 +43,43 @@ pub struct HealthView {
     pub slots_served: u32,
 }
 
+/// The hottest or the biggest keys of the cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct KeyReport {
+    /// The keys, the hottest or biggest first.
+    pub keys: Vec<ReportedKey>,
+    /// False if a node or group did not respond, or the search reached the request's timeout.
+    pub complete: bool,
+}
+
+/// One key of a report.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ReportedKey {
+    /// The name of the key's namespace, or its database number.
+    pub ns: String,
+    /// The key, with backslash escapes for quotes and for bytes that are not printable ASCII. A key of more than 1 KiB
+    /// is truncated, and ends with `...`.
+    pub key: String,
+    /// The group that stores the key.
+    pub group: u32,
+    /// The type, as Redis's `TYPE` names it.
+    #[serde(rename = "type")]
+    pub kind: String,
+    /// The memory that the key uses on one replica, in bytes.
+    pub bytes: u64,
+    /// The number of elements, if the value is a collection.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub elements: Option<u64>,
+    /// For a hot key, the number of recent reads. It halves every minute.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reads: Option<u64>,
+    /// For a hot key, the number of recent writes. It halves every minute.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub writes: Option<u64>,
+}
+
 /// Cluster-wide statistics for the last hour: the response to `GET /v1/cluster/history`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -25,6 +25,7 @@ pub mod api_types;
 pub mod client_memory;
 pub mod config;
 pub mod error;
+pub mod functions;
 pub mod limits;
 pub mod metrics;
 pub mod namespace;

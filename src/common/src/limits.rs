@@ -19,7 +19,7 @@ pub const SLOW_KEPT_DEFAULT: usize = 128;
 pub const SLOW_KEPT_MAX: usize = 10_000;
 /// Maximum number of slow operations that are logged in one second. The others are counted.
 pub const SLOW_LINES_PER_SECOND_MAX: usize = 10;
-/// Maximum bytes of a slow operation's key that are logged, if keys may be logged.
+/// Maximum bytes of a slow operation's key, function name or client name that are kept.
 pub const SLOW_KEY_BYTES_MAX: usize = 128;
 /// Maximum length of the log filter, in bytes.
 pub const LOG_FILTER_BYTES_MAX: usize = 4 << 10;

@@ -6,18 +6,18 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use quorate_base::key::Key;
 use quorate_base::{GroupId, NodeId};
 use quorate_state::command::Condition;
-use quorate_state::map::{ChangeRecord, KeyEvent, Position, TtlMap};
+use quorate_state::map::{ChangeKind, ChangeRecord, KeyEvent, Position, TtlMap};
 use raft_store::ApplyObserver;
 use raft_store::types::{LeaderId, LogId};
 use tokio::sync::{Notify, watch};
 
-use crate::GroupDeps;
 use crate::eviction::Evictor;
 use crate::group_time::GroupClock;
 use crate::membership::LogFloor;
 use crate::watch::blocked_keys::BlockedKeys;
 use crate::watch::keyspace_events::KeyEventFeed;
 use crate::watch::{ChangeBuffer, ChangePosition};
+use crate::{GroupDeps, KeyStats};
 
 const NO_DEADLINE: u64 = u64::MAX;
 
@@ -25,7 +25,9 @@ const NO_DEADLINE: u64 = u64::MAX;
 #[derive(Debug)]
 pub(crate) struct AppliedState {
     pub(crate) group: GroupId,
+    node: NodeId,
     key_events: Arc<KeyEventFeed>,
+    pub(crate) key_stats: Arc<KeyStats>,
     pub(crate) clock: GroupClock,
     pub(crate) evictor: Evictor,
     pub(crate) changes: ChangeBuffer,
@@ -46,7 +48,9 @@ impl AppliedState {
     pub(crate) fn new(group: GroupId, deps: &GroupDeps) -> Arc<Self> {
         Arc::new(Self {
             group,
+            node: deps.node,
             key_events: deps.key_events.clone(),
+            key_stats: deps.key_stats.clone(),
             clock: GroupClock::new(),
             evictor: Evictor::default(),
             changes: ChangeBuffer::new(deps.changes.clone()),
@@ -83,6 +87,11 @@ impl AppliedState {
         self.version().saturating_sub(self.snapshot_version.load(Ordering::Acquire))
     }
 
+    /// Every replica applies an entry, but only the node that proposed it counts its accesses.
+    fn counts_accesses(&self, log_id: &LogId) -> bool {
+        log_id.leader_id.node_id == self.node
+    }
+
     fn update_deadline(&self, map: &TtlMap) {
         let deadline = map.next_deadline().unwrap_or(NO_DEADLINE);
         if deadline < self.deadline.swap(deadline, Ordering::AcqRel) {
@@ -115,18 +124,31 @@ impl ApplyObserver for AppliedState {
     }
 
     fn on_changes(&self, log_id: &LogId, version: u64, changes: Vec<ChangeRecord>) {
+        if self.counts_accesses(log_id) {
+            let now_s = self.key_stats.now_s();
+            for change in &changes {
+                if let ChangeKind::Put(key) = &change.kind {
+                    self.key_stats.record_write(Position::of(key), now_s);
+                }
+            }
+        }
         self.changes.add(ChangePosition::index_of(log_id.index, version), changes);
     }
 
-    fn wants_reads(&self) -> bool {
-        self.evictor.reads().is_enabled()
+    fn wants_reads(&self, log_id: &LogId) -> bool {
+        self.counts_accesses(log_id) || self.evictor.reads().is_enabled()
     }
 
     /// Without this, a key that is read only in mixed pipelines or transactions would be evicted as if it were cold.
-    fn on_reads(&self, keys: &[Key], map: &TtlMap) {
+    fn on_reads(&self, log_id: &LogId, keys: &[Key], map: &TtlMap) {
         let reads = self.evictor.reads();
+        let now_s = self.key_stats.now_s();
         for key in keys.iter().filter(|key| map.meets(key, Condition::Present)) {
-            reads.record(key.namespace(), Position::of(key), map.version());
+            let position = Position::of(key);
+            reads.record(key.namespace(), position, map.version());
+            if self.counts_accesses(log_id) {
+                self.key_stats.record_read(position, now_s);
+            }
         }
     }
 

@@ -26,6 +26,7 @@ mod apply_observer;
 mod election;
 mod eviction;
 mod group_time;
+mod key_stats;
 mod latch;
 pub mod limits;
 mod manual_repair;
@@ -56,6 +57,7 @@ use election::leadership::Leadership;
 pub use election::stall::watch_leader_progress;
 use eviction::SweepStep;
 pub use eviction::{FrequencyChunk, GroupNamespaceQuota, GroupQuotas, HotKeys, ReadReport};
+pub use key_stats::{KeyAccesses, KeyStats};
 pub use latch::{Contended, LatchId, LatchTicket};
 pub use manual_repair::{ManualRepairs, RemovedKey, SkippedCommand};
 pub use membership::{ChangeError, LogFloor, clear, stored_log_end};
@@ -130,6 +132,8 @@ pub struct GroupDeps {
     pub quiesce_after: Duration,
     /// Keyspace events, for delivery to subscribers.
     pub key_events: Arc<KeyEventFeed>,
+    /// The recent accesses to keys.
+    pub key_stats: Arc<KeyStats>,
     /// State shared by the change buffers of all groups.
     pub changes: Arc<ChangeNotifier>,
     /// The repairs that an operator recorded while the node was stopped.
@@ -315,8 +319,9 @@ impl Group {
         evictor.set_quotas(quotas, &self.map.read());
         let evicted = || self.map.read().stats().evicted_total;
         let mut before = None;
-        // Stop after a round that evicts nothing: the remaining keys are not evictable.
-        while evictor.is_over() && self.leadership.current().is_ok() && before != Some(evicted()) {
+        // A group that has nothing to evict must not append entries, or it would never quiesce.
+        let has_victims = || evictor.is_over() && evictor.has_victims(&self.map.read());
+        while self.leadership.current().is_ok() && before != Some(evicted()) && has_victims() {
             before = Some(evicted());
             if self.propose(Batch::tick()).await.is_err() {
                 return;

@@ -16,6 +16,8 @@ pub const EVICTED_PER_ENTRY_MAX: usize = 2048;
 pub const EVICTION_SAMPLE: usize = 64;
 /// Additional keys sampled for each key to evict.
 pub const EVICTION_SAMPLE_PER_KEY: usize = 8;
+/// Minimum number of lookups through the expiry index before a search for evictable keys ends with too few.
+pub const EVICTION_PROBES_MIN: usize = 1024;
 /// Number of adjacent keys sampled from each random position.
 pub const EVICTION_RUN: usize = 16;
 /// Number of changes after which a selected victim that still exists counts as a lost eviction. Evictions in
@@ -191,3 +193,7 @@ pub const CHANGE_BUFFER_BYTES_MAX: usize = 8 << 20;
 pub const CHANGES_PAGE_MAX: usize = 1024;
 /// Maximum number of latches, and of writes that wait for them, in one group.
 pub const LATCH_TICKETS_MAX: usize = 65_536;
+/// Number of keys whose recent accesses a node counts. Each takes 24 bytes.
+pub const KEY_STATS_KEYS: usize = 1 << 16;
+/// The access counts of keys halve after this many seconds.
+pub const KEY_STATS_HALF_LIFE_S: u32 = 60;

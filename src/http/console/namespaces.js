@@ -8,7 +8,7 @@ import * as format from './format.js';
 import { problemBox } from './problem.js';
 import { table } from './table.js';
 
-const EVICTIONS = ['s3-fifo', 'lru', 'lfu', 'volatile-ttl', 'volatile-lru', 'volatile-lfu', 'volatile-s3-fifo', 'none'];
+const EVICTIONS = ['volatile-s3-fifo', 'volatile-lru', 'volatile-lfu', 'volatile-ttl', 's3-fifo', 'lru', 'lfu', 'none'];
 const REPLICATIONS = [
   ['', 'sync: nothing is lost'],
   ['semi-sync', 'semi-sync: a majority that loses power loses the last writes'],

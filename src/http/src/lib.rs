@@ -51,8 +51,8 @@ pub use value_encoding::json_value;
 #[cfg(feature = "simulation")]
 pub use self::simulation_client::NodeInProcess;
 use crate::handlers::{
-    backup, batch, cluster, groups, health, invalidate, kv, locks, logs, metrics, mirror, namespaces,
-    operations, raw, redis, tokens, txn, watch,
+    backup, batch, cluster, groups, health, invalidate, key_stats, kv, locks, logs, metrics, mirror,
+    namespaces, operations, raw, redis, tokens, txn, watch,
 };
 use crate::problem::ApiError;
 
@@ -109,6 +109,7 @@ fn routes() -> Router<AppState> {
         .route("/v1/backup/schedule", get(backup::show).put(backup::set).delete(backup::delete))
         .route("/v1/import/{ns}", post(backup::import))
         .route("/v1/import/{ns}/chunks", post(backup::import_chunk))
+        .route("/v1/import/{ns}/functions", post(backup::import_functions))
         .route("/v1/locks/{ns}/{name}", get(locks::get).put(locks::put).delete(locks::delete))
         .route("/v1/invalidate", post(invalidate::post))
         .route("/v1/batch", post(batch::batch))
@@ -126,6 +127,8 @@ fn routes() -> Router<AppState> {
         .route("/v1/cluster", get(cluster::show))
         .route("/v1/cluster/init", post(cluster::init))
         .route("/v1/cluster/history", get(cluster::history))
+        .route("/v1/cluster/hot-keys", get(key_stats::hot_keys))
+        .route("/v1/cluster/big-keys", get(key_stats::big_keys))
         .route("/v1/cluster/nodes", get(cluster::nodes).post(cluster::add_node))
         .route("/v1/cluster/nodes/{node}", put(cluster::drain_node).delete(cluster::remove_node))
         .route("/v1/cluster/rebalance", get(cluster::rebalancing).put(cluster::configure_rebalancing))
@@ -140,6 +143,7 @@ fn routes() -> Router<AppState> {
         .route("/v1/cluster/groups/{group}/snapshot", post(groups::snapshot))
         .route("/v1/operations", get(operations::list))
         .route("/v1/operations/{id}", get(operations::show).delete(operations::cancel))
+        .route("/v1/cluster/slow", get(logs::show_cluster_slow))
         .route("/v1/slow", get(logs::show_slow))
         .route("/v1/log", get(logs::show_filter).put(logs::change_filter))
         .route("/livez", get(health::livez))

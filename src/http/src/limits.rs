@@ -40,5 +40,9 @@ pub const SCAN_LIMIT_DEFAULT: usize = 100;
 pub const SCAN_LIMIT_MAX: usize = 1000;
 /// How long a watch stream may continue after its node starts to shut down, or its token becomes invalid.
 pub const WATCH_ENDS_WITHIN: Duration = Duration::from_secs(5);
+/// Maximum number of arguments of `FUNCTION` in an import request.
+pub const IMPORT_FUNCTION_ARGUMENTS_MAX: usize = 3;
 /// Maximum size of an import request body, in bytes. A large value is sent in chunks, one in each request.
 pub const IMPORT_BODY_BYTES_MAX: usize = 4 << 20;
+/// Default number of keys in a report of hot or big keys.
+pub const REPORTED_KEYS_DEFAULT: usize = 20;

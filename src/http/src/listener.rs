@@ -135,7 +135,6 @@ async fn handle_connection(
         tracing::debug!(%error, "cannot set TCP_NODELAY");
     }
     let addr = stream.peer_addr().ok();
-    let remote = addr.filter(|_| routes.may_need_auth());
     let accepted = tokio::select! {
         biased;
         accepted = acceptor.accept(stream) => accepted,
@@ -148,21 +147,22 @@ async fn handle_connection(
         () = account.evicted() => {
             tracing::warn!(?addr, "disconnected an HTTP client: client buffers exceed --client-memory-max");
         }
-        () = account.scope(serve_connection(stream, remote, routes, account.clone(), stopping)) => {}
+        () = account.scope(serve_connection(stream, addr, routes, account.clone(), stopping)) => {}
     }
 }
 
 async fn serve_connection(
     stream: Stream,
-    remote: Option<SocketAddr>,
+    addr: Option<SocketAddr>,
     routes: Arc<ServedRoutes>,
     account: Arc<ClientAccount>,
     mut stopping: watch::Receiver<bool>,
 ) {
     let stream = ChargedStream::new(stream, &account);
+    let remote = addr.filter(|_| routes.may_need_auth());
     let service = service_fn(move |mut request: Request<Incoming>| {
         remote.map(|remote| request.extensions_mut().insert(RemoteAddr(remote.ip())));
-        handle_request(routes.clone(), account.clone(), request)
+        handle_request(routes.clone(), account.clone(), addr, request)
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -195,6 +195,7 @@ async fn stopped(stopping: &mut watch::Receiver<bool>) {
 async fn handle_request(
     routes: Arc<ServedRoutes>,
     account: Arc<ClientAccount>,
+    addr: Option<SocketAddr>,
     request: Request<Incoming>,
 ) -> Result<Response, Infallible> {
     let (parts, body) = request.into_parts();
@@ -208,7 +209,7 @@ async fn handle_request(
     if parts.uri.path().strip_prefix("/v1/").is_some_and(|path| path != "openapi.json") {
         routes.starting.hold_request().await;
     }
-    let mut response = routes.current().handle(Request::from_parts(parts, body)).await;
+    let mut response = routes.current().handle(Request::from_parts(parts, body), addr).await;
     // Closing an idle connection later would race with the client's next request.
     if routes.starting.node().is_some_and(Node::is_draining) {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));

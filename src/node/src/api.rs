@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use quorate_base::key::{Key, NamespaceId};
 use quorate_base::{GroupId, NodeId};
 use quorate_common::config::Config;
@@ -12,7 +13,7 @@ use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::namespace::ReplicationMode;
 use quorate_common::task_supervision::TaskMonitor;
 use quorate_common::trace;
-use quorate_common::trace::{AccessKind, Protocol, RequestStats, SlowLog, SlowLogEntry};
+use quorate_common::trace::{AccessKind, Protocol, RequestStats, SlowLog, SlowRequest};
 use quorate_group::WaitingTime;
 use quorate_net::auth::Authenticator;
 use quorate_net::limits::REQUEST_TIMEOUT_MAX;
@@ -21,12 +22,13 @@ use quorate_state::command::{Command, Condition, Encode, Invalidation, Reply};
 use quorate_state::map::{CopiedKey, KeyRef};
 use tokio::time::Instant;
 
+use crate::limits::SLOW_LOG_TIMEOUT;
 use crate::routing::router::millis_until;
 use crate::rpc::AdminRequest;
 use crate::{
-    Backups, Bootstrap, ImportCounts, KeyCount, Membership, MetricsHistory, Migration, Namespaces, Node,
-    Operations, Read, ReadOk, Rebalancer, Scan, ScanPage, Scope, Scripts, Sentinel, Status, StopError,
-    Tokens, WatchCursor, WatchSpec, Watcher, WriteOk,
+    Backups, Bootstrap, Functions, ImportCounts, KeyCount, Membership, MemoryUsage, MetricsHistory,
+    Migration, Namespaces, Node, Operations, Read, ReadOk, Rebalancer, Scan, ScanPage, Scope, Scripts,
+    Sentinel, Status, StopError, Tokens, WatchCursor, WatchSpec, Watcher, WriteOk,
 };
 
 impl Node {
@@ -373,6 +375,22 @@ impl Node {
         self.inner.storage.memory_bytes()
     }
 
+    /// Returns a breakdown of this node's memory.
+    pub fn memory_usage(&self) -> MemoryUsage {
+        self.inner.storage.memory_usage()
+    }
+
+    /// Returns whether this node's disk is too full for client writes.
+    pub fn is_disk_full(&self) -> bool {
+        self.inner.storage.disk.state().full.is_some()
+    }
+
+    /// Returns the number of data groups that have a replica on this node, and how many of them it leads.
+    pub fn replicas_and_leaderships(&self) -> [usize; 2] {
+        let storage = &self.inner.storage;
+        [storage.data_groups().count(), storage.data_groups().filter(|group| group.leads()).count()]
+    }
+
     /// Returns whether this node is at its memory limit, leads data groups, and can evict from none of them.
     pub fn is_out_of_memory(&self) -> bool {
         if self.memory_bytes() < self.config().memory_max {
@@ -402,6 +420,15 @@ impl Node {
     /// Returns the total number of keys evicted from this node's groups.
     pub fn evicted_keys(&self) -> u64 {
         self.inner.storage.data_groups().map(|group| group.map().read().stats().evicted_total).sum()
+    }
+
+    /// Returns whether writes to a namespace are on the disks of a majority before they are acknowledged. `None` stands
+    /// for all namespaces.
+    pub fn syncs_writes(&self, namespace: Option<NamespaceId>) -> bool {
+        self.inner.requests.metadata().is_some_and(|metadata| match namespace {
+            Some(namespace) => metadata.replication_of(namespace) == ReplicationMode::Sync,
+            None => !metadata.defers_syncs(),
+        })
     }
 
     /// Returns the smallest voter count among this node's data groups, or 1 if it has none.
@@ -457,6 +484,11 @@ impl Node {
         &self.inner.cluster.tokens
     }
 
+    /// Returns the function libraries.
+    pub fn functions(&self) -> &Functions {
+        &self.inner.cluster.functions
+    }
+
     /// Returns the Lua script cache.
     pub fn scripts(&self) -> &Scripts {
         &self.inner.cluster.scripts
@@ -497,43 +529,55 @@ impl Node {
         &self.inner.cluster.history
     }
 
-    /// Records a completed request in the metrics and, if it was slow, in the slow log. `request_id` is
-    /// called only for slow requests.
-    pub fn request(&self, request: CompletedRequest, request_id: impl FnOnce() -> String) {
-        let CompletedRequest { protocol, operation, elapsed: took, stats: noted, key } = request;
+    /// Returns the reports of hot and big keys.
+    pub fn key_reports(&self) -> &crate::KeyReports {
+        &self.inner.cluster.key_reports
+    }
+
+    /// Records the latency of a completed request in the metrics.
+    pub fn record_latency(&self, protocol: Protocol, stats: &RequestStats, elapsed: Duration) {
         // Requests that touch no group, such as cluster status, are not timed.
-        let Some(kind) = noted.kind else { return };
-        self.inner.requests.operations.record_latency(protocol, kind, took);
-        if self.inner.slow_log.is_slow(took) {
-            self.inner
-                .slow_log
-                .record(SlowLogEntry::new(protocol, operation, request_id(), took, &noted).with_key(key));
+        if let Some(kind) = stats.kind {
+            self.inner.requests.operations.record_latency(protocol, kind, elapsed);
         }
     }
 
     /// Returns the log of the slow requests that this node received from clients.
     pub fn slow_log(&self) -> &SlowLog {
-        &self.inner.slow_log
+        &self.inner.cluster.slow_log
+    }
+
+    /// Returns the latest slow requests of all nodes, newest first, and the nodes that did not respond.
+    ///
+    /// # Errors
+    /// Fails if this node has not joined a cluster.
+    pub async fn cluster_slow_log(&self) -> Result<(Vec<SlowRequest>, Vec<NodeId>)> {
+        let metadata = self.inner.requests.require_metadata()?;
+        let admin = &self.inner.cluster.admin;
+        let request = AdminRequest::SlowLog;
+        let nodes: Vec<NodeId> = metadata.nodes.keys().copied().collect();
+        let mut calls = Vec::with_capacity(nodes.len());
+        for &node in &nodes {
+            calls.push(admin.call_node::<Vec<SlowRequest>>(node, &request, SLOW_LOG_TIMEOUT));
+        }
+        let responses = join_all(calls).await;
+        let mut requests = Vec::new();
+        let mut unreachable = Vec::new();
+        for (node, response) in nodes.into_iter().zip(responses) {
+            match response {
+                Ok(of_node) => requests.extend(of_node),
+                Err(_) => unreachable.push(node),
+            }
+        }
+        requests.sort_by_key(|request| std::cmp::Reverse(request.entry.at_ms));
+        Ok((requests, unreachable))
     }
 }
 
-/// A completed request, as recorded in the metrics and the slow log.
-#[derive(Debug)]
-pub struct CompletedRequest {
-    /// The protocol of the request.
-    pub protocol: Protocol,
-    /// The name of the operation in the request's protocol.
-    pub operation: &'static str,
-    /// How long the request took.
-    pub elapsed: Duration,
-    /// Statistics collected while the request ran.
-    pub stats: RequestStats,
-    /// The first key of the request, if keys may be logged.
-    pub key: Option<Vec<u8>>,
-}
-
 fn trace_request(kind: AccessKind, keys: usize, first: Option<KeyRef<'_>>) {
-    let first = first.map(|key| key.user_key()).unwrap_or_default();
-    trace::record(|stats| stats.record_access(kind, keys, first.len()));
-    trace::record_key(first);
+    let first_bytes = first.map_or(0, |key| key.user_key().len());
+    trace::record(|stats| stats.record_access(kind, keys, first_bytes));
+    if let Some(key) = first {
+        trace::record_key(key.namespace(), key.user_key());
+    }
 }

@@ -58,10 +58,10 @@ mod watch;
 use std::fmt;
 use std::sync::Arc;
 
-pub use api::CompletedRequest;
 pub use backup::import::ImportCounts;
 pub use backup::{BackupStream, Backups};
 use cluster::Cluster;
+pub use cluster::key_stats::KeyReports;
 pub use cluster::metrics_history::MetricsHistory;
 pub use cluster::operation_tracker::Operations;
 pub use cluster::status::{PeerHealth, ServedSlots, Status, Topology};
@@ -69,9 +69,11 @@ pub use idempotency::IdempotencyKey;
 pub use locks::{Fence, LockAcquisition, LockInfo, LockResult, lock_key};
 pub use membership::Membership;
 pub use membership::bootstrap::Bootstrap;
-pub use metadata::namespaces::Namespaces;
+pub use metadata::functions::Functions;
+pub use metadata::namespaces::{KnownNames, Namespaces};
 pub use metadata::scripts::Scripts;
 pub use metadata::tokens::{TokenRequest, Tokens};
+pub use metrics::process::cpu_seconds;
 pub use migration::Migration;
 pub use mirror::transfer::{MirroredParts, is_mirrored_part};
 pub use mirror::{
@@ -83,7 +85,6 @@ pub use placement::groups_for;
 pub use placement::rebalance::Rebalancer;
 use quorate_common::client_memory::ClientMemory;
 pub use quorate_common::config::read_consistency::Consistency;
-use quorate_common::trace::SlowLog;
 use quorate_net::auth::Authenticator;
 use quorate_net::tls::Security;
 pub use quorate_net::transport::PeerState;
@@ -99,9 +100,9 @@ pub use routing::{ConfirmedReads, KeyCount, Scan, ScanPage, Scope};
 pub use sentinel::{Sentinel, SentinelNode, SentinelView};
 pub use shutdown::StopError;
 pub use start_progress::Starting;
-pub use storage::MemoryCharge;
 use storage::Storage;
 pub use storage::identity::stored_node;
+pub use storage::{MemoryCharge, MemoryUsage};
 use tokio::task::AbortHandle;
 pub use txn::delegation::{DelegatedProposal, Delegation};
 pub use txn::staged_writes::StagedWrites;
@@ -140,7 +141,6 @@ struct NodeInner {
     /// Read-through loaders, which fetch missing keys from the origin.
     loaders: Loaders,
     client_memory: Arc<ClientMemory>,
-    slow_log: SlowLog,
     /// Callbacks that render the metrics of the protocol adapters.
     metrics_sources: Mutex<Vec<MetricsText>>,
     /// Executes Redis commands that did not arrive over RESP.

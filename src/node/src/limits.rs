@@ -187,6 +187,24 @@ pub const LOG_MEMORY_DIVISOR: u64 = 16;
 pub fn log_memory_max(memory_max: u64) -> u64 {
     LOG_MEMORY_BYTES_MAX.min(memory_max / LOG_MEMORY_DIVISOR)
 }
+/// Maximum number of keys in a report of hot or big keys.
+pub const REPORTED_KEYS_MAX: usize = 100;
+/// Maximum number of bytes of a key that a report shows.
+pub const REPORTED_KEY_BYTES_MAX: usize = 1024;
+/// Number of its most accessed keys that each node contributes to a report of hot keys.
+pub const HOT_KEYS_PER_NODE: usize = 256;
+/// How long a report of hot keys waits for each node.
+pub const HOT_KEYS_TIMEOUT: Duration = Duration::from_secs(2);
+/// Number of entries that one step of the search for big keys examines. Writes to the group wait for one step.
+pub const BIG_KEYS_STEP_ENTRIES: usize = 8192;
+/// The search for big keys leaves the request's timeout divided by this number for its response.
+pub const BIG_KEYS_RESPONSE_DIVISOR: u32 = 10;
+/// A group that exceeds its share of memory by more than the share divided by this number reduces the quotas of the
+/// node's other groups.
+pub const SHARE_TOLERANCE_DIVISOR: u64 = 32;
+/// A group's quota is reduced by the memory that it uses beyond its share, divided by this number, so that a full node
+/// returns to equal shares.
+pub const SHARE_RETURN_DIVISOR: u64 = 16;
 /// Minimum amount of freed memory that a node releases to the OS, in bytes. It is measured as the growth of
 /// the process's memory beyond its maps and log.
 pub const MEMORY_RELEASE_BYTES_MIN: u64 = 8 << 20;
@@ -241,6 +259,10 @@ pub const DISK_RESUME_SEGMENTS: u64 = 3;
 pub const DISK_FULL_TRANSFERS_MAX: u32 = 5;
 /// How often a node checks for which groups a snapshot is due.
 pub const SNAPSHOT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a node waits for the slow logs of its peers.
+pub const SLOW_LOG_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum number of entries that one node contributes to the slow log of the cluster.
+pub const SLOW_LOG_SHARED_MAX: usize = 128;
 /// How long a node waits for its peers' responses when it builds a view of the cluster.
 pub const VIEW_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often an operation is checked while a client waits for it.
@@ -432,6 +454,10 @@ pub const TXNS_PAUSE_MIN: Duration = Duration::from_millis(25);
 pub const TXNS_PAUSE_MAX: Duration = Duration::from_millis(500);
 /// Approximate bytes of imported data per log entry.
 pub const IMPORT_CHUNK_BYTES: usize = 512 << 10;
+/// Maximum number of function libraries in a cluster.
+pub const LIBRARIES_MAX: usize = 1024;
+/// Maximum bytes of the function libraries of a cluster. Each change writes all of them.
+pub const LIBRARIES_BYTES_MAX: usize = 4 << 20;
 /// Maximum bytes of the scripts that a cluster keeps for its clients.
 pub const SCRIPTS_LOADED_BYTES_MAX: u64 = 32 << 20;
 /// How long a cluster keeps a script after it was last loaded.

@@ -11,6 +11,7 @@ use quorate_base::key::{Key, NamespaceId};
 use quorate_base::mutant;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::trace;
 use quorate_state::command::{
     Command, Condition, Content, Delete, Expiry, Rejection, Reply, Set, Touch, Txn,
 };
@@ -228,7 +229,9 @@ impl Node {
             let _ = timeout_at(until, watcher.insert(self.watch(watch, None)).begin()).await;
             return;
         };
+        let blocked_at = Instant::now();
         let _ = timeout_at(until, watcher.next()).await;
+        trace::record(|stats| stats.timings.blocked += blocked_at.elapsed());
     }
 }
 

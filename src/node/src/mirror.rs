@@ -408,8 +408,9 @@ fn command(
         left_ms => Expiry::AfterMs(left_ms.flatten().unwrap_or(0) + MIRROR_TOMBSTONE_TTL.as_millis() as u64),
     };
     let change = state.map(|_| match entry {
-        Some((entry, _)) => {
-            let (key, value, content) = (key.clone(), entry.value.clone(), entry.content.clone());
+        Some((entry, now_ms)) => {
+            let (key, value, mut content) = (key.clone(), entry.value.clone(), entry.content.clone());
+            content.shift_field_deadlines(now_ms.cast_signed().saturating_neg());
             let expiry = left_ms.flatten().map_or(Expiry::Never, Expiry::AfterMs);
             Command::Set(Set { key, value, content, expiry, condition })
         }

@@ -98,6 +98,7 @@ impl Node {
             quiesce_after: Duration::from_millis(config.quiesce_after),
             group_commit: Arc::default(),
             key_events: Arc::default(),
+            key_stats: Arc::default(),
             changes: Arc::default(),
             manual_repairs: Arc::new(identity.identity.repairs.clone()),
         };
@@ -110,7 +111,8 @@ impl Node {
             resp_cluster: advertised(&config.advertise_resp_cluster, config.resp_cluster),
         };
         let authenticator = Arc::new(authenticator(&config)?);
-        let (stored_identity, slow_log) = (identity.identity.clone(), SlowLog::new(config.slow_log));
+        let stored_identity = identity.identity.clone();
+        let slow_log = SlowLog::new(config.id, config.slow_log, config.log_keys);
         let config = Arc::new(config);
         let storage = Arc::new(Storage::new(config.clone(), deps, identity, disk));
         let requests = Arc::new(Requests::new(config, storage.clone()));
@@ -120,6 +122,7 @@ impl Node {
             authenticator: authenticator.clone(),
             security: security.clone(),
             tasks: tasks.clone(),
+            slow_log,
         };
         let cluster = Cluster::new(storage.clone(), requests.clone(), deps);
         let inner = Arc::new(NodeInner {
@@ -131,7 +134,6 @@ impl Node {
             security,
             tasks,
             client_memory,
-            slow_log,
             metrics_sources: Mutex::default(),
             redis: Arc::default(),
         });

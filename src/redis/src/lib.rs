@@ -23,5 +23,6 @@ pub mod lua;
 pub mod plan;
 pub mod protocol;
 
-/// The Redis version that this server is compatible with.
-pub const REDIS_VERSION: &str = "7.0.15";
+/// The Redis version that `HELLO`, `INFO` and scripts report. redis-py, Jedis and others disable client-side caching
+/// below this version.
+pub const REDIS_VERSION: &str = "7.4.0";

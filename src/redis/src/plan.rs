@@ -196,7 +196,7 @@ impl<T> fmt::Debug for ReplyBuilder<T> {
     }
 }
 
-/// An operation on all keys of the namespace that are visible to the connection.
+/// An operation on all keys of the namespace that are visible to the connection, or on their access statistics.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum KeyspaceOp {
     /// `SCAN`: one page of keys.
@@ -211,6 +211,17 @@ pub enum KeyspaceOp {
     Flush,
     /// `FLUSHALL`: deletes all keys of all namespaces.
     FlushAll,
+    /// `OBJECT FREQ` and `OBJECT IDLETIME`: a statistic of one key, or null if the key does not exist.
+    Accesses(Key, AccessStatistic),
+}
+
+/// A statistic of the accesses to a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AccessStatistic {
+    /// The number of recent reads and writes.
+    Frequency,
+    /// The seconds since the last read or write.
+    IdleTime,
 }
 
 /// A page of `SCAN`.

@@ -5,7 +5,7 @@ use std::fmt::Write;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicI64, AtomicU16, AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, AtomicU64, AtomicUsize};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -39,6 +39,7 @@ pub(crate) struct RespClient {
     pub(crate) database: AtomicU16,
     /// The number of commands queued for `EXEC`, or negative outside a transaction.
     pub(crate) queued: AtomicI64,
+    pub(crate) is_watching: AtomicBool,
     /// Subscription counts: channels, patterns and shard channels.
     pub(crate) subscriptions: [AtomicUsize; 3],
     close_signal: Notify,
@@ -94,6 +95,10 @@ impl RespClient {
             Ok(()) => unblocked.borrow().clone().unwrap_or(Value::NullArray),
             Err(_) => std::future::pending().await,
         }
+    }
+
+    pub(crate) fn age_seconds(&self) -> u64 {
+        self.connected_at.elapsed().as_secs()
     }
 
     pub(crate) fn is_blocked(&self) -> bool {
@@ -172,6 +177,7 @@ impl Clients {
             protocol: AtomicI64::new(quorate_redis::protocol::encode::RespVersion::Resp2.number()),
             database: AtomicU16::new(0),
             queued: AtomicI64::new(-1),
+            is_watching: AtomicBool::new(false),
             subscriptions: [const { AtomicUsize::new(0) }; 3],
             close_signal: Notify::new(),
             unblocked: watch::Sender::new(None),

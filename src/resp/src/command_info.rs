@@ -1,6 +1,6 @@
 //! The command metadata reported by `COMMAND INFO`: flags, ACL categories, tips and key specifications.
 //!
-//! The embedded table covers every Redis 7.0 command, supported or not. Key positions do not depend on the
+//! The embedded table covers every Redis 7.4 command, supported or not. Key positions do not depend on the
 //! server, and clients and proxies use them for routing.
 
 use std::collections::BTreeMap;
@@ -76,6 +76,12 @@ fn all() -> &'static BTreeMap<&'static str, CommandInfo> {
 /// Returns a command's metadata. A subcommand is named like `object|encoding`.
 pub(crate) fn by_name(name: &str) -> Option<&'static CommandInfo> {
     all().get(name)
+}
+
+/// Returns the names of all commands and subcommands, supported or not.
+#[cfg(test)]
+pub(crate) fn names() -> impl Iterator<Item = &'static str> {
+    all().keys().copied()
 }
 
 pub(crate) fn for_call(args: &[Bytes]) -> Option<&'static CommandInfo> {

@@ -85,7 +85,7 @@ pub(crate) fn keys<'a, T: AsRef<[u8]>>(spec: &Spec, args: &'a [T]) -> impl Itera
         || args.get(positions.first as usize - 1).and_then(|arg| parse_integer(arg.as_ref())).unwrap_or(0);
     let last = match positions.last {
         KeyPositions::LAST_FROM_NUMKEYS if positions.first > 0 => {
-            count().clamp(0, args.len() as i64) as i32 + positions.first - 1
+            count().clamp(0, args.len() as i64) as i32 * positions.step + positions.first - 1
         }
         last if last < 0 => args.len() as i32 + last,
         last => last,

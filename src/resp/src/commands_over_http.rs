@@ -10,6 +10,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use quorate_base::blocking;
 use quorate_base::limits::HEAVY_READ_BYTES;
+use quorate_common::trace;
 use quorate_net::auth::Caller;
 use quorate_node::{JsonCommands, KeyEventMessage, RedisCommands};
 use quorate_redis::protocol::Value;
@@ -96,7 +97,8 @@ fn rejection(frame: &Frame) -> Option<Value> {
 /// Executes commands and returns their encoded replies. Returns `None` if the client was evicted.
 async fn execute(shared: Arc<RespShared>, caller: Caller, commands: &[Frame]) -> Option<BytesMut> {
     let unspecified = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
-    let client = shared.clients(ListenerKind::Standalone).register(unspecified, unspecified);
+    let addr = trace::client().unwrap_or(unspecified);
+    let client = shared.clients(ListenerKind::Standalone).register(addr, unspecified);
     let _registration = Registration(shared.clone(), ListenerKind::Standalone, client.id);
     let mut session = Session::new(client, ListenerKind::Standalone, &shared.config);
     session.translates_errors = false;

@@ -1,4 +1,5 @@
-//! Executes the keyspace commands `SCAN`, `KEYS`, `DBSIZE`, `RANDOMKEY`, `FLUSHDB` and `FLUSHALL`.
+//! Executes the keyspace commands `SCAN`, `KEYS`, `DBSIZE`, `RANDOMKEY`, `FLUSHDB` and `FLUSHALL`, and reports the
+//! access statistics of `OBJECT`.
 //!
 //! On the standalone port they cover the whole cluster. On the cluster port they cover the groups that this
 //! node leads, because Redis Cluster clients query every node.
@@ -13,7 +14,7 @@ use quorate_node::{Node, Read, ReadOk, Scan, Scope};
 use quorate_redis::commands::glob::Glob;
 use quorate_redis::commands::keys::type_of;
 use quorate_redis::commands::keyspace::{matching, random_key_reply, scan_reply};
-use quorate_redis::plan::{Context, KeyspaceOp, ScanPlan};
+use quorate_redis::plan::{AccessStatistic, Context, KeyspaceOp, ScanPlan};
 use quorate_redis::protocol::Value;
 use quorate_state::map::ValuePart;
 use tokio::time::Instant;
@@ -36,6 +37,7 @@ pub(crate) async fn run(node: &Node, context: &Context, session: &Session, keysp
         KeyspaceOp::Random => {
             node.random_key(namespace, scope, deadline).await.map(|key| random_key_reply(key.as_ref()))
         }
+        KeyspaceOp::Accesses(key, statistic) => stored_key_statistic(node, &key, statistic, deadline).await,
         KeyspaceOp::Flush => node.flush(Some(namespace), scope, deadline).await.map(|()| Value::OK),
         KeyspaceOp::FlushAll => node.flush(None, scope, deadline).await.map(|()| Value::OK),
     };
@@ -47,6 +49,40 @@ pub(crate) fn scope(listener_kind: ListenerKind) -> Scope {
         ListenerKind::Standalone => Scope::All,
         ListenerKind::Cluster => Scope::LedHere,
     }
+}
+
+/// Returns the reply to `OBJECT FREQ` or `OBJECT IDLETIME`.
+pub(crate) async fn stored_key_statistic(
+    node: &Node,
+    key: &Key,
+    statistic: AccessStatistic,
+    deadline: Instant,
+) -> Result<Value> {
+    let consistency = Consistency::Linearizable;
+    let read = Read { key: key.clone(), consistency, max_staleness: None, part: ValuePart::Metadata };
+    match node.read_many(vec![read], deadline).await.pop().transpose()? {
+        Some(ReadOk { entry: Some(entry), time_ms, .. }) => {
+            key_statistic(node, key, statistic, time_ms.saturating_sub(entry.modified_ms)).await
+        }
+        _ => Ok(Value::Null),
+    }
+}
+
+/// Returns a statistic of an existing key, whose value was last written `unchanged_ms` ago.
+pub(crate) async fn key_statistic(
+    node: &Node,
+    key: &Key,
+    statistic: AccessStatistic,
+    unchanged_ms: u64,
+) -> Result<Value> {
+    let accesses = node.key_reports().accesses(key).await?;
+    let number = match statistic {
+        AccessStatistic::Frequency => accesses.map_or(0, |accesses| accesses.total()),
+        AccessStatistic::IdleTime => {
+            accesses.map_or(u64::MAX, |accesses| u64::from(accesses.idle_s)).min(unchanged_ms / 1000)
+        }
+    };
+    Ok(Value::count(number))
 }
 
 async fn page(node: &Node, scan: Scan, plan: ScanPlan, deadline: Instant) -> Result<Value> {

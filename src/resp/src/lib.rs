@@ -32,6 +32,7 @@ mod large_reply;
 pub mod limits;
 mod listener;
 mod metrics;
+mod monitor;
 mod pubsub;
 mod redirect;
 mod reply;
@@ -51,6 +52,7 @@ use metrics::RespMetrics;
 use pubsub::Broker;
 use quorate_common::config::Config;
 use quorate_node::{Node, Starting};
+use quorate_util::random;
 use redirect::TopologyCache;
 use scripting::ScriptScheduler;
 pub use session::ListenerKind;
@@ -80,6 +82,8 @@ struct RespShared {
     reorder_buffer: parking_lot::Mutex<commit_order::ReorderBuffer>,
     tracker: Arc<Tracker>,
     started_at: Instant,
+    /// Differs after every restart, which is how clients detect one.
+    run_id: String,
 }
 
 impl Resp {
@@ -102,6 +106,7 @@ impl Resp {
             reorder_buffer: parking_lot::Mutex::default(),
             tracker: Arc::new(Tracker::new(&memory)),
             started_at: Instant::now(),
+            run_id: format!("{:032x}{:08x}", random::bits128(), random::bits64() >> 32),
         });
         Self { shared }
     }

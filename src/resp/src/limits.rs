@@ -103,6 +103,10 @@ pub const RESP_OUTPUT_PAUSE_TIMEOUT: Duration = Duration::from_millis(200);
 pub const SUBSCRIBER_OUTPUT_BYTES_MAX: usize = 64 << 10;
 /// Maximum number of channels and patterns to which one connection subscribes.
 pub const SUBSCRIPTIONS_MAX: usize = 1 << 20;
+/// Maximum number of `MONITOR` connections on one node. Each has the queue of a subscriber.
+pub const MONITORS_MAX: usize = 16;
+/// The length, in bytes, after which the rest of a command is omitted from a `MONITOR` line.
+pub const MONITOR_LINE_BYTES_MAX: usize = 2 << 10;
 /// Maximum number of messages queued for one subscriber. With more, it is disconnected.
 pub const SUBSCRIBER_MESSAGES_MAX: usize = 1 << 17;
 /// Maximum bytes of messages queued for one subscriber: the default of Redis.
@@ -158,6 +162,8 @@ pub const RESP_INLINE_DUMP_BYTES_MAX: usize = 256 << 10;
 pub const SCRIPT_WRITE_BYTES_MAX: usize = quorate_base::limits::REPLY_BYTES_MAX;
 /// Bytes of replies after which no further script joins a batch.
 pub const SCRIPT_BATCH_REPLY_BYTES_MAX: usize = 8 << 20;
+/// The period over which `INFO` computes its `instantaneous_` rates.
+pub const RESP_RATE_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of error codes that `INFO errorstats` lists. Scripts can invent codes; further ones are
 /// counted as `ERR`.
 pub const RESP_ERROR_CODES_MAX: usize = 128;

@@ -14,9 +14,9 @@ use quorate_net::tls::{ClientAcceptor, ClientListener, Port, RESP_PLAINTEXT_ERRO
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
-use crate::limits::{RESP_KEEPALIVE, RESP_STOP_TIMEOUT};
+use crate::limits::{RESP_KEEPALIVE, RESP_RATE_INTERVAL, RESP_STOP_TIMEOUT};
 use crate::session::ListenerKind;
 use crate::{Resp, RespShared, connection};
 
@@ -63,11 +63,13 @@ impl Resp {
                 watcher.clone(),
             ))),
         };
-        tokio::pin!(stop);
+        let sampling = sample_rates(&self.shared);
+        tokio::pin!(stop, sampling);
         loop {
             tokio::select! {
                 () = &mut stop => break,
                 Some(_) = connections.join_next() => {}
+                () = &mut sampling => {}
                 stream = accept(&listener, PROTOCOL) => admit(stream, &mut connections),
             }
         }
@@ -78,6 +80,14 @@ impl Resp {
         stopping.send_replace(Some(Instant::now() + grace_period / 2));
         finish(connections, grace_period, PROTOCOL).await;
         Ok(())
+    }
+}
+
+/// Keeps the rates of `INFO` up to date. Never returns.
+async fn sample_rates(shared: &RespShared) {
+    loop {
+        shared.metrics.sample_rates(Instant::now());
+        sleep(RESP_RATE_INTERVAL).await;
     }
 }
 

@@ -25,6 +25,7 @@ use crate::limits::{
     SUBSCRIBER_BACKLOG_BYTES, SUBSCRIBER_BYTES_MAX, SUBSCRIBER_MESSAGE_BYTES_MAX, SUBSCRIBER_MESSAGES_MAX,
     SUBSCRIBER_OUTPUT_BYTES_MAX, SUBSCRIBER_STALL_TIMEOUT, SUBSCRIPTIONS_MAX,
 };
+use crate::monitor::Monitors;
 use crate::session::{ListenerKind, Session, detach_argument};
 use crate::tracking::session::INVALIDATIONS;
 
@@ -50,6 +51,8 @@ pub(crate) enum PushMessage {
     /// An invalidation of keys that the connection tracks. `None` means all keys.
     Invalidation(Option<Vec<Bytes>>),
     RedirectedInvalidation(Option<Vec<Bytes>>),
+    /// An encoded line for a `MONITOR` connection.
+    Monitored(Bytes),
 }
 
 #[derive(Debug)]
@@ -78,6 +81,7 @@ impl PushMessage {
     fn bytes(&self) -> usize {
         match self {
             Self::Published(message) => message.payload.charge.bytes(),
+            Self::Monitored(line) => line.len(),
             Self::Invalidation(keys) | Self::RedirectedInvalidation(keys) => {
                 keys.iter().flatten().map(|key| size_of::<Bytes>() + key.len()).sum()
             }
@@ -167,6 +171,7 @@ impl Mailbox {
 /// The pub/sub broker: all subscriptions on this node.
 #[derive(Debug)]
 pub(crate) struct Broker {
+    pub(crate) monitors: Monitors,
     topics: Mutex<BTreeMap<Topic, Vec<Arc<Mailbox>>>>,
     /// The recipients of keyspace notifications that were last seen catching up, by mailbox ID.
     backlogged: Mutex<BTreeMap<u64, Weak<Mailbox>>>,
@@ -178,6 +183,7 @@ pub(crate) struct Broker {
 impl Broker {
     pub(crate) fn new(memory: &Arc<ClientMemory>) -> Self {
         Self {
+            monitors: Monitors::default(),
             topics: Mutex::default(),
             backlogged: Mutex::default(),
             next_id: AtomicU64::new(0),
@@ -257,6 +263,15 @@ impl Broker {
         of_kind.map(|((_, name), mailboxes)| (name.clone(), mailboxes.len() as u64)).collect()
     }
 
+    /// Returns the numbers of channels, patterns and shard channels that have subscribers on this node.
+    pub(crate) fn topic_counts(&self) -> [usize; 3] {
+        let mut counts = [0; 3];
+        for (kind, _) in self.topics.lock().keys() {
+            counts[*kind as usize] += 1;
+        }
+        counts
+    }
+
     fn unsubscribe(&self, topic: &Topic, id: u64) {
         let mut topics = self.topics.lock();
         if let Some(mailboxes) = topics.get_mut(topic) {
@@ -276,6 +291,7 @@ pub(crate) struct Subscriptions {
     mailbox: Arc<Mailbox>,
     messages: mpsc::Receiver<QueuedMessage>,
     topic_bytes: usize,
+    is_monitor: bool,
 }
 
 impl Subscriptions {
@@ -296,7 +312,18 @@ impl Subscriptions {
             mailbox: Arc::new(mailbox),
             messages,
             topic_bytes: 0,
+            is_monitor: false,
         }
+    }
+
+    /// Makes the connection a monitor. Returns `false` if the node has too many.
+    pub(crate) fn start_monitor(&mut self) -> bool {
+        self.is_monitor = self.is_monitor || self.broker.monitors.add(&self.mailbox);
+        self.is_monitor
+    }
+
+    pub(crate) fn is_monitor(&self) -> bool {
+        self.is_monitor
     }
 
     /// Subscribes. Returns the number of subscriptions of this kind, or `None` if there are too many.
@@ -382,6 +409,9 @@ impl Subscriptions {
 
 impl Drop for Subscriptions {
     fn drop(&mut self) {
+        if self.is_monitor {
+            self.broker.monitors.remove(self.mailbox.id);
+        }
         for topic in &self.topics {
             self.broker.unsubscribe(topic, self.mailbox.id);
             self.client_counter(topic.0).fetch_sub(1, Relaxed);

@@ -4,11 +4,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use quorate_base::key::{DEFAULT_NAMESPACE, Key, NamespaceId};
 use quorate_common::client_memory::MemoryCharge;
 use quorate_common::config::{Config, Consistency};
+use quorate_common::trace::SlowRequest;
 use quorate_net::auth::{Caller, Grant};
 use quorate_redis::commands::spec::Property;
 use quorate_redis::errors;
@@ -160,6 +162,8 @@ pub(crate) struct Session {
     pub(crate) streams_replies: bool,
     /// The rest of the run's last reply.
     pub(crate) large_reply: Option<Box<LargeReply>>,
+    /// The run that left `large_reply`, and its duration so far. Encoding the rest may still make it slow.
+    pub(crate) streamed_request: Option<Box<(SlowRequest, Duration)>>,
     pub(crate) subscriptions: Option<Subscriptions>,
     /// The state of `CLIENT TRACKING`. It uses the mailbox of `subscriptions`.
     pub(crate) tracking: Option<Tracking>,
@@ -167,6 +171,8 @@ pub(crate) struct Session {
     pub(crate) has_async_write: bool,
     /// Whether the client has used `WAIT`, which disables asynchronous acknowledgement for it.
     pub(crate) uses_wait: bool,
+    /// The namespaces that the connection may have written to, for `WAITAOF`.
+    pub(crate) write_scope: WriteScope,
     /// The maximum number of commands in the next run. It is lowered while replies are large, so that fewer
     /// reads are repeated, and while memory or disk is full, so that a refused write does not fail other commands.
     pub(crate) run_commands_max: usize,
@@ -206,10 +212,12 @@ impl Session {
             blocked: None,
             streams_replies: false,
             large_reply: None,
+            streamed_request: None,
             subscriptions: None,
             tracking: None,
             has_async_write: false,
             uses_wait: false,
+            write_scope: WriteScope::None,
             value_bytes_max: config.value_max,
             consistency_default: config.resp_consistency,
         }
@@ -228,6 +236,9 @@ impl Session {
     }
 
     pub(crate) fn select(&mut self, namespace: NamespaceId) {
+        if namespace != self.namespace && self.write_scope == WriteScope::Selected {
+            self.write_scope = WriteScope::Any;
+        }
         self.namespace = namespace;
         self.client.database.store(namespace, Relaxed);
     }
@@ -272,6 +283,7 @@ impl Session {
     pub(crate) fn write_push(&mut self, message: PushMessage, broker: &Broker, out: &mut BytesMut) {
         let value = match message {
             PushMessage::Published(message) => Some(message.to_value()),
+            PushMessage::Monitored(line) => Some(Value::Encoded(line)),
             PushMessage::RedirectedInvalidation(keys) => Some(invalidation(keys, self.protocol)),
             PushMessage::Invalidation(keys) => self
                 .tracking
@@ -299,8 +311,9 @@ impl Session {
         !self.client.account.is_evicted()
     }
 
-    /// Charges the memory that the session keeps between commands.
+    /// Charges the memory that the session keeps between commands, and publishes whether it watches keys.
     pub(crate) fn charge_state(&mut self) {
+        self.client.is_watching.store(!self.watched.is_empty(), Relaxed);
         let queued = self.queue.as_ref().map_or(0, |queue| queue.bytes);
         let subscribed = self.subscriptions.as_ref().map_or(0, Subscriptions::bytes);
         let prefixes = self.tracking.as_ref().map_or(0, |tracking| tracking.prefix_bytes);
@@ -360,13 +373,14 @@ impl Session {
     }
 
     /// Authenticates the connection with a token's permissions. If its rules differ from those of the
-    /// previous token, the connection closes if it tracks keys or has a subscription that is no longer
-    /// allowed.
+    /// previous token, the connection closes if it tracks keys, is a monitor, or has a subscription that is no
+    /// longer allowed.
     pub(crate) fn sign_in(&mut self, grant: Arc<Grant>) {
         let caller = Caller::Granted(grant.clone());
         if !self.client.is_allowed(|before| before.rules() == caller.rules()) {
-            let is_allowed =
-                |topics: &Subscriptions| topics.all(|kind, name| may_subscribe(&caller, kind, name));
+            let is_allowed = |topics: &Subscriptions| {
+                !topics.is_monitor() && topics.all(|kind, name| may_subscribe(&caller, kind, name))
+            };
             if self.tracking.is_some() || !self.subscriptions.as_ref().is_none_or(is_allowed) {
                 (self.tracking, self.subscriptions, self.closing) = (None, None, true);
             }
@@ -394,6 +408,24 @@ impl Session {
         self.consistency = self.consistency_default;
         self.readonly = false;
         *self.client.name.lock() = Bytes::new();
+    }
+}
+
+/// The namespaces that a connection may have written to, from the fewest to the most.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum WriteScope {
+    /// The connection has not accessed any key.
+    None,
+    /// Only the selected namespace.
+    Selected,
+    /// The connection has switched namespaces after it accessed keys, or has run a script, `MOVE` or `COPY`.
+    Any,
+}
+
+impl WriteScope {
+    /// Widens the scope to at least `scope`.
+    pub(crate) fn include(&mut self, scope: Self) {
+        *self = scope.max(*self);
     }
 }
 

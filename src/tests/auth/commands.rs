@@ -54,7 +54,12 @@ const COMMANDS: &[(Permission, &str)] = &[
     (Permission::Scripting, "evalsha 0000000000000000000000000000000000000000 0"),
     (Permission::Scripting, "evalsha_ro 0000000000000000000000000000000000000000 0"),
     (Permission::AnyToken, "exec"),
+    (Permission::Scripting, "fcall f 0"),
+    (Permission::Scripting, "fcall_ro f 0"),
+    (Permission::Admin, "function delete x"),
     (Permission::Admin, "function flush"),
+    (Permission::Admin, "function load x"),
+    (Permission::Admin, "function restore x"),
     (Permission::AnyToken, "info"),
     (Permission::AnyToken, "multi"),
     (Permission::AnyToken, "object help"),
@@ -70,8 +75,10 @@ const COMMANDS: &[(Permission, &str)] = &[
     (Permission::AnyToken, "time"),
     (Permission::AnyToken, "unwatch"),
     (Permission::AnyToken, "wait 0 0"),
+    (Permission::AnyToken, "waitaof 0 0 0"),
     (Permission::Admin, "client list"),
     (Permission::Admin, "slowlog len"),
+    (Permission::Admin, "monitor"),
     (Permission::Admin, "client kill ID 9999"),
     (Permission::Admin, "config set hz 1"),
     (Permission::Admin, "config resetstat"),
@@ -116,6 +123,8 @@ const COMMANDS: &[(Permission, &str)] = &[
     (Permission::Write, "mset k:1 x"),
     (Permission::Write, "mset k:{1}1 x k:{1}2 y"),
     (Permission::Write, "msetnx k:{1}1 x k:{1}2 y"),
+    (Permission::Write, "msetex 2 k:{1}1 x k:{1}2 y EX 100"),
+    (Permission::Write, "delex k:1"),
     (Permission::Write, "pexpire k:1 100000"),
     (Permission::Write, "pexpireat k:1 9999999999999"),
     (Permission::Write, "psetex k:1 100000 x"),
@@ -140,6 +149,11 @@ const COMMANDS: &[(Permission, &str)] = &[
     (Permission::ReadWrite, "rename k:{1}1 k:{1}2"),
     (Permission::ReadWrite, "renamenx k:{1}1 k:{1}2"),
     (Permission::ReadWrite, "set k:1 x GET"),
+    (Permission::ReadWrite, "set k:1 x IFEQ y"),
+    (Permission::ReadWrite, "delex k:1 IFEQ y"),
+    (Permission::ReadWrite, "delifeq k:1 y"),
+    (Permission::ReadWrite, "xdelex k:t IDS 1 1-1"),
+    (Permission::ReadWrite, "xackdel k:t g IDS 1 1-1"),
     (Permission::ReadWrite, "setbit k:1 0 1"),
     (Permission::ReadAll, "dbsize"),
     (Permission::ReadAll, "keys *"),
@@ -164,7 +178,9 @@ const MORE: [(Permission, &str); 4] = [
          zrank k:z a; zrevrange k:z 0 1; zrevrangebylex k:z + -; zrevrangebyscore k:z 1 0; zrevrank k:z a; zscan k:z 0; \
          zscore k:z a; zunion 1 k:z; sort k:l; geodist k:g a b; geohash k:g a; geopos k:g a; \
          geosearch k:g frommember a byradius 1 m; georadius k:g 1 1 1 m; georadius_ro k:g 1 1 1 m; georadiusbymember k:g a 1 m; \
-         georadiusbymember_ro k:g a 1 m; pfcount k:p; bitfield k:b get u8 0; bitfield_ro k:b get u8 0; dump k:b; restore k:b 0 x",
+         georadiusbymember_ro k:g a 1 m; pfcount k:p; \
+         httl k:h fields 1 a; hpttl k:h fields 1 a; hexpiretime k:h fields 1 a; hpexpiretime k:h fields 1 a; \
+         bitfield k:b get u8 0; bitfield_ro k:b get u8 0; dump k:b; restore k:b 0 x",
     ),
     (
         Permission::ReadWrite,
@@ -172,6 +188,8 @@ const MORE: [(Permission, &str); 4] = [
          lpush k:l a b c; brpoplpush k:l k:m 1; linsert k:l before a x; lmove k:l k:m left left; lmpop 1 k:m left; lpop k:l; \
          lpushx k:l a; lrem k:l 0 a; rpushx k:l a; lset k:l 0 b; ltrim k:l 0 9; rpop k:l; rpoplpush k:m k:l; \
          hset k:h a 1; hdel k:h b; hincrby k:h a 1; hincrbyfloat k:h a 1; hmset k:h a 1; hsetnx k:h a 1; \
+         hexpire k:h 99 fields 1 b; hpexpire k:h 99 fields 1 b; hexpireat k:h 99 fields 1 b; hpexpireat k:h 99 fields 1 b; \
+         hpersist k:h fields 1 b; hgetex k:h fields 1 b; hgetdel k:h fields 1 b; hsetex k:h fields 1 b 1; \
          sadd k:s a b; smove k:s k:r a; spop k:s; srem k:s a; sdiffstore k:r k:s; sinterstore k:r k:s; sunionstore k:r k:s; \
          zadd k:z 1 a 2 b 3 c 4 d; bzmpop 1 1 k:z min; bzpopmax k:z 1; bzpopmin k:z 1; zadd k:z 1 a 2 b; zincrby k:z 1 a; \
          zmpop 1 k:z min; zpopmax k:z; zpopmin k:z; zrem k:z a; zremrangebylex k:z - +; zremrangebyrank k:z 0 1; \
@@ -229,6 +247,7 @@ const OUTSIDE_PREFIX: &[&str] = &[
     "exists k:1 k:2 z",
     "mset k:{1}1 x z{1} y",
     "msetnx k:{1}1 x z{1} y",
+    "msetex 2 k:{1}1 x z{1} y",
     "rename k:{1}1 z{1}",
     "rename z{1} k:{1}1",
     "renamenx k:{1}1 z{1}",

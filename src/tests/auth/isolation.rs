@@ -11,9 +11,9 @@ const UNRESTRICTED: &str = "acl|cat acl|whoami asking auth client|caching client
     client|getredir client|id client|info client|no-evict client|no-touch client|reply client|setinfo client|setname \
     client|trackinginfo cluster|info cluster|keyslot cluster|myid cluster|nodes cluster|replicas cluster|shards \
     cluster|slaves cluster|slots command command|count command|docs command|getkeys command|getkeysandflags \
-    command|info command|list config|get discard echo exec function|list hello info multi ping punsubscribe quit \
+    command|info command|list config|get discard echo exec hello info multi ping punsubscribe quit \
     readonly readwrite reset role select sentinel|get-master-addr-by-name sentinel|master sentinel|masters \
-    sentinel|myid sentinel|replicas sentinel|sentinels sentinel|slaves sunsubscribe time unsubscribe unwatch wait";
+    sentinel|myid sentinel|replicas sentinel|sentinels sentinel|slaves sunsubscribe time unsubscribe unwatch wait waitaof";
 
 async fn connect(secured: &AuthCluster, name: &str, rules: &[&str]) -> Redis {
     secured.redis(&secured.token(name, rules).await.1).await

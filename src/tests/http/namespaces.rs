@@ -30,15 +30,15 @@ async fn namespaces_are_created_updated_and_deleted() {
     let client = cluster.client(0);
     assert_eq!(
         get_namespace(client, "default").await["settings"]["eviction"],
-        "s3-fifo",
-        "a new cluster is a cache"
+        "volatile-s3-fifo",
+        "a new cluster evicts only keys with a TTL"
     );
     client.get("/v1/kv/sessions/a").await.problem(404, "unknown-namespace");
     let created = client.put("/v1/namespaces/sessions", r#"{"keys_max":5}"#).await.json(200);
     assert_eq!(created, json!({ "name": "sessions", "db": 1024, "settings": { "keys_max": 5 } }));
     client.put("/v1/kv/sessions/a", r#"{"value":1}"#).await.json(201);
     let found = get_namespace(client, "sessions").await;
-    assert_eq!((&found["keys"], &found["eviction"]), (&json!(1), &json!("s3-fifo")));
+    assert_eq!((&found["keys"], &found["eviction"]), (&json!(1), &json!("volatile-s3-fifo")));
     assert_eq!(found["settings"], json!({ "keys_max": 5 }));
     client.delete("/v1/namespaces/sessions").await.json(200);
     client.get("/v1/namespaces/sessions").await.problem(404, "unknown-namespace");
@@ -92,9 +92,30 @@ async fn lowered_quota_is_enforced_without_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn default_policy_refuses_writes_instead_of_evicting_keys_without_a_ttl() {
+    let cluster = Cluster::single().await;
+    let client = cluster.client(0);
+    fill(client, "default", 100, 10).await;
+    client.patch("/v1/namespaces/default", r#"{"keys_max":10}"#).await.json(200);
+    let refusal = eventually("the quota is enforced", async || {
+        let response = client.put("/v1/kv/default/new", r#"{"value":1}"#).await;
+        if response.status == 507 {
+            return Some(String::from_utf8_lossy(&response.body).into_owned());
+        }
+        client.delete("/v1/kv/default/new").await;
+        None
+    })
+    .await;
+    assert!(refusal.contains("allkeys-s3-fifo") && refusal.contains("--keys-max"), "{refusal}");
+    assert_eq!(get_namespace(client, "default").await["keys"], 100);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn full_cluster_evicts_and_replicas_stay_identical() {
     let cluster = Cluster::of_with(3, |config| config.memory_max = 8 << 20).await;
     let client = cluster.client(0);
+    client.put("/v1/namespaces/default", r#"{"eviction":"allkeys-s3-fifo"}"#).await.json(200);
     fill(client, "default", 1_500, 10_000).await;
     let found = get_namespace(client, "default").await;
     let (keys, bytes) = (found["keys"].as_u64().unwrap(), found["bytes"].as_u64().unwrap());
@@ -138,5 +159,19 @@ async fn idle_keys_expire_unless_read_through_any_node() {
     })
     .await;
     eventually("the other one is gone, too", async || left().await.is_empty().then_some(())).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_namespace_is_never_unknown_on_another_node() {
+    let cluster = Cluster::of(3).await;
+    for round in 0..30 {
+        cluster.client(round % 3).put(&format!("{NAMESPACES}/new{round}"), "{}").await.json(200);
+        let other = cluster.client((round + 1) % 3);
+        let response = other.put(&format!("/v1/kv/new{round}/a"), r#"{"value":1}"#).await;
+        if response.status != 201 {
+            response.not_applied(503, "not-ready");
+        }
+    }
     cluster.stop().await;
 }

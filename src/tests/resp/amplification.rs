@@ -16,6 +16,8 @@ const WORST_CALLS: &str = "
     append string x; decr new; decrby new 1; get string; getdel string; getex string persist; getrange string 0 -1
     getset string x; incr new; incrby new 1; incrbyfloat new 1e300; lcs string string; mget [string]; mset [new x]
     msetnx [new x]; psetex new 9000 x; set string x nx get; setex new 9 x; setnx new x; setrange new 1048575 x
+    msetex 80 [new x] ex 900; delex string ifne x; delifeq string x
+    xdelex stream delref ids 80 [1-1]; xackdel stream g acked ids 80 [1-1]
     strlen string; substr string 0 -1; bitcount string 0 9; bitfield new set u8 8388600 1; bitfield_ro string [get u8 0]
     bitop or new [short]; bitpos string 1; getbit string 0; setbit new 8388607 1; copy string new; del [string]
     dump short; exists [string]; expire string 900; expireat string 9000000000; expiretime string; keys *; move string 1
@@ -29,6 +31,10 @@ const WORST_CALLS: &str = "
     hdel hash x; hexists hash f; hget hash f; hgetall hash; hincrby hash x 1; hincrbyfloat hash x 1e300; hkeys hash
     hlen hash; hmget hash [f]; hmset hash [x x]; hrandfield hash -1000 withvalues; hscan hash 0; hset hash [x x]
     hsetnx hash x x; hstrlen hash f; hvals hash
+    hexpire hash 999 fields 1 f; hpexpire hash 999000 fields 1 f; hexpireat hash 9000000000 fields 1 f
+    hpexpireat hash 9000000000000 fields 1 f; httl hash fields 1 f; hpttl hash fields 1 f; hexpiretime hash fields 1 f
+    hpexpiretime hash fields 1 f; hpersist hash fields 1 f; hgetex hash ex 999 fields 1 f; hgetdel hash fields 1 f
+    hsetex hash ex 999 fields 1 x x
     blmove list list left right 1; blmpop 1 1 list left; blpop list 1; brpop list 1; brpoplpush list list 1; lindex list 0
     linsert list before x x; llen list; lmove list list left right; lmpop 1 list left; lpop list 9; lpos list x count 0
     lpush list [x]; lpushx list [x]; lrange list 0 -1; lrem list 0 x; lset list 0 x; ltrim list 0 -1; rpop list 9

@@ -91,7 +91,7 @@ async fn the_server_describes_itself() {
     redis.call("SET a 1").await;
     let info = redis.call("INFO").await;
     for part in
-        ["redis_version:7.0.", "redis_mode:standalone", "# Quorate", "cluster_enabled:0", "db0:keys=1"]
+        ["redis_version:7.4.0", "redis_mode:standalone", "# Quorate", "cluster_enabled:0", "db0:keys=1"]
     {
         assert!(info.contains(part), "{part} is not in {info}");
     }

@@ -175,6 +175,7 @@ async fn every_subcommand_that_is_listed_is_served() {
         let arguments = match name {
             "xgroup|create" | "xgroup|setid" => "a b 0",
             "xinfo|stream" => "a",
+            "function|flush" | "function|restore" => "sync",
             _ => "a b c d e",
         };
         let reply = redis.call(&format!("{} {arguments}", name.replace('|', " "))).await;
@@ -197,5 +198,68 @@ async fn commandstats_include_the_time_of_a_plain_set() {
     let stats = field(&mut redis, "commandstats", "cmdstat_set").await.unwrap();
     let set_us: f64 = stats.split(',').find_map(|part| part.strip_prefix("usec=")).unwrap().parse().unwrap();
     assert!(set_us > total_us / 2.0, "{set_us} of {total_us} µs");
+    cluster.stop().await;
+}
+
+/// Clients choose their options by the reported version. The expected replies are those of Redis 8.8.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_version_is_the_same_everywhere_and_its_options_work() {
+    let cluster = Cluster::single().await;
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    assert_eq!(field(&mut redis, "server", "redis_version").await.as_deref(), Some("7.4.0"));
+    assert!(redis.call("HELLO 2").await.contains(r#""version", "7.4.0""#));
+    for (command, reply) in [
+        ("EVAL return{redis.REDIS_VERSION,redis.REDIS_VERSION_NUM} 0", r#"["7.4.0", :459776]"#),
+        ("HSET h a 1 b 2", ":2"),
+        ("HSCAN h 0 NOVALUES MATCH b", r#"["0", ["b"]]"#),
+        ("SADD set a", ":1"),
+        ("SSCAN set 0 NOVALUES", "-ERR NOVALUES option can only be used in HSCAN"),
+        ("XADD s 1-1 a 1", r#""1-1""#),
+        ("XADD s 2-1 b 2", r#""2-1""#),
+        ("XREAD COUNT 5 STREAMS s missing + +", r#"[["s", [["2-1", ["b", "2"]]]]]"#),
+        ("XDEL s 2-1", ":1"),
+        ("XREAD BLOCK 0 STREAMS s +", r#"[["s", [["1-1", ["a", "1"]]]]]"#),
+        ("CLIENT KILL MAXAGE 100000 SKIPME no", ":0"),
+        ("CLIENT KILL MAXAGE 0", "-ERR maxage should be greater than 0"),
+    ] {
+        assert_eq!(redis.call(command).await, reply, "{command}");
+    }
+    // Jedis 4 reads five fields by their positions.
+    let docs = redis.call("COMMAND DOCS get").await;
+    let rest = r#""complexity", "O(1)", "history", [], "arguments", [["name", "key", "type", "string", "flags", []]]]]"#;
+    assert!(docs.ends_with(rest), "{docs}");
+    assert!(!redis.call("CONFIG GET *").await.contains("databases"));
+    assert!(redis.call("CONFIG GET * databases").await.contains("databases"));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn info_reports_resources_subscribers_and_watchers() {
+    let cluster = Cluster::single().await;
+    let address = cluster.servers[0].resp;
+    let mut subscriber = Redis::connect(address).await;
+    for command in ["SUBSCRIBE a", "SUBSCRIBE b", "PSUBSCRIBE c*"] {
+        subscriber.call(command).await;
+    }
+    let mut redis = Redis::connect(address).await;
+    assert_eq!(redis.call("WATCH a").await, "+OK");
+    for (section, name, value) in [
+        ("clients", "pubsub_clients", "1"),
+        ("clients", "watching_clients", "1"),
+        ("stats", "pubsub_channels", "2"),
+        ("stats", "pubsub_patterns", "1"),
+        ("stats", "pubsubshard_channels", "0"),
+        ("persistence", "aof_last_write_status", "ok"),
+    ] {
+        assert_eq!(field(&mut redis, section, name).await.as_deref(), Some(value), "{name}");
+    }
+    let mut number =
+        async |name: &str| -> f64 { field(&mut redis, "memory cpu", name).await.unwrap().parse().unwrap() };
+    let used = number("used_memory").await;
+    assert!(used <= number("used_memory_peak").await);
+    assert!(number("used_memory_rss").await > 0.0);
+    assert!(number("total_system_memory").await > 0.0);
+    assert!(number("used_cpu_user").await >= 0.0);
+    assert_eq!(field(&mut redis, "server", "run_id").await.unwrap().len(), 40);
     cluster.stop().await;
 }

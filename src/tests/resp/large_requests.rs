@@ -76,7 +76,7 @@ async fn evictable_value_above_the_share_of_its_group_is_refused() {
     let cluster = Cluster::single_with(|config| config.memory_max = 8 << 20).await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     assert_eq!(redis.call("SET {a}small 1").await, "+OK");
-    let reply = redis.call(&format!("SET {{a}}large {}", "v".repeat(4 << 20))).await;
+    let reply = redis.call(&format!("SET {{a}}large {} EX 600", "v".repeat(4 << 20))).await;
     assert!(reply.starts_with("-OOM") && reply.contains("4194304 bytes"), "{reply}");
     assert!(reply.contains("--memory-max"), "{reply}");
     assert_eq!(redis.call("EXISTS {a}small {a}large").await, ":1");

@@ -51,3 +51,35 @@ async fn wait_counts_no_replica_for_an_async_acknowledgement() {
     .await;
     assert_eq!(write_and_wait(&mut redis).await, ":1");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waitaof_counts_disks_only_for_writes_to_sync_namespaces() {
+    let cluster = Cluster::of(3).await;
+    let connect = || Redis::connect(cluster.servers[0].resp);
+    let mut weak = connect().await;
+    assert_eq!(weak.call("SET k v").await, "+OK");
+    assert_eq!(weak.call("WAITAOF 1 1 0").await, "[:1, :1]");
+    assert!(weak.call("WAITAOF 2 1 0").await.contains("between 0 and 1"));
+
+    cluster.client(0).put("/v1/namespaces/default", r#"{"replication_mode":"semi-sync"}"#).await.json(200);
+    eventually("the node knows the mode", || async {
+        (connect().await.call("WAITAOF 1 1 0").await == "[:0, :0]").then_some(())
+    })
+    .await;
+    let mut strong = connect().await;
+    for command in ["SET k v", "SELECT 1"] {
+        assert_eq!(weak.call(command).await, "+OK");
+        assert_eq!(weak.call("WAITAOF 1 1 0").await, "[:0, :0]");
+    }
+    for command in ["SELECT 1", "SET k v"] {
+        assert_eq!(strong.call(command).await, "+OK");
+        assert_eq!(strong.call("WAITAOF 1 1 0").await, "[:1, :1]");
+    }
+    assert_eq!(strong.call("EVAL return(1) 0").await, ":1");
+    assert_eq!(strong.call("WAITAOF 1 1 0").await, "[:0, :0]", "a script can select another database");
+
+    let mut copier = connect().await;
+    assert_eq!(copier.call("SELECT 1").await, "+OK");
+    assert_eq!(copier.call("COPY k copy DB 0").await, ":1");
+    assert_eq!(copier.call("WAITAOF 1 1 0").await, "[:0, :0]");
+}

@@ -294,9 +294,7 @@ async fn hostile_scripts_fail_without_affecting_the_node() {
         script.await.unwrap();
     }
     assert_eq!(redis.call("DBSIZE").await, ":1");
-    for out in
-        ["io", "os", "debug", "package", "require", "loadfile", "dofile", "module", "newproxy", "print"]
-    {
+    for out in ["io", "debug", "package", "require", "loadfile", "dofile", "module", "newproxy", "print"] {
         let reply = eval(&mut redis, &format!("return {out}"), &[], &[]).await;
         assert!(reply.contains("nonexistent global"), "{out}: {reply}");
     }

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use super::real_time_predecessors::largest_before;
 use super::{Kind, Reporter, is_local, latest_effect_ns, may_write, observes_absent, version};
 use crate::clock_bounds::Tolerances;
-use crate::history::{Operation, Outcome, Output};
+use crate::history::{Input, Operation, Outcome, Output};
 
 pub(super) fn check<'a>(
     operations: &[&'a Operation],
@@ -19,6 +19,7 @@ pub(super) fn check<'a>(
     }
     if let Some(late_ms) = tolerances.late_ms {
         never_late(operations, late_ms, tolerances, report);
+        never_late_without_versions(operations, late_ms, tolerances, report);
     }
 }
 
@@ -90,6 +91,38 @@ fn never_late<'a>(
         let max_ms = ttl_ms.saturating_add(tolerances.drift(*ttl_ms)).saturating_add(late_ms);
         let passed_ns = op.call_ns.saturating_sub(write.return_ns);
         if is_present && !is_local(op) && passed_ns > max_ms.saturating_mul(1_000_000) {
+            report(Kind::ExpiredLate, op, Some(write));
+        }
+    }
+}
+
+/// Like [`never_late`] for reads without a version, such as those of hash fields. The value identifies the write, whose
+/// deadline applies unless another operation may have changed it in between.
+fn never_late_without_versions<'a>(
+    operations: &[&'a Operation],
+    late_ms: u64,
+    tolerances: &Tolerances,
+    report: &mut impl Reporter<'a>,
+) {
+    let mut writers: HashMap<&str, Vec<&'a Operation>> = HashMap::new();
+    let mut others = Vec::new();
+    for &op in operations.iter().filter(|op| may_write(op) && op.input != Input::Delete) {
+        match op.input.value() {
+            Some(value) => writers.entry(value).or_default().push(op),
+            None => others.push(op),
+        }
+    }
+    for &op in operations.iter().filter(|op| !is_local(op) && version(op).is_none()) {
+        let Some(Output::Read(Some(seen))) = &op.output else { continue };
+        let Some(&[write]) = writers.get(seen.value.as_str()).map(Vec::as_slice) else { continue };
+        let Some(ttl_ms) = write.input.ttl_ms() else { continue };
+        let max_ms = ttl_ms.saturating_add(tolerances.drift(ttl_ms)).saturating_add(late_ms);
+        let passed_ns = op.call_ns.saturating_sub(latest_effect_ns(write));
+        if passed_ns > max_ms.saturating_mul(1_000_000)
+            && !others
+                .iter()
+                .any(|other| other.call_ns < op.return_ns && latest_effect_ns(other) >= write.call_ns)
+        {
             report(Kind::ExpiredLate, op, Some(write));
         }
     }

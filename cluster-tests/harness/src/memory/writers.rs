@@ -118,9 +118,10 @@ async fn write_pipeline(
     while sizes.len() < PIPELINE_COMMANDS_MAX && commands.len() < PIPELINE_BYTES {
         let size = random.random_range(VALUE_BYTES.0.ln()..VALUE_BYTES.1.ln()).exp() as usize;
         let key = format!("{:016x}", random.next_u64());
-        commands.extend(format!("*3\r\n$3\r\nSET\r\n$16\r\n{key}\r\n${size}\r\n").bytes());
+        commands.extend(format!("*5\r\n$3\r\nSET\r\n$16\r\n{key}\r\n${size}\r\n").bytes());
         commands.extend_from_slice(&text[..size]);
-        commands.extend_from_slice(b"\r\n");
+        // The default policy evicts only keys with a TTL.
+        commands.extend_from_slice(b"\r\n$2\r\nEX\r\n$5\r\n86400\r\n");
         sizes.push(size as u64);
     }
     stream.write_all(&commands).await?;

@@ -4,6 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use clap::ValueEnum;
+use quorate_checker::hash_field;
 use rand::Rng;
 use rand::rngs::StdRng;
 use serde::Serialize;
@@ -30,6 +31,8 @@ pub enum Kind {
     Batch,
     /// Synchronised bursts from all clients, mixing huge and small values.
     Bursts,
+    /// Like `ttl`, on the fields of a hash. It needs the Redis protocol.
+    Field,
 }
 
 impl Kind {
@@ -45,6 +48,7 @@ impl Kind {
             Self::Lease => "lease",
             Self::Batch => "batch",
             Self::Bursts => "bursts",
+            Self::Field => hash_field::PREFIX,
         }
     }
 
@@ -80,14 +84,15 @@ pub enum MixError {
 pub struct Mix(Vec<(Kind, u32)>);
 
 impl Mix {
-    /// Every kind, equally often.
+    /// Every kind that the HTTP API supports, equally often.
     pub fn all() -> Self {
-        Self(Kind::value_variants().iter().map(|kind| (*kind, 1)).collect())
+        Self::matching(|kind| kind != Kind::Field)
     }
 
-    /// Keeps only the kinds that match. Falls back to registers if none does.
-    pub(super) fn only(self, predicate: impl Fn(Kind) -> bool) -> Self {
-        let kinds: Vec<_> = self.0.into_iter().filter(|(kind, _)| predicate(*kind)).collect();
+    /// The kinds that match, equally often. Falls back to registers if none does.
+    pub(super) fn matching(predicate: impl Fn(Kind) -> bool) -> Self {
+        let kinds = Kind::value_variants().iter().filter(|kind| predicate(**kind));
+        let kinds: Vec<_> = kinds.map(|kind| (*kind, 1)).collect();
         if kinds.is_empty() { Self::default() } else { Self(kinds) }
     }
 

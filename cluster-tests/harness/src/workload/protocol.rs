@@ -23,14 +23,19 @@ pub enum Protocol {
 
 impl Protocol {
     /// Whether this protocol supports a workload kind. The Redis protocol reports neither versions, which
-    /// lock renewal needs, nor group time, which deadline checks need.
+    /// lock renewal needs, nor group time, which exact deadline checks need. The deadlines of hash fields are
+    /// therefore checked against real time only.
     pub fn supports(self, kind: Kind) -> bool {
-        self == Self::Http || !matches!(kind, Kind::Ttl | Kind::Lease)
+        match kind {
+            Kind::Ttl | Kind::Lease => self == Self::Http,
+            Kind::Field => self != Self::Http,
+            _ => true,
+        }
     }
 
     /// All supported workload kinds, with equal weights.
     pub fn all(self) -> Mix {
-        Mix::all().only(|kind| self.supports(kind))
+        Mix::matching(|kind| self.supports(kind))
     }
 
     /// A client without connections.

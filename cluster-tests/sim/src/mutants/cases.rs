@@ -78,6 +78,7 @@ pub(super) const CASES: [Case; Mutant::ALL.len() - NOT_SIMULATED.len()] = [
     case(Mutant::JoinReadIndexRequest, 40, Profile::FollowerReads),
     case(Mutant::ExposePartialValue, 10, Profile::Chunks),
     case(Mutant::ForgetCollectionChanges, 40, Profile::Chunks),
+    case(Mutant::SnapshotForgetsFieldDeadlines, 20, Profile::Snapshots),
 ];
 
 /// Every profile that a case may use.

@@ -141,6 +141,8 @@ catalogue! {
         "a staged value counts as complete without the contents of its last chunk",
     53 ForgetCollectionChanges "forget-collection-changes"
         "a slot migration misses the changes to a large collection that it has already copied",
+    54 SnapshotForgetsFieldDeadlines "snapshot-forgets-field-deadlines"
+        "a snapshot stores hashes without the deadlines of their fields",
 }
 
 impl Mutant {
@@ -181,6 +183,6 @@ mod tests {
             assert_eq!(mutant.number().to_string().parse(), Ok(mutant));
         }
         assert_eq!("0".parse::<Mutant>(), Err(UnknownMutant("0".to_owned())));
-        assert!(Mutant::ALL.iter().map(|mutant| mutant.number()).eq(1..=53));
+        assert!(Mutant::ALL.iter().map(|mutant| mutant.number()).eq(1..=54));
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! | Frame | Contents |
 //! |---|---|
-//! | head | JSON: the cluster, the time, and the namespaces |
+//! | head | JSON: the cluster, the time, the namespaces and the function libraries |
 //! | page | [`BackupRecord`]s in slot order, compressed |
 //! | end | JSON: the number of keys |
 //! | failure | JSON: why the backup is incomplete |
@@ -31,7 +31,7 @@ mod tests;
 pub use import_chunk::ImportChunk;
 pub use page::{BackupKey, BackupPage, BackupRecord, PageReader, PageWriter, Unchanged, count_keys};
 
-const MAGIC: &[u8] = b"QBAK\x02";
+const MAGIC: &[u8] = b"QBAK\x03";
 const HEADER_BYTES: usize = 1 + 3 * size_of::<u32>();
 
 /// One frame of a backup.

@@ -1,15 +1,17 @@
 //! Collection command dispatch: the command table, and a command bound to its arguments.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_varint};
 use quorate_base::limits::{HEAVY_READ_ARGUMENTS, HEAVY_READ_BYTES, VALUE_BYTES_CEILING};
 
 use super::selection::{Selection, Selector};
-use super::stream::{entries, groups, info};
+use super::stream::{delete, entries, groups, info};
 use super::zset::commands;
 use super::{
-    Collection, CollectionKind, CollectionReply, Dict, EntryStream, PagedList, SortedSet, geo, hash, list,
-    set,
+    Collection, CollectionKind, CollectionReply, Dict, EntryStream, Hash, PagedList, SortedSet, geo, hash,
+    hash_expiry, list, set,
 };
 use crate::command::{Growth, Rejection};
 use crate::reply_budget::ReplyBudget;
@@ -25,6 +27,8 @@ pub struct CollectionCommand {
     handler: Handler,
     /// The seed or timestamp, if any, that the proposing node must append to the client's arguments.
     pub implicit_argument: Option<ImplicitArgument>,
+    /// Whether the command sets or returns field deadlines; see [`CollectionCall::at`].
+    pub(super) uses_group_time: bool,
     /// How the command may increase memory use, if it is a write.
     growth: Growth,
     /// Returns whether Redis reports `WRONGTYPE` for these arguments before an argument error that it also reports
@@ -51,8 +55,8 @@ pub enum ImplicitArgument {
 /// Stored data that the command returns or duplicates is charged to the budget.
 #[derive(Debug)]
 pub(super) enum Handler {
-    ReadHash(fn(&Dict, &[Bytes], &mut ReplyBudget) -> CommandResult),
-    WriteHash(fn(&mut Dict, &[Bytes], &mut ReplyBudget) -> CommandResult),
+    ReadHash(fn(&Hash, &[Bytes], &mut ReplyBudget) -> CommandResult),
+    WriteHash(fn(&mut Hash, &[Bytes], &mut ReplyBudget) -> CommandResult),
     ReadList(fn(&PagedList, &[Bytes], &mut ReplyBudget) -> CommandResult),
     WriteList(fn(&mut PagedList, &[Bytes], &mut ReplyBudget) -> CommandResult),
     ReadSet(fn(&Dict, &[Bytes], &mut ReplyBudget) -> CommandResult),
@@ -63,13 +67,15 @@ pub(super) enum Handler {
     WriteStream(fn(&mut EntryStream, &[Bytes], &mut ReplyBudget) -> CommandResult),
 }
 
-const FAMILIES: [&[CollectionCommand]; 8] = [
+const FAMILIES: [&[CollectionCommand]; 10] = [
     geo::COMMANDS,
     hash::COMMANDS,
+    hash_expiry::COMMANDS,
     list::COMMANDS,
     set::COMMANDS,
     commands::COMMANDS,
     entries::COMMANDS,
+    delete::COMMANDS,
     groups::COMMANDS,
     info::COMMANDS,
 ];
@@ -80,6 +86,7 @@ impl CollectionCommand {
             name,
             handler,
             implicit_argument: None,
+            uses_group_time: false,
             growth: Growth::Data,
             checks_type_first: |_| false,
             accepts: |_| false,
@@ -94,6 +101,7 @@ impl CollectionCommand {
     }
 
     /// Marks a command with which consumers drain a stream. It adds pending entries, so it does need memory.
+    /// The same holds for a command that lets fields expire.
     pub(super) const fn consuming(self) -> Self {
         Self { growth: Growth::Metadata, ..self }
     }
@@ -104,6 +112,11 @@ impl CollectionCommand {
 
     pub(super) const fn with_wall_clock(self) -> Self {
         Self { implicit_argument: Some(ImplicitArgument::WallClock), ..self }
+    }
+
+    /// Marks a command on field deadlines. Its planner has validated the arguments.
+    pub(super) const fn with_group_time(self) -> Self {
+        Self { uses_group_time: true, accepts: |_| true, ..self }
     }
 
     pub(super) const fn checks_type_first(self, checks_type_first: fn(&[Bytes]) -> bool) -> Self {
@@ -196,6 +209,15 @@ impl CollectionCall {
             Ok(_) | Err(Rejection::Missing | Rejection::InvalidState(_)) => Ok(call),
             Err(error) => Err(error),
         }
+    }
+
+    /// Returns the call to execute at group time `now_ms`. A write that needs the time gets it as its last argument.
+    pub(crate) fn at(&self, now_ms: u64) -> Cow<'_, Self> {
+        let mut call = Cow::Borrowed(self);
+        if self.command.uses_group_time && self.command.is_write() {
+            call.to_mut().arguments.push(Bytes::copy_from_slice(&now_ms.to_le_bytes()));
+        }
+        call
     }
 
     /// Executes a read-only command. `None` means that the key does not exist.

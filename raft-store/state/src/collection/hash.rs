@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::arguments::{Sampler, arity_error, count_and_option, exactly, integer, redis_error, syntax_error};
 use super::dispatch::{CollectionCommand, CommandResult, Handler};
 use super::selection::{Projection, Selection};
-use super::{CollectionReply, Dict, NameAndValue};
+use super::{CollectionReply, Dict, Hash, NameAndValue};
 use crate::command::{Rejection, decimal_sum, parse_integer};
 use crate::reply_budget::ReplyBudget;
 
@@ -31,16 +31,16 @@ pub(super) const COMMANDS: &[CollectionCommand] = &[
     CollectionCommand::new("hscan", Handler::ReadHash(hscan)).scanning(),
 ];
 
-fn hset(hash: &mut Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
+fn hset(hash: &mut Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     put_all(hash, arguments, "hset").map(CollectionReply::count)
 }
 
-fn hmset(hash: &mut Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
+fn hmset(hash: &mut Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     put_all(hash, arguments, "hmset").map(|_| CollectionReply::Done)
 }
 
 /// Sets the field-value pairs in `arguments`, and returns the number of new fields.
-fn put_all(hash: &mut Dict, arguments: &[Bytes], command: &str) -> Result<usize, Rejection> {
+fn put_all(hash: &mut Hash, arguments: &[Bytes], command: &str) -> Result<usize, Rejection> {
     if !are_pairs(arguments) {
         return Err(arity_error(command));
     }
@@ -51,25 +51,25 @@ fn are_pairs(arguments: &[Bytes]) -> bool {
     !arguments.is_empty() && arguments.len().is_multiple_of(2)
 }
 
-fn hsetnx(hash: &mut Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
+fn hsetnx(hash: &mut Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     let [field, value] = exactly(arguments)?;
-    Ok(CollectionReply::flag(hash.insert_if_absent(field, value)))
+    Ok(CollectionReply::flag(hash.fields.insert_if_absent(field, value)))
 }
 
-fn hdel(hash: &mut Dict, fields: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
+fn hdel(hash: &mut Hash, fields: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     Ok(CollectionReply::count(hash.remove_all(fields)))
 }
 
-fn hincrby(hash: &mut Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
+fn hincrby(hash: &mut Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     let [field, by] = exactly(arguments)?;
     let (by, value) = (integer(by)?, hash.get(field).map_or(Some(0), parse_integer));
     let value = value.ok_or_else(|| redis_error("hash value is not an integer"))?;
     let sum = value.checked_add(by).ok_or(Rejection::Overflow)?;
-    hash.insert(field, sum.to_string().as_bytes());
+    hash.fields.insert(field, sum.to_string().as_bytes());
     Ok(CollectionReply::Int(sum))
 }
 
-fn hincrbyfloat(hash: &mut Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
+fn hincrbyfloat(hash: &mut Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     let [field, by] = exactly(arguments)?;
     // Validate the increment first, to distinguish an invalid argument from an invalid stored value.
     decimal_sum(b"0", by).map_err(|error| match error {
@@ -81,25 +81,25 @@ fn hincrbyfloat(hash: &mut Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> Co
         Rejection::Overflow => redis_error("increment would produce NaN or Infinity"),
         error => error,
     })?;
-    hash.insert(field, sum.as_bytes());
+    hash.fields.insert(field, sum.as_bytes());
     Ok(CollectionReply::Bytes(sum.into()))
 }
 
-fn hget(hash: &Dict, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
+fn hget(hash: &Hash, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
     let [field] = exactly(arguments)?;
     value_of(hash, field, budget)
 }
 
-fn hmget(hash: &Dict, fields: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
+fn hmget(hash: &Hash, fields: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
     let values = fields.iter().map(|field| value_of(hash, field, budget));
     Ok(CollectionReply::List(values.collect::<Result<_, _>>()?))
 }
 
-fn value_of(hash: &Dict, field: &[u8], budget: &mut ReplyBudget) -> CommandResult {
+pub(super) fn value_of(hash: &Hash, field: &[u8], budget: &mut ReplyBudget) -> CommandResult {
     hash.get(field).map_or(Ok(CollectionReply::Null), |value| CollectionReply::copy(value, budget))
 }
 
-fn hgetall(hash: &Dict, _: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
+fn hgetall(hash: &Hash, _: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
     Ok(CollectionReply::Map(hash.iter().map(|pair| pair_reply(pair, budget)).collect::<Result<_, _>>()?))
 }
 
@@ -110,29 +110,29 @@ fn pair_reply(
     Ok((CollectionReply::copy(field, budget)?, CollectionReply::copy(value, budget)?))
 }
 
-fn hkeys(hash: &Dict, _: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
+fn hkeys(hash: &Hash, _: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
     CollectionReply::copy_all(hash.iter().map(|(field, _)| field), budget).map(CollectionReply::List)
 }
 
-fn hvals(hash: &Dict, _: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
+fn hvals(hash: &Hash, _: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
     CollectionReply::copy_all(hash.iter().map(|(_, value)| value), budget).map(CollectionReply::List)
 }
 
-fn hlen(hash: &Dict, _: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
+fn hlen(hash: &Hash, _: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     Ok(CollectionReply::count(hash.len()))
 }
 
-fn hstrlen(hash: &Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
+fn hstrlen(hash: &Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     let [field] = exactly(arguments)?;
     Ok(CollectionReply::count(hash.get(field).map_or(0, <[u8]>::len)))
 }
 
-fn hexists(hash: &Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
+fn hexists(hash: &Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     let [field] = exactly(arguments)?;
     Ok(CollectionReply::flag(hash.contains(field)))
 }
 
-fn hrandfield(hash: &Dict, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
+fn hrandfield(hash: &Hash, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
     let (mut sampler, arguments) = Sampler::from_last_argument(arguments)?;
     let (count, with_values) = count_and_option(arguments, "withvalues")?;
     let Some(count) = count else {
@@ -149,7 +149,7 @@ fn hrandfield(hash: &Dict, arguments: &[Bytes], budget: &mut ReplyBudget) -> Com
 }
 
 /// `HSCAN` with a cursor and a count. Replies with the next cursor and a list of fields and values.
-fn hscan(hash: &Dict, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
+fn hscan(hash: &Hash, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
     scan(hash, arguments, |(field, value)| CollectionReply::copy_all([field, value], budget))
 }
 

@@ -14,6 +14,8 @@ mod dict;
 mod dispatch;
 mod geo;
 mod hash;
+mod hash_expiry;
+mod hash_fields;
 mod list;
 pub(crate) mod paged_list;
 mod parts;
@@ -30,6 +32,7 @@ pub use combine::{Aggregate, Combination, MemberScore, Members, SetOperation};
 pub use dict::{Dict, NameAndValue};
 pub use dispatch::{CollectionCall, CollectionCommand, ImplicitArgument};
 pub use geo::GeoPosition;
+pub use hash_fields::Hash;
 pub use paged_list::PagedList;
 use quorate_base::codec::{DecodeError, Decoder};
 use quorate_base::limits::DRY_RUN_REPLY_BYTES_MAX;
@@ -47,7 +50,7 @@ use crate::reply_budget::ReplyBudget;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Collection {
     /// A hash: fields with values.
-    Hash(Dict),
+    Hash(Hash),
     /// A list: a sequence of elements.
     List(PagedList),
     /// A set of unique members.
@@ -89,6 +92,8 @@ const SORTED_SET: u8 = 3;
 const STREAM: u8 = 4;
 /// Set in the type tag if a dictionary is ordered by hash, or if a sorted set has a score dictionary.
 const IS_HASHED: u8 = 0x80;
+/// The type tag of a hash in which some fields have a deadline.
+const HASH_WITH_DEADLINES: u8 = 5;
 
 impl CollectionKind {
     /// Returns the type name, as reported by Redis's `TYPE`.
@@ -105,7 +110,7 @@ impl CollectionKind {
     /// Returns an empty collection of this type.
     pub fn empty(self) -> Collection {
         match self {
-            Self::Hash => Collection::Hash(Dict::default()),
+            Self::Hash => Collection::Hash(Hash::default()),
             Self::List => Collection::List(PagedList::default()),
             Self::Set => Collection::Set(Dict::default()),
             Self::SortedSet => Collection::SortedSet(SortedSet::default()),
@@ -129,7 +134,7 @@ impl Collection {
     /// Returns the number of fields, elements, members or entries.
     pub fn len(&self) -> usize {
         match self {
-            Self::Hash(dict) | Self::Set(dict) => dict.len(),
+            Self::Hash(Hash { fields: dict, .. }) | Self::Set(dict) => dict.len(),
             Self::List(items) => items.len(),
             Self::SortedSet(set) => set.len(),
             Self::Stream(stream) => stream.len(),
@@ -149,6 +154,7 @@ impl Collection {
     pub fn encoding(&self) -> &'static str {
         match self {
             Self::Hash(dict) if dict.is_hashed() => "hashtable",
+            Self::Hash(hash) if hash.deadlines.is_some() => "listpackex",
             Self::SortedSet(set) if set.scores.is_some() => "skiplist",
             Self::Hash(_) | Self::SortedSet(_) => "listpack",
             Self::List(_) => "quicklist",
@@ -163,6 +169,10 @@ impl Collection {
         let (mut copy, mut budget) = (self.clone(), ReplyBudget::new(DRY_RUN_REPLY_BYTES_MAX));
         let mut last = None;
         for call in calls {
+            // The caller has its own clock.
+            if call.command.uses_group_time {
+                return None;
+            }
             last = Some(call.apply(&mut copy, &mut budget).ok()?.0);
             if copy.is_empty() {
                 return None;
@@ -190,7 +200,7 @@ impl Collection {
     /// Returns the list that has one item for each element, in the order of range reads.
     fn elements(&self) -> &PagedList {
         match self {
-            Self::Hash(dict) | Self::Set(dict) => &dict.items,
+            Self::Hash(Hash { fields: dict, .. }) | Self::Set(dict) => &dict.items,
             Self::List(items) => items,
             Self::SortedSet(set) => &set.order,
             Self::Stream(stream) => &stream.entries,
@@ -218,7 +228,8 @@ impl Collection {
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let (tag, is_hashed) = match self {
-            Self::Hash(dict) => (HASH, dict.is_hashed()),
+            Self::Hash(hash) if hash.deadlines.is_some() => (HASH_WITH_DEADLINES, hash.is_hashed()),
+            Self::Hash(hash) => (HASH, hash.is_hashed()),
             Self::List(_) => (LIST, false),
             Self::Set(dict) => (SET, dict.is_hashed()),
             Self::SortedSet(set) => (SORTED_SET, set.scores.is_some()),
@@ -234,7 +245,8 @@ impl Collection {
         let is_hashed = tag & IS_HASHED != 0;
         let dict = |items| Dict { items, is_hashed };
         let collection = match tag & !IS_HASHED {
-            HASH => Self::Hash(dict(PagedList::decode(input)?)),
+            HASH => Self::Hash(dict(PagedList::decode(input)?).into()),
+            HASH_WITH_DEADLINES => Self::Hash(Hash::decode_with_deadlines(input, is_hashed)?),
             LIST if !is_hashed => Self::List(PagedList::decode(input)?),
             SET => Self::Set(dict(PagedList::decode(input)?)),
             SORTED_SET => {
@@ -263,21 +275,28 @@ impl Collection {
 
     fn lists(&self) -> impl Iterator<Item = &PagedList> {
         let (lists, stream_lists) = match self {
-            Self::Hash(dict) | Self::Set(dict) => ([Some(&dict.items), None], None),
-            Self::List(items) => ([Some(items), None], None),
-            Self::SortedSet(set) => {
-                ([Some(&set.order), set.scores.as_ref().map(|scores| &scores.items)], None)
+            Self::Hash(hash) => {
+                let scored = hash.deadlines.as_ref().map(|deadlines| &deadlines.scored);
+                let scores = scored.and_then(|set| set.scores.as_ref()).map(|scores| &scores.items);
+                ([Some(&hash.fields.items), scored.map(|set| &set.order), scores], None)
             }
-            Self::Stream(stream) => ([None, None], Some(stream.lists())),
+            Self::Set(dict) => ([Some(&dict.items), None, None], None),
+            Self::List(items) => ([Some(items), None, None], None),
+            Self::SortedSet(set) => {
+                ([Some(&set.order), set.scores.as_ref().map(|scores| &scores.items), None], None)
+            }
+            Self::Stream(stream) => ([None, None, None], Some(stream.lists())),
         };
         lists.into_iter().flatten().chain(stream_lists.into_iter().flatten())
     }
 
-    /// Returns the header that is serialised before the lists. It is empty except for streams.
+    /// Returns the header that is serialised before the lists. It is empty except for streams and field deadlines.
     fn header(&self) -> Vec<u8> {
         let mut header = Vec::new();
-        if let Self::Stream(stream) = self {
-            stream.encode_header(&mut header);
+        match self {
+            Self::Stream(stream) => stream.encode_header(&mut header),
+            Self::Hash(Hash { deadlines: Some(deadlines), .. }) => deadlines.encode_header(&mut header),
+            _ => {}
         }
         header
     }

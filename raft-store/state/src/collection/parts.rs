@@ -2,17 +2,22 @@
 //!
 //! The invariants of a list refer only to earlier lists, so each item can be checked when it arrives.
 
-use super::{Collection, Dict, PagedList, SortedSet};
+use super::{Collection, Dict, Hash, PagedList, SortedSet};
 
 impl Collection {
     /// Returns the lists in the order of their transfer.
     pub(crate) fn parts(&self) -> Vec<&PagedList> {
         match self {
-            Self::Hash(dict) | Self::Set(dict) => vec![&dict.items],
-            Self::List(items) => vec![items],
-            Self::SortedSet(set) => {
-                set.scores.iter().map(|scores| &scores.items).chain([&set.order]).collect()
+            Self::Hash(Hash { fields, deadlines }) => {
+                let mut parts = vec![&fields.items];
+                if let Some(deadlines) = deadlines {
+                    parts.extend(deadlines.scored.parts());
+                }
+                parts
             }
+            Self::Set(dict) => vec![&dict.items],
+            Self::List(items) => vec![items],
+            Self::SortedSet(set) => set.parts(),
             Self::Stream(stream) => stream.groups.lists.iter().chain([&stream.entries]).collect(),
         }
     }
@@ -20,11 +25,16 @@ impl Collection {
     /// Like [`Self::parts`]. The caller is responsible for the invariants.
     pub(crate) fn parts_mut(&mut self) -> Vec<&mut PagedList> {
         match self {
-            Self::Hash(dict) | Self::Set(dict) => vec![&mut dict.items],
-            Self::List(items) => vec![items],
-            Self::SortedSet(SortedSet { order, scores }) => {
-                scores.iter_mut().map(|scores| &mut scores.items).chain([order]).collect()
+            Self::Hash(Hash { fields, deadlines }) => {
+                let mut parts = vec![&mut fields.items];
+                if let Some(deadlines) = deadlines {
+                    parts.extend(deadlines.scored.parts_mut());
+                }
+                parts
             }
+            Self::Set(dict) => vec![&mut dict.items],
+            Self::List(items) => vec![items],
+            Self::SortedSet(set) => set.parts_mut(),
             Self::Stream(stream) => {
                 let stream = &mut **stream;
                 stream.groups.lists.iter_mut().chain([&mut stream.entries]).collect()
@@ -51,12 +61,12 @@ impl Collection {
     /// belong to the last list.
     pub(crate) fn discard_checked(&mut self) -> (usize, usize) {
         let list = match self {
-            Self::Hash(Dict { items, is_hashed: true })
+            Self::Hash(Hash { fields: Dict { items, is_hashed: true }, deadlines: None })
             | Self::Set(Dict { items, is_hashed: true })
             | Self::SortedSet(SortedSet { order: items, scores: Some(_) })
             | Self::List(items) => items,
             Self::Stream(stream) => &mut stream.entries,
-            // Each element of a small collection is compared with all others.
+            // Each element of a small collection is compared with all others, and each deadline with the fields.
             Self::Hash(_) | Self::Set(_) | Self::SortedSet(_) => return (0, 0),
         };
         let count = list.len().saturating_sub(1);
@@ -71,5 +81,15 @@ impl Collection {
         let growth =
             self.parts().last().map_or(0, |list| list.encoded_len_with(count, bytes) - list.encoded_len());
         self.encoded_len() + growth
+    }
+}
+
+impl SortedSet {
+    fn parts(&self) -> Vec<&PagedList> {
+        self.scores.iter().map(|scores| &scores.items).chain([&self.order]).collect()
+    }
+
+    fn parts_mut(&mut self) -> Vec<&mut PagedList> {
+        self.scores.iter_mut().map(|scores| &mut scores.items).chain([&mut self.order]).collect()
     }
 }

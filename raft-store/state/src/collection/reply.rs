@@ -7,6 +7,9 @@ use quorate_base::limits::COLLECTION_REPLY_DEPTH_MAX;
 use crate::command::Rejection;
 use crate::reply_budget::ReplyBudget;
 
+/// The first byte of an encoded [`CollectionReply::Deadlines`].
+const DEADLINES: u8 = 20;
+
 /// A reply, or an element of an aggregate reply.
 #[derive(Debug, Clone, PartialEq)]
 pub enum CollectionReply {
@@ -30,6 +33,8 @@ pub enum CollectionReply {
     Map(Vec<(Self, Self)>),
     /// An ordered list of pairs, such as members with their scores.
     Pairs(Vec<(Self, Self)>),
+    /// The deadlines of hash fields in ms of group time, or Redis's negative code for a field that has none.
+    Deadlines(Vec<i64>),
     /// An error: the command was rejected.
     Rejected(Rejection),
 }
@@ -80,6 +85,18 @@ impl CollectionReply {
         input.finish().map(|()| reply)
     }
 
+    /// Converts the deadlines in an encoded reply to a clock that is ahead by `by_ms`.
+    pub(crate) fn shift_encoded(encoded: &mut Bytes, by_ms: i64) {
+        if encoded.first() == Some(&DEADLINES)
+            && let Ok(Self::Deadlines(mut deadlines)) = Self::decode(encoded.clone())
+        {
+            for deadline in deadlines.iter_mut().filter(|deadline| **deadline >= 0) {
+                *deadline = deadline.saturating_add(by_ms).max(0);
+            }
+            *encoded = Self::Deadlines(deadlines).encode();
+        }
+    }
+
     fn put(&self, out: &mut Vec<u8>) {
         match self {
             Self::Done => out.push(0),
@@ -101,6 +118,10 @@ impl CollectionReply {
             Self::Set(elements) => put_all(out, 7, elements),
             Self::Map(pairs) => put_pairs(out, 8, pairs),
             Self::Pairs(pairs) => put_pairs(out, 9, pairs),
+            Self::Deadlines(deadlines) => {
+                out.push(DEADLINES);
+                put_value(out, deadlines);
+            }
             Self::Rejected(rejection) => {
                 out.push(10);
                 put_value(out, rejection);
@@ -125,6 +146,7 @@ impl CollectionReply {
             7 => Self::Set(all(input, element)?),
             8 => Self::Map(all(input, pair)?),
             9 => Self::Pairs(all(input, pair)?),
+            DEADLINES => Self::Deadlines(input.value()?),
             10 => Self::Rejected(input.value()?),
             value => {
                 return Err(DecodeError::Unknown { what: "collection reply tag", value: value.into() });
@@ -166,6 +188,7 @@ mod tests {
             || vec![CollectionReply::Null, CollectionReply::NullArray, CollectionReply::Bytes("x".into())];
         for reply in [
             CollectionReply::Done,
+            CollectionReply::Deadlines(vec![-2, 1 << 40]),
             CollectionReply::List(elements()),
             CollectionReply::Set(elements()),
             CollectionReply::Map(vec![(one.clone(), two.clone())]),

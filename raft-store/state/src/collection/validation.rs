@@ -22,6 +22,10 @@ impl Collection {
     /// Checks the items of one of [`Self::parts`] from index `start` on. All earlier items and lists must be valid.
     pub(crate) fn check_items(&self, list: usize, start: usize) -> Result<(), DecodeError> {
         match self {
+            Self::Hash(hash) if list > 0 => require(
+                hash.are_deadlines_valid_from(list, start),
+                "hash: a deadline is malformed, duplicate, out of order or without a field",
+            ),
             Self::Hash(fields) => {
                 require(fields.is_valid_from(start), "hash: a field is malformed, duplicate or out of order")
             }
@@ -53,7 +57,15 @@ impl Collection {
         require(!self.is_empty(), "collection: it is empty")?;
         let len = self.len() + discarded;
         match self {
-            Self::Hash(_) | Self::Set(_) | Self::List(_) => Ok(()),
+            Self::Hash(hash) => {
+                let Some(deadlines) = &hash.deadlines else { return Ok(()) };
+                let set = &deadlines.scored;
+                require(
+                    !set.is_empty() && set.scores.as_ref().is_none_or(|scores| scores.len() == set.len()),
+                    "hash: a deadline is missing",
+                )
+            }
+            Self::Set(_) | Self::List(_) => Ok(()),
             Self::SortedSet(set) => require(
                 set.scores.as_ref().is_none_or(|scores| scores.len() == len),
                 "sorted set: a member is missing from the order",
@@ -149,7 +161,7 @@ mod tests {
             (stream(|stream| stream.groups.lists[1].remove(0..1)), "no consumer"),
             (stream(|stream| stream.groups.lists[2].remove(0..1)), "not pending"),
             (stream(|stream| stream.groups.lists[3].remove(0..1)), "no consumer"),
-            (Collection::Hash(dict([b"\x01ax", b"\x01ay"].into_iter().collect())), "hash"),
+            (Collection::Hash(dict([b"\x01ax", b"\x01ay"].into_iter().collect()).into()), "hash"),
             (Collection::Set(dict([b"\x01a", b"\x01a"].into_iter().collect())), "set"),
             (Collection::Set(dict(many)), "set"),
             (Collection::List(PagedList::default()), "empty"),

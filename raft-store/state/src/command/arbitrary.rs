@@ -225,7 +225,7 @@ fn two_phase_commit_step() -> impl Strategy<Value = Command> {
 
 /// Returns a command that may be part of a transaction or a branch.
 fn keyed() -> impl Strategy<Value = Command> {
-    prop_oneof![20 => classic(), 13 => redis(), 12 => on_collection(), 4 => on_stream(), 3 => move_element(), 3 => store()]
+    prop_oneof![20 => classic(), 13 => redis(), 12 => on_collection(), 10 => on_fields(), 4 => on_stream(), 3 => move_element(), 3 => store()]
 }
 
 /// Returns a collection command, possibly with invalid arguments.
@@ -250,6 +250,31 @@ fn on_collection() -> impl Strategy<Value = Command> {
             Command::OnCollection(OnCollection { key, call: CollectionCall { command, arguments } })
         },
     )
+}
+
+/// Returns a command on the deadlines of a few hash fields.
+fn on_fields() -> impl Strategy<Value = Command> {
+    let lines = prop::sample::select(vec![
+        "hsetex TTL always a 1 b 2",
+        "hsetex TTL fnx c 3",
+        "hsetex keep always b 4 d 5",
+        "hexpire TTL always a d",
+        "hexpire TTL lt b c",
+        "hgetex TTL b",
+        "hpersist a",
+        "hgetdel c",
+        "hset b 6",
+        "hdeadlines a b c",
+    ]);
+    (prop::sample::select(keys()[..7].to_vec()), lines, 0..150u64).prop_map(|(key, line, ttl_ms)| {
+        let line = line.replace("TTL", &ttl_ms.to_string());
+        let mut words = line.split(' ').map(|word| Bytes::from(word.to_owned()));
+        let command = words.next().and_then(|name| CollectionCommand::find(&name)).expect("a known command");
+        Command::OnCollection(OnCollection {
+            key,
+            call: CollectionCall { command, arguments: words.collect() },
+        })
+    })
 }
 
 fn store() -> impl Strategy<Value = Command> {
@@ -296,13 +321,15 @@ fn move_element() -> impl Strategy<Value = Command> {
 
 /// Generates a stream command that can succeed. Most take a timestamp as their last argument.
 fn on_stream() -> impl Strategy<Value = Command> {
-    let few: [(&str, &[&str]); 7] = [
+    let few: [(&str, &[&str]); 9] = [
         ("xadd", &["*", "field", "value", TIME]),
         ("xgroup", &["create", "group", "0", "mkstream", TIME]),
         ("xgroup", &["setid", "group", "$", TIME]),
         ("xreadgroup", &["group", "consumer", ">", "1", "0", TIME]),
         ("xack", &["group", "1-0"]),
         ("xdel", &["1-0"]),
+        ("xdelex", &["delref", "ids", "1", "1-0"]),
+        ("xackdel", &["group", "acked", "ids", "1", "1-0"]),
         ("xtrim", &["maxlen", "1"]),
     ];
     (key(), prop::sample::select(few.to_vec())).prop_map(|(key, (name, arguments))| {
@@ -324,12 +351,27 @@ fn redis() -> impl Strategy<Value = Command> {
         2 => (key(), 0..100u64, any::<bool>(), len_max())
             .prop_map(|(key, offset, bit, len_max)| Command::SetBit(SetBit { key, offset, bit, len_max })),
         2 => bits_or_hyperloglog(),
+        2 => compare_value(),
         2 => (key(), decimal()).prop_map(|(key, by)| Command::IncrFloat(IncrFloat { key, by: by.into() })),
         2 => (key(), key(), any::<bool>())
             .prop_map(|(from, to, if_absent)| Command::Rename(Rename { from, to, if_absent })),
         2 => (key(), key(), any::<bool>())
             .prop_map(|(from, to, replace)| Command::Copy(Copy { from, to, replace })),
     ]
+}
+
+/// Returns a write with a condition on the value. It is boxed, because nested strategies use much stack.
+fn compare_value() -> BoxedStrategy<Command> {
+    let parts = (key(), value(), any::<bool>(), option::of((stored(), expiry())));
+    let to_command = parts.prop_map(|(key, operand, must_equal, write)| {
+        let only = ValueCondition { operand, must_equal };
+        let Some(((value, content), expiry)) = write else {
+            return Command::CompareAndDelete(CompareAndDelete { only, key });
+        };
+        let set = Set { key, value, content, expiry, condition: Condition::StringOrAbsent };
+        Command::CompareAndSet(CompareAndSet { only, set: Box::new(set) })
+    });
+    to_command.boxed()
 }
 
 fn bits_or_hyperloglog() -> impl Strategy<Value = Command> {

@@ -43,16 +43,17 @@ impl CommandKind for OnCollection {
             None => self.call.command.kind().empty(),
         };
         let is_large = found.is_some_and(|found| found.record.is_large());
+        let call = self.call.at(map.time_ms());
         let mut budget = map.budget.clone();
         let outcome = match is_large.then(|| map.keyspace.large_collection(at)).flatten() {
             // Modify in place: modifying a clone would copy hundreds of page pointers.
             Some(stored) => {
                 drop(after);
-                let outcome = self.call.apply(stored, &mut budget);
+                let outcome = call.apply(stored, &mut budget);
                 after = stored.clone();
                 outcome
             }
-            None => self.call.apply(&mut after, &mut budget),
+            None => call.apply(&mut after, &mut budget),
         };
         map.budget = budget;
         let (reply, is_changed) = outcome?;

@@ -155,6 +155,7 @@ macro_rules! commands {
             /// precomputed location of [`Command::key`], if the caller has it, which saves the most frequent
             /// command a second lookup.
             pub(crate) fn apply(&self, at: Option<KeyLocation<'_>>, map: &mut TtlMap) -> Reply {
+                map.expire_fields_of(self);
                 let before = map.version();
                 let outcome = match self {
                     $(Self::$kind(c) => c.apply_at(at, map),)*

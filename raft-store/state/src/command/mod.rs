@@ -15,6 +15,7 @@ mod batch;
 mod bit_op;
 mod bitfield;
 mod collection;
+mod compare_and_set;
 mod condition;
 mod content_type;
 mod decimal;
@@ -59,6 +60,7 @@ pub use batch::{BatchBuilder, CommandBatch, decode_commands, encode_commands};
 pub use bit_op::{BitOp, BitOperator};
 pub use bitfield::{BitField, EditBitFields, FieldOp, Overflow};
 pub use collection::OnCollection;
+pub use compare_and_set::{CompareAndDelete, CompareAndSet, ValueCondition};
 pub use condition::Condition;
 pub use content_type::{Content, content, put_content};
 pub(crate) use decimal::sum as decimal_sum;
@@ -110,6 +112,10 @@ commands! {
     Set,
     /// Delete a key.
     Delete,
+    /// Set a value if the current one meets a condition.
+    CompareAndSet,
+    /// Delete a key if its value meets a condition.
+    CompareAndDelete,
     /// Set a new TTL on an existing key.
     Touch,
     /// Remove the deadline of an existing key.

@@ -181,6 +181,10 @@ impl Reply {
             Self::Found(Some(mut entry)) => {
                 entry.deadline.iter_mut().for_each(shift);
                 [&mut entry.created_ms, &mut entry.modified_ms].into_iter().for_each(shift);
+                if let super::Content::Collection(collection) = &mut entry.content {
+                    collection.shift_field_deadlines(by_ms);
+                    crate::collection::CollectionReply::shift_encoded(&mut entry.value, by_ms);
+                }
                 Self::Found(Some(entry))
             }
             Self::Many(replies) => {

@@ -19,7 +19,7 @@ pub struct Set {
     pub key: Key,
     /// The value to store under the key.
     pub value: Bytes,
-    /// The content type of the value.
+    /// The content type of the value. The field deadlines of a hash are TTLs, which count from the write.
     pub content: Content,
     /// The deadline that the key gets.
     pub expiry: Expiry,
@@ -34,6 +34,38 @@ impl Set {
         let change =
             Change::new(&self.content, RecordValue::Borrowed(&self.value), current, deadline, now_ms);
         Change { is_lock: self.condition == Condition::Absent, ..change }
+    }
+
+    /// Writes the value, after the key has been admitted. `keeps_lock` says that the key remains a distributed lock.
+    #[inline]
+    pub(super) fn write(
+        &self,
+        at: KeyLocation<'_>,
+        current: Option<Stamp>,
+        keeps_lock: bool,
+        map: &mut TtlMap,
+    ) -> Result<Reply, Rejection> {
+        let allows_jitter = matches!(self.condition, Condition::None | Condition::TagsSince(_));
+        let expiry = if allows_jitter { self.expiry } else { self.expiry.without_jitter() };
+        let deadline = map.keyspace.deadline(at, expiry, current);
+        let mut change = self.change(current, deadline, map.time_ms());
+        change.is_lock |= keeps_lock;
+        let Some(id) = self.content.staged_id() else {
+            map.invalidations.check_tags(at, &self.content, self.condition)?;
+            if self.content.field_deadline().is_some() {
+                let mut content = self.content.clone();
+                content.shift_field_deadlines(map.time_ms().cast_signed());
+                return map.write(at, Change { content: &content, ..change }).map(Reply::Written);
+            }
+            return map.write(at, change).map(Reply::Written);
+        };
+        let Value { mut content, bytes } = map.staged.get(id)?.clone();
+        content.shift_field_deadlines(map.time_ms().cast_signed());
+        map.invalidations.check_tags(at, &content, self.condition)?;
+        let written =
+            map.write(at, Change { content: &content, value: RecordValue::Owned(bytes), ..change })?;
+        map.staged.remove(id);
+        Ok(Reply::Written(written))
     }
 
     /// Returns whether the command succeeds whatever the map contains, provided that the group owns the slot.
@@ -76,20 +108,7 @@ impl CommandKind for Set {
     fn apply_at(&self, at: Option<KeyLocation<'_>>, map: &mut TtlMap) -> Result<Reply, Rejection> {
         let at = at.unwrap_or_else(|| KeyLocation::of(&self.key));
         let current = map.admit(at, self.condition)?.map(|found| found.record.stamp);
-        let allows_jitter = matches!(self.condition, Condition::None | Condition::TagsSince(_));
-        let expiry = if allows_jitter { self.expiry } else { self.expiry.without_jitter() };
-        let deadline = map.keyspace.deadline(at, expiry, current);
-        let change = self.change(current, deadline, map.time_ms());
-        let Some(id) = self.content.staged_id() else {
-            map.invalidations.check_tags(at, &self.content, self.condition)?;
-            return map.write(at, change).map(Reply::Written);
-        };
-        let Value { content, bytes } = map.staged.get(id)?.clone();
-        map.invalidations.check_tags(at, &content, self.condition)?;
-        let written =
-            map.write(at, Change { content: &content, value: RecordValue::Owned(bytes), ..change })?;
-        map.staged.remove(id);
-        Ok(Reply::Written(written))
+        self.write(at, current, false, map)
     }
 }
 

@@ -12,7 +12,7 @@ use quorate_base::codec::DecodeError;
 use quorate_base::key::NamespaceId;
 use quorate_base::limits::{COMPRESSED_VALUE_BYTES_MAX, VALUE_BYTES_CEILING};
 
-use super::{Branch, Command, Content, Set, Txn};
+use super::{Branch, Command, CompareAndSet, Content, Set, Txn};
 
 /// A value is stored compressed only if that saves at least 1/N of its size.
 const MIN_SAVING_DIVISOR: usize = 8;
@@ -60,6 +60,10 @@ impl Command {
     pub(super) fn with_compressed(&self, threshold: CompressionThreshold<'_>) -> Option<Self> {
         match self {
             Self::Set(set) => set.compressed(threshold).map(Self::Set),
+            Self::CompareAndSet(CompareAndSet { only, set }) => {
+                let set = set.compressed(threshold)?;
+                Some(Self::CompareAndSet(CompareAndSet { only: only.clone(), set: Box::new(set) }))
+            }
             Self::Txn(Txn { watched, commands }) => {
                 let commands = all_compressed(commands, threshold)?;
                 Some(Self::Txn(Txn { watched: watched.clone(), commands }))

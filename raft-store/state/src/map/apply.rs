@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_base::codec::DecodeError;
 use quorate_base::key::Key;
-use quorate_base::limits::{BATCH_COMMANDS_MAX, ENTRY_BUDGET_BYTES, VALUE_BYTES_CEILING};
+use quorate_base::limits::{
+    BATCH_COMMANDS_MAX, ENTRY_BUDGET_BYTES, EXPIRED_FIELDS_BEFORE_COMMANDS_MAX, VALUE_BYTES_CEILING,
+};
 use quorate_base::mutant;
 
 use super::active_expiry::remove_expired;
@@ -117,6 +119,7 @@ impl TtlMap {
         // Each command has a budget of its own, so that one client cannot make the command of another fail. To limit the
         // sum, all key commands after the one that fills the entry's budget are retried in a later entry, in order.
         let mut charged_bytes = 0;
+        let mut field_budget = EXPIRED_FIELDS_BEFORE_COMMANDS_MAX;
         let mut retried = Retried::default();
         let mut weight: usize = commands.iter().map(Command::weight).sum();
         let replies = self.apply_each(commands, |map, position, command, at| {
@@ -129,7 +132,10 @@ impl TtlMap {
             let is_over_budget = charged_bytes >= ENTRY_BUDGET_BYTES && command.key().is_some();
             let reply = if let Some(rejection) = retried.rejection_of(position, command) {
                 Reply::Rejected(rejection)
-            } else if is_over_budget || map.txns.is_blocked_by_lock(command) {
+            } else if is_over_budget
+                || map.txns.is_blocked_by_lock(command)
+                || !map.expire_fields_within(command, &mut field_budget)
+            {
                 Reply::Rejected(Rejection::Locked)
             } else {
                 observe(Some((position, command)));
@@ -149,6 +155,7 @@ impl TtlMap {
             }
         }
         remove_expired(weight, &mut self.keyspace, &self.txns, &mut self.events);
+        self.remove_expired_fields(weight);
         replies
     }
 
@@ -204,14 +211,15 @@ impl TtlMap {
         replies
     }
 
-    /// Returns whether a key meets a condition now. It does not if the group does not own the slot.
+    /// Returns whether a key meets a condition now. It does not if the group does not own the slot, or if
+    /// the removal of due fields is about to change it.
     pub fn meets(&self, key: &Key, condition: Condition) -> bool {
-        self.admit(KeyLocation::of(key), condition).is_ok()
+        self.meets_in_place(key.into(), condition)
     }
 
     /// Like [`Self::meets`], for a borrowed key.
     pub fn meets_in_place(&self, key: super::KeyRef<'_>, condition: Condition) -> bool {
-        self.admit(key.into(), condition).is_ok()
+        self.admit(key.into(), condition).is_ok() && self.view().fields_due_since(key, 0).is_none()
     }
 
     /// Checks that the group owns the key's slot and that the condition is met. Returns the key's entry,

@@ -21,8 +21,6 @@ pub struct EvictionCandidate {
     /// Whether the entry is probably a client's distributed lock: it was written with `NX` and has a
     /// deadline.
     pub is_lock: bool,
-    /// Whether the entry is probably a queue: a collection without a deadline.
-    pub is_queue: bool,
     /// The group time when the value last changed, ms.
     pub modified_ms: u64,
 }
@@ -72,12 +70,45 @@ impl<'a> KeyView<'a> {
                 table.iter_from(hash).map(move |found| (slot, found))
             })
             .filter(move |(_, found)| is_selected(found.record.key.namespace))
-            // Idempotency records must last for their full TTL. They have their own size limit.
-            .filter(|(_, found)| found.record.key.namespace & IDEMPOTENCY_RECORDS == 0)
-            .filter(move |(_, found)| {
-                !self.txns.has_locked_keys() || self.txns.key_lock(found.record.key.into()).is_none()
-            })
+            .filter(move |(_, found)| self.may_be_evicted(found))
             .map(|(slot, found)| candidate(slot, &found))
+    }
+
+    /// Iterates over eviction candidates from the expiry index, which finds the keys with a deadline however few they
+    /// are. Looks up all items if there are at most `probes`, and otherwise that many, which `random` selects.
+    /// Candidates may repeat.
+    pub fn expiring_candidates(
+        self,
+        probes: usize,
+        mut random: impl FnMut() -> u64,
+    ) -> impl Iterator<Item = EvictionCandidate> {
+        let index = self.keyspace.expiry_index();
+        let items: Vec<_> = if index.len() <= probes {
+            index.iter().collect()
+        } else {
+            (0..probes).filter_map(|_| index.pick(random())).collect()
+        };
+        items.into_iter().filter_map(move |item| {
+            let position = Position { slot: item.slot(), hash: item.hash() };
+            let found = self
+                .entries_at(position)
+                .find(|found| found.deadline().is_some() && self.may_be_evicted(found))?;
+            Some(candidate(position.slot, &found))
+        })
+    }
+
+    /// Iterates over the stored entries at a position, if the group owns its slot. There is rarely more than one.
+    pub(super) fn entries_at(self, position: Position) -> impl Iterator<Item = FoundRecord<'a>> {
+        let slot = self.keyspace.owns(position.slot).then_some(position.slot);
+        let entries = self.keyspace.slots().entries(slot.into_iter(), position);
+        entries.take_while(move |(at, _)| *at == position).map(|(_, found)| found)
+    }
+
+    fn may_be_evicted(&self, found: &FoundRecord<'_>) -> bool {
+        let key = found.record.key;
+        // Idempotency records must last for their full TTL. They have their own size limit.
+        key.namespace & IDEMPOTENCY_RECORDS == 0
+            && (!self.txns.has_locked_keys() || self.txns.key_lock(key.into()).is_none())
     }
 }
 
@@ -90,7 +121,6 @@ fn candidate(slot: Slot, found: &FoundRecord<'_>) -> EvictionCandidate {
         bytes: super::usage::entry_cost(&record),
         deadline: record.stamp.deadline,
         is_lock: record.stamp.is_lock,
-        is_queue: record.is_collection && record.stamp.deadline.is_none(),
         modified_ms: record.stamp.modified_ms,
     }
 }

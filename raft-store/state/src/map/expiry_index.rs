@@ -174,6 +174,12 @@ impl ExpiryIndex {
         self.runs.iter().flat_map(|run| run.items.iter().copied())
     }
 
+    /// Returns the item that these random bits select. Items of short runs are selected more often.
+    pub(crate) fn pick(&self, bits: u64) -> Option<ExpiryItem> {
+        let run = &self.runs[((bits >> 32) as usize).checked_rem(self.runs.len())?];
+        Some(run.items[(bits as u32 as usize).checked_rem(run.items.len())?])
+    }
+
     /// Returns the index of the last run that starts at or before `item`, or 0 if none does.
     fn run_of(&self, item: ExpiryItem) -> usize {
         self.runs.partition_point(|run| run.first <= item).saturating_sub(1)

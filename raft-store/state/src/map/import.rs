@@ -1,5 +1,7 @@
 //! Imports entries from a backup or another store.
 
+use std::borrow::Cow;
+
 use quorate_base::limits::IMPORTED_VERSION_MAX;
 use quorate_base::mutant;
 
@@ -69,7 +71,12 @@ impl TtlMap {
             if !exists {
                 self.events.emit(at.key, EventClass::New, "new");
             }
-            load.put(&mut self.keyspace, at, &stamp, entry, !exists);
+            let mut entry = Cow::Borrowed(entry);
+            if entry.content.field_deadline().is_some() {
+                let ahead_ms = self.keyspace.time_ms().wrapping_sub(self.keyspace.wall_ms()) as i64;
+                entry.to_mut().content.shift_field_deadlines(ahead_ms);
+            }
+            load.put(&mut self.keyspace, at, &stamp, &entry, !exists);
             return true;
         }
         if exists {

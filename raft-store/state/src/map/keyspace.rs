@@ -12,6 +12,7 @@ use quorate_base::key::{IDEMPOTENCY_RECORDS, Key, NamespaceId};
 use quorate_base::limits::{BACKGROUND_FREE_BYTES, BACKGROUND_FREES_MAX};
 use quorate_base::slot::Slot;
 
+use super::field_expiry::FieldIndex;
 use super::leaf::{EntrySummary, NewEntry};
 use super::record::{INLINE_VALUE_BYTES_MAX, LargeValue, put_head};
 use super::{
@@ -32,6 +33,7 @@ pub struct Keyspace {
     slots: Slots,
     /// The deadline of every entry that has one, unless a transaction has locked its key.
     expiry_index: ExpiryIndex,
+    field_index: FieldIndex,
     /// The tables of slots that were migrated or flushed, until they are freed.
     dropped: Vec<Arc<SlotTable>>,
     /// The large values that were removed or replaced, until they are freed.
@@ -135,6 +137,21 @@ impl Keyspace {
 
     pub(super) fn expiry_index(&self) -> &ExpiryIndex {
         &self.expiry_index
+    }
+
+    pub(super) fn field_index(&self) -> &FieldIndex {
+        &self.field_index
+    }
+
+    /// Builds the field index of a keyspace that was just restored.
+    pub(super) fn index_fields(&mut self) {
+        self.field_index = FieldIndex::of(&self.slots, &self.header.owned);
+    }
+
+    fn reindex_fields(&mut self, at: KeyLocation<'_>, before: Option<u64>, after: Option<u64>) {
+        if before != after {
+            self.field_index.change(at.key, self.header.owned.contains(at.slot), before, after);
+        }
     }
 
     pub(super) fn epoch(&self) -> u64 {
@@ -255,10 +272,12 @@ impl Keyspace {
         }
         self.header.epoch = epoch;
         self.header.owned = slots.clone();
+        self.field_index.set_owned(slots);
     }
 
     /// Sets the slots that the group owns. Returns the new epoch.
     pub(super) fn set_owned(&mut self, slots: SlotSet) -> u64 {
+        self.field_index.set_owned(&slots);
         let head = &mut self.header;
         head.owned = slots;
         head.epoch += 1;
@@ -284,6 +303,7 @@ impl Keyspace {
         }
         self.record_key_change(at, stamp.version, ChangeKind::Put);
         self.expiry_index.change(at, old.and_then(|old| old.deadline), stamp.deadline);
+        self.reindex_fields(at, old.and_then(|old| old.field_deadline), content.field_deadline());
     }
 
     /// Stores exactly this entry, with its version and times.
@@ -346,7 +366,15 @@ impl Keyspace {
         if let Some(deadline) = old.as_ref().and_then(|old| old.deadline) {
             self.expiry_index.remove(ExpiryItem::new(deadline, slot, hash));
         }
+        self.reindex_fields(at, old.and_then(|old| old.field_deadline), None);
         old.is_some()
+    }
+
+    /// Removes a key as expired, before the expiry index has reached it.
+    pub(super) fn expire(&mut self, at: KeyLocation<'_>) {
+        self.remove(at);
+        self.header.expired_total += 1;
+        self.record_removal(at, RemovalCause::Expire);
     }
 
     pub(super) fn evict(&mut self, at: KeyLocation<'_>) {
@@ -383,6 +411,9 @@ impl Keyspace {
                 .iter()
                 .flat_map(|(slot, table)| table.iter().filter_map(|found| found.expiry_item(*slot)));
             items.for_each(|item: ExpiryItem| self.expiry_index.remove(item));
+        }
+        if tables.iter().any(|(_, table)| table.usage().has_field_deadlines()) {
+            self.field_index.discard(slots);
         }
         self.dropped.extend(tables.into_iter().map(|(_, table)| table));
     }
@@ -437,15 +468,17 @@ impl Keyspace {
     pub(super) fn remove_expired(&mut self, at: KeyLocation<'_>) {
         self.dirty_keys.mark(at);
         self.retire(at, None);
-        self.slots.remove(at.slot, at.hash, at.key);
+        let old = self.slots.remove(at.slot, at.hash, at.key);
+        self.reindex_fields(at, old.and_then(|old| old.field_deadline), None);
         self.record_removal(at, RemovalCause::Expire);
     }
 
-    /// Removes a locked key from the expiry index, so that it cannot expire.
+    /// Removes a locked key from the indexes, so that neither it nor its fields can expire.
     pub(super) fn suspend_expiry(&mut self, key: &Key) {
         if let Some(item) = self.expiry_item(key) {
             self.expiry_index.remove(item);
         }
+        self.reindex_fields(KeyLocation::of(key), self.field_deadline(key), None);
     }
 
     /// Undoes [`Self::suspend_expiry`].
@@ -453,6 +486,14 @@ impl Keyspace {
         if let Some(item) = self.expiry_item(key) {
             self.expiry_index.insert(item);
         }
+        self.reindex_fields(KeyLocation::of(key), None, self.field_deadline(key));
+    }
+
+    fn field_deadline(&self, key: &Key) -> Option<u64> {
+        if !self.slots.usage().has_field_deadlines() {
+            return None;
+        }
+        self.find(KeyLocation::of(key))?.record.field_deadline
     }
 
     fn expiry_item(&self, key: &Key) -> Option<ExpiryItem> {
@@ -520,6 +561,7 @@ impl BulkLoad {
         builder.push(at.slot, at.hash, &Record::from_validated(&keyspace.scratch), value);
         keyspace.dirty_keys.mark(at);
         keyspace.record_key_change(at, stamp.version, ChangeKind::Put);
+        keyspace.reindex_fields(at, None, content.field_deadline());
         if let Some(deadline) = stamp.deadline {
             keyspace.expiry_index.insert(ExpiryItem::new(deadline, at.slot, at.hash));
         }
@@ -546,7 +588,8 @@ pub(super) fn store(
     let value = value.of_content(content);
     record.clear();
     put_head(record, stamp, key, content, value.len());
-    let bytes = usage::cost_of_parts(record.len(), value.len(), stamp.deadline.is_some());
+    let bytes = usage::cost_of_parts(record.len(), value.len(), stamp.deadline.is_some())
+        + usage::field_index_cost(key, content.field_deadline());
     if value.len() <= INLINE_VALUE_BYTES_MAX {
         value.put(record);
     }

@@ -16,7 +16,7 @@ use quorate_base::slot::Slot;
 use super::expiry_index::ExpiryItem;
 use super::key_hash::{KeyHash, KeyRef, hash_of};
 use super::page::{PAGE_BYTES_MAX, Piece, RecordPage};
-use super::record::{LargeValue, Record};
+use super::record::{LargeValue, Record, field_deadline_of};
 use super::{Entry, ValuePart, usage};
 use crate::collection::{Collection, CollectionReply};
 use crate::command::{Content, Rejection, decompress, uncompressed_len};
@@ -52,6 +52,7 @@ pub struct FoundRecord<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct EntrySummary {
     pub(crate) deadline: Option<u64>,
+    pub(crate) field_deadline: Option<u64>,
     /// The bytes that the entry took, by the map's accounting.
     pub(crate) bytes: u64,
     pub(crate) is_lock: bool,
@@ -60,7 +61,12 @@ pub(crate) struct EntrySummary {
 impl NewEntry<'_> {
     /// Returns the summary of this entry, given its cost in bytes.
     pub(super) fn summary(&self, bytes: u64) -> EntrySummary {
-        EntrySummary { deadline: self.deadline, bytes, is_lock: self.is_lock }
+        EntrySummary {
+            deadline: self.deadline,
+            field_deadline: field_deadline_of(self.record),
+            bytes,
+            is_lock: self.is_lock,
+        }
     }
 }
 

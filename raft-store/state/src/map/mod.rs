@@ -9,6 +9,7 @@
 //! TtlMap ─┬─ Keyspace ─┬─ header         time, version, owned slots, TTL policies
 //!         │            ├─ slots          slot ── table ── leaf ── page of packed records, large values
 //!         │            ├─ expiry index   (deadline, slot, hash) of every entry with a deadline
+//!         │            ├─ field index    (earliest field deadline, key) of every hash that has one
 //!         │            └─ ChangeFeed, DirtyKeys   local observers of every write
 //!         ├─ Transactions        locks, write intents and decisions; outgoing migrations
 //!         ├─ IncomingMigration   slots that are staged but not owned yet
@@ -28,11 +29,13 @@ mod byte_range;
 mod deferred_read;
 mod eviction;
 mod expiry_index;
+mod field_expiry;
 mod fill_lease;
 mod flush;
 mod import;
 mod invalidation;
 mod key_hash;
+mod key_summary;
 mod keyspace;
 mod leaf;
 mod lookup;
@@ -73,6 +76,7 @@ pub use invalidation::InvalidationTable;
 pub(crate) use invalidation::{invalidated, put_invalidated};
 pub use key_hash::KeyRef;
 pub(crate) use key_hash::{KeyHash, KeyLocation, hash_of};
+pub use key_summary::KeySummary;
 pub(crate) use keyspace::MapHeader;
 pub use keyspace::{Dropped, Keyspace, MapStats};
 pub use leaf::FoundRecord;
@@ -160,9 +164,16 @@ impl TtlMap {
     }
 
     pub(crate) fn from_parts(state: FrozenMap, expiry_index: ExpiryIndex) -> Self {
-        let FrozenMap { header, slots, mut txns, incoming, invalidations, sessions, staged } = state;
-        let mut keyspace = Keyspace::new(header, slots, expiry_index);
-        txns.attach(&mut keyspace);
+        let mut map = Self::without_field_index(state, expiry_index);
+        map.keyspace.index_fields();
+        map.txns.attach(&mut map.keyspace);
+        map
+    }
+
+    /// The caller must attach the transactions.
+    fn without_field_index(state: FrozenMap, expiry_index: ExpiryIndex) -> Self {
+        let FrozenMap { header, slots, txns, incoming, invalidations, sessions, staged } = state;
+        let keyspace = Keyspace::new(header, slots, expiry_index);
         Self {
             keyspace,
             txns,
@@ -190,7 +201,9 @@ impl TtlMap {
 
     /// Returns a cheap point-in-time view of the map. It is read-only, because it has no expiry index.
     pub fn frozen_view(&self) -> Self {
-        Self::from_parts(self.freeze(), ExpiryIndex::default())
+        let mut view = Self::without_field_index(self.freeze(), ExpiryIndex::default());
+        view.txns.attach(&mut view.keyspace);
+        view
     }
 
     /// Returns the keyspace, for its usage and TTL policies.
@@ -263,9 +276,10 @@ impl TtlMap {
         self.keyspace.version()
     }
 
-    /// Returns the earliest deadline of all entries, expired or not.
+    /// Returns the earliest deadline of all entries and hash fields, expired or not.
     pub fn next_deadline(&self) -> Option<u64> {
-        self.keyspace.expiry_index().next_deadline()
+        let of_fields = self.keyspace.field_index().next_deadline();
+        self.keyspace.expiry_index().next_deadline().into_iter().chain(of_fields).min()
     }
 
     /// Returns the number of entries, including expired ones that are not removed yet.

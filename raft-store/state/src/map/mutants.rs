@@ -2,14 +2,18 @@
 
 use quorate_base::mutant;
 
+use super::keyspace::store;
 use super::record::{Record, RecordValue, Stamp, put_head};
-use super::{FrozenMap, KeyRef, SlotsBuilder, hash_of};
+use super::{FrozenMap, KeyLocation, KeyRef, SlotsBuilder, hash_of};
+use crate::collection::{Collection, Dict};
+use crate::command::Content;
 
 impl FrozenMap {
     /// Returns the altered map that a snapshot stores when a seeded snapshot bug is active.
     pub fn mutated(mut self) -> Self {
         mutant!(SnapshotMissesLast => self.forget_newest());
         mutant!(SnapshotForgetsDeadlines => self.forget_deadlines());
+        mutant!(SnapshotForgetsFieldDeadlines => self.forget_field_deadlines());
         self
     }
 
@@ -22,6 +26,18 @@ impl FrozenMap {
         if let Some((slot, namespace, user_key)) = newest {
             let key = KeyRef { namespace, user_key: &user_key };
             self.slots.remove(slot, hash_of(key), key);
+        }
+    }
+
+    fn forget_field_deadlines(&mut self) {
+        let before = self.slots.clone();
+        for (slot, table) in before.tables() {
+            for found in table.iter().filter(|found| found.record.field_deadline.is_some()) {
+                let Content::Collection(Collection::Hash(hash)) = found.content() else { continue };
+                let content = Content::Collection(Collection::Hash(Dict::clone(&hash).into()));
+                let at = KeyLocation { slot, hash: hash_of(found.record.key), key: found.record.key };
+                store(&mut self.slots, &mut Vec::new(), at, &found.record.stamp, &content, RecordValue::NONE);
+            }
         }
     }
 

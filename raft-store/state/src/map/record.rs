@@ -10,6 +10,7 @@
 //! created         varint  ms of group time
 //! modified        varint  ms since created, if bit 3 is set; never 0
 //! deadline        varint  ms since modified (modulo 2⁶⁴), if bit 2 is set
+//! field deadline  varint  the earliest one of a hash, if bits 7 and 0 are set
 //! media type      length u8 and bytes, only for content 3. If the value has tags, the length is 0, and then follow
 //!                 its real content u8, with a media type if that is 3, and the tags: length varint and bytes
 //! value length    varint
@@ -44,6 +45,8 @@ const HAS_NAMESPACE: u8 = 0b1_0000;
 const IS_LOCK: u8 = 0b10_0000;
 const IS_COMPRESSED: u8 = 0b100_0000;
 const IS_COLLECTION: u8 = 0b1000_0000;
+/// A collection has no content type, so one of those bits says that it has field deadlines.
+const HAS_FIELD_DEADLINE: u8 = IS_COLLECTION | 1;
 const MEDIA: u8 = 3;
 
 /// The version and the times of an entry.
@@ -69,6 +72,8 @@ impl Stamp {
 pub(crate) struct Record<'a> {
     pub(crate) key: KeyRef<'a>,
     pub(crate) stamp: Stamp,
+    /// The earliest field deadline of a hash.
+    pub(crate) field_deadline: Option<u64>,
     /// The length of the value as it is stored.
     pub(crate) value_len: usize,
     pub(crate) is_compressed: bool,
@@ -97,7 +102,9 @@ pub(crate) fn put_head(
     value_len: usize,
 ) {
     let modified = stamp.modified_ms.wrapping_sub(stamp.created_ms);
+    let field_deadline = content.field_deadline();
     let flags = [
+        (field_deadline.is_some(), HAS_FIELD_DEADLINE),
         (stamp.deadline.is_some(), HAS_DEADLINE),
         (modified > 0, WAS_MODIFIED),
         (key.namespace != 0, HAS_NAMESPACE),
@@ -121,6 +128,9 @@ pub(crate) fn put_head(
     if let Some(deadline) = stamp.deadline {
         put_varint(out, deadline.wrapping_sub(stamp.modified_ms));
     }
+    if let Some(deadline) = field_deadline {
+        put_varint(out, deadline);
+    }
     if content.tags().is_some() {
         out.extend([0, content.tag()]);
     }
@@ -141,12 +151,13 @@ impl<'a> Record<'a> {
         let mut input = Input(bytes);
         let flags = input.byte()?;
         let is_collection = flags & IS_COLLECTION != 0;
-        if is_collection && flags & (CONTENT_BITS | IS_COMPRESSED) != 0 {
+        if is_collection && flags & (CONTENT_BITS | IS_COMPRESSED) & !HAS_FIELD_DEADLINE != 0 {
             return Err(DecodeError::Unknown { what: "record flags", value: flags.into() });
         }
         let key = input.key(flags)?;
         let stamp = input.stamp(flags)?;
-        let content = flags & CONTENT_BITS;
+        let field_deadline = if has_field_deadline(flags) { Some(input.varint()?) } else { None };
+        let content = if is_collection { 0 } else { flags & CONTENT_BITS };
         let base = ContentInfo { content, media: &[], tags: &[] };
         let content_info = if content == MEDIA { input.content_info()? } else { base };
         let value_len = usize::try_from(input.varint()?).unwrap_or(usize::MAX);
@@ -155,7 +166,17 @@ impl<'a> Record<'a> {
         }
         let (head, after) = bytes.split_at(bytes.len() - input.0.len());
         let is_compressed = flags & IS_COMPRESSED != 0;
-        Ok(Self { key, stamp, value_len, is_compressed, is_collection, content_info, head, after })
+        Ok(Self {
+            key,
+            stamp,
+            field_deadline,
+            value_len,
+            is_compressed,
+            is_collection,
+            content_info,
+            head,
+            after,
+        })
     }
 
     pub(crate) fn from_validated(bytes: &'a [u8]) -> Self {
@@ -192,6 +213,15 @@ impl<'a> Record<'a> {
         let Stamp { version, deadline, created_ms, modified_ms, .. } = self.stamp;
         Entry { value, len, content, version, deadline, created_ms, modified_ms }
     }
+}
+
+fn has_field_deadline(flags: u8) -> bool {
+    flags & HAS_FIELD_DEADLINE == HAS_FIELD_DEADLINE
+}
+
+/// Returns the [`Record::field_deadline`] of a valid record. It decodes only a record that has one.
+pub(super) fn field_deadline_of(bytes: &[u8]) -> Option<u64> {
+    if has_field_deadline(bytes[0]) { Record::from_validated(bytes).field_deadline } else { None }
 }
 
 pub(super) fn key_of(bytes: &[u8]) -> KeyRef<'_> {

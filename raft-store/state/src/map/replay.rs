@@ -88,6 +88,7 @@ impl TtlMap {
         if self.txns.has_locked_keys()
             || !self.keyspace.ttl_policies().is_empty()
             || has_leases
+            || self.keyspace.slots().usage().has_field_deadlines()
             || !self.invalidations.is_empty()
         {
             return false;

@@ -245,7 +245,8 @@ impl ScanPageBuilder {
         let entry = (request.values && self.has_capacity(request, &found)).then(|| found.to_entry());
         let key = found.record.key;
         self.bytes += key.user_key.len() + entry.as_ref().map_or(0, Entry::uncompressed_bytes);
-        self.page.deadline = self.page.deadline.into_iter().chain(found.record.stamp.deadline).min();
+        let deadlines = [self.page.deadline, found.record.stamp.deadline, found.record.field_deadline];
+        self.page.deadline = deadlines.into_iter().flatten().min();
         self.page.found.push((key.to_key(), entry));
     }
 }

@@ -15,6 +15,7 @@ use std::ops::{Add, Sub};
 use quorate_base::key::{DEFAULT_NAMESPACE, NamespaceId};
 use serde::{Deserialize, Serialize};
 
+use super::key_hash::KeyRef;
 use super::leaf::EntrySummary;
 use super::record::{INLINE_VALUE_BYTES_MAX, Record};
 
@@ -34,7 +35,7 @@ pub struct Usage {
 }
 
 impl Usage {
-    fn one(EntrySummary { deadline, bytes, is_lock }: EntrySummary) -> Self {
+    fn one(EntrySummary { deadline, bytes, is_lock, .. }: EntrySummary) -> Self {
         let deadlines_ms = deadline.map_or(0, u128::from);
         let lock_bytes = if is_lock { bytes } else { 0 };
         Self { keys: 1, bytes, lock_bytes, expiring: deadline.is_some().into(), deadlines_ms }
@@ -81,6 +82,8 @@ pub(crate) struct UsageByNamespace {
     all: Usage,
     /// The counts of all namespaces except the default one. Each of them has entries.
     others: BTreeMap<NamespaceId, Usage>,
+    /// The number of hashes that have field deadlines.
+    expiring_hashes: u64,
 }
 
 impl UsageByNamespace {
@@ -95,6 +98,10 @@ impl UsageByNamespace {
         }
     }
 
+    pub(super) fn has_field_deadlines(&self) -> bool {
+        self.expiring_hashes > 0
+    }
+
     /// Returns whether any namespace with this ID or a higher one has entries.
     pub(crate) fn has_from(&self, namespace: NamespaceId) -> bool {
         self.others.last_key_value().is_some_and(|(last, _)| *last >= namespace)
@@ -107,18 +114,22 @@ impl UsageByNamespace {
     }
 
     pub(super) fn add(&mut self, namespace: NamespaceId, size: EntrySummary) {
+        self.expiring_hashes += u64::from(size.field_deadline.is_some());
         self.add_count(namespace, Usage::one(size));
     }
 
     pub(super) fn remove(&mut self, namespace: NamespaceId, old: EntrySummary) {
+        self.expiring_hashes -= u64::from(old.field_deadline.is_some());
         self.subtract_count(namespace, Usage::one(old));
     }
 
     pub(super) fn add_all(&mut self, other: &Self) {
+        self.expiring_hashes += other.expiring_hashes;
         other.iter().for_each(|(namespace, count)| self.add_count(namespace, count));
     }
 
     pub(super) fn subtract_all(&mut self, other: &Self) {
+        self.expiring_hashes -= other.expiring_hashes;
         other.iter().for_each(|(namespace, count)| self.subtract_count(namespace, count));
     }
 
@@ -149,11 +160,18 @@ pub(super) const DEADLINE_OVERHEAD_BYTES: u64 = 14;
 /// Memory of a large value beyond its own bytes: address, length and allocation. It is stored outside the
 /// page.
 pub(super) const LARGE_VALUE_OVERHEAD_BYTES: u64 = 64;
+/// Memory of a hash with field deadlines beyond its record and a copy of its key, in bytes: its item in the field index.
+pub(super) const FIELD_DEADLINE_OVERHEAD_BYTES: u64 = 96;
 /// Memory of a non-empty slot, in bytes: its table and the capacity for page pointers.
 pub(super) const SLOT_OVERHEAD_BYTES: u64 = 200;
 
 pub(super) fn entry_cost(record: &Record<'_>) -> u64 {
     cost_of_parts(record.head.len(), record.value_len, record.stamp.deadline.is_some())
+        + field_index_cost(record.key, record.field_deadline)
+}
+
+pub(super) fn field_index_cost(key: KeyRef<'_>, field_deadline: Option<u64>) -> u64 {
+    field_deadline.map_or(0, |_| FIELD_DEADLINE_OVERHEAD_BYTES + key.user_key.len() as u64)
 }
 
 pub(super) fn cost_of_parts(head_len: usize, value_len: usize, has_deadline: bool) -> u64 {
@@ -163,7 +181,12 @@ pub(super) fn cost_of_parts(head_len: usize, value_len: usize, has_deadline: boo
 }
 
 pub(super) fn removed_entry(record: &Record<'_>) -> EntrySummary {
-    EntrySummary { deadline: record.stamp.deadline, bytes: entry_cost(record), is_lock: record.stamp.is_lock }
+    EntrySummary {
+        deadline: record.stamp.deadline,
+        field_deadline: record.field_deadline,
+        bytes: entry_cost(record),
+        is_lock: record.stamp.is_lock,
+    }
 }
 
 #[cfg(test)]
@@ -174,7 +197,7 @@ mod tests {
     fn default_namespace_usage_is_total_minus_others() {
         let entries = [(0, None), (7, Some(5)), (0, Some(3)), (9, None), (7, Some(4))];
         let entries = entries.map(|(namespace, deadline)| {
-            (namespace, EntrySummary { deadline, bytes: 10, is_lock: namespace == 7 })
+            (namespace, EntrySummary { deadline, field_deadline: None, bytes: 10, is_lock: namespace == 7 })
         });
         let mut usage = UsageByNamespace::default();
         entries.into_iter().for_each(|(namespace, size)| usage.add(namespace, size));

@@ -4,6 +4,7 @@
 use quorate_base::slot::{Slot, slot_of};
 
 use super::expiry_index::ExpiryItem;
+use super::field_expiry::FieldIndex;
 use super::leaf::FoundRecord;
 use super::usage::{self, SLOT_OVERHEAD_BYTES};
 use super::{SlotTable, TtlMap, UsageByNamespace, hash_of, used_slots};
@@ -29,7 +30,15 @@ impl TtlMap {
             .filter_map(|(slot, found)| found.expiry_item(slot))
             .collect();
         expiry_items.sort_unstable();
+        let mut field_index = FieldIndex::default();
+        for (slot, found) in entries().filter(|(_, found)| found.record.field_deadline.is_some()) {
+            if self.txns.key_lock(found.record.key.into()).is_none() {
+                let deadline = found.collection().and_then(|collection| collection.field_deadline());
+                field_index.change(found.record.key, self.keyspace.owns(slot), None, deadline);
+            }
+        }
         let rules = [
+            (field_index == *self.keyspace.field_index(), "the field index has the wrong items"),
             (entries().count() as u64 == self.keyspace.slots().key_count(), "keys are miscounted"),
             (bytes == self.keyspace.slots().bytes(), "bytes are miscounted"),
             (usage == *self.keyspace.slots().usage(), "a namespace is miscounted"),

@@ -47,14 +47,14 @@ pub(super) fn read(
             for _ in 0..count(input)? {
                 add_name(&mut dict, &string(input, budget)?, &string(input, budget)?, budget)?;
             }
-            Ok(Collection::Hash(dict))
+            Ok(Collection::Hash(dict.into()))
         }
         value_type::HASH_ZIPMAP | value_type::HASH_ZIPLIST | value_type::HASH_LISTPACK => {
             let mut pairs = PackedElements::new(encoding, string(input, budget)?)?;
             while let Some(field) = pairs.next_element()? {
                 add_name(&mut dict, &field, &pairs.required_element()?, budget)?;
             }
-            Ok(Collection::Hash(dict))
+            Ok(Collection::Hash(dict.into()))
         }
         value_type::SORTED_SET | value_type::SORTED_SET_TEXT => {
             for _ in 0..count(input)? {

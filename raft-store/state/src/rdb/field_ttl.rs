@@ -1,16 +1,13 @@
-//! Decodes hashes with per-field TTLs (Redis 7.4 and Valkey).
+//! Hashes with field deadlines (Redis 7.4 and Valkey 9). The deadlines are in Unix milliseconds.
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder};
+use quorate_base::codec::{DecodeError, Decoder, put_u64};
 
+use super::DecodeBudget;
 use super::collections::add_name;
 use super::listpack::{PackedElements, PackedEncoding};
-use super::strings::{count, number, string};
-use super::{DecodeBudget, RdbValue};
-use crate::collection::{Collection, Dict};
-
-/// Hash fields with their deadlines, in Unix milliseconds.
-pub type FieldDeadlines = Vec<(Bytes, u64)>;
+use super::strings::{count, number, put_length, put_string, string};
+use crate::collection::{Dict, Hash};
 
 pub(super) const VALKEY_HASH: u8 = 22;
 pub(super) const HASH: u8 = 24;
@@ -18,54 +15,87 @@ pub(super) const HASH_LISTPACK: u8 = 25;
 /// Valkey's deadline value for a field without a TTL.
 const NEVER: u64 = u64::MAX;
 
-/// Decodes a hash with per-field TTLs, or returns `None` for any other RDB type.
+pub(super) fn has_deadlines(value_type: u8, is_valkey: bool) -> bool {
+    if is_valkey { value_type == VALKEY_HASH } else { matches!(value_type, HASH | HASH_LISTPACK) }
+}
+
+/// Decodes a value of a type for which [`has_deadlines`] is true.
 pub(super) fn read(
     value_type: u8,
-    is_valkey: bool,
     input: &mut Decoder,
     budget: &mut DecodeBudget,
-) -> Result<Option<(RdbValue, FieldDeadlines)>, DecodeError> {
-    let mut hash = Dict::default();
-    let mut deadlines = Vec::new();
+) -> Result<Hash, DecodeError> {
+    let mut loader = HashLoader::default();
     match value_type {
-        VALKEY_HASH if is_valkey => {
+        VALKEY_HASH => {
             for _ in 0..count(input)? {
                 let (field, value) = (string(input, budget)?, string(input, budget)?);
-                add_name(&mut hash, &field, &value, budget)?;
                 let deadline_ms = input.u64()?;
-                if deadline_ms != NEVER {
-                    deadlines.push((field, deadline_ms));
-                }
+                loader.add(field, &value, (deadline_ms != NEVER).then_some(deadline_ms), budget)?;
             }
         }
         HASH => {
             // Each deadline is stored as its offset from the earliest one, plus 1. Zero means no TTL.
             let first_ms = input.u64()?;
             for _ in 0..count(input)? {
-                let after = number(input)?;
+                let deadline_ms = number(input)?.checked_sub(1).map(|after| first_ms.saturating_add(after));
                 let (field, value) = (string(input, budget)?, string(input, budget)?);
-                add_name(&mut hash, &field, &value, budget)?;
-                if after > 0 {
-                    deadlines.push((field, first_ms.saturating_add(after - 1)));
-                }
+                loader.add(field, &value, deadline_ms, budget)?;
             }
         }
-        HASH_LISTPACK => {
-            input.u64()?;
+        _ => {
+            input.u64()?; // The earliest deadline.
             let mut triples = PackedElements::new(PackedEncoding::Listpack, string(input, budget)?)?;
             while let Some(field) = triples.next_element()? {
-                add_name(&mut hash, &field, &triples.required_element()?, budget)?;
-                let text = triples.required_element()?;
+                let (value, text) = (triples.required_element()?, triples.required_element()?);
                 let deadline_ms = std::str::from_utf8(&text).ok().and_then(|text| text.parse().ok());
                 let deadline_ms: u64 = deadline_ms.ok_or(DecodeError::Invalid("field deadline"))?;
-                if deadline_ms > 0 {
-                    deadlines.push((field, deadline_ms));
-                }
+                loader.add(field, &value, (deadline_ms > 0).then_some(deadline_ms), budget)?;
             }
         }
-        _ => return Ok(None),
     }
-    let collection = Collection::Hash(hash);
-    collection.check()?;
-    Ok(Some((RdbValue::Collection(collection), deadlines)))
+    let mut hash = Hash::from(loader.fields);
+    for (field, deadline_ms) in loader.deadlines {
+        hash.set_deadline(&field, deadline_ms);
+    }
+    Ok(hash)
+}
+
+#[derive(Default)]
+struct HashLoader {
+    fields: Dict,
+    deadlines: Vec<(Bytes, u64)>,
+}
+
+impl HashLoader {
+    fn add(
+        &mut self,
+        field: Bytes,
+        value: &[u8],
+        deadline_ms: Option<u64>,
+        budget: &mut DecodeBudget,
+    ) -> Result<(), DecodeError> {
+        add_name(&mut self.fields, &field, value, budget)?;
+        if let Some(deadline_ms) = deadline_ms {
+            // The deadlines are a sorted set, which stores each field twice.
+            budget.store(2 * (field.len() + size_of::<u64>()))?;
+            self.deadlines.push((field, deadline_ms));
+        }
+        Ok(())
+    }
+}
+
+/// Appends the type code and the value of a hash whose earliest deadline is `first_ms`.
+pub(super) fn put(out: &mut Vec<u8>, hash: &Hash, first_ms: u64) {
+    out.push(HASH);
+    put_u64(out, first_ms);
+    put_length(out, hash.len() as u64);
+    for (field, value) in hash.iter() {
+        put_length(
+            out,
+            hash.deadline(field).map_or(0, |deadline_ms| deadline_ms.saturating_sub(first_ms) + 1),
+        );
+        put_string(out, field);
+        put_string(out, value);
+    }
 }

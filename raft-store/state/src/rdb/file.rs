@@ -5,9 +5,10 @@
 
 use bytes::{Buf, Bytes};
 use quorate_base::codec::{DecodeError, Decoder};
+use quorate_base::limits::IMPORT_EXPANSION_MAX;
 
 use super::strings::{number, skip_string, string};
-use super::{DecodeBudget, FieldDeadlines, RdbValue, skip_value, update_checksum};
+use super::{DecodeBudget, RdbValue, VALKEY_VERSION, VERSION_MAX, skip_value, unsupported, update_checksum};
 
 /// A key in an RDB file.
 #[derive(Debug, Clone, PartialEq)]
@@ -20,9 +21,6 @@ pub struct RdbKey {
     pub value: RdbValue,
     /// The key's deadline, in Unix milliseconds.
     pub deadline_ms: Option<u64>,
-    /// The deadlines of hash fields with their own TTL, in Unix milliseconds. `value` contains these fields
-    /// too.
-    pub field_deadlines: FieldDeadlines,
 }
 
 /// An item in an RDB file.
@@ -39,8 +37,20 @@ pub enum RdbItem {
         /// The reason why the value could not be decoded.
         error: DecodeError,
     },
-    /// An unsupported item that was skipped, such as a function library. Contains its description.
-    Skipped(&'static str),
+    /// A key of a type that Quorate lacks. The reader can continue after it.
+    Unsupported {
+        /// The number of the Redis database that contains the unsupported key.
+        database: u32,
+        /// The name of the unsupported key.
+        key: Bytes,
+        /// The name of its type, as `TYPE` reports it.
+        type_name: String,
+    },
+    /// The source code of a function library.
+    Library(Bytes),
+    /// Data of a module that belongs to no key, such as the definition of a search index. Contains the name of
+    /// the module's type.
+    ModuleData(String),
     /// The end of the RDB file.
     End,
 }
@@ -49,7 +59,7 @@ pub enum RdbItem {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RdbFileError {
     /// The input is not an RDB file, or comes from a newer version.
-    #[error("not a Redis RDB file, or its RDB version is too new")]
+    #[error("not a Redis RDB file, or it was written by a version newer than Redis 8.8 or Valkey 9.1")]
     Magic,
     /// The file is malformed.
     #[error("the RDB file is corrupt near byte {offset}: {reason}")]
@@ -62,16 +72,21 @@ pub enum RdbFileError {
     /// The checksum does not match.
     #[error("the RDB file is corrupt: checksum mismatch")]
     Checksum,
+    /// Valkey was receiving slots, so the file has partial copies of keys that belong to another server.
+    #[error("the RDB file was saved during a slot migration; try again when the migration has finished")]
+    SlotImport,
 }
 
-const REDIS_MAX: u32 = 12;
-const VALKEY: std::ops::RangeInclusive<u32> = 80..=80;
 const MAGIC_BYTES: usize = 9;
 /// The first version with a checksum at the end.
-const VERSION_WITH_CHECKSUM: u32 = 5;
+const VERSION_WITH_CHECKSUM: u16 = 5;
 
 /// The opcodes that introduce items other than keys.
-mod opcode {
+pub(super) mod opcode {
+    /// Only in Redis.
+    pub(crate) const KEY_METADATA: u8 = 0xf3;
+    /// Only in Valkey.
+    pub(super) const SLOT_IMPORT: u8 = 0xf3;
     pub(super) const SLOT_INFO: u8 = 0xf4;
     pub(super) const FUNCTION: u8 = 0xf5;
     pub(super) const MODULE_AUX: u8 = 0xf7;
@@ -85,8 +100,6 @@ mod opcode {
     pub(super) const END: u8 = 0xff;
 }
 
-const MODULE_VALUE: u8 = 7;
-
 /// Incrementally decodes an RDB file from chunks of any size.
 #[derive(Debug, Default)]
 pub struct RdbReader {
@@ -99,7 +112,7 @@ pub struct RdbReader {
     /// After an incomplete item, decoding is not retried until this many bytes are available.
     retry_at_bytes: usize,
     offset: u64,
-    version: u32,
+    version: u16,
     is_valkey: bool,
     database: u32,
     checksum: u64,
@@ -159,6 +172,7 @@ impl RdbReader {
                 }
                 Err(DecodeError::UnexpectedEnd { .. }) => self.is_incomplete = true,
                 Err(DecodeError::Invalid(CHECKSUM)) => return Err(RdbFileError::Checksum),
+                Err(DecodeError::Invalid(SLOT_IMPORT)) => return Err(RdbFileError::SlotImport),
                 Err(error) => return Err(RdbFileError::Corrupt { offset: self.offset, reason: error }),
             }
         }
@@ -172,10 +186,10 @@ impl RdbReader {
             Ok(magic) => magic,
             Err(short) => return Ok(Err(short)),
         };
-        let number = |text: &[u8]| std::str::from_utf8(text).ok()?.parse::<u32>().ok();
+        let number = |text: &[u8]| std::str::from_utf8(text).ok()?.parse::<u16>().ok();
         let (redis, valkey) = (magic.strip_prefix(b"REDIS"), magic.strip_prefix(b"VALKEY"));
-        let redis = redis.and_then(number).filter(|version| (1..=REDIS_MAX).contains(version));
-        let valkey = valkey.and_then(number).filter(|version| VALKEY.contains(version));
+        let redis = redis.and_then(number).filter(|version| (1..=VERSION_MAX).contains(version));
+        let valkey = valkey.and_then(number).filter(|version| *version == VALKEY_VERSION);
         self.version = redis.or(valkey).ok_or(RdbFileError::Magic)?;
         self.is_valkey = valkey.is_some();
         Ok(Ok(None))
@@ -202,6 +216,11 @@ impl RdbReader {
                     input.u8()?;
                     continue;
                 }
+                opcode::SLOT_IMPORT if self.is_valkey => return Err(DecodeError::Invalid(SLOT_IMPORT)),
+                opcode::KEY_METADATA => {
+                    unsupported::skip_key_metadata(input)?;
+                    continue;
+                }
                 opcode::SELECT_DB => {
                     let database = number(input)?.try_into();
                     self.database = database.map_err(|_| DecodeError::Invalid("database"))?;
@@ -211,26 +230,26 @@ impl RdbReader {
                 opcode::SLOT_INFO => return (0..3).try_for_each(|_| number(input).map(drop)).map(|()| None),
                 opcode::AUX => return skip_string(input).and_then(|()| skip_string(input)).map(|()| None),
                 opcode::FUNCTION => {
-                    return skip_string(input).map(|()| Some(RdbItem::Skipped("a library of functions")));
+                    return string(input, &mut DecodeBudget::new(0, 0))
+                        .map(|code| Some(RdbItem::Library(code)));
                 }
                 opcode::MODULE_AUX => {
-                    return skip_module(input).map(|()| Some(RdbItem::Skipped("data of a module")));
+                    return unsupported::skip_module(input).map(|name| Some(RdbItem::ModuleData(name)));
                 }
                 opcode::END => return self.verify_checksum(input).map(|()| Some(RdbItem::End)),
                 value_type => value_type,
             };
             let key = string(input, &mut DecodeBudget::new(0, 0))?;
-            if value_type == MODULE_VALUE {
-                return skip_module(input).map(|()| Some(RdbItem::Skipped("a key with a value of a module")));
+            let database = self.database;
+            if let Some(type_name) = unsupported::skip_value(value_type, input)? {
+                return Ok(Some(RdbItem::Unsupported { database, key, type_name }));
             }
             let mut after = input.clone();
             skip_value::value(value_type, self.is_valkey, &mut after)?;
             let mut encoded = Decoder::new(input.take(input.remaining() - after.remaining())?);
-            let database = self.database;
-            return Ok(Some(match RdbValue::read_with_fields(value_type, self.is_valkey, &mut encoded) {
-                Ok((value, field_deadlines)) => {
-                    RdbItem::Key(Box::new(RdbKey { database, key, value, deadline_ms, field_deadlines }))
-                }
+            let value = RdbValue::read(value_type, self.is_valkey, &mut encoded, IMPORT_EXPANSION_MAX);
+            return Ok(Some(match value {
+                Ok(value) => RdbItem::Key(Box::new(RdbKey { database, key, value, deadline_ms })),
                 Err(error) => RdbItem::Invalid { database, key, error },
             }));
         }
@@ -247,18 +266,4 @@ impl RdbReader {
 }
 
 const CHECKSUM: &str = "checksum";
-
-/// Skips module data: numbers and strings, each preceded by its opcode.
-fn skip_module(input: &mut Decoder) -> Result<(), DecodeError> {
-    number(input)?;
-    loop {
-        match number(input)? {
-            0 => return Ok(()),
-            1 | 2 => drop(number(input)?),
-            3 => drop(input.take(size_of::<f32>())?),
-            4 => drop(input.take(size_of::<f64>())?),
-            5 => skip_string(input)?,
-            value => return Err(DecodeError::Unknown { what: "module opcode", value }),
-        }
-    }
-}
+const SLOT_IMPORT: &str = "slot import";

@@ -1,15 +1,18 @@
 //! The Redis RDB serialisation format, used by `DUMP`, `RESTORE` and RDB files.
 //!
-//! [`RdbValue::load`] reads the encodings of Redis 2.8 to 7.4 and Valkey 8. [`RdbValue::dump`] writes
-//! the simplest encoding of each type, which Redis 5 and later can read (Redis 7 for streams).
+//! [`RdbValue::load`] reads the encodings of Redis 2.8 to 8.8 and Valkey 7.2 to 9.1. [`RdbValue::dump`] writes
+//! the simplest encoding of each type, which Redis 5 and later can read (Redis 7 for streams, and
+//! Redis 7.4 for hashes with field deadlines).
 
 mod collections;
 mod field_ttl;
 mod file;
+mod functions;
 mod listpack;
 mod skip_value;
 mod stream;
 mod strings;
+mod unsupported;
 
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_u64};
@@ -19,10 +22,10 @@ use thiserror::Error;
 
 use crate::collection::Collection;
 
-pub use field_ttl::FieldDeadlines;
 pub use file::{RdbFileError, RdbItem, RdbKey, RdbReader};
+pub use functions::{dump_libraries, load_libraries};
 
-/// An RDB value, without its key and TTL.
+/// An RDB value, without its key and TTL. Field deadlines are in Unix milliseconds.
 #[derive(Debug, Clone, PartialEq)]
 pub enum RdbValue {
     /// A string.
@@ -37,17 +40,23 @@ pub enum DumpError {
     /// The checksum is wrong, or the payload comes from a newer RDB version.
     #[error("DUMP payload version or checksum are wrong")]
     VersionOrChecksum,
-    /// The value is malformed, or its type is not supported.
+    /// The value has the named type, which Quorate lacks.
+    #[error("Bad data format: Quorate does not support the type {0}")]
+    Unsupported(String),
+    /// The value is malformed, or its type is unknown.
     #[error("Bad data format: {0}")]
     Value(#[from] DecodeError),
 }
 
-/// The newest supported RDB version, that of Redis 7.4.
-const VERSION_MAX: u16 = 12;
-const VALKEY_VERSION: u8 = 80;
+/// The newest supported RDB version, that of Redis 8.8.
+const VERSION_MAX: u16 = 14;
+/// The version of Valkey 9, whose type codes from 22 on and opcodes below 244 differ from Redis's.
+const VALKEY_VERSION: u16 = 80;
 const VERSION: u16 = 9;
 /// The RDB version used for writing streams: the first with the entries-added counter.
 const STREAM_VERSION: u16 = 10;
+/// The first RDB version with field deadlines.
+const FIELD_TTL_VERSION: u16 = 12;
 /// The size of the footer that follows a value: the RDB version and a checksum.
 const FOOTER_BYTES: usize = size_of::<u16>() + size_of::<u64>();
 
@@ -59,6 +68,7 @@ mod value_type {
     pub(super) const SORTED_SET_TEXT: u8 = 3;
     pub(super) const HASH: u8 = 4;
     pub(super) const SORTED_SET: u8 = 5;
+    pub(super) const MODULE: u8 = 7;
     pub(super) const HASH_ZIPMAP: u8 = 9;
     pub(super) const LIST_ZIPLIST: u8 = 10;
     pub(super) const SET_INTSET: u8 = 11;
@@ -72,6 +82,16 @@ mod value_type {
     pub(super) const STREAM_2: u8 = 19;
     pub(super) const SET_LISTPACK: u8 = 20;
     pub(super) const STREAM_3: u8 = 21;
+    /// Adds the state of idempotent producers (Redis 8.6).
+    pub(super) const STREAM_4: u8 = 26;
+    /// Adds the pending entries that `XNACK` has released (Redis 8.8).
+    pub(super) const STREAM_5: u8 = 27;
+    pub(super) const ARRAY: u8 = 28;
+
+    /// Each later stream type has a higher code, and adds to the layout of the previous one.
+    pub(super) fn is_stream(value_type: u8) -> bool {
+        matches!(value_type, STREAM | STREAM_2 | STREAM_3 | STREAM_4 | STREAM_5)
+    }
 
     pub(super) fn unknown(value_type: u8) -> super::DecodeError {
         super::DecodeError::Unknown { what: "RDB value type", value: value_type.into() }
@@ -84,58 +104,39 @@ impl RdbValue {
     /// # Errors
     /// If the payload is corrupt, comes from a newer version, or has an unsupported type.
     pub fn load(dump: &Bytes) -> Result<Self, DumpError> {
-        let mut input = verify_footer(dump)?;
-        let value_type = input.u8()?;
-        let value = Self::read(value_type, &mut input)?;
+        Self::load_within(dump, RESTORE_EXPANSION_MAX)
+    }
+
+    /// Like [`Self::load`], but for imports, so the value may expand by [`IMPORT_EXPANSION_MAX`].
+    ///
+    /// # Errors
+    /// As for [`Self::load`].
+    pub fn load_for_import(dump: &Bytes) -> Result<Self, DumpError> {
+        Self::load_within(dump, IMPORT_EXPANSION_MAX)
+    }
+
+    fn load_within(dump: &Bytes, expansion_max: usize) -> Result<Self, DumpError> {
+        let (value_type, is_valkey, mut input) = open_payload(dump)?;
+        let value = Self::read(value_type, is_valkey, &mut input, expansion_max)?;
         input.finish()?;
         Ok(value)
     }
 
-    /// Like [`Self::load`], but also accepts hashes with per-field TTLs, and returns the deadlines of those
-    /// fields. It is meant for imports, so the value may expand by [`IMPORT_EXPANSION_MAX`].
-    ///
-    /// # Errors
-    /// As for [`Self::load`].
-    pub fn load_with_fields(dump: &Bytes) -> Result<(Self, FieldDeadlines), DumpError> {
-        let mut input = verify_footer(dump)?;
-        let value_type = input.u8()?;
-        let is_valkey = dump[dump.len() - FOOTER_BYTES] >= VALKEY_VERSION;
-        let found = Self::read_with_fields(value_type, is_valkey, &mut input)?;
-        input.finish()?;
-        Ok(found)
-    }
-
-    /// Decodes the value that `input` consists of.
-    fn read_with_fields(
+    /// Decodes the value that `input` consists of. It may expand by a factor of `expansion_max`.
+    fn read(
         value_type: u8,
         is_valkey: bool,
         input: &mut Decoder,
-    ) -> Result<(Self, FieldDeadlines), DecodeError> {
-        let budget = &mut DecodeBudget::new(input.remaining(), IMPORT_EXPANSION_MAX);
-        match field_ttl::read(value_type, is_valkey, input, budget)? {
-            Some(found) => Ok(found),
-            None => Ok((Self::read_within(value_type, input, budget)?, FieldDeadlines::new())),
-        }
-    }
-
-    /// Decodes a value of the given RDB type.
-    ///
-    /// # Errors
-    /// If the value is invalid, if its type is unknown, or if it expands by more than [`RESTORE_EXPANSION_MAX`].
-    pub fn read(value_type: u8, input: &mut Decoder) -> Result<Self, DecodeError> {
-        let budget = &mut DecodeBudget::new(input.remaining(), RESTORE_EXPANSION_MAX);
-        Self::read_within(value_type, input, budget)
-    }
-
-    fn read_within(
-        value_type: u8,
-        input: &mut Decoder,
-        budget: &mut DecodeBudget,
+        expansion_max: usize,
     ) -> Result<Self, DecodeError> {
+        let budget = &mut DecodeBudget::new(input.remaining(), expansion_max);
         let collection = match value_type {
             value_type::STRING => return string(input, budget).map(Self::String),
-            value_type::STREAM | value_type::STREAM_2 | value_type::STREAM_3 => {
+            _ if value_type::is_stream(value_type) => {
                 Collection::Stream(Box::new(stream::read(value_type, input, budget)?))
+            }
+            _ if field_ttl::has_deadlines(value_type, is_valkey) => {
+                Collection::Hash(field_ttl::read(value_type, input, budget)?)
             }
             _ => collections::read(value_type, input, budget)?,
         };
@@ -147,6 +148,17 @@ impl RdbValue {
             collection.check()?;
         }
         Ok(Self::Collection(collection))
+    }
+
+    /// Removes the fields of a hash that have expired at `now_ms`, in Unix time. Returns `None` if none is left.
+    pub fn without_expired_fields(mut self, now_ms: u64) -> Option<Self> {
+        if let Self::Collection(Collection::Hash(hash)) = &mut self {
+            hash.remove_expired(now_ms, usize::MAX);
+            if hash.is_empty() {
+                return None;
+            }
+        }
+        Some(self)
     }
 
     /// Encodes the value as a `DUMP` payload.
@@ -165,8 +177,13 @@ impl RdbValue {
                 put_all(&mut out, value_type::SET, members.len(), members.iter().map(|(member, _)| member));
             }
             Self::Collection(Collection::Hash(fields)) => {
-                let both = fields.iter().flat_map(|(name, value)| [name, value]);
-                put_all(&mut out, value_type::HASH, fields.len(), both);
+                if let Some(first_ms) = fields.next_deadline() {
+                    field_ttl::put(&mut out, fields, first_ms);
+                    version = FIELD_TTL_VERSION;
+                } else {
+                    let both = fields.iter().flat_map(|(name, value)| [name, value]);
+                    put_all(&mut out, value_type::HASH, fields.len(), both);
+                }
             }
             Self::Collection(Collection::SortedSet(members)) => {
                 out.push(value_type::SORTED_SET);
@@ -189,12 +206,27 @@ impl RdbValue {
     }
 }
 
+/// Returns the type code of a payload, whether Valkey 9 wrote it, and a decoder for its value.
+fn open_payload(dump: &Bytes) -> Result<(u8, bool, Decoder), DumpError> {
+    let mut input = verify_footer(dump)?;
+    let is_valkey = dump[input.remaining()..].starts_with(&VALKEY_VERSION.to_le_bytes());
+    let mut value_type = input.u8()?;
+    if value_type == file::opcode::KEY_METADATA && !is_valkey {
+        unsupported::skip_key_metadata(&mut input)?;
+        value_type = input.u8()?;
+    }
+    match unsupported::skip_value(value_type, &mut input)? {
+        Some(type_name) => Err(DumpError::Unsupported(type_name)),
+        None => Ok((value_type, is_valkey, input)),
+    }
+}
+
 /// Verifies the version and checksum of a payload, and returns a decoder for its value.
 fn verify_footer(dump: &Bytes) -> Result<Decoder, DumpError> {
     let value = dump.len().checked_sub(FOOTER_BYTES).ok_or(DumpError::VersionOrChecksum)?;
     let mut footer = Decoder::new(dump.slice(value..));
     let version = u16::from_le_bytes([footer.u8()?, footer.u8()?]);
-    let is_known = version <= VERSION_MAX || version == VALKEY_VERSION.into();
+    let is_known = version <= VERSION_MAX || version == VALKEY_VERSION;
     if !is_known || footer.u64()? != checksum(&dump[..value + size_of::<u16>()]) {
         return Err(DumpError::VersionOrChecksum);
     }

@@ -36,7 +36,7 @@ pub(super) fn value(value_type: u8, is_valkey: bool, input: &mut Decoder) -> Ski
             number(input)?;
             skip_string(input)
         }),
-        value_type::STREAM | value_type::STREAM_2 | value_type::STREAM_3 => stream(value_type, input),
+        _ if value_type::is_stream(value_type) => stream(value_type, input),
         field_ttl::VALKEY_HASH if is_valkey => each(input, |input| {
             pair(input)?;
             time_or_score(input)
@@ -72,12 +72,32 @@ fn stream(value_type: u8, input: &mut Decoder) -> Skipped {
         each(input, |input| {
             skip_string(input)?;
             time_or_score(input)?;
-            if value_type == value_type::STREAM_3 {
+            if value_type >= value_type::STREAM_3 {
                 time_or_score(input)?;
             }
-            each(input, |input| input.take(ID_BYTES).map(drop))
+            stream_ids(input)
+        })?;
+        if value_type >= value_type::STREAM_5 { stream_ids(input) } else { Ok(()) }
+    })?;
+    if value_type >= value_type::STREAM_4 { stream_producers(input) } else { Ok(()) }
+}
+
+fn stream_ids(input: &mut Decoder) -> Skipped {
+    each(input, |input| input.take(ID_BYTES).map(drop))
+}
+
+/// Skips the state with which `XADD IDMP` detects duplicates: two settings, the recent IDs of each producer, and
+/// two counters. Quorate lacks that option.
+pub(super) fn stream_producers(input: &mut Decoder) -> Skipped {
+    numbers(input, 2)?;
+    each(input, |input| {
+        skip_string(input)?;
+        each(input, |input| {
+            skip_string(input)?;
+            numbers(input, 2)
         })
-    })
+    })?;
+    numbers(input, 2)
 }
 
 fn each(input: &mut Decoder, item: impl Fn(&mut Decoder) -> Skipped) -> Skipped {

@@ -7,7 +7,7 @@ use quorate_base::codec::{DecodeError, Decoder, put_u64};
 
 use super::listpack::{PackedElements, PackedEncoding};
 use super::strings::{count, number, put_length, put_string, string};
-use super::{DecodeBudget, value_type};
+use super::{DecodeBudget, skip_value, value_type};
 use crate::collection::paged_list::PagedListBuilder;
 use crate::collection::stream::group_tables::{
     ConsumerGroup, GroupTables, PENDING_HEAD_BYTES, PendingChanges, PendingEntry,
@@ -22,6 +22,9 @@ const HAS_MASTER_FIELDS: i64 = 2;
 const ENTRIES_MAX: usize = 100;
 /// The entries-read value of a group that means "unknown". Redis then computes it.
 const READ_UNKNOWN: u64 = u64::MAX;
+/// The consumer of the pending entries that `XNACK` has released. They have none in Redis, whose `XPENDING`
+/// shows this name. Their delivery time is 0, so any consumer can claim them at once.
+const RELEASED_CONSUMER: &[u8] = b"";
 
 pub(super) fn read(
     value_type: u8,
@@ -44,6 +47,9 @@ pub(super) fn read(
     }
     for _ in 0..count(input)? {
         read_group(&mut stream.groups, value_type, input, budget)?;
+    }
+    if value_type >= value_type::STREAM_4 {
+        skip_value::stream_producers(input)?;
     }
     Ok(stream)
 }
@@ -123,25 +129,42 @@ fn read_group(
     }
     for _ in 0..count(input)? {
         let (consumer, seen_ms) = (string(input, budget)?, input.u64()?);
-        if value_type == value_type::STREAM_3 {
+        if value_type >= value_type::STREAM_3 {
             input.u64()?; // The consumer's active time.
         }
         budget.store(consumer.len() + size_of::<u64>())?;
         if !groups.touch_consumer(group, &consumer, seen_ms) {
             return Err(DecodeError::Invalid("stream: a consumer is duplicate"));
         }
-        let mut pending = PendingChanges::new();
-        for _ in 0..count(input)? {
-            // Each pending entry stores its consumer's name in two tables.
-            budget.store(2 * consumer.len())?;
-            let id = raw_id(input)?;
-            let (delivered_ms, delivery_count) = delivered.remove(&id).ok_or(INVALID)?;
-            pending.insert(id, Some(PendingEntry { id, delivered_ms, delivery_count, consumer: &consumer }));
+        groups.change_pending(group, &read_owned(&consumer, &mut delivered, input, budget)?);
+    }
+    if value_type >= value_type::STREAM_5 {
+        let released = read_owned(RELEASED_CONSUMER, &mut delivered, input, budget)?;
+        if !released.is_empty() {
+            groups.touch_consumer(group, RELEASED_CONSUMER, 0);
+            groups.change_pending(group, &released);
         }
-        groups.change_pending(group, &pending);
     }
     // Every pending entry must belong to a consumer.
     if delivered.is_empty() { Ok(()) } else { Err(INVALID) }
+}
+
+/// Reads the IDs of a consumer's pending entries, and takes their delivery times and counts out of `delivered`.
+fn read_owned<'a>(
+    consumer: &'a [u8],
+    delivered: &mut BTreeMap<StreamId, (u64, u64)>,
+    input: &mut Decoder,
+    budget: &mut DecodeBudget,
+) -> Result<PendingChanges<'a>, DecodeError> {
+    let mut pending = PendingChanges::new();
+    for _ in 0..count(input)? {
+        // Each pending entry stores its consumer's name in two tables.
+        budget.store(2 * consumer.len())?;
+        let id = raw_id(input)?;
+        let (delivered_ms, delivery_count) = delivered.remove(&id).ok_or(INVALID)?;
+        pending.insert(id, Some(PendingEntry { id, delivered_ms, delivery_count, consumer }));
+    }
+    Ok(pending)
 }
 
 pub(super) fn put(out: &mut Vec<u8>, stream: &EntryStream) {

@@ -64,6 +64,9 @@ fn decode_value<'a>(
     let collection = Collection::from_bytes(value)?;
     if !is_exempt {
         collection.check()?;
+        if collection.field_deadline() != record.field_deadline {
+            return Err(DecodeError::Invalid("field deadline of an entry"));
+        }
     }
     Ok(RecordValue::Collection(collection))
 }
@@ -177,7 +180,11 @@ impl<'a> RecordReader<'a> {
         let len = assembler.bytes();
         let value = assembler.finish()?;
         let value = match value.content {
-            Content::Collection(collection) if record.is_collection && len == record.value_len => {
+            Content::Collection(collection)
+                if record.is_collection
+                    && len == record.value_len
+                    && collection.field_deadline() == record.field_deadline =>
+            {
                 RecordValue::Collection(collection)
             }
             Content::Octets if !record.is_collection && len == record.value_len => {

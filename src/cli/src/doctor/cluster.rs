@@ -159,7 +159,7 @@ fn memory(nodes: &[NodeView]) -> Vec<Finding> {
         let share_max = if node.evicts { EVICTING_MEMORY_USED_MAX } else { MEMORY_USED_MAX };
         (u128::from(used) * 100 > u128::from(limit) * u128::from(share_max)).then(|| {
             let detail = format!("node {} uses {} of {}", node.id, format_bytes(used), format_bytes(limit));
-            let hint = "enable eviction (quorate namespace set default --eviction s3-fifo), raise --memory-max, \
+            let hint = "let any key be evicted (quorate namespace set default --eviction allkeys-s3-fifo), raise --memory-max, \
                  or add a node and move groups; above the limit writes are refused";
             Finding::problem("memory", detail, hint)
         })

@@ -8,13 +8,14 @@ use std::fmt;
 
 use bytes::Bytes;
 use quorate_http::entry_json;
+use quorate_state::collection::Collection;
 use quorate_state::command::Content;
 use quorate_state::map::Entry;
 use quorate_util::clock::wall_ms;
 use quorate_util::outcome::Outcome;
 use serde::Serialize;
 use serde_json::Value;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::imported_keys::key_id;
 use super::live_redis::RunningImport;
@@ -23,8 +24,8 @@ use super::redis_client::RedisReply;
 use super::validate::describe;
 use crate::error::{Exit, Failure};
 use crate::limits::{
-    IMPORT_CATCH_UP_ROUNDS_MAX, IMPORT_COMPARED_BYTES_MAX, IMPORT_FETCH_KEYS, IMPORT_REPORTED_KEYS_MAX,
-    IMPORT_SAMPLE_KEYS, IMPORT_TTL_TOLERANCE,
+    IMPORT_CATCH_UP_ROUNDS_MAX, IMPORT_COMPARED_BYTES_MAX, IMPORT_FETCH_KEYS, IMPORT_RECHECK_DELAY,
+    IMPORT_RECHECKS_MAX, IMPORT_REPORTED_KEYS_MAX, IMPORT_SAMPLE_KEYS, IMPORT_TTL_TOLERANCE,
 };
 use crate::output::{notice, warn, warn_labelled};
 use crate::process_setup::Signals;
@@ -184,7 +185,7 @@ impl RunningImport<'_, '_> {
         let mapping = self.source.mapping.clone();
         let mut namespaces = self.imported_namespaces();
         namespaces.extend(source_counts.keys().filter_map(|database| mapping.namespace_of(*database)));
-        let mut differences = BTreeSet::new();
+        let mut differences: BTreeSet<String> = self.library_conflicts.iter().cloned().collect();
         for namespace in &namespaces {
             let mut source_keys = 0;
             for (database, keys) in &source_counts {
@@ -262,29 +263,57 @@ impl RunningImport<'_, '_> {
             if comparison.differences.len() >= IMPORT_REPORTED_KEYS_MAX {
                 break;
             }
-            let values = self.source.fetch(namespace, keys, &mut self.importer.checker).await?;
-            let mut pairs = Vec::new();
-            for (key, value) in keys.iter().zip(values) {
-                if value.is_some() || self.ledger.contains(namespace, key_id(key)) {
-                    pairs.push((key.clone(), value.and_then(|value| value.entry)));
+            let mut differing = self.differing_keys(comparison, keys).await?;
+            // A hash field can expire a moment later in the cluster than in the Redis.
+            for _ in 0..IMPORT_RECHECKS_MAX {
+                if differing.is_empty() {
+                    break;
                 }
+                sleep(IMPORT_RECHECK_DELAY).await;
+                let names: Vec<Bytes> = differing.into_iter().map(|(key, _)| key).collect();
+                differing = self.differing_keys(comparison, &names).await?;
             }
-            let (large, small): (Vec<_>, Vec<_>) =
-                pairs.into_iter().partition(|(_, expected)| expected.as_ref().is_some_and(is_large));
-            for (pairs, with_values) in [(small, true), (large, false)] {
-                let names: Vec<Bytes> = pairs.iter().map(|(key, _)| key.clone()).collect();
-                let found = self.importer.target.entries(namespace, &names, with_values).await?;
-                for ((key, expected), found) in pairs.iter().zip(found) {
-                    if let Some(reason) = difference(expected.as_ref(), found, comparison.limits_ttl) {
-                        comparison
-                            .differences
-                            .insert(format!("namespace {namespace}, {}", describe(key, reason)));
-                    }
-                }
+            for (key, reason) in differing {
+                comparison.differences.insert(format!("namespace {namespace}, {}", describe(&key, reason)));
             }
         }
         Ok(())
     }
+
+    /// Returns those of `keys` that differ, each with the reason.
+    async fn differing_keys(
+        &mut self,
+        comparison: &NamespaceComparison<'_>,
+        keys: &[Bytes],
+    ) -> Result<Vec<(Bytes, &'static str)>, Failure> {
+        let namespace = comparison.namespace;
+        let values = self.source.fetch(namespace, keys, &mut self.importer.checker).await?;
+        let mut pairs = Vec::new();
+        for (key, value) in keys.iter().zip(values) {
+            if value.is_some() || self.ledger.contains(namespace, key_id(key)) {
+                pairs.push((key.clone(), value.and_then(|value| value.entry)));
+            }
+        }
+        let (large, small): (Vec<_>, Vec<_>) =
+            pairs.into_iter().partition(|(_, expected)| expected.as_ref().is_some_and(is_large));
+        let mut differing = Vec::new();
+        for (pairs, with_values) in [(small, true), (large, false)] {
+            let names: Vec<Bytes> = pairs.iter().map(|(key, _)| key.clone()).collect();
+            let found = self.importer.target.entries(namespace, &names, with_values).await?;
+            for ((key, expected), found) in pairs.into_iter().zip(found) {
+                if let Some(reason) = difference(expected.as_ref(), found, comparison.limits_ttl) {
+                    differing.push((key, reason));
+                }
+            }
+        }
+        Ok(differing)
+    }
+}
+
+/// Returns whether the entry is a hash whose fields have all expired at `time_ms`.
+fn is_emptied_by(entry: &Entry, time_ms: u64) -> bool {
+    let Content::Collection(Collection::Hash(hash)) = &entry.content else { return false };
+    hash.iter().all(|(field, _)| hash.deadline(field).is_some_and(|deadline| deadline <= time_ms))
 }
 
 fn is_large(entry: &Entry) -> bool {
@@ -298,15 +327,20 @@ fn difference(source: Option<&Entry>, target: Option<Value>, limits_ttl: bool) -
         source.and_then(|entry| entry.deadline).map(|deadline| deadline.saturating_sub(wall_ms()));
     let target_ttl = target.as_ref().and_then(|entry| entry["expires_in_ms"].as_u64());
     let is_expiring = |ttl: Option<u64>| ttl.is_some_and(|ttl| ttl <= tolerance_ms);
+    let soon_ms = wall_ms() + tolerance_ms;
     let (source, target) = match (source, target) {
         (None, None) => return None,
         (None, Some(_)) => {
             return (!is_expiring(target_ttl)).then_some("it is in this cluster, but not in the Redis");
         }
-        (Some(_), None) => return (!is_expiring(source_ttl)).then_some("it is missing in this cluster"),
+        (Some(source), None) => {
+            let may_be_gone = is_expiring(source_ttl) || is_emptied_by(source, soon_ms);
+            return (!may_be_gone).then_some("it is missing in this cluster");
+        }
         (Some(source), Some(target)) => (source, target),
     };
-    if is_large(source) {
+    let has_expiring_field = source.content.field_deadline().is_some_and(|deadline| deadline <= soon_ms);
+    if is_large(source) || has_expiring_field {
         let kind = match &source.content {
             Content::Collection(collection) => Some(collection.kind().name()),
             _ => None,

@@ -43,6 +43,8 @@ struct LedgerHead {
     offset: Option<ReplicationPosition>,
     /// The only database that the offset is valid for, if the URL named one.
     database: Option<u32>,
+    /// The names of the function libraries that the import has written.
+    libraries: BTreeSet<String>,
 }
 
 /// The record, stored in the cluster, of the keys imported from one source.
@@ -108,6 +110,15 @@ impl ImportLedger {
         self.store_head().await
     }
 
+    pub(super) fn libraries(&self) -> &BTreeSet<String> {
+        &self.head.libraries
+    }
+
+    pub(super) async fn save_libraries(&mut self, names: BTreeSet<String>) -> Result<(), Failure> {
+        self.head.libraries = names;
+        self.store_head().await
+    }
+
     pub(super) fn contains(&self, namespace: &str, id: KeyId) -> bool {
         self.keys.get(namespace).is_some_and(|ids| ids.contains(&id))
     }
@@ -140,9 +151,10 @@ impl ImportLedger {
         self.remove(namespace, &removed).await
     }
 
-    /// Stops tracking the keys of these namespaces as imported. A ledger without keys is deleted.
+    /// Stops tracking the libraries, and the keys of these namespaces, as imported. A ledger without keys is deleted.
     pub(super) async fn release(&mut self, namespaces: &BTreeSet<String>) -> Result<(), Failure> {
         self.head.offset = None;
+        self.head.libraries.clear();
         self.keys.retain(|namespace, _| !namespaces.contains(namespace));
         if self.keys.is_empty() {
             self.client.invalidate_prefix(&self.prefix).await.map_err(write_failed)

@@ -100,7 +100,7 @@ fn collection(kind: &str, value: &RawValue, is_text: bool) -> Result<Collection,
             for (field, value) in parse::<BTreeMap<String, String>>(value)? {
                 hash.insert(&string(field)?, &string(value)?);
             }
-            Ok(Collection::Hash(hash))
+            Ok(Collection::Hash(hash.into()))
         }
         "list" => {
             let elements = parse::<Vec<String>>(value)?.into_iter().map(string);

@@ -39,6 +39,8 @@ pub(super) struct RunningImport<'a, 'b> {
     pub(super) ledger: ImportLedger,
     /// The keys that were not imported because the cluster has its own key of that name.
     conflicts: BTreeSet<(String, KeyId)>,
+    /// Describes the function libraries that were not imported for the same reason.
+    pub(super) library_conflicts: Vec<String>,
 }
 
 pub(super) async fn run(
@@ -56,8 +58,17 @@ pub(super) async fn run(
         (Some(namespace), Some(database)) => format!("{address}/{namespace}:{database}"),
     };
     let ledger = ImportLedger::load(&importer.target.client, &name).await?;
-    let source = LiveSource { session: redis, mapping, field_ttl: args.field_ttl };
-    RunningImport { importer, address, source, ledger, conflicts: BTreeSet::new() }.run().await
+    let source = LiveSource { session: redis, mapping };
+    RunningImport {
+        importer,
+        address,
+        source,
+        ledger,
+        conflicts: BTreeSet::new(),
+        library_conflicts: Vec::new(),
+    }
+    .run()
+    .await
 }
 
 impl RunningImport<'_, '_> {
@@ -140,7 +151,9 @@ impl RunningImport<'_, '_> {
 
     /// After a run that left keys out, the next run copies everything, to retry those keys.
     pub(super) async fn save_offset(&mut self, offset: Option<ReplicationPosition>) -> Result<(), Failure> {
-        let is_complete = self.conflicts.is_empty() && self.importer.checker.invalid_keys() == 0;
+        let is_complete = self.conflicts.is_empty()
+            && self.library_conflicts.is_empty()
+            && self.importer.checker.invalid_keys() == 0;
         self.ledger.save_offset(offset.filter(|_| is_complete), self.address.database).await
     }
 
@@ -148,11 +161,12 @@ impl RunningImport<'_, '_> {
     async fn copy_dump(&mut self, path: &Path) -> Result<(), Failure> {
         let args = self.importer.args;
         let mapping = self.source.mapping.clone();
-        let source = KeySource::Dump { path, mapping: &mapping, field_ttl: args.field_ttl };
+        let source = KeySource::Dump { path, mapping: &mapping };
         let mut survey = source.survey(&mut self.importer.checker, true, self.importer.format).await?;
         if !args.dry_run {
             self.open_ledger().await?;
             self.save_offset(None).await?;
+            self.copy_libraries(&survey.libraries).await?;
         }
         for namespace in self.imported_namespaces() {
             survey.ids.entry(namespace).or_default();
@@ -190,6 +204,12 @@ impl RunningImport<'_, '_> {
             })
             .await?;
         sender.flush().await.map(drop)
+    }
+
+    async fn copy_libraries(&mut self, source: &[Bytes]) -> Result<(), Failure> {
+        let imported = self.importer.import_libraries(source, self.ledger.libraries()).await?;
+        self.library_conflicts = imported.conflicts;
+        self.ledger.save_libraries(imported.owned).await
     }
 
     /// Compares a namespace with the key ids in a dump. Removes keys that were not imported from `ids`, and
@@ -291,6 +311,10 @@ impl RunningImport<'_, '_> {
     }
 
     async fn apply(&mut self, changed: PendingChanges) -> Result<(), Failure> {
+        if changed.has_changed_libraries {
+            let libraries = self.source.libraries().await?;
+            self.copy_libraries(&libraries).await?;
+        }
         let mapping = &self.source.mapping;
         let mut replaced: BTreeSet<String> =
             changed.databases.iter().filter_map(|database| mapping.namespace_of(*database)).collect();

@@ -6,8 +6,10 @@
 
 mod bulk_writer;
 mod cutover;
+pub(crate) mod functions;
 mod imported_keys;
 mod json;
+mod libraries;
 mod live_redis;
 mod psync;
 mod rdb;
@@ -17,6 +19,7 @@ mod source;
 mod target_reader;
 mod validate;
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, IsTerminal, Read};
 use std::path::Path;
@@ -32,7 +35,7 @@ use tokio::time::Instant;
 pub(crate) use self::bulk_writer::{KeySender, SentCounts};
 use self::cutover::CutOverReport;
 use self::imported_keys::key_id;
-use self::source::{DatabaseMapping, KeySource};
+use self::source::{DatabaseMapping, KeySource, SourceSurvey};
 use self::target_reader::ImportTarget;
 use self::validate::KeyChecker;
 use crate::backup;
@@ -41,15 +44,6 @@ use crate::error::{Exit, Failure, NAMESPACE_DEFAULT};
 use crate::output::Format;
 use crate::progress::{Progress, Unit};
 use crate::text_format::plural;
-
-/// How to import hash fields that have their own TTL.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum FieldTtl {
-    /// The entire hash expires with its earliest field
-    First,
-    /// Drop the field TTLs: the fields live as long as the hash
-    Never,
-}
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct ImportArgs {
@@ -60,13 +54,13 @@ pub(crate) struct ImportArgs {
     /// Destination namespace for all keys [default: the namespace with the database's number, as for SELECT]
     #[arg(short = 'n', long = "namespace", value_name = "NAME|DB")]
     ns: Option<String>,
-    /// Overwrite existing keys; by default they are kept
+    /// Overwrite existing keys and function libraries; by default they are kept
     #[arg(long)]
     replace: bool,
     /// Validate the source and report what would be written, without changing anything
     #[arg(long, conflicts_with_all = ["follow", "cut_over"])]
     dry_run: bool,
-    /// Skip and report keys that cannot be imported, such as values above --value-max; otherwise they are an error
+    /// Skip and report keys that cannot be imported, such as vector sets or values above --value-max; otherwise they are an error
     #[arg(long)]
     skip_invalid: bool,
     /// Rate limit in keys per second
@@ -81,9 +75,6 @@ pub(crate) struct ImportArgs {
     /// Cut over: make the running Redis refuse writes, import the last changes, and compare it with this cluster
     #[arg(long, conflicts_with = "follow")]
     cut_over: bool,
-    /// How to import hash fields with their own TTL, which Quorate does not support
-    #[arg(long, value_name = "WHICH")]
-    field_ttl: Option<FieldTtl>,
 }
 
 /// The state that all kinds of import share.
@@ -191,9 +182,13 @@ impl Importer<'_> {
             is_hot,
             keys: saved.keys,
         };
-        let Some(keys) = self.validate(&source(None)).await? else { return Ok(()) };
+        let survey = self.validate(&source(None)).await?;
+        if args.dry_run {
+            return Ok(());
+        }
         backup::create_namespaces(session, &saved.head, args.ns.as_deref()).await?;
-        let _progress = self.sender.start_progress("writing").with_total(keys);
+        backup::restore_libraries(session, &saved.head, &names, args.replace).await?;
+        let _progress = self.sender.start_progress("writing").with_total(survey.keys + survey.expired);
         if args.hot_first {
             self.write(&source(Some(true))).await?;
             self.write(&source(Some(false))).await
@@ -232,7 +227,7 @@ impl Importer<'_> {
         File::open(path)?.take(1).read_to_end(&mut first)?;
         let mapping = DatabaseMapping { namespace: args.ns.clone(), only: None };
         let source = match first.first() {
-            Some(b'R' | b'V') => KeySource::Dump { path, mapping: &mapping, field_ttl: args.field_ttl },
+            Some(b'R' | b'V') => KeySource::Dump { path, mapping: &mapping },
             Some(b'Q') => {
                 return Err(Failure::usage(
                     "Cannot import a Quorate backup file",
@@ -246,12 +241,14 @@ impl Importer<'_> {
             }
             _ => KeySource::Lines { path, namespace: args.ns.as_deref().unwrap_or(NAMESPACE_DEFAULT) },
         };
-        if let Some(keys) = self.validate(&source).await? {
-            self.create_namespace().await;
-            let _progress = self.sender.start_progress("writing").with_total(keys);
-            self.write(&source).await?;
+        let survey = self.validate(&source).await?;
+        if args.dry_run {
+            return Ok(());
         }
-        Ok(())
+        self.create_namespace().await;
+        self.import_libraries(&survey.libraries, &BTreeSet::new()).await?;
+        let _progress = self.sender.start_progress("writing").with_total(survey.keys + survey.expired);
+        self.write(&source).await
     }
 
     /// Copies a pipe, whose length is unknown, to a file.
@@ -275,11 +272,11 @@ impl Importer<'_> {
         }
     }
 
-    /// Reads the whole source without writing. Returns the number of keys to send, or `None` for a dry run.
-    async fn validate(&mut self, source: &KeySource<'_>) -> Result<Option<u64>, Failure> {
+    /// Reads the whole source without writing. A dry run also counts the keys that would be written.
+    async fn validate(&mut self, source: &KeySource<'_>) -> Result<SourceSurvey, Failure> {
         let survey = source.survey(&mut self.checker, self.args.dry_run, self.format).await?;
         if !self.args.dry_run {
-            return Ok(Some(survey.keys + survey.expired));
+            return Ok(survey);
         }
         let mut existing = 0;
         if !self.args.replace {
@@ -294,7 +291,7 @@ impl Importer<'_> {
         }
         let written = survey.keys.saturating_sub(existing);
         self.sender.count(SentCounts { written, existing, expired: survey.expired, skipped: 0 });
-        Ok(None)
+        Ok(survey)
     }
 
     async fn write(&mut self, source: &KeySource<'_>) -> Result<(), Failure> {

@@ -26,6 +26,9 @@ const LOADING_PAUSE: Duration = Duration::from_secs(1);
 /// The length of the marker that ends a diskless dump, whose length is not known in advance.
 const END_MARK_BYTES: usize = 40;
 const VALUE_BYTES_MAX: usize = 512 << 20;
+/// The newest Valkey whose RDB format the import reads. A replica that announces no version gets RDB version 11, and
+/// its synchronisation fails if a hash has field deadlines.
+const VALKEY_VERSION: &str = "9.1.0";
 
 /// A position in a Redis replication stream.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -46,6 +49,7 @@ pub(super) struct PendingChanges {
     /// The databases that were flushed or swapped.
     pub(super) databases: BTreeSet<u32>,
     pub(super) is_all_flushed: bool,
+    pub(super) has_changed_libraries: bool,
     /// The replication offset up to which the changes are included.
     pub(super) offset: u64,
     /// The Redis database that the replication stream has selected at `offset`.
@@ -92,6 +96,8 @@ impl ReplicationStream {
     ) -> Result<Self, Failure> {
         let mut redis = address.connect().await?;
         redis.request(&["REPLCONF", "capa", "eof", "capa", "psync2"]).await?;
+        // Redis lacks this option, so an error reply is ignored.
+        redis.pipeline(&[command(&["REPLCONF", "version", VALKEY_VERSION])]).await?;
         let (replication_id, next) = match from {
             Some(position) => (position.replication_id.as_str(), (position.offset + 1).to_string()),
             None => ("?", "-1".to_owned()),
@@ -293,6 +299,7 @@ impl FeedReader {
         match (name.as_str(), arguments) {
             ("SELECT", _) => self.database = database(arguments.get(1))?,
             ("FLUSHALL", _) => changed.is_all_flushed = true,
+            ("FUNCTION", _) => changed.has_changed_libraries = true,
             ("FLUSHDB", _) => changed.databases.extend([self.database]),
             ("SWAPDB", _) => {
                 changed.databases.extend([database(arguments.get(1))?, database(arguments.get(2))?])

@@ -6,14 +6,12 @@ use std::path::Path;
 
 use bytes::Bytes;
 use quorate_base::key::{DEFAULT_NAMESPACE, Key};
-use quorate_state::collection::Collection;
 use quorate_state::command::Content;
 use quorate_state::map::{CopiedKey, Entry};
 use quorate_state::rdb::{RdbItem, RdbKey, RdbReader, RdbValue};
 use quorate_util::clock::wall_ms;
 
-use super::FieldTtl;
-use super::validate::{describe, describe_overlong};
+use super::validate::describe_overlong;
 use crate::error::{Exit, Failure};
 use crate::progress::Counter;
 
@@ -51,27 +49,9 @@ pub(super) async fn for_each_item(
 ///
 /// # Errors
 /// The reason why the key cannot be imported.
-pub(super) fn convert_key(dumped: RdbKey, field_ttl: Option<FieldTtl>) -> Result<Option<CopiedKey>, String> {
-    let RdbKey { key, mut value, mut deadline_ms, field_deadlines, .. } = dumped;
-    if !field_deadlines.is_empty() && field_ttl.is_none() {
-        let reason = "Quorate has no TTLs for hash fields; use --field-ttl first (the hash expires with its first field) \
-                      or --field-ttl never";
-        return Err(describe(&key, reason));
-    }
-    let now_ms = wall_ms();
-    if let RdbValue::Collection(Collection::Hash(fields)) = &mut value {
-        for (field, _) in field_deadlines.iter().filter(|(_, deadline_ms)| *deadline_ms <= now_ms) {
-            fields.remove(field);
-        }
-        if fields.is_empty() {
-            return Ok(None);
-        }
-    }
-    if field_ttl == Some(FieldTtl::First) {
-        let first =
-            field_deadlines.iter().map(|(_, deadline_ms)| *deadline_ms).filter(|ms| *ms > now_ms).min();
-        deadline_ms = deadline_ms.into_iter().chain(first).min();
-    }
+pub(super) fn convert_key(dumped: RdbKey) -> Result<Option<CopiedKey>, String> {
+    let RdbKey { key, value, deadline_ms, .. } = dumped;
+    let Some(value) = value.without_expired_fields(wall_ms()) else { return Ok(None) };
     let (value, content) = match value {
         RdbValue::String(value) => (value, Content::Octets),
         RdbValue::Collection(collection) => (Bytes::new(), Content::Collection(collection)),
@@ -96,6 +76,7 @@ pub(super) fn entry(
 mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
+    use quorate_state::collection::Collection;
     use serde_json::{Value, json};
 
     use super::*;
@@ -209,7 +190,9 @@ mod tests {
             for_each_item(&dir.join(name), &Counter::default(), async |item| {
                 if let RdbItem::Key(dumped) = item {
                     deadlines += usize::from(dumped.deadline_ms.is_some());
-                    fields += dumped.field_deadlines.len();
+                    if let RdbValue::Collection(Collection::Hash(hash)) = &dumped.value {
+                        fields += hash.iter().filter(|(field, _)| hash.deadline(field).is_some()).count();
+                    }
                 }
                 Ok(())
             })
@@ -220,21 +203,17 @@ mod tests {
     }
 
     #[test]
-    fn expired_fields_are_dropped_and_field_ttl_sets_hash_ttl() {
-        let mut hash = quorate_state::collection::Dict::default();
-        ["gone", "soon", "stays"].iter().for_each(|field| assert!(hash.insert(field.as_bytes(), b"v")));
-        let soon_ms = wall_ms() + 60_000;
-        let dumped = || RdbKey {
-            database: 0,
-            key: "h".into(),
-            value: RdbValue::Collection(Collection::Hash(hash.clone())),
-            deadline_ms: None,
-            field_deadlines: vec![("gone".into(), 1), ("soon".into(), soon_ms)],
-        };
-        let entry = |ttl| convert_key(dumped(), Some(ttl)).unwrap().unwrap().entry.unwrap();
-        let (first, never) = (entry(FieldTtl::First), entry(FieldTtl::Never));
-        assert_eq!((first.deadline, never.deadline), (Some(soon_ms), None));
-        let Content::Collection(kept) = first.content else { panic!("it is a hash") };
-        assert_eq!(kept.len(), 2);
+    fn expired_fields_are_dropped_and_the_others_keep_their_deadlines() {
+        let mut hash = quorate_state::collection::Hash::default();
+        let later_ms = wall_ms() + 3_600_000;
+        for (field, deadline_ms) in [("gone", 1), ("later", later_ms)] {
+            hash.insert(field.as_bytes(), b"v");
+            hash.set_deadline(field.as_bytes(), deadline_ms);
+        }
+        let value = RdbValue::Collection(Collection::Hash(hash));
+        let dumped = RdbKey { database: 0, key: "h".into(), value, deadline_ms: None };
+        let entry = convert_key(dumped).unwrap().unwrap().entry.unwrap();
+        let Content::Collection(kept) = entry.content else { panic!("it is a hash") };
+        assert_eq!((entry.deadline, kept.len(), kept.field_deadline()), (None, 1, Some(later_ms)));
     }
 }

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_state::map::CopiedKey;
-use quorate_state::rdb::{RdbKey, RdbValue};
+use quorate_state::rdb::{DumpError, RdbKey, RdbValue, load_libraries};
 use quorate_util::clock::wall_ms;
 
+use super::rdb;
 use super::redis_client::{RedisReply, RedisSession, command, refused_by_redis};
 use super::source::{DatabaseMapping, name_collision};
-use super::validate::{KeyChecker, describe};
-use super::{FieldTtl, rdb};
+use super::validate::{KeyChecker, describe, describe_unsupported};
 use crate::error::{Exit, Failure};
 use crate::limits::IMPORT_FETCH_KEYS;
 
@@ -18,7 +18,6 @@ use crate::limits::IMPORT_FETCH_KEYS;
 pub(super) struct LiveSource {
     pub(super) session: RedisSession,
     pub(super) mapping: DatabaseMapping,
-    pub(super) field_ttl: Option<FieldTtl>,
 }
 
 /// A `SCAN` over all databases that map to one namespace.
@@ -58,6 +57,15 @@ impl LiveSource {
             counts.insert(database, count);
         }
         Ok(counts)
+    }
+
+    /// Returns the code of all function libraries.
+    pub(super) async fn libraries(&mut self) -> Result<Vec<Bytes>, Failure> {
+        let RedisReply::Text(dump) = self.session.request(&["FUNCTION", "DUMP"]).await? else {
+            return Err(unexpected("FUNCTION DUMP returned no payload"));
+        };
+        load_libraries(&dump, usize::MAX, usize::MAX)
+            .map_err(|error| unexpected(format!("FUNCTION DUMP: {error}")))
     }
 
     /// Returns the databases that may have keys for a namespace, in ascending order.
@@ -123,7 +131,7 @@ impl LiveSource {
                     checker.report(name_collision(key, first, database));
                     continue;
                 }
-                match self.decode(database, key, &payload, deadline_ms) {
+                match decode(database, key, &payload, deadline_ms) {
                     Ok(None) => {}
                     Ok(Some(value)) => match checker.problem(namespace, &value, true).await? {
                         Some(problem) => checker.report(problem),
@@ -164,21 +172,19 @@ impl LiveSource {
         }
         Ok(replies)
     }
+}
 
-    fn decode(
-        &self,
-        database: u32,
-        key: &Bytes,
-        payload: &Bytes,
-        deadline_ms: Option<u64>,
-    ) -> Result<Option<CopiedKey>, String> {
-        let (value, field_deadlines) =
-            RdbValue::load_with_fields(payload).map_err(|error| describe(key, &error.to_string()))?;
-        rdb::convert_key(
-            RdbKey { database, key: key.clone(), value, deadline_ms, field_deadlines },
-            self.field_ttl,
-        )
-    }
+fn decode(
+    database: u32,
+    key: &Bytes,
+    payload: &Bytes,
+    deadline_ms: Option<u64>,
+) -> Result<Option<CopiedKey>, String> {
+    let value = RdbValue::load_for_import(payload).map_err(|error| match error {
+        DumpError::Unsupported(type_name) => describe_unsupported(key, database, &type_name),
+        error => describe(key, &error.to_string()),
+    })?;
+    rdb::convert_key(RdbKey { database, key: key.clone(), value, deadline_ms })
 }
 
 fn require_success(replies: &[RedisReply]) -> Result<(), Failure> {

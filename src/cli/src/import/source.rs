@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 
+use bytes::Bytes;
 use quorate_base::key::NamespaceId;
 use quorate_node::backup::repository::BackupStorage;
 use quorate_state::map::CopiedKey;
@@ -12,12 +13,13 @@ use quorate_state::rdb::RdbItem;
 use quorate_util::clock::wall_ms;
 
 use super::imported_keys::{KeyId, key_id};
-use super::validate::{KeyChecker, describe};
-use super::{FieldTtl, json, rdb};
+use super::validate::{KeyChecker, describe, describe_unsupported};
+use super::{json, rdb};
 use crate::backup::each_key;
 use crate::error::Failure;
-use crate::output::{Format, warn_labelled};
+use crate::output::{Format, notice, warn_labelled};
 use crate::progress::{Counter, Progress, Unit};
+use crate::text_format::plural;
 
 /// Maps the databases of a Redis to namespaces.
 #[derive(Debug, Clone)]
@@ -56,7 +58,6 @@ pub(super) enum KeySource<'a> {
     Dump {
         path: &'a Path,
         mapping: &'a DatabaseMapping,
-        field_ttl: Option<FieldTtl>,
     },
     Lines {
         path: &'a Path,
@@ -77,8 +78,15 @@ pub(super) enum KeySource<'a> {
 enum SourceItem<'a> {
     Key(&'a str, CopiedKey),
     Invalid(String),
-    /// A part of a dump that has no equivalent in Quorate.
-    Unsupported(&'static str),
+    /// A key of a type that Quorate lacks.
+    Unsupported {
+        type_name: String,
+        problem: String,
+    },
+    /// The source code of a function library.
+    Library(Bytes),
+    /// Data of the named module that belongs to no key.
+    ModuleData(String),
 }
 
 /// The result of an import's first pass, which validates and counts the source's keys.
@@ -90,6 +98,8 @@ pub(super) struct SourceSurvey {
     pub(super) expired: u64,
     /// The ids of the keys that have not expired, by namespace, if they were requested.
     pub(super) ids: BTreeMap<String, BTreeSet<KeyId>>,
+    /// The source code of each function library.
+    pub(super) libraries: Vec<Bytes>,
 }
 
 impl KeySource<'_> {
@@ -103,7 +113,7 @@ impl KeySource<'_> {
         collects_ids: bool,
         format: Format,
     ) -> Result<SourceSurvey, Failure> {
-        let (mut survey, mut unsupported) = (SourceSurvey::default(), BTreeMap::<_, u64>::new());
+        let (mut survey, mut unsupported) = (SourceSurvey::default(), BTreeMap::<String, u64>::new());
         let now_ms = wall_ms();
         let (unit, total) = match *self {
             Self::Dump { path, .. } | Self::Lines { path, .. } => (Unit::Bytes, path.metadata()?.len()),
@@ -112,7 +122,16 @@ impl KeySource<'_> {
         let progress = Progress::start(format, "validating", unit).with_total(total);
         self.each(&progress.counter, async |item| {
             match item {
-                SourceItem::Unsupported(name) => *unsupported.entry(name).or_default() += 1,
+                SourceItem::Unsupported { type_name, problem } => {
+                    *unsupported.entry(type_name).or_default() += 1;
+                    checker.report(problem);
+                }
+                SourceItem::Library(code) => survey.libraries.push(code),
+                SourceItem::ModuleData(name) => {
+                    warn_labelled(&format!(
+                        "left out: data of the module type {name} that belongs to no key"
+                    ));
+                }
                 SourceItem::Invalid(problem) => checker.report(problem),
                 SourceItem::Key(namespace, key) => {
                     let deadline = key.entry.as_ref().and_then(|entry| entry.deadline);
@@ -135,8 +154,12 @@ impl KeySource<'_> {
             Ok(())
         })
         .await?;
-        for (name, count) in unsupported {
-            warn_labelled(&format!("left out: {name} ({count})"));
+        // Only the first invalid keys are printed, but every type is named.
+        for (type_name, keys) in unsupported {
+            warn_labelled(&format!("unsupported type: {type_name} ({})", plural(keys, "key")));
+        }
+        if !survey.libraries.is_empty() {
+            notice(&format!("Function libraries in the source: {}", survey.libraries.len()));
         }
         checker.require_valid()?;
         Ok(survey)
@@ -149,8 +172,8 @@ impl KeySource<'_> {
     ) -> Result<(), Failure> {
         self.each(&Counter::default(), async |item| {
             let problem = match item {
-                SourceItem::Unsupported(_) => return Ok(()),
-                SourceItem::Invalid(problem) => problem,
+                SourceItem::Library(_) | SourceItem::ModuleData(_) => return Ok(()),
+                SourceItem::Invalid(problem) | SourceItem::Unsupported { problem, .. } => problem,
                 SourceItem::Key(namespace, key) => {
                     match checker.problem(namespace, &key, self.is_dump()).await? {
                         Some(problem) => problem,
@@ -176,9 +199,7 @@ impl KeySource<'_> {
         mut take: impl AsyncFnMut(SourceItem<'_>) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         match *self {
-            Self::Dump { path, mapping, field_ttl } => {
-                each_of_dump(path, mapping, field_ttl, read, take).await
-            }
+            Self::Dump { path, mapping } => each_of_dump(path, mapping, read, take).await,
             Self::Lines { path, namespace } => {
                 for (index, line) in BufReader::new(read.reader(File::open(path)?)).split(b'\n').enumerate() {
                     let line = line?;
@@ -206,7 +227,6 @@ impl KeySource<'_> {
 async fn each_of_dump(
     path: &Path,
     mapping: &DatabaseMapping,
-    field_ttl: Option<FieldTtl>,
     bytes_read: &Counter,
     mut take: impl AsyncFnMut(SourceItem<'_>) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
@@ -216,7 +236,12 @@ async fn each_of_dump(
     rdb::for_each_item(path, bytes_read, async |item| {
         let dumped = match item {
             RdbItem::Key(dumped) => *dumped,
-            RdbItem::Skipped(name) => return take(SourceItem::Unsupported(name)).await,
+            RdbItem::Library(code) => return take(SourceItem::Library(code)).await,
+            RdbItem::ModuleData(name) => return take(SourceItem::ModuleData(name)).await,
+            RdbItem::Unsupported { database, key, type_name } if mapping.namespace_of(database).is_some() => {
+                let problem = describe_unsupported(&key, database, &type_name);
+                return take(SourceItem::Unsupported { type_name, problem }).await;
+            }
             RdbItem::Invalid { database, key, error } if mapping.namespace_of(database).is_some() => {
                 return take(SourceItem::Invalid(describe(
                     &key,
@@ -224,7 +249,7 @@ async fn each_of_dump(
                 )))
                 .await;
             }
-            RdbItem::Invalid { .. } | RdbItem::End => return Ok(()),
+            RdbItem::Invalid { .. } | RdbItem::Unsupported { .. } | RdbItem::End => return Ok(()),
         };
         let Some(namespace) = mapping.namespace_of(dumped.database) else { return Ok(()) };
         if mapping.namespace.is_some() {
@@ -237,7 +262,7 @@ async fn each_of_dump(
                 return take(SourceItem::Invalid(name_collision(&dumped.key, first, dumped.database))).await;
             }
         }
-        match rdb::convert_key(dumped, field_ttl) {
+        match rdb::convert_key(dumped) {
             Ok(Some(key)) => take(SourceItem::Key(&namespace, key)).await,
             Ok(None) => Ok(()),
             Err(problem) => take(SourceItem::Invalid(problem)).await,

@@ -6,9 +6,11 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use hyper::Method;
+use hyper::header::HeaderName;
 use quorate_client::{ApiRequest, Client, ClientError, decode_key, encode};
 use quorate_common::api_types::NamespaceView;
 use quorate_http::limits::SCAN_LIMIT_MAX;
+use quorate_state::rdb::load_libraries;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -83,6 +85,29 @@ impl ImportTarget {
             all.insert(namespace.name.clone(), namespace);
         }
         Ok(all)
+    }
+
+    /// Returns the code of the function libraries that a namespace uses.
+    pub(super) async fn libraries(&self, namespace: &str) -> Result<Vec<Bytes>, Failure> {
+        let namespaces = self.namespaces().await?;
+        // A numbered database is not listed until it is used. All of them share the libraries of the first.
+        let database = namespaces.get(namespace).map_or(0, |view| view.db);
+        let commands = json!([["SELECT", database], ["FUNCTION", "DUMP"]]);
+        let request = ApiRequest::new(Method::POST, "/v1/redis/pipeline").json(&commands);
+        let replies: Vec<Value> = self
+            .read(request.header(HeaderName::from_static("upstash-encoding"), "base64"))
+            .await?
+            .unwrap_or_default();
+        if let Some(error) = replies.iter().find_map(|reply| reply["error"].as_str()) {
+            return Err(Failure::new(
+                Exit::Error,
+                "The function libraries of this cluster cannot be read",
+                error,
+            ));
+        }
+        let dump = replies.last().and_then(|reply| BASE64.decode(reply["result"].as_str()?).ok());
+        let dump = Bytes::from(dump.ok_or_else(|| unexpected("FUNCTION DUMP returned no payload"))?);
+        load_libraries(&dump, usize::MAX, usize::MAX).map_err(|error| unexpected(&error.to_string()))
     }
 
     /// Starts a scan. A namespace that does not exist has no keys.

@@ -102,6 +102,11 @@ pub(super) fn describe_overlong(key: &[u8]) -> String {
     describe(key, &format!("the key has {} bytes, the limit is {KEY_BYTES_MAX}; {OVERLONG_KEY}", key.len()))
 }
 
+/// Describes a key of a type that Quorate lacks.
+pub(super) fn describe_unsupported(key: &[u8], database: u32, type_name: &str) -> String {
+    describe(key, &format!("in database {database}: Quorate does not support the type {type_name}"))
+}
+
 pub(super) fn describe(key: &[u8], reason: &str) -> String {
     if key.len() <= SHOWN_KEY_BYTES {
         return format!("key \"{}\": {reason}", key.escape_ascii());

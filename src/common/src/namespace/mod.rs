@@ -63,6 +63,9 @@ const REDIS_POLICY_NAMES: [(&str, EvictionPolicy); 7] = [
 ];
 
 impl EvictionPolicy {
+    /// The policy of the `default` namespace in a new cluster.
+    pub const INITIAL: Self = Self::VolatileS3Fifo;
+
     /// All policies, in documentation order.
     pub const ALL: [Self; 8] = [
         Self::None,
@@ -97,16 +100,12 @@ impl EvictionPolicy {
             .map_or(self.name(), |(name, _)| name)
     }
 
-    /// Returns whether this policy may evict a key with the given deadline. `is_queue` marks a collection
-    /// without a deadline, which is probably a job queue; only `lru` and `lfu` evict those.
-    pub fn can_evict(self, deadline: Option<u64>, is_queue: bool) -> bool {
+    /// Returns whether this policy may evict a key that has a TTL, or one that has none.
+    pub fn can_evict(self, has_ttl: bool) -> bool {
         match self {
             Self::None => false,
-            Self::Lru | Self::Lfu => true,
-            Self::S3Fifo => !is_queue,
-            Self::VolatileTtl | Self::VolatileLru | Self::VolatileLfu | Self::VolatileS3Fifo => {
-                deadline.is_some()
-            }
+            Self::Lru | Self::Lfu | Self::S3Fifo => true,
+            Self::VolatileTtl | Self::VolatileLru | Self::VolatileLfu | Self::VolatileS3Fifo => has_ttl,
         }
     }
 }

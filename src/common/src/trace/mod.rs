@@ -1,7 +1,7 @@
 //! Observability other than metrics: the log filter, request tracing across the cluster, and the slow log.
 //!
 //! The CLI, the protocol adapters, the node and its groups use this module. It depends on none of them. While
-//! tracing is disabled, a request causes no allocation here: its timings are recorded in place, and no spans
+//! tracing is disabled, a RESP request causes no allocation here: its timings are recorded in place, and no spans
 //! are created.
 
 pub mod log_filter;
@@ -12,8 +12,8 @@ mod slow_log;
 mod span;
 
 pub use request_stats::{
-    AccessKind, Protocol, RequestContext, RequestStats, RequestTimings, current_trace, is_recording,
+    AccessKind, Protocol, RequestContext, RequestStats, RequestTimings, client, current_trace, is_recording,
     protocol, record, record_key, with_context,
 };
-pub use slow_log::{SlowLog, SlowLogEntry};
+pub use slow_log::{LoggedKey, SlowLog, SlowLogEntry, SlowRequest};
 pub use span::{RequestTrace, TARGET, enabled, is_valid_request_id};

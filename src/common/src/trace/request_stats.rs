@@ -4,12 +4,15 @@
 //! extra argument. Statistics recorded from other tasks are dropped, which is harmless.
 
 use std::cell::{Cell, RefCell};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_base::GroupId;
+use quorate_base::key::NamespaceId;
 use tracing::Instrument as _;
 
+use super::slow_log::LoggedKey;
 use super::span::{RequestTrace, enabled};
 
 /// The protocol between the client and this node.
@@ -70,6 +73,8 @@ pub struct RequestTimings {
     pub read_index: Duration,
     /// The time until another node responded to the forwarded request, including its processing.
     pub forwarded: Duration,
+    /// The total time spent waiting for a lock or a fill lease of another client.
+    pub blocked: Duration,
 }
 
 /// The statistics of one request.
@@ -104,15 +109,27 @@ pub struct RequestContext {
     protocol: Protocol,
     trace: Option<Arc<RequestTrace>>,
     stats: Cell<RequestStats>,
-    /// The request's first key. Recorded only if keys may be logged.
-    key: Option<RefCell<Vec<u8>>>,
+    /// The request's first key. Recorded only if the protocol adapter asks for it.
+    key: Option<RefCell<Option<LoggedKey>>>,
+    client: Option<SocketAddr>,
 }
 
 impl RequestContext {
     /// Creates a context. `trace` is the request's trace, if any. `capture_key` enables recording of the
     /// first key.
     pub fn new(protocol: Protocol, trace: Option<Arc<RequestTrace>>, capture_key: bool) -> Self {
-        Self { protocol, trace, stats: Cell::default(), key: capture_key.then(RefCell::default) }
+        Self {
+            protocol,
+            trace,
+            stats: Cell::default(),
+            key: capture_key.then(RefCell::default),
+            client: None,
+        }
+    }
+
+    /// Sets the address that [`client`] returns.
+    pub fn with_client(self, client: Option<SocketAddr>) -> Self {
+        Self { client, ..self }
     }
 }
 
@@ -125,12 +142,12 @@ tokio::task_local! {
 pub async fn with_context<F: Future>(
     request: RequestContext,
     work: F,
-) -> (F::Output, RequestStats, Option<Vec<u8>>) {
+) -> (F::Output, RequestStats, Option<LoggedKey>) {
     let span = request.trace.as_ref().map_or_else(tracing::Span::none, |trace| trace.span().clone());
     let work = async {
         let output = work.await;
         let (stats, key) =
-            REQUEST.with(|request| (request.stats.get(), request.key.as_ref().map(RefCell::take)));
+            REQUEST.with(|request| (request.stats.get(), request.key.as_ref().and_then(RefCell::take)));
         (output, stats, key)
     }
     .instrument(span);
@@ -146,11 +163,11 @@ pub fn record(update: impl FnOnce(&mut RequestStats)) {
     });
 }
 
-/// Records the current request's first key, if keys may be logged.
-pub fn record_key(key: &[u8]) {
+/// Records the current request's first key, if its context captures keys.
+pub fn record_key(namespace: NamespaceId, key: &[u8]) {
     let _ = REQUEST.try_with(|request| {
-        if let Some(captured) = request.key.as_ref().filter(|captured| captured.borrow().is_empty()) {
-            captured.borrow_mut().extend_from_slice(key);
+        if let Some(captured) = &request.key {
+            captured.borrow_mut().get_or_insert_with(|| LoggedKey::new(namespace, key));
         }
     });
 }
@@ -163,6 +180,11 @@ pub fn is_recording() -> bool {
 /// Returns the protocol of the current request.
 pub fn protocol() -> Option<Protocol> {
     REQUEST.try_with(|request| request.protocol).ok()
+}
+
+/// Returns the address of the client that sent the current request, if its context has it.
+pub fn client() -> Option<SocketAddr> {
+    REQUEST.try_with(|request| request.client).ok().flatten()
 }
 
 /// Returns the trace of the current request, or `None` if it has none or request tracing is disabled.
@@ -205,10 +227,10 @@ mod tests {
 
     #[tokio::test]
     async fn first_key_is_captured_only_when_enabled() {
-        for (keeps, expected) in [(false, None), (true, Some(b"first".to_vec()))] {
+        for (keeps, expected) in [(false, None), (true, Some(LoggedKey::new(1, b"first")))] {
             let work = async {
-                record_key(b"first");
-                record_key(b"second");
+                record_key(1, b"first");
+                record_key(2, b"second");
             };
             assert_eq!(
                 with_context(RequestContext::new(Protocol::Http, None, keeps), work).await.2,

@@ -1,43 +1,61 @@
 //! The slow log. It retains the most recent slow operations and writes each to the process log, subject to a
 //! rate limit.
 //!
-//! Values are never retained or logged. Keys are retained and logged only if that is enabled. The number of
-//! retained entries is limited.
+//! Values are never retained or logged. A key is shown only to callers that may read it, and is written to the process
+//! log only if that is enabled. The number of retained entries is limited.
 
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_base::GroupId;
+use quorate_base::key::NamespaceId;
+use quorate_base::{GroupId, NodeId};
 use quorate_util::clock::{boot_ms, wall_ms};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::request_stats::{Protocol, RequestStats, RequestTimings};
 use crate::limits::{SLOW_KEPT_DEFAULT, SLOW_KEPT_MAX, SLOW_KEY_BYTES_MAX, SLOW_LINES_PER_SECOND_MAX};
 
 /// A slow log entry. Times are in milliseconds; a time is omitted if the operation did not include that step.
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SlowLogEntry {
-    /// The entry's id. Ids increase.
+    /// The entry's id. The ids of one node increase.
     pub id: u64,
+    /// The node that received the request.
+    pub node: u64,
     /// When the operation ended, as Unix time in ms.
     pub at_ms: u64,
-    /// The total duration.
+    /// The duration, without the time spent blocked.
     pub took_ms: f64,
     /// The request's id.
     pub request_id: String,
     /// The protocol of the request.
-    pub protocol: &'static str,
-    /// The kind of HTTP request, or the first command of a batch of Redis commands.
-    pub operation: &'static str,
+    pub protocol: String,
+    /// The client's IP address and port.
+    pub client: Option<String>,
+    /// The name that the client set with `CLIENT SETNAME`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub client_name: Option<String>,
+    /// The kind of HTTP request, or the Redis command. A batch is named after its first command, or `exec` if it has one.
+    pub operation: String,
+    /// The SHA-1 digest of the script, or the name of the function.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub script: Option<String>,
+    /// The number of pipelined Redis commands that were executed as one batch, if there were several.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub commands: Option<usize>,
+    /// The number of the first key's namespace.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub database: Option<u16>,
     /// The number of keys accessed.
     pub keys: usize,
     /// The length of the first key, in bytes.
     pub key_bytes: usize,
-    /// The first key, truncated to `SLOW_KEY_BYTES_MAX` bytes. Present only if keys may be logged.
+    /// The first key, truncated to `SLOW_KEY_BYTES_MAX` bytes. Present only if the caller may read it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
     /// The group that was accessed last.
@@ -56,47 +74,86 @@ pub struct SlowLogEntry {
     pub forwarded_ms: Option<f64>,
 }
 
-impl SlowLogEntry {
-    /// Creates an entry. [`SlowLog::record`] assigns its id.
+/// The start of a request's first key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LoggedKey {
+    /// The key's namespace.
+    pub namespace: NamespaceId,
+    /// The first `SLOW_KEY_BYTES_MAX` bytes of the key. A caller that may read this prefix may read the key.
+    pub prefix: Vec<u8>,
+    /// The length of the whole key, in bytes.
+    pub bytes: usize,
+}
+
+impl LoggedKey {
+    /// Copies the start of `key`.
+    pub fn new(namespace: NamespaceId, key: &[u8]) -> Self {
+        Self { namespace, prefix: key[..key.len().min(SLOW_KEY_BYTES_MAX)].to_vec(), bytes: key.len() }
+    }
+}
+
+/// A slow request as a node retains it. The key is separate, because not every reader of the slow log may see it.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct SlowRequest {
+    /// The entry, without its key.
+    pub entry: SlowLogEntry,
+    /// The request's first key.
+    pub key: Option<LoggedKey>,
+}
+
+impl SlowRequest {
+    /// Describes a request. [`SlowLog::record`] sets its id, its node and its times.
     pub fn new(
         protocol: Protocol,
-        operation: &'static str,
+        operation: &str,
         request_id: String,
-        took: Duration,
+        client: Option<SocketAddr>,
         stats: &RequestStats,
+        key: Option<LoggedKey>,
     ) -> Self {
-        let RequestTimings { queued, applied, read_index: round, forwarded } = stats.timings;
+        let RequestTimings { queued, applied, read_index, forwarded, .. } = stats.timings;
         let known = |time: Duration| (!time.is_zero()).then(|| millis(time));
-        Self {
+        let entry = SlowLogEntry {
             id: 0,
-            at_ms: wall_ms(),
-            took_ms: millis(took),
+            node: 0,
+            at_ms: 0,
+            took_ms: 0.0,
             request_id,
-            protocol: protocol.name(),
-            operation,
-            keys: stats.keys,
-            key_bytes: stats.key_bytes,
+            protocol: protocol.name().to_owned(),
+            client: client.map(|client| client.to_string()),
+            client_name: None,
+            operation: operation.to_owned(),
+            script: None,
+            commands: None,
+            database: key.as_ref().map(|key| key.namespace),
+            keys: stats.keys.max(usize::from(key.is_some())),
+            key_bytes: key.as_ref().map_or(stats.key_bytes, |key| key.bytes),
             key: None,
             group: stats.group,
             queued_ms: known(queued),
             applied_ms: known(applied),
-            read_index_ms: known(round),
+            read_index_ms: known(read_index),
             forwarded_ms: known(forwarded),
-        }
+        };
+        Self { entry, key }
     }
 
-    /// Adds the operation's first key to the slow log entry.
-    pub fn with_key(mut self, key: Option<Vec<u8>>) -> Self {
-        let printable = |key: Vec<u8>| key[..key.len().min(SLOW_KEY_BYTES_MAX)].escape_ascii().to_string();
-        self.key = key.map(printable);
-        self
+    /// Returns the entry, with its key if `may_read` allows that.
+    pub fn into_entry(self, may_read: impl FnOnce(&LoggedKey) -> bool) -> SlowLogEntry {
+        let key = self.key.filter(may_read).map(|key| key.prefix.escape_ascii().to_string());
+        SlowLogEntry { key, ..self.entry }
     }
+}
 
+impl SlowLogEntry {
     fn log(&self, not_logged: u64) {
         tracing::warn!(
             request_id = self.request_id,
             protocol = self.protocol,
+            client = self.client,
             operation = self.operation,
+            script = self.script,
+            commands = self.commands,
             took_ms = self.took_ms,
             keys = self.keys,
             key_bytes = self.key_bytes,
@@ -121,6 +178,9 @@ const NEVER: u64 = u64::MAX;
 /// The slow operations of a node.
 #[derive(Debug)]
 pub struct SlowLog {
+    node: NodeId,
+    /// Whether keys are written to the process log.
+    logs_keys: bool,
     /// The slow log threshold in microseconds. [`NEVER`] disables the slow log.
     threshold_us: AtomicU64,
     max_len: AtomicUsize,
@@ -130,15 +190,18 @@ pub struct SlowLog {
 
 #[derive(Debug, Default)]
 struct SlowLogState {
-    entries: VecDeque<SlowLogEntry>,
+    entries: VecDeque<SlowRequest>,
     next_id: u64,
     limiter: LineLimiter,
 }
 
 impl SlowLog {
-    /// Creates a slow log for operations that take `threshold_ms` or longer. 0 disables it.
-    pub fn new(threshold_ms: u64) -> Self {
+    /// Creates a slow log for operations that take `threshold_ms` or longer. 0 disables it. `logs_keys` lets keys
+    /// into the process log.
+    pub fn new(node: NodeId, threshold_ms: u64, logs_keys: bool) -> Self {
         let log = Self {
+            node,
+            logs_keys,
             threshold_us: AtomicU64::new(NEVER),
             max_len: AtomicUsize::new(SLOW_KEPT_DEFAULT),
             state: Mutex::default(),
@@ -176,24 +239,27 @@ impl SlowLog {
         self.state.lock().entries.truncate(max_len);
     }
 
-    /// Retains and logs a slow operation.
-    pub fn record(&self, mut slow: SlowLogEntry) {
+    /// Retains and logs a slow operation that has just ended.
+    pub fn record(&self, mut slow: SlowRequest, took: Duration) {
+        slow.entry.node = self.node;
+        slow.entry.at_ms = wall_ms();
+        slow.entry.took_ms = millis(took);
         self.total.fetch_add(1, Relaxed);
         let permit = {
             let mut state = self.state.lock();
-            slow.id = state.next_id;
+            slow.entry.id = state.next_id;
             state.next_id += 1;
             state.entries.push_front(slow.clone());
             state.entries.truncate(self.max_len());
             state.limiter.try_acquire(boot_ms())
         };
         if let Some(not_logged) = permit {
-            slow.log(not_logged);
+            slow.into_entry(|_| self.logs_keys).log(not_logged);
         }
     }
 
     /// Returns the last `count` slow operations, newest first.
-    pub fn last(&self, count: usize) -> Vec<SlowLogEntry> {
+    pub fn last(&self, count: usize) -> Vec<SlowRequest> {
         self.state.lock().entries.iter().take(count).cloned().collect()
     }
 
@@ -247,20 +313,23 @@ impl LineLimiter {
 mod tests {
     use super::*;
 
-    fn slow() -> SlowLogEntry {
+    const TOOK: Duration = Duration::from_millis(120);
+
+    fn slow() -> SlowRequest {
         let times = RequestTimings { queued: Duration::from_micros(1500), ..RequestTimings::default() };
         let stats =
             RequestStats { keys: 1, key_bytes: 5, group: Some(2), timings: times, ..RequestStats::default() };
-        SlowLogEntry::new(Protocol::Http, "write", "a".into(), Duration::from_millis(120), &stats)
+        let key = LoggedKey::new(0, &[b'\n'; SLOW_KEY_BYTES_MAX + 1]);
+        SlowRequest::new(Protocol::Http, "write", "a".into(), None, &stats, Some(key))
     }
 
     #[test]
     fn retains_latest_entries_newest_first() {
-        let log = SlowLog::new(100);
+        let log = SlowLog::new(1, 100, false);
         assert!(log.is_slow(Duration::from_millis(100)) && !log.is_slow(Duration::from_millis(99)));
-        (0..SLOW_KEPT_DEFAULT + 3).for_each(|_| log.record(slow()));
+        (0..SLOW_KEPT_DEFAULT + 3).for_each(|_| log.record(slow(), TOOK));
         assert_eq!((log.len(), log.total()), (SLOW_KEPT_DEFAULT, SLOW_KEPT_DEFAULT as u64 + 3));
-        let ids: Vec<u64> = log.last(2).iter().map(|slow| slow.id).collect();
+        let ids: Vec<u64> = log.last(2).iter().map(|slow| slow.entry.id).collect();
         assert_eq!(ids, [SLOW_KEPT_DEFAULT as u64 + 2, SLOW_KEPT_DEFAULT as u64 + 1]);
         log.reset();
         assert!(log.is_empty() && log.total() > 0);
@@ -268,7 +337,7 @@ mod tests {
 
     #[test]
     fn no_threshold_disables_log_and_zero_logs_everything() {
-        let log = SlowLog::new(0);
+        let log = SlowLog::new(1, 0, false);
         assert!(!log.is_slow(Duration::from_secs(3600)) && log.threshold().is_none());
         log.set_threshold(Some(Duration::ZERO));
         assert!(log.is_slow(Duration::ZERO));
@@ -276,12 +345,12 @@ mod tests {
 
     #[test]
     fn lowering_max_len_truncates_immediately() {
-        let log = SlowLog::new(1);
-        (0..5).for_each(|_| log.record(slow()));
+        let log = SlowLog::new(1, 1, false);
+        (0..5).for_each(|_| log.record(slow(), TOOK));
         log.set_max_len(2);
         assert_eq!(log.len(), 2);
-        log.record(slow());
-        assert_eq!((log.len(), log.last(1)[0].id), (2, 5));
+        log.record(slow(), TOOK);
+        assert_eq!((log.len(), log.last(1)[0].entry.id), (2, 5));
         log.set_max_len(usize::MAX);
         assert_eq!(log.max_len(), SLOW_KEPT_MAX);
     }
@@ -298,11 +367,12 @@ mod tests {
 
     #[test]
     fn entry_omits_missing_timings_and_truncates_key() {
-        let json = serde_json::to_value(slow()).unwrap();
+        let log = SlowLog::new(1, 1, false);
+        log.record(slow(), TOOK);
+        let json = serde_json::to_value(log.last(1).remove(0).into_entry(|_| false)).unwrap();
         assert_eq!((&json["took_ms"], &json["queued_ms"]), (&120.0.into(), &1.5.into()));
         assert!(json.get("key").is_none() && json.get("read_index_ms").is_none(), "{json}");
-        let long = vec![b'\n'; SLOW_KEY_BYTES_MAX + 1];
-        let key = slow().with_key(Some(long)).key.unwrap();
+        let key = slow().into_entry(|_| true).key.unwrap();
         assert_eq!(key, "\\n".repeat(SLOW_KEY_BYTES_MAX));
     }
 }

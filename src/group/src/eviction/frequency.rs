@@ -261,7 +261,7 @@ fn should_increment(seed: u64, reads: u8) -> bool {
 }
 
 /// Spreads a number over 64 bits (the last step of SplitMix64; Steele, Lea and Flood, OOPSLA 2014).
-pub(super) fn mix(number: u64) -> u64 {
+pub(crate) fn mix(number: u64) -> u64 {
     let mixed = (number ^ number >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
     mixed ^ mixed >> 31

@@ -228,7 +228,6 @@ mod tests {
             bytes: 1,
             deadline: None,
             is_lock: false,
-            is_queue: false,
             modified_ms,
         };
         let (read, unread) = (Position::within(1, 1), Position::within(2, 2));

@@ -9,15 +9,17 @@ mod idle;
 mod invalidation_gc;
 mod policy;
 mod refusal;
+mod sample;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 pub use frequency::FrequencyChunk;
 use frequency::FrequencyTable;
+pub(crate) use frequency::mix;
 use idle::IdleReads;
 pub use idle::ReadReport;
 use invalidation_gc::Sweep;
@@ -29,13 +31,11 @@ use quorate_base::slot::SLOTS;
 use quorate_common::namespace::EvictionPolicy;
 use quorate_state::command::{Command, Evict, Victim};
 use quorate_state::map::{EvictionCandidate, Position, TtlMap};
-use quorate_util::random;
 use tokio::time::Instant;
 
 use crate::limits::{
-    EVICTED_PER_ENTRY_MAX, EVICTION_BACKPRESSURE_DIVISOR, EVICTION_RUN, EVICTION_SAMPLE,
-    EVICTION_SAMPLE_PER_KEY, FREQUENCY_KEYS_MIN, FREQUENCY_TRACKING_DIVISOR, LOCK_EXEMPTION_DIVISOR,
-    UNREPORTED_READS_MAX,
+    EVICTED_PER_ENTRY_MAX, EVICTION_BACKPRESSURE_DIVISOR, EVICTION_SAMPLE, EVICTION_SAMPLE_PER_KEY,
+    FREQUENCY_KEYS_MIN, FREQUENCY_TRACKING_DIVISOR, UNREPORTED_READS_MAX,
 };
 
 /// A group's quotas and eviction policies.
@@ -82,9 +82,11 @@ impl GroupQuotas {
         self.namespaces.get(&namespace).map_or(self.eviction, |own| own.eviction)
     }
 
-    fn allow_eviction(&self) -> bool {
-        self.eviction != EvictionPolicy::None
-            || self.namespaces.values().any(|own| own.eviction != EvictionPolicy::None)
+    /// Returns `false` if the key counts alone show that no key may be evicted.
+    fn allow_eviction(&self, map: &TtlMap) -> bool {
+        let has_ttl = map.keyspace().total_usage().expiring > 0;
+        self.eviction.can_evict(has_ttl)
+            || self.namespaces.values().any(|own| own.eviction.can_evict(has_ttl))
     }
 
     fn are_near(&self, map: &TtlMap) -> bool {
@@ -107,20 +109,20 @@ impl GroupQuotas {
     }
 
     /// Returns by how much the map, plus `overhead` bytes, exceeds the group's quota and each namespace's
-    /// quota.
+    /// quota. Omits those that eviction certainly cannot meet.
     fn excesses(&self, map: &TtlMap, overhead: u64) -> Vec<(Option<NamespaceId>, Excess)> {
-        if !self.allow_eviction() {
+        if !self.allow_eviction(map) {
             return Vec::new();
         }
         let stored_slots = map.stored_slot_count() as u64;
         let scaled = |max: u64| self.scaled(max, stored_slots);
         let total =
             Excess { bytes: (map.bytes() + overhead).saturating_sub(scaled(self.bytes_max)), keys: 0 };
-        let evictable = self.namespaces.iter().filter(|(_, own)| own.eviction != EvictionPolicy::None);
-        let own = evictable.map(|(&namespace, own)| {
+        let own = self.namespaces.iter().filter_map(|(&namespace, own)| {
             let count = map.keyspace().namespace_usage(namespace);
             let bytes = count.bytes.saturating_sub(scaled(own.bytes_max));
-            (Some(namespace), Excess { bytes, keys: count.keys.saturating_sub(scaled(own.keys_max)) })
+            let excess = Excess { bytes, keys: count.keys.saturating_sub(scaled(own.keys_max)) };
+            own.eviction.can_evict(count.expiring > 0).then_some((Some(namespace), excess))
         });
         [(None, total)].into_iter().chain(own).filter(|(_, excess)| !excess.is_zero()).collect()
     }
@@ -172,9 +174,9 @@ pub(crate) struct Evictor {
     is_near: AtomicBool,
     is_over: AtomicBool,
     is_far_over: AtomicBool,
-    /// Whether the last eviction attempt found no evictable key.
-    is_stuck: AtomicBool,
-    /// Whether a namespace that does not evict may have reached its quota.
+    /// The exceeded quotas for which the last search found no evictable key: a namespace's, or `None` for the group's.
+    stuck: Mutex<BTreeSet<Option<NamespaceId>>>,
+    /// Whether a namespace that cannot evict may have reached its quota.
     has_full_namespace: AtomicBool,
     /// The reads in namespaces with an idle timeout, and whether any such namespace exists.
     pub(crate) idle: Arc<IdleReads>,
@@ -203,7 +205,8 @@ impl Evictor {
     /// Compares the map with its quotas. Called after each applied entry.
     pub(crate) fn check_quotas(&self, map: &TtlMap) {
         let quotas = self.quotas.read();
-        let is_near = quotas.allow_eviction() && quotas.are_near(map);
+        let allows_eviction = quotas.allow_eviction(map);
+        let is_near = allows_eviction && quotas.are_near(map);
         let keys = map.key_count() as usize;
         let fits = self
             .frequency
@@ -213,16 +216,15 @@ impl Evictor {
         if fits == Some(false) || fits.is_none() && is_near {
             *self.frequency.write() = is_near.then(|| Arc::new(FrequencyTable::for_keys(keys)));
         }
-        self.evicts.store(quotas.allow_eviction(), Ordering::Relaxed);
         self.is_near.store(is_near, Ordering::Relaxed);
-        self.has_full_namespace.store(quotas.has_full_namespace(map), Ordering::Relaxed);
         let excesses = quotas.excesses(map, self.bytes());
         let is_far =
             |(_, excess): &(_, Excess)| excess.bytes > quotas.bytes_max / EVICTION_BACKPRESSURE_DIVISOR;
         self.is_over.store(!excesses.is_empty(), Ordering::Relaxed);
-        if excesses.is_empty() {
-            self.is_stuck.store(false, Ordering::Relaxed);
-        }
+        let mut stuck = self.stuck.lock();
+        stuck.retain(|namespace| excesses.iter().any(|(exceeded, _)| exceeded == namespace));
+        self.evicts.store(allows_eviction && !stuck.contains(&None), Ordering::Relaxed);
+        self.has_full_namespace.store(quotas.has_full_namespace(map, &stuck), Ordering::Relaxed);
         self.is_far_over.store(excesses.iter().any(is_far), Ordering::Relaxed);
     }
 
@@ -242,7 +244,7 @@ impl Evictor {
 
     /// Returns whether eviction is expected to free memory when needed.
     pub(crate) fn can_evict(&self) -> bool {
-        self.evicts.load(Ordering::Relaxed) && !self.is_stuck.load(Ordering::Relaxed)
+        self.evicts.load(Ordering::Relaxed)
     }
 
     pub(crate) fn bytes(&self) -> u64 {
@@ -325,12 +327,43 @@ impl Evictor {
     /// Returns a command that evicts the excess, or as much of it as one entry may evict.
     pub(crate) fn select_victims(&self, map: &TtlMap) -> Option<Command> {
         let (quotas, frequency) = (self.quotas.read().clone(), self.frequency.read().clone()?);
-        let mut victims = Vec::new();
+        let (mut victims, mut stuck) = (Vec::new(), BTreeSet::new());
         for (namespace, excess) in quotas.excesses(map, frequency.bytes()) {
-            victims.extend(victims_of(map, &quotas, &frequency, namespace, excess.half()));
+            // The sample grows with the excess. While nothing is evictable, each write would pay for the largest one.
+            let was_stuck = self.stuck.lock().contains(&namespace);
+            if was_stuck && sample::evictable(map, &quotas, namespace, EVICTION_SAMPLE).is_empty() {
+                stuck.insert(namespace);
+                continue;
+            }
+            let selected = victims_of(map, &quotas, &frequency, namespace, excess.half());
+            if selected.is_empty() {
+                stuck.insert(namespace);
+            }
+            victims.extend(selected);
         }
-        self.is_stuck.store(victims.is_empty(), Ordering::Relaxed);
+        self.set_stuck(stuck, map);
         (!victims.is_empty()).then_some(Command::Evict(Evict { victims }))
+    }
+
+    /// Returns whether a quota is exceeded and there are keys to evict for it, without selecting any.
+    pub(crate) fn has_victims(&self, map: &TtlMap) -> bool {
+        let quotas = self.quotas.read().clone();
+        let excesses = quotas.excesses(map, self.bytes());
+        let stuck: BTreeSet<_> = excesses
+            .iter()
+            .map(|(namespace, _)| *namespace)
+            .filter(|namespace| sample::evictable(map, &quotas, *namespace, EVICTION_SAMPLE).is_empty())
+            .collect();
+        let has_victims = stuck.len() < excesses.len();
+        self.set_stuck(stuck, map);
+        has_victims
+    }
+
+    fn set_stuck(&self, stuck: BTreeSet<Option<NamespaceId>>, map: &TtlMap) {
+        if *self.stuck.lock() != stuck {
+            *self.stuck.lock() = stuck;
+            self.check_quotas(map);
+        }
     }
 }
 
@@ -388,54 +421,18 @@ fn victims_of(
     namespace: Option<NamespaceId>,
     mut excess: Excess,
 ) -> Vec<Victim> {
-    let count = namespace
-        .map_or_else(|| map.keyspace().total_usage(), |namespace| map.keyspace().namespace_usage(namespace));
-    let exempts_locks = count.lock_bytes <= count.bytes / LOCK_EXEMPTION_DIVISOR;
-    let now = EvictionContext { frequency, version: map.version(), keys: map.key_count(), exempts_locks };
+    let now = EvictionContext { frequency, version: map.version(), keys: map.key_count() };
     let victim_count = excess.estimated_keys(map.bytes() / map.key_count().max(1));
-    let found = sample(map, namespace, EVICTION_SAMPLE + victim_count * EVICTION_SAMPLE_PER_KEY);
-    let eviction = |one: &EvictionCandidate| {
-        Some(quotas.eviction_of(one.namespace)).filter(|policy| policy.can_evict(one.deadline, one.is_queue))
-    };
+    let size = EVICTION_SAMPLE + victim_count * EVICTION_SAMPLE_PER_KEY;
+    let mut found = sample::evictable(map, quotas, namespace, size);
     // Keys under different eviction policies are not comparable, so handle one policy at a time.
-    let Some(policy) = found.iter().find_map(eviction) else { return Vec::new() };
-    let same: Vec<_> = found.into_iter().filter(|one| eviction(one) == Some(policy)).collect();
-    let mut candidates: Vec<_> = same.iter().filter_map(|one| Candidate::of(*one, now)).collect();
+    let Some(policy) = found.first().map(|one| quotas.eviction_of(one.namespace)) else { return Vec::new() };
+    found.retain(|one| quotas.eviction_of(one.namespace) == policy);
+    let mut candidates: Vec<_> = found.iter().filter_map(|one| Candidate::of(*one, now)).collect();
     if candidates.is_empty() {
         // All sampled keys were already selected, but a deposed leader never logged their eviction. Select
         // them again, or writes would wait for free memory indefinitely.
-        candidates.extend(same.into_iter().map(|one| Candidate::after_lost_eviction(one, now)));
+        candidates.extend(found.into_iter().map(|one| Candidate::after_lost_eviction(one, now)));
     }
     choose(policy, candidates, now, &mut excess)
-}
-
-/// Returns about this many random entries, or all if there are fewer.
-fn sample(map: &TtlMap, namespace: Option<NamespaceId>, sample_size: usize) -> Vec<EvictionCandidate> {
-    let count = namespace
-        .map_or_else(|| map.keyspace().total_usage(), |namespace| map.keyspace().namespace_usage(namespace));
-    if count.keys as usize <= sample_size {
-        return map.view().eviction_candidates(Position::default(), namespace).collect();
-    }
-    let (_, owned) = map.owned();
-    if owned.is_empty() {
-        // All remaining keys are being migrated to or from another group.
-        return Vec::new();
-    }
-    let mut found = Vec::with_capacity(sample_size + EVICTION_RUN);
-    while found.len() < sample_size {
-        let bits = random::bits64();
-        let from = Position::within((bits >> 32) as u16 % SLOTS, bits as u32);
-        if owned.contains(from.slot()) {
-            let before = found.len();
-            found.extend(map.view().eviction_candidates(from, namespace).take(EVICTION_RUN));
-            if found.len() == before {
-                // Every key is locked by a transaction.
-                break;
-            }
-        }
-    }
-    let entry = |one: &EvictionCandidate| (one.victim.version, one.victim.position);
-    found.sort_unstable_by_key(entry);
-    found.dedup_by_key(|one| entry(one));
-    found
 }

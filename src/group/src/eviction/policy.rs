@@ -28,8 +28,6 @@ pub(super) struct EvictionContext<'a> {
     /// The group's version, which counts the changes to its map.
     pub(super) version: u64,
     pub(super) keys: u64,
-    /// Whether locks are exempt from eviction, because their total size is small.
-    pub(super) exempts_locks: bool,
 }
 
 impl Candidate {
@@ -72,11 +70,10 @@ impl Candidate {
 /// that policy.
 pub(super) fn choose(
     eviction: EvictionPolicy,
-    mut candidates: Vec<Candidate>,
+    candidates: Vec<Candidate>,
     now: EvictionContext<'_>,
     excess: &mut Excess,
 ) -> Vec<Victim> {
-    candidates.retain(|one| !(now.exempts_locks && one.resident.is_lock));
     match eviction {
         EvictionPolicy::None => Vec::new(),
         EvictionPolicy::S3Fifo | EvictionPolicy::VolatileS3Fifo => s3_fifo(candidates, now, excess),

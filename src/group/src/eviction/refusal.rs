@@ -1,27 +1,37 @@
-//! Enforces the quotas of namespaces that do not evict: the leader refuses writes that would add to a full one.
+//! Enforces the quotas of namespaces that cannot evict: the leader refuses writes that would add to a full one.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
-use quorate_base::key::Key;
-use quorate_common::namespace::EvictionPolicy;
+use quorate_base::key::{Key, NamespaceId};
 use quorate_state::command::{Access, Command, Growth, decode_commands};
 use quorate_state::map::{Lookup, TtlMap, ValuePart};
 
 use super::{Evictor, GroupQuotas};
 use crate::{Batch, Group};
 
+type StuckQuotas = BTreeSet<Option<NamespaceId>>;
+
 impl GroupQuotas {
-    pub(super) fn has_full_namespace(&self, map: &TtlMap) -> bool {
-        self.namespaces.iter().filter(|(_, own)| own.eviction == EvictionPolicy::None).any(
-            |(&namespace, own)| {
-                let usage = map.keyspace().namespace_usage(namespace);
-                usage.bytes >= own.bytes_max || usage.keys >= own.keys_max
-            },
-        )
+    /// An `allkeys-` policy always counts as evicting: its keys are only briefly locked by transactions.
+    fn evicts_from(&self, map: &TtlMap, namespace: NamespaceId, stuck: &StuckQuotas) -> bool {
+        let has_ttl = map.keyspace().namespace_usage(namespace).expiring > 0;
+        self.eviction_of(namespace).can_evict(has_ttl && !stuck.contains(&Some(namespace)))
     }
 
-    fn refusal(&self, map: &TtlMap, key: &Key, stored_slots: u64) -> Option<String> {
-        let own = self.namespaces.get(&key.namespace()).filter(|own| own.eviction == EvictionPolicy::None)?;
+    pub(super) fn has_full_namespace(&self, map: &TtlMap, stuck: &StuckQuotas) -> bool {
+        self.namespaces.iter().any(|(&namespace, own)| {
+            let usage = map.keyspace().namespace_usage(namespace);
+            (usage.bytes >= own.bytes_max || usage.keys >= own.keys_max)
+                && !self.evicts_from(map, namespace, stuck)
+        })
+    }
+
+    fn refusal(&self, map: &TtlMap, key: &Key, stored_slots: u64, stuck: &StuckQuotas) -> Option<String> {
+        let own = self.namespaces.get(&key.namespace())?;
+        if self.evicts_from(map, key.namespace(), stuck) {
+            return None;
+        }
         let usage = map.keyspace().namespace_usage(key.namespace());
         let bytes_max = self.scaled(own.bytes_max, stored_slots);
         let keys_max = self.scaled(own.keys_max, stored_slots);
@@ -34,8 +44,10 @@ impl GroupQuotas {
             return None;
         };
         Some(format!(
-            "the namespace has {used} {unit} in this group, whose share of the quota is {max}; delete keys, or raise \
-             the quota with `quorate namespace set --{setting}`"
+            "the namespace has {used} {unit} in this group, whose share of the quota is {max}, and its eviction \
+             policy {} finds no key to evict; delete keys, raise the quota with `quorate namespace set \
+             --{setting}`, or let any key be evicted with `--eviction allkeys-s3-fifo`",
+            own.eviction.redis_name()
         ))
     }
 }
@@ -43,6 +55,7 @@ impl GroupQuotas {
 impl Evictor {
     pub(super) fn refusal(&self, map: &TtlMap, commands: &[Command]) -> Option<String> {
         let quotas = self.quotas.read();
+        let stuck = self.stuck.lock().clone();
         let stored_slots = map.stored_slot_count() as u64;
         for command in commands.iter().flat_map(|command| command.nested().chain([command])) {
             // A `Set` of a staged value needs no more memory, but adds the value to the namespace.
@@ -51,7 +64,8 @@ impl Evictor {
                 continue;
             }
             let mut written = command.uses().filter(|(_, access)| *access != Access::Reads);
-            if let Some(reason) = written.find_map(|(key, _)| quotas.refusal(map, key, stored_slots)) {
+            if let Some(reason) = written.find_map(|(key, _)| quotas.refusal(map, key, stored_slots, &stuck))
+            {
                 return Some(reason);
             }
         }
@@ -60,7 +74,7 @@ impl Evictor {
 }
 
 impl Group {
-    /// Returns the reason to refuse a batch, if it adds to a namespace that has reached its quota and does not evict.
+    /// Returns the reason to refuse a batch, if it adds to a namespace that has reached its quota and cannot evict.
     pub fn namespace_quota_refusal(&self, batch: &Batch) -> Option<String> {
         let evictor = &self.leadership.applied.evictor;
         if !evictor.has_full_namespace.load(Ordering::Relaxed) {

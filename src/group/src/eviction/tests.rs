@@ -148,20 +148,49 @@ fn no_eviction_policy_evicts_nothing() {
     assert_eq!((cache.map.key_count(), cache.evictor.is_over()), (100, false));
 }
 
+fn is_refused(cache: &Cache, name: &str) -> bool {
+    let key = Key::new(0, name.as_bytes()).unwrap();
+    let (content, expiry, condition) = (Content::Octets, Expiry::Never, Condition::None);
+    let set = Command::Set(Set { key, value: Bytes::new(), content, expiry, condition });
+    cache.evictor.has_full_namespace.load(Ordering::Relaxed)
+        && cache.evictor.refusal(&cache.map, &[set]).is_some()
+}
+
+#[test]
+fn few_volatile_keys_are_found_among_many_persistent_ones() {
+    let mut cache = Cache::new(EvictionPolicy::INITIAL, 2_000);
+    (0..1_997).for_each(|key| cache.set(&format!("{key}"), Expiry::Never, Condition::None));
+    (0..3).for_each(|key| cache.set(&format!("volatile {key}"), Expiry::AfterMs(1_000_000), Condition::None));
+    for key in 0..3 {
+        assert!(!is_refused(&cache, "new"));
+        cache.set(&format!("more {key}"), Expiry::Never, Condition::None);
+        assert!(cache.evictor.has_victims(&cache.map));
+        let evict = cache.evictor.select_victims(&cache.map).unwrap();
+        cache.apply(&[evict]);
+    }
+    assert_eq!((cache.map.key_count(), cache.map.keyspace().total_usage().expiring), (2_000, 0));
+    assert!(is_refused(&cache, "new") && !cache.evictor.is_over() && !cache.evictor.can_evict());
+}
+
+#[test]
+fn full_namespace_whose_only_volatile_key_is_a_lock_refuses_writes() {
+    let mut cache = Cache::new(EvictionPolicy::INITIAL, 100);
+    cache.set("lock", Expiry::AfterMs(1_000_000), Condition::Absent);
+    (0..100).for_each(|key| cache.set(&format!("{key}"), Expiry::Never, Condition::None));
+    assert!(cache.evictor.is_over() && !cache.evictor.has_victims(&cache.map));
+    assert!(is_refused(&cache, "new") && cache.has("lock"));
+    cache.set("0", Expiry::AfterMs(1_000_000), Condition::None);
+    assert!(cache.evictor.has_victims(&cache.map) && !is_refused(&cache, "new"));
+}
+
 #[test]
 fn full_namespace_that_does_not_evict_refuses_only_new_keys() {
-    let is_refused = |cache: &Cache, name: &str| {
-        let key = Key::new(0, name.as_bytes()).unwrap();
-        let (content, expiry, condition) = (Content::Octets, Expiry::Never, Condition::None);
-        let set = Command::Set(Set { key, value: Bytes::new(), content, expiry, condition });
-        cache.evictor.refusal(&cache.map, &[set]).is_some()
-    };
-    for eviction in [EvictionPolicy::None, EvictionPolicy::Lru] {
+    for eviction in [EvictionPolicy::None, EvictionPolicy::VolatileS3Fifo, EvictionPolicy::Lru] {
         let mut cache = Cache::new(eviction, 1);
         assert!(!is_refused(&cache, "new"));
         cache.set("old", Expiry::Never, Condition::None);
         assert!(!is_refused(&cache, "old"));
-        assert_eq!(is_refused(&cache, "new"), eviction == EvictionPolicy::None);
+        assert_eq!(is_refused(&cache, "new"), eviction != EvictionPolicy::Lru);
     }
 }
 
@@ -189,6 +218,10 @@ fn locked_keys_are_not_evicted_and_sampling_terminates() {
     let quotas = GroupQuotas { namespaces: BTreeMap::from([(0, own)]), ..GroupQuotas::default() };
     cache.evictor.set_quotas(quotas, &cache.map);
     assert!(cache.evictor.is_over() && cache.evictor.select_victims(&cache.map).is_none());
+    assert!(!cache.evictor.has_victims(&cache.map));
+    let lru_only = GroupQuotas { eviction: EvictionPolicy::Lru, ..GroupQuotas::default() };
+    cache.evictor.set_quotas(GroupQuotas { bytes_max: 1, ..lru_only }, &cache.map);
+    assert!(cache.evictor.select_victims(&cache.map).is_none());
     assert!(!cache.evictor.can_evict(), "writes must be rejected instead of waiting for eviction");
 }
 

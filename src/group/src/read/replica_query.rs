@@ -155,13 +155,16 @@ impl Group {
         self.read_unless_due(&map, query, now_ms).filter(|result| result.output != QueryOutput::Changes(None))
     }
 
-    /// Executes a query, unless it finds a key whose deadline has passed at `now_ms`.
+    /// Executes a query, unless it finds a key or a hash field whose deadline has passed at `now_ms`.
     fn read_unless_due(
         &self,
         map: &TtlMap,
         query: &GroupQuery<impl Borrow<Key>>,
         now_ms: u64,
     ) -> Option<QueryResult> {
+        if fields_due_since(map, query, now_ms).is_some() {
+            return None;
+        }
         let result = self.execute_query(map, query);
         self.record_reads(map, query, &result.output);
         let deadline = match &result.output {
@@ -209,7 +212,7 @@ impl Group {
         }
     }
 
-    /// Records the read in the load statistics and, for eviction, in the access frequencies.
+    /// Records the read in the load statistics, the key statistics and, for eviction, the access frequencies.
     fn record_reads(&self, map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, output: &QueryOutput) {
         self.count_lookups(match query {
             GroupQuery::Keys(keys) => keys.len(),
@@ -217,13 +220,18 @@ impl Group {
             GroupQuery::Changes(_) => 0,
             _ => 1,
         });
+        let (GroupQuery::Keys(keys), QueryOutput::Keys(found)) = (query, output) else { return };
         let reads = self.read_recorder();
-        if let (true, GroupQuery::Keys(keys), QueryOutput::Keys(found)) = (reads.is_enabled(), query, output)
-        {
-            let there = keys.iter().zip(found).filter(|(_, found)| matches!(found, Lookup::Hit(_)));
-            there.map(|((key, _), _)| key.borrow()).for_each(|key| {
-                reads.record(key.namespace(), Position::of(key), map.version());
-            });
+        let stats = &self.leadership.applied.key_stats;
+        let now_s = stats.now_s();
+        for ((key, part), _) in keys.iter().zip(found).filter(|(_, found)| matches!(found, Lookup::Hit(_))) {
+            let key: &Key = key.borrow();
+            let position = Position::of(key);
+            reads.record(key.namespace(), position, map.version());
+            // As in Redis, `TYPE`, `TTL` and `OBJECT FREQ` itself are not accesses.
+            if *part != ValuePart::Metadata {
+                stats.record_read(position, now_s);
+            }
         }
     }
 
@@ -238,10 +246,12 @@ impl Group {
     }
 
     /// Returns how long, in ms, a cross-group transaction has had a write intent that affects a query, or 0
-    /// if there is none.
+    /// if there is none. A hash field that is due in group time, but not removed yet, counts like one.
     pub fn undecided_for_ms(&self, query: &GroupQuery<impl Borrow<Key>>) -> u64 {
         let now_ms = self.now_ms();
-        let since_ms = undecided_since(&self.map().read(), query, now_ms);
+        let map = self.map().read();
+        let since_ms =
+            undecided_since(&map, query, now_ms).into_iter().chain(fields_due_since(&map, query, 0)).min();
         since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms))
     }
 
@@ -270,6 +280,8 @@ impl Group {
     ) {
         let map = self.map.read();
         let (reads, mut count) = (self.read_recorder(), 0);
+        let stats = &self.leadership.applied.key_stats;
+        let now_s = stats.now_s();
         let keys = keys.into_iter().inspect(|_| count += 1);
         map.view().read_in_place(keys, |position, found| match found {
             // The key's deadline has passed, but only a tick can expire it.
@@ -277,6 +289,7 @@ impl Group {
             FoundInPlace::Hit(found) if found.uncompressed_len() > HEAVY_STRING_BYTES as u64 => false,
             FoundInPlace::Hit(found) => {
                 reads.record(found.namespace(), position, map.version());
+                stats.record_read(position, now_s);
                 found.uncompressed().is_ok_and(|value| visit(Some(&value)))
             }
             FoundInPlace::Miss => visit(None),
@@ -297,6 +310,16 @@ fn undecided_since(map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, now_ms: u
         GroupQuery::Compare(keys) => keys.iter().filter_map(|(key, _)| since(key.borrow())).min(),
         GroupQuery::Page(_) | GroupQuery::Count(_) => map.txns().undecided_since_any(),
         GroupQuery::Changes(request) => map.txns().undecided_since_any().filter(|_| request.waits_for_txns),
+    }
+}
+
+/// Returns the earliest deadline of the due hash fields in the keys that a query reads.
+fn fields_due_since(map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, now_ms: u64) -> Option<u64> {
+    let since = |key: &Key| map.view().fields_due_since(key.into(), now_ms);
+    match query {
+        GroupQuery::Keys(keys) => keys.iter().filter_map(|(key, _)| since(key.borrow())).min(),
+        GroupQuery::Compare(keys) => keys.iter().filter_map(|(key, _)| since(key.borrow())).min(),
+        _ => None,
     }
 }
 

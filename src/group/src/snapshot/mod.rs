@@ -39,7 +39,11 @@ impl Group {
             };
             match waited {
                 Ok(metrics) => {
-                    self.leadership.applied.record_snapshot(version);
+                    // The snapshot may cover changes made after `version`. If nothing follows them, no later
+                    // snapshot would correct the count.
+                    let latest = self.leadership.applied.version();
+                    let is_current = index(metrics.snapshot) >= self.leadership.progress.index();
+                    self.leadership.applied.record_snapshot(if is_current { latest } else { version });
                     return Ok(index(metrics.snapshot));
                 }
                 Err(WaitError::Timeout(..)) if left > SNAPSHOT_REQUEST_INTERVAL => {}

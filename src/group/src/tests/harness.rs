@@ -303,6 +303,7 @@ impl Replica {
             quiesce_after,
             group_commit: Arc::default(),
             key_events: Arc::default(),
+            key_stats: Arc::default(),
             changes: Arc::default(),
             manual_repairs: Arc::default(),
         };

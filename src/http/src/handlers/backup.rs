@@ -1,25 +1,28 @@
 //! Backup and import endpoints, used by `quorate backup`, `import` and `export`. `POST /v1/backup` streams a
 //! consistent copy of all keys. `POST /v1/import/{ns}` stores entries from a backup or from another store.
-//! A large value goes to `POST /v1/import/{ns}/chunks` instead, one chunk at a time.
+//! A large value goes to `POST /v1/import/{ns}/chunks` instead, one chunk at a time. Function libraries go to
+//! `POST /v1/import/{ns}/functions`.
 
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::IntoResponse;
+use bytes::Bytes;
 use futures_util::stream;
 use quorate_base::codec::{DecodeError, Decoder};
 use quorate_base::key::{DEFAULT_NAMESPACE, Key, NamespaceId};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_net::auth::Verb;
-use quorate_node::ImportCounts;
 use quorate_node::backup::repository::{BackupHead, BackupSchedule};
+use quorate_node::{ImportCounts, JsonCommands};
 use quorate_state::backup::ImportChunk;
 use quorate_state::command::Content;
 use quorate_state::map::{CopiedKey, copied_keys};
 use serde::Serialize;
 
 use super::mirror;
-use crate::limits::IMPORT_BODY_BYTES_MAX;
+use crate::limits::{IMPORT_BODY_BYTES_MAX, IMPORT_FUNCTION_ARGUMENTS_MAX};
+use crate::middleware::auth;
 use crate::problem::{ApiResult, bad_request};
 use crate::query_string::Query;
 use crate::response::json;
@@ -105,6 +108,46 @@ pub(crate) async fn import_chunk(State(app): State<AppState>, request: Request) 
     check_string_len(&chunk.key.key, chunk.string_bytes, values_max)?;
     chunk.key = into_namespace(chunk.key, namespace)?;
     respond(app.node.import_chunk(chunk, replaces, deadline).await?, values_max)
+}
+
+/// Executes the Redis command `FUNCTION`. Unlike `/v1/redis`, this takes the name of a namespace, and binary arguments.
+pub(crate) async fn import_functions(State(app): State<AppState>, request: Request) -> ApiResult {
+    let deadline = Query::parse(request.uri().query(), &["timeout"])?.deadline()?;
+    let namespace = app.node.namespace(&mirror::namespace_name(&request)?)?;
+    let caller = auth::caller(&app.node, request.extensions())?;
+    let body = request_body::read(request.into_body(), IMPORT_BODY_BYTES_MAX, deadline).await?;
+    let function = function_command(Decoder::new(body))
+        .map_err(|error| bad_request(format!("invalid import data: {error}")))?;
+    let select = vec![Bytes::from_static(b"SELECT"), Bytes::from(namespace.to_string())];
+    let redis =
+        app.node.redis().ok_or_else(|| Error::not_applied(ErrorKind::NotReady, "the node is stopping"))?;
+    // A transaction, so that a refused `SELECT` cannot send the library to another database.
+    let commands =
+        JsonCommands { caller, commands: vec![select, function], is_transaction: true, base64: false };
+    let replies = redis.run_json(commands).await;
+    match replies.iter().find_map(|reply| reply.get("error")?.as_str()) {
+        None => Ok(StatusCode::NO_CONTENT.into_response()),
+        Some(reply) => Err(function_error(reply).into()),
+    }
+}
+
+fn function_command(mut input: Decoder) -> std::result::Result<Vec<Bytes>, DecodeError> {
+    let mut command = vec![Bytes::from_static(b"FUNCTION")];
+    while input.remaining() > 0 && command.len() <= IMPORT_FUNCTION_ARGUMENTS_MAX {
+        command.push(input.bytes()?);
+    }
+    input.finish()?;
+    Ok(command)
+}
+
+/// Converts an error reply of `FUNCTION`. Codes other than those named here mean that the cluster is unavailable.
+fn function_error(reply: &str) -> Error {
+    match reply.split(' ').next() {
+        Some("ERR" | "EXECABORT" | "NOPERM") => Error::not_applied(ErrorKind::InvalidValue, reply),
+        Some("OOM") => Error::not_applied(ErrorKind::QuotaExceeded, reply),
+        Some("UNKNOWN") => Error::unknown(ErrorKind::Timeout, reply),
+        _ => Error::not_applied(ErrorKind::NoLeader, reply),
+    }
 }
 
 fn check_string_len(key: &Key, len: u64, values_max: usize) -> Result<()> {

@@ -1,14 +1,16 @@
 //! `/v1/log` and `/v1/slow`: this node's log filter and slow log. A change of the filter applies only to this
-//! node, and a restart resets it to the configured value.
+//! node, and a restart resets it to the configured value. `/v1/cluster/slow` merges the slow logs of all nodes.
 
 use axum::extract::{Request, State};
 use quorate_common::error::{Error, ErrorKind};
 use quorate_common::trace::log_filter::LogFilterError;
-use quorate_common::trace::{SlowLogEntry, log_filter};
+use quorate_common::trace::{LoggedKey, SlowLogEntry, SlowRequest, log_filter};
+use quorate_net::auth::{Caller, Verb};
 use serde::{Deserialize, Serialize};
 
 use super::operations::AdminRequest;
 use crate::limits::LOG_FILTER_BODY_BYTES_MAX;
+use crate::middleware::auth;
 use crate::problem::ApiResult;
 use crate::response::json;
 use crate::{AppState, request_body};
@@ -67,9 +69,34 @@ pub(crate) struct SlowView {
     slow: Vec<SlowLogEntry>,
 }
 
+/// The slow logs of all nodes.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(crate) struct ClusterSlowView {
+    /// The most recent slow operations, newest first.
+    slow: Vec<SlowLogEntry>,
+    /// The nodes that did not respond, and whose operations are therefore missing.
+    unreachable: Vec<u64>,
+}
+
 pub(crate) async fn show_slow(State(app): State<AppState>, request: Request) -> ApiResult {
     AdminRequest::parse(request.uri(), &[])?;
+    let caller = auth::caller(&app.node, request.extensions())?;
     let log = app.node.slow_log();
     let from_ms = log.threshold().map(|from| from.as_micros() as f64 / 1e3);
-    json(&SlowView { from_ms, total: log.total(), slow: log.last(log.len()) })
+    json(&SlowView { from_ms, total: log.total(), slow: entries_for(&caller, log.last(log.len())) })
+}
+
+pub(crate) async fn show_cluster_slow(State(app): State<AppState>, request: Request) -> ApiResult {
+    let (parts, _) = request.into_parts();
+    AdminRequest::parse(&parts.uri, &[])?;
+    let caller = auth::caller(&app.node, &parts.extensions)?;
+    let (requests, unreachable) = app.node.cluster_slow_log().await?;
+    json(&ClusterSlowView { slow: entries_for(&caller, requests), unreachable })
+}
+
+/// Returns the entries with the keys that the caller may read. The `admin` permission alone allows none.
+fn entries_for(caller: &Caller, requests: Vec<SlowRequest>) -> Vec<SlowLogEntry> {
+    let may_read = |key: &LoggedKey| caller.check_prefix(Verb::Read, key.namespace, &key.prefix).is_ok();
+    requests.into_iter().map(|request| request.into_entry(may_read)).collect()
 }

@@ -146,14 +146,18 @@ pub(crate) fn parse_namespace_request(
     verb: Verb,
     known: &[&'static str],
 ) -> Result<(String, Query, Instant)> {
-    let name = text_segment(request.uri(), NAMESPACE_SEGMENT);
-    let invalid_name =
-        || Error::not_applied(ErrorKind::UnknownNamespace, "the namespace is not percent-encoded UTF-8");
-    let name = name.ok_or_else(invalid_name)?;
+    let name = namespace_name(request)?;
     let query = Query::parse(request.uri().query(), known)?;
     let deadline = query.deadline()?;
     let caller = auth::caller(&app.node, request.extensions())?;
     caller.check_prefix(verb, app.node.namespace(&name).unwrap_or(DEFAULT_NAMESPACE), b"")?;
     app.node.namespace(&name)?;
     Ok((name, query, deadline))
+}
+
+/// Returns the name of the namespace in a request's path.
+pub(crate) fn namespace_name(request: &Request) -> Result<String> {
+    let invalid_name =
+        || Error::not_applied(ErrorKind::UnknownNamespace, "the namespace is not percent-encoded UTF-8");
+    text_segment(request.uri(), NAMESPACE_SEGMENT).ok_or_else(invalid_name)
 }

@@ -6,6 +6,7 @@ pub(crate) mod cluster;
 pub(crate) mod groups;
 pub(crate) mod health;
 pub(crate) mod invalidate;
+pub(crate) mod key_stats;
 pub(crate) mod kv;
 pub(crate) mod locks;
 pub(crate) mod logs;

@@ -6,6 +6,7 @@ pub(crate) mod client_memory;
 pub(crate) mod csrf;
 pub(crate) mod linger;
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -14,10 +15,10 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use csrf::AllowedHosts;
-use quorate_common::error::Error;
+use quorate_common::error::{Error, ErrorKind};
 use quorate_common::trace;
-use quorate_common::trace::{Protocol, RequestTrace, is_valid_request_id};
-use quorate_node::{CompletedRequest, Node};
+use quorate_common::trace::{Protocol, RequestTrace, SlowRequest, is_valid_request_id};
+use quorate_node::Node;
 use tower::ServiceExt as _;
 
 use crate::handlers::metrics::{HttpMetrics, MeasuredOperation};
@@ -39,21 +40,14 @@ pub(crate) struct InstrumentedRouter {
 }
 
 impl InstrumentedRouter {
-    fn logs_keys(&self) -> bool {
-        self.node.as_ref().is_some_and(|node| node.config().log_keys)
-    }
-
     /// Handles a request and renders any error, since only here are request id and error both known.
-    pub(crate) async fn handle(&self, request: Request) -> Response {
+    pub(crate) async fn handle(&self, request: Request, client: Option<SocketAddr>) -> Response {
         let started = Instant::now();
         let id = RequestId::from_headers(request.headers());
         let operation = MeasuredOperation::classify(request.method(), request.uri().path());
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
-        let recorder = trace::RequestContext::new(
-            Protocol::Http,
-            start_trace(&request, operation, &id),
-            self.logs_keys(),
-        );
+        let traced = start_trace(&request, operation, &id);
+        let recorder = trace::RequestContext::new(Protocol::Http, traced, true).with_client(client);
         let checked = csrf::check(&request, is_read, self.allowed_hosts.as_ref());
         let handler = async {
             match checked {
@@ -61,7 +55,15 @@ impl InstrumentedRouter {
                 Ok(()) => self.router.clone().oneshot(request).await.unwrap_or_else(|never| match never {}),
             }
         };
+        let known_names = self.node.as_ref().map(|node| (node.namespaces(), node.namespaces().known_names()));
         let (mut response, stats, key) = trace::with_context(recorder, handler).await;
+        // Handlers resolve names without waiting, in the node's own copy of the cluster metadata.
+        if response.extensions().get::<Error>().is_some_and(|error| error.kind == ErrorKind::UnknownNamespace)
+            && let Some((namespaces, known_names)) = known_names
+            && let Err(error) = Box::pin(namespaces.check_current(known_names)).await
+        {
+            response = problem::ApiError(error).into_response();
+        }
         if let Some(error) = response.extensions_mut().remove::<Error>() {
             let error = if is_read { error.without_outcome() } else { error };
             if response.status() == StatusCode::INTERNAL_SERVER_ERROR {
@@ -73,14 +75,15 @@ impl InstrumentedRouter {
         let took = started.elapsed();
         self.metrics.record(operation, response.status(), took);
         if let Some(node) = &self.node {
-            let served = CompletedRequest {
-                protocol: Protocol::Http,
-                operation: operation.name(),
-                elapsed: took,
-                stats,
-                key,
-            };
-            node.request(served, || id.as_str().to_owned());
+            node.record_latency(Protocol::Http, &stats, took);
+            let active = took.saturating_sub(stats.timings.blocked);
+            // Requests that touch no group, such as admin operations, wait by design.
+            if stats.kind.is_some() && node.slow_log().is_slow(active) {
+                let request_id = id.as_str().to_owned();
+                let slow =
+                    SlowRequest::new(Protocol::Http, operation.name(), request_id, client, &stats, key);
+                node.slow_log().record(slow, active);
+            }
         }
         response
     }

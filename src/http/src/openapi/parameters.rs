@@ -1,6 +1,7 @@
 //! OpenAPI definitions of path, query and header parameters.
 
 use quorate_base::limits::KEY_BYTES_MAX;
+use quorate_node::limits::REPORTED_KEYS_MAX;
 use serde_json::{Map, Value, json};
 
 use crate::limits::SCAN_LIMIT_MAX;
@@ -79,6 +80,11 @@ pub(super) const LIMIT: Parameter = query(
     "limit",
     "Maximum number of keys per page (default 100)",
     || json!({ "type": "integer", "minimum": 1, "maximum": SCAN_LIMIT_MAX }),
+);
+pub(super) const TOP: Parameter = query(
+    "top",
+    "Number of keys to report (default 20)",
+    || json!({ "type": "integer", "minimum": 1, "maximum": REPORTED_KEYS_MAX }),
 );
 pub(super) const CURSOR: Parameter = query(
     "cursor",
@@ -193,7 +199,8 @@ const REQUEST_ID: Parameter = header(
     || json!({ "type": "string" }),
 );
 
-const ALL: [&Parameter; 35] = [
+const ALL: [&Parameter; 36] = [
+    &TOP,
     &TIMEOUT,
     &WAIT,
     &CONSISTENCY,

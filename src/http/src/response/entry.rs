@@ -102,7 +102,7 @@ struct ExportedKey<'a> {
     kind: Option<&'static str>,
     #[serde(flatten)]
     value: Option<ValueView<'a>>,
-    /// A stream in Redis `DUMP` format, because the JSON form cannot represent consumer groups.
+    /// The value in Redis `DUMP` format, if the JSON form cannot represent it: a stream, or a hash with field deadlines.
     #[serde(skip_serializing_if = "Option::is_none")]
     dump_b64: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -118,9 +118,10 @@ struct ExportedKey<'a> {
 pub fn write_exported(out: &mut Vec<u8>, key: &[u8], entry: &Entry) -> serde_json::Result<()> {
     let collection =
         if let Content::Collection(collection) = &entry.content { Some(collection) } else { None };
-    let is_stream = matches!(collection, Some(Collection::Stream(_)));
-    let dumped = collection.filter(|_| is_stream).map(|stream| RdbValue::Collection(stream.clone()).dump());
-    let value = (!is_stream).then(|| ValueView::exact(&entry.value, &entry.content));
+    let is_dumped =
+        matches!(collection, Some(Collection::Stream(_))) || entry.content.field_deadline().is_some();
+    let dumped = collection.filter(|_| is_dumped).map(|value| RdbValue::Collection(value.clone()).dump());
+    let value = (!is_dumped).then(|| ValueView::exact(&entry.value, &entry.content));
     let exported = ExportedKey {
         key,
         kind: collection.map(|collection| collection.kind().name()),

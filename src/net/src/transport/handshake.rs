@@ -18,7 +18,7 @@ use super::Lane;
 const MAGIC: [u8; 8] = *b"quorate\0";
 /// The version of all peer messages, including the commands and snapshots in them. A node also accepts the
 /// adjacent versions, which allows rolling upgrades (`docs/decisions/rolling-upgrades.md`).
-pub(super) const PROTOCOL_VERSION: u16 = 25;
+pub(super) const PROTOCOL_VERSION: u16 = 26;
 const SUPPORTED_VERSIONS: RangeInclusive<u16> = PROTOCOL_VERSION - 1..=PROTOCOL_VERSION + 1;
 
 /// The reason why two nodes refuse each other.

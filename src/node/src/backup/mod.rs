@@ -16,6 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 pub(crate) use checkpoint::{CheckpointInfo, Checkpoints, put_page};
 use checkpoint::{PageRequest, page};
@@ -35,12 +37,13 @@ use quorate_util::random;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-use crate::backup::repository::{BackupEnd, BackupHead, SavedNamespace, SavedSlots};
+use crate::backup::repository::{BackupEnd, BackupHead, SavedLibrary, SavedNamespace, SavedSlots};
 use crate::cluster::operation_tracker::Operations;
 use crate::limits::{
     ADMIN_RPC_TIMEOUT, BACKUP_PAGE_TIMEOUT, BACKUP_PAGES_AHEAD, BACKUP_THROTTLE_FACTOR,
     CHECKPOINT_KEEP_ALIVE_INTERVAL, ROUTE_PAUSE, TXNS_PAUSE_MAX, TXNS_PAUSE_MIN,
 };
+use crate::metadata::functions::Functions;
 use crate::metadata::store::MetadataStore;
 use crate::routing::Requests;
 use crate::rpc;
@@ -99,6 +102,7 @@ pub struct Backups {
     storage: Arc<Storage>,
     requests: Arc<Requests>,
     metadata: Arc<MetadataStore>,
+    functions: Arc<Functions>,
     admin: Arc<AdminClient>,
     operations: Arc<Operations>,
 }
@@ -108,10 +112,11 @@ impl Backups {
         storage: Arc<Storage>,
         requests: Arc<Requests>,
         metadata: Arc<MetadataStore>,
+        functions: Arc<Functions>,
         admin: Arc<AdminClient>,
         operations: Arc<Operations>,
     ) -> Self {
-        Self { storage, requests, metadata, admin, operations }
+        Self { storage, requests, metadata, functions, admin, operations }
     }
 
     /// Starts a backup, which is incremental if `since` is the header of a full backup.
@@ -128,6 +133,7 @@ impl Backups {
             check_base(since, &metadata.cluster_id)?;
         }
         let base_versions = since.as_ref().map_or(&[][..], |since| &since.versions);
+        let libraries = self.functions.read().await.map_err(Error::without_outcome)?;
         let checkpoint = self.checkpoint(base_versions, deadline).await?;
         let named = metadata.namespaces.iter().map(|(name, id)| (*id, name.clone()));
         // The number of a deleted namespace may belong to another namespace in the cluster that restores this.
@@ -143,6 +149,13 @@ impl Backups {
             based_on: since.map(|since| since.id),
             stored_keys: checkpoint.groups.values().map(|group| group.keys).sum(),
             namespaces: namespaces.collect(),
+            libraries: libraries
+                .all()
+                .map(|(namespace, library)| SavedLibrary {
+                    namespace,
+                    code: BASE64_STANDARD.encode(&library.code),
+                })
+                .collect(),
             versions: checkpoint
                 .spans()
                 .into_iter()

@@ -1,6 +1,7 @@
 //! Cluster management, composed of components that own their state. Each uses only components created before
 //! it in [`Cluster::new`]. The only exception is an admin request, which may address this node.
 
+pub(crate) mod key_stats;
 pub(crate) mod leader_discovery;
 pub(crate) mod metrics_history;
 pub(crate) mod operation_tracker;
@@ -15,12 +16,14 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use quorate_common::api_types::NodeSpec;
+use quorate_common::trace::SlowLog;
 use quorate_net::auth::Authenticator;
 use quorate_net::tls::Security;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
+use self::key_stats::KeyReports;
 use self::leader_discovery::LeaderDiscovery;
 use self::metrics_history::MetricsHistory;
 use self::operation_tracker::Operations;
@@ -29,11 +32,12 @@ use self::reconcile::Reconciler;
 use self::resource_monitor::NodeMonitor;
 use self::status::Status;
 use crate::backup::Backups;
-use crate::limits::TXNS_PAUSE_MAX;
+use crate::limits::{SLOW_LOG_SHARED_MAX, TXNS_PAUSE_MAX};
 use crate::membership::address_discovery::AddressDiscovery;
 use crate::membership::bootstrap::Bootstrap;
 use crate::membership::replica_gc::ReplicaGc;
 use crate::membership::{Membership, change_error};
+use crate::metadata::functions::Functions;
 use crate::metadata::namespaces::Namespaces;
 use crate::metadata::scripts::Scripts;
 use crate::metadata::store::MetadataStore;
@@ -58,6 +62,7 @@ pub(crate) struct Cluster {
     pub(crate) admin: Arc<AdminClient>,
     pub(crate) tokens: Arc<Tokens>,
     pub(crate) scripts: Arc<Scripts>,
+    pub(crate) functions: Arc<Functions>,
     pub(crate) namespaces: Arc<Namespaces>,
     pub(crate) operations: Arc<Operations>,
     pub(crate) membership: Arc<Membership>,
@@ -70,6 +75,8 @@ pub(crate) struct Cluster {
     pub(crate) leaders: Arc<LeaderDiscovery>,
     pub(crate) monitor: Arc<NodeMonitor>,
     pub(crate) history: Arc<MetricsHistory>,
+    pub(crate) slow_log: SlowLog,
+    pub(crate) key_reports: KeyReports,
     pub(crate) quotas: Arc<Quotas>,
     pub(crate) status: Arc<Status>,
     pub(crate) sentinel: Arc<Sentinel>,
@@ -83,11 +90,12 @@ pub(crate) struct ClusterDeps {
     pub(crate) authenticator: Arc<Authenticator>,
     pub(crate) security: Security,
     pub(crate) tasks: Arc<Mutex<Vec<AbortHandle>>>,
+    pub(crate) slow_log: SlowLog,
 }
 
 impl Cluster {
     pub(crate) fn new(storage: Arc<Storage>, requests: Arc<Requests>, deps: ClusterDeps) -> Arc<Self> {
-        let ClusterDeps { me, authenticator, security, tasks } = deps;
+        let ClusterDeps { me, authenticator, security, tasks, slow_log } = deps;
         let loads = Arc::new(GroupLoads::default());
         let reconcile_soon = Arc::new(Notify::new());
         Arc::new_cyclic(|this: &Weak<Self>| {
@@ -95,7 +103,13 @@ impl Cluster {
             let admin = Arc::new(AdminClient::new(storage.clone(), requests.clone(), this.clone()));
             let tokens = Arc::new(Tokens::new(requests.clone(), metadata.clone(), authenticator.clone()));
             let scripts = Arc::new(Scripts::new(storage.clone(), metadata.clone()));
-            let namespaces = Arc::new(Namespaces::new(requests.clone(), metadata.clone(), tokens.clone()));
+            let functions = Arc::new(Functions::new(metadata.clone()));
+            let namespaces = Arc::new(Namespaces::new(
+                requests.clone(),
+                metadata.clone(),
+                tokens.clone(),
+                functions.clone(),
+            ));
             let operations = Arc::new(Operations::new(storage.clone(), metadata.clone()));
             let membership = Arc::new(Membership::new(
                 storage.clone(),
@@ -157,6 +171,8 @@ impl Cluster {
                 admin.clone(),
                 loads.clone(),
             ));
+            let key_reports =
+                KeyReports { storage: storage.clone(), requests: requests.clone(), admin: admin.clone() };
             let quotas = Arc::new(Quotas {
                 storage: storage.clone(),
                 requests: requests.clone(),
@@ -182,6 +198,7 @@ impl Cluster {
                 storage.clone(),
                 requests.clone(),
                 metadata.clone(),
+                functions.clone(),
                 admin.clone(),
                 operations.clone(),
             ));
@@ -193,6 +210,7 @@ impl Cluster {
                 admin,
                 tokens,
                 scripts,
+                functions,
                 namespaces,
                 operations,
                 membership,
@@ -205,6 +223,8 @@ impl Cluster {
                 leaders,
                 monitor,
                 history,
+                key_reports,
+                slow_log,
                 quotas,
                 status,
                 sentinel,
@@ -249,6 +269,12 @@ impl Cluster {
             }
             AdminRequest::Sentinel => json_response(&self.sentinel.own_state()),
             AdminRequest::History => json_response(&self.history.own_history()),
+            AdminRequest::SlowLog => json_response(&self.slow_log.last(SLOW_LOG_SHARED_MAX)),
+            AdminRequest::HotKeys => json_response(&self.key_reports.own_hot_keys()?),
+            AdminRequest::KeyAccesses { position } => json_response(&self.key_reports.own_accesses(position)),
+            AdminRequest::BigKeys { group, from, limit, bytes_min } => {
+                json_response(&self.key_reports.big_keys_step(group, from, limit, bytes_min)?)
+            }
             AdminRequest::Led => json_response(&self.leaders.led_groups()),
             AdminRequest::Group { group, digest } => {
                 json_response(&self.storage.replica(group)?.view(digest))

@@ -1,7 +1,8 @@
 //! Enforces memory quotas, idle TTLs and rate limits on this node and its groups.
 //!
 //! Each node's memory is divided among its groups in proportion to their slots. A group's quota is its
-//! smallest share on any of its nodes, so it fits on every replica.
+//! smallest share on any of its nodes, so it fits on every replica. Groups that grow unevenly
+//! borrow from each other's shares ([`adjust_to_usage`]).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use quorate_common::namespace::{NamespaceSettings, ReplicationMode};
 use quorate_group::{FrequencyChunk, Group, GroupNamespaceQuota, GroupQuotas};
 use tokio::time::timeout;
 
-use crate::limits::{RECONCILE_INTERVAL, log_memory_max};
+use crate::limits::{RECONCILE_INTERVAL, SHARE_RETURN_DIVISOR, SHARE_TOLERANCE_DIVISOR, log_memory_max};
 use crate::metadata::ClusterMetadata;
 use crate::metadata::store::MetadataStore;
 use crate::routing::Requests;
@@ -49,14 +50,13 @@ impl Quotas {
                 others.into_iter().chain([(self.storage.id, self.storage.config.memory_max)]).collect();
             let shares = metadata.as_deref().map(|metadata| Shares::of(metadata, &memory_max));
             let groups: Vec<_> = self.storage.data_groups().collect();
-            let enforcements = groups.iter().filter_map(|group| {
-                let quotas = shares.as_ref()?.quotas_of(group.id())?;
-                Some(async move {
-                    // Under constant writes a group never finishes evicting, and must not block the others.
-                    let _ = timeout(RECONCILE_INTERVAL, group.enforce_quotas(quotas)).await;
-                    this.report_reads(group).await;
-                })
+            let quotas = shares.map(|shares| shares.local_quotas(&groups)).unwrap_or_default();
+            let enforcements = quotas.into_iter().map(|(group, quotas)| async move {
+                // Under constant writes a group never finishes evicting, and must not block the others.
+                let _ = timeout(RECONCILE_INTERVAL, group.enforce_quotas(quotas)).await;
+                this.report_reads(&group).await;
             });
+            let enforcements: Vec<_> = enforcements.collect();
             let round = async {
                 join_all(enforcements).await;
                 self.exchange_frequencies(&groups, iteration).await;
@@ -143,6 +143,20 @@ impl<'a> Shares<'a> {
         Self { metadata, slots, nodes }
     }
 
+    /// Returns the quotas of this node's groups, adjusted to the memory that they use.
+    fn local_quotas(&self, groups: &[Arc<Group>]) -> Vec<(Arc<Group>, GroupQuotas)> {
+        let mut all: Vec<_> =
+            groups.iter().filter_map(|group| Some((group.clone(), self.quotas_of(group.id())?))).collect();
+        let usage: Vec<_> =
+            all.iter().map(|(group, quotas)| (quotas.bytes_max, group.memory_bytes())).collect();
+        let first = self.metadata.groups.values().next();
+        let may_grow = self.metadata.groups.values().all(|nodes| Some(nodes) == first);
+        for ((_, quotas), bytes_max) in all.iter_mut().zip(adjust_to_usage(&usage, may_grow)) {
+            quotas.bytes_max = bytes_max;
+        }
+        all
+    }
+
     /// Returns a group's quotas, or `None` if it has no slots or the limits of its nodes are unknown.
     fn quotas_of(&self, group: GroupId) -> Option<GroupQuotas> {
         let slots = *self.slots.get(&group)?;
@@ -172,7 +186,27 @@ impl<'a> Shares<'a> {
     }
 }
 
-/// Returns a group's memory quota in bytes, given the memory limits of the nodes.
+/// Returns the quota of each of a node's groups, given its share and the bytes that it uses.
+///
+/// Keys that cannot be evicted may take a group beyond its share. The other groups must then use less than theirs, or
+/// the node would exceed its limit: each gets what it uses, plus its part of the free or missing memory. A quota exceeds
+/// the share only if `may_grow`, which requires that all nodes store the same groups and so have the same free memory.
+fn adjust_to_usage(groups: &[(u64, u64)], may_grow: bool) -> Vec<u64> {
+    let total = groups.iter().fold(0, |total: u64, (own, _)| total.saturating_add(*own));
+    let total_used: u64 = groups.iter().map(|(_, used)| used).sum();
+    let is_uneven =
+        groups.iter().any(|&(own, used)| used.saturating_sub(own) > own / SHARE_TOLERANCE_DIVISOR);
+    let quota = |&(own, used): &(u64, u64)| {
+        let part = share(total.abs_diff(total_used), own, total);
+        let adjusted = if total_used < total { used.saturating_add(part) } else { used.saturating_sub(part) };
+        // Otherwise the group with the most writes would keep what it gains in each round, and starve the others.
+        let adjusted = adjusted.saturating_sub(used.saturating_sub(own) / SHARE_RETURN_DIVISOR);
+        adjusted.clamp(if is_uneven { 0 } else { own }, if may_grow { u64::MAX } else { own })
+    };
+    groups.iter().map(quota).collect()
+}
+
+/// Returns a group's share of memory in bytes, given the memory limits of the nodes.
 pub(crate) fn group_quota(
     metadata: &ClusterMetadata,
     memory_max: &BTreeMap<NodeId, u64>,
@@ -211,9 +245,9 @@ mod tests {
         let third = |memory_max: u64| keys_bytes_max(memory_max) / 3;
         assert_eq!((bytes_max(1), bytes_max(2)), (third(4 << 30), third(8 << 30)));
         let quotas = shares.quotas_of(1).unwrap();
-        assert_eq!(quotas.eviction, EvictionPolicy::S3Fifo);
+        assert_eq!(quotas.eviction, EvictionPolicy::VolatileS3Fifo);
         let expected = GroupNamespaceQuota {
-            eviction: EvictionPolicy::S3Fifo,
+            eviction: EvictionPolicy::VolatileS3Fifo,
             bytes_max: u64::MAX,
             keys_max: 250,
             idle_ms: None,
@@ -221,6 +255,27 @@ mod tests {
         };
         assert_eq!(quotas.namespaces[&7], expected);
         assert_eq!(shares.quotas_of(9), None);
+    }
+
+    #[test]
+    fn groups_borrow_free_memory_and_cover_the_excess_of_others() {
+        let quotas = |used: [u64; 2], may_grow| adjust_to_usage(&used.map(|used| (1000, used)), may_grow);
+        assert_eq!(quotas([500, 500], true), [1000, 1000]);
+        assert_eq!(quotas([1010, 1000], false), [1000, 1000]);
+        assert_eq!(quotas([1000, 200], true), [1400, 1000]);
+        assert_eq!(quotas([1000, 200], false), [1000, 1000]);
+        assert_eq!(quotas([1600, 200], true), [1663, 300]);
+        assert_eq!(quotas([1600, 200], false), [1000, 300]);
+        assert_eq!(quotas([1900, 500], true), [1644, 300]);
+    }
+
+    #[test]
+    fn group_that_always_exceeds_its_quota_does_not_starve_the_others() {
+        let mut used = vec![1100, 900];
+        for _ in 0..500 {
+            used = adjust_to_usage(&[(1000, used[0] + 10), (1000, used[1])], true);
+        }
+        assert!(used[1] > 700, "{used:?}");
     }
 
     #[test]

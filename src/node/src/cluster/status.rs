@@ -62,11 +62,12 @@ impl Status {
         }
     }
 
-    /// Returns whether the default namespace has eviction enabled.
+    /// Returns whether the default namespace has eviction enabled and the node has keys that may be evicted.
     pub(crate) fn evicts(&self) -> bool {
         self.metadata
             .get()
             .is_some_and(|metadata| metadata.eviction_of(DEFAULT_NAMESPACE) != EvictionPolicy::None)
+            && self.storage.data_groups().any(|group| group.can_evict())
     }
 
     /// Returns this node's disk usage. The snapshot size is cached, as the store may block on I/O.

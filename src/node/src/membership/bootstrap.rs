@@ -533,8 +533,8 @@ impl Bootstrap {
             tracing::info!(
                 cluster = plan.cluster_id,
                 eviction,
-                "cluster bootstrapped; keys are evicted when memory is full (change the eviction policy \
-                 with `quorate namespace set`)"
+                "cluster bootstrapped; keys with a TTL are evicted when memory is full (change the eviction \
+                 policy with `quorate namespace set`)"
             );
         }
         Ok(())

@@ -3,6 +3,7 @@
 //! This module contains only data and pure functions. The metadata is an ordinary key, so it uses the same
 //! log, snapshots and reads as any other. Keeping it in one key makes every change atomic.
 
+pub(crate) mod functions;
 pub(crate) mod local_copy;
 pub(crate) mod namespaces;
 pub(crate) mod scripts;
@@ -144,7 +145,7 @@ impl BootstrapPlan {
         let placement = self.placement();
         let data = placement.iter().filter(|(group, _)| **group != META_GROUP);
         let cache_defaults =
-            NamespaceSettings { eviction: Some(EvictionPolicy::S3Fifo), ..Default::default() };
+            NamespaceSettings { eviction: Some(EvictionPolicy::INITIAL), ..Default::default() };
         let slots = SlotTable::default().balanced_among(&(1..=self.groups).collect());
         ClusterMetadata {
             cluster_id: self.cluster_id.clone(),

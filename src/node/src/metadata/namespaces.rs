@@ -15,6 +15,7 @@ use quorate_state::map::TtlPolicies;
 use tokio::time::Instant;
 
 use super::ClusterMetadata;
+use super::functions::Functions;
 use super::store::MetadataChange;
 use super::tokens::Tokens;
 use crate::Scope;
@@ -31,11 +32,21 @@ pub struct Namespaces {
     requests: Arc<Requests>,
     metadata: Arc<MetadataStore>,
     tokens: Arc<Tokens>,
+    functions: Arc<Functions>,
 }
 
+/// The namespace names that a node knew at one time. They may lag behind the cluster's.
+#[derive(Debug)]
+pub struct KnownNames(Option<Arc<ClusterMetadata>>);
+
 impl Namespaces {
-    pub(crate) fn new(requests: Arc<Requests>, metadata: Arc<MetadataStore>, tokens: Arc<Tokens>) -> Self {
-        Self { requests, metadata, tokens }
+    pub(crate) fn new(
+        requests: Arc<Requests>,
+        metadata: Arc<MetadataStore>,
+        tokens: Arc<Tokens>,
+        functions: Arc<Functions>,
+    ) -> Self {
+        Self { requests, metadata, tokens, functions }
     }
 
     /// Returns the namespaces that have a name, settings or keys.
@@ -93,7 +104,7 @@ impl Namespaces {
         Ok(config)
     }
 
-    /// Removes a namespace: its keys, its settings, and its name.
+    /// Removes a namespace: its keys, its own function libraries, its settings, and its name.
     pub async fn remove(&self, name: &str, deadline: Instant) -> Result<()> {
         // The local copy may be stale, and the name's former database may belong to another namespace by now.
         let (metadata, _) = self.metadata.read().await.map_err(nothing_written)?;
@@ -119,6 +130,13 @@ impl Namespaces {
         };
         // A timeout is harmless: the local replica lags, or the database has new settings already.
         let _ = tokio::time::timeout(METADATA_APPLY_TIMEOUT, seen.wait_for(is_gone)).await;
+        if id >= NUMBERED_NAMESPACES {
+            let cleared = self.functions.update(|libraries| {
+                libraries.clear(id);
+                Ok::<(), Error>(())
+            });
+            cleared.await.map_err(partly_applied)??;
+        }
         // Flush again: keys may have been written before the namespace's name was removed.
         self.requests.flush(Some(id), Scope::All, deadline).await.map_err(partly_applied)
     }
@@ -136,6 +154,34 @@ impl Namespaces {
              access to it: {}; revoke them first",
             names.join(", ")
         )))
+    }
+
+    /// Returns the names in the local copy of the cluster metadata, for [`Self::check_current`].
+    pub fn known_names(&self) -> KnownNames {
+        KnownNames(self.metadata.get())
+    }
+
+    /// Checks that a name which is missing from `known` does not exist. It may have been created through another
+    /// node, before this node learned of it.
+    ///
+    /// # Errors
+    /// `not-ready` if `known` was stale, once this node has caught up. The error of the read without a quorum.
+    pub async fn check_current(&self, known: KnownNames) -> Result<()> {
+        let (current, _) = self.metadata.read().await.map_err(nothing_written)?;
+        let has_all = |local: &Option<Arc<ClusterMetadata>>| {
+            let has = |name| local.as_ref().is_some_and(|local| local.namespaces.contains_key(name));
+            current.namespaces.keys().all(has)
+        };
+        if has_all(&known.0) {
+            return Ok(());
+        }
+        let mut seen = self.metadata.subscribe();
+        // A timeout is harmless: the client's next attempt is checked again.
+        let _ = tokio::time::timeout(METADATA_APPLY_TIMEOUT, seen.wait_for(has_all)).await;
+        Err(Error::not_applied(
+            ErrorKind::NotReady,
+            "this node had not learned of a new namespace yet; try again",
+        ))
     }
 
     /// Returns the number of databases, from the local copy of the cluster metadata.
@@ -231,7 +277,7 @@ fn unknown() -> Error {
     Error::not_applied(ErrorKind::UnknownNamespace, "no namespace has this name")
 }
 
-fn display_name(metadata: &ClusterMetadata, id: NamespaceId) -> String {
+pub(crate) fn display_name(metadata: &ClusterMetadata, id: NamespaceId) -> String {
     metadata.namespace_name(id).map_or_else(|| id.to_string(), str::to_owned)
 }
 
@@ -302,7 +348,7 @@ mod tests {
         let shown = view(&metadata, 3, KeyCount::default());
         assert_eq!(
             (shown.name.as_str(), shown.settings.eviction, shown.eviction),
-            ("3", None, EvictionPolicy::S3Fifo)
+            ("3", None, EvictionPolicy::VolatileS3Fifo)
         );
         assert_eq!(view(&metadata, 0, KeyCount::default()).name, "default");
     }

@@ -34,6 +34,11 @@ pub(super) fn tokens_key() -> Key {
     Key::new(SYSTEM, b"tokens").expect("the key has a valid length")
 }
 
+/// Returns the key of the function libraries.
+pub(super) fn functions_key() -> Key {
+    Key::new(SYSTEM, b"functions").expect("the key has a valid length")
+}
+
 /// Whether a metadata update needs to be written.
 pub(crate) enum MetadataChange<T> {
     /// Write the modified metadata and return this value.
@@ -68,11 +73,15 @@ impl MetadataStore {
     }
 
     pub(super) async fn read_entry(&self, key: Key) -> Result<Option<Entry>> {
+        self.read_part(key, ValuePart::Full).await
+    }
+
+    pub(super) async fn read_part(&self, key: Key, part: ValuePart) -> Result<Option<Entry>> {
         let read = GroupRead {
             group: META_GROUP,
             consistency: Consistency::Linearizable,
             timeout_ms: META_TIMEOUT.as_millis() as u64,
-            query: query_keys([key]),
+            query: GroupQuery::Keys([(key, part)].into()),
         };
         let found = self.requests.read_group(read, Instant::now() + META_TIMEOUT).await?;
         Ok(match found.reading.into_lookups().next() {
@@ -116,8 +125,18 @@ impl MetadataStore {
     }
 
     pub(super) async fn write_entry(&self, key: Key, json: Vec<u8>, condition: Condition) -> Result<bool> {
-        let (value, content, expiry) = (json.into(), Content::Json, Expiry::Never);
-        let set = Set { key, value, content, expiry, condition };
+        self.write_value(key, json, Content::Json, condition).await
+    }
+
+    /// Writes a key that never expires. Returns `false` if the condition does not hold.
+    pub(super) async fn write_value(
+        &self,
+        key: Key,
+        value: Vec<u8>,
+        content: Content,
+        condition: Condition,
+    ) -> Result<bool> {
+        let set = Set { key, value: value.into(), content, expiry: Expiry::Never, condition };
         match self.execute(Command::Set(set)).await? {
             Reply::Written(_) => Ok(true),
             Reply::Rejected(Rejection::VersionMismatch { .. }) => Ok(false),

@@ -14,10 +14,10 @@ use rustix::process::{Resource, getrlimit};
 const USER_TICKS: usize = 11;
 
 pub(super) fn metrics(scrape: &mut Scrape) {
-    if let Some(seconds) = cpu_seconds() {
+    if let Some([user, system]) = cpu_seconds() {
         scrape
             .counter("process_cpu_seconds_total", "User and system CPU time of the process.")
-            .value(seconds);
+            .value(user + system);
     }
     if let Some(bytes) = quorate_alloc::resident_bytes() {
         scrape.gauge("process_resident_memory_bytes", "Resident memory of the process.").value(bytes);
@@ -30,17 +30,26 @@ pub(super) fn metrics(scrape: &mut Scrape) {
     }
 }
 
-fn cpu_seconds() -> Option<f64> {
+/// Returns the user and the system CPU time of this process, in seconds, or `None` if they cannot be read.
+pub fn cpu_seconds() -> Option<[f64; 2]> {
     let ticks = cpu_ticks(&fs::read_to_string("/proc/self/stat").ok()?)?;
-    Some(ticks as f64 / clock_ticks_per_second() as f64)
+    Some(ticks.map(|ticks| ticks as f64 / clock_ticks_per_second() as f64))
+}
+
+/// Returns the physical memory of the machine, in bytes.
+pub(crate) fn system_memory_bytes() -> Option<u64> {
+    let meminfo = fs::read_to_string("/proc/meminfo").ok()?;
+    let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+    let kib: u64 = total.trim().strip_suffix("kB")?.trim().parse().ok()?;
+    Some(kib << 10)
 }
 
 /// Parses the CPU time from `/proc/self/stat`. The command name may contain anything, so the fields begin
 /// after the last `)`.
-fn cpu_ticks(stat: &str) -> Option<u64> {
+fn cpu_ticks(stat: &str) -> Option<[u64; 2]> {
     let (_, fields) = stat.rsplit_once(')')?;
     let mut spent = fields.split_whitespace().skip(USER_TICKS).map(str::parse::<u64>);
-    Some(spent.next()?.ok()? + spent.next()?.ok()?)
+    Some([spent.next()?.ok()?, spent.next()?.ok()?])
 }
 
 #[cfg(test)]
@@ -50,7 +59,7 @@ mod tests {
     #[test]
     fn cpu_time_is_parsed_after_any_command_name() {
         let stat = "7 (a ) b) S 1 7 7 0 -1 4194560 100 0 0 0 41 17 0 0 20 0 5 0 99 1000 50";
-        assert_eq!(cpu_ticks(stat), Some(58));
+        assert_eq!(cpu_ticks(stat), Some([41, 17]));
         assert_eq!(cpu_ticks("7 (a) S 1"), None);
     }
 

@@ -308,6 +308,8 @@ impl<'a> Destination<'a> {
     /// Stages a value and gives it to its key. Returns the number of chunks and the destination's group time.
     async fn send_large(&self, mut copied: CopiedKey, now_ms: Option<u64>) -> Result<(u64, u64)> {
         let Some(entry) = &mut copied.entry else { return Ok((0, self.time_ms)) };
+        // The field deadlines of a hash travel in its chunks.
+        entry.content.shift_field_deadlines(self.ahead_ms);
         let (start, writer) = self.sent.send(&copied.key, entry, now_ms);
         let mut deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
         let staged = self.requests.stage(self.group, start, writer, &mut deadline).await?;

@@ -238,7 +238,9 @@ impl Requests {
                 return Ok(EncodedPart { bytes: encode_states(&[(key, deleted)]).into(), has_more: false });
             }
         };
-        let value = Value::of(&entry);
+        let mut value = Value::of(&entry);
+        // The destination stages the chunks as they are, and the field deadlines of a staged value are TTLs.
+        value.content.shift_field_deadlines(time_ms.cast_signed().saturating_neg());
         let writer = PartWriter {
             id: start.id,
             sequence: 0,

@@ -25,6 +25,9 @@ use crate::limits::{
 use crate::metadata::META_GROUP;
 use crate::rpc::Declined;
 
+const MEMORY_REMEDIES: &str = "delete keys or give them a TTL, raise --memory-max, add nodes, or let any key be \
+    evicted with `quorate namespace set default --eviction allkeys-s3-fifo`";
+
 /// The peers whose disks were full when last polled, at most about two [`PEER_DISKS_INTERVAL`]s ago.
 #[derive(Debug, Default)]
 pub(crate) struct FullPeers(Mutex<BTreeSet<NodeId>>);
@@ -74,7 +77,7 @@ impl Requests {
         Err(Declined::Error(Error::not_applied(ErrorKind::NotReady, detail).group(group)))
     }
 
-    /// Rejects commands that need more memory if the node is at its memory limit and eviction is disabled.
+    /// Rejects commands that need more memory if the node is at its memory limit and nothing can be evicted.
     fn check_quota(&self, replica: &Group, batch: &Batch) -> Result<(), Declined> {
         // The periodic measurement is too late for short commands that store a lot, such as `SETRANGE` or `COPY`.
         if replica.take_growth(MEMORY_REMEASURE_BYTES) {
@@ -89,7 +92,7 @@ impl Requests {
             if bytes > available && replica.has_quotas() {
                 let detail = format!(
                     "a value of {bytes} bytes does not fit into the memory of node {}, which uses {used} of \
-                     {limit} bytes; raise --memory-max or delete keys",
+                     {limit} bytes; {MEMORY_REMEDIES}",
                     self.id
                 );
                 return Err(Declined::Error(
@@ -114,8 +117,8 @@ impl Requests {
             return Err(Declined::NotLeader(None));
         }
         let detail = format!(
-            "node {} has reached its memory limit of {} bytes (--memory-max)",
-            self.id, self.config.memory_max
+            "node {} uses {used} bytes, its memory limit is {limit}, and no key can be evicted; {MEMORY_REMEDIES}",
+            self.id
         );
         Err(Declined::Error(Error::not_applied(ErrorKind::QuotaExceeded, detail).group(replica.id())))
     }
@@ -130,12 +133,14 @@ impl Requests {
         memory_max.insert(self.id, self.config.memory_max);
         let Some(share) = group_quota(&metadata, &memory_max, group) else { return Ok(()) };
         for command in command.nested().chain([command]) {
-            let Command::Set(set) = command else { continue };
+            let set = match command {
+                Command::Set(set) => set,
+                Command::CompareAndSet(compare) => &compare.set,
+                _ => continue,
+            };
             let bytes = set.value.len() as u64;
-            // The policies only ask whether there is a deadline.
-            let deadline =
-                (!matches!(set.expiry, Expiry::Default | Expiry::Never | Expiry::Keep)).then_some(u64::MAX);
-            if bytes > share && metadata.eviction_of(set.key.namespace()).can_evict(deadline, false) {
+            let has_ttl = !matches!(set.expiry, Expiry::Default | Expiry::Never | Expiry::Keep);
+            if bytes > share && metadata.eviction_of(set.key.namespace()).can_evict(has_ttl) {
                 let detail = format!(
                     "a value of {bytes} bytes does not fit into group {group}, whose share of memory is {share} \
                      bytes; raise --memory-max"

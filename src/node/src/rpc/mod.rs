@@ -14,7 +14,7 @@ use quorate_group::replication::wire;
 use quorate_group::{Batch, FrequencyChunk, ReadReport};
 use quorate_net::transport::Service;
 use quorate_state::command::{proposals, put_proposals};
-use quorate_state::map::SlotSpan;
+use quorate_state::map::{Position, SlotSpan};
 pub(crate) use read::{GroupRead, GroupResponse, ToRead, put_read, put_response, read, response};
 use serde::{Deserialize, Serialize};
 
@@ -139,6 +139,21 @@ pub(crate) enum AdminRequest {
     Sentinel,
     /// Returns the node's own `PeriodView`s for the last hour.
     History,
+    /// Returns the node's latest `SlowRequest`s.
+    SlowLog,
+    /// Returns the keys that were accessed most often on the node.
+    HotKeys,
+    /// Returns the node's `KeyAccesses` of one key, if it has any.
+    KeyAccesses {
+        position: Position,
+    },
+    /// Examines some keys of the node's replica, and returns the `limit` largest of more than `bytes_min` bytes.
+    BigKeys {
+        group: GroupId,
+        from: Position,
+        limit: usize,
+        bytes_min: u64,
+    },
     Led,
     Group {
         group: GroupId,

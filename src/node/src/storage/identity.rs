@@ -18,7 +18,7 @@ use crate::metadata::BootstrapPlan;
 const FILE: &str = "node.json";
 /// The data directory's format version. Also increased when the commands in the log change their meaning,
 /// because replicas would replay them differently.
-const FORMAT: u32 = 6;
+const FORMAT: u32 = 7;
 
 /// The contents of the node's identity file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

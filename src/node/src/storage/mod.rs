@@ -33,9 +33,25 @@ use crate::backup::Checkpoints;
 use crate::limits::FROZEN_VIEWS_MEMORY_DIVISOR;
 use crate::metadata::META_GROUP;
 use crate::metrics::LeaderChanges;
+use crate::metrics::process::system_memory_bytes;
 
 /// The addresses of nodes.
 pub(crate) type Addresses = BTreeMap<NodeId, String>;
+
+/// The memory of a node, in bytes.
+#[derive(Debug, Clone, Copy)]
+pub struct MemoryUsage {
+    /// The memory that counts towards the node's limit, as last measured.
+    pub used_bytes: u64,
+    /// The part of `used_bytes` that the maps use.
+    pub map_bytes: u64,
+    /// The highest `used_bytes` since the node started.
+    pub peak_bytes: u64,
+    /// The resident set size of the process, if it is known.
+    pub resident_bytes: Option<u64>,
+    /// The physical memory of the machine, if it is known.
+    pub system_bytes: Option<u64>,
+}
 
 /// This node's storage.
 pub(crate) struct Storage {
@@ -52,6 +68,10 @@ pub(crate) struct Storage {
     pub(crate) leader_changes: LeaderChanges,
     /// The memory used by the maps, the frozen views and the log, in bytes, as last measured.
     memory: AtomicU64,
+    /// The part of `memory` that the maps use.
+    map_bytes: AtomicU64,
+    /// The highest value of `memory` so far.
+    peak_bytes: AtomicU64,
     /// The sum of all [`MemoryCharge`]s.
     charged_bytes: Arc<AtomicU64>,
     /// Whether the log failed. If so, this node's state and its disk may differ.
@@ -84,6 +104,8 @@ impl Storage {
             repairing: Mutex::default(),
             leader_changes: LeaderChanges::default(),
             memory: AtomicU64::new(0),
+            map_bytes: AtomicU64::new(0),
+            peak_bytes: AtomicU64::new(0),
             charged_bytes: Arc::default(),
             log_failed: AtomicBool::new(false),
             check_disk: Notify::new(),
@@ -144,7 +166,21 @@ impl Storage {
             + self.charged_bytes.load(Ordering::Relaxed);
         let used = maps + retained + self.replicas.deps().log.stats().memory_bytes();
         self.memory.store(used, Ordering::Relaxed);
+        self.map_bytes.store(maps, Ordering::Relaxed);
+        self.peak_bytes.fetch_max(used, Ordering::Relaxed);
         used
+    }
+
+    pub(crate) fn memory_usage(&self) -> MemoryUsage {
+        // A concurrent measurement may have stored only some of its values.
+        let used_bytes = self.memory_bytes();
+        MemoryUsage {
+            used_bytes,
+            map_bytes: self.map_bytes.load(Ordering::Relaxed).min(used_bytes),
+            peak_bytes: self.peak_bytes.load(Ordering::Relaxed).max(used_bytes),
+            resident_bytes: quorate_alloc::resident_bytes(),
+            system_bytes: system_memory_bytes(),
+        }
     }
 
     /// Measures and limits the memory of frozen views in the background.

@@ -148,7 +148,9 @@ async fn migration_to_a_small_group_evicts_nothing() {
     done(node, node.migration().move_slots((first + 1, last), from).await).await;
     for key in &keys {
         let (value, content) = (bytes::Bytes::from(vec![b'v'; 20_000]), Content::Octets);
-        let set = Set { key: key.clone(), value, content, expiry: Expiry::Never, condition: Condition::None };
+        // Only keys with a TTL are evictable.
+        let expiry = Expiry::AfterMs(3_600_000);
+        let set = Set { key: key.clone(), value, content, expiry, condition: Condition::None };
         harness::write(node, Command::Set(set)).await.unwrap();
     }
     done(node, node.migration().move_slots((slot - 100, slot + 100), to).await).await;

@@ -227,5 +227,13 @@ fn dispatch_separately(segments: Vec<QueuedSegment>, commands: Vec<Command>, rou
 
 /// Returns whether a command neither returns nor generates stored data.
 fn needs_no_budget(command: &Command) -> bool {
-    matches!(command, Command::Set(_) | Command::Delete(_) | Command::Incr(_) | Command::Expire(_))
+    matches!(
+        command,
+        Command::Set(_)
+            | Command::Delete(_)
+            | Command::CompareAndSet(_)
+            | Command::CompareAndDelete(_)
+            | Command::Incr(_)
+            | Command::Expire(_)
+    )
 }

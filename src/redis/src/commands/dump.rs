@@ -17,13 +17,13 @@ pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("generic", "dump", 2, READ, KeyPositions::ONE)
         .with(&[Property::EncodesValue])
         .docs("2.6.0", "O(N) for N bytes", "Serialize a value in Redis's format.")
-        .differs("Uses the simplest encoding of each type, which Redis 5 can read. Streams need Redis 7.")
+        .differs("Uses the simplest encoding of each type, which Redis 5 can read. Streams need Redis 7, and hashes with field TTLs need Redis 7.4.")
         .planned_by(dump),
     Spec::new("generic", "restore", -4, GROW, KeyPositions::ONE)
         .with(&[Property::SlowToPlan])
         .docs("2.6.0", "O(N) for N bytes", "Create a key from the output of DUMP.")
         .differs(
-            "Accepts payloads from Redis 2.8 to 7.4. IDLETIME and FREQ are validated but ignored. `Bad \
+            "Accepts payloads from Redis 2.8 to 8.8 and Valkey up to 9.1. IDLETIME and FREQ are validated but ignored. `Bad \
              data format` is followed by the reason.",
         )
         .planned_by(restore),
@@ -31,12 +31,14 @@ pub(super) const COMMANDS: &[DataCommand] = &[
 
 fn dump(context: &Context, args: &[Bytes]) -> PlanResult {
     let [name] = exactly(args)?;
-    let dumped = |entry: Entry| match entry.content {
-        Content::Collection(collection) => RdbValue::Collection(collection),
-        _ => RdbValue::String(entry.value),
-    };
-    let plan = read_metadata(key(context, name)?, move |_, entry, _| {
-        Value::bulk_or_null(entry.map(|entry| dumped(entry).dump().into()))
+    let plan = read_metadata(key(context, name)?, move |context, entry, time_ms| {
+        let Some(Entry { value, mut content, .. }) = entry else { return Value::bulk_or_null(None) };
+        content.shift_field_deadlines(context.wall_ms.cast_signed() - time_ms.cast_signed());
+        let dumped = match content {
+            Content::Collection(collection) => RdbValue::Collection(collection),
+            _ => RdbValue::String(value),
+        };
+        Value::bulk_or_null(Some(dumped.dump().into()))
     });
     Ok(plan.with_part(ValuePart::Full))
 }
@@ -84,7 +86,7 @@ fn restore(context: &Context, args: &[Bytes]) -> PlanResult {
     let ([name, ttl, dump], options) = at_least(args)?;
     let key = key(context, name)?;
     let options = RestoreOptions::parse(options)?;
-    let (ttl, content, value) = match parse_ttl_and_value(context, ttl, dump) {
+    let (ttl, restored) = match parse_ttl_and_value(context, ttl, dump) {
         Ok(read) => read,
         // Redis reports an existing key before an invalid TTL or payload.
         Err(error) if !options.replaces => {
@@ -94,11 +96,13 @@ fn restore(context: &Context, args: &[Bytes]) -> PlanResult {
     };
     let remaining_ms = if options.is_absolute { ttl.saturating_sub(context.wall_ms) } else { ttl };
     let condition = if options.replaces { Condition::None } else { Condition::Absent };
-    let command = match (ttl, remaining_ms) {
-        (0, _) => Command::Set(Set { key, value, content, expiry: Expiry::Never, condition }),
-        // The absolute expiry time has already passed.
-        (_, 0) => Command::Delete(Delete { key, condition }),
-        _ => Command::Set(Set { key, value, content, expiry: Expiry::AfterMs(remaining_ms), condition }),
+    let expiry = if ttl == 0 { Expiry::Never } else { Expiry::AfterMs(remaining_ms) };
+    let command = match restored {
+        Some((content, value)) if ttl == 0 || remaining_ms > 0 => {
+            Command::Set(Set { key, value, content, expiry, condition })
+        }
+        // The key has expired, or all its fields have.
+        _ => Command::Delete(Delete { key, condition }),
     };
     Ok(write_one(command, |reply| match reply {
         Reply::Written(_) | Reply::Deleted { .. } => Value::OK,
@@ -107,14 +111,24 @@ fn restore(context: &Context, args: &[Bytes]) -> PlanResult {
     }))
 }
 
-fn parse_ttl_and_value(context: &Context, ttl: &[u8], dump: &Bytes) -> Result<(u64, Content, Bytes), Value> {
+/// Returns the TTL and the value, which is `None` for a hash whose fields have all expired.
+fn parse_ttl_and_value(
+    context: &Context,
+    ttl: &[u8],
+    dump: &Bytes,
+) -> Result<(u64, Option<(Content, Bytes)>), Value> {
     let ttl = parse_in_range(ttl, i64::MAX, "Invalid TTL value, must be >= 0")?;
-    match RdbValue::load(dump).map_err(Value::err)? {
-        RdbValue::String(value) if value.len() > context.value_bytes_max => {
+    match RdbValue::load(dump).map_err(Value::err)?.without_expired_fields(context.wall_ms) {
+        None => Ok((ttl, None)),
+        Some(RdbValue::String(value)) if value.len() > context.value_bytes_max => {
             Err(above_value_max(context.value_bytes_max))
         }
-        RdbValue::String(value) => Ok((ttl, Content::Octets, value)),
-        RdbValue::Collection(collection) => Ok((ttl, Content::Collection(collection), Bytes::new())),
+        Some(RdbValue::String(value)) => Ok((ttl, Some((Content::Octets, value)))),
+        Some(RdbValue::Collection(mut collection)) => {
+            // `Set` takes field deadlines as TTLs.
+            collection.shift_field_deadlines(-context.wall_ms.cast_signed());
+            Ok((ttl, Some((Content::Collection(collection), Bytes::new()))))
+        }
     }
 }
 

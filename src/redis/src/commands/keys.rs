@@ -11,7 +11,7 @@ use super::args::{
     PlanResult, at_least, exactly, fallback_reply, is_keyword, key, read_keys, read_metadata, small_integer,
     storable_keys, syntax_error, write_one,
 };
-use super::spec::{DataCommand, GROW, KeyPositions, READ_FAST, Spec, WRITE, WRITE_FAST};
+use super::spec::{DataCommand, GROW, KeyPositions, Property, READ_FAST, Spec, WRITE, WRITE_FAST};
 use crate::plan::{Applied, Context, Plan, ReadReplyBuilder, WriteReplyBuilder};
 use crate::protocol::Value;
 
@@ -28,9 +28,8 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         .docs("1.0.0", "O(N) for N keys", "Count how many of the keys exist.")
         .planned_by(exists),
     Spec::new("generic", "touch", -2, READ_FAST, KeyPositions::ALL)
-        .docs("3.2.1", "O(N) for N keys", "Count how many of the keys exist.")
-        .differs("The same as EXISTS: accesses are not recorded.")
-        .planned_by(exists),
+        .docs("3.2.1", "O(N) for N keys", "Record an access to the keys, and count how many exist.")
+        .planned_by(touch),
     Spec::new("generic", "type", 2, READ_FAST, KeyPositions::ONE)
         .docs("1.0.0", "O(1)", "Get the type of a key.")
         .planned_by(key_type),
@@ -41,15 +40,17 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         .docs("1.0.0", "O(1)", "Rename a key if the new name does not exist.")
         .planned_by(|context, args| rename_with(context, args, true)),
     Spec::new("generic", "move", 3, WRITE_FAST, KeyPositions::ONE)
+        .with(&[Property::WritesOtherDatabase])
         .docs("1.0.0", "O(1)", "Move a key to another database.")
         .planned_by(move_to),
     Spec::new("generic", "copy", -3, GROW, KeyPositions::TWO)
+        .with(&[Property::WritesOtherDatabase])
         .docs("6.2.0", "O(1)", "Copy the value of a key to another key.")
         .planned_by(copy),
 ];
 
 /// Plans `DEL` and `UNLINK`, which are identical here. Each key is a separate store command.
-fn del(context: &Context, args: &[Bytes]) -> PlanResult {
+pub(super) fn del(context: &Context, args: &[Bytes]) -> PlanResult {
     let delete = |key| Command::Delete(Delete { key, condition: Condition::None });
     let commands: Few<Command> = storable_keys(context, args).into_iter().map(delete).collect();
     if commands.is_empty() {
@@ -69,7 +70,11 @@ fn deleted(applied: Few<Applied>) -> Value {
     Value::count(count)
 }
 
-/// Plans `EXISTS` and `TOUCH`, which are the same here because accesses are not recorded.
+/// A read of the metadata alone is not an access, so `TOUCH` reads the value unless it has any bytes.
+fn touch(context: &Context, args: &[Bytes]) -> PlanResult {
+    Ok(exists(context, args)?.with_part(ValuePart::UpTo(0)))
+}
+
 fn exists(context: &Context, args: &[Bytes]) -> PlanResult {
     let builder = ReadReplyBuilder::new(|_, found| {
         Value::count(found.iter().filter(|found| found.entry.is_some()).count())

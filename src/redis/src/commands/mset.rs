@@ -1,11 +1,15 @@
-//! `MSET` and `MSETNX`: set several keys atomically.
+//! `MSET`, `MSETNX` and `MSETEX`: set several keys atomically.
+
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use quorate_state::command::{Command, Condition, Expiry, Rejection, Reply};
 
-use super::args::{PlanResult, arity_error, fallback_reply, key, value, write_one};
+use super::args::{
+    PlanResult, arity_error, at_least, fallback_reply, key, parse_integer, syntax_error, value, write_one,
+};
 use super::atomic_plan::transaction;
-use super::set::write_command;
+use super::set::{SetOptions, write_command};
 use super::spec::{DataCommand, GROW, KeyPositions, Property, Spec};
 use crate::plan::Context;
 use crate::protocol::Value;
@@ -18,6 +22,13 @@ pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("string", "msetnx", -3, GROW, KeyPositions::PAIRS)
         .docs("1.0.1", "O(N) for N keys", "Set several keys atomically if none of them exists.")
         .planned_by(msetnx),
+    Spec::new("string", "msetex", -4, GROW, KeyPositions::NUMKEYS_PAIRS)
+        .docs(
+            "8.4.0",
+            "O(N) for N keys",
+            "Set several keys atomically, optionally with a condition and an expiry.",
+        )
+        .planned_by(msetex),
 ];
 
 fn mset(context: &Context, args: &[Bytes]) -> PlanResult {
@@ -32,10 +43,46 @@ fn mset(context: &Context, args: &[Bytes]) -> PlanResult {
 fn msetnx(context: &Context, args: &[Bytes]) -> PlanResult {
     let pairs = pairs(context, args, "msetnx")?;
     let absent = pairs.iter().filter_map(Command::key).map(|key| (key.clone(), Condition::Absent)).collect();
-    Ok(transaction(absent, pairs, |reply| match reply {
+    Ok(transaction(absent, pairs, all_or_none))
+}
+
+fn msetex(context: &Context, args: &[Bytes]) -> PlanResult {
+    let ([count], rest) = at_least(args)?;
+    let count = parse_integer(count).and_then(|count| i32::try_from(count).ok()).filter(|count| *count > 0);
+    let count = count.ok_or_else(|| Value::err("invalid numkeys value"))? as usize;
+    let (pairs, options) =
+        rest.split_at_checked(2 * count).ok_or_else(|| Value::err("wrong number of key-value pairs"))?;
+    let options = SetOptions::parse(options)?;
+    if options.get || options.only.is_some() {
+        return Err(syntax_error());
+    }
+    let (expiry, condition) = (options.expiry(context, "msetex")?, options.condition);
+    // Each write repeats the condition, so that `NX` creates distributed locks as in `SET`. A second write of the same
+    // key would fail that condition, so only its last value is written.
+    let (mut seen, mut commands) = (BTreeSet::new(), Vec::new());
+    for [name, bytes] in pairs.as_chunks::<2>().0.iter().rev() {
+        if condition == Condition::None || seen.insert(&name[..]) {
+            commands.push(write_command(key(context, name)?, value(context, bytes)?, expiry, condition));
+        }
+    }
+    commands.reverse();
+    if commands.len() == 1 {
+        return Ok(write_one(commands.remove(0), all_or_none));
+    }
+    let watched = if condition == Condition::None {
+        Vec::new()
+    } else {
+        commands.iter().filter_map(Command::key).map(|key| (key.clone(), condition)).collect()
+    };
+    Ok(transaction(watched, commands, all_or_none))
+}
+
+/// Returns 1 if all keys were set, and 0 if a condition was not met.
+fn all_or_none(reply: Reply) -> Value {
+    match reply {
         Reply::Rejected(Rejection::VersionMismatch { .. }) => Value::Int(0),
         reply => all_set(reply, Value::Int(1)),
-    }))
+    }
 }
 
 fn pairs(context: &Context, args: &[Bytes], command: &str) -> Result<Vec<Command>, Value> {
@@ -46,9 +93,10 @@ fn pairs(context: &Context, args: &[Bytes], command: &str) -> Result<Vec<Command
 
 fn all_set(reply: Reply, success: Value) -> Value {
     match reply {
-        Reply::Written(_) | Reply::Done => success,
+        Reply::Written(_) | Reply::Deleted { .. } | Reply::Done => success,
         Reply::Many(replies) => {
-            let failure = replies.into_iter().find(|reply| !matches!(reply, Reply::Written(_)));
+            let failure =
+                replies.into_iter().find(|reply| !matches!(reply, Reply::Written(_) | Reply::Deleted { .. }));
             failure.map_or(success, fallback_reply)
         }
         reply => fallback_reply(reply),

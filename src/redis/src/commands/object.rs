@@ -10,7 +10,7 @@ use super::args::{
     PlanResult, arity_error, at_least, is_keyword, key, parse_integer, read_metadata, unknown_subcommand,
 };
 use super::spec::{DataCommand, KeyPositions, NO_FLAGS, READ, Spec};
-use crate::plan::{Context, Plan};
+use crate::plan::{AccessStatistic, Context, KeyspaceOp, Plan};
 use crate::protocol::Value;
 
 pub(super) const COMMANDS: &[DataCommand] =
@@ -23,17 +23,18 @@ const SUBCOMMANDS: [Spec; 5] = [
     Spec::new("generic", "object|encoding", 3, READ, KeyPositions::SECOND)
         .docs("2.2.3", "O(1)", "Get the encoding of a value.")
         .differs(
-            "Reports the encoding that Redis would choose if the value were written in a single command.",
+            "Reports the encoding that Redis would choose if the value were written in a single command. \
+             Field TTLs are ignored, so it is never `listpackex`.",
         ),
     Spec::new("generic", "object|refcount", 3, READ, KeyPositions::SECOND)
         .docs("2.2.3", "O(1)", "Get the reference count of a value.")
         .differs("Always 1."),
     Spec::new("generic", "object|idletime", 3, READ, KeyPositions::SECOND)
         .docs("2.2.3", "O(1)", "Get the time since a key was last accessed.")
-        .differs("Returns an error: accesses are not recorded."),
+        .differs("Works under every eviction policy. Each node remembers the reads of 65,536 keys; other keys count as idle since their last write."),
     Spec::new("generic", "object|freq", 3, READ, KeyPositions::SECOND)
         .docs("4.0.0", "O(1)", "Get the access frequency of a key.")
-        .differs("Returns an error: accesses are not recorded."),
+        .differs("Works under every eviction policy. Returns the number of reads and writes, halved every minute, instead of a logarithmic counter."),
     Spec::help("generic", "object|help", "6.2.0"),
 ];
 
@@ -45,9 +46,9 @@ const HELP: [&str; 9] = [
     "ENCODING <key>",
     "    Return the encoding Redis would choose for the value of <key>.",
     "FREQ <key>",
-    "    Not supported: accesses are not recorded.",
+    "    Return the number of reads and writes of <key>, halved every minute.",
     "IDLETIME <key>",
-    "    Not supported: accesses are not recorded.",
+    "    Return the seconds since <key> was last read or written.",
     "REFCOUNT <key>",
     "    Return 1.",
 ];
@@ -64,10 +65,10 @@ fn object(context: &Context, args: &[Bytes]) -> PlanResult {
         }
         arg if is_keyword(arg, "refcount") => Ok(of_value(one_key("object|refcount")?, |_| Value::Int(1))),
         arg if is_keyword(arg, "idletime") => {
-            Ok(of_value(one_key("object|idletime")?, |_| not_tracked_error("idle time")))
+            Ok(Plan::Keyspace(KeyspaceOp::Accesses(one_key("object|idletime")?, AccessStatistic::IdleTime)))
         }
         arg if is_keyword(arg, "freq") => {
-            Ok(of_value(one_key("object|freq")?, |_| not_tracked_error("access frequency")))
+            Ok(Plan::Keyspace(KeyspaceOp::Accesses(one_key("object|freq")?, AccessStatistic::Frequency)))
         }
         arg if is_keyword(arg, "help") && rest.is_empty() => Ok(Plan::Immediate(help())),
         arg if is_keyword(arg, "help") => Err(arity_error("object|help")),
@@ -89,10 +90,6 @@ fn encoding(entry: &Entry) -> &'static str {
         short if short.len() <= EMBEDDED_BYTES_MAX => "embstr",
         _ => "raw",
     }
-}
-
-fn not_tracked_error(what: &str) -> Value {
-    Value::err(format_args!("{what} is not tracked: accesses to keys are not recorded"))
 }
 
 fn help() -> Value {

@@ -57,6 +57,8 @@ pub enum Property {
     WritesNamedKeys,
     /// A server command that may change any key.
     WritesAnyKey,
+    /// The command may write to another database than the selected one.
+    WritesOtherDatabase,
     /// The write may be acknowledged before it is applied, if replication is asynchronous.
     AsyncAck,
     /// The command fetches missing keys from the origin, in a namespace with a loader.
@@ -151,6 +153,8 @@ impl KeyPositions {
     pub const NUMKEYS_SECOND: Self = Self::new(3, Self::LAST_FROM_NUMKEYS, 1);
     /// The first argument is `numkeys`, and the keys follow it.
     pub const NUMKEYS_FIRST: Self = Self::new(2, Self::LAST_FROM_NUMKEYS, 1);
+    /// The first argument is `numkeys`, and key-value pairs follow it.
+    pub const NUMKEYS_PAIRS: Self = Self::new(2, Self::LAST_FROM_NUMKEYS, 2);
 
     /// The keys are the first half of the arguments after `STREAMS` (`XREAD`).
     pub const STREAMS: Self = Self::new(-1, 0, 1);

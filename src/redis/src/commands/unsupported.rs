@@ -1,4 +1,4 @@
-//! The Redis 7.0 commands that Quorate does not support, by family, with the reason that their error reply
+//! The Redis 7.4 commands that Quorate does not support, by family, with the reason that their error reply
 //! gives.
 
 /// Commands that are unsupported for the same reason.
@@ -23,11 +23,6 @@ pub const UNSUPPORTED: &[UnsupportedFamily] = &[
         name: "HyperLogLog debugging",
         commands: &["pfdebug", "pfselftest"],
         reason: "They test Redis internals.",
-    },
-    UnsupportedFamily {
-        name: "Functions",
-        commands: &["fcall", "fcall_ro"],
-        reason: "Functions are not implemented. Use `EVAL` or `EVALSHA`.",
     },
     UnsupportedFamily {
         name: "Databases",
@@ -57,7 +52,7 @@ pub const UNSUPPORTED: &[UnsupportedFamily] = &[
     },
     UnsupportedFamily {
         name: "Operations",
-        commands: &["latency", "lolwut", "monitor", "shutdown"],
+        commands: &["latency", "lolwut", "shutdown"],
         reason: "Use `GET /metrics`, `quorate status` and the service manager instead.",
     },
 ];

@@ -1,10 +1,12 @@
 //! The Lua sandbox that runs scripts, with the libraries of Redis 7.0.
 //!
 //! [`Script::parse`] reads a script and [`run`] executes it. The script reaches data only through the caller's
-//! [`ScriptHost`].
+//! [`ScriptHost`]. A function library is a script too: each call executes its top-level code, and then one of the functions
+//! that this code has registered.
 
 mod bit;
 mod convert;
+mod function_library;
 mod json;
 mod library_helpers;
 mod msgpack;
@@ -18,5 +20,6 @@ mod tests;
 mod vm;
 
 pub use convert::charge_reply;
-pub use script::{MemoryPolicy, Script, ScriptCall, sha1_hex};
-pub use vm::{LimitExceeded, ScriptFailure, ScriptHost, check, run};
+pub use function_library::library_name;
+pub use script::{CalledFunction, MemoryPolicy, Script, ScriptCall, only_reads, sha1_hex};
+pub use vm::{LimitExceeded, ScriptFailure, ScriptHost, check, load_library, run};

@@ -9,7 +9,7 @@ use crate::limits::SCRIPT_LOG_BYTES_MAX;
 use crate::protocol::encode::RespVersion;
 
 /// [`REDIS_VERSION`] as a number with one byte per component.
-const REDIS_VERSION_NUMBER: i64 = 0x0007_000f;
+const REDIS_VERSION_NUMBER: i64 = 0x0007_0400;
 
 const LEVELS: [&str; 4] = ["LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING"];
 /// The constants of `redis.set_repl`, which has no effect: a script's writes are always replicated.

@@ -1,7 +1,7 @@
 -- Builds the environment in which scripts run, and calls them in it.
 --
 -- Each run gets fresh tables, so that no script can leave state behind for the next one. Nothing here gives
--- access to files, clocks or other scripts. `host` has the functions that Rust provides.
+-- access to files or other scripts. `host` has the functions that Rust provides.
 local host = ...
 
 local error, getmetatable, ipairs, next, pairs, rawequal = error, getmetatable, ipairs, next, pairs, rawequal
@@ -199,11 +199,14 @@ function shared.rawset(target, key, value)
 end
 
 for name, library in pairs(libraries) do shared[name] = setmetatable({}, sealed(library)) end
-setmetatable(shared, {
+-- Valkey's name for the same table.
+shared.server = shared.redis
+local strict = {
   __index = function(_, name)
     error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
   end,
-})
+}
+setmetatable(shared, strict)
 local globals = { __index = shared }
 
 -- The environment of the running script.
@@ -240,8 +243,84 @@ function shared.load(next_part, name)
   return shared.loadstring(table.concat(parts), name)
 end
 
-return compile, function(script, keys, arguments)
+-- The named arguments of `redis.register_function`, with their types.
+local ARGUMENT_TYPES = { function_name = "string", description = "string", callback = "function", flags = "table" }
+
+local function named_arguments(given)
+  if type(given) ~= "table" then
+    error("calling redis.register_function with a single argument is only applicable to Lua table " ..
+      "(representing named arguments).", 0)
+  end
+  local arguments = {}
+  for key, value in next, given do
+    local expected = ARGUMENT_TYPES[key]
+    if not expected then error("unknown argument given to redis.register_function", 0) end
+    if type(value) ~= expected then
+      if key == "flags" then
+        error("flags argument to redis.register_function must be a table representing function flags", 0)
+      end
+      error(key .. " argument given to redis.register_function must be a " .. expected, 0)
+    end
+    arguments[key] = value
+  end
+  if not arguments.function_name then error("redis.register_function must get a function name argument", 0) end
+  if not arguments.callback then error("redis.register_function must get a callback argument", 0) end
+  return arguments
+end
+
+-- The functions that a library has registered so far, or nil once its top-level code has ended.
+local registered
+
+-- This runs for each function of the library in every call, so the other checks are left to `FUNCTION LOAD`.
+local function register_function(...)
+  if not registered then error("redis.register_function can only be called on FUNCTION LOAD command", 0) end
+  local count, name, callback = select("#", ...), ...
+  if count == 1 then
+    registered[#registered + 1] = named_arguments(name)
+    return
+  end
+  if count ~= 2 then error("wrong number of arguments to redis.register_function", 0) end
+  if type(name) ~= "string" then error("first argument to redis.register_function must be a string", 0) end
+  if type(callback) ~= "function" then error("second argument to redis.register_function must be a function", 0) end
+  registered[#registered + 1] = { function_name = name, callback = callback }
+end
+
+-- As in Redis, the top-level code of a library sees only this part of `redis`. It has no input, so it registers the same
+-- functions on every node.
+local loading_redis = { register_function = register_function }
+for name, value in pairs(libraries.redis) do
+  if name == "log" or match(name, "^LOG_") or match(name, "^REDIS_VERSION") then loading_redis[name] = value end
+end
+loading_redis = setmetatable({}, sealed(setmetatable(loading_redis, strict)))
+local loading_globals = setmetatable({ redis = loading_redis, server = loading_redis }, strict)
+
+-- Executes the top-level code of a library in a fresh environment, and returns the functions that it registers.
+local function load_library(library)
+  local functions, metatable = {}, sealed(setmetatable({}, { __index = loading_globals }))
+  env, registered = setmetatable({}, metatable), functions
+  metatable.__index._G = env
+  setfenv(library, env)()
+  registered = nil
+  setmetatable(metatable.__index, globals)
+  return functions
+end
+
+local function call_function(library, name, keys, arguments)
+  for _, candidate in ipairs(load_library(library)) do
+    if candidate.function_name == name then return candidate.callback(keys, arguments) end
+  end
+  error("Function not found", 0)
+end
+
+local function run(script, keys, arguments, function_name)
+  if function_name then
+    return xpcall(function() return call_function(script, function_name, keys, arguments) end, host.failed)
+  end
   env = {}
   setmetatable(env, sealed(setmetatable({ KEYS = keys, ARGV = arguments, _G = env }, globals)))
   return xpcall(setfenv(script, env), host.failed)
+end
+
+return compile, run, function(library)
+  return xpcall(function() return load_library(library) end, host.failed)
 end

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_common::functions::FunctionInfo;
 use sha1::{Digest, Sha1};
 
 use crate::limits::SCRIPT_BYTES_MAX;
@@ -12,9 +13,11 @@ use crate::protocol::Value;
 const NO_WRITES: &str = "no-writes";
 /// The flag of a script that may run when memory is full.
 const ALLOW_OOM: &str = "allow-oom";
-/// Other shebang flags that Redis accepts. They request behaviour that Quorate has anyway, so they are
-/// ignored.
-const IGNORED_FLAGS: [&str; 3] = ["allow-stale", "no-cluster", "allow-cross-slot-keys"];
+/// The flags of scripts and functions. The last three request behaviour that Quorate has anyway, so they are ignored.
+pub(super) const FLAGS: [&str; 5] =
+    [NO_WRITES, ALLOW_OOM, "allow-stale", "no-cluster", "allow-cross-slot-keys"];
+/// Precedes the SHA-1 of a library, so that `EVALSHA` cannot name one.
+const LIBRARY_PREFIX: &str = "library:";
 
 /// What a script may do when memory is full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,10 +30,10 @@ pub enum MemoryPolicy {
     Deny,
 }
 
-/// A script that a client sent.
+/// A script or function library that a client sent.
 #[derive(Debug)]
 pub struct Script {
-    /// The SHA-1 of the text, in lower-case hex digits.
+    /// The SHA-1 of the text, in lower-case hex digits. That of a library has a prefix.
     pub sha: String,
     /// The text as the client sent it.
     pub text: Bytes,
@@ -53,19 +56,65 @@ pub struct ScriptCall {
     pub arguments: Vec<Bytes>,
     /// Whether the script may only read.
     pub is_read_only: bool,
+    /// The function to call, if the script is a library.
+    pub function: Option<CalledFunction>,
+}
+
+/// The function of a library that `FCALL` calls.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CalledFunction {
+    /// The name under which the library registers the function.
+    pub name: String,
+    /// Whether the function may run when memory is full.
+    pub allows_oom: bool,
+}
+
+impl CalledFunction {
+    /// Describes a call of a registered function.
+    pub fn of(function: &FunctionInfo) -> Self {
+        let allows_oom = only_reads(function) || function.flags.iter().any(|flag| flag == ALLOW_OOM);
+        Self { name: function.name.clone(), allows_oom }
+    }
+}
+
+/// Returns whether a function has the `no-writes` flag.
+pub fn only_reads(function: &FunctionInfo) -> bool {
+    function.flags.iter().any(|flag| flag == NO_WRITES)
+}
+
+impl ScriptCall {
+    /// Returns what the call may do when memory is full.
+    pub fn memory_policy(&self) -> MemoryPolicy {
+        match &self.function {
+            Some(function) if function.allows_oom => MemoryPolicy::Allow,
+            _ => self.script.memory_policy,
+        }
+    }
 }
 
 impl Script {
+    /// Parses a function library, and skips its shebang. Flags belong to its functions.
+    ///
+    /// # Errors
+    /// The error reply for an oversized library.
+    pub fn parse_library(text: &[u8]) -> Result<Self, Value> {
+        check_size(text)?;
+        let sha = format!("{LIBRARY_PREFIX}{}", sha1_hex(text));
+        let text = Bytes::copy_from_slice(text);
+        let code = text.slice(memchr::memchr(b'\n', &text).unwrap_or(text.len())..);
+        Ok(Self { sha, text, code, is_read_only: false, memory_policy: MemoryPolicy::Deny })
+    }
+
+    pub(super) fn is_library(&self) -> bool {
+        self.sha.starts_with(LIBRARY_PREFIX)
+    }
+
     /// Parses a script, which may start with a shebang such as `#!lua flags=no-writes`.
     ///
     /// # Errors
     /// The error reply for an oversized script or an invalid shebang.
     pub fn parse(text: &[u8]) -> Result<Self, Value> {
-        if text.len() > SCRIPT_BYTES_MAX {
-            return Err(Value::err(format_args!(
-                "script exceeds the size limit of {SCRIPT_BYTES_MAX} bytes"
-            )));
-        }
+        check_size(text)?;
         let sha = sha1_hex(text);
         let (mut is_read_only, mut memory_policy) = (false, MemoryPolicy::UntilFirstWrite);
         // Copied, because the argument shares the buffer it was read into.
@@ -85,6 +134,13 @@ impl Script {
     }
 }
 
+fn check_size(text: &[u8]) -> Result<(), Value> {
+    if text.len() > SCRIPT_BYTES_MAX {
+        return Err(Value::err(format_args!("script exceeds the size limit of {SCRIPT_BYTES_MAX} bytes")));
+    }
+    Ok(())
+}
+
 fn flags(line: &str) -> Result<Vec<String>, Value> {
     let mut tokens = line.split_ascii_whitespace();
     let engine = tokens.next().unwrap_or_default();
@@ -97,7 +153,7 @@ fn flags(line: &str) -> Result<Vec<String>, Value> {
             return Err(Value::err(format_args!("Unknown lua shebang option: {option}")));
         };
         for flag in flags.split(',').filter(|flag| !flag.is_empty()) {
-            if flag != NO_WRITES && flag != ALLOW_OOM && !IGNORED_FLAGS.contains(&flag) {
+            if !FLAGS.contains(&flag) {
                 return Err(Value::err(format_args!("Unexpected flag in script shebang: {flag}")));
             }
             all.push(flag.to_owned());

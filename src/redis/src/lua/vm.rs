@@ -10,20 +10,26 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use mlua::{Function, HookTriggers, Lua, LuaOptions, LuaString, RegistryKey, StdLib, Table, VmState};
+use quorate_common::functions::{FunctionInfo, Library};
 use quorate_state::reply_budget::{ReplyBudget, ReplyTooLarge};
 use tokio::time::Instant;
 
 use super::{
-    Script, ScriptCall, bit, convert, json, library_helpers, msgpack, patterns, redis_library, stdlib,
-    struct_pack,
+    Script, ScriptCall, bit, convert, function_library, json, library_helpers, msgpack, patterns,
+    redis_library, stdlib, struct_pack,
 };
-use crate::limits::{SCRIPT_MEMORY_BYTES_MAX, SCRIPT_SPARE_BYTES_MAX, SCRIPT_TIME_MAX, SCRIPTS_COMPILED_MAX};
+use crate::limits::{
+    LIBRARY_LOAD_TIME_MAX, SCRIPT_COLLECTED_BYTES_MAX, SCRIPT_MEMORY_BYTES_MAX, SCRIPT_SPARE_BYTES_MAX,
+    SCRIPT_TIME_MAX, SCRIPTS_COMPILED_MAX,
+};
 use crate::protocol::Value;
 use crate::protocol::encode::RespVersion;
 
 const SANDBOX: &str = include_str!("sandbox.lua");
 /// The chunk name of a script in error messages, as in Redis.
 const SCRIPT_NAME: &str = "@user_script";
+/// The chunk name of a function library.
+const LIBRARY_NAME: &str = "@user_function";
 /// Lua instructions between time limit checks. Few, as one may process all of a script's memory.
 const INSTRUCTIONS_PER_TIME_CHECK: u32 = 50;
 /// The maximum number of values that `unpack` returns, as in Redis.
@@ -58,6 +64,8 @@ struct Vm {
     compile: Function,
     /// The Lua function that calls a script in a fresh environment.
     run: Function,
+    /// The Lua function that executes the top-level code of a library, and returns the functions that it registers.
+    register: Function,
     /// The compiled scripts by SHA-1. They are stored in Lua's registry, because Rust can reference only
     /// about 8,000 Lua values.
     compiled: BTreeMap<String, RegistryKey>,
@@ -130,6 +138,27 @@ pub fn check(script: &Script) -> Result<(), Value> {
     })
 }
 
+/// Compiles a function library and executes its top-level code, to find its functions. That code can reach no data.
+///
+/// # Errors
+/// The error reply if the library is invalid, or exceeds a limit.
+pub fn load_library(text: &[u8]) -> Result<Library, Value> {
+    let script = Script::parse_library(text)?;
+    let name = function_library::library_name(text)?;
+    let mut vm = Vm::take(Instant::now() + SCRIPT_TIME_MAX)?;
+    let result = vm.compiled(&script).and_then(|chunk| vm.registered_functions(chunk));
+    match vm.finish(result) {
+        Ok(functions) => Ok(Library { name, script_id: script.sha, code: script.text, functions }),
+        Err(ScriptFailure::Error(error)) => Err(error),
+        Err(ScriptFailure::Limit(_)) => Err(Value::err(format_args!(
+            "FUNCTION LOAD timeout: a library may compile for {} s, and its top-level code may run for {} ms; \
+             move the work into its functions",
+            SCRIPT_TIME_MAX.as_secs(),
+            LIBRARY_LOAD_TIME_MAX.as_millis()
+        ))),
+    }
+}
+
 /// Checks the script's time limit. Long-running Rust code must call this, because Lua's instruction hook does
 /// not fire meanwhile.
 ///
@@ -155,8 +184,8 @@ impl Vm {
             check_deadline(lua)?;
             Ok(VmState::Continue)
         })?;
-        let (compile, run) = lua.load(SANDBOX).set_name("@sandbox").call(sandbox_imports(&lua)?)?;
-        Ok(Self { lua, compile, run, compiled: BTreeMap::new() })
+        let (compile, run, register) = lua.load(SANDBOX).set_name("@sandbox").call(sandbox_imports(&lua)?)?;
+        Ok(Self { lua, compile, run, register, compiled: BTreeMap::new() })
     }
 
     /// Takes this thread's VM for one script. Only [`Self::finish`] puts it back, so a panic discards it.
@@ -175,10 +204,20 @@ impl Vm {
             return Err(ScriptFailure::Limit(LimitExceeded::Time));
         }
         // Dropping the VM releases the memory of a large script.
-        if self.lua.used_memory() <= SCRIPT_SPARE_BYTES_MAX {
+        if self.shrink_to_spare() {
             VM.set(Some(self));
         }
         result
+    }
+
+    /// Returns whether the VM is small enough to keep. Garbage is collected first: Lua lets it grow as large as the live
+    /// data, so a large library would otherwise be compiled again and again.
+    fn shrink_to_spare(&self) -> bool {
+        let is_small = || self.lua.used_memory() <= SCRIPT_SPARE_BYTES_MAX;
+        is_small()
+            || (self.lua.used_memory() <= SCRIPT_COLLECTED_BYTES_MAX
+                && self.lua.gc_collect().is_ok()
+                && is_small())
     }
 
     fn compiled(&mut self, script: &Script) -> Result<Function, ScriptFailure> {
@@ -187,10 +226,14 @@ impl Vm {
         }
         let code = self.lua.create_string(&script.code)?;
         let (function, reason): (Option<Function>, Option<LuaString>) =
-            self.compile.call((code, SCRIPT_NAME))?;
+            self.compile.call((code, chunk_name(script)))?;
         let Some(function) = function else {
             let reason = reason.map(|reason| reason.to_string_lossy()).unwrap_or_default();
-            return Err(ScriptFailure::Error(compile_error(reason)));
+            return Err(ScriptFailure::Error(if script.is_library() {
+                Value::err(format_args!("Error compiling function: {reason}"))
+            } else {
+                compile_error(reason)
+            }));
         };
         if self.compiled.len() >= SCRIPTS_COMPILED_MAX {
             self.compiled.clear();
@@ -198,6 +241,20 @@ impl Vm {
         }
         self.compiled.insert(script.sha.clone(), self.lua.create_registry_value(&function)?);
         Ok(function)
+    }
+
+    fn registered_functions(&self, chunk: Function) -> Result<BTreeMap<String, FunctionInfo>, ScriptFailure> {
+        self.lua.set_app_data(ScriptDeadline(Instant::now() + LIBRARY_LOAD_TIME_MAX));
+        let (succeeded, result): (bool, mlua::Value) = self.register.call(chunk)?;
+        let reason = match result {
+            mlua::Value::Table(registered) if succeeded => {
+                return function_library::functions(&self.lua, &registered);
+            }
+            mlua::Value::Table(failure) => failure.get::<LuaString>("err")?.to_string_lossy(),
+            // Lua ran out of memory before it could build the error table.
+            other => other.to_string()?,
+        };
+        Err(function_library::registration_error(reason))
     }
 
     fn call(
@@ -208,7 +265,8 @@ impl Vm {
     ) -> Result<Value, ScriptFailure> {
         let keys = convert::strings_to_lua(&self.lua, &call.keys)?;
         let arguments = convert::strings_to_lua(&self.lua, &call.arguments)?;
-        let (succeeded, result): (bool, mlua::Value) = self.run.call((function, keys, arguments))?;
+        let name = call.function.as_ref().map(|function| function.name.as_str());
+        let (succeeded, result): (bool, mlua::Value) = self.run.call((function, keys, arguments, name))?;
         if succeeded {
             return Ok(convert::from_lua(&self.lua, &result, budget)?);
         }
@@ -218,9 +276,15 @@ impl Vm {
         };
         let (text, line): (LuaString, Option<i64>) = (failure.get("err")?, failure.get("line")?);
         let text = text.to_string_lossy();
-        let location = line.map_or(String::new(), |line| format!(", on {SCRIPT_NAME}:{line}."));
-        Err(ScriptFailure::Error(Value::Error(format!("{text} script: {}{location}", call.script.sha))))
+        let location =
+            line.map_or(String::new(), |line| format!(", on {}:{line}.", chunk_name(&call.script)));
+        let name = name.unwrap_or(&call.script.sha);
+        Err(ScriptFailure::Error(Value::Error(format!("{text} script: {name}{location}"))))
     }
+}
+
+fn chunk_name(script: &Script) -> &'static str {
+    if script.is_library() { LIBRARY_NAME } else { SCRIPT_NAME }
 }
 
 fn sandbox_imports(lua: &Lua) -> mlua::Result<Table> {
@@ -248,9 +312,19 @@ fn libraries(lua: &Lua) -> mlua::Result<Table> {
     libraries.set("bit", bit::table(lua)?)?;
     libraries.set("cjson", json::table(lua)?)?;
     libraries.set("cmsgpack", msgpack::table(lua)?)?;
+    libraries.set("os", os_library(lua)?)?;
     libraries.set("redis", redis_library::table(lua)?)?;
     libraries.set("struct", struct_pack::table(lua)?)?;
     Ok(libraries)
+}
+
+/// Returns the `os` library, which has only `os.clock`, as in Redis 7.4. Replicas receive a script's writes and do not run
+/// it, so a clock cannot make them diverge. The top-level code of a function library does not see it.
+fn os_library(lua: &Lua) -> mlua::Result<Table> {
+    let created = Instant::now();
+    let os = lua.create_table()?;
+    os.set("clock", lua.create_function(move |_, ()| Ok(created.elapsed().as_secs_f64()))?)?;
+    Ok(os)
 }
 
 /// Executes a command of a script, given as an array of `count` arguments. Returns the reply, and whether it is an
@@ -287,7 +361,8 @@ fn error_handler(lua: &Lua, error: mlua::Value) -> mlua::Result<Table> {
 
 /// Returns the current line of a stack frame, or `None` if the frame is not in the script.
 fn script_line(frame: &mlua::debug::Debug) -> Option<usize> {
-    let is_script = frame.source().source.is_some_and(|source| source == SCRIPT_NAME);
+    let is_script =
+        frame.source().source.is_some_and(|source| source == SCRIPT_NAME || source == LIBRARY_NAME);
     if is_script { frame.current_line() } else { None }
 }
 

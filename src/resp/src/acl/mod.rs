@@ -146,6 +146,7 @@ pub(crate) fn check_plan(
     decision.map_err(|denied| {
         authenticator.count(GuardedProtocol::Resp, Some(&denied));
         match plan {
+            Plan::Keyspace(KeyspaceOp::Accesses(..)) => Value::Error(NO_KEY.to_owned()),
             Plan::Keyspace(_) => command_denied(spec, &[]),
             _ => Value::Error(NO_KEY.to_owned()),
         }
@@ -159,6 +160,7 @@ fn check_keyspace(caller: &Caller, context: &Context, keyspace: &KeyspaceOp) -> 
         KeyspaceOp::Flush | KeyspaceOp::FlushAll => return caller.check_cluster(Verb::Admin),
         KeyspaceOp::Scan(plan) => plan.pattern.as_ref().map(|pattern| pattern.literal_prefix()),
         KeyspaceOp::Keys(pattern) => Some(pattern.literal_prefix()),
+        KeyspaceOp::Accesses(key, _) => return caller.check_key(Verb::Read, key),
         KeyspaceOp::Size | KeyspaceOp::Random => None,
     };
     caller.check_prefix(Verb::Read, context.namespace, &prefix.unwrap_or_default())

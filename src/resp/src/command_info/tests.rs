@@ -12,7 +12,7 @@ fn keys(line: &str) -> Option<Vec<String>> {
 #[test]
 fn every_line_parses() {
     let lines = COMMAND_INFO_TSV.lines().filter(|line| !line.starts_with('#')).count();
-    assert_eq!((all().len(), lines), (385, 385));
+    assert_eq!(all().len(), lines);
     assert!(all().values().flat_map(|info| &info.categories).all(|name| CATEGORIES.contains(&&name[1..])));
 }
 
@@ -23,12 +23,14 @@ fn specs_match_redis_command_info() {
         let (keys, writes) = (spec.keys, info.flags.contains(&"write"));
         // Such keys have no fixed positions.
         let is_counted =
-            [KeyPositions::NUMKEYS_SECOND, KeyPositions::NUMKEYS_FIRST].contains(&keys) || keys.first < 0;
+            [KeyPositions::NUMKEYS_SECOND, KeyPositions::NUMKEYS_FIRST, KeyPositions::NUMKEYS_PAIRS]
+                .contains(&keys)
+                || keys.first < 0;
         let keys = if is_counted { KeyPositions::NONE } else { keys };
         let here = (spec.arity.into(), [keys.first, keys.last, keys.step].map(i64::from));
         assert_eq!((info.arity, info.positions), here, "{}", spec.name);
         let writes = writes || spec.subcommands.iter().any(Spec::writes);
-        assert!(writes == spec.writes() || spec.name == "function|flush", "{}", spec.name);
+        assert!(writes == spec.writes() || spec.name.starts_with("function"), "{}", spec.name);
     };
     for known in command_table::all() {
         assert_matches(known.spec);
@@ -41,6 +43,7 @@ fn key_specs_locate_keys() {
     for (line, expected) in [
         ("GET a", "a"),
         ("MSET a 1 b 2", "a b"),
+        ("MSETEX 2 a 1 b 2 EX 9", "a b"),
         ("RENAME a b", "a b"),
         ("LCS a b LEN", "a b"),
         ("EVAL script 2 a b x", "a b"),

@@ -302,14 +302,24 @@ impl Connection {
 
     /// Encodes the rest of a large reply as the client reads it.
     async fn stream_reply(&mut self, mut reply: Box<LargeReply>) -> Result<(), CloseReason> {
-        while let Some(piece) =
-            reply.next_piece().await.map_err(|error| CloseReason::Truncated(Box::new(error)))?
-        {
+        // The time spent waiting for the client to read does not count for the slow log.
+        let mut encoding = Duration::ZERO;
+        loop {
+            let started_at = Instant::now();
+            let piece = reply.next_piece().await.map_err(|error| CloseReason::Truncated(Box::new(error)))?;
+            encoding += started_at.elapsed();
+            let Some(piece) = piece else { break };
             self.output.extend_from_slice(&piece);
             self.send()?;
             self.pause_for_reader().await?;
             while self.output.len() >= RESP_OUTPUT_BYTES_MAX {
                 self.send_when_writable().await?;
+            }
+        }
+        if let Some((node, streamed)) = self.shared.node().zip(self.session.streamed_request.take()) {
+            let (request, took) = *streamed;
+            if node.slow_log().is_slow(took + encoding) {
+                node.slow_log().record(request, took + encoding);
             }
         }
         Ok(())

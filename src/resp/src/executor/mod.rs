@@ -12,6 +12,7 @@ mod run;
 mod script_batch;
 mod send_reply;
 mod set_fast_path;
+mod slow_request;
 mod tracking_invalidations;
 mod unbatched;
 
@@ -29,7 +30,7 @@ use quorate_common::trace::{Protocol, RequestTrace};
 use quorate_common::{Few, trace};
 use quorate_net::auth::{Caller, Denied};
 use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
-use quorate_node::{CompletedRequest, LoadedKey, Node, Read, ReadOk, WriteOk};
+use quorate_node::{LoadedKey, Node, Read, ReadOk, WriteOk};
 use quorate_redis::commands::spec::{DataCommand, Property};
 use quorate_redis::errors;
 use quorate_redis::plan::{Context, KeyspaceOp, PopPlan, ReadReplyBuilder, WriteReplyBuilder};
@@ -41,6 +42,7 @@ use quorate_util::outcome::Outcome;
 use tokio::time::Instant;
 
 use self::run::{CommandRun, Step, is_cheap_read};
+use self::slow_request::RunStart;
 use crate::large_reply::is_heavy;
 use crate::limits::{
     RESP_BATCH_COMMANDS_MAX, RESP_LOGGED_VALUE_BYTES_MAX, RESP_POOLED_ARGUMENTS_MAX,
@@ -48,7 +50,7 @@ use crate::limits::{
 };
 use crate::reply::{hit_reply_limit, read_reply, write_reply};
 use crate::server::ServerCommand;
-use crate::session::{ListenerKind, Session};
+use crate::session::{ListenerKind, Session, WriteScope};
 use crate::{RespShared, acl, command_table, transaction};
 
 /// A command that has been validated and planned. `Step`, `Read` and `Write` always join a run. Most others are
@@ -102,6 +104,7 @@ pub(crate) async fn execute_run(
     if is_authenticated {
         session.write_queued_messages(&shared.broker, out);
     }
+    let start = RunStart::new(session, &frames[at]);
     let is_tracking = session.tracking.is_some();
     let replies_at = out.len();
     let mut frames = &frames[..frames.len().min(at + session.run_commands_max)];
@@ -109,38 +112,29 @@ pub(crate) async fn execute_run(
         let queued = session.queue.as_ref().map(|queue| &queue.frames[..]);
         frames = &frames[..at + tracking.begin_run(&frames[at..], queued)];
     }
-    let needs_slow_path = trace::enabled() || shared.config.log_keys || is_tracking;
+    let needs_slow_path = trace::enabled() || is_tracking;
     let (gets, stats) = if needs_slow_path {
         Default::default()
     } else {
         get_fast_path::execute(shared, node, session, (&caller, &context), &frames[at..], out).await
     };
-    let (next, stats, key, operation, row) = if gets > 0 {
+    let (next, stats, row) = if gets > 0 {
         let row = command_table::find(get_fast_path::GET.as_bytes()).map(|entry| entry.row);
         row.inspect(|row| shared.metrics.record_successes(*row, gets as u64));
         session.client.record_command(row);
-        (at + gets, stats, None, get_fast_path::GET, row)
+        (at + gets, stats, row)
     } else {
         let traced = start_trace(&frames[at], client, first);
-        let request = trace::RequestContext::new(Protocol::Resp, traced, shared.config.log_keys);
-        let operation = UNKNOWN;
-        let mut executor = Executor {
-            shared,
-            node,
-            context,
-            caller,
-            session,
-            started_at,
-            operation,
-            uncached: BTreeMap::new(),
-        };
-        let (next, stats, key) = {
+        let request = trace::RequestContext::new(Protocol::Resp, traced, false);
+        let mut executor =
+            Executor { shared, node, context, caller, session, started_at, uncached: BTreeMap::new() };
+        let (next, stats, _) = {
             // The future is large, and would otherwise be part of every idle connection.
             let work = Box::pin(executor.advance(frames, at, out));
             trace::with_context(request, work).await
         };
         executor.invalidate_uncached(out);
-        (next, stats, key, executor.operation, None)
+        (next, stats, None)
     };
     if session.tracking.is_some() {
         Box::pin(tracking_invalidations::write_invalidations(shared, node, session, out, replies_at)).await;
@@ -155,8 +149,22 @@ pub(crate) async fn execute_run(
     }
     let elapsed = started_at.elapsed();
     shared.metrics.record_latency((next - at) as u64, row, elapsed);
-    let served = CompletedRequest { protocol: Protocol::Resp, operation, elapsed, stats, key };
-    node.request(served, || request_id(client, first));
+    node.record_latency(Protocol::Resp, &stats, elapsed);
+    // A command that blocks is attempted in several runs, and completes only in the last one.
+    let completed = &frames[at..next];
+    if shared.broker.monitors.is_active() {
+        let context = Context { namespace: start.namespace, ..context };
+        shared.broker.monitors.report(completed, context, session.client.addr, is_authenticated);
+    }
+    let took = elapsed.saturating_sub(stats.timings.blocked);
+    if !completed.is_empty() && (session.large_reply.is_some() || node.slow_log().is_slow(took)) {
+        let request = start.describe(completed, &session.client, request_id(client, first), &stats);
+        if session.large_reply.is_some() {
+            session.streamed_request = Some(Box::new((request, took)));
+        } else {
+            node.slow_log().record(request, took);
+        }
+    }
     next
 }
 
@@ -184,8 +192,6 @@ struct Executor<'a> {
     caller: Result<Caller, Denied>,
     session: &'a mut Session,
     started_at: Instant,
-    /// The name of the run's first command, used to label the whole run.
-    operation: &'static str,
     /// Values that a read-through loader fetched for this run but may not cache.
     uncached: BTreeMap<Key, LoadedKey>,
 }
@@ -226,9 +232,6 @@ impl Executor<'_> {
                 break;
             }
             let row = entry.map(|entry| entry.row);
-            if run.steps.is_empty() {
-                self.operation = entry.map_or(UNKNOWN, |entry| entry.spec.name);
-            }
             let prepared = self.prepare(entry, frame);
             if !run.reserve_reads(self.node, &prepared) {
                 break;
@@ -440,6 +443,7 @@ impl Executor<'_> {
         ok_only: bool,
         is_ordered: bool,
     ) -> Vec<Result<WriteOk>> {
+        self.session.write_scope.include(WriteScope::Selected);
         let allows_async_ack = ok_only && self.session.tracking.is_none() && !self.session.uses_wait;
         let weakest = if allows_async_ack { ReplicationMode::Async } else { ReplicationMode::SemiSync };
         let deadline = self.deadline();

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_common::error::Result;
 use quorate_net::auth::Denied;
 use quorate_redis::commands::collections::block_timeout;
-use quorate_redis::commands::spec::{DataCommand, Property};
+use quorate_redis::commands::spec::{DataCommand, Permission, Property};
 use quorate_redis::plan::{Context, Plan};
 use quorate_redis::protocol::Value;
 use quorate_redis::protocol::parse::Frame;
@@ -16,7 +16,7 @@ use crate::limits::RESP_SERVER_ARGUMENTS_MAX;
 use crate::reply::unknown_command;
 use crate::scripting::offload::{is_offloaded, is_slow_to_plan};
 use crate::server::ServerCommand;
-use crate::session::ListenerKind;
+use crate::session::{ListenerKind, WriteScope};
 use crate::{acl, databases, redirect, server, transaction};
 
 impl Executor<'_> {
@@ -24,6 +24,9 @@ impl Executor<'_> {
     pub(super) fn prepare(&mut self, entry: Option<&'static CommandEntry>, frame: &Frame) -> PreparedCommand {
         let admitted = self.admit(entry, frame);
         let is_admitted = admitted.is_ok();
+        if let Ok(entry) = &admitted {
+            self.session.write_scope.include(write_scope(entry));
+        }
         let reply = match admitted.and_then(|entry| self.plan_or_queue(entry, frame)) {
             Ok(prepared) => return prepared,
             Err(reply) => reply,
@@ -172,5 +175,20 @@ impl Executor<'_> {
             Plan::Pop(pops, empty_reply) => PreparedCommand::Pop(command, pops, empty_reply),
             Plan::Steps(_) => PreparedCommand::Steps(command),
         })
+    }
+}
+
+/// Returns the namespaces that a command may write to. Reads count too, so that the flags need not be searched.
+fn write_scope(entry: &CommandEntry) -> WriteScope {
+    match entry.kind {
+        CommandKind::Data(_) if entry.spec.has(Property::WritesOtherDatabase) => WriteScope::Any,
+        CommandKind::Data(_) => WriteScope::Selected,
+        CommandKind::Server(_) if entry.spec.permission == Some(Permission::ScriptKeys) => WriteScope::Any,
+        CommandKind::Server(_)
+            if entry.spec.has(Property::WritesNamedKeys) || entry.spec.has(Property::WritesAnyKey) =>
+        {
+            WriteScope::Selected
+        }
+        CommandKind::Server(_) => WriteScope::None,
     }
 }

@@ -38,7 +38,6 @@ impl Executor<'_> {
         if sets.is_empty() || joins_run(frames.get(sets.len())) {
             return 0;
         }
-        self.operation = entry.spec.name;
         self.session.client.record_command(Some(entry.row));
         let is_ordered = sets.len() > 1 && self.session.listener_kind == ListenerKind::Standalone;
         let mut written = self.write(&sets, true, is_ordered).await;

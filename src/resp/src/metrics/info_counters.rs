@@ -6,9 +6,11 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use quorate_node::Node;
+use tokio::time::Instant;
 
 use super::RespMetrics;
 use crate::command_table;
+use crate::limits::RESP_RATE_INTERVAL;
 
 /// The values of all counters at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -57,7 +59,37 @@ impl Totals {
     }
 }
 
+/// The numbers of commands, received bytes and sent bytes at one moment, and their rates since the previous sample.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct RateSample {
+    at: Instant,
+    counts: [u64; 3],
+    per_second: [u64; 3],
+}
+
 impl RespMetrics {
+    /// Updates the rates. Every listener calls this periodically, so a call soon after another is ignored.
+    pub(crate) fn sample_rates(&self, at: Instant) {
+        let mut sample = self.rate_sample.lock();
+        if sample.is_some_and(|last| at.duration_since(last.at) < RESP_RATE_INTERVAL / 2) {
+            return;
+        }
+        let commands: u64 = (0..=command_table::rows()).map(|row| self.command_stats(row).calls).sum();
+        let counts = [commands, self.bytes_in.total(), self.bytes_out.total()];
+        let per_second = sample.map_or([0; 3], |last| {
+            let seconds = at.duration_since(last.at).as_secs_f64();
+            std::array::from_fn(|index| {
+                (counts[index].saturating_sub(last.counts[index]) as f64 / seconds).round() as u64
+            })
+        });
+        *sample = Some(RateSample { at, counts, per_second });
+    }
+
+    /// Returns the recent commands, received bytes and sent bytes per second.
+    pub(crate) fn rates(&self) -> [u64; 3] {
+        self.rate_sample.lock().map_or([0; 3], |sample| sample.per_second)
+    }
+
     pub(crate) fn since_reset(&self, node: &Node) -> Totals {
         self.totals(node).since(&self.reset.lock())
     }

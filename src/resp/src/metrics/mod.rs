@@ -10,7 +10,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use info_counters::{CommandStats, Totals};
+use info_counters::{CommandStats, RateSample, Totals};
 use parking_lot::Mutex;
 use quorate_common::metrics::{RequestHistogram, Scrape};
 use quorate_common::per_thread::{PerThread, ShardedCounter};
@@ -49,6 +49,7 @@ pub(crate) struct RespMetrics {
     errors: Mutex<BTreeMap<String, u64>>,
     /// The values of the counters when `CONFIG RESETSTAT` was last called.
     reset: Mutex<Totals>,
+    rate_sample: Mutex<Option<RateSample>>,
     pub(crate) open: AtomicU64,
     pub(crate) accepted: AtomicU64,
     /// The number of connections rejected by the connection limit.
@@ -69,6 +70,7 @@ impl RespMetrics {
             latency: RequestHistogram::default(),
             errors: Mutex::default(),
             reset: Mutex::default(),
+            rate_sample: Mutex::default(),
             open: AtomicU64::new(0),
             accepted: AtomicU64::new(0),
             rejected: AtomicU64::new(0),
@@ -180,6 +182,20 @@ fn micros(elapsed: Duration) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn rates_cover_the_time_between_the_last_two_samples() {
+        let metrics = RespMetrics::new();
+        let start = tokio::time::Instant::now();
+        metrics.sample_rates(start);
+        metrics.record_successes(0, 100);
+        // The second listener samples at almost the same time as the first.
+        metrics.sample_rates(start + Duration::from_millis(1));
+        metrics.sample_rates(start + Duration::from_secs(2));
+        assert_eq!(metrics.rates(), [50, 0, 0]);
+        metrics.sample_rates(start + Duration::from_secs(3));
+        assert_eq!(metrics.rates(), [0; 3]);
+    }
 
     #[test]
     fn commands_are_counted_by_name_and_outcome() {

@@ -1,8 +1,9 @@
-//! `EVAL`, `EVALSHA`, `EVAL_RO`, `EVALSHA_RO` and `SCRIPT`.
+//! `EVAL`, `EVALSHA`, `FCALL`, their `_RO` forms, and `SCRIPT`.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_base::key::NamespaceId;
 use quorate_net::auth::{Caller, Denied};
 use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
 use quorate_redis::commands::args::{is_keyword, parse_integer};
@@ -14,11 +15,12 @@ use quorate_redis::protocol::parse::Frame;
 use tokio::time::{Instant, timeout_at};
 
 use super::forward;
+use super::functions::LibraryView;
 use super::overlay::{Actor, Origin};
 use super::scheduler::{JobStep, ScriptJob, StepWork, timed_out};
 use crate::command_table::CommandKind;
 use crate::commit_order::Message;
-use crate::server::{Call, EvalVariant, ServerCommand, help, subcommand_error};
+use crate::server::{Call, EvalVariant, ScriptSource, ServerCommand, help, subcommand_error};
 use crate::session::{ListenerKind, Watched};
 use crate::{acl, command_table};
 
@@ -38,8 +40,9 @@ const HELP: &[&str] = &[
 pub(crate) async fn eval_batch(call: &mut Call<'_>, requests: &[(EvalVariant, &[Bytes])]) -> Vec<Value> {
     let (mut rejections, mut scripts) =
         (Vec::with_capacity(requests.len()), Vec::with_capacity(requests.len()));
+    let mut libraries = LibraryView::default();
     for &(variant, arguments) in requests {
-        match script_call(call, variant, arguments).await {
+        match script_call(call, &mut libraries, call.context.namespace, variant, arguments).await {
             Ok(script) => {
                 scripts.push(StepWork::Script(script));
                 rejections.push(None);
@@ -87,10 +90,12 @@ pub(crate) async fn transaction(
 ) -> Result<Vec<Value>, Value> {
     let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
     let mut steps = Vec::with_capacity(queued.len());
+    let mut libraries = LibraryView::default();
     for &(context, frame) in queued {
         let work = match command_table::find(&frame[0]).map(|known| known.kind) {
             Some(CommandKind::Server(ServerCommand::Eval(variant))) => {
-                let script = timeout_at(deadline, script_call(call, variant, &frame[1..])).await;
+                let script = script_call(call, &mut libraries, context.namespace, variant, &frame[1..]);
+                let script = timeout_at(deadline, script).await;
                 script.map_err(|_| timed_out())?.map_or_else(StepWork::Ready, StepWork::Script)
             }
             // `SCRIPT LOAD` itself runs after the commit, but a later `EVALSHA` must already find the script.
@@ -100,6 +105,11 @@ pub(crate) async fn transaction(
                 {
                     drop(script_from_text(call, text));
                 }
+                StepWork::Ready(Value::OK)
+            }
+            Some(CommandKind::Server(ServerCommand::Function)) => {
+                let previewed = libraries.preview(call, context.namespace, &frame[1..]);
+                timeout_at(deadline, previewed).await.map_err(|_| timed_out())?;
                 StepWork::Ready(Value::OK)
             }
             Some(CommandKind::Data(command)) => StepWork::Data(command, frame[1..].to_vec()),
@@ -128,20 +138,41 @@ fn job(call: &Call<'_>, caller: Result<Caller, Denied>, steps: Vec<JobStep>) -> 
 
 async fn script_call(
     call: &Call<'_>,
+    libraries: &mut LibraryView,
+    namespace: NamespaceId,
     variant: EvalVariant,
     arguments: &[Bytes],
 ) -> Result<ScriptCall, Value> {
     let [script, count, rest @ ..] = arguments else { return Err(Value::err("syntax error")) };
-    let count = parse_integer(count).ok_or_else(|| Value::err("value is not an integer or out of range"))?;
-    let count = usize::try_from(count).map_err(|_| Value::err("Number of keys can't be negative"))?;
-    if count > rest.len() {
-        return Err(Value::err("Number of keys can't be greater than number of args"));
+    let not_a_number = match variant.source {
+        ScriptSource::Function => "Bad number of keys provided",
+        ScriptSource::Text | ScriptSource::Sha => "value is not an integer or out of range",
+    };
+    let split = parse_integer(count).ok_or_else(|| Value::err(not_a_number)).and_then(|count| {
+        let count = usize::try_from(count).map_err(|_| Value::err("Number of keys can't be negative"))?;
+        rest.split_at_checked(count)
+            .ok_or_else(|| Value::err("Number of keys can't be greater than number of args"))
+    });
+    // Redis reports a missing function before a bad number of keys, but a missing script after it.
+    if split.is_err() && matches!(variant.source, ScriptSource::Function) {
+        libraries.resolve(call, namespace, script).await?;
     }
-    let script =
-        if variant.by_sha { script_by_sha(call, script).await? } else { script_from_text(call, script)? };
-    let (keys, arguments) = (rest[..count].to_vec(), rest[count..].to_vec());
-    let is_read_only = script.is_read_only || variant.is_read_only;
-    Ok(ScriptCall { script, keys, arguments, is_read_only })
+    let (keys, arguments) = split?;
+    let mut is_read_only = variant.is_read_only;
+    let (script, function) = match variant.source {
+        ScriptSource::Text => (script_from_text(call, script)?, None),
+        ScriptSource::Sha => (script_by_sha(call, script).await?, None),
+        ScriptSource::Function => {
+            let (library, function, only_reads) = libraries.resolve(call, namespace, script).await?;
+            if is_read_only && !only_reads {
+                return Err(Value::err("Can not execute a script with write flag using *_ro command."));
+            }
+            is_read_only = only_reads;
+            (library, Some(function))
+        }
+    };
+    is_read_only |= script.is_read_only;
+    Ok(ScriptCall { script, keys: keys.to_vec(), arguments: arguments.to_vec(), is_read_only, function })
 }
 
 /// Returns the script with this text, and caches it for `EVALSHA`.
@@ -170,6 +201,10 @@ pub(super) fn no_script() -> Value {
     Value::Error("NOSCRIPT No matching script. Please use EVAL.".to_owned())
 }
 
+pub(super) fn not_busy() -> Value {
+    Value::Error("NOTBUSY No scripts in execution right now.".to_owned())
+}
+
 fn parse_sha(arg: &[u8]) -> Option<String> {
     let is_sha = arg.len() == 40 && arg.iter().all(u8::is_ascii_hexdigit);
     is_sha.then(|| String::from_utf8_lossy(arg).to_ascii_lowercase())
@@ -188,9 +223,7 @@ pub(crate) async fn script(call: &Call<'_>) -> Value {
         [arg, ..] if is_keyword(arg, "flush") => {
             Err(Value::err("SCRIPT FLUSH only support SYNC|ASYNC option"))
         }
-        [arg] if is_keyword(arg, "kill") => {
-            Err(Value::Error("NOTBUSY No scripts in execution right now.".to_owned()))
-        }
+        [arg] if is_keyword(arg, "kill") => Err(not_busy()),
         [arg] if is_keyword(arg, "help") => Ok(help("SCRIPT", HELP)),
         [arg, ..] => Err(subcommand_error("SCRIPT", arg)),
         [] => Err(Value::err("syntax error")),

@@ -110,7 +110,7 @@ fn execute(
         }
         StepWork::Script(call) => {
             overlay.begin(actor, step.context, call.is_read_only);
-            if let Err(refusal) = overlay.admit_script(&call.script) {
+            if let Err(refusal) = overlay.admit_script(call.memory_policy()) {
                 return (overlay, Ok(refusal));
             }
             let start = overlay.savepoint();

@@ -15,7 +15,7 @@ use quorate_net::auth::Caller;
 use quorate_node::limits::{KEY_WAIT_MARGIN_MAX, REQUEST_TIMEOUT_DEFAULT};
 use quorate_node::{DelegatedProposal, Delegation, Node};
 use quorate_redis::errors;
-use quorate_redis::lua::{Script, ScriptCall};
+use quorate_redis::lua::{CalledFunction, Script, ScriptCall};
 use quorate_redis::plan::Context;
 use quorate_redis::protocol::encode::RespVersion;
 use quorate_redis::protocol::{Value, encode};
@@ -71,6 +71,8 @@ struct ForwardedScript {
     sha: String,
     /// The script's source, sent only if the receiving node did not know its SHA-1.
     text: Option<Bytes>,
+    /// The function to call, if the script is a library.
+    function: Option<CalledFunction>,
     keys: Vec<Bytes>,
     arguments: Vec<Bytes>,
 }
@@ -221,6 +223,7 @@ fn forwarded_steps(steps: &[JobStep], with_texts: bool) -> Option<Vec<ForwardedS
                 is_read_only: call.is_read_only,
                 sha: call.script.sha.clone(),
                 text: (with_texts && texts_sent.insert(&call.script.sha)).then(|| call.script.text.clone()),
+                function: call.function.clone(),
                 keys: call.keys.clone(),
                 arguments: call.arguments.clone(),
             }),
@@ -255,8 +258,8 @@ pub(crate) async fn serve(shared: Arc<RespShared>, message: Bytes) -> Bytes {
             }
             ForwardedStep::Script(call) => match call.script(&shared) {
                 Ok(script) => {
-                    let ForwardedScript { keys, arguments, is_read_only, .. } = call;
-                    StepWork::Script(ScriptCall { script, keys, arguments, is_read_only })
+                    let ForwardedScript { keys, arguments, is_read_only, function, .. } = call;
+                    StepWork::Script(ScriptCall { script, keys, arguments, is_read_only, function })
                 }
                 Err(error) if error == no_script() => return Bytes::from_static(&[UNKNOWN_SCRIPT]),
                 Err(error) => StepWork::Ready(error),
@@ -295,7 +298,12 @@ impl ForwardedScript {
         if let Some(cached) = shared.scripts.cached(&self.sha) {
             return Ok(cached);
         }
-        let script = Arc::new(Script::parse(self.text.as_ref().ok_or_else(no_script)?)?);
+        let text = self.text.as_ref().ok_or_else(no_script)?;
+        let script = Arc::new(if self.function.is_some() {
+            Script::parse_library(text)?
+        } else {
+            Script::parse(text)?
+        });
         shared.scripts.add_to_cache(&script);
         Ok(script)
     }
@@ -320,6 +328,10 @@ impl ForwardRequest {
                     out.extend([SCRIPT_STEP, u8::from(script.is_read_only)]);
                     put_bytes(&mut out, script.sha.as_bytes());
                     put_option(&mut out, script.text.as_ref(), |out, text| put_bytes(out, text));
+                    put_option(&mut out, script.function.as_ref(), |out, function| {
+                        put_bytes(out, function.name.as_bytes());
+                        out.push(u8::from(function.allows_oom));
+                    });
                     put_arguments(&mut out, &script.keys);
                     put_arguments(&mut out, &script.arguments);
                 }
@@ -347,6 +359,9 @@ impl ForwardRequest {
                 is_read_only: input.bool()?,
                 sha: text(input.bytes()?)?,
                 text: input.option(Decoder::bytes)?,
+                function: input.option(|input| {
+                    Ok(CalledFunction { name: text(input.bytes()?)?, allows_oom: input.bool()? })
+                })?,
                 keys: decode_args(input)?,
                 arguments: decode_args(input)?,
             })),
@@ -379,6 +394,7 @@ mod tests {
             let script = ForwardedScript {
                 is_read_only: true,
                 sha: "ab".to_owned(),
+                function: text.is_some().then(|| CalledFunction { name: "f".to_owned(), allows_oom: true }),
                 text,
                 keys: vec![bytes("k"), bytes("")],
                 arguments: vec![bytes("a")],

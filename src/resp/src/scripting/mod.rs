@@ -1,4 +1,4 @@
-//! Lua scripting: `EVAL`, `EVALSHA`, `SCRIPT`, and transactions that contain scripts.
+//! Lua scripting: `EVAL`, `EVALSHA`, `SCRIPT`, `FCALL`, `FUNCTION`, and transactions that contain scripts.
 //!
 //! Scripts use optimistic concurrency control. A script runs on the leader of its first key, against an
 //! overlay with copies of the keys that it declares or accesses. Its writes are then committed as one
@@ -12,6 +12,7 @@
 pub(crate) mod commands;
 mod execute;
 mod forward;
+pub(crate) mod functions;
 pub(crate) mod offload;
 mod overlay;
 mod queues;

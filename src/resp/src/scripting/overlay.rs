@@ -25,7 +25,7 @@ use quorate_node::{Delegation, Latches, MemoryCharge, Node, Read, StagedWrites};
 use quorate_redis::commands;
 use quorate_redis::commands::collections::script_rejection;
 use quorate_redis::commands::spec::DataCommand;
-use quorate_redis::lua::{LimitExceeded, Script, ScriptHost};
+use quorate_redis::lua::{LimitExceeded, MemoryPolicy, ScriptHost};
 use quorate_redis::plan::{Applied, Context, Plan, PopPlan, ReadResult};
 use quorate_redis::protocol::Value;
 use quorate_state::command::{Access, Command, Condition, Content, Rejection, Reply, Txn};
@@ -36,6 +36,7 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use self::memory::MemoryCheck;
+pub(super) use self::memory::out_of_memory;
 pub(super) use self::server_commands::Origin;
 use super::scheduler::{deadline_exceeded, panicked};
 use crate::command_table::{CommandEntry, CommandKind};
@@ -146,8 +147,8 @@ impl Overlay {
     }
 
     /// Refuses a script whose flags do not let it start while memory is full.
-    pub(super) fn admit_script(&mut self, script: &Script) -> Result<(), Value> {
-        self.memory.begin_script(&self.node, script)
+    pub(super) fn admit_script(&mut self, policy: MemoryPolicy) -> Result<(), Value> {
+        self.memory.begin_script(&self.node, policy)
     }
 
     /// Executes a data command that is not part of a script.

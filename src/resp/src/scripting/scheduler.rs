@@ -136,7 +136,7 @@ impl ScriptScheduler {
     }
 
     /// Runs work that changes nothing in the cluster on a worker thread.
-    async fn on_worker<T: Send + 'static>(
+    pub(super) async fn on_worker<T: Send + 'static>(
         &self,
         node: &Node,
         deadline: Instant,

@@ -25,11 +25,11 @@ const HELP: &[&str] = &[
     "    Return the id of this connection.",
     "INFO",
     "    Return information about this connection.",
-    "KILL <ip:port> | ID <id> | ADDR <ip:port> | LADDR <ip:port> | USER <name> | SKIPME (yes|no)",
+    "KILL <ip:port> | ID <id> | ADDR <ip:port> | LADDR <ip:port> | USER <name> | MAXAGE <seconds> | SKIPME (yes|no)",
     "    Close connections to this node.",
     "LIST [TYPE (normal|master|replica|pubsub)] [ID <id> ...]",
     "    List the connections to this node.",
-    "NO-EVICT (on|off), NO-TOUCH (on|off)",
+    "NO-EVICT (on|off), NO-TOUCH off",
     "    Accepted, without effect.",
     "REPLY (on|off|skip)",
     "    Control whether this connection receives replies.",
@@ -74,6 +74,9 @@ pub(super) async fn run(call: &mut Call<'_>) -> Option<Value> {
         (b"setinfo", [option, value]) => flatten(set_info(call, option, value)),
         (b"consistency", []) => Value::text(call.session.consistency.name()),
         (b"consistency", [level]) => consistency(call, level),
+        (b"no-touch", [on]) if is_keyword(on, "on") => {
+            Value::err("CLIENT NO-TOUCH ON is not supported: the accesses of all connections are recorded")
+        }
         (b"no-evict" | b"no-touch", [on]) if is_keyword(on, "on") || is_keyword(on, "off") => Value::OK,
         (b"no-evict" | b"no-touch", [_]) => Value::err("syntax error"),
         (b"unpause", []) => Value::OK,
@@ -205,6 +208,8 @@ struct KillFilter {
     local: Option<String>,
     user: Option<String>,
     kind: Option<ClientType>,
+    /// Only connections that are at least this old are closed.
+    max_age_seconds: Option<u64>,
     skip_me: bool,
 }
 
@@ -223,6 +228,13 @@ fn parse_kill_filter(mut args: &[Bytes]) -> Result<KillFilter, Value> {
             option if is_keyword(option, "id") => {
                 let id = number(value).filter(|id| *id > 0);
                 filter.id = Some(id.ok_or_else(|| Value::err("client-id should be greater than 0"))?);
+            }
+            option if is_keyword(option, "maxage") => {
+                let age =
+                    number(value).ok_or_else(|| Value::err("maxage is not an integer or out of range"))?;
+                let age = u64::try_from(age).ok().filter(|age| *age > 0);
+                filter.max_age_seconds =
+                    Some(age.ok_or_else(|| Value::err("maxage should be greater than 0"))?);
             }
             option if is_keyword(option, "addr") => filter.addr = text(),
             option if is_keyword(option, "laddr") => filter.local = text(),
@@ -244,6 +256,7 @@ fn kill_matching(call: &mut Call<'_>, filter: &KillFilter) -> i64 {
         !is_skipped
             && filter.kind.is_none_or(|kind| kind.matches(client))
             && filter.id.is_none_or(|id| client.id as i64 == id)
+            && filter.max_age_seconds.is_none_or(|age| client.age_seconds() >= age)
             && filter.addr.as_ref().is_none_or(|addr| *addr == client.addr.to_string())
             && filter.local.as_ref().is_none_or(|local| *local == client.local.to_string())
             && filter.user.as_ref().is_none_or(|user| user.as_bytes() == *client.user.lock())

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_redis::commands::args::{is_keyword, syntax_error};
 use quorate_redis::commands::glob::Glob;
-use quorate_redis::commands::spec::Spec;
+use quorate_redis::commands::spec::{KeyPositions, Spec};
 use quorate_redis::protocol::Value;
 
 use super::{Call, help, subcommand_error};
@@ -108,11 +108,54 @@ fn docs(spec: &'static Spec) -> (Value, Value) {
         ("since", Value::text(spec.since)),
         ("group", Value::text(spec.group)),
         ("complexity", Value::text(spec.complexity)),
+        // Jedis 4 reads the fields by position and requires a fifth. No command has changed in a release of Quorate.
+        ("history", Value::Set(Vec::new())),
     ];
+    // `redis-cli` prints `(null)` for a command without this field.
+    fields.push(("arguments", argument_outline(spec)));
     if !spec.subcommands.is_empty() {
         fields.push(("subcommands", Value::Map(spec.subcommands.iter().map(docs).collect())));
     }
     (Value::text(spec.name), map(fields))
+}
+
+/// Describes the arguments as far as the arity and the key positions tell, such as `key arg [arg ...]` for `SET`.
+fn argument_outline(spec: &Spec) -> Value {
+    if !spec.subcommands.is_empty() {
+        return Value::Array(Vec::new());
+    }
+    let KeyPositions { first, last, step } = spec.keys;
+    let required = spec.arity.abs();
+    let has_numkeys = first > 0 && last == KeyPositions::LAST_FROM_NUMKEYS;
+    let last_key = match last {
+        _ if has_numkeys => first,
+        ..0 => required + last,
+        _ => last,
+    };
+    let name_at = |position: i32| -> &'static str {
+        if has_numkeys && position == first - 1 {
+            "numkeys"
+        } else if first > 0 && (first..=last_key).contains(&position) && (position - first) % step.max(1) == 0
+        {
+            "key"
+        } else {
+            "arg"
+        }
+    };
+    let argument = |name: &'static str, flags: &[&'static str]| {
+        map(vec![
+            ("name", Value::text(name)),
+            ("type", Value::text("string")),
+            ("flags", simple_string_set(flags)),
+        ])
+    };
+    let after_name = if spec.name.contains('|') { 2 } else { 1 };
+    let mut arguments: Vec<Value> =
+        (after_name..required).map(|position| argument(name_at(position), &[])).collect();
+    if spec.arity < 0 {
+        arguments.push(argument("arg", &["optional", "multiple"]));
+    }
+    Value::Array(arguments)
 }
 
 fn list(filter: &[Bytes]) -> Value {

@@ -5,7 +5,7 @@ use quorate_redis::commands::spec::Property::{
 };
 use quorate_redis::commands::spec::{KeyPositions, NO_FLAGS, Permission, Property, Spec};
 
-use super::{EvalVariant, ServerCommand, subcommand_specs};
+use super::{EvalVariant, ScriptSource, ServerCommand, subcommand_specs};
 use crate::pubsub::TopicKind;
 
 const SUBSCRIPTION: &[Property] = &[NoMulti, SubscriberMode, UnlimitedArgs];
@@ -160,21 +160,21 @@ pub(crate) const COMMANDS: &[(Spec, ServerCommand)] = &[
     ),
     (
         eval_spec("eval", "2.6.0", "Run a Lua script.").with(&[UnlimitedArgs, WritesAnyKey]),
-        ServerCommand::Eval(EvalVariant { by_sha: false, is_read_only: false }),
+        ServerCommand::Eval(EvalVariant { source: ScriptSource::Text, is_read_only: false }),
     ),
     (
         eval_spec("eval_ro", "7.0.0", "Run a read-only Lua script.").with(&[UnlimitedArgs]),
-        ServerCommand::Eval(EvalVariant { by_sha: false, is_read_only: true }),
+        ServerCommand::Eval(EvalVariant { source: ScriptSource::Text, is_read_only: true }),
     ),
     (
         eval_spec("evalsha", "2.6.0", "Run a cached script by its SHA-1.")
             .with(&[UnlimitedArgs, WritesAnyKey]),
-        ServerCommand::Eval(EvalVariant { by_sha: true, is_read_only: false }),
+        ServerCommand::Eval(EvalVariant { source: ScriptSource::Sha, is_read_only: false }),
     ),
     (
         eval_spec("evalsha_ro", "7.0.0", "Run a cached read-only script by its SHA-1.")
             .with(&[UnlimitedArgs]),
-        ServerCommand::Eval(EvalVariant { by_sha: true, is_read_only: true }),
+        ServerCommand::Eval(EvalVariant { source: ScriptSource::Sha, is_read_only: true }),
     ),
     (
         server_spec("transactions", "exec", 1, "1.2.0", "Execute the queued commands atomically.")
@@ -183,11 +183,19 @@ pub(crate) const COMMANDS: &[(Spec, ServerCommand)] = &[
         ServerCommand::Exec,
     ),
     (
-        server_spec("scripting", "function", -2, "7.0.0", "Manage Redis functions.")
+        eval_spec("fcall", "7.0.0", "Call a function.").with(&[UnlimitedArgs, WritesAnyKey]),
+        ServerCommand::Eval(EvalVariant { source: ScriptSource::Function, is_read_only: false }),
+    ),
+    (
+        eval_spec("fcall_ro", "7.0.0", "Call a read-only function.").with(&[UnlimitedArgs]),
+        ServerCommand::Eval(EvalVariant { source: ScriptSource::Function, is_read_only: true }),
+    ),
+    (
+        server_spec("scripting", "function", -2, "7.0.0", "Manage function libraries.")
             .with_subcommands(subcommand_specs::FUNCTION)
             .differs(
-                "Functions are not implemented: FLUSH succeeds, LIST is empty, and other subcommands \
-             fail.",
+                "A change applies to all nodes. Databases from 1024 up have their own libraries. The local variables \
+                 of a library do not keep their values between calls.",
             ),
         ServerCommand::Function,
     ),
@@ -224,6 +232,15 @@ pub(crate) const COMMANDS: &[(Spec, ServerCommand)] = &[
             .with(&[NoMulti, WritesAnyKey])
             .differs("Not in Redis."),
         ServerCommand::LockRelease,
+    ),
+    (
+        server_spec("server", "monitor", 1, "1.0.0", "Stream the commands that this node receives.")
+            .with(&[NoMulti])
+            .differs(
+                "A command is shown once it is executed or queued, without the commands that a script calls. Long \
+             commands are truncated, and arguments are redacted unless the token may read the whole database.",
+            ),
+        ServerCommand::Monitor,
     ),
     (
         server_spec("transactions", "multi", 1, "1.2.0", "Start a transaction.")
@@ -330,8 +347,8 @@ pub(crate) const COMMANDS: &[(Spec, ServerCommand)] = &[
         server_spec("server", "slowlog", -2, "2.2.12", "Inspect the slow log.")
             .with_subcommands(subcommand_specs::SLOWLOG)
             .differs(
-                "Covers both RESP and HTTP, with the threshold set by --slow-log. Values are never \
-             shown, and keys only with --log-keys.",
+                "Covers both RESP and HTTP, with the threshold set by --slow-log. An entry shows the \
+             command and its first key, if the token may read it, but no values.",
             ),
         ServerCommand::Slowlog,
     ),
@@ -390,6 +407,16 @@ pub(crate) const COMMANDS: &[(Spec, ServerCommand)] = &[
              with the size of the majority minus the leader. Returns 0 after `async` writes.",
         ),
         ServerCommand::Wait,
+    ),
+    (
+        server_spec("generic", "waitaof", 4, "7.2.0", "Get the number of replicas that synced the writes.")
+            .needs(Permission::Token)
+            .differs(
+                "Returns immediately. In `sync` mode the reply is 1 and the size of the majority minus one, \
+                 where the 1 stands for one member of that majority. Returns 0 and 0 if the connection may \
+                 have written to a `semi-sync` or `async` namespace.",
+            ),
+        ServerCommand::WaitAof,
     ),
     (
         Spec::new("transactions", "watch", -2, NO_FLAGS, KeyPositions::ALL)

@@ -28,6 +28,7 @@ const HELP: &[&str] = &[
     "    Reset the statistics of INFO. The counters of /metrics are not affected.",
 ];
 
+const DATABASES: &str = "databases";
 const SLOWER_THAN: &str = "slowlog-log-slower-than";
 const SLOWLOG_MAX_LEN: &str = "slowlog-max-len";
 const MAX_BYTES: &str = "maxmemory";
@@ -71,7 +72,7 @@ fn table(call: &Call<'_>) -> SettingTable {
         ("appendonly", text("yes")),
         ("bind", address.map(|address| address.ip().to_string()).unwrap_or_default()),
         ("cluster-enabled", text(cluster)),
-        ("databases", call.context.databases.to_string()),
+        (DATABASES, call.context.databases.to_string()),
         ("latency-tracking", text("no")),
         ("lazyfree-lazy-user-flush", text("no")),
         ("maxclients", config.resp_connections.to_string()),
@@ -91,9 +92,15 @@ fn table(call: &Call<'_>) -> SettingTable {
 }
 
 fn get(table: &SettingTable, patterns: &[Bytes]) -> Value {
+    // redis_exporter sends `CONFIG GET *`, and then exports two series for each of the more than 1,000 databases,
+    // even if it is empty. Without the setting it does so for 16, and for any other that has keys.
+    let hides_databases = patterns.iter().all(|pattern| pattern == "*");
     let patterns: Vec<Glob> =
         patterns.iter().map(|pattern| Glob::new(&pattern.to_ascii_lowercase())).collect();
-    let is_requested = |name: &str| patterns.iter().any(|pattern| pattern.matches(name.as_bytes()));
+    let is_requested = |name: &str| {
+        let is_hidden = hides_databases && name == DATABASES;
+        !is_hidden && patterns.iter().any(|pattern| pattern.matches(name.as_bytes()))
+    };
     let matching = table.iter().filter(|(name, _)| is_requested(name));
     Value::Map(matching.map(|(name, value)| (Value::text(name), Value::Bulk(value.clone().into()))).collect())
 }

@@ -15,9 +15,6 @@ use super::{Call, client_command, cluster, info, number};
 use crate::acl;
 use crate::session::{ListenerKind, USER_DEFAULT};
 
-/// The version reported by `HELLO`. redis-py, Jedis and others disable client-side caching below this
-/// version, although servers have supported tracking since 6.0.
-const HELLO_VERSION: &str = "7.4.0";
 const NO_PASSWORD: &str = "AUTH <password> called without any password configured for the default user. Are you sure your \
                            configuration is correct?";
 const NO_AUTH_HELLO: &str = "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO AUTH \
@@ -168,7 +165,7 @@ fn hello_reply(call: &Call<'_>) -> Value {
     let role = if cluster::master(call).is_some() { "replica" } else { "master" };
     let mut fields = vec![
         (Value::text("server"), Value::text("redis")),
-        (Value::text("version"), Value::text(HELLO_VERSION)),
+        (Value::text("version"), Value::text(quorate_redis::REDIS_VERSION)),
         (Value::text("proto"), Value::Int(call.session.protocol.number())),
         (Value::text("id"), Value::count(call.session.client.id)),
         (Value::text("mode"), Value::text(info::mode(call))),

@@ -2,17 +2,18 @@
 //! Fields that do not apply are omitted.
 
 use std::fmt::{Display, Write};
+use std::sync::atomic::Ordering::Relaxed;
 
 use quorate_base::key::NamespaceId;
 use quorate_net::auth::Verb;
-use quorate_node::KeyCount;
 use quorate_node::limits::VIEW_TIMEOUT;
+use quorate_node::{KeyCount, MemoryUsage, cpu_seconds};
 use quorate_redis::REDIS_VERSION;
 use quorate_redis::commands::args::is_keyword;
 use quorate_redis::protocol::Value;
 use tokio::time::Instant;
 
-use super::{Call, cluster, config};
+use super::{Call, cluster, config, redis_node_id};
 use crate::keyspace;
 use crate::metrics::info_counters::Totals;
 use crate::session::ListenerKind;
@@ -31,6 +32,7 @@ const SECTIONS: &[Section] = &[
     ("Persistence", true, persistence),
     ("Stats", true, stats),
     ("Replication", true, replication),
+    ("CPU", true, cpu),
     ("Commandstats", false, commandstats),
     ("Errorstats", true, errorstats),
     ("Cluster", true, cluster_mode),
@@ -38,7 +40,7 @@ const SECTIONS: &[Section] = &[
 ];
 const KEYSPACE: &str = "Keyspace";
 /// The sections that show the activity of other clients. They need `metrics` or `admin`.
-const RESTRICTED: [&str; 3] = ["Stats", "Commandstats", "Errorstats"];
+const RESTRICTED: [&str; 4] = ["Stats", "CPU", "Commandstats", "Errorstats"];
 
 pub(super) async fn run(call: &Call<'_>) -> Value {
     let all = |arg: &[u8]| is_keyword(arg, "all") || is_keyword(arg, "everything");
@@ -77,6 +79,24 @@ fn line(name: &str, value: impl Display) -> String {
     format!("{name}:{value}")
 }
 
+/// Returns the lines `name` and `name_human` for a size.
+fn size_lines(name: &str, bytes: u64) -> [String; 2] {
+    [line(name, bytes), format!("{name}_human:{}", human_size(bytes))]
+}
+
+/// Formats a size as Redis does: `1023B`, `1.50K`, `2.00G`.
+fn human_size(bytes: u64) -> String {
+    let units = [('P', 50), ('T', 40), ('G', 30), ('M', 20), ('K', 10)];
+    match units.into_iter().find(|&(_, bits)| bytes >= 1_u64 << bits) {
+        Some((unit, bits)) => format!("{:.2}{unit}", bytes as f64 / (1_u64 << bits) as f64),
+        None => format!("{bytes}B"),
+    }
+}
+
+fn ratio(part: u64, whole: u64) -> f64 {
+    part as f64 / whole.max(1) as f64
+}
+
 pub(super) fn mode(call: &Call<'_>) -> &'static str {
     match call.session.listener_kind {
         ListenerKind::Standalone => "standalone",
@@ -91,8 +111,11 @@ fn server(call: &Call<'_>, _: &Totals) -> InfoLines {
         line("redis_mode", mode(call)),
         line("os", std::env::consts::OS),
         line("arch_bits", usize::BITS),
+        line("multiplexing_api", "epoll"),
         line("process_id", std::process::id()),
+        line("run_id", &call.shared.run_id),
         line("tcp_port", call.session.client.local.port()),
+        line("server_time_usec", call.context.wall_ms * 1000),
         line("uptime_in_seconds", up),
         line("uptime_in_days", up / 86_400),
         line("availability_zone", &call.node.config().zone),
@@ -106,46 +129,80 @@ fn clients(call: &Call<'_>, _: &Totals) -> InfoLines {
         line("connected_clients", clients.len()),
         line("blocked_clients", clients.iter().filter(|client| client.is_blocked()).count()),
         line("tracking_clients", tracking),
+        line("pubsub_clients", clients.iter().filter(|client| client.is_subscriber()).count()),
+        line("watching_clients", clients.iter().filter(|client| client.is_watching.load(Relaxed)).count()),
         line("maxclients", call.shared.config.resp_connections),
     ]
 }
 
 fn memory(call: &Call<'_>, _: &Totals) -> InfoLines {
-    vec![
-        line("used_memory", call.node.memory_bytes()),
-        line("maxmemory", config::maxmemory(call)),
+    let MemoryUsage { used_bytes, map_bytes, peak_bytes, resident_bytes, system_bytes } =
+        call.node.memory_usage();
+    let mut lines = Vec::from(size_lines("used_memory", used_bytes));
+    if let Some(resident) = resident_bytes {
+        lines.extend(size_lines("used_memory_rss", resident));
+        lines.push(format!("mem_fragmentation_ratio:{:.2}", ratio(resident, used_bytes)));
+        lines.push(line("mem_fragmentation_bytes", i128::from(resident) - i128::from(used_bytes)));
+    }
+    lines.extend(size_lines("used_memory_peak", peak_bytes));
+    lines.extend([
+        format!("used_memory_peak_perc:{:.2}%", 100.0 * ratio(used_bytes, peak_bytes)),
+        line("used_memory_overhead", used_bytes - map_bytes),
+        line("used_memory_dataset", map_bytes),
+        format!("used_memory_dataset_perc:{:.2}%", 100.0 * ratio(map_bytes, used_bytes)),
+    ]);
+    if let Some(system) = system_bytes {
+        lines.extend(size_lines("total_system_memory", system));
+    }
+    lines.extend(size_lines("maxmemory", config::maxmemory(call)));
+    lines.extend([
         line("maxmemory_policy", config::maxmemory_policy(call)),
         line("mem_clients_normal", call.shared.starting.client_memory().used()),
         line("number_of_cached_scripts", call.shared.scripts.count()),
-    ]
+    ]);
+    lines
 }
 
-/// Returns the `Persistence` section of `INFO`. Its values are fixed: a loading node replies `LOADING` to
-/// every command, and every write is logged.
-fn persistence(_: &Call<'_>, _: &Totals) -> InfoLines {
-    vec![line("loading", 0), line("aof_enabled", 1)]
+/// A loading node replies `LOADING` to every command, and every write is logged. An I/O error stops the node, so a full
+/// disk is the only failure that it can report.
+fn persistence(call: &Call<'_>, _: &Totals) -> InfoLines {
+    vec![
+        line("loading", 0),
+        line("aof_enabled", 1),
+        line("aof_last_write_status", if call.node.is_disk_full() { "err" } else { "ok" }),
+    ]
 }
 
 fn stats(call: &Call<'_>, totals: &Totals) -> InfoLines {
     let [_, keys, items, prefixes] = call.shared.tracker.counts();
-    let tracked = [
+    let [channels, patterns, shard_channels] = call.shared.broker.topic_counts();
+    let [commands, bytes_in, bytes_out] = call.shared.metrics.rates();
+    let gauges = [
+        line("instantaneous_ops_per_sec", commands),
+        format!("instantaneous_input_kbps:{:.2}", ratio(bytes_in, 1024)),
+        format!("instantaneous_output_kbps:{:.2}", ratio(bytes_out, 1024)),
+        line("pubsub_channels", channels),
+        line("pubsub_patterns", patterns),
+        line("pubsubshard_channels", shard_channels),
         line("tracking_total_keys", keys),
         line("tracking_total_items", items),
         line("tracking_total_prefixes", prefixes),
     ];
-    totals.stats.iter().map(|(name, count)| line(name, count)).chain(tracked).collect()
+    totals.stats.iter().map(|(name, count)| line(name, count)).chain(gauges).collect()
 }
 
+/// On the standalone port every node is a master without replicas, because it accepts writes to any key.
 fn replication(call: &Call<'_>, _: &Totals) -> InfoLines {
-    match cluster::master(call) {
-        None if call.session.listener_kind == ListenerKind::Standalone => {
-            vec![line("role", "master"), line("connected_slaves", 0)]
-        }
-        None => vec![line("role", "master")],
-        Some((host, port)) => {
-            vec![line("role", "slave"), line("master_host", host), line("master_port", port)]
-        }
-    }
+    let alone = || vec![line("role", "master"), line("connected_slaves", 0)];
+    let mut lines = cluster::replication_info(call).unwrap_or_else(alone);
+    // The nodes of a cluster share one history. No node has the id 0.
+    lines.extend(call.node.cluster_id().map(|id| line("master_replid", redis_node_id(&id, 0))));
+    lines
+}
+
+fn cpu(_: &Call<'_>, _: &Totals) -> InfoLines {
+    let Some([user, system]) = cpu_seconds() else { return Vec::new() };
+    vec![format!("used_cpu_sys:{system:.6}"), format!("used_cpu_user:{user:.6}")]
 }
 
 /// `ROLE`. There is no replication stream, so the offset is 0, as on a Redis server that never had a replica.
@@ -182,10 +239,13 @@ fn cluster_mode(call: &Call<'_>, _: &Totals) -> InfoLines {
 }
 
 fn quorate(call: &Call<'_>, _: &Totals) -> InfoLines {
+    let [replicas, leaderships] = call.node.replicas_and_leaderships();
     vec![
         line("quorate_version", env!("CARGO_PKG_VERSION")),
         line("quorate_node", call.node.id()),
         line("quorate_ready", u8::from(call.node.status().ready().ready)),
+        line("quorate_replicas", replicas),
+        line("quorate_leaderships", leaderships),
         line("quorate_consistency", call.session.consistency.name()),
     ]
 }
@@ -205,5 +265,16 @@ async fn keys(call: &Call<'_>) -> InfoLines {
     match call.node.count(scope, Instant::now() + VIEW_TIMEOUT).await {
         Ok(counts) => counts.into_iter().filter(|(number, _)| is_visible(*number)).map(line).collect(),
         Err(error) => vec![format!("# Unavailable: {}", error.detail)],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_are_formatted_as_in_redis() {
+        let sizes = [0, 1023, 1024, 1_228_464, 25_273_536_512].map(human_size);
+        assert_eq!(sizes, ["0B", "1023B", "1.00K", "1.17M", "23.54G"]);
     }
 }

@@ -1,4 +1,4 @@
-//! `TIME`, `WAIT`, `DEBUG`, `FUNCTION`.
+//! `TIME`, `WAIT`, `WAITAOF`, `DEBUG`.
 
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use quorate_redis::protocol::Value;
 
 use super::{Call, number, unknown_subcommand};
 use crate::limits::RESP_DEBUG_SLEEP_MAX;
+use crate::session::WriteScope;
 
 pub(crate) fn time(now_ms: u64) -> Value {
     let bulk = |number: u64| Value::Bulk(Bytes::from(number.to_string()));
@@ -26,6 +27,26 @@ pub(super) fn wait(call: &mut Call<'_>) -> Value {
             call.session.uses_wait = true;
             let is_known = !std::mem::take(&mut call.session.has_async_write);
             Value::Int(if is_known { guaranteed_followers(call.node.voters_min()) } else { 0 })
+        }
+    }
+}
+
+/// `WAITAOF numlocal numreplicas timeout`: returns how many replicas are known to have synced every write of the
+/// connection. The first number stands for one member of the majority, and the second for the others. In the weaker
+/// replication modes, waiting would not help: a write may have been lost since it was acknowledged.
+pub(super) fn wait_aof(call: &Call<'_>) -> Value {
+    let [local, replicas, timeout] = call.arguments else { return Value::err("syntax error") };
+    match (number(local), number(replicas), number(timeout)) {
+        (None, _, _) => Value::err("value is not an integer or out of range"),
+        (Some(..0 | 2..), _, _) => Value::err("value is out of range, value must between 0 and 1"),
+        (_, None | Some(..0), _) => Value::err("value is out of range, must be positive"),
+        (_, _, None) => Value::err("timeout is not an integer or out of range"),
+        (_, _, Some(..0)) => Value::err("timeout is negative"),
+        _ => {
+            let namespace = (call.session.write_scope != WriteScope::Any).then_some(call.session.namespace);
+            let is_synced = !call.session.has_async_write && call.node.syncs_writes(namespace);
+            let counts = if is_synced { [1, guaranteed_followers(call.node.voters_min())] } else { [0, 0] };
+            Value::Array(counts.into_iter().map(Value::Int).collect())
         }
     }
 }
@@ -53,22 +74,6 @@ pub(super) async fn debug(call: &Call<'_>) -> Value {
             Value::OK
         }
         [arg, ..] => unknown_subcommand("DEBUG", arg),
-        [] => Value::err("syntax error"),
-    }
-}
-
-/// `FUNCTION`: a stub, because functions are not implemented.
-pub(super) fn function(call: &Call<'_>) -> Value {
-    match call.arguments {
-        [arg] if is_keyword(arg, "flush") => Value::OK,
-        [arg, mode]
-            if is_keyword(arg, "flush") && (is_keyword(mode, "async") || is_keyword(mode, "sync")) =>
-        {
-            Value::OK
-        }
-        [arg, ..] if is_keyword(arg, "flush") => Value::err("FUNCTION FLUSH only supports SYNC|ASYNC option"),
-        [arg, ..] if is_keyword(arg, "list") => Value::Array(Vec::new()),
-        [arg, ..] => unknown_subcommand("FUNCTION", arg),
         [] => Value::err("syntax error"),
     }
 }

@@ -25,7 +25,7 @@ use quorate_redis::plan::Context;
 use quorate_redis::protocol::Value;
 
 use crate::pubsub::TopicKind;
-use crate::scripting::commands;
+use crate::scripting::{commands, functions};
 use crate::session::Session;
 use crate::{RespShared, command_table, sentinel, transaction};
 
@@ -54,6 +54,7 @@ pub(crate) enum ServerCommand {
     Info,
     LockAcquire,
     LockRelease,
+    Monitor,
     Multi,
     Ping,
     Publish,
@@ -73,14 +74,23 @@ pub(crate) enum ServerCommand {
     Unsubscribe(TopicKind),
     Unwatch,
     Wait,
+    WaitAof,
     Watch,
 }
 
-/// Distinguishes `EVAL`, `EVALSHA` and their `_RO` forms.
+/// Distinguishes `EVAL`, `EVALSHA`, `FCALL` and their `_RO` forms.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct EvalVariant {
-    pub(crate) by_sha: bool,
+    pub(crate) source: ScriptSource,
     pub(crate) is_read_only: bool,
+}
+
+/// How the first argument of a call identifies its script.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ScriptSource {
+    Text,
+    Sha,
+    Function,
 }
 
 /// One invocation of a connection or server command.
@@ -121,11 +131,12 @@ pub(crate) async fn run(server: ServerCommand, call: &mut Call<'_>) -> Option<Va
             commands::eval_batch(call, &sent).await.pop().unwrap_or(Value::Null)
         }
         ServerCommand::Exec => transaction::exec(call).await,
-        ServerCommand::Function => misc_commands::function(call),
+        ServerCommand::Function => flatten(functions::run(call).await),
         ServerCommand::Hello => flatten(connection::hello(call)),
         ServerCommand::Info => info::run(call).await,
         ServerCommand::LockAcquire => flatten(locks::acquire(call).await),
         ServerCommand::LockRelease => flatten(locks::release(call).await),
+        ServerCommand::Monitor => crate::monitor::run(call),
         ServerCommand::Multi => transaction::multi(call),
         ServerCommand::Ping if call.session.is_resp2_subscriber() => connection::pong(call.arguments),
         ServerCommand::Ping => connection::ping(call.arguments),
@@ -146,6 +157,7 @@ pub(crate) async fn run(server: ServerCommand, call: &mut Call<'_>) -> Option<Va
         ServerCommand::Unsubscribe(kind) => pubsub::unsubscribe(call, kind).await,
         ServerCommand::Unwatch => connection::unwatch(call),
         ServerCommand::Wait => misc_commands::wait(call),
+        ServerCommand::WaitAof => misc_commands::wait_aof(call),
         ServerCommand::Watch => flatten(transaction::watch(call).await),
     })
 }

@@ -87,7 +87,7 @@ pub(super) async fn unsubscribe(call: &mut Call<'_>, kind: TopicKind) -> Value {
         confirmed.push(confirmation(event, Some(name), subscriptions.remove(kind, name)));
         time_slice.yield_if_exhausted().await;
     }
-    if subscriptions.is_empty() && call.session.tracking.is_none() {
+    if subscriptions.is_empty() && !subscriptions.is_monitor() && call.session.tracking.is_none() {
         call.session.subscriptions = None;
     }
     Value::Several(confirmed)

@@ -41,7 +41,7 @@ pub(super) const CLIENT: &[Spec] = &[
         .differs("Accepted without effect: no client is exempt."),
     client("client|no-touch", 3, "7.2.0", "Stop this connection's commands from updating key access times.")
         .needs(Permission::Token)
-        .differs("Accesses are never recorded."),
+        .differs("ON returns an error: the accesses of all connections are recorded."),
     client("client|reply", 3, "3.2.0", "Control whether this connection receives replies.")
         .needs(Permission::Token)
         .with(&[Property::NoMulti])
@@ -107,10 +107,11 @@ pub(super) const CLUSTER: &[Spec] = &[
 
 pub(super) const COMMAND: &[Spec] = &[
     server_spec("server", "command|count", 2, "2.8.13", "Get the number of commands."),
-    server_spec("server", "command|docs", -2, "7.0.0", "Get the documentation of commands."),
+    server_spec("server", "command|docs", -2, "7.0.0", "Get the documentation of commands.")
+        .differs("Arguments are not described, and the history is empty."),
     server_spec("server", "command|getkeys", -4, "2.8.13", "Extract the keys from a command.")
         .with(&[Property::UnlimitedArgs])
-        .differs("Also works for Redis 7.0 commands that Quorate does not support."),
+        .differs("Also works for Redis 7.4 commands that Quorate does not support."),
     server_spec(
         "server",
         "command|getkeysandflags",
@@ -127,7 +128,8 @@ pub(super) const COMMAND: &[Spec] = &[
 
 pub(super) const CONFIG: &[Spec] = &[
     server_spec("server", "config|get", -3, "2.0.0", "Get the settings that match patterns.")
-        .needs(Permission::Token),
+        .needs(Permission::Token)
+        .differs("The pattern `*` omits `databases`. Request it by name."),
     Spec::help("server", "config|help", "5.0.0"),
     server_spec("server", "config|resetstat", 2, "2.0.0", "Reset the statistics of INFO."),
     server_spec("server", "config|set", -4, "2.0.0", "Change settings.").differs(
@@ -138,8 +140,29 @@ pub(super) const CONFIG: &[Spec] = &[
 ];
 
 pub(super) const FUNCTION: &[Spec] = &[
-    server_spec("scripting", "function|flush", -2, "7.0.0", "Delete all functions."),
-    server_spec("scripting", "function|list", -2, "7.0.0", "List the functions.").needs(Permission::Token),
+    server_spec("scripting", "function|delete", 3, "7.0.0", "Delete a library and its functions.")
+        .differs("On the cluster port, deleting a missing library succeeds."),
+    server_spec("scripting", "function|dump", 2, "7.0.0", "Serialize all libraries.").needs(Permission::Data),
+    server_spec("scripting", "function|flush", -2, "7.0.0", "Delete all libraries."),
+    Spec::help("scripting", "function|help", "7.0.0"),
+    server_spec("scripting", "function|kill", 2, "7.0.0", "Stop the running function.")
+        .differs("Always returns NOTBUSY: a function is stopped automatically after 3 seconds."),
+    server_spec("scripting", "function|list", -2, "7.0.0", "List the libraries and their functions.")
+        .needs(Permission::Data),
+    server_spec("scripting", "function|load", -3, "7.0.0", "Load a library.").differs(
+        "On the cluster port, loading the same code again succeeds. Invalid code is reported before an \
+         existing library. The error for an unknown option quotes its first 128 bytes, untrimmed.",
+    ),
+    server_spec(
+        "scripting",
+        "function|restore",
+        -3,
+        "7.0.0",
+        "Load the libraries of a FUNCTION DUMP payload.",
+    ),
+    server_spec("scripting", "function|stats", 2, "7.0.0", "Count the libraries and functions.")
+        .needs(Permission::Data)
+        .differs("running_script is always null: functions do not block the server."),
 ];
 
 pub(super) const SCRIPT: &[Spec] = &[

@@ -11,6 +11,7 @@ mod queues;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 
+use quorate_checker::hash_field::{self, FieldReply};
 use quorate_checker::history::{Consistency, Expect, Expires, Input, Outcome, Output, Seen};
 use quorate_test_resp::{Connection, Value, push_command};
 use tokio::time::{Instant, timeout_at};
@@ -46,7 +47,9 @@ impl RespClient {
 
     /// Executes one operation at one node, following redirections but without retries.
     pub async fn execute(&mut self, node: SocketAddr, key: &str, input: &Input) -> OperationResult {
-        let Some(args) = command_args(key, input) else {
+        let is_field = hash_field::split(key).is_some();
+        let args = if is_field { hash_field::command(key, input) } else { command_args(key, input) };
+        let Some(args) = args else {
             return classify(input, Err(SendError::NotSent("no such command".into())));
         };
         let deadline = Instant::now() + OPERATION_TIMEOUT;
@@ -55,6 +58,7 @@ impl RespClient {
             let reply = self.send(node, &args, deadline).await;
             match moved(&reply) {
                 Some(target) => node = target,
+                None if is_field => return classify_with(field_output, input, reply),
                 None => return classify(input, reply),
             }
         }
@@ -152,6 +156,14 @@ fn moved(reply: &Result<Value, SendError>) -> Option<SocketAddr> {
 }
 
 fn classify(input: &Input, reply: Result<Value, SendError>) -> OperationResult {
+    classify_with(output, input, reply)
+}
+
+fn classify_with(
+    output: fn(&Input, &Value) -> Option<Output>,
+    input: &Input,
+    reply: Result<Value, SendError>,
+) -> OperationResult {
     let is_read = matches!(input, Input::Get(_));
     let certain = |unknown: bool| if unknown && !is_read { Outcome::Unknown } else { Outcome::Fail };
     let (outcome, output, error) = match reply {
@@ -172,6 +184,18 @@ fn classify(input: &Input, reply: Result<Value, SendError>) -> OperationResult {
         group: None,
         error,
     }
+}
+
+/// Like [`output`], for an operation on a hash field.
+fn field_output(input: &Input, reply: &Value) -> Option<Output> {
+    let reply = match reply {
+        Value::Null => FieldReply::Null,
+        Value::Bulk(_) => FieldReply::Text(reply.bulk_text()?.to_owned()),
+        Value::Integer(number) => FieldReply::Integer(*number),
+        Value::Array(replies) if replies.len() == 1 => return field_output(input, &replies[0]),
+        _ => return None,
+    };
+    hash_field::output(input, reply)
 }
 
 /// The operation's output, if the reply is a definite result.

@@ -50,6 +50,7 @@ pub(super) fn of(kind: Kind, shared: &Arc<Shared>) -> Box<dyn Script> {
         Kind::Set => Box::new(set::Set::new(shared)),
         Kind::Append => Box::<append::Append>::default(),
         Kind::Ttl => Box::<ttl::Ttl>::default(),
+        Kind::Field => Box::new(ttl::Ttl::on_hash_fields()),
         Kind::Lease => Box::<lease::Lease>::default(),
         Kind::Batch => Box::<batch::Batch>::default(),
         Kind::Bursts => Box::new(bursts::Bursts),

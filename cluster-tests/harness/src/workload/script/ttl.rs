@@ -1,5 +1,5 @@
 //! The TTL workload, with TTLs from 50 ms to 5 s. Keys are read just before and after their deadlines, by the
-//! client that set them and by all others.
+//! client that set them and by all others. The `field` workload does the same with the fields of a hash.
 
 use std::time::Duration;
 
@@ -33,6 +33,7 @@ const DEADLINES_MAX: usize = 6;
 /// The TTL script.
 #[derive(Debug, Default)]
 pub(super) struct Ttl {
+    uses_hash_fields: bool,
     seen: LastSeen,
     deadlines: Vec<Deadline>,
 }
@@ -61,7 +62,7 @@ impl Script for Ttl {
             Some((_, near)) if near - now < WAIT_NS_MAX => Step::Wait(Duration::from_nanos(near - now)),
             _ if self.deadlines.len() < DEADLINES_MAX => self.random_step(sampler),
             _ if sampler.percent(80) => Step::Wait(POLL_PAUSE),
-            _ => Step::One(sampler.key(Kind::Ttl, KEYS), Input::Get(sampler.consistency())),
+            _ => Step::One(self.key(sampler), Input::Get(sampler.consistency())),
         }
     }
 
@@ -69,6 +70,12 @@ impl Script for Ttl {
         self.seen.learn(done);
         let left_ms = match (done.expires, done.input.ttl_ms()) {
             (Expires::In(left_ms), _) => Some(left_ms),
+            // The Redis protocol reports no expiry, but an acknowledged write has set its own TTL.
+            (Expires::Unreported, ttl_ms)
+                if self.uses_hash_fields && matches!(done.output, Some(Output::Written { .. })) =>
+            {
+                ttl_ms
+            }
             // The response was lost. If the write was applied, the key expires after this TTL.
             (Expires::Unreported, Some(ttl_ms)) if done.outcome == Outcome::Unknown => Some(ttl_ms),
             (Expires::Never, _) => None,
@@ -85,6 +92,14 @@ impl Script for Ttl {
 }
 
 impl Ttl {
+    pub(super) fn on_hash_fields() -> Self {
+        Self { uses_hash_fields: true, ..Self::default() }
+    }
+
+    fn key(&self, sampler: &mut Sampler) -> String {
+        sampler.key(if self.uses_hash_fields { Kind::Field } else { Kind::Ttl }, KEYS)
+    }
+
     /// Once a key was seen absent, polls it only briefly, to check that it does not reappear.
     fn seen_gone(&mut self, done: &Operation) {
         let gone = matches!(done.output, Some(Output::Read(None) | Output::Missing));
@@ -95,7 +110,7 @@ impl Ttl {
 
     fn random_step(&self, sampler: &mut Sampler) -> Step {
         let again = if sampler.percent(30) { self.seen.key() } else { None };
-        let key = again.unwrap_or_else(|| sampler.key(Kind::Ttl, KEYS));
+        let key = again.unwrap_or_else(|| self.key(sampler));
         let ttl_ms = sampler.log_between(TTL_MS_MIN, TTL_MS_MAX);
         let input = match sampler.below(100) {
             0..40 => Input::Set { value: sampler.value(), ttl_ms: Some(ttl_ms) },

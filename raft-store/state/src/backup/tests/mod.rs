@@ -127,7 +127,9 @@ proptest! {
             let Lookup::Hit(new) = new else { return Err(TestCaseError::fail(format!("{key:?} is missing"))) };
             // The latest deadline of all is the same at any time.
             let left = |deadline: Option<u64>, now_ms: u64| deadline.map(|deadline| (deadline - now_ms).min(1 << 47));
-            prop_assert_eq!((&new.value, &new.content, new.len), (&old.value, &old.content, old.len));
+            let mut content = old.content.clone();
+            content.shift_field_deadlines(restored.time_ms() as i64 - map.time_ms() as i64);
+            prop_assert_eq!((&new.value, &new.content, new.len), (&old.value, &content, old.len));
             prop_assert_eq!(left(new.deadline, restored.time_ms()), left(old.deadline, map.time_ms()));
             prop_assert!(new.version > old.version);
         }

@@ -143,12 +143,12 @@ mod tests {
         for field in 0..5_000 {
             dict.insert(format!("field{field}").as_bytes(), &[b'x'; 100]);
         }
-        let old = Value::from(Collection::Hash(dict.clone()));
+        let old = Value::from(Collection::Hash(dict.clone().into()));
         for field in (0..5_000).step_by(25) {
             dict.insert(format!("field{field}").as_bytes(), b"changed");
             dict.insert(format!("added{field}").as_bytes(), b"added");
         }
-        let new = Value::from(Collection::Hash(dict));
+        let new = Value::from(Collection::Hash(dict.into()));
         let chunks: Vec<Bytes> = ValueWriter::changes(&old, new.clone(), 1_000).collect();
         assert!(chunks.iter().map(Bytes::len).sum::<usize>() < new.stored_bytes() / 10);
         let mut assembler = ValueAssembler::changing(old);

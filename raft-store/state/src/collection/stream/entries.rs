@@ -297,7 +297,11 @@ fn xrevrange(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget
 /// Returns up to `count` entries after an ID. A count of 0 means no limit.
 fn xread(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
     let [after, count] = exactly(arguments)?;
-    let first = id(after)?.next().map_or(stream.len(), |next| stream.index_of(next));
+    let first = if after == "+" {
+        stream.len().saturating_sub(1)
+    } else {
+        id(after)?.next().map_or(stream.len(), |next| stream.index_of(next))
+    };
     entry_replies(stream.iter_from(first).take(parse_count(count)?), budget).map(CollectionReply::List)
 }
 

@@ -147,9 +147,14 @@ impl GroupTables {
         Some(self.view(row)).filter(|group| group.name == name)
     }
 
+    /// Returns the groups in the order of their IDs.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = ConsumerGroup<'_>> {
+        self.list(Table::Groups).iter().map(move |row| self.view(row))
+    }
+
     /// Returns the groups in the order of their names.
     pub(crate) fn sorted(&self) -> Vec<ConsumerGroup<'_>> {
-        let mut groups: Vec<_> = self.list(Table::Groups).iter().map(|row| self.view(row)).collect();
+        let mut groups: Vec<_> = self.iter().collect();
         groups.sort_unstable_by_key(|group| group.name);
         groups
     }

@@ -1,5 +1,6 @@
 //! The stream data structure: entries in ID order, and consumer groups.
 
+pub(super) mod delete;
 pub(super) mod entries;
 pub(crate) mod group_tables;
 pub(super) mod groups;

@@ -5,8 +5,8 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use crate::collection::arguments::{
-    Sampler, count_and_option, double, exactly, integer, is_keyword, parse_index_range, parse_score_bound,
-    positive, redis_error, syntax_error,
+    Sampler, arity_error, count_and_option, double, exactly, integer, is_keyword, parse_index_range,
+    parse_score_bound, positive, redis_error, syntax_error,
 };
 use crate::collection::dict::Update;
 use crate::collection::dispatch::{CollectionCommand, CommandResult, Handler};
@@ -237,13 +237,32 @@ fn zlexcount(set: &SortedSet, arguments: &[Bytes], _: &mut ReplyBudget) -> Comma
 }
 
 fn zrank(set: &SortedSet, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
-    let [member] = exactly(arguments)?;
-    Ok(set.rank(member).map_or(CollectionReply::Null, CollectionReply::count))
+    rank_reply(set, arguments, "zrank", |rank| rank)
 }
 
 fn zrevrank(set: &SortedSet, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
-    let [member] = exactly(arguments)?;
-    Ok(set.rank(member).map_or(CollectionReply::Null, |rank| CollectionReply::count(set.len() - 1 - rank)))
+    rank_reply(set, arguments, "zrevrank", |rank| set.len() - 1 - rank)
+}
+
+/// `member [WITHSCORE]`. `in_order` converts the ascending rank to the order of the command.
+fn rank_reply(
+    set: &SortedSet,
+    arguments: &[Bytes],
+    command: &str,
+    in_order: impl Fn(usize) -> usize,
+) -> CommandResult {
+    let rank = |member: &[u8]| set.rank(member).map(|rank| CollectionReply::count(in_order(rank)));
+    match arguments {
+        [member] => Ok(rank(member).unwrap_or(CollectionReply::Null)),
+        [member, option] if is_keyword(option, "withscore") => {
+            Ok(match rank(member).zip(set.score(member)) {
+                Some((rank, score)) => CollectionReply::List(vec![rank, CollectionReply::Double(score)]),
+                None => CollectionReply::NullArray,
+            })
+        }
+        [_, _] => Err(syntax_error()),
+        _ => Err(arity_error(command)),
+    }
 }
 
 /// Whether a sorted set range is given by rank, by score or lexicographically.

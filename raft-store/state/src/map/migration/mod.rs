@@ -70,6 +70,7 @@ impl CopiedKey {
             let times =
                 [&mut entry.created_ms, &mut entry.modified_ms].into_iter().chain(&mut entry.deadline);
             times.for_each(|time_ms| *time_ms = time_ms.saturating_add_signed(by_ms));
+            entry.content.shift_field_deadlines(by_ms);
         }
         self
     }

@@ -102,11 +102,11 @@ impl Model {
             Some(_) => return Err(Rejection::WrongType),
         };
         let mut after = before.clone();
-        let reply = c.call.execute(&mut after, &mut ReplyBudget::default())?;
+        let reply = c.call.at(self.time_ms).execute(&mut after, &mut ReplyBudget::default())?;
         if after.is_empty() && old.is_some() {
             self.remove(&c.key);
             self.version += 1;
-        } else if !after.is_unchanged_since(&before.fingerprint()) {
+        } else if !after.is_empty() && !after.is_unchanged_since(&before.fingerprint()) {
             let deadline = old.as_ref().map_or_else(|| self.default_deadline(&c.key), |old| old.deadline);
             let created_ms = old.map_or(self.time_ms, |old| old.created_ms);
             let (value, content) = (Bytes::new(), Content::Collection(after));

@@ -12,6 +12,7 @@ use super::{Entry, Lookup, MapStats, Position, SlotSet, TtlPolicies, ValuePart, 
 use crate::command::*;
 
 mod collections;
+mod field_expiry;
 mod import;
 mod invalidation;
 mod migration;
@@ -92,6 +93,7 @@ impl Model {
             _ => 1,
         };
         self.remove_expired(commands.iter().map(weight).sum());
+        self.expire_all_fields();
         Replies { time_ms: self.time_ms, replies }
     }
 
@@ -105,7 +107,7 @@ impl Model {
 
     pub(super) fn next_deadline(&self) -> Option<u64> {
         let unlocked = self.entries.iter().filter(|(key, _)| !self.is_locked(key));
-        unlocked.filter_map(|(_, entry)| entry.deadline).min()
+        unlocked.flat_map(|(key, entry)| [entry.deadline, self.field_deadline(key)]).flatten().min()
     }
 
     pub(super) fn stats(&self) -> MapStats {
@@ -163,6 +165,9 @@ impl Model {
         if self.blocks(command) {
             return Err(Rejection::Locked);
         }
+        for key in command.keys() {
+            self.expire_fields(key);
+        }
         if let Command::Decide(c) = command {
             self.check_can_commit(c.id, c.start_ms)?;
         }
@@ -175,6 +180,14 @@ impl Model {
         match command {
             Command::Set(c) => self.set(c),
             Command::Delete(c) => self.delete(c),
+            Command::CompareAndSet(c) => {
+                self.compare_value(&c.set.key, c.set.condition, &c.only)?;
+                self.set(&c.set)
+            }
+            Command::CompareAndDelete(c) => {
+                self.compare_value(&c.key, Condition::None, &c.only)?;
+                self.delete(&Delete { key: c.key.clone(), condition: Condition::None })
+            }
             Command::Touch(c) => self.deadline(&c.key, c.condition, Some(self.after(c.ttl_ms))),
             Command::Persist(c) => self.deadline(&c.key, c.condition, None),
             Command::Incr(c) => self.incr(c),
@@ -459,7 +472,11 @@ fn bytes_of(key: &Key, entry: &Entry) -> u64 {
         later => varint(later),
     };
     let deadline_len = entry.deadline.map_or(0, |deadline| varint(deadline.wrapping_sub(entry.modified_ms)));
-    let numbers_len = varint(entry.version) + varint(entry.created_ms) + modified_len + deadline_len;
+    let field_deadline = field_expiry::field_deadlines(entry).first().map(|(deadline, _)| *deadline);
+    let fields_len = field_deadline
+        .map_or(0, |deadline| varint(deadline) + key_len + FIELD_DEADLINE_OVERHEAD_BYTES as usize);
+    let numbers_len =
+        varint(entry.version) + varint(entry.created_ms) + modified_len + deadline_len + fields_len;
     let record_len = 1
         + namespace_len
         + varint(key_len as u64)

@@ -12,6 +12,17 @@ impl Model {
         Ok((old, bytes))
     }
 
+    pub(super) fn compare_value(
+        &self,
+        key: &Key,
+        condition: Condition,
+        only: &ValueCondition,
+    ) -> Result<(), Rejection> {
+        let old = self.current_string(key, condition)?.map(decompressed);
+        let is_equal = old.is_some_and(|old| old.value == only.operand);
+        if is_equal == only.must_equal { Ok(()) } else { Err(Rejection::ConditionNotMet) }
+    }
+
     pub(super) fn edit_bit_fields(&mut self, c: &EditBitFields) -> Result<Reply, Rejection> {
         let (old, before) = self.entry_and_bytes(&c.key)?;
         let mut bytes = before.clone();

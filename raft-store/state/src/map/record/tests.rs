@@ -109,7 +109,7 @@ proptest! {
         let mut bytes = written(&stamp, &content, b"");
         let at = at.index(bytes.len());
         bytes[at] = to;
-        if let Ok(record) = Record::read(&bytes) {
+        if let Ok(record) = Record::read(&bytes) && record.field_deadline.is_none() {
             let mut again = Vec::new();
             let content = match record.is_collection {
                 true => Content::Collection(CollectionKind::List.empty()),

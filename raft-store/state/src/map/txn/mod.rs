@@ -588,8 +588,15 @@ impl KeyView<'_> {
     /// when that was prepared. This is the case if the transaction writes the key or keeps it from expiring.
     pub fn undecided_since(&self, key: &Key, now_ms: u64) -> Option<u64> {
         let lock = self.txns.key_lock(KeyLocation::of(key))?;
-        let passed_deadline =
-            || self.keyspace.stored(KeyLocation::of(key))?.deadline.filter(|deadline| *deadline <= now_ms);
+        let passed_deadline = || {
+            let record = self.keyspace.find(KeyLocation::of(key))?.record;
+            record
+                .stamp
+                .deadline
+                .into_iter()
+                .chain(record.field_deadline)
+                .find(|deadline| *deadline <= now_ms)
+        };
         (lock.is_hidden || lock.is_present && passed_deadline().is_some()).then_some(lock.since_ms)
     }
 }

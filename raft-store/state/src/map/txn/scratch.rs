@@ -51,6 +51,14 @@ fn add_read(keyspace: &mut Keyspace, key: &Key, entry: &Entry) {
     keyspace.put_entry(KeyLocation::of(key), entry.clone(), false, false);
 }
 
+/// Converts the field deadlines of a hash that was read at `read_ms` to a dry run's clock. No field is due afterwards,
+/// because the commit is valid only if none has expired.
+fn convert_field_deadlines(content: &mut Content, read_ms: u64, now_ms: u64) {
+    if let Some(first) = content.field_deadline() {
+        content.shift_field_deadlines(now_ms.wrapping_sub(read_ms.min(first.saturating_sub(1))) as i64);
+    }
+}
+
 /// A dry run of commands on entries that were read beforehand, possibly from several groups. All times are on
 /// one frozen clock.
 #[derive(Debug)]
@@ -66,6 +74,8 @@ pub struct DryRun {
     charged: BTreeMap<Key, usize>,
     /// The collections that were added without their elements, and have not been deleted since.
     omitted: BTreeSet<Key>,
+    /// The group time at which each of those was read.
+    omitted_read_ms: BTreeMap<Key, u64>,
     /// The event names given by [`Self::name_store`], by the index in `executed` of the store's last command.
     store_names: BTreeMap<usize, &'static str>,
     /// The index of the first keyspace event of each of the last two commands.
@@ -84,6 +94,7 @@ impl DryRun {
             executed: Vec::new(),
             charged: BTreeMap::new(),
             omitted: BTreeSet::new(),
+            omitted_read_ms: BTreeMap::new(),
             store_names: BTreeMap::new(),
             first_events: [0; 2],
         }
@@ -132,8 +143,10 @@ impl DryRun {
             entry.deadline = entry.deadline.map(|deadline| shifted(deadline).min(DEADLINE_MS_MAX));
             entry.modified_ms = shifted(entry.modified_ms).min(now_ms);
             entry.created_ms = shifted(entry.created_ms).min(entry.modified_ms);
+            convert_field_deadlines(&mut entry.content, read_ms, now_ms);
             add_read(&mut self.map.keyspace, key, entry);
             if entry.is_omitted() {
+                self.omitted_read_ms.insert(key.clone(), read_ms);
                 self.omitted.insert(key.clone());
             }
         }
@@ -156,7 +169,10 @@ impl DryRun {
     }
 
     /// Supplies the value of an omitted key, and executes the recorded commands on it.
-    pub fn fill(&mut self, key: &Key, full: Option<Entry>) {
+    pub fn fill(&mut self, key: &Key, mut full: Option<Entry>) {
+        if let (Some(full), Some(read_ms)) = (&mut full, self.omitted_read_ms.get(key)) {
+            convert_field_deadlines(&mut full.content, *read_ms, self.time_ms());
+        }
         if let Some(read) = self.read.get_mut(key) {
             *read = read.take().zip(full).map(|(entry, Entry { value, len, content, .. })| Entry {
                 value,
@@ -179,6 +195,8 @@ impl DryRun {
         self.map.budget = ReplyBudget::without_work_limit();
         self.first_events = [self.first_events[1], self.map.events.recorded().len()];
         let reply = command.apply(None, &mut self.map);
+        // `RESTORE` may write fields that are already due, and reads do not remove those.
+        self.map.expire_fields_of(command);
         for key in command.keys() {
             if self.is_omitted(key) && self.entry(key, &ValuePart::Metadata).is_none() {
                 self.omitted.remove(key);
@@ -349,7 +367,7 @@ impl DryRun {
             }
             match done.get(key) {
                 Some(Some(done))
-                    if is_cheaper(done, &change)
+                    if (is_cheaper(done, &change) || moves_field_deadlines(&change))
                         && budget.charge_growth(self.charged.get(key).copied().unwrap_or(0)).is_ok() =>
                 {
                     commands.extend(done.iter().copied().cloned());
@@ -397,7 +415,8 @@ impl DryRun {
         if !self.map.keyspace.is_lock(at) {
             return None;
         }
-        let Entry { value, content, deadline, .. } = self.map.keyspace.stored(at)?;
+        let Entry { value, mut content, deadline, .. } = self.map.keyspace.stored(at)?;
+        content.shift_field_deadlines(-self.time_ms().cast_signed());
         let expiry = Expiry::AfterMs(deadline?.saturating_sub(self.time_ms()));
         Some(Command::Set(Set { key: key.clone(), value, content, expiry, condition: Condition::Absent }))
     }
@@ -408,7 +427,7 @@ impl DryRun {
         if after.as_ref().map(|entry| entry.version) == before.map(|entry| entry.version) {
             return None;
         }
-        let Some(Entry { value, content, deadline, .. }) = after else {
+        let Some(Entry { value, mut content, deadline, .. }) = after else {
             return Some(Command::Delete(Delete { key, condition }));
         };
         let left_ms = deadline.map(|deadline| deadline.saturating_sub(self.time_ms()));
@@ -423,6 +442,7 @@ impl DryRun {
             !is_large && before.value == value && before.content == content
         };
         let is_same = !has_same_deadline && before.is_some_and(is_value);
+        content.shift_field_deadlines(-self.time_ms().cast_signed());
         Some(match left_ms {
             Some(ttl_ms) if is_same => Command::Touch(Touch { key, ttl_ms, condition }),
             None if is_same => Command::Persist(Persist { key, condition }),
@@ -472,6 +492,12 @@ fn is_cheaper(commands: &[&Command], result: &Command) -> bool {
     let bytes: usize = commands.iter().map(|command| command.bytes()).sum();
     let weight = if bytes > chunk_bytes() { 2 } else { 1 };
     matches!(result, Command::Set(_)) && weight * bytes < result.bytes()
+}
+
+/// Returns whether writing a result would shift field deadlines by the delay until it is applied. The fields of a hash
+/// that is updated constantly would then never expire.
+fn moves_field_deadlines(result: &Command) -> bool {
+    matches!(result, Command::Set(set) if set.content.field_deadline().is_some())
 }
 
 fn empty(time_ms: u64, ttl_policies: TtlPolicies) -> TtlMap {

@@ -163,6 +163,8 @@ impl KeyEvents {
         let generic = EventClass::Generic;
         match command {
             Command::Set(set) => self.emit_set(set),
+            Command::CompareAndSet(compare) => self.emit_set(&compare.set),
+            Command::CompareAndDelete(delete) => self.emit(&delete.key, generic, "del"),
             Command::Append(append) => self.emit(&append.key, EventClass::String, "append"),
             Command::SetRange(range) if range.offset == SetRange::AT_END => {
                 self.emit(&range.key, EventClass::String, "append");
@@ -199,6 +201,11 @@ impl KeyEvents {
             Command::OnCollection(on) => {
                 let class = EventClass::Collection(on.call.command.kind());
                 if let Some(name) = event_name(&on.call) {
+                    self.emit(&on.key, class, name);
+                }
+                if matches!(on.call.command.name, "hexpire" | "hgetex" | "hsetex")
+                    && let Some(name) = on.call.field_expiry_event()
+                {
                     self.emit(&on.key, class, name);
                 }
                 if keys.visible(KeyLocation::of(&on.key)).is_none() {
@@ -240,10 +247,13 @@ impl KeyEvents {
 /// Returns Redis's event name for a collection command, or `None` if it emits no event.
 fn event_name(call: &CollectionCall) -> Option<&'static str> {
     Some(match call.command.name {
-        "hmset" | "hsetnx" => "hset",
+        "hmset" | "hsetnx" | "hsetex" => "hset",
+        "hgetdel" => "hdel",
+        "hexpire" | "hgetex" => return None,
         "lpushx" => "lpush",
         "rpushx" => "rpush",
         "zincrby" => "zincr",
+        "xdelex" | "xackdel" => "xdel",
         "xreadgroup" | "xclaim" | "xautoclaim" | "xack" => return None,
         "xgroup" => match &call.arguments.first()?.to_ascii_lowercase()[..] {
             b"create" => "xgroup-create",

@@ -6,7 +6,7 @@ use super::*;
 
 fn read(value_type: u8, payload: Vec<u8>) -> Result<usize, DecodeError> {
     assert!(payload.len() < 2 << 20, "{} bytes", payload.len());
-    match RdbValue::read(value_type, &mut Decoder::new(payload.into()))? {
+    match RdbValue::read(value_type, false, &mut Decoder::new(payload.into()), RESTORE_EXPANSION_MAX)? {
         RdbValue::String(value) => Ok(value.len()),
         RdbValue::Collection(collection) => Ok(collection.len()),
     }
@@ -132,6 +132,7 @@ fn an_imported_collection_may_exceed_the_largest_string() {
 #[test]
 fn an_imported_value_expands_in_proportion_to_its_size() {
     let stream = [shared_field_name(2000, 100_000), vec![0]].concat();
-    let read = RdbValue::read_with_fields(value_type::STREAM, false, &mut Decoder::new(stream.into()));
+    let read =
+        RdbValue::read(value_type::STREAM, false, &mut Decoder::new(stream.into()), IMPORT_EXPANSION_MAX);
     assert_eq!(read.map(|_| 0), TOO_LARGE);
 }

@@ -1,5 +1,6 @@
 //! RDB tests: payloads from real Redis servers, and round trips.
 
+mod current_servers;
 mod decompression_bombs;
 
 use super::*;
@@ -121,7 +122,7 @@ fn loads_older_and_newer_encodings() {
     ] {
         let mut input = Decoder::new(bytes(value));
         let value_type = input.u8().unwrap();
-        match RdbValue::read(value_type, &mut input) {
+        match RdbValue::read(value_type, false, &mut input, RESTORE_EXPANSION_MAX) {
             Ok(value) => assert_eq!(format_value(value), expected),
             Err(error) => assert!(expected.is_empty(), "{expected}: {error}"),
         }

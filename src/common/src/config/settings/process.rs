@@ -79,7 +79,7 @@ pub(super) const LOG_KEYS: Setting = Setting {
     name: "log-keys",
     value: "yes|no",
     default: Some("no"),
-    help: "Include the key in slow log entries; values are never logged",
+    help: "Write the keys of slow operations to the log; values are never logged",
     apply: |s, t| assign(&mut s.node.log_keys, yes_no(t)),
 };
 pub(super) const THREADS: Setting = Setting {

@@ -53,6 +53,7 @@ impl Disk {
             quiesce_after: Duration::ZERO,
             group_commit: Arc::default(),
             key_events: Arc::default(),
+            key_stats: Arc::default(),
             changes: Arc::default(),
             manual_repairs: Arc::default(),
         };

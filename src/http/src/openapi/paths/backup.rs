@@ -47,6 +47,13 @@ pub(super) fn add(document: &mut Document) {
         .errors(&[BadKey, Conflict, InvalidValue, QuotaExceeded, DiskFull, UnknownNamespace])
         .errors(BODY_ERRORS);
     document.add("post", "/v1/import/{ns}/chunks", chunk);
+    let functions = base_operation("importFunctions", "Load or delete function libraries")
+        .description("Executes the Redis command `FUNCTION`. The body is its arguments, each preceded by its length as a varint.")
+        .optional_body(bytes())
+        .response(204, "The command succeeded", &[], json!({}))
+        .errors(&[InvalidValue, QuotaExceeded, UnknownNamespace])
+        .errors(BODY_ERRORS);
+    document.add("post", "/v1/import/{ns}/functions", functions);
 }
 
 fn schedule(document: &mut Document) {

@@ -1,7 +1,7 @@
 //! OpenAPI operations for `/v1/cluster`, its nodes, and `/v1/operations`.
 
 use quorate_common::api_types::{
-    ClusterView, HistoryView, NodeView, Operation, RebalanceSettings, RebalanceView,
+    ClusterView, HistoryView, KeyReport, NodeView, Operation, RebalanceSettings, RebalanceView,
 };
 use quorate_common::error::ErrorKind::{
     Conflict, InvalidValue, OperationRunning, UnknownNode, UnknownOperation, WouldLoseQuorum,
@@ -13,7 +13,7 @@ use crate::handlers::operations::Operations;
 use crate::openapi::document::Document;
 use crate::openapi::headers::LOCATION;
 use crate::openapi::operation_builder::OperationSpec;
-use crate::openapi::parameters::{REPLICATION_FACTOR, TIMEOUT, WAIT};
+use crate::openapi::parameters::{REPLICATION_FACTOR, TIMEOUT, TOP, WAIT};
 use crate::openapi::problems::{ADMIN_ERRORS, BODY_ERRORS};
 
 const TAG: &str = "cluster";
@@ -28,6 +28,16 @@ pub(super) fn add(document: &mut Document) {
         .description("Each node stores its own history. Unreachable nodes are omitted.")
         .json_response(200, "The metrics per period", &[], history);
     document.add("get", "/v1/cluster/history", past);
+    let report = document.schema::<KeyReport>();
+    let hot = admin(TAG, "showHotKeys", "List the keys with the most recent reads and writes")
+        .params(&[&TOP])
+        .json_response(200, "The hottest keys of all namespaces", &[], report.clone());
+    document.add("get", "/v1/cluster/hot-keys", hot);
+    let big = admin(TAG, "showBigKeys", "List the keys that use the most memory")
+        .description("Scans all keys. Shortly before the timeout, returns the keys found so far.")
+        .params(&[&TOP])
+        .json_response(200, "The biggest keys of all namespaces", &[], report);
+    document.add("get", "/v1/cluster/big-keys", big);
     init(document);
     rebalancing(document);
     nodes(document);

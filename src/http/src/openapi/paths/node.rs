@@ -5,7 +5,7 @@ use quorate_common::error::ErrorKind::{BadRequest, InvalidValue, NotReady};
 use serde_json::{Value, json};
 
 use super::cluster::admin;
-use crate::handlers::logs::{LogFilterChanged, LogView, SlowView};
+use crate::handlers::logs::{ClusterSlowView, LogFilterChanged, LogView, SlowView};
 use crate::openapi::document::Document;
 use crate::openapi::operation_builder::OperationSpec;
 use crate::openapi::parameters::VERBOSE;
@@ -71,6 +71,11 @@ fn log(document: &mut Document) {
         slow,
     );
     document.add("get", "/v1/slow", slow);
+    let merged = document.schema::<ClusterSlowView>();
+    let all = admin(TAG, "showClusterSlow", "Show the slow logs of all nodes")
+        .description("Each node contributes up to 128 entries. A key is shown only if the token may read it.")
+        .json_response(200, "Recent slow operations, newest first", &[], merged);
+    document.add("get", "/v1/cluster/slow", all);
 }
 
 fn text(media_type: &str) -> Value {

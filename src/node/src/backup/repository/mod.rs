@@ -71,6 +71,9 @@ pub struct BackupHead {
     pub stored_keys: u64,
     /// The namespaces, by the ids that the keys use.
     pub namespaces: BTreeMap<NamespaceId, SavedNamespace>,
+    /// All function libraries, even in an incremental backup.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub libraries: Vec<SavedLibrary>,
     /// The versions of all slots, as sorted ranges that cover each slot once.
     pub versions: Vec<SavedSlots>,
 }
@@ -87,6 +90,17 @@ pub struct SavedSlots {
     pub last: Slot,
     /// The highest version of any entry in these slots.
     pub version: u64,
+}
+
+/// A function library as recorded in a backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct SavedLibrary {
+    /// The namespace that owns the library. It is 0 for the libraries that the numbered databases share.
+    #[cfg_attr(feature = "openapi", schema(value_type = u16, maximum = 65535))]
+    pub namespace: NamespaceId,
+    /// The library's code, in base64.
+    pub code: String,
 }
 
 /// A namespace as recorded in a backup.

@@ -56,6 +56,7 @@ impl Source {
             based_on: since.map(|since| since.id.clone()),
             stored_keys: 0,
             namespaces: BTreeMap::new(),
+            libraries: Vec::new(),
             versions: vec![SavedSlots { first: 0, last: SLOTS - 1, version: self.map.version() }],
         };
         let (mut frames, mut keys) = (vec![BackupFrame::Head(json(&head))], 0);
@@ -204,6 +205,7 @@ fn full_backups_expire_with_their_incrementals() {
             based_on: based_on.map(Into::into),
             stored_keys: 0,
             namespaces: BTreeMap::new(),
+            libraries: Vec::new(),
             versions: Vec::new(),
         },
     };

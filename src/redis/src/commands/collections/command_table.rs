@@ -176,10 +176,10 @@ pub(super) const SORTED_SET: &[DataCommand] = &[
     Spec::new("sorted-set", "zlexcount", 4, READ_FAST, KeyPositions::ONE)
         .docs("2.8.9", "O(log N)", "Count the members in a lexicographical range.")
         .on_collection(),
-    Spec::new("sorted-set", "zrank", 3, READ_FAST, KeyPositions::ONE)
+    Spec::new("sorted-set", "zrank", -3, READ_FAST, KeyPositions::ONE)
         .docs("2.0.0", "O(log N)", "Get the rank of a member, by ascending score.")
         .on_collection(),
-    Spec::new("sorted-set", "zrevrank", 3, READ_FAST, KeyPositions::ONE)
+    Spec::new("sorted-set", "zrevrank", -3, READ_FAST, KeyPositions::ONE)
         .docs("2.0.0", "O(log N)", "Get the rank of a member, by descending score.")
         .on_collection(),
     Spec::new("sorted-set", "zrange", -4, READ, KeyPositions::ONE)

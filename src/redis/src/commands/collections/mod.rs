@@ -6,6 +6,7 @@
 mod blocking;
 mod command_table;
 mod geo;
+mod hash_expiry;
 mod move_element;
 mod scan;
 mod set_ops;
@@ -33,6 +34,7 @@ use crate::protocol::Value;
 pub(super) const FAMILIES: &[&[DataCommand]] = &[
     blocking::COMMANDS,
     command_table::HASH,
+    hash_expiry::COMMANDS,
     command_table::LIST,
     move_element::COMMANDS,
     geo::COMMANDS,
@@ -122,6 +124,9 @@ pub fn to_value(reply: CollectionReply) -> Value {
         CollectionReply::Set(replies) => Value::Set(all(replies)),
         CollectionReply::Map(replies) => Value::Map(pairs(replies)),
         CollectionReply::Pairs(replies) => Value::Pairs(pairs(replies)),
+        CollectionReply::Deadlines(deadlines) => {
+            Value::Array(deadlines.into_iter().map(Value::Int).collect())
+        }
         CollectionReply::Rejected(rejection) => rejected(&rejection),
     }
 }

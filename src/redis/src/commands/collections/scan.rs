@@ -31,7 +31,7 @@ fn scan(name: &str, step: usize, context: &Context, args: &[Bytes]) -> PlanResul
     let ([name_of_key, cursor], options) = at_least(args)?;
     let cursor = parse_cursor(cursor)?;
     let key = key(context, name_of_key)?;
-    let (count, pattern) = match parse_options(options) {
+    let options = match parse_options(name, options) {
         Ok(options) => options,
         // Redis looks up the key before it parses the options.
         Err(error) => {
@@ -43,31 +43,52 @@ fn scan(name: &str, step: usize, context: &Context, args: &[Bytes]) -> PlanResul
             }));
         }
     };
-    let call = call(name, vec![cursor.to_string().into(), count.to_string().into()])?;
-    Ok(plan_read(key, call, move |reply| page_reply(to_value(reply), step, pattern.as_ref())))
+    let call = call(name, vec![cursor.to_string().into(), options.count.to_string().into()])?;
+    Ok(plan_read(key, call, move |reply| page_reply(to_value(reply), step, &options)))
 }
 
-fn parse_options(options: &[Bytes]) -> Result<(usize, Option<Glob>), Value> {
-    let mut count = SCAN_COUNT_DEFAULT;
-    let mut pattern = None;
-    for option in options.chunks(2) {
-        match option {
-            [arg, value] if is_keyword(arg, "count") => count = parse_count(value)?,
-            [arg, value] if is_keyword(arg, "match") => pattern = Some(Glob::try_new(value)?),
+struct ScanOptions {
+    count: usize,
+    pattern: Option<Glob>,
+    no_values: bool,
+}
+
+fn parse_options(name: &str, mut rest: &[Bytes]) -> Result<ScanOptions, Value> {
+    let mut options = ScanOptions { count: SCAN_COUNT_DEFAULT, pattern: None, no_values: false };
+    loop {
+        rest = match rest {
+            [] => return Ok(options),
+            [arg, value, after @ ..] if is_keyword(arg, "count") => {
+                options.count = parse_count(value)?;
+                after
+            }
+            [arg, value, after @ ..] if is_keyword(arg, "match") => {
+                options.pattern = Some(Glob::try_new(value)?);
+                after
+            }
+            [arg, after @ ..] if is_keyword(arg, "novalues") => {
+                if name != "hscan" {
+                    return Err(Value::err("NOVALUES option can only be used in HSCAN"));
+                }
+                options.no_values = true;
+                after
+            }
             _ => return Err(syntax_error()),
-        }
+        };
     }
-    Ok((count, pattern))
 }
 
 /// Keeps the elements of a page that match, and formats scores as strings, as `ZSCAN` does even in RESP3.
-fn page_reply(mut page: Value, step: usize, pattern: Option<&Glob>) -> Value {
+fn page_reply(mut page: Value, step: usize, options: &ScanOptions) -> Value {
     if let Value::Array(page) = &mut page
         && let Some(Value::Array(elements)) = page.get_mut(1)
     {
-        if let Some(pattern) = pattern {
+        if let Some(pattern) = &options.pattern {
             let matches = |element: &[Value]| matches!(element.first(), Some(Value::Bulk(name)) if pattern.matches(name));
             *elements = elements.chunks(step).filter(|element| matches(element)).flatten().cloned().collect();
+        }
+        if options.no_values {
+            *elements = std::mem::take(elements).into_iter().step_by(step).collect();
         }
         for element in elements {
             if let Value::Double(score) = element {

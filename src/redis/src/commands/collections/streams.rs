@@ -21,6 +21,8 @@ use super::{plan, write_reply};
 use crate::plan::{Context, Plan, ReadReplyBuilder, WriteReplyBuilder};
 use crate::protocol::Value;
 
+const XDEL_EVENT: &str = "The keyspace event `xdel` is also sent if only pending entries were removed.";
+
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("stream", "xadd", -5, GROW_FAST, KeyPositions::ONE)
         .docs("5.0.0", "O(1), and O(N) to trim N entries", "Append an entry to a stream.")
@@ -39,6 +41,22 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         .on_collection(),
     Spec::new("stream", "xdel", -3, WRITE_FAST, KeyPositions::ONE)
         .docs("5.0.0", "O(1) for each entry", "Delete entries from a stream.")
+        .on_collection(),
+    Spec::new("stream", "xdelex", -5, WRITE_FAST, KeyPositions::ONE)
+        .docs(
+            "8.2.0",
+            "O(1) for each entry and group",
+            "Delete entries, with a policy for their references in consumer groups.",
+        )
+        .differs(XDEL_EVENT)
+        .on_collection(),
+    Spec::new("stream", "xackdel", -6, WRITE_FAST, KeyPositions::ONE)
+        .docs(
+            "8.2.0",
+            "O(1) for each entry and group",
+            "Acknowledge entries for a consumer group, and delete them.",
+        )
+        .differs(XDEL_EVENT)
         .on_collection(),
     Spec::new("stream", "xtrim", -4, WRITE, KeyPositions::ONE)
         .docs("5.0.0", "O(N) for N entries", "Trim a stream by deleting its oldest entries.")
@@ -72,7 +90,8 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         .docs("5.0.0", "O(1)", "Inspect a stream, its consumer groups and their consumers.")
         .differs(
             "The radix tree fields describe the pages that store the entries. `entries-read` and `lag` are \
-             computed from the stream, so `lag` is always known and exact.",
+             computed from the stream, so `lag` is always known and exact. As in Redis 7.0, consumers have no \
+             `inactive` or `active-time` field.",
         )
         .with_subcommands(&INFO_SUBCOMMANDS)
         .planned_by(|context, args| subcommand(context, args, "xinfo", &INFO_SUBCOMMANDS, &INFO_HELP)),

@@ -105,17 +105,11 @@ fn key_length_is_limited() {
 }
 
 #[test]
-fn accesses_are_not_recorded() {
+fn object_checks_its_arguments_and_has_its_own_help() {
     let mut server = Server::new();
-    let error = |what| format!("(error) ERR {what} is not tracked: accesses to keys are not recorded");
     assert_replies(
         &mut server,
-        &[
-            ("SET k v", "OK"),
-            ("OBJECT IDLETIME k", &error("idle time")),
-            ("OBJECT FREQ k", &error("access frequency")),
-            ("OBJECT IDLETIME", "(error) ERR wrong number of arguments for 'object|idletime' command"),
-        ],
+        &[("OBJECT IDLETIME", "(error) ERR wrong number of arguments for 'object|idletime' command")],
     );
     assert!(format_reply(&server.call("OBJECT HELP")).starts_with("1) OBJECT <subcommand>"));
 }

@@ -67,9 +67,10 @@ fn multi_key_deletes_and_reads_are_planned_per_key() {
 #[test]
 fn reads_fetch_only_what_the_reply_needs() {
     let requested = |line| if let Plan::Read { part, .. } = plan(line) { part } else { panic!("{line}") };
-    for line in ["EXISTS a", "TTL a", "PTTL a", "EXPIRETIME a", "TYPE a", "STRLEN a", "TOUCH a"] {
+    for line in ["EXISTS a", "TTL a", "PTTL a", "EXPIRETIME a", "TYPE a", "STRLEN a"] {
         assert_eq!(requested(line), ValuePart::Metadata, "{line}");
     }
+    assert_eq!(requested("TOUCH a"), ValuePart::UpTo(0));
     assert_eq!(requested("GETRANGE a 1 -2"), ValuePart::Range(IndexRange { start: 1, end: -2 }));
     assert_eq!(requested("GET a"), ValuePart::Full);
 }
@@ -88,6 +89,9 @@ fn write_flag_matches_plan() {
         // These only read if they have no modifying option, or an invalid value.
         let may_read =
             ["bitfield", "georadius", "georadiusbymember", "getex", "restore"].contains(&command.spec.name);
+        // With invalid options, these read the type of the key.
+        let on_fields = ["hexpire", "hexpireat", "hpexpire", "hpexpireat", "hpersist", "hgetdel", "hgetex"];
+        let may_read = may_read || on_fields.contains(&command.spec.name);
         assert_eq!(writes, command.spec.writes() && !may_read, "{}", command.spec.name);
     }
 }
@@ -145,7 +149,7 @@ fn command_names_are_unique_and_case_insensitive() {
         assert_eq!(find(uppercase.as_bytes()).unwrap().spec, command.spec);
         assert_eq!(commands().filter(|other| other.spec.name == command.spec.name).count(), 1);
     }
-    assert!(find(b"fcall").is_none());
+    assert!(find(b"unknown").is_none());
 }
 
 /// In a large `EXEC`, the value may be too large to return. The write was still applied, so the error must be

@@ -53,6 +53,12 @@ fn streams_and_consumer_groups_reply_as_redis() {
     replay(include_str!("transcripts/streams.txt"));
 }
 
+/// Recorded from Redis 8.8, except for `DELIFEQ`, which is from Valkey 9.1.
+#[test]
+fn conditional_writes_and_stream_deletes_reply_as_redis_8() {
+    replay(include_str!("transcripts/conditional_writes.txt"));
+}
+
 #[test]
 fn sort_replies_as_redis() {
     replay(include_str!("transcripts/sort.txt"));
@@ -61,4 +67,9 @@ fn sort_replies_as_redis() {
 #[test]
 fn collections_handle_edge_arguments_as_redis() {
     replay(include_str!("transcripts/collections.txt"));
+}
+
+#[test]
+fn hash_field_expiry_matches_redis() {
+    replay(include_str!("transcripts/hash_expiry.txt"));
 }

@@ -10,7 +10,8 @@ const LONG: Duration = Duration::from_secs(120);
 
 fn execute(code: &str, limit: Duration) -> Result<Value, ScriptFailure> {
     let script = Arc::new(Script::parse(code.as_bytes()).unwrap());
-    let call = ScriptCall { script, keys: Vec::new(), arguments: Vec::new(), is_read_only: false };
+    let call =
+        ScriptCall { script, keys: Vec::new(), arguments: Vec::new(), is_read_only: false, function: None };
     let mut vm = Vm::take(Instant::now() + limit).unwrap();
     let function = vm.compiled(&call.script);
     let result = function.and_then(|function| vm.call(function, &call, ReplyBudget::default()));
@@ -220,4 +221,67 @@ fn cve_2025_46819_oversized_long_bracket_never_reaches_the_lexer() {
         reply("local s = ('='):rep(1e5) return loadstring('return [' .. s .. '[a]' .. s .. ']')()"),
         Value::text("a")
     );
+}
+
+#[test]
+fn library_loading_is_validated_and_limited() {
+    let register = "redis.register_function";
+    for (code, expected) in [
+        ("return {".to_owned(), "Error compiling function: user_function:2:"),
+        ("return 1".to_owned(), "No functions registered"),
+        ("redis.call('ping')".to_owned(), "nonexistent global variable 'call'"),
+        ("while true do end".to_owned(), "FUNCTION LOAD timeout"),
+        (format!("{register}('a-b', function() end)"), "names can only contain"),
+        (format!("for i = 1, 2 do {register}('f', function() end) end"), "already exists in the library"),
+        (
+            format!("{register}{{function_name = 'f', callback = function() end, flags = {{'x'}}}}"),
+            "unknown flag",
+        ),
+    ] {
+        let error = load_library(format!("#!lua name=lib\n{code}").as_bytes()).unwrap_err();
+        assert!(matches!(&error, Value::Error(text) if text.contains(expected)), "{code}: {error:?}");
+    }
+}
+
+#[test]
+fn functions_keep_no_state_between_calls() {
+    let code =
+        b"#!lua name=lib\nlocal n = 0 redis.register_function('Next', function() n = n + 1 return n end)";
+    let library = load_library(code).unwrap();
+    let function = Some(crate::lua::CalledFunction::of(&library.functions["next"]));
+    let script = Arc::new(Script::parse_library(code).unwrap());
+    let call = ScriptCall { script, keys: Vec::new(), arguments: Vec::new(), is_read_only: false, function };
+    let mut vm = Vm::take(Instant::now() + LONG).unwrap();
+    for _ in 0..2 {
+        let result =
+            vm.compiled(&call.script).and_then(|chunk| vm.call(chunk, &call, ReplyBudget::default()));
+        assert!(matches!(result, Ok(Value::Int(1))));
+    }
+}
+
+#[test]
+fn server_is_an_alias_of_redis() {
+    assert_eq!(reply("return server == redis"), Value::Int(1));
+    let library = load_library(b"#!lua name=lib\nserver.register_function('f', function() end)").unwrap();
+    assert!(library.functions.contains_key("f"));
+}
+
+#[test]
+fn os_has_only_a_clock_and_libraries_cannot_read_it_while_loading() {
+    assert_eq!(reply("local start = os.clock() while os.clock() == start do end return 1"), Value::Int(1));
+    assert_eq!(
+        reply("return not (os.execute or os.exit or os.getenv or os.remove or os.time)"),
+        Value::Int(1)
+    );
+    let error = load_library(b"#!lua name=lib\nlocal start = os.clock()").unwrap_err();
+    assert!(matches!(&error, Value::Error(text) if text.contains("global variable 'os'")), "{error:?}");
+}
+
+#[test]
+fn garbage_does_not_discard_compiled_scripts() {
+    let count = SCRIPT_SPARE_BYTES_MAX / 1024;
+    let code =
+        format!("local s, t = ('x'):rep(1024), {{}} for i = 1, {count} do t[i] = i .. s end return #t");
+    assert_eq!(reply(&code), Value::count(count));
+    assert!(!Vm::take(Instant::now() + LONG).unwrap().compiled.is_empty());
 }

@@ -14,7 +14,7 @@ use quorate_node::{Scan, Scope};
 use quorate_redis::commands::glob::Glob;
 use quorate_redis::commands::keys::type_of;
 use quorate_redis::commands::keyspace::{random_key_reply, scan_reply};
-use quorate_redis::plan::{KeyspaceOp, ScanPlan};
+use quorate_redis::plan::{AccessStatistic, KeyspaceOp, ScanPlan};
 use quorate_redis::protocol::Value;
 use quorate_state::command::{Command, Condition, Delete};
 use quorate_state::map::{Position, ValuePart};
@@ -34,6 +34,7 @@ impl Overlay {
             KeyspaceOp::Keys(pattern) => self.matching_keys(&pattern),
             KeyspaceOp::Size => self.count_keys(),
             KeyspaceOp::Random => self.random_key(),
+            KeyspaceOp::Accesses(key, statistic) => self.key_statistic(&key, statistic),
             KeyspaceOp::Flush => self.flush(BTreeSet::from([self.context.namespace])),
             KeyspaceOp::FlushAll => {
                 let counts = self.runtime.block_on(self.node.count(self.scope(), self.deadline));
@@ -42,6 +43,19 @@ impl Overlay {
                 self.flush(namespaces)
             }
         }
+    }
+
+    /// Does not load the key, because that would be an access.
+    fn key_statistic(&mut self, key: &Key, statistic: AccessStatistic) -> Result<Value, Value> {
+        self.check_time().map_err(Value::err)?;
+        let reply = if self.scratch.has(key) {
+            let Some(entry) = self.scratch.entry(key, &ValuePart::Metadata) else { return Ok(Value::Null) };
+            let unchanged_ms = self.scratch.time_ms().saturating_sub(entry.modified_ms);
+            self.runtime.block_on(keyspace::key_statistic(&self.node, key, statistic, unchanged_ms))
+        } else {
+            self.runtime.block_on(keyspace::stored_key_statistic(&self.node, key, statistic, self.deadline))
+        };
+        self.or_fail(reply)
     }
 
     fn scope(&self) -> Scope {

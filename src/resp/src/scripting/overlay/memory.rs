@@ -6,7 +6,7 @@
 
 use quorate_node::Node;
 use quorate_redis::commands::spec::Spec;
-use quorate_redis::lua::{MemoryPolicy, Script};
+use quorate_redis::lua::MemoryPolicy;
 use quorate_redis::protocol::Value;
 
 /// The state of the out-of-memory check during one attempt.
@@ -20,9 +20,9 @@ pub(super) struct MemoryCheck {
 
 impl MemoryCheck {
     /// Checks a script before it starts.
-    pub(super) fn begin_script(&mut self, node: &Node, script: &Script) -> Result<(), Value> {
-        self.is_exempt = script.memory_policy != MemoryPolicy::UntilFirstWrite;
-        if script.memory_policy == MemoryPolicy::Deny { self.require_free_memory(node) } else { Ok(()) }
+    pub(super) fn begin_script(&mut self, node: &Node, policy: MemoryPolicy) -> Result<(), Value> {
+        self.is_exempt = policy != MemoryPolicy::UntilFirstWrite;
+        if policy == MemoryPolicy::Deny { self.require_free_memory(node) } else { Ok(()) }
     }
 
     /// Checks a command that a script calls.
@@ -46,11 +46,15 @@ impl MemoryCheck {
 
     fn require_free_memory(&mut self, node: &Node) -> Result<(), Value> {
         if node.is_out_of_memory() {
-            return Err(Value::Error("OOM command not allowed when used memory > 'maxmemory'.".to_owned()));
+            return Err(out_of_memory());
         }
         self.needs_free_memory = true;
         Ok(())
     }
+}
+
+pub(in crate::scripting) fn out_of_memory() -> Value {
+    Value::Error("OOM command not allowed when used memory > 'maxmemory'.".to_owned())
 }
 
 fn may_grow(spec: &Spec) -> bool {

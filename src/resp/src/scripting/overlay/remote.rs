@@ -24,7 +24,7 @@ impl Overlay {
     pub(super) fn read_part(&mut self, key: &Key, part: &ValuePart) -> Result<Option<Entry>, Value> {
         if self.scratch.is_omitted(key) {
             match part {
-                ValuePart::Metadata => {}
+                ValuePart::Metadata | ValuePart::UpTo(0) => {}
                 ValuePart::Call(call) => {
                     if let Some(entry) = self.need(key, Some(call))? {
                         return Ok(Some(entry));

@@ -48,6 +48,16 @@ pub(super) fn master(call: &Call<'_>) -> Option<(String, u16)> {
     report.master_of(topology.me).map(|master| report.address(master))
 }
 
+/// Returns the lines of `INFO replication` for clients of Redis Cluster, or `None` on the standalone port or if the
+/// topology is unknown.
+pub(super) fn replication_info(call: &Call<'_>) -> Option<Vec<String>> {
+    if call.session.listener_kind == ListenerKind::Standalone {
+        return None;
+    }
+    let topology = call.shared.routes.current(call.node).ok()?;
+    Some(ClusterReport { cluster: String::new(), topology: &topology }.replication_info())
+}
+
 pub(super) async fn run(call: &Call<'_>) -> Result<Value, Value> {
     if call.session.listener_kind == ListenerKind::Standalone {
         return Err(Value::err("This instance has cluster support disabled"));

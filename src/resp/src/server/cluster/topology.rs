@@ -52,6 +52,32 @@ impl ClusterReport<'_> {
         self.topology.health.get(&node).map_or(PeerState::Alive, |sign| sign.state)
     }
 
+    /// Returns the lines of `INFO replication` that describe this node's master or replicas.
+    pub(super) fn replication_info(&self) -> Vec<String> {
+        let me = self.topology.me;
+        let is_up = |node: NodeId| self.state(node) != PeerState::Down;
+        if let Some(master) = self.master_of(me) {
+            let (host, port) = self.address(master);
+            return vec![
+                "role:slave".to_owned(),
+                format!("master_host:{host}"),
+                format!("master_port:{port}"),
+                format!("master_link_status:{}", if is_up(master) { "up" } else { "down" }),
+                "slave_read_only:1".to_owned(),
+                "connected_slaves:0".to_owned(),
+            ];
+        }
+        let nodes = self.topology.nodes.keys().copied();
+        let replicas: Vec<NodeId> =
+            nodes.filter(|&node| self.master_of(node) == Some(me) && is_up(node)).collect();
+        let mut lines = vec!["role:master".to_owned(), format!("connected_slaves:{}", replicas.len())];
+        for (index, node) in replicas.into_iter().enumerate() {
+            let (host, port) = self.address(node);
+            lines.push(format!("slave{index}:ip={host},port={port},state=online"));
+        }
+        lines
+    }
+
     pub(super) fn slots(&self) -> Value {
         let ranges = self.topology.slots.iter().filter_map(|range| {
             let reachable = self.replicas(range).filter(|&node| self.state(node) != PeerState::Down);

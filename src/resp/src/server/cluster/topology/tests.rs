@@ -99,3 +99,18 @@ fn slot_health_follows_leader_state() {
         }
     }
 }
+
+#[test]
+fn replication_info_agrees_with_the_roles() {
+    let info = |me, third| report(&Topology { me, ..topology(third) }).replication_info().join(" ");
+    assert_eq!(
+        info(1, PeerState::Alive),
+        "role:master connected_slaves:1 slave0:ip=h3,port=7370,state=online"
+    );
+    assert_eq!(info(1, PeerState::Down), "role:master connected_slaves:0");
+    assert_eq!(info(2, PeerState::Alive), "role:master connected_slaves:0");
+    assert!(
+        info(3, PeerState::Alive)
+            .starts_with("role:slave master_host:h1 master_port:7370 master_link_status:up")
+    );
+}

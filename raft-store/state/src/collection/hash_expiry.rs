@@ -1,0 +1,177 @@
+//! The hash commands that set, read or remove field deadlines, and `HGETDEL`.
+//!
+//! Their planners parse Redis's options and convert times to TTLs, so the arguments here have fixed positions. An
+//! *expiry* is a TTL in ms, `persist` or `keep`. A TTL of 0 deletes the field. No field is due when a command runs,
+//! because the map removes those first.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use super::arguments::{integer, syntax_error};
+use super::dispatch::{CollectionCommand, CommandResult, Handler};
+use super::hash::value_of;
+use super::{CollectionCall, CollectionReply, Hash};
+use crate::command::Rejection;
+use crate::reply_budget::ReplyBudget;
+
+pub(super) const COMMANDS: &[CollectionCommand] = &[
+    CollectionCommand::new("hexpire", Handler::WriteHash(hexpire)).with_group_time().consuming(),
+    CollectionCommand::new("hgetex", Handler::WriteHash(hgetex)).with_group_time().consuming(),
+    CollectionCommand::new("hsetex", Handler::WriteHash(hsetex)).with_group_time(),
+    CollectionCommand::new("hpersist", Handler::WriteHash(hpersist)).non_growing(),
+    CollectionCommand::new("hgetdel", Handler::WriteHash(hgetdel)).non_growing(),
+    CollectionCommand::new("hdeadlines", Handler::ReadHash(hdeadlines)).with_group_time(),
+];
+
+/// Redis's replies for one field.
+const NO_FIELD: i64 = -2;
+const NO_DEADLINE: i64 = -1;
+const CONDITION_NOT_MET: i64 = 0;
+const CHANGED: i64 = 1;
+const DELETED: i64 = 2;
+
+/// What a command does to the deadline of a field.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum FieldExpiry {
+    Keep,
+    Persist,
+    Delete,
+    AfterMs(u64),
+}
+
+impl FieldExpiry {
+    fn parse(argument: &[u8]) -> Result<Self, Rejection> {
+        Ok(match argument {
+            b"keep" => Self::Keep,
+            b"persist" => Self::Persist,
+            b"0" => Self::Delete,
+            ttl_ms => Self::AfterMs(u64::try_from(integer(ttl_ms)?).map_err(|_| syntax_error())?),
+        })
+    }
+
+    fn apply(self, hash: &mut Hash, field: &[u8], now_ms: u64) {
+        match self {
+            Self::Keep => false,
+            Self::Persist => hash.persist(field),
+            Self::Delete => hash.remove(field),
+            Self::AfterMs(ttl_ms) => hash.set_deadline(field, now_ms.saturating_add(ttl_ms)),
+        };
+    }
+}
+
+impl CollectionCall {
+    /// Returns Redis's keyspace event for what `hexpire`, `hgetex` or `hsetex` does to the deadlines, if there is one.
+    pub(crate) fn field_expiry_event(&self) -> Option<&'static str> {
+        match FieldExpiry::parse(self.arguments.first()?).ok()? {
+            FieldExpiry::Keep => None,
+            FieldExpiry::Persist => (self.command.name == "hgetex").then_some("hpersist"),
+            FieldExpiry::Delete => Some("hdel"),
+            FieldExpiry::AfterMs(_) => Some("hexpire"),
+        }
+    }
+}
+
+/// Splits off the expiry, which is the first argument, and the group time, which is the last.
+fn expiry_and_time(arguments: &[Bytes]) -> Result<(FieldExpiry, &[Bytes], u64), Rejection> {
+    let [expiry, others @ .., now_ms] = arguments else { return Err(syntax_error()) };
+    let now_ms = u64::from_le_bytes(*now_ms.first_chunk().ok_or_else(syntax_error)?);
+    Ok((FieldExpiry::parse(expiry)?, others, now_ms))
+}
+
+/// `hexpire ttl nx|xx|gt|lt|always field …`
+fn hexpire(hash: &mut Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
+    let (expiry, others, now_ms) = expiry_and_time(arguments)?;
+    let (condition, fields) = others.split_first().ok_or_else(syntax_error)?;
+    let (new, done) = match expiry {
+        FieldExpiry::AfterMs(ttl_ms) => (now_ms.saturating_add(ttl_ms), CHANGED),
+        FieldExpiry::Delete => (now_ms, DELETED),
+        FieldExpiry::Keep | FieldExpiry::Persist => return Err(syntax_error()),
+    };
+    let mut replies = Vec::with_capacity(fields.len());
+    for field in fields {
+        let current = hash.deadline(field);
+        let is_allowed = match &condition[..] {
+            b"nx" => current.is_none(),
+            b"xx" => current.is_some(),
+            b"gt" => current.is_some_and(|current| new > current),
+            b"lt" => current.is_none_or(|current| new < current),
+            _ => true,
+        };
+        replies.push(CollectionReply::Int(if !hash.contains(field) {
+            NO_FIELD
+        } else if is_allowed {
+            expiry.apply(hash, field, now_ms);
+            done
+        } else {
+            CONDITION_NOT_MET
+        }));
+    }
+    Ok(CollectionReply::List(replies))
+}
+
+/// `hgetex expiry field …`
+fn hgetex(hash: &mut Hash, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
+    let (expiry, fields, now_ms) = expiry_and_time(arguments)?;
+    get_and_expire(hash, fields, expiry, now_ms, budget)
+}
+
+fn hgetdel(hash: &mut Hash, fields: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
+    get_and_expire(hash, fields, FieldExpiry::Delete, 0, budget)
+}
+
+fn get_and_expire(
+    hash: &mut Hash,
+    fields: &[Bytes],
+    expiry: FieldExpiry,
+    now_ms: u64,
+    budget: &mut ReplyBudget,
+) -> CommandResult {
+    // Nothing may change before the whole reply is known to fit into the budget.
+    let mut deleted = BTreeSet::new();
+    let mut values = Vec::with_capacity(fields.len());
+    for field in fields {
+        let is_gone = expiry == FieldExpiry::Delete && !deleted.insert(&field[..]);
+        values.push(if is_gone { CollectionReply::Null } else { value_of(hash, field, budget)? });
+    }
+    for field in fields {
+        expiry.apply(hash, field, now_ms);
+    }
+    Ok(CollectionReply::List(values))
+}
+
+/// `hsetex expiry fnx|fxx|always field value …`
+fn hsetex(hash: &mut Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
+    let (expiry, others, now_ms) = expiry_and_time(arguments)?;
+    let (condition, pairs) = others.split_first().ok_or_else(syntax_error)?;
+    let (pairs, []) = pairs.as_chunks::<2>() else { return Err(syntax_error()) };
+    let is_allowed = match &condition[..] {
+        b"fnx" => !pairs.iter().any(|[field, _]| hash.contains(field)),
+        b"fxx" => pairs.iter().all(|[field, _]| hash.contains(field)),
+        _ => true,
+    };
+    if is_allowed {
+        hash.fields.insert_all(pairs);
+        for [field, _] in pairs {
+            expiry.apply(hash, field, now_ms);
+        }
+    }
+    Ok(CollectionReply::flag(is_allowed))
+}
+
+fn hpersist(hash: &mut Hash, fields: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
+    Ok(CollectionReply::list(fields.iter().map(|field| {
+        CollectionReply::Int(if hash.persist(field) { CHANGED } else { why_no_deadline(hash, field) })
+    })))
+}
+
+/// The read behind `HTTL` and its variants.
+fn hdeadlines(hash: &Hash, fields: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
+    let deadline =
+        |field: &Bytes| hash.deadline(field).map_or_else(|| why_no_deadline(hash, field), u64::cast_signed);
+    Ok(CollectionReply::Deadlines(fields.iter().map(deadline).collect()))
+}
+
+fn why_no_deadline(hash: &Hash, field: &[u8]) -> i64 {
+    if hash.contains(field) { NO_DEADLINE } else { NO_FIELD }
+}

@@ -1,0 +1,182 @@
+//! The hash data structure: fields with values, and the deadlines of those that expire.
+//!
+//! Field deadlines are on the same clock as the deadline of the entry that contains the hash: group time in a map, and
+//! Unix time in a backup or an RDB file. In a [`Set`](crate::command::Set) they are TTLs.
+
+use std::ops::Deref;
+
+use quorate_base::codec::{DecodeError, Decoder, put_u64};
+
+use super::{Collection, Dict, PagedList, SortedSet};
+use crate::command::{Content, DEADLINE_MS_MAX};
+
+/// A hash. It dereferences to its fields, including those that are due but not removed yet. Clones share their pages.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Hash {
+    pub(super) fields: Dict,
+    /// `None` if no field has a deadline.
+    pub(super) deadlines: Option<Box<Deadlines>>,
+}
+
+/// The fields that have a deadline.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(super) struct Deadlines {
+    /// A field's deadline is its score plus this, so a conversion to another clock takes constant time.
+    origin_ms: i64,
+    pub(super) scored: SortedSet,
+}
+
+impl Deadlines {
+    fn deadline_of(&self, score: f64) -> u64 {
+        (score as i64).saturating_add(self.origin_ms).clamp(0, DEADLINE_MS_MAX as i64) as u64
+    }
+
+    pub(super) fn encode_header(&self, out: &mut Vec<u8>) {
+        put_u64(out, self.origin_ms.cast_unsigned());
+        out.push(u8::from(self.scored.scores.is_some()));
+    }
+}
+
+impl Deref for Hash {
+    type Target = Dict;
+
+    fn deref(&self) -> &Dict {
+        &self.fields
+    }
+}
+
+impl From<Dict> for Hash {
+    fn from(fields: Dict) -> Self {
+        Self { fields, deadlines: None }
+    }
+}
+
+impl Hash {
+    /// Sets a field and removes its deadline. Returns whether the field is new.
+    pub fn insert(&mut self, field: &[u8], value: &[u8]) -> bool {
+        self.persist(field);
+        self.fields.insert(field, value)
+    }
+
+    /// Does the same as [`Self::insert`] for each pair. Returns the number of new fields.
+    pub fn insert_all<T: AsRef<[u8]>>(&mut self, pairs: &[[T; 2]]) -> usize {
+        for [field, _] in pairs {
+            self.persist(field.as_ref());
+        }
+        self.fields.insert_all(pairs)
+    }
+
+    /// Removes a field. Returns whether it existed.
+    pub fn remove(&mut self, field: &[u8]) -> bool {
+        self.remove_all(&[field]) > 0
+    }
+
+    /// Removes fields. Returns how many existed.
+    pub(super) fn remove_all<T: AsRef<[u8]>>(&mut self, fields: &[T]) -> usize {
+        for field in fields {
+            self.persist(field.as_ref());
+        }
+        self.fields.remove_all(fields)
+    }
+
+    /// Returns the deadline of a field in ms, if it has one.
+    pub fn deadline(&self, field: &[u8]) -> Option<u64> {
+        let deadlines = self.deadlines.as_ref()?;
+        deadlines.scored.score(field).map(|score| deadlines.deadline_of(score))
+    }
+
+    /// Returns the earliest deadline of any field.
+    pub fn next_deadline(&self) -> Option<u64> {
+        let deadlines = self.deadlines.as_ref()?;
+        deadlines.scored.iter().next().map(|(score, _)| deadlines.deadline_of(score))
+    }
+
+    /// Sets the deadline of a field. Returns `false`, and does nothing, if the field does not exist.
+    pub fn set_deadline(&mut self, field: &[u8], deadline_ms: u64) -> bool {
+        if !self.fields.contains(field) {
+            return false;
+        }
+        let deadlines = self.deadlines.get_or_insert_default();
+        let score = (deadline_ms.min(DEADLINE_MS_MAX) as i64).saturating_sub(deadlines.origin_ms);
+        deadlines.scored.insert(field, score as f64);
+        true
+    }
+
+    /// Removes the deadline of a field. Returns whether it had one.
+    pub fn persist(&mut self, field: &[u8]) -> bool {
+        let Some(deadlines) = &mut self.deadlines else { return false };
+        let had_deadline = deadlines.scored.score(field).is_some() && deadlines.scored.remove(field);
+        self.deadlines.take_if(|deadlines| deadlines.scored.is_empty());
+        had_deadline
+    }
+
+    /// Returns the number of fields whose deadline is at or before `now_ms`.
+    pub(crate) fn count_expired(&self, now_ms: u64) -> usize {
+        let Some(deadlines) = &self.deadlines else { return 0 };
+        deadlines.scored.count_before(|(score, _)| deadlines.deadline_of(score) <= now_ms)
+    }
+
+    /// Removes up to `max` fields whose deadline is at or before `now_ms`, the earliest first. Returns their number.
+    pub fn remove_expired(&mut self, now_ms: u64, max: usize) -> usize {
+        let count = self.count_expired(now_ms).min(max);
+        let Some(deadlines) = self.deadlines.as_mut().filter(|_| count > 0) else { return 0 };
+        let expired: Vec<&[u8]> = deadlines.scored.iter().take(count).map(|(_, field)| field).collect();
+        self.fields.remove_all(&expired);
+        deadlines.scored.remove_ranks(0..count);
+        self.deadlines.take_if(|deadlines| deadlines.scored.is_empty());
+        count
+    }
+
+    /// Decodes a hash with deadlines, after its type tag.
+    pub(super) fn decode_with_deadlines(input: &mut Decoder, is_hashed: bool) -> Result<Self, DecodeError> {
+        let origin_ms = input.u64()?.cast_signed();
+        let has_scores = input.bool()?;
+        let fields = Dict { items: PagedList::decode(input)?, is_hashed };
+        let order = PagedList::decode(input)?;
+        let scores =
+            if has_scores { Some(Dict { items: PagedList::decode(input)?, is_hashed: true }) } else { None };
+        let deadlines = Deadlines { origin_ms, scored: SortedSet { order, scores } };
+        Ok(Self { fields, deadlines: Some(Box::new(deadlines)) })
+    }
+
+    /// Returns whether the items of one of [`Collection::parts`] after the first are valid from index `start` on.
+    pub(super) fn are_deadlines_valid_from(&self, list: usize, start: usize) -> bool {
+        let Some(deadlines) = &self.deadlines else { return false };
+        let scored = &deadlines.scored;
+        match &scored.scores {
+            Some(scores) if list == 1 => scores.is_valid_from(start),
+            _ => {
+                scored.is_valid_from(start)
+                    && scored.iter_from(start).all(|(_, field)| self.fields.contains(field))
+            }
+        }
+    }
+}
+
+impl Collection {
+    /// Returns the earliest field deadline, if this is a hash that has any.
+    pub fn field_deadline(&self) -> Option<u64> {
+        if let Self::Hash(hash) = self { hash.next_deadline() } else { None }
+    }
+
+    /// Converts the field deadlines of a hash to a clock that is ahead by `by_ms`, in constant time.
+    pub fn shift_field_deadlines(&mut self, by_ms: i64) {
+        if let Self::Hash(Hash { deadlines: Some(deadlines), .. }) = self {
+            deadlines.origin_ms = deadlines.origin_ms.saturating_add(by_ms);
+        }
+    }
+}
+
+impl Content {
+    /// See [`Collection::field_deadline`].
+    pub fn field_deadline(&self) -> Option<u64> {
+        if let Self::Collection(collection) = self { collection.field_deadline() } else { None }
+    }
+
+    /// See [`Collection::shift_field_deadlines`].
+    pub fn shift_field_deadlines(&mut self, by_ms: i64) {
+        if let Self::Collection(collection) = self {
+            collection.shift_field_deadlines(by_ms);
+        }
+    }
+}

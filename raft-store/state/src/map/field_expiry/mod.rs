@@ -1,0 +1,186 @@
+//! Expiry of hash fields (`docs/decisions/field-expiry.md`).
+//!
+//! A due field is never hidden. It is removed by a write that gives its key a new version, so one version always has one
+//! content. That happens before every command on the key, and for a limited number of fields after every log entry. A
+//! linearizable read waits until it has happened.
+//!
+//! Fields do not expire while a transaction has locked their key, or while the group does not own its slot.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+
+use quorate_base::key::Key;
+use quorate_base::limits::{
+    EXPIRED_FIELDS_REMOVED_PER_COMMAND, EXPIRED_FIELDS_REMOVED_PER_ENTRY, EXPIRED_HASHES_PER_ENTRY,
+    EXPIRED_REMOVED_PER_COMMAND,
+};
+
+use super::{EventClass, KeyLocation, KeyRef, KeyView, RecordValue, SlotSet, Slots, Stamp, TtlMap};
+use crate::collection::{Collection, CollectionKind};
+use crate::command::{Command, Content};
+
+/// The earliest field deadline of every unlocked hash that has one. It can be rebuilt, and is not part of a snapshot.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct FieldIndex {
+    owned: BTreeSet<(u64, Key)>,
+    /// The hashes in slots that are migrating. A migration sends the changes since a version that it has copied, so
+    /// the destination must not change them.
+    unowned: BTreeSet<(u64, Key)>,
+}
+
+impl FieldIndex {
+    pub(super) fn of(slots: &Slots, owned: &SlotSet) -> Self {
+        let mut index = Self::default();
+        if !slots.usage().has_field_deadlines() {
+            return index;
+        }
+        for (slot, table) in slots.tables().filter(|(_, table)| table.usage().has_field_deadlines()) {
+            for found in table.iter() {
+                index.change(found.record.key, owned.contains(slot), None, found.record.field_deadline);
+            }
+        }
+        index
+    }
+
+    pub(super) fn change(
+        &mut self,
+        key: KeyRef<'_>,
+        is_owned: bool,
+        before: Option<u64>,
+        after: Option<u64>,
+    ) {
+        if before.is_none() && after.is_none() {
+            return;
+        }
+        let hashes = if is_owned { &mut self.owned } else { &mut self.unowned };
+        let key = key.to_key();
+        if let Some(deadline) = before {
+            hashes.remove(&(deadline, key.clone()));
+        }
+        hashes.extend(after.map(|deadline| (deadline, key)));
+    }
+
+    /// Follows a change of the slots that the group owns.
+    pub(super) fn set_owned(&mut self, slots: &SlotSet) {
+        let mut lost = Vec::new();
+        self.owned.retain(|item| {
+            let is_owned = slots.contains(item.1.slot());
+            if !is_owned {
+                lost.push(item.clone());
+            }
+            is_owned
+        });
+        for item in std::mem::take(&mut self.unowned).into_iter().chain(lost) {
+            let hashes = if slots.contains(item.1.slot()) { &mut self.owned } else { &mut self.unowned };
+            hashes.insert(item);
+        }
+    }
+
+    pub(super) fn discard(&mut self, slots: &SlotSet) {
+        self.owned.retain(|(_, key)| !slots.contains(key.slot()));
+        self.unowned.retain(|(_, key)| !slots.contains(key.slot()));
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<u64> {
+        self.owned.first().map(|(deadline, _)| *deadline)
+    }
+
+    fn first_due(&self, now_ms: u64) -> Option<&Key> {
+        self.owned.first().filter(|(deadline, _)| *deadline <= now_ms).map(|(_, key)| key)
+    }
+}
+
+impl KeyView<'_> {
+    /// Returns the earliest deadline of the fields of a key that are due at `now_ms` or in group time, and that the
+    /// next log entries will remove.
+    pub fn fields_due_since(&self, key: KeyRef<'_>, now_ms: u64) -> Option<u64> {
+        let now_ms = now_ms.max(self.keyspace.time_ms());
+        // This saves the lookup unless some field in the group is due.
+        self.keyspace.field_index().first_due(now_ms)?;
+        let at = KeyLocation::from(key);
+        let deadline = self.keyspace.find(at)?.record.field_deadline?;
+        (deadline <= now_ms && self.keyspace.owns(at.slot) && self.txns.key_lock(at).is_none())
+            .then_some(deadline)
+    }
+}
+
+impl TtlMap {
+    /// Removes all due fields from the keys of a command.
+    pub(crate) fn expire_fields_of(&mut self, command: &Command) {
+        let mut unlimited = usize::MAX;
+        self.expire_fields_within(command, &mut unlimited);
+    }
+
+    /// Removes due fields from the keys of a command, and subtracts their number from `budget`. Returns `false` if some
+    /// are left.
+    pub(super) fn expire_fields_within(&mut self, command: &Command, budget: &mut usize) -> bool {
+        if self.keyspace.field_index().first_due(self.time_ms()).is_none() {
+            return true;
+        }
+        for key in command.keys() {
+            if *budget > 0 && self.view().fields_due_since(key.into(), 0).is_some() {
+                *budget -= self.expire_fields(key, *budget);
+            }
+            if *budget == 0 && self.view().fields_due_since(key.into(), 0).is_some() {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Removes a limited number of due fields after `commands` commands were applied, in the order of each hash's
+    /// earliest deadline and then of the keys.
+    pub(super) fn remove_expired_fields(&mut self, commands: usize) {
+        let mut budget = EXPIRED_FIELDS_REMOVED_PER_ENTRY + commands * EXPIRED_FIELDS_REMOVED_PER_COMMAND;
+        for _ in 0..EXPIRED_HASHES_PER_ENTRY + commands * EXPIRED_REMOVED_PER_COMMAND {
+            let first = self.keyspace.field_index().first_due(self.time_ms());
+            let Some(key) = first.filter(|_| budget > 0).cloned() else { return };
+            budget -= self.expire_fields(&key, budget);
+        }
+    }
+
+    /// Removes up to `max` due fields of an unlocked key. Returns their number, or 0 if the whole key was removed.
+    fn expire_fields(&mut self, key: &Key, max: usize) -> usize {
+        let (at, now_ms) = (KeyLocation::of(key), self.time_ms());
+        let Some(found) = self.keyspace.find(at) else { return 0 };
+        let (stamp, is_large) = (found.record.stamp, found.record.is_large());
+        // A new version would make an invalidated key visible again.
+        if self.invalidations.is_invalidated(&found) {
+            self.keyspace.remove_unlocked(at);
+            return 0;
+        }
+        if stamp.is_expired(now_ms) {
+            self.keyspace.expire(at);
+            self.events.emit(key, EventClass::Expired, "expired");
+            return 0;
+        }
+        let Some(mut after) = found.collection().map(|collection| collection.into_owned()) else { return 0 };
+        self.events.emit(key, EventClass::Collection(CollectionKind::Hash), "hexpired");
+        if matches!(&after, Collection::Hash(hash) if hash.count_expired(now_ms) == hash.len()) {
+            self.keyspace.expire(at);
+            self.events.emit(key, EventClass::Generic, "del");
+            return 0;
+        }
+        let remove = |collection: &mut Collection| match collection {
+            Collection::Hash(hash) => hash.remove_expired(now_ms, max),
+            _ => 0,
+        };
+        let stored = if is_large { self.keyspace.large_collection(at) } else { None };
+        let count = match stored {
+            // Modifying a clone would copy hundreds of page pointers.
+            Some(stored) => {
+                drop(after);
+                let count = remove(stored);
+                after = stored.clone();
+                count
+            }
+            None => remove(&mut after),
+        };
+        // The modification time stays, so that a mirror does not take this for a write that outranks those of clients.
+        let stamp = Stamp { version: self.keyspace.next_version(), ..stamp };
+        self.keyspace.put(at, &stamp, &Content::Collection(after), RecordValue::NONE, false);
+        count
+    }
+}

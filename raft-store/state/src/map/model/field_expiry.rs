@@ -1,0 +1,52 @@
+//! Expiry of hash fields in the reference model. Its few fields never reach the limits of one log entry.
+
+use super::*;
+use crate::collection::Collection;
+
+/// Returns the fields of an entry that have a deadline, the earliest first.
+pub(super) fn field_deadlines(entry: &Entry) -> Vec<(u64, Vec<u8>)> {
+    let Content::Collection(Collection::Hash(hash)) = &entry.content else { return Vec::new() };
+    let mut all: Vec<_> =
+        hash.iter().filter_map(|(field, _)| Some((hash.deadline(field)?, field.to_vec()))).collect();
+    all.sort();
+    all
+}
+
+impl Model {
+    /// Returns the earliest field deadline of a key, unless its fields cannot expire now.
+    pub(super) fn field_deadline(&self, key: &Key) -> Option<u64> {
+        let (deadline, _) = field_deadlines(self.entries.get(key)?).into_iter().next()?;
+        (self.owned.contains(key.slot()) && !self.is_locked(key)).then_some(deadline)
+    }
+
+    pub(super) fn expire_all_fields(&mut self) {
+        let mut hashes: Vec<(u64, Key)> =
+            self.entries.keys().filter_map(|key| Some((self.field_deadline(key)?, key.clone()))).collect();
+        hashes.sort();
+        for (_, key) in hashes {
+            self.expire_fields(&key);
+        }
+    }
+
+    pub(super) fn expire_fields(&mut self, key: &Key) {
+        if self.field_deadline(key).is_none_or(|deadline| deadline > self.time_ms) {
+            return;
+        }
+        let mut entry = self.entries[key].clone();
+        if self.is_invalidated(key, &entry) {
+            return self.remove(key);
+        }
+        let (deadlines, is_expired) = (field_deadlines(&entry), self.is_expired(&entry));
+        let Content::Collection(Collection::Hash(hash)) = &mut entry.content else { return };
+        for (_, field) in deadlines.iter().filter(|(deadline, _)| *deadline <= self.time_ms) {
+            hash.remove(field);
+        }
+        if is_expired || hash.is_empty() {
+            self.expired_total += 1;
+            return self.remove(key);
+        }
+        self.version += 1;
+        let len = entry.uncompressed_bytes() as u64;
+        self.entries.insert(key.clone(), Entry { version: self.version, len, ..entry });
+    }
+}

@@ -1,0 +1,297 @@
+//! Hash field expiry: the `HEXPIRE` and `HTTL` families, `HPERSIST`, `HGETEX`, `HSETEX` and `HGETDEL`.
+//!
+//! The options are parsed here, because a timestamp must be converted to a TTL before it reaches the store.
+
+use bytes::Bytes;
+use quorate_common::Few;
+use quorate_state::collection::{CollectionKind, CollectionReply};
+use quorate_state::command::Content;
+use quorate_state::map::ValuePart;
+use quorate_state::reply_budget::ReplyBudget;
+
+use super::super::args::{
+    PlanResult, at_least, integer, is_keyword, key, parse_integer, read_metadata, unexpected_reply,
+};
+use super::super::expiry_time::ExpiryFormat;
+use super::super::spec::{DataCommand, GROW_FAST, KeyPositions, READ_FAST, Spec, WRITE_FAST};
+use super::{call, plan, to_value, wrong_type};
+use crate::plan::{Context, Plan, ReadReplyBuilder};
+use crate::protocol::Value;
+
+const EACH_FIELD: &str = "O(log N) for each field";
+const CONVERTED: &str =
+    "A timestamp is converted to a TTL once, using the wall clock of the node that receives the command.";
+
+pub(super) const COMMANDS: &[DataCommand] = &[
+    Spec::new("hash", "hexpire", -6, WRITE_FAST, KeyPositions::ONE)
+        .docs("7.4.0", EACH_FIELD, "Set the time to live of hash fields in seconds.")
+        .planned_by(|context, args| hexpire(context, args, ExpiryFormat::Ex, "hexpire")),
+    Spec::new("hash", "hpexpire", -6, WRITE_FAST, KeyPositions::ONE)
+        .docs("7.4.0", EACH_FIELD, "Set the time to live of hash fields in milliseconds.")
+        .planned_by(|context, args| hexpire(context, args, ExpiryFormat::Px, "hpexpire")),
+    Spec::new("hash", "hexpireat", -6, WRITE_FAST, KeyPositions::ONE)
+        .docs("7.4.0", EACH_FIELD, "Set the expiry of hash fields as a Unix timestamp in seconds.")
+        .differs(CONVERTED)
+        .planned_by(|context, args| hexpire(context, args, ExpiryFormat::ExAt, "hexpireat")),
+    Spec::new("hash", "hpexpireat", -6, WRITE_FAST, KeyPositions::ONE)
+        .docs("7.4.0", EACH_FIELD, "Set the expiry of hash fields as a Unix timestamp in milliseconds.")
+        .differs(CONVERTED)
+        .planned_by(|context, args| hexpire(context, args, ExpiryFormat::PxAt, "hpexpireat")),
+    Spec::new("hash", "httl", -5, READ_FAST, KeyPositions::ONE)
+        .docs("7.4.0", EACH_FIELD, "Get the time to live of hash fields in seconds.")
+        .planned_by(|context, args| httl(context, args, |_, ttl_ms| ttl_ms.div_ceil(1000))),
+    Spec::new("hash", "hpttl", -5, READ_FAST, KeyPositions::ONE)
+        .docs("7.4.0", EACH_FIELD, "Get the time to live of hash fields in milliseconds.")
+        .planned_by(|context, args| httl(context, args, |_, ttl_ms| ttl_ms)),
+    Spec::new("hash", "hexpiretime", -5, READ_FAST, KeyPositions::ONE)
+        .docs("7.4.0", EACH_FIELD, "Get the expiry of hash fields as a Unix timestamp in seconds.")
+        .differs(
+            "Computed from the remaining TTL and the wall clock of the replying node. It is rounded up, \
+             except in the first 100 ms of a second.",
+        )
+        .planned_by(|context, args| {
+            httl(context, args, |wall_ms, ttl_ms| {
+                (wall_ms + ttl_ms).saturating_sub(CONVERSION_ERROR_MS).div_ceil(1000)
+            })
+        }),
+    Spec::new("hash", "hpexpiretime", -5, READ_FAST, KeyPositions::ONE)
+        .docs("7.4.0", EACH_FIELD, "Get the expiry of hash fields as a Unix timestamp in milliseconds.")
+        .differs(
+            "Computed from the remaining TTL and the wall clock of the replying node, so two calls may \
+             differ by a few milliseconds.",
+        )
+        .planned_by(|context, args| httl(context, args, |wall_ms, ttl_ms| wall_ms + ttl_ms)),
+    Spec::new("hash", "hpersist", -5, WRITE_FAST, KeyPositions::ONE)
+        .docs("7.4.0", EACH_FIELD, "Remove the expiry of hash fields.")
+        .planned_by(|context, args| on_fields(context, args, "hpersist")),
+    Spec::new("hash", "hgetdel", -5, WRITE_FAST, KeyPositions::ONE)
+        .docs("8.0.0", EACH_FIELD, "Get hash fields and delete them.")
+        .planned_by(|context, args| on_fields(context, args, "hgetdel")),
+    Spec::new("hash", "hgetex", -5, WRITE_FAST, KeyPositions::ONE)
+        .docs("8.0.0", EACH_FIELD, "Get hash fields, and optionally set their expiry.")
+        .differs(CONVERTED)
+        .planned_by(hgetex),
+    Spec::new("hash", "hsetex", -6, GROW_FAST, KeyPositions::ONE)
+        .docs("8.0.0", EACH_FIELD, "Set hash fields, and optionally their expiry.")
+        .differs(CONVERTED)
+        .planned_by(hsetex),
+];
+
+/// The latest expiry that Redis accepts for a field, in Unix milliseconds.
+const EXPIRY_MS_MAX: u64 = (1 << 46) - 1;
+
+/// How much later a timestamp may become on its way to a TTL and back. Without this allowance, `HEXPIRETIME` would round
+/// the timestamp of an `HEXPIREAT` up to the next second.
+const CONVERSION_ERROR_MS: u64 = 100;
+
+fn hexpire(context: &Context, args: &[Bytes], format: ExpiryFormat, command: &str) -> PlanResult {
+    let ([name, amount], options) = at_least(args)?;
+    let arguments = parse_ttl(context, format, amount, command).and_then(|ttl| {
+        let (condition, fields) = parse_hexpire_options(options)?;
+        Ok([&[ttl, condition.into()][..], fields].concat())
+    });
+    plan_parsed("hexpire", context, name, arguments)
+}
+
+fn parse_hexpire_options(mut options: &[Bytes]) -> Result<(&'static str, &[Bytes]), Value> {
+    let mut conditions = Vec::new();
+    let mut fields = None;
+    while let [option, rest @ ..] = options {
+        options = rest;
+        if is_keyword(option, "fields") {
+            if fields.is_some() {
+                return Err(repeated_fields());
+            }
+            if rest.len() < 2 {
+                return Err(Value::err("FIELDS requires at least numfields and one field argument"));
+            }
+            let (taken, after) = take_fields(rest, 1, "Parameter `numFields` should be greater than 0")?;
+            fields = Some(taken);
+            options = after;
+        } else {
+            let condition = ["nx", "xx", "gt", "lt"].into_iter().find(|name| is_keyword(option, name));
+            conditions.push(condition.ok_or_else(|| unknown_argument(option))?);
+        }
+    }
+    let fields = fields.ok_or_else(missing_fields)?;
+    conditions.dedup();
+    match conditions[..] {
+        [] => Ok(("always", fields)),
+        [condition] => Ok((condition, fields)),
+        _ => Err(Value::err("Multiple condition flags specified")),
+    }
+}
+
+fn hgetex(context: &Context, args: &[Bytes]) -> PlanResult {
+    let ([name], options) = at_least(args)?;
+    let arguments = Options::parse(context, options, false)
+        .map(|parsed| [&[parsed.expiry.unwrap_or_else(|| "keep".into())][..], parsed.fields].concat());
+    plan_parsed("hgetex", context, name, arguments)
+}
+
+fn hsetex(context: &Context, args: &[Bytes]) -> PlanResult {
+    let ([name], options) = at_least(args)?;
+    let Options { expiry, condition, fields } = Options::parse(context, options, true)?;
+    let first = [expiry.unwrap_or_else(|| "persist".into()), condition.unwrap_or("always").into()];
+    plan_parsed("hsetex", context, name, Ok([&first[..], fields].concat()))
+}
+
+/// The options of `HGETEX` and `HSETEX`, as arguments for the store.
+#[derive(Default)]
+struct Options<'a> {
+    expiry: Option<Bytes>,
+    condition: Option<&'static str>,
+    /// For `HSETEX`, each field is followed by its value.
+    fields: &'a [Bytes],
+}
+
+impl<'a> Options<'a> {
+    fn parse(context: &Context, mut options: &'a [Bytes], is_set: bool) -> Result<Self, Value> {
+        let (command, keyword, meaning) =
+            if is_set { ("hsetex", "KEEPTTL", "keep") } else { ("hgetex", "PERSIST", "persist") };
+        let mut parsed = Self::default();
+        while let [option, rest @ ..] = options {
+            options = rest;
+            let format = ExpiryFormat::from_keyword(option);
+            let condition = ["fnx", "fxx"].into_iter().find(|name| is_set && is_keyword(option, name));
+            if is_keyword(option, "fields") {
+                if !parsed.fields.is_empty() {
+                    return Err(repeated_fields());
+                }
+                if rest.is_empty() {
+                    return Err(Value::err(format_args!(
+                        "wrong number of arguments for '{command}' command"
+                    )));
+                }
+                let width = 1 + usize::from(is_set);
+                (parsed.fields, options) = take_fields(rest, width, "invalid number of fields")?;
+            } else if let Some(condition) = condition {
+                if parsed.condition.replace(condition).is_some() {
+                    return Err(Value::err("Only one of FXX or FNX arguments can be specified"));
+                }
+            } else if format.is_none() && !is_keyword(option, keyword) {
+                return Err(unknown_argument(option));
+            } else if parsed.expiry.is_some() {
+                return Err(Value::err(format_args!(
+                    "Only one of EX, PX, EXAT, PXAT or {keyword} arguments can be specified"
+                )));
+            } else if let Some(format) = format {
+                let (amount, after) = rest.split_first().ok_or_else(|| Value::err("missing expire time"))?;
+                parsed.expiry = Some(parse_ttl(context, format, amount, command)?);
+                options = after;
+            } else {
+                parsed.expiry = Some(meaning.into());
+            }
+        }
+        if parsed.fields.is_empty() { Err(missing_fields()) } else { Ok(parsed) }
+    }
+}
+
+/// Plans a write whose only arguments are `FIELDS numfields field …`.
+fn on_fields(context: &Context, args: &[Bytes], command: &str) -> PlanResult {
+    let ([name], rest) = at_least(args)?;
+    plan_parsed(command, context, name, parse_fields(rest))
+}
+
+/// Plans a read of deadlines. `in_unit` computes a field's reply from the wall clock and its TTL, both in ms.
+fn httl(context: &Context, args: &[Bytes], in_unit: fn(u64, u64) -> u64) -> PlanResult {
+    let ([name], rest) = at_least(args)?;
+    let call = match parse_fields(rest) {
+        Ok(fields) => call("hdeadlines", fields)?,
+        Err(error) => return plan_error(context, name, error),
+    };
+    let part = ValuePart::Call(call.clone());
+    let builder = ReadReplyBuilder::new(move |context, mut found| {
+        let Some(found) = found.pop() else { return unexpected_reply() };
+        let time_ms = found.time_ms;
+        let reply = match found.entry {
+            Some(entry) => entry.call_reply(&call).ok(),
+            None => call.execute_read(None, &mut ReplyBudget::default()).ok(),
+        };
+        let convert = |deadline: i64| match u64::try_from(deadline) {
+            Ok(deadline) => Value::Int(in_unit(context.wall_ms, deadline.saturating_sub(time_ms)) as i64),
+            Err(_) => Value::Int(deadline),
+        };
+        match reply {
+            Some(CollectionReply::Deadlines(all)) => Value::Array(all.into_iter().map(convert).collect()),
+            Some(reply) => to_value(reply),
+            None => unexpected_reply(),
+        }
+    });
+    Ok(Plan::Read { keys: Few::from([key(context, name)?]), part, builder })
+}
+
+fn plan_parsed(
+    command: &str,
+    context: &Context,
+    name: &Bytes,
+    arguments: Result<Vec<Bytes>, Value>,
+) -> PlanResult {
+    match arguments {
+        Ok(arguments) => plan(command, context, &[std::slice::from_ref(name), &arguments[..]].concat()),
+        Err(error) => plan_error(context, name, error),
+    }
+}
+
+/// Plans the reply to invalid arguments. Redis checks the type of the key first.
+fn plan_error(context: &Context, name: &Bytes, error: Value) -> PlanResult {
+    Ok(read_metadata(key(context, name)?, move |_, entry, _| match entry.map(|entry| entry.content) {
+        None => error,
+        Some(Content::Collection(collection)) if collection.kind() == CollectionKind::Hash => error,
+        Some(_) => wrong_type(),
+    }))
+}
+
+/// Returns the TTL in ms as an argument for the store. It is 0 if the time has passed.
+fn parse_ttl(context: &Context, format: ExpiryFormat, amount: &[u8], command: &str) -> Result<Bytes, Value> {
+    if integer(amount)? < 0 {
+        return Err(Value::err("invalid expire time, must be >= 0"));
+    }
+    let ttl_ms = format.remaining_ms(context, amount, command)?;
+    if context.wall_ms.saturating_add(ttl_ms) > EXPIRY_MS_MAX {
+        return Err(Value::err(format_args!("invalid expire time in '{command}' command")));
+    }
+    Ok(ttl_ms.to_string().into())
+}
+
+/// Parses `FIELDS numfields field …`, which nothing may follow.
+fn parse_fields(args: &[Bytes]) -> Result<Vec<Bytes>, Value> {
+    let ([keyword, count], fields) = at_least(args)?;
+    if !is_keyword(keyword, "fields") {
+        return Err(Value::err("Mandatory argument FIELDS is missing or not at the right position"));
+    }
+    match parse_count(count) {
+        None => Err(Value::err("Number of fields must be a positive integer")),
+        Some(count) if count == fields.len() => Ok(fields.to_vec()),
+        Some(_) => Err(Value::err("The `numfields` parameter must match the number of arguments")),
+    }
+}
+
+/// Splits `numfields field …` from the options that follow. Each field has `width` arguments.
+fn take_fields<'a>(
+    args: &'a [Bytes],
+    width: usize,
+    invalid_count: &'static str,
+) -> Result<(&'a [Bytes], &'a [Bytes]), Value> {
+    let ([count], rest) = at_least(args)?;
+    // Redis reads this count as a 32-bit integer.
+    let count = parse_count(count).filter(|count| i32::try_from(*count).is_ok());
+    let count = count.ok_or_else(|| Value::err(invalid_count))?;
+    rest.split_at_checked(count.saturating_mul(width)).ok_or_else(|| Value::err("wrong number of arguments"))
+}
+
+fn parse_count(arg: &[u8]) -> Option<usize> {
+    usize::try_from(parse_integer(arg)?).ok().filter(|count| *count > 0)
+}
+
+fn unknown_argument(arg: &[u8]) -> Value {
+    Value::err(format_args!("unknown argument: {}", String::from_utf8_lossy(arg)))
+}
+
+fn repeated_fields() -> Value {
+    Value::err("FIELDS keyword specified multiple times")
+}
+
+fn missing_fields() -> Value {
+    Value::err("missing FIELDS argument")
+}
