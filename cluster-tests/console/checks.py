@@ -8,17 +8,22 @@ import sys
 import time
 
 import access
+import admin
 import changes
+import collection_editors
+import command_line
 import faults
+import gallery
 import keys
 import node_removal
+import proxy
 import rendering
 from browser import Browser
 from nodes import Node
 from ui import User
 
-CHECKS = [check for module in (rendering, access, keys, changes, faults, node_removal) for name, check in inspect.getmembers(module)
-          if name.startswith("check_")]
+MODULES = (rendering, access, keys, collection_editors, command_line, admin, changes, faults, node_removal)
+CHECKS = [check for module in MODULES for name, check in inspect.getmembers(module) if name.startswith("check_")]
 
 # The visible text to include in a failure report: the open dialog, or the start of the view.
 SHOWN = "((document.querySelector('dialog') || document.querySelector('main')).innerText || '').slice(0, 1500)"
@@ -73,6 +78,8 @@ def main():
     parser.add_argument("--node", action="append", default=[])
     parser.add_argument("--axe", default="")
     parser.add_argument("--screenshots", type=pathlib.Path)
+    parser.add_argument("--gallery", type=pathlib.Path)
+    parser.add_argument("--source", action="store_true")
     parser.add_argument("checks", nargs="*")
     args = parser.parse_args()
     if args.l:
@@ -82,10 +89,16 @@ def main():
     if unknown:
         parser.error(f"no such check: {', '.join(unknown)}")
     nodes = [Node(*map(int, node.split(":"))) for node in args.node]
+    if args.source:
+        for node in nodes:
+            node.console_port = proxy.start(node.port, files=proxy.SOURCE).server_port
     axe = pathlib.Path(args.axe).read_text() if args.axe else ""
     selected = [check for check in CHECKS if not args.checks or name_of(check) in args.checks]
     try:
         with Browser() as browser:
+            if args.gallery:
+                gallery.save(Fixture(browser, nodes, axe), args.gallery.resolve())
+                return 0
             if args.screenshots:
                 for name, picture in rendering.screenshots(Fixture(browser, nodes, axe)):
                     (args.screenshots / name).write_bytes(base64.b64decode(picture))

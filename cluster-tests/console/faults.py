@@ -1,6 +1,9 @@
 """Checks the console during node failures and restarts, and with authentication required, all without reloading the page."""
 
+import time
+
 import proxy
+from nodes import until
 
 MARK = "window.marked = true"
 TOKEN = "qrt_test_secret"
@@ -22,6 +25,7 @@ def check_leader_dies(fixture):
     user.navigate("overview")
     page.wait(f"document.querySelector('.history').textContent.includes('{cells[1].capitalize()} leads group 2 now')",
               "the new leader in the history")
+    user.wait_for_text("4 would lose the quorum if one more node fails")
     victim.restart()
     user.wait_for_row("Nodes", "2", lambda cells: "active" in cells[1], "active again")
     user.wait_for_text("all reachable")
@@ -54,8 +58,38 @@ def check_serving_node_dies(fixture):
     second_person.wait_for_text("node 2")
 
 
+def check_events_survive_a_reload(fixture):
+    fixture.nodes[0].make_leader(3)
+    page, user = fixture.open()
+    user.wait_for_row("Nodes", "1", lambda cells: "3" in cells[4].split(", "), "leading group 3")
+    user.wait_for_text("3/3")
+    fixture.nodes[2].make_leader(3)
+    user.wait_for_text("Node 3 leads group 3 now")
+    page.go(f"{fixture.nodes[0].console}?reloaded")
+    user.wait_for_text("3/3")
+    assert page.run("document.querySelector('.history').textContent").count("Node 3 leads group 3 now") == 1
+
+
+def check_history_with_a_node_down(fixture):
+    first, _, victim = fixture.nodes
+
+    def periods():
+        return first.request("GET", "/v1/cluster/history")[1]["periods"]
+    victim.make_leader(1)
+    first.request("POST", "/v1/batch", {"operations": [{"op": "set", "key": f"past:{n}", "value": n} for n in range(60)]})
+    written_ms = time.time() * 1000
+    until(lambda: any(period["at_ms"] > written_ms + 1000 for period in periods()))
+    before = periods()
+    victim.kill()
+    until(lambda: periods()[-1]["at_ms"] > before[-1]["at_ms"])
+    after = periods()
+    assert before[-1] in after, f"the past changed: {before[-1]} is not in {after}"
+    assert after[-1]["keys"] == before[-1]["keys"] >= 60, after
+    first.request("POST", "/v1/batch", {"operations": [{"op": "delete", "key": f"past:{n}"} for n in range(60)]})
+
+
 def check_token(fixture):
-    server = proxy.start(fixture.nodes[0].port, token=TOKEN)
+    server = proxy.start(fixture.nodes[0].console_port, token=TOKEN)
     url = f"http://127.0.0.1:{server.server_port}/console"
     page, user = fixture.open(url)
     user.wait_for_text("Authentication required. Enter a token.")

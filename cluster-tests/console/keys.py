@@ -27,9 +27,9 @@ def check_key_lifecycle(fixture):
     scan(user, "life:")
     user.wait_for_text("0 keys in total.")
     create(user, "life:1", '{"a":1}', "90")
-    cells = user.wait_for_row("Keys", "life:1", lambda cells: cells[4].endswith(" s"), "counting seconds")
-    first = cells[3]
-    user.wait_for_row("Keys", "life:1", lambda now: now[4] != cells[4], "counting down")
+    cells = user.wait_for_row("Keys", "life:1", lambda cells: cells[5].endswith(" s"), "counting seconds")
+    first = cells[6]
+    user.wait_for_row("Keys", "life:1", lambda now: now[5] != cells[5], "counting down")
     status, entry = fixture.nodes[1].request("GET", "/v1/kv/default/life%3A1")
     assert (status, entry["value"]) == (200, '{"a":1}') and 80_000 < entry["expires_in_ms"] <= 90_000, entry
 
@@ -41,10 +41,10 @@ def check_key_lifecycle(fixture):
     user.click("Save")
     page.wait("document.querySelector('dialog dd').textContent !== " + repr(first), "another version")
     assert user.read_value("Value") == '{"big":12345678901234567890}', "digits are lost"
-    cells = user.wait_for_row("Keys", "life:1", lambda cells: cells[4] == "never", "never expiring")
+    cells = user.wait_for_row("Keys", "life:1", lambda cells: cells[5] == "never", "never expiring")
     user.click("Close")
     assert user.focus() == "life:1", "the focus comes back to the row"
-    assert cells[2] == '{"big":12345678901234567890}' and int(cells[3]) > int(first), cells
+    assert cells[3] == '{"big":12345678901234567890}' and int(cells[6]) > int(first), cells
     assert "12345678901234567890" in fixture.nodes[2].request("GET", "/v1/raw/default/life%3A1")[1].__str__()
 
     user.click("life:1")
@@ -70,11 +70,12 @@ def check_edits_keep_tags(fixture):
         node.request("PUT", path, {"value": "old", "tags": ["team:7"]})
         version = node.request("GET", path)[1]["version"]
         scan(user, "tagged")
+        user.wait_for_row("Keys", "tagged", lambda cells: cells[1:5] == ["string", "3 B", "old", "team:7"], "type, size and tags")
         user.click("tagged")
         assert user.read_value("Value") == "old"
         user.fill(label, text)
         user.click("Save")
-        user.wait_for_row("Keys", "tagged", lambda cells: int(cells[3]) > version, "a new version")
+        user.wait_for_row("Keys", "tagged", lambda cells: int(cells[6]) > version, "a new version")
         user.click("Close")
         entry = node.request("GET", path)[1]
         assert (entry["value"], entry.get("tags")) == (value, ["team:7"]), entry
@@ -89,25 +90,11 @@ def check_live_updates(fixture):
     scan(user, "live:")
     user.wait_for_text("0 keys in total.")
     fixture.nodes[1].request("PUT", "/v1/kv/default/live%3A1", {"value": "one"})
-    user.wait_for_row("Keys", "live:1", lambda cells: cells[2] == "one", "the new key")
+    user.wait_for_row("Keys", "live:1", lambda cells: cells[3] == "one", "the new key")
     fixture.nodes[2].request("PUT", "/v1/kv/default/live%3A1", {"value": "two"})
-    user.wait_for_row("Keys", "live:1", lambda cells: cells[2] == "two", "its new value")
+    user.wait_for_row("Keys", "live:1", lambda cells: cells[3] == "two", "its new value")
     fixture.nodes[1].request("DELETE", "/v1/kv/default/live%3A1")
     user.wait_for_text("0 keys in total.")
-
-
-def check_collection_is_read_only(fixture):
-    """A collection such as a hash is displayed, but cannot be overwritten by editing its JSON."""
-    page, user = fixture.open(view="keys")
-    fixture.nodes[1].request("POST", "/v1/redis", ["HSET", "parts", "a", "1"])
-    scan(user, "parts")
-    user.wait_for_row("Keys", "parts", lambda cells: cells[1:3] == ["hash", '{"a":"1"}'], "the type")
-    user.click("parts")
-    assert user.read_value("Value") == '{"a":"1"}'
-    user.wait_for_text("Commands such as HSET")
-    page.wait("document.querySelector('dialog button[type=submit]').disabled", "nothing to save")
-    user.click("Close")
-    fixture.nodes[1].request("DELETE", "/v1/kv/default/parts")
 
 
 def check_key_conflicts(fixture):
@@ -198,6 +185,21 @@ def check_pagination(fixture):
     shown = page.run("new Set([...document.querySelectorAll('.key-name')].map((node) => node.textContent)).size")
     assert shown == 120, shown
     each("delete")
+
+
+def check_prefix_tree(fixture):
+    page, user = fixture.open(view="keys")
+    names = ["shop:cart:1", "shop:cart:2", "shop:img/a", "shop:plain"]
+    fixture.nodes[0].request("POST", "/v1/batch", {"operations": [{"op": "set", "key": name, "value": 1} for name in names]})
+    scan(user, "shop")
+    user.wait_for_text("4 keys in total.")
+    user.click(":")
+    rows = page.run("[...document.querySelectorAll('.tree-row')].map((row) => row.textContent)")
+    assert rows == ["shop…4", ":4", "cart:2", "img/1"], rows
+    user.click("cart:")
+    user.wait_for_text("2 keys in total.")
+    assert user.read_value("Key or prefix") == "shop:cart:"
+    fixture.nodes[0].request("POST", "/v1/redis", ["DEL", *names])
 
 
 def check_hostile_names(fixture):

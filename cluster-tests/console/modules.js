@@ -56,6 +56,13 @@ const { problems } = await module('pill');
 assertEqual(problems({ nodes: [node('active')], groups: [group(1)] }), [], 'in health');
 assertEqual(problems({ nodes: [node('down'), node('down')], groups: [group(null)] }), ['2 nodes down', '1 group without a leader'], 'ill');
 
+const { groupHealth } = await module('overview');
+const levelWith = (voters, down) => groupHealth({
+  nodes: [1, 2, 3, 4, 5].map((id) => ({ id, state: id <= down ? 'down' : 'active' })), groups: [{ leader: 5, voters }],
+})[0];
+assertEqual([0, 1, 2, 3].map((down) => levelWith([1, 2, 3, 4, 5], down)), ['good', 'good', 'warn', 'bad'], 'five voters');
+assertEqual([levelWith([3, 4, 5], 2), levelWith([4, 5], 0)], ['good', 'warn'], 'only voters count');
+
 const { runs } = await module('slots');
 assertEqual(runs({ first: 250, last: 770, group: 3 }).map(({ x, y, width }) => [x, y, width]),
   [[250, 0, 6], [0, 1, 256], [0, 2, 256], [0, 3, 3]], 'runs of slots');

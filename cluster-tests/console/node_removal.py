@@ -12,7 +12,7 @@ def check_node_leaves(fixture):
     user.wait_for_text("✓ remove-node")
     user.click("Close")
     user.wait_for_text("2/2")
-    user.wait_for_text("all have a leader")
+    user.wait_for_text("4 would lose the quorum if one more node fails")
     page.wait("document.querySelector('.history').textContent.includes('Node 3 left the cluster.')", "it in the history")
     assert user.row("Nodes", "3") is None
     user.navigate("operations")

@@ -17,11 +17,12 @@ class Node:
 
     def __init__(self, number, port, pid):
         self.number, self.port, self.pid, self.process, self.dead = number, port, pid, None, False
+        self.console_port = port
         self.command = pathlib.Path(f"/proc/{pid}/cmdline").read_text().split("\0")[:-1]
 
     @property
     def console(self):
-        return f"http://127.0.0.1:{self.port}/console"
+        return f"http://127.0.0.1:{self.console_port}/console"
 
     def request(self, method, path, body=None):
         """Sends a request and returns the status and the body, decoded if it is JSON."""

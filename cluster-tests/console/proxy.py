@@ -11,8 +11,9 @@ import pathlib
 import sys
 import threading
 
+SOURCE = pathlib.Path(__file__).resolve().parents[2] / "src/http/console"
 TYPES = {".html": "text/html; charset=utf-8", ".js": "text/javascript", ".css": "text/css", ".svg": "image/svg+xml"}
-UNAUTHENTICATED = (b'{"type":"https://quorate.dev/problems/unauthenticated","title":"A token is needed","status":401,'
+UNAUTHENTICATED = (b'{"type":"/problems/unauthenticated","title":"A token is needed","status":401,'
                    b'"detail":"send Authorization: Bearer","outcome":"not_applied"}')
 HOP_BY_HOP = {"connection", "transfer-encoding", "keep-alive", "host"}
 
@@ -73,6 +74,5 @@ def start(upstream, token="", files="", port=0):
 
 
 if __name__ == "__main__":
-    page = pathlib.Path(__file__).parent.parent.parent / "src/http/console"
-    start(int(sys.argv[2]), files=page, port=int(sys.argv[1]))
+    start(int(sys.argv[2]), files=SOURCE, port=int(sys.argv[1]))
     threading.Event().wait()

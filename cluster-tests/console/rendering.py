@@ -3,7 +3,8 @@
 import pathlib
 import time
 
-VIEWS = ["overview", "groups", "groups/1", "slots", "namespaces", "keys", "operations"]
+VIEWS = ["overview", "groups", "groups/1", "slots", "namespaces", "keys", "command-line", "operations", "hot-keys", "slow-log", "tokens",
+         "backups"]
 # How long to generate traffic before taking screenshots.
 SCREENSHOT_SECONDS = 110
 MODULES = (pathlib.Path(__file__).parent / "modules.js").read_text()
@@ -37,6 +38,12 @@ def check_topology(fixture):
     user.navigate("groups/2")
     for node in fixture.nodes:
         user.wait_for_row("Replicas", f"node {node.number}", lambda cells: "✓ reachable" in cells[2], "healthy")
+
+
+def check_root_redirects(fixture):
+    page, user = fixture.open(f"http://127.0.0.1:{fixture.nodes[0].port}/")
+    user.wait_for_text("3/3")
+    assert page.run("location.pathname") == "/console"
 
 
 def check_slots(fixture):

@@ -188,6 +188,13 @@ groups:
         annotations:
           summary: "The mirror {{ $labels.instance }} is {{ $value | humanizeDuration }} behind (threshold 1 minute)"
           runbook_url: docs/operations/runbook.md#quoratemirrorbehind
+      - alert: QuorateBackupFailing
+        expr: max(quorate_backup_failing) > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "Scheduled backups are failing"
+          runbook_url: docs/operations/runbook.md#quoratebackupfailing
       - alert: QuorateBackupLate
         expr: max(quorate_backup_interval_seconds) > 0 and max(quorate_backup_interval_seconds) * 2 < time() - max(quorate_backup_last_timestamp_seconds)
         for: 15m

@@ -607,6 +607,23 @@ tests:
               summary: "The mirror m:7079 is 1m 30s behind (threshold 1 minute)"
               runbook_url: docs/operations/runbook.md#quoratemirrorbehind
 
+  - name: a backup that keeps failing fires, and one that succeeds when retried does not
+    interval: 1m
+    input_series:
+      - series: 'quorate_backup_failing{instance="a:7070"}'
+        values: '0 1 1 0x6 1x10'
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: QuorateBackupFailing
+        exp_alerts: []
+      - eval_time: 18m
+        alertname: QuorateBackupFailing
+        exp_alerts:
+          - exp_labels: {severity: ticket}
+            exp_annotations:
+              summary: "Scheduled backups are failing"
+              runbook_url: docs/operations/runbook.md#quoratebackupfailing
+
   - name: missed scheduled backups fire
     interval: 1m
     input_series:

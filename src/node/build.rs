@@ -1,8 +1,10 @@
-//! Embeds the commit hash: `QUORATE_COMMIT` if it is set, otherwise the output of git, otherwise nothing.
+//! Embeds the name of the build profile and the commit hash: `QUORATE_COMMIT` if it is set, otherwise the
+//! output of git, otherwise nothing.
 //!
 //! Only release builds run git, so that a commit does not trigger a rebuild during development.
 
 use std::env;
+use std::path::Path;
 use std::process::Command;
 
 const COMMIT_DIGITS: usize = 12;
@@ -19,6 +21,15 @@ fn main() {
     let full_version = if commit.is_empty() { version } else { format!("{version} ({commit})") };
     println!("cargo::rustc-env=QUORATE_BUILD_COMMIT={commit}");
     println!("cargo::rustc-env=QUORATE_BUILD_VERSION={full_version}");
+    println!("cargo::rustc-env=QUORATE_BUILD_PROFILE={}", profile().as_deref().unwrap_or("unknown"));
+}
+
+/// Cargo's `PROFILE` says `release` for every profile that inherits from it. Only the output directory,
+/// `target/PROFILE/build/…/out`, has the real name.
+fn profile() -> Option<String> {
+    let out_dir = env::var_os("OUT_DIR")?;
+    let build_dir = Path::new(&out_dir).ancestors().find(|dir| dir.ends_with("build"))?;
+    Some(build_dir.parent()?.file_name()?.to_str()?.to_owned())
 }
 
 /// The commit checked out here; `None` without git or outside a repository.

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::Write;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
@@ -232,6 +233,9 @@ async fn corrupt_backup_restores_nothing() {
         assert!(!refused.status.success() && why.contains(name), "{command}: {why}");
     }
     assert_eq!(redis.call("dbsize").await, ":0");
+    redis.call("set newer 1").await;
+    assert!(!run(&cluster, &["backup", "restore", location, "--exact", "--yes"], b"").status.success());
+    assert_eq!(redis.call("exists newer").await, ":1");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -300,4 +304,35 @@ async fn scheduled_backups_run() {
         "the cluster keeps its own record of the last backup"
     );
     assert_eq!(client.delete("/v1/backup/schedule").await.status, 204);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unusable_location_is_refused_and_files_are_private() {
+    let (cluster, dir) = (Cluster::single().await, tempfile::tempdir().unwrap());
+    let client = &cluster.servers[0].client;
+    let schedule = |name: &str| {
+        json!({ "location": dir.path().join(name), "every_ms": 3_600_000, "keep_ms": 3_600_000 }).to_string()
+    };
+    fs::write(dir.path().join("file"), "").unwrap();
+    client.put("/v1/backup/schedule", &schedule("file/below")).await.not_applied(422, "invalid-value");
+    client.get("/v1/backup/schedule").await.problem(404, "miss");
+
+    let location = dir.path().join("backups");
+    client.put("/v1/backup/schedule", &schedule("backups")).await.json(200);
+    let is_ok =
+        async || (client.get("/v1/cluster").await.json(200)["backups"]["state"] == "ok").then_some(());
+    eventually("a backup is taken", is_ok).await;
+    let mode = |path: &Path| path.metadata().unwrap().permissions().mode() & 0o777;
+    let files: Vec<u32> = fs::read_dir(&location).unwrap().map(|file| mode(&file.unwrap().path())).collect();
+    assert_eq!((mode(&location), files), (0o700, vec![0o600]), "the test leaves no files");
+
+    let export = dir.path().join("export");
+    let file = fs::File::create(&export).unwrap();
+    file.set_permissions(fs::Permissions::from_mode(0o644)).unwrap();
+    let endpoint = format!("--endpoint={}", cluster.servers[0].http);
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+    assert!(
+        command.args([endpoint.as_str(), "--timeout=30s", "export"]).stdout(file).status().unwrap().success()
+    );
+    assert_eq!(mode(&export), 0o600);
 }

@@ -14,11 +14,11 @@ pub fn quorate() -> anyhow::Result<PathBuf> {
     found.clone().map_err(|error| anyhow!(error))
 }
 
-/// The version that the binary reports.
+/// The version, profile and features that the binary reports, on one line.
 pub fn version() -> anyhow::Result<String> {
     let output = Command::new(quorate()?).arg("version").output().context("run quorate version")?;
     ensure!(output.status.success(), "quorate version: {}", output.status);
-    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+    Ok(String::from_utf8_lossy(&output.stdout).trim().replace('\n', "; "))
 }
 
 fn locate() -> anyhow::Result<PathBuf> {

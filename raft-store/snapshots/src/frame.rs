@@ -24,7 +24,7 @@ pub(crate) const CHANGES: &[u8] = b"c";
 /// The prefix of the keys of chunks.
 const CHUNKS: &[u8] = b"e";
 
-const VERSION: u8 = 2;
+const VERSION: u8 = 1;
 const CHUNK: [u8; 4] = *b"QSch";
 const RECORD: [u8; 4] = *b"QSre";
 

@@ -23,7 +23,7 @@ const BATCH_MAGIC: [u8; 4] = *b"QRBa";
 /// The magic number of a batch written before the previous batch was synced. It differs from `BATCH_MAGIC` in
 /// more than one byte.
 const UNSYNCED_MAGIC: [u8; 4] = *b"QRud";
-const VERSION: u32 = 2;
+const VERSION: u32 = 1;
 const SUFFIX: &str = ".wal";
 
 /// Identifies a segment of a particular log.
@@ -248,7 +248,7 @@ mod tests {
 
     #[test]
     fn unsupported_version_error_names_the_file() {
-        for version in [1, 3] {
+        for version in [0, 2] {
             let mut bytes = header(SegmentId { segment: 7, salt: 1 });
             bytes[8] = version;
             let error = check_header(7, &bytes).unwrap_err().to_string();

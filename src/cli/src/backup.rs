@@ -1,5 +1,8 @@
 //! `quorate backup`: creates, lists, verifies, schedules and restores backups in a directory or an S3 bucket.
 
+mod exact;
+mod selection;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -14,8 +17,8 @@ use quorate_common::api_types::NamespaceView;
 use quorate_common::config::units;
 use quorate_common::namespace::{EvictionPolicy, NamespaceSettings};
 use quorate_node::backup::repository::{
-    BackupHead, BackupKeys, BackupSchedule, BackupStorage, BackupStorageError, SavedBackup, StoredBackup,
-    save_observed,
+    BackupHead, BackupKeys, BackupSchedule, BackupStorage, BackupStorageError, SavedBackup, SavedLibrary,
+    StoredBackup, save_observed,
 };
 use quorate_state::backup::{BackupFrame, count_keys};
 use quorate_state::map::CopiedKey;
@@ -23,12 +26,15 @@ use quorate_util::clock::wall_ms;
 use serde_json::json;
 use tokio::time::Instant;
 
+use self::exact::{ExactRestore, KeyIndex, describe, is_lock};
+use self::selection::BackupSelection;
 use crate::api_client::{CliRequest, read_failed, write_failed};
 use crate::command_context::ApiSession;
 use crate::error::{Exit, Failure, Subject};
 use crate::import::functions::load_library;
-use crate::import::{KeySender, SentCounts, print_restore_result};
-use crate::output::{Format, warn};
+use crate::import::{ImportTarget, KeySender, print_restore_result};
+use crate::limits::BACKUP_SCHEDULE_TIMEOUT;
+use crate::output::{Format, confirm, needs_confirmation, warn};
 use crate::progress::{Counter, Progress, Unit};
 use crate::text_format::{Table, format_bytes, plural};
 
@@ -53,8 +59,8 @@ pub(crate) enum BackupCommand {
     Verify {
         #[command(flatten)]
         location: LocationArg,
-        /// The name of the backup [default: the last one]
-        name: Option<String>,
+        #[command(flatten)]
+        selection: BackupSelection,
     },
     /// Set or show the schedule of automatic backups
     Schedule {
@@ -78,8 +84,8 @@ pub(crate) enum BackupCommand {
     Restore {
         #[command(flatten)]
         location: LocationArg,
-        /// The name of the backup [default: the last one]
-        name: Option<String>,
+        #[command(flatten)]
+        selection: BackupSelection,
         #[command(flatten)]
         options: RestoreArgs,
     },
@@ -91,6 +97,16 @@ pub(crate) struct RestoreArgs {
     /// Overwrite existing keys and function libraries; by default they are kept
     #[arg(long)]
     pub(crate) replace: bool,
+    /// Return the namespaces to the backup's contents: like --replace, but also delete the keys and function libraries that
+    /// the backup does not contain
+    #[arg(long)]
+    pub(crate) exact: bool,
+    /// Verify the backup and report what --exact would delete, without changing anything
+    #[arg(long, requires = "exact")]
+    pub(crate) dry_run: bool,
+    /// Do not prompt for confirmation of --exact
+    #[arg(long, requires = "exact")]
+    pub(crate) yes: bool,
     /// Restore only this namespace
     #[arg(short = 'n', long = "namespace", value_name = "NAME|DB")]
     pub(crate) ns: Option<String>,
@@ -129,13 +145,13 @@ impl From<BackupStorageError> for Failure {
     }
 }
 
-pub(crate) async fn run(mut session: ApiSession, command: BackupCommand) -> Result<(), Failure> {
+pub(crate) async fn run(session: ApiSession, command: BackupCommand) -> Result<(), Failure> {
     match command {
         BackupCommand::Create { location, incremental } => {
             create(session, &location.open()?, incremental).await
         }
         BackupCommand::List { location } => list(session, &location.open()?).await,
-        BackupCommand::Verify { location, name } => verify(session, &location.open()?, name).await,
+        BackupCommand::Verify { location, selection } => verify(session, &location.open()?, selection).await,
         BackupCommand::Schedule { location, every, keep, full_every, off } => {
             let ms = |time: Duration| time.as_millis() as u64;
             let schedule = location.zip(every.zip(keep)).map(|(location, (every, keep))| BackupSchedule {
@@ -143,14 +159,12 @@ pub(crate) async fn run(mut session: ApiSession, command: BackupCommand) -> Resu
                 every_ms: ms(every),
                 full_every_ms: ms(full_every),
                 keep_ms: ms(keep),
-                last_ms: None,
+                ..BackupSchedule::default()
             });
             schedule_backups(session, schedule, off).await
         }
-        BackupCommand::Restore { location, name, options } => {
-            let started = Instant::now();
-            let counts = restore(&session, &location.open()?, name, &options).await?;
-            print_restore_result(&mut session, counts, started)
+        BackupCommand::Restore { location, selection, options } => {
+            restore(session, &location.open()?, selection, &options).await
         }
     }
 }
@@ -167,7 +181,9 @@ async fn schedule_backups(
     off: bool,
 ) -> Result<(), Failure> {
     let request = match &schedule {
-        Some(schedule) => CliRequest::new(Method::PUT, SCHEDULE, Subject::Cluster).json(&json!(schedule)),
+        Some(schedule) => CliRequest::new(Method::PUT, SCHEDULE, Subject::Cluster)
+            .json(&json!(schedule))
+            .timeout(BACKUP_SCHEDULE_TIMEOUT),
         None if off => CliRequest::new(Method::DELETE, SCHEDULE, Subject::Cluster),
         None => CliRequest::get(SCHEDULE),
     };
@@ -180,7 +196,18 @@ async fn schedule_backups(
     if session.output.format == Format::Json {
         return Ok(session.output.json(&response.body)?);
     }
-    let BackupSchedule { location, every_ms, full_every_ms, keep_ms, last_ms } = response.read()?;
+    let current: BackupSchedule = response.read()?;
+    let status = current.status(wall_ms());
+    if status.state.is_problem() {
+        warn(&format!("scheduled backups are {}: {}", status.state.name(), status.detail));
+    }
+    if !current.untested_nodes.is_empty() {
+        let nodes = &current.untested_nodes;
+        warn(&format!(
+            "the location was not tested on nodes {nodes:?}; set the schedule again once they are up"
+        ));
+    }
+    let BackupSchedule { location, every_ms, full_every_ms, keep_ms, last_ms, .. } = current;
     let [every, full, keep] = [every_ms, full_every_ms, keep_ms].map(units::format_duration);
     let last = last_ms.map_or("none yet".to_owned(), |last_ms| {
         format!("{} ago", units::format_duration(wall_ms().saturating_sub(last_ms) / 1000 * 1000))
@@ -270,16 +297,13 @@ async fn list(mut session: ApiSession, storage: &BackupStorage) -> Result<(), Fa
     Ok(session.output.line(&table.render())?)
 }
 
-/// Opens the backup called `name`, or the latest backup if `name` is `None`.
+/// Opens the selected backup. Also returns its name.
 async fn open(
     storage: &BackupStorage,
-    name: Option<String>,
+    selection: BackupSelection,
 ) -> Result<(String, BackupHead, BackupKeys), Failure> {
     let all = storage.list().await?;
-    let name = name.or_else(|| all.last().map(|backup| backup.name.clone()));
-    let name = name.ok_or_else(|| {
-        Failure::new(Exit::NotFound, "There is no backup", "the backup location contains no backups")
-    })?;
+    let name = selection.select(&all)?;
     let (head, keys) = BackupKeys::open(storage, &all, &name).await?;
     Ok((name, head, keys))
 }
@@ -287,63 +311,121 @@ async fn open(
 async fn verify(
     mut session: ApiSession,
     storage: &BackupStorage,
-    name: Option<String>,
+    selection: BackupSelection,
 ) -> Result<(), Failure> {
-    let (name, _, keys) = open(storage, name).await?;
-    let count: u64 = check(keys, session.output.format).await?.values().sum();
+    let (name, _, keys) = open(storage, selection).await?;
+    let count = check(keys, session.output.format, |_| {}).await?;
     let json = json!({ "name": name, "intact": true, "keys": count });
     Ok(session.output.result(&format!("{name} is intact: {}", plural(count, "key")), &json)?)
 }
 
-/// Verifies a backup. Returns the number of keys in each namespace.
-async fn check(keys: BackupKeys, format: Format) -> Result<BTreeMap<NamespaceId, u64>, Failure> {
+/// Verifies a backup, and calls `observe` with each key. Returns the number of keys.
+async fn check(
+    keys: BackupKeys,
+    format: Format,
+    mut observe: impl FnMut(&CopiedKey),
+) -> Result<u64, Failure> {
     let progress = Progress::start(format, "verifying", Unit::Bytes).with_total(keys.bytes_total());
-    let mut counts = BTreeMap::new();
-    keys.check(|batch, bytes_read| {
+    let checked = keys.check(|batch, bytes_read| {
         progress.counter.set_done(bytes_read);
         for key in batch {
-            *counts.entry(key.copied.key.namespace()).or_default() += 1;
+            observe(&key.copied);
         }
-    })
-    .await?;
-    Ok(counts)
+    });
+    let count = checked.await?;
+    Ok(count)
 }
 
 async fn restore(
-    session: &ApiSession,
+    mut session: ApiSession,
     storage: &BackupStorage,
-    name: Option<String>,
+    selection: BackupSelection,
     options: &RestoreArgs,
-) -> Result<SentCounts, Failure> {
-    // Verify the entire backup first, so that a corrupt one writes nothing.
-    let (name, head, keys) = open(storage, name).await?;
-    let counts = check(keys, session.output.format).await?;
-    let names = namespace_names(&head, options.ns.as_deref())?;
-    create_namespaces(session, &head, options.ns.as_deref()).await?;
-    restore_libraries(session, &head, &names, options.replace).await?;
-    let later_ms = if options.keep_ttl { wall_ms().saturating_sub(head.taken_ms) } else { 0 };
-    let mut sender = KeySender::new(session, options.replace, options.rate);
-    let _progress =
-        sender.start_progress("writing").with_total(names.keys().filter_map(|id| counts.get(id)).sum());
-    let passes: &[Option<bool>] = if options.hot_first { &[Some(true), Some(false)] } else { &[None] };
-    let result = async {
-        for is_hot in passes {
-            each_key(storage, &name, &names, *is_hot, &Counter::default(), async |namespace, mut copied| {
-                if let Some(deadline) = copied.entry.as_mut().and_then(|entry| entry.deadline.as_mut()) {
-                    *deadline += later_ms;
-                }
-                if let Some(entry) = &mut copied.entry {
-                    entry.content.shift_field_deadlines(later_ms.cast_signed());
-                }
-                sender.put(namespace, copied).await
-            })
-            .await?;
-            sender.flush().await?;
+) -> Result<(), Failure> {
+    let (started, format, only) = (Instant::now(), session.output.format, options.ns.as_deref());
+    let prompts = options.exact && !options.dry_run && needs_confirmation(options.yes)?;
+    let (name, head, keys) = open(storage, selection).await?;
+    let names = namespace_names(&head, only)?;
+    let (mut total, mut index) = (0, KeyIndex::default());
+    // Verify the entire backup first, so that a corrupt one changes nothing.
+    check(keys, format, |copied| {
+        if names.contains_key(&copied.key.namespace()) && !is_lock(copied) {
+            total += 1;
+            if options.exact {
+                index.insert(&copied.key);
+            }
         }
-        Ok(())
+    })
+    .await?;
+    let target = ImportTarget { client: session.client.inner() };
+    let comparison =
+        ExactRestore { target, head: &head, names: &names, is_explicit: only.is_some(), index, format };
+    if options.dry_run {
+        let plans = comparison.plan().await?;
+        let text = format!("{}\ndry run: nothing was changed", describe(&name, &plans));
+        let json = json!({ "name": name, "dry_run": true, "namespaces": plans });
+        return Ok(session.output.result(&text, &json)?);
+    }
+    if prompts {
+        confirm(&describe(&name, &comparison.plan().await?))?;
+    }
+    create_namespaces(&session, &head, only).await?;
+    let replaces = options.replace || options.exact;
+    let mut sender = KeySender::new(&session, replaces, options.rate);
+    let result = async {
+        // Deleting first frees the memory that the restored keys may need.
+        if options.exact {
+            comparison.delete_extra(&mut sender).await?;
+        }
+        let deletes = sender.flush().await?;
+        restore_libraries(&session, &head, &names, replaces).await?;
+        let _progress = sender.start_progress("writing").with_total(total);
+        write_keys(&mut sender, storage, &name, &head, &names, options).await?;
+        Ok::<_, Failure>(deletes)
     }
     .await;
-    sender.finish(result).await.map(|((), counts)| counts)
+    let (deletes, mut counts) = sender.finish(result).await?;
+    counts.written -= deletes.written;
+    counts.expired -= deletes.expired;
+    counts.deleted = options.exact.then_some(deletes.written);
+    print_restore_result(&mut session, counts, started)
+}
+
+/// Sends the keys of a backup that are in these namespaces.
+async fn write_keys(
+    sender: &mut KeySender,
+    storage: &BackupStorage,
+    name: &str,
+    head: &BackupHead,
+    names: &BTreeMap<NamespaceId, String>,
+    options: &RestoreArgs,
+) -> Result<(), Failure> {
+    let later_ms = if options.keep_ttl { wall_ms().saturating_sub(head.taken_ms) } else { 0 };
+    let passes: &[Option<bool>] = if options.hot_first { &[Some(true), Some(false)] } else { &[None] };
+    for is_hot in passes {
+        each_key(storage, name, names, *is_hot, &Counter::default(), async |namespace, mut copied| {
+            // Restoring a lock would make the fencing token of an earlier owner valid again.
+            if is_lock(&copied) {
+                return Ok(());
+            }
+            if let Some(deadline) = copied.entry.as_mut().and_then(|entry| entry.deadline.as_mut()) {
+                *deadline += later_ms;
+            }
+            if let Some(entry) = &mut copied.entry {
+                entry.content.shift_field_deadlines(later_ms.cast_signed());
+            }
+            sender.put(namespace, copied).await
+        })
+        .await?;
+        sender.flush().await?;
+    }
+    Ok(())
+}
+
+fn library_code(library: &SavedLibrary) -> Result<Vec<u8>, Failure> {
+    BASE64_STANDARD.decode(&library.code).map_err(|error| {
+        Failure::new(Exit::Error, "The backup cannot be used", format!("invalid function library: {error}"))
+    })
 }
 
 /// Loads the function libraries that these namespaces own.
@@ -356,13 +438,7 @@ pub(crate) async fn restore_libraries(
     let client = session.client.inner();
     for library in &head.libraries {
         let Some(namespace) = names.get(&library.namespace) else { continue };
-        let code = BASE64_STANDARD.decode(&library.code).map_err(|error| {
-            Failure::new(
-                Exit::Error,
-                "The backup cannot be used",
-                format!("invalid function library: {error}"),
-            )
-        })?;
+        let code = library_code(library)?;
         load_library(&client, namespace, &code, replaces).await?;
     }
     Ok(())
@@ -378,7 +454,8 @@ pub(crate) async fn each_key(
     read: &Counter,
     mut take: impl AsyncFnMut(&str, CopiedKey) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let (_, _, mut keys) = open(storage, Some(name.to_owned())).await?;
+    let all = storage.list().await?;
+    let (_, mut keys) = BackupKeys::open(storage, &all, name).await?;
     while let Some(batch) = keys.next().await? {
         read.add(batch.len() as u64);
         for key in batch {

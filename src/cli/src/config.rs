@@ -11,12 +11,15 @@ use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 use quorate_common::config::load::{Origin, RawSetting, load_with_origins, variable_warning};
 use quorate_common::config::node_defaults;
 use quorate_common::config::settings::{SETTINGS, Setting, Settings};
+use quorate_common::config::units::format_size;
 use quorate_common::config::validation::problems;
 use quorate_net::tls::Security;
 use serde_json::json;
 
 use crate::api_client::unusable_tls_files;
+use crate::cgroup;
 use crate::error::Failure;
+use crate::limits::CONTAINER_MEMORY_DIVISOR;
 use crate::output::{Format, Output, warn};
 use crate::text_format::Table;
 
@@ -58,8 +61,17 @@ impl Sources {
 
     fn read(&self) -> Result<(Settings, Vec<RawSetting>), Failure> {
         let env = |name: &str| std::env::var(name).ok();
-        load_with_origins(self.config.as_deref(), env, |name| self.flags.get(name))
-            .map_err(|error| invalid_config(error.to_string()))
+        let (mut settings, mut all) =
+            load_with_origins(self.config.as_deref(), env, |name| self.flags.get(name))
+                .map_err(|error| invalid_config(error.to_string()))?;
+        if let Some(raw) =
+            all.iter_mut().find(|raw| raw.name == "memory-max" && raw.origin == Origin::Default)
+            && let Some(limit) = cgroup::memory_limit()
+        {
+            settings.node.memory_max = limit / CONTAINER_MEMORY_DIVISOR;
+            raw.text = Some(format_size(settings.node.memory_max));
+        }
+        Ok((settings, all))
     }
 }
 

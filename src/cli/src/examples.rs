@@ -54,6 +54,7 @@ const EXAMPLES: &[Example] = &[
     ("Show the schedule", "quorate backup schedule"),
     ("Restore the latest backup", "quorate backup restore /var/backups/quorate"),
     ("Restore one namespace, overwriting existing keys", "quorate backup restore /var/backups/quorate -n sessions --replace"),
+    ("Show what returning a namespace to its state of two hours ago would delete", "quorate backup restore /var/backups/quorate -n sessions --exact --at 2h --dry-run"),
     ("Show the cluster; exits with code 5 unless all slots are served", "quorate status"),
     ("Follow a failover", "quorate status --watch"),
     ("Check the cluster", "quorate doctor"),
@@ -64,6 +65,7 @@ const EXAMPLES: &[Example] = &[
     ("Allow node 2 to host replicas again", "quorate node drain 2 --undo"),
     ("Drain and remove a running node", "quorate node remove 2 --drain"),
     ("Remove a dead node without a prompt", "quorate node remove 3 --yes"),
+    ("Shrink the cluster to three nodes", "quorate node scale-down --keep a:7170,b:7170,c:7170 --timeout 10m"),
     ("List the groups", "quorate group list"),
     ("Show the log and the replicas of group 1", "quorate group show 1"),
     ("Add two groups", "quorate group add --count 2"),
@@ -103,7 +105,7 @@ const EXAMPLES: &[Example] = &[
     ("Read the manual", "quorate man | man -l -"),
     ("Install a page for every command", "quorate man --dir /usr/local/share/man/man1"),
     ("Save the description of the HTTP API", "quorate openapi > openapi.json"),
-    ("Print the version and the commit", "quorate version"),
+    ("Print the version and how the binary was built", "quorate version"),
     ("Print only the version number", "quorate version -o raw"),
 ];
 

@@ -1,6 +1,9 @@
 //! `quorate export`: writes a point-in-time copy of a namespace's keys, for use by other tools.
 
+use std::fs::{File, Permissions};
 use std::io::{self, IsTerminal};
+use std::os::fd::AsFd as _;
+use std::os::unix::fs::PermissionsExt as _;
 
 use bytes::Bytes;
 use http_body_util::BodyExt;
@@ -21,6 +24,7 @@ use crate::api_client::read_failed;
 use crate::command_context::ApiSession;
 use crate::error::{Exit, Failure, NAMESPACE_DEFAULT};
 use crate::limits::{EXPORT_COMMAND_BYTES, EXPORT_RESTORE_BYTES_MAX};
+use crate::output::warn;
 use crate::progress::{self, Progress, Unit};
 
 /// The output format of an export.
@@ -48,6 +52,9 @@ pub(crate) struct ExportArgs {
 
 /// Writes the keys to stdout, in no particular order.
 pub(crate) async fn run(mut session: ApiSession, args: ExportArgs) -> Result<(), Failure> {
+    if let Err(error) = make_stdout_private() {
+        warn(&format!("other users may be able to read the export: {error}"));
+    }
     // The stream contains all namespaces, so progress counts the keys that are scanned, not those that match.
     let progress = Progress::start(session.output.format, "scanning", Unit::Keys);
     let shares_terminal = io::stdout().is_terminal();
@@ -93,6 +100,16 @@ pub(crate) async fn run(mut session: ApiSession, args: ExportArgs) -> Result<(),
         }
     }
     Err(broken("the cluster ended the connection".into()))
+}
+
+/// If stdout is an empty file, lets only its owner read it. The shell creates it with the user's umask.
+fn make_stdout_private() -> io::Result<()> {
+    let file = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+    let meta = file.metadata()?;
+    if meta.is_file() && meta.len() == 0 {
+        file.set_permissions(Permissions::from_mode(meta.permissions().mode() & 0o700))?;
+    }
+    Ok(())
 }
 
 fn parse<T: serde::de::DeserializeOwned>(text: &[u8]) -> Result<T, Failure> {

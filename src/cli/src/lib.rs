@@ -14,6 +14,7 @@
 mod api_client;
 mod backup;
 mod capacity;
+mod cgroup;
 mod command_context;
 mod config;
 mod demo;
@@ -148,7 +149,7 @@ enum Subcommands {
     Man(version_and_docs::ManArgs),
     /// Print the description of the HTTP API (OpenAPI 3.1)
     Openapi,
-    /// Print version and commit
+    /// Print the version, commit, build profile and features
     Version,
 }
 

@@ -6,6 +6,8 @@ use std::time::Duration;
 pub const OTLP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum size of an OTLP collector's response that is read, in bytes.
 pub const OTLP_RESPONSE_BYTES_MAX: usize = 64 << 10;
+/// Timeout for setting a backup schedule, which includes the test of its location on every node.
+pub const BACKUP_SCHEDULE_TIMEOUT: Duration = Duration::from_secs(45);
 /// How long a starting node holds the requests that it cannot serve yet, counted from the start of the process.
 pub const STARTUP_HOLD_MAX: Duration = Duration::from_secs(5);
 /// How long a stopping node may take to transfer its roles to other nodes while it still serves clients.
@@ -40,6 +42,8 @@ pub const IMPORT_COMPARED_BYTES_MAX: usize = 8 << 20;
 pub const IMPORT_CONCURRENT_VALUE_BYTES_MAX: usize = 16 << 20;
 /// How many times an import starts to send a large value. A slot migration makes it start again.
 pub const IMPORT_TRANSFER_ATTEMPTS_MAX: u32 = 5;
+/// The number of keys that an exact restore reads in one request, to find out whether they are locks.
+pub const RESTORE_LOCK_BATCH_KEYS: usize = 100;
 /// The largest collection that an export writes as one `RESTORE` command, in bytes.
 pub const EXPORT_RESTORE_BYTES_MAX: usize = 16 << 20;
 /// The bytes of elements after which an export of a larger collection begins the next command.
@@ -50,6 +54,9 @@ pub const IMPORT_LEDGER_CHUNK_BYTES: usize = 256 << 10;
 pub const IMPORT_LEDGER_CHUNK_COST: usize = 1024;
 /// A ledger is compacted when its log costs twice as much as its live keys would, plus this many key ids.
 pub const IMPORT_LEDGER_SLACK: usize = 256 << 10;
+/// The default of `--memory-max` is the container's memory limit divided by this number. The rest is for snapshots,
+/// client buffers and the allocator.
+pub const CONTAINER_MEMORY_DIVISOR: u64 = 2;
 /// How often `serve` checks whether its node has become ready.
 pub const READY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often `serve` repeats which peers its node is waiting for.

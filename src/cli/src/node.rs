@@ -60,6 +60,15 @@ pub(crate) enum NodeCommand {
         #[arg(long)]
         yes: bool,
     },
+    /// Drain and remove all nodes except those with the given peer addresses
+    ScaleDown {
+        /// Peer addresses of the nodes that stay, as `node list -o json` shows them
+        #[arg(long, required = true, value_name = "HOST:PORT,…", value_delimiter = ',')]
+        keep: Vec<String>,
+        /// Do not prompt for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
 }
 
 pub(crate) async fn run(mut session: ApiSession, command: NodeCommand) -> Result<(), Failure> {
@@ -70,7 +79,39 @@ pub(crate) async fn run(mut session: ApiSession, command: NodeCommand) -> Result
         }
         NodeCommand::Drain { ids, undo } => drain(&mut session, &ids, !undo).await,
         NodeCommand::Remove { ids, drain, yes } => remove(session, &ids, drain, yes).await,
+        NodeCommand::ScaleDown { keep, yes } => scale_down(session, &keep, yes).await,
     }
+}
+
+async fn scale_down(mut session: ApiSession, keep: &[String], yes: bool) -> Result<(), Failure> {
+    let response = session.client.call(status::request()).await?;
+    let cluster: ClusterView = response.read()?;
+    let leaving = leaving_nodes(&cluster.nodes, cluster.replication_factor, keep)?;
+    if leaving.is_empty() {
+        return session.output.response(&response, || Ok("no node needs to be removed".to_owned()));
+    }
+    remove(session, &leaving, true, yes).await
+}
+
+/// Returns the nodes whose peer address is not in `keep`. Fails if the others cannot take over their replicas,
+/// which is also the result of misspelt addresses.
+fn leaving_nodes(
+    nodes: &[NodeView],
+    replication_factor: usize,
+    keep: &[String],
+) -> Result<Vec<NodeId>, Failure> {
+    let leaving: Vec<NodeId> =
+        nodes.iter().filter(|node| !keep.contains(&node.peer)).map(|node| node.id).collect();
+    let staying = nodes.iter().filter(|node| keep.contains(&node.peer) && node.state == "active").count();
+    if leaving.is_empty() || staying >= replication_factor {
+        return Ok(leaving);
+    }
+    let detail = format!(
+        "--keep names {}, but the replication factor is {replication_factor}; keep more nodes, start those that \
+         are down, or lower it with `quorate rebalance --replication-factor`",
+        plural(staying, "active node")
+    );
+    Err(Failure::new(Exit::Conflict, "Too few nodes would stay", detail).suggest_command("node list"))
 }
 
 /// Sets or clears the nodes' drained flag. When setting it, waits until they host no replicas.
@@ -181,6 +222,25 @@ fn plan(cluster: &ClusterView, id: NodeId) -> Result<String, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn scale_down_keeps_enough_active_nodes() {
+        let node = |id: NodeId| NodeView {
+            id,
+            peer: format!("pod-{id}:7170"),
+            state: if id == 5 { "down" } else { "active" }.to_owned(),
+            ..NodeView::default()
+        };
+        let nodes = [1, 2, 3, 4, 5].map(node);
+        let leaving = |keep: &[NodeId]| {
+            let keep: Vec<String> = keep.iter().map(|&id| node(id).peer).collect();
+            leaving_nodes(&nodes, 3, &keep).ok()
+        };
+        assert_eq!(leaving(&[1, 2, 3]), Some(vec![4, 5]));
+        assert_eq!(leaving(&[1, 2, 3, 4, 5, 6]), Some(Vec::new()));
+        assert_eq!(leaving(&[1, 2, 5]), None);
+        assert_eq!(leaving(&[7, 8, 9]), None);
+    }
 
     #[test]
     fn partial_failure_lists_changed_nodes_and_drops_not_applied() {

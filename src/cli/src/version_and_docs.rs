@@ -6,22 +6,36 @@ use std::path::PathBuf;
 
 use clap::{Command, ValueEnum};
 use clap_complete::aot::{Shell, generate};
-use quorate_node::{COMMIT, LONG_VERSION, VERSION};
+use quorate_node::{BUILD_PROFILE, COMMIT, LONG_VERSION, VERSION};
 
 use crate::error::Failure;
 use crate::output::{Format, Output};
 
+/// The optional features, and whether this binary has them.
+const FEATURES: [(&str, bool); 4] = [
+    ("kafka", cfg!(feature = "kafka")),
+    ("mutants", cfg!(feature = "mutants")),
+    ("otlp", cfg!(feature = "otlp")),
+    ("s3", cfg!(feature = "s3")),
+];
+
 pub(crate) fn version(mut output: Output) -> Result<(), Failure> {
-    Ok(output.line(&version_text(output.format, COMMIT))?)
+    let features: Vec<&str> =
+        FEATURES.iter().filter(|(_, enabled)| *enabled).map(|(name, _)| *name).collect();
+    Ok(output.line(&version_text(output.format, COMMIT, &features))?)
 }
 
-fn version_text(format: Format, commit: &str) -> String {
+fn version_text(format: Format, commit: &str, features: &[&str]) -> String {
     match format {
-        Format::Table => format!("quorate {LONG_VERSION}"),
+        Format::Table => {
+            let features = if features.is_empty() { "none".to_owned() } else { features.join(", ") };
+            format!("quorate {LONG_VERSION}\nprofile: {BUILD_PROFILE}\nfeatures: {features}")
+        }
         Format::Raw => VERSION.to_owned(),
         Format::Json => {
             let commit = Some(commit).filter(|commit| !commit.is_empty());
-            serde_json::json!({ "version": VERSION, "commit": commit }).to_string()
+            serde_json::json!({ "version": VERSION, "commit": commit, "profile": BUILD_PROFILE, "features": features })
+                .to_string()
         }
     }
 }
@@ -97,10 +111,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn raw_prints_version_and_json_adds_commit() {
-        assert_eq!(version_text(Format::Raw, "abc"), VERSION);
-        assert_eq!(version_text(Format::Json, "abc"), format!(r#"{{"commit":"abc","version":"{VERSION}"}}"#));
-        assert_eq!(version_text(Format::Json, ""), format!(r#"{{"commit":null,"version":"{VERSION}"}}"#));
+    fn raw_prints_version_and_json_adds_the_build() {
+        assert_eq!(version_text(Format::Raw, "abc", &["s3"]), VERSION);
+        assert_eq!(
+            version_text(Format::Json, "abc", &["s3"]),
+            format!(
+                r#"{{"commit":"abc","features":["s3"],"profile":"{BUILD_PROFILE}","version":"{VERSION}"}}"#
+            )
+        );
+        assert!(version_text(Format::Json, "", &[]).starts_with(r#"{"commit":null,"features":[],"#));
+    }
+
+    #[test]
+    fn version_lists_profile_and_features() {
+        assert_ne!(BUILD_PROFILE, "unknown");
+        let text = version_text(Format::Table, "", &["otlp", "s3"]);
+        assert_eq!(text, format!("quorate {LONG_VERSION}\nprofile: {BUILD_PROFILE}\nfeatures: otlp, s3"));
+        assert!(version_text(Format::Table, "", &[]).ends_with("\nfeatures: none"));
     }
 
     use clap::CommandFactory;

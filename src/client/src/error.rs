@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn parses_problem_json_and_plain_text() {
-        let body = br#"{"type":"https://quorate.dev/problems/version-mismatch","title":"Version differs",
+        let body = br#"{"type":"/problems/version-mismatch","title":"Version differs",
             "status":412,"detail":"it is 7","outcome":"not_applied","group":5,"current_version":7}"#;
         let problem = ProblemDetails::parse(412, body);
         assert_eq!((problem.kind(), problem.current_version), ("version-mismatch", Some(7)));

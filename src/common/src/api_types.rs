@@ -29,6 +29,51 @@ pub struct ClusterView {
     pub slots: Vec<SlotRange>,
     /// The health summary.
     pub health: HealthView,
+    /// The status of scheduled backups. Absent if there is no schedule.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backups: Option<BackupStatus>,
+}
+
+/// The status of scheduled backups.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct BackupStatus {
+    /// Whether the schedule works.
+    pub state: BackupState,
+    /// The age of the last backup, and the reason if the last attempt failed.
+    pub detail: String,
+}
+
+/// Whether scheduled backups work.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum BackupState {
+    /// The first backup has not finished yet.
+    Pending,
+    /// The last backup is recent.
+    Ok,
+    /// The last attempt failed.
+    Failing,
+    /// No backup has succeeded for two intervals, although none has failed.
+    Overdue,
+}
+
+impl BackupState {
+    /// Returns the name that the API uses.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Pending => "pending",
+            Self::Ok => "ok",
+            Self::Failing => "failing",
+            Self::Overdue => "overdue",
+        }
+    }
+
+    /// Returns whether an operator must act.
+    pub fn is_problem(self) -> bool {
+        matches!(self, Self::Failing | Self::Overdue)
+    }
 }
 
 /// The health summary of a cluster.

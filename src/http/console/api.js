@@ -53,7 +53,7 @@ function networkProblem(method, error) {
 
 async function responseProblem(response) {
   const body = await response.json().catch(() => ({}));
-  return new Problem(response.status, { title: `The node responded with status ${response.status}`, ...body });
+  return new Problem(response.status, { title: `The node responded with status ${response.status}`, detail: body.error, ...body });
 }
 
 // JSON reviver: keeps the source text of numbers that JavaScript would round, if the browser supports it.

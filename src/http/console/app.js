@@ -1,9 +1,12 @@
 // Entry point of the web console, which uses only the public HTTP API of the node that served it.
 
 import { promptForToken } from './token_dialog.js';
+import { startBackups } from './backups.js';
 import { startBanner } from './banner.js';
+import { startCommandLine } from './command_line.js';
 import { byId, setText } from './dom.js';
 import { startGroups } from './groups.js';
+import { startHotKeys } from './hot_keys.js';
 import { startKeys } from './keys.js';
 import { startNamespaces } from './namespaces.js';
 import { startOperations } from './operations.js';
@@ -11,16 +14,18 @@ import { startOverview } from './overview.js';
 import { startPill } from './pill.js';
 import { startRoute } from './route.js';
 import { startSlots } from './slots.js';
+import { startSlowLog } from './slow_log.js';
 import { listen, refresh, state } from './state.js';
 import { startTheme } from './theme.js';
 import { hasToken, tokenGeneration } from './token.js';
+import { startTokens } from './tokens.js';
 
 /** Maximum number of events announced to a screen reader at once. */
 const SPOKEN_MAX = 3;
 
 // Announces new events to screen readers.
 function startAnnouncer() {
-  let spokenMs = 0;
+  let spokenMs = state.history[0]?.atMs ?? 0;
   listen(['history'], () => {
     const recent = state.history.filter(({ atMs }) => atMs > spokenMs).slice(0, SPOKEN_MAX).reverse();
     spokenMs = state.history[0]?.atMs ?? spokenMs;
@@ -48,7 +53,11 @@ startToken();
 startOverview();
 startSlots();
 startOperations();
-const viewHandlers = { groups: startGroups(), namespaces: startNamespaces(), keys: startKeys() };
+startCommandLine();
+const viewHandlers = {
+  groups: startGroups(), namespaces: startNamespaces(), keys: startKeys(),
+  'hot-keys': startHotKeys(), 'slow-log': startSlowLog(), tokens: startTokens(), backups: startBackups(),
+};
 startRoute((view, argument) => viewHandlers[view]?.(argument));
 byId('skip').addEventListener('click', (event) => {
   event.preventDefault();

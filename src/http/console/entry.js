@@ -1,23 +1,27 @@
 // Dialogs to create, view, edit and delete a key. Writes are conditional on the version that was read, so concurrent
-// updates are not overwritten. Values use the raw API, so bytes round-trip exactly.
+// updates are not overwritten. Strings use the raw API, so bytes round-trip exactly. Collections are in collection.js.
 
 import { call, Problem, readBytes } from './api.js';
+import { collectionEditor, elementInputs } from './collection.js';
+import { TYPES } from './collection_types.js';
 import { attempt, buttons, form, open } from './dialog.js';
-import { el, field, setText } from './dom.js';
+import { el, field, select, setText } from './dom.js';
 import * as format from './format.js';
+import { describe, sizeText, tagList } from './key_details.js';
 import { problemBox } from './problem.js';
 import { expiryField, valueField } from './fields.js';
+import { database, execute, executeIf } from './redis.js';
 import { keyBytes, keyText, rawPath } from './value.js';
 
 const COUNT_EVERY_MS = 1000;
 
 async function read(path) {
   const { headers, body } = await call('GET', path, { read: readBytes });
+  if (headers.has('X-Quorate-Type')) throw new Error('The type of the key has just changed.');
   const age = /max-age=(\d+)/.exec(headers.get('Cache-Control') ?? '');
   return {
     bytes: body,
     mediaType: headers.get('Content-Type') ?? 'application/octet-stream',
-    type: headers.get('X-Quorate-Type'),
     tag: headers.get('ETag'),
     group: headers.get('X-Quorate-Group'),
     expiresAtMs: age ? Date.now() + Number(age[1]) * 1000 : null,
@@ -31,7 +35,9 @@ function details(entry) {
   const detailRow = (name, value) => el('div', {}, el('dt', {}, name), value instanceof Node ? value : el('dd', {}, value));
   const node = el('dl', { class: 'facts' },
     detailRow('Version', entry.tag.replaceAll('"', '')), detailRow('Group', entry.group), detailRow('Expires in', expires),
-    detailRow('Size', format.bytes(entry.bytes.length)), entry.type ? detailRow('Type', entry.type) : detailRow('Media type', entry.mediaType));
+    detailRow('Size', entry.type ? sizeText(entry) : format.bytes(entry.bytes.length)),
+    entry.type ? detailRow('Type', entry.type) : detailRow('Media type', entry.mediaType),
+    entry.tags?.length ? detailRow('Tags', el('dd', {}, ...tagList(entry.tags))) : null);
   return { node, count };
 }
 
@@ -56,14 +62,26 @@ export function newEntry(namespace, prefix, changed) {
   const key = el('input', { type: 'text', value: prefix, autocomplete: 'off', spellcheck: 'false' });
   const [value, expiry, feedback] = [valueField(), expiryField(null), el('div')];
   const save = el('button', { type: 'submit', class: 'primary' }, 'Create');
-  const send = () => put(rawPath(namespace, keyBytes({ key: key.value })), { 'If-None-Match': '*' }, value.read(), expiry.read());
+  const type = select([['string', 'String'], ...Object.entries(TYPES).map(([name, { label }]) => [name, label])], 'string');
+  const inputs = el('div', {}, value.node);
+  let element = null;
+  type.addEventListener('change', () => {
+    element = type.value === 'string' ? null : elementInputs(TYPES[type.value]);
+    inputs.replaceChildren((element ?? value).node);
+  });
+  const send = async () => {
+    const [name, ttlMs] = [keyBytes({ key: key.value }), expiry.read()];
+    if (element === null) return put(rawPath(namespace, name), { 'If-None-Match': '*' }, value.read(), ttlMs);
+    const commands = [...TYPES[type.value].add(element.read()).commands, ...(ttlMs === null ? [] : [['PEXPIRE', ttlMs]])];
+    return executeIf(await database(namespace), name, { check: ['EXISTS'], expected: 0, commands, conflict: 'This key exists already.' });
+  };
   const submit = attempt(feedback, save, send, () => {
     dialog.close();
     changed();
   });
   const cancel = el('button', { type: 'button', onclick: () => dialog.close() }, 'Cancel');
   const dialog = open(`New key in ${namespace}`,
-    [form(submit, field('Key', key), value.node, expiry.node, feedback, buttons(cancel, save))], { wide: true });
+    [form(submit, field('Key', key), field('Type', type), inputs, expiry.node, feedback, buttons(cancel, save))], { wide: true });
   key.focus();
 }
 
@@ -72,14 +90,26 @@ export function editEntry(namespace, row, changed) {
   const content = el('div', {}, el('p', { role: 'status' }, 'Reading…'));
   let timer = null;
   const dialog = open(keyText(row), [content], { wide: true, closed: () => clearInterval(timer) });
+  const facts = el('div');
+  const showDetails = (entry) => {
+    const shown = details(entry);
+    clearInterval(timer);
+    if (dialog.node.open) timer = setInterval(shown.count, COUNT_EVERY_MS);
+    facts.replaceChildren(shown.node);
+  };
   const load = async () => {
     try {
-      const path = rawPath(namespace, keyBytes(row));
-      const entry = await read(path);
-      const shown = details(entry);
-      clearInterval(timer);
-      timer = setInterval(shown.count, COUNT_EVERY_MS);
-      content.replaceChildren(shown.node, editor(path, entry, row, { dialog, changed, load }));
+      const found = await describeOne(namespace, row);
+      if (found.type) {
+        showDetails(found);
+        const reloadDetails = async () => showDetails(await describeOne(namespace, row));
+        content.replaceChildren(facts, collectionForm(found, { dialog, changed, load, reloadDetails }));
+      } else {
+        const path = rawPath(namespace, keyBytes(row));
+        const entry = { ...await read(path), tags: found.tags };
+        showDetails(entry);
+        content.replaceChildren(facts, editor(path, entry, row, { dialog, changed, load }));
+      }
       dialog.heading.focus();
     } catch (error) {
       const problem = error instanceof Problem ? error : new Problem(0, { title: 'This cannot be read', detail: error.message });
@@ -88,6 +118,40 @@ export function editEntry(namespace, row, changed) {
     }
   };
   load();
+}
+
+async function describeOne(namespace, row) {
+  const [found] = await describe(namespace, [row]);
+  if (found === null) throw new Problem(404, { title: 'No such key', detail: 'The key does not exist or has expired.' });
+  if (found.problem) throw found.problem;
+  return { ...found, tag: String(found.version) };
+}
+
+// The expiry and the deletion of a collection are unconditional, because a busy collection's version never holds still.
+function collectionForm(entry, { dialog, changed, load, reloadDetails }) {
+  const [key, expiry, feedback] = [keyBytes(entry), expiryField(entry.expiresAtMs), el('div')];
+  const elements = collectionEditor(entry, () => {
+    changed();
+    // If the last element was removed, the key is gone, which a full load reports.
+    reloadDetails().catch(load);
+  });
+  const save = el('button', { type: 'submit' }, 'Save the expiry');
+  const send = () => {
+    const ttlMs = expiry.read();
+    return execute(entry.db, ttlMs === null ? ['PERSIST', key] : ['PEXPIRE', key, ttlMs]);
+  };
+  const saved = () => {
+    changed();
+    load();
+  };
+  const remove = el('button', { type: 'button', class: 'danger' }, 'Delete…');
+  remove.addEventListener('click', () => confirmDelete(entry, ' and all its elements are deleted.', () => execute(entry.db, ['UNLINK', key]), () => {
+    dialog.close();
+    changed();
+  }));
+  const reload = el('button', { type: 'button', onclick: load }, 'Reload');
+  const close = el('button', { type: 'button', onclick: () => dialog.close() }, 'Close');
+  return el('div', {}, elements, form(attempt(feedback, save, send, saved), expiry.node, feedback, buttons(close, reload, remove, save)));
 }
 
 function editor(path, entry, row, { dialog, changed, load }) {
@@ -99,7 +163,8 @@ function editor(path, entry, row, { dialog, changed, load }) {
     load();
   };
   const remove = el('button', { type: 'button', class: 'danger' }, 'Delete…');
-  remove.addEventListener('click', () => confirmDelete(path, condition, row, () => {
+  const effect = ` and its value are deleted, if it still has version ${entry.tag.replaceAll('"', '')}.`;
+  remove.addEventListener('click', () => confirmDelete(row, effect, () => call('DELETE', path, { headers: condition }), () => {
     dialog.close();
     changed();
   }));
@@ -109,17 +174,16 @@ function editor(path, entry, row, { dialog, changed, load }) {
     value.node, expiry.node, feedback, buttons(close, reload, remove, save));
 }
 
-function confirmDelete(path, condition, row, done) {
+function confirmDelete(row, effect, send, done) {
   const feedback = el('div');
   const submitButton = el('button', { type: 'submit', class: 'danger' }, 'Delete the key');
-  const submit = attempt(feedback, submitButton, () => call('DELETE', path, { headers: condition }), () => {
+  const submit = attempt(feedback, submitButton, send, () => {
     dialog.close();
     done();
   });
   const cancel = el('button', { type: 'button', onclick: () => dialog.close() }, 'Cancel');
-  const version = condition['If-Match'].replaceAll('"', '');
   const dialog = open('Delete this key?', [form(submit,
-    el('p', {}, 'The key ', el('code', {}, keyText(row)), ` and its value are deleted, if it still has version ${version}.`),
+    el('p', {}, 'The key ', el('code', {}, keyText(row)), effect),
     feedback, buttons(cancel, submitButton))]);
   cancel.focus();
 }

@@ -13,14 +13,14 @@ const UNITS_MS = [['1000', 'seconds'], ['60000', 'minutes'], ['3600000', 'hours'
  * A value editor. `read()` returns the bytes and media type, or throws if the input is invalid. Omit `entry` for a new
  * key.
  */
-export function valueField(entry = { bytes: new Uint8Array(), mediaType: null }) {
+export function valueField(entry = { bytes: new Uint8Array(), mediaType: null }, { label = 'Value', rows = 8, isFixed = false } = {}) {
   const tooLong = entry.bytes.length > EDIT_BYTES_MAX;
-  const readOnly = tooLong || Boolean(entry.type);
+  const readOnly = tooLong || isFixed;
   const bytes = tooLong ? entry.bytes.subarray(0, SHOWN_BYTES) : entry.bytes;
   let kind = tooLong ? 'hex' : firstKind(entry.mediaType ?? KINDS.text.mediaType, bytes);
   const shownKind = kind;
-  const text = el('textarea', { rows: 8, spellcheck: 'false', autocomplete: 'off', readonly: readOnly, class: 'code' });
-  const kinds = select(Object.entries(KINDS).map(([name, { label }]) => [name, label]), kind);
+  const text = el('textarea', { rows, spellcheck: 'false', autocomplete: 'off', readonly: readOnly, class: 'code' });
+  const kinds = select(Object.entries(KINDS).map(([name, about]) => [name, about.label]), kind);
   const errorBox = el('p', { class: 'error-text', role: 'alert' });
   text.value = toText(kind, bytes);
   kinds.addEventListener('change', () => {
@@ -33,15 +33,15 @@ export function valueField(entry = { bytes: new Uint8Array(), mediaType: null })
       setText(errorBox, error.message);
     }
   });
-  const collectionHint = entry.type ? 'Read-only. Commands such as HSET, RPUSH and ZADD modify its elements.' : '';
-  const hint = tooLong ? `Too long to edit here: the first ${format.bytes(SHOWN_BYTES)} are shown.` : collectionHint;
+  const hint = tooLong ? `Too long to edit here: the first ${format.bytes(SHOWN_BYTES)} are shown.` : '';
   const read = () => ({ bytes: toBytes(kind, text.value), mediaType: mediaTypeFor(kind, entry.mediaType) });
   const isEdited = () => {
     const edited = toBytes(kind, text.value);
     const isRetyped = kind !== shownKind && read().mediaType !== entry.mediaType;
     return isRetyped || edited.length !== bytes.length || edited.some((byte, at) => byte !== bytes[at]);
   };
-  return { node: el('div', {}, field('Format', kinds), field('Value', text, hint), errorBox), read, isEdited, readOnly };
+  const formatField = field(label === 'Value' ? 'Format' : `${label} format`, kinds);
+  return { node: el('div', { class: 'value-field' }, field(label, text, hint), formatField, errorBox), read, isEdited, readOnly };
 }
 
 // Only a switch between text and JSON changes the media type. The other formats only affect display.

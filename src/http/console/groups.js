@@ -27,6 +27,7 @@ function linkCell() {
   } };
 }
 
+const isDown = (id) => state.cluster?.nodes.some((node) => node.id === id && node.state === 'down');
 const maxLag = ({ replicas }) => (replicas.length ? Math.max(...replicas.map(({ lag }) => lag)) : null);
 const range = ({ log_first: first, log_last: last }) => `${format.count(first)} – ${format.count(last)}`;
 
@@ -34,7 +35,7 @@ const COLUMNS = [
   { title: 'Group', header: true, make: linkCell },
   { title: 'Leader', make: leaderCell },
   { title: 'Term', number: true, text: ({ term }) => format.count(term) },
-  { title: 'Voters', text: ({ voters }) => voters.join(', ') },
+  { title: 'Voters', text: ({ voters }) => voters.map((id) => (isDown(id) ? `${id} (▲ down)` : id)).join(', ') },
   { title: 'Learners', text: ({ learners }) => learners.join(', ') || '–' },
   { title: 'Log', number: true, text: range },
   { title: 'Applied', number: true, text: ({ applied }) => format.count(applied) },

@@ -1,36 +1,36 @@
-// Keys view: a paginated, live-updating prefix scan of a namespace.
+// Keys view: a tree of prefixes beside a paginated, live-updating prefix scan of a namespace.
 
 import { get } from './api.js';
 import { byId, el, field, setAttribute, setText } from './dom.js';
 import { form } from './dialog.js';
 import { editEntry, newEntry } from './entry.js';
 import * as format from './format.js';
+import { describe, sizeText, tagList } from './key_details.js';
+import { keyTree } from './key_tree.js';
 import { watch } from './live.js';
 import { problemBox } from './problem.js';
 import { table, textView } from './table.js';
-import { keyText } from './value.js';
+import { keyId, keyText } from './value.js';
 
 const PAGE_KEYS = 50;
-/** Characters of a value in the list. */
-const PREVIEW_CHARS = 80;
 const COUNT_EVERY_MS = 1000;
-/** Changes within this interval are batched into one render. */
+/** Changes within this interval are batched into one request. */
 const SHOW_EVERY_MS = 200;
 /** Maximum number of rows that live updates can grow the list to. */
 const LIVE_ROWS_MAX = 500;
 
-function preview({ value, value_b64: encoded }) {
-  const text = encoded === undefined ? (typeof value === 'string' ? value : JSON.stringify(value)) : `base64:${encoded}`;
-  return text.length > PREVIEW_CHARS ? `${text.slice(0, PREVIEW_CHARS)}…` : text;
+function tagsCell() {
+  const node = el('span', { class: 'tags' });
+  let shown = null;
+  return { node, update: ({ tags }) => {
+    if (tags !== shown) node.replaceChildren(...tagList(tags ?? []));
+    shown = tags;
+  } };
 }
 
-function kind({ type, value, value_b64: encoded }) {
-  if (type !== undefined) return type;
-  if (encoded !== undefined) return 'bytes';
-  return typeof value === 'string' ? 'text' : 'JSON';
+function expiresIn({ expiresAtMs }) {
+  return expiresAtMs === undefined ? '–' : format.left(expiresAtMs === null ? null : expiresAtMs - Date.now());
 }
-
-const leftMs = ({ expires_in_ms: ms, readMs }) => (ms === null ? null : Math.max(0, ms - (Date.now() - readMs)));
 
 function keyCell(changed) {
   const node = el('button', { type: 'button', class: 'link key-name' });
@@ -45,18 +45,18 @@ function keyCell(changed) {
 
 const columns = (changed) => [
   { title: 'Key', header: true, make: () => keyCell(changed) },
-  { title: 'Kind', text: kind },
-  { title: 'Value', make: () => textView(preview, { class: 'preview' }) },
-  { title: 'Version', number: true, text: ({ version }) => version },
-  { title: 'Expires in', number: true, text: (item) => format.left(leftMs(item)) },
-  { title: 'Modified', number: true, text: (item) => format.moment(item.modified_ms) },
+  { title: 'Type', text: ({ type, problem }) => (problem ? '–' : type ?? 'string') },
+  { title: 'Size', number: true, text: sizeText },
+  { title: 'Value', make: () => textView(({ preview, problem }) => (problem ? `▲ ${problem.title}` : preview ?? ''), { class: 'preview' }) },
+  { title: 'Tags', make: tagsCell },
+  { title: 'Expires in', number: true, text: expiresIn },
+  { title: 'Version', number: true, text: ({ version }) => version ?? '–' },
 ];
 
 async function page(namespace, prefix, cursor) {
-  const query = new URLSearchParams({ prefix, limit: PAGE_KEYS, ...(cursor && { cursor }) });
+  const query = new URLSearchParams({ prefix, limit: PAGE_KEYS, values: false, ...(cursor && { cursor }) });
   const body = await get(`/v1/kv/${encodeURIComponent(namespace)}?${query}`);
-  const readMs = Date.now();
-  return { rows: body.entries.map((entry) => ({ ...entry, namespace, readMs })), cursor: body.cursor };
+  return { rows: (await describe(namespace, body.entries)).filter(Boolean), cursor: body.cursor };
 }
 
 /** State of the key list: the current query, the rows loaded so far, and the watch that updates them. */
@@ -67,7 +67,9 @@ class Browser {
   busy = false;
   /** Ends the watch; null while there is none. */
   watching = null;
-  renderTimer = null;
+  /** Keys that the watch reported and that have not been read again yet, by `keyId`. */
+  stale = new Map();
+  isUpdating = false;
 
   constructor(show) {
     this.show = show;
@@ -75,7 +77,7 @@ class Browser {
 
   /** Begins again with the first page. */
   async begin(namespace, prefix) {
-    Object.assign(this, { namespace, prefix, cursor: null });
+    Object.assign(this, { namespace, prefix, cursor: null, stale: new Map() });
     this.subscribe();
     await this.more([]);
   }
@@ -84,7 +86,7 @@ class Browser {
   subscribe() {
     this.unsubscribe();
     this.watching = new AbortController();
-    const query = new URLSearchParams({ prefix: this.prefix });
+    const query = new URLSearchParams({ prefix: this.prefix, values: false });
     const { signal } = this.watching;
     watch(`/v1/watch/${encodeURIComponent(this.namespace)}?${query}`, signal, (name, data) => signal.aborted || this.onEvent(name, data));
   }
@@ -97,20 +99,37 @@ class Browser {
   onEvent(name, data) {
     if (byId('view-keys').hidden) return this.unsubscribe();
     if (name === 'reset' || name === 'invalidate') return this.begin(this.namespace, this.prefix);
-    const others = this.rows.filter((row) => keyText(row) !== keyText(data));
-    if (['delete', 'expire', 'evict'].includes(name)) this.rows = others;
-    // An event without an entry means that the key has changed again, and another event follows.
-    else if (name !== 'put' || data.modified_ms === undefined) return;
-    else if (others.length < this.rows.length) this.rows = this.rows.map((row) => (keyText(row) === keyText(data) ? this.row(data) : row));
-    else this.rows = [this.row(data), ...this.rows].slice(0, Math.max(LIVE_ROWS_MAX, this.rows.length));
-    this.renderTimer ??= setTimeout(() => {
-      this.renderTimer = null;
-      this.show({ busy: this.busy });
-    }, SHOW_EVERY_MS);
+    if (!['put', 'delete', 'expire', 'evict'].includes(name)) return;
+    const id = keyId(data);
+    if (this.rows.length + this.stale.size < LIVE_ROWS_MAX || this.rows.some((row) => keyId(row) === id)) this.stale.set(id, data);
+    if (!this.isUpdating) this.update();
   }
 
-  row(entry) {
-    return { ...entry, namespace: this.namespace, readMs: Date.now() };
+  /** Reads the stale keys again, one request at a time, and never while a page loads, which could overwrite the result. */
+  async update() {
+    this.isUpdating = true;
+    while (this.stale.size > 0 && !byId('view-keys').hidden) {
+      await new Promise((wake) => setTimeout(wake, SHOW_EVERY_MS));
+      if (this.busy) continue;
+      const { stale, latestRequest } = this;
+      const keys = [...stale.values()].slice(0, PAGE_KEYS);
+      for (const key of keys) stale.delete(keyId(key));
+      // The page's regular polling reports problems with the node.
+      const found = await describe(this.namespace, keys).catch(() => []);
+      if (latestRequest !== this.latestRequest) {
+        for (const key of keys) stale.set(keyId(key), key);
+        continue;
+      }
+      found.forEach((row, at) => this.replace(keyId(keys[at]), row));
+      if (found.length > 0) this.show({});
+    }
+    this.isUpdating = false;
+  }
+
+  /** Adds or replaces a row, or removes it if `row` is null. */
+  replace(id, row) {
+    const at = this.rows.findIndex((known) => keyId(known) === id);
+    this.rows = this.rows.toSpliced(Math.max(at, 0), at < 0 ? 0 : 1, ...(row ? [row] : []));
   }
 
   /**
@@ -125,8 +144,8 @@ class Browser {
       const { rows, cursor } = await page(this.namespace, this.prefix, this.cursor);
       if (generation !== this.latestRequest) return;
       // A key that the watch added may also be on the next page.
-      const known = new Set(rows.map(keyText));
-      Object.assign(this, { rows: [...before.filter((row) => !known.has(keyText(row))), ...rows], cursor, busy: false });
+      const known = new Set(rows.map(keyId));
+      Object.assign(this, { rows: [...before.filter((row) => !known.has(keyId(row))), ...rows], cursor, busy: false });
       this.show({});
     } catch (problem) {
       if (generation !== this.latestRequest) return;
@@ -152,8 +171,16 @@ export function startKeys() {
   const status = el('p', { class: 'hint', role: 'status' }, 'Scanning…');
   const errorBox = el('div');
   const more = el('button', { type: 'button', hidden: true, onclick: () => browser.more() }, `Next ${PAGE_KEYS} keys`);
-  const scan = () => browser.begin(namespace.value, prefix.value);
-  const list = table({ caption: 'Keys', columns: columns(scan), keyOf: keyText, empty: '' });
+  const tree = keyTree((chosenNamespace, chosenPrefix) => {
+    [namespace.value, prefix.value] = [chosenNamespace, chosenPrefix];
+    browser.begin(chosenNamespace, chosenPrefix);
+  });
+  const scan = () => {
+    tree.begin(namespace.value, prefix.value);
+    browser.begin(namespace.value, prefix.value);
+  };
+  const reload = () => browser.begin(browser.namespace, browser.prefix);
+  const list = table({ caption: 'Keys', columns: columns(reload), keyOf: keyId, empty: '' });
   const browser = new Browser(({ busy, problem }) => {
     list.update(browser.rows);
     more.hidden = browser.cursor === null;
@@ -168,7 +195,7 @@ export function startKeys() {
     el('button', { type: 'button', onclick: () => editEntry(namespace.value, { key: prefix.value }, scan) }, 'Open this key'),
     el('button', { type: 'button', onclick: () => newEntry(namespace.value, prefix.value, scan) }, 'New key…')));
   fields.setAttribute('role', 'search');
-  byId('view-keys').append(fields, status, errorBox, list.node, more);
+  byId('view-keys').append(fields, el('div', { class: 'key-browser' }, tree.node, el('div', {}, status, errorBox, list.node, more)));
   setInterval(() => byId('view-keys').hidden || list.update(browser.rows), COUNT_EVERY_MS);
   return (name) => {
     if (name === '' && browser.watching !== null) return;

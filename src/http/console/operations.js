@@ -30,8 +30,8 @@ const COLUMNS = [
   { title: 'Operation', header: true, text: ({ kind }) => kind },
   { title: 'Target', text: about },
   { title: 'State', text: (operation) => MARKS[operation.state] ?? operation.state },
-  { title: 'Details', text: ({ detail, error }) => error?.detail ?? detail },
-  { title: 'Reason', text: ({ reason }) => reason ?? 'requested' },
+  { title: 'Details', wrap: true, text: ({ detail, error }) => error?.detail ?? detail },
+  { title: 'Reason', wrap: true, text: ({ reason }) => reason ?? 'requested' },
   { title: 'Started', number: true, text: (operation) => format.moment(operation.started_ms) },
   { title: 'Updated', number: true, text: (operation) => format.moment(operation.updated_ms) },
   { title: 'Actions', make: cancelCell },
@@ -48,7 +48,7 @@ function rebalanceSection() {
   const moves = table({
     caption: 'Planned moves', columns: MOVE_COLUMNS,
     keyOf: ({ kind, group, node, reason }) => `${kind} ${group} ${node} ${reason}`,
-    empty: 'The cluster is balanced.',
+    empty: 'No moves are planned.',
   });
   const feedback = el('p', { class: 'hint' });
   const button = el('button', { type: 'button', onclick: () => pauseRebalancing(!state.rebalance.paused) });
@@ -58,7 +58,7 @@ function rebalanceSection() {
     node.hidden = state.rebalance === null;
     if (node.hidden) return;
     const { paused, next } = state.rebalance;
-    setText(feedback, paused ? 'Paused: these moves are pending.' : 'Replicas, leaderships and slots spread over the nodes. Next moves:');
+    setText(feedback, paused ? 'Paused. Pending moves:' : 'Replicas, leaderships and slots spread over the nodes. Next moves:');
     setText(button, paused ? 'Resume…' : 'Pause…');
     moves.update(next);
   };

@@ -7,19 +7,31 @@ import { nodeTable } from './nodes.js';
 import { listen, state } from './state.js';
 import { keyed, textView } from './table.js';
 
-/** Minimum interval between chart redraws, in ms. Charts scroll even without new data. */
-const DRAW_EVERY_MS = 1000;
-
 function tile(label) {
   const value = el('span', { class: 'tile-value' }, '–');
   const note = el('span', { class: 'tile-note' });
   const node = el('div', { class: 'tile' }, el('h2', {}, label), value, note);
-  const show = (text, ok, feedback) => {
+  // `level` is good, warn or bad.
+  const show = (text, level, feedback) => {
     setText(value, text);
-    setText(note, `${ok ? '✓' : '▲'} ${feedback}`);
-    node.className = ok ? 'tile' : 'tile bad';
+    setText(note, `${level === 'good' ? '✓' : '▲'} ${feedback}`);
+    node.className = `tile tile-${level}`;
   };
   return { node, show };
+}
+
+const levelOf = (ok) => (ok ? 'good' : 'bad');
+
+/** The level and the note of the Groups card, for a `GET /v1/cluster` response. Pure. */
+export function groupHealth({ nodes, groups }) {
+  const leaderless = groups.filter(({ leader }) => leader === null).length;
+  if (leaderless > 0) return ['bad', `${leaderless} without a leader`];
+  const up = new Set(nodes.filter((node) => node.state !== 'down').map(({ id }) => id));
+  const spare = groups.map(({ voters }) => voters.filter((id) => up.has(id)).length - Math.floor(voters.length / 2) - 1);
+  const lost = spare.filter((count) => count < 0).length;
+  if (lost > 0) return ['bad', `${lost} without a quorum`];
+  const atRisk = spare.filter((count) => count === 0).length;
+  return atRisk > 0 ? ['warn', `${atRisk} would lose the quorum if one more node fails`] : ['good', 'all have a leader'];
 }
 
 function tiles() {
@@ -27,15 +39,14 @@ function tiles() {
   listen(['cluster'], () => {
     const { health, nodes: all, groups: every, slots: ranges } = state.cluster;
     const down = all.length - health.nodes_up;
-    nodes.show(`${health.nodes_up}/${all.length}`, down === 0, down === 0 ? 'all reachable' : `${down} unreachable`);
-    const leaderless = every.length - health.groups_ok;
-    groups.show(`${health.groups_ok}/${every.length}`, leaderless === 0, leaderless === 0 ? 'all have a leader' : `${leaderless} without a leader`);
+    nodes.show(`${health.nodes_up}/${all.length}`, levelOf(down === 0), down === 0 ? 'all reachable' : `${down} unreachable`);
+    groups.show(`${health.groups_ok}/${every.length}`, ...groupHealth(state.cluster));
     const total = ranges.reduce((sum, { first, last }) => sum + last - first + 1, 0);
     const served = health.slots_served === total;
-    slots.show(format.count(health.slots_served), served, served ? 'all served' : `of ${format.count(total)} served`);
+    slots.show(format.count(health.slots_served), levelOf(served), served ? 'all served' : `of ${format.count(total)} served`);
     const fullest = Math.max(0, ...all.map((node) => node.memory_bytes / (node.memory_max_bytes || Infinity)));
     const used = all.reduce((sum, node) => sum + node.memory_bytes, 0);
-    memory.show(format.bytes(used), fullest < 0.8, `fullest node at ${format.percent(fullest)}`);
+    memory.show(format.bytes(used), levelOf(fullest < 0.8), `fullest node at ${format.percent(fullest)}`);
   });
   return el('div', { class: 'tiles' }, nodes.node, groups.node, slots.node, memory.node);
 }
@@ -56,30 +67,26 @@ function charts() {
 
 function traffic() {
   const all = charts();
-  let drawnMs = 0;
-  const draw = () => {
-    if (Date.now() - drawnMs < DRAW_EVERY_MS || document.hidden) return;
-    drawnMs = Date.now();
-    for (const { update } of all) update(drawnMs);
-  };
-  listen(['charts', 'groups', 'cluster'], draw);
-  const note = el('p', { class: 'hint' }, 'Client requests across all nodes, from each node’s recorded history.');
+  listen(['charts', 'cluster'], () => all.forEach(({ update }) => update(Date.now())));
+  const note = el('p', { class: 'hint' }, 'Client requests across all nodes, including nodes that are down now.');
   return el('section', {}, el('h2', {}, 'The last hour'), note, el('div', { class: 'charts' }, ...all.map(({ node }) => node)));
 }
 
 function history() {
   const items = el('ol', { class: 'history' });
-  const none = el('p', { class: 'empty' }, 'Nothing changed since this page was opened.');
+  const none = el('p', { class: 'empty' }, 'Nothing changed since this tab was opened.');
   const make = () => {
-    const time = textView(({ atMs }) => format.clock(atMs), {}, 'time');
+    const time = textView(({ atMs }) => format.moment(atMs), {}, 'time');
     const text = textView((item) => item.text);
     return { node: el('li', {}, time.node, text.node), update: (item) => [time, text].forEach((part) => part.update(item)) };
   };
   const update = keyed(items, (item) => item, make);
-  listen(['history'], () => {
+  const show = () => {
     update(state.history);
     none.hidden = state.history.length > 0;
-  });
+  };
+  listen(['history'], show);
+  show();
   return el('section', {}, el('h2', {}, 'Recent events'), none, items);
 }
 

@@ -2,7 +2,7 @@
 
 import { byId, setAttribute } from './dom.js';
 
-const VIEWS = ['overview', 'groups', 'slots', 'namespaces', 'keys', 'operations'];
+const VIEWS = [...document.querySelectorAll('main > section')].map(({ id }) => id.replace('view-', ''));
 
 /** The current view and its argument, such as `['groups', '2']`. */
 export function current() {

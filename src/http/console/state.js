@@ -11,14 +11,36 @@ const CHARTS_EVERY_MS = 5000;
 const OPERATIONS_EVERY_MS = 2000;
 /** Maximum number of events in the history. */
 const HISTORY_MAX = 50;
+const STORAGE_KEY = 'quorate.events';
+
+// The events and the cluster state that they lead up to are saved, so that a reload loses no event, not even one that
+// happens while the page loads.
+function loadEvents() {
+  try {
+    return JSON.parse(sessionStorage.getItem(STORAGE_KEY)) ?? {};
+  } catch {
+    return {};
+  }
+}
+
+function saveEvents() {
+  try {
+    sessionStorage.setItem(STORAGE_KEY, JSON.stringify({ history: state.history, cluster: state.cluster ?? saved.cluster }));
+  } catch {
+    // Storage is unavailable, so the events last only until the page is reloaded.
+  }
+}
+
+const saved = loadEvents();
+window.addEventListener('pagehide', saveEvents);
 
 /**
  * Empty until the first response. `rebalance` is the automatic rebalancing plan, `problem` is why the last poll failed,
  * and `since` is when polls began to fail, in ms.
  */
 export const state = {
-  self: null, cluster: null, groups: [], operations: [], rebalance: null, problem: null, since: null, history: [],
-  recorder: new Recorder(),
+  self: null, cluster: null, groups: [], operations: [], rebalance: null, problem: null, since: null,
+  history: saved.history ?? [], recorder: new Recorder(),
 };
 
 const listeners = new Map();
@@ -41,11 +63,18 @@ export function recordEvents(sentences) {
   notify('history');
 }
 
+// Another cluster may have taken over the address, such as a new demo.
+function recordChanges(before, now) {
+  if (before.cluster_id === now.cluster_id) return recordEvents(changes(before, now));
+  state.history = [];
+  return notify('history');
+}
+
 async function pollCluster() {
   try {
     state.self ??= (await get('/v1/cluster/groups/0?local=true')).seen_by;
     const now = await get('/v1/cluster?timeout=6s');
-    recordEvents(state.cluster ? changes(state.cluster, now) : []);
+    recordChanges(state.cluster ?? saved.cluster ?? now, now);
     state.cluster = now;
     healthy();
   } catch (problem) {
@@ -92,14 +121,20 @@ async function pollOperations() {
   notify('operations');
 }
 
-const polls = {
-  cluster: new Poll(pollCluster, CLUSTER_EVERY_MS),
-  groups: new Poll(pollGroups, GROUPS_EVERY_MS),
-  charts: new Poll(pollCharts, CHARTS_EVERY_MS),
-  operations: new Poll(pollOperations, OPERATIONS_EVERY_MS),
-};
+const polls = [
+  new Poll(pollCluster, CLUSTER_EVERY_MS),
+  new Poll(pollGroups, GROUPS_EVERY_MS),
+  new Poll(pollCharts, CHARTS_EVERY_MS),
+  new Poll(pollOperations, OPERATIONS_EVERY_MS),
+];
+
+/** Creates a view's own poll, which `refresh` includes. */
+export function addPoll(request, everyMs) {
+  polls.push(new Poll(request, everyMs));
+  return polls.at(-1);
+}
 
 /** Polls everything now: at startup, after a change, and after a new token is entered. */
 export function refresh() {
-  for (const poll of Object.values(polls)) poll.now();
+  for (const poll of polls) poll.now();
 }

@@ -3,6 +3,8 @@
 
 import { el, setText } from './dom.js';
 
+const CARD_COLUMNS_MIN = 5;
+
 /**
  * Keeps a container's children in sync with a list of items. `make(item)` returns `{ node, update(item) }`, and `keyOf`
  * identifies an item. Returns `update(items)`.
@@ -38,15 +40,17 @@ export function textView(text, attributes = {}, tag = 'span') {
 }
 
 /**
- * Creates a table. `columns` are `{ title, text(item) }` or `{ title, make(item) }`; `number` marks a numeric column
- * and `header` the row header. On narrow pages the table scrolls horizontally, and is focusable for keyboard scrolling.
+ * Creates a table. `columns` are `{ title, text(item) }` or `{ title, make(item) }`; `number` marks a numeric column,
+ * `wrap` one with long text, and `header` the row header. A table that does not fit scrolls horizontally, and is
+ * focusable for keyboard scrolling. At phone width, each row of a table with many columns becomes a card.
  */
 export function table({ caption, columns, keyOf, empty = 'Nothing to show.' }) {
   const heads = columns.map(({ title, number }) => el('th', { scope: 'col', class: number && 'number' }, title));
   const body = el('tbody');
   const none = el('p', { class: 'empty', hidden: true }, empty);
   const frame = el('div', { class: 'scroll', role: 'region', tabindex: '0', 'aria-label': `Table: ${caption}` },
-    el('table', {}, el('caption', { class: 'hidden-text' }, caption), el('thead', {}, el('tr', {}, ...heads)), body));
+    el('table', { class: columns.length >= CARD_COLUMNS_MIN && 'cards' },
+      el('caption', { class: 'hidden-text' }, caption), el('thead', {}, el('tr', {}, ...heads)), body));
   const rows = keyed(body, keyOf, (item) => row(columns, item));
   const update = (items) => {
     rows(items);
@@ -58,8 +62,8 @@ export function table({ caption, columns, keyOf, empty = 'Nothing to show.' }) {
 
 function row(columns, item) {
   const views = columns.map(({ text, make }) => (make ? make(item) : textView(text)));
-  const cells = columns.map(({ header, number }, index) => {
-    const attributes = { class: number && 'number', scope: header && 'row' };
+  const cells = columns.map(({ title, header, number, wrap }, index) => {
+    const attributes = { class: (number && 'number') || (wrap && 'wrap'), scope: header && 'row', 'data-label': title };
     return el(header ? 'th' : 'td', attributes, views[index].node);
   });
   return { node: el('tr', {}, ...cells), update: (now) => views.forEach((view) => view.update(now)) };

@@ -23,18 +23,37 @@ export function kindOf(mediaType) {
 export function toText(kind, bytes) {
   if (kind === 'base64') return encodeBase64(bytes);
   if (kind === 'hex') return [...bytes].map((byte, at) => byte.toString(16).padStart(2, '0') + (at % 16 === 15 ? '\n' : ' ')).join('').trim();
-  const text = decode(bytes);
+  const text = utf8(bytes);
+  if (text === null) throw new Error('These bytes are not valid UTF-8; view them as base64 or hexadecimal.');
   // A textarea normalises every line ending to a line feed.
   if (text.includes('\r')) throw new Error('As text this would lose its carriage returns; edit it as base64 or hexadecimal.');
   return text;
 }
 
-function decode(bytes) {
+/** Decodes bytes as UTF-8. Returns null if they are not valid. */
+export function utf8(bytes) {
   try {
     return STRICT.decode(bytes);
   } catch {
-    throw new Error('These bytes are not valid UTF-8; view them as base64 or hexadecimal.');
+    return null;
   }
+}
+
+const ESCAPES = { '\n': '\\n', '\r': '\\r', '\t': '\\t', '\\': '\\\\' };
+
+/**
+ * Bytes for display, shortened to `bytesMax`. As in redis-cli, control characters and binary data are escaped (`\xff`).
+ * So are invisible characters such as direction overrides, with which a value could pass for another.
+ */
+export function printable(bytes, bytesMax = Infinity) {
+  const hex = (part) => [...part].map((byte) => `\\x${byte.toString(16).padStart(2, '0')}`).join('');
+  let end = Math.min(bytes.length, bytesMax);
+  // Do not cut within a character, which has at most three continuation bytes.
+  for (let back = 0; back < 3 && (bytes[end] & 0xc0) === 0x80; back += 1) end -= 1;
+  const shown = bytes.subarray(0, end);
+  const ascii = (byte) => ESCAPES[String.fromCharCode(byte)] ?? (byte >= 32 && byte < 127 ? String.fromCharCode(byte) : hex([byte]));
+  const text = utf8(shown)?.replace(/[\\\p{Cc}\p{Cf}]/gu, (found) => ESCAPES[found] ?? hex(new TextEncoder().encode(found)));
+  return (text ?? [...shown].map(ascii).join('')) + (end < bytes.length ? '…' : '');
 }
 
 /** Parses text in the given format into bytes. Throws on invalid input. */
@@ -74,6 +93,11 @@ export function keyBytes({ key, key_b64: encoded }) {
 /** A key for display: its text, or its base64 with a `base64:` prefix. */
 export function keyText({ key, key_b64: encoded }) {
   return encoded === undefined ? key : `base64:${encoded}`;
+}
+
+/** Identifies a key. Unlike `keyText`, it differs for a binary key and the text that displays it. */
+export function keyId({ key, key_b64: encoded }) {
+  return encoded === undefined ? `text:${key}` : `base64:${encoded}`;
 }
 
 /** The path of a key's bytes in the raw view. Every byte that has a meaning in a path is encoded. */

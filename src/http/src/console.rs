@@ -8,7 +8,7 @@
 use axum::Router;
 use axum::extract::Path;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
-use axum::response::IntoResponse;
+use axum::response::{IntoResponse, Redirect};
 use axum::routing::get;
 use quorate_common::error::{Error, ErrorKind};
 
@@ -40,7 +40,10 @@ macro_rules! files {
 }
 
 const FILES: &[(&str, &[u8])] = files! {
+    "keys.css" "key_details.js" "key_tree.js" "collection.js" "collection_types.js"
+    "redis.js" "command_line.js" "command_syntax.js"
     "index.html" "icon.svg" "base.css" "components.css"
+    "report.js" "hot_keys.js" "slow_log.js" "tokens.js" "backups.js"
     "app.js" "route.js" "state.js" "poll.js" "api.js" "token.js" "theme.js"
     "dom.js" "table.js" "dialog.js" "confirm.js" "token_dialog.js" "problem.js" "banner.js" "pill.js"
     "format.js" "value.js" "fields.js" "changes.js" "samples.js" "chart.js" "live.js"
@@ -49,9 +52,14 @@ const FILES: &[(&str, &[u8])] = files! {
 
 pub(crate) fn routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
     Router::new()
+        .route("/", get(redirect))
         .route("/console", get(page))
         .route("/console/", get(page))
         .route("/console/{file}", get(file))
+}
+
+async fn redirect() -> Redirect {
+    Redirect::temporary("/console")
 }
 
 async fn page(headers: HeaderMap) -> ApiResult {

@@ -12,7 +12,8 @@ use serde::Serialize;
 use crate::etag;
 use crate::middleware::RequestId;
 
-const TYPE_PREFIX: &str = "https://quorate.dev/problems/";
+/// A relative reference with a full path, which RFC 9457 allows. It identifies the problem, and is not served.
+const TYPE_PREFIX: &str = "/problems/";
 const RETRY_AFTER_DEFAULT_S: u64 = 1;
 
 pub(crate) fn bad_request(detail: impl Into<String>) -> Error {
@@ -240,7 +241,7 @@ mod tests {
         assert_eq!(
             body,
             serde_json::json!({
-                "type": "https://quorate.dev/problems/no-leader", "title": "Group has no leader", "status": 503,
+                "type": "/problems/no-leader", "title": "Group has no leader", "status": 503,
                 "detail": "group 5 is electing", "outcome": "unknown", "group": 5, "leader": null,
                 "retry_after_ms": 150, "request_id": "r1",
             })

@@ -66,7 +66,7 @@ pub use cluster::metrics_history::MetricsHistory;
 pub use cluster::operation_tracker::Operations;
 pub use cluster::status::{PeerHealth, ServedSlots, Status, Topology};
 pub use idempotency::IdempotencyKey;
-pub use locks::{Fence, LockAcquisition, LockInfo, LockResult, lock_key};
+pub use locks::{Fence, LOCK_PREFIX, LockAcquisition, LockInfo, LockResult, is_lock_value, lock_key};
 pub use membership::Membership;
 pub use membership::bootstrap::Bootstrap;
 pub use metadata::functions::Functions;
@@ -116,6 +116,9 @@ pub const COMMIT: &str = env!("QUORATE_BUILD_COMMIT");
 
 /// The version and commit for display: `0.1.0 (11b0583c8a2e)`, or the version alone.
 pub const LONG_VERSION: &str = env!("QUORATE_BUILD_VERSION");
+
+/// The build profile: `debug`, `release` or `dist`.
+pub const BUILD_PROFILE: &str = env!("QUORATE_BUILD_PROFILE");
 
 /// A handle to a cluster node. Clones are cheap and refer to the same node.
 #[derive(Clone)]

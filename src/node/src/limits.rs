@@ -173,6 +173,11 @@ pub const OPERATOR_SILENT_MAX: Duration = Duration::from_secs(5);
 pub const HISTORY_PERIOD: Duration = Duration::from_secs(10);
 /// The number of metrics history periods that a node keeps, which add up to one hour.
 pub const HISTORY_PERIODS: usize = 360;
+/// How long after the end of a period a node copies it from its peers, whose clocks may be behind.
+pub const HISTORY_COPY_DELAY: Duration = Duration::from_secs(1);
+/// Maximum number of replica key counts in one response with metrics history. It exceeds the number of groups,
+/// so at least one period fits.
+pub const HISTORY_COPY_REPLICAS_MAX: usize = 16_384;
 /// How often a node compares the actual state of the cluster with the intended one.
 pub const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a leaderless replica waits before it checks whether it is still a member of its group.
@@ -445,6 +450,16 @@ pub const BACKUP_TIME_MAX: Duration = Duration::from_secs(100 * 366 * 86_400);
 pub const BACKUP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause after a scheduled backup that failed.
 pub const BACKUP_RETRY_PAUSE: Duration = Duration::from_secs(60);
+/// A scheduled backup is overdue if none has succeeded for this many intervals.
+pub const BACKUP_OVERDUE_INTERVALS: u64 = 2;
+/// Timeout of each of the three steps that test a backup location.
+pub const BACKUP_TEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum length of the error of a scheduled backup that the cluster metadata stores, in characters.
+pub const BACKUP_ERROR_CHARS_MAX: usize = 500;
+/// How long an object store may take to respond, or to send more of an object.
+pub const S3_READ_TIMEOUT: Duration = Duration::from_secs(120);
+/// Maximum duration of one request to an object store. A restore reads a whole backup with one request.
+pub const S3_REQUEST_TIMEOUT: Duration = Duration::from_secs(7 * 86_400);
 /// Under write load, a backup pauses for this multiple of the time that it worked.
 pub const BACKUP_THROTTLE_FACTOR: u32 = 3;
 /// How long new cross-group transactions are paused so that a backup can take a consistent checkpoint. It

@@ -23,7 +23,8 @@ use crate::limits::WATCH_PROGRESS_DEFAULT;
 use crate::routing::router::nothing_written;
 use crate::{Node, Read, ReadOk, WatchSpec, Watcher, WriteOk};
 
-const LOCKS: &[u8] = b"lock:";
+/// The prefix of every lock's key. Other keys may have it too; see [`is_lock_value`].
+pub const LOCK_PREFIX: &[u8] = b"lock:";
 
 /// The value of a lock's key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,7 +86,12 @@ pub fn lock_key(namespace: NamespaceId, name: &[u8]) -> Result<Key> {
     if name.is_empty() {
         return Err(bad("a lock needs a name".into()));
     }
-    Key::new(namespace, &[LOCKS, name].concat()).map_err(|error| bad(error.to_string()))
+    Key::new(namespace, &[LOCK_PREFIX, name].concat()).map_err(|error| bad(error.to_string()))
+}
+
+/// Returns whether this is the value of a lock's key.
+pub fn is_lock_value(value: &[u8]) -> bool {
+    serde_json::from_slice::<LockValue>(value).is_ok()
 }
 
 impl Node {

@@ -109,7 +109,7 @@ async fn bad_queries() {
 async fn unknown_paths_and_methods_are_rejected() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
-    for path in ["/", "/v1", "/v1/kv", "/v1/kv/", "/v1/raw/default", "/v1/openapi", "/v2/kv/a/b", "//livez"] {
+    for path in ["/v1", "/v1/kv", "/v1/kv/", "/v1/raw/default", "/v1/openapi", "/v2/kv/a/b", "//livez"] {
         client.get(path).await.problem(404, "not-found");
     }
     let cases = [

@@ -29,6 +29,13 @@ async fn replies_use_the_upstash_format() {
     assert!(refused["error"].as_str().unwrap().starts_with("ERR unknown command 'NOSUCH'"), "{refused}");
     assert_eq!(one(json!(["GET", "b"])).await.json(200), json!({"result": "x"}));
 
+    let binary = json!({"value_b64": "/wA="});
+    assert_eq!(one(json!(["SET", binary, binary])).await.json(200), json!({"result": "OK"}));
+    assert_eq!(one(json!(["GET", binary])).await.json(200), json!({"result": binary}));
+    for bad in [json!({"value_b64": "?"}), json!({"other": "YQ=="}), json!({})] {
+        one(json!(["GET", bad])).await.not_applied(400, "bad-request");
+    }
+
     for bad in ["", "{}", "[]", "\"GET\"", "[[\"GET\"]]", "[\"GET\", null]"] {
         client.post("/v1/redis", bad).await.not_applied(400, "bad-request");
     }

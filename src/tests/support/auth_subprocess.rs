@@ -26,7 +26,11 @@ impl AuthProcess {
 
     /// Starts a node with this log filter and waits until it is ready.
     pub(crate) async fn start(filter: &'static str) -> Self {
-        let dir = tempfile::tempdir().unwrap();
+        Self::start_in(tempfile::tempdir().unwrap(), filter).await
+    }
+
+    /// Like `start`, with the subdirectory `data` of `dir` as the data directory. It may already exist.
+    pub(crate) async fn start_in(dir: TempDir, filter: &'static str) -> Self {
         let root = dir.path().join("root");
         fs::write(&root, Self::ROOT).unwrap();
         fs::set_permissions(&root, PermissionsExt::from_mode(0o600)).unwrap();

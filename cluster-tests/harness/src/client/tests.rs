@@ -14,7 +14,7 @@ fn response(status: u16, body: Value) -> Result<HttpResponse, SendError> {
 }
 
 fn problem(status: u16, kind: &str, outcome: Option<&str>) -> Result<HttpResponse, SendError> {
-    response(status, json!({"type": format!("https://quorate.dev/problems/{kind}"), "outcome": outcome}))
+    response(status, json!({"type": format!("/problems/{kind}"), "outcome": outcome}))
 }
 
 /// The statuses and bodies are those of the real API.

@@ -15,7 +15,7 @@
 //! duplicated bytes.
 //!
 //! ```text
-//! backup   "QBAK"  version u8  frame…
+//! backup   "QBKP"  version u8  frame…
 //! frame    kind u8  number u32  length u32  crc32 u32 (of all other fields)  body
 //! ```
 
@@ -31,7 +31,9 @@ mod tests;
 pub use import_chunk::ImportChunk;
 pub use page::{BackupKey, BackupPage, BackupRecord, PageReader, PageWriter, Unchanged, count_keys};
 
-const MAGIC: &[u8] = b"QBAK\x03";
+/// The magic number and the format version. Builds before 0.1.0 used another magic number, so their versions
+/// cannot be mistaken for these.
+const MAGIC: &[u8] = b"QBKP\x01";
 const HEADER_BYTES: usize = 1 + 3 * size_of::<u32>();
 
 /// One frame of a backup.
@@ -50,8 +52,8 @@ pub enum BackupFrame {
 /// The reason why a backup cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BackupError {
-    /// The data is not a backup, or has a newer format version.
-    #[error("not a Quorate backup, or written by a newer version")]
+    /// The data is not a backup, or has another format version.
+    #[error("not a Quorate backup, or written by an incompatible version")]
     Magic,
     /// The data is corrupt. Contains the offset of the affected frame.
     #[error("the backup is corrupt after byte {0}")]

@@ -13,7 +13,7 @@ use quorate_base::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX, DETACHED_BYTE
 use super::{Command, TaggedProposal, proposals, put_proposals};
 
 /// The version of the batch layout. Readers reject any other.
-const FORMAT: u8 = 2;
+const FORMAT: u8 = 1;
 /// A flag in the version byte: replicas may acknowledge the entry before they sync it.
 const DEFERS_SYNC: u8 = 0x80;
 /// A flag in the version byte: the batch ends with its proposals.

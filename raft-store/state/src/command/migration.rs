@@ -197,7 +197,8 @@ impl CommandKind for Import {
 
     fn growth(&self) -> Growth {
         match &self.keys[..] {
-            [] => Growth::None,
+            // An exact restore must be able to delete keys while memory is full.
+            keys if keys.iter().all(|copied| copied.entry.is_none()) => Growth::None,
             // A staged value already counts as memory.
             [copied] if copied.staged_id().is_some() => Growth::Metadata,
             _ => Growth::Data,

@@ -21,7 +21,7 @@ use crate::map::{
 pub(super) const FORMAT_NAME: &str = "snapshot format";
 const MAGIC: &[u8; 4] = b"QMAP";
 /// The snapshot format version, which covers the chunks and the records in them.
-const FORMAT: u8 = 11;
+const FORMAT: u8 = 1;
 
 /// Everything in a snapshot except the entries.
 #[derive(Debug, Default)]

@@ -69,10 +69,10 @@ fn the_bytes_of_a_snapshot_are_fixed() {
     let copied = Command::Copy(Copy { from: Key::new(0, b"k").unwrap(), to: other(), replace: false });
     let deleted = Command::Delete(Delete { key: other(), condition: Condition::None });
     let mut map = map_of(&[set("k", vec![b'v'])]);
-    assert_eq!(chunks(&map), [[header(11, 1), vec![0; 7]].concat(), entry()]);
+    assert_eq!(chunks(&map), [[header(1, 1), vec![0; 7]].concat(), entry()]);
     map.apply(&packed(100, 7_000, &[copied, deleted])).unwrap();
     // One slot (7629) has a removed key with version 2.
-    assert_eq!(chunks(&map), [[header(11, 3), b"\x01\xcd\x3b\x02\0\0\0\0\0\0".to_vec()].concat(), entry()]);
+    assert_eq!(chunks(&map), [[header(1, 3), b"\x01\xcd\x3b\x02\0\0\0\0\0\0".to_vec()].concat(), entry()]);
 }
 
 /// Returns the first fields of a header, for a map with the one entry of `entry()`.
@@ -105,7 +105,7 @@ fn entry() -> Vec<u8> {
 
 #[test]
 fn unknown_format_is_refused_by_name() {
-    for format in [10, 12] {
+    for format in [0, 2] {
         let refused = read(&[[header(format, 1), vec![0; 7]].concat(), entry()]).unwrap_err();
         assert_eq!(refused, DecodeError::Unknown { what: "snapshot format", value: format.into() });
     }
@@ -114,7 +114,7 @@ fn unknown_format_is_refused_by_name() {
 #[test]
 fn invalid_removed_key_versions_are_rejected() {
     for removed in [&b"\x01\x05\x02"[..], b"\x01\x05\0", b"\x01\x80\x80\x01\x01", b"\x02\x05\x01\x05\x01"] {
-        let refused = read(&[[header(11, 1), removed.to_vec()].concat(), entry()]).unwrap_err();
+        let refused = read(&[[header(1, 1), removed.to_vec()].concat(), entry()]).unwrap_err();
         assert_eq!(refused, DecodeError::Invalid("versions of removed keys"), "{removed:?}");
     }
 }

@@ -110,10 +110,10 @@ fn a_lost_checkpoint_is_refused() {
 #[test]
 fn a_newer_format_is_refused_by_name() {
     let disk = log(1);
-    disk.flip(&segment_name(1), 8 * 8);
+    disk.flip(&segment_name(1), 8 * 8 + 1);
     let error = TestWal::open(&disk).map(|_| ()).unwrap_err();
     assert!(
-        matches!(error, WalError::UnknownVersion { file, version: 3, supported: 2 } if file == segment_name(1))
+        matches!(error, WalError::UnknownVersion { file, version: 3, supported: 1 } if file == segment_name(1))
     );
 }
 

@@ -1,4 +1,4 @@
-//! Format stability tests. `fixtures/wal-v2` is a log in the current format, with every kind of record.
+//! Format stability tests. `fixtures/wal-v1` is a log in the current format, with every kind of record.
 //!
 //! To write a fixture for a new format, into a directory that must not exist yet:
 //! `QUORATE_WAL_FIXTURE=raft-store/wal/fixtures/wal-vN cargo test -p quorate-wal tests::format_stability`
@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use super::harness::{OPTIONS, id};
 use crate::{EntryId, LogEntry, SharedLog, WalOptions};
 
-const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/wal-v2");
+const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/wal-v1");
 const SMALL: WalOptions = WalOptions { segment_bytes: 4 << 10, ..OPTIONS };
 const LARGE: usize = 6000;
 

@@ -19,9 +19,10 @@ pub(super) fn introduction(plan: &DemoPlan, pids: &[(NodeId, u32)], dir: &DemoDi
     let count = plan.nodes.len();
     let nodes = if count == 1 { "node" } else { "nodes" };
     format!(
-        "Quorate demo: {count} {nodes} ready after {:.1} s\n\n{}\nData: {} ({})\n\nType in another terminal:\n{}\n{}",
+        "Quorate demo: {count} {nodes} ready after {:.1} s\n\n{}\nConsole: {}/console\nData: {} ({})\n\nType in another terminal:\n{}\n{}",
         took.as_secs_f64(),
         processes(plan, pids),
+        plan.nodes[0].endpoint(),
         dir.path().display(),
         dir.retention_note(),
         commands(plan, pids),
@@ -126,6 +127,7 @@ mod tests {
             "Quorate demo: 3 nodes ready after 1.2 s",
             "3     http://127.0.0.1:7072  7272   7372     127.0.0.1:7172  13   /tmp/demo/node-3/log",
             "  redis-cli -p 7271 set greeting hello",
+            "Console: http://127.0.0.1:7070/console",
             "Data: /tmp/demo (kept)",
             "  curl http://127.0.0.1:7071/v1/kv/default/user:42",
             " status --endpoint http://127.0.0.1:7070",

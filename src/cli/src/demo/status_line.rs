@@ -150,6 +150,7 @@ mod tests {
             groups: vec![group(0, Some(1)), group(1, None)],
             slots: Vec::new(),
             health: HealthView { nodes_up: 2, groups_ok: 1, slots_served: 0 },
+            backups: None,
         };
         let text = line(Some(&cluster), 3, Some(5), Some(12.4));
         assert_eq!(text, "2/3 nodes up   leaders 0:1 1:-   5 keys   12 writes/s");

@@ -40,6 +40,7 @@ pub(super) fn examine(cluster: &ClusterView, groups: &[GroupView]) -> Vec<Findin
         versions(nodes),
         clocks(nodes),
         certificates(nodes),
+        vec![backups(cluster)],
     ];
     checks.into_iter().flatten().collect()
 }
@@ -274,6 +275,19 @@ fn certificates(nodes: &[NodeView]) -> Vec<Finding> {
         None => "TLS is not enabled".to_owned(),
     };
     problems_or_passed(soon.collect(), "tls", passed_detail)
+}
+
+fn backups(cluster: &ClusterView) -> Finding {
+    match &cluster.backups {
+        None => Finding::passed("backups", "no backups are scheduled"),
+        Some(status) if status.state.is_problem() => Finding::problem(
+            "backups",
+            format!("scheduled backups are {}: {}", status.state.name(), status.detail),
+            "repair the location, or lengthen the interval if a backup takes longer; then test and retry with: \
+             quorate backup schedule LOCATION --every TIME --keep TIME",
+        ),
+        Some(status) => Finding::passed("backups", status.detail.as_str()),
+    }
 }
 
 #[cfg(test)]

@@ -153,9 +153,9 @@ mod tests {
     #[test]
     fn data_dir_of_an_old_format_is_reported() {
         let dir = tempfile::tempdir().unwrap();
-        std::fs::write(dir.path().join("node.json"), r#"{"format":1}"#).unwrap();
+        std::fs::write(dir.path().join("node.json"), r#"{"format_version":0}"#).unwrap();
         let found = examine(dir.path()).into_iter().find(|finding| finding.check == "format").unwrap();
-        assert!(!found.ok && found.detail.contains("has format 1"), "{found:?}");
+        assert!(!found.ok && found.detail.contains("has format 0"), "{found:?}");
     }
 
     #[test]

@@ -104,7 +104,7 @@ mod tests {
     }
 
     fn failed(kind: &str, status: u16, about: &Subject) -> Failure {
-        let r#type = format!("https://quorate.dev/problems/{kind}");
+        let r#type = format!("/problems/{kind}");
         let outcome = Some(Outcome::NotApplied);
         failure_of(ProblemDetails { status, r#type, outcome, ..ProblemDetails::default() }, true, about)
     }

@@ -52,6 +52,9 @@ pub(crate) struct SentCounts {
     /// Invalid keys that were skipped.
     #[serde(default)]
     pub(crate) skipped: u64,
+    /// Keys that an exact restore deleted. They do not count as written.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) deleted: Option<u64>,
 }
 
 /// Encoded keys that are buffered for one namespace.

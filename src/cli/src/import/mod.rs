@@ -36,7 +36,7 @@ pub(crate) use self::bulk_writer::{KeySender, SentCounts};
 use self::cutover::CutOverReport;
 use self::imported_keys::key_id;
 use self::source::{DatabaseMapping, KeySource, SourceSurvey};
-use self::target_reader::ImportTarget;
+pub(crate) use self::target_reader::ImportTarget;
 use self::validate::KeyChecker;
 use crate::backup;
 use crate::command_context::ApiSession;
@@ -123,12 +123,15 @@ fn print_result(
         }
         return Ok(session.output.json(result.to_string().as_bytes())?);
     }
-    let SentCounts { written, existing, expired, skipped } = counts;
+    let SentCounts { written, existing, expired, skipped, deleted } = counts;
     let mut text = if is_dry_run {
         format!("dry run: {} would be written", plural(written, "key"))
     } else {
         format!("{} written", plural(written, "key"))
     };
+    if let Some(deleted) = deleted {
+        text += &format!(", {deleted} deleted");
+    }
     for (count, label) in
         [(existing, "already existed"), (expired, "had expired"), (skipped, "skipped as invalid")]
     {
@@ -290,7 +293,7 @@ impl Importer<'_> {
             }
         }
         let written = survey.keys.saturating_sub(existing);
-        self.sender.count(SentCounts { written, existing, expired: survey.expired, skipped: 0 });
+        self.sender.count(SentCounts { written, existing, expired: survey.expired, ..SentCounts::default() });
         Ok(survey)
     }
 

@@ -1,4 +1,4 @@
-//! Reads from the cluster that an import writes to.
+//! Reads from the cluster that an import or a restore writes to.
 
 use std::collections::BTreeMap;
 
@@ -24,12 +24,12 @@ const TOO_LARGE: u64 = 413;
 
 /// The target cluster of an import.
 #[derive(Debug, Clone)]
-pub(super) struct ImportTarget {
-    pub(super) client: Client,
+pub(crate) struct ImportTarget {
+    pub(crate) client: Client,
 }
 
 /// A scan over the key names of one namespace.
-pub(super) struct TargetScan {
+pub(crate) struct TargetScan {
     target: ImportTarget,
     namespace: String,
     cursor: Option<String>,
@@ -53,7 +53,7 @@ impl ImportTarget {
     }
 
     /// Returns the cluster's `--value-max`, which the response to an empty import states.
-    pub(super) async fn value_bytes_max(&self, namespace: &str) -> Result<usize, Failure> {
+    pub(crate) async fn value_bytes_max(&self, namespace: &str) -> Result<usize, Failure> {
         #[derive(Deserialize)]
         struct Response {
             value_bytes_max: usize,
@@ -72,7 +72,7 @@ impl ImportTarget {
     }
 
     /// Returns the namespaces by name and by database number.
-    pub(super) async fn namespaces(&self) -> Result<BTreeMap<String, NamespaceView>, Failure> {
+    pub(crate) async fn namespaces(&self) -> Result<BTreeMap<String, NamespaceView>, Failure> {
         #[derive(Default, Deserialize)]
         struct Response {
             namespaces: Vec<NamespaceView>,
@@ -88,7 +88,7 @@ impl ImportTarget {
     }
 
     /// Returns the code of the function libraries that a namespace uses.
-    pub(super) async fn libraries(&self, namespace: &str) -> Result<Vec<Bytes>, Failure> {
+    pub(crate) async fn libraries(&self, namespace: &str) -> Result<Vec<Bytes>, Failure> {
         let namespaces = self.namespaces().await?;
         // A numbered database is not listed until it is used. All of them share the libraries of the first.
         let database = namespaces.get(namespace).map_or(0, |view| view.db);
@@ -111,13 +111,13 @@ impl ImportTarget {
     }
 
     /// Starts a scan. A namespace that does not exist has no keys.
-    pub(super) fn scan(&self, namespace: &str) -> TargetScan {
+    pub(crate) fn scan(&self, namespace: &str) -> TargetScan {
         TargetScan { target: self.clone(), namespace: namespace.to_owned(), cursor: None, is_finished: false }
     }
 
     /// Reads keys, in the JSON form of the HTTP API. A batch does not invoke the namespace's loader. Without
     /// `values`, they are returned empty.
-    pub(super) async fn entries(
+    pub(crate) async fn entries(
         &self,
         namespace: &str,
         keys: &[Bytes],
@@ -159,7 +159,7 @@ impl ImportTarget {
 }
 
 impl TargetScan {
-    pub(super) async fn next_page(&mut self) -> Result<Option<Vec<Bytes>>, Failure> {
+    pub(crate) async fn next_page(&mut self) -> Result<Option<Vec<Bytes>>, Failure> {
         #[derive(Default, Deserialize)]
         struct Page {
             entries: Vec<Row>,

@@ -72,7 +72,11 @@ fn render(cluster: &ClusterView) -> String {
         health.slots_served,
         cluster.replication_factor,
     );
-    head + &nodes(&cluster.nodes) + "\n" + &groups(&cluster.groups)
+    let backups = cluster
+        .backups
+        .as_ref()
+        .map(|status| format!("BACKUPS  {}: {}\n", status.state.name(), status.detail));
+    head + &backups.unwrap_or_default() + &nodes(&cluster.nodes) + "\n" + &groups(&cluster.groups)
 }
 
 pub(crate) fn nodes(nodes: &[NodeView]) -> String {
@@ -174,6 +178,7 @@ mod tests {
             groups: vec![group(0, Some(1), 0), group(1, None, 16_384)],
             slots: Vec::new(),
             health: HealthView { nodes_up: 1, groups_ok: 1, slots_served: 16_384 },
+            backups: None,
         }
     }
 

@@ -89,6 +89,11 @@ fn changes(before: &ClusterView, now: &ClusterView) -> Vec<String> {
     }
     diff_items(&mut lines, "node", &before.nodes, &now.nodes, |node| node.id, node);
     diff_items(&mut lines, "group", &before.groups, &now.groups, |group| u64::from(group.id), group);
+    let backups =
+        |cluster: &ClusterView| cluster.backups.as_ref().map_or("off", |status| status.state.name());
+    if backups(before) != backups(now) {
+        lines.push(format!("backups: {} -> {}", backups(before), backups(now)));
+    }
     if before.health != now.health {
         lines.push(summary(now));
     }

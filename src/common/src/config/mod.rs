@@ -27,6 +27,8 @@ pub use tls::TlsFiles;
 pub struct Config {
     /// The node id, starting at 1. It must never be reused.
     pub id: NodeId,
+    /// Whether an empty data directory gets a random id, and replaces the members that have its peer address.
+    pub auto_id: bool,
     /// The directory of the log, the snapshots and the node identity. Locked while the node runs.
     pub data_dir: PathBuf,
     /// The listen address of the HTTP API.
@@ -132,6 +134,7 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             id: 0,
+            auto_id: false,
             data_dir: PathBuf::from("quorate-data"),
             http: SocketAddr::from(([127, 0, 0, 1], 7070)),
             peer: SocketAddr::from(([127, 0, 0, 1], 7170)),

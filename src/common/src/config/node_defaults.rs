@@ -1,9 +1,13 @@
 //! The defaults of `--id` and `--bootstrap-expect`, which depend on each other and on the data directory.
 //!
 //! A node that knows nothing of other nodes is a cluster of one. Any other node must not bootstrap by default,
-//! because two clusters would accept writes, and must not guess its id, because ids must be unique.
+//! because two clusters would accept writes, and must not guess its id, because ids must be unique. With
+//! `--auto-id` the id is random, and the cluster rejects it in the unlikely case that it was used before.
+
+use std::ops::Range;
 
 use quorate_base::NodeId;
+use quorate_util::random;
 
 use super::Config;
 
@@ -18,16 +22,21 @@ pub struct StoredNode {
 
 /// The id of a single node that was started without `--id`.
 const SINGLE_NODE_ID: NodeId = 1;
+/// The ids that `--auto-id` chooses from: all numbers with nine digits.
+const AUTO_IDS: Range<NodeId> = 100_000_000..1_000_000_000;
 
 /// Sets the id and the expected number of nodes, unless `is_given` says that the user chose them.
 ///
 /// # Errors
-/// A message for the user if the node needs `--id`.
+/// A message for the user if the node needs `--id`, or must not have it.
 pub fn apply(
     config: &mut Config,
     is_given: impl Fn(&str) -> bool,
     stored: Option<StoredNode>,
 ) -> Result<(), String> {
+    if config.auto_id && is_given("id") {
+        return Err("--id and --auto-id exclude each other; remove one of them".to_owned());
+    }
     // Such a directory was created in order to join other nodes, so omitting the flags must not split it off.
     let was_joining =
         !is_given("id") && stored.is_some_and(|node| !node.in_cluster && node.id != SINGLE_NODE_ID);
@@ -36,7 +45,8 @@ pub fn apply(
     }
     if !is_given("id") {
         let is_alone = config.seeds.is_empty() && config.bootstrap_expect == 1;
-        config.id = stored.map(|node| node.id).or(is_alone.then_some(SINGLE_NODE_ID)).ok_or_else(|| {
+        let new_id = is_alone.then_some(SINGLE_NODE_ID).or_else(|| config.auto_id.then(random_id));
+        config.id = stored.map(|node| node.id).or(new_id).ok_or_else(|| {
             format!(
                 "--id is required: {} contains no node yet, and with --seeds or --bootstrap-expect this node will \
                  be one of several. Choose a number that no node of the cluster has ever had, such as --id 2; \
@@ -46,6 +56,10 @@ pub fn apply(
         })?;
     }
     Ok(())
+}
+
+fn random_id() -> NodeId {
+    AUTO_IDS.start + random::bits64() % (AUTO_IDS.end - AUTO_IDS.start)
 }
 
 #[cfg(test)]
@@ -66,6 +80,14 @@ mod tests {
         assert_eq!(resolve(&[], None), Ok((1, 1)));
         assert_eq!(resolve(&[("id", "5")], None), Ok((5, 1)));
         assert_eq!(resolve(&[], Some(StoredNode { id: 1, in_cluster: false })), Ok((1, 1)));
+    }
+
+    #[test]
+    fn auto_id_is_chosen_only_for_an_empty_directory() {
+        let flags = [("auto-id", "yes"), ("seeds", "a:1")];
+        assert!(AUTO_IDS.contains(&resolve(&flags, None).unwrap().0));
+        assert_eq!(resolve(&flags, Some(StoredNode { id: 3, in_cluster: true })), Ok((3, 0)));
+        assert!(resolve(&[("auto-id", "yes"), ("id", "2")], None).is_err());
     }
 
     #[test]

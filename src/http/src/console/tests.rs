@@ -72,6 +72,13 @@ async fn page_is_served_at_both_paths_and_unknown_files_are_not() {
 }
 
 #[tokio::test]
+async fn root_redirects_to_the_console() {
+    let response = fetch("/", None).await;
+    assert_eq!(response.status(), StatusCode::TEMPORARY_REDIRECT);
+    assert_eq!(response.headers()[header::LOCATION], "/console");
+}
+
+#[tokio::test]
 async fn content_security_policy_denies_by_default() {
     let response = fetch("/console", None).await;
     let policy = response.headers()[header::CONTENT_SECURITY_POLICY].to_str().unwrap();

@@ -100,8 +100,8 @@ pub(crate) async fn configure_rebalancing(State(app): State<AppState>, request: 
 }
 
 pub(crate) async fn history(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(request.uri(), &[])?;
-    json(&admin.with_deadline(app.node.history().last_hour()).await?)
+    AdminRequest::parse(request.uri(), &[])?;
+    json(&app.node.history().last_hour()?)
 }
 
 pub(crate) async fn nodes(State(app): State<AppState>, request: Request) -> ApiResult {

@@ -15,6 +15,7 @@ use crate::middleware::auth;
 use crate::problem::{ApiResult, bad_request};
 use crate::query_string::Query;
 use crate::response::json_with;
+use crate::value_encoding::decode_base64;
 use crate::{AppState, idempotency, request_body};
 
 const ENCODING: &str = "upstash-encoding";
@@ -64,13 +65,18 @@ fn commands(body: Value) -> Result<Vec<Vec<Bytes>>> {
     }
 }
 
-/// Parses a command's arguments. Numbers and booleans are converted to text.
+/// Parses a command's arguments. Numbers and booleans are converted to text. Binary data has the same form as
+/// in replies.
 fn parse_arguments(command: Value) -> Result<Vec<Bytes>> {
     let argument = |argument| match argument {
         Value::String(text) => Ok(Bytes::from(text)),
         Value::Number(number) => Ok(Bytes::from(number.to_string())),
         Value::Bool(is) => Ok(Bytes::from(is.to_string())),
-        _ => Err(bad_request("command arguments must be strings, numbers or booleans")),
+        Value::Object(fields) if fields.len() == 1 => {
+            let bytes = fields.get("value_b64").and_then(Value::as_str).and_then(decode_base64);
+            bytes.map(Bytes::from).ok_or_else(|| bad_request("a binary argument needs base64 in value_b64"))
+        }
+        _ => Err(bad_request("command arguments must be strings, numbers, booleans or {\"value_b64\": …}")),
     };
     match command {
         Value::Array(arguments) if !arguments.is_empty() => arguments.into_iter().map(argument).collect(),

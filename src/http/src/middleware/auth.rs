@@ -88,6 +88,7 @@ pub const ENDPOINTS: &[Endpoint] = &[
     ("/v1/slow", &["GET", "HEAD"], RouteAccess::Admin),
     ("/v1/log", &["GET", "HEAD", "PUT"], RouteAccess::Admin),
     ("/v1/openapi.json", &["GET", "HEAD"], RouteAccess::Open),
+    ("/", &["GET", "HEAD"], RouteAccess::Open),
     ("/console", &["GET", "HEAD"], RouteAccess::Open),
     ("/console/", &["GET", "HEAD"], RouteAccess::Open),
     ("/console/{file}", &["GET", "HEAD"], RouteAccess::Open),

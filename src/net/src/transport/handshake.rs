@@ -15,11 +15,12 @@ use quorate_base::NodeId;
 
 use super::Lane;
 
-const MAGIC: [u8; 8] = *b"quorate\0";
+/// Builds before 0.1.0 used another magic number, so their versions cannot be mistaken for these.
+const MAGIC: [u8; 8] = *b"QRPEER\r\n";
 /// The version of all peer messages, including the commands and snapshots in them. A node also accepts the
 /// adjacent versions, which allows rolling upgrades (`docs/decisions/rolling-upgrades.md`).
-pub(super) const PROTOCOL_VERSION: u16 = 26;
-const SUPPORTED_VERSIONS: RangeInclusive<u16> = PROTOCOL_VERSION - 1..=PROTOCOL_VERSION + 1;
+pub(super) const PROTOCOL_VERSION: u16 = 1;
+const SUPPORTED_VERSIONS: RangeInclusive<u16> = PROTOCOL_VERSION.saturating_sub(1)..=PROTOCOL_VERSION + 1;
 
 /// The reason why two nodes refuse each other.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -148,9 +149,9 @@ mod tests {
 
     #[test]
     fn adjacent_protocol_versions_are_accepted() {
-        let (before, after) = (PROTOCOL_VERSION - 1, PROTOCOL_VERSION + 1);
+        let (before, after) = (PROTOCOL_VERSION.saturating_sub(1), PROTOCOL_VERSION + 1);
         for (theirs, expected) in [
-            (before - 1, Err(HandshakeError::Version { theirs: before - 1 })),
+            (before.wrapping_sub(1), Err(HandshakeError::Version { theirs: before.wrapping_sub(1) })),
             (before, Ok(Hello { version: before, ..HELLO })),
             (PROTOCOL_VERSION, Ok(HELLO)),
             (after, Ok(Hello { version: after, ..HELLO })),
@@ -162,11 +163,35 @@ mod tests {
         }
     }
 
-    /// Version 18 has hand-written encodings of the messages that are now derived.
+    /// Nodes of adjacent releases exchange these bytes, so they must not change.
     #[test]
-    fn protocol_version_18_is_refused() {
-        let old = Hello { version: 18, ..HELLO };
-        assert_eq!(Hello::from_bytes(old.to_bytes()), Err(HandshakeError::Version { theirs: 18 }));
+    fn handshake_of_version_1_is_stable() {
+        let hello = Hello { version: 1, ..HELLO };
+        let wire = [
+            &b"QRPEER\r\n"[..],
+            &[1, 0],                                            // version
+            &[1],                                               // lane
+            &[3, 0, 0, 0, 0, 0, 0, 0],                          // node
+            &[77, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0], // cluster
+            &[1, 0, 0, 0, 0, 0, 0, 0],                          // expected node
+        ]
+        .concat();
+        assert_eq!(hello.to_bytes(), wire);
+        assert_eq!(Hello::from_bytes(wire.into()), Ok(hello));
+
+        let welcome = Welcome { node: 1, cluster: 77 };
+        let wire: Vec<u8> = vec![1, 0, 0, 0, 0, 0, 0, 0, 77, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+        assert_eq!(welcome.to_bytes(), wire);
+        assert_eq!(Welcome::from_bytes(wire.into()), Ok(welcome));
+    }
+
+    #[test]
+    fn prerelease_build_is_refused_whatever_its_version() {
+        for version in [1, 2, 26] {
+            let mut wire = Hello { version, ..HELLO }.to_bytes().to_vec();
+            wire[..8].copy_from_slice(b"quorate\0");
+            assert_eq!(Hello::from_bytes(wire.into()), Err(HandshakeError::Magic));
+        }
     }
 
     #[test]
@@ -176,7 +201,7 @@ mod tests {
         wire[8..10].copy_from_slice(&theirs.to_le_bytes());
         wire.truncate(10);
         assert_eq!(Hello::from_bytes(wire.clone().into()), Err(HandshakeError::Version { theirs }));
-        wire[0] = b'Q';
+        wire[0] = b'q';
         assert_eq!(Hello::from_bytes(wire.into()), Err(HandshakeError::Magic));
     }
 

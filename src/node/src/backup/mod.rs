@@ -9,6 +9,7 @@
 
 mod checkpoint;
 pub(crate) mod import;
+mod location_test;
 pub mod repository;
 mod schedule;
 

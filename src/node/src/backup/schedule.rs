@@ -12,7 +12,9 @@ use super::Backups;
 use crate::backup::repository::{
     BackupResult, BackupSchedule, BackupStorage, BackupStorageError, SavedBackup, expired, save,
 };
-use crate::limits::{BACKUP_CHECK_INTERVAL, BACKUP_RETRY_PAUSE, REQUEST_TIMEOUT_DEFAULT};
+use crate::limits::{
+    BACKUP_CHECK_INTERVAL, BACKUP_ERROR_CHARS_MAX, BACKUP_RETRY_PAUSE, REQUEST_TIMEOUT_DEFAULT,
+};
 use crate::metadata::META_GROUP;
 use crate::metadata::store::MetadataChange;
 
@@ -31,18 +33,22 @@ impl Backups {
                 continue;
             }
             let started_ms = wall_ms();
-            match self.take_backup(&schedule).await {
+            let (taken_ms, result) = match self.take_backup(&schedule).await {
                 Ok(saved) => {
                     tracing::info!(name = saved.name, bytes = saved.bytes, keys = saved.keys, "backup taken");
-                    self.record_backup(&schedule, started_ms).await;
+                    let deleted = self.delete_expired(&schedule).await;
+                    (Some(started_ms), deleted.map_err(|error| format!("cannot delete old backups: {error}")))
                 }
-                Err(error) => {
-                    let operation = self.operations.create("backup", None, None);
-                    self.operations
-                        .finish(operation, Err(Error::of_read(ErrorKind::Internal, error.to_string())))
-                        .await;
-                    pause = BACKUP_RETRY_PAUSE;
-                }
+                Err(error) => (None, Err(error.to_string())),
+            };
+            let error = result.err().map(|reason| one_line(&format!("node {}: {reason}", self.storage.id)));
+            if let Err(error) = self.record_attempt(&schedule, taken_ms, error.as_deref()).await {
+                tracing::warn!(%error, "failed to record the result of the backup; it will be repeated");
+                pause = BACKUP_RETRY_PAUSE;
+            }
+            if let Some(error) = error {
+                let operation = self.operations.create("backup", None, None);
+                self.operations.finish(operation, Err(Error::of_read(ErrorKind::Internal, error))).await;
             }
         }
     }
@@ -60,44 +66,68 @@ impl Backups {
         let backup_stream = backup_stream.map_err(|error| BackupStorageError::Cluster(error.detail))?;
         let frames =
             stream::unfold(backup_stream, |mut backup| async { Some((Ok(backup.next().await?), backup)) });
-        let saved = save(&destination, Box::pin(frames)).await?;
-        for old in expired(
-            &destination.list().await?,
-            &cluster_id,
-            Duration::from_millis(schedule.keep_ms),
-            wall_ms(),
-        ) {
-            destination.remove(&old.name).await?;
-        }
-        Ok(saved)
+        save(&destination, Box::pin(frames)).await
     }
 
-    /// Records the start time of the last backup, unless the destination has changed since.
-    async fn record_backup(&self, schedule: &BackupSchedule, started_ms: u64) {
-        let recorded = self.metadata.update(|metadata| match &mut metadata.backups {
-            Some(current) if current.location == schedule.location => {
-                current.last_ms = Some(started_ms);
-                Ok(MetadataChange::Write(()))
-            }
-            _ => Ok(MetadataChange::Keep(())),
-        });
-        if let Err(error) = recorded.await {
-            tracing::warn!(%error, "failed to record the time of the backup; it will be repeated");
+    async fn delete_expired(&self, schedule: &BackupSchedule) -> BackupResult<()> {
+        let destination = BackupStorage::new(&schedule.location)?;
+        let cluster_id = self.storage.cluster_id().unwrap_or_default();
+        let all = destination.list().await?;
+        // Newest first, so that an interruption leaves no incremental backup without its full backup.
+        let mut old = expired(&all, &cluster_id, Duration::from_millis(schedule.keep_ms), wall_ms());
+        old.reverse();
+        for backup in old {
+            destination.remove(&backup.name).await?;
         }
+        Ok(())
+    }
+
+    /// Records the result of an attempt, unless the destination has changed since. `taken_ms` is the start time
+    /// of the backup, if it was written.
+    async fn record_attempt(
+        &self,
+        schedule: &BackupSchedule,
+        taken_ms: Option<u64>,
+        error: Option<&str>,
+    ) -> Result<()> {
+        let failed_ms = error.is_some().then(wall_ms);
+        self.metadata
+            .update(|metadata| match &mut metadata.backups {
+                Some(current) if current.location == schedule.location => {
+                    current.last_ms = taken_ms.or(current.last_ms);
+                    current.failed_ms = failed_ms;
+                    current.error = error.map(str::to_owned);
+                    Ok(MetadataChange::Write(()))
+                }
+                _ => Ok(MetadataChange::Keep(())),
+            })
+            .await
     }
 
     /// Sets or clears the backup schedule.
-    pub async fn set_schedule(&self, schedule: Option<BackupSchedule>) -> Result<Option<BackupSchedule>> {
-        if let Some(schedule) = &schedule {
+    ///
+    /// # Errors
+    /// If the schedule is invalid, or a node cannot write, list, read and delete files in its location.
+    pub async fn set_schedule(&self, mut schedule: Option<BackupSchedule>) -> Result<Option<BackupSchedule>> {
+        if let Some(schedule) = &mut schedule {
             schedule.check().map_err(|reason| Error::not_applied(ErrorKind::InvalidValue, reason))?;
+            schedule.untested_nodes = self.test_location(&schedule.location).await?;
         }
+        let now_ms = wall_ms();
         self.metadata
             .update(|metadata| {
-                let last = |destination: &str| {
-                    metadata.backups.as_ref().filter(|current| current.location == destination)?.last_ms
-                };
-                metadata.backups =
-                    schedule.clone().map(|new| BackupSchedule { last_ms: last(&new.location), ..new });
+                let current = metadata.backups.take();
+                metadata.backups = schedule.clone().map(|new| {
+                    let same = current.filter(|current| current.location == new.location).unwrap_or_default();
+                    // The location has just passed its test, so a failed backup is retried without a pause.
+                    BackupSchedule {
+                        since_ms: same.since_ms.or(Some(now_ms)),
+                        last_ms: same.last_ms,
+                        failed_ms: None,
+                        error: None,
+                        ..new
+                    }
+                });
                 Ok(MetadataChange::Write(metadata.backups.clone()))
             })
             .await
@@ -107,4 +137,9 @@ impl Backups {
     pub fn schedule(&self) -> Option<BackupSchedule> {
         self.metadata.get()?.backups.clone()
     }
+}
+
+/// Shortens an error, which may quote a whole response of an object store.
+fn one_line(error: &str) -> String {
+    error.split_whitespace().collect::<Vec<_>>().join(" ").chars().take(BACKUP_ERROR_CHARS_MAX).collect()
 }

@@ -267,8 +267,11 @@ impl Cluster {
                 self.storage.checkpoints.release(id);
                 json_response(&())
             }
+            AdminRequest::TestBackupLocation { location, file } => {
+                json_response(&self.backups.test_location_local(&location, &file).await)
+            }
             AdminRequest::Sentinel => json_response(&self.sentinel.own_state()),
-            AdminRequest::History => json_response(&self.history.own_history()),
+            AdminRequest::History { known } => json_response(&self.history.missing_from(&known)),
             AdminRequest::SlowLog => json_response(&self.slow_log.last(SLOW_LOG_SHARED_MAX)),
             AdminRequest::HotKeys => json_response(&self.key_reports.own_hot_keys()?),
             AdminRequest::KeyAccesses { position } => json_response(&self.key_reports.own_accesses(position)),

@@ -160,6 +160,7 @@ impl Status {
             groups,
             slots: metadata.slots.clone(),
             health,
+            backups: metadata.backups.as_ref().map(|schedule| schedule.status(clock::wall_ms())),
         })
     }
 

@@ -174,10 +174,13 @@ impl AddressDiscovery {
     /// Drops the connections to removed nodes once they fall silent. Until then they can still learn of their
     /// removal.
     pub(crate) fn forget_removed(&self, metadata: &ClusterMetadata) {
+        let transport = &self.storage.transport;
+        // A peer that has never responded counts as silent. Its address may belong to its successor now.
         let silent = |node: &&NodeId| {
-            self.storage.transport.last_contact(**node).is_some_and(|for_| for_ > ORPHAN_CHECK_AFTER)
+            transport.health(**node).is_some()
+                && transport.last_contact(**node).is_none_or(|for_| for_ > ORPHAN_CHECK_AFTER)
         };
-        metadata.removed.iter().filter(silent).for_each(|&node| self.storage.transport.remove_peer(node));
+        metadata.removed.iter().filter(silent).for_each(|&node| transport.remove_peer(node));
     }
 
     /// Writes this node's addresses to the metadata if they have changed. Also runs without a local copy of

@@ -5,6 +5,9 @@
 //! first requests a promise from every other node (`BOOTSTRAP_PREPARE`). Only if all of them promise does it
 //! commit the bootstrap (`BOOTSTRAP_COMMIT`). Each node persists the plan before doing anything else, so any
 //! initial node can complete the bootstrap after a crash.
+//!
+//! A node with `--auto-id` may have lost its volume. It therefore bootstraps only if all seeds are fresh, and
+//! when it joins, it replaces the members that have its peer address (`docs/decisions/rejoining.md`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -75,6 +78,7 @@ impl Bootstrap {
             spec: self.me.clone(),
             store: self.storage.store_id(),
             bootstrap_expect: self.storage.config.bootstrap_expect,
+            replaces: self.storage.config.auto_id,
         }
     }
 
@@ -101,11 +105,16 @@ impl Bootstrap {
                 missing.extend(obstacle.map(|why| format!("{seed} ({why})")));
             }
             *self.storage.bootstrap_wait.lock() = self.describe_wait(&fresh, &missing);
-            if self.storage.config.bootstrap_expect > 0 {
+            if self.storage.config.bootstrap_expect > 0 && !self.may_have_cluster(&missing) {
                 self.bootstrap_if_complete(fresh).await?;
             }
             tokio::time::sleep(PROBE_INTERVAL).await;
         }
+    }
+
+    /// Returns whether this node may have belonged to a cluster that survives on one of the `missing` seeds.
+    fn may_have_cluster(&self, missing: &[String]) -> bool {
+        self.storage.config.auto_id && !missing.is_empty()
     }
 
     /// Describes the result of a round of probes. Returns `None` if this node needs no other.
@@ -113,6 +122,11 @@ impl Bootstrap {
         let (expected, found) = (self.storage.config.bootstrap_expect, fresh.len());
         let coordinator = fresh.keys().next().copied().unwrap_or(self.storage.id);
         let goal = match expected {
+            1.. if self.may_have_cluster(missing) => {
+                "waiting to join a cluster through a majority of its nodes, or to bootstrap one once all seeds \
+                 respond and are empty"
+                    .to_owned()
+            }
             1 if coordinator == self.storage.id => return None,
             0 => "waiting to join a cluster (to create one, set --bootstrap-expect)".to_owned(),
             _ if found >= expected => {
@@ -424,6 +438,9 @@ impl Bootstrap {
                 metadata
                     .admit(&applicant.spec, Some(applicant.store.clone()))
                     .map_err(|refusal| Error::not_applied(ErrorKind::Conflict, refusal.to_string()))?;
+                if applicant.replaces {
+                    metadata.replace_predecessors(&applicant.spec);
+                }
                 Ok(MetadataChange::Write(metadata.clone()))
             })
             .await?;

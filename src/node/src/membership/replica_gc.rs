@@ -94,7 +94,13 @@ impl ReplicaGc {
             return;
         }
         if group == META_GROUP {
-            self.storage.fail(format!("node {} was removed from its cluster", self.storage.id));
+            self.storage.fail(format!(
+                "node {} was removed from its cluster; to join again as a new node, delete its data directory {} \
+                 (in Kubernetes, the pod's PersistentVolumeClaim and then the pod), and start it with a new --id \
+                 or with --auto-id",
+                self.storage.id,
+                self.storage.config.data_dir.display()
+            ));
             return self.storage.replicas.close(group).await;
         }
         let excluded = self.is_excluded(group);

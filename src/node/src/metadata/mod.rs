@@ -74,6 +74,9 @@ pub(crate) struct ClusterMetadata {
     /// The ids of removed nodes, which are never reused.
     pub(crate) removed: BTreeSet<NodeId>,
     pub(crate) drained: BTreeSet<NodeId>,
+    /// The nodes that lost their data directory and have joined again under a new id. The rebalancer removes them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) replaced: BTreeSet<NodeId>,
     /// The nodes that replicate each data group. Raft membership is authoritative; group leaders copy it
     /// here.
     pub(crate) groups: BTreeMap<GroupId, BTreeSet<NodeId>>,
@@ -153,6 +156,7 @@ impl BootstrapPlan {
             nodes: self.initial_nodes.clone(),
             removed: BTreeSet::new(),
             drained: BTreeSet::new(),
+            replaced: BTreeSet::new(),
             groups: data.map(|(&group, nodes)| (group, nodes.iter().copied().collect())).collect(),
             adds_groups: self.adds_groups,
             has_split_groups: false,
@@ -262,8 +266,26 @@ impl ClusterMetadata {
     pub(crate) fn admit(&mut self, spec: &NodeSpec, store: Option<String>) -> Result<(), JoinRejection> {
         self.admits(spec.id, store.as_deref())?;
         let known = self.nodes.get(&spec.id).and_then(|record| record.store.clone());
-        self.nodes.insert(spec.id, NodeRecord::new(spec.clone(), store.or(known)));
+        let old = self.nodes.insert(spec.id, NodeRecord::new(spec.clone(), store.or(known)));
+        // The node has its data and has only moved: another node took its address before it reported the new one.
+        if old.is_some_and(|old| old.peer != spec.peer) && self.replaced.remove(&spec.id) {
+            self.drained.remove(&spec.id);
+        }
         Ok(())
+    }
+
+    /// Drains the other nodes that have the peer address of `successor`, and marks them for removal.
+    pub(crate) fn replace_predecessors(&mut self, successor: &NodeSpec) {
+        // A delayed join request of a predecessor must not drain the node that runs now.
+        if self.replaced.contains(&successor.id) {
+            return;
+        }
+        for (&node, record) in &self.nodes {
+            if node != successor.id && record.peer == successor.peer {
+                self.drained.insert(node);
+                self.replaced.insert(node);
+            }
+        }
     }
 
     /// Removes a node permanently. Returns `false` and changes nothing while the node is being added to a
@@ -273,6 +295,7 @@ impl ClusterMetadata {
         if !is_added {
             self.nodes.remove(&node);
             self.drained.remove(&node);
+            self.replaced.remove(&node);
             self.removed.insert(node);
         }
         !is_added
@@ -500,6 +523,21 @@ pub(super) mod tests {
             replication_factor: 3,
             rebalances: true,
         }
+    }
+
+    #[test]
+    fn running_node_is_not_replaced_after_a_late_join_or_a_reused_address() {
+        let mut metadata = bootstrap(3, 1).initial_metadata();
+        let old = metadata.nodes[&1].spec(1);
+        let new = NodeSpec { id: 4, ..old.clone() };
+        for spec in [&new, &old] {
+            metadata.admit(spec, None).unwrap();
+            metadata.replace_predecessors(spec);
+            assert_eq!(metadata.replaced, BTreeSet::from([1]));
+            assert_eq!(metadata.drained, metadata.replaced);
+        }
+        metadata.admit(&NodeSpec { peer: "127.0.0.2:7001".to_owned(), ..old }, None).unwrap();
+        assert!(metadata.replaced.is_empty() && metadata.drained.is_empty());
     }
 
     fn spec(id: NodeId) -> NodeSpec {

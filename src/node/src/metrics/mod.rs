@@ -64,6 +64,9 @@ impl NodeInner {
         let last_ms = schedule.as_ref().and_then(|schedule| schedule.last_ms).unwrap_or(0);
         let help = "Time of the last scheduled backup, in seconds since the Unix epoch; 0 before the first.";
         scrape.gauge("quorate_backup_last_timestamp_seconds", help).value(last_ms as f64 / 1e3);
+        let is_failing = schedule.as_ref().is_some_and(|schedule| schedule.error.is_some());
+        let help = "1 if the last attempt to take a scheduled backup failed.";
+        scrape.gauge("quorate_backup_failing", help).value(is_failing);
         let every_ms = schedule.map_or(0, |schedule| schedule.every_ms);
         let help = "Interval between scheduled backups; 0 without a schedule.";
         scrape.gauge("quorate_backup_interval_seconds", help).value(every_ms as f64 / 1e3);

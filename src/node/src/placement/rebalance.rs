@@ -134,11 +134,15 @@ impl Rebalancer {
         }
     }
 
-    /// Adds groups, or else moves one replica, or else slots, or else splits a group, or else moves some leaders.
-    /// Returns the delay before the next round.
+    /// Removes a replaced node, or else adds groups, or else moves one replica, or else slots, or else splits a
+    /// group, or else moves some leaders. Returns the delay before the next round.
     async fn rebalance_once(&self, metadata: &ClusterMetadata, mut placement: Placement) -> Result<Duration> {
         if abandoned_group(metadata, &placement).is_some() {
             return self.forget_abandoned_group(&placement).await.map(|()| REBALANCE_INTERVAL);
+        }
+        if let Some(node) = self.removable_node(metadata, &placement) {
+            tracing::info!(node, "removing a node that has joined again under a new id");
+            return self.membership.remove_node(node).await.map(|_| REBALANCE_INTERVAL);
         }
         // New groups go directly to the empty nodes, which copies less than moving the existing replicas first.
         if may_add_groups(metadata, wall_ms())
@@ -168,6 +172,18 @@ impl Rebalancer {
             return Ok(LEADERS_PAUSE);
         }
         Ok(REBALANCE_INTERVAL)
+    }
+
+    /// Returns a replaced node that every group's leader reports to be without a vote. A node that is up has its
+    /// data directory back.
+    fn removable_node(&self, metadata: &ClusterMetadata, placement: &Placement) -> Option<NodeId> {
+        if metadata.running().next().is_some() {
+            return None;
+        }
+        metadata.replaced.iter().copied().find(|node| {
+            !self.storage.is_alive(*node)
+                && placement.groups.values().all(|group| !group.is_stuck && !group.voters.contains(node))
+        })
     }
 
     async fn spread_slots(&self) -> Result<Operation> {
@@ -516,6 +532,10 @@ impl Rebalancer {
                      another node first, lower the replication factor, or take this one out of the cluster with `quorate node remove`"
                 );
                 return Err(Error::not_applied(ErrorKind::Conflict, detail));
+            }
+            if !drained {
+                // Otherwise a later drain for maintenance would remove the node as soon as it stops.
+                metadata.replaced.remove(&node);
             }
             let is_new = if drained { metadata.drained.insert(node) } else { metadata.drained.remove(&node) };
             Ok(MetadataChange::write_if(is_new, ()))

@@ -64,6 +64,8 @@ pub(crate) struct Applicant {
     pub(crate) spec: NodeSpec,
     pub(crate) store: String,
     pub(crate) bootstrap_expect: usize,
+    /// Whether the node replaces the members that have its peer address (`--auto-id`).
+    pub(crate) replaces: bool,
 }
 
 /// The response to `PROBE`.
@@ -135,10 +137,17 @@ pub(crate) enum AdminRequest {
     ReleaseCheckpoint {
         id: u64,
     },
+    /// Tests a backup location that contains `file`, and returns a `Result<(), String>`.
+    TestBackupLocation {
+        location: String,
+        file: String,
+    },
     /// Returns the node's `SentinelState`.
     Sentinel,
-    /// Returns the node's own `PeriodView`s for the last hour.
-    History,
+    /// Returns the `NodePeriod`s of any node that the requester does not have yet.
+    History {
+        known: crate::cluster::metrics_history::KnownPeriods,
+    },
     /// Returns the node's latest `SlowRequest`s.
     SlowLog,
     /// Returns the keys that were accessed most often on the node.

@@ -18,12 +18,12 @@ use crate::metadata::BootstrapPlan;
 const FILE: &str = "node.json";
 /// The data directory's format version. Also increased when the commands in the log change their meaning,
 /// because replicas would replay them differently.
-const FORMAT: u32 = 7;
+const FORMAT: u32 = 1;
 
 /// The contents of the node's identity file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NodeIdentity {
-    format: u32,
+    format_version: u32,
     pub(crate) node: NodeId,
     /// A random id, generated when the data directory is created.
     pub(crate) store: String,
@@ -83,7 +83,7 @@ impl IdentityFile {
             return Ok(Self { path, identity });
         }
         let identity = NodeIdentity {
-            format: FORMAT,
+            format_version: FORMAT,
             node,
             store: random_id(),
             cluster: None,
@@ -177,13 +177,18 @@ fn parse(bytes: &[u8]) -> anyhow::Result<NodeIdentity> {
     /// Read first, because another format may have other fields.
     #[derive(Deserialize)]
     struct Versioned {
-        format: u32,
+        format_version: Option<u32>,
     }
-    let Versioned { format } = serde_json::from_slice(bytes)?;
+    let Versioned { format_version } = serde_json::from_slice(bytes)?;
+    // Builds before 0.1.0 numbered their formats from 1 too, but in a field with another name.
+    let format = format_version.context(
+        "the data directory has no format version, so it predates version 0.1.0; run `quorate export` with the \
+         build that wrote it, and `quorate import` with a new cluster",
+    )?;
     ensure!(
         format == FORMAT,
-        "the data directory has format {format}, but this version reads only format {FORMAT}; take a backup with the version that \
-         wrote it, and restore that into a new cluster"
+        "the data directory has format {format}, but this version reads only format {FORMAT}; run the version \
+         that wrote it, or replace the node with an empty one"
     );
     Ok(serde_json::from_slice(bytes)?)
 }
@@ -212,12 +217,23 @@ mod tests {
     }
 
     #[test]
-    fn data_directory_of_an_older_format_is_refused() {
+    fn data_directory_of_another_format_is_refused() {
         let directory = tempfile::tempdir().unwrap();
-        let older =
-            NodeIdentity { format: FORMAT - 1, ..IdentityFile::open(directory.path(), 3).unwrap().identity };
-        let error = parse(&serde_json::to_vec(&older).unwrap()).unwrap_err();
-        assert!(error.to_string().contains("take a backup"), "{error}");
+        let newer = NodeIdentity {
+            format_version: FORMAT + 1,
+            ..IdentityFile::open(directory.path(), 3).unwrap().identity
+        };
+        let error = parse(&serde_json::to_vec(&newer).unwrap()).unwrap_err();
+        assert!(error.to_string().contains(&format!("has format {}", FORMAT + 1)), "{error}");
+    }
+
+    #[test]
+    fn data_directory_of_a_prerelease_build_is_refused() {
+        for format in [1, 7] {
+            let file = format!(r#"{{"format":{format},"node":1,"store":"a","cluster":null,"floors":{{}}}}"#);
+            let error = parse(file.as_bytes()).unwrap_err();
+            assert!(error.to_string().contains("predates version 0.1.0"), "{error}");
+        }
     }
 
     #[test]

@@ -23,6 +23,7 @@ mod pipeline_order;
 mod quiesce;
 mod read_through;
 mod rebalance;
+mod rejoin;
 mod replica_gc;
 mod routing;
 mod rpc_encoding;

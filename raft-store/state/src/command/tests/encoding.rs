@@ -26,7 +26,7 @@ fn batch_is_full_by_count_or_bytes() {
 fn batch_encoding_is_stable() {
     let entry = arbitrary::packed(2, 3, &[delete(Condition::Version(4))]);
     let expected: &[u8] = &[
-        2, 2, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, // header
+        1, 2, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, // header
         2, 3, 0, 0, b'k', 3, 4, // delete, key with its namespace, condition
     ];
     assert_eq!(&entry.as_bytes()[..], expected);
@@ -229,7 +229,7 @@ fn malformed_header_or_batch_is_rejected() {
         bytes[at] = to;
         CommandBatch::from_bytes(bytes.into())
     };
-    assert!(matches!(changed(0, 1), Err(DecodeError::Unknown { .. })));
+    assert!(matches!(changed(0, 2), Err(DecodeError::Unknown { .. })));
     assert_eq!(changed(17, 200), Err(DecodeError::Invalid("number of commands")));
     assert!(CommandBatch::from_bytes(good.as_bytes().slice(..20)).is_err());
 
@@ -280,8 +280,7 @@ proptest! {
         let _ = decode_commands(bytes.clone(), count);
         let _ = replies(&mut Decoder::new(bytes.clone()));
         let _ = lookup(&mut Decoder::new(bytes.clone()));
-        let mut framed = vec![1; 17];
-        framed[0] = 2; // The format version.
+        let mut framed = vec![1; 17]; // The format version and the two clocks.
         framed.extend_from_slice(&(count as u32).to_le_bytes());
         framed.extend_from_slice(&bytes);
         if let Ok(entry) = CommandBatch::from_bytes(framed.into()) {

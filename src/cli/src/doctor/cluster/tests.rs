@@ -1,6 +1,6 @@
 //! Tests of the cluster checks. Each breaks a healthy cluster in one way.
 
-use quorate_common::api_types::{GroupSummary, HealthView, NodeSpec, ReplicaView};
+use quorate_common::api_types::{BackupState, BackupStatus, GroupSummary, HealthView, NodeSpec, ReplicaView};
 
 use super::*;
 
@@ -58,6 +58,7 @@ fn healthy() -> (ClusterView, Vec<GroupView>) {
         groups: groups.iter().map(|group| group.summary.clone()).collect(),
         slots: Vec::new(),
         health: HealthView { nodes_up: 3, groups_ok: 2, slots_served: u32::from(SLOTS) },
+        backups: None,
     };
     (cluster, groups)
 }
@@ -85,7 +86,15 @@ fn healthy_cluster_passes_every_check() {
     let (cluster, groups) = healthy();
     let findings = examine(&cluster, &groups);
     assert!(findings.iter().all(|finding| finding.ok), "{findings:?}");
-    assert_eq!(findings.len(), 11);
+    assert_eq!(findings.len(), 12);
+}
+
+#[test]
+fn failing_or_overdue_backup_is_a_problem() {
+    let found = |state| problems_after(|c, _| c.backups = Some(BackupStatus { state, detail: "why".into() }));
+    assert_only(&found(BackupState::Failing), "backups", "failing: why");
+    assert_only(&found(BackupState::Overdue), "backups", "overdue: why");
+    assert!(found(BackupState::Pending).is_empty() && found(BackupState::Ok).is_empty());
 }
 
 #[test]

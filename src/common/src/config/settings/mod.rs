@@ -59,6 +59,14 @@ pub const SETTINGS: &[Setting] = &[
         apply: |s, t| assign(&mut s.node.id, number(t)),
     },
     Setting {
+        name: "auto-id",
+        value: "yes|no",
+        default: Some("no"),
+        help: "With an empty --data-dir, choose a random id and replace the member that has this node's peer \
+             address. A cluster is bootstrapped only if all --seeds respond and are empty",
+        apply: |s, t| assign(&mut s.node.auto_id, yes_no(t)),
+    },
+    Setting {
         name: "data-dir",
         value: "DIR",
         default: Some("quorate-data"),
@@ -238,7 +246,8 @@ pub const SETTINGS: &[Setting] = &[
         name: "memory-max",
         value: "SIZE",
         default: Some("4GiB"),
-        help: "Memory limit for this node's data and log; the eviction policy applies near the limit",
+        help: "Memory limit for this node's data and log; the eviction policy applies near the limit. In a \
+             container (cgroup) with a memory limit, the default is half of that limit",
         apply: |s, t| assign(&mut s.node.memory_max, size(t)),
     },
     Setting {

@@ -25,7 +25,7 @@ pub(super) fn add(document: &mut Document) {
     document.add("get", "/v1/cluster", show);
     let history = document.schema::<HistoryView>();
     let past = admin(TAG, "showHistory", "Show the metrics of the last hour")
-        .description("Each node stores its own history. Unreachable nodes are omitted.")
+        .description("Nodes copy each other's history, so it includes nodes that are down now.")
         .json_response(200, "The metrics per period", &[], history);
     document.add("get", "/v1/cluster/history", past);
     let report = document.schema::<KeyReport>();

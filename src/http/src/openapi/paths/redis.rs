@@ -11,8 +11,12 @@ const TAG: &str = "redis";
 
 /// Adds the Redis command endpoints to the OpenAPI document.
 pub(super) fn add(document: &mut Document) {
-    let command =
-        json!({ "type": "array", "minItems": 1, "items": { "type": ["string", "number", "boolean"] } });
+    let argument = json!({
+        "type": ["string", "number", "boolean", "object"],
+        "description": "Binary data is an object with the bytes in base64",
+        "properties": { "value_b64": { "type": "string" } },
+    });
+    let command = json!({ "type": "array", "minItems": 1, "items": argument });
     let commands = json!({ "type": "array", "items": command });
     let replies = json!({ "type": "array", "items": reply_schema() });
     let one = base_operation("redis", "Execute a Redis command")

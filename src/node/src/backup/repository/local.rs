@@ -34,7 +34,8 @@ pub(super) async fn list(dir: &Path) -> io::Result<Vec<(String, u64)>> {
         let mut files = Vec::new();
         for found in fs::read_dir(dir)? {
             let found = found?;
-            let (name, meta) = (found.file_name().to_string_lossy().into_owned(), found.metadata()?);
+            let name = found.file_name().to_string_lossy().into_owned();
+            let Some(meta) = unless_deleted(found.metadata())? else { continue };
             if meta.is_file() && !name.ends_with(UNFINISHED) {
                 files.push((name, meta.len()));
             }
@@ -121,10 +122,18 @@ fn remove_abandoned(dir: &Path) -> io::Result<()> {
                 .map_or(Ok(false), |age| Ok::<_, io::Error>(age > ABANDONED_AFTER))
         };
         if path.to_string_lossy().ends_with(UNFINISHED) && is_old().unwrap_or(false) {
-            fs::remove_file(&path)?;
+            unless_deleted(fs::remove_file(&path))?;
         }
     }
     Ok(())
+}
+
+/// Tolerates that another node has deleted or renamed a file since the directory was read.
+fn unless_deleted<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
+    }
 }
 
 /// Runs blocking work on `path`, and names the path in its error.

@@ -7,6 +7,7 @@ mod local;
 mod reader;
 #[cfg(feature = "s3")]
 mod s3;
+mod schedule;
 mod storage;
 #[cfg(test)]
 mod tests;
@@ -18,11 +19,10 @@ use quorate_base::key::NamespaceId;
 use quorate_base::slot::Slot;
 use quorate_common::namespace::NamespaceSettings;
 pub use reader::{BackupKeys, OpenBackup};
+pub use schedule::BackupSchedule;
 use serde::{Deserialize, Serialize};
 pub use storage::{BackupStorage, StoredBackup};
 pub use writer::{SavedBackup, expired, save, save_observed};
-
-use crate::limits::{BACKUP_EVERY_MIN, BACKUP_TIME_MAX};
 
 /// Why a backup cannot be written or read.
 #[derive(Debug, thiserror::Error)]
@@ -111,58 +111,6 @@ pub struct SavedNamespace {
     pub name: String,
     /// The namespace's settings.
     pub settings: NamespaceSettings,
-}
-
-/// The schedule of automatic backups.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(deny_unknown_fields)]
-pub struct BackupSchedule {
-    /// `s3://BUCKET/PATH`, or a directory that all nodes share.
-    pub location: String,
-    /// The interval between backups, in ms.
-    pub every_ms: u64,
-    /// The interval between full backups, in ms. The backups in between are incremental, relative to the last
-    /// full one.
-    #[serde(default = "default_full_every_ms")]
-    pub full_every_ms: u64,
-    /// The retention period, in ms. The last full backup is always kept.
-    pub keep_ms: u64,
-    /// When the last backup was taken, as Unix time in ms. Set only by the cluster.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub last_ms: Option<u64>,
-}
-
-fn default_full_every_ms() -> u64 {
-    24 * 3600 * 1000
-}
-
-impl BackupSchedule {
-    /// Returns whether the next backup is due.
-    pub fn is_due(&self, now_ms: u64) -> bool {
-        self.last_ms.is_none_or(|last_ms| now_ms.saturating_sub(last_ms) >= self.every_ms)
-    }
-
-    /// Validates the schedule. The error is a message for the user.
-    pub fn check(&self) -> Result<(), String> {
-        let shortest = BACKUP_EVERY_MIN.as_millis() as u64;
-        if self.every_ms < shortest {
-            return Err(format!("the backup interval must be at least {} s", BACKUP_EVERY_MIN.as_secs()));
-        }
-        let longest = [self.every_ms, self.full_every_ms, self.keep_ms].into_iter().max().unwrap_or(0);
-        if u128::from(longest) > BACKUP_TIME_MAX.as_millis() {
-            return Err("backup intervals and retention must be at most 100 years".into());
-        }
-        if self.last_ms.is_some_and(|last_ms| i64::try_from(last_ms).is_err()) {
-            return Err("last_ms is out of range; omit it, because the cluster sets it".into());
-        }
-        let storage = BackupStorage::new(&self.location).map_err(|error| error.to_string())?;
-        // Any node may take the backup, and each has its own working directory.
-        if matches!(&storage, BackupStorage::Dir(path) if !path.is_absolute()) {
-            return Err(format!("the backup directory must be an absolute path, got {}", self.location));
-        }
-        Ok(())
-    }
 }
 
 /// The last frame of a backup.

@@ -3,11 +3,12 @@
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
-use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt, WriteMultipart};
+use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt, WriteMultipart};
 
 use super::{BackupResult, BackupStorageError};
+use crate::limits::{S3_READ_TIMEOUT, S3_REQUEST_TIMEOUT};
 
 const PARTS_IN_FLIGHT: usize = 4;
 
@@ -35,16 +36,23 @@ impl Bucket {
     /// Opens the bucket at `s3://BUCKET/PATH`. Region, credentials and endpoint come from the AWS
     /// environment.
     pub(super) fn new(address: &str) -> BackupResult<Self> {
-        let store = AmazonS3Builder::from_env().with_url(address).build()?;
+        let mut builder = AmazonS3Builder::from_env().with_url(address);
+        // The default timeout of 30 s includes the response's body, so it would interrupt a long restore.
+        for (key, timeout) in
+            [(ClientConfigKey::Timeout, S3_REQUEST_TIMEOUT), (ClientConfigKey::ReadTimeout, S3_READ_TIMEOUT)]
+        {
+            builder = builder.with_config(AmazonS3ConfigKey::Client(key), format!("{}s", timeout.as_secs()));
+        }
+        let store = builder.build()?;
         let path = address.trim_start_matches("s3://").split_once('/').map_or("", |(_, path)| path);
         Ok(Self { store, path: Path::from(path) })
     }
 
+    /// Returns the names and sizes of the objects directly below the path. Deeper ones are other locations.
     pub(super) async fn list(&self) -> BackupResult<Vec<(String, u64)>> {
-        let mut found = self.store.list(Some(&self.path));
+        let found = self.store.list_with_delimiter(Some(&self.path)).await?;
         let mut files = Vec::new();
-        while let Some(meta) = found.next().await {
-            let meta = meta?;
+        for meta in found.objects {
             files.extend(meta.location.filename().map(|name| (name.to_owned(), meta.size)));
         }
         Ok(files)

@@ -77,11 +77,7 @@ impl BackupStorage {
     /// # Errors
     /// If the storage cannot be read.
     pub async fn list(&self) -> BackupResult<Vec<StoredBackup>> {
-        let files = match self {
-            Self::Dir(path) => local::list(path).await?,
-            #[cfg(feature = "s3")]
-            Self::Bucket(bucket) => bucket.list().await?,
-        };
+        let files = self.files().await?;
         let mut backups = Vec::new();
         for (name, bytes) in files.into_iter().filter(|(name, _)| name.ends_with(EXTENSION)) {
             match self.head(&name).await {
@@ -94,6 +90,29 @@ impl BackupStorage {
         }
         backups.sort_by_key(|backup| backup.head.taken_ms);
         Ok(backups)
+    }
+
+    /// Returns the names and sizes of all files.
+    pub(crate) async fn files(&self) -> BackupResult<Vec<(String, u64)>> {
+        match self {
+            Self::Dir(path) => Ok(local::list(path).await?),
+            #[cfg(feature = "s3")]
+            Self::Bucket(bucket) => bucket.list().await,
+        }
+    }
+
+    /// Writes a small file in the same way as a backup.
+    pub(crate) async fn write_test_file(&self, name: &str) -> BackupResult<()> {
+        let mut writer = self.writer(name).await?;
+        writer.write(Bytes::from_static(b"Quorate tests this location. This file can be deleted.\n")).await?;
+        writer.finish().await
+    }
+
+    /// Reads a file to its end.
+    pub(crate) async fn read_test_file(&self, name: &str) -> BackupResult<()> {
+        let mut file = self.open(name).await?;
+        while file.next().await?.is_some() {}
+        Ok(())
     }
 
     async fn head(&self, name: &str) -> BackupResult<BackupHead> {
@@ -135,12 +154,16 @@ impl BackupStorage {
     /// Starts writing a backup. It is not visible until [`StorageWriter::finish`].
     pub(super) async fn create(&self, head: &BackupHead) -> BackupResult<(String, StorageWriter)> {
         let name = name_of(head);
-        let writer = match self {
-            Self::Dir(path) => StorageWriter::Dir(DirWriter::create(path, &name).await?),
-            #[cfg(feature = "s3")]
-            Self::Bucket(bucket) => StorageWriter::Bucket(Box::new(bucket.create(&name).await?)),
-        };
+        let writer = self.writer(&name).await?;
         Ok((name, writer))
+    }
+
+    async fn writer(&self, name: &str) -> BackupResult<StorageWriter> {
+        Ok(match self {
+            Self::Dir(path) => StorageWriter::Dir(DirWriter::create(path, name).await?),
+            #[cfg(feature = "s3")]
+            Self::Bucket(bucket) => StorageWriter::Bucket(Box::new(bucket.create(name).await?)),
+        })
     }
 }
 

@@ -1,0 +1,8 @@
+apiVersion: v2
+name: quorate
+description: A strongly consistent, sharded, Redis-compatible cache
+type: application
+version: 0.1.0
+appVersion: 0.1.0
+kubeVersion: ">=1.31.0-0"
+keywords: [cache, redis, raft]

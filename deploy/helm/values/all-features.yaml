@@ -1,0 +1,21 @@
+# Every optional object and field.
+replicas: 5
+bootstrap: false
+image: {repository: registry.example/quorate, tag: "0.1", pullSecrets: [{name: registry}]}
+storage: {className: ssd}
+settings: {threads: 2, resp-connections: 1000000, ordered-pipelines: false, log: "info,openraft=warn"}
+tls: {issuerRef: {kind: ClusterIssuer, name: internal-ca}}
+auth: {secretName: credentials}
+backup: {s3: "s3://bucket/quorate", secretName: s3}
+metrics: {tokenSecretName: metrics, serviceMonitor: true, alerts: true, labels: {release: prometheus}}
+networkPolicy:
+  clients: [{namespaceSelector: {matchLabels: {team: web}}}]
+  monitoring: []
+placement:
+  zoneSpread: DoNotSchedule
+  nodeSelector: {disk: ssd}
+  tolerations: [{key: dedicated, operator: Exists}]
+  priorityClassName: high
+podAnnotations: {owner: platform}
+serviceAccountName: backups
+clusterDomain: cluster.example

@@ -1,0 +1,119 @@
+// Backups view: the schedule and its state. A failing or overdue backup also shows as a banner on every view.
+
+import { call, get, readBytes, sendJson } from './api.js';
+import { confirm } from './confirm.js';
+import { attempt, buttons, form, open } from './dialog.js';
+import { byId, el, field, select, setText } from './dom.js';
+import * as format from './format.js';
+import { pollWhileShown } from './report.js';
+import { listen, state } from './state.js';
+
+const PATH = '/v1/backup/schedule';
+const [HOUR_MS, DAY_MS] = [3_600_000, 86_400_000];
+const UNITS = [[DAY_MS, 'day'], [HOUR_MS, 'hour'], [60_000, 'minute'], [1000, 'second'], [1, 'millisecond']];
+const DEFAULTS = { location: '', every_ms: HOUR_MS, full_every_ms: DAY_MS, keep_ms: 7 * DAY_MS };
+const DURATIONS = [['every_ms', 'Backup every'], ['full_every_ms', 'Full backup every'], ['keep_ms', 'Keep for']];
+const STATES = { ok: '✓ Backups are up to date', pending: '… Waiting for the first backup', failing: '▲ Backups are failing', overdue: '▲ A backup is overdue' };
+
+const isBad = (status) => ['failing', 'overdue'].includes(status?.state);
+const summary = (status) => `${STATES[status.state]}: ${status.detail}`;
+const unitOf = (ms) => UNITS.find(([size]) => ms % size === 0);
+
+function duration(ms) {
+  const [size, unit] = unitOf(ms);
+  return `${format.count(ms / size)} ${unit}${ms === size ? '' : 's'}`;
+}
+
+function durationField(label, ms) {
+  const [size] = unitOf(ms);
+  const amount = el('input', { type: 'number', min: 0, step: 1, required: true, inputmode: 'numeric', value: ms / size });
+  const unit = select(UNITS.map(([each, name]) => [each, `${name}s`]), size, { 'aria-label': `${label}: unit` });
+  const read = () => {
+    if (!amount.validity.valid) throw new Error(`“${label}” needs an integer.`);
+    return Number(amount.value) * Number(unit.value);
+  };
+  return { node: field(label, amount, '', unit), read };
+}
+
+function edit(schedule) {
+  const location = el('input', { type: 'text', autocomplete: 'off', spellcheck: 'false', class: 'code', value: schedule.location });
+  const fields = DURATIONS.map(([name, label]) => ({ name, ...durationField(label, schedule[name] ?? 0) }));
+  const send = () => sendJson('PUT', PATH, {
+    location: location.value.trim(), ...Object.fromEntries(fields.map(({ name, read }) => [name, read()])),
+  });
+  const feedback = el('div');
+  const save = el('button', { type: 'submit', class: 'primary' }, 'Test and save');
+  const cancel = el('button', { type: 'button', onclick: () => dialog.close() }, 'Cancel');
+  const dialog = open('Backup schedule', [form(attempt(feedback, save, send, () => dialog.close()),
+    field('Location', location, 's3://BUCKET/PATH, or a directory that all nodes share.'),
+    ...fields.map(({ node }) => node), feedback, buttons(cancel, save))]);
+  location.focus();
+}
+
+function confirmStop() {
+  confirm({
+    title: 'Stop scheduled backups', danger: true,
+    plan: () => ['The cluster takes no further backups.', 'Existing backups are kept.'],
+    button: () => 'Stop backups',
+    send: () => call('DELETE', PATH, { read: readBytes }),
+  });
+}
+
+function facts(schedule) {
+  const untested = schedule.untested_nodes ?? [];
+  return [
+    ...DURATIONS.map(([name, label]) => [label, duration(schedule[name] || schedule.every_ms)]),
+    ['Last backup', schedule.last_ms ? format.moment(schedule.last_ms) : 'none yet'],
+    schedule.failed_ms && ['Last failure', format.moment(schedule.failed_ms)],
+    untested.length > 0 && ['Not tested on nodes', format.list(untested)],
+  ].filter(Boolean).map(([label, text]) => el('div', {}, el('dt', {}, label), el('dd', {}, text)));
+}
+
+async function loadSchedule() {
+  try {
+    return await get(`${PATH}?timeout=6s`);
+  } catch (problem) {
+    if (problem.status === 404) return null;
+    throw problem;
+  }
+}
+
+function startBanner() {
+  const banner = byId('backup-banner');
+  const text = el('span', { class: 'problem-title' });
+  banner.append(el('p', {}, text, ' ', el('a', { href: '#/backups' }, 'Show the schedule')));
+  listen(['cluster'], () => {
+    const { backups } = state.cluster;
+    banner.hidden = !isBad(backups);
+    if (!banner.hidden) setText(text, summary(backups));
+  });
+}
+
+/** Builds the view and the banner. Returns a function that reloads the view. */
+export function startBackups() {
+  startBanner();
+  let schedule = null;
+  const [status, location, list] = [el('p'), el('code'), el('dl', { class: 'facts roomy' })];
+  const scheduled = el('div', { class: 'panel', hidden: true }, el('h2', {}, 'Scheduled to ', location), status, list,
+    buttons(el('button', { type: 'button', onclick: () => edit(schedule) }, 'Change schedule…'),
+      el('button', { type: 'button', class: 'danger', onclick: confirmStop }, 'Stop backups…')));
+  const none = el('div', { class: 'panel', hidden: true }, el('h2', {}, 'No backups are scheduled'),
+    el('p', {}, 'Replication protects against the loss of a node, but not against deleted or overwritten keys.'),
+    buttons(el('button', { type: 'button', class: 'primary', onclick: () => edit(DEFAULTS) }, 'Schedule backups…')));
+  listen(['cluster'], () => {
+    const { backups } = state.cluster;
+    setText(status, backups ? summary(backups) : '');
+    status.className = isBad(backups) ? 'error-text' : { ok: 'good' }[backups?.state] ?? '';
+  });
+  const { errorBox, reload } = pollWhileShown('backups', async () => {
+    schedule = await loadSchedule();
+    [scheduled.hidden, none.hidden] = [schedule === null, schedule !== null];
+    if (schedule === null) return;
+    setText(location, schedule.location);
+    list.replaceChildren(...facts(schedule));
+  });
+  const hint = el('p', { class: 'hint' }, 'To list the backups or restore one, use ', el('code', {}, 'quorate backup list'), ' and ',
+    el('code', {}, 'quorate backup restore'), '.');
+  byId('view-backups').append(hint, errorBox, scheduled, none);
+  return reload;
+}

@@ -1,0 +1,88 @@
+// How each type of collection is paged and edited. No command here reads a whole collection.
+//
+// `page(key, position)` is the command for a page, and `parse(result, position)` returns its `rows` and the `next`
+// position, or null. A row has one cell for each of `columns`. `add`, `edit` and `remove` return conditional writes for
+// `executeIf`, so that they fail if another client has changed the element. Only the last column can be edited.
+
+import { replyBytes } from './redis.js';
+
+/** Elements in a page. For hashes and sets this is a hint to the server. */
+export const PAGE_ELEMENTS = 50;
+
+const CHANGED = 'Another client has changed or removed this element. Reload to see the current contents.';
+const EXISTS = 'This element exists already.';
+
+function pairs(items) {
+  return Array.from({ length: items.length / 2 }, (_, at) => [items[2 * at], items[2 * at + 1]]);
+}
+
+function scanned([cursor, items], toRows) {
+  return { rows: toRows(items.map(replyBytes)), next: cursor === '0' ? null : cursor };
+}
+
+// Pages are requested with one extra row, which tells whether there is another page.
+function ranged(rows, next) {
+  return { rows: rows.slice(0, PAGE_ELEMENTS), next: rows.length > PAGE_ELEMENTS ? next() : null };
+}
+
+const unchanged = (check, expected, ...commands) => ({ check, expected, commands, conflict: CHANGED });
+const absent = (check, command) => ({ check, expected: 0, commands: [command], conflict: EXISTS });
+
+// Redis cannot remove by index, so the element is replaced by a unique value, which is then removed.
+function removeAt([index, value]) {
+  const marker = crypto.getRandomValues(new Uint32Array(4)).join('-');
+  return unchanged(['LINDEX', index], value, ['LSET', index, marker], ['LREM', 1, marker]);
+}
+
+export const TYPES = {
+  hash: {
+    label: 'Hash', unit: ['field', 'fields'], length: 'HLEN', columns: ['Field', 'Value'], inputs: ['Field', 'Value'], first: '0',
+    canMatch: true,
+    page: (key, cursor, pattern) => ['HSCAN', key, cursor, 'MATCH', pattern, 'COUNT', scanCount(pattern)],
+    parse: (result) => scanned(result, pairs),
+    add: ([name, value]) => absent(['HEXISTS', name], ['HSET', name, value]),
+    edit: ([name, old], value) => unchanged(['HGET', name], old, ['HSETEX', 'KEEPTTL', 'FIELDS', 1, name, value]),
+    remove: ([name, old]) => unchanged(['HGET', name], old, ['HDEL', name]),
+  },
+  list: {
+    label: 'List', unit: ['element', 'elements'], length: 'LLEN', columns: ['Index', 'Value'], inputs: ['Value'], first: 0,
+    start: 'Start at index',
+    page: (key, index) => ['LRANGE', key, index, Number(index) + PAGE_ELEMENTS],
+    parse: (items, index) => ranged(items.map((item, at) => [String(Number(index) + at), replyBytes(item)]), () => Number(index) + PAGE_ELEMENTS),
+    add: ([value]) => ({ commands: [['RPUSH', value]] }),
+    edit: ([index, old], value) => unchanged(['LINDEX', index], old, ['LSET', index, value]),
+    remove: removeAt,
+  },
+  set: {
+    label: 'Set', unit: ['member', 'members'], length: 'SCARD', columns: ['Member'], inputs: ['Member'], first: '0',
+    canMatch: true,
+    page: (key, cursor, pattern) => ['SSCAN', key, cursor, 'MATCH', pattern, 'COUNT', scanCount(pattern)],
+    parse: (result) => scanned(result, (members) => members.map((member) => [member])),
+    add: ([member]) => absent(['SISMEMBER', member], ['SADD', member]),
+    remove: ([member]) => unchanged(['SISMEMBER', member], 1, ['SREM', member]),
+  },
+  zset: {
+    label: 'Sorted set', unit: ['member', 'members'], length: 'ZCARD', columns: ['Member', 'Score'], inputs: ['Member', 'Score'], first: 0,
+    start: 'Start at rank',
+    page: (key, rank) => ['ZRANGE', key, rank, Number(rank) + PAGE_ELEMENTS, 'WITHSCORES'],
+    parse: (items, rank) => ranged(pairs(items).map(([member, score]) => [replyBytes(member), score]), () => Number(rank) + PAGE_ELEMENTS),
+    add: ([member, score]) => ({ ...absent(['ZSCORE', member], ['ZADD', score, member]), expected: null }),
+    edit: ([member, old], score) => unchanged(['ZSCORE', member], old, ['ZADD', score, member]),
+    remove: ([member, old]) => unchanged(['ZSCORE', member], old, ['ZREM', member]),
+  },
+  stream: {
+    label: 'Stream', unit: ['entry', 'entries'], length: 'XLEN', columns: ['ID', 'Fields'], inputs: ['Field', 'Value'], first: '+',
+    start: 'Start at ID', hasManyFields: true,
+    page: (key, id) => ['XREVRANGE', key, id, '-', 'COUNT', PAGE_ELEMENTS + 1],
+    parse: (entries) => ranged(entries.map(([id, fields]) => [id, pairs(fields.map(replyBytes))]), () => entries.at(-1)[0]),
+    add: (fields) => ({ commands: [['XADD', '*', ...fields]] }),
+    remove: ([id]) => ({ commands: [['XDEL', id]] }),
+  },
+};
+
+/** Elements that one step of a search examines. */
+const SEARCH_ELEMENTS = 5000;
+
+function scanCount(pattern) {
+  return pattern === '*' ? PAGE_ELEMENTS : SEARCH_ELEMENTS;
+}

@@ -1,0 +1,71 @@
+// Client for Redis commands over HTTP. An argument is text, a number or bytes, and bytes round-trip exactly.
+
+import { get, Problem, sendJson } from './api.js';
+import { decodeBase64, encodeBase64, utf8 } from './value.js';
+
+function encode(argument) {
+  return argument instanceof Uint8Array ? utf8(argument) ?? { value_b64: encodeBase64(argument) } : String(argument);
+}
+
+/** The bytes of a string in a reply. */
+export function replyBytes(reply) {
+  return typeof reply === 'string' ? new TextEncoder().encode(reply) : decodeBase64(reply.value_b64);
+}
+
+/** The database number of a namespace that is given by name or by number. */
+export async function database(namespace) {
+  if (namespace === 'default') return 0;
+  if (/^(0|[1-9]\d*)$/.test(namespace)) return Number(namespace);
+  try {
+    return (await get(`/v1/namespaces/${encodeURIComponent(namespace)}`)).db;
+  } catch (problem) {
+    if (problem.status === 403) problem.detail = 'Looking up a namespace by name needs the admin permission. Enter its database number.';
+    throw problem;
+  }
+}
+
+/** Returns the result of a reply, or throws its error. */
+export function result(reply) {
+  if (reply.error === undefined) return reply.result;
+  throw new Problem(0, { title: 'The command failed', detail: reply.error, outcome: reply.error.startsWith('UNKNOWN ') ? 'unknown' : null });
+}
+
+function send(path, commands) {
+  return sendJson('POST', path, commands.map((command) => command.map(encode)));
+}
+
+/** Executes read-only commands. Returns `{ result }` or `{ error }` for each. */
+export async function readAll(db, commands) {
+  const [selected, ...replies] = await send('/v1/redis/pipeline', [['SELECT', db], ...commands]).catch(withoutOutcome);
+  result(selected);
+  return replies;
+}
+
+/** Rethrows the failure of a read that was sent with `POST`, which cannot have changed anything. */
+export function withoutOutcome(problem) {
+  throw Object.assign(problem, { outcome: null });
+}
+
+/** Executes any command and returns its result. */
+export async function execute(db, command) {
+  if (db === 0) return result((await send('/v1/redis/pipeline', [command]))[0]);
+  // After a failed SELECT the command would run in database 0. A missing permission aborts a transaction, but a number
+  // that is out of range does not, so it is tested first.
+  await readAll(db, []);
+  return (await send('/v1/redis/multi-exec', [['SELECT', db], command])).map(result)[1];
+}
+
+/**
+ * Atomically executes `commands` on a key if the command `check` replies `expected`, and otherwise throws `conflict`.
+ * Without `check` there is one command. Commands omit the key. All data is passed as arguments, never as script text.
+ */
+export async function executeIf(db, key, { check, expected, commands, conflict }) {
+  if (!check) return execute(db, [commands[0][0], key, ...commands[0].slice(1)]);
+  const values = [];
+  const argument = (value) => `ARGV[${values.push(value)}]`;
+  const call = ([name, ...rest]) => `redis.call(${[argument(name), 'KEYS[1]', ...rest.map(argument)].join(', ')})`;
+  const differs = expected === null ? 'found' : `not found or tostring(found) ~= ${argument(expected)}`;
+  const script = `local found = ${call(check)} if ${differs} then return 0 end ${commands.map(call).join(' ')} return 1`;
+  if (await execute(db, ['EVAL', script, 1, key, ...values]) === 1) return;
+  throw new Problem(0, { title: 'Precondition failed', detail: conflict, outcome: 'not_applied' });
+}

@@ -1,0 +1,140 @@
+//! The backup schedule as the cluster metadata stores it: its settings, and the result of the last attempt.
+
+use quorate_common::api_types::{BackupState, BackupStatus};
+use serde::{Deserialize, Serialize};
+
+use super::BackupStorage;
+use crate::limits::{BACKUP_EVERY_MIN, BACKUP_OVERDUE_INTERVALS, BACKUP_RETRY_PAUSE, BACKUP_TIME_MAX};
+
+/// The schedule of automatic backups.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct BackupSchedule {
+    /// `s3://BUCKET/PATH`, or a directory that all nodes share.
+    pub location: String,
+    /// The interval between backups, in ms.
+    pub every_ms: u64,
+    /// The interval between full backups, in ms. The backups in between are incremental, relative to the last
+    /// full one.
+    #[serde(default = "default_full_every_ms")]
+    pub full_every_ms: u64,
+    /// The retention period, in ms. The last full backup is always kept.
+    pub keep_ms: u64,
+    /// When backups to this location were first scheduled, as Unix time in ms. Set only by the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub since_ms: Option<u64>,
+    /// When the last backup was taken, as Unix time in ms. Set only by the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_ms: Option<u64>,
+    /// When the last attempt failed, as Unix time in ms. Absent if it succeeded. Set only by the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failed_ms: Option<u64>,
+    /// Why the last attempt failed. Set only by the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+    /// The nodes that did not respond when the location was tested. Set only by the cluster.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub untested_nodes: Vec<u64>,
+}
+
+fn default_full_every_ms() -> u64 {
+    24 * 3600 * 1000
+}
+
+impl BackupSchedule {
+    /// Returns whether the next backup is due.
+    pub fn is_due(&self, now_ms: u64) -> bool {
+        // The failure may have been recorded by a node whose clock is ahead.
+        let is_paused = self
+            .failed_ms
+            .is_some_and(|failed_ms| u128::from(now_ms.abs_diff(failed_ms)) < BACKUP_RETRY_PAUSE.as_millis());
+        !is_paused && self.last_ms.is_none_or(|last_ms| now_ms.saturating_sub(last_ms) >= self.every_ms)
+    }
+
+    /// Returns whether the schedule works.
+    pub fn status(&self, now_ms: u64) -> BackupStatus {
+        let ago = |then_ms: u64| format_age(now_ms.saturating_sub(then_ms));
+        let last = match self.last_ms {
+            Some(last_ms) => format!("the last backup was taken {} ago", ago(last_ms)),
+            None => "no backup has been taken yet".to_owned(),
+        };
+        let waited_ms = self.last_ms.or(self.since_ms).map_or(0, |then_ms| now_ms.saturating_sub(then_ms));
+        let (state, detail) = if let (Some(failed_ms), Some(error)) = (self.failed_ms, &self.error) {
+            (BackupState::Failing, format!("{last}; an attempt failed {} ago: {error}", ago(failed_ms)))
+        } else if waited_ms > self.every_ms.saturating_mul(BACKUP_OVERDUE_INTERVALS) {
+            (
+                BackupState::Overdue,
+                format!("{last}; one was due {} ago", format_age(waited_ms - self.every_ms)),
+            )
+        } else if self.last_ms.is_none() {
+            (BackupState::Pending, last)
+        } else {
+            (BackupState::Ok, last)
+        };
+        BackupStatus { state, detail }
+    }
+
+    /// Validates the schedule. The error is a message for the user.
+    pub fn check(&self) -> Result<(), String> {
+        let shortest = BACKUP_EVERY_MIN.as_millis() as u64;
+        if self.every_ms < shortest {
+            return Err(format!("the backup interval must be at least {} s", BACKUP_EVERY_MIN.as_secs()));
+        }
+        let longest = [self.every_ms, self.full_every_ms, self.keep_ms].into_iter().max().unwrap_or(0);
+        if u128::from(longest) > BACKUP_TIME_MAX.as_millis() {
+            return Err("backup intervals and retention must be at most 100 years".into());
+        }
+        let times = [self.since_ms, self.last_ms, self.failed_ms];
+        if times.iter().flatten().chain(&self.untested_nodes).any(|&number| i64::try_from(number).is_err()) {
+            return Err("since_ms, last_ms, failed_ms or untested_nodes is out of range; omit them, because the cluster sets them".into());
+        }
+        let storage = BackupStorage::new(&self.location).map_err(|error| error.to_string())?;
+        // Any node may take the backup, and each has its own working directory.
+        if matches!(&storage, BackupStorage::Dir(path) if !path.is_absolute()) {
+            return Err(format!("the backup directory must be an absolute path, got {}", self.location));
+        }
+        Ok(())
+    }
+}
+
+/// Formats a duration, rounded down to a unit of which it has at least two.
+fn format_age(ms: u64) -> String {
+    let seconds = ms / 1000;
+    let units = [("d", 86_400), ("h", 3600), ("m", 60)];
+    let (name, unit) = units.into_iter().find(|&(_, unit)| seconds >= 2 * unit).unwrap_or(("s", 1));
+    format!("{}{name}", seconds / unit)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR_MS: u64 = 3_600_000;
+
+    fn hourly() -> BackupSchedule {
+        BackupSchedule { every_ms: HOUR_MS, since_ms: Some(HOUR_MS), ..BackupSchedule::default() }
+    }
+
+    #[test]
+    fn backup_is_overdue_after_two_intervals() {
+        assert_eq!(hourly().status(0).state, BackupState::Pending);
+        assert_eq!(hourly().status(3 * HOUR_MS).state, BackupState::Pending);
+        assert_eq!(hourly().status(3 * HOUR_MS + 1).state, BackupState::Overdue);
+        let taken = BackupSchedule { last_ms: Some(5 * HOUR_MS), ..hourly() };
+        assert_eq!(taken.status(7 * HOUR_MS).state, BackupState::Ok);
+        let BackupStatus { state, detail } = taken.status(8 * HOUR_MS);
+        assert_eq!(state, BackupState::Overdue);
+        assert_eq!(detail, "the last backup was taken 3h ago; one was due 2h ago");
+    }
+
+    #[test]
+    fn failure_is_reported_and_retried_after_a_pause() {
+        let failed = BackupSchedule { failed_ms: Some(HOUR_MS), error: Some("no space".into()), ..hourly() };
+        let BackupStatus { state, detail } = failed.status(HOUR_MS + 5_000);
+        assert_eq!(state, BackupState::Failing);
+        assert_eq!(detail, "no backup has been taken yet; an attempt failed 5s ago: no space");
+        let retry_ms = HOUR_MS + BACKUP_RETRY_PAUSE.as_millis() as u64;
+        assert!(!failed.is_due(retry_ms - 1) && failed.is_due(retry_ms));
+    }
+}

@@ -1,0 +1,102 @@
+//! Exact restores, and the selection of a backup by time.
+
+use serde_json::{Value, json};
+
+use crate::backup::{run, text};
+use crate::support::{Cluster, Redis};
+
+async fn call_all(redis: &mut Redis, commands: &[&str]) {
+    for command in commands {
+        let reply = redis.call(command).await;
+        assert!(!reply.starts_with('-'), "{command}: {reply}");
+    }
+}
+
+async fn load_library(redis: &mut Redis, name: &str, result: u32) {
+    let code =
+        format!("#!lua name={name}\nredis.register_function('{name}', function() return {result} end)");
+    let reply = redis.call_args(&["FUNCTION", "LOAD", "REPLACE", code.as_str()]).await;
+    assert!(!reply.starts_with('-'), "{reply}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn exact_restore_returns_namespace_to_backup() {
+    let cluster = Cluster::single_with(|config| config.groups = 3).await;
+    let dir = tempfile::tempdir().unwrap();
+    let location = dir.path().to_str().unwrap();
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    call_all(&mut redis, &["set changed 1", "set removed 1 ex 9000", "cache.set page 1 tags 1 user"]).await;
+    load_library(&mut redis, "kept", 1).await;
+    text(&cluster, &["backup", "create", location], b"");
+    let later = ["set changed 2 ex 9000", "del removed", "cache.invalidate tag user", "set added 1"];
+    call_all(&mut redis, &later).await;
+    call_all(&mut redis, &["hset lock:hash f v", "select 1", "set other 1", "select 0"]).await;
+    load_library(&mut redis, "kept", 2).await;
+    load_library(&mut redis, "added", 3).await;
+    let before = cluster.client(0).get("/v1/kv/default/changed").await.json(200)["version"].as_u64();
+    let arguments = |flag| ["backup", "restore", location, "-n", "default", "--exact", "--output=json", flag];
+
+    assert_eq!(run(&cluster, &arguments("--keep-ttl"), b"").status.code(), Some(2), "not confirmed");
+    let plan: Value = serde_json::from_str(&text(&cluster, &arguments("--dry-run"), b"")).unwrap();
+    let expected =
+        json!([{ "namespace": "default", "backup_keys": 3, "deleted_keys": 2, "discarded_libraries": 2 }]);
+    assert_eq!(plan["namespaces"], expected);
+    assert_eq!(redis.call("exists added lock:hash").await, ":2");
+
+    let result: Value = serde_json::from_str(&text(&cluster, &arguments("--yes"), b"")).unwrap();
+    assert_eq!((result["written"].as_u64(), result["deleted"].as_u64()), (Some(3), Some(2)));
+    assert!(cluster.client(0).get("/v1/kv/default/changed").await.json(200)["version"].as_u64() > before);
+    assert!(redis.call("fcall added 0").await.contains("Function not found"));
+    for (command, expected) in [
+        ("exists added lock:hash", ":0"),
+        ("ttl changed", ":-1"),
+        ("incr changed", ":2"),
+        ("persist removed", ":1"),
+        ("fcall kept 0", ":1"),
+        ("exists page", ":1"),
+        ("cache.invalidate tag user", "+OK"),
+        ("exists page", ":0"),
+        ("select 1", "+OK"),
+        ("exists other", ":1"),
+    ] {
+        assert_eq!(redis.call(command).await, expected, "{command}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn exact_restore_keeps_current_locks_and_newer_namespaces() {
+    let (cluster, dir) = (Cluster::single().await, tempfile::tempdir().unwrap());
+    let location = dir.path().to_str().unwrap();
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    call_all(&mut redis, &["lock.acquire moved old 600000", "lock.acquire released old 600000"]).await;
+    text(&cluster, &["backup", "create", location], b"");
+    call_all(&mut redis, &["lock.release moved old", "lock.release released old"]).await;
+    call_all(&mut redis, &["lock.acquire moved new 600000", "lock.acquire added new 600000"]).await;
+    cluster.client(0).put("/v1/namespaces/jobs", r#"{"db":3}"#).await.json(200);
+    call_all(&mut redis, &["select 2", "set unnamed 1", "select 3", "set job 1"]).await;
+
+    let result = text(&cluster, &["backup", "restore", location, "--exact", "--yes"], b"");
+    assert!(result.starts_with("0 keys written, 1 deleted, in"), "{result}");
+    for (command, expected) in [
+        ("exists job", ":1"),
+        ("select 0", "+OK"),
+        ("exists lock:released", ":0"),
+        ("lock.release moved new", ":1"),
+        ("lock.release added new", ":1"),
+    ] {
+        assert_eq!(redis.call(command).await, expected, "{command}");
+    }
+
+    let too_early = run(&cluster, &["backup", "restore", location, "--at", "2001-01-01T00:00:00Z"], b"");
+    assert_eq!(too_early.status.code(), Some(3));
+    text(&cluster, &["backup", "verify", location, "--at", "2999-01-01T00:00:00Z"], b"");
+
+    call_all(&mut redis, &["select 4", "set old 1"]).await;
+    text(&cluster, &["backup", "create", location], b"");
+    call_all(&mut redis, &["del old"]).await;
+    cluster.client(0).put("/v1/namespaces/mail", r#"{"db":4}"#).await.json(200);
+    call_all(&mut redis, &["select 4", "set letter 1"]).await;
+    let refused = run(&cluster, &["backup", "restore", location, "--exact", "--yes"], b"");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("is now the namespace `mail`"));
+    assert_eq!(redis.call("exists letter").await, ":1");
+}
