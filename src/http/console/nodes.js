@@ -59,6 +59,7 @@ function memoryCell() {
   const bar = el('span', { class: 'bar', 'aria-hidden': 'true' }, fill);
   return { node: el('span', { class: 'with-bar' }, text.node, bar), update: (node) => {
     text.update(node);
+    bar.hidden = !node.memory_max_bytes;
     fill.style.width = `${Math.min(100, (100 * node.memory_bytes) / (node.memory_max_bytes || Infinity))}%`;
   } };
 }

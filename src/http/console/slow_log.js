@@ -54,7 +54,7 @@ export function startSlowLog() {
     const { slow, unreachable } = await get('/v1/cluster/slow?timeout=6s', { read: (response) => response.json() });
     entries = slow;
     missing.hidden = unreachable.length === 0;
-    setText(missing, `▲ The entries of unreachable nodes are missing: ${format.list(unreachable)}.`);
+    setText(missing, `▲ Entries are missing: no response from ${unreachable.map((id) => `node ${id}`).join(', ')}.`);
     show();
   });
   byId('view-slow-log').append(el('p', { class: 'hint' }, 'The latest slow operations of all nodes, newest first.'),

@@ -39,7 +39,7 @@ async fn unusual_request_targets_are_404() {
         ("GET", "http://x/v1/nothing"),
         ("GET", "/v1/kv?"),
         ("GET", "/v1/cluster/nodes/"),
-        ("GET", "/?%zz"),
+        ("GET", "/nothing?%zz"),
         ("CONNECT", "x:1"),
     ];
     for (method, target) in targets {
