@@ -207,9 +207,6 @@ pub const BIG_KEYS_RESPONSE_DIVISOR: u32 = 10;
 /// A group that exceeds its share of memory by more than the share divided by this number reduces the quotas of the
 /// node's other groups.
 pub const SHARE_TOLERANCE_DIVISOR: u64 = 32;
-/// A group's quota is reduced by the memory that it uses beyond its share, divided by this number, so that a full node
-/// returns to equal shares.
-pub const SHARE_RETURN_DIVISOR: u64 = 16;
 /// Minimum amount of freed memory that a node releases to the OS, in bytes. It is measured as the growth of
 /// the process's memory beyond its maps and log.
 pub const MEMORY_RELEASE_BYTES_MIN: u64 = 8 << 20;

@@ -1,8 +1,8 @@
 //! Enforces memory quotas, idle TTLs and rate limits on this node and its groups.
 //!
 //! Each node's memory is divided among its groups in proportion to their slots. A group's quota is its
-//! smallest share on any of its nodes, so it fits on every replica. Groups that grow unevenly
-//! borrow from each other's shares ([`adjust_to_usage`]).
+//! smallest share on any of its nodes, so it fits on every replica. A group that cannot evict down to its
+//! share reduces the quotas of the others ([`adjust_to_usage`]).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use quorate_common::namespace::{NamespaceSettings, ReplicationMode};
 use quorate_group::{FrequencyChunk, Group, GroupNamespaceQuota, GroupQuotas};
 use tokio::time::timeout;
 
-use crate::limits::{RECONCILE_INTERVAL, SHARE_RETURN_DIVISOR, SHARE_TOLERANCE_DIVISOR, log_memory_max};
+use crate::limits::{RECONCILE_INTERVAL, SHARE_TOLERANCE_DIVISOR, log_memory_max};
 use crate::metadata::ClusterMetadata;
 use crate::metadata::store::MetadataStore;
 use crate::routing::Requests;
@@ -149,9 +149,7 @@ impl<'a> Shares<'a> {
             groups.iter().filter_map(|group| Some((group.clone(), self.quotas_of(group.id())?))).collect();
         let usage: Vec<_> =
             all.iter().map(|(group, quotas)| (quotas.bytes_max, group.memory_bytes())).collect();
-        let first = self.metadata.groups.values().next();
-        let may_grow = self.metadata.groups.values().all(|nodes| Some(nodes) == first);
-        for ((_, quotas), bytes_max) in all.iter_mut().zip(adjust_to_usage(&usage, may_grow)) {
+        for ((_, quotas), bytes_max) in all.iter_mut().zip(adjust_to_usage(&usage)) {
             quotas.bytes_max = bytes_max;
         }
         all
@@ -189,9 +187,9 @@ impl<'a> Shares<'a> {
 /// Returns the quota of each of a node's groups, given its share and the bytes that it uses.
 ///
 /// Keys that cannot be evicted may take a group beyond its share. The other groups must then use less than theirs, or
-/// the node would exceed its limit: each gets what it uses, plus its part of the free or missing memory. A quota exceeds
-/// the share only if `may_grow`, which requires that all nodes store the same groups and so have the same free memory.
-fn adjust_to_usage(groups: &[(u64, u64)], may_grow: bool) -> Vec<u64> {
+/// the node would exceed its limit: each gets what it uses, plus its part of the free or missing memory. A quota never
+/// exceeds the share, because the other groups may fill theirs before the next round.
+fn adjust_to_usage(groups: &[(u64, u64)]) -> Vec<u64> {
     let total = groups.iter().fold(0, |total: u64, (own, _)| total.saturating_add(*own));
     let total_used: u64 = groups.iter().map(|(_, used)| used).sum();
     let is_uneven =
@@ -199,9 +197,7 @@ fn adjust_to_usage(groups: &[(u64, u64)], may_grow: bool) -> Vec<u64> {
     let quota = |&(own, used): &(u64, u64)| {
         let part = share(total.abs_diff(total_used), own, total);
         let adjusted = if total_used < total { used.saturating_add(part) } else { used.saturating_sub(part) };
-        // Otherwise the group with the most writes would keep what it gains in each round, and starve the others.
-        let adjusted = adjusted.saturating_sub(used.saturating_sub(own) / SHARE_RETURN_DIVISOR);
-        adjusted.clamp(if is_uneven { 0 } else { own }, if may_grow { u64::MAX } else { own })
+        if is_uneven { adjusted.min(own) } else { own }
     };
     groups.iter().map(quota).collect()
 }
@@ -258,24 +254,13 @@ mod tests {
     }
 
     #[test]
-    fn groups_borrow_free_memory_and_cover_the_excess_of_others() {
-        let quotas = |used: [u64; 2], may_grow| adjust_to_usage(&used.map(|used| (1000, used)), may_grow);
-        assert_eq!(quotas([500, 500], true), [1000, 1000]);
-        assert_eq!(quotas([1010, 1000], false), [1000, 1000]);
-        assert_eq!(quotas([1000, 200], true), [1400, 1000]);
-        assert_eq!(quotas([1000, 200], false), [1000, 1000]);
-        assert_eq!(quotas([1600, 200], true), [1663, 300]);
-        assert_eq!(quotas([1600, 200], false), [1000, 300]);
-        assert_eq!(quotas([1900, 500], true), [1644, 300]);
-    }
-
-    #[test]
-    fn group_that_always_exceeds_its_quota_does_not_starve_the_others() {
-        let mut used = vec![1100, 900];
-        for _ in 0..500 {
-            used = adjust_to_usage(&[(1000, used[0] + 10), (1000, used[1])], true);
-        }
-        assert!(used[1] > 700, "{used:?}");
+    fn groups_cover_the_excess_of_others_and_never_exceed_their_shares() {
+        let quotas = |used: [u64; 2]| adjust_to_usage(&used.map(|used| (1000, used)));
+        assert_eq!(quotas([500, 500]), [1000, 1000]);
+        assert_eq!(quotas([1010, 1000]), [1000, 1000]);
+        assert_eq!(quotas([1000, 200]), [1000, 1000]);
+        assert_eq!(quotas([1600, 200]), [1000, 300]);
+        assert_eq!(quotas([1900, 500]), [1000, 300]);
     }
 
     #[test]
