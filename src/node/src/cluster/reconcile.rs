@@ -183,8 +183,8 @@ impl Reconciler {
             VoteChange::Demote(node) => timeout(ADMIN_RPC_TIMEOUT, meta.demote(node)).await,
         };
         tracing::info!(?change, reason, ?changed, "changing the voters of the meta group");
-        // Until the lost voter is demoted, its promoted successor is needed for the quorum.
-        if matches!((change, changed), (VoteChange::Promote(_), Ok(Ok(())))) {
+        // Replacing a voter takes two changes, and the group tolerates no failure between them.
+        if matches!(changed, Ok(Ok(()))) {
             self.reconcile_soon.notify_one();
         }
     }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_base::NodeId;
 
-use super::{NodeTrust, PlacedNode};
+use super::{NodeTrust, PlacedNode, REJOINED};
 use crate::limits::{META_VOTERS_MAX, META_VOTERS_TARGET};
 
 /// Minimum number of zones for spreading voters. With fewer, one always has at least half the votes.
@@ -34,8 +34,11 @@ pub(crate) enum VoteChange {
 
 impl MetaGroup {
     pub(crate) fn next_change(&self) -> Option<(VoteChange, &'static str)> {
+        if let Some(&node) = self.voters.iter().find(|&&node| self.trust(node) == NodeTrust::Replaced) {
+            return Some((VoteChange::Demote(node), REJOINED));
+        }
         let (lost, staying): (Vec<NodeId>, _) =
-            self.voters.iter().partition(|&&node| self.trust(node) == NodeTrust::Lost);
+            self.voters.iter().partition(|&&node| self.trust(node).is_lost());
         if staying.len() < self.nodes.len().min(self.voters_target()) {
             if let Some(node) = self.best_candidate(&staying) {
                 return Some((VoteChange::Promote(node), TOO_FEW_VOTERS));
@@ -85,7 +88,7 @@ impl MetaGroup {
 
     /// Returns the learner to promote: preferably a stable one, in the zone with the fewest voters.
     fn best_candidate(&self, voters: &[NodeId]) -> Option<NodeId> {
-        let candidates = self.caught_up.iter().copied().filter(|&node| self.trust(node) != NodeTrust::Lost);
+        let candidates = self.caught_up.iter().copied().filter(|&node| !self.trust(node).is_lost());
         candidates.min_by_key(|&node| (Reverse(self.is_stable(node)), self.voters_in_zone(node, voters)))
     }
 
@@ -161,6 +164,14 @@ mod tests {
         assert_eq!(meta.next_change(), None);
         meta.nodes.get_mut(&3).unwrap().trust = NodeTrust::Lost;
         assert_eq!(settle(meta), [1, 2, 5]);
+    }
+
+    #[test]
+    fn replaced_voter_is_demoted_before_its_successor_is_promoted() {
+        let mut meta = group("aaaa", 3);
+        meta.nodes.get_mut(&3).unwrap().trust = NodeTrust::Replaced;
+        assert_eq!(meta.next_change(), Some((VoteChange::Demote(3), REJOINED)));
+        assert_eq!(settle(meta), [1, 2, 4]);
     }
 
     #[test]

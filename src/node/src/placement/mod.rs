@@ -2,7 +2,7 @@
 //! function from cluster state to moves.
 //!
 //! Replicas move one at a time, by the first rule that applies:
-//! 1. An under-replicated group gets another replica.
+//! 1. An under-replicated group gets another replica. A voter that has lost its data is removed first.
 //! 2. An over-replicated group loses one.
 //! 3. A group whose replicas share a zone gets one in another zone.
 //! 4. A lightly loaded node gets a replica of a group on a heavily loaded node.
@@ -40,6 +40,8 @@ use crate::limits::{
 /// since sizes and loads fluctuate.
 const BASE_WEIGHT: u64 = 100;
 
+const REJOINED: &str = "the node has lost its data and has joined again under a new id";
+
 /// A node's eligibility for placement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NodeTrust {
@@ -47,8 +49,17 @@ pub(crate) enum NodeTrust {
     Stable,
     /// The node is down, has just returned, or is full. It keeps its replicas but gets no new ones.
     Suspect,
-    /// The node is being replaced: it has been down for a long time, or is being drained.
+    /// The node's replicas move to other nodes: it has been down for a long time, or is being drained.
     Lost,
+    /// The node has lost its data and has joined again under a new id. It loses its votes before the new id gets
+    /// any. Otherwise both would count towards the quorum, and the failure of one machine would cost two votes.
+    Replaced,
+}
+
+impl NodeTrust {
+    fn is_lost(self) -> bool {
+        matches!(self, Self::Lost | Self::Replaced)
+    }
 }
 
 /// A node, as placement sees it.
@@ -142,7 +153,9 @@ impl Placement {
 
     /// Returns the next change that gives a group the right number of replicas: rules 1 and 2.
     pub(crate) fn repair(&self) -> Option<Move> {
-        self.first(Self::refill).or_else(|| self.first(Self::shrink))
+        self.first(Self::remove_replaced)
+            .or_else(|| self.first(Self::refill))
+            .or_else(|| self.first(Self::shrink))
     }
 
     /// Returns the planned moves if nothing else changes: at most [`PLANNED_MOVES_MAX`] replica moves, then
@@ -216,9 +229,14 @@ impl Placement {
         nodes.filter_map(|node| Some(&self.nodes.get(&node)?.zone)).collect::<BTreeSet<_>>().len()
     }
 
+    fn remove_replaced(&self, group: &PlacedGroup) -> Option<Advice> {
+        let node = group.voters.iter().copied().find(|&node| self.trust(node) == NodeTrust::Replaced)?;
+        Some((MoveKind::RemoveReplica, node, REJOINED.to_owned()))
+    }
+
     fn refill(&self, group: &PlacedGroup) -> Option<Advice> {
         let working: BTreeSet<_> =
-            group.voters.iter().copied().filter(|&node| self.trust(node) != NodeTrust::Lost).collect();
+            group.voters.iter().copied().filter(|&node| !self.trust(node).is_lost()).collect();
         if working.len() >= self.replication_factor {
             return None;
         }
@@ -244,7 +262,7 @@ impl Placement {
         if voters().len() <= self.replication_factor {
             return None;
         }
-        if let Some(lost) = voters().find(|&node| self.trust(node) == NodeTrust::Lost) {
+        if let Some(lost) = voters().find(|&node| self.trust(node).is_lost()) {
             let reason = "the node is lost or being drained, and has been replaced";
             return Some((MoveKind::RemoveReplica, lost, reason.to_owned()));
         }

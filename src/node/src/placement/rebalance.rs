@@ -175,14 +175,19 @@ impl Rebalancer {
     }
 
     /// Returns a replaced node that every group's leader reports to be without a vote. A node that is up has its
-    /// data directory back.
+    /// data directory back. The node stays until the groups have all their replicas again, because operators wait
+    /// for its removal before they replace the next volume.
     fn removable_node(&self, metadata: &ClusterMetadata, placement: &Placement) -> Option<NodeId> {
         if metadata.running().next().is_some() {
             return None;
         }
+        let replicas =
+            placement.replication_factor.min(metadata.nodes.len().saturating_sub(metadata.drained.len()));
         metadata.replaced.iter().copied().find(|node| {
-            !self.storage.is_alive(*node)
-                && placement.groups.values().all(|group| !group.is_stuck && !group.voters.contains(node))
+            let is_repaired = |group: &PlacedGroup| {
+                !group.is_stuck && !group.voters.contains(node) && group.voters.len() >= replicas
+            };
+            !self.storage.is_alive(*node) && placement.groups.values().all(is_repaired)
         })
     }
 
@@ -305,6 +310,9 @@ impl Rebalancer {
     ) -> BTreeMap<NodeId, PlacedNode> {
         let (uptimes, now_ms) = (self.uptimes.lock(), boot_ms());
         let trust = |node: NodeId| match uptimes.get(&node) {
+            // Either its failure has not been detected yet, or it has its data directory back.
+            _ if metadata.replaced.contains(&node) && self.storage.is_alive(node) => NodeTrust::Suspect,
+            _ if metadata.replaced.contains(&node) => NodeTrust::Replaced,
             _ if metadata.drained.contains(&node) => NodeTrust::Lost,
             Some(uptime) if uptime.is_lost(now_ms, self.storage.config.replace_after) => NodeTrust::Lost,
             Some(uptime)
@@ -533,12 +541,10 @@ impl Rebalancer {
                 );
                 return Err(Error::not_applied(ErrorKind::Conflict, detail));
             }
-            if !drained {
-                // Otherwise a later drain for maintenance would remove the node as soon as it stops.
-                metadata.replaced.remove(&node);
-            }
+            // Otherwise a drain for maintenance would remove the node as soon as it stops.
+            let is_back = (!drained || self.storage.is_alive(node)) && metadata.replaced.remove(&node);
             let is_new = if drained { metadata.drained.insert(node) } else { metadata.drained.remove(&node) };
-            Ok(MetadataChange::write_if(is_new, ()))
+            Ok(MetadataChange::write_if(is_new || is_back, ()))
         })
         .await
     }
@@ -624,7 +630,7 @@ fn abandoned_group(metadata: &ClusterMetadata, placement: &Placement) -> Option<
     }
     placement.groups.iter().find_map(|(&id, group)| {
         let is_abandoned = group.leader.is_none()
-            && group.voters.iter().any(|&node| placement.trust(node) == NodeTrust::Lost)
+            && group.voters.iter().any(|&node| placement.trust(node).is_lost())
             && !metadata.groups_with_slots().contains(&id);
         is_abandoned.then_some(id)
     })

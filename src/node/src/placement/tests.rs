@@ -30,7 +30,7 @@ fn settle(placement: &mut Placement) -> usize {
     while let Some(next) = placement.replica_move() {
         let working = |placement: &Placement| {
             let voters = &placement.groups[&next.group].voters;
-            voters.iter().filter(|&&node| placement.trust(node) != NodeTrust::Lost).count()
+            voters.iter().filter(|&&node| !placement.trust(node).is_lost()).count()
         };
         let before = working(placement);
         let is_voter = placement.groups[&next.group].voters.contains(&next.node);
@@ -57,6 +57,14 @@ fn lost_node_is_replaced_then_removed() {
     assert_eq!(added.reason, "2 of the 3 replicas are on nodes that are not lost or draining");
     assert_eq!(settle(&mut cluster), 2);
     assert_eq!(cluster.groups[&1].voters, BTreeSet::from([1, 3, 4]));
+}
+
+#[test]
+fn replaced_node_is_removed_before_its_successor_is_added() {
+    let mut cluster = placement(&["", "", "", ""], &[&[1, 2, 3]]);
+    cluster.nodes.get_mut(&2).unwrap().trust = NodeTrust::Replaced;
+    let moves: Vec<_> = cluster.plan().into_iter().map(|next| (next.kind, next.node)).collect();
+    assert_eq!(moves, [(MoveKind::RemoveReplica, 2), (MoveKind::AddReplica, 4)]);
 }
 
 #[test]

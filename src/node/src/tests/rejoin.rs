@@ -37,6 +37,25 @@ async fn node_that_lost_its_volume_replaces_its_old_id() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn groups_keep_their_quorum_if_the_volume_is_lost_again_during_the_rejoin() {
+    let mut cluster =
+        TestCluster::with(|config| (config.auto_id, config.groups, config.rebalance) = (true, 1, true)).await;
+    write(cluster.at(2), set("key", "value")).await.unwrap();
+    // The volume is lost as soon as its id has a vote: first in the meta group, then in the data group.
+    for (id, group) in [(11, META_GROUP), (21, 1), (31, 1)] {
+        cluster.stop(1).await;
+        restart_empty(&mut cluster, 1, id).await;
+        let survivor = cluster.at(2).inner.storage.replicas.get(group).unwrap();
+        until("the new id votes", || survivor.voters().contains(&id)).await;
+        assert_eq!(survivor.voters(), BTreeSet::from([2, 3, id]), "group {group}");
+    }
+    let metadata = || cluster.at(2).inner.requests.metadata().unwrap();
+    until("the old ids are removed", || metadata().nodes.keys().eq(&[2, 3, 31])).await;
+    cluster.ready(1).await;
+    assert_eq!(read(cluster.at(1), "key", Consistency::Linearizable).await.unwrap().unwrap(), "value");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn empty_nodes_do_not_bootstrap_while_a_seed_may_have_data() {
     let mut cluster = TestCluster::with(|config| (config.auto_id, config.groups) = (true, 1)).await;
     for node in 1..=3 {
