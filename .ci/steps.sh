@@ -13,8 +13,10 @@ cpu_seconds() {
 }
 
 # step NAME COMMAND…: runs the command and reports its duration. Exits if it fails.
+# If STEPS is set, only the steps whose names match that regular expression run.
 step() {
     local name="$1" start=$SECONDS cpu_start
+    [[ $name =~ ^(${STEPS:-.*})$ ]] || return 0
     cpu_start=$(cpu_seconds)
     shift
     printf '\n== %s: %s\n' "$name" "$*"
