@@ -141,6 +141,20 @@ async fn named_namespace_is_selected_by_its_number() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn new_database_can_be_selected_through_every_node_immediately() {
+    let cluster = Cluster::of(3).await;
+    let client = cluster.client(0);
+    for database in 1024..1034_usize {
+        let mut redis = Redis::connect(cluster.servers[1 + database % 2].resp).await;
+        let path = format!("/v1/namespaces/n{database}");
+        assert_eq!(client.patch(&path, "{}").await.json(200)["db"], database);
+        assert_eq!(redis.call(&format!("SELECT {database}")).await, "+OK");
+        expect(&mut redis, &[("SET a 1", "+OK"), ("SELECT 2000", "-ERR DB index is out of range")]).await;
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn number_of_a_deleted_namespace_is_refused() {
     let cluster = Cluster::single().await;
     let (client, mut redis) = (cluster.client(0), Redis::connect(cluster.servers[0].resp).await);

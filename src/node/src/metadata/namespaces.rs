@@ -184,6 +184,26 @@ impl Namespaces {
         ))
     }
 
+    /// Waits until this node knows database `id`, if the meta group has assigned that number through another node.
+    /// Returns immediately for a number that this node knows or that cannot be assigned.
+    ///
+    /// Without a quorum the wait ends by `deadline`, and the local copy of the cluster metadata may still be stale.
+    pub async fn catch_up_to_database(&self, id: NamespaceId, deadline: Instant) {
+        if !(self.databases()..DATABASES_MAX).contains(&id) {
+            return;
+        }
+        let Ok(Ok((current, _))) = tokio::time::timeout_at(deadline, self.metadata.read()).await else {
+            return;
+        };
+        if !current.has_database(id) {
+            return;
+        }
+        let mut seen = self.metadata.subscribe();
+        let knows =
+            |local: &Option<Arc<ClusterMetadata>>| local.as_ref().is_some_and(|local| id < local.databases());
+        let _ = tokio::time::timeout_at(deadline, seen.wait_for(knows)).await;
+    }
+
     /// Returns the number of databases, from the local copy of the cluster metadata.
     pub fn databases(&self) -> NamespaceId {
         self.requests.metadata.with(ClusterMetadata::databases).unwrap_or(NUMBERED_NAMESPACES)

@@ -202,6 +202,7 @@ impl Executor<'_> {
         if sets > 0 {
             return at + sets;
         }
+        self.catch_up_for_select(&frames[at]).await;
         let frames = match self.load_missing(&frames[at..]).await {
             Ok(loaded) => &frames[..at + loaded],
             Err(error) => {

@@ -1,6 +1,7 @@
 //! Validates a command, then plans it or queues it for `EXEC`.
 
 use bytes::Bytes;
+use quorate_base::key::NamespaceId;
 use quorate_common::error::Result;
 use quorate_net::auth::Denied;
 use quorate_redis::commands::collections::block_timeout;
@@ -20,6 +21,25 @@ use crate::session::{ListenerKind, WriteScope};
 use crate::{acl, databases, redirect, server, transaction};
 
 impl Executor<'_> {
+    /// Lets this node's cluster metadata catch up if `frame` selects a database that the node does not know yet.
+    /// Outside a transaction, such a `SELECT` is always the first command of its run.
+    pub(super) async fn catch_up_for_select(&mut self, frame: &Frame) {
+        if !frame[0].eq_ignore_ascii_case(b"select")
+            || self.session.queue.is_some()
+            || self.session.listener_kind == ListenerKind::Cluster
+            || self.caller.is_err()
+        {
+            return;
+        }
+        let unlimited = Context { databases: NamespaceId::MAX, ..self.context };
+        let Ok(database) = server::connection::parse_select(&unlimited, &frame[1..]) else { return };
+        if database >= self.context.databases {
+            let (node, deadline) = (self.node, self.deadline());
+            Box::pin(node.namespaces().catch_up_to_database(database, deadline)).await;
+            self.context.databases = node.namespaces().databases();
+        }
+    }
+
     /// Checks and plans a command. Changes nothing except the queue of a transaction.
     pub(super) fn prepare(&mut self, entry: Option<&'static CommandEntry>, frame: &Frame) -> PreparedCommand {
         let admitted = self.admit(entry, frame);
