@@ -13,7 +13,7 @@ use http_body_util::BodyExt;
 use hyper::Method;
 use quorate_base::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
 use quorate_client::{ApiRequest, Client, ClientError, encode};
-use quorate_common::api_types::NamespaceView;
+use quorate_common::api_types::{ClusterView, NamespaceView};
 use quorate_common::config::units;
 use quorate_common::namespace::{EvictionPolicy, NamespaceSettings};
 use quorate_node::backup::repository::{
@@ -297,13 +297,21 @@ async fn list(mut session: ApiSession, storage: &BackupStorage) -> Result<(), Fa
     Ok(session.output.line(&table.render())?)
 }
 
-/// Opens the selected backup. Also returns its name.
+/// Opens the selected backup. Also returns its name. `target` is the cluster that a restore writes to.
 async fn open(
     storage: &BackupStorage,
     selection: BackupSelection,
+    target: Option<&ApiSession>,
 ) -> Result<(String, BackupHead, BackupKeys), Failure> {
     let all = storage.list().await?;
-    let name = selection.select(&all)?;
+    let target_id = match target {
+        Some(session) if selection.is_ambiguous(&all) => {
+            let cluster: ClusterView = session.client.call(crate::status::request()).await?.read()?;
+            Some(cluster.cluster_id)
+        }
+        _ => None,
+    };
+    let name = selection.select(&all, target_id.as_deref())?;
     let (head, keys) = BackupKeys::open(storage, &all, &name).await?;
     Ok((name, head, keys))
 }
@@ -313,7 +321,7 @@ async fn verify(
     storage: &BackupStorage,
     selection: BackupSelection,
 ) -> Result<(), Failure> {
-    let (name, _, keys) = open(storage, selection).await?;
+    let (name, _, keys) = open(storage, selection, None).await?;
     let count = check(keys, session.output.format, |_| {}).await?;
     let json = json!({ "name": name, "intact": true, "keys": count });
     Ok(session.output.result(&format!("{name} is intact: {}", plural(count, "key")), &json)?)
@@ -344,7 +352,7 @@ async fn restore(
 ) -> Result<(), Failure> {
     let (started, format, only) = (Instant::now(), session.output.format, options.ns.as_deref());
     let prompts = options.exact && !options.dry_run && needs_confirmation(options.yes)?;
-    let (name, head, keys) = open(storage, selection).await?;
+    let (name, head, keys) = open(storage, selection, Some(&session)).await?;
     let names = namespace_names(&head, only)?;
     let (mut total, mut index) = (0, KeyIndex::default());
     // Verify the entire backup first, so that a corrupt one changes nothing.

@@ -1,5 +1,7 @@
 //! Selects one of the backups in a location, by name or by time.
 
+use std::collections::BTreeSet;
+
 use quorate_common::config::units;
 use quorate_node::backup::repository::StoredBackup;
 use quorate_util::clock::wall_ms;
@@ -18,8 +20,14 @@ pub(crate) struct BackupSelection {
 }
 
 impl BackupSelection {
-    /// Returns the name of the selected backup. `all` is sorted by time.
-    pub(super) fn select(self, all: &[StoredBackup]) -> Result<String, Failure> {
+    /// Returns whether no backup is named although the location contains backups of several clusters.
+    pub(super) fn is_ambiguous(&self, all: &[StoredBackup]) -> bool {
+        self.name.is_none() && cluster_ids(all).len() > 1
+    }
+
+    /// Returns the name of the selected backup. `all` is sorted by time. If `target_id` is set, a backup that is selected by
+    /// time must come from that cluster.
+    pub(super) fn select(self, all: &[StoredBackup], target_id: Option<&str>) -> Result<String, Failure> {
         if let Some(name) = self.name {
             return Ok(name);
         }
@@ -32,11 +40,28 @@ impl BackupSelection {
             );
             return Err(Failure::new(Exit::NotFound, "There is no backup", detail));
         };
+        if let Some(target_id) = target_id
+            && backup.head.cluster_id != target_id
+        {
+            let detail = format!(
+                "the location contains backups of the clusters {}. The last matching backup, {}, comes from {}, but the \
+                 target cluster is {target_id}. Choose a backup from `quorate backup list LOCATION`, and run \
+                 `quorate backup restore LOCATION NAME`",
+                Vec::from_iter(cluster_ids(all)).join(", "),
+                backup.name,
+                backup.head.cluster_id,
+            );
+            return Err(Failure::new(Exit::Conflict, "The backup comes from another cluster", detail));
+        }
         if self.at_ms.is_some() {
             notice(&format!("Using {}", backup.name));
         }
         Ok(backup.name.clone())
     }
+}
+
+fn cluster_ids(all: &[StoredBackup]) -> BTreeSet<&str> {
+    all.iter().map(|backup| backup.head.cluster_id.as_str()).collect()
 }
 
 /// Parses `--at`, and returns a Unix time in ms.
@@ -67,17 +92,37 @@ mod tests {
 
     use super::*;
 
+    fn backup(cluster_id: &str, taken_ms: u64) -> StoredBackup {
+        let head = json!({ "id": "", "cluster_id": cluster_id, "taken_ms": taken_ms, "namespaces": {}, "versions": [] });
+        StoredBackup { name: taken_ms.to_string(), bytes: 0, head: serde_json::from_value(head).unwrap() }
+    }
+
+    #[test]
+    fn shared_location_requires_name_for_backup_of_another_cluster() {
+        let all = [backup("old", 10), backup("old", 20), backup("new", 30)];
+        for (count, target_id, name, at_ms, expected) in [
+            (2, "new", None, None, Some("20")),
+            (3, "new", None, None, Some("30")),
+            (3, "old", None, Some(25), Some("20")),
+            (3, "new", None, Some(25), None),
+            (3, "old", None, None, None),
+            (3, "third", None, None, None),
+            (3, "new", Some("20"), None, Some("20")),
+        ] {
+            let selection = BackupSelection { name: name.map(str::to_owned), at_ms };
+            let required_id = selection.is_ambiguous(&all[..count]).then_some(target_id);
+            let selected = selection.select(&all[..count], required_id).ok();
+            assert_eq!(selected.as_deref(), expected, "{count} backups, into {target_id}, at {at_ms:?}");
+        }
+    }
+
     #[test]
     fn at_selects_last_backup_that_is_not_newer() {
-        let all = [10_u64, 20, 30].map(|taken_ms| {
-            let head =
-                json!({ "id": "", "cluster_id": "", "taken_ms": taken_ms, "namespaces": {}, "versions": [] });
-            StoredBackup { name: taken_ms.to_string(), bytes: 0, head: serde_json::from_value(head).unwrap() }
-        });
+        let all = [10_u64, 20, 30].map(|taken_ms| backup("", taken_ms));
         for (at_ms, expected) in
             [(None, Some("30")), (Some(29), Some("20")), (Some(20), Some("20")), (Some(9), None)]
         {
-            let selected = BackupSelection { name: None, at_ms }.select(&all).ok();
+            let selected = BackupSelection { name: None, at_ms }.select(&all, None).ok();
             assert_eq!(selected.as_deref(), expected);
         }
     }
