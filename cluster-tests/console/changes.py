@@ -49,7 +49,7 @@ def check_add_and_remove_groups(fixture):
         user.click("Close")
     user.navigate("operations")
     user.wait_for_row("Operations", "remove-group", lambda cells: "done" in cells[2], "done")
-    user.wait_for_text("Paused. Pending moves:")
+    user.wait_for_text("Rebalancing is paused.")
 
 
 def check_slots_move(fixture):
@@ -68,7 +68,7 @@ def check_slots_move(fixture):
 
 def check_moves_are_paused(fixture):
     page, user = fixture.open(view="operations")
-    for button, done, then in [("Resume…", "Resume", "Next moves:"), ("Pause…", "Pause", "Paused. Pending moves:")]:
+    for button, done, then in [("Resume…", "Resume", "slots spread over the nodes."), ("Pause…", "Pause", "Rebalancing is paused.")]:
         user.click(button)
         user.click(done)
         user.wait_for_text("✓ Done.")

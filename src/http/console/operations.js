@@ -58,7 +58,8 @@ function rebalanceSection() {
     node.hidden = state.rebalance === null;
     if (node.hidden) return;
     const { paused, next } = state.rebalance;
-    setText(feedback, paused ? 'Paused. Pending moves:' : 'Replicas, leaderships and slots spread over the nodes. Next moves:');
+    const status = paused ? 'Rebalancing is paused.' : 'Replicas, leaderships and slots spread over the nodes.';
+    setText(feedback, next.length === 0 ? status : `${status} ${paused ? 'Pending' : 'Next'} moves:`);
     setText(button, paused ? 'Resume…' : 'Pause…');
     moves.update(next);
   };
