@@ -239,6 +239,34 @@ async fn corrupt_backup_restores_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn damaged_header_is_reported_and_does_not_stop_the_schedule() {
+    let (cluster, dir) = (Cluster::single().await, tempfile::tempdir().unwrap());
+    let location = dir.path().to_str().unwrap();
+    let created = text(&cluster, &["backup", "create", location], b"");
+    let (intact, _) = created.split_once(':').unwrap();
+    let damaged = "2999-01-01T00-00-00Z-full-682d.quorate";
+    for name in [damaged, "2999-01-02T00-00-00Z-full-682d.quorate.unfinished", "2999-01-03T00-00-00Z.txt"] {
+        fs::write(dir.path().join(name), "").unwrap();
+    }
+    for (command, succeeds) in [("list", true), ("verify", false), ("restore", false)] {
+        let output = run(&cluster, &["backup", command, location], b"");
+        let printed = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.success(), succeeds, "{command}: {printed}");
+        assert!(printed.contains(damaged), "{command}: {printed}");
+        assert!(!printed.contains(".unfinished") && !printed.contains(".txt"), "{command}: {printed}");
+    }
+    text(&cluster, &["backup", "verify", location, intact], b"");
+
+    text(&cluster, &["backup", "schedule", location, "--every=1h", "--keep=1h"], b"");
+    let client = &cluster.servers[0].client;
+    let is_ok =
+        async || (client.get("/v1/cluster").await.json(200)["backups"]["state"] == "ok").then_some(());
+    eventually("a backup is taken", is_ok).await;
+    fs::remove_file(dir.path().join(damaged)).unwrap();
+    text(&cluster, &["backup", "verify", location], b"");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn export_round_trips_as_json_and_as_commands() {
     let cluster = Cluster::single().await;
     let mut redis = fill(&cluster).await;

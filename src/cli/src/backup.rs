@@ -17,8 +17,8 @@ use quorate_common::api_types::{ClusterView, NamespaceView};
 use quorate_common::config::units;
 use quorate_common::namespace::{EvictionPolicy, NamespaceSettings};
 use quorate_node::backup::repository::{
-    BackupHead, BackupKeys, BackupSchedule, BackupStorage, BackupStorageError, SavedBackup, SavedLibrary,
-    StoredBackup, save_observed,
+    BackupHead, BackupKeys, BackupSchedule, BackupStorage, BackupStorageError, DamagedBackup, SavedBackup,
+    SavedLibrary, StoredBackup, save_observed,
 };
 use quorate_state::backup::{BackupFrame, count_keys};
 use quorate_state::map::CopiedKey;
@@ -271,8 +271,15 @@ fn count_frame(counter: &Counter, frame: &BackupFrame) {
     }
 }
 
+fn warn_about_damaged(damaged: &[DamagedBackup]) {
+    for DamagedBackup { name, reason } in damaged {
+        warn(&format!("skipping {name}, which is damaged or not a backup: {reason}"));
+    }
+}
+
 async fn list(mut session: ApiSession, storage: &BackupStorage) -> Result<(), Failure> {
-    let backups = storage.list().await?;
+    let (backups, damaged) = storage.list_with_damaged().await?;
+    warn_about_damaged(&damaged);
     if session.output.format == Format::Json {
         let row = |backup: &StoredBackup| {
             json!({ "name": backup.name, "bytes": backup.bytes, "taken_ms": backup.head.taken_ms,
@@ -303,7 +310,9 @@ async fn open(
     selection: BackupSelection,
     target: Option<&ApiSession>,
 ) -> Result<(String, BackupHead, BackupKeys), Failure> {
-    let all = storage.list().await?;
+    let (all, damaged) = storage.list_with_damaged().await?;
+    selection.reject_damaged(&all, &damaged)?;
+    warn_about_damaged(&damaged);
     let target_id = match target {
         Some(session) if selection.is_ambiguous(&all) => {
             let cluster: ClusterView = session.client.call(crate::status::request()).await?.read()?;

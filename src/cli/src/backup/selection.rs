@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_common::config::units;
-use quorate_node::backup::repository::StoredBackup;
+use quorate_node::backup::repository::{DamagedBackup, StoredBackup};
 use quorate_util::clock::wall_ms;
 use time::{Date, Month};
 
@@ -25,15 +25,42 @@ impl BackupSelection {
         self.name.is_none() && cluster_ids(all).len() > 1
     }
 
+    /// Fails if a damaged file is named, or could be the backup that is selected by time. Skipping it would silently
+    /// select older data.
+    pub(super) fn reject_damaged(
+        &self,
+        all: &[StoredBackup],
+        damaged: &[DamagedBackup],
+    ) -> Result<(), Failure> {
+        let intact_ms = self.last_match(all).map_or(0, |backup| backup.head.taken_ms);
+        let could_be_selected = |file: &&DamagedBackup| match &self.name {
+            Some(name) => *name == file.name,
+            // A name has only whole seconds, so the backup may be from any millisecond of that second.
+            None => time_in_name(&file.name).is_some_and(|last_ms| {
+                last_ms >= intact_ms && self.at_ms.is_none_or(|at_ms| last_ms / 1000 <= at_ms / 1000)
+            }),
+        };
+        let Some(DamagedBackup { name, reason }) = damaged.iter().rfind(could_be_selected) else {
+            return Ok(());
+        };
+        let detail = format!(
+            "{name} has a damaged header: {reason}. Add the name of another backup from \
+             `quorate backup list LOCATION`, or remove the damaged file"
+        );
+        Err(Failure::new(Exit::Error, "The backup cannot be used", detail))
+    }
+
+    fn last_match<'a>(&self, all: &'a [StoredBackup]) -> Option<&'a StoredBackup> {
+        all.iter().rfind(|backup| self.at_ms.is_none_or(|at_ms| backup.head.taken_ms <= at_ms))
+    }
+
     /// Returns the name of the selected backup. `all` is sorted by time. If `target_id` is set, a backup that is selected by
     /// time must come from that cluster.
     pub(super) fn select(self, all: &[StoredBackup], target_id: Option<&str>) -> Result<String, Failure> {
         if let Some(name) = self.name {
             return Ok(name);
         }
-        let is_old_enough =
-            |backup: &&StoredBackup| self.at_ms.is_none_or(|at_ms| backup.head.taken_ms <= at_ms);
-        let Some(backup) = all.iter().rfind(is_old_enough) else {
+        let Some(backup) = self.last_match(all) else {
             let detail = all.first().map_or_else(
                 || "the backup location contains no backups".to_owned(),
                 |oldest| format!("all backups are newer than --at; the oldest is {}", oldest.name),
@@ -62,6 +89,11 @@ impl BackupSelection {
 
 fn cluster_ids(all: &[StoredBackup]) -> BTreeSet<&str> {
     all.iter().map(|backup| backup.head.cluster_id.as_str()).collect()
+}
+
+/// Returns the time at the start of a backup's name, as [`parse_utc`] does. Unrelated files have none.
+fn time_in_name(name: &str) -> Option<u64> {
+    parse_utc(name.split_inclusive('Z').next()?)
 }
 
 /// Parses `--at`, and returns a Unix time in ms.
@@ -124,6 +156,28 @@ mod tests {
         {
             let selected = BackupSelection { name: None, at_ms }.select(&all, None).ok();
             assert_eq!(selected.as_deref(), expected);
+        }
+    }
+
+    #[test]
+    fn damaged_file_is_rejected_only_if_it_could_be_selected() {
+        let all = [backup("", 10_500), backup("", 30_500)];
+        let at_second = |second: u8| format!("1970-01-01T00-00-{second}Z-full-682d.quorate");
+        for (file, name, at_ms, is_rejected) in [
+            (at_second(40), None, None, true),
+            (at_second(30), None, None, true),
+            (at_second(20), None, None, false),
+            (at_second(20), None, Some(20_000), true),
+            (at_second(20), None, Some(19_999), false),
+            (at_second(10), None, Some(10_100), true),
+            (at_second(40), Some("30500".to_owned()), None, false),
+            (at_second(20), Some(at_second(20)), None, true),
+            ("notes.quorate".to_owned(), None, None, false),
+        ] {
+            let damaged = [DamagedBackup { name: file, reason: String::new() }];
+            let selection = BackupSelection { name, at_ms };
+            let result = selection.reject_damaged(&all, &damaged);
+            assert_eq!(result.is_err(), is_rejected, "{selection:?}, {damaged:?}");
         }
     }
 

@@ -21,7 +21,7 @@ use quorate_common::namespace::NamespaceSettings;
 pub use reader::{BackupKeys, OpenBackup};
 pub use schedule::BackupSchedule;
 use serde::{Deserialize, Serialize};
-pub use storage::{BackupStorage, StoredBackup};
+pub use storage::{BackupStorage, DamagedBackup, StoredBackup};
 pub use writer::{SavedBackup, expired, save, save_observed};
 
 /// Why a backup cannot be written or read.

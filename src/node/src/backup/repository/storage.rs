@@ -35,6 +35,15 @@ pub struct StoredBackup {
     pub head: BackupHead,
 }
 
+/// A file that has the extension of a backup, but no valid header.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DamagedBackup {
+    /// The file name.
+    pub name: String,
+    /// What is wrong with the header.
+    pub reason: String,
+}
+
 /// A backup that is being written.
 pub(super) enum StorageWriter {
     Dir(DirWriter),
@@ -77,19 +86,33 @@ impl BackupStorage {
     /// # Errors
     /// If the storage cannot be read.
     pub async fn list(&self) -> BackupResult<Vec<StoredBackup>> {
+        let (backups, damaged) = self.list_with_damaged().await?;
+        for DamagedBackup { name, reason } in damaged {
+            tracing::warn!(name, reason, "skipping a file that is not a valid backup");
+        }
+        Ok(backups)
+    }
+
+    /// Returns all backups, oldest first, and the files with a damaged header, sorted by name. Unfinished backups and
+    /// files with another extension are skipped.
+    ///
+    /// # Errors
+    /// If the storage cannot be read.
+    pub async fn list_with_damaged(&self) -> BackupResult<(Vec<StoredBackup>, Vec<DamagedBackup>)> {
         let files = self.files().await?;
-        let mut backups = Vec::new();
+        let (mut backups, mut damaged) = (Vec::new(), Vec::new());
         for (name, bytes) in files.into_iter().filter(|(name, _)| name.ends_with(EXTENSION)) {
             match self.head(&name).await {
                 Ok(head) => backups.push(StoredBackup { name, bytes, head }),
                 Err(BackupStorageError::Damaged { name, reason }) => {
-                    tracing::warn!(name, reason, "skipping a file that is not a valid backup")
+                    damaged.push(DamagedBackup { name, reason })
                 }
                 Err(error) => return Err(error),
             }
         }
         backups.sort_by_key(|backup| backup.head.taken_ms);
-        Ok(backups)
+        damaged.sort_by(|left, right| left.name.cmp(&right.name));
+        Ok((backups, damaged))
     }
 
     /// Returns the names and sizes of all files.
