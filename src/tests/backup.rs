@@ -267,6 +267,17 @@ async fn damaged_header_is_reported_and_does_not_stop_the_schedule() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn incremental_backup_in_shared_location_uses_base_of_same_cluster() {
+    let (first, second, dir) =
+        (Cluster::single().await, Cluster::single().await, tempfile::tempdir().unwrap());
+    let location = dir.path().to_str().unwrap();
+    for (cluster, kind) in [(&first, "-full-"), (&second, "-full-"), (&first, "-incremental-")] {
+        let created = text(cluster, &["backup", "create", "--incremental", location], b"");
+        assert!(created.contains(kind), "expected {kind}: {created}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn export_round_trips_as_json_and_as_commands() {
     let cluster = Cluster::single().await;
     let mut redis = fill(&cluster).await;

@@ -221,12 +221,17 @@ async fn schedule_backups(
 async fn create(mut session: ApiSession, storage: &BackupStorage, incremental: bool) -> Result<(), Failure> {
     let started = Instant::now();
     let since = if incremental {
-        storage.list().await?.into_iter().rfind(|backup| backup.head.based_on.is_none())
+        // Several clusters may share the location, and a cluster accepts only its own backup as the base.
+        let cluster: ClusterView = session.client.call(crate::status::request()).await?.read()?;
+        let (all, damaged) = storage.list_with_damaged().await?;
+        warn_about_damaged(&damaged);
+        all.into_iter()
+            .rfind(|backup| backup.head.based_on.is_none() && backup.head.cluster_id == cluster.cluster_id)
     } else {
         None
     };
     if incremental && since.is_none() {
-        warn("There is no full backup yet, so this one is a full backup.");
+        warn("There is no full backup of this cluster yet, so this one is a full backup.");
     }
     let saved = take_backup(&session.client.inner(), storage, since, session.output.format).await?;
     if session.output.format == Format::Json {
