@@ -81,6 +81,13 @@ impl BackupSchedule {
         if self.every_ms < shortest {
             return Err(format!("the backup interval must be at least {} s", BACKUP_EVERY_MIN.as_secs()));
         }
+        if self.keep_ms == 0 {
+            return Err("the retention period (--keep, keep_ms) must be at least 1 ms, got 0; use a period such as 7d".into());
+        }
+        if self.full_every_ms == 0 {
+            return Err("the interval between full backups (--full-every, full_every_ms) must be at least 1 ms, got 0; \
+                 to take only full backups, set it to half the backup interval".into());
+        }
         let longest = [self.every_ms, self.full_every_ms, self.keep_ms].into_iter().max().unwrap_or(0);
         if u128::from(longest) > BACKUP_TIME_MAX.as_millis() {
             return Err("backup intervals and retention must be at most 100 years".into());
@@ -126,6 +133,16 @@ mod tests {
         let BackupStatus { state, detail } = taken.status(8 * HOUR_MS);
         assert_eq!(state, BackupState::Overdue);
         assert_eq!(detail, "the last backup was taken 3h ago; one was due 2h ago");
+    }
+
+    #[test]
+    fn zero_retention_and_zero_full_interval_are_rejected() {
+        let check = |keep_ms, full_every_ms| {
+            BackupSchedule { location: "/backups".into(), keep_ms, full_every_ms, ..hourly() }.check()
+        };
+        assert_eq!(check(1, 1), Ok(()));
+        assert!(check(0, 1).unwrap_err().contains("keep_ms) must be at least 1 ms, got 0"));
+        assert!(check(1, 0).unwrap_err().contains("full_every_ms) must be at least 1 ms, got 0"));
     }
 
     #[test]
