@@ -148,6 +148,9 @@ impl OperationSpec {
                 None => drop(responses.insert(status.to_string(), document.problems(status, &kinds))),
             }
         }
+        // The HTTP parser sends these before routing, so they have neither a body nor a request id.
+        responses.insert("414".into(), json!({ "description": "The URL is too long" }));
+        responses.insert("431".into(), json!({ "description": "The URL and the headers are too large" }));
         let parameters = parameters::references(path, &self.parameters);
         let mut described = json!({
             "tags": [self.tag], "operationId": self.id, "summary": self.summary,

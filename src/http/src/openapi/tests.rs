@@ -35,6 +35,15 @@ fn every_reference_resolves() {
 }
 
 #[test]
+fn content_is_keyed_by_media_type() {
+    let mut contents = Vec::new();
+    all("content", &DESCRIPTION, &mut contents);
+    for (media_type, _) in contents.into_iter().filter_map(Value::as_object).flatten() {
+        assert!(media_type.contains('/') && !media_type.contains(' '), "{media_type:?} is not a media type");
+    }
+}
+
+#[test]
 fn every_component_is_used() {
     let used = references();
     let parts = ["schemas", "responses", "parameters", "headers", "examples"];

@@ -29,7 +29,7 @@ pub(super) fn add(document: &mut Document) {
              disk is writable.",
         )
         .params(&[&VERBOSE])
-        .response(200, "It does", &[], checks(text("The node is ready"), &view))
+        .response(200, "The node is ready", &[], checks(text("text/plain"), &view))
         .response(503, "The node is not ready", &[], checks(json!({}), &view))
         .errors(&[BadRequest, NotReady]);
     document.add("get", "/readyz", ready);

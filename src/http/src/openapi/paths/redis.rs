@@ -6,6 +6,7 @@ use crate::openapi::document::Document;
 use crate::openapi::operation_builder::OperationSpec;
 use crate::openapi::parameters::TIMEOUT;
 use crate::openapi::problems::{BODY_ERRORS, COMMON_ERRORS};
+use crate::openapi::schemas::base64;
 
 const TAG: &str = "redis";
 
@@ -14,7 +15,9 @@ pub(super) fn add(document: &mut Document) {
     let argument = json!({
         "type": ["string", "number", "boolean", "object"],
         "description": "Binary data is an object with the bytes in base64",
-        "properties": { "value_b64": { "type": "string" } },
+        "properties": { "value_b64": base64("The bytes") },
+        "required": ["value_b64"],
+        "additionalProperties": false,
     });
     let command = json!({ "type": "array", "minItems": 1, "items": argument });
     let commands = json!({ "type": "array", "items": command });

@@ -58,7 +58,7 @@ fn array(items: Value) -> Value {
     json!({ "type": "array", "items": items, "maxItems": BATCH_OPERATIONS_MAX })
 }
 
-fn base64(text: &str) -> Value {
+pub(super) fn base64(text: &str) -> Value {
     json!({ "type": "string", "contentEncoding": "base64", "pattern": BASE64, "description": text })
 }
 
