@@ -32,6 +32,9 @@ pub enum ChangeError {
     /// The new member or the transferee does not respond. The change has left no effect.
     #[error("{0}")]
     Unresponsive(String),
+    /// The transferee has not caught up. The leader has not changed.
+    #[error("{0}")]
+    Lagging(String),
     /// The node is not the kind of member that the change needs. Nothing was proposed.
     #[error("{0}")]
     NotAMember(String),
@@ -224,6 +227,8 @@ impl Group {
     /// Transfers the leadership to a voter. Waits until this replica has applied the new leader's first
     /// entry, or until `deadline`. That entry proves that a quorum has accepted the new leader, and that it
     /// reports itself as the leader.
+    ///
+    /// The first half of the time is for the transferee to catch up, while this leader still serves writes.
     pub async fn transfer_to(&self, node: NodeId, deadline: Instant) -> Result<(), ChangeError> {
         self.ensure_leader()?;
         if !self.voters().contains(&node) {
@@ -233,6 +238,8 @@ impl Group {
             return Ok(());
         }
         self.await_ack(node).await?;
+        let now = Instant::now();
+        self.await_transferee(node, now + deadline.saturating_duration_since(now) / 2).await?;
         let paused = tokio::time::timeout_at(deadline, self.batcher.async_writes.pause()).await;
         let _paused = paused
             .map_err(|_| ChangeError::TimedOut(format!("group {} timed out committing writes", self.id)))?;
@@ -264,6 +271,27 @@ impl Group {
         Ok(())
     }
 
+    /// Waits until a voter has the entries that are committed now, and reports that it may campaign
+    /// (Ongaro's dissertation, section 3.10). openraft cannot cancel a transfer, so one that the transferee
+    /// ignores leaves the group without a leader until an election timeout.
+    async fn await_transferee(&self, node: NodeId, until: Instant) -> Result<(), ChangeError> {
+        let committed = self.metrics().local_committed;
+        loop {
+            self.ensure_leader()?;
+            let matched = self.metrics().replication.as_ref().and_then(|all| *all.get(&node)?);
+            if matched >= committed && self.inbound.election.may_lead(node).await {
+                return Ok(());
+            }
+            if Instant::now() >= until {
+                return Err(ChangeError::Lagging(format!(
+                    "node {node} has not caught up with group {}, so node {} remains the leader; try again later",
+                    self.id, self.node
+                )));
+            }
+            tokio::time::sleep(TRANSFER_POLL).await;
+        }
+    }
+
     /// Returns the other healthy voter among `nodes` that has the most of this leader's log. Returns `None`
     /// if there is none or this node does not lead.
     pub fn best_transferee(&self, nodes: &BTreeSet<NodeId>) -> Option<NodeId> {
@@ -276,7 +304,7 @@ impl Group {
 
     /// Transfers the leadership to the most up-to-date healthy voter, from `preferred` if possible. Does
     /// nothing if this node is not the leader or no other voter is healthy. Returns whether a transfer was
-    /// attempted, after which openraft accepts no more writes under this leadership.
+    /// attempted, after which openraft may accept no more writes under this leadership.
     pub async fn transfer_leadership(&self, within: Duration, preferred: &BTreeSet<NodeId>) -> bool {
         let transferee = self.best_transferee(preferred).or_else(|| self.best_transferee(&self.voters()));
         let Some(transferee) = transferee else { return false };

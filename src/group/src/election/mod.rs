@@ -44,7 +44,9 @@ use tokio::time::Instant;
 
 use crate::apply_observer::Progress;
 use crate::election::power_loss::Recovery;
-use crate::limits::{FAILOVER_RETRY_MAX, FAILOVER_RETRY_MIN, FAILOVER_STAGGER, FAILOVER_TERMS_MAX};
+use crate::limits::{
+    FAILOVER_RETRY_MAX, FAILOVER_RETRY_MIN, FAILOVER_STAGGER, FAILOVER_TERMS_MAX, VOTER_ACKED_WITHIN,
+};
 use crate::membership::LogFloor;
 use crate::quiesce::Quiescer;
 use crate::read::is_majority;
@@ -164,6 +166,13 @@ impl Election {
     /// may become leader.
     pub(crate) fn is_log_complete(&self) -> bool {
         self.recovery.may_campaign() && self.floor.is_none_or(|floor| self.progress.is_at(floor))
+    }
+
+    /// Asks another voter whether its log is complete ([`Self::is_log_complete`]). No response counts as no.
+    pub(crate) async fn may_lead(&self, voter: NodeId) -> bool {
+        let body = wire::body(self.group, |_| {});
+        let call = self.transport.call(voter, Lane::Control, wire::MAY_LEAD, body, VOTER_ACKED_WITHIN);
+        call.await.is_ok_and(|response| response[..] == YES)
     }
 
     /// Returns whether a log that ends at `last` covers the entries that this replica has lost or cleared.

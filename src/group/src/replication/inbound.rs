@@ -93,6 +93,7 @@ impl Inbound {
             wire::PRE_VOTE => self.vote(wire::decode(body, messages::vote_request)?, responder, true),
             wire::TRANSFER => self.transfer(wire::decode(body, transfer_request)?, responder),
             wire::POLL => self.poll(wire::decode(body, Poll::read)?, responder),
+            wire::MAY_LEAD => respond(responder, self.election.is_log_complete()),
             other => return Err(DecodeError::Unknown { what: "Raft service", value: other.into() }),
         }
         Ok(())
@@ -185,8 +186,7 @@ impl Inbound {
     fn poll(&self, poll: Poll, responder: Responder) {
         let election = self.election.clone();
         tokio::spawn(async move {
-            let follows = election.would_follow(&poll).await;
-            responder.send(Bytes::from_static(if follows { &election::YES } else { &election::NO }));
+            respond(responder, election.would_follow(&poll).await);
         });
     }
 
@@ -207,6 +207,10 @@ impl Inbound {
             }
         });
     }
+}
+
+fn respond(responder: Responder, yes: bool) {
+    responder.send(Bytes::from_static(if yes { &election::YES } else { &election::NO }));
 }
 
 async fn apply_appends(leadership: Leadership, mut queue: mpsc::Receiver<QueuedAppend>) {

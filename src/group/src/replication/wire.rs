@@ -39,9 +39,12 @@ pub const KEEPALIVE: Service = 9;
 
 pub(crate) const RECOVER: Service = 10;
 
+/// Precedes a leadership transfer: would the transferee campaign?
+pub(crate) const MAY_LEAD: Service = 11;
+
 /// Returns whether a peer RPC service belongs to a group's Raft protocol.
 pub fn is_raft(service: Service) -> bool {
-    (APPEND..=POLL).contains(&service) || service == RECOVER
+    matches!(service, APPEND..=POLL | RECOVER | MAY_LEAD)
 }
 
 /// Returns whether a service is part of a snapshot's stream.

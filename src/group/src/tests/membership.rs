@@ -11,7 +11,7 @@ use super::harness::*;
 use super::helpers::*;
 use crate::limits::{CAUGHT_UP_LAG, VOTER_ACKED_WITHIN};
 use crate::replication::wire;
-use crate::{ChangeError, ProposeError};
+use crate::{ChangeError, ProposeError, settings};
 
 /// Long enough for many heartbeat round trips.
 const WHILE: std::time::Duration = std::time::Duration::from_millis(500);
@@ -203,4 +203,27 @@ async fn shutdown_wakes_content_waiters() {
     while tokio::time::timeout(rig.lease(), group.content_changed()).await.is_ok() {}
     group.shutdown().await;
     soon(group.content_changed()).await;
+}
+
+/// openraft stops accepting writes as soon as a transfer starts, and a transferee that lacks entries does not
+/// campaign.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn leader_stays_until_the_transferee_has_the_committed_entries() {
+    let rig = TestGroup::start(3, settings(50, 5_000, 10_000)).await;
+    rig.write(&VOTERS, set("key", "old")).await;
+    rig.converged(&VOTERS).await;
+    let led_by = rig.leader().await;
+    let (leader, transferee) = (rig.at(led_by), rig.others(&[led_by])[0]);
+    rig.filter(transferee).drop_if(|seen| seen.service == wire::APPEND);
+    rig.write(&[led_by], set("key", "new")).await;
+
+    // The transferee counts as unresponsive instead if its last acknowledgement is already too old.
+    let refused = leader.transfer_to(transferee, Instant::now() + VOTER_ACKED_WITHIN).await;
+    assert!(matches!(refused, Err(ChangeError::Lagging(_) | ChangeError::Unresponsive(_))), "{refused:?}");
+    assert!(rig.filter(transferee).seen(wire::TRANSFER).is_empty());
+    soon(propose(&leader, set("key", "still writable"))).await.unwrap();
+
+    rig.filter(transferee).drop_if(|_| false);
+    rig.converged(&VOTERS).await;
+    leader.transfer_to(transferee, Instant::now() + LONG).await.unwrap();
 }

@@ -9,8 +9,9 @@ use tokio::time::Instant;
 
 use super::harness::*;
 use super::helpers::*;
-use crate::LogFloor;
+use crate::limits::VOTER_ACKED_WITHIN;
 use crate::replication::wire;
+use crate::{ChangeError, LogFloor, settings};
 
 const FOURTH: NodeId = 4;
 const FIFTH: NodeId = 5;
@@ -158,4 +159,27 @@ async fn replica_below_its_log_floor_does_not_campaign() {
     pass(6 * rig.lease()).await;
     let vote_requests = [wire::PRE_VOTE, wire::VOTE].map(|service| rig.filter(other).seen(service)).concat();
     assert!(vote_requests.iter().all(|seen| seen.from != short), "{vote_requests:?}");
+}
+
+/// A replica below its log floor ignores the leader's request to campaign. If the leader sent it anyway, the
+/// group would have no leader until an election timeout.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn leader_stays_until_a_rejoined_transferee_reaches_its_log_floor() {
+    let mut rig = TestGroup::start(4, settings(50, 5_000, 10_000)).await;
+    promote(&rig, &[FOURTH]).await;
+    rig.converged(&rig.others(&[])).await;
+    let leader = rig.at(rig.leader_of(&VOTERS).await);
+    soon(leader.remove_voter(FOURTH)).await.unwrap();
+    let floor = rig.clear(FOURTH).await;
+    rig.reopen_cleared(FOURTH, Some(floor)).await;
+    let paused = Paused::at(&rig.at(FOURTH));
+    promote(&rig, &[FOURTH]).await;
+
+    let refused = leader.transfer_to(FOURTH, Instant::now() + 2 * VOTER_ACKED_WITHIN).await;
+    assert!(matches!(refused, Err(ChangeError::Lagging(_))), "{refused:?}");
+    assert!(rig.filter(FOURTH).seen(wire::TRANSFER).is_empty());
+    soon(propose(&leader, set("key", "still writable"))).await.unwrap();
+
+    drop(paused);
+    leader.transfer_to(FOURTH, Instant::now() + LONG).await.unwrap();
 }

@@ -434,7 +434,9 @@ pub(crate) fn change_error(group: GroupId, error: ChangeError) -> Error {
         }
         ChangeError::WouldLoseQuorum(_) => Error::not_applied(ErrorKind::WouldLoseQuorum, detail),
         ChangeError::InProgress => Error::not_applied(ErrorKind::OperationRunning, detail),
-        ChangeError::Unresponsive(_) => Error::not_applied(ErrorKind::Conflict, detail),
+        ChangeError::Unresponsive(_) | ChangeError::Lagging(_) => {
+            Error::not_applied(ErrorKind::Conflict, detail)
+        }
         ChangeError::NotAMember(_) => Error::not_applied(ErrorKind::UnknownNode, detail),
         ChangeError::TimedOut(_) => Error::unknown(ErrorKind::Timeout, detail),
         ChangeError::Unknown(_) => Error::unknown(ErrorKind::Internal, detail),
