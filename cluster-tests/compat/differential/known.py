@@ -429,3 +429,14 @@ def stars_match_empty(exchange):
     if b"**" in exchange.command and are_aggregates(exchange) and exchange.quorate[2][1:2] == [b""]:
         rest = exchange.quorate[2][2 if exchange.name == "SSCAN" or has_no_values(exchange) else 3 :]
         return exchange.redis, [*exchange.quorate[:2], ["*", *rest]]
+
+
+@known("Patterns", "`**` matches the empty string", "KEYS SCAN")
+def stars_match_empty_key(exchange):
+    # `unordered_elements` has moved the empty key to the front.
+    def without_empty_key(keys):
+        return [keys[0], *keys[2:]] if keys[1:2] == [b""] else keys
+
+    if b"**" in exchange.command and are_aggregates(exchange):
+        reply = exchange.quorate
+        return exchange.redis, without_empty_key(reply) if exchange.name == "KEYS" else [*reply[:2], without_empty_key(reply[2])]
