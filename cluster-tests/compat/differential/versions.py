@@ -75,6 +75,40 @@ def unknown_scan_type(_, old, new):
         return EQUAL
 
 
+@changed("GETEX", only_in=[VALKEY_9])
+def expiry_before_key(exchange, old, new):
+    """Valkey checks the expiry time before it looks up the key."""
+    is_bad_time = says(new, "invalid expire time in 'getex'") or says(new, "ERR value is not an integer")
+    if len(exchange.command) > 3 and is_bad_time and (is_null(old) or says(old, "WRONGTYPE")):
+        return EQUAL
+
+
+@changed("SET", ends_case=True, only_in=[VALKEY_9])
+def repeated_condition(exchange, _, new):
+    """Redis 8 uses the last IFEQ, and Valkey rejects the command."""
+    options = iter(exchange.upper[3:])
+    conditions = [option for option in options if option in (b"IFEQ", b"EX", b"PX", b"EXAT", b"PXAT") and next(options, None) is not None]
+    if conditions.count(b"IFEQ") > 1 and says(new, "ERR syntax error"):
+        return EQUAL
+
+
+def has_negative_offset(exchange):
+    return any(option == b"LIMIT" and re.fullmatch(rb"-[1-9]\d*", offset) for option, offset in zip(exchange.upper, exchange.command[1:]))
+
+
+@changed("ZRANGE ZRANGEBYSCORE ZREVRANGEBYSCORE ZRANGEBYLEX ZREVRANGEBYLEX", only_in=[VALKEY_9])
+def negative_offset(exchange, old, new):
+    """In a skiplist, Valkey counts a negative offset from the end of the range. Redis returns nothing."""
+    if has_negative_offset(exchange) and old == ["*"] and isinstance(new, list):
+        return EQUAL
+
+
+@changed("ZRANGESTORE", ends_case=True, only_in=[VALKEY_9])
+def stored_negative_offset(exchange, old, new):
+    if has_negative_offset(exchange) and old == ":0" and not is_error(new):
+        return EQUAL
+
+
 BLOCKING_COMMANDS = "BLPOP BRPOP BZPOPMIN BZPOPMAX BLMOVE BRPOPLPUSH XREAD XREADGROUP"
 
 

@@ -54,6 +54,7 @@ Any other error means that it was not.
 | Patterns | A glob pattern has at most 4,096 wildcards, and at most 1,024 characters between two `*` if they include `?` or `[…]`. Literals are not limited. `**` matches the empty string, as `*` does. |
 | Time | TTLs and idle times are measured by the cluster's own clock, and may differ by milliseconds. A later expiry time than the year 10889 is reduced to that. |
 | Scripts | `os.clock` measures elapsed time, not CPU time, and its values are comparable only within one call. `server` is an alias of `redis`, as in Valkey, but without `SERVER_NAME` and `VALKEY_VERSION`. |
+| Valkey | Where Valkey 9.1 differs from Redis, Quorate follows Redis. For example, a sorted set range with a negative `LIMIT` offset is always empty, `GETEX` checks the key before the expiry time, and `SET` uses the last of several `IFEQ` options. |
 | Error messages | Where a message quotes an argument, invalid UTF-8 is replaced by U+FFFD, and a NUL byte does not end the quotation. A size error also names its limit. The error of a script has no line number if it comes from a tail call such as `return redis.call(…)`. |
 ";
 
