@@ -67,6 +67,32 @@ async fn failed_xreadgroup_and_smove_change_nothing() {
     assert!(redis.call("XREADGROUP GROUP g c STREAMS s >").await.contains("1-1"));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn moving_the_only_element_within_a_key_keeps_the_ttl() {
+    let cluster = Cluster::single().await;
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    for (key, add, commands) in [
+        ("l", "RPUSH", &["LMOVE l l LEFT RIGHT"][..]),
+        ("l", "RPUSH", &["LMOVE l l LEFT LEFT"][..]),
+        ("l", "RPUSH", &["RPOPLPUSH l l"][..]),
+        ("l", "RPUSH", &["BLMOVE l l RIGHT RIGHT 1"][..]),
+        ("l", "RPUSH", &["BRPOPLPUSH l l 1"][..]),
+        ("l", "RPUSH", &["MULTI", "RPOPLPUSH l l", "EXEC"][..]),
+        ("l", "RPUSH", &["EVAL return{redis.call('RPOPLPUSH',KEYS[1],KEYS[1])} 1 l"][..]),
+        ("s", "SADD", &["SMOVE s s a"][..]),
+    ] {
+        redis.call(&format!("DEL {key}")).await;
+        redis.call(&format!("{add} {key} a")).await;
+        redis.call(&format!("EXPIRE {key} 1000")).await;
+        for command in commands {
+            let reply = redis.call(command).await;
+            assert!(!reply.starts_with('-'), "{command}: {reply}");
+        }
+        assert_eq!(redis.call(&format!("PERSIST {key}")).await, ":1", "{commands:?}");
+        assert_eq!(redis.call(&format!("SORT {key} ALPHA")).await, "[\"a\"]", "{commands:?}");
+    }
+}
+
 /// If the leader still knew the departed clients, it would wake them first, and the live one would time out.
 #[tokio::test(flavor = "multi_thread")]
 async fn departed_clients_do_not_delay_a_blocked_one() {

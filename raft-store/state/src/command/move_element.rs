@@ -49,17 +49,52 @@ impl MoveElement {
         Some(((self.to.clone(), condition), push))
     }
 
-    fn execute(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        let popped = match self.pop_command().apply(None, map) {
-            Reply::Rejected(rejection) => return Err(rejection),
-            popped => popped,
-        };
-        if let Some((_, push)) = self.push_command(&popped)
-            && let Reply::Rejected(rejection) = push.apply(None, map)
-        {
-            return Err(rejection);
+    /// Returns the command that reads the element if the move rotates a list, which means that both keys are the same.
+    fn peek_command(&self) -> Option<Command> {
+        if self.from != self.to {
+            return None;
         }
-        Ok(popped)
+        let index = match self.pop.command.name {
+            "lpop" => "0",
+            "rpop" => "-1",
+            _ => return None,
+        };
+        let command = CollectionCommand::find(b"lindex")?;
+        let call = CollectionCall { command, arguments: vec![Bytes::from(index)] };
+        Some(Command::OnCollection(OnCollection { key: self.from.clone(), call }))
+    }
+
+    /// Returns the first step of the move. Its reply is the reply of the move.
+    pub fn first_step(&self) -> Command {
+        self.peek_command().unwrap_or_else(|| self.pop_command())
+    }
+
+    /// Returns the steps that follow the first one, given its reply.
+    ///
+    /// A rotation pushes before it pops, as in Redis. Otherwise a list of one element would be deleted and created
+    /// again, and would lose its deadline.
+    pub fn remaining_steps(&self, reply: &Reply) -> Vec<Command> {
+        let Some((_, push)) = self.push_command(reply) else { return Vec::new() };
+        if self.peek_command().is_some() { vec![push, self.pop_command()] } else { vec![push] }
+    }
+
+    fn execute(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        let budget = map.budget.clone();
+        let reply = match self.first_step().apply(None, map) {
+            Reply::Rejected(rejection) => return Err(rejection),
+            reply => reply,
+        };
+        let steps = self.remaining_steps(&reply);
+        if steps.len() > 1 {
+            // The pop of a rotation charges for the element, which is in the reply only once.
+            map.budget = budget;
+        }
+        for step in steps {
+            if let Reply::Rejected(rejection) = step.apply(None, map) {
+                return Err(rejection);
+            }
+        }
+        Ok(reply)
     }
 }
 
@@ -78,7 +113,7 @@ impl CommandKind for MoveElement {
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
         // The group must own both keys, even if there is no element to move.
         map.admit(KeyLocation::of(&self.to), Condition::None)?;
-        // A rejected command must change nothing, so dry-run both steps on a scratch map first.
+        // A rejected command must change nothing, so dry-run all steps on a scratch map first.
         self.execute(&mut map.scratch_copy(&BTreeSet::from([&self.from, &self.to])))?;
         self.execute(map)
     }

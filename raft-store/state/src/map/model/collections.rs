@@ -33,12 +33,13 @@ impl Model {
         if has_element && to.is_some_and(|to| !is_of(&to, c.push.0.kind())) {
             return Err(Rejection::WrongType);
         }
-        let Command::OnCollection(take) = c.pop_command() else {
-            unreachable!("the pop is a collection command")
+        let Command::OnCollection(take) = c.first_step() else {
+            unreachable!("the first step is a collection command")
         };
         let taken = self.on_collection(&take)?;
-        if let Some((_, Command::OnCollection(give))) = c.push_command(&taken) {
-            self.on_collection(&give)?;
+        for step in c.remaining_steps(&taken) {
+            let Command::OnCollection(step) = step else { unreachable!("each step is a collection command") };
+            self.on_collection(&step)?;
         }
         Ok(taken)
     }

@@ -224,10 +224,10 @@ impl DryRun {
             self.omitted.remove(key);
         }
         match command {
-            // An element move is recorded as a pop and a push, so that each command has one key.
+            // An element move is recorded as its steps, so that each command has one key.
             Command::MoveElement(moved) => {
-                self.executed.push(moved.pop_command());
-                self.executed.extend(moved.push_command(reply).map(|(_, push)| push));
+                self.executed.push(moved.first_step());
+                self.executed.extend(moved.remaining_steps(reply));
             }
             Command::MoveMember(moved) => {
                 let steps = moved.steps().filter(|_| *reply == MoveMember::reply(true));

@@ -332,6 +332,20 @@ mod tests {
     }
 
     #[test]
+    fn rotating_a_list_of_one_element_does_not_delete_the_key() {
+        use crate::collection::CollectionCommand;
+        use crate::command::{MoveElement, PushCommand};
+
+        let find = |name: &str| CollectionCommand::find(name.as_bytes()).unwrap();
+        let pop = CollectionCall { command: find("rpop"), arguments: Vec::new() };
+        let rotate = MoveElement { from: key("l"), pop, to: key("l"), push: PushCommand(find("lpush")) };
+        let mut map = TtlMap::owning_all();
+        map.events().enable(true);
+        apply(&mut map, 1, &[on_list("rpush", &["x"])]);
+        assert_eq!(apply(&mut map, 2, &[Command::MoveElement(rotate)]), ["l:lpush l", "l:rpop l"]);
+    }
+
+    #[test]
     fn events_are_emitted_only_for_changes() {
         let mut map = TtlMap::owning_all();
         assert!(apply(&mut map, 1, &[set("a", Expiry::Never)]).is_empty(), "events are disabled");

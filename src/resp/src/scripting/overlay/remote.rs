@@ -60,17 +60,18 @@ impl Overlay {
         Ok(None)
     }
 
-    /// Executes a move as a pop and a push, which need no elements.
+    /// Executes a move as its separate steps, which need no elements.
     fn move_element(&mut self, moved: &MoveElement) -> Result<Reply, Value> {
         let savepoint = self.savepoint();
-        let popped = self.apply(&moved.pop_command(), 0)?.reply;
-        let Some((_, push)) = moved.push_command(&popped) else { return Ok(popped) };
-        let pushed = self.apply(&push, 0)?.reply;
-        if matches!(pushed, Reply::Rejected(_)) {
-            self.rollback(savepoint);
-            return Ok(pushed);
+        let element = self.apply(&moved.first_step(), 0)?.reply;
+        for step in moved.remaining_steps(&element) {
+            let reply = self.apply(&step, 0)?.reply;
+            if matches!(reply, Reply::Rejected(_)) {
+                self.rollback(savepoint);
+                return Ok(reply);
+            }
         }
-        Ok(popped)
+        Ok(element)
     }
 
     fn move_member(&mut self, moved: &MoveMember) -> Result<Reply, Value> {
