@@ -208,6 +208,25 @@ def unordered_places(exchange):
         return both(exchange, sort_elements)
 
 
+@known("Order", "members at the same distance", GEO_SEARCHES)
+def tied_places(exchange):
+    """A member may replace another one only if the case has added both at the same coordinates."""
+    positions, earlier = {}, exchange
+    while earlier := earlier.previous:
+        if earlier.name == "GEOADD" and not is_error(earlier.redis):
+            # The options come first, so count the triples from the end.
+            for at in range(len(earlier.command) - 3, 1, -3):
+                longitude, latitude, member = earlier.command[at : at + 3]
+                positions.setdefault(member, set()).add((longitude, latitude))
+
+    def is_tied(redis, quorate, path):
+        is_member = isinstance(redis, bytes) and isinstance(quorate, bytes) and [index for index, _ in path[1:]] in ([], [0])
+        return is_member and positions.get(redis, set()) & positions.get(quorate, set())
+
+    if are_aggregates(exchange) and len(set(map(repr, exchange.quorate))) == len(exchange.quorate):
+        return merged(exchange, is_tied)
+
+
 @known("Order", "random", "SPOP SRANDMEMBER HRANDFIELD ZRANDMEMBER RANDOMKEY")
 def random_elements(exchange):
     """Quorate must pick as many elements as Redis, from the listing that the previous command returned."""
@@ -308,6 +327,14 @@ def read_only_pfcount(exchange):
         return EQUAL
 
 
+@known("`PFCOUNT`", "Does not cache the count in the value", "GET")
+def cached_cardinality(exchange):
+    # Bytes 8 to 15 of a HyperLogLog are the cached count. Their highest bit marks it as stale.
+    if all(isinstance(reply, bytes) and reply.startswith(b"HYLL") for reply in (exchange.redis, exchange.quorate)):
+        if exchange.quorate[15:16] == b"\x80":
+            return both(exchange, lambda value: value[:8] + value[16:])
+
+
 @known("`RESTORE`", "followed by the reason", "RESTORE")
 def reason_for_bad_payload(exchange):
     if is_error(exchange.quorate):
@@ -352,6 +379,14 @@ def delivery_times(exchange):
         return name in (b"idle", b"inactive", b"seen-time", b"active-time")
 
     return merged(exchange, is_time)
+
+
+@known("Integer overflow", "delivery count", "XPENDING XINFO")
+def delivery_count_overflow(exchange):
+    def has_wrapped(redis, quorate, _):
+        return to_integer(quorate) == 2**63 - 1 and (to_integer(redis) or 0) < -(2**63) + 1000
+
+    return merged(exchange, has_wrapped)
 
 
 @known("`XINFO`", "radix tree", "XINFO")

@@ -47,10 +47,10 @@ Any other error means that it was not.
 |---|---|
 | Keys | A key has at most 64 KiB. Databases 0 to 1,023 always exist, and named namespaces add higher numbers. |
 | Values | A string or an element has at most `--value-max` bytes (64 MiB by default). Only memory limits a collection. |
-| Order | Where Redis leaves an order unspecified, it may differ: sets, hashes, keys, scans, `SORT` of a set without sorting or of elements with equal `ALPHA` weights, and a geo search without `ASC` or `DESC`. So may the elements that a random command picks, and the fields of maps that pass through a script. |
+| Order | Where Redis leaves an order unspecified, it may differ: sets, hashes, keys, scans, `SORT` of a set without sorting or of elements with equal `ALPHA` weights, a geo search without `ASC` or `DESC`, and members at the same distance in a geo search. So may the elements that a random command picks, and the fields of maps that pass through a script. |
 | Floating-point replies | Scores and coordinates have the shortest form that parses to the same double, as scores do since Redis 7.2: `0.1`, not `0.10000000000000001`. A score of `-0` is stored as `0`. |
 | Floating-point arguments | Hexadecimal numbers such as `0x10` are rejected. |
-| Integer overflow | Redis overflows when `RESTORE` gets a TTL near 2^63, or `BITFIELD` with `OVERFLOW SAT` a value near -2^63. Quorate saturates. |
+| Integer overflow | Redis overflows when `RESTORE` gets a TTL near 2^63, or `BITFIELD` with `OVERFLOW SAT` a value near -2^63, or when the delivery count of a pending stream entry exceeds 2^63 - 1. Quorate saturates. |
 | Patterns | A glob pattern has at most 4,096 wildcards, and at most 1,024 characters between two `*` if they include `?` or `[…]`. Literals are not limited. `**` matches the empty string, as `*` does. |
 | Time | TTLs and idle times are measured by the cluster's own clock, and may differ by milliseconds. A later expiry time than the year 10889 is reduced to that. |
 | Scripts | `os.clock` measures elapsed time, not CPU time, and its values are comparable only within one call. `server` is an alias of `redis`, as in Valkey, but without `SERVER_NAME` and `VALKEY_VERSION`. |
