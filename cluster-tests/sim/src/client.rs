@@ -134,7 +134,7 @@ impl Client {
         let (id, node, call_ns) = (self.id, waiting.node, waiting.called_ns);
         let operation = |((key, input), one): ((String, Input), OperationResult)| {
             let error = expired_value_error(&one).unwrap_or(one.error);
-            let OperationResult { outcome, output, time_ms, age_ms, .. } = one;
+            let OperationResult { outcome, output, time_ms, age_ms, is_from_near_cache, .. } = one;
             let age_ms = age_ms.map(|age_ms| age_ms + age_ms.div_ceil(AGE_DRIFT_DIVISOR));
             Operation {
                 client: id,
@@ -148,7 +148,9 @@ impl Client {
                 outcome,
                 time_ms,
                 age_ms,
-                connection: waiting.starts,
+                // The near cache has its own connection. It loads keys with linearizable reads, so it may be
+                // ahead of the node's local reads.
+                connection: 2 * waiting.starts + u64::from(is_from_near_cache),
                 error,
                 ..Operation::default()
             }

@@ -62,6 +62,7 @@ fn to_result(NearRead { entry, age }: NearRead) -> OperationResult {
         outcome: Outcome::Ok,
         output: Some(Output::Read(seen)),
         age_ms,
+        is_from_near_cache: true,
         ..OperationResult::failed(String::new())
     }
 }

@@ -30,6 +30,8 @@ pub(crate) struct OperationResult {
     pub(crate) age_ms: Option<u64>,
     /// The key's deadline in the result, in ms of group time.
     pub(crate) deadline: Option<u64>,
+    /// Whether the application's near cache returned the result.
+    pub(crate) is_from_near_cache: bool,
 }
 
 impl OperationResult {
@@ -42,7 +44,15 @@ impl OperationResult {
 
     /// The result of an operation that was certainly not applied.
     pub(crate) fn failed(error: String) -> Self {
-        Self { outcome: Outcome::Fail, output: None, time_ms: None, error, age_ms: None, deadline: None }
+        Self {
+            outcome: Outcome::Fail,
+            output: None,
+            time_ms: None,
+            error,
+            age_ms: None,
+            deadline: None,
+            is_from_near_cache: false,
+        }
     }
 }
 
@@ -151,6 +161,7 @@ fn classify_read(name: &str, result: Result<ReadOk, Error>) -> OperationResult {
         error: String::new(),
         age_ms: found.staleness_ms,
         deadline: found.entry.and_then(|entry| entry.deadline),
+        is_from_near_cache: false,
     }
 }
 
@@ -199,5 +210,11 @@ pub(crate) fn classify_write(input: &Input, result: Result<WriteOk, Error>) -> O
         }
     };
     let (output, time_ms) = (Some(output), Some(ok.time_ms));
-    OperationResult { outcome: Outcome::Ok, output, time_ms, error: String::new(), age_ms: None, deadline }
+    OperationResult {
+        outcome: Outcome::Ok,
+        output,
+        time_ms,
+        deadline,
+        ..OperationResult::failed(String::new())
+    }
 }
