@@ -34,7 +34,9 @@ export function path(points, nowMs, top, spanMs) {
     const x = WIDTH * (1 - (nowMs - atMs) / spanMs);
     const y = HEIGHT * (1 - Math.min(value / top, 1));
     const continues = lastMs !== null && atMs - lastMs <= GAP_MS;
-    drawn += `${continues ? 'L' : 'M'}${x.toFixed(1)} ${y.toFixed(1)}`;
+    const position = `${x.toFixed(1)} ${y.toFixed(1)}`;
+    // SVG draws nothing for a bare move. With a line of length zero, an isolated point is a dot.
+    drawn += continues ? `L${position}` : `M${position}h0`;
     lastMs = atMs;
   }
   return drawn;

@@ -46,7 +46,7 @@ const COLUMNS = [
 ];
 
 const REPLICA_COLUMNS = [
-  { title: 'Node', header: true, text: ({ node }) => `node ${node}` },
+  { title: 'Node', header: true, text: ({ node }) => String(node) },
   { title: 'Role', text: ({ node, group }) => role(node, group) },
   { title: 'Health', text: ({ healthy }) => (healthy ? '✓ reachable' : '▲ unreachable') },
   { title: 'Match index', number: true, text: ({ matched }) => format.count(matched) },
