@@ -245,6 +245,14 @@ SCORE_COMMANDS = """ZADD ZINCRBY ZSCORE ZMSCORE ZRANGE ZREVRANGE ZRANGEBYSCORE Z
     BZPOPMAX BZMPOP ZRANK ZREVRANK ZUNION ZINTER ZDIFF ZSCAN"""
 
 
+# Precedes the entries for scores, which compare replies element by element.
+@known("Patterns", "`**` matches the empty string", "SSCAN HSCAN ZSCAN")
+def stars_match_empty(exchange):
+    if b"**" in exchange.command and are_aggregates(exchange) and exchange.quorate[2][1:2] == [b""]:
+        rest = exchange.quorate[2][2 if exchange.name == "SSCAN" or has_no_values(exchange) else 3 :]
+        return exchange.redis, [*exchange.quorate[:2], ["*", *rest]]
+
+
 @known("Floating-point replies", "shortest", SCORE_COMMANDS)
 def shortest_scores(exchange):
     def is_same_double(redis, quorate, _):
@@ -457,13 +465,6 @@ def watched_no_op(exchange):
     may_do_nothing = names & {"LTRIM"}
     if is_null(exchange.redis) and exchange.quorate == WATCH_COMMITTED and may_do_nothing and not has_changed:
         return EQUAL
-
-
-@known("Patterns", "`**` matches the empty string", "SSCAN HSCAN ZSCAN")
-def stars_match_empty(exchange):
-    if b"**" in exchange.command and are_aggregates(exchange) and exchange.quorate[2][1:2] == [b""]:
-        rest = exchange.quorate[2][2 if exchange.name == "SSCAN" or has_no_values(exchange) else 3 :]
-        return exchange.redis, [*exchange.quorate[:2], ["*", *rest]]
 
 
 @known("Patterns", "`**` matches the empty string", "KEYS SCAN")
