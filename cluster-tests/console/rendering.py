@@ -37,7 +37,7 @@ def check_topology(fixture):
     assert "node" in cells[1] and cells[2].isdigit() and cells[8].startswith("20"), cells
     user.navigate("groups/2")
     for node in fixture.nodes:
-        user.wait_for_row("Replicas", f"node {node.number}", lambda cells: "✓ reachable" in cells[2], "healthy")
+        user.wait_for_row("Replicas", str(node.number), lambda cells: "✓ reachable" in cells[2], "healthy")
 
 
 def check_root_redirects(fixture):
