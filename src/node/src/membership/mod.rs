@@ -326,9 +326,10 @@ impl Membership {
         }
     }
 
-    async fn remove_from(&self, group: GroupId, node: NodeId) -> Result<()> {
+    /// Removes a node's replica from a group, if it has one.
+    pub(crate) async fn remove_from(&self, group: GroupId, node: NodeId) -> Result<()> {
         let until = Instant::now() + CATCH_UP_TIMEOUT;
-        let operation = loop {
+        loop {
             let view = self.admin.view_from_leader(group).await?;
             let change = if view.summary.voters.contains(&node) {
                 GroupChange::RemoveVoter(node)
@@ -337,16 +338,20 @@ impl Membership {
             } else {
                 return Ok(());
             };
-            let begin = AdminRequest::Change { group, change, reason: None };
-            match self.admin.query_leader::<Operation>(group, &begin).await {
-                // Another membership change may be in progress.
-                Err(error) if error.kind == ErrorKind::OperationRunning && Instant::now() < until => {
+            match self.await_change(group, change).await {
+                Err(error) if is_transient(&error) && Instant::now() < until => {
                     tokio::time::sleep(OPERATION_POLL).await;
                 }
-                started => break started?,
+                result => return result,
             }
-        };
-        let finished = self.operations.wait(&operation.id, Instant::now() + CATCH_UP_TIMEOUT).await?;
+        }
+    }
+
+    /// Starts a membership change on the group's leader, and waits for its result.
+    pub(crate) async fn await_change(&self, group: GroupId, change: GroupChange) -> Result<()> {
+        let request = AdminRequest::Change { group, change, reason: None };
+        let started: Operation = self.admin.query_leader(group, &request).await?;
+        let finished = self.operations.wait(&started.id, Instant::now() + CATCH_UP_TIMEOUT).await?;
         match (finished.state, finished.error) {
             (OperationState::Done, _) => Ok(()),
             (_, Some(error)) => Err(error.group(group)),
@@ -424,6 +429,12 @@ fn check_removable(view: &GroupView, node: NodeId) -> Result<()> {
             which is not a quorum"
     );
     Err(Error::not_applied(ErrorKind::WouldLoseQuorum, detail).group(group))
+}
+
+/// Returns whether a failed membership change is worth repeating: another change was in progress, or the
+/// leadership moved before the change was executed.
+pub(crate) fn is_transient(error: &Error) -> bool {
+    matches!(error.kind, ErrorKind::OperationRunning | ErrorKind::NoLeader)
 }
 
 pub(crate) fn change_error(group: GroupId, error: ChangeError) -> Error {

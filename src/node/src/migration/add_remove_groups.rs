@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_base::{GroupId, NodeId};
-use quorate_common::api_types::{Operation, OperationState};
+use quorate_common::api_types::Operation;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::Batch;
 use quorate_state::command::{AssignSlots, Command, Reply};
@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 use super::Migration;
 use crate::GroupChange;
 use crate::limits::{ADMIN_RPC_TIMEOUT, CATCH_UP_TIMEOUT, GROUPS_ADDED_MAX, OPERATION_POLL};
-use crate::membership::conflict;
+use crate::membership::{conflict, is_transient};
 use crate::metadata::store::{MetadataChange, unknown_group};
 use crate::metadata::{ClusterMetadata, SPLIT_KIND};
 use crate::placement::split::Split;
@@ -137,9 +137,8 @@ impl Migration {
             let is_led = self.admin.view_from_leader(group).await.is_ok();
             match self.current_placement(&metadata).missing_replica(group).filter(|_| is_led) {
                 None if is_led => return Ok(group),
-                Some(node) => match self.await_change(group, GroupChange::AddVoter(node)).await {
-                    // The group's previous membership change is still finishing, so retry.
-                    Err(error) if error.kind == ErrorKind::OperationRunning && Instant::now() < until => {
+                Some(node) => match self.membership.await_change(group, GroupChange::AddVoter(node)).await {
+                    Err(error) if is_transient(&error) && Instant::now() < until => {
                         sleep(OPERATION_POLL).await;
                     }
                     changed => changed?,
@@ -171,15 +170,6 @@ impl Migration {
             nodes: nodes.collect(),
             groups: groups.collect(),
             sentinel_master: metadata.sentinel_master,
-        }
-    }
-
-    async fn await_change(&self, group: GroupId, change: GroupChange) -> Result<()> {
-        let started = self.membership.change_group(group, change).await?;
-        let finished = self.operations.wait(&started.id, Instant::now() + CATCH_UP_TIMEOUT).await?;
-        match (finished.state, finished.error) {
-            (OperationState::Done, _) => Ok(()),
-            (_, error) => Err(error.unwrap_or_else(|| conflict(finished.detail))),
         }
     }
 

@@ -1,5 +1,9 @@
 //! Membership changes and requests reach the real leader despite a stale leader cache.
 
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::Poll;
+
 use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::{GroupView, OperationState};
 use quorate_common::config::read_consistency::Consistency;
@@ -45,6 +49,30 @@ async fn node_removal_succeeds_despite_stale_leader_cache() {
     let started = cluster.at(client).membership().remove_node(gone).await.unwrap();
     let finished = cluster.at(client).operations().wait(&started.id, within(LONG)).await.unwrap();
     assert_eq!(finished.state, OperationState::Done, "{finished:?}");
+}
+
+/// Regression test: the removal failed with `no-leader` if the leader that accepted a membership change lost
+/// the leadership before it executed the change.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn node_removal_continues_at_the_next_leader() {
+    let cluster = TestCluster::start().await;
+    let leader = cluster.leader(1).await;
+    let next = leader % 3 + 1;
+    let gone = next % 3 + 1;
+    let membership = cluster.at(leader).membership();
+
+    // The leader accepts its own request within this future, so it stands still while the future is not polled.
+    let mut removal = pin!(membership.remove_from(1, gone));
+    poll_fn(|context| {
+        assert!(removal.as_mut().poll(context).is_pending(), "the removal ended before it locked the group");
+        if membership.try_lock(1).is_none() { Poll::Ready(()) } else { Poll::Pending }
+    })
+    .await;
+    membership.transfer_leader(1, next, within(LONG)).await.unwrap();
+
+    removal.await.unwrap();
+    let view = cluster.at(next).inner.cluster.admin.view_from_leader(1).await.unwrap();
+    assert!(!view.summary.voters.contains(&gone), "{view:?}");
 }
 
 /// Regression test: a follower kept waiting for a cached leader that had died, ignoring the leader that its
