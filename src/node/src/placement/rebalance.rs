@@ -27,7 +27,7 @@ use crate::limits::{
     LEADERS_PAUSE, LEADERSHIP_TRANSFER_TIMEOUT, REBALANCE_IDLE_INTERVAL, REBALANCE_INTERVAL, REBALANCE_PAUSE,
     VIEW_TIMEOUT,
 };
-use crate::membership::{Membership, unknown_node};
+use crate::membership::{Membership, is_transient, unknown_node};
 use crate::metadata::store::{MetadataChange, MetadataStore};
 use crate::metadata::{ClusterMetadata, META_GROUP, SLOT_MIGRATION_KINDS, SPLIT_KIND};
 use crate::migration::Migration;
@@ -349,7 +349,7 @@ impl Rebalancer {
             }
             Ok(None) => {}
             // The group is in the middle of an election or a membership change.
-            Err(error) if matches!(error.kind, ErrorKind::NoLeader | ErrorKind::OperationRunning) => {}
+            Err(error) if is_transient(&error) => {}
             Err(error) => {
                 let refused = self.operations.create(change.name(), Some(group), Some(node));
                 self.operations.finish(Operation { reason: Some(reason), ..refused }, Err(error)).await;
@@ -641,8 +641,10 @@ fn next_replica(metadata: &ClusterMetadata, placement: &mut Placement, now_ms: u
     if metadata.running().any(|operation| !SLOT_MIGRATION_KINDS.contains(&operation.kind.as_str())) {
         return None;
     }
-    // A failed split must not delay the repair of its group.
-    let failures = recent_failures(metadata, now_ms).filter(|failed| failed.kind != SPLIT_KIND);
+    // A failed split must not delay the repair of its group. A move that met a change of leader can be repeated
+    // at once.
+    let failures = recent_failures(metadata, now_ms)
+        .filter(|failed| failed.kind != SPLIT_KIND && !failed.error.as_ref().is_some_and(is_transient));
     let mut stuck: BTreeSet<GroupId> = failures.filter_map(|failed| failed.group).collect();
     let moves_slots = metadata.running().next().is_some();
     if moves_slots {
@@ -796,5 +798,18 @@ mod tests {
         };
         assert_eq!(next_group(&[failed(99_000)], NodeTrust::Lost), Some(2));
         assert_eq!(next_group(&[failed(60_000)], NodeTrust::Lost), Some(1));
+    }
+
+    #[test]
+    fn move_that_met_a_change_of_leader_is_repeated_at_once() {
+        let failed = |kind| Operation {
+            state: OperationState::Failed,
+            reason: Some(String::new()),
+            error: Some(Error::not_applied(kind, "failed")),
+            updated_ms: 99_000,
+            ..new_operation(1, "add-voter", Some(1), Some(4))
+        };
+        assert_eq!(next_group(&[failed(ErrorKind::NoLeader)], NodeTrust::Lost), Some(1));
+        assert_eq!(next_group(&[failed(ErrorKind::Timeout)], NodeTrust::Lost), Some(2));
     }
 }
