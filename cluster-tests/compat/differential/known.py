@@ -451,6 +451,13 @@ def watched_persist(exchange):
         return EQUAL
 
 
+@known("`BITFIELD`", "counts as a change for WATCH", "EXEC")
+def watched_bitfield_growth(exchange):
+    names, has_changed = since_watch(exchange)
+    if is_null(exchange.quorate) and exchange.redis == WATCH_COMMITTED and "BITFIELD" in names and has_changed:
+        return EQUAL
+
+
 @known("`WATCH`", "consumer groups", "EXEC")
 def watched_stream_metadata(exchange):
     names, _ = since_watch(exchange)

@@ -17,6 +17,7 @@ use crate::protocol::Value;
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("bitmap", "bitfield", -2, GROW, KeyPositions::ONE)
         .docs("3.2.0", "O(1) for each integer", "Read and modify integer bit fields in a string.")
+        .differs("Creating or extending the string counts as a change for WATCH, even if OVERFLOW FAIL skips every write.")
         .planned_by(|context, args| bitfield(context, args, true)),
     Spec::new("bitmap", "bitfield_ro", -2, READ_FAST, KeyPositions::ONE)
         .docs("6.0.0", "O(1) for each integer", "Read integer bit fields in a string.")
