@@ -29,7 +29,7 @@ ANY_KEY = [key for keys in KEYS.values() for key in keys]
 # Some commands are specified only for values of a certain form: equal scores, geohashes, HyperLogLogs. They have their own
 # keys, and use these two, which every case creates and nothing overwrites, for the wrong types.
 WRONG_TYPE_KEYS = ["fixed-string", "fixed-list"]
-# These two share no key, because in another database GEOADD would create it with unequal scores.
+# Lexicographical ranges need equal scores, so they avoid the keys that GEOADD can create after SELECT.
 LEX_KEYS = ["lex"] * 12 + ["absent"] + ["fixed-string"] * 2
 GEO_KEYS = ["geo1"] * 12 + ["geo2"] * 4 + ["fixed-list"] * 2
 HLL_KEYS = ["hll1", "hll2", "hll3"] * 5 + WRONG_TYPE_KEYS
