@@ -53,6 +53,8 @@ if ((${#units_7[@]})); then
     cp -r "$REDIS_SOURCE" "$work/suite-7"
     sed -i -E 's/(r|\$master|\$rd) config set [a-z-]*(ziplist|listpack|intset|compress|stream-node)[a-z-]* [^];]*//' \
         "$work"/suite-7/tests/unit/{sort.tcl,type/*.tcl,type/list/*.tcl} 2>/dev/null || true
+    # These tests publish on a second connection before the first one has unsubscribed. Make them wait for the reply.
+    sed -i -E 's/^ +p?unsubscribe (\$rd[0-9])$/&; \1 read/' "$work/suite-7/tests/unit/pubsub.tcl"
     run_units "$work/suite-7" "${units_7[@]}"
 fi
 if ((${#units_8[@]})); then
