@@ -223,6 +223,14 @@ def truncated_list_index(exchange, old, new):
         return EQUAL
 
 
+@changed("XADD")
+def exhausted_sequence_message(exchange, old, new):
+    """Redis 7.0 chooses the message by errno, which it does not set when the sequence number of `ms-*` would overflow."""
+    has_automatic_sequence = any(argument.endswith(b"-*") for argument in exchange.command)
+    if has_automatic_sequence and says(old, "Elements are too large") and says(new, "equal or smaller than the target stream top item"):
+        return EQUAL
+
+
 @changed("XSETID", ends_case=True)
 def last_id_below_deleted_id(_, old, new):
     if says(new, "smaller than current max_deleted_entry_id") and (old == "+OK" or says(old, "specified in XSETID")):
