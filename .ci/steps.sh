@@ -40,6 +40,19 @@ install_missing() {
     "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}"
 }
 
+# Runs a command with Debian's Python, Ruby and PHP first on the PATH. Only they can load the client libraries that
+# install_missing installs, and a version manager such as pyenv puts its own interpreter before them.
+with_debian_interpreters() {
+    local directory=$TARGET/debian-interpreters name
+    mkdir -p "$directory"
+    for name in python3 ruby php; do
+        if command -v apt-get >/dev/null && [[ -x /usr/bin/$name ]]; then
+            ln -sf "/usr/bin/$name" "$directory/$name"
+        fi
+    done
+    PATH=$directory:$PATH "$@"
+}
+
 # Runs a suite that needs third-party software. Status 77 means that the suite skipped itself and printed why.
 skippable() {
     "$@" || (($? == 77))
