@@ -58,11 +58,17 @@ pub(super) enum StorageReader {
     Bucket(BucketReader),
 }
 
+/// Whether `address` starts like a URL, also an incomplete one such as `s3:bucket`.
+fn has_scheme(address: &str) -> bool {
+    address.split_once(':').is_some_and(|(scheme, _)| scheme.bytes().all(|byte| byte.is_ascii_alphanumeric()))
+}
+
 impl BackupStorage {
     /// Opens the storage at `address`: `s3://BUCKET/PATH`, or a directory.
     ///
     /// # Errors
-    /// If this binary was built without S3 support, or the environment lacks the S3 configuration.
+    /// If `address` is a URL with another scheme, this binary was built without S3 support, or the environment
+    /// lacks the S3 configuration.
     pub fn new(address: &str) -> BackupResult<Self> {
         if has_credentials(address) {
             return Err(BackupStorageError::Storage(format!(
@@ -70,8 +76,18 @@ impl BackupStorage {
                 redact_url(address)
             )));
         }
+        if let Some(path) = address.strip_prefix("file://") {
+            return Ok(Self::Dir(path.into()));
+        }
+        if !has_scheme(address) {
+            return Ok(Self::Dir(address.into()));
+        }
+        // As a relative path, a mistyped URL would give a local backup that the user believes to be off-site.
         if !address.starts_with(BUCKET) {
-            return Ok(Self::Dir(address.strip_prefix("file://").unwrap_or(address).into()));
+            return Err(BackupStorageError::Storage(format!(
+                "{}: unsupported URL; use s3://BUCKET/PATH or a directory. For a directory with this name, put ./ before it",
+                redact_url(address)
+            )));
         }
         #[cfg(feature = "s3")]
         return Bucket::new(address).map(Self::Bucket);

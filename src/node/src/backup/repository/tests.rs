@@ -242,3 +242,21 @@ async fn check_reports_every_key_and_the_bytes_of_both_backups() {
     assert_eq!((seen, total), (2, full.bytes + incremental.bytes));
     assert!(read > full.bytes && read <= total, "{read} of {total}");
 }
+
+#[test]
+fn unsupported_url_is_not_treated_as_a_directory() {
+    for address in ["gs://bucket/p", "S3://bucket/p", "s3:/bucket/p", "s3:bucket", "http://host/p"] {
+        let error = BackupStorage::new(address).unwrap_err().to_string();
+        assert!(error.contains(&format!("{address}: unsupported URL")), "{error}");
+    }
+    for (address, directory) in [
+        ("backups", "backups"),
+        ("./gs:/bucket", "./gs:/bucket"),
+        ("/backups/10:00", "/backups/10:00"),
+        ("backup-2026-12-28T10:00", "backup-2026-12-28T10:00"),
+        ("file:///backups", "/backups"),
+    ] {
+        let storage = BackupStorage::new(address).unwrap();
+        assert!(matches!(storage, BackupStorage::Dir(path) if path.as_os_str() == directory), "{address}");
+    }
+}
