@@ -118,7 +118,7 @@ pub(crate) struct RestoreArgs {
     #[arg(long)]
     pub(crate) hot_first: bool,
     /// Rate limit in keys per second
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) rate: Option<u64>,
 }
 

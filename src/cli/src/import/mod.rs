@@ -64,7 +64,7 @@ pub(crate) struct ImportArgs {
     #[arg(long)]
     skip_invalid: bool,
     /// Rate limit in keys per second
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     rate: Option<u64>,
     /// Import recently read keys first, if the source is another cluster that tracks this
     #[arg(long)]
