@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::EmptyNode;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
+use openraft::raft::{
+    AppendEntriesRequest, AppendError, AppendResult, ConflictHint, VoteRequest, VoteResponse,
+};
 use openraft::vote::RaftLeaderId as _;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
 use quorate_state::command::CommandBatch;
@@ -141,43 +143,56 @@ pub fn append(input: &mut Decoder) -> MessageResult<AppendEntriesRequest<TypeCon
 }
 
 /// Appends an append-entries response.
-pub fn put_append_response(out: &mut Out, response: &AppendEntriesResponse<TypeConfig>) {
+pub fn put_append_response(out: &mut Out, response: &AppendResult<TypeConfig>) {
     match response {
-        AppendEntriesResponse::Success => out.push(0),
-        AppendEntriesResponse::PartialSuccess(id) => {
-            out.push(1);
-            put_option(out, id.as_ref(), put_log_id);
+        Ok(matched) => {
+            out.push(0);
+            put_option(out, matched.as_ref(), put_log_id);
         }
-        AppendEntriesResponse::Conflict => out.push(2),
-        AppendEntriesResponse::HigherVote(vote) => {
-            out.push(3);
+        Err(AppendError::Conflict { log_id, hint }) => {
+            out.push(1);
+            put_log_id(out, log_id);
+            put_option(out, hint.as_ref(), put_conflict_hint);
+        }
+        Err(AppendError::HigherVote(vote)) => {
+            out.push(2);
             put_vote(out, vote);
         }
     }
 }
 
 /// Reads an append-entries response.
-pub fn append_response(input: &mut Decoder) -> MessageResult<AppendEntriesResponse<TypeConfig>> {
+pub fn append_response(input: &mut Decoder) -> MessageResult<AppendResult<TypeConfig>> {
     Ok(match input.u8()? {
-        0 => AppendEntriesResponse::Success,
-        1 => AppendEntriesResponse::PartialSuccess(input.option(log_id)?),
-        2 => AppendEntriesResponse::Conflict,
-        3 => AppendEntriesResponse::HigherVote(vote(input)?),
+        0 => Ok(input.option(log_id)?),
+        1 => Err(AppendError::Conflict { log_id: log_id(input)?, hint: input.option(conflict_hint)? }),
+        2 => Err(AppendError::HigherVote(vote(input)?)),
         kind => return Err(DecodeError::Unknown { what: "append response", value: kind.into() }),
     })
+}
+
+fn put_conflict_hint(out: &mut Out, hint: &ConflictHint<TypeConfig>) {
+    put_varint(out, hint.log_ids.len() as u64);
+    for id in &hint.log_ids {
+        put_log_id(out, id);
+    }
+}
+
+fn conflict_hint(input: &mut Decoder) -> MessageResult<ConflictHint<TypeConfig>> {
+    Ok(ConflictHint::new((0..input.count()?).map(|_| log_id(input)).collect::<MessageResult<_>>()?))
 }
 
 /// Appends a vote request.
 pub fn put_vote_request(out: &mut Out, request: &VoteRequest<TypeConfig>) {
     put_vote(out, &request.vote);
     put_option(out, request.last_log_id.as_ref(), put_log_id);
-    out.push(u8::from(request.leadership_transfer));
+    put_option(out, request.leadership_transfer_from.as_ref(), put_vote);
 }
 
 /// Reads a vote request.
 pub fn vote_request(input: &mut Decoder) -> MessageResult<VoteRequest<TypeConfig>> {
     let mut request = VoteRequest::new(vote(input)?, input.option(log_id)?);
-    request.leadership_transfer = input.bool()?;
+    request.leadership_transfer_from = input.option(vote)?;
     Ok(request)
 }
 

@@ -18,6 +18,8 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = Vote;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<NodeId, openraft::EmptyNode>;
     type Payload = Payload;
     type Entry = RaftEntry;
     type AsyncRuntime = Runtime;
@@ -40,12 +42,12 @@ pub type Vote = openraft::impls::Vote<LeaderId>;
 /// The position of an entry in a group's log.
 pub type LogId = openraft::LogId<LeaderId>;
 /// The payload of an entry.
-pub type Payload = openraft::EntryPayload<CommandBatch, NodeId, openraft::EmptyNode>;
+pub type Payload = openraft::EntryPayload<CommandBatch, Membership>;
 /// An entry of a group's log.
 pub type RaftEntry = openraft::impls::Entry<LeaderId, Payload>;
 /// The voters and learners of a group.
 pub type Membership = openraft::Membership<NodeId, openraft::EmptyNode>;
 /// A membership with the log id that set it.
-pub type StoredMembership = openraft::StoredMembership<LeaderId, NodeId, openraft::EmptyNode>;
+pub type StoredMembership = openraft::StoredMembership<LeaderId, Membership>;
 /// openraft's snapshot metadata.
 pub type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;

@@ -1,5 +1,8 @@
-//! Membership changes (by joint consensus) and leadership transfer, which run on the leader only, and the
-//! [`LogFloor`] that makes it safe to clear a removed replica.
+//! Membership changes and leadership transfer, which run on the leader only, and the [`LogFloor`] that makes it
+//! safe to clear a removed replica.
+//!
+//! Each change adds or removes one voter. Every old majority then intersects every new one, so the change is a
+//! single log entry and needs no joint configuration (Ongaro's dissertation, section 4.1).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,7 +10,7 @@ use std::time::Duration;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError, RaftError};
 use openraft::raft::Precondition;
 use openraft::{ChangeMembers, EmptyNode, RaftState};
-use quorate_base::{GroupId, NodeId};
+use quorate_base::{GroupId, NodeId, mutant};
 use quorate_wal::EntryId;
 use raft_store::recovery;
 use raft_store::types::{LogId, TypeConfig};
@@ -62,19 +65,6 @@ impl Group {
     /// Returns the voters of the newest configuration.
     pub fn voters(&self) -> BTreeSet<NodeId> {
         self.leadership.with_metrics(|metrics| metrics.membership_config.voter_ids().collect())
-    }
-
-    /// Returns whether the group is in joint consensus, and so needs a majority of both the old and the new
-    /// voters.
-    pub fn is_joint(&self) -> bool {
-        self.leadership
-            .with_metrics(|metrics| metrics.membership_config.membership().get_joint_config().len() > 1)
-    }
-
-    /// Leaves joint consensus. In openraft only the call that entered it does so, which never happens if that
-    /// call is dropped or its leader fails. With `retain`, removed voters stay as learners.
-    pub async fn leave_joint(&self, retain: bool) -> Result<(), ChangeError> {
-        self.change(ChangeMembers::AddVoterIds(BTreeSet::new()), retain).await
     }
 
     /// Adds a learner. Returns once its log lags by at most `CAUGHT_UP_LAG` entries.
@@ -138,7 +128,11 @@ impl Group {
     /// Removes a voter from the group, and with it its replica.
     pub async fn remove_voter(&self, node: NodeId) -> Result<(), ChangeError> {
         self.may_remove_voter(node).await?;
-        self.change(ChangeMembers::RemoveVoters(BTreeSet::from([node])), false).await
+        let mut removed = BTreeSet::from([node]);
+        if mutant!(RemoveWithoutJoint) {
+            removed.extend(self.voters().into_iter().find(|voter| ![node, self.node].contains(voter)));
+        }
+        self.change(ChangeMembers::RemoveVoters(removed), false).await
     }
 
     /// Demotes a voter to a learner.
@@ -172,7 +166,8 @@ impl Group {
     pub fn may_remove_learner(&self, node: NodeId) -> Result<(), ChangeError> {
         self.ensure_leader()?;
         let metrics = self.metrics();
-        let is_learner = metrics.membership_config.membership().learner_ids().any(|learner| learner == node);
+        let is_learner =
+            metrics.membership_config.membership().non_write_voter_ids().any(|learner| learner == node);
         if is_learner {
             return Ok(());
         }
@@ -180,7 +175,7 @@ impl Group {
     }
 
     /// Checks whether a voter can be removed. Both the current and the remaining voters need a healthy
-    /// majority, since both configurations must agree (joint consensus, Raft paper, section 6). A new leader
+    /// majority, or the group could stop during the change or after it. A new leader
     /// may not have a response from every voter yet, so the check is retried for a while.
     pub async fn may_remove_voter(&self, node: NodeId) -> Result<(), ChangeError> {
         let until = Instant::now() + VOTER_ACKED_WITHIN;
@@ -333,6 +328,8 @@ impl Group {
         retain: bool,
     ) -> Result<(), ChangeError> {
         self.leadership.quiescence.confirm(&self.raft).await;
+        // openraft refuses a change until the leader has committed an entry of its own term.
+        self.leadership.established().await.map_err(|not| ChangeError::NotLeader(not.0))?;
         let _paused = self.batcher.async_writes.pause().await;
         let node = self.node;
         let seen = move |state: &RaftState<TypeConfig>| {
@@ -358,9 +355,9 @@ fn change_error(error: WriteError) -> ChangeError {
         RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => {
             ChangeError::NotLeader(forward.leader_id)
         }
-        RaftError::APIError(ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(
-            _,
-        ))) => ChangeError::InProgress,
+        RaftError::APIError(ClientWriteError::ChangeMembershipError(
+            ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_),
+        )) => ChangeError::InProgress,
         RaftError::APIError(ClientWriteError::PreconditionFailed(_)) => ChangeError::InProgress,
         RaftError::APIError(ClientWriteError::ChangeMembershipError(refused)) => {
             ChangeError::NotAMember(refused.to_string())

@@ -109,7 +109,7 @@ impl Group {
         } else {
             VoteHoldOff::none()
         };
-        vote_hold_off.enforce(&raft, floor, &progress, &recovery);
+        vote_hold_off.enforce(&raft, floor, &progress, &recovery, &quiescence);
         raft.run();
         await_stored_vote(&raft, vote).await.with_context(|| format!("starting group {id}"))?;
         let snapshots = {

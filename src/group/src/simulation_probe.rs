@@ -139,6 +139,6 @@ fn members(metrics: &GroupMetrics) -> MembersProbe {
     MembersProbe {
         set_by: members.log_id().as_ref().map(entry_id),
         voters: members.get_joint_config().clone(),
-        learners: members.membership().learner_ids().collect(),
+        learners: members.membership().non_write_voter_ids().collect(),
     }
 }

@@ -213,7 +213,7 @@ impl Group {
             leader: self.live_leader(&metrics),
             term: Some(metrics.current_term),
             voters: metrics.membership_config.voter_ids().collect(),
-            learners: metrics.membership_config.membership().learner_ids().collect(),
+            learners: metrics.membership_config.membership().non_write_voter_ids().collect(),
             slots: self.map.read().owned().1.len() as u32,
         }
     }

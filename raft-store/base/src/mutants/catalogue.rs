@@ -61,7 +61,7 @@ catalogue! {
     13 RetryProposed "retry-proposed"
         "a node sends a write again without recovering the outcome of the first attempt",
     14 RemoveWithoutJoint "remove-without-joint"
-        "voters are removed without a joint configuration",
+        "two voters are removed at once, without a joint configuration",
     15 ServeUnownedSlot "serve-unowned-slot"
         "a group reads and writes slots that it does not own",
     16 BreakPromise "break-promise"

@@ -84,11 +84,12 @@ impl Leadership {
         Some((leader_id, raft_state.last_quorum_acked.filter(|_| leads)?.elapsed()))
     }
 
-    /// Returns whether this node is a voter and no joint configuration is in effect.
+    /// Returns whether this node is a voter and the last membership change is committed.
     pub(crate) fn has_stable_voters(&self) -> bool {
         self.with_metrics(|metrics| {
-            let voters = metrics.membership_config.membership().get_joint_config();
-            matches!(&voters[..], [voters] if voters.contains(&metrics.id))
+            let members = &metrics.membership_config;
+            *members.log_id() <= metrics.local_committed
+                && members.voter_ids().any(|voter| voter == metrics.id)
         })
     }
 

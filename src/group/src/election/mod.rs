@@ -262,10 +262,12 @@ impl Election {
     /// Permits a vote despite openraft's lease, if the leader appears to be down and no lease is promised.
     /// Returns `None` otherwise, and also if this replica has granted another vote since, because openraft
     /// then has no lease.
-    pub(crate) fn bypass_lease(&self) -> Option<VotePermit> {
-        self.lost_leader()
-            .filter(|lost_leader| lost_leader.vote.committed)
-            .and_then(|_| self.promises.permit_vote())
+    pub(crate) fn bypass_lease(&self, request: &mut VoteRequest<TypeConfig>) -> Option<VotePermit> {
+        let lost_leader = self.lost_leader().filter(|lost_leader| lost_leader.vote.committed)?;
+        let permit = self.promises.permit_vote()?;
+        // openraft ignores the lease of a leader that has authorized the election.
+        request.leadership_transfer_from = Some(lost_leader.vote);
+        Some(permit)
     }
 }
 
@@ -289,7 +291,9 @@ impl OwnCampaigns {
         &self,
         mut request: VoteRequest<TypeConfig>,
     ) -> VoteRequest<TypeConfig> {
-        request.leadership_transfer &= request.vote.leader_id.term > self.0.load(Ordering::Acquire);
+        if request.vote.leader_id.term <= self.0.load(Ordering::Acquire) {
+            request.leadership_transfer_from = None;
+        }
         request
     }
 }
@@ -366,9 +370,9 @@ mod tests {
     #[test]
     fn only_leadership_transfer_overrides_leases() {
         let is_transfer = |own_campaigns: &OwnCampaigns, term| {
-            let request =
-                VoteRequest { leadership_transfer: true, ..VoteRequest::new(Vote::new(term, 1), None) };
-            own_campaigns.clear_transfer_flag(request).leadership_transfer
+            let mut request = VoteRequest::new(Vote::new(term, 1), None);
+            request.leadership_transfer_from = Some(Vote::new_committed(term - 1, 2));
+            own_campaigns.clear_transfer_flag(request).leadership_transfer_from.is_some()
         };
         let own_campaigns = OwnCampaigns::default();
         assert!(is_transfer(&own_campaigns, 1));

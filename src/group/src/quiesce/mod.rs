@@ -36,6 +36,8 @@ pub(crate) struct Quiescer {
     settled: AtomicBool,
     /// Whether this replica has been a quiesced leader since a quorum last confirmed it.
     unconfirmed: AtomicBool,
+    /// Whether the replica may campaign while it is awake. Changed only while `state` is locked.
+    may_campaign: AtomicBool,
     state: Mutex<QuiesceMachine>,
 }
 
@@ -56,6 +58,7 @@ impl Quiescer {
             used: AtomicBool::new(false),
             settled: AtomicBool::new(false),
             unconfirmed: AtomicBool::new(false),
+            may_campaign: AtomicBool::new(true),
             state: Mutex::new(QuiesceMachine::new(after)),
         }
     }
@@ -177,8 +180,21 @@ impl Quiescer {
             self.unconfirmed.store(true, Ordering::Release);
         }
         if state.is_quiesced() != was_quiesced {
-            raft.runtime_config().tick(!state.is_quiesced());
+            self.set_timers(raft, &state);
         }
+    }
+
+    /// Allows or forbids campaigns. openraft has one switch for them, which quiescence needs too.
+    pub(crate) fn set_may_campaign(&self, raft: &Raft, may_campaign: bool) {
+        let state = self.state.lock();
+        self.may_campaign.store(may_campaign, Ordering::Relaxed);
+        self.set_timers(raft, &state);
+    }
+
+    fn set_timers(&self, raft: &Raft, state: &QuiesceMachine) {
+        let is_awake = !state.is_quiesced();
+        raft.runtime_config().tick(is_awake);
+        raft.runtime_config().elect(is_awake && self.may_campaign.load(Ordering::Relaxed));
     }
 }
 

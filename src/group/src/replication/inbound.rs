@@ -146,7 +146,8 @@ impl Inbound {
         let raft = self.raft.clone();
         let promised =
             self.vote_hold_off.is_active() || self.rejects_while_quiesced(request.vote.leader_id.node_id);
-        if (promised && !request.leadership_transfer)
+        let is_transfer = request.leadership_transfer_from.is_some();
+        if (promised && !is_transfer)
             || !self.election.may_vote_for(request.last_log_id)
             || (pre && self.pre_votes.suppresses(&request))
         {
@@ -154,8 +155,7 @@ impl Inbound {
             responder.send(encode_vote(&refusal, false));
             return;
         }
-        let permit = if pre || request.leadership_transfer { None } else { self.election.bypass_lease() };
-        request.leadership_transfer |= permit.is_some();
+        let permit = if pre || is_transfer { None } else { self.election.bypass_lease(&mut request) };
         let (quiescence, majority_lost_entries) =
             (self.quiescence.clone(), !pre && self.election.recovery.majority_lost_entries());
         tokio::spawn(async move {
@@ -230,7 +230,7 @@ async fn apply_appends(leadership: Leadership, mut queue: mpsc::Receiver<QueuedA
             },
             Some((response, (leader, keepalive), responder)) = pipeline.next() => match response {
                 Ok(response) => {
-                    if response.is_success() {
+                    if response.is_ok() {
                         leadership.applied.clock.observe_other_leader();
                         leadership.quiescence.appended(&leadership.raft, leader, keepalive);
                     }

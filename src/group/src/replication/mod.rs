@@ -2,7 +2,6 @@
 //!
 //! | openraft | Problem | Solution | Test |
 //! |---|---|---|---|
-//! | counts a leader's lease from the newest request that an acknowledged entry covers | An old response proves nothing about a newer request | Forward an acknowledgement only if it belongs to the newest request that ends at its entry | `ack_waits_for_last_request_ending_at_its_entry` |
 //! | handles appends sequentially | An append that waits for the disk delays the next | Run appends concurrently, started in order | `calls_start_in_order_despite_task_yields` |
 //! | retries an unreachable node after a fixed delay | Too short for a node that stays down, too long for one that is back | Exponential backoff that ends when the node is back | `backoff_ends_when_the_node_is_back` |
 //! | sends every new commit index in its own request | Two thirds of follower wake-ups carry no entries | Piggyback it on the next entries | `commit_index_without_entries_is_delayed` |
@@ -19,5 +18,4 @@ pub(crate) mod backoff;
 pub(crate) mod commit_piggyback;
 pub(crate) mod inbound;
 pub(crate) mod network;
-pub(crate) mod stale_response_filter;
 pub mod wire;

@@ -9,12 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{FutureExt as _, Stream, StreamExt as _};
+use futures_util::stream::{self, BoxStream};
+use futures_util::{FutureExt as _, Stream, StreamExt as _, future};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use openraft::storage::Snapshot;
 use openraft::{EmptyNode, RaftNetworkFactory, RaftNetworkV2};
@@ -25,14 +26,13 @@ use quorate_common::metrics::{Histogram, delay_histogram};
 use quorate_net::transport::{CallError, Lane, Service, Transport};
 use quorate_snapshots::StoredSnapshot;
 use raft_store::messages;
-use raft_store::types::{LeaderId, TypeConfig, Vote};
+use raft_store::types::{LeaderId, Membership, TypeConfig, Vote};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
 
 use super::backoff::until_back;
-use super::stale_response_filter::{AppendStream, LastRequest};
+use super::commit_piggyback;
 use super::wire::{self, AppendFlags};
-use super::{commit_piggyback, stale_response_filter};
 use crate::election::OwnCampaigns;
 use crate::election::power_loss::Recovery;
 use crate::election::stall::PreVoteFilter;
@@ -45,7 +45,8 @@ use crate::read::lease::LeaseDemand;
 use crate::snapshot::send::{SendError, SnapshotSender, SnapshotThrottle};
 use crate::snapshot::transfer_pin::OutgoingSnapshot;
 
-pub(crate) type Rpc<T> = Result<T, RPCError<TypeConfig>>;
+type Rpc<T> = Result<T, RPCError<TypeConfig>>;
+type AppendStream<'s> = BoxStream<'s, Rpc<AppendResult<TypeConfig>>>;
 type Pinned<'s, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 's>>;
 
 /// Append latency per follower, from sending entries until the follower acknowledges them, aggregated over
@@ -170,10 +171,7 @@ impl GroupClient {
         wire::decode(self.call(service, body, option.hard_ttl()).await?, read).map_err(malformed)
     }
 
-    async fn append(
-        &self,
-        request: AppendEntriesRequest<TypeConfig>,
-    ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
+    async fn append(&self, request: AppendEntriesRequest<TypeConfig>) -> Rpc<AppendResult<TypeConfig>> {
         // The flags are read after openraft has recorded the request's send time. Lease safety depends on
         // that order.
         let (leader, entries) = (request.vote.leader_id, !request.entries.is_empty());
@@ -192,7 +190,7 @@ impl GroupClient {
         let result = self.call(wire::APPEND, body, APPEND_TIMEOUT).await;
         self.appends.counts.lock().count(entries, result.is_ok(), began.elapsed());
         let response = wire::decode(result?, messages::append_response).map_err(malformed)?;
-        if flags.keepalive && response.is_success() {
+        if flags.keepalive && response.is_ok() {
             self.network.quiescence.record_informed(leader, self.target);
         }
         Ok(response)
@@ -235,7 +233,7 @@ impl RaftNetworkV2<TypeConfig> for GroupClient {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
-    ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
+    ) -> Rpc<AppendResult<TypeConfig>> {
         self.append(request).await
     }
 
@@ -243,7 +241,7 @@ impl RaftNetworkV2<TypeConfig> for GroupClient {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
-        let (client, mut requested) = (self.clone(), LastRequest::default());
+        let client = self.clone();
         let appends = self.appends.clone();
         let responses = commit_piggyback::with_entries(input, self.network.submitted.clone())
             .then(move |request| {
@@ -251,7 +249,6 @@ impl RaftNetworkV2<TypeConfig> for GroupClient {
                 async move { (appends.acquire(&request).await, request) }
             })
             .map(move |(permit, request)| {
-                let range = requested.range(&request);
                 let client = client.clone();
                 async move {
                     let result = client.append(request).await;
@@ -259,11 +256,18 @@ impl RaftNetworkV2<TypeConfig> for GroupClient {
                     if matches!(result, Err(RPCError::Unreachable(_))) && !client.heartbeats {
                         until_back(&client.network.transport, client.target).await;
                     }
-                    result.map(|response| (response, range))
+                    result
                 }
             })
             .buffered(APPENDS_IN_FLIGHT_MAX);
-        futures_util::future::ready(Ok(stale_response_filter::filter_responses(responses))).boxed()
+        // A failure invalidates the later requests, so the stream ends with it.
+        let until_failure = stream::unfold(Some(responses.boxed()), async |responses| {
+            let mut responses = responses?;
+            let response = responses.next().await?;
+            let rest = matches!(response, Ok(Ok(_))).then_some(responses);
+            Some((response, rest))
+        });
+        future::ready(Ok(until_failure.boxed())).boxed()
     }
 
     async fn vote(
@@ -298,7 +302,7 @@ impl RaftNetworkV2<TypeConfig> for GroupClient {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: Snapshot<LeaderId, NodeId, EmptyNode, StoredSnapshot>,
+        snapshot: Snapshot<LeaderId, Membership, StoredSnapshot>,
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
@@ -336,7 +340,7 @@ fn rpc_error(error: CallError) -> RPCError<TypeConfig> {
     }
 }
 
-pub(crate) fn malformed(error: DecodeError) -> RPCError<TypeConfig> {
+fn malformed(error: DecodeError) -> RPCError<TypeConfig> {
     RPCError::Network(NetworkError::new(&error))
 }
 

@@ -191,7 +191,7 @@ impl TestGroup {
     /// leases.
     pub(super) async fn grant(&self, voter: NodeId, candidate: NodeId, term: u64) {
         let mut request = VoteRequest::new(Vote::new(term, candidate), self.last_log(voter).await);
-        request.leadership_transfer = true;
+        request.leadership_transfer_from = Some(self.at(voter).metrics().vote);
         let body = wire::body(GROUP, |out| messages::put_vote_request(out, &request));
         let call = self.transport(candidate).call(voter, Lane::Control, wire::VOTE, body, LONG);
         assert!(wire::decode(call.await.unwrap(), messages::vote_response).unwrap().vote_granted);

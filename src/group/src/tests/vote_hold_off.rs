@@ -72,7 +72,8 @@ async fn a_restarted_voter_grants_no_vote_for_one_lease() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_vote_for_a_leadership_transfer_is_granted_at_once() {
     let (rig, voter, candidate, restarted_at) = restarted_alone().await;
-    let request = VoteRequest { leadership_transfer: true, ..vote_request(&rig, candidate, 1).await };
+    let mut request = vote_request(&rig, candidate, 1).await;
+    request.leadership_transfer_from = Some(rig.at(voter).metrics().vote);
     let response = request_vote(&rig, voter, wire::VOTE, &request).await;
     let after = restarted_at.elapsed();
     assert!(response.vote_granted, "{response:?}");

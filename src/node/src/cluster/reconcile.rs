@@ -61,7 +61,6 @@ impl Reconciler {
 
     async fn reconcile_once(&self) {
         self.replica_gc.clear_diverged().await;
-        self.membership.end_joint_changes().await;
         let metadata = self.metadata.get();
         if let Some(metadata) = &metadata {
             self.addresses.learn_addresses(metadata);

@@ -214,18 +214,6 @@ impl Membership {
             .await
     }
 
-    pub(crate) async fn end_joint_changes(&self) {
-        let halfway =
-            self.storage.replicas.all().into_iter().filter(|group| group.leads() && group.is_joint());
-        join_all(halfway.map(async |group| {
-            let Some(_changing) = self.changing.try_lock(group.id()) else { return };
-            // In the meta group, demoted voters stay as learners: every node keeps a replica.
-            let ended = timeout(ADMIN_RPC_TIMEOUT, group.leave_joint(group.id() == META_GROUP)).await;
-            tracing::info!(group = group.id(), ?ended, "completing an interrupted joint-consensus change");
-        }))
-        .await;
-    }
-
     /// Updates the metadata where it disagrees with the Raft membership of a group that this node leads. This
     /// happens when a leader fails in the middle of a change.
     pub(crate) async fn correct_replicas(&self, metadata: &ClusterMetadata) {

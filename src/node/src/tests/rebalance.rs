@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 
 use futures_util::future::join_all;
 use quorate_base::slot::SLOTS;
@@ -67,22 +66,18 @@ async fn group_without_quorum_does_not_block_healing() {
     assert_eq!(voters(&node, 1), [1, 2, 3]);
 }
 
+/// Nothing would complete a joint configuration whose leader has failed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn interrupted_joint_consensus_is_completed() {
+async fn change_of_one_voter_is_one_log_entry() {
     let cluster = TestCluster::start().await;
     let node = cluster.at(cluster.leader(1).await);
     let (replica, gone) = (node.inner.storage.replicas.get(1).unwrap(), node.id() % 3 + 1);
     until("every voter has responded", || replica.view(false).replicas.iter().all(|voter| voter.healthy))
         .await;
-    // The call is dropped when its first step has woken it.
-    let mut removal = Box::pin(replica.remove_voter(gone));
-    let halfway = |context: &mut Context<'_>| match replica.is_joint() {
-        true => Poll::Ready(()),
-        false => removal.as_mut().poll(context).map(|finished| panic!("it was not cut off: {finished:?}")),
-    };
-    std::future::poll_fn(halfway).await;
-    drop(removal);
-    until("the voter is gone", || !replica.is_joint() && !metadata(node).groups[&1].contains(&gone)).await;
+    let before = replica.view(false).log_last.unwrap();
+    replica.remove_voter(gone).await.unwrap();
+    until("the voter is gone", || !metadata(node).groups[&1].contains(&gone)).await;
+    assert_eq!(replica.view(false).log_last, Some(before + 1));
 }
 
 /// Simulates a leader failing between a membership change and its metadata update.
