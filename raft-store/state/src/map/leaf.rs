@@ -184,6 +184,12 @@ impl FoundRecord<'_> {
         self.record.stamp.deadline
     }
 
+    /// Returns the earliest deadline of the entry and its hash fields, if it has passed at `now_ms`.
+    pub fn due_since(&self, now_ms: u64) -> Option<u64> {
+        let earliest = self.record.stamp.deadline.into_iter().chain(self.record.field_deadline).min();
+        earliest.filter(|&deadline| deadline <= now_ms)
+    }
+
     /// Returns the uncompressed value.
     ///
     /// # Errors

@@ -87,6 +87,14 @@ impl<'a> KeyView<'a> {
         conditions
     }
 
+    /// Returns the earliest deadline of a key or its hash fields that has passed at `now_ms`, and that takes effect only
+    /// with a further log entry. Until then, the key's state is out of date.
+    pub fn due_since(&self, key: KeyRef<'_>, now_ms: u64) -> Option<u64> {
+        let deadline = self.visible(key.into())?.deadline();
+        let pending = deadline.filter(|&deadline| self.keyspace.time_ms() < deadline && deadline <= now_ms);
+        pending.into_iter().chain(self.fields_due_since(key, now_ms)).min()
+    }
+
     pub(super) fn look_up(&self, at: KeyLocation<'_>) -> FoundInPlace<'a> {
         if !self.keyspace.owns(at.slot) && !mutant!(ServeUnownedSlot) {
             return FoundInPlace::NotOwner;

@@ -155,29 +155,24 @@ impl Group {
         self.read_unless_due(&map, query, now_ms).filter(|result| result.output != QueryOutput::Changes(None))
     }
 
-    /// Executes a query, unless it finds a key or a hash field whose deadline has passed at `now_ms`.
+    /// Executes a query, unless its result depends on a deadline that has passed at `now_ms` and has yet to take effect.
+    /// Every query that is not stale passes through here.
     fn read_unless_due(
         &self,
         map: &TtlMap,
         query: &GroupQuery<impl Borrow<Key>>,
         now_ms: u64,
     ) -> Option<QueryResult> {
-        if fields_due_since(map, query, now_ms).is_some() {
+        if due_since(map, query, now_ms).is_some() {
             return None;
         }
         let result = self.execute_query(map, query);
-        self.record_reads(map, query, &result.output);
-        let deadline = match &result.output {
-            QueryOutput::Keys(found) => found.iter().filter_map(deadline_of).min(),
-            QueryOutput::Page(page) => page.deadline,
-            QueryOutput::Count(_)
-            | QueryOutput::Compared(_)
-            | QueryOutput::Changes(_)
-            | QueryOutput::NotOwner => None,
-        };
-        if deadline.is_some_and(|deadline| deadline <= now_ms) {
+        // The keys of a page are known only now.
+        if matches!(&result.output, QueryOutput::Page(page) if page.deadline.is_some_and(|at_ms| at_ms <= now_ms))
+        {
             return None;
         }
+        self.record_reads(map, query, &result.output);
         Some(QueryResult { time_ms: result.time_ms.max(now_ms), ..result })
     }
 
@@ -251,7 +246,7 @@ impl Group {
         let now_ms = self.now_ms();
         let map = self.map().read();
         let since_ms =
-            undecided_since(&map, query, now_ms).into_iter().chain(fields_due_since(&map, query, 0)).min();
+            undecided_since(&map, query, now_ms).into_iter().chain(due_since(&map, query, 0)).min();
         since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms))
     }
 
@@ -285,7 +280,7 @@ impl Group {
         let keys = keys.into_iter().inspect(|_| count += 1);
         map.view().read_in_place(keys, |position, found| match found {
             // The key's deadline has passed, but only a tick can expire it.
-            FoundInPlace::Hit(found) if found.deadline().is_some_and(|deadline| deadline <= now_ms) => false,
+            FoundInPlace::Hit(found) if found.due_since(now_ms).is_some() => false,
             FoundInPlace::Hit(found) if found.uncompressed_len() > HEAVY_STRING_BYTES as u64 => false,
             FoundInPlace::Hit(found) => {
                 reads.record(found.namespace(), position, map.version());
@@ -313,13 +308,17 @@ fn undecided_since(map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, now_ms: u
     }
 }
 
-/// Returns the earliest deadline of the due hash fields in the keys that a query reads.
-fn fields_due_since(map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, now_ms: u64) -> Option<u64> {
-    let since = |key: &Key| map.view().fields_due_since(key.into(), now_ms);
+/// Returns the earliest deadline that has passed at `now_ms`, and that a log entry must apply before a query is executed.
+fn due_since(map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, now_ms: u64) -> Option<u64> {
+    // This saves all lookups unless something in the group is due.
+    let earliest_ms = map.next_deadline().filter(|&deadline| deadline <= now_ms.max(map.time_ms()))?;
+    let since = |key: &Key| map.view().due_since(key.into(), now_ms);
     match query {
         GroupQuery::Keys(keys) => keys.iter().filter_map(|(key, _)| since(key.borrow())).min(),
         GroupQuery::Compare(keys) => keys.iter().filter_map(|(key, _)| since(key.borrow())).min(),
-        _ => None,
+        GroupQuery::Count(_) => (map.time_ms() < now_ms).then_some(earliest_ms),
+        // A page reports the deadlines of its keys. An expiry becomes a change when the leader's next tick applies it.
+        GroupQuery::Page(_) | GroupQuery::Changes(_) => None,
     }
 }
 
@@ -338,8 +337,4 @@ fn look_up(map: &TtlMap, keys: &[(impl Borrow<Key>, ValuePart)]) -> Vec<Lookup> 
         found.push(one);
     }
     found
-}
-
-pub(crate) fn deadline_of(found: &Lookup) -> Option<u64> {
-    if let Lookup::Hit(entry) = found { entry.deadline } else { None }
 }

@@ -4,12 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_base::limits::EXPIRED_REMOVED_PER_ENTRY;
+use quorate_state::command::Condition;
 use quorate_state::command::{Expiry, Replies, Reply};
 use quorate_state::map::{KeyRef, Lookup};
 use tokio::time::Instant;
 
 use super::harness::*;
 use super::helpers::*;
+use crate::GroupQuery;
 use crate::limits::TICK_INTERVAL;
 use crate::{Batch, Group, QueryOutput, QueryResult};
 
@@ -89,6 +91,18 @@ async fn read_of_an_overdue_key_waits_for_a_tick() {
             assert_eq!(value(&lookups), None);
             assert!(lookups.time_ms >= deadline && leader.map().read().time_ms() >= deadline, "{lookups:?}");
         }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn no_kind_of_read_reports_an_overdue_key() {
+    let rig = TestGroup::three().await;
+    let deadline = deadline_of(&rig.write(&VOTERS, set_for("key", 1, Expiry::AfterMs(3_600_000))).await);
+    rig.converged(&VOTERS).await;
+    let compare = GroupQuery::Compare(vec![(key("key"), Condition::Present)]);
+    for query in [one_key("key"), compare, GroupQuery::Count(Vec::new())] {
+        assert!(rig.at(1).read_as_follower(&query, deadline - 1).is_some(), "{query:?}");
+        assert_eq!(rig.at(1).read_as_follower(&query, deadline), None, "{query:?}");
     }
 }
 

@@ -95,7 +95,7 @@ impl FieldIndex {
 impl KeyView<'_> {
     /// Returns the earliest deadline of the fields of a key that are due at `now_ms` or in group time, and that the
     /// next log entries will remove.
-    pub fn fields_due_since(&self, key: KeyRef<'_>, now_ms: u64) -> Option<u64> {
+    pub(crate) fn fields_due_since(&self, key: KeyRef<'_>, now_ms: u64) -> Option<u64> {
         let now_ms = now_ms.max(self.keyspace.time_ms());
         // This saves the lookup unless some field in the group is due.
         self.keyspace.field_index().first_due(now_ms)?;
