@@ -30,6 +30,11 @@ pub const fn peer_heartbeat_interval(heartbeat_ms: u64) -> Duration {
     let interval_ms = heartbeat_ms / 2;
     Duration::from_millis(if interval_ms == 0 { 1 } else { interval_ms })
 }
+/// A link whose round trip exceeds this many ms is slow: routes and leaderships avoid it if they can, and
+/// `quorate doctor` reports it. The limit leaves a margin for jitter above the supported 200 ms.
+pub const ROUND_TRIP_SLOW_MS: u32 = 300;
+/// The longest round trip to which timeouts adapt, in ms.
+pub const ROUND_TRIP_ADAPTED_MS_MAX: u32 = 1000;
 /// How long a node's event loop may stall before the node loses its leaderships. The requests that arrive when the stall
 /// begins still reach the next leader within the default request timeout.
 pub const STALL_MAX: Duration = Duration::from_secs(4);

@@ -143,6 +143,14 @@ catalogue! {
         "a slot migration misses the changes to a large collection that it has already copied",
     54 SnapshotForgetsFieldDeadlines "snapshot-forgets-field-deadlines"
         "a snapshot stores hashes without the deadlines of their fields",
+    55 DiscardLateHeartbeats "discard-late-heartbeats"
+        "a leader ignores a heartbeat response that takes longer than the heartbeat interval",
+    56 NeverReroute "never-reroute"
+        "a node keeps using a broken direct link although a peer could relay for it",
+    57 KeepSlowLeader "keep-slow-leader"
+        "a leader keeps its leadership although other voters reach a quorum far faster",
+    58 OldEntrySetsClockBack "old-entry-sets-clock-back"
+        "a replica sets its estimate of the leader's clock to the timestamp of each entry that it applies",
 }
 
 impl Mutant {
@@ -183,6 +191,6 @@ mod tests {
             assert_eq!(mutant.number().to_string().parse(), Ok(mutant));
         }
         assert_eq!("0".parse::<Mutant>(), Err(UnknownMutant("0".to_owned())));
-        assert!(Mutant::ALL.iter().map(|mutant| mutant.number()).eq(1..=54));
+        assert!(Mutant::ALL.iter().map(|mutant| mutant.number()).eq(1..=58));
     }
 }

@@ -40,6 +40,8 @@ pub(super) enum CloseReason {
     ResponsesFull,
     #[error("closed by this node")]
     ClosedHere,
+    #[error("replaced by a connection over another route")]
+    Rerouted,
 }
 
 /// The behaviour of one end of a connection.
@@ -113,7 +115,9 @@ async fn read_all(
             if frame.kind == FrameKind::Heartbeat {
                 continue;
             }
-            context.counters.frames_in.add(1);
+            if !matches!(frame.kind, FrameKind::Ping | FrameKind::Pong) {
+                context.counters.frames_in.add(1);
+            }
             let call = frame.call;
             match reassembly.add(frame)? {
                 Some(frame) => end.receive(frame)?,

@@ -15,6 +15,7 @@ use super::Lane;
 use super::liveness::EventLoop;
 use super::network_backend::Net;
 use super::options::Tuning;
+use super::probes::Probes;
 use super::stats::Counters;
 
 /// The shared state of all tasks of a transport.
@@ -27,6 +28,7 @@ pub(super) struct TransportContext {
     pub(super) task_monitor: TaskMonitor,
     pub(super) heartbeat: Duration,
     pub(super) event_loop: EventLoop,
+    pub(super) probes: Probes,
     /// The runtime of the liveness lane, once liveness has started.
     pub(super) liveness_runtime: OnceLock<Handle>,
     /// A counter that increases whenever a peer's health state changes.
@@ -48,6 +50,7 @@ impl TransportContext {
             task_monitor: TaskMonitor::default(),
             heartbeat,
             event_loop: EventLoop::default(),
+            probes: Probes::new(node),
             liveness_runtime: OnceLock::new(),
             health: watch::Sender::new(0),
             cluster: OnceLock::new(),

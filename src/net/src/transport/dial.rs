@@ -1,9 +1,11 @@
-//! Outbound peer connections: connects and performs the handshake (hello, welcome).
+//! Outbound peer connections: connects, directly or through a relay, and performs the handshake (hello, welcome).
 
+use std::fmt;
 use std::io::ErrorKind;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_base::NodeId;
 use tokio::io::AsyncWriteExt;
 
 use super::connection::{CloseReason, FrameReader};
@@ -23,6 +25,28 @@ pub(super) struct Dialled {
     pub(super) reader: FrameReader,
     /// The cluster id that this node announced.
     pub(super) announced: u128,
+    /// The cluster id that the peer announced.
+    pub(super) peer_cluster: u128,
+}
+
+impl fmt::Debug for Dialled {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Dialled").finish_non_exhaustive()
+    }
+}
+
+/// The address at which a connection to a peer starts.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct FirstHop {
+    pub(super) addr: String,
+    /// The node at that address, if it is a relay and not the peer itself.
+    pub(super) relay: Option<NodeId>,
+}
+
+impl FirstHop {
+    pub(super) fn direct(addr: &str) -> Self {
+        Self { addr: addr.to_owned(), relay: None }
+    }
 }
 
 /// The reason why there is no connection. No call was sent.
@@ -48,6 +72,8 @@ enum DialError {
     Refused(String),
     #[error("wrong peer: {0}")]
     Mismatch(#[from] HandshakeError),
+    #[error("{0}")]
+    Relay(Box<Self>),
 }
 
 impl From<std::io::Error> for DialError {
@@ -56,35 +82,66 @@ impl From<std::io::Error> for DialError {
     }
 }
 
-/// Connects to `addr` and introduces this node. This function fills in the cluster id of the hello.
+/// Connects to a peer and introduces this node, in a frame of the given kind. This function fills in the cluster id of
+/// the hello.
 pub(super) async fn dial(
     context: &TransportContext,
-    addr: &str,
+    hop: &FirstHop,
+    kind: FrameKind,
     hello: Hello,
 ) -> Result<Dialled, NoConnection> {
+    let addr = &hop.addr;
     let hello = Hello { cluster: context.cluster(), ..hello };
-    match tokio::time::timeout(context.tuning.dial, introduce(context, addr, hello)).await {
+    match tokio::time::timeout(context.tuning.dial, introduce(context, hop, kind, hello)).await {
         Ok(Ok(dialled)) => {
             context.counters.connects.add(1);
             Ok(dialled)
         }
         Ok(Err(DialError::Ended(ended))) => {
-            let connection_refused =
-                matches!(&ended, CloseReason::Io(io) if io.kind() == ErrorKind::ConnectionRefused);
+            let connection_refused = hop.relay.is_none()
+                && matches!(&ended, CloseReason::Io(io) if io.kind() == ErrorKind::ConnectionRefused);
             Err(NoConnection { error: CallError::NotSent(format!("{addr}: {ended}")), connection_refused })
         }
+        Ok(Err(DialError::Relay(error))) => Err(CallError::NotSent(format!("relay {addr}: {error}")).into()),
         Ok(Err(refused)) => Err(CallError::Refused(format!("{addr}: {refused}")).into()),
         Err(_) => Err(CallError::NotSent(format!("{addr}: connection timed out")).into()),
     }
 }
 
-async fn introduce(context: &TransportContext, addr: &str, hello: Hello) -> Result<Dialled, DialError> {
-    let mut stream = context.net.connect(addr).await?;
+async fn introduce(
+    context: &TransportContext,
+    hop: &FirstHop,
+    kind: FrameKind,
+    hello: Hello,
+) -> Result<Dialled, DialError> {
+    let mut stream = context.net.connect(&hop.addr).await?;
     stream.set_nodelay()?;
-    stream.write_all(&PeerFrame::control(FrameKind::Hello, hello.to_bytes()).to_bytes()).await?;
-    stream.flush().await?;
     let mut reader = FrameReader::default();
-    let response = reader.read(&mut stream, HELLO_BYTES_MAX).await?;
+    if let Some(relay) = hop.relay {
+        let to_relay = Hello { expected: relay, ..hello };
+        let frame = PeerFrame {
+            call: hello.expected,
+            ..PeerFrame::control(FrameKind::RelayHello, to_relay.to_bytes())
+        };
+        let greeted = greet(context, &mut stream, &mut reader, frame, &to_relay).await;
+        greeted.map_err(|error| DialError::Relay(Box::new(error)))?;
+    }
+    let frame = PeerFrame::control(kind, hello.to_bytes());
+    let welcome = greet(context, &mut stream, &mut reader, frame, &hello).await?;
+    Ok(Dialled { stream, reader, announced: hello.cluster, peer_cluster: welcome.cluster })
+}
+
+/// Sends the frame that contains `hello`, and checks the response.
+async fn greet(
+    context: &TransportContext,
+    stream: &mut PeerStream,
+    reader: &mut FrameReader,
+    frame: PeerFrame,
+    hello: &Hello,
+) -> Result<Welcome, DialError> {
+    stream.write_all(&frame.to_bytes()).await?;
+    stream.flush().await?;
+    let response = reader.read(stream, HELLO_BYTES_MAX).await?;
     let welcome = match response.kind {
         FrameKind::Welcome => Welcome::from_bytes(response.body)?,
         FrameKind::Refuse => {
@@ -92,8 +149,8 @@ async fn introduce(context: &TransportContext, addr: &str, hello: Hello) -> Resu
         }
         other => return Err(CloseReason::Unexpected(other).into()),
     };
-    welcome.accept(&hello, context.cluster())?;
-    Ok(Dialled { stream, reader, announced: hello.cluster })
+    welcome.accept(hello, context.cluster())?;
+    Ok(welcome)
 }
 
 /// Makes one call over a separate connection, and closes it afterwards.
@@ -120,7 +177,8 @@ async fn send_call(
     body: Bytes,
     sent: &mut bool,
 ) -> Result<Bytes, CallError> {
-    let dialled = dial(context, addr, hello).await.map_err(|failure| failure.error)?;
+    let dialled = dial(context, &FirstHop::direct(addr), FrameKind::Hello, hello).await;
+    let dialled = dialled.map_err(|failure| failure.error)?;
     let Dialled { mut stream, mut reader, .. } = dialled;
     *sent = true;
     let call = PeerFrame { kind: FrameKind::Call, service, call: 1, body };

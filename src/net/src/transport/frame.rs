@@ -32,10 +32,18 @@ pub(super) enum FrameKind {
     /// Announces a large frame that is sent in fragments.
     BeginFragments,
     Fragment,
+    /// A probe of the link. The body is the sender's report of its links.
+    Ping,
+    /// The response to the ping with the same call number. The body is the sender's report of its links.
+    Pong,
+    /// Replaces `Hello` if the dialling end wants to be relayed to the node whose id is the call number.
+    RelayHello,
+    /// Replaces `Hello` if the accepting end is to make the calls on this connection.
+    ReverseHello,
 }
 
 impl FrameKind {
-    const ALL: [Self; 11] = [
+    const ALL: [Self; 15] = [
         Self::Hello,
         Self::Welcome,
         Self::Refuse,
@@ -47,6 +55,10 @@ impl FrameKind {
         Self::Stalled,
         Self::BeginFragments,
         Self::Fragment,
+        Self::Ping,
+        Self::Pong,
+        Self::RelayHello,
+        Self::ReverseHello,
     ];
 
     pub(super) fn from_wire(byte: u8) -> Option<Self> {
@@ -74,6 +86,8 @@ pub(super) enum FrameError {
     UnknownKind(u8),
     #[error("a fragment that does not match its announcement")]
     BadFragment,
+    #[error("a malformed report of its links")]
+    BadReport,
 }
 
 impl PeerFrame {

@@ -33,6 +33,8 @@ pub(super) enum HandshakeError {
     Cluster { theirs: u128, ours: u128 },
     #[error("the address belongs to node {is}, not node {expected}")]
     Node { is: NodeId, expected: NodeId },
+    #[error("cannot relay to node {to}: {why}")]
+    Relay { to: NodeId, why: String },
     #[error("malformed handshake message")]
     Malformed,
 }
@@ -62,6 +64,11 @@ pub(super) struct Hello {
 }
 
 impl Hello {
+    /// Returns the hello of `node` to `expected`, without a cluster id.
+    pub(super) fn new(lane: Lane, node: NodeId, expected: NodeId) -> Self {
+        Self { lane, node, cluster: 0, expected, version: PROTOCOL_VERSION }
+    }
+
     pub(super) fn to_bytes(self) -> Bytes {
         let mut out = BytesMut::new();
         out.put_slice(&MAGIC);

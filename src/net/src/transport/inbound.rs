@@ -1,5 +1,9 @@
 //! Inbound peer connections: accepts them, performs the handshake and dispatches calls to the handler.
+//!
+//! A peer that cannot connect to this node gets connections in reverse: this node opens them, and then serves them as
+//! if it had accepted them.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -8,16 +12,77 @@ use parking_lot::Mutex;
 use quorate_base::NodeId;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
 
 use super::connection::{CloseReason, ConnectionEnd, FrameReader, drive};
+use super::dial::{Dialled, dial};
 use super::frame::{FrameKind, PeerFrame};
 use super::handshake::{HandshakeError, Hello, Welcome, same_cluster};
+use super::link::Source;
 use super::network_backend::{Listener, PeerStream};
-use super::options::{BACKOFF_MAX, BACKOFF_MIN, HELLO_BYTES_MAX};
+use super::options::{
+    BACKOFF_MAX, BACKOFF_MIN, HELLO_BYTES_MAX, PROBE_BACKOFF_MAX, PROBE_INTERVAL, RELAYED_CONNECTIONS_MAX,
+};
 use super::responder::{Outbox, Responder};
 use super::shared_state::AcceptedPeer;
-use super::{CallOrigin, Handler, Lane, TransportShared};
+use super::{CallOrigin, Handler, Lane, TransportShared, relay};
 use crate::tls::AcceptError;
+
+/// What a peer has opened a connection for.
+enum Purpose {
+    /// The peer makes calls to this node.
+    Calls,
+    /// This node makes calls to the peer. `announced` is the cluster id in its welcome.
+    Reverse { announced: u128 },
+    /// The peer makes calls to the node at the other end of `onward`.
+    Relay { onward: PeerStream, permit: OwnedSemaphorePermit },
+}
+
+/// Keeps connections open in reverse for the peers that report a need for them. Never returns.
+pub(super) async fn serve_in_reverse(shared: Arc<TransportShared>, handler: Arc<dyn Handler>) {
+    // Dropping a peer's tasks closes its connections.
+    let mut served: BTreeMap<NodeId, JoinSet<()>> = BTreeMap::new();
+    loop {
+        sleep(PROBE_INTERVAL).await;
+        let mut waiting = shared.peers.ids();
+        waiting.retain(|&node| shared.context.probes.routes().needs_reverse(node));
+        served.retain(|node, _| waiting.contains(node));
+        for node in waiting {
+            served.entry(node).or_insert_with(|| {
+                let tasks = [Lane::Control, Lane::Bulk]
+                    .map(|lane| connect_in_reverse(Arc::clone(&shared), Arc::clone(&handler), node, lane));
+                JoinSet::from_iter(tasks)
+            });
+        }
+    }
+}
+
+async fn connect_in_reverse(
+    shared: Arc<TransportShared>,
+    handler: Arc<dyn Handler>,
+    node: NodeId,
+    lane: Lane,
+) {
+    while let Ok(mut sources) = shared.peers.link(node, lane).map(|link| link.watch_source()) {
+        let source = sources.borrow_and_update().clone();
+        let connection = async {
+            let hello = Hello::new(lane, shared.context.node, node);
+            if let Source::Dial(hop) = &source
+                && let Ok(dialled) = dial(&shared.context, hop, FrameKind::ReverseHello, hello).await
+            {
+                let caller = Hello { node, cluster: dialled.peer_cluster, ..hello };
+                let inbound = InboundConnection::new(Arc::clone(&shared), caller, Arc::clone(&handler));
+                run(dialled.stream, dialled.reader, inbound).await;
+            }
+            sleep(PROBE_BACKOFF_MAX).await;
+        };
+        tokio::select! {
+            () = connection => {}
+            _ = sources.changed() => {}
+        }
+    }
+}
 
 pub(super) async fn accept_all(
     shared: Arc<TransportShared>,
@@ -33,7 +98,7 @@ pub(super) async fn accept_all(
                 // Accepting usually fails for lack of file descriptors. An immediate retry would only waste
                 // CPU time.
                 tracing::warn!(%error, "cannot accept a peer");
-                tokio::time::sleep(backoff).await;
+                sleep(backoff).await;
                 backoff = (backoff * 2).min(BACKOFF_MAX);
                 continue;
             }
@@ -57,11 +122,25 @@ async fn serve(
     let Some(mut stream) = secure(&shared, accepted).await else { return };
     let mut reader = FrameReader::default();
     let greeting = handshake(&shared, &mut stream, &mut reader);
-    let hello = match tokio::time::timeout(shared.context.tuning.hello, greeting).await {
-        Ok(Ok(hello)) => hello,
+    let (hello, purpose) = match timeout(shared.context.tuning.hello, greeting).await {
+        Ok(Ok(greeted)) => greeted,
         Ok(Err(reason)) => return tracing::info!(%reason, "refused a peer connection"),
         Err(_) => return tracing::info!("closed a peer connection: the handshake timed out"),
     };
+    match purpose {
+        Purpose::Calls => {}
+        Purpose::Reverse { announced } => {
+            if let Ok(link) = shared.peers.link(hello.node, hello.lane) {
+                link.offer(Dialled { stream, reader, announced, peer_cluster: hello.cluster });
+            }
+            return;
+        }
+        Purpose::Relay { onward, permit: _relaying } => {
+            drop(permit);
+            let ended = relay::splice(stream, onward).await;
+            return tracing::debug!(node = hello.node, ?ended, "a relayed connection has ended");
+        }
+    }
     let context = Arc::clone(&shared.context);
     let inbound = InboundConnection::new(shared, hello, handler);
     if hello.lane != Lane::Liveness {
@@ -108,7 +187,7 @@ async fn secure(shared: &TransportShared, accepted: PeerStream) -> Option<PeerSt
                 Ok::<_, CloseReason>(stream.write_all(&refusal.to_bytes()).await?)
             };
             // The peer is refused, whether or not it receives the reason.
-            let _ = tokio::time::timeout(within, send_refusal).await;
+            let _ = timeout(within, send_refusal).await;
         }
     }
     None
@@ -118,21 +197,53 @@ async fn handshake(
     shared: &TransportShared,
     stream: &mut PeerStream,
     reader: &mut FrameReader,
-) -> Result<Hello, CloseReason> {
+) -> Result<(Hello, Purpose), CloseReason> {
     stream.set_nodelay()?;
     let frame = reader.read(stream, HELLO_BYTES_MAX).await?;
-    if frame.kind != FrameKind::Hello {
+    if !matches!(frame.kind, FrameKind::Hello | FrameKind::ReverseHello | FrameKind::RelayHello) {
         return Err(CloseReason::Unexpected(frame.kind));
     }
-    let (node, cluster) = (shared.context.node, shared.context.cluster());
-    let checked = Hello::from_bytes(frame.body).and_then(|hello| hello.accept(node, cluster).map(|()| hello));
+    let welcome = Welcome { node: shared.context.node, cluster: shared.context.cluster() };
+    let checked = check_hello(shared, frame, welcome).await;
     let response = match &checked {
-        Ok(_) => PeerFrame::control(FrameKind::Welcome, Welcome { node, cluster }.to_bytes()),
+        Ok(_) => PeerFrame::control(FrameKind::Welcome, welcome.to_bytes()),
         Err(mismatch) => PeerFrame::control(FrameKind::Refuse, Bytes::from(mismatch.to_string())),
     };
     stream.write_all(&response.to_bytes()).await?;
     stream.flush().await?;
     Ok(checked?)
+}
+
+async fn check_hello(
+    shared: &TransportShared,
+    frame: PeerFrame,
+    welcome: Welcome,
+) -> Result<(Hello, Purpose), HandshakeError> {
+    let hello = Hello::from_bytes(frame.body)?;
+    hello.accept(welcome.node, welcome.cluster)?;
+    let is_member = shared.context.is_same_cluster(hello.cluster);
+    let purpose = match frame.kind {
+        FrameKind::Hello => Purpose::Calls,
+        _ if !is_member => {
+            return Err(HandshakeError::Cluster { theirs: hello.cluster, ours: welcome.cluster });
+        }
+        FrameKind::ReverseHello => Purpose::Reverse { announced: welcome.cluster },
+        _ => connect_onward(shared, frame.call)
+            .await
+            .map_err(|why| HandshakeError::Relay { to: frame.call, why })?,
+    };
+    Ok((hello, purpose))
+}
+
+/// Opens the second hop of a relayed connection. It is always direct, so no route has more than one relay.
+async fn connect_onward(shared: &TransportShared, to: NodeId) -> Result<Purpose, String> {
+    let addr = shared.peers.addr(to).ok_or("its address is not known")?;
+    let permit = Arc::clone(&shared.relay_permits).try_acquire_owned();
+    let permit =
+        permit.map_err(|_| format!("this node already relays {RELAYED_CONNECTIONS_MAX} connections"))?;
+    let onward = shared.context.net.connect(&addr).await.map_err(|error| error.to_string())?;
+    onward.set_nodelay().map_err(|error| error.to_string())?;
+    Ok(Purpose::Relay { onward, permit })
 }
 
 /// The accepting end of one connection. The transport lists it while it is open.
@@ -195,6 +306,10 @@ impl ConnectionEnd for InboundConnection {
             FrameKind::Call if self.lane != Lane::Liveness => {}
             FrameKind::Stalled => {
                 self.shared.record_stall(self.node);
+                return Ok(());
+            }
+            FrameKind::Ping => {
+                self.outbox.pong(self.shared.context.probes.receive_ping(self.node, frame)?);
                 return Ok(());
             }
             FrameKind::Cluster => return self.joined(&frame.body),

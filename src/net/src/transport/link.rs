@@ -8,7 +8,10 @@
 //! Calls wait while Dialling or Connected, and fail at once while Down. One lock protects both the queue and
 //! the pending calls, so it is always known whether a call's frame was handed to the socket, and `NotSent` is
 //! reported only if it was not.
+//!
+//! When the route to the peer changes, the link keeps its connection until one over the new route is established.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,12 +23,13 @@ use tokio::time::Instant;
 
 use super::connection::{CloseReason, drive};
 use super::context::{TransportContext, stopped};
-use super::dial::{Dialled, NoConnection, dial};
+use super::dial::{Dialled, FirstHop, NoConnection, dial};
 use super::failure_detector::FailureDetector;
 use super::frame::{FrameKind, PeerFrame};
-use super::handshake::{Hello, PROTOCOL_VERSION};
-use super::options::{BACKOFF_MAX, BACKOFF_MIN, FRAGMENT_TIMEOUT};
+use super::handshake::Hello;
+use super::options::{BACKOFF_MAX, BACKOFF_MIN, FRAGMENT_TIMEOUT, PROBE_BACKOFF_MAX};
 use super::pending_calls::{CallResult, Pending, result_of};
+use super::routes::Route;
 use super::send_queue::SendQueue;
 use super::stats::PeerStats;
 use super::{CallError, Lane, Service};
@@ -38,16 +42,37 @@ pub(super) enum CallOrder {
     Unordered,
 }
 
+/// Where a link gets its connections.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Source {
+    Dial(FirstHop),
+    /// The peer opens them ([`Link::offer`]).
+    Reverse,
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Dial(FirstHop { addr, relay: None }) => f.write_str(addr),
+            Self::Dial(FirstHop { relay: Some(relay), .. }) => write!(f, "relayed by node {relay}"),
+            Self::Reverse => f.write_str("opened by the peer"),
+        }
+    }
+}
+
 /// The outbound connection to one peer for one lane (traffic class).
 #[derive(Debug)]
 pub(super) struct Link {
     context: Arc<TransportContext>,
     detector: Arc<FailureDetector>,
     node: NodeId,
-    addr: String,
     lane: Lane,
+    source: watch::Sender<Source>,
+    /// The link that carries the probes to the same peer, unless this is that link.
+    probe_link: Option<Arc<Link>>,
     state: Mutex<LinkState>,
     wake: Notify,
+    offered: Notify,
     stop: watch::Sender<bool>,
 }
 
@@ -58,6 +83,7 @@ impl Link {
         node: NodeId,
         addr: &str,
         lane: Lane,
+        probe_link: Option<Arc<Self>>,
     ) -> Self {
         let state = LinkState {
             phase: LinkPhase::Idle,
@@ -66,9 +92,55 @@ impl Link {
             last_call: 0,
             last_used: Instant::now(),
             announced: 0,
+            offer: None,
+            must_redial: false,
         };
-        let (wake, stop) = (Notify::new(), watch::Sender::new(false));
-        Self { context, detector, node, addr: addr.to_owned(), lane, state: Mutex::new(state), wake, stop }
+        Self {
+            context,
+            detector,
+            node,
+            lane,
+            source: watch::Sender::new(Source::Dial(FirstHop::direct(addr))),
+            probe_link,
+            state: Mutex::new(state),
+            wake: Notify::new(),
+            offered: Notify::new(),
+            stop: watch::Sender::new(false),
+        }
+    }
+
+    /// Sets where the connections come from.
+    pub(super) fn set_source(&self, source: &Source) {
+        if *self.source.borrow() != *source {
+            self.source.send_replace(source.clone());
+        }
+    }
+
+    pub(super) fn watch_source(&self) -> watch::Receiver<Source> {
+        self.source.subscribe()
+    }
+
+    /// Passes a connection that the peer has opened in reverse to this link, which closes it if it needs none.
+    pub(super) fn offer(self: &Arc<Self>, connection: Dialled) {
+        if *self.source.borrow() == Source::Reverse {
+            self.state.lock().offer = Some(connection);
+            self.offered.notify_one();
+            self.connect();
+        }
+    }
+
+    /// Queues a ping on an open connection, unless the queue is full.
+    pub(super) fn send_ping(&self, ping: &PeerFrame) {
+        let mut state = self.state.lock();
+        if state.phase == LinkPhase::Connected && state.queue.push(ping.clone()).is_ok() {
+            self.wake.notify_one();
+        }
+    }
+
+    /// Closes the open connection, if there is one, and connects again.
+    fn redial(&self) {
+        self.state.lock().must_redial = true;
+        self.wake.notify_one();
     }
 
     /// Queues a call, and starts to connect if the link is idle.
@@ -203,40 +275,96 @@ impl Link {
 
     /// Connects, uses the connection and connects again, until this peer was not called for a long time.
     async fn keep_connected(&self) {
-        let (node, version) = (self.context.node, PROTOCOL_VERSION);
-        let hello = Hello { lane: self.lane, node, cluster: 0, expected: self.node, version };
+        let backoff_max = if self.lane == Lane::Liveness { PROBE_BACKOFF_MAX } else { BACKOFF_MAX };
+        let mut sources = self.source.subscribe();
         let mut backoff = BACKOFF_MIN;
         loop {
-            match dial(&self.context, &self.addr, hello).await {
-                Ok(dialled) => backoff = self.serve(dialled, backoff).await,
+            let source = sources.borrow_and_update().clone();
+            let opened = tokio::select! {
+                opened = self.open(&source) => opened,
+                _ = sources.changed() => continue,
+            };
+            match opened {
+                Ok(dialled) => {
+                    let since = Instant::now();
+                    let mut next = Some((dialled, source));
+                    while let Some((dialled, source)) = next {
+                        next = self.serve(dialled, &source).await;
+                    }
+                    // After a long connection, connect again at once: whether the address still accepts
+                    // connections shows if the peer is gone.
+                    if since.elapsed() > BACKOFF_MAX {
+                        backoff = Duration::ZERO;
+                    }
+                }
                 Err(error) => self.dial_failed(error),
             }
-            tokio::time::sleep(backoff).await;
-            backoff = (backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
+            // The backoff applies to the route that has failed, so a new route ends it.
+            let _ = tokio::time::timeout(backoff, sources.changed()).await;
+            backoff = (backoff * 2).clamp(BACKOFF_MIN, backoff_max);
             if self.idle_if_unused() {
                 return;
             }
         }
     }
 
-    /// Uses one connection until it ends. Returns the pause before the next attempt to connect.
-    async fn serve(&self, mut dialled: Dialled, backoff: Duration) -> Duration {
-        if !self.connected(dialled.announced) {
-            return backoff;
+    async fn open(&self, source: &Source) -> Result<Dialled, NoConnection> {
+        let Source::Dial(hop) = source else {
+            let offer = tokio::time::timeout(self.context.tuning.dial, self.next_offer()).await;
+            let reason = || format!("node {} accepts no connections, and has not opened one", self.node);
+            return offer.map_err(|_| CallError::NotSent(reason()).into());
+        };
+        dial(&self.context, hop, FrameKind::Hello, Hello::new(self.lane, self.context.node, self.node)).await
+    }
+
+    async fn next_offer(&self) -> Dialled {
+        loop {
+            if let Some(offer) = self.state.lock().offer.take() {
+                return offer;
+            }
+            self.offered.notified().await;
         }
-        tracing::info!(node = self.node, addr = self.addr, lane = ?self.lane, "connected to peer");
-        let since = Instant::now();
-        let ended = drive(&mut dialled.stream, &mut dialled.reader, self, &self.context).await;
-        tracing::warn!(node = self.node, addr = self.addr, lane = ?self.lane, %ended, "lost connection to peer");
+    }
+
+    /// Waits until the route has changed from `current` and a connection over the new one is established. In reverse,
+    /// a new connection from the peer always replaces the old one.
+    async fn replacement(&self, current: &Source) -> (Dialled, Source) {
+        let mut sources = self.source.subscribe();
+        loop {
+            let source = sources.borrow_and_update().clone();
+            let is_needed = source != *current || source == Source::Reverse;
+            tokio::select! {
+                opened = self.open(&source), if is_needed => match opened {
+                    Ok(dialled) => return (dialled, source),
+                    Err(_) => tokio::time::sleep(PROBE_BACKOFF_MAX).await,
+                },
+                _ = sources.changed() => {}
+            }
+        }
+    }
+
+    /// Uses one connection until it ends. Returns its replacement, if that is why it ended.
+    async fn serve(&self, mut dialled: Dialled, source: &Source) -> Option<(Dialled, Source)> {
+        if !self.connected(dialled.announced) {
+            return None;
+        }
+        tracing::info!(node = self.node, %source, lane = ?self.lane, "connected to peer");
+        let (ended, replacement) = tokio::select! {
+            biased;
+            ended = drive(&mut dialled.stream, &mut dialled.reader, self, &self.context) => (ended, None),
+            replacement = Box::pin(self.replacement(source)) => (CloseReason::Rerouted, Some(replacement)),
+        };
+        tracing::warn!(node = self.node, %source, lane = ?self.lane, %ended, "lost connection to peer");
+        if self.lane == Lane::Liveness {
+            self.context.probes.routes().record_disconnect(self.node);
+        }
         let reason = format!("connection to node {}: {ended}", self.node);
         let unsent = match ended {
             CloseReason::Mismatch(mismatch) => CallError::Refused(mismatch.to_string()),
             _ => CallError::NotSent(reason.clone()),
         };
         self.fail_calls(LinkPhase::Down(unsent.clone()), &reason, &unsent);
-        // After a long connection, connect again at once: whether the address still accepts connections shows
-        // if the peer is gone.
-        if since.elapsed() > BACKOFF_MAX { Duration::ZERO } else { backoff }
+        replacement
     }
 
     fn connected(&self, announced: u128) -> bool {
@@ -246,13 +374,21 @@ impl Link {
         }
         state.phase = LinkPhase::Connected;
         state.announced = announced;
+        state.must_redial = false;
         self.announce(&mut state);
         true
     }
 
     fn dial_failed(&self, NoConnection { error, connection_refused }: NoConnection) {
-        if connection_refused {
-            self.detector.refused(&self.context);
+        // While another route works, a refusal comes from a firewall and says nothing about the peer.
+        if self.context.probes.routes().link(self.node).route == Route::Direct {
+            if connection_refused {
+                self.detector.refused(&self.context);
+            }
+            // A firewall may drop only new connections. Probes on an old one would hide that.
+            if let Some(probe_link) = &self.probe_link {
+                probe_link.redial();
+            }
         }
         if self.state.lock().phase == LinkPhase::Dialling {
             tracing::warn!(node = self.node, lane = ?self.lane, %error, "cannot reach peer");
@@ -289,7 +425,10 @@ impl super::connection::ConnectionEnd for Link {
     }
 
     fn take(&self, batch: &mut Vec<PeerFrame>) -> Result<(), CloseReason> {
-        let LinkState { queue, pending, .. } = &mut *self.state.lock();
+        let LinkState { queue, pending, must_redial, .. } = &mut *self.state.lock();
+        if *must_redial {
+            return Err(CloseReason::ClosedHere);
+        }
         queue.take(batch, |frame| frame.kind != FrameKind::Call || pending.mark_sent(frame.call));
         if let Some(fragment) = batch.last().filter(|frame| frame.kind == FrameKind::Fragment) {
             pending.record_fragment(fragment.call);
@@ -313,6 +452,9 @@ impl super::connection::ConnectionEnd for Link {
     }
 
     fn receive(&self, frame: PeerFrame) -> Result<(), CloseReason> {
+        if frame.kind == FrameKind::Pong {
+            return Ok(self.context.probes.receive_pong(self.node, self.lane, frame)?);
+        }
         if !matches!(frame.kind, FrameKind::Response | FrameKind::Dropped) {
             return Err(CloseReason::Unexpected(frame.kind));
         }
@@ -344,6 +486,9 @@ struct LinkState {
     last_used: Instant,
     /// The cluster id that this node announced to the peer on the present connection.
     announced: u128,
+    /// The latest connection that the peer has opened in reverse, until the link uses it.
+    offer: Option<Dialled>,
+    must_redial: bool,
 }
 
 /// A queued call. Dropping it cancels the call: if its frame is still queued, it is not sent.

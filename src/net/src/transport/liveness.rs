@@ -3,7 +3,7 @@
 //!
 //! The thread drives both ends of [`Lane::Liveness`], so an established connection needs the event loop of
 //! neither node. It sends stall notices only during a stall, and for at most [`STALL_MAX`]. A dead or paused
-//! process sends none. In a simulation, the thread is a task of the node's only runtime.
+//! process sends none. The thread also probes the links, so that a stall does not look like a slow network. In a simulation, the thread is a task of the node's only runtime.
 
 use std::future::pending;
 use std::io;
@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Lane;
 use super::context::{LastContact, TransportContext};
-use super::options::{SUSPECT_HEARTBEATS, stall_threshold};
+use super::options::{PROBE_INTERVAL, SUSPECT_HEARTBEATS, stall_threshold};
 use super::shared_state::TransportShared;
 use crate::limits::STALL_MAX;
 
@@ -62,7 +62,18 @@ pub(super) async fn start(shared: &Arc<TransportShared>) -> io::Result<()> {
     let workers = Workers { metrics: Handle::current().metrics(), last_sample: Vec::new() };
     let task = context.task_monitor.essential("liveness", report_stalls(Arc::clone(shared), workers));
     context.spawn_for(Lane::Liveness, task);
+    context.spawn_for(
+        Lane::Liveness,
+        context.task_monitor.essential("link probes", probe_links(Arc::clone(shared))),
+    );
     Ok(())
+}
+
+async fn probe_links(shared: Arc<TransportShared>) {
+    loop {
+        sleep(PROBE_INTERVAL).await;
+        shared.peers.probe(&shared.context);
+    }
 }
 
 /// Starts a thread with a runtime of its own. It ends when the transport stops or its runtime is dropped.

@@ -4,12 +4,15 @@
 //! by call id and coalesced into few writes. If a call never left this node, the caller gets
 //! [`CallError::NotSent`]; only then is it safe to retry elsewhere.
 //!
+//! If the direct link to a peer is broken or slow, the connections take another [`Route`]. Callers notice that only as
+//! a broken connection.
+//!
 //! Guarantees:
 //! - Calls to one node and lane are handled in the order in which they were made. A broken connection ends
 //!   that order, and changes the sender's connection number.
 //! - Large responses and large [unordered calls](Transport::call_unordered) are sent in fragments, so they delay
 //!   other messages by at most one fragment and the contents of the socket buffers.
-//! - Every call ends within its timeout, or at most a second after its last fragment.
+//! - Every call ends within its timeout plus the measured round trip, or at most a second after its last fragment.
 //! - Lanes and peers do not block one another.
 //! - Every queue is bounded.
 //! - Nodes of different clusters never exchange a call once both know their cluster.
@@ -31,7 +34,10 @@ mod network_backend;
 mod options;
 mod peers;
 mod pending_calls;
+mod probes;
+mod relay;
 mod responder;
+mod routes;
 mod send_queue;
 mod shared_state;
 #[cfg(feature = "simulation")]
@@ -51,16 +57,17 @@ use tokio::sync::watch;
 
 pub use self::failure_detector_state::{Evidence, Health, PeerState};
 use self::frame::HEADER_BYTES;
-use self::handshake::{Hello, PROTOCOL_VERSION};
+use self::handshake::Hello;
 use self::link::CallOrder;
 pub use self::network_backend::Net;
 use self::options::Tuning;
 pub use self::responder::Responder;
+pub use self::routes::{Connectivity, LinkReport, PeerLink, Route};
 use self::shared_state::TransportShared;
 #[cfg(feature = "simulation")]
 pub use self::simulated_net::{SimulatedListener, SimulatedNet, SimulatedStream};
 pub use self::stats::{EventLoopLag, PeerStats, TransportStats};
-use crate::limits::FRAME_BYTES_MAX;
+use crate::limits::{FRAME_BYTES_MAX, ROUND_TRIP_ADAPTED_MS_MAX};
 
 /// The connection of a pair of nodes that a message takes. There are several, so that heartbeats never wait
 /// for snapshots, and stall notices never wait for the event loop.
@@ -70,7 +77,7 @@ pub enum Lane {
     Control,
     /// Snapshot chunks.
     Bulk,
-    /// Stall notices, which the liveness thread sends and receives. This lane carries no calls.
+    /// Stall notices and probes, which the liveness thread sends and receives. This lane carries no calls.
     Liveness,
 }
 
@@ -146,14 +153,16 @@ impl Transport {
         let shared = &self.shared;
         let Some(listener) = shared.listener.lock().take() else { return };
         *shared.handler.lock() = Some(Arc::clone(&handler));
+        let in_reverse = inbound::serve_in_reverse(shared.clone(), Arc::clone(&handler));
+        shared.context.spawn_essential("reverse connections", in_reverse);
         shared
             .context
             .spawn_essential("peer listener", inbound::accept_all(shared.clone(), listener, handler));
         shared.context.spawn_essential("heartbeats", failure_detector::run_heartbeats(shared.clone()));
     }
 
-    /// Starts the liveness thread, which notifies the peers while this node's event loop is stalled. Call it
-    /// once, before [`Self::serve`].
+    /// Starts the liveness thread, which probes the links and notifies the peers while this node's event loop is
+    /// stalled. Without it, all routes stay direct. Call it once, before [`Self::serve`].
     pub async fn start_liveness(&self) -> std::io::Result<()> {
         liveness::start(&self.shared).await
     }
@@ -195,12 +204,12 @@ impl Transport {
     /// Forgets a node and closes its connections in both directions. The node may still connect to this one
     /// again.
     pub fn remove_peer(&self, node: NodeId) {
-        self.shared.peers.remove(node);
+        self.shared.peers.remove(&self.shared.context, node);
         let inbound = self.shared.inbound.lock();
         inbound.values().filter(|peer| peer.node == node).for_each(|peer| peer.outbox.close());
     }
 
-    /// Calls a node and waits up to `timeout` for its response. The frame is queued before this future first
+    /// Calls a node and waits for its response, for up to `timeout` plus the measured round trip. The frame is queued before this future first
     /// yields, so calls to one node and lane arrive in the order in which their futures were first polled.
     ///
     /// The first call to a peer waits for the connection. While a peer cannot be reached, calls fail at once.
@@ -242,12 +251,40 @@ impl Transport {
             return self.shared.call_self(service, body, timeout).await;
         }
         let waiting = self.shared.peers.link(node, lane)?.call(service, body, order)?;
-        waiting.wait(timeout).await
+        waiting.wait(timeout + self.round_trip(node)).await
     }
 
     /// Returns whether there is a connection to a node on which calls can be made.
     pub fn reaches(&self, node: NodeId) -> bool {
         self.shared.peers.link(node, Lane::Control).is_ok_and(|link| link.is_connected())
+    }
+
+    /// Returns this node's view of its links to the peers.
+    pub fn links(&self) -> LinkReport {
+        self.shared.context.probes.routes().own_report()
+    }
+
+    /// Returns the direct links between all nodes, as far as this node knows them.
+    pub fn connectivity(&self) -> Connectivity {
+        self.shared.context.probes.routes().connectivity()
+    }
+
+    /// Returns for how long no route to a peer has worked. Messages from that peer may still arrive.
+    pub fn unreachable_for(&self, node: NodeId) -> Duration {
+        self.shared.context.probes.routes().unreachable_for(node)
+    }
+
+    /// Returns the measured round trip to a node, for use in timeouts. It is zero if no route works, and at most
+    /// [`ROUND_TRIP_ADAPTED_MS_MAX`]. Leases and the vote hold-off must never depend on it.
+    pub fn round_trip(&self, node: NodeId) -> Duration {
+        let measured_ms = self.shared.context.probes.routes().link(node).round_trip_ms;
+        Duration::from_millis(measured_ms.unwrap_or(0).min(ROUND_TRIP_ADAPTED_MS_MAX).into())
+    }
+
+    /// Returns the longest [`Self::round_trip`] to any peer.
+    pub fn longest_round_trip(&self) -> Duration {
+        let measured_ms = self.shared.context.probes.longest_round_trip_ms();
+        Duration::from_millis(measured_ms.min(ROUND_TRIP_ADAPTED_MS_MAX).into())
     }
 
     /// Calls the node that listens at `addr`, over a separate connection. This is for seeds, whose ids are
@@ -261,8 +298,7 @@ impl Transport {
     ) -> Result<Bytes, CallError> {
         check_size(&body)?;
         let context = &self.shared.context;
-        let (node, version) = (context.node, PROTOCOL_VERSION);
-        let hello = Hello { lane: Lane::Control, node, cluster: 0, expected: 0, version };
+        let hello = Hello::new(Lane::Control, context.node, 0);
         dial::call_once(context, addr, hello, (service, body), timeout).await
     }
 

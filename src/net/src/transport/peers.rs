@@ -7,9 +7,11 @@ use parking_lot::RwLock;
 use quorate_base::NodeId;
 
 use super::context::TransportContext;
+use super::dial::FirstHop;
 use super::failure_detector::FailureDetector;
 use super::failure_detector_state::Health;
-use super::link::Link;
+use super::link::{Link, Source};
+use super::routes::Route;
 use super::stats::PeerStats;
 use super::{CallError, Lane};
 
@@ -29,12 +31,15 @@ impl Peer {
         node: NodeId,
         addr: &str,
     ) -> Self {
-        let link = |lane| Arc::new(Link::new(Arc::clone(context), Arc::clone(&detector), node, addr, lane));
+        let link = |lane, probe_link| {
+            Arc::new(Link::new(Arc::clone(context), Arc::clone(&detector), node, addr, lane, probe_link))
+        };
+        let liveness = link(Lane::Liveness, None);
         Self {
             addr: addr.to_owned(),
-            control: link(Lane::Control),
-            bulk: link(Lane::Bulk),
-            liveness: link(Lane::Liveness),
+            control: link(Lane::Control, Some(Arc::clone(&liveness))),
+            bulk: link(Lane::Bulk, Some(Arc::clone(&liveness))),
+            liveness,
             detector,
         }
     }
@@ -59,6 +64,7 @@ impl Peers {
         if context.is_stopped() || old.is_some_and(|peer| peer.addr == addr) {
             return;
         }
+        context.probes.routes().add(node);
         let detector =
             old.map_or_else(|| Arc::new(FailureDetector::new()), |peer| Arc::clone(&peer.detector));
         if let Some(old) = peers.insert(node, Peer::new(context, detector, node, addr)) {
@@ -66,7 +72,8 @@ impl Peers {
         }
     }
 
-    pub(super) fn remove(&self, node: NodeId) {
+    pub(super) fn remove(&self, context: &TransportContext, node: NodeId) {
+        context.probes.routes().remove(node);
         if let Some(peer) = self.0.write().remove(&node) {
             peer.close("the peer was removed");
         }
@@ -102,10 +109,42 @@ impl Peers {
         for peer in self.0.read().values() {
             let dial = peer.detector.tick(context);
             peer.control.send_heartbeat(dial);
-            if context.liveness_runtime.get().is_some() && peer.control.is_connected() {
+            if context.liveness_runtime.get().is_some() && (dial || peer.control.is_connected()) {
                 peer.liveness.connect();
             }
         }
+    }
+
+    /// Ends one probe interval: applies the chosen routes, and pings every peer.
+    pub(super) fn probe(&self, context: &TransportContext) {
+        let ping = context.probes.tick();
+        let peers = self.0.read();
+        for (&node, peer) in peers.iter() {
+            let route = context.probes.routes().link(node).route;
+            let source = match route {
+                Route::Direct => Source::Dial(FirstHop::direct(&peer.addr)),
+                Route::Relay(via) => {
+                    let Some(relay) = peers.get(&via) else { continue };
+                    Source::Dial(FirstHop { addr: relay.addr.clone(), relay: Some(via) })
+                }
+                Route::Reverse => Source::Reverse,
+            };
+            peer.control.set_source(&source);
+            peer.bulk.set_source(&source);
+            peer.liveness.send_ping(&ping);
+            if route != Route::Direct {
+                peer.control.connect();
+                peer.control.send_ping(&ping);
+            }
+        }
+    }
+
+    pub(super) fn addr(&self, node: NodeId) -> Option<String> {
+        self.0.read().get(&node).map(|peer| peer.addr.clone())
+    }
+
+    pub(super) fn ids(&self) -> Vec<NodeId> {
+        self.0.read().keys().copied().collect()
     }
 
     pub(super) fn send_stall_notices(&self) {

@@ -115,6 +115,12 @@ impl Outbox {
         self.wake.notify_one();
     }
 
+    /// Queues a pong, unless the queue is full.
+    pub(super) fn pong(&self, pong: PeerFrame) {
+        let _ = self.state.lock().queue.push(pong);
+        self.wake.notify_one();
+    }
+
     pub(super) fn heartbeat(&self) {
         self.state.lock().queue.heartbeat(&self.wake);
     }

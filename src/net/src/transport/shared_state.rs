@@ -10,11 +10,11 @@ use std::{fmt, io};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_base::NodeId;
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 
 use super::context::TransportContext;
 use super::network_backend::Listener;
-use super::options::Tuning;
+use super::options::{RELAYED_CONNECTIONS_MAX, Tuning};
 use super::peers::Peers;
 use super::responder::{Outbox, Responder};
 use super::{CallError, CallOrigin, Handler, Lane, Service, TransportConfig};
@@ -27,6 +27,7 @@ pub(super) struct TransportShared {
     /// The accepted connections by number.
     pub(super) inbound: Mutex<BTreeMap<u64, AcceptedPeer>>,
     pub(super) last_connection: AtomicU64,
+    pub(super) relay_permits: Arc<Semaphore>,
     pub(super) listener: Mutex<Option<Listener>>,
     pub(super) handler: Mutex<Option<Arc<dyn Handler>>>,
 }
@@ -51,6 +52,7 @@ impl TransportShared {
             peers: Peers::default(),
             inbound: Mutex::default(),
             last_connection: AtomicU64::new(0),
+            relay_permits: Arc::new(Semaphore::new(RELAYED_CONNECTIONS_MAX)),
             listener: Mutex::new(Some(listener)),
             handler: Mutex::new(None),
         })

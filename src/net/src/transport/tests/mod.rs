@@ -4,6 +4,7 @@ mod calls;
 mod failures;
 mod handshake;
 mod harness;
+mod routes;
 #[cfg(feature = "simulation")]
 mod simulated;
 mod tls;

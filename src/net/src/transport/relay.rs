@@ -1,0 +1,38 @@
+//! The relay: copies bytes between two peers whose direct link is broken or slow.
+//!
+//! The two ends perform their usual handshake through it, and the relay never reads a frame. So the order of calls,
+//! the meaning of `NotSent` and the sender of each response are as on a direct connection, and the relay cannot confirm
+//! anything on behalf of either end. With TLS, each of the two hops is encrypted separately.
+
+use std::io;
+
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, split};
+use tokio::time::timeout;
+
+use super::network_backend::PeerStream;
+use super::options::{READ_BUFFER_BYTES, RELAY_IDLE_TIMEOUT};
+
+/// Copies both directions until one of them ends.
+pub(super) async fn splice(one: PeerStream, other: PeerStream) -> io::Result<()> {
+    let (from_one, to_one) = split(one);
+    let (from_other, to_other) = split(other);
+    tokio::select! {
+        ended = copy(from_one, to_other) => ended,
+        ended = copy(from_other, to_one) => ended,
+    }
+}
+
+async fn copy(mut input: impl AsyncRead + Unpin, mut output: impl AsyncWrite + Unpin) -> io::Result<()> {
+    let mut buffer = vec![0; READ_BUFFER_BYTES];
+    loop {
+        let forward = async {
+            let bytes = input.read(&mut buffer).await?;
+            output.write_all(&buffer[..bytes]).await?;
+            output.flush().await?;
+            io::Result::Ok(bytes)
+        };
+        if timeout(RELAY_IDLE_TIMEOUT, forward).await?? == 0 {
+            return Ok(());
+        }
+    }
+}

@@ -1,0 +1,376 @@
+//! The route table: decides how this node connects to each peer (`docs/decisions/partial-failures.md`). Pure: probe
+//! results and the passing of time are arguments.
+//!
+//! Each node probes its direct link to every peer, and the probes carry the sender's view of its own links. From these
+//! reports a node knows which peers can relay for it, as in the overlay of Alfatafta et al., "Toward a Generic Fault
+//! Tolerance Technique for Partial Network Partitioning" (OSDI 2020). Time is counted in probe intervals, so a process
+//! pause of any length counts as one. Routes affect only availability.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use quorate_base::{NodeId, mutant};
+use serde::{Deserialize, Serialize};
+
+use super::options::{
+    PROBE_INTERVAL, PROBES_MISSED_MAX, REPORT_AGE_MAX, REROUTE_AFTER, RETURN_TO_DIRECT_AFTER,
+    ROUND_TRIP_SAMPLES,
+};
+use crate::limits::ROUND_TRIP_SLOW_MS;
+
+/// How the connections to a peer are opened.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Route {
+    /// This node connects to the peer's address.
+    #[default]
+    Direct,
+    /// This node connects to another node, which copies the bytes to and from the peer.
+    Relay(NodeId),
+    /// The peer connects to this node on its behalf, because new connections to the peer fail.
+    Reverse,
+}
+
+/// One node's view of its link to a peer.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PeerLink {
+    /// The route in use.
+    pub route: Route,
+    /// The round trip of a direct connection, in ms. `None` if its probes get no response.
+    pub direct_ms: Option<u32>,
+    /// The round trip over `route`, in ms. `None` if no route works.
+    pub round_trip_ms: Option<u32>,
+}
+
+/// One node's view of all its links, by peer.
+pub type LinkReport = BTreeMap<NodeId, PeerLink>;
+
+/// The routes to all peers, and the measurements from which they are chosen.
+#[derive(Debug)]
+pub(super) struct RouteTable {
+    node: NodeId,
+    peers: BTreeMap<NodeId, PeerPath>,
+}
+
+#[derive(Debug, Default)]
+struct PeerPath {
+    link: PeerLink,
+    /// The latest round trips of the direct link, in ms, oldest first.
+    samples: VecDeque<u32>,
+    /// The intervals since a direct probe got a response.
+    silent_for: u32,
+    report: Option<LinkReport>,
+    /// The intervals since `report` arrived.
+    report_age: u32,
+    /// The consecutive intervals in which another route was preferable.
+    outdone_for: u32,
+    /// The consecutive intervals in which no route worked.
+    unreachable_for: u32,
+}
+
+impl RouteTable {
+    pub(super) fn new(node: NodeId) -> Self {
+        Self { node, peers: BTreeMap::new() }
+    }
+
+    pub(super) fn add(&mut self, peer: NodeId) {
+        self.peers.entry(peer).or_default();
+    }
+
+    pub(super) fn remove(&mut self, peer: NodeId) {
+        self.peers.remove(&peer);
+    }
+
+    /// Records the response to a probe of the direct link.
+    pub(super) fn record_round_trip(&mut self, peer: NodeId, round_trip: Duration) {
+        let Some(path) = self.peers.get_mut(&peer) else { return };
+        if path.samples.len() == ROUND_TRIP_SAMPLES {
+            path.samples.pop_front();
+        }
+        path.samples.push_back(u32::try_from(round_trip.as_millis()).unwrap_or(u32::MAX));
+        path.silent_for = 0;
+    }
+
+    /// Records that the connection which carries the direct probes has ended.
+    pub(super) fn record_disconnect(&mut self, peer: NodeId) {
+        if let Some(path) = self.peers.get_mut(&peer) {
+            path.samples.clear();
+        }
+    }
+
+    pub(super) fn record_report(&mut self, peer: NodeId, report: LinkReport) {
+        if let Some(path) = self.peers.get_mut(&peer) {
+            path.report = Some(report);
+            path.report_age = 0;
+        }
+    }
+
+    /// Ends one probe interval, and chooses the routes for the next.
+    pub(super) fn tick(&mut self) {
+        for path in self.peers.values_mut() {
+            path.link.direct_ms = median(&path.samples).filter(|_| path.silent_for < PROBES_MISSED_MAX);
+            path.silent_for = path.silent_for.saturating_add(1);
+            path.report_age = path.report_age.saturating_add(1);
+            if path.report_age > REPORT_AGE_MAX {
+                path.report = None;
+            }
+        }
+        for peer in self.peers.keys().copied().collect::<Vec<_>>() {
+            self.choose_route(peer);
+        }
+    }
+
+    fn choose_route(&mut self, peer: NodeId) {
+        let current = self.link(peer).route;
+        let (preferred, current_ms) = (self.preferred_route(peer), self.round_trip_over(current, peer));
+        let patience = match (current, preferred) {
+            // Without the delay, a peer that has just failed would still look reachable in the reports of the others.
+            (Route::Direct, _) => Some(REROUTE_AFTER),
+            _ if current_ms.is_none() => Some(0),
+            // A change of route fails the calls in flight, so it must not follow every recovery of a flapping link.
+            (_, Route::Direct) => Some(RETURN_TO_DIRECT_AFTER),
+            _ => {
+                let preferred_ms = self.round_trip_over(preferred, peer);
+                preferred_ms.is_some_and(|ms| is_far_slower(current_ms, ms)).then_some(REROUTE_AFTER)
+            }
+        };
+        let patience = patience.filter(|_| preferred != current);
+        let outdone_for = if patience.is_some() { self.peers[&peer].outdone_for + 1 } else { 0 };
+        let route =
+            if patience.is_some_and(|patience| outdone_for >= patience) { preferred } else { current };
+        let round_trip_ms = self.round_trip_over(route, peer);
+        let Some(path) = self.peers.get_mut(&peer) else { return };
+        path.outdone_for = if route == current { outdone_for } else { 0 };
+        path.unreachable_for =
+            if round_trip_ms.is_none() { path.unreachable_for.saturating_add(1) } else { 0 };
+        path.link = PeerLink { route, round_trip_ms, ..path.link };
+    }
+
+    /// Returns the direct route, unless another one works and is far faster.
+    fn preferred_route(&self, peer: NodeId) -> Route {
+        if mutant!(NeverReroute) {
+            return Route::Direct;
+        }
+        let is_relayed = self.reported(peer, self.node).is_some_and(|link| link.route != Route::Direct);
+        let rank = |route: Route| {
+            // If both ends can use a relay, each does. Otherwise each could wait for the other to connect.
+            let is_last_resort = route == Route::Reverse && is_relayed;
+            Some((is_last_resort, self.round_trip_over(route, peer)?, route))
+        };
+        let relays = self.peers.keys().filter(|&&via| via != peer).map(|&via| Route::Relay(via));
+        let alternatives = [Route::Reverse].into_iter().chain(relays).filter_map(rank);
+        match alternatives.min_by_key(|&(is_last_resort, ms, _)| (is_last_resort, ms)) {
+            Some((_, ms, route)) if is_far_slower(self.link(peer).direct_ms, ms) => route,
+            _ => Route::Direct,
+        }
+    }
+
+    /// Returns the round trip to `peer` over a route, in ms, or `None` if that route does not work.
+    fn round_trip_over(&self, route: Route, peer: NodeId) -> Option<u32> {
+        match route {
+            Route::Direct => self.link(peer).direct_ms,
+            Route::Relay(via) => {
+                Some(self.link(via).direct_ms?.saturating_add(self.reported(via, peer)?.direct_ms?))
+            }
+            Route::Reverse => {
+                self.reported(peer, self.node).filter(|link| link.route != Route::Reverse)?.round_trip_ms
+            }
+        }
+    }
+
+    fn reported(&self, from: NodeId, to: NodeId) -> Option<PeerLink> {
+        self.peers.get(&from)?.report.as_ref()?.get(&to).copied()
+    }
+
+    pub(super) fn link(&self, peer: NodeId) -> PeerLink {
+        self.peers.get(&peer).map(|path| path.link).unwrap_or_default()
+    }
+
+    /// Returns whether a peer waits for this node to connect on its behalf.
+    pub(super) fn needs_reverse(&self, peer: NodeId) -> bool {
+        self.reported(peer, self.node).is_some_and(|link| link.route == Route::Reverse)
+    }
+
+    pub(super) fn unreachable_for(&self, peer: NodeId) -> Duration {
+        PROBE_INTERVAL * self.peers.get(&peer).map_or(0, |path| path.unreachable_for)
+    }
+
+    pub(super) fn longest_round_trip_ms(&self) -> u32 {
+        self.peers.values().filter_map(|path| path.link.round_trip_ms).max().unwrap_or(0)
+    }
+
+    pub(super) fn own_report(&self) -> LinkReport {
+        self.peers.iter().map(|(&peer, path)| (peer, path.link)).collect()
+    }
+
+    pub(super) fn connectivity(&self) -> Connectivity {
+        let reports = self.peers.iter().filter_map(|(&peer, path)| Some((peer, path.report.clone()?)));
+        Connectivity(reports.chain([(self.node, self.own_report())]).collect())
+    }
+}
+
+fn median(samples: &VecDeque<u32>) -> Option<u32> {
+    let mut sorted: Vec<u32> = samples.iter().copied().collect();
+    sorted.sort_unstable();
+    sorted.get(sorted.len().saturating_sub(1) / 2).copied()
+}
+
+/// Returns whether a round trip is so much longer than `other_ms` that a change is worth its disruption. `None` is
+/// infinitely long. The margins keep jitter from moving routes and leaderships back and forth.
+fn is_far_slower(round_trip_ms: Option<u32>, other_ms: u32) -> bool {
+    round_trip_ms.is_none_or(|ms| ms > ROUND_TRIP_SLOW_MS && ms > other_ms.saturating_add(other_ms / 2))
+}
+
+/// The direct links between nodes, according to the recent reports of this node and its peers.
+#[derive(Debug, Clone, Default)]
+pub struct Connectivity(BTreeMap<NodeId, LinkReport>);
+
+impl Connectivity {
+    /// Returns the round trip in which `node` reaches a majority of `voters` without a relay, in ms. Returns `None` if
+    /// it reaches no majority that way, or has sent no recent report.
+    pub fn quorum_round_trip_ms(&self, node: NodeId, voters: &BTreeSet<NodeId>) -> Option<u32> {
+        self.0.get(&node)?;
+        let mut round_trips: Vec<u32> =
+            voters.iter().filter_map(|&voter| self.between(node, voter)).collect();
+        round_trips.sort_unstable();
+        round_trips.get(voters.len() / 2).copied()
+    }
+
+    /// Returns the voters that reach a majority far faster than `node` does, or at all if it does not.
+    pub fn far_faster_than(&self, node: NodeId, voters: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+        let own_ms = self.quorum_round_trip_ms(node, voters);
+        let is_faster = |voter: &NodeId| {
+            self.quorum_round_trip_ms(*voter, voters).is_some_and(|ms| is_far_slower(own_ms, ms))
+        };
+        voters.iter().copied().filter(is_faster).collect()
+    }
+
+    /// Returns whether `node` is running, but is far worse connected to `voters` than one of them is.
+    pub fn is_impaired(&self, node: NodeId, voters: &BTreeSet<NodeId>) -> bool {
+        self.0.contains_key(&node) && !self.far_faster_than(node, voters).is_empty()
+    }
+
+    /// Either end may open the connection, because the other can use it in reverse.
+    fn between(&self, one: NodeId, other: NodeId) -> Option<u32> {
+        if one == other {
+            return Some(0);
+        }
+        let direct = |from, to| self.0.get(&from)?.get(&to)?.direct_ms;
+        direct(one, other).into_iter().chain(direct(other, one)).min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The route tables of nodes 1 to N, which exchange probes as the transport does.
+    struct Mesh(BTreeMap<NodeId, RouteTable>);
+
+    impl Mesh {
+        fn of(nodes: NodeId) -> Self {
+            let table = |node| {
+                let mut table = RouteTable::new(node);
+                (1..=nodes).filter(|&peer| peer != node).for_each(|peer| table.add(peer));
+                (node, table)
+            };
+            let mut mesh = Self((1..=nodes).map(table).collect());
+            mesh.run(3, |_, _| Some(1));
+            mesh
+        }
+
+        /// `direct` gives the round trip of a connection from one node to another, in ms.
+        fn run(&mut self, intervals: u32, direct: impl Fn(NodeId, NodeId) -> Option<u64>) {
+            for _ in 0..intervals {
+                let reports: BTreeMap<_, _> =
+                    self.0.iter().map(|(&node, table)| (node, table.own_report())).collect();
+                for (&node, table) in &mut self.0 {
+                    for (&peer, report) in reports.iter().filter(|(peer, _)| **peer != node) {
+                        if let Some(ms) = direct(node, peer) {
+                            table.record_round_trip(peer, Duration::from_millis(ms));
+                        }
+                        let is_relayed = |link: PeerLink| matches!(link.route, Route::Relay(_));
+                        let is_connected = direct(node, peer).or(direct(peer, node)).is_some();
+                        if is_connected || is_relayed(table.link(peer)) || is_relayed(report[&node]) {
+                            table.record_report(peer, report.clone());
+                        }
+                    }
+                    table.tick();
+                }
+            }
+        }
+
+        fn route(&self, from: NodeId, to: NodeId) -> Route {
+            self.0[&from].link(to).route
+        }
+
+        fn impaired(&self, seen_by: NodeId) -> Vec<NodeId> {
+            let (connectivity, voters) = (self.0[&seen_by].connectivity(), self.0.keys().copied().collect());
+            self.0.keys().copied().filter(|&node| connectivity.is_impaired(node, &voters)).collect()
+        }
+    }
+
+    const DETECTED: u32 = PROBES_MISSED_MAX + REROUTE_AFTER;
+
+    fn joins(from: NodeId, to: NodeId, pair: [NodeId; 2]) -> bool {
+        [from, to] == pair || [to, from] == pair
+    }
+
+    #[test]
+    fn cut_link_is_relayed_until_it_has_worked_for_a_while() {
+        let mut mesh = Mesh::of(3);
+        let cut = |from, to| (!joins(from, to, [1, 2])).then_some(1);
+        mesh.run(DETECTED, cut);
+        assert_eq!([mesh.route(1, 2), mesh.route(2, 1)], [Route::Relay(3); 2]);
+        assert!(mesh.impaired(3).is_empty());
+        for _ in 0..3 {
+            mesh.run(RETURN_TO_DIRECT_AFTER / 2, |_, _| Some(1));
+            mesh.run(DETECTED, cut);
+            assert_eq!(mesh.route(1, 2), Route::Relay(3), "a flapping link is not used");
+        }
+        mesh.run(RETURN_TO_DIRECT_AFTER, |_, _| Some(1));
+        assert_eq!(mesh.route(1, 2), Route::Direct);
+    }
+
+    #[test]
+    fn silent_node_causes_no_change_of_route() {
+        let mut mesh = Mesh::of(3);
+        for _ in 0..3 * DETECTED {
+            mesh.run(1, |from, to| (from != 1 && to != 1).then_some(1));
+            assert_eq!([mesh.route(2, 1), mesh.route(1, 2)], [Route::Direct; 2]);
+        }
+        assert!(mesh.0[&2].unreachable_for(1) > Duration::ZERO && mesh.impaired(2).is_empty());
+    }
+
+    #[test]
+    fn node_that_accepts_no_connections_connects_in_reverse() {
+        let mut mesh = Mesh::of(3);
+        mesh.run(DETECTED + 1, |_, to| (to != 1).then_some(1));
+        assert_eq!([mesh.route(2, 1), mesh.route(1, 2)], [Route::Reverse, Route::Direct]);
+        assert!(mesh.0[&1].needs_reverse(2) && mesh.impaired(2).is_empty());
+        mesh.run(2 * DETECTED, |from, to| (to != 1 && !joins(from, to, [1, 2])).then_some(1));
+        assert_eq!([mesh.route(2, 1), mesh.route(1, 2)], [Route::Reverse, Route::Relay(3)]);
+    }
+
+    #[test]
+    fn only_a_link_that_is_far_slower_than_a_relay_is_avoided() {
+        for (slow_ms, other_ms, route) in
+            [(300, 1, Route::Direct), (600, 250, Route::Direct), (600, 1, Route::Relay(3))]
+        {
+            let mut mesh = Mesh::of(3);
+            mesh.run(30, |from, to| Some(if joins(from, to, [1, 2]) { slow_ms } else { other_ms }));
+            assert_eq!(mesh.route(1, 2), route, "{slow_ms} and {other_ms} ms");
+        }
+    }
+
+    #[test]
+    fn node_is_impaired_only_if_another_reaches_a_majority_far_faster() {
+        for (own_ms, other_ms, impaired) in [(200, 1, vec![]), (600, 600, vec![]), (600, 1, vec![1])] {
+            let mut mesh = Mesh::of(3);
+            mesh.run(30, |from, to| Some(if from == 1 || to == 1 { own_ms } else { other_ms }));
+            assert_eq!([mesh.impaired(1), mesh.impaired(2)], [impaired.clone(), impaired]);
+        }
+        let mut star = Mesh::of(5);
+        star.run(30, |from, to| (from == 5 || to == 5).then_some(1));
+        assert_eq!((star.impaired(1), star.route(1, 2)), (vec![1, 2, 3, 4], Route::Relay(5)));
+    }
+}
