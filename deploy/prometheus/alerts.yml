@@ -209,3 +209,11 @@ groups:
         annotations:
           summary: "A majority lost power: groups that {{ $labels.instance }} leads may lack their last semi-sync writes"
           runbook_url: docs/operations/runbook.md#quoratewritesmaybelost
+      - alert: QuorateReplicaDiverged
+        # After a power loss, a replica is closed for a moment before it is rebuilt.
+        expr: quorate_replicas_diverged > 0
+        for: 30s
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} may have the last copy of acknowledged writes that the cluster has lost"
+          runbook_url: docs/operations/runbook.md#quoratereplicadiverged

@@ -673,3 +673,19 @@ tests:
       - eval_time: 150m
         alertname: QuorateWritesMayBeLost
         exp_alerts: []
+
+  - name: a diverged replica fires unless it is rebuilt within moments
+    interval: 10s
+    input_series:
+      - series: 'quorate_replicas_diverged{instance="a:7070"}'
+        values: '0x3 1x20'
+      - series: 'quorate_replicas_diverged{instance="b:7070"}'
+        values: '0x8 1 0x14'
+    alert_rule_test:
+      - eval_time: 90s
+        alertname: QuorateReplicaDiverged
+        exp_alerts:
+          - exp_labels: {severity: page, instance: "a:7070"}
+            exp_annotations:
+              summary: "a:7070 may have the last copy of acknowledged writes that the cluster has lost"
+              runbook_url: docs/operations/runbook.md#quoratereplicadiverged

@@ -34,6 +34,23 @@ pub struct ClusterView {
     pub backups: Option<BackupStatus>,
 }
 
+impl ClusterView {
+    /// Returns the broken or slow links between running nodes, each with the node at which it begins.
+    pub fn impaired_links(&self) -> Vec<(&NodeView, &LinkView)> {
+        let is_up = |id: NodeId| self.nodes.iter().any(|node| node.id == id && node.is_up());
+        let links =
+            self.nodes.iter().flat_map(|node| node.impaired_links.iter().map(move |link| (node, link)));
+        links.filter(|(_, link)| is_up(link.to)).collect()
+    }
+
+    /// Returns the groups that have a working leader which their voter on `node` does not reach.
+    pub fn leaders_missed_by(&self, node: &NodeView) -> Vec<GroupId> {
+        let led =
+            self.groups.iter().filter(|group| group.leader.is_some() && group.voters.contains(&node.id));
+        led.map(|group| group.id).filter(|group| node.leaderless.contains(group)).collect()
+    }
+}
+
 /// The status of scheduled backups.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -194,6 +211,12 @@ pub struct NodeView {
     pub disk_free_bytes: Option<u64>,
     /// Groups whose replica on this node has a corrupt snapshot and is waiting for one from a peer.
     pub repairing: Vec<GroupId>,
+    /// Groups whose replica on this node stays closed, because it has committed entries that the group has lost.
+    pub diverged: Vec<GroupId>,
+    /// Groups whose replica on this node reaches no leader that can commit.
+    pub leaderless: Vec<GroupId>,
+    /// The direct links from this node to others that are broken or slow.
+    pub impaired_links: Vec<LinkView>,
     /// While the node rejects client writes because its disk is full: the reason.
     pub disk_full: Option<String>,
     /// The node's wall clock when it responded, as Unix time in ms. Only used to show clock skew between
@@ -203,6 +226,20 @@ pub struct NodeView {
     pub certificate_expires_ms: Option<u64>,
     /// The node's liveness as observed by the responding node; `None` for the responding node itself.
     pub seen: Option<LivenessView>,
+}
+
+/// A broken or slow direct link to a peer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct LinkView {
+    /// The peer.
+    pub to: NodeId,
+    /// The round trip of the link, in ms; `None` if it is broken.
+    pub round_trip_ms: Option<u32>,
+    /// The node that relays the messages to the peer, if any.
+    pub relay: Option<NodeId>,
+    /// Whether messages reach the peer by any route.
+    pub is_reachable: bool,
 }
 
 /// The liveness of a peer, as one node observes it from their traffic.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use parking_lot::Mutex;
 use quorate_base::key::Key;
 use quorate_base::{GroupId, NodeId};
 use quorate_state::command::Condition;
@@ -32,6 +33,8 @@ pub(crate) struct AppliedState {
     pub(crate) evictor: Evictor,
     pub(crate) changes: ChangeBuffer,
     pub(crate) blocked_keys: BlockedKeys,
+    /// The first entry of this node's latest leadership.
+    own_first_entry: Mutex<Option<LogId>>,
     deadline: AtomicU64,
     /// The map's version, which counts its changes.
     version: AtomicU64,
@@ -55,6 +58,7 @@ impl AppliedState {
             evictor: Evictor::default(),
             changes: ChangeBuffer::new(deps.changes.clone()),
             blocked_keys: BlockedKeys::default(),
+            own_first_entry: Mutex::new(None),
             deadline: AtomicU64::new(NO_DEADLINE),
             version: AtomicU64::new(0),
             snapshot_version: AtomicU64::new(0),
@@ -62,6 +66,11 @@ impl AppliedState {
             deadline_closer: Notify::new(),
             content_changed: Notify::new(),
         })
+    }
+
+    /// Returns the index of the first entry of this node's leadership `leader`, if it has been applied.
+    pub(crate) fn first_index_of(&self, leader: LeaderId) -> Option<u64> {
+        self.own_first_entry.lock().filter(|first| first.leader_id == leader).map(|first| first.index)
     }
 
     pub(crate) fn deadline(&self) -> Option<u64> {
@@ -103,6 +112,9 @@ impl AppliedState {
 impl ApplyObserver for AppliedState {
     fn applied(&self, log_id: &LogId, map: &TtlMap) {
         self.clock.observe_entry(&log_id.leader_id, map.time_ms());
+        if log_id.leader_id.node_id == self.node && self.first_index_of(log_id.leader_id).is_none() {
+            *self.own_first_entry.lock() = Some(*log_id);
+        }
         self.version.store(map.version(), Ordering::Release);
         self.has_locked_keys.store(map.txns().has_locked_keys(), Ordering::Release);
         self.evictor.check_quotas(map);

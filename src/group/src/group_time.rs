@@ -1,26 +1,31 @@
 //! Group time: the leader's clock of one group, as every replica estimates it, and the ticks that move it.
 //!
-//! Leader time is this machine's boot clock plus an offset. Each applied entry carries its leader's time, and a replica sets
-//! its offset by the last one. So an entry that arrives late only makes the estimate late, and the drift between two boot
-//! clocks does not add up. A replica that becomes leader continues from the last leader time it received plus the time since.
-//! So a failover never skips ahead, and group time never goes back.
+//! Leader time is this machine's boot clock plus an offset. The leader's appends and keepalives carry its time, and a
+//! replica adjusts its offset to them: forwards at once, and backwards only as fast as clocks drift. So the drift between
+//! two boot clocks does not add up, and a message or an entry that arrives late cannot undo the time that has passed. A
+//! replica that becomes leader continues from its estimate. If it has none, because no leader has reached it since it
+//! started, it adds the wall-clock time since the last entry.
 //!
 //! While the group holds deadlines, its leader proposes a tick when the earliest one is due, and at least every
 //! [`TICK_INTERVAL`]. An applied entry removes a bounded number of due keys. If some are left, the next tick follows
 //! [`TICK_PAUSE_MIN`] after the one before was applied. So `n` expired keys are gone after at most
 //! `n / EXPIRED_REMOVED_PER_ENTRY` ticks. Faster ticks would only delay writes, each of which removes due keys as well.
 
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use parking_lot::RwLock;
+use openraft::async_runtime::WatchReceiver as _;
+use parking_lot::{Mutex, RwLock};
+use quorate_base::mutant;
 use quorate_state::map::TtlMap;
 use quorate_util::clock::{boot_ms, wall_ms};
 use raft_store::types::LeaderId;
 use tokio::time::Instant;
 
 use crate::election::leadership::Leadership;
-use crate::limits::{TICK_INTERVAL, TICK_PAUSE_MIN, TICK_RETRY};
+use crate::limits::{
+    CLOCK_SLEW_DIVISOR, CLOCK_SLEW_PERIOD_MS_MAX, TICK_INTERVAL, TICK_PAUSE_MIN, TICK_RETRY,
+};
 use crate::propose::{Batch, Batcher};
 
 const UNSET: i64 = i64::MIN;
@@ -29,10 +34,9 @@ const UNSET: i64 = i64::MIN;
 #[derive(Debug)]
 pub(crate) struct GroupClock {
     offset: AtomicI64,
-    /// Whether any leader was alive since this process started, including this node.
-    has_seen_leader: AtomicBool,
-    /// The largest group time received.
-    received_ms: AtomicU64,
+    /// When the offset was last adjusted to a leader's clock, which may be this node's, in ms of the boot clock. Before
+    /// that, the offset comes from old entries and does not include the time since.
+    adjusted_at_ms: Mutex<Option<u64>>,
     /// This node's latest leader id whose first entry is applied. From then on, this node's clock defines
     /// group time.
     led: RwLock<Option<LeaderId>>,
@@ -40,12 +44,7 @@ pub(crate) struct GroupClock {
 
 impl GroupClock {
     pub(crate) fn new() -> Self {
-        Self {
-            offset: AtomicI64::new(UNSET),
-            has_seen_leader: AtomicBool::new(false),
-            received_ms: AtomicU64::new(0),
-            led: RwLock::new(None),
-        }
+        Self { offset: AtomicI64::new(UNSET), adjusted_at_ms: Mutex::new(None), led: RwLock::new(None) }
     }
 
     /// Returns the estimated time on the leader's clock, in ms, or 0 before any time was received.
@@ -62,40 +61,73 @@ impl GroupClock {
         *self.led.read() >= Some(*leader)
     }
 
-    /// Records that another node is a live leader. That leader has accounted for any outage of the whole
-    /// group.
-    pub(crate) fn observe_other_leader(&self) {
-        self.has_seen_leader.store(true, Ordering::Release);
+    /// Returns the time for this leader to announce, or `None` if it may still omit an outage.
+    pub(crate) fn synchronized_ms(&self) -> Option<u64> {
+        self.adjusted_at_ms.lock().map(|_| self.now_ms())
+    }
+
+    /// Adjusts the clock to the time in a message of `leader`, which this replica has accepted.
+    pub(crate) fn follow(&self, leader: &LeaderId, reading: ClockReading) {
+        let mut adjusted_at_ms = self.adjusted_at_ms.lock();
+        if self.leads(leader) {
+            return;
+        }
+        let Some(last_ms) = *adjusted_at_ms else {
+            *adjusted_at_ms = Some(reading.received_at_ms);
+            return self.offset.store(reading.offset(), Ordering::Release);
+        };
+        let elapsed_ms = reading.received_at_ms.saturating_sub(last_ms).min(CLOCK_SLEW_PERIOD_MS_MAX);
+        let slew_ms = elapsed_ms / CLOCK_SLEW_DIVISOR;
+        if slew_ms > 0 {
+            *adjusted_at_ms = Some(reading.received_at_ms);
+        }
+        let adjust = |offset: i64| Some(reading.offset().max(offset.saturating_sub_unsigned(slew_ms)));
+        // The update cannot fail, because `adjust` always returns a value.
+        let _ = self.offset.fetch_update(Ordering::AcqRel, Ordering::Acquire, adjust);
     }
 
     /// Makes this clock the source of group time. Called once `map` has all entries from earlier terms.
     pub(crate) fn lead(&self, leader: &LeaderId, map: &TtlMap) {
+        let mut adjusted_at_ms = self.adjusted_at_ms.lock();
         let recorded = Recorded { time_ms: map.time_ms(), wall_ms: map.wall_ms() };
-        self.advance_to(recorded.resume_time(self.has_seen_leader.load(Ordering::Acquire), wall_ms()));
-        // An outage of the whole group counts only once, and this node has now accounted for it.
-        self.has_seen_leader.store(true, Ordering::Release);
+        self.advance_to(recorded.resume_time(adjusted_at_ms.is_some(), wall_ms()));
+        *adjusted_at_ms = Some(boot_ms());
         let mut led = self.led.write();
         *led = (*led).max(Some(*leader));
     }
 
-    /// Sets the clock from the timestamp of an applied entry of `leader`. An entry that did not advance group
-    /// time is ignored, because it has no timestamp of its own. This node's own entries are ignored too,
-    /// since its clock is ahead of them.
+    /// Keeps the clock from falling behind the timestamp of an applied entry of `leader`. The entry may be old, so it
+    /// never sets the clock back.
     pub(crate) fn observe_entry(&self, leader: &LeaderId, time_ms: u64) {
-        if time_ms > self.received_ms.fetch_max(time_ms, Ordering::AcqRel) && !self.leads(leader) {
-            self.offset.store(offset_of(time_ms), Ordering::Release);
+        if mutant!(OldEntrySetsClockBack) && time_ms > 0 && !self.leads(leader) {
+            self.offset.store(ClockReading::received_now(time_ms).offset(), Ordering::Release);
         }
+        self.advance_to(time_ms);
     }
 
     fn advance_to(&self, time_ms: u64) {
         if time_ms > 0 {
-            self.offset.fetch_max(offset_of(time_ms), Ordering::AcqRel);
+            self.offset.fetch_max(ClockReading::received_now(time_ms).offset(), Ordering::AcqRel);
         }
     }
 }
 
-fn offset_of(time_ms: u64) -> i64 {
-    time_ms as i64 - boot_ms() as i64
+/// The time in a leader's message, and when that arrived.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ClockReading {
+    time_ms: u64,
+    /// In ms of the boot clock.
+    received_at_ms: u64,
+}
+
+impl ClockReading {
+    pub(crate) fn received_now(time_ms: u64) -> Self {
+        Self { time_ms, received_at_ms: boot_ms() }
+    }
+
+    fn offset(self) -> i64 {
+        self.time_ms as i64 - self.received_at_ms as i64
+    }
 }
 
 /// Group time and the wall clock that was recorded with it.
@@ -106,12 +138,11 @@ struct Recorded {
 }
 
 impl Recorded {
-    /// Returns the minimum group time for a new leader. A new group starts at the wall clock. If all leaders
-    /// were down, time advances by the wall-clock gap since the last entry, only once and never backwards;
-    /// this is the only place where a wall clock moves group time. If any leader was alive meanwhile, it has
-    /// already accounted for the gap.
-    fn resume_time(self, has_seen_leader: bool, wall_ms: u64) -> u64 {
-        match (self.time_ms, has_seen_leader) {
+    /// Returns the minimum group time for a new leader. A new group starts at the wall clock. A synchronized clock has
+    /// kept running during any outage. Otherwise time advances by the wall-clock gap since the last entry, and never
+    /// backwards; this is the only place where a wall clock moves group time.
+    fn resume_time(self, is_synchronized: bool, wall_ms: u64) -> u64 {
+        match (self.time_ms, is_synchronized) {
             (0, _) => wall_ms,
             (time_ms, true) => time_ms,
             (time_ms, false) => time_ms.saturating_add(wall_ms.saturating_sub(self.wall_ms)),
@@ -123,13 +154,19 @@ impl Recorded {
 pub(crate) async fn tick(leadership: Leadership, batcher: Batcher) {
     let applied = leadership.applied.clone();
     let mut earliest = Instant::now();
+    let mut roles = leadership.raft.server_metrics();
     loop {
         let Some(deadline) = applied.deadline() else {
             applied.deadline_closer.notified().await;
             continue;
         };
-        if leadership.current().is_err() {
-            tokio::time::sleep(TICK_INTERVAL).await;
+        if leadership.established().await.is_err() {
+            // Keys may have expired while the group had no leader, so a new one must not wait for a timer.
+            if roles.changed().await.is_err() {
+                return std::future::pending().await;
+            }
+            // openraft publishes the role before the metrics from which `established` reads it.
+            tokio::time::sleep(TICK_RETRY).await;
             continue;
         }
         let due_in = Duration::from_millis(deadline.saturating_sub(applied.clock.now_ms()));
@@ -174,32 +211,50 @@ mod tests {
         assert_eq!(recorded.resume_time(false, 4000), 1000);
     }
 
+    fn assert_about(clock: &GroupClock, expected_ms: u64) {
+        let now_ms = clock.now_ms();
+        assert!(now_ms.abs_diff(expected_ms) < 60_000, "{now_ms} instead of {expected_ms}");
+    }
+
+    const OTHER: LeaderId = LeaderId { term: 1, node_id: 2 };
+    const OWN: LeaderId = LeaderId { term: 2, node_id: 1 };
+
     #[test]
-    fn follower_tracks_leader_time_and_leader_keeps_its_own() {
-        let (clock, other, own) = (GroupClock::new(), LeaderId::new(1, 2), LeaderId::new(2, 1));
-        assert_eq!(clock.now_ms(), 0);
-        clock.observe_entry(&other, 10 * HOUR);
-        // The other leader's clock runs slower than this one, so this one is set back.
-        clock.offset.store(offset_of(20 * HOUR), Ordering::Release);
-        clock.observe_entry(&other, 10 * HOUR);
-        assert!(clock.now_ms() >= 20 * HOUR, "an entry without a stamp of its own says nothing new");
-        clock.observe_entry(&other, 10 * HOUR + 1);
-        let follows = clock.now_ms();
-        assert!((10 * HOUR..10 * HOUR + 60_000).contains(&follows), "{follows}");
-        clock.lead(&own, &map_at(11 * HOUR, wall_ms()));
-        clock.observe_entry(&own, 10 * HOUR);
-        let leads = clock.now_ms();
-        assert!((11 * HOUR..11 * HOUR + 60_000).contains(&leads), "{leads}");
+    fn survivor_of_an_outage_keeps_its_time_despite_old_entries_and_messages() {
+        let clock = GroupClock::new();
+        clock.follow(&OTHER, ClockReading::received_now(11 * HOUR));
+        clock.follow(&OTHER, ClockReading { time_ms: 10 * HOUR, received_at_ms: boot_ms() + HOUR });
+        clock.observe_entry(&OTHER, 10 * HOUR);
+        clock.lead(&OWN, &map_at(10 * HOUR, wall_ms() - 5 * HOUR));
+        assert_about(&clock, 11 * HOUR);
     }
 
     #[test]
-    fn clock_is_authoritative_only_from_its_own_leadership() {
+    fn restarted_replica_counts_the_outage_unless_a_leader_has_sent_its_time() {
         let clock = GroupClock::new();
-        clock.observe_other_leader();
-        let (old, new) = (LeaderId::new(4, 1), LeaderId::new(5, 1));
-        clock.lead(&old, &map_at(HOUR, wall_ms() - 10 * HOUR));
-        assert!(clock.leads(&old) && !clock.leads(&new));
-        let now = clock.now_ms();
-        assert!((HOUR..HOUR + 60_000).contains(&now), "the other leader has accounted for the gap: {now}");
+        clock.observe_entry(&OTHER, HOUR);
+        assert_eq!(clock.synchronized_ms(), None);
+        clock.lead(&OWN, &map_at(HOUR, wall_ms() - 10 * HOUR));
+        assert_about(&clock, 11 * HOUR);
+        assert!(clock.synchronized_ms().is_some() && clock.leads(&OWN) && !clock.leads(&LeaderId::new(3, 1)));
+        clock.follow(&OTHER, ClockReading::received_now(20 * HOUR));
+        assert_about(&clock, 11 * HOUR);
+    }
+
+    #[test]
+    fn drift_is_corrected_however_often_messages_arrive() {
+        for interval_ms in [1, 50, 200] {
+            let (clock, start_ms) = (GroupClock::new(), boot_ms());
+            let mut last = ClockReading { time_ms: HOUR, received_at_ms: start_ms };
+            for elapsed_ms in (0..100_000).step_by(interval_ms) {
+                // The leader's clock is 4 % slower.
+                last = ClockReading {
+                    time_ms: HOUR + elapsed_ms * 24 / 25,
+                    received_at_ms: start_ms + elapsed_ms,
+                };
+                clock.follow(&OTHER, last);
+            }
+            assert!(clock.offset.load(Ordering::Acquire) - last.offset() <= 1, "every {interval_ms} ms");
+        }
     }
 }

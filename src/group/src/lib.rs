@@ -53,7 +53,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+pub use election::divergence::Divergence;
 use election::leadership::Leadership;
+use election::stall::QuorumLoss;
 pub use election::stall::watch_leader_progress;
 use eviction::SweepStep;
 pub use eviction::{FrequencyChunk, GroupNamespaceQuota, GroupQuotas, HotKeys, ReadReport};
@@ -167,6 +169,7 @@ pub struct Group {
     leader_lease: Arc<LeaderLease>,
     leader_views: Rounds<Option<LeaderView>>,
     inbound: Inbound,
+    quorum_loss: Arc<QuorumLoss>,
     snapshots: SnapshotReceiver,
     /// Guards the commit of this instance's snapshots. Closed when the replica stops.
     commit_guard: CommitGuard,
@@ -208,6 +211,7 @@ impl Group {
         match service {
             wire::RECOVER => self.handle_recovery_poll(responder),
             wire::SNAPSHOT_BEGIN if self.diverges_from(&wire::decode(body.clone(), wire::Offer::read)?) => {}
+            _ if self.leadership.divergence.has_diverged() => {}
             _ if wire::is_snapshot(service) => self.snapshots.handle(service, body, responder)?,
             _ => self.inbound.handle(service, body, responder)?,
         }
@@ -215,7 +219,7 @@ impl Group {
     }
 
     fn diverges_from(&self, offer: &wire::Offer) -> bool {
-        self.recovery().diverges(self.leadership.progress.last(), offer.meta.last_log_id)
+        self.leadership.divergence.compare(self.leadership.progress.last(), |_| None, offer.meta.last_log_id)
     }
 
     /// Proposes commands and waits until they are applied on this replica, unless they are acknowledged

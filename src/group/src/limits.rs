@@ -8,7 +8,8 @@ use quorate_net::limits::{FRAME_BYTES_MAX, REQUEST_TIMEOUT_MAX};
 pub const PROPOSALS_QUEUED_MAX: usize = 16_384;
 /// Maximum bytes of commands that wait for a group's batcher. Further ones get `queue-full`.
 pub const PROPOSAL_BYTES_QUEUED_MAX: usize = 256 << 20;
-/// Maximum number of entries that one group has in flight in Raft.
+/// Maximum number of entries that one group has in flight in Raft. The divergence check infers from it which entries
+/// of a stored log are committed, so it is part of the log's format.
 pub const PROPOSALS_IN_FLIGHT_MAX: usize = 2;
 /// Maximum number of keys that one log entry evicts. Removing them takes a few milliseconds.
 pub const EVICTED_PER_ENTRY_MAX: usize = 2048;
@@ -68,7 +69,9 @@ pub const GROUP_COMMIT_LINGER_MAX: Duration = Duration::from_micros(500);
 pub const GROUP_COMMIT_BYTES_MAX: usize = 256 << 10;
 /// Maximum number of reads that wait for the next read-index round of a group. Further ones get `queue-full`.
 pub const READS_QUEUED_MAX: usize = 65_536;
-/// How long one group may delay a request for read indexes, which other groups share.
+/// The most round trips until a leader has confirmed a read: two for the round in flight, and two for its own.
+pub const QUORUM_ROUND_TRIPS_MAX: u32 = 4;
+/// How long one group may delay a request for read indexes, which other groups share, in addition to the round trips.
 pub const READ_INDEX_WAIT_MAX: Duration = Duration::from_millis(250);
 /// How long a read waits for a follower to apply its read index. After that it is forwarded to the leader.
 pub const FOLLOWER_APPLY_WAIT_MAX: Duration = Duration::from_millis(50);
@@ -94,9 +97,8 @@ pub const fn keepalive_interval(lease_ms: u64) -> Duration {
 /// counted instead of time, so that a process pause counts as one. The number can be large because the
 /// failure detector notices dead nodes, and waking groups on a busy machine would only add load.
 pub const KEEPALIVES_MISSED_MAX: u32 = 10;
-/// How long an append may take, including the follower's fsync. After that the connection is no longer
-/// trusted.
-pub const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a replica may take to respond to an append or a vote request, including its fsync.
+pub const RAFT_RPC_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause before a group tries to reach an unreachable peer again. While the peer is down, the pause doubles
 /// up to [`RECONNECT_BACKOFF_MAX`].
 pub const RECONNECT_BACKOFF: Duration = Duration::from_millis(50);
@@ -132,7 +134,7 @@ pub const SNAPSHOT_MESSAGES_QUEUED_MAX: usize = 2 * SNAPSHOT_CHUNKS_IN_FLIGHT_MA
 /// A leader counts as alive if a message from it arrived within this time. If this node is the leader, a
 /// quorum must have responded within this time.
 pub const HEALTHY_WITHIN: Duration = Duration::from_secs(2);
-/// A voter counts as healthy if it acknowledged a heartbeat within this time.
+/// A voter counts as healthy if it acknowledged a heartbeat within this time, plus two round trips.
 pub const VOTER_ACKED_WITHIN: Duration = Duration::from_millis(500);
 /// How often a leader checks whether a leadership transfer has completed.
 pub const TRANSFER_POLL: Duration = Duration::from_millis(5);
@@ -163,10 +165,26 @@ pub const fn first_campaign_timeout(election_min_ms: u64) -> Duration {
 /// Maximum number of leaderless terms in which fast failover runs. After that only openraft's timers start
 /// elections; otherwise a cluster that is too slow for an election would start more and more of them.
 pub const FAILOVER_TERMS_MAX: u64 = 3;
-/// How often a node checks that the groups that it leads write and apply their entries.
-pub const PROGRESS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a node checks that the groups that it leads write, commit and apply their entries.
+pub const PROGRESS_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The number of consecutive checks without progress after which a leader steps down.
-pub const CHECKS_WITHOUT_PROGRESS_MAX: u32 = 5;
+pub const CHECKS_WITHOUT_PROGRESS_MAX: u32 = 10;
+/// The number of consecutive checks without a valid lease after which a leader reports that it cannot commit.
+pub const CHECKS_WITHOUT_QUORUM_MAX: u32 = 3;
+/// The number of further checks for which a leader stays although another voter reaches a quorum far faster.
+pub const CHECKS_WITH_SLOW_LINKS_MAX: u32 = 2;
+/// How long a leadership transfer may take, in addition to [`TRANSFER_ROUND_TRIPS`].
+pub const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The number of round trips that a leadership transfer may take. It needs two to check the transferee, and four
+/// until the old leader has applied the new leader's first entry.
+pub const TRANSFER_ROUND_TRIPS: u32 = 8;
+/// A replica moves its estimate of the leader's clock back by at most the elapsed time divided by this number. That
+/// corrects any real drift, but a message that was delayed cannot take back the time that has passed.
+pub const CLOCK_SLEW_DIVISOR: u64 = 20;
+/// The most elapsed time that counts for one such correction, in ms.
+pub const CLOCK_SLEW_PERIOD_MS_MAX: u64 = 1000;
+/// Maximum number of entries at the end of a log that a starting replica reads to find one that is committed.
+pub const COMMITTED_SEARCH_ENTRIES_MAX: u64 = 64;
 /// Maximum bytes of values in one response between nodes, because a response is encoded and decoded without
 /// yielding. The rest is requested again.
 pub const READ_RESPONSE_BYTES_MAX: usize = 2 << 20;

@@ -17,7 +17,9 @@ use raft_store::types::{LogId, TypeConfig};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::limits::{CAUGHT_UP_LAG, LEARNER_POLL, LEARNER_SILENT_MAX, TRANSFER_POLL, VOTER_ACKED_WITHIN};
+use crate::limits::{
+    CAUGHT_UP_LAG, LEARNER_POLL, LEARNER_SILENT_MAX, TRANSFER_POLL, TRANSFER_ROUND_TRIPS, VOTER_ACKED_WITHIN,
+};
 use crate::{Group, GroupDeps, ReadIndexError};
 
 /// The reason why a membership change or leadership transfer failed.
@@ -223,7 +225,8 @@ impl Group {
     /// entry, or until `deadline`. That entry proves that a quorum has accepted the new leader, and that it
     /// reports itself as the leader.
     ///
-    /// The first half of the time is for the transferee to catch up, while this leader still serves writes.
+    /// The first half of the time is for the transferee to catch up, while this leader still serves writes. The
+    /// deadline is extended by the round trips that the transfer needs.
     pub async fn transfer_to(&self, node: NodeId, deadline: Instant) -> Result<(), ChangeError> {
         self.ensure_leader()?;
         if !self.voters().contains(&node) {
@@ -232,6 +235,7 @@ impl Group {
         if node == self.node {
             return Ok(());
         }
+        let deadline = deadline + TRANSFER_ROUND_TRIPS * self.leadership.transport.round_trip(node);
         self.await_ack(node).await?;
         let now = Instant::now();
         self.await_transferee(node, now + deadline.saturating_duration_since(now) / 2).await?;
@@ -253,7 +257,7 @@ impl Group {
 
     /// Waits briefly for an acknowledgement from a voter, since a new leader has none yet.
     async fn await_ack(&self, node: NodeId) -> Result<(), ChangeError> {
-        let until = Instant::now() + VOTER_ACKED_WITHIN;
+        let until = Instant::now() + VOTER_ACKED_WITHIN + self.leadership.transport.round_trip(node);
         while !self.acked_within(&self.metrics(), node, VOTER_ACKED_WITHIN) {
             self.ensure_leader()?;
             if Instant::now() >= until {
@@ -287,14 +291,16 @@ impl Group {
         }
     }
 
-    /// Returns the other healthy voter among `nodes` that has the most of this leader's log. Returns `None`
-    /// if there is none or this node does not lead.
+    /// Returns the other healthy voter among `nodes` that has the most of this leader's log, and if possible one
+    /// whose links are not impaired. Returns `None` if there is none or this node does not lead.
     pub fn best_transferee(&self, nodes: &BTreeSet<NodeId>) -> Option<NodeId> {
         self.ensure_leader().ok()?;
         let metrics = self.metrics();
         let healthy = self.healthy_voters(&metrics, VOTER_ACKED_WITHIN);
         let matched = |node: &NodeId| metrics.replication.as_ref().and_then(|all| *all.get(node)?);
-        healthy.into_iter().filter(|node| *node != self.node && nodes.contains(node)).max_by_key(matched)
+        let (connectivity, voters) = (self.leadership.transport.connectivity(), self.voters());
+        let candidates = healthy.into_iter().filter(|node| *node != self.node && nodes.contains(node));
+        candidates.max_by_key(|node| (!connectivity.is_impaired(*node, &voters), matched(node)))
     }
 
     /// Transfers the leadership to the most up-to-date healthy voter, from `preferred` if possible. Does

@@ -1,5 +1,7 @@
 //! Mutants (`quorate_base::mutants`) of the group layer that need code of their own.
 
+use std::time::Duration;
+
 use openraft::Instant as _;
 use quorate_base::mutant;
 use quorate_state::command::{CommandBatch, Reply};
@@ -10,8 +12,10 @@ use raft_store::types::LeaderId;
 
 use crate::propose::{Waiters, send_results};
 use crate::read::Confirm;
-use crate::read::replica_query::deadline_of;
 use crate::{Raft, metrics_of};
+
+/// The default heartbeat interval, after which a mutant discards the response.
+pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The map as it will be if everything this leadership proposed is committed.
 #[derive(Debug, Default)]
@@ -66,6 +70,7 @@ pub(crate) fn unconfirmed(raft: &Raft, confirm: &Confirm) -> Option<u64> {
 
 /// Mutant: treats a key as missing if it has expired by this node's wall clock.
 pub(crate) fn by_own_clock(found: Lookup) -> Lookup {
-    let is_due = deadline_of(&found).is_some_and(|deadline| deadline <= wall_ms());
+    let is_due =
+        matches!(&found, Lookup::Hit(entry) if entry.deadline.is_some_and(|at_ms| at_ms <= wall_ms()));
     if mutant!(ExpireByOwnClock) && is_due { Lookup::Miss } else { found }
 }

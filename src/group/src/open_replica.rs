@@ -13,9 +13,10 @@ use raft_store::{GroupLog, GroupStateMachine, recovery};
 use tokio::time::Instant;
 
 use crate::apply_observer::{AppliedState, Progress};
+use crate::election::divergence::DivergenceCheck;
 use crate::election::leadership::Leadership;
 use crate::election::power_loss::Recovery;
-use crate::election::stall::PreVoteFilter;
+use crate::election::stall::{PreVoteFilter, QuorumLoss};
 use crate::election::{Election, LastLeader, OwnCampaigns};
 use crate::limits::{SNAPSHOT_INSTALL_TIMEOUT, first_campaign_timeout};
 use crate::manual_repair::remove_keys;
@@ -87,6 +88,8 @@ impl Group {
         let quiescence = Arc::new(Quiescer::new(deps.quiesce_after));
         let recovery = Arc::new(Recovery::new(deps.log.may_have_lost_entries(id)));
         let pre_votes = PreVoteFilter::new(deps.node, deps.transport.clone());
+        let quorum_loss = Arc::new(QuorumLoss::default());
+        let divergence = DivergenceCheck::open(&deps.log, id).await;
         let network = network::GroupNetwork {
             group: id,
             node: deps.node,
@@ -99,6 +102,8 @@ impl Group {
             recovery: recovery.clone(),
             own_campaigns: own_campaigns.clone(),
             pre_votes: pre_votes.clone(),
+            applied: applied.clone(),
+            quorum_loss: quorum_loss.clone(),
             submitted: log.submitted(),
         };
         let raft = Raft::build(deps.node, deps.raft.clone(), network, log, machine)
@@ -116,7 +121,15 @@ impl Group {
             let to = Destination::Replica { raft: raft.clone(), install_permit: deps.install_permit.clone() };
             SnapshotReceiver::spawn(id, deps.snapshots.clone(), to)
         };
-        let leadership = Leadership::new(raft, (applied, progress), map, quiescence, recovery);
+        let leadership = Leadership::new(
+            raft,
+            (applied, progress),
+            map,
+            quiescence,
+            recovery,
+            divergence,
+            deps.transport.clone(),
+        );
         let campaign_timeout = first_campaign_timeout(deps.raft.election_timeout_min);
         let election = Election {
             group: id,
@@ -148,11 +161,12 @@ impl Group {
             log: deps.log.clone(),
             batcher,
             latches: Arc::default(),
-            read_index: ReadRounds::of(raft.clone(), Confirm::ReadIndex),
-            lease: ReadRounds::of(raft.clone(), Confirm::Lease(leader_lease.clone())),
+            read_index: ReadRounds::of(leadership.clone(), Confirm::ReadIndex),
+            lease: ReadRounds::of(leadership.clone(), Confirm::Lease(leader_lease.clone())),
             leader_views: leader_views(raft.clone()),
             leader_lease,
             inbound,
+            quorum_loss,
             snapshots,
             commit_guard,
             outgoing,

@@ -62,8 +62,8 @@ impl Group {
         metrics_of(&self.raft)
     }
 
-    /// Returns the known leader if it has been in contact recently; openraft itself remembers the last leader
-    /// indefinitely. A deposed leader may be returned for up to [`HEALTHY_WITHIN`].
+    /// Returns the known leader if this node has recently reached it in both directions, and it can commit. openraft
+    /// itself remembers the last leader indefinitely. A deposed leader may be returned for up to [`HEALTHY_WITHIN`].
     pub fn leader(&self) -> Option<NodeId> {
         self.leadership.with_metrics(|metrics| self.live_leader(metrics))
     }
@@ -111,16 +111,32 @@ impl Group {
     fn live_leader(&self, metrics: &GroupMetrics) -> Option<NodeId> {
         let leader = led_by(metrics)?;
         let silent = if leader == self.node {
-            let alone = metrics.membership_config.voter_ids().count() == 1;
-            if alone {
-                Some(Duration::ZERO)
-            } else {
-                metrics.last_quorum_acked.map(|acked| self.leadership.quiescence.age(acked.elapsed()))
-            }
+            let age = self.quorum_ack_age(metrics)?;
+            let has_lapsed =
+                self.quorum_loss.affects(metrics.vote.leader_id) && age >= self.leadership.lease();
+            (!has_lapsed).then_some(age)?
         } else {
-            self.inbound.silence_of(leader)
+            self.inbound.silence_of(leader)?.max(self.leadership.transport.unreachable_for(leader))
         };
-        silent.is_some_and(|silent| silent < HEALTHY_WITHIN).then_some(leader)
+        (silent < HEALTHY_WITHIN).then_some(leader)
+    }
+
+    /// Returns the time since this leader sent the newest append that a quorum has acknowledged, excluding quiesced time.
+    pub(crate) fn quorum_ack_age(&self, metrics: &GroupMetrics) -> Option<Duration> {
+        if metrics.membership_config.voter_ids().count() == 1 {
+            return Some(Duration::ZERO);
+        }
+        metrics.last_quorum_acked.map(|acked| self.leadership.quiescence.age(acked.elapsed()))
+    }
+
+    /// Like [`Self::leader`], but without its tolerance: returns `false` as soon as the leader or half of the voters
+    /// appear to be down.
+    pub fn is_available(&self) -> bool {
+        let is_up =
+            |node: NodeId| self.leadership.transport.health(node).is_none_or(|health| !health.is_gone());
+        let voters = self.voters();
+        self.leader().is_some_and(is_up)
+            && 2 * voters.iter().filter(|&&node| is_up(node)).count() > voters.len()
     }
 
     /// Returns whether this replica leads, as far as it knows.
@@ -259,16 +275,17 @@ impl Group {
     }
 
     /// Returns whether a replica acknowledged a heartbeat of this leader within `window`, excluding quiesced
-    /// time.
+    /// time and the two round trips by which even a prompt replica's acknowledgement is old.
     pub(crate) fn acked_within(&self, metrics: &GroupMetrics, node: NodeId, window: Duration) -> bool {
-        self.acked_ago(metrics, node).is_some_and(|ago| ago < window)
+        self.acked_ago(metrics, node)
+            .is_some_and(|ago| ago < window + 2 * self.leadership.transport.round_trip(node))
     }
 
     /// Returns the time since this leader sent the newest heartbeat that a replica acknowledged, excluding
     /// quiesced time. The result is at least as long as the replica's node has been silent.
     fn acked_ago(&self, metrics: &GroupMetrics, node: NodeId) -> Option<Duration> {
         let ago = metrics.heartbeat.as_ref()?.get(&node)?.as_ref()?.elapsed();
-        let silent = self.inbound.election.transport.last_contact(node);
+        let silent = self.leadership.transport.last_contact(node);
         Some(self.leadership.quiescence.age(ago).max(silent.unwrap_or(ago)))
     }
 }

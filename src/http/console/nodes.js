@@ -20,6 +20,7 @@ export function consoleOf(node) {
 function stateOf(node) {
   const problems = [node.disk_full && `disk: ${node.disk_full}`];
   if (node.repairing?.length) problems.push(`repairs ${format.list(node.repairing.map(format.groupName))}`);
+  if (node.diverged?.length) problems.push(`diverged in ${format.list(node.diverged.map(format.groupName))}`);
   return [node.state, ...problems.filter(Boolean)].join(', ');
 }
 

@@ -385,6 +385,11 @@ impl Node {
         self.inner.storage.disk.state().full.is_some()
     }
 
+    /// Returns whether this node has been able to serve none of the data groups for the request timeout.
+    pub fn is_unavailable(&self) -> bool {
+        self.inner.cluster.availability.is_unavailable()
+    }
+
     /// Returns the number of data groups that have a replica on this node, and how many of them it leads.
     pub fn replicas_and_leaderships(&self) -> [usize; 2] {
         let storage = &self.inner.storage;

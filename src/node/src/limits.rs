@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate_common::limits::CLIENT_MEMORY_BYTES_MIN;
+pub use quorate_group::limits::LEADERSHIP_TRANSFER_TIMEOUT;
 
 /// How long a request may take unless the client says otherwise.
 pub const REQUEST_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
@@ -128,6 +129,9 @@ pub const ORDERED_READ_ROUNDS_MAX: usize = 64;
 /// Longest single attempt of a read. The read is tried again until its own deadline. After one timeout, it waits for a
 /// responsive leader to build and send the response, which may be large.
 pub const READ_ATTEMPT_MAX: Duration = Duration::from_secs(1);
+/// The round trips by which the timeout of a read or a proposal is extended: one to the leader, one to a quorum, and
+/// one for each of them that must wait for the previous batch.
+pub const REQUEST_ROUND_TRIPS: u32 = 4;
 /// Maximum rounds of group queries for one scan page. The keys may be anywhere, and few may match the prefix.
 pub const SCAN_ROUNDS_MAX: usize = 32;
 /// Factor by which a scan widens its slot range when the slots so far did not fill the page.
@@ -161,8 +165,6 @@ pub const BOOTSTRAP_PROMISE: Duration = Duration::from_secs(5);
 pub const ADMIN_RPC_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a new replica may take to catch up.
 pub const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
-/// Timeout of a leadership transfer.
-pub const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often the record of a running operation is refreshed.
 pub const OPERATION_HEARTBEAT: Duration = Duration::from_secs(10);
 /// Time without a refresh after which a running operation counts as abandoned.
@@ -295,6 +297,8 @@ pub const FIRST_REFRESH_MAX: Duration = Duration::from_millis(200);
 pub const SENTINEL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the Sentinel master may be unready before it hands the role to a ready node.
 pub const SENTINEL_UNREADY_MAX: Duration = Duration::from_secs(5);
+/// How long the Sentinel master may have far worse links than another node before it is replaced.
+pub const SENTINEL_IMPAIRED_MAX: Duration = Duration::from_secs(2);
 /// How long a query, or a master that has resigned, waits for a change of the Sentinel master to arrive.
 pub const SENTINEL_SWITCH_WAIT: Duration = Duration::from_millis(500);
 /// The polling interval during [`SENTINEL_SWITCH_WAIT`].
@@ -344,6 +348,10 @@ pub const WATCHER_QUEUE_MAX: usize = 4096;
 pub const WATCHER_QUEUE_KEY_BYTES: usize = 1024;
 /// Maximum number of values read in one batch for a watcher that requested values.
 pub const WATCHER_ENTRIES_AT_ONCE: usize = 16;
+/// How often a node checks whether it can serve any data group.
+pub const AVAILABILITY_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// How long no route to a peer must have worked before the status reports the link as broken.
+pub const LINK_BROKEN_AFTER: Duration = Duration::from_secs(1);
 /// How often a node confirms that its watchers have received every change.
 pub const WATCH_CONFIRMED_EVERY: Duration = Duration::from_secs(1);
 /// Timeout for confirming that watchers have every change. They receive no new changes meanwhile.

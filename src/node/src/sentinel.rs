@@ -1,7 +1,7 @@
 //! Chooses the Sentinel master: the one node to which Redis Sentinel clients are directed.
 //!
 //! Every node serves every command, so the choice affects only availability. The master is recorded in the cluster
-//! metadata. The meta leader replaces a master that is down, drained or being removed. The master replaces itself
+//! metadata. The meta leader replaces a master that is down, badly connected, drained or being removed. The master replaces itself
 //! when it shuts down or stays unready. See `docs/decisions/sentinel.md`.
 
 use std::cmp::Reverse;
@@ -19,7 +19,8 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use crate::RedisCommands;
 use crate::cluster::status::Status;
 use crate::limits::{
-    SENTINEL_CHECK_INTERVAL, SENTINEL_POLL, SENTINEL_SWITCH_WAIT, SENTINEL_UNREADY_MAX, VIEW_TIMEOUT,
+    SENTINEL_CHECK_INTERVAL, SENTINEL_IMPAIRED_MAX, SENTINEL_POLL, SENTINEL_SWITCH_WAIT,
+    SENTINEL_UNREADY_MAX, VIEW_TIMEOUT,
 };
 use crate::metadata::store::{MetadataChange, MetadataStore};
 use crate::metadata::{ClusterMetadata, META_GROUP};
@@ -70,6 +71,8 @@ pub struct Sentinel {
     admin: Arc<AdminClient>,
     status: Arc<Status>,
     has_resigned: AtomicBool,
+    /// The master, if its links are impaired, and since when.
+    impaired: Mutex<Option<(NodeId, Instant)>>,
 }
 
 impl Sentinel {
@@ -80,7 +83,15 @@ impl Sentinel {
         admin: Arc<AdminClient>,
         status: Arc<Status>,
     ) -> Self {
-        Self { storage, requests, metadata, admin, status, has_resigned: AtomicBool::new(false) }
+        Self {
+            storage,
+            requests,
+            metadata,
+            admin,
+            status,
+            has_resigned: AtomicBool::new(false),
+            impaired: Mutex::default(),
+        }
     }
 
     /// Returns the current view, from local knowledge. Returns `None` if this node knows no master.
@@ -157,6 +168,7 @@ impl Sentinel {
             let meta = self.storage.replicas.get(META_GROUP);
             let leader = meta.as_ref().and_then(|meta| meta.last_leader());
             let is_master = self.is_master();
+            self.check_links_of_master();
             // Without a majority no node is ready, so that time does not count against the master.
             if !is_master || !self.has_majority() || self.status.ready().ready {
                 ready_at = Instant::now();
@@ -210,6 +222,7 @@ impl Sentinel {
             metadata.sentinel_master.is_none_or(|master| {
                 (is_leaving && master == self.storage.id)
                     || self.is_down(master)
+                    || self.has_stayed_impaired(master)
                     || !metadata.may_be_sentinel_master(master)
             })
         };
@@ -242,11 +255,12 @@ impl Sentinel {
             master.is_some_and(|node| !self.is_down(node) && metadata.resp_address(node).is_some());
         let mut candidates: Vec<NodeId> = metadata.nodes.keys().copied().collect();
         candidates.retain(|&node| Some(node) != master && metadata.may_be_sentinel_master(node));
+        candidates.retain(|&node| !(is_usable && self.is_impaired(node)));
         let mut states = self.query_states(candidates).await;
         states.retain(|(_, state)| !state.is_stopping && (state.is_ready || !is_usable));
-        let best = states
-            .iter()
-            .max_by_key(|(node, state)| (state.is_ready, *node == self.storage.id, Reverse(*node)));
+        let best = states.iter().max_by_key(|(node, state)| {
+            (state.is_ready, !self.is_impaired(*node), *node == self.storage.id, Reverse(*node))
+        });
         best.map(|(node, _)| *node)
     }
 
@@ -284,6 +298,27 @@ impl Sentinel {
     /// short pause.
     fn is_down(&self, node: NodeId) -> bool {
         self.storage.transport.health(node).is_some_and(|health| health.state == PeerState::Down)
+    }
+
+    /// Returns whether a node reaches the meta group's voters far more slowly than one of them does.
+    fn is_impaired(&self, node: NodeId) -> bool {
+        let meta = self.storage.replicas.get(META_GROUP);
+        meta.is_some_and(|meta| self.storage.transport.connectivity().is_impaired(node, &meta.voters()))
+    }
+
+    fn check_links_of_master(&self) {
+        let master = self.metadata.get().and_then(|metadata| metadata.sentinel_master);
+        let master = master.filter(|&master| self.is_impaired(master));
+        let mut impaired = self.impaired.lock();
+        if impaired.map(|(node, _)| node) != master {
+            *impaired = master.map(|master| (master, Instant::now()));
+        }
+    }
+
+    fn has_stayed_impaired(&self, master: NodeId) -> bool {
+        self.impaired
+            .lock()
+            .is_some_and(|(node, since)| node == master && since.elapsed() >= SENTINEL_IMPAIRED_MAX)
     }
 
     /// Returns whether this node would learn of a change of the master. Counting the voters detects a partition as

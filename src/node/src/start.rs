@@ -177,8 +177,9 @@ impl NodeInner {
         let (groups, lease_ms) = (storage.clone(), storage.config.election_max);
         let transport = storage.transport.clone();
         run("keepalives", Box::pin(send_keepalives(transport, lease_ms, move || groups.replicas.all())));
-        let groups = storage.clone();
-        run("leader progress", Box::pin(watch_leader_progress(move || groups.replicas.all())));
+        let (groups, transport) = (storage.clone(), storage.transport.clone());
+        run("leader progress", Box::pin(watch_leader_progress(transport, move || groups.replicas.all())));
+        run("availability", Box::pin(cluster.availability.clone().run()));
         run("peer disk monitor", Box::pin(cluster.monitor.clone().watch_peer_disks()));
         run("node monitor", Box::pin(cluster.monitor.clone().watch_local()));
         run("metrics history", Box::pin(cluster.history.clone().run()));

@@ -30,6 +30,7 @@ pub(super) fn examine(cluster: &ClusterView, groups: &[GroupView]) -> Vec<Findin
     let nodes = &cluster.nodes;
     let checks = [
         nodes_up(nodes),
+        links(cluster),
         leaders(cluster, groups),
         quorum(groups),
         lag(groups),
@@ -62,6 +63,26 @@ fn nodes_up(nodes: &[NodeView]) -> Vec<Finding> {
     problems_or_passed(down.collect(), "nodes", up.as_str())
 }
 
+fn links(cluster: &ClusterView) -> Vec<Finding> {
+    let mut problems = Vec::new();
+    for (node, link) in cluster.impaired_links() {
+        let fault =
+            link.round_trip_ms.map_or("is broken".to_owned(), |ms| format!("has a round trip of {ms} ms"));
+        let route = match link.relay {
+            Some(relay) => format!("; node {relay} relays its messages"),
+            None if !link.is_reachable => "; no other route works".to_owned(),
+            None if link.round_trip_ms.is_none() => {
+                format!("; node {} opens the connections instead", link.to)
+            }
+            None => String::new(),
+        };
+        let detail = format!("the link from node {} to node {} {fault}{route}", node.id, link.to);
+        let hint = "check the network and the firewalls between the peer ports of these two nodes";
+        problems.push(Finding::problem("links", detail, hint));
+    }
+    problems_or_passed(problems, "links", "no link between two running nodes is broken or slow")
+}
+
 fn leaders(cluster: &ClusterView, groups: &[GroupView]) -> Vec<Finding> {
     let without = groups.iter().filter(|group| group.summary.leader.is_none()).map(|group| {
         let voters = &group.summary.voters;
@@ -70,6 +91,17 @@ fn leaders(cluster: &ClusterView, groups: &[GroupView]) -> Vec<Finding> {
         Finding::problem("leaders", format!("group {} has no leader", group.summary.id), hint)
     });
     let mut problems: Vec<Finding> = without.collect();
+    for node in &cluster.nodes {
+        let missed = cluster.leaders_missed_by(node);
+        if !missed.is_empty() {
+            let detail = format!("node {} does not reach the leaders of groups {missed:?}", node.id);
+            problems.push(Finding::problem(
+                "leaders",
+                detail,
+                "send clients to other nodes, and repair this node's links",
+            ));
+        }
+    }
     let served = cluster.health.slots_served;
     if problems.is_empty() && served != u32::from(SLOTS) {
         let detail = format!("{served} of {SLOTS} slots are served");
@@ -212,7 +244,14 @@ fn repair(nodes: &[NodeView]) -> Vec<Finding> {
              faults",
         )
     });
-    problems_or_passed(repairing.collect(), "repair", "no replica needs repair")
+    let diverged = nodes.iter().filter(|node| !node.diverged.is_empty()).map(|node| {
+        let detail =
+            format!("node {} has acknowledged writes that groups {:?} have lost", node.id, node.diverged);
+        let hint = "keep this node's data directory, which may be their last copy, and choose one of the two histories: \
+                    see QuorateReplicaDiverged in docs/operations/runbook.md";
+        Finding::problem("repair", detail, hint)
+    });
+    problems_or_passed(repairing.chain(diverged).collect(), "repair", "no replica needs repair")
 }
 
 fn versions(nodes: &[NodeView]) -> Vec<Finding> {

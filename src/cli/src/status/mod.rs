@@ -40,7 +40,7 @@ pub(crate) async fn run(mut session: ApiSession, args: StatusArgs) -> Result<(),
 /// health check passes during a rolling restart.
 ///
 /// # Errors
-/// Fails with exit code 5 if any slot is not served.
+/// Fails with exit code 5 if any slot is not served, or if a group has lost acknowledged writes.
 fn check_health(cluster: &ClusterView) -> Result<Option<String>, Failure> {
     let health = &cluster.health;
     let (nodes, groups) = (cluster.nodes.len(), cluster.groups.len());
@@ -51,8 +51,22 @@ fn check_health(cluster: &ClusterView) -> Result<Option<String>, Failure> {
         let title = format!("{unserved} of {SLOTS} slots are not served");
         return Err(Failure::new(Exit::Unavailable, title, state).suggest_command("doctor"));
     }
-    let is_degraded = (health.nodes_up as usize) < nodes || (health.groups_ok as usize) < groups;
-    Ok(is_degraded.then(|| format!("the cluster is degraded, but serves all slots: {state}")))
+    if let Some(node) = cluster.nodes.iter().find(|node| !node.diverged.is_empty()) {
+        let title =
+            format!("node {} has acknowledged writes that groups {:?} have lost", node.id, node.diverged);
+        return Err(Failure::new(Exit::Unavailable, title, state).suggest_command("doctor"));
+    }
+    let mut problems = Vec::new();
+    for node in cluster.nodes.iter().filter(|node| !cluster.leaders_missed_by(node).is_empty()) {
+        problems.push(format!(", node {} does not reach every leader", node.id));
+    }
+    if let links @ 1.. = cluster.impaired_links().len() {
+        problems.push(format!(", broken or slow links: {links}"));
+    }
+    let is_degraded =
+        (health.nodes_up as usize) < nodes || (health.groups_ok as usize) < groups || !problems.is_empty();
+    Ok(is_degraded
+        .then(|| format!("the cluster is degraded, but serves all slots: {state}{}", problems.concat())))
 }
 
 pub(crate) fn request() -> CliRequest {
@@ -105,9 +119,10 @@ pub(crate) fn or_unknown<T>(value: Option<T>, render: impl FnOnce(T) -> String) 
 /// The liveness state of a node that has been briefly silent.
 const SUSPECT: &str = "suspect";
 
-/// Returns the STATE cell of a node. A full disk or a repair takes precedence.
+/// Returns the STATE cell of a node. A divergence, a full disk or a repair takes precedence.
 fn state(node: &NodeView) -> String {
     match (&node.disk_full, node.repairing.as_slice()) {
+        _ if !node.diverged.is_empty() => "diverged".into(),
         (Some(_), _) => "disk full".into(),
         (None, []) => suspect_state(node).unwrap_or(&node.state).into(),
         (None, _) => "repairing".into(),
@@ -216,6 +231,8 @@ GROUP  LEADER  TERM  VOTERS  LEARNERS  SLOTS
         assert!(check_health(&cluster).unwrap().unwrap().contains("1/2 nodes up"));
         cluster.health.nodes_up = 2;
         assert_eq!(check_health(&cluster).unwrap(), None);
+        cluster.nodes[0].leaderless = vec![0];
+        assert!(check_health(&cluster).unwrap().unwrap().ends_with("node 1 does not reach every leader"));
     }
 
     /// `--output json` prints the API's response, and scripts rely on these names.
@@ -226,7 +243,7 @@ GROUP  LEADER  TERM  VOTERS  LEARNERS  SLOTS
             "id": 2, "http": "127.0.0.1:7071", "peer": "127.0.0.1:7170", "zone": "", "state": "down", "version": "",
             "leads": null, "replicas": null, "memory_bytes": null, "memory_max_bytes": null, "evicts": false,
             "disk_bytes": null, "disk_free_bytes": null, "repairing": [], "disk_full": null, "clock_ms": null,
-            "certificate_expires_ms": null, "seen": null,
+            "certificate_expires_ms": null, "seen": null, "diverged": [], "leaderless": [], "impaired_links": [],
         });
         assert_eq!(down, expected);
         let all = serde_json::to_value(cluster()).unwrap();

@@ -9,9 +9,11 @@ use openraft::async_runtime::WatchReceiver as _;
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{Instant as _, ServerState};
 use quorate_base::NodeId;
+use quorate_net::transport::Transport;
 use raft_store::SharedMap;
 use raft_store::types::{LeaderId, TypeConfig, Vote};
 
+use super::divergence::DivergenceCheck;
 use super::power_loss::Recovery;
 use crate::apply_observer::{AppliedState, Progress};
 use crate::limits::LEADERSHIP_POLL;
@@ -31,6 +33,8 @@ pub(crate) struct Leadership {
     pub(crate) map: SharedMap,
     pub(crate) quiescence: Arc<Quiescer>,
     pub(crate) recovery: Arc<Recovery>,
+    pub(crate) divergence: Arc<DivergenceCheck>,
+    pub(crate) transport: Transport,
     /// openraft's metrics. The receiver is cached to avoid creating one for each access.
     raft_state: WatchReceiverOf<TypeConfig, GroupMetrics>,
 }
@@ -42,9 +46,21 @@ impl Leadership {
         map: SharedMap,
         quiescence: Arc<Quiescer>,
         recovery: Arc<Recovery>,
+        divergence: DivergenceCheck,
+        transport: Transport,
     ) -> Self {
         let raft_state = raft.metrics();
-        Self { raft, applied, progress, map, quiescence, recovery, raft_state }
+        Self {
+            raft,
+            applied,
+            progress,
+            map,
+            quiescence,
+            recovery,
+            divergence: Arc::new(divergence),
+            transport,
+            raft_state,
+        }
     }
 
     pub(crate) fn has_core_stopped(&self) -> bool {
@@ -82,6 +98,23 @@ impl Leadership {
         // openraft publishes a vote only once it is on disk, so the acknowledgements may be for a later term.
         let leads = leads && leader_id.term == raft_state.current_term;
         Some((leader_id, raft_state.last_quorum_acked.filter(|_| leads)?.elapsed()))
+    }
+
+    /// Returns openraft's lease: the age of a quorum's acknowledgement at which a leader refuses proposals.
+    pub(crate) fn lease(&self) -> Duration {
+        Duration::from_millis(self.raft.config().election_timeout_max)
+    }
+
+    /// Waits for the next acknowledgement if the lease has lapsed only because that is still in flight. With one
+    /// heartbeat in flight, this happens regularly once the round trip exceeds half of the lease.
+    pub(crate) async fn await_lease(&self) {
+        let (lease, round_trip) = (self.lease(), self.transport.longest_round_trip());
+        if self.acknowledged().is_some_and(|(_, age)| (lease..2 * round_trip).contains(&age)) {
+            let is_valid =
+                |metrics: &GroupMetrics| metrics.last_quorum_acked.is_none_or(|at| at.elapsed() < lease);
+            // If the wait fails, openraft refuses the proposal that follows.
+            let _ = self.raft.wait(Some(round_trip)).metrics(is_valid, "a valid lease").await;
+        }
     }
 
     /// Returns whether this node is a voter and the last membership change is committed.

@@ -19,6 +19,7 @@
 //! Safety does not depend on the failure detector: any election is safe in Raft, and no vote is granted while
 //! a lease is promised ([`LeasePromises`]). If leases are in use, the new leader is elected when they expire.
 
+pub(crate) mod divergence;
 pub(crate) mod leadership;
 pub(crate) mod power_loss;
 pub(crate) mod stall;
@@ -140,8 +141,12 @@ impl Election {
 
     /// Returns the last leader if it appears to be down and no other has been elected since.
     pub(crate) fn lost_leader(&self) -> Option<LostLeader> {
-        let lost_leader = self.seen().lost_leader();
-        lost_leader.filter(|lost_leader| self.is_gone(lost_leader.leader.node_id))
+        let mut lost_leader = self.seen().lost_leader()?;
+        if !lost_leader.vote.committed {
+            // A campaign is running, and needs a round trip for its votes and one for its first append.
+            lost_leader.retry_at += 2 * self.transport.longest_round_trip();
+        }
+        self.is_gone(lost_leader.leader.node_id).then_some(lost_leader)
     }
 
     /// Returns this replica's record of its last leader, updated with its current vote.
@@ -221,7 +226,7 @@ impl Election {
     pub(crate) async fn campaign(&self, lost_leader: LostLeader) {
         let Some(_permit) = self.promises.permit_vote() else { return };
         let LostLeader { leader, vote, .. } = lost_leader;
-        if self.lost_leader() != Some(lost_leader) {
+        if self.lost_leader().is_none_or(|now| (now.leader, now.vote) != (leader, vote)) {
             return;
         }
         let (group, gone) = (self.group, leader.node_id);

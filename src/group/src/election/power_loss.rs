@@ -14,25 +14,23 @@
 //! Votes are always synced, so terms need no recovery. Committed entries can be lost only if a majority is
 //! recovering. Its votes carry a flag, and the leader that they elect first skips versions, so that none is
 //! reused. A replica that was offline may have applied the lost entries. It detects that from the new
-//! leader's log ([`contradicts`]) and resets its state.
+//! leader's log ([`super::divergence`]), and is rebuilt.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use openraft::raft::AppendEntriesRequest;
 use quorate_base::codec::{DecodeError, Decoder, put_option};
 use quorate_base::{NodeId, mutant};
 use quorate_net::transport::{Lane, Responder};
 use quorate_wal::SharedLog;
 use raft_store::messages;
-use raft_store::types::{LogId, TypeConfig};
+use raft_store::types::LogId;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Election;
-use crate::election::leadership::Leadership;
 use crate::limits::{RECOVERY_POLL_INTERVAL, RECOVERY_POLL_TIMEOUT, RECOVERY_WAIT_MAX};
 use crate::read::is_majority;
 use crate::replication::wire;
@@ -64,8 +62,6 @@ pub struct Recovery {
     loss_term: AtomicU64,
     /// How many times this replica has become leader after a majority may have lost entries.
     losses: AtomicU64,
-    /// Whether this replica has committed entries that its group has lost.
-    has_diverged: AtomicBool,
 }
 
 impl Recovery {
@@ -75,7 +71,6 @@ impl Recovery {
             voting: watch::Sender::new(if abstains { Voting::Abstains } else { Voting::Normal }),
             loss_term: AtomicU64::new(0),
             losses: AtomicU64::new(0),
-            has_diverged: AtomicBool::new(false),
         }
     }
 
@@ -123,55 +118,6 @@ impl Recovery {
     /// Returns how often this replica has become leader after a majority lost power.
     pub fn losses(&self) -> u64 {
         self.losses.load(Ordering::Relaxed)
-    }
-
-    /// Returns whether the replica must be reset, because it has committed entries that its group has lost.
-    pub fn has_diverged(&self) -> bool {
-        self.has_diverged.load(Ordering::Acquire)
-    }
-
-    /// Compares what the replica has committed with entries of a later leader. Returns whether it has diverged.
-    pub(crate) fn diverges(
-        &self,
-        committed: Option<LogId>,
-        entries: impl IntoIterator<Item = LogId>,
-    ) -> bool {
-        let found = committed.is_some_and(|own| entries.into_iter().any(|entry| contradicts(entry, own)));
-        self.has_diverged.fetch_or(found, Ordering::AcqRel) || found
-    }
-}
-
-/// Returns whether a log that contains `entry` cannot contain `committed`, given that leader ids never
-/// decrease along a log. Each leader's first entry is synced, so lost entries are always replaced by those of
-/// a later leader.
-fn contradicts(entry: LogId, committed: LogId) -> bool {
-    entry.index <= committed.index && entry.leader_id > committed.leader_id
-}
-
-impl Leadership {
-    /// Returns whether an append contradicts this replica's committed entries. Such an append must not reach
-    /// openraft, which assumes that committed entries are never lost.
-    pub(crate) async fn diverges_from(&self, append: &AppendEntriesRequest<TypeConfig>) -> bool {
-        let (vote, applied) = (append.vote, self.progress.last());
-        if applied.is_some_and(|applied| applied.leader_id >= vote.leader_id) {
-            return self.recovery.has_diverged();
-        }
-        if self.current().is_ok() {
-            // If this replica leads, it steps down first, so that it commits nothing after the divergence
-            // check.
-            let only_vote =
-                AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
-            let _ = self.raft.append_entries(only_vote).await;
-        }
-        let state =
-            self.raft.with_raft_state(|state| (state.vote_ref().leader_id, state.local_committed().copied()));
-        // openraft rejects a deposed leader anyway, and a stopping replica does not respond.
-        let Some((_, committed)) = state.await.ok().filter(|(voted, _)| *voted <= vote.leader_id) else {
-            return false;
-        };
-        let entries = append.entries.iter().map(|entry| entry.log_id);
-        self.recovery
-            .diverges(committed.max(applied), entries.chain(append.prev_log_id).chain(append.leader_commit))
     }
 }
 
@@ -347,12 +293,5 @@ mod tests {
         assert_eq!(decide(3, &[(true, 6), (true, 5)], true), longest(6, true, true));
         assert_eq!(decide(3, &[(true, 6), (true, 5), (false, 9)], false), longest(9, false, true));
         assert_eq!(decide(1, &[(true, 6)], false), longest(6, true, true));
-    }
-
-    #[test]
-    fn diverges_only_if_later_leader_replaced_a_committed_entry() {
-        let (recovery, committed) = (Recovery::new(false), Some(id(2, 10)));
-        assert!(!recovery.diverges(committed, [id(1, 3), id(2, 10), id(3, 11)]));
-        assert!(recovery.diverges(committed, [id(3, 10)]) && recovery.has_diverged());
     }
 }

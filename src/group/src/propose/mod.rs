@@ -330,6 +330,7 @@ impl BatchWorker {
                 self.group_commit.next().await;
             }
             self.leadership.quiescence.confirm(&self.leadership.raft).await;
+            self.leadership.await_lease().await;
             match self.ready_leadership().await {
                 Ok(leader) => {
                     self.evict_before_write(leader).await;

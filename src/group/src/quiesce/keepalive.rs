@@ -17,8 +17,8 @@ use crate::Group;
 use crate::limits::keepalive_interval;
 use crate::replication::wire;
 
-/// The quiesced groups that a node leads, each with its term.
-type LedGroups = Vec<(GroupId, u64)>;
+/// The quiesced groups that a node leads, each with its term and its clock in ms.
+type LedGroups = Vec<(GroupId, u64, Option<u64>)>;
 
 /// Decides which groups may quiesce and sends keepalives for them. Never returns. `groups` returns the groups
 /// that are open on this node.
@@ -45,8 +45,8 @@ pub fn receive_keepalive(
 ) -> Result<Bytes, DecodeError> {
     let led: LedGroups = wire::decode(body, Decoder::value)?;
     let mut refused = Vec::new();
-    for (id, term) in led {
-        if !group(id).is_some_and(|replica| replica.keepalive(node, term)) {
+    for (id, term, time_ms) in led {
+        if !group(id).is_some_and(|replica| replica.keepalive(node, term, time_ms)) {
             refused.push(id);
         }
     }
@@ -67,7 +67,13 @@ fn quiesced_by_peer(
     let mut all: BTreeMap<NodeId, LedGroups> = BTreeMap::new();
     for group in groups {
         let Some(quiesced) = group.check_quiescence(alive, is_unchanged) else { continue };
-        quiesced.with.iter().for_each(|&node| all.entry(node).or_default().push((group.id(), quiesced.term)));
+        for &node in quiesced.with.iter() {
+            all.entry(node).or_default().push((
+                group.id(),
+                quiesced.term,
+                group.leadership.applied.clock.synchronized_ms(),
+            ));
+        }
     }
     all
 }

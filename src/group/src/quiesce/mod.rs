@@ -22,6 +22,7 @@ use quorate_base::NodeId;
 use raft_store::types::{LeaderId, LogId};
 use tokio::time::Instant;
 
+use crate::group_time::ClockReading;
 use crate::quiesce::policy::{Observation, QuiesceMachine, QuiescePhase};
 use crate::read::quorum_read_index;
 use crate::{Group, GroupMetrics, Raft};
@@ -83,7 +84,7 @@ impl Quiescer {
     /// has had no acknowledgement for one lease.
     pub(crate) async fn confirm(&self, raft: &Raft) {
         // If there is no quorum, openraft itself refuses the write that follows.
-        if self.unconfirmed.load(Ordering::Acquire) && quorum_read_index(raft).await.is_ok() {
+        if self.unconfirmed.load(Ordering::Acquire) && quorum_read_index(raft, Duration::ZERO).await.is_ok() {
             self.unconfirmed.store(false, Ordering::Release);
         }
     }
@@ -245,8 +246,13 @@ impl Group {
     }
 
     /// Handles a keepalive from the quiesced leader on `node`. Returns whether this replica relies on it.
-    pub(crate) fn keepalive(&self, node: NodeId, term: u64) -> bool {
-        self.inbound.keepalive(node, term)
+    pub(crate) fn keepalive(&self, node: NodeId, term: u64, time_ms: Option<u64>) -> bool {
+        let is_relied_on = self.inbound.keepalive(node, term);
+        if let Some(time_ms) = time_ms.filter(|_| is_relied_on) {
+            let leader = LeaderId { term, node_id: node };
+            self.leadership.applied.clock.follow(&leader, ClockReading::received_now(time_ms));
+        }
+        is_relied_on
     }
 
     /// Returns whether this replica is quiesced.

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use super::LeadershipProof;
 use crate::Group;
-use crate::limits::{FOLLOWER_APPLY_WAIT_MAX, READ_INDEX_WAIT_MAX};
+use crate::limits::{FOLLOWER_APPLY_WAIT_MAX, QUORUM_ROUND_TRIPS_MAX, READ_INDEX_WAIT_MAX};
 
 /// A follower's request for the read index of one group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,7 +65,9 @@ impl Group {
         }
         let applied = &self.leadership.applied;
         applied.evictor.record_follower_reads(&request.read_positions, applied.version());
-        timeout(READ_INDEX_WAIT_MAX, self.confirm(request.proof)).await.ok()?.ok()?;
+        let within =
+            READ_INDEX_WAIT_MAX + QUORUM_ROUND_TRIPS_MAX * self.leadership.transport.longest_round_trip();
+        timeout(within, self.confirm(request.proof)).await.ok()?.ok()?;
         let last = self.leadership.progress.last()?;
         let LeaderId { term, node_id } = last.leader_id;
         Some(ReadIndex { term, node_id, index: last.index, time_ms: self.now_ms() })

@@ -34,7 +34,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use crate::election::leadership::NotLeader;
+use crate::election::leadership::{Leadership, NotLeader};
 use crate::limits::READS_QUEUED_MAX;
 use crate::{Group, Raft};
 
@@ -173,10 +173,11 @@ impl<T: Clone + Send + 'static> Rounds<T> {
 pub(crate) type ReadRounds = Rounds<ReadIndexResult>;
 
 impl ReadRounds {
-    pub(crate) fn of(raft: Raft, confirm: Confirm) -> Self {
+    pub(crate) fn of(leadership: Leadership, confirm: Confirm) -> Self {
         Self::spawn(move || {
-            let (raft, confirm) = (raft.clone(), confirm.clone());
-            async move { confirmed(&raft, &confirm).await }
+            let (raft, confirm) = (leadership.raft.clone(), confirm.clone());
+            let round_trip = leadership.transport.longest_round_trip();
+            async move { confirmed(&raft, &confirm, round_trip).await }
         })
     }
 
@@ -199,7 +200,7 @@ async fn run<T: Clone, F: Future<Output = T>>(
     }
 }
 
-async fn confirmed(raft: &Raft, confirm: &Confirm) -> ReadIndexResult {
+async fn confirmed(raft: &Raft, confirm: &Confirm, round_trip: Duration) -> ReadIndexResult {
     #[cfg(feature = "mutants")]
     if let Some(index) = crate::mutants::unconfirmed(raft, confirm) {
         return Ok(index);
@@ -220,15 +221,17 @@ async fn confirmed(raft: &Raft, confirm: &Confirm) -> ReadIndexResult {
         }
     }
     let began = SuspendDetector::since_now();
-    let index = quorum_read_index(raft).await?;
+    let index = quorum_read_index(raft, round_trip).await?;
     if let Confirm::Lease(leader_lease) = confirm {
         leader_lease.suspend_detector.renew(&began);
     }
     Ok(index)
 }
 
-pub(crate) async fn quorum_read_index(raft: &Raft) -> ReadIndexResult {
-    read_index(raft, LinearizerOption::new(Some(Duration::ZERO), true)).await
+/// Runs a quorum round. Its heartbeats may have to wait for those in flight, so it takes up to two round trips.
+pub(crate) async fn quorum_read_index(raft: &Raft, round_trip: Duration) -> ReadIndexResult {
+    let timeout = Duration::from_millis(raft.config().election_timeout_max) + 2 * round_trip;
+    read_index(raft, LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(timeout)).await
 }
 
 async fn read_index(raft: &Raft, option: LinearizerOption) -> ReadIndexResult {

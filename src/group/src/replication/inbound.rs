@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest, VoteRequest, VoteResponse};
 use parking_lot::Mutex;
 use quorate_base::NodeId;
 use quorate_base::codec::{DecodeError, Decoder};
@@ -19,16 +19,24 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::append_pipeline::Pipeline;
-use super::wire::{self, AppendFlags};
+use super::wire::{self, AppendHeader};
 use crate::election::leadership::Leadership;
 use crate::election::stall::PreVoteFilter;
 use crate::election::{Election, Poll};
+use crate::group_time::ClockReading;
 use crate::limits::APPENDS_QUEUED_MAX;
 use crate::quiesce::Quiescer;
 use crate::read::lease::VoteHoldOff;
 use crate::{Raft, election, metrics_of};
 
-type QueuedAppend = (AppendEntriesRequest<TypeConfig>, AppendFlags, Responder);
+/// An append that waits to enter Raft.
+#[derive(Debug)]
+struct QueuedAppend {
+    request: AppendEntriesRequest<TypeConfig>,
+    header: AppendHeader,
+    clock: Option<ClockReading>,
+    responder: Responder,
+}
 
 /// Handles the Raft messages of one group.
 #[derive(Debug)]
@@ -49,6 +57,7 @@ pub(crate) struct LastAppend {
     pub(crate) at: Instant,
     /// The last entry that the append's sender reported as committed.
     committed: Option<LogId>,
+    lacks_quorum: bool,
 }
 
 impl Inbound {
@@ -78,16 +87,17 @@ impl Inbound {
     ) -> Result<(), DecodeError> {
         match service {
             wire::APPEND => {
-                let (flags, mut request) =
-                    wire::decode(body, |input| Ok((AppendFlags::read(input)?, messages::append(input)?)))?;
+                let (header, mut request) =
+                    wire::decode(body, |input| Ok((AppendHeader::read(input)?, messages::append(input)?)))?;
                 request.entries.iter_mut().for_each(detach);
-                self.record_append(&request);
-                if flags.lease && !self.election.promises.promise() {
+                self.record_append(&request, header);
+                if header.lease && !self.election.promises.promise() {
                     return Ok(());
                 }
+                let clock = header.time_ms.map(ClockReading::received_now);
                 // If the queue is full, the append gets no response. The leader then sees a lost call and
                 // slows down.
-                let _ = self.appends.try_send((request, flags, responder));
+                let _ = self.appends.try_send(QueuedAppend { request, header, clock, responder });
             }
             wire::VOTE => self.vote(wire::decode(body, messages::vote_request)?, responder, false),
             wire::PRE_VOTE => self.vote(wire::decode(body, messages::vote_request)?, responder, true),
@@ -100,7 +110,7 @@ impl Inbound {
     }
 
     /// Records an append, unless it is a late one from a deposed leader.
-    fn record_append(&self, request: &AppendEntriesRequest<TypeConfig>) {
+    fn record_append(&self, request: &AppendEntriesRequest<TypeConfig>, header: AppendHeader) {
         let leader = request.vote.leader_id;
         let mut last_append = self.last_append.lock();
         if last_append.is_some_and(|last_append| last_append.leader > leader) {
@@ -109,8 +119,12 @@ impl Inbound {
         let before = last_append
             .filter(|last_append| last_append.leader == leader)
             .and_then(|last_append| last_append.committed);
-        *last_append =
-            Some(LastAppend { leader, at: Instant::now(), committed: request.leader_commit.max(before) });
+        *last_append = Some(LastAppend {
+            leader,
+            at: Instant::now(),
+            committed: request.leader_commit.max(before),
+            lacks_quorum: header.lacks_quorum,
+        });
     }
 
     /// Handles a keepalive from the quiesced leader on `node`. Returns whether this replica relies on it. It
@@ -120,16 +134,19 @@ impl Inbound {
         let relied = self.quiescence.keepalive(node, term);
         let leader = LeaderId { term, node_id: node };
         match self.last_append.lock().as_mut().filter(|last_append| relied && last_append.leader == leader) {
-            Some(last_append) => last_append.at = Instant::now(),
+            Some(last_append) => {
+                *last_append = LastAppend { at: Instant::now(), lacks_quorum: false, ..*last_append }
+            }
             None => return false,
         }
         true
     }
 
     /// Returns how long ago the last append or keepalive of a leader arrived. Returns `None` if none has
-    /// arrived since the start, or if another leader followed.
+    /// arrived since the start, if another leader followed, or if the leader has reported that it cannot commit.
     pub(crate) fn silence_of(&self, leader: NodeId) -> Option<Duration> {
-        self.last_append_of(leader).map(|last_append| last_append.at.elapsed())
+        let last_append = self.last_append_of(leader)?;
+        (!last_append.lacks_quorum).then(|| last_append.at.elapsed())
     }
 
     /// Returns the leadership to which the last append of a leader belongs, and what that leader reported as
@@ -219,20 +236,22 @@ async fn apply_appends(leadership: Leadership, mut queue: mpsc::Receiver<QueuedA
         tokio::select! {
             biased;
             next = queue.recv(), if pipeline.len() < APPENDS_QUEUED_MAX => match next {
-                Some((request, flags, responder)) => {
-                    if leadership.diverges_from(&request).await {
+                Some(QueuedAppend { request, header, clock, responder }) => {
+                    if leadership.diverges_from(&request, header.first_index).await {
                         continue;
                     }
-                    let (raft, announcement) = (leadership.raft.clone(), (request.vote.leader_id, flags.keepalive));
-                    pipeline.start(async move { (raft.append_entries(request).await, announcement, responder) }).await;
+                    let (raft, sender) = (leadership.raft.clone(), (request.vote.leader_id, header, clock));
+                    pipeline.start(async move { (raft.append_entries(request).await, sender, responder) }).await;
                 }
                 None => return,
             },
-            Some((response, (leader, keepalive), responder)) = pipeline.next() => match response {
+            Some((response, (leader, header, clock), responder)) = pipeline.next() => match response {
                 Ok(response) => {
+                    if let Some(clock) = clock.filter(|_| !matches!(response, Err(AppendError::HigherVote(_)))) {
+                        leadership.applied.clock.follow(&leader, clock);
+                    }
                     if response.is_ok() {
-                        leadership.applied.clock.observe_other_leader();
-                        leadership.quiescence.appended(&leadership.raft, leader, keepalive);
+                        leadership.quiescence.appended(&leadership.raft, leader, header.keepalive);
                     }
                     responder.send(wire::encode(|out| messages::put_append_response(out, &response)));
                 }

@@ -21,7 +21,7 @@ use openraft::storage::Snapshot;
 use openraft::{EmptyNode, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
 use quorate_base::codec::{DecodeError, Decoder, put_option, put_u64};
-use quorate_base::{GroupId, NodeId};
+use quorate_base::{GroupId, NodeId, mutant};
 use quorate_common::metrics::{Histogram, delay_histogram};
 use quorate_net::transport::{CallError, Lane, Service, Transport};
 use quorate_snapshots::StoredSnapshot;
@@ -32,12 +32,13 @@ use tokio::time::Instant;
 
 use super::backoff::until_back;
 use super::commit_piggyback;
-use super::wire::{self, AppendFlags};
+use super::wire::{self, AppendHeader};
+use crate::apply_observer::AppliedState;
 use crate::election::OwnCampaigns;
 use crate::election::power_loss::Recovery;
-use crate::election::stall::PreVoteFilter;
+use crate::election::stall::{PreVoteFilter, QuorumLoss};
 use crate::limits::{
-    APPEND_BYTES_IN_FLIGHT_MAX, APPEND_TIMEOUT, APPENDS_IN_FLIGHT_MAX, RECONNECT_BACKOFF,
+    APPEND_BYTES_IN_FLIGHT_MAX, APPENDS_IN_FLIGHT_MAX, RAFT_RPC_TIMEOUT, RECONNECT_BACKOFF,
     SNAPSHOT_RETRY_PAUSE,
 };
 use crate::quiesce::Quiescer;
@@ -127,6 +128,8 @@ pub(crate) struct GroupNetwork {
     pub(crate) recovery: Arc<Recovery>,
     pub(crate) own_campaigns: Arc<OwnCampaigns>,
     pub(crate) pre_votes: PreVoteFilter,
+    pub(crate) applied: Arc<AppliedState>,
+    pub(crate) quorum_loss: Arc<QuorumLoss>,
     /// The index of the newest entry in this replica's log.
     pub(crate) submitted: watch::Receiver<u64>,
 }
@@ -155,42 +158,47 @@ pub(crate) struct GroupClient {
 }
 
 impl GroupClient {
-    async fn call(&self, service: Service, body: Bytes, timeout: Duration) -> Rpc<Bytes> {
-        let call = self.network.transport.call(self.target, Lane::Control, service, body, timeout);
+    async fn call(&self, service: Service, body: Bytes) -> Rpc<Bytes> {
+        let call = self.network.transport.call(self.target, Lane::Control, service, body, RAFT_RPC_TIMEOUT);
         call.await.map_err(rpc_error)
     }
 
     async fn request<T>(
         &self,
         service: Service,
-        option: &RPCOption,
         put: impl FnOnce(&mut Vec<u8>),
         read: impl FnOnce(&mut Decoder) -> Result<T, DecodeError>,
     ) -> Rpc<T> {
         let body = wire::body(self.network.group, put);
-        wire::decode(self.call(service, body, option.hard_ttl()).await?, read).map_err(malformed)
+        wire::decode(self.call(service, body).await?, read).map_err(malformed)
     }
 
     async fn append(&self, request: AppendEntriesRequest<TypeConfig>) -> Rpc<AppendResult<TypeConfig>> {
-        // The flags are read after openraft has recorded the request's send time. Lease safety depends on
+        // The header is created after openraft has recorded the request's send time. Lease safety depends on
         // that order.
         let (leader, entries) = (request.vote.leader_id, !request.entries.is_empty());
-        let flags = AppendFlags {
+        let header = AppendHeader {
             lease: self.network.demand.requests_lease(),
             keepalive: self.announces_keepalives(&request),
+            lacks_quorum: self.network.quorum_loss.affects(leader),
+            time_ms: self.network.applied.clock.synchronized_ms(),
+            first_index: self.network.applied.first_index_of(leader),
         };
         if let Some(committed) = request.leader_commit {
             self.network.demand.announce_commit(committed.index);
         }
         let body = wire::body(self.network.group, |out| {
-            flags.put(out);
+            header.put(out);
             messages::put_append(out, &request);
         });
         let began = Instant::now();
-        let result = self.call(wire::APPEND, body, APPEND_TIMEOUT).await;
+        let result = self.call(wire::APPEND, body).await;
+        mutant!(DiscardLateHeartbeats => if self.heartbeats && began.elapsed() > crate::mutants::HEARTBEAT_INTERVAL {
+            return Err(rpc_error(CallError::Lost("response timed out".into())));
+        });
         self.appends.counts.lock().count(entries, result.is_ok(), began.elapsed());
         let response = wire::decode(result?, messages::append_response).map_err(malformed)?;
-        if flags.keepalive && response.is_ok() {
+        if header.keepalive && response.is_ok() {
             self.network.quiescence.record_informed(leader, self.target);
         }
         Ok(response)
@@ -273,14 +281,14 @@ impl RaftNetworkV2<TypeConfig> for GroupClient {
     async fn vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
         let request = self.network.own_campaigns.clear_transfer_flag(request);
         let put = |out: &mut Vec<u8>| messages::put_vote_request(out, &request);
         let read = |input: &mut Decoder| {
             Ok((messages::vote_response(input)?, input.remaining() > 0 && input.bool()?))
         };
-        let (response, majority_lost_entries) = self.request(wire::VOTE, &option, put, read).await?;
+        let (response, majority_lost_entries) = self.request(wire::VOTE, put, read).await?;
         if majority_lost_entries {
             self.network.recovery.record_loss(request.vote.leader_id.term);
         }
@@ -290,13 +298,13 @@ impl RaftNetworkV2<TypeConfig> for GroupClient {
     async fn pre_vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
         if self.network.pre_votes.suppresses(&request) {
             return Err(rpc_error(CallError::NotSent("a stall has delayed the leader's heartbeats".into())));
         }
         let put = |out: &mut Vec<u8>| messages::put_vote_request(out, &request);
-        self.request(wire::PRE_VOTE, &option, put, messages::vote_response).await
+        self.request(wire::PRE_VOTE, put, messages::vote_response).await
     }
 
     async fn full_snapshot(
@@ -315,7 +323,7 @@ impl RaftNetworkV2<TypeConfig> for GroupClient {
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Rpc<TransferLeaderResponse<TypeConfig>> {
         // Record the transfer before sending it: a voter that receives the request may elect another leader
         // at once, whatever lease it has promised.
@@ -325,7 +333,7 @@ impl RaftNetworkV2<TypeConfig> for GroupClient {
             put_u64(out, *request.to_node_id());
             put_option(out, request.last_log_id(), messages::put_log_id);
         };
-        self.request(wire::TRANSFER, &option, put, |_| Ok(())).await.map(Ok)
+        self.request(wire::TRANSFER, put, |_| Ok(())).await.map(Ok)
     }
 
     fn backoff(&self) -> Option<Backoff> {

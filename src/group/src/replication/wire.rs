@@ -14,7 +14,7 @@
 use std::io;
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_u32, put_u64};
+use quorate_base::codec::{DecodeError, Decoder, put_option, put_u32, put_u64};
 use quorate_base::{GroupId, NodeId};
 use quorate_net::transport::Service;
 use quorate_snapshots::StoredSnapshot;
@@ -95,30 +95,36 @@ impl Offer {
     }
 }
 
-/// The flags of an append, in addition to Raft's own fields: one byte in front of it.
+/// The fields that precede Raft's own in an append.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct AppendFlags {
+pub(crate) struct AppendHeader {
     /// Whether the leader requests a lease.
     pub(crate) lease: bool,
     /// Whether keepalives will replace the leader's heartbeats.
     pub(crate) keepalive: bool,
+    /// Whether the leader has been unable to commit for a while, although this message gets through.
+    pub(crate) lacks_quorum: bool,
+    /// The leader's clock in ms, unless it has yet to account for an outage.
+    pub(crate) time_ms: Option<u64>,
+    /// The index of the leadership's first entry, once the leader has applied it.
+    pub(crate) first_index: Option<u64>,
 }
 
-impl AppendFlags {
-    const LEASE: u8 = 1;
-    const KEEPALIVE: u8 = 2;
-
+impl AppendHeader {
     pub(crate) fn put(self, out: &mut Vec<u8>) {
-        out.push(u8::from(self.lease) * Self::LEASE + u8::from(self.keepalive) * Self::KEEPALIVE);
+        out.extend([self.lease, self.keepalive, self.lacks_quorum].map(u8::from));
+        put_option(out, self.time_ms.as_ref(), |out, time_ms| put_u64(out, *time_ms));
+        put_option(out, self.first_index.as_ref(), |out, index| put_u64(out, *index));
     }
 
     pub(crate) fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
-        match input.u8()? {
-            flags @ 0..=3 => {
-                Ok(Self { lease: flags & Self::LEASE != 0, keepalive: flags & Self::KEEPALIVE != 0 })
-            }
-            other => Err(DecodeError::Unknown { what: "append flags", value: other.into() }),
-        }
+        Ok(Self {
+            lease: input.bool()?,
+            keepalive: input.bool()?,
+            lacks_quorum: input.bool()?,
+            time_ms: input.option(Decoder::u64)?,
+            first_index: input.option(Decoder::u64)?,
+        })
     }
 }
 

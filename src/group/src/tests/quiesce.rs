@@ -16,7 +16,7 @@ use super::helpers::*;
 use crate::LeadershipProof;
 use crate::limits::{HEALTHY_WITHIN, VOTER_ACKED_WITHIN};
 use crate::replication::wire;
-use crate::replication::wire::AppendFlags;
+use crate::replication::wire::AppendHeader;
 
 /// Longer than an awake leader may be silent: a lease plus the longest election timeout.
 const WHILE: Duration = Duration::from_millis(900);
@@ -27,7 +27,7 @@ fn run_checks(rig: &TestGroup, nodes: &[NodeId]) {
     for &node in nodes {
         let Some(quiesced) = rig.at(node).check_quiescence(&alive, false) else { continue };
         for &other in quiesced.with.iter() {
-            if !rig.at(other).keepalive(node, quiesced.term) {
+            if !rig.at(other).keepalive(node, quiesced.term, None) {
                 rig.at(node).wake();
             }
         }
@@ -125,7 +125,7 @@ async fn awake_follower_does_not_depose_a_quiesced_leader() {
     rig.at(awake).leadership.quiescence.wake(&rig.at(awake).raft);
     let sent_pre_vote = || !rig.filter(other).seen(wire::PRE_VOTE).is_empty();
     let step = || {
-        rig.at(other).keepalive(leader, in_term);
+        rig.at(other).keepalive(leader, in_term, None);
         sent_pre_vote()
     };
     until("it sends pre-votes", step).await;
@@ -190,7 +190,7 @@ async fn late_heartbeat_of_a_deposed_leader_is_ignored() {
     let late: AppendEntriesRequest<TypeConfig> =
         AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
     let body = wire::body(GROUP, |out| {
-        AppendFlags::default().put(out);
+        AppendHeader::default().put(out);
         messages::put_append(out, &late);
     });
     rig.transport(old).call(other, Lane::Control, wire::APPEND, body, LONG).await.unwrap();

@@ -1,5 +1,6 @@
 //! Tests of leaders that send heartbeats but make no progress. The tests run the periodic check themselves.
 
+use quorate_net::transport::Connectivity;
 use std::sync::mpsc;
 
 use bytes::Bytes;
@@ -30,11 +31,11 @@ async fn assert_steps_down(rig: &TestGroup, leader: NodeId) {
     let others = rig.others(&[leader]);
     let mut monitor = ProgressMonitor::default();
     for _ in 0..CHECKS_WITHOUT_PROGRESS_MAX {
-        assert!(!monitor.check(&group).await, "it stepped down too early");
+        assert!(!monitor.check(&group, &Connectivity::default()).await, "it stepped down too early");
     }
     soon(async {
         while !others.iter().any(|&node| rig.at(node).leads()) {
-            monitor.check(&group).await;
+            monitor.check(&group, &Connectivity::default()).await;
             tokio::time::sleep(POLL).await;
         }
     })
@@ -74,6 +75,6 @@ async fn idle_leader_does_not_step_down() {
     until("the leader has written its log", || written() >= group.leadership.progress.last()).await;
     let mut monitor = ProgressMonitor::default();
     for _ in 0..2 * CHECKS_WITHOUT_PROGRESS_MAX {
-        assert!(!monitor.check(&group).await);
+        assert!(!monitor.check(&group, &Connectivity::default()).await);
     }
 }

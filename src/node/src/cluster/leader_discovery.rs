@@ -25,7 +25,7 @@ pub(crate) struct LedGroup {
     /// The size of the group's map in bytes.
     pub(crate) bytes: u64,
     pub(crate) voters: BTreeSet<NodeId>,
-    /// Whether the leader has recently lost contact with a majority. It does not step down in that case.
+    /// Whether the leader has lost contact with a majority, and therefore cannot commit.
     pub(crate) lacks_quorum: bool,
 }
 
@@ -43,8 +43,8 @@ impl LeaderDiscovery {
         let led = leading.filter_map(|replica| {
             let (term, _) = replica.leadership_seen()?;
             let (group, bytes) = (replica.id(), replica.memory_bytes());
-            let (operations, summary) = (self.loads.in_last_period(group), replica.summary());
-            let (voters, lacks_quorum) = (summary.voters.into_iter().collect(), summary.leader.is_none());
+            let operations = self.loads.in_last_period(group);
+            let (voters, lacks_quorum) = (replica.voters(), !replica.is_available());
             Some(LedGroup { group, term, operations, bytes, voters, lacks_quorum })
         });
         led.collect()

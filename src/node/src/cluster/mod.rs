@@ -1,6 +1,7 @@
 //! Cluster management, composed of components that own their state. Each uses only components created before
 //! it in [`Cluster::new`]. The only exception is an admin request, which may address this node.
 
+mod availability;
 pub(crate) mod key_stats;
 pub(crate) mod leader_discovery;
 pub(crate) mod metrics_history;
@@ -23,6 +24,7 @@ use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
+use self::availability::Availability;
 use self::key_stats::KeyReports;
 use self::leader_discovery::LeaderDiscovery;
 use self::metrics_history::MetricsHistory;
@@ -78,6 +80,7 @@ pub(crate) struct Cluster {
     pub(crate) slow_log: SlowLog,
     pub(crate) key_reports: KeyReports,
     pub(crate) quotas: Arc<Quotas>,
+    pub(crate) availability: Arc<Availability>,
     pub(crate) status: Arc<Status>,
     pub(crate) sentinel: Arc<Sentinel>,
     pub(crate) backups: Arc<Backups>,
@@ -126,7 +129,7 @@ impl Cluster {
             ));
             let addresses =
                 Arc::new(AddressDiscovery::new(storage.clone(), metadata.clone(), admin.clone(), me.clone()));
-            let replica_gc = Arc::new(ReplicaGc::new(storage.clone(), admin.clone()));
+            let replica_gc = Arc::new(ReplicaGc::new(storage.clone(), requests.clone(), admin.clone()));
             let migration = Arc::new(Migration::new(
                 storage.clone(),
                 requests.clone(),
@@ -179,7 +182,9 @@ impl Cluster {
                 metadata: metadata.clone(),
                 admin: admin.clone(),
             });
+            let availability = Arc::new(Availability::new(storage.clone(), requests.clone(), admin.clone()));
             let status = Arc::new(Status {
+                availability: availability.clone(),
                 storage: storage.clone(),
                 requests: requests.clone(),
                 metadata: metadata.clone(),
@@ -226,6 +231,7 @@ impl Cluster {
                 key_reports,
                 slow_log,
                 quotas,
+                availability,
                 status,
                 sentinel,
                 backups,

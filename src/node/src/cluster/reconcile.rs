@@ -60,7 +60,7 @@ impl Reconciler {
     }
 
     async fn reconcile_once(&self) {
-        self.replica_gc.clear_diverged().await;
+        self.replica_gc.clear_after_power_loss().await;
         let metadata = self.metadata.get();
         if let Some(metadata) = &metadata {
             self.addresses.learn_addresses(metadata);

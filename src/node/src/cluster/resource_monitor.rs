@@ -88,8 +88,17 @@ impl NodeMonitor {
         }
     }
 
-    /// Rejects a leadership transfer to a node whose disk is full.
+    /// Rejects a leadership transfer to a node whose disk is full, or that would step down because of its links.
     pub(super) async fn check_transferee(&self, group: GroupId, transferee: NodeId) -> Result<()> {
+        let (voters, connectivity) =
+            (self.storage.replica(group)?.voters(), self.storage.transport.connectivity());
+        if voters.contains(&transferee) && connectivity.is_impaired(transferee, &voters) {
+            let detail = format!(
+                "node {transferee} reaches a majority far more slowly than another voter does; `quorate doctor` \
+                 names its broken or slow links"
+            );
+            return Err(Error::not_applied(ErrorKind::Conflict, detail).group(group));
+        }
         let view: Result<NodeView> =
             self.admin.call_node(transferee, &AdminRequest::Node, VIEW_TIMEOUT).await;
         match view.ok().and_then(|view| view.disk_full) {
@@ -109,6 +118,7 @@ impl NodeMonitor {
         let mut overhead_min = u64::MAX;
         loop {
             self.storage.watch_replicas();
+            self.storage.close_diverged().await;
             self.storage.check_views();
             quorate_alloc::free_cached_blocks();
             let used = self.storage.measure_memory();

@@ -11,12 +11,14 @@ use quorate_common::error::{Error, Result};
 use quorate_common::namespace::EvictionPolicy;
 use quorate_group::limits::CAUGHT_UP_LAG;
 use quorate_group::{ChangeError, Group};
+use quorate_net::limits::ROUND_TRIP_SLOW_MS;
 use quorate_net::tls::Security;
-use quorate_net::transport::{Health, PeerState};
+use quorate_net::transport::{Health, PeerLink, PeerState, Route};
 use quorate_util::clock;
 use tokio::time::Instant;
 
-use crate::limits::VIEW_TIMEOUT;
+use super::availability::Availability;
+use crate::limits::{LINK_BROKEN_AFTER, VIEW_TIMEOUT};
 use crate::membership::change_error;
 use crate::metadata::store::MetadataStore;
 use crate::metadata::{ClusterMetadata, META_GROUP, NodeRecord};
@@ -27,6 +29,7 @@ use crate::storage::Storage;
 
 /// Reports the state of this node and of the cluster.
 pub struct Status {
+    pub(super) availability: Arc<Availability>,
     pub(super) storage: Arc<Storage>,
     pub(super) requests: Arc<Requests>,
     pub(super) metadata: Arc<MetadataStore>,
@@ -55,11 +58,40 @@ impl Status {
             disk_bytes: Some(self.disk_bytes()),
             disk_free_bytes: disk.free_bytes,
             repairing: self.storage.replicas.repairs().into_iter().map(|need| need.group).collect(),
+            diverged: self.storage.replicas.diverged().into_keys().collect(),
+            leaderless: groups
+                .iter()
+                .filter(|group| group.leader().is_none())
+                .map(|group| group.id())
+                .collect(),
+            impaired_links: self.impaired_links(),
             disk_full: disk.full,
             clock_ms: Some(clock::wall_ms()),
             certificate_expires_ms: self.security.expires_ms(),
             seen: None,
         }
+    }
+
+    /// Returns the direct links from this node that are broken or slow.
+    fn impaired_links(&self) -> Vec<LinkView> {
+        let transport = &self.storage.transport;
+        let mut impaired = Vec::new();
+        for (to, PeerLink { route, direct_ms, round_trip_ms }) in transport.links() {
+            // A peer that has just started has not been probed yet.
+            let in_state = transport.health(to).map(|health| health.time_in_state()).unwrap_or_default();
+            let is_broken =
+                route != Route::Direct || transport.unreachable_for(to).min(in_state) >= LINK_BROKEN_AFTER;
+            if direct_ms.map_or(is_broken, |ms| ms > ROUND_TRIP_SLOW_MS) {
+                let relay = if let Route::Relay(via) = route { Some(via) } else { None };
+                impaired.push(LinkView {
+                    to,
+                    round_trip_ms: direct_ms,
+                    relay,
+                    is_reachable: round_trip_ms.is_some(),
+                });
+            }
+        }
+        impaired
     }
 
     /// Returns whether the default namespace has eviction enabled and the node has keys that may be evicted.
@@ -187,16 +219,21 @@ impl Status {
                 if failing.is_empty() { "all groups".to_owned() } else { format!("not {failing:?}") };
             check(name, failing.is_empty(), detail)
         };
-        let leaders = check_groups("leaders", &|group| group.leader().is_some());
+        let mut leaders = check_groups("leaders", &|group| group.leader().is_some());
+        if leaders.ok && self.availability.is_unavailable() {
+            leaders =
+                check("leaders", false, "no leader of a data group is reachable and can commit".to_owned());
+        }
         let caught_up = check_groups("caught-up", &|group| group.caught_up_within(CAUGHT_UP_LAG));
         let slots =
             check_groups("slots", &|group| group.id() == META_GROUP || group.map().read().owned().0 > 0);
         let has_joined = self.metadata.get().is_some();
         let joined_detail = if has_joined { "in a cluster".to_owned() } else { self.storage.describe_wait() };
         let disk = self.disk_check();
-        let waiting = self.storage.replicas.repairs();
-        let repairs: Vec<String> =
-            waiting.iter().filter_map(|need| self.storage.replicas.repair_of(need.group)).collect();
+        let replicas = &self.storage.replicas;
+        let closed =
+            replicas.repairs().into_iter().map(|need| need.group).chain(replicas.diverged().into_keys());
+        let repairs: Vec<String> = closed.filter_map(|group| replicas.why_kept_closed(group)).collect();
         let tasks = self.tasks_check(&groups);
         let checks = vec![
             check("joined", has_joined, joined_detail),

@@ -305,7 +305,9 @@ impl Bootstrap {
     async fn open_initial_groups(self: &Arc<Self>, plan: &BootstrapPlan) -> anyhow::Result<()> {
         for (group, replicas) in plan.placement() {
             let Some(rank) = replicas.iter().position(|&node| node == self.storage.id) else { continue };
-            if self.storage.replicas.repair_of(group).is_some() || self.storage.replicas.has_left(group)? {
+            if self.storage.replicas.why_kept_closed(group).is_some()
+                || self.storage.replicas.has_left(group)?
+            {
                 continue;
             }
             let replica = self.storage.replicas.open(group).await?;

@@ -18,25 +18,29 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use quorate_base::GroupId;
 use quorate_common::api_types::GroupView;
-use quorate_group::Group;
+use quorate_common::config::Consistency;
+use quorate_group::{Group, GroupQuery};
+use quorate_state::command::SkipVersions;
 use tokio::time::Instant;
 
 use crate::limits::{ADMIN_RPC_TIMEOUT, ORPHAN_CHECK_AFTER};
 use crate::metadata::{ClusterMetadata, META_GROUP};
-use crate::rpc::AdminRequest;
+use crate::routing::Requests;
 use crate::rpc::admin::AdminClient;
+use crate::rpc::{AdminRequest, GroupRead};
 use crate::storage::Storage;
 
 /// Deletes the local replicas that are no longer needed.
 pub(crate) struct ReplicaGc {
     storage: Arc<Storage>,
+    requests: Arc<Requests>,
     admin: Arc<AdminClient>,
     leaderless: Mutex<BTreeMap<GroupId, Instant>>,
 }
 
 impl ReplicaGc {
-    pub(crate) fn new(storage: Arc<Storage>, admin: Arc<AdminClient>) -> Self {
-        Self { storage, admin, leaderless: Mutex::default() }
+    pub(crate) fn new(storage: Arc<Storage>, requests: Arc<Requests>, admin: Arc<AdminClient>) -> Self {
+        Self { storage, requests, admin, leaderless: Mutex::default() }
     }
 
     /// Retires the replicas of groups that removed this node without notifying it, and resumes unfinished
@@ -54,17 +58,29 @@ impl ReplicaGc {
         }
     }
 
-    /// Clears replicas that applied entries which their group lost in a power failure. The leader then
-    /// rebuilds them.
-    pub(crate) async fn clear_diverged(&self) {
-        let diverged = self.storage.data_groups().filter(|group| group.recovery().has_diverged());
-        for group in diverged.map(|group| group.id()).collect::<Vec<_>>() {
-            tracing::error!(group, "this replica contains writes that its group has lost; rebuilding it");
+    /// Clears the diverged replicas whose entries were lost in a recorded power loss, which their replication mode
+    /// allows. The leader then rebuilds them. All others keep their files until an operator decides.
+    pub(crate) async fn clear_after_power_loss(&self) {
+        for (group, divergence) in self.storage.replicas.diverged() {
+            if divergence.has_synced_entry || !self.has_skipped_past(group, divergence.version).await {
+                continue;
+            }
+            tracing::warn!(group, "a power loss explains the divergence; rebuilding the replica");
             let save_floor = |floor| self.storage.identity.lock().set_floor(group, floor);
-            if let Err(error) = self.storage.replicas.retire(group, async { true }, save_floor).await {
+            let forget = || self.storage.identity.lock().set_diverged(group, None);
+            if let Err(error) = self.storage.replicas.clear_diverged(group, save_floor, forget).await {
                 tracing::error!(group, "the replica was not cleared: {error:#}");
             }
         }
+    }
+
+    /// Returns whether a group has skipped versions since `version`. That is the record of a majority's power loss.
+    async fn has_skipped_past(&self, group: GroupId, version: u64) -> bool {
+        let query: GroupQuery = GroupQuery::Keys(Vec::new());
+        let timeout_ms = ADMIN_RPC_TIMEOUT.as_millis() as u64;
+        let read = GroupRead { group, consistency: Consistency::Linearizable, timeout_ms, query };
+        let found = self.requests.read_group(read, Instant::now() + ADMIN_RPC_TIMEOUT).await;
+        found.is_ok_and(|found| SkipVersions::before(found.reading.version) > version)
     }
 
     /// Returns a group's state as reported by its leader, if the leader is another node and is reachable.

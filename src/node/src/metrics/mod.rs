@@ -103,6 +103,9 @@ impl NodeInner {
         let disk = self.storage.disk.state();
         let help = "1 while client writes are rejected because the disk is full.";
         scrape.gauge("quorate_disk_full", help).value(disk.full.is_some());
+        let help =
+            "Replicas that stay closed because they have committed entries which their groups have lost.";
+        scrape.gauge("quorate_replicas_diverged", help).value(self.storage.replicas.diverged().len());
         let help = "Free disk space below which client writes are rejected.";
         scrape.gauge("quorate_disk_reserve_bytes", help).value(self.storage.disk.reserve_bytes);
         if let Some(free) = disk.free_bytes {

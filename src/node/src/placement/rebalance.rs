@@ -309,12 +309,19 @@ impl Rebalancer {
         has_free_space: impl Fn(NodeId) -> bool,
     ) -> BTreeMap<NodeId, PlacedNode> {
         let (uptimes, now_ms) = (self.uptimes.lock(), boot_ms());
+        // A leader with impaired links steps down, so moving a leadership to its node would make it flap.
+        let connectivity = self.storage.transport.connectivity();
+        let is_impaired = |node: NodeId| {
+            let mut groups = metadata.groups.values().filter(|voters| voters.contains(&node));
+            groups.any(|voters| connectivity.is_impaired(node, voters))
+        };
         let trust = |node: NodeId| match uptimes.get(&node) {
             // Either its failure has not been detected yet, or it has its data directory back.
             _ if metadata.replaced.contains(&node) && self.storage.is_alive(node) => NodeTrust::Suspect,
             _ if metadata.replaced.contains(&node) => NodeTrust::Replaced,
             _ if metadata.drained.contains(&node) => NodeTrust::Lost,
             Some(uptime) if uptime.is_lost(now_ms, self.storage.config.replace_after) => NodeTrust::Lost,
+            _ if is_impaired(node) => NodeTrust::Suspect,
             Some(uptime)
                 if uptime.is_settled(now_ms) && has_free_space(node) && metadata.may_join_groups(node) =>
             {

@@ -249,7 +249,9 @@ impl Requests {
         let Some(replica) = self.storage.replicas.get(group) else { return Err(Declined::NotLeader(None)) };
         self.admit_leading(&replica)?;
         let query = GroupQuery::Keys(vec![(key, ValuePart::Full)]);
-        let Ok(Ok(found)) = timeout(READ_ATTEMPT_MAX, replica.read(&query, LeadershipProof::Quorum)).await
+        let Ok(Ok(found)) =
+            timeout(self.with_round_trips(READ_ATTEMPT_MAX), replica.read(&query, LeadershipProof::Quorum))
+                .await
         else {
             return Err(Declined::NotLeader(None));
         };

@@ -28,7 +28,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Requests;
 use super::leader_cache::call_unless_failed;
-use crate::limits::READ_ATTEMPT_MAX;
+use crate::limits::{READ_ATTEMPT_MAX, REQUEST_ROUND_TRIPS};
 use crate::rpc;
 use crate::rpc::{GroupRead, GroupResponse, ToRead};
 
@@ -124,8 +124,8 @@ async fn request_read_indexes(
     let requests: Vec<(GroupId, ReadIndexRequest)> =
         round.keys().map(|(group, _)| *group).zip(requests).collect();
     let body = wire::encode(|out| put_value(out, &requests));
-    let response =
-        call_unless_failed(transport, leader, rpc::READ_INDEX, body, READ_ATTEMPT_MAX).await.ok()?;
+    let timeout = READ_ATTEMPT_MAX + REQUEST_ROUND_TRIPS * transport.longest_round_trip();
+    let response = call_unless_failed(transport, leader, rpc::READ_INDEX, body, timeout).await.ok()?;
     wire::decode(response, Decoder::value).ok()
 }
 
@@ -178,7 +178,10 @@ impl Requests {
             let read_index = self.read_indexes.read_index(replica, leader, is_lease).await?;
             replica.await_read_index(&read_index).await.then_some(read_index)
         };
-        let read_index = timeout_at(deadline.min(started + READ_ATTEMPT_MAX), confirmed).await.ok()??;
+        let read_index =
+            timeout_at(deadline.min(started + self.with_round_trips(READ_ATTEMPT_MAX)), confirmed)
+                .await
+                .ok()??;
         trace::record(|stats| stats.timings.read_index = stats.timings.read_index.max(started.elapsed()));
         tracing::debug!(target: TARGET, index = read_index.index, lease = is_lease, "round");
         Some(read_index.time_ms)

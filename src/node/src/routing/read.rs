@@ -120,7 +120,7 @@ impl Requests {
         if consistency != Consistency::Local
             && !trace::enabled()
             && let Some(replica) = self.local_leader(group)
-            && let within = deadline.min(Instant::now() + READ_ATTEMPT_MAX)
+            && let within = deadline.min(Instant::now() + self.with_round_trips(READ_ATTEMPT_MAX))
             && let Ok(Ok(reading)) = timeout_at(within, replica.read(&query, proof(consistency))).await
         {
             trace::record(|stats| stats.group = Some(group));

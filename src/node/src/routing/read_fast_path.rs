@@ -184,12 +184,12 @@ impl Requests {
 
     /// Waits until a replica contains every write acknowledged before the call. Returns its leader's time, in ms.
     async fn confirm_replica(&self, replica: &Arc<Group>, consistency: Consistency) -> Option<u64> {
+        let within = || Instant::now() + self.with_round_trips(READ_ATTEMPT_MAX);
         if self.admit_leading(replica).is_err() {
-            return self.confirm_follower(replica, consistency, Instant::now() + READ_ATTEMPT_MAX).await;
+            return self.confirm_follower(replica, consistency, within()).await;
         }
         if !(consistency == Consistency::Lease && replica.can_read_by_lease()) {
-            let within = Instant::now() + READ_ATTEMPT_MAX;
-            timeout_at(within, replica.confirm(proof(consistency))).await.ok()?.ok()?;
+            timeout_at(within(), replica.confirm(proof(consistency))).await.ok()?.ok()?;
         }
         Some(replica.now_ms())
     }

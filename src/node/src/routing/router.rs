@@ -25,7 +25,8 @@ use tracing::Instrument as _;
 use super::Requests;
 use super::large_command::staged_batch;
 use crate::limits::{
-    KEY_WAIT_MARGIN_MAX, LEADER_CHECK_INTERVAL, NO_LEADER_RETRY_AFTER_MS, READ_ATTEMPT_MAX, ROUTE_PAUSE,
+    KEY_WAIT_MARGIN_MAX, LEADER_CHECK_INTERVAL, NO_LEADER_RETRY_AFTER_MS, READ_ATTEMPT_MAX,
+    REQUEST_ROUND_TRIPS, ROUTE_PAUSE,
 };
 use crate::metadata::META_GROUP;
 use crate::rpc;
@@ -44,6 +45,11 @@ pub(crate) enum Attempt<T> {
 }
 
 impl Requests {
+    /// Extends the timeout of one step of a request by the time that the step may spend on the slowest working link.
+    pub(crate) fn with_round_trips(&self, timeout: Duration) -> Duration {
+        timeout + REQUEST_ROUND_TRIPS * self.storage.transport.longest_round_trip()
+    }
+
     /// Reads in one group: from the local replica if possible, and otherwise at the leader or, if the read is local, at
     /// any replica.
     pub(crate) async fn read_group(
@@ -232,7 +238,7 @@ impl Requests {
         deadline: Instant,
     ) -> Attempt<GroupResponse> {
         // Reads are safe to retry, so limit each attempt instead of spending the entire deadline on one.
-        let attempt_deadline = deadline.min(Instant::now() + READ_ATTEMPT_MAX);
+        let attempt_deadline = deadline.min(Instant::now() + self.with_round_trips(READ_ATTEMPT_MAX));
         tracing::debug!(target: TARGET, group = read.group, node, "route");
         if node == self.id {
             return attempt_of(self.read_from_replica(read, attempt_deadline).await);

@@ -84,8 +84,9 @@ impl Requests {
         let reading = replica.read_stale(query);
         if staleness.is_none_or(|staleness| staleness > STALE_REFRESH) && replica.begin_refresh() {
             let (read_indexes, replica) = (self.read_indexes.clone(), replica.clone());
+            let within = self.with_round_trips(READ_ATTEMPT_MAX);
             tokio::spawn(async move {
-                refresh(&read_indexes, &replica, READ_ATTEMPT_MAX).await;
+                refresh(&read_indexes, &replica, within).await;
                 replica.end_refresh();
             });
         }

@@ -120,6 +120,7 @@ impl NodeInner {
             None if self.storage.replicas.repair_of(group).is_some() => {
                 self.storage.receive_repair(group, service, body, responder)
             }
+            None if self.storage.replicas.why_kept_closed(group).is_some() => Ok(()),
             // The group was just placed on this node and is not open yet. Drop the request; the leader
             // retries.
             None if matches!(service, wire::APPEND | wire::SNAPSHOT_BEGIN) => {

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail, ensure};
 use quorate_base::{GroupId, NodeId};
 use quorate_common::config::node_defaults::StoredNode;
-use quorate_group::{LogFloor, ManualRepairs};
+use quorate_group::{Divergence, LogFloor, ManualRepairs};
 use quorate_util::random;
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +33,9 @@ pub(crate) struct NodeIdentity {
     /// The repairs that an operator has recorded.
     #[serde(default, skip_serializing_if = "ManualRepairs::is_empty")]
     pub(crate) repairs: ManualRepairs,
+    /// The replicas that stay closed because they have committed entries which their groups have lost.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) diverged: BTreeMap<GroupId, Divergence>,
 }
 
 /// The node's persisted cluster membership.
@@ -89,6 +92,7 @@ impl IdentityFile {
             cluster: None,
             floors: BTreeMap::new(),
             repairs: ManualRepairs::default(),
+            diverged: BTreeMap::new(),
         };
         let file = Self { path, identity };
         file.save(&file.identity)?;
@@ -111,16 +115,28 @@ impl IdentityFile {
         self.set(NodeIdentity { cluster: Some(membership), ..self.identity.clone() })
     }
 
-    /// Durably assigns the disk to a new cluster and forgets all peers.
+    /// Durably assigns the disk to a new cluster and forgets all peers. Its replicas then define the history.
     pub(crate) fn reset_cluster(&mut self, cluster_id: String) -> anyhow::Result<()> {
         let cluster = ClusterMembership { cluster_id, bootstrap: None, peers: BTreeMap::new() };
-        self.set(NodeIdentity { cluster: Some(cluster), ..self.identity.clone() })
+        self.set(NodeIdentity { cluster: Some(cluster), diverged: BTreeMap::new(), ..self.identity.clone() })
     }
 
     /// Durably records the end of a group's log before it is cleared.
     pub(crate) fn set_floor(&mut self, group: GroupId, floor: LogFloor) -> anyhow::Result<()> {
         let mut identity = self.identity.clone();
         identity.floors.insert(group, floor);
+        self.set(identity)
+    }
+
+    /// Durably records that a replica has diverged or, with `None`, that it has been cleared.
+    pub(crate) fn set_diverged(
+        &mut self,
+        group: GroupId,
+        divergence: Option<Divergence>,
+    ) -> anyhow::Result<()> {
+        let mut identity = self.identity.clone();
+        identity.diverged.remove(&group);
+        identity.diverged.extend(divergence.map(|divergence| (group, divergence)));
         self.set(identity)
     }
 

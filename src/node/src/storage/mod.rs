@@ -95,7 +95,7 @@ impl Storage {
             id: config.id,
             config,
             transport: deps.transport.clone(),
-            replicas: Replicas::new(deps, identity.identity.floors.clone()),
+            replicas: Replicas::new(deps, &identity.identity),
             identity: Mutex::new(identity),
             disk,
             snapshots: Snapshots::default(),
@@ -126,12 +126,9 @@ impl Storage {
 
     pub(crate) fn replica(&self, group: GroupId) -> Result<Arc<Group>> {
         self.replicas.get(group).ok_or_else(|| {
-            if let Some(why) = self.replicas.repair_of(group) {
-                let detail = format!(
-                    "node {} cannot serve this group while it repairs its replica: \
-                    {why}",
-                    self.id
-                );
+            if let Some(why) = self.replicas.why_kept_closed(group) {
+                let detail =
+                    format!("node {} cannot serve this group until its replica is repaired: {why}", self.id);
                 return Error::not_applied(ErrorKind::NotReady, detail).group(group);
             }
             let what =
@@ -208,6 +205,22 @@ impl Storage {
             if let Some(why) = group.failure().filter(|_| self.replicas.deps().log.health().is_ok()) {
                 self.fail(format!("group {} stopped: {why}", group.id()));
             }
+        }
+    }
+
+    /// Closes the replicas that have committed entries which their groups have lost (`docs/decisions/divergence.md`).
+    pub(crate) async fn close_diverged(&self) {
+        for replica in self.replicas.all() {
+            let (group, Some(divergence)) = (replica.id(), replica.divergence().await) else { continue };
+            if let Err(error) = self.identity.lock().set_diverged(group, Some(divergence)) {
+                tracing::error!(group, "failed to record that the replica has diverged: {error:#}");
+            }
+            self.replicas.close_diverged(group, divergence).await;
+            tracing::error!(
+                group,
+                why = self.replicas.why_kept_closed(group),
+                "closed a replica that has diverged"
+            );
         }
     }
 

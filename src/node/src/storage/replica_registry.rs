@@ -8,10 +8,12 @@ use arc_swap::ArcSwap;
 use futures_util::StreamExt as _;
 use parking_lot::Mutex;
 use quorate_base::{GroupId, NodeId, blocking};
-use quorate_group::{self, Group, GroupDeps, LogFloor, NeedsSnapshot};
+use quorate_group::{self, Divergence, Group, GroupDeps, LogFloor, NeedsSnapshot};
 use raft_store::recovery;
 use tokio::sync::Notify;
 use tokio::time::Instant;
+
+use super::NodeIdentity;
 
 /// Opens, finds and closes groups.
 #[derive(Debug)]
@@ -24,6 +26,8 @@ pub(crate) struct Replicas {
     /// The groups that stay closed until a peer has sent a snapshot, each with the result of the last
     /// attempt.
     repairs: Mutex<BTreeMap<GroupId, (NeedsSnapshot, String)>>,
+    /// The groups that stay closed and keep their files, because these may be the last copy of acknowledged writes.
+    diverged: Mutex<BTreeMap<GroupId, Divergence>>,
     /// Where each group's log ended when it was deleted from this disk.
     floors: Mutex<BTreeMap<GroupId, LogFloor>>,
     /// Groups that were retired but whose data has not been deleted yet.
@@ -37,13 +41,14 @@ pub(crate) struct Replicas {
 impl Replicas {
     /// Creates the replica registry. `deps` has locked the disk, so no earlier process still has a group
     /// open.
-    pub(crate) fn new(deps: GroupDeps, floors: BTreeMap<GroupId, LogFloor>) -> Self {
+    pub(crate) fn new(deps: GroupDeps, identity: &NodeIdentity) -> Self {
         Self {
             deps,
             started: Instant::now(),
             groups: ArcSwap::default(),
             repairs: Mutex::default(),
-            floors: Mutex::new(floors),
+            diverged: Mutex::new(identity.diverged.clone()),
+            floors: Mutex::new(identity.floors.clone()),
             retiring: Mutex::default(),
             changing: tokio::sync::Mutex::default(),
             stopping: AtomicBool::new(false),
@@ -88,15 +93,65 @@ impl Replicas {
         if let Some(group) = self.get(id) {
             return Ok(group);
         }
-        anyhow::ensure!(
-            self.repair_of(id).is_none(),
-            "this node's replica of group {id} needs repair and \
-            waits for a peer's snapshot"
-        );
+        self.ensure_not_kept_closed(id)?;
         let group = self.open_or_keep_closed(id).await?;
         self.insert(group.clone());
         self.retiring.lock().remove(&id);
         Ok(group)
+    }
+
+    fn ensure_not_kept_closed(&self, id: GroupId) -> anyhow::Result<()> {
+        self.why_kept_closed(id).map_or(Ok(()), |why| Err(anyhow::anyhow!("the replica stays closed: {why}")))
+    }
+
+    /// Returns why a replica may be neither opened nor deleted, if that is so.
+    pub(crate) fn why_kept_closed(&self, id: GroupId) -> Option<String> {
+        let Some(Divergence { first_index, last_index, .. }) = self.diverged.lock().get(&id).copied() else {
+            return self.repair_of(id);
+        };
+        Some(format!(
+            "group {id} has lost the committed entries {first_index} to {last_index}, and this node's replica may be \
+             their last copy; see QuorateReplicaDiverged in the runbook"
+        ))
+    }
+
+    pub(crate) fn diverged(&self) -> BTreeMap<GroupId, Divergence> {
+        self.diverged.lock().clone()
+    }
+
+    /// Closes a replica that has diverged. From now on, it can be neither opened nor deleted.
+    pub(crate) async fn close_diverged(&self, id: GroupId, divergence: Divergence) {
+        self.diverged.lock().insert(id, divergence);
+        self.close(id).await;
+    }
+
+    /// Deletes the data of a replica that has diverged, so that its leader rebuilds it. `save_floor` first persists the
+    /// end of its log, and `forget` finally removes the record of the divergence.
+    pub(crate) async fn clear_diverged(
+        &self,
+        id: GroupId,
+        save_floor: impl FnOnce(LogFloor) -> anyhow::Result<()>,
+        forget: impl FnOnce() -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let _changing = self.changing.lock().await;
+        anyhow::ensure!(self.get(id).is_none(), "the replica is still open");
+        self.clear(id, save_floor).await?;
+        forget()?;
+        self.diverged.lock().remove(&id);
+        Ok(())
+    }
+
+    async fn clear(
+        &self,
+        id: GroupId,
+        save_floor: impl FnOnce(LogFloor) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        if let Some(floor) = quorate_group::stored_log_end(id, &self.deps)?.max(self.floor(id)) {
+            save_floor(floor)?;
+            self.floors.lock().insert(id, floor);
+            quorate_group::clear(id, &self.deps).await?;
+        }
+        Ok(())
     }
 
     fn floor(&self, id: GroupId) -> Option<LogFloor> {
@@ -160,9 +215,13 @@ impl Replicas {
 
     /// Opens the groups of a node that starts: as many at a time as there are cores, because each one decodes
     /// a snapshot. After each group, `opened` gets the number of groups done so far. Groups that need a
-    /// peer's snapshot stay closed ([`Self::repairs`]).
-    pub(crate) async fn open_all(&self, ids: Vec<GroupId>, opened: impl Fn(usize)) -> anyhow::Result<()> {
+    /// peer's snapshot or have diverged stay closed.
+    pub(crate) async fn open_all(&self, mut ids: Vec<GroupId>, opened: impl Fn(usize)) -> anyhow::Result<()> {
         let _changing = self.changing.lock().await;
+        for group in self.diverged().into_keys() {
+            tracing::error!(group, why = self.why_kept_closed(group), "the replica stays closed");
+            ids.retain(|&id| id != group);
+        }
         let cores = blocking::cores();
         let opening = |id| {
             let (deps, floor, started) = (self.deps.clone(), self.floor(id), self.started);
@@ -232,11 +291,7 @@ impl Replicas {
         save_floor: impl FnOnce(LogFloor) -> anyhow::Result<()>,
     ) -> anyhow::Result<bool> {
         let _changing = self.changing.lock().await;
-        anyhow::ensure!(
-            self.repair_of(id).is_none(),
-            "this node's replica of group {id} needs repair and \
-            waits for a peer's snapshot"
-        );
+        self.ensure_not_kept_closed(id)?;
         let group = self.remove(id);
         if let Some(group) = group {
             self.retiring.lock().insert(id);
@@ -245,11 +300,7 @@ impl Replicas {
         if !excluded.await {
             return Ok(false);
         }
-        if let Some(floor) = quorate_group::stored_log_end(id, &self.deps)?.max(self.floor(id)) {
-            save_floor(floor)?;
-            self.floors.lock().insert(id, floor);
-            quorate_group::clear(id, &self.deps).await?;
-        }
+        self.clear(id, save_floor).await?;
         self.retiring.lock().remove(&id);
         Ok(true)
     }

@@ -148,14 +148,14 @@ impl Requests {
                     }
                 }
             };
-            let _ = timeout(PIPELINE_ROUND_MAX, end).await;
+            let _ = timeout(self.with_round_trips(PIPELINE_ROUND_MAX), end).await;
         }
     }
 
     async fn commit_combined(self: Arc<Self>, Queue { commands, segments, .. }: Queue, round: Round) {
         let Some(deadline) = segments.iter().map(|segment| segment.deadline).max() else { return };
         let txn = Txn { watched: Vec::new(), commands };
-        let prepare_by = deadline.min(Instant::now() + PIPELINE_ROUND_MAX);
+        let prepare_by = deadline.min(Instant::now() + self.with_round_trips(PIPELINE_ROUND_MAX));
         let steps = PipelineSteps { prepare_by, round: Some(round.clone()) };
         // A receiver is gone if its request was cancelled or has timed out.
         match self.commit_pipelined(&txn, &steps, deadline).await {

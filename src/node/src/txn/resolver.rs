@@ -83,6 +83,8 @@ impl Requests {
                     if age < TXN_OVERDUE {
                         overdue_checks.reset_after(TXN_OVERDUE_INTERVAL_AFTER_FAILURE);
                     }
+                    // A coordinator that is alive needs two proposals after the first prepare: another one, and the decision.
+                    let age = self.with_round_trips(self.with_round_trips(age));
                     for group in self.storage.data_groups().filter(|group| group.leads()) {
                         tokio::spawn(self.clone().resolve_overdue(group, age));
                     }

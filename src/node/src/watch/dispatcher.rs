@@ -279,7 +279,7 @@ impl Requests {
             }
             let keys = &WatchedKeys::Prefix(Vec::new());
             let (consistency, within) = match confirms {
-                true => (Consistency::Linearizable, WATCH_CONFIRMED_WITHIN),
+                true => (Consistency::Linearizable, self.with_round_trips(WATCH_CONFIRMED_WITHIN)),
                 false => (Consistency::Local, REQUEST_TIMEOUT_DEFAULT),
             };
             let changes = match merger.read(self, keys, consistency, started + within).await {

@@ -1,6 +1,8 @@
 //! Tests of the cluster checks. Each breaks a healthy cluster in one way.
 
-use quorate_common::api_types::{BackupState, BackupStatus, GroupSummary, HealthView, NodeSpec, ReplicaView};
+use quorate_common::api_types::{
+    BackupState, BackupStatus, GroupSummary, HealthView, LinkView, NodeSpec, ReplicaView,
+};
 
 use super::*;
 
@@ -115,6 +117,20 @@ fn each_problem_is_detected() {
     assert_only(&problems_after(evicting(99)), "memory", "node 3 ");
     assert!(problems_after(evicting(97)).is_empty());
     assert_only(&problems_after(|c, _| c.nodes[2].repairing = vec![4]), "repair", "[4]");
+    assert_only(&problems_after(|c, _| c.nodes[2].diverged = vec![1]), "repair", "groups [1] have lost");
+    assert_only(
+        &problems_after(|c, _| c.nodes[2].leaderless = vec![1, 7]),
+        "leaders",
+        "leaders of groups [1]",
+    );
+    for (round_trip_ms, relay, expected) in [
+        (None, Some(2), "from node 3 to node 1 is broken; node 2 relays"),
+        (None, None, "is broken; node 1 opens the connections"),
+        (Some(600), None, "from node 3 to node 1 has a round trip of 600 ms"),
+    ] {
+        let link = LinkView { to: 1, round_trip_ms, relay, is_reachable: true };
+        assert_only(&problems_after(|c, _| c.nodes[2].impaired_links = vec![link]), "links", expected);
+    }
     assert_only(&problems_after(|c, _| c.nodes[2].version = "0.2.0".into()), "versions", "0.1.0 and 0.2.0");
     assert_only(
         &problems_after(|c, _| c.nodes[2].clock_ms = Some(1_001_002)),
