@@ -18,6 +18,9 @@ pub const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same s
 pub const NOT_SERVED: &str = "CLUSTERDOWN Hash slot not served";
 /// The error of a node that is still starting.
 pub const LOADING: &str = "LOADING Quorate is loading the dataset in memory";
+/// The reply to `PING` on a node that has been able to serve none of the data groups for the request timeout.
+pub const UNAVAILABLE: &str =
+    "LOADING Quorate is temporarily unavailable: this node reaches no majority of any data group";
 /// The error for a command that timed out without any effect, or whose keys were locked or migrating.
 pub(crate) const NOT_EXECUTED: &str = "TRYAGAIN The command was not executed";
 /// The error for a write whose group became unavailable before it reported the result.

@@ -363,9 +363,11 @@ impl Session {
     /// Returns whether this is a RESP2 connection with subscriptions. RESP2 cannot distinguish messages from
     /// replies, so such a client may send only a few commands.
     pub(crate) fn is_resp2_subscriber(&self) -> bool {
-        let is_subscribed =
-            self.subscriptions.as_ref().is_some_and(|subscriptions| !subscriptions.is_empty());
-        is_subscribed && self.protocol == RespVersion::Resp2
+        self.is_subscribed() && self.protocol == RespVersion::Resp2
+    }
+
+    pub(crate) fn is_subscribed(&self) -> bool {
+        self.subscriptions.as_ref().is_some_and(|subscriptions| !subscriptions.is_empty())
     }
 
     pub(crate) fn user(&self) -> &str {

@@ -35,7 +35,7 @@ async fn commands_without_a_quorum_get_loading_and_connections_can_be_set_up() {
     }
 
     let mut redis = Redis::connect(addr).await;
-    for command in ["HELLO 2", "SELECT 1", "CLIENT SETNAME worker", "INFO", "PING", "SUBSCRIBE jobs"] {
+    for command in ["HELLO 2", "SELECT 1", "CLIENT SETNAME worker", "INFO", "SUBSCRIBE jobs", "PING"] {
         let reply = redis.call(command).await;
         assert!(!reply.starts_with('-'), "{command}: {reply}");
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_base::key::NamespaceId;
+use quorate_common::config::Consistency;
 use quorate_net::auth;
 use quorate_net::auth::{Denied, Grant};
 use quorate_redis::commands::args::{is_keyword, small_integer};
@@ -27,6 +28,13 @@ pub(crate) fn ping(arguments: &[Bytes]) -> Value {
         [message] => Value::Bulk(message.clone()),
         _ => Value::err("wrong number of arguments for 'ping' command"),
     }
+}
+
+/// Returns whether the node is of no use to this connection. Subscriptions and local reads work without a majority.
+pub(super) fn is_unavailable(call: &Call<'_>) -> bool {
+    call.node.is_unavailable()
+        && !call.session.is_subscribed()
+        && call.session.read_consistency() != Consistency::Local
 }
 
 /// `PING` in RESP2 subscriber mode.

@@ -163,11 +163,11 @@ fn memory(call: &Call<'_>, _: &Totals) -> InfoLines {
     lines
 }
 
-/// A loading node replies `LOADING` to every command, and every write is logged. An I/O error stops the node, so a full
-/// disk is the only failure that it can report.
+/// `loading` agrees with `PING`, and every write is logged. An I/O error stops the node, so a full disk is the only
+/// failure that it can report.
 fn persistence(call: &Call<'_>, _: &Totals) -> InfoLines {
     vec![
-        line("loading", 0),
+        line("loading", u8::from(super::connection::is_unavailable(call))),
         line("aof_enabled", 1),
         line("aof_last_write_status", if call.node.is_disk_full() { "err" } else { "ok" }),
     ]

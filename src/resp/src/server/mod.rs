@@ -21,6 +21,7 @@ pub(crate) use command_specs::COMMANDS;
 pub(crate) use misc_commands::time;
 use quorate_node::Node;
 use quorate_redis::commands::spec::{Property, Spec};
+use quorate_redis::errors::UNAVAILABLE;
 use quorate_redis::plan::Context;
 use quorate_redis::protocol::Value;
 
@@ -139,6 +140,7 @@ pub(crate) async fn run(server: ServerCommand, call: &mut Call<'_>) -> Option<Va
         ServerCommand::Monitor => crate::monitor::run(call),
         ServerCommand::Multi => transaction::multi(call),
         ServerCommand::Ping if call.session.is_resp2_subscriber() => connection::pong(call.arguments),
+        ServerCommand::Ping if connection::is_unavailable(call) => Value::Error(UNAVAILABLE.to_owned()),
         ServerCommand::Ping => connection::ping(call.arguments),
         ServerCommand::Publish => pubsub::publish(call, false).await,
         ServerCommand::Pubsub => pubsub::pubsub(call).await,
