@@ -99,6 +99,16 @@ fn writes_across_leader_changes_are_applied_once_with_known_outcomes() {
 }
 
 #[test]
+fn majority_serves_while_all_other_faults_remain() {
+    assert_valid_with_one_and_three_groups(Profile::Liveness);
+}
+
+#[test]
+fn outages_count_towards_ttls() {
+    assert_valid_with_one_and_three_groups(Profile::Outages);
+}
+
+#[test]
 fn semi_sync_and_async_lose_no_more_than_documented() {
     for focus in [Profile::SemiSync, Profile::Blackout, Profile::Async] {
         let (mut output, options) = (Vec::new(), Options { profile: focus, ..options() });

@@ -7,8 +7,11 @@
 //! - It is reported in the first half of the timeout. The node had time left to retry, even if there was no
 //!   majority at that moment. The second half is exempt because a leader refuses some writes shortly before
 //!   their deadline.
-//! - At most one other node failed, nothing else delayed the request, and the request lasted long enough for a
-//!   failover. One failure leaves a majority in every group of three or more voters.
+//! - The faults left a working majority, nothing else delayed the request, and the request lasted long enough for a
+//!   failover. That is so if all failures concern one other node or its links, which leaves a majority in every group
+//!   of three or more voters. It is also so if only links failed, and any two nodes are at most one relay apart.
+//!
+//! In the second case any other error is a violation too, also that of a read.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -16,15 +19,26 @@ use std::ops::AddAssign;
 
 use serde::{Deserialize, Serialize};
 
+use crate::history::Outcome;
+
 /// A node whose disk has failed rejects requests for up to this long before it exits, in ns.
 const EXIT_NS: u64 = 500_000_000;
+
+/// The longest round trip at which a cluster with default settings must work as usual, in ns.
+pub const ROUND_TRIP_SUPPORTED_NS: u64 = 200_000_000;
+/// How long a cluster may take to route around a slow link, and to replace a leader behind it, in ns.
+const SLOW_LINK_DETECTION_NS: u64 = 5_000_000_000;
 
 /// How a fault limits the promise.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Effect {
     /// This node is down, paused or isolated, or its clients may lose their connections.
     NodeFailure(u64),
-    /// Any request may time out, for example because a slow leader is not replaced.
+    /// The link from one node to another is cut, or accepts no connections.
+    LinkFailure(u64, u64),
+    /// The link from one node to another is slower than supported. Once that is detected, it counts as a failure.
+    SlowLink(u64, u64),
+    /// Any request may time out, for example because a disk is slow.
     Delay,
     /// The promise does not apply, for example because a full disk rejects the retry of a write.
     Exemption,
@@ -41,9 +55,11 @@ pub struct Impairment {
     pub to_ns: u64,
 }
 
-/// A write to a `sync` namespace.
+/// A read, or a write to a `sync` namespace.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct WriteRequest {
+pub struct ClientRequest {
+    /// Whether it is a write.
+    pub is_write: bool,
     /// The client's node.
     pub node: u64,
     /// The last time at which the client's connection is known to have worked, in ns.
@@ -56,8 +72,10 @@ pub struct WriteRequest {
     pub timeout_ns: u64,
     /// Whether it may time out without any fault, because it waits for the locks of other transactions.
     pub may_wait: bool,
-    /// A description of the request and its error, if its outcome is unknown.
-    pub unknown: Option<String>,
+    /// Whether it succeeded, certainly had no effect, or may have had one.
+    pub outcome: Outcome,
+    /// A description of the request and its error. Empty if it succeeded.
+    pub description: String,
 }
 
 /// How many writes the check applied to. These numbers show whether a passing check is meaningful.
@@ -93,6 +111,8 @@ impl fmt::Display for Coverage {
 /// The faults and leader changes of a run.
 #[derive(Debug, Clone, Default)]
 pub struct Timeline {
+    /// The ids of all nodes.
+    pub nodes: BTreeSet<u64>,
     /// The effects of all faults.
     pub impairments: Vec<Impairment>,
     /// When a data group changed its leader, in ns.
@@ -104,54 +124,83 @@ pub struct Timeline {
 }
 
 impl Timeline {
-    /// Checks the writes of a run.
+    /// Checks the requests of a run.
     ///
     /// # Errors
-    /// A description of the first unknown outcome that violates the promise.
-    pub fn check(&self, writes: &[WriteRequest]) -> Result<Coverage, String> {
+    /// A description of the first error that violates the promise.
+    pub fn check(&self, requests: &[ClientRequest]) -> Result<Coverage, String> {
         let mut coverage = Coverage::default();
-        for write in writes.iter().filter(|write| self.applies_to(write)) {
-            if let Some(unknown) = &write.unknown {
-                if write.return_ns < write.call_ns + write.timeout_ns / 2 {
-                    return Err(format!("unknown outcome long before the request timeout: {unknown}"));
-                }
-                if self.must_finish_by(write, write.return_ns) {
-                    return Err(format!("unknown outcome although a majority was working: {unknown}"));
-                }
+        for request in requests.iter().filter(|request| request.is_write || request.outcome != Outcome::Ok) {
+            let ClientRequest { outcome, description, call_ns, return_ns, timeout_ns, .. } = request;
+            if !self.applies_to(request) {
+                continue;
+            }
+            if *outcome == Outcome::Unknown && *return_ns < call_ns + timeout_ns / 2 {
+                return Err(format!("unknown outcome long before the request timeout: {description}"));
+            }
+            if *outcome != Outcome::Ok && self.must_finish_by(request, *return_ns) {
+                return Err(format!("error although a majority was working: {description}"));
+            }
+            if !request.is_write {
+                continue;
             }
             coverage.writes += 1;
-            if self.leader_changes.iter().any(|at_ns| (write.call_ns..=write.return_ns).contains(at_ns)) {
+            if self.leader_changes.iter().any(|at_ns| (request.call_ns..=request.return_ns).contains(at_ns)) {
                 coverage.across_leader_change += 1;
                 coverage.without_timeout +=
-                    u64::from(self.must_finish_by(write, write.call_ns + write.timeout_ns));
+                    u64::from(self.must_finish_by(request, request.call_ns + request.timeout_ns));
             }
         }
         Ok(coverage)
     }
 
-    fn applies_to(&self, write: &WriteRequest) -> bool {
-        let own_failure = Effect::NodeFailure(write.node);
-        let has_failed =
-            self.during(write.connected_ns, write.return_ns + EXIT_NS).any(|one| one.effect == own_failure);
-        !has_failed && !self.affecting(write, write.return_ns).any(|one| one.effect == Effect::Exemption)
+    fn applies_to(&self, request: &ClientRequest) -> bool {
+        let own_failure = Effect::NodeFailure(request.node);
+        let has_failed = self
+            .during(request.connected_ns, request.return_ns + EXIT_NS)
+            .any(|one| one.effect == own_failure);
+        !has_failed && !self.affecting(request, request.return_ns).any(|one| one.effect == Effect::Exemption)
     }
 
-    /// Returns whether the write had a working majority, and enough time to reach it, before `end_ns`.
-    fn must_finish_by(&self, write: &WriteRequest, end_ns: u64) -> bool {
-        let mut failed = BTreeSet::new();
-        let mut last_failure_ns = write.call_ns;
-        for impairment in self.affecting(write, end_ns) {
-            let Effect::NodeFailure(node) = impairment.effect else { return false };
-            failed.insert(node);
-            last_failure_ns = last_failure_ns.max(impairment.from_ns);
+    /// Returns whether the request had a working majority, and enough time to reach it, before `end_ns`.
+    fn must_finish_by(&self, request: &ClientRequest, end_ns: u64) -> bool {
+        let (mut failed, mut cut) = (BTreeSet::new(), BTreeSet::new());
+        let mut last_failure_ns = request.call_ns;
+        for impairment in self.affecting(request, end_ns) {
+            let mut from_ns = impairment.from_ns;
+            match impairment.effect {
+                Effect::NodeFailure(node) => failed.insert(node),
+                Effect::LinkFailure(from, to) => cut.insert([from, to]),
+                Effect::SlowLink(from, to) => {
+                    from_ns += SLOW_LINK_DETECTION_NS;
+                    cut.insert([from, to])
+                }
+                Effect::Delay | Effect::Exemption => return false,
+            };
+            last_failure_ns = last_failure_ns.max(from_ns);
         }
-        let has_majority = failed.len() <= 1 && !failed.contains(&write.node);
-        has_majority && !write.may_wait && end_ns.saturating_sub(last_failure_ns) >= self.failover_ns
+        !request.may_wait
+            && end_ns.saturating_sub(last_failure_ns) >= self.failover_ns
+            && self.reaches_majority(request.node, &failed, &cut)
     }
 
-    /// The impairments before `end_ns` from which the cluster may not have recovered when the write began.
-    fn affecting(&self, write: &WriteRequest, end_ns: u64) -> impl Iterator<Item = &Impairment> {
-        self.during(write.call_ns.saturating_sub(self.recovery_ns), end_ns + EXIT_NS)
+    /// Returns whether a node is sure to reach a majority of every group, whichever nodes are its voters.
+    fn reaches_majority(&self, node: u64, failed: &BTreeSet<u64>, cut: &BTreeSet<[u64; 2]>) -> bool {
+        let explains_all = |other: u64| {
+            failed.iter().all(|&one| one == other) && cut.iter().all(|link| link.contains(&other))
+        };
+        if self.nodes.iter().chain(failed).any(|&other| other != node && explains_all(other)) {
+            return true;
+        }
+        let is_direct = |one: u64, other: u64| !cut.contains(&[one, other]) && !cut.contains(&[other, one]);
+        let has_route =
+            |&[from, to]: &[u64; 2]| self.nodes.iter().any(|&via| is_direct(from, via) && is_direct(via, to));
+        failed.is_empty() && cut.iter().all(has_route)
+    }
+
+    /// The impairments before `end_ns` from which the cluster may not have recovered when the request began.
+    fn affecting(&self, request: &ClientRequest, end_ns: u64) -> impl Iterator<Item = &Impairment> {
+        self.during(request.call_ns.saturating_sub(self.recovery_ns), end_ns + EXIT_NS)
     }
 
     fn during(&self, from_ns: u64, to_ns: u64) -> impl Iterator<Item = &Impairment> {
@@ -161,7 +210,7 @@ impl Timeline {
 
 #[cfg(test)]
 mod tests {
-    use super::Effect::{Delay, Exemption, NodeFailure};
+    use super::Effect::{Delay, Exemption, LinkFailure, NodeFailure, SlowLink};
     use super::*;
 
     const SECOND: u64 = 1_000_000_000;
@@ -174,6 +223,7 @@ mod tests {
             to_ns: to * SECOND,
         };
         Timeline {
+            nodes: (1..=3).collect(),
             impairments: effects.iter().map(impairment).collect(),
             leader_changes: vec![21 * SECOND],
             failover_ns: 3 * SECOND,
@@ -182,19 +232,21 @@ mod tests {
     }
 
     /// A write through node 1 that is called at 20 s with a timeout of 6 s, and ends with an unknown outcome.
-    fn unknown_at(seconds: u64) -> WriteRequest {
-        WriteRequest {
+    fn unknown_at(seconds: u64) -> ClientRequest {
+        ClientRequest {
             node: 1,
             connected_ns: 19 * SECOND,
             call_ns: 20 * SECOND,
             return_ns: seconds * SECOND,
             timeout_ns: 6 * SECOND,
             may_wait: false,
-            unknown: Some("INCR".to_owned()),
+            is_write: true,
+            outcome: Outcome::Unknown,
+            description: "INCR".to_owned(),
         }
     }
 
-    fn is_allowed(write: WriteRequest, effects: &[(Effect, u64, u64)]) -> bool {
+    fn is_allowed(write: ClientRequest, effects: &[(Effect, u64, u64)]) -> bool {
         timeline(effects).check(&[write]).is_ok()
     }
 
@@ -205,7 +257,7 @@ mod tests {
             unknown_at(21),
             &[(NodeFailure(2), 20, 30), (NodeFailure(3), 20, 30), (Delay, 0, 30)]
         ));
-        assert!(!is_allowed(WriteRequest { may_wait: true, ..unknown_at(21) }, &[]));
+        assert!(!is_allowed(ClientRequest { may_wait: true, ..unknown_at(21) }, &[]));
         assert!(is_allowed(unknown_at(21), &[(Exemption, 10, 17)]));
     }
 
@@ -213,7 +265,7 @@ mod tests {
     fn failure_of_the_clients_node_allows_an_unknown_outcome() {
         assert!(is_allowed(unknown_at(21), &[(NodeFailure(1), 21, 30)]));
         assert!(!is_allowed(unknown_at(21), &[(NodeFailure(1), 10, 18), (NodeFailure(1), 22, 30)]));
-        let on_old_connection = WriteRequest { connected_ns: SECOND, ..unknown_at(21) };
+        let on_old_connection = ClientRequest { connected_ns: SECOND, ..unknown_at(21) };
         assert!(is_allowed(on_old_connection, &[(NodeFailure(1), 2, 3)]));
     }
 
@@ -229,16 +281,36 @@ mod tests {
             assert!(is_allowed(unknown_at(26), &[leader_failure, other]), "{other:?}");
         }
         assert!(is_allowed(unknown_at(26), &[(NodeFailure(2), 24, 30)]), "too late for a failover");
-        assert!(is_allowed(WriteRequest { may_wait: true, ..unknown_at(26) }, &[leader_failure]));
+        assert!(is_allowed(ClientRequest { may_wait: true, ..unknown_at(26) }, &[leader_failure]));
+    }
+
+    #[test]
+    fn any_timeout_is_a_violation_while_links_fail_unless_they_separate_the_clients_node_from_a_majority() {
+        let failed_read = ClientRequest { is_write: false, outcome: Outcome::Fail, ..unknown_at(26) };
+        for (effects, allowed) in [
+            (vec![LinkFailure(1, 2)], false),
+            (vec![LinkFailure(2, 1), SlowLink(3, 2), NodeFailure(2)], false),
+            (vec![LinkFailure(1, 2), SlowLink(1, 3)], true),
+            (vec![LinkFailure(1, 2), NodeFailure(3)], true),
+        ] {
+            let effects: Vec<_> = effects.into_iter().map(|effect| (effect, 15, 30)).collect();
+            assert_eq!(is_allowed(unknown_at(26), &effects), allowed, "{effects:?}");
+            assert_eq!(is_allowed(failed_read.clone(), &effects), allowed, "{effects:?}");
+        }
+        assert!(is_allowed(unknown_at(26), &[(SlowLink(1, 2), 20, 30)]), "not detected yet");
+        let mut ring =
+            timeline(&[[1, 3], [1, 4], [2, 4], [2, 5], [3, 5]].map(|[a, b]| (LinkFailure(a, b), 15, 30)));
+        ring.nodes = (1..=5).collect();
+        assert!(ring.check(&[failed_read]).is_err());
     }
 
     #[test]
     fn coverage_counts_writes_across_leader_changes() {
-        let across = WriteRequest { unknown: None, ..unknown_at(22) };
+        let across = ClientRequest { outcome: Outcome::Ok, ..unknown_at(22) };
         let writes = [
-            WriteRequest { node: 2, ..across.clone() },
-            WriteRequest { return_ns: 20 * SECOND, ..across.clone() },
-            WriteRequest { timeout_ns: 3 * SECOND, ..across.clone() },
+            ClientRequest { node: 2, ..across.clone() },
+            ClientRequest { return_ns: 20 * SECOND, ..across.clone() },
+            ClientRequest { timeout_ns: 3 * SECOND, ..across.clone() },
             across,
         ];
         let coverage = timeline(&[(NodeFailure(2), 21, 30)]).check(&writes);

@@ -37,12 +37,20 @@ pub(crate) enum ApiPath {
     Resp,
     /// A near cache for local reads, and the general API for everything else.
     NearCache,
+    /// Linearizable reads as a script makes them: from the local replica, and then validated by the leader.
+    Script,
+    /// Linearizable reads as commands of a transaction.
+    Transaction,
 }
 
 impl ApiPath {
     /// The API that a given client always uses.
     fn of(client: u64) -> Self {
-        [Self::Full, Self::Resp, Self::NearCache][client as usize % 3]
+        match client % 3 {
+            0 => [Self::Full, Self::Script, Self::Transaction][client as usize / 3 % 3],
+            1 => Self::Resp,
+            _ => Self::NearCache,
+        }
     }
 }
 

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use quorate_checker::failover::WriteRequest;
+use quorate_checker::failover::ClientRequest;
 use quorate_checker::history::{Operation, Outcome};
 use quorate_common::config::Config;
 use quorate_node::Node;
@@ -170,18 +170,20 @@ impl Cluster {
             for mut operation in completed {
                 operation.return_ns = self.stamp_ns;
                 let description = quorate_checker::describe(&operation);
-                if !is_read(&operation.input) {
-                    self.failover.writes.push(WriteRequest {
-                        node: operation.node,
-                        connected_ns: operation.call_ns,
-                        call_ns: operation.call_ns,
-                        return_ns: operation.return_ns,
-                        timeout_ns: client.timeout_ns,
-                        may_wait: false,
-                        unknown: (operation.outcome == Outcome::Unknown)
-                            .then(|| format!("{description} on {}: {}", operation.key, operation.error)),
-                    });
-                }
+                self.failover.requests.push(ClientRequest {
+                    is_write: !is_read(&operation.input),
+                    node: operation.node,
+                    connected_ns: operation.call_ns,
+                    call_ns: operation.call_ns,
+                    return_ns: operation.return_ns,
+                    timeout_ns: client.timeout_ns,
+                    may_wait: false,
+                    outcome: operation.outcome,
+                    description: match operation.outcome {
+                        Outcome::Ok => String::new(),
+                        _ => format!("{description} on {}: {}", operation.key, operation.error),
+                    },
+                });
                 self.trace.event(description);
                 self.history.push(operation);
             }

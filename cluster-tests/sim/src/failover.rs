@@ -1,11 +1,11 @@
-//! Records the writes and faults of a simulation for the check of the failover promise
+//! Records the requests and faults of a simulation for the check of the failover promise
 //! ([`quorate_checker::failover`]).
 //!
 //! The state of processes and links is sampled on every tick, because faults overlap and undo each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_checker::failover::{Coverage, Effect, Impairment, Timeline, WriteRequest};
+use quorate_checker::failover::{ClientRequest, Coverage, Effect, Impairment, Timeline};
 
 use crate::clock::{MS, SECOND};
 use crate::cluster::Cluster;
@@ -22,7 +22,7 @@ const TRANSFER_NS: u64 = 5 * SECOND;
 /// The input of the check.
 pub(crate) struct FailoverLog {
     pub(crate) timeline: Timeline,
-    pub(crate) writes: Vec<WriteRequest>,
+    pub(crate) requests: Vec<ClientRequest>,
     /// The sampled effects that have not ended, with their indices in the timeline.
     current: BTreeMap<Effect, usize>,
     is_bootstrapped: bool,
@@ -33,7 +33,8 @@ impl FailoverLog {
         let [.., election_max] = plan.timing_ms;
         let failover_ns = FAILOVER_ELECTIONS * election_max * MS + RECONNECT_NS;
         let timeline = Timeline { failover_ns, recovery_ns: failover_ns, ..Timeline::default() };
-        let mut log = Self { timeline, writes: Vec::new(), current: BTreeMap::new(), is_bootstrapped: false };
+        let mut log =
+            Self { timeline, requests: Vec::new(), current: BTreeMap::new(), is_bootstrapped: false };
         match plan.durability {
             DurabilityMode::None => {}
             DurabilityMode::SemiSync => log.add(Effect::Exemption, 0, u64::MAX),
@@ -60,7 +61,7 @@ impl FailoverLog {
     }
 
     pub(crate) fn check(&self) -> Result<Coverage, Violation> {
-        self.timeline.check(&self.writes).map_err(|detail| Violation::new("unknown-outcome", detail))
+        self.timeline.check(&self.requests).map_err(|detail| Violation::new("failover", detail))
     }
 
     fn add(&mut self, effect: Effect, from_ns: u64, duration_ns: u64) {
@@ -104,18 +105,32 @@ impl Cluster {
                 effects.insert(Effect::NodeFailure(*number));
             }
         }
-        // A leader that only some nodes cannot reach, or that is behind a slow link, is not replaced.
-        let is_degraded =
-            |from: u64| connected.iter().any(|&to| self.network.link(from, to) != self.plan.link);
-        let has_degraded_link = connected.iter().copied().any(is_degraded);
+        for &from in &connected {
+            effects.extend(connected.iter().filter_map(|&to| self.link_effect(from, to)));
+        }
         if !self.failover.is_bootstrapped {
             self.failover.is_bootstrapped =
                 (0..=self.plan.groups).all(|group| self.leader_of(group).is_some());
         }
-        if has_degraded_link || !self.failover.is_bootstrapped {
+        if !self.failover.is_bootstrapped {
             effects.insert(Effect::Delay);
         }
+        self.failover.timeline.nodes.extend(all);
         self.failover.update(&effects, self.now_ns);
+    }
+
+    /// Returns the effect of the conditions of a link, or `None` if the cluster must work as usual over it.
+    pub(crate) fn link_effect(&self, from: u64, to: u64) -> Option<Effect> {
+        let (link, usual) = (self.network.link(from, to), self.plan.link);
+        if link.cut || link.refuses || link.drops_connects {
+            Some(Effect::LinkFailure(from, to))
+        } else if link.loss_ppm > usual.loss_ppm || link.bytes_per_ms < usual.bytes_per_ms {
+            // The README lists lossy and narrow links as a limitation.
+            Some(Effect::Delay)
+        } else {
+            let is_slow = 2 * (link.latency_ns + link.jitter_ns) > self.plan.round_trip_supported_ns();
+            is_slow.then_some(Effect::SlowLink(from, to))
+        }
     }
 }
 

@@ -1,21 +1,21 @@
-//! Executes simulated operations through the Redis protocol's fast paths: in-place reads and unconditional
-//! `SET`s.
+//! Executes simulated operations through the Redis protocol's own paths: in-place reads, unconditional `SET`s, and the
+//! reads of scripts and transactions.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_base::key::DEFAULT_NAMESPACE;
 use quorate_checker::hash_field;
-use quorate_checker::history::{Input, Outcome, Output, Seen};
+use quorate_checker::history::{Consistency, Input, Outcome, Output, Seen};
 use quorate_common::trace::Protocol;
 use quorate_node::Node;
-use quorate_state::command::SimpleSet;
-use quorate_state::map::KeyRef;
+use quorate_state::command::{Command, Get, Reply, SimpleSet};
+use quorate_state::map::{KeyRef, ValuePart};
 use tokio::time::Instant;
 
 use crate::client::ApiPath;
 use crate::near_cache::NodeNearCache;
-use crate::request::{OperationResult, classify_write, execute, is_read, read};
+use crate::request::{OperationResult, classify_read, classify_write, execute, is_read, key, read};
 
 type Operations = [(String, Input)];
 
@@ -28,8 +28,10 @@ pub(crate) async fn execute_via(
     (api, near): (ApiPath, NodeNearCache),
 ) -> Vec<OperationResult> {
     let fast_results = match api {
+        ApiPath::Script => read_as_script(node, &operations, timeout).await,
         _ if operations.iter().any(|(name, _)| hash_field::split(name).is_some()) => None,
         ApiPath::Full => None,
+        ApiPath::Transaction => read_in_transaction(node, &operations, timeout).await,
         ApiPath::Resp => execute_fast_path(node, &operations, timeout).await,
         ApiPath::NearCache => near.execute(node, &operations, timeout).await,
     };
@@ -60,6 +62,37 @@ async fn get(node: &Node, operations: &Operations) -> Option<Vec<OperationResult
         true
     });
     (seen.len() == operations.len()).then_some(seen)
+}
+
+/// Reads the local replica and validates the result. Returns `None` if a key has changed.
+async fn read_as_script(
+    node: &Node,
+    operations: &Operations,
+    timeout: Duration,
+) -> Option<Vec<OperationResult>> {
+    let [(name, Input::Get(Consistency::Linearizable))] = operations else { return None };
+    let deadline = Instant::now() + timeout;
+    let found = node.read(read(name, &Input::Get(Consistency::Local)), deadline).await.ok()?;
+    node.are_unchanged(&[(key(name), found.unchanged())], deadline).await.ok()?.then_some(())?;
+    Some(vec![OperationResult { time_ms: None, age_ms: None, ..classify_read(name, Ok(found)) }])
+}
+
+/// Reads through the log.
+async fn read_in_transaction(
+    node: &Node,
+    operations: &Operations,
+    timeout: Duration,
+) -> Option<Vec<OperationResult>> {
+    let [(name, Input::Get(Consistency::Linearizable))] = operations else { return None };
+    let get = Command::Get(Get { key: key(name), part: ValuePart::Full });
+    let Reply::Found(found) = node.write(get, Instant::now() + timeout).await.ok()?.reply else {
+        return None;
+    };
+    let seen = found.map(|entry| Seen {
+        value: String::from_utf8_lossy(&entry.value).into_owned(),
+        version: Some(entry.version),
+    });
+    Some(vec![done(Output::Read(seen))])
 }
 
 /// Sets values that never expire.

@@ -34,6 +34,7 @@ mod hash_fields;
 pub mod invariants;
 mod liveness;
 mod machine;
+mod majority_liveness;
 #[cfg(feature = "mutants")]
 pub mod mutants;
 mod near_cache;

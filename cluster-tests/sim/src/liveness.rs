@@ -75,8 +75,7 @@ fn check_deadline(run: &mut Run, number: u64) -> Result<(), Violation> {
     let written_ns = run.cluster.now_ns;
     let slot = request::key(name).slot();
     for to in 1..=run.cluster.plan.groups {
-        let later_ns = run.cluster.now_ns + SECOND / 2;
-        run.until("half a second", WITHIN_NS, |cluster| cluster.now_ns >= later_ns)?;
+        run.pass(SECOND / 2)?;
         let (mut moved, mut done) = (start_migration(&run.cluster, number, slot, to), None);
         run.until("a slot moves", WITHIN_NS, |cluster| {
             let result = moved.try_recv();
@@ -170,27 +169,13 @@ pub(crate) fn has_leaders(cluster: &mut Cluster) -> bool {
 fn retry_until_ok(run: &mut Run, number: u64, name: &str, input: &Input) -> Result<Option<u64>, Violation> {
     let until_ns = run.cluster.now_ns + WITHIN_NS;
     loop {
-        let called_ns = run.cluster.stamp();
-        let mut response = begin(&run.cluster, number, name, input);
-        let mut result: Option<OperationResult> = None;
-        run.until("an operation ends", WITHIN_NS, |_| {
-            match response.try_recv() {
-                Ok(all) => result = all.into_iter().next(),
-                Err(oneshot::error::TryRecvError::Closed) => {
-                    result = Some(OperationResult::lost(input, "closed"))
-                }
-                Err(oneshot::error::TryRecvError::Empty) => {}
-            }
-            result.is_some()
-        })?;
-        let result = result.unwrap_or_else(|| OperationResult::lost(input, "nothing"));
-        let (outcome, error) = (result.outcome, result.error.clone());
-        let left_ms =
-            result.deadline.zip(result.time_ms).map(|(deadline, now_ms)| deadline.saturating_sub(now_ms));
-        record(&mut run.cluster, number, name, input, called_ns, result);
-        if outcome == Outcome::Ok {
-            return Ok(left_ms);
+        let result = execute_at(run, &[number], &[name.to_owned()], input)?.pop();
+        let result = result.map_or_else(|| OperationResult::lost(input, "nothing"), |(_, result)| result);
+        if result.outcome == Outcome::Ok {
+            let times = result.deadline.zip(result.time_ms);
+            return Ok(times.map(|(deadline, now_ms)| deadline.saturating_sub(now_ms)));
         }
+        let error = result.error;
         if run.cluster.now_ns >= until_ns {
             let detail = format!("{input:?} on {name} at node {number}: {error}; {}", run.cluster.describe());
             return Err(Violation::new("liveness", detail));
@@ -199,14 +184,46 @@ fn retry_until_ok(run: &mut Run, number: u64, name: &str, input: &Input) -> Resu
     }
 }
 
+/// Executes an operation on each of these keys at each of these nodes, all at the same time, and records them in the
+/// history. Returns the results, each with its node.
+pub(crate) fn execute_at(
+    run: &mut Run,
+    nodes: &[u64],
+    names: &[String],
+    input: &Input,
+) -> Result<Vec<(u64, OperationResult)>, Violation> {
+    let called_ns = run.cluster.stamp();
+    let mut pending: Vec<_> =
+        nodes.iter().map(|&node| (node, begin(&run.cluster, node, names, input))).collect();
+    let mut results = Vec::new();
+    run.until("an operation ends", WITHIN_NS, |cluster| {
+        pending.retain_mut(|(node, response)| {
+            let all = match response.try_recv() {
+                Ok(all) => all,
+                Err(oneshot::error::TryRecvError::Closed) => {
+                    vec![OperationResult::lost(input, "closed"); names.len()]
+                }
+                Err(oneshot::error::TryRecvError::Empty) => return true,
+            };
+            for (name, result) in names.iter().zip(all) {
+                record(cluster, *node, name, input, called_ns, result.clone());
+                results.push((*node, result));
+            }
+            false
+        });
+        pending.is_empty()
+    })?;
+    Ok(results)
+}
+
 fn begin(
     cluster: &Cluster,
     number: u64,
-    name: &str,
+    names: &[String],
     input: &Input,
 ) -> oneshot::Receiver<Vec<OperationResult>> {
     let (sender, response) = oneshot::channel();
-    let operations = vec![(name.to_owned(), input.clone())];
+    let operations = names.iter().map(|name| (name.clone(), input.clone())).collect();
     if let Some(machine) = cluster.machines.get(&number) {
         machine.spawn(move |node| async move {
             // The receiver is still waiting.

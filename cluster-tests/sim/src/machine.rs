@@ -60,6 +60,7 @@ pub(crate) struct Machine {
     /// The minimum and maximum sync latency, in ns.
     pub(crate) sync_ns: (u64, u64),
     pub(crate) config: Config,
+    is_disk_full: bool,
     process_state: ProcessState,
     /// When the sync in progress completes.
     synced_ns: Option<u64>,
@@ -89,6 +90,7 @@ impl Machine {
             snapshots: FaultySnapshots::default(),
             sync_ns: (0, 0),
             config,
+            is_disk_full: false,
             process_state: ProcessState::Off,
             synced_ns: None,
             idle_since_ns: 0,
@@ -285,8 +287,14 @@ impl Machine {
 
     /// Limits the free space for the log and for snapshots to `bytes`. `None` removes the limit.
     pub(crate) fn set_free_space(&mut self, bytes: Option<usize>) {
+        self.is_disk_full = bytes.is_some();
         self.disk.set_capacity(bytes.map(|bytes| self.disk.used() + bytes));
         self.snapshots.set_capacity(bytes.map(|bytes| self.snapshots.used() + bytes as u64), true);
+    }
+
+    /// Whether the disk is full, or syncs more slowly than `usual_sync_ns`.
+    pub(crate) fn has_disk_fault(&self, usual_sync_ns: (u64, u64)) -> bool {
+        self.is_disk_full || self.sync_ns != usual_sync_ns
     }
 
     /// Makes one of the next writes or flushes of the snapshot store fail.

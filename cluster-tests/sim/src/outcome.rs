@@ -21,7 +21,7 @@ pub struct Options {
 /// A failed check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Violation {
-    /// The name of the invariant, or `history`, `transactions`, `shown-expired`, `unknown-outcome`, `liveness`,
+    /// The name of the invariant, or `history`, `transactions`, `shown-expired`, `failover`, `liveness`, `majority-liveness`,
     /// `staged-leak`, `panic` or `stuck`.
     pub kind: String,
     /// A human-readable description.

@@ -5,6 +5,8 @@
 //! rare combinations more likely.
 
 use quorate_base::limits::CHUNK_BYTES;
+use quorate_checker::clock_bounds::Tolerances;
+use quorate_checker::failover::ROUND_TRIP_SUPPORTED_NS;
 use quorate_checker::history::Consistency;
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -14,6 +16,9 @@ use crate::clock::{MS, SECOND};
 use crate::net::Link;
 pub use crate::replication_modes::DurabilityMode;
 use crate::seed::Seed;
+
+/// The default of the longest election timeout, in ms.
+const DEFAULT_ELECTION_MAX_MS: u64 = 500;
 
 /// A kind of fault in the simulator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -90,6 +95,8 @@ pub enum Fault {
     /// A node loses the replies to writes that were committed. It retries them after a leader change, a restart
     /// from snapshots, or a slot migration. The plan must also contain [`Fault::MoveSlots`].
     LostReplies,
+    /// The leader and enough other processes for a majority are killed, and stay down for longer than most TTLs.
+    Outage,
 }
 
 /// The faults that swarm testing samples from.
@@ -182,6 +189,8 @@ pub struct Plan {
     pub faults_during_bootstrap: bool,
     /// How long faults are injected, in ns.
     pub fault_phase_ns: u64,
+    /// Whether a majority must then make progress while all other faults remain.
+    pub checks_majority_liveness: bool,
 }
 
 impl Plan {
@@ -220,6 +229,7 @@ impl Plan {
             fault_duration_ns: one_of(random, &[200 * MS, 1000 * MS, 3000 * MS]),
             faults_during_bootstrap: random.random_bool(0.2),
             fault_phase_ns: seconds.unwrap_or(default_seconds) * SECOND,
+            checks_majority_liveness: seed.stream("has lasting faults").random_bool(0.4),
         }
     }
 }
@@ -249,17 +259,32 @@ fn faults(random: &mut StdRng) -> Vec<Fault> {
 }
 
 impl Plan {
-    /// Whether the plan has no clock faults and never leaves a group without a leader for long.
-    pub(crate) fn has_steady_clocks(&self) -> bool {
-        let steady = [
+    /// How far expiry may deviate from real time. Crashes and outages do not affect that.
+    pub(crate) fn expiry_tolerances(&self) -> Tolerances {
+        let harmless = [
             Fault::MoveSlots,
             Fault::Transfer,
             Fault::Snapshot,
-            Fault::Kill,
             Fault::Members,
-            Fault::LateResponses,
+            Fault::Kill,
+            Fault::KillMany,
+            Fault::PowerLoss,
+            Fault::PowerLossMany,
+            Fault::Outage,
         ];
-        self.faults.iter().all(|fault| steady.contains(fault))
+        if self.faults.iter().any(|fault| [Fault::ClockJump, Fault::Suspend].contains(fault)) {
+            Tolerances::NONE
+        } else if self.faults.iter().all(|fault| harmless.contains(fault)) && !self.checks_majority_liveness {
+            Tolerances::DOCUMENTED
+        } else {
+            Tolerances::WITH_DELAYS
+        }
+    }
+
+    /// The longest round trip at which the cluster must work as usual, in ns. It scales with the lease.
+    pub(crate) fn round_trip_supported_ns(&self) -> u64 {
+        let [.., election_max] = self.timing_ms;
+        ROUND_TRIP_SUPPORTED_NS * election_max.min(DEFAULT_ELECTION_MAX_MS) / DEFAULT_ELECTION_MAX_MS
     }
 }
 

@@ -63,6 +63,10 @@ pub enum Profile {
     /// Values that span many small chunks are written, copied between groups and migrated, with crashes, partitions,
     /// leader changes and snapshots.
     Chunks,
+    /// Default timings, with links that stay cut or slow for good while a majority must serve.
+    Liveness,
+    /// A majority or all nodes are down for longer than the TTLs, which are read by commands, scripts and transactions.
+    Outages,
 }
 
 impl Profile {
@@ -91,6 +95,8 @@ impl Profile {
             Self::Pipelines => "pipelines",
             Self::FollowerReads => "follower-reads",
             Self::Chunks => "chunks",
+            Self::Liveness => "liveness",
+            Self::Outages => "outages",
         }
     }
 }
@@ -102,6 +108,7 @@ impl Plan {
             faults_during_bootstrap: false,
             chunk_bytes: CHUNK_BYTES,
             large_value_clients: 0,
+            checks_majority_liveness: false,
             ..self.clone()
         };
         let three = Self {
@@ -160,9 +167,13 @@ impl Plan {
                 fault_duration_ns: 3000 * MS,
                 ..quick
             },
-            Profile::Restarts => {
-                Self { faults: vec![Fault::ForgetfulVoter], fault_interval_ns: 2000 * MS, ..quick }
-            }
+            Profile::Restarts => Self {
+                faults: vec![Fault::ForgetfulVoter],
+                clients: 33,
+                pinned_readers: 9,
+                fault_interval_ns: 2000 * MS,
+                ..quick
+            },
             Profile::PowerLoss => Self {
                 faults: vec![Fault::PowerLossMany],
                 timing_ms: [20, 100, 200],
@@ -358,6 +369,28 @@ impl Plan {
                 link,
                 ..three
             },
+            Profile::Liveness => Self {
+                checks_majority_liveness: true,
+                faults: vec![Fault::Transfer, Fault::Kill, Fault::Pause, Fault::OneWay, Fault::Bridge],
+                nodes: self.nodes,
+                groups: self.groups,
+                replication_factor: self.replication_factor,
+                clients: 3,
+                txn_clients: self.txn_clients,
+                pause_ns: 60 * MS,
+                fault_interval_ns: 3000 * MS,
+                ..three
+            },
+            Profile::Outages => Self {
+                faults: vec![Fault::Outage],
+                groups: self.groups,
+                clients: 18,
+                keys: 4,
+                pause_ns: 40 * MS,
+                ttl_ms: 1000,
+                fault_interval_ns: 1500 * MS,
+                ..three
+            },
             Profile::Quiescence => Self {
                 faults: calm.faults.iter().copied().filter(|fault| *fault != Fault::MoveSlots).collect(),
                 quiesce_after_ms: 20,
@@ -413,6 +446,7 @@ mod tests {
             Profile::Pipelines,
             Profile::FollowerReads,
             Profile::Chunks,
+            Profile::Liveness,
         ];
         for profile in narrow {
             let restricted = generated.clone().with_profile(profile);

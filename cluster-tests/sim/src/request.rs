@@ -144,7 +144,7 @@ fn condition(expect: &Expect) -> Condition {
     }
 }
 
-fn classify_read(name: &str, result: Result<ReadOk, Error>) -> OperationResult {
+pub(crate) fn classify_read(name: &str, result: Result<ReadOk, Error>) -> OperationResult {
     let found = match result {
         Ok(found) => found,
         Err(error) => return OperationResult::failed(error.to_string()),

@@ -1,9 +1,8 @@
-//! The phases of one simulation: inject faults while checking safety, heal them and check liveness, then
-//! check the clients' history.
+//! The phases of one simulation: inject faults while checking safety, check liveness with only a majority healed and
+//! then with all faults healed, and check the clients' history.
 
 use std::path::Path;
 
-use quorate_checker::clock_bounds::Tolerances;
 use quorate_checker::failover::Coverage;
 use quorate_checker::history::Operation;
 
@@ -18,7 +17,7 @@ use crate::plan::{Fault, Plan};
 use crate::seed::Seed;
 use crate::trace::Trace;
 use crate::transactions::check_transfers;
-use crate::{liveness, panics, replication_modes};
+use crate::{liveness, majority_liveness, panics, replication_modes};
 
 /// The time limit for a fault-free bootstrap, in simulated ns.
 const BOOTSTRAP_TIMEOUT_NS: u64 = 30 * SECOND;
@@ -30,7 +29,7 @@ pub(crate) struct Run {
     pub(crate) cluster: Cluster,
     /// The most chunks that one node has had staged at a time.
     pub(crate) staged_chunks_max: u64,
-    nemesis: Nemesis,
+    pub(crate) nemesis: Nemesis,
     observer: ReplicaObserver,
 }
 
@@ -52,6 +51,7 @@ impl Run {
             self.nemesis.tick(&mut self.cluster);
             self.tick()?;
         }
+        majority_liveness::check(self)?;
         self.nemesis.heal(&mut self.cluster);
         self.cluster.trace.event("healed");
         self.cluster.clients_active = false;
@@ -93,6 +93,12 @@ impl Run {
         self.observer.observe(&self.cluster)
     }
 
+    /// Runs ticks for this long, in ns.
+    pub(crate) fn pass(&mut self, duration_ns: u64) -> Result<(), Violation> {
+        let until_ns = self.cluster.now_ns + duration_ns;
+        self.until("time passes", duration_ns, |cluster| cluster.now_ns >= until_ns)
+    }
+
     /// Runs ticks until `done` holds. Reports a liveness violation after `within_ns`.
     pub(crate) fn until(
         &mut self,
@@ -120,12 +126,12 @@ fn check_history(history: &[Operation], plan: &Plan) -> Result<(), Violation> {
     {
         return Err(Violation::new("shown-expired", quorate_checker::describe(shown)));
     }
+    let tolerances = plan.expiry_tolerances();
     let verdict = if plan.faults.contains(&Fault::MoveSlots) {
         let timeless = |operation: &Operation| Operation { time_ms: None, ..operation.clone() };
-        let tolerances = if plan.has_steady_clocks() { Tolerances::DOCUMENTED } else { Tolerances::NONE };
         quorate_checker::check_with_tolerances(&history.iter().map(timeless).collect::<Vec<_>>(), &tolerances)
     } else {
-        quorate_checker::check(history)
+        quorate_checker::check_with_tolerances(history, &tolerances)
     };
     match verdict.violations.first() {
         Some(first) => Err(Violation::new("history", format!("{:?} {verdict}", first.kind))),

@@ -1,15 +1,18 @@
 //! Describes the faults and the history of a round for the check of the failover promise
 //! ([`quorate_checker::failover`]).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use quorate_checker::failover::{Coverage, Effect, Impairment, Timeline, WriteRequest};
+use quorate_checker::failover::{
+    ClientRequest, Coverage, Effect, Impairment, ROUND_TRIP_SUPPORTED_NS, Timeline,
+};
 use quorate_checker::history::{Input, Operation, Outcome};
 
 use super::plan::Kind;
 use crate::client::OPERATION_TIMEOUT;
 use crate::netns::conditions::{CLIENTS, Links};
+use crate::netns::link::{Conditions, Cut};
 
 /// How long a write may take after a node has failed. An election takes at most a second.
 const FAILOVER: Duration = Duration::from_millis(2500);
@@ -23,13 +26,16 @@ pub(super) struct FailoverLog {
     /// The impairments, each with the number of the fault that ends it, if any.
     impairments: Vec<(Option<u64>, Impairment)>,
     leader_changes: Vec<u64>,
+    /// The nodes at the time of the last network fault.
+    nodes: BTreeSet<u64>,
 }
 
 impl FailoverLog {
     /// Creates an empty log. `epoch` is the zero of the history's clock. Without `limits_latency`, any request
     /// may time out, as it may on an overloaded machine.
     pub(super) fn new(epoch: Instant, limits_latency: bool) -> Self {
-        let mut log = Self { epoch, impairments: Vec::new(), leader_changes: Vec::new() };
+        let mut log =
+            Self { epoch, impairments: Vec::new(), leader_changes: Vec::new(), nodes: BTreeSet::new() };
         if !limits_latency {
             log.add(None, Effect::Delay, 0);
         }
@@ -72,9 +78,10 @@ impl FailoverLog {
     }
 
     /// Records a network fault that is about to begin.
-    pub(super) fn degrade_links(&mut self, fault: u64, kind: Kind, links: &Links, nodes: &[u64]) {
+    pub(super) fn degrade_links(&mut self, fault: u64, conditions: Conditions, links: &Links, nodes: &[u64]) {
+        self.nodes = nodes.iter().copied().collect();
         let now_ns = self.now_ns();
-        for effect in network_effects(kind, links, nodes) {
+        for effect in network_effects(conditions, links) {
             self.add(Some(fault), effect, now_ns);
         }
     }
@@ -90,12 +97,13 @@ impl FailoverLog {
     /// Checks a history that is sorted by call time.
     pub(super) fn check(&self, history: &[Operation]) -> Result<Coverage, String> {
         let timeline = Timeline {
+            nodes: self.nodes.clone(),
             impairments: self.impairments.iter().map(|(_, impairment)| *impairment).collect(),
             leader_changes: self.leader_changes.clone(),
             failover_ns: FAILOVER.as_nanos() as u64,
             recovery_ns: RECOVERY.as_nanos() as u64,
         };
-        timeline.check(&writes(history))
+        timeline.check(&requests(history))
     }
 
     fn add(&mut self, until_end_of: Option<u64>, effect: Effect, from_ns: u64) {
@@ -103,61 +111,58 @@ impl FailoverLog {
     }
 }
 
-fn network_effects(kind: Kind, links: &Links, nodes: &[u64]) -> Vec<Effect> {
-    let isolates = |node: u64| {
-        let is_cut_off = |&other: &u64| {
-            other == node || (links.contains(&(node, other)) && links.contains(&(other, node)))
+fn network_effects(conditions: Conditions, links: &Links) -> Vec<Effect> {
+    let is_cut = conditions.cut != Cut::Open || conditions.blocked_port.is_some();
+    let is_slow = 2 * (conditions.delay + conditions.jitter) > Duration::from_nanos(ROUND_TRIP_SUPPORTED_NS);
+    // The README lists links that lose or reorder packets, or have too little bandwidth, as a limitation.
+    let is_lossy = conditions.loss + conditions.reorder > 0.0 || conditions.bytes_per_s.is_some();
+    let mut effects = BTreeSet::from_iter(is_lossy.then_some(Effect::Delay));
+    for &(from, to) in links {
+        match (from, to) {
+            (CLIENTS, node) | (node, CLIENTS) if is_cut || is_slow || is_lossy => {
+                effects.insert(Effect::NodeFailure(node))
+            }
+            _ if is_cut => effects.insert(Effect::LinkFailure(from, to)),
+            _ if is_slow => effects.insert(Effect::SlowLink(from, to)),
+            _ => continue,
         };
-        nodes.iter().all(is_cut_off) && links.iter().all(|&(from, to)| from == node || to == node)
-    };
-    let isolated = nodes.iter().copied().find(|&node| isolates(node));
-    if let Some(node) = isolated
-        && matches!(kind, Kind::Partition | Kind::Reset)
-    {
-        return vec![Effect::NodeFailure(node)];
     }
-    // A leader that only some nodes cannot reach, or that is behind a slow link, is not replaced.
-    let mut effects = vec![Effect::Delay];
-    for &node in nodes {
-        if links.contains(&(node, CLIENTS)) || links.contains(&(CLIENTS, node)) {
-            effects.push(Effect::NodeFailure(node));
-        }
-    }
-    effects
+    effects.into_iter().collect()
 }
 
-/// The writes of a history. A client notices that an idle connection is broken only on its next request, so
+/// The requests of a history. A client notices that an idle connection is broken only on its next request, so
 /// a connection is known to have worked only up to its last success.
-fn writes(history: &[Operation]) -> Vec<WriteRequest> {
+fn requests(history: &[Operation]) -> Vec<ClientRequest> {
     let mut successes: BTreeMap<(u64, u64), Vec<&Operation>> = BTreeMap::new();
-    let mut writes = Vec::new();
+    let mut requests = Vec::new();
     for operation in history {
         let earlier = successes.entry((operation.client, operation.node)).or_default();
-        if !matches!(operation.input, Input::Get(_)) {
-            // The operations of a batch have the same call time.
-            let last_success = earlier.iter().rfind(|other| other.call_ns < operation.call_ns);
-            writes.push(WriteRequest {
-                node: operation.node,
-                connected_ns: last_success.map_or(0, |other| other.call_ns),
-                call_ns: operation.call_ns,
-                return_ns: operation.return_ns,
-                timeout_ns: OPERATION_TIMEOUT.as_nanos() as u64,
-                may_wait: false,
-                unknown: (operation.outcome == Outcome::Unknown).then(|| {
-                    format!(
-                        "{} on {}: {}",
-                        quorate_checker::describe(operation),
-                        operation.key,
-                        operation.error
-                    )
-                }),
-            });
-        }
+        // The operations of a batch have the same call time.
+        let last_success = earlier.iter().rfind(|other| other.call_ns < operation.call_ns);
+        requests.push(ClientRequest {
+            is_write: !matches!(operation.input, Input::Get(_)),
+            node: operation.node,
+            connected_ns: last_success.map_or(0, |other| other.call_ns),
+            call_ns: operation.call_ns,
+            return_ns: operation.return_ns,
+            timeout_ns: OPERATION_TIMEOUT.as_nanos() as u64,
+            may_wait: false,
+            outcome: operation.outcome,
+            description: match operation.outcome {
+                Outcome::Ok => String::new(),
+                _ => format!(
+                    "{} on {}: {}",
+                    quorate_checker::describe(operation),
+                    operation.key,
+                    operation.error
+                ),
+            },
+        });
         if operation.outcome == Outcome::Ok {
             earlier.push(operation);
         }
     }
-    writes
+    requests
 }
 
 #[cfg(test)]
@@ -165,14 +170,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_complete_isolation_counts_as_the_failure_of_one_node() {
-        let effects =
-            |kind, links: &[(u64, u64)]| network_effects(kind, &links.iter().copied().collect(), &[1, 2, 3]);
-        let isolation = [(2, 1), (1, 2), (2, 3), (3, 2)];
-        assert_eq!(effects(Kind::Partition, &isolation), [Effect::NodeFailure(2)]);
-        assert_eq!(effects(Kind::Loss, &isolation), [Effect::Delay]);
-        assert_eq!(effects(Kind::Partition, &isolation[..3]), [Effect::Delay]);
-        assert_eq!(effects(Kind::Reset, &[(CLIENTS, 3)]), [Effect::Delay, Effect::NodeFailure(3)]);
+    fn only_lossy_links_exempt_requests_from_their_timeout() {
+        let effects = |conditions, link| network_effects(conditions, &Links::from([link]));
+        let delay = |ms| Conditions { delay: Duration::from_millis(ms), ..Conditions::default() };
+        assert_eq!(effects(Conditions::cut(Cut::Silent), (2, 1)), [Effect::LinkFailure(2, 1)]);
+        assert_eq!(effects(Conditions::cut(Cut::Reset), (CLIENTS, 3)), [Effect::NodeFailure(3)]);
+        assert_eq!(effects(delay(100), (2, 1)), []);
+        assert_eq!(effects(delay(101), (2, 1)), [Effect::SlowLink(2, 1)]);
+        assert_eq!(effects(Conditions { loss: 0.1, ..delay(0) }, (2, 1)), [Effect::Delay]);
     }
 
     #[test]
@@ -191,7 +196,7 @@ mod tests {
             write(1, 40, Outcome::Ok),
             write(1, 40, Outcome::Unknown),
         ];
-        let connected: Vec<u64> = writes(&history).iter().map(|write| write.connected_ns).collect();
+        let connected: Vec<u64> = requests(&history).iter().map(|write| write.connected_ns).collect();
         assert_eq!(connected, [0, 0, 10, 10, 10]);
     }
 }

@@ -110,17 +110,24 @@ impl Injector<'_> {
     async fn network(&mut self, number: u64, kind: Kind, random: &mut StdRng) -> anyhow::Result<Injected> {
         let nodes = self.all_nodes(random).await;
         let mut shape = None;
-        let links = if matches!(kind, Kind::Partition | Kind::Reset) {
+        let mut conditions = conditions(kind, random);
+        let links = if let Some(&one) = nodes.first()
+            && kind == Kind::Partition
+            && random.random_ratio(1, 8)
+        {
+            conditions =
+                Conditions { blocked_port: Some(self.cluster.peer(one)?.port()), ..Conditions::default() };
+            Shape::Deaf.cuts(&nodes, random)
+        } else if matches!(kind, Kind::Partition | Kind::Reset) {
             let drawn = *Shape::WEIGHTED.choose(random).unwrap_or(&Shape::Isolate);
             shape = Some(drawn);
             drawn.cuts(&nodes, random)
         } else {
             some_links(&nodes, random)
         };
-        let conditions = conditions(kind, random);
         let shape = shape.map_or_else(String::new, |shape| format!("{shape:?}: "));
         let detail = format!("{shape}{conditions} on {}", describe(&links));
-        self.failover.degrade_links(number, kind, &links, &nodes);
+        self.failover.degrade_links(number, conditions, &links, &nodes);
         let concerned =
             nodes.into_iter().filter(|node| links.iter().any(|(from, to)| from == node || to == node));
         let concerned = concerned.collect();
@@ -213,6 +220,10 @@ fn conditions(kind: Kind, random: &mut StdRng) -> Conditions {
     match kind {
         Kind::Partition => Conditions::cut(Cut::Silent),
         Kind::Reset => Conditions::cut(Cut::Reset),
+        // Half of the delays are within the supported round trip.
+        Kind::Delay if random.random_bool(0.5) => {
+            Conditions { delay: ms(random, 80), jitter: ms(random, 20), ..perfect }
+        }
         Kind::Delay => Conditions { delay: ms(random, 250), jitter: ms(random, 250), ..perfect },
         Kind::Loss => Conditions { loss: random.random_range(0.01..0.4), ..perfect },
         Kind::Reorder => Conditions {

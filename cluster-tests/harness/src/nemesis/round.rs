@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use quorate_checker::clock_bounds::Tolerances;
 use quorate_checker::history::{Operation, Outcome};
 use quorate_checker::{self, history};
 
@@ -120,8 +121,17 @@ async fn run_and_check(
     // The history does not show to which node a cluster client was redirected. After an error, the log of
     // faults may be incomplete.
     let failover = (plan.protocol != Protocol::RespCluster && injected.is_ok()).then_some(&failover);
-    let checked =
-        check_history(cluster, (running, readers), (injected.is_ok(), moves_slots), failover, entry).await;
+    let has_clock_jumps = plan.faults.iter().any(|fault| fault.kind == Kind::Wall);
+    let tolerances = if has_clock_jumps { Tolerances::NONE } else { Tolerances::WITH_DELAYS };
+    let checked = check_history(
+        cluster,
+        (running, readers),
+        (injected.is_ok(), moves_slots),
+        tolerances,
+        failover,
+        entry,
+    )
+    .await;
     match (checked, injected) {
         (Err(violation), Err(also)) => bail!("{violation:#}; moreover: {also:#}"),
         (checked, injected) => checked.and(injected)?,
@@ -167,6 +177,7 @@ async fn check_history(
     cluster: &Cluster,
     (running, readers): (RunningWorkload, Readers),
     (recovered, moves_slots): (bool, bool),
+    tolerances: Tolerances,
     failover: Option<&FailoverLog>,
     entry: &mut RoundRecord,
 ) -> anyhow::Result<()> {
@@ -185,9 +196,10 @@ async fn check_history(
     if moves_slots {
         history.iter_mut().for_each(|operation| operation.time_ms = None);
     }
-    let verdict = tokio::task::spawn_blocking(move || quorate_checker::check(&history))
-        .await
-        .context("check the history")?;
+    let verdict =
+        tokio::task::spawn_blocking(move || quorate_checker::check_with_tolerances(&history, &tolerances))
+            .await
+            .context("check the history")?;
     if !verdict.violations.is_empty() {
         entry.finding = Finding::Violation;
     } else if !verdict.undecided.is_empty() {

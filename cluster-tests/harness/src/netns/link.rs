@@ -27,6 +27,8 @@ pub enum Cut {
 pub struct Conditions {
     /// Whether the link passes packets.
     pub cut: Cut,
+    /// A TCP port to which a firewall drops all packets. Connections in the other direction still work.
+    pub blocked_port: Option<u16>,
     /// The base delay of every packet.
     pub delay: Duration,
     /// The maximum additional random delay. It can reorder packets.
@@ -55,6 +57,7 @@ impl Conditions {
         };
         Self {
             cut: self.cut.max(other.cut),
+            blocked_port: self.blocked_port.max(other.blocked_port),
             delay: self.delay.max(other.delay),
             jitter: self.jitter.max(other.jitter),
             loss: self.loss.max(other.loss),
@@ -109,6 +112,7 @@ impl fmt::Display for Conditions {
             Cut::Reset => parts.push("reset".to_owned()),
             Cut::Silent => parts.push("cut".to_owned()),
         }
+        parts.extend(self.blocked_port.map(|port| format!("port {port} blocked")));
         if !(self.delay + self.jitter).is_zero() {
             parts.push(format!("{} ms + up to {}", self.delay.as_millis(), self.jitter.as_millis()));
         }

@@ -144,7 +144,7 @@ impl Shared {
     /// Forwards, delays, drops or resets one packet.
     fn route(&self, from: End, packet: &[u8]) {
         let Some(to) = self.destination(packet) else { return };
-        match self.decide(from, to, packet.len()) {
+        match self.decide(from, to, packet) {
             Delivery::Lost => {}
             Delivery::Refused => {
                 if let Some(reset) = tcp_reset::reset_for(packet) {
@@ -168,11 +168,15 @@ impl Shared {
         self.ports().get(&Ipv4Addr::from(to).octets()[3]).filter(|_| is_ipv4).map(|(end, _)| *end)
     }
 
-    fn decide(&self, from: End, to: End, bytes: usize) -> Delivery {
+    fn decide(&self, from: End, to: End, packet: &[u8]) -> Delivery {
         let mut links = self.links();
         let LinkStates { faults, flows, random } = &mut *links;
-        let flow = flows.entry((from, to)).or_default();
-        faults.conditions(from, to).pass(flow, self.epoch.elapsed(), bytes, random)
+        let conditions = faults.conditions(from, to);
+        if conditions.blocked_port.is_some() && conditions.blocked_port == tcp_reset::destination_port(packet)
+        {
+            return Delivery::Lost;
+        }
+        conditions.pass(flows.entry((from, to)).or_default(), self.epoch.elapsed(), packet.len(), random)
     }
 
     fn send(&self, to: End, packet: &[u8], after: Duration) {

@@ -10,6 +10,12 @@ const FLAG_RST: u8 = 0x04;
 const FLAG_ACK: u8 = 0x10;
 const TIME_TO_LIVE: u8 = 64;
 
+/// Returns the destination port of an IPv4 packet, or `None` if it is not a TCP segment.
+pub(super) fn destination_port(packet: &[u8]) -> Option<u16> {
+    let (_, tcp) = split(packet)?;
+    Some(u16::from_be_bytes([tcp[2], tcp[3]]))
+}
+
 /// Builds the reset for an IPv4 packet. Returns `None` if the packet is not a TCP segment, or is itself a
 /// reset.
 pub(super) fn reset_for(packet: &[u8]) -> Option<Vec<u8>> {

@@ -4,6 +4,7 @@
 //! duration, injects it, and undoes it. Faults may overlap.
 
 mod admin;
+mod lasting;
 mod lost_replies;
 mod partition;
 mod scripted;
@@ -57,6 +58,8 @@ pub(crate) struct Nemesis {
     random: StdRng,
     next_ns: u64,
     undo: BTreeMap<(u64, u64), Undo>,
+    /// The ends of the faults that remain until [`Self::heal`].
+    postponed: Vec<Undo>,
     sequence: u64,
     dir: PathBuf,
     /// Machines that permanently lost their disks. They stay off.
@@ -66,7 +69,15 @@ pub(crate) struct Nemesis {
 impl Nemesis {
     pub(crate) fn new(seed: Seed, dir: &Path) -> Self {
         let (random, dir) = (seed.stream("faults"), dir.to_owned());
-        Self { random, next_ns: 0, undo: BTreeMap::new(), sequence: 0, dir, lost: Vec::new() }
+        Self {
+            random,
+            next_ns: 0,
+            undo: BTreeMap::new(),
+            postponed: Vec::new(),
+            sequence: 0,
+            dir,
+            lost: Vec::new(),
+        }
     }
 
     /// Starts and ends the faults that are due.
@@ -100,7 +111,8 @@ impl Nemesis {
     pub(crate) fn heal(&mut self, cluster: &mut Cluster) {
         self.end_due(cluster);
         let is_undo = |undo: &Undo| !matches!(undo, Undo::CrashVoter { .. } | Undo::LoseReplies(_));
-        for undo in std::mem::take(&mut self.undo).into_values().filter(is_undo) {
+        let pending = std::mem::take(&mut self.undo).into_values();
+        for undo in pending.chain(std::mem::take(&mut self.postponed)).filter(is_undo) {
             self.end(undo, cluster);
         }
         cluster.network.heal(cluster.plan.link);
@@ -185,6 +197,7 @@ impl Nemesis {
             Fault::LonelyLeader => self.cut_one_voter_off(cluster, true),
             Fault::LateSurvivor => self.outlive_majority(cluster),
             Fault::LostReplies => self.lose_replies(cluster, number),
+            Fault::Outage => self.kill_majority(cluster),
             Fault::Pause
             | Fault::ClockJump
             | Fault::Drift

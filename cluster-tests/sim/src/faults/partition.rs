@@ -61,7 +61,8 @@ impl Nemesis {
     fn slow(&mut self, usual: Link) -> Link {
         let latency_ns = self.random.random_range(0..=200 * MS);
         let jitter_ns = self.random.random_range(0..=200 * MS);
-        Link { latency_ns, jitter_ns, loss_ppm: self.random.random_range(0..=300_000), ..usual }
+        let loss_ppm = if self.random.random_bool(0.5) { self.random.random_range(0..=300_000) } else { 0 };
+        Link { latency_ns, jitter_ns, loss_ppm, ..usual }
     }
 }
 

@@ -80,25 +80,23 @@ impl Nemesis {
         self.next_ns += duration_ns + late_ns;
     }
 
-    /// Partitions one voter from the leader, so that it soon campaigns. It cannot win while another voter
-    /// still follows the leader; the second step, scheduled here, crashes that voter.
+    /// Isolates one voter, so that it soon campaigns. The second step, scheduled here, reconnects it to another voter
+    /// and crashes that one. Cutting only its link to the leader would not do, because the other voter would relay.
     pub(super) fn cut_one_voter_off(&mut self, cluster: &mut Cluster, power_lost: bool) {
         let Some(Roles { leader, others }) = self.roles(cluster) else { return };
         let [candidate, voter, ..] = others[..] else { return };
         let [_, election_min, election_max] = cluster.plan.timing_ms;
         // Cut the power early, while clients still write. Later they are all blocked on the partitioned
         // voter.
-        let earliest_ms = if power_lost { 0 } else { 2 * election_max };
+        let earliest_ms = if power_lost { 0 } else { election_max };
         let campaign_ns = (earliest_ms + self.random.random_range(0..=election_min)) * MS;
-        let links = vec![(leader, candidate), (candidate, leader)];
-        let cut = Link { cut: true, ..cluster.plan.link };
-        self.degrade_links(
-            cluster,
-            links,
-            cut,
-            campaign_ns + isolation_leases(power_lost) * election_max * MS,
-        );
+        let links = links_of(&[leader, voter], candidate);
+        self.degrade_links(cluster, links, Link { cut: true, ..cluster.plan.link }, campaign_ns);
         self.schedule(cluster, campaign_ns, Undo::CrashVoter { leader, voter, power_lost });
+        if !power_lost {
+            // A second isolated voter would end the leader's lease before the crash.
+            self.next_ns = cluster.now_ns + campaign_ns + 3 * election_max * MS;
+        }
     }
 
     /// Isolates the leader, and crashes the voter with an immediate restart.
@@ -113,6 +111,21 @@ impl Nemesis {
             isolation_leases(power_lost) * election_max * MS,
         );
         self.crash(cluster, &[voter], power_lost, DOWNTIME_NS);
+    }
+
+    /// Kills the leader and all other nodes, or all but one. No other fault starts until they have restarted.
+    pub(super) fn kill_majority(&mut self, cluster: &mut Cluster) {
+        let Some(Roles { leader, others }) = self.roles(cluster) else { return };
+        let survivors = usize::from(self.random.random_bool(0.6));
+        let outage_ns = self.random.random_range(2..=4) * cluster.plan.ttl_ms * MS;
+        for &number in others.iter().skip(survivors).chain([&leader]) {
+            if let Some(machine) = cluster.machines.get_mut(&number) {
+                machine.crash(false);
+            }
+            let downtime_ns = outage_ns + self.random.random_range(0..=DOWNTIME_NS);
+            self.schedule(cluster, downtime_ns, Undo::Start(number));
+        }
+        self.next_ns += outage_ns + cluster.plan.fault_interval_ns;
     }
 
     /// Cuts the power to all nodes but the leader, and isolates it until they have elected another. No other

@@ -79,10 +79,14 @@ pub(super) const CASES: [Case; Mutant::ALL.len() - NOT_SIMULATED.len()] = [
     case(Mutant::ExposePartialValue, 10, Profile::Chunks),
     case(Mutant::ForgetCollectionChanges, 40, Profile::Chunks),
     case(Mutant::SnapshotForgetsFieldDeadlines, 20, Profile::Snapshots),
+    case(Mutant::DiscardLateHeartbeats, 20, Profile::Liveness),
+    case(Mutant::NeverReroute, 20, Profile::Liveness),
+    case(Mutant::KeepSlowLeader, 100, Profile::Liveness),
+    case(Mutant::OldEntrySetsClockBack, 40, Profile::Outages),
 ];
 
 /// Every profile that a case may use.
-pub(super) const PROFILES: [Profile; 19] = [
+pub(super) const PROFILES: [Profile; 21] = [
     Profile::All,
     Profile::Leases,
     Profile::Transfers,
@@ -102,6 +106,8 @@ pub(super) const PROFILES: [Profile; 19] = [
     Profile::Pipelines,
     Profile::FollowerReads,
     Profile::Chunks,
+    Profile::Liveness,
+    Profile::Outages,
 ];
 
 #[cfg(test)]

@@ -19,6 +19,8 @@ pub struct Link {
     pub cut: bool,
     /// A middlebox refuses new connections and resets existing ones, as if the peer were not listening.
     pub refuses: bool,
+    /// A firewall drops the connections that the sender opens, but not those that it accepts.
+    pub drops_connects: bool,
     /// The minimum latency, in ns.
     pub latency_ns: u64,
     /// The maximum additional latency, in ns.
@@ -34,6 +36,7 @@ impl Default for Link {
         Self {
             cut: false,
             refuses: false,
+            drops_connects: false,
             latency_ns: MS / 4,
             jitter_ns: MS / 4,
             bytes_per_ms: BYTES_PER_MS,

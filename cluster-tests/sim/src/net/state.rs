@@ -91,7 +91,8 @@ impl State {
 
     fn complete_attempts(&mut self) {
         let due = |(number, attempt): (&u64, &Attempt)| {
-            let due = attempt.result.is_none() && attempt.at_ns <= self.now_ns;
+            let is_dropped = self.links.get(attempt.from, attempt.to).drops_connects;
+            let due = attempt.result.is_none() && attempt.at_ns <= self.now_ns && !is_dropped;
             (due && self.links.both_ways(attempt.from, attempt.to) && !self.powered_off.contains(&attempt.to))
                 .then_some((*number, attempt.from, attempt.to))
         };
@@ -148,9 +149,11 @@ impl State {
     pub(super) fn set_link(&mut self, from: u64, to: u64, link: Link) {
         let again = self.links.get(from, to).cut && !link.cut;
         self.links.set(from, to, link);
-        if link.refuses {
-            let between =
-                |pipes: &&mut [Pipe; 2]| [(from, to), (to, from)].contains(&(pipes[0].from, pipes[0].to));
+        if link.refuses || link.drops_connects {
+            let between = |pipes: &&mut [Pipe; 2]| {
+                let opened = (pipes[0].from, pipes[0].to);
+                opened == (from, to) || (link.refuses && opened == (to, from))
+            };
             self.connections.values_mut().filter(between).flatten().for_each(Pipe::abort);
         }
         if again {

@@ -10,7 +10,7 @@ mod list_keys;
 mod pipeline;
 mod request;
 
-use quorate_checker::failover::WriteRequest;
+use quorate_checker::failover::ClientRequest;
 use quorate_checker::history::Outcome;
 use quorate_checker::transactions;
 use quorate_checker::transactions::{MicroOp, Transaction};
@@ -122,14 +122,16 @@ impl Cluster {
             transaction.operations.iter().any(|operation| matches!(operation, MicroOp::Append { .. }));
         // A transfer that makes progress may outlast its client's timeout, even without a fault.
         if appends && transaction.client < FIRST_LARGE_VALUE_CLIENT {
-            self.failover.writes.push(WriteRequest {
+            self.failover.requests.push(ClientRequest {
+                is_write: true,
                 node,
                 connected_ns: transaction.call_ns,
                 call_ns: transaction.call_ns,
                 return_ns: transaction.return_ns,
                 timeout_ns,
                 may_wait: true,
-                unknown: (transaction.outcome == Outcome::Unknown).then(|| description.clone()),
+                outcome: transaction.outcome,
+                description: description.clone(),
             });
         }
         self.trace.event(description);

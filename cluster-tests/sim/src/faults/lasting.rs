@@ -1,0 +1,97 @@
+//! Faults that last for good, for the check that a majority makes progress despite them.
+
+use std::collections::BTreeSet;
+
+use rand::Rng;
+use rand::seq::SliceRandom;
+
+use super::{Nemesis, Undo};
+use crate::clock::MS;
+use crate::cluster::Cluster;
+use crate::net::Link;
+
+/// The minimum and maximum one-way latency of a slow link, in ns.
+const SLOW_NS: (u64, u64) = (190 * MS, 350 * MS);
+
+impl Nemesis {
+    /// Picks a majority of each of these voter sets, and heals its nodes and the links between them. All other faults
+    /// remain, and further links are cut or delayed. Returns that majority.
+    pub(crate) fn heal_only_a_majority(
+        &mut self,
+        cluster: &mut Cluster,
+        voters: &[BTreeSet<u64>],
+    ) -> BTreeSet<u64> {
+        let mut all: Vec<u64> = cluster.machines.keys().copied().collect();
+        all.shuffle(&mut self.random);
+        // A leader outside the majority is the harder case.
+        let leader = self.some_leader(cluster).filter(|_| self.random.random_bool(0.7));
+        let mut majority: BTreeSet<u64> = all.iter().copied().collect();
+        for node in leader.into_iter().chain(all.iter().copied()) {
+            majority.remove(&node);
+            if voters.iter().any(|voters| 2 * voters.intersection(&majority).count() <= voters.len()) {
+                majority.insert(node);
+            }
+        }
+        for undo in std::mem::take(&mut self.undo).into_values() {
+            match undo {
+                Undo::Start(node)
+                | Undo::Resume(node)
+                | Undo::Reach(node)
+                | Undo::NoDrift(node)
+                | Undo::FreeSpace(node)
+                | Undo::FastSync(node)
+                    if majority.contains(&node) =>
+                {
+                    self.end(undo, cluster)
+                }
+                _ => self.postponed.push(undo),
+            }
+        }
+        self.degrade_for_good(cluster, &all, &majority);
+        cluster.trace.event(format!("only {majority:?} are healed"));
+        majority
+    }
+
+    fn degrade_for_good(&mut self, cluster: &Cluster, all: &[u64], majority: &BTreeSet<u64>) {
+        let (mut good, one_way_max_ns) = (cluster.plan.link, cluster.plan.round_trip_supported_ns() / 2);
+        if self.random.random_bool(0.5) {
+            good.latency_ns = self.random.random_range(one_way_max_ns / 4..=one_way_max_ns);
+            good.jitter_ns = self.random.random_range(0..=one_way_max_ns - good.latency_ns);
+        }
+        // In half of the runs, all links get the same fault. Independent faults rarely make a node slow or deaf.
+        let common = self.random.random_bool(0.5).then(|| self.lasting_fault(good));
+        for (position, &one) in all.iter().enumerate() {
+            for &other in &all[..position] {
+                let (inner, outer) = if majority.contains(&one) { (one, other) } else { (other, one) };
+                let links = if majority.contains(&outer) {
+                    [Some(good); 2]
+                } else {
+                    common.unwrap_or_else(|| self.lasting_fault(good))
+                };
+                for ((from, to), link) in [(inner, outer), (outer, inner)].into_iter().zip(links) {
+                    if let Some(link) = link {
+                        cluster.trace.event(format!("{from} to {to}: {link:?}"));
+                        cluster.network.set_link(from, to, link);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Returns conditions for the two directions of a link. `None` keeps the current ones.
+    fn lasting_fault(&mut self, good: Link) -> [Option<Link>; 2] {
+        let (cut, firewall) = (Link { cut: true, ..good }, Link { drops_connects: true, ..good });
+        let slow = Link { latency_ns: self.random.random_range(SLOW_NS.0..=SLOW_NS.1), ..good };
+        let links = match self.random.random_range(0..10) {
+            0 => return [None; 2],
+            1 | 2 => [good; 2],
+            3 => [cut; 2],
+            4 => [cut, good],
+            5 => [good, cut],
+            6 => [firewall, good],
+            7 => [good, firewall],
+            _ => [slow; 2],
+        };
+        links.map(Some)
+    }
+}
