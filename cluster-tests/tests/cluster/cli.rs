@@ -1,18 +1,9 @@
 //! CLI exit codes, which scripts rely on.
 
-use std::net::SocketAddr;
-
 use quorate_harness::cluster::{Options, with_cluster};
-use quorate_harness::process::run;
-use quorate_harness::{binary, ports};
+use quorate_harness::ports;
 
-/// Runs `quorate` against one endpoint. Returns the exit code and stdout.
-async fn quorate(endpoint: SocketAddr, arguments: &[&str]) -> anyhow::Result<(i32, String)> {
-    let endpoint = format!("http://{endpoint}");
-    let arguments = [arguments, &["--endpoint", &endpoint, "--timeout", "2s"]].concat();
-    let (code, stdout, _) = run(binary::quorate()?, &arguments).await?;
-    Ok((code, stdout))
-}
+use crate::support::quorate;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn exit_codes_report_the_result() -> anyhow::Result<()> {

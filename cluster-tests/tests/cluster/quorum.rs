@@ -5,12 +5,11 @@ use std::time::Duration;
 
 use hyper::Method;
 use quorate_checker::history::Consistency;
-use quorate_harness::cluster::{Cluster, Options, with_cluster};
-use quorate_harness::process::run;
-use quorate_harness::{admin, binary, wait};
+use quorate_harness::cluster::{Options, with_cluster};
+use quorate_harness::{admin, wait};
 use serde_json::{Value, json};
 
-use crate::support::{FAILOVER_MAX, HEALED_WITHIN, get, set, set_eventually};
+use crate::support::{FAILOVER_MAX, HEALED_WITHIN, force_new_quorum, get, set, set_eventually};
 
 /// Maximum time for a node to detect that it has lost the quorum.
 const NOTICE_MAX: Duration = Duration::from_secs(10);
@@ -152,14 +151,4 @@ async fn lost_group_restarts_empty_and_new_nodes_restore_replication() -> anyhow
         admin::all_converged(cluster, &voters).await
     })
     .await
-}
-
-/// Kills all nodes and restarts one as a single-node cluster. Returns the output of `quorate repair`.
-async fn force_new_quorum(cluster: &mut Cluster, node: u64) -> anyhow::Result<String> {
-    cluster.kill_all()?;
-    let dir = cluster.data_dir(node).display().to_string();
-    let repair = ["repair", "--data-dir", &dir, "--force-new-quorum", "--yes"];
-    let (code, stdout, stderr) = run(binary::quorate()?, &repair).await?;
-    assert!(code == 0 && stdout.contains("LAST WRITE"), "{code}: {stdout}{stderr}");
-    cluster.restart(node).await.map(|()| stdout)
 }

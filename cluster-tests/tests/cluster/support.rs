@@ -5,11 +5,15 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use futures_util::future::try_join_all;
+use hyper::Method;
 use quorate_base::slot::slot_of;
 use quorate_checker::history::{Consistency, Input, Outcome, Output, Seen};
 use quorate_harness::client::Client;
-use quorate_harness::workload::{Mix, Workload};
-use quorate_harness::{admin, wait};
+use quorate_harness::cluster::Cluster;
+use quorate_harness::process::run;
+use quorate_harness::workload::{Mix, Protocol, Workload};
+use quorate_harness::{admin, binary, wait};
+use quorate_test_resp::{Connection, Value};
 
 /// Maximum time until writes resume after a node dies: an election, on a machine shared with all clients.
 pub(crate) const FAILOVER_MAX: Duration = Duration::from_secs(10);
@@ -69,4 +73,46 @@ pub(crate) fn registers() -> Workload {
 /// A workload that mixes all operation types.
 pub(crate) fn mixed_workload() -> Workload {
     Workload { mix: Mix::all(), ..registers() }
+}
+
+/// Runs `quorate` against one endpoint. Returns the exit code and stdout.
+pub(crate) async fn quorate(endpoint: SocketAddr, arguments: &[&str]) -> anyhow::Result<(i32, String)> {
+    let endpoint = format!("http://{endpoint}");
+    let arguments = [arguments, &["--endpoint", &endpoint, "--timeout", "2s"]].concat();
+    let (code, stdout, _) = run(binary::quorate()?, &arguments).await?;
+    Ok((code, stdout))
+}
+
+/// Kills all nodes and restarts one as a single-node cluster. Returns the output of `quorate repair`.
+pub(crate) async fn force_new_quorum(cluster: &mut Cluster, node: u64) -> anyhow::Result<String> {
+    cluster.kill_all()?;
+    let dir = cluster.data_dir(node).display().to_string();
+    let repair = ["repair", "--data-dir", &dir, "--force-new-quorum", "--yes"];
+    let (code, stdout, stderr) = run(binary::quorate()?, &repair).await?;
+    assert!(code == 0 && stdout.contains("LAST WRITE"), "{code}: {stdout}{stderr}");
+    cluster.restart(node).await.map(|()| stdout)
+}
+
+/// Returns the address of a node's standalone RESP port.
+pub(crate) fn resp_address(cluster: &Cluster, id: u64) -> anyhow::Result<SocketAddr> {
+    let mut nodes = cluster.all_endpoints_for(Protocol::Resp).into_iter();
+    nodes
+        .find(|(node, _)| *node == id)
+        .map(|(_, address)| address)
+        .with_context(|| format!("there is no node {id}"))
+}
+
+/// Sends commands over a new connection, and returns the last reply. Arguments are separated by spaces.
+pub(crate) async fn redis(node: SocketAddr, commands: &[&str]) -> anyhow::Result<Value> {
+    let mut connection = Connection::connect(node).await?;
+    let mut reply = Value::Null;
+    for command in commands {
+        reply = connection.request(&command.split(' ').collect::<Vec<_>>()).await?;
+    }
+    Ok(reply)
+}
+
+/// Returns whether a node's readiness check passes.
+pub(crate) async fn is_ready(node: SocketAddr) -> anyhow::Result<bool> {
+    Ok(admin::call(node, Method::GET, "/readyz", serde_json::Value::Null).await?.status.is_success())
 }

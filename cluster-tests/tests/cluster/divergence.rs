@@ -1,0 +1,120 @@
+//! A replica keeps its files if its group has lost acknowledged writes, and either history can be recovered.
+
+use std::path::Path;
+
+use anyhow::ensure;
+use hyper::Method;
+use quorate_harness::cluster::{Cluster, Options, with_cluster};
+use quorate_harness::{admin, wait};
+use quorate_test_resp::Value;
+
+use crate::support::{
+    FAILOVER_MAX, HEALED_WITHIN, force_new_quorum, is_ready, quorate, redis, resp_address, set_eventually,
+};
+
+/// The node that has the last copy, the one whose old disk image is restored, and the one that misses the writes.
+const NODES: [u64; 3] = [1, 2, 3];
+const INCREMENTS: i64 = 50;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn last_copy_of_lost_writes_is_kept_and_can_become_a_new_cluster() -> anyhow::Result<()> {
+    with_cluster(3, Options { groups: Some(1), ..Options::default() }, async |cluster| {
+        let [intact, ..] = NODES;
+        lose_acknowledged_writes(cluster).await?;
+        cluster.kill(intact)?;
+        cluster.start(intact)?;
+        assert_divergence_is_reported(cluster).await?;
+
+        force_new_quorum(cluster, intact).await?;
+        assert_eq!(
+            redis(resp_address(cluster, intact)?, &["INCR token"]).await?,
+            Value::Integer(INCREMENTS + 1)
+        );
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_with_lost_writes_can_be_replaced() -> anyhow::Result<()> {
+    with_cluster(
+        3,
+        Options { groups: Some(1), replace_after: Some(600_000), ..Options::default() },
+        async |cluster| {
+            let [intact, restored, _] = NODES;
+            lose_acknowledged_writes(cluster).await?;
+            cluster.discard(intact)?;
+            let node = cluster.http(restored)?;
+            admin::remove_node(node, intact).await?;
+            let new = cluster.add_node().await?;
+            wait::until("the new node is a voter", HEALED_WITHIN, async || {
+                admin::cluster(node)
+                    .await
+                    .ok()?
+                    .groups
+                    .iter()
+                    .all(|group| group.voters.contains(&new))
+                    .then_some(())
+            })
+            .await?;
+            assert_eq!(redis(resp_address(cluster, new)?, &["INCR token"]).await?, Value::Integer(1));
+            assert_eq!(quorate(node, &["status"]).await?.0, 0);
+            Ok(())
+        },
+    )
+    .await
+}
+
+/// Makes two nodes acknowledge increments, and restores one of them from an older image while the other restarts.
+async fn lose_acknowledged_writes(cluster: &mut Cluster) -> anyhow::Result<()> {
+    let [intact, restored, absent] = NODES;
+    let (data_dir, image) = (cluster.data_dir(restored), cluster.dir().join("image"));
+    set_eventually(cluster.http(intact)?, "before", "the image").await?;
+    cluster.kill(absent)?;
+    cluster.kill(restored)?;
+    copy_dir(&data_dir, &image)?;
+    cluster.restart(restored).await?;
+    for count in 1..=INCREMENTS {
+        assert_eq!(redis(resp_address(cluster, intact)?, &["INCR token"]).await?, Value::Integer(count));
+    }
+    cluster.kill_all()?;
+    std::fs::remove_dir_all(&data_dir)?;
+    copy_dir(&image, &data_dir)?;
+    cluster.start(restored)?;
+    cluster.restart(absent).await?;
+    set_eventually(cluster.http(absent)?, "after", "the restore").await?;
+    cluster.start(intact)?;
+    assert_divergence_is_reported(cluster).await
+}
+
+async fn assert_divergence_is_reported(cluster: &Cluster) -> anyhow::Result<()> {
+    let [intact, restored, _] = NODES;
+    let (node, other) = (cluster.http(intact)?, cluster.http(restored)?);
+    wait::until("the replica is closed", FAILOVER_MAX, async || {
+        let nodes = admin::cluster(other).await.ok()?.nodes;
+        nodes.iter().any(|node| node.id == intact && node.diverged.contains(&1)).then_some(())
+    })
+    .await?;
+    let metrics = admin::call(node, Method::GET, "/metrics", serde_json::Value::Null).await?.body;
+    let is_raised =
+        |line: &str| line.strip_prefix("quorate_replicas_diverged ").is_some_and(|count| count != "0");
+    ensure!(String::from_utf8_lossy(&metrics).lines().any(is_raised), "the alert does not fire");
+    ensure!(!is_ready(node).await?, "the node is ready");
+    let (code, report) = quorate(other, &["doctor"]).await?;
+    ensure!(code != 0 && report.contains("node 1 has acknowledged writes"), "{code}: {report}");
+    ensure!(quorate(other, &["status"]).await?.0 != 0, "status succeeds");
+    Ok(())
+}
+
+fn copy_dir(from: &Path, to: &Path) -> anyhow::Result<()> {
+    std::fs::create_dir_all(to)?;
+    for entry in std::fs::read_dir(from)? {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() {
+            copy_dir(&entry.path(), &to.join(entry.file_name()))?;
+        } else {
+            std::fs::copy(entry.path(), to.join(entry.file_name()))?;
+        }
+    }
+    Ok(())
+}
