@@ -151,9 +151,11 @@ impl RouteTable {
             return Route::Direct;
         }
         let is_relayed = self.reported(peer, self.node).is_some_and(|link| link.route != Route::Direct);
+        let is_silent = self.peers.get(&peer).is_none_or(|path| path.report_age > PROBES_MISSED_MAX);
         let rank = |route: Route| {
-            // If both ends can use a relay, each does. Otherwise each could wait for the other to connect.
-            let is_last_resort = route == Route::Reverse && is_relayed;
+            // If both ends can use a relay, each does. Otherwise each could wait for the other to connect. The last
+            // report of a silent peer may predate the fault.
+            let is_last_resort = route == Route::Reverse && (is_relayed || is_silent);
             Some((is_last_resort, self.round_trip_over(route, peer)?, route))
         };
         let relays = self.peers.keys().filter(|&&via| via != peer).map(|&via| Route::Relay(via));

@@ -52,7 +52,7 @@ async fn relayed_call_names_its_sender_and_only_its_receiver_responds() {
 
     let stop_relay = async {
         let pending = calls.recv().await;
-        drop(relay);
+        relay.shutdown().await;
         pending
     };
     let (in_flight, _) = tokio::join!(call(&one, 2, "arrives"), stop_relay);
