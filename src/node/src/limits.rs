@@ -350,7 +350,7 @@ pub const WATCHER_QUEUE_KEY_BYTES: usize = 1024;
 pub const WATCHER_ENTRIES_AT_ONCE: usize = 16;
 /// How often a node checks whether it can serve any data group.
 pub const AVAILABILITY_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// How long no route to a peer must have worked before the status reports the link as broken.
+/// How long no route to a peer must have worked before the link counts as broken, and not as yet to be probed.
 pub const LINK_BROKEN_AFTER: Duration = Duration::from_secs(1);
 /// How often a node confirms that its watchers have received every change.
 pub const WATCH_CONFIRMED_EVERY: Duration = Duration::from_secs(1);

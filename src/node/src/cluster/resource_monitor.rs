@@ -12,8 +12,8 @@ use quorate_group::Group;
 use tokio::time::Instant;
 
 use crate::limits::{
-    LEADERSHIP_TRANSFER_TIMEOUT, MEMORY_RELEASE_BYTES_MAX, MEMORY_RELEASE_BYTES_MIN, MEMORY_RELEASE_DIVISOR,
-    PEER_DISKS_INTERVAL, RECONCILE_INTERVAL, VIEW_TIMEOUT,
+    LEADERSHIP_TRANSFER_TIMEOUT, LINK_BROKEN_AFTER, MEMORY_RELEASE_BYTES_MAX, MEMORY_RELEASE_BYTES_MIN,
+    MEMORY_RELEASE_DIVISOR, OPERATION_POLL, PEER_DISKS_INTERVAL, RECONCILE_INTERVAL, VIEW_TIMEOUT,
 };
 use crate::metadata::META_GROUP;
 use crate::routing::Requests;
@@ -90,9 +90,7 @@ impl NodeMonitor {
 
     /// Rejects a leadership transfer to a node whose disk is full, or that would step down because of its links.
     pub(super) async fn check_transferee(&self, group: GroupId, transferee: NodeId) -> Result<()> {
-        let (voters, connectivity) =
-            (self.storage.replica(group)?.voters(), self.storage.transport.connectivity());
-        if voters.contains(&transferee) && connectivity.is_impaired(transferee, &voters) {
+        if self.stays_impaired(transferee, &self.storage.replica(group)?.voters()).await {
             let detail = format!(
                 "node {transferee} reaches a majority far more slowly than another voter does; `quorate doctor` \
                  names its broken or slow links"
@@ -109,6 +107,19 @@ impl NodeMonitor {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Returns whether a voter's links are impaired. Waits for a moment first, because those of a node that has just
+    /// started or joined have not been probed yet.
+    async fn stays_impaired(&self, node: NodeId, voters: &BTreeSet<NodeId>) -> bool {
+        let deadline = Instant::now() + LINK_BROKEN_AFTER;
+        while voters.contains(&node) && self.storage.transport.connectivity().is_impaired(node, voters) {
+            if Instant::now() >= deadline {
+                return true;
+            }
+            tokio::time::sleep(OPERATION_POLL).await;
+        }
+        false
     }
 
     /// Background task that monitors local replicas and memory, and transfers leaderships if the disk is
