@@ -117,9 +117,9 @@ mod tests {
             verdict.violations.iter().map(|violation| violation.kind).collect()
         };
         assert_eq!(kinds(&[set(), absent(600)]), [Kind::ExpiredEarly]);
-        assert_eq!(kinds(&[set(), present(4300)]), [Kind::ExpiredLate]);
-        assert_eq!(kinds(&[set(), present(4100), absent(4300)]), []);
+        assert_eq!(kinds(&[set(), present(1600)]), [Kind::ExpiredLate]);
+        assert_eq!(kinds(&[set(), present(1400), absent(1600)]), []);
         let persist = done(10, Input::Persist, FieldReply::Integer(1));
-        assert_eq!(kinds(&[set(), persist, present(4300)]), []);
+        assert_eq!(kinds(&[set(), persist, present(1600)]), []);
     }
 }

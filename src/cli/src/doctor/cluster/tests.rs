@@ -88,7 +88,7 @@ fn healthy_cluster_passes_every_check() {
     let (cluster, groups) = healthy();
     let findings = examine(&cluster, &groups);
     assert!(findings.iter().all(|finding| finding.ok), "{findings:?}");
-    assert_eq!(findings.len(), 12);
+    assert_eq!(findings.len(), 13);
 }
 
 #[test]
