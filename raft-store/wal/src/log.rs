@@ -163,7 +163,7 @@ impl SharedLog {
         self.submit_and_wait(LogChange::Recovered { group }).await
     }
 
-    /// Records that a group has committed up to `id`. The record is piggybacked on the group's next append,
+    /// Records that a group has committed up to `id`. The record is piggybacked on the group's next append, or on the seal of an idle log,
     /// so after a crash the log may report an earlier committed entry, or none.
     pub fn commit(&self, group: GroupId, id: EntryId) {
         if let Some(view) = self.memory().view.groups.get_mut(&group) {

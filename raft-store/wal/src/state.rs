@@ -262,6 +262,12 @@ impl WalState {
         taken.collect()
     }
 
+    /// Takes the commit records that have not been written yet, of all groups.
+    pub(crate) fn take_all_commits(&mut self) -> impl Iterator<Item = Effect> {
+        let views = self.view.groups.iter_mut();
+        views.filter_map(|(&group, view)| Some(Effect::Committed { group, id: view.committed.take()? }))
+    }
+
     /// Returns whether the sync may be deferred: every operation is a deferred append of a group that already
     /// has a durable marker for this boot.
     pub(crate) fn may_defer(&self, operations: &VecDeque<LogOperation>) -> bool {

@@ -249,7 +249,7 @@ impl Writer {
         Ok(true)
     }
 
-    /// Writes an empty batch. It proves that the previous batch was durable, so later corruption of that
+    /// Writes a batch without entries, with the commit records that no append has carried. It proves that the previous batch was durable, so later corruption of that
     /// batch is not mistaken for a torn write. Also evicts expired entries from the cache, since the log is
     /// idle. Does nothing if the log is already sealed or out of space. An error fails the log permanently,
     /// along with any queued operations.
@@ -268,7 +268,14 @@ impl Writer {
         self.sync_deferred(memory)?;
         let mut batch = self.begin(memory);
         let records_max = self.active.remaining_after(BATCH_HEADER_BYTES + ALIGN) / RECORD_BYTES_MAX;
-        memory.lock().markers_after_sync().take(records_max).for_each(|effect| batch.push(effect));
+        let mut locked = memory.lock();
+        let markers: Vec<Effect> = locked.markers_after_sync().collect();
+        markers
+            .into_iter()
+            .chain(locked.take_all_commits())
+            .take(records_max)
+            .for_each(|effect| batch.push(effect));
+        drop(locked);
         let (effects, bytes, sync_ns) = self.commit(batch, false)?;
         let mut memory = memory.lock();
         effects.into_iter().for_each(|effect| memory.index.apply(effect));

@@ -1,4 +1,4 @@
-//! Tests of commit records: they are never wrong, and are persisted with the next append.
+//! Tests of commit records: they are never wrong, and are persisted with the next append or seal.
 
 use super::harness::{TestWal, entry, id};
 use crate::record::{EntryId, LogEntry};
@@ -40,6 +40,14 @@ fn commit_is_persisted_with_next_append_and_survives_segment_removal() {
     }
     assert!(wal.memory.lock().files.first_key_value().unwrap().0 > &1, "the first segment is gone");
     assert_eq!(recovered_commit(&disk), Some(id(1, 1)));
+}
+
+#[test]
+fn commit_is_persisted_with_the_seal_of_an_idle_log() {
+    let (disk, mut wal) = log_with_entries();
+    commit(&wal, id(2, 1));
+    wal.writer.seal(&wal.memory).complete();
+    assert_eq!(recovered_commit(&disk), Some(id(2, 1)));
 }
 
 /// A replica may learn of a commit before it has the entry, while another leader's entry is at that index.
