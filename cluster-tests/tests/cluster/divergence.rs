@@ -21,6 +21,8 @@ async fn last_copy_of_lost_writes_is_kept_and_can_become_a_new_cluster() -> anyh
     with_cluster(3, Options { groups: Some(1), ..Options::default() }, async |cluster| {
         let [intact, ..] = NODES;
         lose_acknowledged_writes(cluster).await?;
+        cluster.start(intact)?;
+        assert_divergence_is_reported(cluster).await?;
         cluster.kill(intact)?;
         cluster.start(intact)?;
         assert_divergence_is_reported(cluster).await?;
@@ -43,6 +45,8 @@ async fn node_with_lost_writes_can_be_replaced() -> anyhow::Result<()> {
         async |cluster| {
             let [intact, restored, _] = NODES;
             lose_acknowledged_writes(cluster).await?;
+            cluster.start(intact)?;
+            assert_divergence_is_reported(cluster).await?;
             cluster.discard(intact)?;
             let node = cluster.http(restored)?;
             admin::remove_node(node, intact).await?;
@@ -65,7 +69,37 @@ async fn node_with_lost_writes_can_be_replaced() -> anyhow::Result<()> {
     .await
 }
 
-/// Makes two nodes acknowledge increments, and restores one of them from an older image while the other restarts.
+/// The leader that sends the snapshot was elected long after the lost entries, and its log no longer shows the difference.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn last_copy_is_not_replaced_by_a_snapshot() -> anyhow::Result<()> {
+    with_cluster(
+        3,
+        Options { groups: Some(1), snapshot_log: Some(4 << 10), ..Options::default() },
+        async |cluster| {
+            let [intact, restored, absent] = NODES;
+            lose_acknowledged_writes(cluster).await?;
+            let node = cluster.http(restored)?;
+            wait::until("both logs are purged beyond the lost entries", HEALED_WITHIN, async || {
+                for _ in 0..INCREMENTS {
+                    set_eventually(node, "filler", &"x".repeat(8 << 10)).await.ok()?;
+                }
+                for id in [restored, absent] {
+                    let first = admin::vote(cluster.http(id).ok()?, 1).await.ok()?.log_first;
+                    first.is_none_or(|first| first > 2 * INCREMENTS as u64).then_some(())?;
+                }
+                Some(())
+            })
+            .await?;
+            let follower = restored + absent - admin::leader(cluster, 1).await?;
+            admin::transfer_leader(node, 1, follower).await?;
+            cluster.start(intact)?;
+            assert_divergence_is_reported(cluster).await
+        },
+    )
+    .await
+}
+
+/// Makes two nodes acknowledge increments, and restores one of them from an older image. The other stays down.
 async fn lose_acknowledged_writes(cluster: &mut Cluster) -> anyhow::Result<()> {
     let [intact, restored, absent] = NODES;
     let (data_dir, image) = (cluster.data_dir(restored), cluster.dir().join("image"));
@@ -82,9 +116,7 @@ async fn lose_acknowledged_writes(cluster: &mut Cluster) -> anyhow::Result<()> {
     copy_dir(&image, &data_dir)?;
     cluster.start(restored)?;
     cluster.restart(absent).await?;
-    set_eventually(cluster.http(absent)?, "after", "the restore").await?;
-    cluster.start(intact)?;
-    assert_divergence_is_reported(cluster).await
+    set_eventually(cluster.http(absent)?, "after", "the restore").await.map(drop)
 }
 
 async fn assert_divergence_is_reported(cluster: &Cluster) -> anyhow::Result<()> {

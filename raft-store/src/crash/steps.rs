@@ -144,7 +144,7 @@ impl Replica {
         for chunk in 0..sent.snapshot.chunks() {
             writer.put_raw(&sent.snapshot.read_raw(chunk)?)?;
         }
-        let received = writer.finish(crate::stored_meta(&sent.meta))?;
+        let received = writer.finish(sent.snapshot.metadata().clone())?;
         let local = self.model.log.visible().entries.get(&index).map(|entry| entry.log_id);
         if local.is_some_and(|local| local != self.model.history.id(index)) {
             self.truncate(self.next_to_apply(), stores).await?;

@@ -16,7 +16,7 @@ use quorate_state::map::TtlMap;
 use tokio::sync::oneshot;
 
 use super::install::load;
-use super::{GroupStateMachine, META_GROUP, free, snapshot_meta};
+use super::{GroupStateMachine, Leaderships, META_GROUP, free, snapshot_history};
 use crate::types::*;
 
 /// The number of threads that read a snapshot while the node serves clients, which need the other cores.
@@ -25,6 +25,7 @@ const READERS: u32 = 2;
 /// A map that is being loaded, and its snapshot metadata.
 pub(super) struct PendingInstall {
     meta: SnapshotMeta,
+    leaderships: Leaderships,
     /// The last log entry applied to the old map, which was dropped for this install.
     after: Option<LogId>,
     map: oneshot::Receiver<TtlMap>,
@@ -61,7 +62,7 @@ impl GroupStateMachine {
     /// # Errors
     /// If the snapshot's metadata is invalid.
     pub fn begin_live_install(&mut self, snapshot: &StoredSnapshot) -> io::Result<Option<LiveInstall>> {
-        let meta = snapshot_meta(snapshot)?;
+        let (meta, leaderships) = snapshot_history(snapshot)?;
         let after =
             self.pending_install.as_ref().map_or_else(|| self.last_applied(), |pending| pending.after);
         if self.group == META_GROUP || meta.last_log_id <= after {
@@ -69,7 +70,7 @@ impl GroupStateMachine {
         }
         let (new, map) = oneshot::channel();
         // This may replace the map of an earlier install that failed or that openraft ignored.
-        let unused = self.pending_install.replace(PendingInstall { meta, after, map });
+        let unused = self.pending_install.replace(PendingInstall { meta, leaderships, after, map });
         quorate_base::blocking::free(unused);
         let mut current = self.map.write();
         self.applied.send_replace(None);
@@ -86,9 +87,9 @@ impl GroupStateMachine {
                  read"
             )));
         };
-        if let Some(PendingInstall { meta, .. }) = self.pending_install.take() {
+        if let Some(PendingInstall { meta, leaderships, .. }) = self.pending_install.take() {
             self.installed_through = meta.last_log_id;
-            self.replace(map, &meta);
+            self.replace(map, (meta, leaderships));
         }
         Ok(())
     }

@@ -14,6 +14,7 @@
 //!   waits.
 
 mod install;
+mod leaderships;
 mod live_install;
 mod panics;
 mod restore;
@@ -28,6 +29,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::{fmt, io};
 
 use futures_util::{Stream, TryStreamExt as _};
+pub use leaderships::Leaderships;
 pub use live_install::LiveInstall;
 use live_install::PendingInstall;
 use openraft::OptionalSend;
@@ -44,7 +46,7 @@ use quorate_state::command::{Command, CommandBatch, Replies};
 use quorate_state::map::{ChangeRecord, Dropped, KeyEvent, TtlMap};
 use quorate_state::snapshot::InvalidSnapshot;
 pub use restore::{SnapshotPreloads, replay_offline};
-pub use snapshot::{SnapshotPin, snapshot_meta, stored_meta};
+pub use snapshot::{SnapshotPin, snapshot_history, snapshot_meta, stored_meta};
 pub use snapshot_builder::{CommitGuard, GroupSnapshotBuilder};
 use tokio::sync::watch;
 
@@ -116,6 +118,7 @@ pub struct GroupStateMachine {
     map: SharedMap,
     applied: watch::Sender<Option<LogId>>,
     membership: StoredMembership,
+    leaderships: Leaderships,
     snapshots: SnapshotStore,
     observer: Arc<dyn ApplyObserver>,
     pin: SnapshotPin,
@@ -145,6 +148,7 @@ impl GroupStateMachine {
             map: Arc::new(RwLock::new(map)),
             applied: watch::Sender::new(None),
             membership: StoredMembership::default(),
+            leaderships: Leaderships::default(),
             snapshots,
             observer,
             pin: SnapshotPin::default(),
@@ -195,6 +199,7 @@ impl GroupStateMachine {
                 applied one"
             )));
         }
+        self.leaderships.record(log_id);
         match entry.payload {
             Payload::Normal(packed) => return self.apply_packed(log_id, &packed),
             Payload::Blank => {}
@@ -269,7 +274,7 @@ impl GroupStateMachine {
     fn builder(&mut self, forced: bool) -> GroupSnapshotBuilder {
         let meta =
             SnapshotMeta { last_log_id: self.last_applied(), last_membership: self.membership.clone() };
-        let frozen = self.map.read().freeze();
+        let (frozen, meta) = (self.map.read().freeze(), stored_meta(&meta, &self.leaderships));
         let (snapshots, commit_guard, rejected) =
             (self.snapshots.clone(), self.commit_guard.clone(), self.rejected.clone());
         GroupSnapshotBuilder::new(self.group, frozen, meta, snapshots, commit_guard, forced, rejected)
@@ -277,17 +282,17 @@ impl GroupStateMachine {
 
     /// Replaces the state with a snapshot's contents, using all cores.
     async fn load(&mut self, snapshot: StoredSnapshot, exempt: Vec<Key>) -> io::Result<()> {
-        let meta = snapshot_meta(&snapshot)?;
+        let history = snapshot_history(&snapshot)?;
         let map = blocking(move || install::load(&snapshot, install::readers(), &exempt)).await?;
-        let old = self.replace(map, &meta);
+        let old = self.replace(map, history);
         // Freeing millions of entries takes a while, so no task waits for it.
         quorate_base::blocking::spawn(move || free(old.into_dropped()));
         Ok(())
     }
 
     /// Replaces the whole state at once. Returns the old map, which the caller frees.
-    fn replace(&mut self, map: TtlMap, meta: &SnapshotMeta) -> TtlMap {
-        self.membership = meta.last_membership.clone();
+    fn replace(&mut self, map: TtlMap, (meta, leaderships): (SnapshotMeta, Leaderships)) -> TtlMap {
+        (self.membership, self.leaderships) = (meta.last_membership, leaderships);
         let mut current = self.map.write();
         let old = std::mem::replace(&mut *current, map);
         self.observer.restored(&current);

@@ -19,7 +19,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
 use super::install::{load, readers};
-use super::{GroupStateMachine, blocking, catch_apply_panic, initial_map, install};
+use super::{GroupStateMachine, blocking, catch_apply_panic, initial_map, install, snapshot_history};
 use crate::GroupLog;
 use crate::repair::CommandAddress;
 use crate::types::*;
@@ -32,7 +32,8 @@ struct DecodedBatch {
     entries: Vec<ReplayEntry>,
     ids: Vec<LogId>,
     members: Option<StoredMembership>,
-    last: Option<LogId>,
+    /// The ids of all entries, including those without commands.
+    all_ids: Vec<LogId>,
 }
 
 impl GroupStateMachine {
@@ -62,7 +63,7 @@ impl GroupStateMachine {
             && meta.last_log_id > self.last_applied()
         {
             match loaded.filter(|(id, _)| *id == snapshot.id()) {
-                Some((_, map)) => drop(self.replace(map, &meta)),
+                Some((_, map)) => drop(self.replace(map, snapshot_history(&snapshot)?)),
                 None => {
                     self.load(snapshot.clone(), exempt.to_vec()).await?;
                     if !exempt.is_empty() {
@@ -84,7 +85,10 @@ impl GroupStateMachine {
         Ok(())
     }
 
-    async fn replay(&mut self, DecodedBatch { entries, ids, members, last }: DecodedBatch) -> io::Result<()> {
+    async fn replay(
+        &mut self,
+        DecodedBatch { entries, ids, members, all_ids }: DecodedBatch,
+    ) -> io::Result<()> {
         let (map, group) = (self.map.clone(), self.group);
         let replayed = blocking(move || {
             let mut map = map.write();
@@ -95,7 +99,8 @@ impl GroupStateMachine {
         });
         free(replayed.await?);
         members.into_iter().for_each(|members| self.membership = members);
-        last.into_iter().for_each(|last| self.publish(last, &self.map.read()));
+        all_ids.iter().for_each(|&id| self.leaderships.record(id));
+        all_ids.last().into_iter().for_each(|&last| self.publish(last, &self.map.read()));
         Ok(())
     }
 }
@@ -138,8 +143,12 @@ pub async fn replay_offline(
 
 impl DecodedBatch {
     fn decode(entries: Vec<RaftEntry>) -> io::Result<Self> {
-        let mut batch =
-            Self { entries: Vec::with_capacity(entries.len()), ids: Vec::new(), members: None, last: None };
+        let mut batch = Self {
+            entries: Vec::with_capacity(entries.len()),
+            ids: Vec::new(),
+            members: None,
+            all_ids: Vec::new(),
+        };
         for RaftEntry { log_id, payload } in entries {
             match payload {
                 Payload::Normal(packed) => {
@@ -151,7 +160,7 @@ impl DecodedBatch {
                     batch.members = Some(StoredMembership::new(Some(log_id), members));
                 }
             }
-            batch.last = Some(log_id);
+            batch.all_ids.push(log_id);
         }
         Ok(batch)
     }

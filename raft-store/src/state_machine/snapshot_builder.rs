@@ -6,20 +6,20 @@ use std::{fmt, io};
 use openraft::storage::RaftSnapshotBuilder;
 use parking_lot::Mutex;
 use quorate_base::GroupId;
-use quorate_snapshots::{SnapshotError, SnapshotStore, StoredSnapshot};
+use quorate_snapshots::{SnapshotError, SnapshotMetadata, SnapshotStore, StoredSnapshot};
 use quorate_state::map::FrozenMap;
 use quorate_state::snapshot::InvalidSnapshot;
 use tokio::sync::watch;
 
 use super::install::write;
-use super::{GroupSnapshot, SnapshotMeta, TypeConfig, blocking, to_group_snapshot};
+use super::{GroupSnapshot, TypeConfig, blocking, to_group_snapshot};
 
 /// A builder with a view of the state at one log id, and the store for its snapshot.
 pub struct GroupSnapshotBuilder {
     group: GroupId,
     /// The frozen map, which the single build consumes.
     frozen: Option<FrozenMap>,
-    meta: SnapshotMeta,
+    meta: SnapshotMetadata,
     snapshots: SnapshotStore,
     commit_guard: CommitGuard,
     /// Whether openraft cannot continue without this snapshot.
@@ -29,7 +29,7 @@ pub struct GroupSnapshotBuilder {
 
 impl fmt::Debug for GroupSnapshotBuilder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "GroupSnapshotBuilder(group {}, {})", self.group, self.meta)
+        write!(f, "GroupSnapshotBuilder(group {}, {:?})", self.group, self.meta.last)
     }
 }
 
@@ -37,7 +37,7 @@ impl GroupSnapshotBuilder {
     pub(super) fn new(
         group: GroupId,
         frozen: FrozenMap,
-        meta: SnapshotMeta,
+        meta: SnapshotMetadata,
         snapshots: SnapshotStore,
         commit_guard: CommitGuard,
         forced: bool,
@@ -56,7 +56,7 @@ impl RaftSnapshotBuilder<TypeConfig> for GroupSnapshotBuilder {
         let (group, meta, snapshots) = (self.group, self.meta.clone(), self.snapshots.clone());
         let (commit_guard, forced, rejected) =
             (self.commit_guard.clone(), self.forced, self.rejected.clone());
-        let stored = blocking(move || match build(group, &snapshots, &commit_guard, frozen, &meta) {
+        let stored = blocking(move || match build(group, &snapshots, &commit_guard, frozen, meta) {
             Err(error) if (error.is_retryable() || error.is_corruption()) && !forced => {
                 postpone(group, &snapshots, &error)
             }
@@ -94,9 +94,9 @@ fn build(
     store: &SnapshotStore,
     commit_guard: &CommitGuard,
     frozen: FrozenMap,
-    meta: &SnapshotMeta,
+    meta: SnapshotMetadata,
 ) -> Result<StoredSnapshot, SnapshotError> {
-    let stored = write(group, store, frozen, crate::stored_meta(meta))?;
+    let stored = write(group, store, frozen, meta)?;
     if !commit_guard.run_if_open(group, || store.commit(&stored))? {
         tracing::debug!(snapshot = %stored.id(), "a newer snapshot was committed meanwhile");
     }

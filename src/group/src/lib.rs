@@ -210,16 +210,13 @@ impl Group {
     pub fn handle(&self, service: Service, body: Bytes, responder: Responder) -> Result<(), DecodeError> {
         match service {
             wire::RECOVER => self.handle_recovery_poll(responder),
-            wire::SNAPSHOT_BEGIN if self.diverges_from(&wire::decode(body.clone(), wire::Offer::read)?) => {}
+            wire::SNAPSHOT_BEGIN
+                if self.leadership.rejects(&wire::decode(body.clone(), wire::Offer::read)?) => {}
             _ if self.leadership.divergence.has_diverged() => {}
             _ if wire::is_snapshot(service) => self.snapshots.handle(service, body, responder)?,
             _ => self.inbound.handle(service, body, responder)?,
         }
         Ok(())
-    }
-
-    fn diverges_from(&self, offer: &wire::Offer) -> bool {
-        self.leadership.divergence.compare(self.leadership.progress.last(), |_| None, offer.meta.last_log_id)
     }
 
     /// Proposes commands and waits until they are applied on this replica, unless they are acknowledged

@@ -8,8 +8,7 @@ use quorate_net::limits::{FRAME_BYTES_MAX, REQUEST_TIMEOUT_MAX};
 pub const PROPOSALS_QUEUED_MAX: usize = 16_384;
 /// Maximum bytes of commands that wait for a group's batcher. Further ones get `queue-full`.
 pub const PROPOSAL_BYTES_QUEUED_MAX: usize = 256 << 20;
-/// Maximum number of entries that one group has in flight in Raft. The divergence check infers from it which entries
-/// of a stored log are committed, so it is part of the log's format.
+/// Maximum number of entries that one group has in flight in Raft.
 pub const PROPOSALS_IN_FLIGHT_MAX: usize = 2;
 /// Maximum number of keys that one log entry evicts. Removing them takes a few milliseconds.
 pub const EVICTED_PER_ENTRY_MAX: usize = 2048;
@@ -183,8 +182,6 @@ pub const TRANSFER_ROUND_TRIPS: u32 = 8;
 pub const CLOCK_SLEW_DIVISOR: u64 = 20;
 /// The most elapsed time that counts for one such correction, in ms.
 pub const CLOCK_SLEW_PERIOD_MS_MAX: u64 = 1000;
-/// Maximum number of entries at the end of a log that a starting replica reads to find one that is committed.
-pub const COMMITTED_SEARCH_ENTRIES_MAX: u64 = 64;
 /// Maximum bytes of values in one response between nodes, because a response is encoded and decoded without
 /// yielding. The rest is requested again.
 pub const READ_RESPONSE_BYTES_MAX: usize = 2 << 20;

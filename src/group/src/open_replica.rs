@@ -13,7 +13,6 @@ use raft_store::{GroupLog, GroupStateMachine, recovery};
 use tokio::time::Instant;
 
 use crate::apply_observer::{AppliedState, Progress};
-use crate::election::divergence::DivergenceCheck;
 use crate::election::leadership::Leadership;
 use crate::election::power_loss::Recovery;
 use crate::election::stall::{PreVoteFilter, QuorumLoss};
@@ -89,7 +88,6 @@ impl Group {
         let recovery = Arc::new(Recovery::new(deps.log.may_have_lost_entries(id)));
         let pre_votes = PreVoteFilter::new(deps.node, deps.transport.clone());
         let quorum_loss = Arc::new(QuorumLoss::default());
-        let divergence = DivergenceCheck::open(&deps.log, id).await;
         let network = network::GroupNetwork {
             group: id,
             node: deps.node,
@@ -121,15 +119,8 @@ impl Group {
             let to = Destination::Replica { raft: raft.clone(), install_permit: deps.install_permit.clone() };
             SnapshotReceiver::spawn(id, deps.snapshots.clone(), to)
         };
-        let leadership = Leadership::new(
-            raft,
-            (applied, progress),
-            map,
-            quiescence,
-            recovery,
-            divergence,
-            deps.transport.clone(),
-        );
+        let leadership =
+            Leadership::new(raft, (applied, progress), map, quiescence, recovery, deps.transport.clone());
         let campaign_timeout = first_campaign_timeout(deps.raft.election_timeout_min);
         let election = Election {
             group: id,

@@ -151,7 +151,7 @@ async fn a_snapshot_that_does_not_decode_changes_nothing() {
     let meta = SnapshotMeta { last_log_id: Some(log_id(50)), ..good.meta.clone() };
     let mut writer = store.begin(META_GROUP).unwrap();
     writer.put(b"no chunk of a map").unwrap();
-    let bad = writer.finish(crate::stored_meta(&meta)).unwrap();
+    let bad = writer.finish(crate::stored_meta(&meta, &crate::Leaderships::default())).unwrap();
     assert!(machine.install_snapshot(&meta, bad).await.is_err());
     assert_eq!(state(&machine), before);
     assert_eq!(current(&mut machine).await.meta, good.meta);

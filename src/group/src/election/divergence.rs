@@ -9,16 +9,14 @@ use std::sync::OnceLock;
 
 use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
-use quorate_base::GroupId;
 use quorate_base::limits::BATCH_BYTES_TARGET;
-use quorate_wal::SharedLog;
 use raft_store::from_stored;
 use raft_store::types::{LeaderId, LogId, Payload, TypeConfig};
 use serde::{Deserialize, Serialize};
 
 use super::leadership::Leadership;
 use crate::Group;
-use crate::limits::{COMMITTED_SEARCH_ENTRIES_MAX, PROPOSALS_IN_FLIGHT_MAX};
+use crate::replication::wire::Offer;
 
 /// The committed entries of a replica that its group has lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,10 +32,8 @@ pub struct Divergence {
 }
 
 /// The state of one replica's check.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct DivergenceCheck {
-    /// An entry of the stored log that is committed. openraft forgets its commit index at a restart.
-    committed_before_start: Option<LogId>,
     /// The latest leadership whose first entry has passed the check.
     checked: Mutex<Option<LeaderId>>,
     /// The first and last index of the lost entries.
@@ -45,14 +41,6 @@ pub(crate) struct DivergenceCheck {
 }
 
 impl DivergenceCheck {
-    pub(crate) async fn open(log: &SharedLog, group: GroupId) -> Self {
-        Self {
-            committed_before_start: last_committed(log, group).await,
-            checked: Mutex::new(None),
-            lost: OnceLock::new(),
-        }
-    }
-
     pub(crate) fn has_diverged(&self) -> bool {
         self.lost.get().is_some()
     }
@@ -65,7 +53,7 @@ impl DivergenceCheck {
         own_entry: impl Fn(u64) -> Option<LogId>,
         entries: impl IntoIterator<Item = LogId>,
     ) -> bool {
-        if let Some(committed) = committed.max(self.committed_before_start) {
+        if let Some(committed) = committed {
             let differs = |entry: &LogId| {
                 let own = own_entry(entry.index).filter(|own| own.index <= committed.index);
                 contradicts(*entry, committed) || own.is_some_and(|own| own != *entry)
@@ -85,28 +73,18 @@ fn contradicts(entry: LogId, committed: LogId) -> bool {
         || (entry.index >= committed.index && entry.leader_id < committed.leader_id)
 }
 
-/// Returns the last entry of a stored log that must be committed. A leader has at most [`PROPOSALS_IN_FLIGHT_MAX`]
-/// entries with commands in flight, so each further one proves that an earlier one was committed.
-async fn last_committed(log: &SharedLog, group: GroupId) -> Option<LogId> {
-    let last = log.bounds(group).ok()?.1?.index;
-    let (mut leader, mut later) = (None, 0);
-    for index in (last.saturating_sub(COMMITTED_SEARCH_ENTRIES_MAX)..=last).rev() {
-        // An entry that cannot be read is reported when it is applied.
-        let entry = from_stored(log.fetch(group, index, index + 1, 1).await.ok()?.pop()?).ok()?;
-        if leader.replace(entry.log_id.leader_id) != Some(entry.log_id.leader_id) {
-            later = 0;
-        }
-        if matches!(entry.payload, Payload::Normal(_)) {
-            if later == PROPOSALS_IN_FLIGHT_MAX {
-                return Some(entry.log_id);
-            }
-            later += 1;
-        }
-    }
-    None
-}
-
 impl Leadership {
+    /// Returns whether the history of an offered snapshot contradicts this replica's applied entries. That is a
+    /// divergence only if this replica follows the sender, which may otherwise be the one that has diverged.
+    pub(crate) fn rejects(&self, offer: &Offer) -> bool {
+        let Some(applied) = self.progress.last() else { return false };
+        let mut entries = offer.leaderships.first_entries().chain(offer.meta.last_log_id);
+        if self.with_metrics(|metrics| metrics.vote.leader_id.node_id) != offer.sender {
+            return entries.any(|entry| contradicts(entry, applied));
+        }
+        self.divergence.compare(Some(applied), |_| None, entries)
+    }
+
     /// Returns whether an append contradicts this replica's committed entries. `first_index` is where its sender's
     /// leadership begins, which shows a divergence even if the leader has purged the entries that differ.
     pub(crate) async fn diverges_from(
@@ -185,13 +163,9 @@ mod tests {
     /// Returns the first lost index of a replica that has purged entries 0 to 4, and has entries 5 to 7 of term 2 and
     /// 8 to 12 of term 4, of which entry 10 is committed.
     fn first_lost(entries: &[LogId]) -> Option<u64> {
-        let check = DivergenceCheck {
-            committed_before_start: Some(id(4, 10)),
-            checked: Mutex::new(None),
-            lost: OnceLock::new(),
-        };
+        let check = DivergenceCheck::default();
         let own_entry = |index| (5..=12).contains(&index).then(|| id(if index < 8 { 2 } else { 4 }, index));
-        check.compare(None, own_entry, entries.iter().copied());
+        check.compare(Some(id(4, 10)), own_entry, entries.iter().copied());
         check.lost.get().map(|(first, _)| *first)
     }
 

@@ -46,7 +46,6 @@ impl Leadership {
         map: SharedMap,
         quiescence: Arc<Quiescer>,
         recovery: Arc<Recovery>,
-        divergence: DivergenceCheck,
         transport: Transport,
     ) -> Self {
         let raft_state = raft.metrics();
@@ -57,7 +56,7 @@ impl Leadership {
             map,
             quiescence,
             recovery,
-            divergence: Arc::new(divergence),
+            divergence: Arc::default(),
             transport,
             raft_state,
         }

@@ -19,7 +19,7 @@ use quorate_base::{GroupId, NodeId};
 use quorate_net::transport::Service;
 use quorate_snapshots::StoredSnapshot;
 use raft_store::types::SnapshotMeta;
-use raft_store::{messages, snapshot_meta};
+use raft_store::{Leaderships, messages, snapshot_history};
 
 /// The service id of Raft's AppendEntries RPC.
 pub const APPEND: Service = 1;
@@ -63,16 +63,19 @@ pub(crate) struct Offer {
     pub(crate) chunks: u32,
     pub(crate) bytes: u64,
     pub(crate) meta: SnapshotMeta,
+    pub(crate) leaderships: Leaderships,
 }
 
 impl Offer {
     pub(crate) fn of(sender: NodeId, snapshot: &StoredSnapshot) -> io::Result<Self> {
+        let (meta, leaderships) = snapshot_history(snapshot)?;
         Ok(Self {
             sender,
             sequence: snapshot.id().sequence,
             chunks: snapshot.chunks(),
             bytes: snapshot.bytes(),
-            meta: snapshot_meta(snapshot)?,
+            meta,
+            leaderships,
         })
     }
 
@@ -82,6 +85,7 @@ impl Offer {
         put_u32(out, self.chunks);
         put_u64(out, self.bytes);
         messages::put_snapshot_meta(out, &self.meta);
+        self.leaderships.put(out);
     }
 
     pub(crate) fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
@@ -91,6 +95,7 @@ impl Offer {
             chunks: input.u32()?,
             bytes: input.u64()?,
             meta: messages::snapshot_meta(input)?,
+            leaderships: Leaderships::read(input)?,
         })
     }
 }

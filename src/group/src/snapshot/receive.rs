@@ -221,11 +221,9 @@ impl ReceiveWorker {
     async fn finish_writing(&mut self) -> anyhow::Result<StoredSnapshot> {
         let SnapshotStream { number, offer, content } =
             self.stream.take().context("no snapshot stream is in progress")?;
-        let meta = offer.meta.clone();
+        let meta = raft_store::stored_meta(&offer.meta, &offer.leaderships);
         let stored = match content {
-            StreamContent::Partial(writer) => {
-                blocking::run(move || writer.finish(raft_store::stored_meta(&meta))).await??
-            }
+            StreamContent::Partial(writer) => blocking::run(move || writer.finish(meta)).await??,
             StreamContent::Complete(stored) => stored,
         };
         self.stream =

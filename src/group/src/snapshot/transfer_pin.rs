@@ -180,7 +180,10 @@ mod tests {
             store
                 .begin(1)
                 .unwrap()
-                .finish(raft_store::stored_meta(&SnapshotMeta { last_log_id, ..SnapshotMeta::default() }))
+                .finish(raft_store::stored_meta(
+                    &SnapshotMeta { last_log_id, ..SnapshotMeta::default() },
+                    &raft_store::Leaderships::default(),
+                ))
                 .unwrap()
         };
         let pin = SnapshotPin::default();

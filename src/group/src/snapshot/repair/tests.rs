@@ -6,6 +6,7 @@ use bytes::Bytes;
 use openraft::vote::RaftLeaderId as _;
 use quorate_net::transport::{Net, Transport, TransportConfig};
 use quorate_wal::{LogEntry, WalOptions};
+use raft_store::Leaderships;
 use raft_store::types::LeaderId;
 use tempfile::TempDir;
 use tokio::sync::Semaphore;
@@ -80,7 +81,14 @@ impl Disk {
     async fn adopt(&self, last: LogId) -> anyhow::Result<()> {
         let meta = SnapshotMeta { last_log_id: Some(last), ..SnapshotMeta::default() };
         let repair = Repair { deps: self.deps.clone(), need: self.need(), from: PEER };
-        let offer = Offer { sender: PEER, sequence: 1, chunks: 1, bytes: 7, meta: meta.clone() };
+        let offer = Offer {
+            sender: PEER,
+            sequence: 1,
+            chunks: 1,
+            bytes: 7,
+            meta: meta.clone(),
+            leaderships: Leaderships::default(),
+        };
         repair.accept(&offer).await?;
         assert!(
             repair.accept(&Offer { sender: PEER + 1, ..offer }).await.is_err(),
@@ -88,7 +96,10 @@ impl Disk {
         );
         let mut writer = self.deps.snapshots.begin(GROUP)?;
         writer.put(b"a chunk")?;
-        repair.adopt(writer.finish(raft_store::stored_meta(&meta))?, &meta).await.map(drop)
+        repair
+            .adopt(writer.finish(raft_store::stored_meta(&meta, &Leaderships::default()))?, &meta)
+            .await
+            .map(drop)
     }
 
     /// Last entry purged, and every entry left, each by term and index.
