@@ -103,7 +103,8 @@ impl Nemesis {
     pub(super) fn crash_voter(&mut self, cluster: &mut Cluster, leader: u64, voter: u64, power_lost: bool) {
         let [.., election_max] = cluster.plan.timing_ms;
         let all: Vec<u64> = cluster.machines.keys().copied().collect();
-        let cut = Link { cut: true, ..cluster.plan.link };
+        // Refused connections make a restarted voter campaign without waiting for openraft's own timers.
+        let cut = Link { cut: power_lost, refuses: !power_lost, ..cluster.plan.link };
         self.degrade_links(
             cluster,
             links_of(&all, leader),
