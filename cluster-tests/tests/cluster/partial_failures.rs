@@ -1,6 +1,6 @@
 //! The cluster stays available while a node is slow or partly cut off, and health checks report a node that cannot serve.
 //!
-//! The faults are never healed. With `--nocapture`, each test prints its errors and its longest pause.
+//! The faults are never healed. Each test prints its errors and its longest pause.
 
 use std::io::{Write, stderr};
 use std::net::SocketAddr;
@@ -210,7 +210,7 @@ async fn serve(cluster: &Cluster, rounds: u32, fault: &str) -> anyhow::Result<Ve
     });
     let (errors, pauses): (Vec<_>, Vec<_>) = try_join_all(clients).await?.into_iter().unzip();
     let errors = errors.concat();
-    println!("{fault}: {} errors, longest pause of each node {pauses:.2?}", errors.len());
+    writeln!(stderr(), "{fault}: {} errors, longest pause of each node {pauses:.2?}", errors.len())?;
     Ok(errors)
 }
 
