@@ -6,7 +6,7 @@ use rand::Rng;
 use rand::seq::SliceRandom;
 
 use super::{Nemesis, Undo};
-use crate::clock::MS;
+use crate::clock::{MS, SECOND};
 use crate::cluster::Cluster;
 use crate::net::Link;
 
@@ -72,6 +72,7 @@ impl Nemesis {
                     if let Some(link) = link {
                         cluster.trace.event(format!("{from} to {to}: {link:?}"));
                         cluster.network.set_link(from, to, link);
+                        cluster.network.drain(from, to, SECOND);
                     }
                 }
             }

@@ -153,6 +153,15 @@ impl SimNetwork {
         self.lock().set_link(from, to, link);
     }
 
+    /// Delivers the bytes in flight from one machine to another within `within_ns`. A segment's arrival is fixed when it
+    /// is sent, so the backlog of a narrow link would otherwise outlast that fault by many seconds.
+    pub fn drain(&self, from: u64, to: u64, within_ns: u64) {
+        let mut state = self.lock();
+        let at_ns = state.now_ns + within_ns;
+        let pipes = state.connections.values_mut().flatten();
+        pipes.filter(|pipe| (pipe.from, pipe.to) == (from, to)).for_each(|pipe| pipe.drain_by(at_ns));
+    }
+
     /// Resets every link to `usual`.
     pub fn heal(&self, usual: Link) {
         let mut state = self.lock();

@@ -95,6 +95,12 @@ impl Pipe {
         self.in_flight.push_back((arrives_ns.max(before_ns), segment));
     }
 
+    /// Makes the segments in flight arrive by `at_ns`, in their order.
+    pub(super) fn drain_by(&mut self, at_ns: u64) {
+        self.line_free_ns = self.line_free_ns.min(at_ns);
+        self.in_flight.iter_mut().for_each(|(arrives_ns, _)| *arrives_ns = at_ns.min(*arrives_ns));
+    }
+
     /// The next segment that has arrived by `now_ns`.
     pub(super) fn arrived(&mut self, now_ns: u64) -> Option<Segment> {
         if now_ns < self.resume_ns || self.in_flight.front().is_none_or(|(at, _)| *at > now_ns) {
