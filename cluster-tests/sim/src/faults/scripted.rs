@@ -123,10 +123,12 @@ impl Nemesis {
             if let Some(machine) = cluster.machines.get_mut(&number) {
                 machine.crash(false);
             }
-            let downtime_ns = outage_ns + self.random.random_range(0..=DOWNTIME_NS);
+            // A leader that restarts in time resumes its term, and the survivor would then never be elected.
+            let delay_max_ns = if number == leader && survivors > 0 { outage_ns } else { DOWNTIME_NS };
+            let downtime_ns = outage_ns + self.random.random_range(0..=delay_max_ns);
             self.schedule(cluster, downtime_ns, Undo::Start(number));
         }
-        self.next_ns += outage_ns + cluster.plan.fault_interval_ns;
+        self.next_ns += 2 * outage_ns;
     }
 
     /// Cuts the power to all nodes but the leader, and isolates it until they have elected another. No other
