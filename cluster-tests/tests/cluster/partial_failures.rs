@@ -138,6 +138,12 @@ async fn ping_and_info_report_a_node_without_a_majority() -> anyhow::Result<()> 
             let info = redis(node, &["INFO persistence"]).await?;
             anyhow::Ok(info.bulk_text().context("INFO has failed")?.contains("loading:1"))
         };
+        // The node samples its availability, and would not notice that it has served for only a moment since its start.
+        redis(node, &["SET served yes PX 600"]).await?;
+        wait::until("the node has served for a while", FAILOVER_MAX, async || {
+            redis(node, &["GET served"]).await.ok().filter(|reply| *reply == Value::Null)
+        })
+        .await?;
         cluster.kill(1)?;
         let killed = Instant::now();
         cluster.kill(2)?;
