@@ -55,7 +55,6 @@ async fn keys_expire_while_all_nodes_are_down() -> anyhow::Result<()> {
             history.write(resp_address(cluster, 1)?, write).await?;
             cluster.kill_all()?;
             history.read_after_outage(cluster, &cluster.ids(), 1, read).await?;
-            cluster.ready().await?;
         }
         Ok(())
     })
@@ -103,7 +102,7 @@ impl History {
         Ok(())
     }
 
-    /// Starts nodes after the outage, reads at `reader` as soon as that succeeds, and checks the history.
+    /// Starts nodes after the outage, reads at `reader` as soon as they are ready, and checks the history.
     async fn read_after_outage(
         mut self,
         cluster: &mut Cluster,
@@ -113,6 +112,8 @@ impl History {
     ) -> anyhow::Result<()> {
         tokio::time::sleep(OUTAGE).await;
         start.iter().try_for_each(|&id| cluster.start(id))?;
+        // A script reads the local replica only if that is ready, and would otherwise hide a bug in its validation.
+        cluster.ready().await?;
         let node = resp_address(cluster, reader)?;
         let succeeded = wait::until("a read succeeds", FAILOVER_MAX, async || {
             let called = Instant::now();
