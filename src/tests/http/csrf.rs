@@ -31,6 +31,9 @@ async fn cross_site_writes_are_rejected() {
             .await
             .not_applied(403, "forbidden");
         assert_eq!(client.send("GET", "/livez", &headers, "").await.status, 200);
+        for query in ["fill=1s", "timeout=1s&%66ill=1s"] {
+            client.send("GET", &format!("{PATH}?{query}"), &headers, "").await.problem(403, "forbidden");
+        }
     }
     for origin in ["http://evil.example", "https://127.0.0.1:1", "http://127.0.0.1", "null", ""] {
         for (method, path) in CHANGES {

@@ -85,6 +85,13 @@ pub(crate) fn check(request: &Request, is_read: bool, allowed: Option<&AllowedHo
     Ok(())
 }
 
+/// Returns whether a read may take a fill lease, which makes other clients wait.
+pub(crate) fn takes_lease(request: &Request) -> bool {
+    let mut names =
+        request.uri().query().unwrap_or_default().split('&').filter_map(|pair| pair.split('=').next());
+    names.any(|name| crate::key_path::decode(name).is_some_and(|name| name == b"fill"))
+}
+
 fn is_cross_site(request: &Request, host_header: Option<&HeaderValue>) -> bool {
     let header_bytes = |name| request.headers().get(name).map(HeaderValue::as_bytes);
     if let Some(site) = header_bytes(SEC_FETCH_SITE) {

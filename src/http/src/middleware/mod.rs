@@ -48,7 +48,8 @@ impl InstrumentedRouter {
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
         let traced = start_trace(&request, operation, &id);
         let recorder = trace::RequestContext::new(Protocol::Http, traced, true).with_client(client);
-        let checked = csrf::check(&request, is_read, self.allowed_hosts.as_ref());
+        let checked =
+            csrf::check(&request, is_read && !csrf::takes_lease(&request), self.allowed_hosts.as_ref());
         let handler = async {
             match checked {
                 Err(error) => crate::problem::ApiError(error).into_response(),
