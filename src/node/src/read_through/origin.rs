@@ -40,11 +40,14 @@ impl Fetcher {
         key: &Key,
         bytes_max: usize,
     ) -> Result<OriginResponse, String> {
-        // The URL of the empty key names something else, such as a list of all resources.
-        if !(1..=LOADED_KEY_BYTES_MAX).contains(&key.user_key().len()) {
+        // The URL of the empty key names something else, such as a list of all resources. So does that of `..`.
+        let url = settings.url_of(&encode(key.user_key()));
+        if !(1..=LOADED_KEY_BYTES_MAX).contains(&key.user_key().len())
+            || count_dot_segments(&url) > count_dot_segments(&settings.url_of("key"))
+        {
             return Ok(OriginResponse { value: None, expiry: Some(Expiry::Default) });
         }
-        let request = Request::get(settings.url_of(&encode(key.user_key())));
+        let request = Request::get(url);
         let request = request.body(Bytes::new()).map_err(|error| error.to_string())?;
         let origins = self.0.get_or_init(|| HttpPeers::new(trusted()));
         let (head, body) = origins.send(request).await.map_err(|error| error.to_string())?.into_parts();
@@ -65,6 +68,14 @@ impl Fetcher {
         let content = content_of(content_type, &value).map_err(|error| error.to_string())?;
         Ok(OriginResponse { value: Some((value, content)), expiry })
     }
+}
+
+/// Counts the segments `.` and `..` in the path of a URL. Many servers decode escaped dots and slashes before they resolve
+/// those segments.
+fn count_dot_segments(url: &str) -> usize {
+    let path = url.split('?').next().unwrap_or_default().to_ascii_lowercase();
+    let path = path.replace("%2f", "/").replace("%5c", "/").replace("%2e", ".");
+    path.split('/').filter(|segment| matches!(*segment, "." | "..")).count()
 }
 
 /// Returns the expiry that `Cache-Control` gives a response in a shared cache (RFC 9111), or `None` if it must not be cached.
@@ -110,6 +121,17 @@ fn trusted() -> Option<Arc<ClientConfig>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn dot_segments_are_found_however_they_are_escaped() {
+        let count =
+            |key: &str| count_dot_segments(&format!("http://origin/users/{}", encode(key.as_bytes())));
+        assert_eq!(
+            ["..", ".", "../admin", "a\\..", "...", "a.b", "%2e%2e"].map(count),
+            [1, 1, 1, 1, 0, 0, 0]
+        );
+        assert_eq!(count_dot_segments("http://origin/users?name=/../"), 0);
+    }
 
     #[test]
     fn ttl_follows_cache_control() {
