@@ -16,6 +16,7 @@ use quorate_redis::protocol::parse::Frame;
 use tokio::time::Instant;
 
 use crate::limits::RESP_TOPOLOGY_TTL;
+use crate::server::host_and_port;
 use crate::session::Session;
 use crate::{RespShared, command_table};
 
@@ -68,7 +69,11 @@ fn redirect(topology: &Topology, range: &ServedSlots, slot: Slot) -> Result<(), 
     let leader = range.leader.filter(|&leader| leader != topology.me);
     let spec = leader.and_then(|leader| topology.nodes.get(&leader));
     match spec.and_then(|spec| spec.resp_cluster.as_ref()) {
-        Some(address) => Err(Value::Error(format!("MOVED {slot} {address}"))),
+        Some(address) => {
+            // As in Redis, an IPv6 address has no brackets. Clients split at the last colon.
+            let (host, port) = host_and_port(address);
+            Err(Value::Error(format!("MOVED {slot} {host}:{port}")))
+        }
         None => Ok(()),
     }
 }
@@ -93,7 +98,7 @@ mod tests {
             peer: String::new(),
             zone: String::new(),
             resp: None,
-            resp_cluster: (id != 3).then(|| format!("h{id}:7370")),
+            resp_cluster: (id != 3).then(|| format!("[::{id}]:7370")),
         };
         let nodes: BTreeMap<_, _> = (1..=3).map(|id| (id, spec(id))).collect();
         let range = ServedSlots { from: 10, to: 20, group: 1, leader, contact: leader, replicas: vec![1] };
@@ -106,7 +111,7 @@ mod tests {
             let topology = topology(leader);
             redirect(&topology, &topology.slots[0], 12)
         };
-        assert_eq!(sent(Some(2)), Err(Value::Error("MOVED 12 h2:7370".to_owned())));
+        assert_eq!(sent(Some(2)), Err(Value::Error("MOVED 12 ::2:7370".to_owned())));
         assert_eq!(sent(Some(3)), Ok(()), "the leader has no cluster port, so commands are forwarded");
         assert_eq!(sent(Some(1)), Ok(()));
         assert_eq!(sent(None), Ok(()), "no leader is known, so this node accepts the command");
