@@ -26,6 +26,7 @@ use tokio::sync::{Semaphore, oneshot};
 
 use crate::cluster::{Cluster, ClusterDeps};
 use crate::limits::{client_memory_default, log_memory_max};
+use crate::membership::own_address::announced;
 use crate::metadata::tokens::authenticator;
 use crate::read_through::Loaders;
 use crate::recovery::lost_wal::open_log;
@@ -104,11 +105,13 @@ impl Node {
         };
         let me = NodeSpec {
             id: config.id,
-            http: config.advertise_http.clone().unwrap_or_else(|| http.to_string()),
-            peer: config.advertise_peer.clone().unwrap_or_else(|| transport.local_addr().to_string()),
+            http: announced(&config, config.advertise_http.as_deref(), http),
+            peer: announced(&config, config.advertise_peer.as_deref(), transport.local_addr()),
             zone: config.zone.clone(),
-            resp: advertised(&config.advertise_resp, config.resp),
-            resp_cluster: advertised(&config.advertise_resp_cluster, config.resp_cluster),
+            resp: config.resp.map(|bound| announced(&config, config.advertise_resp.as_deref(), bound)),
+            resp_cluster: config
+                .resp_cluster
+                .map(|bound| announced(&config, config.advertise_resp_cluster.as_deref(), bound)),
         };
         let authenticator = Arc::new(authenticator(&config)?);
         let stored_identity = identity.identity.clone();
@@ -193,10 +196,6 @@ impl NodeInner {
             run("token refresh", Box::pin(cluster.tokens.clone().confirm_tokens()));
         }
     }
-}
-
-fn advertised(advertised: &Option<String>, bound: Option<SocketAddr>) -> Option<String> {
-    bound.map(|bound| advertised.clone().unwrap_or_else(|| bound.to_string()))
 }
 
 /// Returns the kernel's boot id. If it is unavailable, every start counts as a reboot.
