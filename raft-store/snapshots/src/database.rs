@@ -65,12 +65,15 @@ pub(crate) trait Database: Send + Sync {
     fn abandon(self: Box<Self>, dirty: bool);
 }
 
+/// Returns whether an operation failed for lack of disk space or file descriptors, and can be retried.
 pub(crate) fn is_full(error: &io::Error) -> bool {
+    // sled keeps only the text of some errors, and the standard library has no kind for this one.
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+        || error.to_string().contains("Too many open files")
 }
 
 pub(crate) fn is_corruption(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
+    matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof) && !is_full(error)
 }
 
 /// An open sled database, with one clone for each thread that may use it at once.

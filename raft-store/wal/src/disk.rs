@@ -55,6 +55,8 @@ const LOCK_TRIES_MAX: u32 = 10_000;
 #[derive(Debug)]
 pub struct FsDisk {
     dir: PathBuf,
+    /// The open directory, so that syncing it needs no further file descriptor.
+    handle: File,
     _lock: File,
 }
 
@@ -72,7 +74,10 @@ impl FsDisk {
         // spawns a child on every open, so a busy lock is retried a limited number of times.
         for _ in 0..LOCK_TRIES_MAX {
             match file.try_lock() {
-                Ok(()) => return Ok(Self { dir: dir.to_owned(), _lock: file }),
+                Ok(()) => {
+                    let handle = File::open(dir).map_err(WalError::io(&name))?;
+                    return Ok(Self { dir: dir.to_owned(), handle, _lock: file });
+                }
                 Err(TryLockError::WouldBlock) => std::thread::yield_now(),
                 Err(TryLockError::Error(source)) => return Err(WalError::Io { file: name, source }),
             }
@@ -89,14 +94,23 @@ fn create_durably(dir: &Path) -> io::Result<()> {
     dir.ancestors().skip(1).take(absent).try_for_each(|parent| File::open(parent)?.sync_all())
 }
 
+/// Reports a lack of file descriptors as an exceeded quota, so that the log retries as it does on a full disk.
+fn retryable(error: io::Error) -> io::Error {
+    use rustix::io::Errno;
+    match Errno::from_io_error(&error) {
+        Some(Errno::MFILE | Errno::NFILE) => io::Error::new(io::ErrorKind::QuotaExceeded, error),
+        _ => error,
+    }
+}
+
 impl Disk for FsDisk {
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let options = OpenOptions::new().create(true).truncate(true).read(true).write(true).to_owned();
-        Ok(Arc::new(options.open(self.dir.join(name))?))
+        Ok(Arc::new(options.open(self.dir.join(name)).map_err(retryable)?))
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(Arc::new(OpenOptions::new().read(true).write(true).open(self.dir.join(name))?))
+        Ok(Arc::new(OpenOptions::new().read(true).write(true).open(self.dir.join(name)).map_err(retryable)?))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -112,7 +126,7 @@ impl Disk for FsDisk {
     }
 
     fn sync_dir(&self) -> io::Result<()> {
-        File::open(&self.dir)?.sync_all()
+        self.handle.sync_all()
     }
 
     fn free_bytes(&self) -> io::Result<u64> {
