@@ -16,8 +16,9 @@ from resp import is_error, is_null
 VERSION_DIFFERENCES = {REDIS_7: [], REDIS_8: [], VALKEY_9: []}
 
 
-def changed(commands="", ends_case=False, only_in=()):
-    """Registers a change. `only_in` names the references whose behaviour Quorate must not adopt: Valkey's own, or a bug."""
+def changed(commands="", ends_case=False, only_in=(), is_adopted=False):
+    """Registers a change. `only_in` names the references whose behaviour Quorate must not adopt: Valkey's own, or a bug.
+    `is_adopted` means that Quorate must behave like the newer servers."""
 
     def register(function):
         @functools.wraps(function)
@@ -29,7 +30,7 @@ def changed(commands="", ends_case=False, only_in=()):
             replies = function(exchange, exchange.quorate, exchange.redis)
             return replies and replies[::-1]
 
-        for server in only_in or (REDIS_8, VALKEY_9):
+        for server in () if is_adopted else only_in or (REDIS_8, VALKEY_9):
             VERSION_DIFFERENCES[server].append(KnownDifference("", "", set(commands.split()), ends_case, with_new_reference))
         if not only_in:
             VERSION_DIFFERENCES[REDIS_7].append(KnownDifference("", "", set(commands.split()), ends_case, with_old_reference))
@@ -132,6 +133,26 @@ def unbalanced_streams_message(_, old, new):
 
 NEW_STREAM_FIELDS = {b"inactive", b"active-time", b"nacked-count", b"idmp-duration", b"idmp-maxsize"}
 NEW_STREAM_FIELDS |= {b"pids-tracked", b"iids-tracked", b"iids-added", b"iids-duplicates"}
+
+
+@changed("XGROUP XINFO", is_adopted=True)
+def empty_reads_register_consumers(exchange, old, new):
+    def has_no_pending(item):
+        if not isinstance(item, list) or b"last-delivered-id" in item:
+            return False
+        pairs = list(zip(item, item[1:]))
+        return (b"pending", ":0") in pairs or (b"pel-count", ":0") in pairs
+
+    def strip(reply):
+        if not isinstance(reply, list):
+            return reply
+        names = [None, *reply]
+        is_count = [name == b"consumers" and not isinstance(item, list) for name, item in zip(names, reply)]
+        return [strip(item) for item, skips in zip(reply, is_count) if not skips and not has_no_pending(item)]
+
+    if exchange.name == "XGROUP":
+        return EQUAL if (old, new) == (":1", ":0") and exchange.command[1].lower() == b"createconsumer" else None
+    return strip(old), strip(new)
 
 
 @changed("XINFO")

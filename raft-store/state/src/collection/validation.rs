@@ -130,7 +130,11 @@ mod tests {
         let mut stream = EntryStream::default();
         stream.add(id(5), &["f".into(), "v".into()]);
         let group = stream.groups.create(b"g", StreamId::ZERO).unwrap();
-        stream.groups.touch_consumer(group, b"c", 1);
+        stream.groups.touch_consumer(
+            group,
+            b"c",
+            crate::collection::stream::group_tables::ConsumerTimes::at(1, true),
+        );
         let pending = PendingEntry { id: id(5), delivered_ms: 1, delivery_count: 1, consumer: b"c" };
         stream.groups.change_pending(group, &[(id(5), Some(pending))].into());
         change(&mut stream);

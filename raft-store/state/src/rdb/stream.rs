@@ -10,7 +10,7 @@ use super::strings::{count, number, put_length, put_string, string};
 use super::{DecodeBudget, skip_value, value_type};
 use crate::collection::paged_list::PagedListBuilder;
 use crate::collection::stream::group_tables::{
-    ConsumerGroup, GroupTables, PENDING_HEAD_BYTES, PendingChanges, PendingEntry,
+    ConsumerGroup, ConsumerTimes, GroupTables, NEVER, PENDING_HEAD_BYTES, PendingChanges, PendingEntry,
 };
 use crate::collection::stream::{EntryStream, ID_BYTES, StreamId};
 use crate::command::parse_integer;
@@ -129,11 +129,11 @@ fn read_group(
     }
     for _ in 0..count(input)? {
         let (consumer, seen_ms) = (string(input, budget)?, input.u64()?);
-        if value_type >= value_type::STREAM_3 {
-            input.u64()?; // The consumer's active time.
-        }
-        budget.store(consumer.len() + size_of::<u64>())?;
-        if !groups.touch_consumer(group, &consumer, seen_ms) {
+        // Older formats have no active time, and Redis then takes the seen time.
+        let active_ms = if value_type >= value_type::STREAM_3 { input.u64()? } else { seen_ms };
+        let times = ConsumerTimes { seen_ms, active_ms: Some(active_ms).filter(|time_ms| *time_ms != NEVER) };
+        budget.store(consumer.len() + 2 * size_of::<u64>())?;
+        if !groups.touch_consumer(group, &consumer, times) {
             return Err(DecodeError::Invalid("stream: a consumer is duplicate"));
         }
         groups.change_pending(group, &read_owned(&consumer, &mut delivered, input, budget)?);
@@ -141,7 +141,7 @@ fn read_group(
     if value_type >= value_type::STREAM_5 {
         let released = read_owned(RELEASED_CONSUMER, &mut delivered, input, budget)?;
         if !released.is_empty() {
-            groups.touch_consumer(group, RELEASED_CONSUMER, 0);
+            groups.touch_consumer(group, RELEASED_CONSUMER, ConsumerTimes::at(0, false));
             groups.change_pending(group, &released);
         }
     }
@@ -213,9 +213,9 @@ fn put_group(out: &mut Vec<u8>, group: ConsumerGroup<'_>) {
         put_length(out, entry.delivery_count);
     }
     put_length(out, group.consumer_count() as u64);
-    for (consumer, seen_ms) in group.consumers() {
+    for (consumer, times) in group.consumers() {
         put_string(out, consumer);
-        put_u64(out, seen_ms);
+        put_u64(out, times.seen_ms);
         put_length(out, group.pending_count(consumer) as u64);
         let own = group.pending_of(consumer, StreamId::ZERO);
         own.for_each(|entry| out.extend_from_slice(&entry.id.to_bytes()));

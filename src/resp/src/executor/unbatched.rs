@@ -41,7 +41,7 @@ impl Executor<'_> {
             PreparedCommand::ReadGroup(command, commands, builder) => {
                 let previous = self.session.blocked.take();
                 let attempted_at = Instant::now();
-                let reply = self.read_group(commands, builder).await;
+                let reply = self.read_group(commands, builder, previous.is_none()).await;
                 self.reply_or_block(command, frame.clone(), previous, (attempted_at, reply))
             }
             PreparedCommand::ReadStreams(command) => {
@@ -106,11 +106,25 @@ impl Executor<'_> {
         self.build_read_reply(found, builder).await
     }
 
-    /// Attempts a blocking `XREADGROUP`. Reads the streams first, so an idle consumer costs no log entry.
-    async fn read_group(&self, mut commands: Few<Command>, builder: WriteReplyBuilder) -> Value {
+    /// Attempts a blocking `XREADGROUP`. The first attempt registers the consumer. Later ones read the streams first, so
+    /// that waiting costs no log entry.
+    async fn read_group(
+        &self,
+        mut commands: Few<Command>,
+        builder: WriteReplyBuilder,
+        is_first: bool,
+    ) -> Value {
         let Some(command) = commands.pop() else { return Value::NullArray };
+        if !is_first && let Some(reply) = self.reply_if_idle(&command).await {
+            return reply;
+        }
+        let written = self.node.write(command, self.deadline()).await;
+        write_reply(&self.context, [written].into_iter(), builder)
+    }
+
+    async fn reply_if_idle(&self, command: &Command) -> Option<Value> {
         // A stale read could miss the entry for which the client was woken.
-        let reads = idle_reads(&command)
+        let reads = idle_reads(command)
             .map(|(key, part)| Read {
                 key,
                 consistency: Consistency::Linearizable,
@@ -120,13 +134,13 @@ impl Executor<'_> {
             .collect();
         let found = self.node.read_many(reads, self.deadline()).await;
         if let Some(error) = found.iter().find_map(|found| found.as_ref().err()) {
-            return errors::to_reply(error);
+            return Some(errors::to_reply(error));
         }
-        if found.iter().flatten().all(|found| found.entry.as_ref().is_some_and(is_idle)) {
-            return Value::NullArray;
-        }
-        let written = self.node.write(command, self.deadline()).await;
-        write_reply(&self.context, [written].into_iter(), builder)
+        found
+            .iter()
+            .flatten()
+            .all(|found| found.entry.as_ref().is_some_and(is_idle))
+            .then_some(Value::NullArray)
     }
 
     /// Replaces each `$` in a blocking `XREAD` with the stream's last id, so that an entry added between two

@@ -6,7 +6,7 @@
 //! ```text
 //! table       row                                              order
 //! Groups      group ID, last delivered ID, group name          group ID
-//! Consumers   group ID, last-seen time, consumer               group ID, consumer
+//! Consumers   group ID, seen time, active time, consumer       group ID, consumer
 //! Pending     group ID, entry ID, time, deliveries, consumer   group ID, entry ID
 //! Owners      group ID, entry ID, consumer                     group ID, consumer, entry ID
 //! ```
@@ -65,7 +65,7 @@ impl Table {
     const fn head_bytes(self) -> usize {
         match self {
             Self::Groups | Self::Owners => NUMBER_BYTES + ID_BYTES,
-            Self::Consumers => 2 * NUMBER_BYTES,
+            Self::Consumers => 3 * NUMBER_BYTES,
             Self::Pending => 3 * NUMBER_BYTES + ID_BYTES,
         }
     }
@@ -91,6 +91,29 @@ fn number_at(row: &[u8], offset: usize) -> u64 {
 
 fn entry_id(row: &[u8]) -> StreamId {
     StreamId::from_item(row.get(NUMBER_BYTES..).unwrap_or_default())
+}
+
+/// The stored active time of a consumer that has never received an entry. RDB files have the same value.
+pub(crate) const NEVER: u64 = u64::MAX;
+
+/// When a consumer was last in contact, in Unix milliseconds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct ConsumerTimes {
+    /// Its last attempt to read or claim.
+    pub(crate) seen_ms: u64,
+    /// The last attempt that made an entry pending for it.
+    pub(crate) active_ms: Option<u64>,
+}
+
+impl ConsumerTimes {
+    pub(crate) fn at(now_ms: u64, is_active: bool) -> Self {
+        Self { seen_ms: now_ms, active_ms: is_active.then_some(now_ms) }
+    }
+
+    fn from_row(row: &[u8]) -> Self {
+        let active_ms = Some(number_at(row, 2 * NUMBER_BYTES)).filter(|time_ms| *time_ms != NEVER);
+        Self { seen_ms: number_at(row, NUMBER_BYTES), active_ms }
+    }
 }
 
 /// An entry that was delivered to a consumer but not yet acknowledged.
@@ -184,10 +207,14 @@ impl GroupTables {
         }
     }
 
-    /// Updates a consumer's last-seen time, creating the consumer if needed. Returns whether it is new.
-    pub(crate) fn touch_consumer(&mut self, group: GroupId, consumer: &[u8], now_ms: u64) -> bool {
-        let found = self.find(Table::Consumers, (group, consumer, StreamId::ZERO)).map(|(index, _)| index);
-        let row = [&group.to_bytes()[..], &now_ms.to_be_bytes(), consumer].concat();
+    /// Updates a consumer's times, creating the consumer if needed. Without an active time, it keeps the one that it has.
+    /// Returns whether it is new.
+    pub(crate) fn touch_consumer(&mut self, group: GroupId, consumer: &[u8], times: ConsumerTimes) -> bool {
+        let found = self.find(Table::Consumers, (group, consumer, StreamId::ZERO));
+        let active_ms = times.active_ms.or_else(|| ConsumerTimes::from_row(found.ok()?.1).active_ms);
+        let [seen, active] = [times.seen_ms, active_ms.unwrap_or(NEVER)].map(u64::to_be_bytes);
+        let row = [&group.to_bytes()[..], &seen, &active, consumer].concat();
+        let found = found.map(|(index, _)| index);
         match found {
             Ok(index) => self.list_mut(Table::Consumers).replace(index, &row),
             Err(index) => self.list_mut(Table::Consumers).insert(index, &row),
@@ -339,10 +366,10 @@ impl<'a> ConsumerGroup<'a> {
         self.tables.find(Table::Consumers, (self.id, consumer, StreamId::ZERO)).is_ok()
     }
 
-    /// Iterates over the consumers in the order of their names, each with its last-seen time in Unix milliseconds.
-    pub(crate) fn consumers(self) -> impl Iterator<Item = (&'a [u8], u64)> {
+    /// Iterates over the consumers in the order of their names, each with its times.
+    pub(crate) fn consumers(self) -> impl Iterator<Item = (&'a [u8], ConsumerTimes)> {
         let rows = self.tables.rows(Table::Consumers, self.tables.group_rows(Table::Consumers, self.id));
-        rows.map(|row| (Table::Consumers.name(row), number_at(row, NUMBER_BYTES)))
+        rows.map(|row| (Table::Consumers.name(row), ConsumerTimes::from_row(row)))
     }
 
     /// Returns the number of pending entries of all consumers.
@@ -423,7 +450,7 @@ mod tests {
                         model.remove(&(number, id));
                         model.extend(is_added.then_some(((number, id), entry)));
                     }
-                    tables.touch_consumer(group, consumer, 7);
+                    tables.touch_consumer(group, consumer, ConsumerTimes::at(7, true));
                     tables.change_pending(group, &changes);
                 }
                 prop_assert_eq!(tables.check(), Ok(()));

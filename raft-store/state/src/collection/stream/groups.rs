@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::entries::{
     ID_REPLY_BYTES, entry_reply, id, id_reply, parse_count, parse_id_range, state_error, take_time,
 };
-use super::group_tables::{ConsumerGroup, GroupId, PendingChanges, PendingEntry};
+use super::group_tables::{ConsumerGroup, ConsumerTimes, GroupId, PendingChanges, PendingEntry};
 use super::{EntryStream, StreamId};
 use crate::collection::CollectionReply;
 use crate::collection::arguments::{exactly, integer, is_keyword, redis_error, syntax_error};
@@ -89,7 +89,9 @@ fn xgroup(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) ->
         }
         [consumer] if is_keyword(subcommand, "createconsumer") => {
             let exists = stream.group(name)?.has_consumer(consumer);
-            Ok(CollectionReply::flag(!exists && stream.groups.touch_consumer(group, consumer, now_ms)))
+            Ok(CollectionReply::flag(
+                !exists && stream.groups.touch_consumer(group, consumer, ConsumerTimes::at(now_ms, false)),
+            ))
         }
         [consumer] if is_keyword(subcommand, "delconsumer") => {
             Ok(CollectionReply::count(stream.groups.remove_consumer(group, consumer)))
@@ -166,15 +168,15 @@ fn xreadgroup(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyB
                 .insert(id, Some(PendingEntry { id, delivered_ms: now_ms, delivery_count: 1, consumer }));
         }
     }
-    let Some(last) = last else { return Ok(CollectionReply::Null) };
     let group = group.id;
+    stream.groups.touch_consumer(group, consumer, ConsumerTimes::at(now_ms, !delivered.is_empty()));
+    let Some(last) = last else { return Ok(CollectionReply::Null) };
     stream.groups.set_last_delivered(group, last);
-    stream.groups.touch_consumer(group, consumer, now_ms);
     stream.groups.change_pending(group, &delivered);
     Ok(CollectionReply::List(entries))
 }
 
-/// Replies 1 if `xreadgroup` with the same arguments would find no new entries, and so would change nothing.
+/// Replies 1 if `xreadgroup` with the same arguments would find no new entries.
 fn xidle(stream: &EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     let [name, _consumer, from, ..] = arguments else { return Err(syntax_error()) };
     let first = stream.group(name)?.last_delivered.next().map_or(stream.len(), |next| stream.index_of(next));
@@ -208,7 +210,7 @@ fn redeliver(
         delivered.insert(entry.id, Some(again));
     }
     let group = group.id;
-    stream.groups.touch_consumer(group, consumer, now_ms);
+    stream.groups.touch_consumer(group, consumer, ConsumerTimes::at(now_ms, false));
     stream.groups.change_pending(group, &delivered);
     Ok(CollectionReply::List(replies))
 }
@@ -349,9 +351,8 @@ impl Claims<'_> {
     }
 
     fn commit(self, stream: &mut EntryStream, group: GroupId) {
-        if self.changes.values().any(Option::is_some) {
-            stream.groups.touch_consumer(group, self.consumer, self.now_ms);
-        }
+        let has_claimed = self.changes.values().any(Option::is_some);
+        stream.groups.touch_consumer(group, self.consumer, ConsumerTimes::at(self.now_ms, has_claimed));
         stream.groups.change_pending(group, &self.changes);
     }
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::entries::{entry_replies, entry_reply, id_reply, parse_count, take_time};
-use super::group_tables::ConsumerGroup;
+use super::group_tables::{ConsumerGroup, ConsumerTimes};
 use super::groups::{PENDING_REPLY_BYTES, subcommand_syntax};
 use super::{EntryStream, StreamId};
 use crate::collection::CollectionReply;
@@ -23,6 +23,9 @@ const NODE_ENTRIES: usize = 100;
 
 /// The bytes that a group or consumer is charged in a reply, besides its name: field names and integers.
 const DESCRIPTION_BYTES: usize = 256;
+
+/// The active time of a consumer that has never received an entry.
+const NEVER: CollectionReply = CollectionReply::Int(-1);
 
 fn xinfo(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
     let (now_ms, arguments) = take_time(arguments)?;
@@ -123,12 +126,13 @@ fn entries_read(stream: &EntryStream, group: ConsumerGroup<'_>) -> CollectionRep
 
 fn consumers(group: ConsumerGroup<'_>, now_ms: u64, budget: &mut ReplyBudget) -> CommandResult {
     let mut consumers = Vec::new();
-    for (name, seen_ms) in group.consumers() {
+    for (name, times) in group.consumers() {
         budget.charge(DESCRIPTION_BYTES)?;
         consumers.push(fields(vec![
             ("name", CollectionReply::copy(name, budget)?),
             ("pending", CollectionReply::count(group.pending_count(name))),
-            ("idle", number(now_ms.saturating_sub(seen_ms))),
+            ("idle", number(now_ms.saturating_sub(times.seen_ms))),
+            ("inactive", times.active_ms.map_or(NEVER, |active_ms| number(now_ms.saturating_sub(active_ms)))),
         ]));
     }
     Ok(CollectionReply::List(consumers))
@@ -148,7 +152,7 @@ fn full_stream_info(stream: &EntryStream, count: usize, budget: &mut ReplyBudget
             pending.push(CollectionReply::list(row));
         }
         let consumers =
-            group.consumers().map(|(name, seen_ms)| full_consumer_info(group, name, seen_ms, count, budget));
+            group.consumers().map(|(name, times)| full_consumer_info(group, name, times, count, budget));
         groups.push(fields(vec![
             ("name", CollectionReply::Bytes(Bytes::copy_from_slice(group.name))),
             ("last-delivered-id", id_reply(group.last_delivered)),
@@ -168,7 +172,7 @@ fn full_stream_info(stream: &EntryStream, count: usize, budget: &mut ReplyBudget
 fn full_consumer_info(
     group: ConsumerGroup<'_>,
     name: &[u8],
-    seen_ms: u64,
+    times: ConsumerTimes,
     count: usize,
     budget: &mut ReplyBudget,
 ) -> CommandResult {
@@ -181,7 +185,8 @@ fn full_consumer_info(
     }
     Ok(fields(vec![
         ("name", CollectionReply::copy(name, budget)?),
-        ("seen-time", number(seen_ms)),
+        ("seen-time", number(times.seen_ms)),
+        ("active-time", times.active_ms.map_or(NEVER, number)),
         ("pel-count", CollectionReply::count(group.pending_count(name))),
         ("pending", CollectionReply::List(pending)),
     ]))

@@ -229,7 +229,7 @@ mod tests {
         let group = stream.groups.create(b"g", id(5)).unwrap();
         let pending = PendingEntry { id: id(4), delivered_ms: 1, delivery_count: 2, consumer: b"c" };
         stream.groups.change_pending(group, &[(id(4), Some(pending))].into());
-        stream.groups.touch_consumer(group, b"c", 9);
+        stream.groups.touch_consumer(group, b"c", group_tables::ConsumerTimes::at(9, true));
         assert_eq!(stream.group(b"g").unwrap().pending(id(4)), Some(pending));
         assert!(
             crate::collection::Collection::Stream(Box::new(stream.clone())).check().is_ok()

@@ -90,8 +90,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         .docs("5.0.0", "O(1)", "Inspect a stream, its consumer groups and their consumers.")
         .differs(
             "The radix tree fields describe the pages that store the entries. `entries-read` and `lag` are \
-             computed from the stream, so `lag` is always known and exact. As in Redis 7.0, consumers have no \
-             `inactive` or `active-time` field.",
+             computed from the stream, so `lag` is always known and exact.",
         )
         .with_subcommands(&INFO_SUBCOMMANDS)
         .planned_by(|context, args| subcommand(context, args, "xinfo", &INFO_SUBCOMMANDS, &INFO_HELP)),
