@@ -133,7 +133,7 @@ impl CommandAddress {
 }
 
 fn no_op() -> Command {
-    Command::Txn(Txn { watched: Vec::new(), commands: Vec::new() })
+    Command::Txn(Txn::new(Vec::new(), Vec::new()))
 }
 
 impl fmt::Display for CommandAddress {
@@ -231,7 +231,7 @@ mod tests {
 
     #[test]
     fn transaction_steps_and_metadata_changes_are_never_skipped() {
-        let (id, txn) = (TxnId(1), Txn { watched: Vec::new(), commands: vec![delete(b"a")] });
+        let (id, txn) = (TxnId(1), Txn::new(Vec::new(), vec![delete(b"a")]));
         for command in [
             Command::Prepare(Prepare {
                 id,

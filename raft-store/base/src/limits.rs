@@ -68,6 +68,19 @@ pub const CARRIED_EVENTS_BYTES_MAX: usize = 1 << 20;
 /// When the commands of a log entry have charged this many bytes to their budgets, the entry's remaining commands are
 /// rejected and proposed again.
 pub const ENTRY_BUDGET_BYTES: usize = 8 << 20;
+/// The work after which a log entry defers its expensive commands, and that a transaction may do in addition to its
+/// two most expensive commands. Work is counted in bytes that are compared, copied or decompressed, at about 1 ns each.
+pub const WORK_BYTES_MAX: usize = 32 << 20;
+/// The work of visiting one element of a collection, in addition to its length.
+pub const ELEMENT_WORK_BYTES: usize = 16;
+/// A command with no more work than this is never deferred, so expensive commands cannot starve it.
+pub const CHEAP_WORK_BYTES_MAX: usize = 16 << 10;
+/// The work of adding two decimal numbers, which may have thousands of digits.
+pub const DECIMAL_WORK_BYTES: usize = 8 << 10;
+/// The most work of the reads that are executed under one lock of the map.
+pub const READ_WORK_BYTES_MAX: usize = 8 << 20;
+/// A name in a hash or set is hashed by this many bytes from each end, so that a lookup is fast beside a huge name.
+pub const HASHED_NAME_BYTES: usize = 512;
 /// The most stored bytes that a command with source keys, such as `SUNIONSTORE`, processes while the log is applied.
 /// A command that needs more runs on a worker thread of one node instead.
 pub const COMMAND_WORK_BYTES_MAX: usize = 2 << 20;
@@ -123,6 +136,8 @@ pub const BATCH_BYTES_TARGET: usize = 1 << 20;
 pub const LONG_ENTRY_COMMANDS: usize = 512;
 /// A log entry of at least this many bytes is slow to apply, so the task yields after it.
 pub const LONG_ENTRY_BYTES: usize = 256 << 10;
+/// A log entry with at least this much [work](WORK_BYTES_MAX) is slow to apply, so the task yields after it.
+pub const LONG_ENTRY_WORK_BYTES: usize = 1 << 20;
 /// A received log entry with fewer bytes than this is copied out of its read buffer.
 pub const DETACHED_BYTES_MAX: usize = 16 << 10;
 /// Longest time to live, in milliseconds (100 years): larger ones are refused.

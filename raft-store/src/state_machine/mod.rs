@@ -38,7 +38,8 @@ use panics::catch_apply_panic;
 use parking_lot::RwLock;
 use quorate_base::key::Key;
 use quorate_base::limits::{
-    FREED_AT_ONCE_BYTES, FREED_FOR_REUSE_BYTES, LONG_ENTRY_BYTES, LONG_ENTRY_COMMANDS, SNAPSHOT_MEMORY_RATIO,
+    FREED_AT_ONCE_BYTES, FREED_FOR_REUSE_BYTES, LONG_ENTRY_BYTES, LONG_ENTRY_COMMANDS, LONG_ENTRY_WORK_BYTES,
+    SNAPSHOT_MEMORY_RATIO,
 };
 use quorate_base::{GroupId, mutant};
 use quorate_snapshots::{SnapshotStore, StoredSnapshot};
@@ -331,7 +332,13 @@ impl RaftStateMachine<TypeConfig> for GroupStateMachine {
                 true => tokio::task::yield_now().await,
                 false => tokio::task::consume_budget().await,
             }
+            // Tests pause a replica by locking its map. A blocked worker would strand the task that it has woken last.
+            #[cfg(feature = "simulation")]
+            while self.map.try_upgradable_read().is_none() {
+                tokio::task::yield_now().await;
+            }
             let replies = self.apply_entry(entry)?;
+            took_long |= self.map.read().last_entry_bytes() >= LONG_ENTRY_WORK_BYTES;
             if let Some(responder) = responder {
                 responder.send(replies);
             }

@@ -1,4 +1,4 @@
-//! The byte budget of a reply.
+//! The budget of a command or transaction: the bytes of its reply, and its work.
 //!
 //! A short request can produce a huge reply, such as `SRANDMEMBER key -1000000`. Code that builds a reply
 //! therefore charges each element to a [`ReplyBudget`] before it allocates the element, and stops at the
@@ -6,6 +6,9 @@
 //!
 //! Data that a command generates and stores is charged too: the padding of `SETRANGE`, the value of `COPY`, the pending
 //! entries of `XCLAIM`. A failed command gets no refund, so a transaction cannot repeat the work up to the limit.
+//!
+//! Work is what a command does with stored data without returning it, such as the search of `LREM`. A command cannot
+//! stop halfway, so its work is [estimated](crate::command::Command::work_bytes) before it starts.
 //!
 //! Charges depend only on the lengths of the data, never on the platform or on a node's settings. Every replica
 //! therefore rejects the same commands.
@@ -27,13 +30,28 @@ pub struct ReplyTooLarge {
 pub struct ReplyBudget {
     limit_bytes: usize,
     used_bytes: usize,
+    /// What a failed charge raises `used_bytes` to, because the command has already done the work for those elements.
+    reserved_bytes: usize,
     limits_work: bool,
+    /// The work of the commands before the current one.
+    earlier_work_bytes: usize,
+    /// The current command's work, unless it has recorded its work itself.
+    estimated_work_bytes: usize,
+    recorded_work_bytes: Option<usize>,
 }
 
 impl ReplyBudget {
     /// Creates a budget of `limit_bytes`.
     pub fn new(limit_bytes: usize) -> Self {
-        Self { limit_bytes, used_bytes: 0, limits_work: true }
+        Self {
+            limit_bytes,
+            used_bytes: 0,
+            reserved_bytes: 0,
+            limits_work: true,
+            earlier_work_bytes: 0,
+            estimated_work_bytes: 0,
+            recorded_work_bytes: None,
+        }
     }
 
     /// Creates the default budget for a command that runs outside the log, where its work delays no replica.
@@ -41,29 +59,43 @@ impl ReplyBudget {
         Self { limits_work: false, ..Self::default() }
     }
 
-    /// Charges `bytes` of stored data that a command with source keys is about to process. They count towards the
-    /// budget of the log entry, which limits the time to apply it.
+    /// Counts the estimated work of a command that is about to start.
+    pub(crate) fn begin_command(&mut self, work_bytes: usize) {
+        self.earlier_work_bytes = self.work_bytes();
+        (self.estimated_work_bytes, self.recorded_work_bytes) = (work_bytes, None);
+    }
+
+    /// Counts work of the current command, in place of its estimate.
+    pub(crate) fn record_work(&mut self, bytes: usize) {
+        self.recorded_work_bytes = Some(self.recorded_work_bytes.unwrap_or(0).saturating_add(bytes));
+    }
+
+    /// Like [`Self::record_work`], for a command with source keys that is about to process `bytes` of them.
     ///
     /// # Errors
-    /// [`Rejection::TooCostly`] if the total would exceed [`COMMAND_WORK_BYTES_MAX`]. Nothing is charged in that case.
-    pub fn charge_work(&mut self, bytes: usize) -> Result<(), Rejection> {
-        if self.limits_work {
-            let used_bytes = self.used_bytes.saturating_add(bytes);
-            if used_bytes > COMMAND_WORK_BYTES_MAX.min(self.limit_bytes) {
-                return Err(Rejection::TooCostly);
-            }
-            self.used_bytes = used_bytes;
+    /// [`Rejection::TooCostly`] if its work would exceed [`COMMAND_WORK_BYTES_MAX`]. Nothing is counted in that case.
+    pub(crate) fn charge_work(&mut self, bytes: usize) -> Result<(), Rejection> {
+        let total = self.recorded_work_bytes.unwrap_or(0).saturating_add(bytes);
+        if self.limits_work && total > COMMAND_WORK_BYTES_MAX {
+            return Err(Rejection::TooCostly);
         }
+        self.record_work(bytes);
         Ok(())
+    }
+
+    /// Returns the work so far, in bytes.
+    pub fn work_bytes(&self) -> usize {
+        self.earlier_work_bytes.saturating_add(self.recorded_work_bytes.unwrap_or(self.estimated_work_bytes))
     }
 
     /// Charges one element with a payload of `bytes`, plus [`REPLY_ELEMENT_OVERHEAD_BYTES`].
     ///
     /// # Errors
-    /// If the element does not fit. Nothing is charged in that case.
+    /// If the element does not fit. It is not charged in that case.
     pub fn charge(&mut self, bytes: usize) -> Result<(), ReplyTooLarge> {
         let used_bytes = self.used_bytes.saturating_add(bytes).saturating_add(REPLY_ELEMENT_OVERHEAD_BYTES);
         if used_bytes > self.limit_bytes {
+            self.used_bytes = self.used_bytes.max(self.reserved_bytes);
             return Err(ReplyTooLarge { limit_bytes: self.limit_bytes });
         }
         self.used_bytes = used_bytes;
@@ -78,14 +110,15 @@ impl ReplyBudget {
         if bytes == 0 { Ok(()) } else { self.charge(bytes) }
     }
 
-    /// Checks that `count` empty elements would fit, without charging them. This avoids work for a reply that must fail.
+    /// Checks that `count` empty elements would fit, before they are selected. They count as charged if a later charge fails.
     ///
     /// # Errors
     /// If they would not fit.
-    pub fn check_elements(&self, count: usize) -> Result<(), ReplyTooLarge> {
+    pub fn reserve_elements(&mut self, count: usize) -> Result<(), ReplyTooLarge> {
         if count > (self.limit_bytes - self.used_bytes) / REPLY_ELEMENT_OVERHEAD_BYTES {
             return Err(ReplyTooLarge { limit_bytes: self.limit_bytes });
         }
+        self.reserved_bytes = self.used_bytes + count * REPLY_ELEMENT_OVERHEAD_BYTES;
         Ok(())
     }
 

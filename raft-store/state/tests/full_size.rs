@@ -72,7 +72,7 @@ fn redis(rng: &mut SplitMix, first: Key) -> Command {
         _ => {
             let (offset, value) = (rng.below(3_000), value(rng));
             let edit = Command::SetRange(SetRange { key: to, offset, value, len_max: 20_000 });
-            Command::Txn(Txn { watched: vec![(first, Condition::Absent)], commands: vec![edit, rename] })
+            Command::Txn(Txn::new(vec![(first, Condition::Absent)], vec![edit, rename]))
         }
     }
 }

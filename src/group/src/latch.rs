@@ -482,7 +482,7 @@ mod tests {
     fn prepare_does_not_overtake_a_write_that_waits_for_a_lock() {
         let table = Arc::<LatchTable>::default();
         let prepare = |in_order| {
-            let txn = Txn { watched: Vec::new(), commands: vec![Command::Get(Get::full(key("a")))] };
+            let txn = Txn::new(Vec::new(), vec![Command::Get(Get::full(key("a")))]);
             let prepare = Prepare { id: TxnId(1), coordinator: 2, in_order, is_pipeline: true, txn };
             Batch::new(&[Command::Prepare(prepare)])
         };

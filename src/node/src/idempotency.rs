@@ -47,7 +47,7 @@ impl Node {
         let is_txn = matches!(command, Command::Txn(_));
         let branch = match command {
             Command::Branch(branch) => branch,
-            Command::Txn(Txn { watched: compared, commands: then }) => {
+            Command::Txn(Txn { watched: compared, commands: then, .. }) => {
                 Branch { compared, then, otherwise: Vec::new() }
             }
             single => Branch { compared: Vec::new(), then: vec![single], otherwise: Vec::new() },

@@ -114,8 +114,8 @@ pub const PIPELINE_COMBINED_BYTES_MAX: usize = 4 << 20;
 /// Maximum number of cross-group writes in a pipeline that is not ordered. Each commits separately, and they may wait
 /// for each other within one deadline. A pipeline with more stays ordered, so that they share a transaction.
 pub const PIPELINE_UNORDERED_TXNS_MAX: usize = 16;
-/// After this time, a pipeline starts no further round of reads, and no command that needs log entries of its own. The
-/// caller resubmits the rest with a new deadline.
+/// After this time, a pipeline starts no further round of reads or writes. The caller resubmits the rest with a new
+/// deadline.
 pub const PIPELINE_TIME_SLICE: Duration = Duration::from_millis(500);
 /// Maximum attempts of a consistent multi-key read that conflicts with cross-group transactions. After that,
 /// the keys are read in a transaction.

@@ -188,7 +188,7 @@ impl Node {
         commands: Vec<Command>,
         deadline: Instant,
     ) -> Result<WriteOk> {
-        let result = self.write(Command::Txn(Txn { watched, commands }), deadline).await?;
+        let result = self.write(Command::Txn(Txn::new(watched, commands)), deadline).await?;
         match result.reply {
             Reply::Rejected(Rejection::VersionMismatch { current }) => {
                 let error = Error::not_applied(ErrorKind::VersionMismatch, "a watched key has changed");
@@ -256,7 +256,7 @@ impl LockAcquisition {
     /// Returns the command that acquires the lock if the watched keys, which include the lock's own, are
     /// unchanged.
     pub(crate) fn acquire_command(&self, watched: Vec<(Key, Condition)>, fence: u64) -> Result<Command> {
-        Ok(Command::Txn(Txn { watched, commands: vec![Command::Set(self.set(fence)?)] }))
+        Ok(Command::Txn(Txn::new(watched, vec![Command::Set(self.set(fence)?)])))
     }
 
     pub(crate) fn set(&self, fence: u64) -> Result<Set> {

@@ -419,7 +419,7 @@ fn command(
     let watched = vec![(key, found.entry.unchanged()), (stamp_key.clone(), found.stamp.unchanged())];
     let (value, content) = (stamp.to_bytes(), Content::Octets);
     let stamp = Command::Set(Set { key: stamp_key, value, content, expiry, condition });
-    Ok(Command::Txn(Txn { watched, commands: change.into_iter().chain([stamp]).collect() }))
+    Ok(Command::Txn(Txn::new(watched, change.into_iter().chain([stamp]).collect())))
 }
 
 fn in_namespace(namespace: NamespaceId, key: &Bytes) -> Result<Key> {

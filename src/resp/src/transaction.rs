@@ -135,8 +135,12 @@ pub(crate) async fn exec(call: &mut Call<'_>) -> Value {
     // A command whose keys span groups runs on a copy, whose versions do not show the commit order.
     let has_messages = pending.iter().any(|reply| matches!(reply, QueuedReply::Publish(_)));
     let has_scripts = has_scripts || has_messages && commands.iter().any(spans_slots);
-    let applied = if has_scripts {
-        script::transaction(call, &queued, watched).await.map(|replies| {
+    let txn = Txn::new(watched.clone(), commands);
+    let in_log = if has_scripts { None } else { apply(call, txn, &mut pending).await.transpose() };
+    let applied = if let Some(applied) = in_log {
+        applied
+    } else {
+        script::transaction(call, &queued, watched).await.map_err(as_abort).map(|replies| {
             for (slot, reply) in pending.iter_mut().zip(replies) {
                 if !matches!(slot, QueuedReply::Server(..)) {
                     *slot = QueuedReply::Ready(reply);
@@ -144,12 +148,20 @@ pub(crate) async fn exec(call: &mut Call<'_>) -> Value {
             }
             (Vec::new(), 0)
         })
-    } else {
-        apply(call, Txn { watched, commands }, &mut pending).await
     };
     match applied {
         Ok(applied) => build_replies(call, with_rows(&queue.frames, pending), applied, started_at).await,
         Err(value) => value,
+    }
+}
+
+/// Gives a general error of a whole transaction the code that clients expect from `EXEC`.
+fn as_abort(error: Value) -> Value {
+    match &error {
+        Value::Error(text) if let Some(reason) = text.strip_prefix("ERR ") => {
+            Value::Error(format!("EXECABORT Transaction discarded: {reason}"))
+        }
+        _ => error,
     }
 }
 
@@ -175,7 +187,7 @@ pub(crate) async fn plan_batched(
     }
     let queued = in_context(context, &queue.frames);
     let (pending, commands) = plan_all(node, &queued).await.ok()?;
-    let txn = Txn { watched: Vec::new(), commands };
+    let txn = Txn::new(Vec::new(), commands);
     let has_scripts = pending.iter().any(|reply| matches!(reply, QueuedReply::Steps));
     if has_scripts || txn.commands.is_empty() || check_slots(session, &txn).is_err() {
         return None;
@@ -353,15 +365,15 @@ async fn publish(node: &Node, publication: Option<Publication>, pending: &mut [Q
 }
 
 /// Applies the transaction and delivers its messages. Returns the store's replies and the group time, or a single
-/// reply for the whole transaction.
+/// reply for the whole transaction. `None` means that it is too costly for the log, and nothing has happened.
 async fn apply(
     call: &mut Call<'_>,
     txn: Txn,
     pending: &mut [QueuedReply],
-) -> Result<(Vec<Reply>, u64), Value> {
+) -> Result<Option<(Vec<Reply>, u64)>, Value> {
     if txn.commands.is_empty() && txn.watched.is_empty() {
         publish(call.node, None, pending).await;
-        return Ok((Vec::new(), 0));
+        return Ok(Some((Vec::new(), 0)));
     }
     let is_tracking = call.session.tracking.is_some();
     let first_key = |command: &Command| command.keys().next().cloned();
@@ -377,8 +389,9 @@ async fn apply(
                 tracking.record_versions(tracked.iter().map(Option::as_ref).zip(&replies));
             }
             publish(call.node, publication, pending).await;
-            Ok((replies, done.time_ms))
+            Ok(Some((replies, done.time_ms)))
         }
+        Reply::Rejected(Rejection::TooCostly) => Ok(None),
         reply => Err(failure_reply(reply)),
     }
 }

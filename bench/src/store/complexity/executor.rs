@@ -149,3 +149,34 @@ impl Executor {
         found
     }
 }
+
+#[cfg(test)]
+impl Executor {
+    /// Returns the commands that stand for a Redis command in `MULTI`. There are none if it always runs outside the log.
+    pub(super) fn logged_commands(&self, arguments: &[Bytes]) -> Vec<Command> {
+        let get = |(key, part)| Command::Get(quorate_state::command::Get { key, part });
+        match find(&arguments[0]).unwrap().plan(&self.context, &arguments[1..]).unwrap() {
+            Plan::Read { keys, part, .. } => keys.into_iter().map(|key| get((key, part.clone()))).collect(),
+            Plan::ReadEach { reads, .. } => reads.into_iter().map(get).collect(),
+            Plan::Write { commands, .. } if commands.iter().any(Command::may_be_too_costly) => Vec::new(),
+            Plan::Write { commands, .. } => commands
+                .into_iter()
+                .flat_map(
+                    |command| if let Command::Txn(txn) = command { txn.commands } else { vec![command] },
+                )
+                .collect(),
+            Plan::Immediate(_) | Plan::Pop(..) | Plan::Steps(_) | Plan::Keyspace(_) => Vec::new(),
+        }
+    }
+
+    /// Applies one log entry.
+    pub(super) fn apply(&mut self, commands: &[Command]) -> Vec<Reply> {
+        let mut batch = BatchBuilder::new();
+        commands.iter().for_each(|command| batch.push(command));
+        self.map.apply(&batch.finish(TIME_MS, WALL_MS)).unwrap().replies
+    }
+
+    pub(super) fn map(&self) -> &TtlMap {
+        &self.map
+    }
+}

@@ -144,6 +144,9 @@ impl Dataset {
 mod tests {
     use std::collections::BTreeSet;
 
+    use quorate_base::limits::WORK_BYTES_MAX;
+    use quorate_state::command::{Command, Rejection, Reply, Txn};
+
     use super::*;
 
     #[test]
@@ -154,6 +157,44 @@ mod tests {
         let all: BTreeSet<String> =
             quorate_redis::commands::commands().map(|command| command.spec.name.to_owned()).collect();
         assert_eq!(covered, all);
+    }
+
+    /// The audit shows that no command is slower than its documented complexity. This shows that the linear ones pay for
+    /// their time in some budget, and that a log entry cannot repeat a command beyond that budget.
+    #[test]
+    fn no_command_can_be_repeated_in_the_log_without_limit() {
+        const SIZE: u32 = 4_000;
+        /// Redis walks the list, but Quorate adds up the counts of a few pages.
+        const FASTER_THAN_DOCUMENTED: [&str; 1] = ["LINDEX l {i}"];
+        let dataset = Dataset::new(SIZE).unwrap();
+        for (complexity, case) in cases() {
+            let (mut executor, mut reply) = (dataset.executor.fork(), Value::Null);
+            let lines: Vec<&str> = case.split("; ").collect();
+            let (last, earlier) = lines.split_last().unwrap();
+            for line in earlier {
+                reply = executor.call(&cases::expand(line, SIZE, SIZE / 2, &reply)).unwrap();
+            }
+            let commands = executor.logged_commands(&cases::expand(last, SIZE, SIZE / 2, &reply));
+            let once = Command::Txn(Txn::new(Vec::new(), commands.clone()));
+            let work_bytes = once.work_bytes(executor.map());
+
+            if let Some(repeats) = WORK_BYTES_MAX.checked_div(work_bytes) {
+                let repeated: Vec<_> = (0..repeats + 4).flat_map(|_| commands.clone()).collect();
+                let version = executor.map().version();
+                let replies = executor.apply(&[Command::Txn(Txn::new(Vec::new(), repeated))]);
+                assert_eq!(replies, [Reply::Rejected(Rejection::TooCostly)], "{case}");
+                assert_eq!(executor.map().version(), version, "{case}");
+            }
+
+            let bytes_before = executor.map().bytes();
+            assert!(matches!(executor.apply(std::slice::from_ref(&once))[..], [Reply::Many(_)]), "{case}");
+            let removed = bytes_before.saturating_sub(executor.map().bytes()) as usize;
+            let paid = executor.map().last_entry_bytes() + once.bytes() + removed;
+            let is_linear = matches!(complexity, Complexity::Linear | Complexity::LinearLog);
+            if is_linear && !commands.is_empty() && !FASTER_THAN_DOCUMENTED.contains(&case) {
+                assert!(paid >= SIZE as usize / 4, "{case} pays for only {paid} bytes");
+            }
+        }
     }
 
     #[test]

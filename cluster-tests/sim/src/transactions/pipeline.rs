@@ -51,7 +51,7 @@ fn as_read(operations: &[ListOperation]) -> Option<Read> {
 fn as_write(operations: &[ListOperation]) -> Command {
     match operations {
         [only] => command(only),
-        _ => Command::Txn(Txn { watched: Vec::new(), commands: operations.iter().map(command).collect() }),
+        _ => Command::Txn(Txn::new(Vec::new(), operations.iter().map(command).collect())),
     }
 }
 

@@ -179,10 +179,10 @@ async fn commit(
     latches: Option<Latches>,
     deadline: Instant,
 ) -> TxnResult {
-    let txn = Txn {
-        watched: watched.iter().map(|seen| (key(&seen.key), seen.unchanged)).collect(),
-        commands: operations.iter().map(command).collect(),
-    };
+    let txn = Txn::new(
+        watched.iter().map(|seen| (key(&seen.key), seen.unchanged)).collect(),
+        operations.iter().map(command).collect(),
+    );
     let written = match latches {
         Some(latches) => node.commit_latched(txn, latches, deadline).await,
         None => node.write(Command::Txn(txn), deadline).await,
@@ -204,7 +204,7 @@ async fn copied(node: &Node, operations: &[ListOperation], deadline: Instant) ->
         copies.push(Command::BitOp(BitOp { operator: BitOperator::Or, to, from: vec![key(name)], len_max }));
     }
     let copy_count = copies.len();
-    let txn = Txn { watched: Vec::new(), commands: [copies, commands].concat() };
+    let txn = Txn::new(Vec::new(), [copies, commands].concat());
     let replies = replies_of(node.write(Command::Txn(txn), deadline).await)?;
     to_response(&[], operations, replies.get(copy_count..).ok_or_else(unexpected)?)
 }

@@ -152,7 +152,7 @@ impl Sampler {
         &mut self,
         len: usize,
         count: &[u8],
-        budget: &ReplyBudget,
+        budget: &mut ReplyBudget,
     ) -> Result<Vec<usize>, Rejection> {
         let count = negatable(count)?;
         let times = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
@@ -160,10 +160,10 @@ impl Sampler {
             return Err(redis_error("value is out of range"));
         }
         if count >= 0 || len == 0 {
-            budget.check_elements(times.min(len))?;
+            budget.reserve_elements(times.min(len))?;
             return Ok(self.distinct(times, len));
         }
-        budget.check_elements(times)?;
+        budget.reserve_elements(times)?;
         Ok((0..times).map(|_| self.below(len)).collect())
     }
 }

@@ -4,6 +4,7 @@
 //! which gives fast lookups and scan cursors that stay valid while it changes.
 
 use quorate_base::codec::put_bytes;
+use quorate_base::limits::HASHED_NAME_BYTES;
 
 use super::paged_list::bulk::{BULK_CHANGES_MIN, SearchResult};
 use super::paged_list::{PagedList, split_item};
@@ -314,6 +315,11 @@ fn sort_key(name: &[u8]) -> SortKey<'_> {
 }
 
 fn hash(name: &[u8]) -> u32 {
+    // A search hashes the stored names that it passes, so the time must not depend on their length.
+    if name.len() > 2 * HASHED_NAME_BYTES {
+        return hash(&name[..HASHED_NAME_BYTES])
+            ^ hash(&name[name.len() - HASHED_NAME_BYTES..]).rotate_left(1);
+    }
     hash_of(KeyRef::of_name(name))
 }
 

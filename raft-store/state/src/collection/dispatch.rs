@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_varint};
-use quorate_base::limits::{HEAVY_READ_ARGUMENTS, HEAVY_READ_BYTES, VALUE_BYTES_CEILING};
+use quorate_base::limits::{DECIMAL_WORK_BYTES, HEAVY_READ_ARGUMENTS, HEAVY_READ_BYTES, VALUE_BYTES_CEILING};
 
 use super::selection::{Selection, Selector};
 use super::stream::{delete, entries, groups, info};
@@ -36,8 +36,11 @@ pub struct CollectionCommand {
     checks_type_first: fn(&[Bytes]) -> bool,
     /// Returns `true` if the arguments are known to be valid, which saves the dry run.
     accepts: fn(&[Bytes]) -> bool,
-    /// Whether a read may do work that the size of its reply does not limit.
-    is_scanning: bool,
+    /// The most passes that the command makes over its collection. Visiting an element that it returns or removes does
+    /// not count.
+    scans: usize,
+    /// The work that the command may do whatever its collection is, in bytes.
+    fixed_work_bytes: usize,
     /// For a read that returns consecutive elements, the function that finds them.
     selector: Option<Selector>,
 }
@@ -90,7 +93,8 @@ impl CollectionCommand {
             growth: Growth::Data,
             checks_type_first: |_| false,
             accepts: |_| false,
-            is_scanning: false,
+            scans: 0,
+            fixed_work_bytes: 0,
             selector: None,
         }
     }
@@ -128,7 +132,16 @@ impl CollectionCommand {
     }
 
     pub(super) const fn scanning(self) -> Self {
-        Self { is_scanning: true, ..self }
+        Self { scans: 1, ..self }
+    }
+
+    /// Marks a command that computes a distance for each element, which takes as long as several passes.
+    pub(super) const fn scanning_positions(self) -> Self {
+        Self { scans: 4, ..self }
+    }
+
+    pub(super) const fn adds_decimals(self) -> Self {
+        Self { fixed_work_bytes: DECIMAL_WORK_BYTES, ..self }
     }
 
     pub(super) const fn selects(self, selector: Selector) -> Self {
@@ -245,7 +258,7 @@ impl CollectionCall {
         collection: &Collection,
         stored_bytes: usize,
     ) -> Option<CollectionReply> {
-        let may_take_long = self.command.is_scanning && stored_bytes > HEAVY_READ_BYTES;
+        let may_take_long = self.command.scans > 0 && stored_bytes > HEAVY_READ_BYTES;
         if may_take_long || self.arguments.len() > HEAVY_READ_ARGUMENTS {
             return None;
         }
@@ -295,6 +308,14 @@ impl CollectionCall {
             self.command.name
         );
         Ok((outcome?, is_changed))
+    }
+
+    /// Returns the most work of the call. `scan_bytes` returns that of one pass over the collection.
+    pub(crate) fn work_bytes(&self, scan_bytes: impl FnOnce() -> usize) -> usize {
+        match self.command.scans {
+            0 => self.command.fixed_work_bytes,
+            scans => scan_bytes().saturating_mul(scans),
+        }
     }
 
     pub(crate) fn bytes(&self) -> usize {

@@ -18,8 +18,12 @@ pub(super) const COMMANDS: &[CollectionCommand] = &[
     CollectionCommand::new("geodist", Handler::ReadZset(geodist)),
     CollectionCommand::new("geohash", Handler::ReadZset(geohash)),
     CollectionCommand::new("geopos", Handler::ReadZset(geopos)),
-    CollectionCommand::new("geosearch", Handler::ReadZset(geosearch)).scanning().checks_type_first(|_| true),
-    CollectionCommand::new("geoquery", Handler::ReadZset(geoquery)).scanning().checks_type_first(|_| true),
+    CollectionCommand::new("geosearch", Handler::ReadZset(geosearch))
+        .scanning_positions()
+        .checks_type_first(|_| true),
+    CollectionCommand::new("geoquery", Handler::ReadZset(geoquery))
+        .scanning_positions()
+        .checks_type_first(|_| true),
 ];
 
 const LONGITUDE_MAX: f64 = 180.0;

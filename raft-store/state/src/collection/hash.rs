@@ -15,7 +15,7 @@ pub(super) const COMMANDS: &[CollectionCommand] = &[
     CollectionCommand::new("hsetnx", Handler::WriteHash(hsetnx)),
     CollectionCommand::new("hdel", Handler::WriteHash(hdel)).non_growing(),
     CollectionCommand::new("hincrby", Handler::WriteHash(hincrby)),
-    CollectionCommand::new("hincrbyfloat", Handler::WriteHash(hincrbyfloat)),
+    CollectionCommand::new("hincrbyfloat", Handler::WriteHash(hincrbyfloat)).adds_decimals(),
     CollectionCommand::new("hget", Handler::ReadHash(hget)),
     CollectionCommand::new("hmget", Handler::ReadHash(hmget)),
     CollectionCommand::new("hgetall", Handler::ReadHash(hgetall))

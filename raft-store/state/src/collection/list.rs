@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use quorate_base::limits::ELEMENT_WORK_BYTES;
 
 use super::arguments::{
     arity_error, exactly, integer, is_keyword, negatable, parse_index, parse_index_range, positive,
@@ -22,9 +23,9 @@ pub(super) const COMMANDS: &[CollectionCommand] = &[
     CollectionCommand::new("lpop", Handler::WriteList(lpop)).non_growing(),
     CollectionCommand::new("rpop", Handler::WriteList(rpop)).non_growing(),
     CollectionCommand::new("lset", Handler::WriteList(lset)),
-    CollectionCommand::new("lrem", Handler::WriteList(lrem)).non_growing(),
+    CollectionCommand::new("lrem", Handler::WriteList(lrem)).scanning().non_growing(),
     CollectionCommand::new("ltrim", Handler::WriteList(ltrim)).non_growing(),
-    CollectionCommand::new("linsert", Handler::WriteList(linsert)),
+    CollectionCommand::new("linsert", Handler::WriteList(linsert)).scanning(),
     CollectionCommand::new("llen", Handler::ReadList(llen)),
     CollectionCommand::new("lindex", Handler::ReadList(lindex)),
     CollectionCommand::new("lrange", Handler::ReadList(lrange)).selects(select_range),
@@ -100,12 +101,12 @@ fn lset(list: &mut PagedList, arguments: &[Bytes], _: &mut ReplyBudget) -> Comma
     Ok(CollectionReply::Done)
 }
 
-fn lrem(list: &mut PagedList, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
+fn lrem(list: &mut PagedList, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
     let [count, element] = exactly(arguments)?;
     let count = integer(count)?;
     let limit =
         if count == 0 { usize::MAX } else { usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX) };
-    let mut found: Vec<usize> = positions(list, element, count < 0, usize::MAX).take(limit).collect();
+    let mut found = positions(list, element, count < 0, usize::MAX, 0..limit, budget);
     if count < 0 {
         found.reverse();
     }
@@ -113,19 +114,32 @@ fn lrem(list: &mut PagedList, arguments: &[Bytes], _: &mut ReplyBudget) -> Comma
     Ok(CollectionReply::count(found.len()))
 }
 
-/// Lazily yields the indexes of `element` among the first or the last `len_max` elements, nearest first.
-fn positions<'a>(
-    list: &'a PagedList,
-    element: &'a [u8],
+/// Searches the first or the last `len_max` elements for `element`, and returns the indexes of the matches with these `ranks`,
+/// nearest first. Records the work, which is far below the estimate if they are near.
+fn positions(
+    list: &PagedList,
+    element: &[u8],
     from_end: bool,
     len_max: usize,
-) -> Box<dyn Iterator<Item = usize> + 'a> {
-    let matching = move |(other, at): (&[u8], usize)| (other == element).then_some(at);
+    ranks: Range<usize>,
+    budget: &mut ReplyBudget,
+) -> Vec<usize> {
+    let (mut found, mut matches, mut work_bytes) = (Vec::new(), 0, 0);
+    let visit = |(other, at): (&[u8], usize)| {
+        work_bytes += ELEMENT_WORK_BYTES + other.len().min(element.len());
+        if other == element {
+            found.extend(ranks.contains(&matches).then_some(at));
+            matches += 1;
+        }
+        matches < ranks.end
+    };
     if from_end {
-        Box::new(list.iter_rev().zip((0..list.len()).rev()).take(len_max).filter_map(matching))
+        list.iter_rev().zip((0..list.len()).rev()).take(len_max).all(visit);
     } else {
-        Box::new(list.iter().zip(0..).take(len_max).filter_map(matching))
+        list.iter().zip(0..).take(len_max).all(visit);
     }
+    budget.record_work(work_bytes);
+    found
 }
 
 fn ltrim(list: &mut PagedList, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
@@ -140,7 +154,7 @@ fn range(list: &PagedList, arguments: &[Bytes]) -> Result<Range<usize>, Rejectio
     parse_index_range(first, last, list.len())
 }
 
-fn linsert(list: &mut PagedList, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
+fn linsert(list: &mut PagedList, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
     let [position, pivot, element] = exactly(arguments)?;
     let after = match position {
         position if is_keyword(position, "before") => 0,
@@ -150,7 +164,9 @@ fn linsert(list: &mut PagedList, arguments: &[Bytes], _: &mut ReplyBudget) -> Co
     if list.is_empty() {
         return Ok(CollectionReply::Int(0));
     }
-    let Some(at) = list.iter().position(|other| other == pivot) else { return Ok(CollectionReply::Int(-1)) };
+    let Some(at) = positions(list, pivot, false, usize::MAX, 0..1, budget).pop() else {
+        return Ok(CollectionReply::Int(-1));
+    };
     list.insert(at + after, element);
     Ok(CollectionReply::count(list.len()))
 }
@@ -208,7 +224,7 @@ fn lpos(list: &PagedList, arguments: &[Bytes], budget: &mut ReplyBudget) -> Comm
     let len_max = if len_max == 0 { usize::MAX } else { len_max };
     let skipped = usize::try_from(rank.unsigned_abs() - 1).unwrap_or(usize::MAX);
     let limit = count.map_or(1, |count| if count == 0 { usize::MAX } else { count });
-    let found: Vec<usize> = positions(list, element, rank < 0, len_max).skip(skipped).take(limit).collect();
+    let found = positions(list, element, rank < 0, len_max, skipped..skipped.saturating_add(limit), budget);
     for _ in &found {
         budget.charge(0)?;
     }

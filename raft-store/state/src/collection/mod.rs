@@ -35,7 +35,7 @@ pub use geo::GeoPosition;
 pub use hash_fields::Hash;
 pub use paged_list::PagedList;
 use quorate_base::codec::{DecodeError, Decoder};
-use quorate_base::limits::DRY_RUN_REPLY_BYTES_MAX;
+use quorate_base::limits::{DRY_RUN_REPLY_BYTES_MAX, ELEMENT_WORK_BYTES, READ_WORK_BYTES_MAX};
 pub use reply::CollectionReply;
 pub use selection::Selection;
 use serde::{Deserialize, Serialize};
@@ -173,12 +173,21 @@ impl Collection {
             if call.command.uses_group_time {
                 return None;
             }
+            if budget.work_bytes() > READ_WORK_BYTES_MAX {
+                return None;
+            }
+            budget.begin_command(call.work_bytes(|| copy.scan_bytes()));
             last = Some(call.apply(&mut copy, &mut budget).ok()?.0);
             if copy.is_empty() {
                 return None;
             }
         }
         last.map(|reply| reply.encode())
+    }
+
+    /// Returns the work of one pass over the elements, in bytes.
+    pub(crate) fn scan_bytes(&self) -> usize {
+        self.encoded_len() + self.len() * ELEMENT_WORK_BYTES
     }
 
     /// Returns the bytes of the pages that this clone does not share with `current`, the key's present value.

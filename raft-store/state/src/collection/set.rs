@@ -44,7 +44,7 @@ fn spop(set: &mut Dict, arguments: &[Bytes], budget: &mut ReplyBudget) -> Comman
         [count] => positive(count)?,
         _ => return Err(syntax_error()),
     };
-    budget.check_elements(count.min(set.len()))?;
+    budget.reserve_elements(count.min(set.len()))?;
     let indexes = sampler.distinct(count, set.len());
     let mut members = CollectionReply::copy_all(set.select(&indexes).map(|(member, _)| member), budget)?;
     set.items.edit(&indexes, &[]);

@@ -122,7 +122,7 @@ pub(crate) fn command() -> impl Strategy<Value = Command> {
     let compared = prop::collection::vec((key(), condition()), 0..2);
     prop_oneof![
         20 => keyed(),
-        3 => (watched, commands).prop_map(|(watched, commands)| Command::Txn(Txn { watched, commands })),
+        3 => (watched, commands).prop_map(|(watched, commands)| Command::Txn(Txn::new(watched, commands))),
         2 => (compared, prop::collection::vec(keyed(), 0..4), prop::collection::vec(keyed(), 0..4)).prop_map(
             |(compared, then, otherwise)| Command::Branch(Branch { compared, then, otherwise })
         ),
@@ -209,7 +209,7 @@ fn two_phase_commit_step() -> impl Strategy<Value = Command> {
     let txn = || {
         let watched = prop::collection::vec((key(), condition()), 0..2);
         let commands = prop::collection::vec(keyed(), 0..3);
-        (watched, commands).prop_map(|(watched, commands)| Txn { watched, commands })
+        (watched, commands).prop_map(|(watched, commands)| Txn::new(watched, commands))
     };
     prop_oneof![
         2 => (id(), txn(), any::<bool>())

@@ -186,8 +186,9 @@ impl CommandKind for EditBitFields {
         let mut changes = BTreeMap::new();
         let replies = self.ops.iter().map(|op| op.run(&before, &mut changes)).collect();
         if !changes.is_empty() || len > before.len() as u64 {
-            edit.write(map, at, self.ops.len() * size_of::<i64>(), |bytes| {
-                for (index, byte) in changes {
+            let changed = changes.keys().map(|&index| index..index + 1);
+            edit.write(map, at, self.ops.len() * size_of::<i64>(), changed, |bytes| {
+                for (&index, &byte) in &changes {
                     bytes[index] = byte;
                 }
             })?;

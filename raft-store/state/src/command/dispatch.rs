@@ -157,6 +157,8 @@ macro_rules! commands {
             pub(crate) fn apply(&self, at: Option<KeyLocation<'_>>, map: &mut TtlMap) -> Reply {
                 map.expire_fields_of(self);
                 let before = map.version();
+                let work_bytes = self.own_work_bytes(|key| map.scan_bytes(key));
+                map.budget.begin_command(work_bytes);
                 let outcome = match self {
                     $(Self::$kind(c) => c.apply_at(at, map),)*
                 };
@@ -215,7 +217,7 @@ impl Command {
     }
 
     /// Returns the nested commands, from all branches.
-    pub fn nested(&self) -> impl Iterator<Item = &Self> {
+    pub fn nested(&self) -> impl Iterator<Item = &Self> + Clone {
         let (first, second): (&[Self], &[Self]) = match self.without_delegation() {
             Self::Txn(txn) | Self::Prepare(Prepare { txn, .. }) | Self::Decide(Decide { txn, .. }) => {
                 (&txn.commands, &[])
@@ -245,6 +247,11 @@ impl Command {
         self.own_keys().chain(compared).chain(self.nested().flat_map(Self::own_keys))
     }
 
+    /// Returns the keys that the command may change.
+    pub fn written_keys(&self) -> impl Iterator<Item = &Key> {
+        self.uses().filter(|(_, access)| *access != Access::Reads).map(|(key, _)| key)
+    }
+
     /// Returns whether the reply may contain stored data, and so be far larger than the command.
     pub fn may_return_data(&self) -> bool {
         match self {
@@ -266,7 +273,7 @@ impl Command {
         }
     }
 
-    /// Returns whether the command may be rejected with [`Rejection::TooCostly`].
+    /// Returns whether the command, which is no transaction, may be rejected with [`Rejection::TooCostly`].
     pub fn may_be_too_costly(&self) -> bool {
         !self.sources().is_empty()
     }

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use std::iter;
+
 use quorate_base::key::Key;
 use quorate_base::limits::REPLY_ELEMENT_OVERHEAD_BYTES;
 use serde::{Deserialize, Serialize};
@@ -63,8 +65,9 @@ impl CommandKind for PfAdd {
         let Some(after) = hyperloglog::add(&before, &self.hashes)? else {
             return Ok(Reply::Length(before.len() as u64));
         };
+        let changed = iter::once(0..after.len());
         ValueEdit::replacing(current, after, self.len_max)?
-            .write(map, at, self.bytes(), |_| ())
+            .write(map, at, self.bytes(), changed, |_| ())
             .map(Reply::Written)
     }
 }
@@ -100,8 +103,11 @@ impl CommandKind for PfMerge {
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
         for key in &self.from {
             let exists = map.admit(KeyLocation::of(key), Condition::None)?.is_some();
-            map.budget.charge_work(if exists { REGISTERS } else { REPLY_ELEMENT_OVERHEAD_BYTES })?;
+            let work_bytes =
+                if exists { REGISTERS.max(map.scan_bytes(key)) } else { REPLY_ELEMENT_OVERHEAD_BYTES };
+            map.budget.charge_work(work_bytes)?;
         }
+        map.budget.record_work(REGISTERS.max(map.scan_bytes(&self.to)));
         let mut merged = Registers::empty();
         for key in std::iter::once(&self.to).chain(&self.from) {
             if let Some(found) = map.admit_string(KeyLocation::of(key), Condition::None)? {
@@ -110,8 +116,10 @@ impl CommandKind for PfMerge {
         }
         let at = KeyLocation::of(&self.to);
         let current = map.admit_string(at, Condition::None)?;
-        ValueEdit::replacing(current, merged.encode(), self.len_max)?
-            .write(map, at, 0, |_| ())
+        let after = merged.encode();
+        let changed = iter::once(0..after.len());
+        ValueEdit::replacing(current, after, self.len_max)?
+            .write(map, at, 0, changed, |_| ())
             .map(Reply::Written)
     }
 }

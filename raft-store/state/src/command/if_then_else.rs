@@ -4,13 +4,15 @@
 use quorate_base::codec::{DecodeError, Decoder, put_value};
 use quorate_base::key::Key;
 
+use super::work::TxnWork;
 use super::{Command, CommandCodec, CommandKind, Condition, Rejection, Reply};
 use crate::map::{KeyLocation, TtlMap};
 
 /// Apply one of two command lists within a group. The reply is [`Reply::Branched`]: which branch was taken,
 /// and one reply for each of its commands. A rejected command does not stop the others.
 ///
-/// Nothing is changed if the group does not own the slot of some key, in either branch ([`Rejection::NotOwner`]).
+/// Nothing is changed if the group does not own the slot of some key, in either branch ([`Rejection::NotOwner`]),
+/// or if the chosen commands could do too much work ([`Rejection::TooCostly`]).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Branch {
     /// The keys to compare, and the condition for each of them. The first branch is taken if all conditions
@@ -47,6 +49,7 @@ impl CommandKind for Branch {
         let succeeded =
             self.compared.iter().all(|(key, condition)| map.admit(KeyLocation::of(key), *condition).is_ok());
         let chosen = if succeeded { &self.then } else { &self.otherwise };
+        TxnWork::of(chosen.iter(), |key| map.scan_bytes(key)).check()?;
         Ok(Reply::Branched { succeeded, replies: map.apply_nested(chosen) })
     }
 }

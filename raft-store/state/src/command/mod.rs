@@ -53,6 +53,7 @@ mod txn;
 mod txn_decision;
 mod txn_prepare;
 mod value_compression;
+mod work;
 
 pub use append::Append;
 pub use apply_staged::ApplyStaged;

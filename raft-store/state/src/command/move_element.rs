@@ -114,7 +114,7 @@ impl CommandKind for MoveElement {
         // The group must own both keys, even if there is no element to move.
         map.admit(KeyLocation::of(&self.to), Condition::None)?;
         // A rejected command must change nothing, so dry-run all steps on a scratch map first.
-        self.execute(&mut map.scratch_copy(&BTreeSet::from([&self.from, &self.to])))?;
+        map.dry_run(&BTreeSet::from([&self.from, &self.to]), |scratch| self.execute(scratch))?;
         self.execute(map)
     }
 }

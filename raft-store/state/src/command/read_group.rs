@@ -67,8 +67,8 @@ impl CommandKind for ReadGroup {
         if self.streams.len() > 1 {
             // A rejected command must change nothing, so dry-run it first. The scratch map shares the pages of
             // the streams.
-            let mut scratch = map.scratch_copy(&self.streams.iter().map(|stream| &stream.key).collect());
-            self.execute(|stream| stream.apply(&mut scratch))?;
+            let keys = self.streams.iter().map(|stream| &stream.key).collect();
+            map.dry_run(&keys, |scratch| self.execute(|stream| stream.apply(scratch)))?;
         }
         self.execute(|stream| stream.apply(map))
     }

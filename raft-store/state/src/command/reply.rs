@@ -5,7 +5,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_value, put_varint};
-use quorate_base::limits::{REPLY_BYTES_MAX, VALUE_BYTES_CEILING};
+use quorate_base::limits::{REPLY_BYTES_MAX, VALUE_BYTES_CEILING, WORK_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 
 use super::Content;
@@ -141,9 +141,11 @@ pub enum Rejection {
          request fewer elements or use smaller transactions"
     )]
     OverBudget,
-    /// The command would delay the log of every replica. The node that proposed it executes it as a dry run
+    /// The command or transaction would delay the log of every replica. The node that proposed it executes it as a dry run
     /// instead, and commits the result.
-    #[error("the command processes too much data to be applied from the log")]
+    #[error(
+        "the commands could process more than {WORK_BYTES_MAX} bytes of stored data in one step; split the transaction"
+    )]
     TooCostly,
     /// The group refused the whole proposal, because it stores too many replies for the sender, or because the
     /// proposal is obsolete. A sender that still waits for it sends the commands again.

@@ -1,5 +1,7 @@
 //! The commands that overwrite part of a value: a byte range or one bit.
 
+use std::iter;
+
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
 use quorate_base::key::Key;
@@ -56,7 +58,7 @@ impl CommandKind for SetRange {
         let end = offset.checked_add(self.value.len() as u64).ok_or(Rejection::TooLarge)?;
         let overwrite = |bytes: &mut [u8]| bytes[offset as usize..end as usize].copy_from_slice(&self.value);
         ValueEdit::new(current, end, self.len_max)?
-            .write(map, at, self.value.len(), overwrite)
+            .write(map, at, self.value.len(), iter::once(offset as usize..end as usize), overwrite)
             .map(Reply::Written)
     }
 }
@@ -107,10 +109,16 @@ impl CommandKind for SetBit {
         let old = usize::try_from(byte).ok().and_then(|byte| before.get(byte));
         let was = old.is_some_and(|old| old & mask != 0);
         if old.is_none() || was != self.bit {
-            ValueEdit::new(current, byte + 1, self.len_max)?.write(map, at, 1, |bytes| {
-                let target = &mut bytes[byte as usize];
-                *target = if self.bit { *target | mask } else { *target & !mask };
-            })?;
+            ValueEdit::new(current, byte + 1, self.len_max)?.write(
+                map,
+                at,
+                1,
+                iter::once(byte as usize..byte as usize + 1),
+                |bytes| {
+                    let target = &mut bytes[byte as usize];
+                    *target = if self.bit { *target | mask } else { *target & !mask };
+                },
+            )?;
         }
         Ok(Reply::Bit(was))
     }

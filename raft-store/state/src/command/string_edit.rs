@@ -4,6 +4,7 @@
 //! on the bytes that it writes, not on the length of the string.
 
 use std::borrow::Cow;
+use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
 use quorate_base::limits::VALUE_BYTES_CEILING;
@@ -101,23 +102,33 @@ impl ValueEdit {
     }
 
     /// Writes the value after `change` has modified it, preserving its deadline and media type. Text remains text if it
-    /// is still UTF-8. JSON becomes octets, because the result was not validated as JSON.
+    /// is still UTF-8 around the `changed` ranges. JSON becomes octets, because the result was not validated as JSON.
     pub(super) fn write(
         mut self,
         map: &mut TtlMap,
         at: KeyLocation<'_>,
         supplied_len: usize,
+        changed: impl Iterator<Item = Range<usize>> + Clone,
         change: impl FnOnce(&mut [u8]),
     ) -> Result<Written, Rejection> {
         let mut bytes = self.take(map, at, supplied_len)?;
         change(&mut bytes[..]);
         let content = self.content.map_base(|base| match base {
-            Content::Text if std::str::from_utf8(&bytes).is_err() => Content::Octets,
+            Content::Text if !changed.clone().all(|range| is_utf8_around(&bytes, range)) => Content::Octets,
             Content::Json => Content::Octets,
             other => other,
         });
         map.write_value(at, self.current, &content, RecordValue::Owned(bytes.freeze()))
     }
+}
+
+/// Returns whether the characters that touch a range are valid. Checking all text would take time for each small edit.
+fn is_utf8_around(bytes: &[u8], range: Range<usize>) -> bool {
+    const CHAR_BYTES_MAX: usize = 4;
+    let is_continuation = |byte: &&u8| **byte & 0xc0 == 0x80;
+    let before = bytes[..range.start].iter().rev().take(CHAR_BYTES_MAX).take_while(is_continuation).count();
+    let after = bytes[range.end..].iter().take(CHAR_BYTES_MAX).take_while(is_continuation).count();
+    std::str::from_utf8(&bytes[range.start.saturating_sub(before + 1)..range.end + after]).is_ok()
 }
 
 fn copy_with_capacity(bytes: &[u8], capacity: usize) -> BytesMut {

@@ -7,9 +7,12 @@ use std::collections::BTreeMap;
 
 use quorate_base::codec::{DecodeError, Decoder, put_value};
 use quorate_base::key::Key;
-use quorate_base::limits::ENTRY_BUDGET_BYTES;
+use quorate_base::limits::{ENTRY_BUDGET_BYTES, WORK_BYTES_MAX};
 
-use super::{Command, CommandCodec, CommandKind, Condition, Decide, Growth, Prepare, Rejection, Reply};
+use super::work::TxnWork;
+use super::{
+    Command, CommandCodec, CommandKind, Condition, Decide, Growth, Prepare, Rejection, Reply, TxnId,
+};
 use crate::map::{KeyLocation, TtlMap};
 use crate::reply_budget::ReplyBudget;
 
@@ -21,15 +24,32 @@ use crate::reply_budget::ReplyBudget;
 /// - A watched key does not meet its condition ([`Rejection::VersionMismatch`] with the version of the first
 ///   such key).
 /// - A staged value that a command writes is incomplete or gone ([`Rejection::Aborted`]).
+/// - The commands could do too much work ([`Rejection::TooCostly`]).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Txn {
     /// The watched keys, and the condition for each of them.
     pub watched: Vec<(Key, Condition)>,
     /// The commands to apply. They may only access keys, so transactions cannot be nested.
     pub commands: Vec<Command>,
+    /// Whether the commands commit a [dry run](crate::map::DryRun), which has measured their work on the watched versions
+    /// and kept it within the budget. The estimate is then not checked.
+    pub is_measured: bool,
+    /// A prepared transaction without writes, whose lock has kept the fields of hashes from expiring since they were read.
+    /// It ends just before this one runs, and the fields that are due expire afterwards.
+    pub unlocks: Option<TxnId>,
 }
 
 impl Txn {
+    /// Creates a transaction whose work has not been measured.
+    pub fn new(watched: Vec<(Key, Condition)>, commands: Vec<Command>) -> Self {
+        Self { watched, commands, is_measured: false, unlocks: None }
+    }
+
+    /// Returns whether the transaction is rejected with [`Rejection::TooCostly`] if its values are large enough.
+    pub fn may_be_too_costly(&self) -> bool {
+        TxnWork::of(self.commands.iter(), |_| WORK_BYTES_MAX + 1).check().is_err()
+    }
+
     /// Lets leaders accept the transaction from their reserve if memory is full.
     ///
     /// The mark is a watch without a condition on one key of each group in which the transaction stores data. It
@@ -52,22 +72,24 @@ impl Txn {
     pub(super) fn apply_pipeline(&self, scratch: &mut TtlMap) -> Result<Reply, Rejection> {
         self.check(scratch)?;
         let mut replies = Vec::with_capacity(self.commands.len());
-        let mut charged_bytes = 0;
+        let (mut charged_bytes, mut work_bytes) = (0, 0);
         for command in &self.commands {
             scratch.budget = ReplyBudget::default();
             replies.push(command.apply(None, scratch));
             charged_bytes += scratch.budget.used_bytes();
+            work_bytes += scratch.budget.work_bytes();
             if charged_bytes > ENTRY_BUDGET_BYTES {
                 break;
             }
         }
         // The work counts towards the log entry even if it is discarded.
         scratch.budget = ReplyBudget::default();
+        scratch.budget.record_work(work_bytes);
         scratch.budget.charge_growth(charged_bytes.min(ENTRY_BUDGET_BYTES))?;
         if charged_bytes > ENTRY_BUDGET_BYTES { Err(Rejection::OverBudget) } else { Ok(Reply::Many(replies)) }
     }
 
-    /// Checks the ownership of the keys, and the conditions.
+    /// Checks the ownership of the keys, the conditions and the work. There is no rollback, so this precedes all writes.
     fn check(&self, map: &TtlMap) -> Result<(), Rejection> {
         self.all_keys().try_for_each(|key| map.admit(KeyLocation::of(key), Condition::None).map(drop))?;
         // Otherwise a rename could delete its source without writing its destination.
@@ -76,18 +98,27 @@ impl Txn {
         }
         self.watched
             .iter()
-            .try_for_each(|(key, condition)| map.admit(KeyLocation::of(key), *condition).map(drop))
+            .try_for_each(|(key, condition)| map.admit(KeyLocation::of(key), *condition).map(drop))?;
+        if self.is_measured {
+            return Ok(());
+        }
+        TxnWork::of(self.commands.iter(), |key| map.scan_bytes(key)).check()
     }
 }
 
 impl Command {
     /// Returns whether the command is a transaction, or a share of one, that was marked by [`Txn::allow_oom`].
     pub fn allows_oom(&self) -> bool {
+        self.txn().is_some_and(|txn| txn.watched.iter().any(|(_, condition)| *condition == Condition::None))
+    }
+
+    /// Returns the transaction that the command is, or its share of one.
+    pub(crate) fn txn(&self) -> Option<&Txn> {
         match self.without_delegation() {
             Self::Txn(txn) | Self::Prepare(Prepare { txn, .. }) | Self::Decide(Decide { txn, .. }) => {
-                txn.watched.iter().any(|(_, condition)| *condition == Condition::None)
+                Some(txn)
             }
-            _ => false,
+            _ => None,
         }
     }
 }
@@ -108,11 +139,12 @@ impl CommandKind for Txn {
 
 impl CommandCodec for Txn {
     fn put(&self, out: &mut Vec<u8>) {
-        put_value(out, &self.watched);
+        put_value(out, &(&self.watched, self.is_measured, self.unlocks));
         Command::put_nested(out, &self.commands);
     }
 
     fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
-        Ok(Self { watched: input.value()?, commands: Command::read_nested(input)? })
+        let (watched, is_measured, unlocks) = input.value()?;
+        Ok(Self { watched, commands: Command::read_nested(input)?, is_measured, unlocks })
     }
 }

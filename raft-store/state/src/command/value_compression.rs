@@ -64,9 +64,9 @@ impl Command {
                 let set = set.compressed(threshold)?;
                 Some(Self::CompareAndSet(CompareAndSet { only: only.clone(), set: Box::new(set) }))
             }
-            Self::Txn(Txn { watched, commands }) => {
-                let commands = all_compressed(commands, threshold)?;
-                Some(Self::Txn(Txn { watched: watched.clone(), commands }))
+            Self::Txn(txn) => {
+                let commands = all_compressed(&txn.commands, threshold)?;
+                Some(Self::Txn(Txn { watched: txn.watched.clone(), commands, ..*txn }))
             }
             Self::Branch(Branch { compared, then, otherwise }) => {
                 let compressed = [then, otherwise].map(|commands| all_compressed(commands, threshold));
@@ -124,7 +124,7 @@ mod tests {
     #[test]
     fn nested_sets_are_compressed() {
         let (get, long) = (Command::Get(Get::full(set(7, "").key)), Command::Set(set(7, "a".repeat(500))));
-        let of = |commands: &[Command]| Command::Txn(Txn { watched: vec![], commands: commands.to_vec() });
+        let of = |commands: &[Command]| Command::Txn(Txn::new(vec![], commands.to_vec()));
         assert_eq!(of(std::slice::from_ref(&get)).with_compressed(FROM), None);
         let short = long.with_compressed(FROM).unwrap();
         let expected = of(&[get.clone(), short.clone()]);

@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_base::codec::DecodeError;
 use quorate_base::key::Key;
 use quorate_base::limits::{
-    BATCH_COMMANDS_MAX, ENTRY_BUDGET_BYTES, EXPIRED_FIELDS_BEFORE_COMMANDS_MAX, VALUE_BYTES_CEILING,
+    BATCH_COMMANDS_MAX, CHEAP_WORK_BYTES_MAX, ENTRY_BUDGET_BYTES, EXPIRED_FIELDS_BEFORE_COMMANDS_MAX,
+    VALUE_BYTES_CEILING, WORK_BYTES_MAX,
 };
 use quorate_base::mutant;
 
@@ -118,7 +119,8 @@ impl TtlMap {
         let refused = self.begin_entry(entry, proposals);
         // Each command has a budget of its own, so that one client cannot make the command of another fail. To limit the
         // sum, all key commands after the one that fills the entry's budget are retried in a later entry, in order.
-        let mut charged_bytes = 0;
+        // Once its work is used up, only the expensive ones are.
+        let (mut charged_bytes, mut work_bytes) = (0, 0);
         let mut field_budget = EXPIRED_FIELDS_BEFORE_COMMANDS_MAX;
         let mut retried = Retried::default();
         let mut weight: usize = commands.iter().map(Command::weight).sum();
@@ -129,25 +131,26 @@ impl TtlMap {
             let staged = if let Command::ApplyStaged(apply) = command { apply.take(map) } else { None };
             weight += staged.as_ref().map_or(0, Command::weight);
             let command = staged.as_ref().unwrap_or(command);
-            let is_over_budget = charged_bytes >= ENTRY_BUDGET_BYTES && command.key().is_some();
+            let is_over_budget = charged_bytes >= ENTRY_BUDGET_BYTES && command.key().is_some()
+                || work_bytes >= WORK_BYTES_MAX && command.work_bytes(map) > CHEAP_WORK_BYTES_MAX;
             let reply = if let Some(rejection) = retried.rejection_of(position, command) {
                 Reply::Rejected(rejection)
-            } else if is_over_budget
-                || map.txns.is_blocked_by_lock(command)
-                || !map.expire_fields_within(command, &mut field_budget)
-            {
+            } else if is_over_budget || !map.ready_keys(command, &mut field_budget) {
                 Reply::Rejected(Rejection::Locked)
             } else {
                 observe(Some((position, command)));
                 map.budget = ReplyBudget::default();
                 let reply = command.apply(at, map);
                 charged_bytes += map.budget.used_bytes();
+                work_bytes += map.budget.work_bytes();
                 reply
             };
+            map.keeps_due_fields = false;
             retried.record(position, command, &reply, proposals);
             reply
         });
         observe(None);
+        self.last_entry_bytes = charged_bytes + work_bytes;
         let mut buffer = Vec::new();
         for TaggedProposal { tag, commands } in proposals {
             if !refused.contains(&commands.start) {
@@ -157,6 +160,22 @@ impl TtlMap {
         remove_expired(weight, &mut self.keyspace, &self.txns, &mut self.events);
         self.remove_expired_fields(weight);
         replies
+    }
+
+    /// Readies the keys of a command of a log entry. Returns `false` if it must be retried, because they are locked or have
+    /// more due fields than `field_budget`.
+    fn ready_keys(&mut self, command: &Command, field_budget: &mut usize) -> bool {
+        if let Some(lock) = command.txn().and_then(|txn| txn.unlocks).filter(|id| self.txns.is_prepared(*id))
+        {
+            self.finish_txn(lock, false);
+            self.keeps_due_fields = true;
+        }
+        !self.txns.is_blocked_by_lock(command) && self.expire_fields_within(command, field_budget)
+    }
+
+    /// Returns the work of the last log entry plus the stored data that it copied, in bytes.
+    pub fn last_entry_bytes(&self) -> usize {
+        self.last_entry_bytes
     }
 
     /// Advances group time to that of a log entry, and admits its proposals. Returns the positions of the commands that

@@ -48,6 +48,21 @@ impl DeferredRead {
 }
 
 impl TtlMap {
+    /// Returns the work of one pass over the value of a key, in bytes. Only a compressed string needs such a pass.
+    pub(crate) fn scan_bytes(&self, key: &Key) -> usize {
+        let Some(found) = self.view().visible(KeyLocation::of(key)) else { return 0 };
+        match found.collection() {
+            Some(collection) => collection.scan_bytes(),
+            None if found.record.is_compressed => found.uncompressed_len() as usize,
+            None => 0,
+        }
+    }
+
+    /// Returns the most work that [`Self::get_or_defer`] does besides copying the result, in bytes.
+    pub fn read_work_bytes(&self, key: &Key, part: &ValuePart) -> usize {
+        part.work_bytes(|| self.scan_bytes(key).min(HEAVY_STRING_BYTES))
+    }
+
     /// Like [`Self::get_part`], but does little work whatever the size of the value. The reader must pass the entry to
     /// [`Entry::call_reply`] or, if it is compressed, to [`Entry::decompress_part`].
     pub fn get_or_defer(&self, key: &Key, part: &ValuePart) -> Lookup {

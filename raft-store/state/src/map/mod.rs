@@ -120,6 +120,10 @@ pub struct TtlMap {
     pub(crate) staged: StagedValues,
     /// The budget of the command that is being applied. Nested commands share it.
     pub(crate) budget: ReplyBudget,
+    /// See [`Self::last_entry_bytes`]. Snapshots do not store it.
+    last_entry_bytes: usize,
+    /// Set while a transaction runs that has just [unlocked](crate::command::Txn::unlocks) its keys.
+    keeps_due_fields: bool,
     events: KeyEvents,
 }
 
@@ -182,6 +186,8 @@ impl TtlMap {
             sessions,
             staged,
             budget: ReplyBudget::default(),
+            last_entry_bytes: 0,
+            keeps_due_fields: false,
             events: KeyEvents::default(),
         }
     }

@@ -200,7 +200,7 @@ fn locked_keys_are_not_evicted_and_sampling_terminates() {
     let keys: Vec<Key> = (0..300).map(|key| Key::new(0, format!("{key}").as_bytes()).unwrap()).collect();
     (0..300).for_each(|key| cache.set(&format!("{key}"), Expiry::Never, Condition::None));
     let delete = |key: &Key| Command::Delete(Delete { key: key.clone(), condition: Condition::None });
-    let txn = Txn { watched: Vec::new(), commands: keys.iter().map(delete).collect() };
+    let txn = Txn::new(Vec::new(), keys.iter().map(delete).collect());
     cache.apply(&[Command::Prepare(Prepare {
         id: TxnId(1),
         coordinator: 2,

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 
 use quorate_base::key::{Key, NamespaceId};
 use quorate_base::limits::HEAVY_STRING_BYTES;
+use quorate_base::limits::READ_WORK_BYTES_MAX;
 use quorate_common::client_memory::wait_for_evictions;
 use quorate_state::command::Condition;
 use quorate_state::map::{
@@ -323,8 +324,12 @@ fn due_since(map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, now_ms: u64) ->
 }
 
 fn look_up(map: &TtlMap, keys: &[(impl Borrow<Key>, ValuePart)]) -> Vec<Lookup> {
-    let (mut bytes, mut found) = (0, Vec::with_capacity(keys.len()));
+    let (mut bytes, mut work_bytes, mut found) = (0, 0, Vec::with_capacity(keys.len()));
     for (key, part) in keys {
+        if work_bytes > READ_WORK_BYTES_MAX {
+            break;
+        }
+        work_bytes += map.read_work_bytes(key.borrow(), part);
         let one = map.get_or_defer(key.borrow(), part);
         #[cfg(feature = "mutants")]
         let one = crate::mutants::by_own_clock(one);

@@ -18,7 +18,7 @@ const WHILE: Duration = Duration::from_millis(250);
 const LEASE: u64 = 10_000;
 
 fn prepare(id: u128, in_order: bool, command: Command) -> Command {
-    let txn = Txn { watched: Vec::new(), commands: vec![command] };
+    let txn = Txn::new(Vec::new(), vec![command]);
     Command::Prepare(Prepare { id: TxnId(id), coordinator: 2, in_order, is_pipeline: true, txn })
 }
 
@@ -72,7 +72,7 @@ async fn overlapping_read_locks_starve_neither_writes_nor_invalidations() {
     let rig = TestGroup::start(3, with_lease(LEASE)).await;
     let leader = rig.at(rig.leader().await);
     let reader = |id, in_order, name: &str| {
-        let txn = Txn { watched: Vec::new(), commands: vec![Command::Get(Get::full(key(name)))] };
+        let txn = Txn::new(Vec::new(), vec![Command::Get(Get::full(key(name)))]);
         Batch::new(&[Command::Prepare(Prepare {
             id: TxnId(id),
             coordinator: 2,

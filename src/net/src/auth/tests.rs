@@ -57,7 +57,7 @@ fn commands() -> impl Strategy<Value = Command> {
     });
     let txn = (named(), several()).prop_map(|(watched, commands)| {
         let watched = watched.into_iter().map(|key| (key, Condition::Absent)).collect();
-        Command::Txn(Txn { watched, commands })
+        Command::Txn(Txn::new(watched, commands))
     });
     prop_oneof![4 => simple, 1 => branch, 1 => txn, 1 => Just(Command::Flush(Flush::all_slots(None)))]
 }

@@ -234,7 +234,7 @@ mod tests {
         let plain = Command::Delete(Delete { key: Key::new(0, b"k").unwrap(), condition: Condition::None });
         assert!(can_batch(&write(&plain), &write(&plain)));
         assert!(!can_batch(&write(&plain), &write(&finish)));
-        let txn = Txn { watched: Vec::new(), commands: vec![plain.clone()] };
+        let txn = Txn::new(Vec::new(), vec![plain.clone()]);
         let prepare = Command::Prepare(Prepare {
             id: TxnId(2),
             coordinator: 2,

@@ -88,10 +88,8 @@ impl Requests {
                 }
                 first += 1;
             }
-            let is_slow = |next: &W| {
-                first > 0 && !can_join_txn(next.command()) && started_at.elapsed() >= PIPELINE_TIME_SLICE
-            };
-            if reply_bytes >= WRITE_BATCH_REPLY_BYTES_MAX || writes.get(first).is_some_and(is_slow) {
+            let is_slow = first > 0 && first < writes.len() && started_at.elapsed() >= PIPELINE_TIME_SLICE;
+            if reply_bytes >= WRITE_BATCH_REPLY_BYTES_MAX || is_slow {
                 return cut(results, first);
             }
         }

@@ -14,6 +14,7 @@ use quorate_state::command::{CompressionThreshold, Encode, Rejection, Replies, R
 use quorate_state::map::KeyRef;
 use quorate_util::outcome::Outcome;
 use smallvec::smallvec;
+use tokio::task::yield_now;
 use tokio::time::Instant;
 
 use super::large_command::unstaged_bytes_max;
@@ -39,14 +40,16 @@ struct GroupWrites {
 
 impl Requests {
     /// Executes writes, in order within each group. A write that was misrouted or hit a locked key is retried
-    /// until the deadline. `weakest` is the weakest replication mode allowed.
+    /// until the deadline. A round that completes some writes does not count towards it, because a log entry takes only
+    /// a few expensive ones. `weakest` is the weakest replication mode allowed.
     pub(crate) async fn write_many<W: Encode + Sync>(
         &self,
         writes: &[W],
         weakest: ReplicationMode,
-        deadline: Instant,
+        mut deadline: Instant,
     ) -> Vec<Result<WriteOk>> {
         let mut results: WriteResults = writes.iter().map(|_| None).collect();
+        let (mut completed_before, mut round_started_at) = (0, None::<Instant>);
         loop {
             let (mut groups, cross_group) = self.sort_writes(writes, &mut results);
             let crosses = !cross_group.is_empty();
@@ -76,6 +79,11 @@ impl Requests {
             if results.iter().all(Option::is_some) {
                 return results.into_iter().flatten().collect();
             }
+            let completed = results.iter().flatten().flatten().count();
+            if let Some(started_at) = round_started_at.filter(|_| completed > completed_before) {
+                deadline += started_at.elapsed();
+            }
+            (completed_before, round_started_at) = (completed, Some(Instant::now()));
             if moved > 0 {
                 self.await_table().await;
             }
@@ -179,12 +187,17 @@ impl Requests {
             // Later writes must not overtake one that has to be sent again.
             let is_repeated =
                 is_removed || replies.iter().any(|reply| is_not_owned(reply) || is_locked(reply));
+            let has_progressed = replies.first().is_some_and(|reply| !is_locked(reply));
             reply_bytes += replies.iter().map(Reply::data_bytes).sum::<usize>();
             let is_unknown = response.as_ref().is_err_and(|error| error.outcome == Some(Outcome::Unknown));
             of.responses.push((count, response));
             sent += count;
             if is_unknown {
                 of.responses.push((of.indexes.len() - sent, Err(after_unknown_outcome())));
+            }
+            // The requests that got nothing of this entry's budget go first in the next one.
+            if has_progressed && is_repeated {
+                yield_now().await;
             }
             if is_repeated || is_unknown {
                 break;

@@ -47,7 +47,7 @@ async fn backup_never_contains_a_partial_transaction() {
                 // These are in all three groups.
                 let commands =
                     (0..12).map(|key| harness::set(&format!("key:{key}"), count.to_string())).collect();
-                harness::write(&node, Command::Txn(Txn { watched: Vec::new(), commands })).await.unwrap();
+                harness::write(&node, Command::Txn(Txn::new(Vec::new(), commands))).await.unwrap();
             }
             count
         })

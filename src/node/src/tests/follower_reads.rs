@@ -66,7 +66,7 @@ async fn follower_never_returns_the_old_value_of_a_committed_transaction() {
     let (locked, other) = (name_in(follower, 1), name_in(follower, 3));
     let start_ms = write(follower, set(&other, "old")).await.unwrap().time_ms;
     write(follower, set(&locked, "old")).await.unwrap();
-    let txn = |name: &str| Txn { watched: Vec::new(), commands: vec![set(name, "new")] };
+    let txn = |name: &str| Txn::new(Vec::new(), vec![set(name, "new")]);
     let id = TxnId(1);
     let prepare = Command::Prepare(Prepare {
         id,

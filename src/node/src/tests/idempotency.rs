@@ -70,8 +70,7 @@ async fn idempotency_key_covers_one_request_in_one_group() {
         write_with_key(&cluster, 2, "a", incr("k", 2)).await.unwrap_err().kind,
         ErrorKind::InvalidValue
     );
-    let both =
-        |one, other| Command::Txn(Txn { watched: Vec::new(), commands: vec![incr(one, 1), incr(other, 1)] });
+    let both = |one, other| Command::Txn(Txn::new(Vec::new(), vec![incr(one, 1), incr(other, 1)]));
     let done = write_with_key(&cluster, 1, "b", both("{k}1", "{k}2")).await.unwrap();
     assert!(matches!(&done.reply, Reply::Many(replies) if replies.len() == 2), "{done:?}");
     assert_eq!(write_with_key(&cluster, 3, "b", both("{k}1", "{k}2")).await.unwrap().reply, done.reply);

@@ -28,7 +28,7 @@ fn set(key: &Key, value: impl Into<bytes::Bytes>) -> Command {
 }
 
 fn multi(commands: Vec<Command>) -> Command {
-    Command::Txn(Txn { watched: Vec::new(), commands })
+    Command::Txn(Txn::new(Vec::new(), commands))
 }
 
 /// Returns another key in the slot of `other`.
@@ -124,7 +124,7 @@ async fn pipelined_commands_see_earlier_ones_and_fail_individually() {
     let single = SingleNode::start().await;
     let keys = one_of_each_group(&single.node);
     let (a, b, c) = (&keys[0], &keys[1], &keys[2]);
-    let unmet = Txn { watched: vec![(a.clone(), Condition::Absent)], commands: vec![set(b, "lost")] };
+    let unmet = Txn::new(vec![(a.clone(), Condition::Absent)], vec![set(b, "lost")]);
     let script = [
         (get(c), "nil"),
         (set(a, "text"), "ok"),

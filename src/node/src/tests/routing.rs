@@ -146,7 +146,7 @@ async fn oversized_write_is_rejected_without_being_sent() {
     let leader = FakePeer::start(2, rpc::WRITE, |_| written(&Ok(done()))).await;
     single.introduce(2, &leader.addr());
     let half = set("key", "v".repeat(PROPOSAL_BYTES_MAX / 2));
-    let txn = Command::Txn(Txn { watched: vec![], commands: vec![half.clone(), half] });
+    let txn = Command::Txn(Txn::new(vec![], vec![half.clone(), half]));
     let error = single
         .inner()
         .requests

@@ -31,7 +31,7 @@ fn set(key: &Key, value: &str) -> Command {
 }
 
 fn txn(watched: &[(&Key, Condition)], commands: Vec<Command>) -> Txn {
-    Txn { watched: watched.iter().map(|(key, condition)| ((*key).clone(), *condition)).collect(), commands }
+    Txn::new(watched.iter().map(|(key, condition)| ((*key).clone(), *condition)).collect(), commands)
 }
 
 /// Reads the keys' values at a single point in time.
@@ -259,7 +259,7 @@ async fn latched_keys_wait_for_the_holder_and_other_keys_do_not() {
 /// Increments each key in one transaction, if it is still as `found`.
 fn increments(keys: &[Key], found: &[crate::ReadOk]) -> Txn {
     let watched = keys.iter().cloned().zip(found.iter().map(|found| found.unchanged())).collect();
-    Txn { watched, commands: keys.iter().map(increment).collect() }
+    Txn::new(watched, keys.iter().map(increment).collect())
 }
 
 fn increment(key: &Key) -> Command {

@@ -177,7 +177,7 @@ impl Requests {
             .iter()
             .map(|read| Command::Get(Get { key: read.key.clone(), part: read.part.clone() }))
             .collect();
-        let result = self.commit(&Txn { watched: Vec::new(), commands }, deadline).await;
+        let result = self.commit(&Txn::new(Vec::new(), commands), deadline).await;
         let (group, time_ms, replies) = match result {
             Ok(WriteOk { group, time_ms, reply: Reply::Many(replies) }) => (group, time_ms, replies),
             Ok(_) => return too_large(reads),

@@ -55,13 +55,18 @@ use crate::{Latches, Read, ReadOk, WriteOk};
 struct GroupShare {
     watched: Vec<(Key, Condition)>,
     commands: Vec<Command>,
+    /// See [`Txn::is_measured`].
+    is_measured: bool,
+    /// See [`Txn::unlocks`].
+    unlocks: Option<TxnId>,
     /// The index of each command in the full transaction.
     indexes: Vec<usize>,
 }
 
 impl GroupShare {
     fn txn(&self) -> Txn {
-        Txn { watched: self.watched.clone(), commands: self.commands.clone() }
+        let Self { is_measured, unlocks, .. } = *self;
+        Txn { watched: self.watched.clone(), commands: self.commands.clone(), is_measured, unlocks }
     }
 
     /// Returns whether transferring and applying the share may take much longer than a usual step.
@@ -135,7 +140,12 @@ impl Requests {
                 let Some((condition, give)) = moved.push_command(&reply) else {
                     return Err(WriteOk { group: *group, time_ms: taken.time_ms, reply });
                 };
-                Ok(GroupShare { watched: vec![condition], commands: vec![give], indexes: vec![1] })
+                Ok(GroupShare {
+                    watched: vec![condition],
+                    commands: vec![give],
+                    indexes: vec![1],
+                    ..GroupShare::default()
+                })
             };
             let shares = BTreeMap::from([(from, take)]);
             let locking = Locking {
@@ -246,6 +256,9 @@ impl Requests {
             let share = shares.entry(group).or_default();
             share.commands.push(command.compressed(&from).unwrap_or_else(|| command.clone()));
             share.indexes.push(index);
+        }
+        for share in shares.values_mut() {
+            (share.is_measured, share.unlocks) = (txn.is_measured, txn.unlocks);
         }
         Ok(shares)
     }
@@ -480,7 +493,9 @@ impl Requests {
             should_latch = true;
             let is_branch = scratch_reply.is_none();
             let latch = latches.as_ref().map(|latches| latches.id);
-            let result = self.commit_as(&Txn { watched, commands }, latch, deadline).await?;
+            let result = self
+                .commit_as(&Txn { is_measured: !is_branch, ..Txn::new(watched, commands) }, latch, deadline)
+                .await?;
             let reply = match result.reply {
                 Reply::Rejected(Rejection::VersionMismatch { .. } | Rejection::Locked)
                     if Instant::now() < deadline =>

@@ -90,7 +90,7 @@ impl Requests {
             Dispatch::Separate(commands, round) => (commands, round),
         };
         let steps = PipelineSteps { prepare_by: deadline, round };
-        let result = self.commit_pipelined(&Txn { watched: Vec::new(), commands }, &steps, deadline).await;
+        let result = self.commit_pipelined(&Txn::new(Vec::new(), commands), &steps, deadline).await;
         if let Some(round) = steps.round {
             // If the channel is full, the round has been notified already.
             let _ = round.try_send(());
@@ -154,7 +154,7 @@ impl Requests {
 
     async fn commit_combined(self: Arc<Self>, Queue { commands, segments, .. }: Queue, round: Round) {
         let Some(deadline) = segments.iter().map(|segment| segment.deadline).max() else { return };
-        let txn = Txn { watched: Vec::new(), commands };
+        let txn = Txn::new(Vec::new(), commands);
         let prepare_by = deadline.min(Instant::now() + self.with_round_trips(PIPELINE_ROUND_MAX));
         let steps = PipelineSteps { prepare_by, round: Some(round.clone()) };
         // A receiver is gone if its request was cancelled or has timed out.

@@ -47,7 +47,7 @@ pub(super) fn read_then(
     to_reply: impl FnOnce(Option<Entry>, Reply) -> Value + Send + 'static,
 ) -> Plan {
     let watched = if condition == Condition::None { Vec::new() } else { vec![(key.clone(), condition)] };
-    let txn = Txn { watched, commands: vec![Command::Get(Get { key, part }), command] };
+    let txn = Txn::new(watched, vec![Command::Get(Get { key, part }), command]);
     write_one(Command::Txn(txn), |reply| match pair(reply) {
         Ok((Reply::Found(before), reply)) => to_reply(before.map(|before| *before), reply),
         // In a large transaction the reads can exceed their combined size limit. The write was still applied.
@@ -78,5 +78,5 @@ pub(super) fn transaction(
     commands: Vec<Command>,
     to_reply: impl FnOnce(Reply) -> Value + Send + 'static,
 ) -> Plan {
-    write_one(Command::Txn(Txn { watched, commands }), to_reply)
+    write_one(Command::Txn(Txn::new(watched, commands)), to_reply)
 }

@@ -170,7 +170,7 @@ impl CommandRun {
         writes: Few<Command>,
         builder: WriteReplyBuilder,
     ) {
-        let txn = Command::Txn(Txn { watched: Vec::new(), commands: writes.into_vec() });
+        let txn = Command::Txn(Txn::new(Vec::new(), writes.into_vec()));
         self.push_write(row, Step::Write(1, builder.for_transaction()), Few::from([txn]));
     }
 
@@ -241,7 +241,7 @@ fn logged_read(reads: impl Iterator<Item = Read>) -> Command {
     let gets: Few<Command> = reads.map(|Read { key, part, .. }| Command::Get(Get { key, part })).collect();
     match gets.into_inner() {
         Ok([get]) => get,
-        Err(gets) => Command::Txn(Txn { watched: Vec::new(), commands: gets.into_vec() }),
+        Err(gets) => Command::Txn(Txn::new(Vec::new(), gets.into_vec())),
     }
 }
 

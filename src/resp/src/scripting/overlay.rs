@@ -562,7 +562,7 @@ impl Overlay {
                 self.node.are_unchanged(&watched, self.deadline).await
             };
         }
-        let (mut txn, has_messages) = (Txn { watched, commands }, !self.messages.is_empty());
+        let (mut txn, has_messages) = (Txn { is_measured: true, ..Txn::new(watched, commands) }, !self.messages.is_empty());
         if self.memory.allows_oom() {
             txn.allow_oom(|key| self.node.group_of(key).ok());
         }

@@ -253,7 +253,7 @@ fn prepared_transactions_are_limited_in_bytes() {
     let mut prepare = |id: u128| {
         let (content, expiry, condition) = (Content::Octets, Expiry::Never, Condition::None);
         let write = Set { key: key(&id.to_string()), value: value.clone(), content, expiry, condition };
-        let txn = Txn { watched: Vec::new(), commands: vec![Command::Set(write)] };
+        let txn = Txn::new(Vec::new(), vec![Command::Set(write)]);
         apply(
             &mut map,
             Command::Prepare(Prepare {

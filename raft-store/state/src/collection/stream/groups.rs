@@ -22,7 +22,10 @@ pub(crate) const COMMANDS: &[CollectionCommand] = &[
     CollectionCommand::new("xidle", Handler::ReadStream(xidle)),
     CollectionCommand::new("xack", Handler::WriteStream(xack)).non_growing(),
     CollectionCommand::new("xclaim", Handler::WriteStream(xclaim)).with_wall_clock().consuming(),
-    CollectionCommand::new("xautoclaim", Handler::WriteStream(xautoclaim)).with_wall_clock().consuming(),
+    CollectionCommand::new("xautoclaim", Handler::WriteStream(xautoclaim))
+        .scanning()
+        .with_wall_clock()
+        .consuming(),
     CollectionCommand::new("xpending", Handler::ReadStream(xpending)).scanning().with_wall_clock(),
 ];
 
@@ -381,7 +384,9 @@ fn xautoclaim(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyB
     let group = stream.group(name)?;
     let mut claims = Claims { consumer, now_ms, idle_ms, options, changes: PendingChanges::new() };
     let (mut next, mut claimed, mut deleted) = (StreamId::ZERO, Vec::new(), Vec::new());
+    budget.record_work(0);
     for (scanned, entry) in group.pending_from(start).enumerate() {
+        budget.record_work(PENDING_REPLY_BYTES);
         if claimed.len() + deleted.len() >= count || scanned >= count.saturating_mul(PENDING_SCANNED) {
             next = entry.id;
             break;

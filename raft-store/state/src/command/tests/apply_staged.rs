@@ -51,7 +51,7 @@ fn incomplete_or_malformed_staged_command_is_dropped() {
 #[test]
 fn staged_command_respects_locks() {
     let mut fixture = Fixture::new();
-    let txn = Txn { watched: Vec::new(), commands: vec![set("prepared")] };
+    let txn = Txn::new(Vec::new(), vec![set("prepared")]);
     fixture.run(Command::Prepare(Prepare {
         id: TxnId(1),
         coordinator: 2,

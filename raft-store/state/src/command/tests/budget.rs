@@ -1,6 +1,6 @@
 //! The byte budgets of a command, a transaction and a log entry.
 
-use quorate_base::limits::{ENTRY_BUDGET_BYTES, REPLY_BYTES_MAX};
+use quorate_base::limits::{ENTRY_BUDGET_BYTES, REPLY_BYTES_MAX, WORK_BYTES_MAX};
 
 use super::*;
 use crate::collection::{CollectionCall, CollectionCommand};
@@ -26,7 +26,7 @@ fn numbered(number: usize) -> Key {
 }
 
 fn transaction(fixture: &mut Fixture, commands: Vec<Command>) -> Vec<Reply> {
-    let Reply::Many(replies) = fixture.run(Command::Txn(Txn { watched: vec![], commands })) else { panic!() };
+    let Reply::Many(replies) = fixture.run(Command::Txn(Txn::new(vec![], commands))) else { panic!() };
     replies
 }
 
@@ -126,7 +126,7 @@ fn new_elements_count_towards_the_limit_of_prepared_transactions() {
     let mut prepare = |number: usize| {
         let push =
             Command::OnCollection(OnCollection { key: numbered(number), call: call("rpush", &[&element]) });
-        let txn = Txn { watched: vec![], commands: vec![push] };
+        let txn = Txn::new(vec![], vec![push]);
         fixture.run(Command::Prepare(Prepare {
             id: TxnId(number as u128),
             coordinator: 2,
@@ -144,10 +144,95 @@ fn prepare_of_a_pipeline_that_exceeds_the_entry_budget_is_rejected_as_a_whole() 
     let mut fixture = Fixture::new();
     fixture.run(set(&"x".repeat(ENTRY_BUDGET_BYTES / 3)));
     let prepare = |reads: usize| {
-        let txn = Txn { watched: vec![], commands: vec![Command::Get(Get::full(k())); reads] };
+        let txn = Txn::new(vec![], vec![Command::Get(Get::full(k())); reads]);
         Command::Prepare(Prepare { id: TxnId(1), coordinator: 2, in_order: false, is_pipeline: true, txn })
     };
     assert_eq!(fixture.run(prepare(3)), OVER_BUDGET);
     assert!(!fixture.0.txns().has_locked_keys());
     assert!(matches!(fixture.run(prepare(2)), Reply::Many(replies) if replies.len() == 2));
+}
+
+/// Creates a list whose search takes a quarter of the work budget.
+fn long_list(fixture: &mut Fixture) -> String {
+    let element = "x".repeat(WORK_BYTES_MAX / 16);
+    fixture.run(on_k("rpush", &[&element, &element, &element, &element]));
+    "y".repeat(element.len())
+}
+
+#[test]
+fn entry_defers_only_expensive_commands_after_its_work() {
+    let mut fixture = Fixture::new();
+    let missing = long_list(&mut fixture);
+    let other = Command::Delete(Delete { key: numbered(1), condition: Condition::None });
+    let mut apply = |search: Command| {
+        let mut batch = BatchBuilder::new();
+        std::iter::repeat_n(&search, 6).chain([&other]).for_each(|command| batch.push(command));
+        let replies = fixture.0.apply(&batch.finish(fixture.0.time_ms(), 0)).unwrap().replies;
+        replies.iter().map(|reply| *reply == Reply::Rejected(Rejection::Locked)).collect::<Vec<_>>()
+    };
+    assert_eq!(apply(on_k("lrem", &["0", &missing])), [false, false, false, false, true, true, false]);
+    assert_eq!(
+        apply(on_k("lrem", &["0", "short"])),
+        [false; 7],
+        "the work that was done counts, not the estimate"
+    );
+}
+
+#[test]
+fn transaction_is_limited_by_the_values_that_it_could_create() {
+    let mut fixture = Fixture::new();
+    long_list(&mut fixture);
+    let search = Command::OnCollection(OnCollection { key: numbered(1), call: call("lrem", &["0", "y"]) });
+    let rename = Command::Rename(Rename { from: k(), to: numbered(1), if_absent: false });
+    let searches = vec![search; 10];
+    assert_eq!(transaction(&mut fixture, searches.clone()).len(), 10);
+    let txn = Txn::new(vec![], [vec![rename], searches].concat());
+    assert!(txn.may_be_too_costly());
+    assert_eq!(fixture.rejected(Command::Txn(txn)), Rejection::TooCostly);
+}
+
+#[test]
+fn reads_of_a_compressed_string_count_its_decompression() {
+    let mut fixture = Fixture::new();
+    fixture.run(set(&"x".repeat(8 * MIB)).with_compressed(&|_| Some(1)).unwrap());
+    let part = crate::map::ValuePart::Range(crate::map::IndexRange { start: 0, end: 0 });
+    let unchanged_bit = Command::SetBit(SetBit { key: k(), offset: 0, bit: false, len_max: u64::MAX });
+    for command in [Command::Get(Get { key: k(), part }), unchanged_bit, incr(1, None)] {
+        assert_eq!(fixture.rejected(Command::Txn(Txn::new(vec![], vec![command; 7]))), Rejection::TooCostly);
+    }
+}
+
+#[test]
+fn move_that_fails_after_copying_its_element_is_charged() {
+    let mut fixture = Fixture::new();
+    let element_bytes = long_list(&mut fixture).len();
+    fixture.run(Command::OnCollection(OnCollection { key: numbered(1), call: call("sadd", &["member"]) }));
+    let push = PushCommand(call("rpush", &[]).command);
+    let moved = MoveElement { from: k(), pop: call("lpop", &[]), to: numbered(1), push };
+    assert_eq!(fixture.rejected(Command::MoveElement(moved)), Rejection::WrongType);
+    assert!(fixture.0.last_entry_bytes() >= element_bytes);
+}
+
+#[test]
+fn dry_run_commits_a_value_instead_of_repeating_its_searches() {
+    let mut fixture = Fixture::new();
+    let missing = long_list(&mut fixture);
+    let mut dry_run = DryRun::new(0, &TtlPolicies::new());
+    dry_run.add(&k(), Some(fixture.entry()), 0);
+    dry_run.run(&on_k("lrem", &["0", &missing]));
+    assert_eq!(dry_run.commands(), []);
+    let mut dry_run = DryRun::new(0, &TtlPolicies::new());
+    dry_run.add(&k(), None, 0);
+    dry_run.run(&on_k("rpush", &vec!["x"; 10_000]));
+    let entry = dry_run.entry(&k(), &crate::map::ValuePart::Full);
+    let mut dry_run = DryRun::new(0, &TtlPolicies::new());
+    dry_run.add(&k(), entry, 0);
+    for round in 0..250 {
+        dry_run.run(&on_k("rpush", &["y", "z"]));
+        dry_run.run(&on_k("lrem", &["0", "y"]));
+        if round == 10 {
+            assert_eq!(dry_run.commands().len(), 22);
+        }
+    }
+    assert!(matches!(dry_run.commands()[..], [Command::Set(_)]));
 }

@@ -12,7 +12,7 @@ fn other() -> Key {
 }
 
 fn txn(commands: Vec<Command>) -> Txn {
-    Txn { watched: Vec::new(), commands }
+    Txn::new(Vec::new(), commands)
 }
 
 fn prepare(commands: Vec<Command>) -> Command {
@@ -84,7 +84,7 @@ fn failed_prepare_locks_nothing() {
     let mut fixture = Fixture::new();
     fixture.run(set("old"));
     let watched = vec![(k(), Condition::Absent)];
-    let txn = Txn { watched, commands: vec![set("new")] };
+    let txn = Txn::new(watched, vec![set("new")]);
     let rejected =
         Command::Prepare(Prepare { id: ID, coordinator: 2, in_order: true, is_pipeline: false, txn });
     assert_eq!(fixture.rejected(rejected), mismatch(Some(1)));
@@ -212,7 +212,7 @@ fn watch_sees_a_key_that_a_prepared_transaction_creates_and_deletes() {
         assert_eq!(fixture.rejected(get(k())), Rejection::Locked);
         fixture.run(finish(commits));
         let watched = vec![(k(), Condition::AbsentSince(0))];
-        let reply = fixture.run(Command::Txn(Txn { watched, commands: Vec::new() }));
+        let reply = fixture.run(Command::Txn(Txn::new(watched, Vec::new())));
         assert_eq!(reply == Reply::Rejected(mismatch(None)), commits);
         assert_eq!(fixture.0.get(&k()), Lookup::Miss);
     }
@@ -229,7 +229,7 @@ fn watch_sees_a_key_that_a_script_creates_and_deletes() {
         fixture.run(commit);
         fixture.run(finish(true));
         let watched = vec![(k(), Condition::AbsentSince(0))];
-        assert_eq!(fixture.rejected(Command::Txn(Txn { watched, commands: Vec::new() })), mismatch(None));
+        assert_eq!(fixture.rejected(Command::Txn(Txn::new(watched, Vec::new()))), mismatch(None));
     }
     scratch.roll_back_to(0);
     assert_eq!(scratch.commands(), []);

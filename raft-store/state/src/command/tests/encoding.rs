@@ -62,11 +62,11 @@ fn redis_command_encoding_is_stable() {
     let value = || Bytes::from_static(b"ab");
     let cases: [(Command, &[u8]); 11] = [
         (
-            Command::Txn(Txn {
-                watched: vec![(k(), Condition::AbsentSince(5)), (j(), Condition::Version(2))],
-                commands: vec![Command::Get(Get::full(j())), delete(Condition::None)],
-            }),
-            b"\x12\x02\x03\0\0k\x04\x05\x03\0\x07j\x03\x02\x02\x1c\x03\0\x07j\0\x02\x03\0\0k\0",
+            Command::Txn(Txn::new(
+                vec![(k(), Condition::AbsentSince(5)), (j(), Condition::Version(2))],
+                vec![Command::Get(Get::full(j())), delete(Condition::None)],
+            )),
+            b"\x12\x02\x03\0\0k\x04\x05\x03\0\x07j\x03\x02\0\0\x02\x1c\x03\0\x07j\0\x02\x03\0\0k\0",
         ),
         (Command::Get(Get::full(k())), b"\x1c\x03\0\0k\0"),
         (expire(0, ExpireCondition::Always), b"\x0a\x03\0\0k\0\0"),
@@ -104,14 +104,11 @@ fn redis_command_encoding_is_stable() {
 #[test]
 fn two_phase_commit_encoding_is_stable() {
     let (id, j) = (TxnId(1 << 64 | 2), Key::new(7, b"j").unwrap());
-    let txn = || Txn {
-        watched: vec![(k(), Condition::Absent)],
-        commands: vec![Command::Get(Get::full(j.clone()))],
-    };
+    let txn = || Txn::new(vec![(k(), Condition::Absent)], vec![Command::Get(Get::full(j.clone()))]);
     let cases: [(Command, &[u8]); 5] = [
         (
             Command::Prepare(Prepare { id, coordinator: 3, in_order: true, is_pipeline: false, txn: txn() }),
-            b"\x13\x82\x80\x80\x80\x80\x80\x80\x80\x80\x02\x03\x01\0\x01\x03\0\0k\x01\x01\x1c\x03\0\x07j\0",
+            b"\x13\x82\x80\x80\x80\x80\x80\x80\x80\x80\x02\x03\x01\0\x01\x03\0\0k\x01\0\0\x01\x1c\x03\0\x07j\0",
         ),
         (
             Command::Finish(Finish { id, commits: true }),
@@ -119,7 +116,7 @@ fn two_phase_commit_encoding_is_stable() {
         ),
         (
             Command::Decide(Decide { id, start_ms: 4, participants: vec![1, 5], in_order: false, txn: txn() }),
-            b"\x15\x82\x80\x80\x80\x80\x80\x80\x80\x80\x02\x04\x02\x01\x05\0\x01\x03\0\0k\x01\x01\x1c\x03\0\x07j\0",
+            b"\x15\x82\x80\x80\x80\x80\x80\x80\x80\x80\x02\x04\x02\x01\x05\0\x01\x03\0\0k\x01\0\0\x01\x1c\x03\0\x07j\0",
         ),
         (Command::Resolve(Resolve { id }), b"\x16\x82\x80\x80\x80\x80\x80\x80\x80\x80\x02"),
         (Command::Forget(Forget { ids: vec![id] }), b"\x17\x01\x82\x80\x80\x80\x80\x80\x80\x80\x80\x02"),
@@ -205,13 +202,13 @@ fn derived_decoders_validate_their_fields() {
 #[test]
 fn transaction_nests_only_key_commands() {
     let nesting = |command: Command| {
-        let txn = Command::Txn(Txn { watched: vec![], commands: vec![command] });
+        let txn = Command::Txn(Txn::new(vec![], vec![command]));
         decode_commands(encode_commands(&[txn]), 1)
     };
     assert!(nesting(delete(Condition::None)).is_ok());
     let slots = [0u16].into_iter().collect();
     for command in [
-        Command::Txn(Txn { watched: vec![], commands: vec![] }),
+        Command::Txn(Txn::new(vec![], vec![])),
         Command::Flush(Flush::all_slots(None)),
         Command::AssignSlots(AssignSlots { epoch: 1, slots }),
     ] {

@@ -78,6 +78,6 @@ fn encoding_is_stable_and_rejects_nesting() {
         let rejected = decode_commands(encode_commands(&[nested]), 1);
         assert!(matches!(rejected, Err(DecodeError::Unknown { what: "command", .. })));
     }
-    let txn = Command::Txn(Txn { watched: vec![], commands: vec![command] });
+    let txn = Command::Txn(Txn::new(vec![], vec![command]));
     assert!(decode_commands(encode_commands(&[txn]), 1).is_err());
 }

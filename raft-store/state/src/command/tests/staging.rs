@@ -29,7 +29,7 @@ fn set_staged(id: TxnId) -> Command {
 }
 
 fn prepare(id: u128, commands: Vec<Command>) -> Command {
-    let txn = Txn { watched: Vec::new(), commands };
+    let txn = Txn::new(Vec::new(), commands);
     Command::Prepare(Prepare { id: TxnId(id), coordinator: 2, in_order: false, is_pipeline: false, txn })
 }
 
@@ -91,7 +91,7 @@ fn transaction_without_its_staged_value_changes_nothing() {
     fixture.run(set("old"));
     let commands = vec![delete(Condition::None), set_staged(ID)];
     assert_eq!(fixture.rejected(prepare(7, commands.clone())), Rejection::Aborted);
-    assert_eq!(fixture.rejected(Command::Txn(Txn { watched: Vec::new(), commands })), Rejection::Aborted);
+    assert_eq!(fixture.rejected(Command::Txn(Txn::new(Vec::new(), commands))), Rejection::Aborted);
 }
 
 #[test]

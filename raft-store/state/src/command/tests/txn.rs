@@ -9,7 +9,7 @@ use crate::map::SlotSet;
 fn txn(watched: Vec<(Key, Option<u64>)>, commands: Vec<Command>) -> Command {
     let condition = |version: Option<u64>| version.map_or(Condition::Absent, Condition::Version);
     let watched = watched.into_iter().map(|(key, version)| (key, condition(version))).collect();
-    Command::Txn(Txn { watched, commands })
+    Command::Txn(Txn::new(watched, commands))
 }
 
 fn get() -> Command {
@@ -87,7 +87,7 @@ fn recreated_key_fails_watch() {
 /// A transaction on `k`, which was found absent at the map's version.
 fn absent_since(map: &TtlMap) -> Command {
     let watched = vec![(k(), Condition::AbsentSince(map.version()))];
-    Command::Txn(Txn { watched, commands: vec![get()] })
+    Command::Txn(Txn::new(watched, vec![get()]))
 }
 
 #[test]

@@ -116,7 +116,7 @@ impl TtlMap {
     /// Removes due fields from the keys of a command, and subtracts their number from `budget`. Returns `false` if some
     /// are left.
     pub(super) fn expire_fields_within(&mut self, command: &Command, budget: &mut usize) -> bool {
-        if self.keyspace.field_index().first_due(self.time_ms()).is_none() {
+        if self.keeps_due_fields || self.keyspace.field_index().first_due(self.time_ms()).is_none() {
             return true;
         }
         for key in command.keys() {

@@ -88,7 +88,7 @@ fn backlog_of_fields_is_limited_per_entry_and_never_seen_by_a_command() {
 
     let chunks: Vec<_> = ChunkWriter::new(map.freeze()).collect();
     let mut restored = read_all(2, &chunks).unwrap();
-    let txn = Txn { watched: vec![(key("h"), Condition::Version(left.version))], commands: Vec::new() };
+    let txn = Txn::new(vec![(key("h"), Condition::Version(left.version))], Vec::new());
     let commands = [Command::Txn(txn), on("h", "hlen")];
     let replies = apply(&mut map, 110, &commands);
     assert!(matches!(replies[0], Reply::Rejected(Rejection::VersionMismatch { .. })));

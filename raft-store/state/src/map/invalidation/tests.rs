@@ -119,7 +119,7 @@ fn invalidation_migrates_with_its_slots() {
 fn invalidation_waits_for_locked_keys() {
     use crate::command::{Finish, Prepare, TxnId};
     let mut map = TtlMap::owning_all();
-    let txn = Txn { watched: Vec::new(), commands: vec![set("a", &["red"], Condition::None)] };
+    let txn = Txn::new(Vec::new(), vec![set("a", &["red"], Condition::None)]);
     apply(
         &mut map,
         Command::Prepare(Prepare { id: TxnId(1), coordinator: 2, in_order: false, is_pipeline: false, txn }),

@@ -167,7 +167,7 @@ fn restarts_of_a_node_leave_a_limited_number_of_sessions() {
 /// Increments the counter on behalf of these proposals, if it meets the condition. Each result is its sequence number.
 fn delegated(sequences: &[u64], condition: Condition) -> Command {
     let result = |&sequence: &u64| (tag(sequence, 0, &[]).unwrap(), Bytes::from(sequence.to_string()));
-    let commit = Box::new(Command::Txn(Txn { watched: vec![(key(), condition)], commands: vec![incr()] }));
+    let commit = Box::new(Command::Txn(Txn::new(vec![(key(), condition)], vec![incr()])));
     Command::Delegated(Delegated { results: sequences.iter().map(result).collect(), commit })
 }
 
@@ -195,7 +195,7 @@ fn delegated_commit_is_rejected_if_one_proposal_is_fenced() {
 #[test]
 fn retried_command_holds_back_the_rest_of_its_proposal_only() {
     let mut map = TtlMap::owning_all();
-    let txn = Txn { watched: Vec::new(), commands: vec![incr()] };
+    let txn = Txn::new(Vec::new(), vec![incr()]);
     let prepare = Prepare { id: TxnId(1), coordinator: 2, in_order: false, is_pipeline: false, txn };
     apply(&mut map, None, Command::Prepare(prepare));
     let other = Command::Get(Get::full(Key::new(0, b"other").unwrap()));

@@ -480,7 +480,7 @@ impl Transactions {
         self.shared.iter().flat_map(|txns| txns.prepared.values())
     }
 
-    fn is_prepared(&self, id: TxnId) -> bool {
+    pub(super) fn is_prepared(&self, id: TxnId) -> bool {
         self.shared.as_ref().is_some_and(|txns| txns.prepared.contains_key(&id))
     }
 

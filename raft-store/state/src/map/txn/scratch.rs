@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use quorate_base::chunk_size::chunk_bytes;
 use quorate_base::key::Key;
-use quorate_base::limits::{DRY_RUN_REPLY_BYTES_MAX, SMALL_COLLECTION_BYTES_MAX};
+use quorate_base::limits::{DRY_RUN_REPLY_BYTES_MAX, SMALL_COLLECTION_BYTES_MAX, WORK_BYTES_MAX};
 
 use crate::collection::CollectionCall;
 use crate::command::{
-    Access, BitOp, Command, Condition, Content, DEADLINE_MS_MAX, Delete, Expiry, MoveMember, Persist, Reply,
-    Set, Store, Touch,
+    BitOp, Command, Condition, Content, DEADLINE_MS_MAX, Delete, Expiry, MoveMember, Persist, Rejection,
+    Reply, Set, Store, Touch,
 };
 use crate::map::{
     Entry, FrozenMap, IncomingMigration, KeyLocation, Keyspace, Lookup, Sessions, Slots, TtlMap, TtlPolicies,
@@ -19,6 +19,16 @@ use crate::map::{
 use crate::reply_budget::ReplyBudget;
 
 impl TtlMap {
+    /// Checks that a command succeeds on a copy of its keys. If it fails, what it has charged stays charged.
+    pub(crate) fn dry_run(
+        &mut self,
+        keys: &BTreeSet<&Key>,
+        command: impl FnOnce(&mut Self) -> Result<Reply, Rejection>,
+    ) -> Result<(), Rejection> {
+        let mut scratch = self.scratch_copy(keys);
+        command(&mut scratch).map(drop).inspect_err(|_| self.budget = scratch.budget)
+    }
+
     /// Copies these keys to a scratch map with their transaction locks, so locked keys do not expire.
     pub(crate) fn scratch_copy(&self, keys: &BTreeSet<&Key>) -> Self {
         let mut copy = Self::from_frozen(FrozenMap {
@@ -31,6 +41,7 @@ impl TtlMap {
             staged: self.staged.clone(),
         });
         copy.budget = self.budget.clone();
+        copy.keeps_due_fields = self.keeps_due_fields;
         let locations = keys.iter().map(|key| KeyLocation::of(key));
         for at in locations.filter(|at| self.keyspace.owns(at.slot)) {
             let removed = self.keyspace.slots().tombstone_version(at.slot);
@@ -59,6 +70,32 @@ fn convert_field_deadlines(content: &mut Content, read_ms: u64, now_ms: u64) {
     }
 }
 
+/// The reply bytes and the work of some commands.
+#[derive(Debug, Clone, Copy, Default)]
+struct Charges {
+    reply_bytes: usize,
+    work_bytes: usize,
+}
+
+impl Charges {
+    fn plus(self, other: Self) -> Self {
+        Self {
+            reply_bytes: self.reply_bytes + other.reply_bytes,
+            work_bytes: self.work_bytes + other.work_bytes,
+        }
+    }
+
+    /// Charges the replay of the commands to the budget of a commit, if it fits. `value_bytes` is the work of writing
+    /// their result instead, so that much is always allowed.
+    fn fit_into(self, budget: &mut ReplyBudget, value_bytes: usize) -> bool {
+        let work_bytes = self.work_bytes.saturating_sub(value_bytes);
+        let fits = budget.work_bytes() + work_bytes <= WORK_BYTES_MAX
+            && budget.charge_growth(self.reply_bytes).is_ok();
+        budget.record_work(if fits { work_bytes } else { 0 });
+        fits
+    }
+}
+
 /// A dry run of commands on entries that were read beforehand, possibly from several groups. All times are on
 /// one frozen clock.
 #[derive(Debug)]
@@ -70,8 +107,8 @@ pub struct DryRun {
     created: BTreeSet<Key>,
     /// The commands that succeeded, in order.
     executed: Vec<Command>,
-    /// The bytes that the commands on each key have charged to their reply budgets.
-    charged: BTreeMap<Key, usize>,
+    /// What the commands on each key have charged to their budgets.
+    charged: BTreeMap<Key, Charges>,
     /// The collections that were added without their elements, and have not been deleted since.
     omitted: BTreeSet<Key>,
     /// The group time at which each of those was read.
@@ -194,7 +231,12 @@ impl DryRun {
         }
         self.map.budget = ReplyBudget::without_work_limit();
         self.first_events = [self.first_events[1], self.map.events.recorded().len()];
+        let version_before = self.map.version();
         let reply = command.apply(None, &mut self.map);
+        // A search that finds nothing, as in `LREM`, need not be repeated by the replicas.
+        if matches!(command, Command::OnCollection(_)) && self.map.version() == version_before {
+            return reply;
+        }
         // `RESTORE` may write fields that are already due, and reads do not remove those.
         self.map.expire_fields_of(command);
         for key in command.keys() {
@@ -206,9 +248,11 @@ impl DryRun {
                 self.created.insert(key.clone());
             }
         }
-        if self.map.budget.used_bytes() > 0 {
-            for key in written_keys(command) {
-                *self.charged.entry(key.clone()).or_default() += self.map.budget.used_bytes();
+        let (reply_bytes, work_bytes) = (self.map.budget.used_bytes(), self.map.budget.work_bytes());
+        if reply_bytes > 0 || work_bytes > 0 {
+            for key in command.written_keys() {
+                let charged = self.charged.entry(key.clone()).or_default();
+                *charged = charged.plus(Charges { reply_bytes, work_bytes });
             }
         }
         self.record(command, &reply);
@@ -258,7 +302,7 @@ impl DryRun {
     fn commands_by_key(&self) -> BTreeMap<&Key, Option<Vec<&Command>>> {
         let mut each = BTreeMap::new();
         for command in &self.executed {
-            for key in written_keys(command) {
+            for key in command.written_keys() {
                 let done = each.entry(key).or_insert_with(|| Some(Vec::new()));
                 match done {
                     Some(done) if is_replayable(command) => done.push(command),
@@ -306,6 +350,15 @@ impl DryRun {
         self.executed = commands;
     }
 
+    /// Returns the keys that were hashes with field deadlines when they were read. Omitted ones are not among them.
+    pub fn expiring_hashes(&self) -> impl Iterator<Item = &Key> {
+        let has_deadlines = |entry: &Entry| entry.content.field_deadline().is_some();
+        self.read
+            .iter()
+            .filter(move |(_, entry)| entry.as_ref().is_some_and(has_deadlines))
+            .map(|(key, _)| key)
+    }
+
     /// Returns the keys that were added without their elements, and have not been filled.
     pub fn added_omitted(&self) -> impl Iterator<Item = &Key> {
         self.read
@@ -339,7 +392,7 @@ impl DryRun {
         let _ = budget.charge_growth(self.added_omitted().count() * DRY_RUN_REPLY_BYTES_MAX);
         let renamed = self.renamed_keys(share_group, &mut budget);
         if !renamed.is_empty() {
-            let is_replayed = |command: &&Command| written_keys(command).any(|key| renamed.contains(key));
+            let is_replayed = |command: &&Command| command.written_keys().any(|key| renamed.contains(key));
             commands.extend(self.executed.iter().filter(is_replayed).cloned());
         }
         for (key, before) in self.read.iter().filter(|(key, _)| !renamed.contains(*key)) {
@@ -365,10 +418,11 @@ impl DryRun {
                 commands.push(lock);
                 continue;
             }
+            let charged = self.charged.get(key).copied().unwrap_or_default();
             match done.get(key) {
                 Some(Some(done))
                     if (is_cheaper(done, &change) || moves_field_deadlines(&change))
-                        && budget.charge_growth(self.charged.get(key).copied().unwrap_or(0)).is_ok() =>
+                        && charged.fit_into(&mut budget, self.map.scan_bytes(key)) =>
                 {
                     commands.extend(done.iter().copied().cloned());
                 }
@@ -399,12 +453,12 @@ impl DryRun {
         let can_replay = |command: &Command| {
             is_replayable(command)
                 || is_local_rename(command)
-                || !written_keys(command).any(|key| keys.contains(key))
+                || !command.written_keys().any(|key| keys.contains(key))
         };
-        let charged: usize = keys.iter().filter_map(|key| self.charged.get(*key)).sum();
-        let is_replayed = keys.iter().any(is_large)
-            && self.executed.iter().all(can_replay)
-            && budget.charge_growth(charged).is_ok();
+        let charged = keys.iter().filter_map(|key| self.charged.get(*key).copied());
+        let charged = charged.fold(Charges::default(), Charges::plus);
+        let is_replayed =
+            keys.iter().any(is_large) && self.executed.iter().all(can_replay) && charged.fit_into(budget, 0);
         if is_replayed { keys } else { BTreeSet::new() }
     }
 
@@ -480,10 +534,6 @@ fn is_replayable(command: &Command) -> bool {
             | Command::PfAdd(_)
             | Command::SetRange(_)
     )
-}
-
-fn written_keys(command: &Command) -> impl Iterator<Item = &Key> {
-    command.uses().filter(|(_, access)| *access != Access::Reads).map(|(key, _)| key)
 }
 
 /// Returns whether replaying commands is cheaper than writing their result. A large result is applied in chunks, so it
@@ -627,7 +677,7 @@ mod tests {
     fn transaction_on_a_large_collection_commits_its_commands() {
         let mut scratch = with_large_list();
         let commands = vec![on("large", "lpop", Vec::new()), on("large", "rpop", Vec::new())];
-        scratch.run(&Command::Txn(crate::command::Txn { watched: Vec::new(), commands: commands.clone() }));
+        scratch.run(&Command::Txn(crate::command::Txn::new(Vec::new(), commands.clone())));
         assert_eq!(scratch.commands(), commands);
     }
 

@@ -313,7 +313,7 @@ mod tests {
         scratch.run(&on_list("lpop", &[]));
         scratch.roll_back_to(savepoint);
         scratch.run(&Command::Rename(Rename { from: key("l"), to: key("m"), if_absent: false }));
-        let txn = Txn { watched: Vec::new(), commands: scratch.commands() };
+        let txn = Txn::new(Vec::new(), scratch.commands());
         let expected = ["n:new l", "l:lpush l", "n:new m", "g:rename_from l", "g:rename_to m"];
         let recording = || {
             let mut map = TtlMap::owning_all();

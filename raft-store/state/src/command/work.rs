@@ -1,0 +1,130 @@
+//! Upper limits for the work of commands, which are known before they run (`docs/decisions/reply-budget.md`).
+//!
+//! The estimates leave out the work that is limited otherwise: by the size of the request, by the reply budget, or
+//! because a command removes the elements that it visits.
+
+use std::collections::BTreeMap;
+
+use quorate_base::key::Key;
+use quorate_base::limits::{
+    COMMAND_WORK_BYTES_MAX, DECIMAL_WORK_BYTES, ELEMENT_WORK_BYTES, VALUE_BYTES_CEILING, WORK_BYTES_MAX,
+};
+
+use super::{Command, CompareAndSet, Content, Growth, Rejection, Set};
+use crate::collection::CollectionCall;
+use crate::hyperloglog::REGISTERS;
+use crate::map::{TtlMap, ValuePart};
+
+impl Command {
+    /// Returns the most work that the command does on this map, in bytes.
+    pub fn work_bytes(&self, map: &TtlMap) -> usize {
+        TxnWork::of(std::iter::once(self).chain(self.nested()), |key| map.scan_bytes(key)).total_bytes
+    }
+
+    /// Returns the most work of the command without its nested ones. `scan_bytes` returns the work of one pass over the
+    /// value of a key, and is called only if that matters.
+    pub(super) fn own_work_bytes(&self, scan_bytes: impl FnOnce(&Key) -> usize) -> usize {
+        match self {
+            Self::OnCollection(on) => on.call.work_bytes(|| scan_bytes(&on.key)),
+            Self::Get(get) => get.part.work_bytes(|| scan_bytes(&get.key)),
+            Self::Incr(incr) => scan_bytes(&incr.key),
+            Self::Append(append) => scan_bytes(&append.key),
+            Self::SetBit(set) => scan_bytes(&set.key),
+            Self::SetRange(set) => scan_bytes(&set.key),
+            Self::EditBitFields(edit) => scan_bytes(&edit.key),
+            Self::IncrFloat(incr) => scan_bytes(&incr.key).saturating_add(DECIMAL_WORK_BYTES),
+            Self::PfAdd(add) => scan_bytes(&add.key).max(REGISTERS),
+            Self::Store(_) | Self::BitOp(_) | Self::PfMerge(_) => COMMAND_WORK_BYTES_MAX,
+            _ => 0,
+        }
+    }
+
+    /// Returns whether the work of the command can be more than zero.
+    fn has_work(&self) -> bool {
+        self.own_work_bytes(|_| 1) > 0
+    }
+
+    /// Returns by how much the command can lengthen a pass over the values that it writes.
+    fn added_scan_bytes(&self, scan_bytes: impl Fn(&Key) -> usize) -> usize {
+        match self {
+            Self::Set(set) => stored_scan_bytes(set),
+            Self::CompareAndSet(CompareAndSet { set, .. }) => stored_scan_bytes(set),
+            Self::Rename(rename) => scan_bytes(&rename.from),
+            Self::Copy(copy) => scan_bytes(&copy.from),
+            Self::OnCollection(on) if self.growth() == Growth::Data => added_by(&on.call),
+            // However long the element is, a search compares no more bytes of it than its own argument has.
+            Self::MoveElement(_) | Self::MoveMember(_) => ELEMENT_WORK_BYTES,
+            Self::Store(_) => COMMAND_WORK_BYTES_MAX,
+            _ => 0,
+        }
+    }
+}
+
+fn added_by(call: &CollectionCall) -> usize {
+    // A sorted set stores each member twice.
+    2 * call.bytes() + call.arguments.len() * ELEMENT_WORK_BYTES
+}
+
+fn stored_scan_bytes(set: &Set) -> usize {
+    match &set.content {
+        Content::Collection(collection) => collection.scan_bytes(),
+        Content::Compressed(_) => set.content.uncompressed_len(&set.value).unwrap_or(0),
+        Content::Staged(_) => VALUE_BYTES_CEILING,
+        _ => 0,
+    }
+}
+
+impl ValuePart {
+    /// Returns the most work of reading this part, in addition to copying it.
+    pub(crate) fn work_bytes(&self, scan_bytes: impl FnOnce() -> usize) -> usize {
+        match self {
+            Self::Call(call) => call.work_bytes(scan_bytes),
+            Self::Range(_) | Self::DryRun(_) => scan_bytes(),
+            Self::Full | Self::Metadata | Self::UnlessLarge | Self::UpTo(_) => 0,
+        }
+    }
+}
+
+/// The most work of a list of commands that run atomically.
+#[derive(Debug, Default)]
+pub(super) struct TxnWork {
+    total_bytes: usize,
+    /// The work of the most expensive command.
+    largest_bytes: usize,
+}
+
+impl TxnWork {
+    /// Adds up the work of `commands`, each on the largest values that the earlier ones can leave behind. `stored` returns
+    /// the work of one pass over the value that a key has before the first command.
+    pub(super) fn of<'a>(
+        commands: impl Iterator<Item = &'a Command> + Clone,
+        stored: impl Fn(&Key) -> usize,
+    ) -> Self {
+        let mut work = Self::default();
+        if !commands.clone().any(Command::has_work) {
+            return work;
+        }
+        let mut grown: BTreeMap<&Key, usize> = BTreeMap::new();
+        for command in commands {
+            let scan_bytes = |key: &Key| grown.get(key).copied().unwrap_or_else(|| stored(key));
+            let bytes = command.own_work_bytes(scan_bytes);
+            work.total_bytes = work.total_bytes.saturating_add(bytes);
+            work.largest_bytes = work.largest_bytes.max(bytes);
+            let added = command.added_scan_bytes(scan_bytes);
+            for key in command.written_keys().filter(|_| added > 0) {
+                let bytes = grown.entry(key).or_insert_with(|| stored(key));
+                *bytes = bytes.saturating_add(added);
+            }
+        }
+        work
+    }
+
+    /// Checks that the commands may be applied from the log. One or two always may, however large their values are.
+    ///
+    /// # Errors
+    /// [`Rejection::TooCostly`] if they may not.
+    pub(super) fn check(&self) -> Result<(), Rejection> {
+        let allowed = WORK_BYTES_MAX.saturating_add(self.largest_bytes.saturating_mul(2));
+        if self.total_bytes > allowed { Err(Rejection::TooCostly) } else { Ok(()) }
+    }
+}
