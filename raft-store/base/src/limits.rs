@@ -114,6 +114,8 @@ pub const CHUNK_BYTES: usize = 256 << 10;
 pub const DIFF_WINDOW_ITEMS: usize = 4096;
 /// The most values that are staged in one group at a time.
 pub const STAGED_VALUES_MAX: usize = 1024;
+/// The most of those that the imports and mirrors of one namespace may have.
+pub const STAGED_IMPORTS_MAX: usize = STAGED_VALUES_MAX / 4;
 /// How long a group keeps a staged value after its latest chunk, in ms of group time.
 pub const STAGED_VALUE_TTL_MS: u64 = 60_000;
 /// An import raises the version counter at most to this value, so that versions stay exact in JSON. An entry with a larger

@@ -33,8 +33,8 @@ pub(crate) enum TokenCommand {
         /// Username in the Redis protocol [default: the token's name]
         #[arg(long)]
         user: Option<String>,
-        /// Permission rule, such as `read,write on default prefix user:`, `read on *`, `publish,subscribe on
-        /// channels news.*`, `admin` or `metrics`; repeatable
+        /// Permission rule, such as `read,write on default prefix user:`, `read on *`, `replicate on default`,
+        /// `publish,subscribe on channels news.*`, `admin` or `metrics`; repeatable
         #[arg(long, value_name = "RULE", required = true)]
         allow: Vec<String>,
         /// Time until the token expires, such as 12h or 30d [default: never]

@@ -59,10 +59,22 @@ fn rules(access: RouteAccess, pattern: &str, method: &str) -> (&'static [&'stati
             (&["read,write on default prefix user:"], vec!["read,write on default prefix other:", "admin"])
         }
         RouteAccess::Keys if pattern.starts_with("/v1/mirror") && (reads || pattern.ends_with("/states")) => {
-            (&["read on default"], vec!["write on *", "read on default prefix user:", "admin"])
+            let wrong = vec![
+                "write,replicate on *",
+                "read,write on *",
+                "read,replicate on default prefix user:",
+                "admin",
+            ];
+            (&["read,replicate on default"], wrong)
         }
         RouteAccess::Keys if pattern.starts_with("/v1/mirror") || pattern.starts_with("/v1/import") => {
-            (&["write on default"], vec!["read on *", "write on default prefix user:", "admin"])
+            let wrong = vec![
+                "read,replicate on *",
+                "read,write on *",
+                "write,replicate on default prefix user:",
+                "admin",
+            ];
+            (&["write,replicate on default"], wrong)
         }
         RouteAccess::Keys if pattern.starts_with("/v1/locks") && reads => {
             (&["read on default prefix lock:"], vec!["write on *", "read on default prefix user:", "admin"])

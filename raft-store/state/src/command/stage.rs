@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
-use quorate_base::key::Key;
+use quorate_base::key::{Key, NamespaceId};
 use serde::{Deserialize, Serialize};
 
 use super::{CommandCodec, CommandKind, Growth, Rejection, Reply, TxnId};
@@ -36,6 +36,16 @@ pub enum StageStart {
         /// The size of the value. The leader refuses the first chunk if that many bytes do not fit into its memory.
         bytes: u64,
     },
+    /// A whole value of an import or a mirror. Its sender may stop at any chunk, so the chunks count towards its namespace.
+    /// A chunk that exceeds the quota is rejected with [`Rejection::OverBudget`], and drops the value.
+    Imported {
+        /// As for [`Self::Value`].
+        bytes: u64,
+        /// The namespace of the value's key.
+        namespace: NamespaceId,
+        /// The most bytes that the staged values of the namespace may have.
+        quota_bytes: u64,
+    },
     /// Changes to the complete staged value with this ID, which the new one replaces.
     ChangesToStaged(TxnId),
     /// Changes to the value of a key, which may be in a slot that is migrating to the group. The key is not modified.
@@ -54,7 +64,7 @@ impl Stage {
             return None;
         }
         match Self::read(&mut Decoder::new(commands.slice(1..))).ok()?.start? {
-            StageStart::Value { bytes } => Some(bytes),
+            StageStart::Value { bytes } | StageStart::Imported { bytes, .. } => Some(bytes),
             StageStart::ChangesToStaged(_) | StageStart::ChangesToKey { .. } => None,
         }
     }

@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_base::codec::{DecodeError, Decoder, put_value, put_varint};
-use quorate_base::limits::{STAGED_VALUE_TTL_MS, STAGED_VALUES_MAX};
+use quorate_base::key::NamespaceId;
+use quorate_base::limits::{STAGED_IMPORTS_MAX, STAGED_VALUE_TTL_MS, STAGED_VALUES_MAX};
 use quorate_base::mutant;
 
-use super::{CopiedKey, KeyLocation, Keyspace, TtlMap};
+use super::{CopiedKey, KeyLocation, Keyspace, TtlMap, Usage};
 use crate::chunk::detached::DetachedValues;
 use crate::chunk::{ENDS_VALUE, Value, ValueAssembler, is_last};
 use crate::command::{Command, Rejection, Reply, Stage, StageStart, Txn, TxnId};
@@ -30,6 +31,8 @@ struct StagedValue {
     shared_bytes: usize,
     /// The prepared transaction that writes the value. If that aborts, the next attempt needs the value again.
     prepared_by: Option<TxnId>,
+    /// For an [imported](StageStart::Imported) value, its namespace and the quota in bytes.
+    quota: Option<(NamespaceId, u64)>,
 }
 
 impl StagedValues {
@@ -55,14 +58,38 @@ impl StagedValues {
         }
         staged.chunks += 1;
         staged.since_ms = keyspace.time_ms();
-        Ok(staged.chunks)
+        let (chunks, quota) = (staged.chunks, staged.quota);
+        if quota.is_some_and(|(namespace, quota_bytes)| self.imported_bytes(namespace) > quota_bytes) {
+            self.0.remove(id);
+            return Err(Rejection::OverBudget);
+        }
+        Ok(chunks)
+    }
+
+    fn imported(&self, namespace: NamespaceId) -> impl Iterator<Item = &Arc<StagedValue>> {
+        self.0.values().filter(move |staged| staged.quota.is_some_and(|(own, _)| own == namespace))
+    }
+
+    fn imported_bytes(&self, namespace: NamespaceId) -> u64 {
+        self.imported(namespace).map(|staged| staged.assembler.bytes() as u64).sum()
     }
 
     fn begin(&mut self, start: &StageStart, keyspace: &Keyspace) -> Result<StagedValue, Rejection> {
         if self.0.len() >= STAGED_VALUES_MAX {
             return Err(Rejection::TooMany);
         }
+        let mut quota = None;
         let (assembler, shared_bytes) = match start {
+            &StageStart::Imported { bytes, namespace, quota_bytes } => {
+                if self.imported(namespace).count() >= STAGED_IMPORTS_MAX {
+                    return Err(Rejection::TooMany);
+                }
+                if bytes > quota_bytes {
+                    return Err(Rejection::OverBudget);
+                }
+                quota = Some((namespace, quota_bytes));
+                (ValueAssembler::new(), 0)
+            }
             StageStart::Value { .. } => (ValueAssembler::new(), 0),
             StageStart::ChangesToStaged(id) => {
                 let base = self.get(*id)?.clone();
@@ -81,6 +108,7 @@ impl StagedValues {
             since_ms: keyspace.time_ms(),
             shared_bytes,
             prepared_by: None,
+            quota,
         })
     }
 
@@ -134,7 +162,10 @@ impl StagedValues {
     pub(crate) fn put(&self, out: &mut Vec<u8>, detached: &mut DetachedValues) {
         put_varint(out, self.0.len() as u64);
         for (id, staged) in &self.0 {
-            put_value(out, &(id, staged.chunks, staged.since_ms, staged.shared_bytes, staged.prepared_by));
+            put_value(
+                out,
+                &(id, staged.chunks, staged.since_ms, staged.shared_bytes, staged.prepared_by, staged.quota),
+            );
             staged.assembler.put(out, detached);
         }
     }
@@ -142,10 +173,12 @@ impl StagedValues {
     pub(crate) fn read(input: &mut Decoder, detached: &mut DetachedValues) -> Result<Self, DecodeError> {
         let mut values = BTreeMap::new();
         for _ in 0..input.count()? {
-            let (id, chunks, since_ms, shared_bytes, prepared_by) = input.value()?;
+            let (id, chunks, since_ms, shared_bytes, prepared_by, quota) = input.value()?;
             let assembler = ValueAssembler::read(input, detached)?;
-            values
-                .insert(id, Arc::new(StagedValue { assembler, chunks, since_ms, shared_bytes, prepared_by }));
+            values.insert(
+                id,
+                Arc::new(StagedValue { assembler, chunks, since_ms, shared_bytes, prepared_by, quota }),
+            );
         }
         Ok(Self(values))
     }
@@ -159,6 +192,12 @@ impl CopiedKey {
 }
 
 impl TtlMap {
+    /// Returns the usage that counts towards a namespace's quota: its entries, and the values that are being imported.
+    pub fn quota_usage(&self, namespace: NamespaceId) -> Usage {
+        let usage = self.keyspace.namespace_usage(namespace);
+        Usage { bytes: usage.bytes + self.staged.imported_bytes(namespace), ..usage }
+    }
+
     /// Returns the number of chunks in all staged values.
     pub fn staged_chunks(&self) -> u64 {
         self.staged.0.values().map(|staged| staged.chunks).sum()

@@ -119,7 +119,7 @@ impl GroupQuotas {
         let total =
             Excess { bytes: (map.bytes() + overhead).saturating_sub(scaled(self.bytes_max)), keys: 0 };
         let own = self.namespaces.iter().filter_map(|(&namespace, own)| {
-            let count = map.keyspace().namespace_usage(namespace);
+            let count = map.quota_usage(namespace);
             let bytes = count.bytes.saturating_sub(scaled(own.bytes_max));
             let excess = Excess { bytes, keys: count.keys.saturating_sub(scaled(own.keys_max)) };
             own.eviction.can_evict(count.expiring > 0).then_some((Some(namespace), excess))

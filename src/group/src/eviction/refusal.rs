@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use quorate_base::key::{Key, NamespaceId};
-use quorate_state::command::{Access, Command, Growth, decode_commands};
+use quorate_state::command::{Command, Growth, decode_commands};
 use quorate_state::map::{Lookup, TtlMap, ValuePart};
 
 use super::{Evictor, GroupQuotas};
@@ -21,7 +21,7 @@ impl GroupQuotas {
 
     pub(super) fn has_full_namespace(&self, map: &TtlMap, stuck: &StuckQuotas) -> bool {
         self.namespaces.iter().any(|(&namespace, own)| {
-            let usage = map.keyspace().namespace_usage(namespace);
+            let usage = map.quota_usage(namespace);
             (usage.bytes >= own.bytes_max || usage.keys >= own.keys_max)
                 && !self.evicts_from(map, namespace, stuck)
         })
@@ -32,7 +32,7 @@ impl GroupQuotas {
         if self.evicts_from(map, key.namespace(), stuck) {
             return None;
         }
-        let usage = map.keyspace().namespace_usage(key.namespace());
+        let usage = map.quota_usage(key.namespace());
         let bytes_max = self.scaled(own.bytes_max, stored_slots);
         let keys_max = self.scaled(own.keys_max, stored_slots);
         let is_new = || !matches!(map.get_part(key, &ValuePart::Metadata), Lookup::Hit(_));
@@ -63,9 +63,10 @@ impl Evictor {
             if !adds_data || command.nested().next().is_some() {
                 continue;
             }
-            let mut written = command.uses().filter(|(_, access)| *access != Access::Reads);
-            if let Some(reason) = written.find_map(|(key, _)| quotas.refusal(map, key, stored_slots, &stuck))
-            {
+            let imported = if let Command::Import(import) = command { &import.keys[..] } else { &[] };
+            let imported = imported.iter().filter(|copied| copied.entry.is_some()).map(|copied| &copied.key);
+            let mut written = command.written_keys().chain(imported);
+            if let Some(reason) = written.find_map(|key| quotas.refusal(map, key, stored_slots, &stuck)) {
                 return Some(reason);
             }
         }

@@ -150,7 +150,9 @@ pub(crate) fn parse_namespace_request(
     let query = Query::parse(request.uri().query(), known)?;
     let deadline = query.deadline()?;
     let caller = auth::caller(&app.node, request.extensions())?;
-    caller.check_prefix(verb, app.node.namespace(&name).unwrap_or(DEFAULT_NAMESPACE), b"")?;
+    let namespace = app.node.namespace(&name).unwrap_or(DEFAULT_NAMESPACE);
+    caller.check_prefix(verb, namespace, b"")?;
+    caller.check_cluster(Verb::Admin).or_else(|_| caller.check_prefix(Verb::Replicate, namespace, b""))?;
     app.node.namespace(&name)?;
     Ok((name, query, deadline))
 }

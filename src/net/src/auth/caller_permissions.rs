@@ -130,7 +130,7 @@ impl Caller {
     pub fn check_cluster(&self, verb: Verb) -> Result<(), Denied> {
         let reason = match verb {
             Verb::Metrics => "the `metrics` permission is required",
-            Verb::Read | Verb::Write | Verb::Publish | Verb::Subscribe | Verb::Admin => {
+            Verb::Read | Verb::Write | Verb::Replicate | Verb::Publish | Verb::Subscribe | Verb::Admin => {
                 "the `admin` permission is required"
             }
         };
@@ -148,6 +148,7 @@ impl Caller {
 const fn forbidden_keys(verb: Verb) -> &'static str {
     match verb {
         Verb::Read => "this token does not allow reading these keys",
+        Verb::Replicate => "imports and mirrors need the `replicate` permission on the namespace, or `admin`",
         Verb::Write | Verb::Publish | Verb::Subscribe | Verb::Admin | Verb::Metrics => {
             "this token does not allow writing this key"
         }

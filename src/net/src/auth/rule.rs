@@ -23,6 +23,8 @@ pub enum Verb {
     Read,
     /// Change keys. A change that reveals the old value also needs `Read`.
     Write,
+    /// Use the endpoints of imports and mirrors, which take internal formats. They also need `Read` or `Write`.
+    Replicate,
     /// Publish messages to channels.
     Publish,
     /// Subscribe to channels.
@@ -33,8 +35,8 @@ pub enum Verb {
     Metrics,
 }
 
-const VERBS: [Verb; 6] =
-    [Verb::Read, Verb::Write, Verb::Publish, Verb::Subscribe, Verb::Admin, Verb::Metrics];
+const VERBS: [Verb; 7] =
+    [Verb::Read, Verb::Write, Verb::Replicate, Verb::Publish, Verb::Subscribe, Verb::Admin, Verb::Metrics];
 
 impl Verb {
     /// Returns the name of the verb.
@@ -42,6 +44,7 @@ impl Verb {
         match self {
             Self::Read => "read",
             Self::Write => "write",
+            Self::Replicate => "replicate",
             Self::Publish => "publish",
             Self::Subscribe => "subscribe",
             Self::Admin => "admin",
@@ -51,7 +54,7 @@ impl Verb {
 
     /// Returns whether the verb is about keys.
     pub const fn applies_to_keys(self) -> bool {
-        matches!(self, Self::Read | Self::Write)
+        matches!(self, Self::Read | Self::Write | Self::Replicate)
     }
 
     /// Returns whether the verb is about channels.
@@ -102,7 +105,7 @@ pub enum RuleError {
     TooLong,
     /// The rule has an unknown word where a verb such as `read` is expected.
     #[error(
-        "unknown permission `{0}` in a token rule: expected read, write, publish, subscribe, admin or metrics"
+        "unknown permission `{0}` in a token rule: expected read, write, replicate, publish, subscribe, admin or metrics"
     )]
     NoVerb(String),
     /// The rule mixes key verbs with cluster verbs, or specifies keys for cluster verbs.

@@ -7,18 +7,18 @@ use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use quorate_base::GroupId;
-use quorate_base::limits::STAGED_VALUES_MAX;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::Batch;
 use quorate_state::backup::ImportChunk;
 use quorate_state::chunk::is_last;
-use quorate_state::command::{Command, Content, Import, Rejection, Replies, Reply, Stage, StageStart};
+use quorate_state::command::{Command, Content, Import, Rejection, Replies, Reply, Stage};
 use quorate_state::map::{CopiedKey, Position, ValuePart};
 use tokio::time::{Instant, sleep};
 
 use crate::limits::{IMPORT_CHUNK_BYTES, ROUTE_PAUSE};
 use crate::routing::Requests;
 use crate::routing::router::{moving, nothing_written, partly_applied, should_reroute};
+use crate::routing::staging::rejected;
 use crate::txn::contention_timeout;
 use crate::{Consistency, Read};
 
@@ -85,7 +85,7 @@ impl Requests {
         }
         let group = self.group_of(key.key.slot())?;
         let ends_value = is_last(&chunk);
-        let start = (sequence == 0).then_some(StageStart::Value { bytes: stored_bytes });
+        let start = (sequence == 0).then(|| self.imported_start(key.key.namespace(), stored_bytes));
         let batch = Batch::new(&[Command::Stage(Stage { id, sequence, start, chunk })]);
         let mut written = self.write_group(group, batch, deadline).await.map_err(nothing_written)?;
         match written.replies.pop() {
@@ -93,10 +93,8 @@ impl Requests {
             Some(Reply::Rejected(Rejection::InvalidArgument(reason))) => {
                 return Err(Error::not_applied(ErrorKind::InvalidValue, reason.to_string()).group(group));
             }
-            Some(Reply::Rejected(Rejection::TooMany)) => {
-                let detail =
-                    format!("{STAGED_VALUES_MAX} large values are being sent to group {group}; try again");
-                return Err(Error::not_applied(ErrorKind::QueueFull, detail).group(group));
+            Some(Reply::Rejected(rejection @ (Rejection::TooMany | Rejection::OverBudget))) => {
+                return Err(rejected(group, &rejection));
             }
             _ => return Err(transfer_lost(group)),
         }

@@ -402,9 +402,9 @@ impl Node {
             return self.merge(namespace, from, vec![(key, state)], deadline).await;
         }
         let requests = &self.inner.requests;
-        let group = requests.group_of(in_namespace(self.namespace(namespace)?, &key)?.slot())?;
-        let mut staged =
-            requests.resume_staging(group, StageStart::Value { bytes: value_bytes }, id, sequence);
+        let own_key = in_namespace(self.namespace(namespace)?, &key)?;
+        let start = requests.imported_start(own_key.namespace(), value_bytes);
+        let mut staged = requests.resume_staging(requests.group_of(own_key.slot())?, start, id, sequence);
         requests.stage_chunks(&mut staged, &chunks, &mut deadline).await?;
         if !chunks.last().is_some_and(|chunk| is_last(chunk)) {
             staged.keep();

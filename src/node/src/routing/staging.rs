@@ -4,7 +4,8 @@
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use quorate_base::limits::STAGED_VALUES_MAX;
+use quorate_base::key::NamespaceId;
+use quorate_base::limits::{STAGED_IMPORTS_MAX, STAGED_VALUES_MAX};
 use quorate_base::{GroupId, blocking};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::Batch;
@@ -89,6 +90,12 @@ impl Requests {
         }
     }
 
+    /// Returns the start of a value of `bytes` that a client sends in chunks.
+    pub(crate) fn imported_start(&self, namespace: NamespaceId, bytes: u64) -> StageStart {
+        let quota = self.metadata().and_then(|metadata| metadata.settings.get(&namespace)?.memory_max_bytes);
+        StageStart::Imported { bytes, namespace, quota_bytes: quota.unwrap_or(u64::MAX) }
+    }
+
     /// Begins a transfer whose chunks the caller passes to [`Self::stage_chunks`]. Nothing is sent yet.
     pub(crate) fn begin_staging(&self, group: GroupId, start: StageStart) -> Staged {
         self.resume_staging(group, start, TxnId(random::bits128()), 0)
@@ -144,12 +151,18 @@ impl Requests {
     }
 }
 
-fn rejected(group: GroupId, rejection: &Rejection) -> Error {
+pub(crate) fn rejected(group: GroupId, rejection: &Rejection) -> Error {
     let (kind, reason) = match rejection {
         Rejection::InvalidArgument(reason) => (ErrorKind::InvalidValue, reason.to_string()),
         Rejection::TooMany => (
             ErrorKind::QueueFull,
-            format!("the limit of {STAGED_VALUES_MAX} transfers is reached; try again"),
+            format!("the limit of {STAGED_VALUES_MAX} transfers, or {STAGED_IMPORTS_MAX} imports into one namespace, is reached; try again"),
+        ),
+        Rejection::OverBudget => (
+            ErrorKind::QuotaExceeded,
+            "the values that are being imported exceed the namespace's quota; raise it with `quorate namespace set \
+             --memory-max`"
+                .to_owned(),
         ),
         _ => (ErrorKind::Timeout, "the transfer stalled and was aborted; try again".to_owned()),
     };
