@@ -253,7 +253,7 @@ async fn write_under_lock(node: &Node, owner: u64, duration: Duration) {
 /// Sends an increment with an idempotency key, possibly as a retry.
 async fn count(node: &Node, number: usize, shared: &Shared) {
     let incr = Incr { key: key("hits"), by: 1, init: Some(0), condition: Condition::None };
-    let request = IdempotencyKey { caller: String::new(), name: number.to_string().into() };
+    let request = IdempotencyKey { caller: String::new(), name: number.to_string().into(), arguments: None };
     let done = node.write_idempotent(Command::Incr(incr), &request, Instant::now() + REQUEST_TIMEOUT).await;
     if done.is_ok_and(|done| matches!(done.reply, Reply::Written(_))) {
         shared.lock().acknowledged[number] = true;

@@ -65,9 +65,9 @@ impl Key {
     }
 
     /// Returns the internal key that stores the reply to an idempotent request on this key. Both are in the
-    /// same slot.
-    pub fn idempotency_record(&self, request: &[u8]) -> Self {
-        let namespace = self.namespace() | IDEMPOTENCY_RECORDS;
+    /// same slot. Each `owner`, which is below [`IDEMPOTENCY_RECORDS`], has a namespace of its own, so that its usage is known.
+    pub fn idempotency_record(&self, owner: NamespaceId, request: &[u8]) -> Self {
+        let namespace = owner | IDEMPOTENCY_RECORDS;
         Self([&namespace.to_be_bytes()[..], b"{", &tag_of(self.slot()), b"}", request].concat().into())
     }
 
@@ -141,7 +141,7 @@ mod tests {
     fn idempotency_record_shares_slot_with_key() {
         for name in [&b"a"[..], b"", b"{t}b", b"}{", b"{}x"] {
             let key = Key::new(3, name).unwrap();
-            assert_eq!(key.idempotency_record(b"id").slot(), key.slot());
+            assert_eq!(key.idempotency_record(0, b"id").slot(), key.slot());
         }
     }
 

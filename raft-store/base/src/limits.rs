@@ -45,6 +45,8 @@ pub const TAGS_BYTES_MAX: usize = 1024;
 pub const IDEMPOTENCY_TTL_MS: u64 = 600_000;
 /// The bytes that idempotency records may use in a group of any size.
 pub const IDEMPOTENCY_BYTES_MIN: u64 = 16 << 20;
+/// The bytes that the idempotency records of one token may use, whatever those of others use.
+pub const IDEMPOTENCY_OWNER_BYTES_MIN: u64 = 256 << 10;
 /// In a large group, idempotency records may use 1/N of its bytes.
 pub const IDEMPOTENCY_SHARE_DIVISOR: u64 = 8;
 /// When a group stores this many bytes of unacknowledged replies for one sender, it refuses the sender's proposals

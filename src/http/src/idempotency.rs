@@ -21,7 +21,11 @@ pub(crate) fn parse_idempotency_key(headers: &HeaderMap, caller: &Caller) -> Res
             "Idempotency-Key is too long: the limit is {IDEMPOTENCY_KEY_BYTES_MAX} bytes"
         )));
     }
-    Ok((!name.is_empty()).then(|| IdempotencyKey { caller: caller.name().to_owned(), name: name.to_vec() }))
+    Ok((!name.is_empty()).then(|| IdempotencyKey {
+        caller: caller.name().to_owned(),
+        name: name.to_vec(),
+        arguments: None,
+    }))
 }
 
 pub(crate) fn reject_idempotency_key(headers: &HeaderMap) -> Result<()> {

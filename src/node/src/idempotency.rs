@@ -4,7 +4,9 @@
 //! The reply is stored next to the key, in the same log entry as the change ([`quorate_state::command::Idempotent`]).
 //! So a retry may go to any node, even while the first attempt is still in flight.
 
-use quorate_base::key::Key;
+use bytes::Bytes;
+use quorate_base::codec::put_bytes;
+use quorate_base::key::{IDEMPOTENCY_RECORDS, Key};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_state::command::{Branch, Command, Encode, Idempotent, Rejection, Reply, Txn};
 use sha2::{Digest, Sha256};
@@ -19,6 +21,9 @@ pub struct IdempotencyKey {
     pub caller: String,
     /// The idempotency key chosen by the caller.
     pub name: Vec<u8>,
+    /// The arguments as the client sent them, if a retry may yield another command: with a new seed, timestamp or TTL.
+    /// They then identify the request instead of the command.
+    pub arguments: Option<Vec<Bytes>>,
 }
 
 impl Node {
@@ -42,7 +47,7 @@ impl Node {
         if self.spans_groups(&command.keys().cloned().collect::<Vec<_>>()) {
             return Err(refused("the keys of an idempotent request must share a {hash tag}"));
         }
-        let digest = digest_of(&command);
+        let digest = digest_of(&command, request.arguments.as_deref());
         let is_branch = matches!(command, Command::Branch(_));
         let is_txn = matches!(command, Command::Txn(_));
         let branch = match command {
@@ -56,7 +61,8 @@ impl Node {
         let result = self.write(Command::Idempotent(once), deadline).await?;
         let reply = match result.reply {
             Reply::Rejected(Rejection::TooMany) => {
-                let detail = "too many idempotency keys are stored; try again later";
+                let detail =
+                    "too many idempotency keys of this token are stored; they expire after 10 minutes";
                 return Err(Error::not_applied(ErrorKind::QueueFull, detail).group(result.group));
             }
             Reply::Rejected(Rejection::IdempotencyKeyReused) => {
@@ -76,14 +82,25 @@ impl Node {
     }
 }
 
-fn reply_key(first: &Key, IdempotencyKey { caller, name }: &IdempotencyKey) -> Key {
-    let name = Sha256::new().chain_update([caller.len() as u8]).chain_update(caller).chain_update(name);
-    first.idempotency_record(&name.finalize())
+fn reply_key(first: &Key, IdempotencyKey { caller, name, .. }: &IdempotencyKey) -> Key {
+    let hasher = Sha256::new().chain_update([caller.len() as u8]).chain_update(caller);
+    let hash = hasher.clone().finalize();
+    // Tokens whose hashes collide have one share in common. Owner 0 stands for a cluster without tokens.
+    let owner = if caller.is_empty() {
+        0
+    } else {
+        1 + u16::from_le_bytes([hash[0], hash[1]]) % (IDEMPOTENCY_RECORDS - 1)
+    };
+    let name = hasher.chain_update(first.namespace().to_be_bytes()).chain_update(name);
+    first.idempotency_record(owner, &name.finalize())
 }
 
-fn digest_of(command: &Command) -> u128 {
+fn digest_of(command: &Command, arguments: Option<&[Bytes]>) -> u128 {
     let mut encoded = Vec::new();
-    Encode::put(command, &mut encoded);
+    match arguments {
+        Some(arguments) => arguments.iter().for_each(|argument| put_bytes(&mut encoded, argument)),
+        None => Encode::put(command, &mut encoded),
+    }
     let digest = Sha256::digest(&encoded);
     u128::from_le_bytes(std::array::from_fn(|at| digest[at]))
 }

@@ -138,7 +138,7 @@ pub(crate) fn command() -> impl Strategy<Value = Command> {
             .prop_map(|(replaces, keys)| Command::Import(Import { replaces, keys })),
         2 => (key(), 0..3u8, 0..2u128, prop::collection::vec(keyed(), 0..3)).prop_map(|(key, id, request, then)| {
             let branch = Branch { compared: Vec::new(), then, otherwise: Vec::new() };
-            Command::Idempotent(Idempotent { reply_key: key.idempotency_record(&[id]), request_digest: request, branch })
+            Command::Idempotent(Idempotent { reply_key: key.idempotency_record(0, &[id]), request_digest: request, branch })
         }),
     ]
 }

@@ -2,8 +2,10 @@
 //! client retries.
 
 use quorate_base::codec::{DecodeError, Decoder, put_u64, put_value};
-use quorate_base::key::Key;
-use quorate_base::limits::{IDEMPOTENCY_BYTES_MIN, IDEMPOTENCY_SHARE_DIVISOR, IDEMPOTENCY_TTL_MS};
+use quorate_base::key::{IDEMPOTENCY_RECORDS, Key};
+use quorate_base::limits::{
+    IDEMPOTENCY_BYTES_MIN, IDEMPOTENCY_OWNER_BYTES_MIN, IDEMPOTENCY_SHARE_DIVISOR, IDEMPOTENCY_TTL_MS,
+};
 use quorate_base::mutant;
 
 use super::{Branch, CommandCodec, CommandKind, Condition, Content, Rejection, Reply, put_reply, reply};
@@ -14,7 +16,7 @@ use crate::map::{Change, FoundRecord, KeyLocation, RecordValue, TtlMap};
 ///
 /// Nothing is changed in these cases:
 /// - The key was used for a different request ([`Rejection::IdempotencyKeyReused`]).
-/// - The group's stored replies use too much memory ([`Rejection::TooMany`]).
+/// - The stored replies of the request's owner use too much memory ([`Rejection::TooMany`]).
 /// - All commands were rejected. The next request with this key is then executed normally.
 ///
 /// A reply that exceeds the value size limit is returned but not stored.
@@ -40,6 +42,21 @@ impl Idempotent {
         }
         // Times in a stored reply are relative to when it was stored.
         Ok(reply(&mut stored).map_err(corrupt)?.shifted(found.record.stamp.modified_ms as i64))
+    }
+
+    /// Returns whether the request's owner may store another reply. A token may use as much as is still free, so it never
+    /// takes more than half, and several leave something for the next (Choudhury and Hahne, "Dynamic Queue Length
+    /// Thresholds for Shared-Memory Packet Switches", 1998). The reply that reaches the limit may exceed it.
+    fn has_capacity(&self, map: &TtlMap) -> bool {
+        let limit = IDEMPOTENCY_BYTES_MIN.max(map.bytes() / IDEMPOTENCY_SHARE_DIVISOR);
+        let owner = self.reply_key.namespace();
+        let own = map.keyspace.namespace_usage(owner).bytes;
+        let others = map.keyspace.idempotency_bytes().filter(|(other, _)| *other != owner);
+        // One huge reply must not use up the share of the others.
+        let others: u64 = others.map(|(_, bytes)| bytes.min(limit / 2)).sum();
+        // Without authentication, all clients are one owner.
+        let reserved = if owner == IDEMPOTENCY_RECORDS { 0 } else { own };
+        own < IDEMPOTENCY_OWNER_BYTES_MIN || own + others + reserved <= limit
     }
 
     fn store_reply(&self, reply: Reply, map: &mut TtlMap) -> Result<(), Rejection> {
@@ -72,9 +89,7 @@ impl CommandKind for Idempotent {
             map.budget.charge(stored_len)?;
             return Ok(reply);
         }
-        if map.keyspace.idempotency_bytes()
-            > IDEMPOTENCY_BYTES_MIN.max(map.bytes() / IDEMPOTENCY_SHARE_DIVISOR)
-        {
+        if !self.has_capacity(map) {
             return Err(Rejection::TooMany);
         }
         let result = self.branch.apply(map)?;
@@ -110,7 +125,7 @@ mod tests {
     use crate::map::Lookup;
 
     fn idempotent(request: u128, then: Vec<Command>) -> Command {
-        let reply_key = Key::new(0, b"k").unwrap().idempotency_record(b"id");
+        let reply_key = Key::new(0, b"k").unwrap().idempotency_record(0, b"id");
         let branch = Branch { compared: Vec::new(), then, otherwise: Vec::new() };
         Command::Idempotent(Idempotent { reply_key, request_digest: request, branch })
     }

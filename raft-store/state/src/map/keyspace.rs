@@ -207,9 +207,10 @@ impl Keyspace {
         self.slots.usage().of(namespace)
     }
 
-    pub(crate) fn idempotency_bytes(&self) -> u64 {
+    /// Returns the bytes of each owner's idempotency records, with their namespace.
+    pub(crate) fn idempotency_bytes(&self) -> impl Iterator<Item = (NamespaceId, u64)> {
         let all = self.slots.usage().iter().filter(|(namespace, _)| namespace & IDEMPOTENCY_RECORDS != 0);
-        all.map(|(_, count)| count.bytes).sum()
+        all.map(|(namespace, count)| (namespace, count.bytes))
     }
 
     /// Returns the record of a key, even if it has expired.

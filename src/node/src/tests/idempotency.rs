@@ -18,7 +18,7 @@ fn incr(name: &str, by: i64) -> Command {
 }
 
 async fn write_with_key(cluster: &TestCluster, node: u64, name: &str, command: Command) -> Result<WriteOk> {
-    let request = IdempotencyKey { caller: String::new(), name: name.into() };
+    let request = IdempotencyKey { caller: String::new(), name: name.into(), arguments: None };
     cluster.at(node).write_idempotent(command, &request, within(LONG)).await
 }
 

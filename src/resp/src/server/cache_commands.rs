@@ -212,8 +212,12 @@ pub(super) async fn once(call: &mut Call<'_>) -> Result<Value, Value> {
     let command = commands.remove(0);
     let caller = caller.map(|caller| caller.name().to_owned()).unwrap_or_default();
     let name = name.to_vec();
+    let request = [&[Bytes::from_static(entry.spec.name.as_bytes())], arguments].concat();
     let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
-    let done = call.node.write_idempotent(command, &IdempotencyKey { caller, name }, deadline).await;
+    let done = call
+        .node
+        .write_idempotent(command, &IdempotencyKey { caller, name, arguments: Some(request) }, deadline)
+        .await;
     let WriteOk { reply, time_ms, .. } = done?;
     Ok(builder.build(&call.context, Few::from([Applied { reply, time_ms }])))
 }
