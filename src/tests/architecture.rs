@@ -120,9 +120,13 @@ fn only_one_file_reads_the_wall_clock() {
 }
 
 #[test]
-fn only_one_file_spawns_blocking_tasks() {
+fn only_one_module_spawns_blocking_tasks() {
     for word in ["spawn_blocking", "block_in_place"] {
-        assert_unused(word, PRODUCT, &["raft-store/base/src/blocking.rs"]);
+        assert_unused(
+            word,
+            PRODUCT,
+            &["raft-store/base/src/blocking.rs", "raft-store/base/src/blocking/slices.rs"],
+        );
     }
 }
 

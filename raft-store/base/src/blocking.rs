@@ -3,6 +3,8 @@
 //! The work goes to tokio's blocking thread pool. In a simulated world it runs inline on the calling thread,
 //! so that the outcome is deterministic, and a caller that awaits it yields once afterwards.
 
+mod slices;
+
 use std::panic::resume_unwind;
 use std::sync::LazyLock;
 use std::thread;
@@ -11,6 +13,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::task::{JoinError, spawn_blocking, yield_now};
 
+pub use self::slices::{compute_sliced, count_steps};
 use crate::limits::{BACKGROUND_FREES_MAX, COMPUTE_THREADS_MAX, COMPUTE_THREADS_MIN};
 
 /// The number of cores in a simulated world, whatever the machine has.
@@ -52,14 +55,19 @@ pub fn spawn(work: impl FnOnce() + Send + 'static) {
     }
 }
 
-/// Runs CPU-bound work for a client on a bounded number of threads, in FIFO order. If this future is dropped, the work
+/// The permits to use a CPU for a client.
+static THREADS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(compute_threads()));
+
+fn compute_threads() -> usize {
+    (cores() / 2).clamp(COMPUTE_THREADS_MIN, COMPUTE_THREADS_MAX)
+}
+
+/// Runs CPU-bound work of a limited size for a client on a bounded number of threads, in FIFO order. If this future is dropped, the work
 /// or its result is freed in the background.
 ///
 /// # Panics
 /// If the work panics.
 pub async fn compute<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    static THREADS: LazyLock<Semaphore> =
-        LazyLock::new(|| Semaphore::new((cores() / 2).clamp(COMPUTE_THREADS_MIN, COMPUTE_THREADS_MAX)));
     let work = FreeOnDrop(Some(work));
     // Simulated worlds share a process, and must not affect each other.
     let permit = if runs_inline() { None } else { THREADS.acquire().await.ok() };
@@ -68,7 +76,11 @@ pub async fn compute<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stati
         let work = work.into_inner();
         FreeOnDrop(Some(work()))
     });
-    let error = match done.await {
+    outcome(done.await).await
+}
+
+async fn outcome<T: Send + 'static>(done: Result<FreeOnDrop<T>, JoinError>) -> T {
+    let error = match done {
         Ok(result) => return result.into_inner(),
         Err(error) => error,
     };

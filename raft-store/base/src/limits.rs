@@ -23,6 +23,12 @@ pub const RANGE_PIECE_ELEMENTS_MAX: usize = 4096;
 pub const COMPUTE_THREADS_MIN: usize = 2;
 /// The most threads for heavy reads. Each may be building a reply of [`REPLY_BYTES_MAX`].
 pub const COMPUTE_THREADS_MAX: usize = 8;
+/// The most heavy reads of collections that are in progress, each on a thread of its own. Most of them wait for a CPU.
+pub const SLICED_JOBS_MAX: usize = 32;
+/// The steps after which such a read lets others use its CPU. A step is about one lookup, so this takes a few ms.
+pub const SLICE_STEPS: u32 = 16_384;
+/// The slices after which a read counts as long. Only two long reads for each thread continue, which limits their memory.
+pub const SHORT_JOB_SLICES: u32 = 8;
 /// A value above this size is freed in the background, in bytes.
 pub const BACKGROUND_FREE_BYTES: usize = 256 << 10;
 /// The most values of one log entry, and the most tasks of a process, that wait to be freed in the background. Further

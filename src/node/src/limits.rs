@@ -79,10 +79,6 @@ pub const EXTENDED_ATTEMPTS_MAX: usize = 2 * CATCH_UP_ROUNDS_MAX;
 pub const FETCH_REPLICA_WAIT_MAX: Duration = Duration::from_millis(100);
 /// How often it checks the replica meanwhile.
 pub const FETCH_REPLICA_POLL: Duration = Duration::from_millis(2);
-/// The most collections that other nodes fetch from a node at a time.
-pub const FETCHES_SERVED_MAX: usize = 4096;
-/// How long a node keeps a collection for a fetch that is neither continued nor released.
-pub const FETCH_IDLE_MAX: Duration = Duration::from_secs(60);
 /// Time after which a group's leader resolves an unfinished cross-group transaction.
 pub const TXN_OVERDUE: Duration = Duration::from_millis(750);
 /// Replaces [`TXN_OVERDUE`] for a transaction that was prepared when a node failed, which may be its coordinator.
@@ -271,11 +267,13 @@ pub const SLOW_LOG_SHARED_MAX: usize = 128;
 pub const VIEW_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often an operation is checked while a client waits for it.
 pub const OPERATION_POLL: Duration = Duration::from_millis(50);
-/// Maximum number of range reads that a node streams at once.
+/// Maximum number of frozen views of a node, beyond which clients get no further ones.
 pub const FROZEN_VIEWS_MAX: usize = 16_384;
-/// The frozen views of range reads may retain `memory-max` divided by this number in data that has since been deleted or
+/// The frozen views of clients may retain `memory-max` divided by this number in data that has since been deleted or
 /// replaced. Beyond that, the largest ones are dropped.
 pub const FROZEN_VIEWS_MEMORY_DIVISOR: u64 = 4;
+/// How long a reader waits for a piece of a frozen view at another node.
+pub const FROZEN_VIEW_PIECE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a frozen view is kept if no piece of it is read.
 pub const FROZEN_VIEW_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum bytes of values that one batch of reads returns. Its further reads get `too-large`.
@@ -326,10 +324,6 @@ pub const MIRROR_TOMBSTONE_TTL: Duration = Duration::from_secs(24 * 3600);
 pub const MIRROR_TRIES_MAX: usize = 20;
 /// A list of mirrored key states ends at this many bytes of keys and values.
 pub const MIRROR_STATES_BYTES_MAX: usize = 2 << 20;
-/// Maximum number of large values that a node sends to mirrors at a time.
-pub const MIRROR_TRANSFERS_MAX: usize = 64;
-/// How long a node keeps a large value for a mirror that requests no further part of it, at least.
-pub const MIRROR_TRANSFER_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The default of `client-memory-max` is `memory-max` divided by this number.
 const CLIENT_MEMORY_DIVISOR: u64 = 8;
 /// The default of `client-memory-max` is large enough for this many values of the maximum size, unless they take
@@ -429,22 +423,14 @@ pub const MIGRATION_LONG_STEPS_MAX: usize = 5;
 pub const MIGRATION_STAGED_CHUNKS_MIN: usize = 4;
 /// How often a migration shows the destination that it is alive while it stages a value.
 pub const MIGRATION_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
-/// How often a migration measures the memory that its clones of large collections retain.
-pub const MIGRATION_MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 /// A large collection with less time to live than this gets its deadline only at the cut-over, in ms.
 pub const MIGRATION_SHORT_TTL_MS: u64 = 600_000;
 /// Delay before a failed migration step is retried.
 pub const MIGRATION_RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Maximum number of backups that a node serves concurrently.
 pub const CONCURRENT_BACKUPS_MAX: usize = 4;
-/// How long a node keeps a backup checkpoint that is no longer being read.
-pub const CHECKPOINT_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often a backup renews the checkpoints of the groups that it is not reading.
 pub const CHECKPOINT_KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
-/// How often a node measures the memory that a backup checkpoint retains.
-pub const CHECKPOINT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Timeout for fetching one backup page from another node.
-pub const BACKUP_PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of backup pages that are read ahead of the client.
 pub const BACKUP_PAGES_AHEAD: usize = 4;
 /// Shortest time between two scheduled backups.

@@ -20,12 +20,16 @@ use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 
+use quorate_base::blocking::count_steps;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_varint};
 
 /// A page is split when it exceeds this size, unless it contains a single item.
 const PAGE_BYTES_MAX: usize = if cfg!(test) { 40 } else { 1024 };
 /// A run (a group of consecutive pages) is split when it has more pages than this.
 const RUN_PAGES_MAX: usize = if cfg!(test) { 4 } else { 256 };
+
+/// The [steps](count_steps) that processing the items of a page counts.
+const PAGE_STEPS: u32 = 16;
 
 /// A list of byte strings, stored in pages. Clones share the pages (copy-on-write).
 #[derive(Debug, Clone, Default)]
@@ -86,7 +90,8 @@ impl PagedList {
         let position =
             if index < self.count { self.position(index) } else { ItemPosition::after(self.runs.len()) };
         let runs = self.runs[position.run..].iter().flat_map(|run| run.pages.iter());
-        runs.skip(position.page).flat_map(|page| items_in(&page.bytes)).skip(position.item)
+        let pages = runs.skip(position.page).inspect(|_| count_steps(PAGE_STEPS));
+        pages.flat_map(|page| items_in(&page.bytes)).skip(position.item)
     }
 
     /// Returns the items.
@@ -96,7 +101,8 @@ impl PagedList {
 
     /// Iterates over the items from the last to the first.
     pub(super) fn iter_rev(&self) -> impl Iterator<Item = &[u8]> {
-        let pages = self.runs.iter().flat_map(|run| run.pages.iter()).rev();
+        let pages =
+            self.runs.iter().flat_map(|run| run.pages.iter()).rev().inspect(|_| count_steps(PAGE_STEPS));
         pages.flat_map(|page| items_in(&page.bytes).collect::<Vec<_>>().into_iter().rev())
     }
 
@@ -126,6 +132,7 @@ impl PagedList {
         page_order: impl Fn(&ItemPage) -> Ordering,
         order: impl Fn(&[u8]) -> Ordering,
     ) -> Result<(usize, &[u8]), usize> {
+        count_steps(1);
         let is_before = |page: &ItemPage| page_order(page) != Ordering::Greater;
         let run = self.runs.partition_point(|run| is_before(&run.pages[0])).saturating_sub(1);
         let Some(PageRun { pages, .. }) = self.runs.get(run) else { return Err(0) };

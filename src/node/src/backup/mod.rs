@@ -13,43 +13,41 @@ mod location_test;
 pub mod repository;
 mod schedule;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-pub(crate) use checkpoint::{CheckpointInfo, Checkpoints, put_page};
+pub(crate) use checkpoint::CheckpointInfo;
 use checkpoint::{PageRequest, page};
 use futures_util::future::{join_all, try_join_all};
-use quorate_base::codec::put_value;
 use quorate_base::key::NUMBERED_NAMESPACES;
 use quorate_base::slot::{SLOTS, Slot};
 use quorate_base::{GroupId, NodeId};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::replication::wire;
 use quorate_group::{LeadershipProof, ReadIndexError};
-use quorate_net::transport::{CallError, Lane};
 use quorate_state::backup::{BackupFrame, BackupPage, BackupWriter};
 use quorate_state::map::Position;
 use quorate_util::clock::wall_ms;
-use quorate_util::random;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
 use crate::backup::repository::{BackupEnd, BackupHead, SavedLibrary, SavedNamespace, SavedSlots};
 use crate::cluster::operation_tracker::Operations;
 use crate::limits::{
-    ADMIN_RPC_TIMEOUT, BACKUP_PAGE_TIMEOUT, BACKUP_PAGES_AHEAD, BACKUP_THROTTLE_FACTOR,
-    CHECKPOINT_KEEP_ALIVE_INTERVAL, ROUTE_PAUSE, TXNS_PAUSE_MAX, TXNS_PAUSE_MIN,
+    ADMIN_RPC_TIMEOUT, BACKUP_PAGES_AHEAD, BACKUP_THROTTLE_FACTOR, CHECKPOINT_KEEP_ALIVE_INTERVAL,
+    ROUTE_PAUSE, TXNS_PAUSE_MAX, TXNS_PAUSE_MIN,
 };
 use crate::metadata::functions::Functions;
 use crate::metadata::store::MetadataStore;
 use crate::routing::Requests;
-use crate::rpc;
+use crate::routing::view_reader::{ViewReader, malformed_piece};
 use crate::rpc::admin::AdminClient;
 use crate::rpc::{AdminRequest, json};
+use crate::storage::FrozenViews;
 use crate::storage::{Storage, random_id};
 
 /// The most log entries that an idle node writes while one page is read. More than this indicates client
@@ -58,9 +56,9 @@ const IDLE_ENTRIES_MAX: u64 = 2;
 
 /// A checkpoint of every group. Dropping it releases the checkpoints on all nodes.
 struct ClusterCheckpoint {
-    id: u64,
     backups: Arc<Backups>,
     groups: BTreeMap<GroupId, CheckpointInfo>,
+    views: BTreeMap<GroupId, ViewReader>,
 }
 
 /// The frames of a backup.
@@ -212,16 +210,18 @@ impl Backups {
         deadline: Instant,
     ) -> Result<ClusterCheckpoint> {
         let metadata = self.requests.require_metadata().map_err(Error::without_outcome)?;
-        let mut checkpoint =
-            ClusterCheckpoint { id: random::bits64(), backups: self.clone(), groups: BTreeMap::new() };
         let requests = metadata.groups.keys().map(async |&group| {
-            let request =
-                AdminRequest::Checkpoint { group, id: checkpoint.id, base_versions: base_versions.to_vec() };
-            Ok::<_, Error>((group, self.admin.call_leader(group, &request, deadline).await?))
+            let id = FrozenViews::new_id();
+            let request = AdminRequest::Checkpoint { group, id, base_versions: base_versions.to_vec() };
+            let info: CheckpointInfo = self.admin.call_leader(group, &request, deadline).await?;
+            let mut view = self.requests.view_reader(info.node, id);
+            view.is_bulk = true;
+            Ok::<_, Error>(((group, info), (group, view)))
         });
-        checkpoint.groups =
-            try_join_all(requests).await.map_err(Error::without_outcome)?.into_iter().collect();
-        Ok(checkpoint)
+        // All requests finish, so that every checkpoint is released if one fails.
+        let taken: Result<Vec<_>> = join_all(requests).await.into_iter().collect();
+        let (groups, views) = taken.map_err(Error::without_outcome)?.into_iter().unzip();
+        Ok(ClusterCheckpoint { backups: self.clone(), groups, views })
     }
 
     /// Checkpoints a group that this node leads.
@@ -246,19 +246,7 @@ impl Backups {
             version: map.version(),
             keys: map.stats().keys,
         };
-        let storage = Arc::downgrade(&self.storage);
-        let current_map = move || {
-            let replica = storage.upgrade()?.replicas.get(group)?;
-            Some(replica.map().read().frozen_view())
-        };
-        let memory_max = self.storage.config.memory_max;
-        self.storage.checkpoints.insert(
-            (id, group),
-            (map, replica.hot_keys()),
-            base_versions,
-            memory_max,
-            current_map,
-        )?;
+        self.storage.views.insert(id, checkpoint::view(group, map, replica.hot_keys(), base_versions))?;
         Ok(view)
     }
 
@@ -271,30 +259,11 @@ impl Backups {
         Ok(!map.txns().has_prepared_txns() && map.txns().last_commit() <= version)
     }
 
-    async fn checkpoint_page(&self, node: NodeId, request: PageRequest) -> Result<BackupPage> {
+    async fn checkpoint_page(&self, view: &ViewReader, request: PageRequest) -> Result<BackupPage> {
         if self.storage.is_draining() {
             return Err(Error::of_read(ErrorKind::NotReady, "the node is stopping"));
         }
-        if node == self.storage.id {
-            return self.storage.checkpoints.page(request).await;
-        }
-        let body = wire::encode(|out| put_value(out, &request));
-        let response = self
-            .storage
-            .transport
-            .call(node, Lane::Bulk, rpc::CHECKPOINT_PAGE, body, BACKUP_PAGE_TIMEOUT)
-            .await;
-        let lost = |error: CallError| Error::of_read(ErrorKind::NoLeader, format!("node {node}: {error}"));
-        let response = rpc::forwarded(response.map_err(lost)?, page);
-        match response.map_err(|error| Error::of_read(ErrorKind::Internal, error.to_string()))? {
-            Ok(page) => Ok(page),
-            Err(rpc::Declined::Error(error)) => Err(error),
-            Err(rpc::Declined::NotLeader(_)) => Err(Error::of_read(
-                ErrorKind::Internal,
-                "internal error: a \
-                backup page request was declined with `not leader`",
-            )),
-        }
+        wire::decode(self.requests.read_view(view, &request).await?, page).map_err(malformed_piece)
     }
 }
 
@@ -354,11 +323,10 @@ impl ClusterCheckpoint {
     /// group is being read. A failure shows when their own pages are read.
     async fn keep_others_alive(&self, current: GroupId) {
         let mut requests = Vec::new();
-        for (&group, info) in &self.groups {
+        for (&group, view) in &self.views {
             if group != current {
-                let request =
-                    PageRequest { checkpoint: (self.id, group), from: Position::start_of(1), last: 0 };
-                requests.push(self.backups.checkpoint_page(info.node, request));
+                let request = PageRequest { from: Position::start_of(1), last: 0 };
+                requests.push(self.backups.checkpoint_page(view, request));
             }
         }
         drop(join_all(requests).await);
@@ -374,9 +342,9 @@ impl ClusterCheckpoint {
                     self.keep_others_alive(group).await;
                     kept_alive_at = Instant::now();
                 }
-                let request = PageRequest { checkpoint: (self.id, group), from: start, last };
+                let request = PageRequest { from: start, last };
                 let (started, before) = (Instant::now(), self.backups.requests.entries_written());
-                let page = self.backups.checkpoint_page(self.groups[&group].node, request).await;
+                let page = self.backups.checkpoint_page(&self.views[&group], request).await;
                 from = page.as_ref().ok().and_then(|page| page.next);
                 if pages.send(page).await.is_err() {
                     return;
@@ -387,19 +355,5 @@ impl ClusterCheckpoint {
                 }
             }
         }
-    }
-}
-
-impl Drop for ClusterCheckpoint {
-    fn drop(&mut self) {
-        let admin = self.backups.admin.clone();
-        let id = self.id;
-        let nodes: BTreeSet<NodeId> = self.groups.values().map(|group| group.node).collect();
-        tokio::spawn(async move {
-            let request = AdminRequest::ReleaseCheckpoint { id };
-            // Best effort: unreleased checkpoints expire.
-            join_all(nodes.into_iter().map(|node| admin.call_node::<()>(node, &request, ADMIN_RPC_TIMEOUT)))
-                .await;
-        });
     }
 }

@@ -269,10 +269,6 @@ impl Cluster {
             AdminRequest::SettledSince { group, version } => {
                 json_response(&self.backups.is_settled_since(group, version).await?)
             }
-            AdminRequest::ReleaseCheckpoint { id } => {
-                self.storage.checkpoints.release(id);
-                json_response(&())
-            }
             AdminRequest::TestBackupLocation { location, file } => {
                 json_response(&self.backups.test_location_local(&location, &file).await)
             }

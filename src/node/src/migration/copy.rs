@@ -4,7 +4,7 @@
 //! cut-over: from when the source stops serving the slots until the destination has the last changes.
 
 use std::pin::pin;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,7 +23,7 @@ use quorate_util::outcome::Outcome;
 use quorate_util::random;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::large_values::{SentCollections, charge_clones, is_large};
+use super::large_values::{SentCollections, is_large};
 use crate::limits::{
     CATCH_UP_CHUNKS_MAX, CLOCKS_COMPARED_MAX, CLOCKS_COMPARED_WITHIN, MIGRATION_CHUNK_BYTES,
     MIGRATION_CHUNKS_IN_FLIGHT, MIGRATION_DIRTY_KEYS_MAX, MIGRATION_IDLE_CHUNK_BYTES,
@@ -58,9 +58,7 @@ struct Destination<'a> {
     ahead_ms: i64,
     /// A group time that the destination has reached, in ms.
     time_ms: u64,
-    sent: Arc<SentCollections>,
-    /// The source replica, until the first large value starts the measurement of the clones.
-    unmeasured_source: Option<Weak<Group>>,
+    sent: SentCollections,
 }
 
 /// Throttles a copy while other writes use this node's disk. It checks the log after each round of chunks.
@@ -216,8 +214,7 @@ impl<'a> Destination<'a> {
             id,
             ahead_ms: 0,
             time_ms: 0,
-            sent: Arc::default(),
-            unmeasured_source: Some(Arc::downgrade(followed.replica())),
+            sent: SentCollections::new(requests.storage.clone(), followed.replica().id()),
         };
         // Once leadership is confirmed, the local clock is the source's group time.
         let confirmed = followed.replica().confirm(LeadershipProof::Quorum).await;
@@ -282,10 +279,6 @@ impl<'a> Destination<'a> {
 
     /// Sends keys with large values, a few at a time. Returns the number of chunks.
     async fn copy_large(&mut self, keys: &[CopiedKey], now_ms: Option<u64>) -> Result<u64> {
-        if let Some(source) = self.unmeasured_source.take_if(|_| !keys.is_empty()) {
-            let charge = self.requests.storage.memory_charge();
-            tokio::spawn(charge_clones(Arc::downgrade(&self.sent), source, charge));
-        }
         let mut total = 0;
         for some in keys.chunks(MIGRATION_CHUNKS_IN_FLIGHT) {
             let mut sends = Vec::with_capacity(some.len());

@@ -8,37 +8,33 @@
 //! stages the chunks in the key's group, so any of its nodes can take the next part. The last part merges the state as
 //! usual, which makes the value visible unless a newer state has arrived meanwhile.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use quorate_base::chunk_size::chunk_bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
 use quorate_base::key::Key;
-use quorate_base::{GroupId, NodeId, blocking};
+use quorate_base::{GroupId, NodeId};
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::GroupQuery;
-use quorate_group::replication::wire;
 use quorate_state::chunk::{Value, ValueWriter, is_last};
-use quorate_state::command::{Content, StageStart, TxnId};
+use quorate_state::command::{Content, TxnId};
 use quorate_state::map::{Lookup, ValuePart};
 use quorate_util::random;
 use serde::{Deserialize, Serialize};
-use tokio::runtime::Handle;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, timeout_at};
 
 use super::{
     EntryAndStamp, KnownDeletion, MergeCounts, MergeStep, MirroredState, STAMPS, decide, encode_states,
     in_namespace, malformed, no_result, read_states,
 };
-use crate::limits::{
-    MIRROR_TRANSFER_IDLE_TIMEOUT, MIRROR_TRANSFERS_MAX, REQUEST_TIMEOUT_DEFAULT, STAGED_CHUNKS_IN_FLIGHT,
-};
+use crate::limits::{REQUEST_TIMEOUT_DEFAULT, STAGED_CHUNKS_IN_FLIGHT};
 use crate::routing::Requests;
-use crate::routing::router::{Attempt, attempt_of, left};
-use crate::rpc::{self, Declined, Forwarded, GroupRead};
+use crate::routing::router::Attempt;
+use crate::routing::view_reader::{ViewReader, ViewRequest};
+use crate::rpc::{Declined, Forwarded, GroupRead};
+use crate::storage::{Frozen, FrozenView, FrozenViews, Purpose};
 use crate::{Node, ReadOk};
 
 /// The first byte of a part, which distinguishes it from a list of states.
@@ -47,15 +43,6 @@ const PART_FORMAT: u8 = 2;
 /// Returns whether these bytes from another cluster are a part of a transfer, rather than a list of states.
 pub fn is_mirrored_part(bytes: &[u8]) -> bool {
     bytes.first() == Some(&PART_FORMAT)
-}
-
-/// A request to the node that sends the parts of a transfer.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) enum PartRequest {
-    /// Starts a transfer at the leader of the key's group, and returns its first part.
-    First(TransferStart),
-    Next(TxnId),
-    Cancel(TxnId),
 }
 
 /// The key that a transfer sends.
@@ -69,21 +56,13 @@ pub(crate) struct TransferStart {
     cluster: Vec<u8>,
 }
 
-/// An encoded part. It is empty if there is nothing to merge.
-#[derive(Debug, Default)]
-pub(crate) struct EncodedPart {
-    bytes: Bytes,
-    has_more: bool,
+/// Encodes a part for the node that requested it. The part is empty if there is nothing to merge.
+fn encode_part(part: &[u8], has_more: bool) -> Bytes {
+    [&[u8::from(has_more)], part].concat().into()
 }
 
-pub(crate) fn put_encoded_part(out: &mut Vec<u8>, part: &EncodedPart) {
-    out.push(u8::from(part.has_more));
-    put_bytes(out, &part.bytes);
-}
-
-fn encoded_part(input: &mut Decoder) -> Result<EncodedPart, DecodeError> {
-    let has_more = input.bool()?;
-    Ok(EncodedPart { bytes: input.bytes()?, has_more })
+fn decode_part(encoded: Bytes) -> (Bytes, bool) {
+    (encoded.slice(encoded.len().min(1)..), encoded.first() == Some(&1))
 }
 
 /// Encodes the parts of one value.
@@ -100,11 +79,11 @@ struct PartWriter {
 }
 
 impl PartWriter {
-    fn next_part(&mut self, now: Instant) -> EncodedPart {
+    fn next_part(&mut self) -> Bytes {
         let mut state = self.state.clone();
         // Otherwise the time of the transfer would be added to the key's TTL.
         if let MirroredState::Entry(_, _, time_ms) = &mut state {
-            *time_ms += now.duration_since(self.read_at).as_millis() as u64;
+            *time_ms += self.read_at.elapsed().as_millis() as u64;
         }
         let mut out = vec![PART_FORMAT];
         put_value(&mut out, &(self.id, self.sequence, self.value_bytes));
@@ -115,7 +94,7 @@ impl PartWriter {
             self.sequence += 1;
             has_more = !is_last(&chunk);
         }
-        EncodedPart { bytes: out.into(), has_more }
+        encode_part(&out, has_more)
     }
 }
 
@@ -151,81 +130,9 @@ impl ReceivedPart {
     }
 }
 
-/// The transfers whose parts this node encodes.
-#[derive(Default)]
-pub(crate) struct OutgoingTransfers(Mutex<BTreeMap<TxnId, OutgoingTransfer>>);
-
-struct OutgoingTransfer {
-    writer: Arc<Mutex<PartWriter>>,
-    used_at: Instant,
-}
-
-impl OutgoingTransfers {
-    fn insert(self: &Arc<Self>, writer: PartWriter) -> Result<()> {
-        let mut transfers = self.0.lock();
-        if transfers.len() >= MIRROR_TRANSFERS_MAX {
-            let detail =
-                format!("the node already sends {MIRROR_TRANSFERS_MAX} large values to mirrors; try again");
-            return Err(Error::of_read(ErrorKind::QueueFull, detail));
-        }
-        let id = writer.id;
-        transfers
-            .insert(id, OutgoingTransfer { writer: Arc::new(Mutex::new(writer)), used_at: Instant::now() });
-        tokio::spawn(Self::expire(Arc::downgrade(self), id));
-        Ok(())
-    }
-
-    /// Removes a transfer once it is idle, because the node that requested it may have failed.
-    async fn expire(transfers: Weak<Self>, id: TxnId) {
-        loop {
-            sleep(MIRROR_TRANSFER_IDLE_TIMEOUT).await;
-            let Some(transfers) = transfers.upgrade() else { return };
-            let used_at = transfers.0.lock().get(&id).map(|transfer| transfer.used_at);
-            if used_at.is_none_or(|used_at| used_at.elapsed() >= MIRROR_TRANSFER_IDLE_TIMEOUT) {
-                return transfers.remove(id);
-            }
-        }
-    }
-
-    fn remove(&self, id: TxnId) {
-        let removed = self.0.lock().remove(&id);
-        // The writer may own the last reference to the value.
-        if let Some(transfer) = removed {
-            blocking::free(transfer);
-        }
-    }
-
-    async fn next_part(&self, id: TxnId) -> Result<EncodedPart> {
-        let now = Instant::now();
-        let writer = self.0.lock().get_mut(&id).map(|transfer| {
-            transfer.used_at = now;
-            transfer.writer.clone()
-        });
-        let expired =
-            || Error::of_read(ErrorKind::Timeout, "the transfer of a large value stalled; try again");
-        let writer = writer.ok_or_else(expired)?;
-        let part = blocking::run(move || writer.lock().next_part(now)).await;
-        let part = part.map_err(|error| Error::of_read(ErrorKind::Internal, error.to_string()))?;
-        if !part.has_more {
-            self.remove(id);
-        }
-        Ok(part)
-    }
-}
-
 impl Requests {
-    pub(crate) async fn serve_mirrored_part(&self, request: PartRequest) -> Forwarded<EncodedPart> {
-        match request {
-            PartRequest::First(start) => self.first_part(start).await,
-            PartRequest::Next(id) => self.mirror_transfers.next_part(id).await.map_err(Declined::Error),
-            PartRequest::Cancel(id) => {
-                self.mirror_transfers.remove(id);
-                Ok(EncodedPart::default())
-            }
-        }
-    }
-
-    async fn first_part(&self, start: TransferStart) -> Forwarded<EncodedPart> {
+    /// Takes the view of a transfer, and returns its first part.
+    pub(crate) async fn start_transfer(&self, view_id: u64, start: TransferStart) -> Forwarded<Bytes> {
         let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
         let query = GroupQuery::Keys(vec![(start.key.clone(), ValuePart::Metadata)]);
         let read = GroupRead::new(start.group, Consistency::Linearizable, query, deadline);
@@ -233,15 +140,15 @@ impl Requests {
         let key = Bytes::copy_from_slice(start.key.user_key());
         let (rank, entry, time_ms) = match self.applied_state(&start, time_ms).map_err(Declined::Error)? {
             MirroredState::Entry(rank, entry, time_ms) => (rank, entry, time_ms),
-            MirroredState::Absent(..) => return Ok(EncodedPart::default()),
+            MirroredState::Absent(..) => return Ok(encode_part(&[], false)),
             deleted @ MirroredState::Deleted(..) => {
-                return Ok(EncodedPart { bytes: encode_states(&[(key, deleted)]).into(), has_more: false });
+                return Ok(encode_part(&encode_states(&[(key, deleted)]), false));
             }
         };
         let mut value = Value::of(&entry);
         // The destination stages the chunks as they are, and the field deadlines of a staged value are TTLs.
         value.content.shift_field_deadlines(time_ms.cast_signed().saturating_neg());
-        let writer = PartWriter {
+        let mut writer = PartWriter {
             id: start.id,
             sequence: 0,
             value_bytes: value.stored_bytes() as u64,
@@ -250,9 +157,11 @@ impl Requests {
             read_at: Instant::now(),
             chunks: ValueWriter::new(value, chunk_bytes()),
         };
+        let data = Frozen::Value { key: start.key, version: entry.version, value: Value::of(&entry) };
         drop(entry);
-        self.mirror_transfers.insert(writer).map_err(Declined::Error)?;
-        self.mirror_transfers.next_part(start.id).await.map_err(Declined::Error)
+        let view = FrozenView::new(Purpose::Client, start.group, data, move |_, _| Ok(writer.next_part()));
+        self.storage.views.insert(view_id, view).map_err(Declined::Error)?;
+        self.storage.views.piece(view_id, Bytes::new()).await.map_err(Declined::Error)
     }
 
     /// Returns the key's state in the local map, which is at least as new as an earlier read at group time `time_ms`.
@@ -286,33 +195,24 @@ impl Requests {
         Ok(EntryAndStamp { entry: &entry, stamp: &stamp }.state(&cluster, start.deleted, false))
     }
 
-    async fn request_part(
+    async fn try_start_transfer(
         &self,
         node: NodeId,
-        request: PartRequest,
+        start: TransferStart,
         deadline: Instant,
-    ) -> Attempt<(NodeId, EncodedPart)> {
-        let response = if node == self.storage.id {
-            self.serve_mirrored_part(request).await
-        } else {
-            let body = wire::encode(|out| put_value(out, &request));
-            let response = self.call_unless_failed(node, rpc::MIRRORED_PART, body, left(deadline)).await;
-            match response.map(|response| rpc::forwarded(response, encoded_part)) {
-                Ok(Ok(response)) => response,
-                Ok(Err(error)) => return Attempt::Unavailable(error.to_string()),
-                Err(error) => return Attempt::Unavailable(error.to_string()),
-            }
-        };
-        attempt_of(response.map(|part| (node, part)))
+    ) -> Attempt<(ViewReader, Bytes)> {
+        let view = self.view_reader(node, FrozenViews::new_id());
+        match timeout_at(deadline, self.call_view(&view, ViewRequest::Mirror(start))).await {
+            Ok(attempt) => attempt.and_then(|part| Ok((view, part))),
+            Err(_) => Attempt::Unavailable("the transfer timed out".to_owned()),
+        }
     }
 }
 
 /// The state of one key, in parts for [`Node::merge_part`] or [`Node::merge`]. Dropping it cancels the transfer.
 pub struct MirroredParts {
     requests: Arc<Requests>,
-    id: TxnId,
-    /// The node that encodes the parts.
-    sender: NodeId,
+    view: ViewReader,
     first: Option<Bytes>,
     has_more: bool,
 }
@@ -326,30 +226,9 @@ impl MirroredParts {
         if self.first.is_some() || !self.has_more {
             return Ok(self.first.take());
         }
-        let deadline = Instant::now() + MIRROR_TRANSFER_IDLE_TIMEOUT;
-        let attempt = self.requests.request_part(self.sender, PartRequest::Next(self.id), deadline).await;
-        let Attempt::Finished(result) = attempt else {
-            let detail = format!("node {} stopped sending a large value; try again", self.sender);
-            return Err(Error::of_read(ErrorKind::NoLeader, detail));
-        };
-        let (_, part) = result?;
-        self.has_more = part.has_more;
-        Ok(Some(part.bytes))
-    }
-}
-
-impl Drop for MirroredParts {
-    fn drop(&mut self) {
-        if self.has_more
-            && let Ok(runtime) = Handle::try_current()
-        {
-            let requests = self.requests.clone();
-            let (sender, cancel) = (self.sender, PartRequest::Cancel(self.id));
-            runtime.spawn(async move {
-                // If this fails, the transfer expires.
-                requests.request_part(sender, cancel, Instant::now() + REQUEST_TIMEOUT_DEFAULT).await;
-            });
-        }
+        let (part, has_more) = decode_part(self.requests.read_view(&self.view, &()).await?);
+        self.has_more = has_more;
+        Ok(Some(part))
     }
 }
 
@@ -378,10 +257,10 @@ impl Node {
             deleted,
             cluster: self.own_cluster()?.to_vec(),
         };
-        let attempt = |node| requests.request_part(node, PartRequest::First(start.clone()), deadline);
-        let (sender, part) = requests.until_done(group, deadline, attempt).await?;
-        let first = Some(part.bytes).filter(|bytes| !bytes.is_empty());
-        Ok(MirroredParts { requests, id: start.id, sender, first, has_more: part.has_more })
+        let attempt = |node| requests.try_start_transfer(node, start.clone(), deadline);
+        let (view, part) = requests.until_done(group, deadline, attempt).await?;
+        let (first, has_more) = decode_part(part);
+        Ok(MirroredParts { requests, view, first: Some(first).filter(|part| !part.is_empty()), has_more })
     }
 
     /// Stages a part from another cluster. The counts are zero while more parts are needed.

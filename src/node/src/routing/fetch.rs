@@ -3,88 +3,51 @@
 //!
 //! The leader keeps its clone until the fetch is released, so that a later fetch needs only the changes.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
 use bytes::Bytes;
-use parking_lot::Mutex;
 use quorate_base::chunk_size::chunk_bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_value};
+use quorate_base::codec::{Decoder, put_option};
 use quorate_base::key::Key;
 use quorate_base::{GroupId, NodeId, blocking};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::replication::wire;
 use quorate_group::{GroupQuery, LeadershipProof};
-use quorate_net::transport::{Lane, Responder, Transport};
 use quorate_state::chunk::{Value, ValueAssembler, ValueWriter};
 use quorate_state::command::Content;
 use quorate_state::map::{self, Entry, Lookup, ValuePart};
-use quorate_util::random;
 use serde::{Deserialize, Serialize};
-use tokio::runtime::Handle;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::Requests;
-use super::router::{Attempt, attempt_of, left, queue_full, should_reroute};
-use crate::limits::{
-    FETCH_IDLE_MAX, FETCH_REPLICA_POLL, FETCH_REPLICA_WAIT_MAX, FETCHES_SERVED_MAX, READ_ATTEMPT_MAX,
-    REQUEST_TIMEOUT_DEFAULT,
-};
+use super::router::{Attempt, should_reroute};
+use super::view_reader::{ViewReader, ViewRequest};
+use crate::Node;
+use crate::limits::{FETCH_REPLICA_POLL, FETCH_REPLICA_WAIT_MAX, READ_ATTEMPT_MAX};
 use crate::rpc::{Declined, Forwarded};
-use crate::storage::MemoryCharge;
+use crate::storage::{Frozen, FrozenView, FrozenViews, MemoryCharge, Purpose};
 use crate::txn::after_progress;
-use crate::{Node, rpc};
 
-/// The body of [`rpc::FETCH`]. Each request names the random ID of its fetch.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum FetchRequest {
-    /// Reads the key at the leader. `base` is an earlier fetch, whose value the sender still has.
-    Open {
-        id: u64,
-        group: GroupId,
-        key: Key,
-        base: Option<u64>,
-    },
-    /// Returns the next chunk.
-    Next(u64),
-    Release(u64),
+/// The collection that a fetch reads.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct FetchStart {
+    group: GroupId,
+    key: Key,
+    /// The view of an earlier fetch, whose value the sender still has.
+    base: Option<u64>,
 }
 
 /// An entry without its value, and whether the chunks carry only changes. `None` if the key has no collection.
 type Opened = Option<(Entry, bool)>;
 
-/// The fetches that this node serves, by ID.
-#[derive(Debug, Default)]
-pub(super) struct ServedFetches(Arc<Mutex<BTreeMap<u64, ServedFetch>>>);
-
-#[derive(Debug)]
-struct ServedFetch {
-    value: Value,
-    /// `None` while a chunk is being encoded.
-    writer: Option<ValueWriter>,
-    used_at: Instant,
-}
-
 /// A collection that was fetched from another node, which keeps its clone until this is dropped.
-#[derive(Debug)]
 pub(crate) struct Fetched {
-    transport: Transport,
-    node: NodeId,
-    id: u64,
+    view: ViewReader,
     value: Value,
     charge: MemoryCharge,
 }
 
 impl Drop for Fetched {
     fn drop(&mut self) {
-        let Ok(runtime) = Handle::try_current() else { return };
         blocking::free(std::mem::take(&mut self.value));
-        let (transport, node) = (self.transport.clone(), self.node);
-        let body = wire::encode(|out| put_value(out, &FetchRequest::Release(self.id)));
-        runtime.spawn(async move {
-            // If the message is lost, the fetch expires.
-            let _ = transport.call(node, Lane::Control, rpc::FETCH, body, REQUEST_TIMEOUT_DEFAULT).await;
-        });
     }
 }
 
@@ -140,14 +103,16 @@ impl Requests {
         }
         let base = previous.take();
         let (mut fetched, opened) =
-            self.open_fetch(key, base.as_ref().map(|base| base.id), *deadline).await?;
+            self.open_fetch(key, base.as_ref().map(|base| base.view.id), *deadline).await?;
         let Some((entry, has_base)) = opened else { return Ok(None) };
         let mut assembler = match base.filter(|_| has_base) {
             Some(base) => ValueAssembler::changing(base.value.clone()),
             None => ValueAssembler::new(),
         };
         loop {
-            let chunk = self.fetch_chunk(&fetched, *deadline).await?;
+            let chunk =
+                timeout_at(*deadline, self.read_view(&fetched.view, &())).await.map_err(fetch_failed)?;
+            let chunk = chunk.map_err(|error| fetch_failed(error.detail))?;
             *deadline = after_progress(*deadline);
             let is_complete = assembler.push(&chunk).map_err(fetch_failed)?;
             fetched.charge.set(assembler.bytes() as u64);
@@ -164,7 +129,8 @@ impl Requests {
     async fn open_fetch(&self, key: &Key, base: Option<u64>, deadline: Instant) -> Result<(Fetched, Opened)> {
         loop {
             let group = self.group_of(key.slot())?;
-            let attempt = |node| self.try_open_fetch(node, group, key, base, deadline);
+            let attempt =
+                |node| self.try_open_fetch(node, FetchStart { group, key: key.clone(), base }, deadline);
             match self.until_done(group, deadline, attempt).await {
                 Err(error) if should_reroute(&error, deadline) => self.await_table().await,
                 result => return result,
@@ -175,80 +141,30 @@ impl Requests {
     async fn try_open_fetch(
         &self,
         node: NodeId,
-        group: GroupId,
-        key: &Key,
-        base: Option<u64>,
+        start: FetchStart,
         deadline: Instant,
     ) -> Attempt<(Fetched, Opened)> {
-        let id = random::bits64();
         // Created before the call, so that a cancelled request is released too.
-        let fetched = Fetched {
-            transport: self.transport.clone(),
-            node,
-            id,
-            value: Value::default(),
-            charge: self.storage.memory_charge(),
+        let view = self.view_reader(node, FrozenViews::new_id());
+        let Ok(attempt) = timeout_at(deadline, self.call_view(&view, ViewRequest::Fetch(start))).await else {
+            return Attempt::Unavailable("the fetch timed out".to_owned());
         };
-        let request = FetchRequest::Open { id, group, key: key.clone(), base };
         let read = |input: &mut Decoder| input.option(|input| Ok((map::entry(input)?, input.bool()?)));
-        match self.call_fetch(node, request, deadline).await.map(|body| rpc::forwarded(body, read)) {
-            Ok(Ok(opened)) => attempt_of(opened.map(|opened| (fetched, opened))),
-            Ok(Err(error)) => Attempt::Unavailable(error.to_string()),
-            Err(error) => Attempt::Unavailable(error.detail),
-        }
+        attempt.and_then(|response| {
+            let fetched = Fetched { view, value: Value::default(), charge: self.storage.memory_charge() };
+            Ok((fetched, wire::decode(response, read).map_err(fetch_failed)?))
+        })
     }
 
-    async fn fetch_chunk(&self, fetched: &Fetched, deadline: Instant) -> Result<Bytes> {
-        let body = self.call_fetch(fetched.node, FetchRequest::Next(fetched.id), deadline).await?;
-        let read = |input: &mut Decoder| -> Result<_, DecodeError> { input.option(Decoder::bytes) };
-        wire::decode(body, read).map_err(fetch_failed)?.ok_or_else(|| fetch_failed("the transfer expired"))
-    }
-
-    async fn call_fetch(&self, node: NodeId, request: FetchRequest, deadline: Instant) -> Result<Bytes> {
-        if node == self.id {
-            return Ok(self.execute_fetch(request).await);
-        }
-        let body = wire::encode(|out| put_value(out, &request));
-        self.call_unless_failed(node, rpc::FETCH, body, left(deadline)).await.map_err(fetch_failed)
-    }
-
-    pub(crate) async fn serve_fetch(&self, request: FetchRequest, responder: Responder) {
-        responder.send(self.execute_fetch(request).await);
-    }
-
-    async fn execute_fetch(&self, request: FetchRequest) -> Bytes {
-        match request {
-            FetchRequest::Open { id, group, key, base } => {
-                let opened = self.open_at_leader(id, group, key, base).await;
-                rpc::put_forwarded(&opened, |out, opened| {
-                    put_option(out, opened.as_ref(), |out, (entry, has_base)| {
-                        map::put_entry(out, entry);
-                        out.push(u8::from(*has_base));
-                    });
-                })
-            }
-            FetchRequest::Next(id) => {
-                let chunk = self.fetches.next_chunk(id).await;
-                wire::encode(|out| put_option(out, chunk.as_ref(), |out, chunk| put_bytes(out, chunk)))
-            }
-            FetchRequest::Release(id) => {
-                let released = self.fetches.0.lock().remove(&id);
-                blocking::free(released);
-                Bytes::new()
-            }
-        }
-    }
-
-    async fn open_at_leader(
+    /// Takes the view of a fetch, which replaces that of its base. Returns the encoded [`Opened`].
+    pub(super) async fn start_fetch(
         &self,
         id: u64,
-        group: GroupId,
-        key: Key,
-        base: Option<u64>,
-    ) -> Forwarded<Opened> {
+        FetchStart { group, key, base }: FetchStart,
+    ) -> Forwarded<Bytes> {
         let Some(replica) = self.storage.replicas.get(group) else { return Err(Declined::NotLeader(None)) };
         self.admit_leading(&replica)?;
-        let query = GroupQuery::Keys(vec![(key, ValuePart::Full)]);
+        let query = GroupQuery::Keys(vec![(key.clone(), ValuePart::Full)]);
         let Ok(Ok(found)) =
             timeout(self.with_round_trips(READ_ATTEMPT_MAX), replica.read(&query, LeadershipProof::Quorum))
                 .await
@@ -257,55 +173,33 @@ impl Requests {
         };
         let entry = match found.into_lookups().next() {
             Some(Lookup::Hit(entry)) if matches!(entry.content, Content::Collection(_)) => entry,
-            Some(Lookup::Hit(_) | Lookup::Miss) => return Ok(None),
+            Some(Lookup::Hit(_) | Lookup::Miss) => return Ok(encode_opened(None)),
             Some(Lookup::NotOwner) | None => {
                 let error = Error::not_applied(ErrorKind::Moving, "the key's slot is migrating; try again");
                 return Err(Declined::Error(error.group(group)));
             }
         };
-        let has_base = self.fetches.open(id, Value::of(&entry), base);
-        let has_base = has_base.ok_or_else(|| Declined::Error(queue_full(group)))?;
-        Ok(Some((Value::default().into_entry(&entry), has_base)))
+        let (value, base) = (Value::of(&entry), base.and_then(|base| self.storage.views.take(base)));
+        let mut writer = match &base {
+            Some(base) => ValueWriter::changes(base, value.clone(), chunk_bytes()),
+            None => ValueWriter::new(value.clone(), chunk_bytes()),
+        };
+        let data = Frozen::Value { key, version: entry.version, value };
+        let next_chunk =
+            move |_: &Frozen, _| writer.next().ok_or_else(|| fetch_failed("it has no further chunk"));
+        let view = FrozenView::new(Purpose::Client, group, data, next_chunk);
+        self.storage.views.insert(id, view).map_err(Declined::Error)?;
+        Ok(encode_opened(Some((Value::default().into_entry(&entry), base.is_some()))))
     }
 }
 
-impl ServedFetches {
-    /// Begins a fetch that replaces `base`. Returns whether that still existed, or `None` if there are too many.
-    fn open(&self, id: u64, value: Value, base: Option<u64>) -> Option<bool> {
-        let mut fetches = self.0.lock();
-        let base = base.and_then(|base| fetches.remove(&base));
-        if fetches.len() >= FETCHES_SERVED_MAX {
-            return None;
-        }
-        let writer = match &base {
-            Some(base) => ValueWriter::changes(&base.value, value.clone(), chunk_bytes()),
-            None => ValueWriter::new(value.clone(), chunk_bytes()),
-        };
-        fetches.insert(id, ServedFetch { value, writer: Some(writer), used_at: Instant::now() });
-        drop(fetches);
-        let table = Arc::downgrade(&self.0);
-        tokio::spawn(async move {
-            loop {
-                sleep(REQUEST_TIMEOUT_DEFAULT).await;
-                let Some(table) = table.upgrade() else { return };
-                let mut fetches = table.lock();
-                if fetches.get(&id).is_none_or(|fetch| fetch.used_at.elapsed() >= FETCH_IDLE_MAX) {
-                    return blocking::free(fetches.remove(&id));
-                }
-            }
+fn encode_opened(opened: Opened) -> Bytes {
+    wire::encode(|out| {
+        put_option(out, opened.as_ref(), |out, (entry, has_base)| {
+            map::put_entry(out, entry);
+            out.push(u8::from(*has_base));
         });
-        Some(base.is_some())
-    }
-
-    async fn next_chunk(&self, id: u64) -> Option<Bytes> {
-        let mut writer = self.0.lock().get_mut(&id)?.writer.take()?;
-        let (chunk, writer) = blocking::run(move || (writer.next(), writer)).await.ok()?;
-        let mut fetches = self.0.lock();
-        let fetch = fetches.get_mut(&id)?;
-        fetch.writer = Some(writer);
-        fetch.used_at = Instant::now();
-        chunk
-    }
+    })
 }
 
 fn fetch_failed(reason: impl std::fmt::Display) -> Error {

@@ -14,30 +14,24 @@ use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::limits::READ_RESPONSE_BYTES_MAX;
 use quorate_group::replication::wire;
 use quorate_group::{GroupQuery, QueryOutput};
+use quorate_state::chunk::Value;
 use quorate_state::collection::Selection;
 use quorate_state::command::Content;
 use quorate_state::map::{DeferredRead, Entry, Lookup, ValuePart, ViewHandle};
-use serde::{Deserialize, Serialize};
-use tokio::runtime::Handle;
 
 use super::Requests;
-use crate::limits::REQUEST_TIMEOUT_DEFAULT;
+use super::view_reader::{ViewReader, malformed_piece};
 use crate::rpc::{Declined, Forwarded, GroupRead, GroupResponse};
-use crate::storage::FrozenView;
+use crate::storage::{Frozen, FrozenView, FrozenViews, Purpose};
 use crate::{Node, ReadOk, rpc};
-
-/// The request of the `FROZEN_VIEW` RPC.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub(crate) enum ViewRequest {
-    Piece { id: u64, skipped: usize },
-    Release { id: u64 },
-}
 
 /// Reads the reply to a range read piece by piece, from a frozen view on this node or another. Dropping it releases the
 /// view.
 pub struct RangeReader {
     requests: Arc<Requests>,
-    view: ViewHandle,
+    view: ViewReader,
+    /// The number of elements in the whole reply.
+    count: usize,
     /// The number of elements returned so far.
     skipped: usize,
 }
@@ -57,14 +51,15 @@ impl Node {
             Some(DeferredRead::Remote(view)) => view,
             Some(DeferredRead::Call) | None => return Ok(None),
         };
-        Ok(Some(RangeReader { requests: requests.clone(), view, skipped: 0 }))
+        let (view, count) = (requests.view_reader(view.node, view.id), view.count);
+        Ok(Some(RangeReader { requests: requests.clone(), view, count, skipped: 0 }))
     }
 }
 
 impl RangeReader {
     /// Returns the number of elements in the whole reply.
     pub fn count(&self) -> usize {
-        self.view.count
+        self.count
     }
 
     /// Returns the next elements as an encoded `CollectionReply`, or `None` after the last.
@@ -72,55 +67,13 @@ impl RangeReader {
     /// # Errors
     /// If the view was dropped, or its node is unreachable.
     pub async fn next_piece(&mut self) -> Result<Option<Bytes>> {
-        let ViewHandle { node, id, count } = self.view;
-        if self.skipped >= count {
+        if self.skipped >= self.count {
             return Ok(None);
         }
-        let (elements, piece) = if node == self.requests.id {
-            self.requests.storage.views.piece(id, self.skipped).await?
-        } else {
-            self.fetch_piece().await?
-        };
+        let piece = self.requests.read_view(&self.view, &self.skipped).await?;
+        let (elements, piece) = wire::decode(piece, decode_piece).map_err(malformed_piece)?;
         self.skipped += elements;
         Ok(Some(piece))
-    }
-
-    async fn fetch_piece(&self) -> Result<(usize, Bytes)> {
-        let ViewHandle { node, id, .. } = self.view;
-        let failed = |why: String| {
-            Error::of_read(
-                ErrorKind::NoLeader,
-                format!("failed to read a large reply from node {node}: {why}; retry"),
-            )
-        };
-        let body = wire::encode(|out| put_value(out, &ViewRequest::Piece { id, skipped: self.skipped }));
-        let response =
-            self.requests.call_unless_failed(node, rpc::FROZEN_VIEW, body, REQUEST_TIMEOUT_DEFAULT).await;
-        match rpc::forwarded(response.map_err(|error| failed(error.to_string()))?, decode_piece) {
-            Ok(Ok(piece)) => Ok(piece),
-            Ok(Err(Declined::Error(error))) => Err(error),
-            Ok(Err(Declined::NotLeader(_))) => Err(failed("unexpected response".to_owned())),
-            Err(error) => Err(failed(error.to_string())),
-        }
-    }
-}
-
-impl Drop for RangeReader {
-    fn drop(&mut self) {
-        let ViewHandle { node, id, .. } = self.view;
-        if node == self.requests.id {
-            self.requests.storage.views.remove(id);
-        } else if let Ok(runtime) = Handle::try_current() {
-            let requests = self.requests.clone();
-            let body = wire::encode(|out| put_value(out, &ViewRequest::Release { id }));
-            // If the message is lost, the view expires.
-            runtime.spawn(async move {
-                requests
-                    .call_unless_failed(node, rpc::FROZEN_VIEW, body, REQUEST_TIMEOUT_DEFAULT)
-                    .await
-                    .is_ok()
-            });
-        }
     }
 }
 
@@ -133,37 +86,22 @@ fn decode_piece(input: &mut Decoder) -> Result<(usize, Bytes), DecodeError> {
 
 impl Requests {
     fn keep_view(&self, group: GroupId, key: Key, selection: Selection, entry: &Entry) -> Result<ViewHandle> {
-        let Content::Collection(collection) = &entry.content else {
-            return Err(Error::of_read(
-                ErrorKind::Internal,
-                "internal error: a range read has no collection",
-            ));
+        let (id, count) = (FrozenViews::new_id(), selection.count());
+        let data = Frozen::Value { key, version: entry.version, value: Value::of(entry) };
+        let encode = move |data: &Frozen, cursor| {
+            let Frozen::Value { value: Value { content: Content::Collection(collection), .. }, .. } = data
+            else {
+                return Err(malformed_piece(DecodeError::Invalid("range read without a collection")));
+            };
+            let skipped = wire::decode(cursor, Decoder::value).map_err(malformed_piece)?;
+            let (elements, piece) = selection.piece(collection, skipped);
+            Ok(wire::encode(|out| {
+                put_value(out, &elements);
+                put_bytes(out, &piece);
+            }))
         };
-        let count = selection.count();
-        let view =
-            FrozenView { group, key, version: entry.version, collection: collection.clone(), selection };
-        Ok(ViewHandle { node: self.id, id: self.storage.views.insert(view)?, count })
-    }
-
-    /// Returns the response to a peer's `FROZEN_VIEW` request.
-    pub(crate) async fn serve_view(&self, request: ViewRequest) -> Bytes {
-        match request {
-            ViewRequest::Piece { id, skipped } => {
-                let piece = self.storage.views.piece(id, skipped).await.map_err(Declined::Error);
-                let is_large = piece.as_ref().is_ok_and(|(_, piece)| piece.len() > READ_RESPONSE_BYTES_MAX);
-                let encode = move || {
-                    rpc::put_forwarded(&piece, |out, (elements, piece)| {
-                        put_value(out, elements);
-                        put_bytes(out, piece);
-                    })
-                };
-                blocking::compute_if(is_large, encode).await
-            }
-            ViewRequest::Release { id } => {
-                self.storage.views.remove(id);
-                Bytes::new()
-            }
-        }
+        self.storage.views.insert(id, FrozenView::new(Purpose::Client, group, data, encode))?;
+        Ok(ViewHandle { node: self.id, id, count })
     }
 
     /// Completes the deferred commands of a peer's read, and encodes the response.
@@ -179,6 +117,8 @@ impl Requests {
             }
             _ => 0,
         };
+        let is_call = |(_, part): &(Key, ValuePart)| matches!(part, ValuePart::Call(_));
+        let has_calls = matches!(&read.query, GroupQuery::Keys(keys) if keys.iter().any(is_call));
         let encode = move || {
             if let Ok(response) = &mut outcome
                 && let QueryOutput::Keys(found) = &mut response.reading.output
@@ -189,7 +129,10 @@ impl Requests {
             }
             rpc::put_forwarded(&outcome, rpc::put_response)
         };
-        blocking::compute_if(work_bytes > HEAVY_READ_BYTES, encode).await
+        match work_bytes > HEAVY_READ_BYTES {
+            true if has_calls => blocking::compute_sliced(encode).await,
+            is_heavy => blocking::compute_if(is_heavy, encode).await,
+        }
     }
 
     /// Replaces frozen clones with replies or view handles, and truncates the results to the size of one response.

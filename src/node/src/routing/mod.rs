@@ -19,6 +19,7 @@ mod read_pipeline;
 pub(crate) mod router;
 pub(crate) mod staging;
 mod stale_read;
+pub(crate) mod view_reader;
 mod write;
 
 use std::collections::BTreeMap;
@@ -26,7 +27,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use admission::FullPeers;
-use fetch::ServedFetches;
 use follower_read::ReadIndexClient;
 use forward::Forwarder;
 pub use keyspace::{KeyCount, Scan, ScanPage, Scope};
@@ -49,7 +49,6 @@ use crate::limits::ROUTE_PAUSE;
 use crate::metadata::ClusterMetadata;
 use crate::metadata::local_copy::LocalMetadata;
 use crate::metrics::{Lookups, OperationMetrics};
-use crate::mirror::transfer::OutgoingTransfers;
 use crate::storage::Storage;
 use crate::txn::consistent_read::KnownVersions;
 use crate::txn::heartbeat::TxnHeartbeats;
@@ -73,14 +72,12 @@ pub(crate) struct Requests {
     pub(crate) resolved: ResolverQueue,
     pub(crate) txn_heartbeats: TxnHeartbeats,
     pub(crate) segments: SegmentQueues,
-    fetches: ServedFetches,
     /// When a slot migration last saw no other writes to the log. Cleared when it sees any.
     pub(crate) disk_seen_idle: Mutex<Option<Instant>>,
     /// New cross-group transactions wait until this time.
     pub(crate) txns_pause: Mutex<Option<Instant>>,
     pub(crate) versions: KnownVersions,
     pub(crate) dispatcher: WatchDispatcher,
-    pub(crate) mirror_transfers: Arc<OutgoingTransfers>,
     pub(crate) full_peers: FullPeers,
     /// The `memory-max` of the other nodes, as last polled.
     pub(crate) memory_max: Mutex<BTreeMap<NodeId, u64>>,
@@ -108,12 +105,10 @@ impl Requests {
             resolved: ResolverQueue::default(),
             txn_heartbeats: TxnHeartbeats::default(),
             segments: SegmentQueues::default(),
-            fetches: ServedFetches::default(),
             disk_seen_idle: Mutex::default(),
             txns_pause: Mutex::default(),
             versions: KnownVersions::default(),
             dispatcher: WatchDispatcher::default(),
-            mirror_transfers: Arc::default(),
             full_peers: FullPeers::default(),
             memory_max: Mutex::default(),
             rates: RateLimiter::default(),

@@ -44,6 +44,17 @@ pub(crate) enum Attempt<T> {
     Unavailable(String),
 }
 
+impl<T> Attempt<T> {
+    /// Continues with the result of an attempt that has succeeded.
+    pub(crate) fn and_then<U>(self, next: impl FnOnce(T) -> Result<U>) -> Attempt<U> {
+        match self {
+            Self::Finished(result) => Attempt::Finished(result.and_then(next)),
+            Self::Redirect(leader) => Attempt::Redirect(leader),
+            Self::Unavailable(reason) => Attempt::Unavailable(reason),
+        }
+    }
+}
+
 impl Requests {
     /// Extends the timeout of one step of a request by the time that the step may spend on the slowest working link.
     pub(crate) fn with_round_trips(&self, timeout: Duration) -> Duration {

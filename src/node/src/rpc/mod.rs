@@ -35,25 +35,18 @@ pub(crate) const ORDERED_MESSAGES: Service = 23;
 pub(crate) const LATCH: Service = 20;
 /// Reports that the sender is still coordinating a large cross-group transaction.
 pub(crate) const TXN_HEARTBEAT: Service = 22;
-/// Reads a large collection in chunks.
-pub(crate) const FETCH: Service = 37;
 pub(crate) const WRITE: Service = 24;
 pub(crate) const READ: Service = 25;
 /// Requests the read indexes of groups that the receiver leads.
 pub(crate) const READ_INDEX: Service = 26;
 pub(crate) const ADMIN: Service = 27;
-/// Reads a piece of a frozen view, or releases the view.
+/// Takes a frozen view, reads a piece of one, or releases one.
 pub(crate) const FROZEN_VIEW: Service = 36;
 
 pub(crate) const SCRIPT: Service = 29;
 
-/// Delivers a broadcast to the RESP server of each node.
+/// Delivers a batch of Pub/Sub messages to the RESP server of a node.
 pub(crate) const BROADCAST: Service = 30;
-
-pub(crate) const CHECKPOINT_PAGE: Service = 31;
-
-/// Requests a part of a large value for a mirror.
-pub(crate) const MIRRORED_PART: Service = 35;
 
 /// Requests a snapshot that covers a given entry.
 pub(crate) const SNAPSHOT_REQUEST: Service = 28;
@@ -133,9 +126,6 @@ pub(crate) enum AdminRequest {
     SettledSince {
         group: GroupId,
         version: u64,
-    },
-    ReleaseCheckpoint {
-        id: u64,
     },
     /// Tests a backup location that contains `file`, and returns a `Result<(), String>`.
     TestBackupLocation {

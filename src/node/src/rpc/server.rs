@@ -16,10 +16,8 @@ use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
 use tracing::{Instrument as _, Span};
 
+use super::Applicant;
 use super::admin::AdminHandler as _;
-use super::{Applicant, Declined};
-use crate::backup::put_page;
-use crate::mirror::transfer::put_encoded_part;
 use crate::{NodeInner, rpc};
 
 /// Passes the requests of peers to the node, as long as the node exists.
@@ -71,14 +69,10 @@ impl NodeInner {
                 self.requests.txn_heartbeats.record(wire::decode(body, Decoder::value)?, from.node);
                 responder.send(Bytes::new());
             }
-            rpc::FETCH => {
-                let (request, requests) = (wire::decode(body, Decoder::value)?, self.requests.clone());
-                tokio::spawn(async move { requests.serve_fetch(request, responder).await });
-            }
             rpc::READ => self.serve_read(from, body, responder)?,
             rpc::FROZEN_VIEW => {
                 let (request, requests) = (wire::decode(body, Decoder::value)?, self.requests.clone());
-                tokio::spawn(async move { responder.send(requests.serve_view(request).await) });
+                tokio::spawn(async move { responder.send(requests.serve_peer_view(request).await) });
             }
             rpc::READ_INDEX => self.serve_read_indexes(wire::decode(body, Decoder::value)?, responder),
             wire::KEEPALIVE => {
@@ -86,20 +80,6 @@ impl NodeInner {
                 responder.send(receive_keepalive(from.node, body, group)?);
             }
             rpc::SNAPSHOT_REQUEST => self.storage.serve_snapshot_request(from, body, responder)?,
-            rpc::CHECKPOINT_PAGE => {
-                let (request, storage) = (wire::decode(body, Decoder::value)?, self.storage.clone());
-                tokio::spawn(async move {
-                    let page = storage.checkpoints.page(request).await.map_err(Declined::Error);
-                    responder.send(rpc::put_forwarded(&page, put_page));
-                });
-            }
-            rpc::MIRRORED_PART => {
-                let (request, requests) = (wire::decode(body, Decoder::value)?, self.requests.clone());
-                tokio::spawn(async move {
-                    let part = requests.serve_mirrored_part(request).await;
-                    responder.send(rpc::put_forwarded(&part, put_encoded_part));
-                });
-            }
             rpc::SCRIPT => self.serve_script(body, responder),
             rpc::ORDERED_MESSAGES => self.serve_ordered(body, responder),
             rpc::BROADCAST => responder.send(

@@ -1,8 +1,8 @@
-//! The frozen views from which this node streams range reads.
+//! The registry of this node's frozen views: copy-on-write clones that outlive a request (`docs/decisions/heavy-reads.md`).
 //!
-//! A view shares its pages with the map, so it costs nothing until its key is written or deleted. The pages that only views
+//! A view shares its pages with the map, so it costs nothing until its keys are written or deleted. The pages that only views
 //! retain are measured periodically, count towards the node's memory, and are limited. Readers have only an ID, so a view
-//! can be dropped even if its client has stalled.
+//! can be dropped even if its reader has stalled.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -14,23 +14,79 @@ use parking_lot::Mutex;
 use quorate_base::key::Key;
 use quorate_base::{GroupId, blocking};
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_state::collection::{Collection, Selection};
+use quorate_state::chunk::Value;
+use quorate_state::command::Content;
+use quorate_state::map::{Lookup, TtlMap};
 use quorate_util::random;
+use raft_store::SharedMap;
 use tokio::time::Instant;
 
-use crate::limits::{FROZEN_VIEW_IDLE_TIMEOUT, FROZEN_VIEWS_MAX, FROZEN_VIEWS_MEMORY_DIVISOR};
+use crate::limits::{
+    CONCURRENT_BACKUPS_MAX, FROZEN_VIEW_IDLE_TIMEOUT, FROZEN_VIEWS_MAX, FROZEN_VIEWS_MEMORY_DIVISOR,
+};
 
-/// One version of a collection, and the elements that a client reads from it.
-#[derive(Debug)]
-pub(crate) struct FrozenView {
-    pub(crate) group: GroupId,
-    pub(crate) key: Key,
-    pub(crate) version: u64,
-    pub(crate) collection: Collection,
-    pub(crate) selection: Selection,
+/// The data of a view.
+pub(crate) enum Frozen {
+    /// One version of a key's value.
+    Value { key: Key, version: u64, value: Value },
+    /// A whole group.
+    Map(Box<TtlMap>),
 }
 
-#[derive(Debug, Default)]
+/// What a view is for, which determines its limits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// A streamed reply, a fetch or a mirror's transfer. Clients cause these, so they may retain only a share of memory.
+    Client,
+    Backup,
+    /// The base of a slot migration's next changes. It is charged, but only the migration drops it.
+    Migration,
+}
+
+/// Encodes the piece of a view that a cursor names. The format of both is the business of the view's creator.
+type Encoder = Box<dyn FnMut(&Frozen, Bytes) -> Result<Bytes> + Send>;
+
+pub(crate) struct FrozenView {
+    purpose: Purpose,
+    group: GroupId,
+    data: Frozen,
+    encoder: Mutex<Encoder>,
+}
+
+impl FrozenView {
+    pub(crate) fn new(
+        purpose: Purpose,
+        group: GroupId,
+        data: Frozen,
+        encoder: impl FnMut(&Frozen, Bytes) -> Result<Bytes> + Send + 'static,
+    ) -> Self {
+        Self { purpose, group, data, encoder: Mutex::new(Box::new(encoder)) }
+    }
+
+    /// Returns the bytes that the view does not share with `current`, the group's map.
+    fn retained_bytes(&self, current: Option<&SharedMap>) -> u64 {
+        let (key, version, value) = match &self.data {
+            Frozen::Map(map) => {
+                return map.retained_bytes(current.map(|map| map.read().frozen_view()).as_ref());
+            }
+            Frozen::Value { key, version, value } => (key, *version, value),
+        };
+        let entry = match current.map(|map| map.read().get(key)) {
+            Some(Lookup::Hit(entry)) if entry.version == version => return 0,
+            Some(Lookup::Hit(entry)) => Some(entry),
+            _ => None,
+        };
+        let bytes = match (&value.content, entry.as_ref().map(|entry| &entry.content)) {
+            (Content::Collection(old), Some(Content::Collection(new))) => old.retained_bytes(Some(new)),
+            (Content::Collection(old), _) => old.retained_bytes(None),
+            _ if entry.as_ref().is_some_and(|entry| entry.value.as_ptr() == value.bytes.as_ptr()) => 0,
+            _ => value.bytes.len(),
+        };
+        bytes as u64
+    }
+}
+
+#[derive(Default)]
 pub(crate) struct FrozenViews {
     /// Each view by its ID, with the time of its last use.
     views: Mutex<BTreeMap<u64, (Arc<FrozenView>, Instant)>>,
@@ -39,18 +95,53 @@ pub(crate) struct FrozenViews {
     measuring: Mutex<()>,
 }
 
+/// Views that share all their pages, and so count once.
+struct Sharing {
+    purpose: Purpose,
+    bytes: u64,
+    ids: Vec<u64>,
+}
+
 impl FrozenViews {
-    /// Stores a view and returns its ID, which is random so that it is not reused after a restart.
-    pub(crate) fn insert(&self, view: FrozenView) -> Result<u64> {
+    /// Returns an ID for a view. It is random, so that it is not reused after a restart, and so that a reader can release a
+    /// view even if the response that confirms it is lost.
+    pub(crate) fn new_id() -> u64 {
+        random::bits64()
+    }
+
+    /// Stores a view.
+    ///
+    /// # Errors
+    /// If there are too many for its purpose.
+    pub(crate) fn insert(&self, id: u64, view: FrozenView) -> Result<()> {
         let mut views = self.views.lock();
-        if views.len() >= FROZEN_VIEWS_MAX {
-            let detail =
-                format!("the node is already streaming {FROZEN_VIEWS_MAX} large replies; retry later");
-            return Err(Error::of_read(ErrorKind::QueueFull, detail));
+        let is_rival =
+            |(other, _): &&(Arc<FrozenView>, _)| other.purpose == view.purpose && other.group == view.group;
+        match view.purpose {
+            Purpose::Client if views.len() >= FROZEN_VIEWS_MAX => {
+                let detail =
+                    format!("the node is already sending {FROZEN_VIEWS_MAX} large values; retry later");
+                return Err(Error::of_read(ErrorKind::QueueFull, detail));
+            }
+            Purpose::Backup
+                if !views.contains_key(&id)
+                    && views.values().filter(is_rival).count() >= CONCURRENT_BACKUPS_MAX =>
+            {
+                let detail =
+                    format!("{CONCURRENT_BACKUPS_MAX} backups are already in progress; try again later");
+                return Err(Error::of_read(ErrorKind::OperationRunning, detail));
+            }
+            _ => {}
         }
-        let id = random::bits64();
         views.insert(id, (Arc::new(view), Instant::now()));
-        Ok(id)
+        Ok(())
+    }
+
+    /// Removes a view, and returns its value if it has one.
+    pub(crate) fn take(&self, id: u64) -> Option<Value> {
+        let (view, _) = self.views.lock().remove(&id)?;
+        let Frozen::Value { value, .. } = &view.data else { return None };
+        Some(value.clone())
     }
 
     pub(crate) fn remove(&self, id: u64) {
@@ -60,18 +151,18 @@ impl FrozenViews {
         }
     }
 
-    /// Returns a [piece](Selection::piece) of a view's reply.
-    pub(crate) async fn piece(&self, id: u64, skipped: usize) -> Result<(usize, Bytes)> {
+    /// Encodes a piece of a view, off the event loop.
+    pub(crate) async fn piece(&self, id: u64, cursor: Bytes) -> Result<Bytes> {
         let view = self.touch(id)?;
-        Ok(blocking::compute(move || view.selection.piece(&view.collection, skipped)).await)
+        blocking::compute(move || (view.encoder.lock())(&view.data, cursor)).await
     }
 
     fn touch(&self, id: u64) -> Result<Arc<FrozenView>> {
         let mut views = self.views.lock();
         let Some((view, last_used)) = views.get_mut(&id) else {
             let detail = format!(
-                "the large reply was cancelled: it was not read for {} s, or such replies retained more than \
-                 1/{FROZEN_VIEWS_MEMORY_DIVISOR} of --memory-max in data that has since changed; retry",
+                "the transfer was cancelled: it was not read for {} s, or transfers retained too much data that has since \
+                 changed (1/{FROZEN_VIEWS_MEMORY_DIVISOR} of --memory-max, or all of it for backups); start it again",
                 FROZEN_VIEW_IDLE_TIMEOUT.as_secs()
             );
             return Err(Error::of_read(ErrorKind::Timeout, detail));
@@ -90,32 +181,50 @@ impl FrozenViews {
         self.retained_bytes() > 0 || !self.views.lock().is_empty()
     }
 
-    /// Drops idle views, measures the others, and drops the largest until they retain at most `bytes_max`. `current` returns
-    /// the present value of a view's key. This may take long, so it must not run on the event loop.
-    pub(crate) fn enforce_limits(&self, bytes_max: u64, current: impl Fn(&FrozenView) -> Option<Collection>) {
+    /// Drops idle views, measures the others, and drops the largest until each purpose is within its limit. `map_of` returns
+    /// the present map of a group. This may take long, so it must not run on the event loop.
+    pub(crate) fn enforce_limits(&self, memory_max: u64, map_of: impl Fn(GroupId) -> Option<SharedMap>) {
         let Some(_measuring) = self.measuring.try_lock() else { return };
         let views = self.views.lock().clone();
-        // Views of the same version share all their pages, so they count once.
-        let mut versions: BTreeMap<(&Key, u64), (u64, Vec<u64>)> = BTreeMap::new();
-        for (id, (view, last_used)) in &views {
-            if last_used.elapsed() >= FROZEN_VIEW_IDLE_TIMEOUT {
-                self.views.lock().remove(id);
+        let mut measured: BTreeMap<(Option<&Key>, u64), Sharing> = BTreeMap::new();
+        for (&id, (view, last_used)) in &views {
+            if view.purpose != Purpose::Migration && last_used.elapsed() >= FROZEN_VIEW_IDLE_TIMEOUT {
+                self.views.lock().remove(&id);
                 continue;
             }
-            let measure = || (view.collection.retained_bytes(current(view).as_ref()) as u64, Vec::new());
-            versions.entry((&view.key, view.version)).or_insert_with(measure).1.push(*id);
+            let identity = match &view.data {
+                Frozen::Value { key, version, .. } if view.purpose == Purpose::Client => {
+                    (Some(key), *version)
+                }
+                _ => (None, id),
+            };
+            let measure = || {
+                let bytes = view.retained_bytes(map_of(view.group).as_ref());
+                Sharing { purpose: view.purpose, bytes, ids: Vec::new() }
+            };
+            measured.entry(identity).or_insert_with(measure).ids.push(id);
         }
-        let mut versions: Vec<(u64, Vec<u64>)> = versions.into_values().collect();
-        versions.sort_by_key(|(bytes, _)| Reverse(*bytes));
-        let mut total: u64 = versions.iter().map(|(bytes, _)| bytes).sum();
-        for (bytes, ids) in versions {
-            if total <= bytes_max {
-                break;
+        let mut measured: Vec<Sharing> = measured.into_values().collect();
+        measured.sort_by_key(|sharing| Reverse(sharing.bytes));
+        let limits = [
+            (Purpose::Client, memory_max / FROZEN_VIEWS_MEMORY_DIVISOR),
+            (Purpose::Backup, memory_max),
+            (Purpose::Migration, u64::MAX),
+        ];
+        let mut total = 0;
+        for (purpose, bytes_max) in limits {
+            let of_purpose = measured.iter().filter(|sharing| sharing.purpose == purpose);
+            let mut bytes: u64 = of_purpose.clone().map(|sharing| sharing.bytes).sum();
+            for sharing in of_purpose {
+                if bytes <= bytes_max {
+                    break;
+                }
+                bytes -= sharing.bytes;
+                for id in &sharing.ids {
+                    self.views.lock().remove(id);
+                }
             }
-            total -= bytes;
-            for id in ids {
-                self.views.lock().remove(&id);
-            }
+            total += bytes;
         }
         self.retained_bytes.store(total, Ordering::Relaxed);
     }
@@ -123,35 +232,33 @@ impl FrozenViews {
 
 #[cfg(test)]
 mod tests {
-    use quorate_base::limits::HEAVY_READ_BYTES;
-    use quorate_state::collection::{CollectionCall, CollectionCommand};
-
     use super::*;
 
-    fn view(name: &[u8], elements: usize) -> FrozenView {
-        let collection = Collection::List(vec![vec![0_u8; HEAVY_READ_BYTES]; elements].into_iter().collect());
-        let command = CollectionCommand::find(b"lrange").unwrap();
-        let call = CollectionCall { command, arguments: vec!["0".into(), "-1".into()] };
-        let selection = call.select(&collection).unwrap();
-        FrozenView { group: 1, key: Key::new(0, name).unwrap(), version: 1, collection, selection }
+    const MIB: u64 = 1 << 20;
+
+    /// Stores the view of a deleted string.
+    fn insert(views: &FrozenViews, purpose: Purpose, mib: u64) -> u64 {
+        let (id, value) = (FrozenViews::new_id(), Bytes::from(vec![0; (mib * MIB) as usize]).into());
+        let data = Frozen::Value { key: Key::new(0, b"k").unwrap(), version: id, value };
+        views.insert(id, FrozenView::new(purpose, 1, data, |_, cursor| Ok(cursor))).unwrap();
+        id
     }
 
     #[tokio::test(start_paused = true)]
     async fn views_are_dropped_if_they_retain_too_much_or_are_idle() {
         let views = FrozenViews::default();
-        let small = views.insert(view(b"small", 1)).unwrap();
-        let large = views.insert(view(b"large", 4)).unwrap();
-        let bytes_max = 2 * HEAVY_READ_BYTES as u64;
-        views.enforce_limits(bytes_max, |view| Some(view.collection.clone()));
-        assert_eq!(views.retained_bytes(), 0, "the keys are unchanged");
-        assert!(views.touch(large).is_ok());
-
-        views.enforce_limits(bytes_max, |_| None);
-        assert_eq!(views.retained_bytes() / HEAVY_READ_BYTES as u64, 1);
-        assert!(views.touch(small).is_ok() && views.touch(large).is_err());
+        let [small, large] = [1, 4].map(|mib| insert(&views, Purpose::Client, mib));
+        let backup = insert(&views, Purpose::Backup, 4);
+        let migration = insert(&views, Purpose::Migration, 16);
+        views.enforce_limits(8 * MIB, |_| None);
+        assert_eq!(views.retained_bytes(), 21 * MIB);
+        assert_eq!([small, large, backup].map(|id| views.touch(id).is_ok()), [true, false, true]);
 
         tokio::time::advance(FROZEN_VIEW_IDLE_TIMEOUT).await;
-        views.enforce_limits(bytes_max, |_| None);
+        views.enforce_limits(8 * MIB, |_| None);
+        assert_eq!(views.retained_bytes(), 16 * MIB);
+        views.remove(migration);
+        views.enforce_limits(8 * MIB, |_| None);
         assert!(!views.is_in_use());
     }
 }

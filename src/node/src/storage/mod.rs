@@ -13,8 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 pub(crate) use disk_monitor::{DiskMonitor, free_bytes};
-pub(crate) use frozen_views::FrozenView;
-use frozen_views::FrozenViews;
+pub(crate) use frozen_views::{Frozen, FrozenView, FrozenViews, Purpose};
 pub(crate) use identity::{ClusterMembership, IdentityFile, NodeIdentity, random_id};
 pub use memory_charge::MemoryCharge;
 use parking_lot::Mutex;
@@ -23,14 +22,10 @@ use quorate_common::config::Config;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::{Group, GroupDeps, SnapshotReceiver};
 use quorate_net::transport::{PeerState, Transport};
-use quorate_state::command::Content;
-use quorate_state::map::Lookup;
 pub(crate) use replica_registry::Replicas;
 use snapshot_scheduler::Snapshots;
 use tokio::sync::{Notify, watch};
 
-use crate::backup::Checkpoints;
-use crate::limits::FROZEN_VIEWS_MEMORY_DIVISOR;
 use crate::metadata::META_GROUP;
 use crate::metrics::LeaderChanges;
 use crate::metrics::process::system_memory_bytes;
@@ -62,7 +57,6 @@ pub(crate) struct Storage {
     pub(crate) identity: Mutex<IdentityFile>,
     pub(crate) disk: DiskMonitor,
     pub(crate) snapshots: Snapshots,
-    pub(crate) checkpoints: Arc<Checkpoints>,
     pub(crate) views: FrozenViews,
     pub(crate) repairing: Mutex<Option<(GroupId, SnapshotReceiver)>>,
     pub(crate) leader_changes: LeaderChanges,
@@ -99,7 +93,6 @@ impl Storage {
             identity: Mutex::new(identity),
             disk,
             snapshots: Snapshots::default(),
-            checkpoints: Arc::default(),
             views: FrozenViews::default(),
             repairing: Mutex::default(),
             leader_changes: LeaderChanges::default(),
@@ -158,9 +151,7 @@ impl Storage {
 
     pub(crate) fn measure_memory(&self) -> u64 {
         let maps: u64 = self.replicas.all().iter().map(|group| group.memory_bytes()).sum();
-        let retained = self.views.retained_bytes()
-            + self.checkpoints.retained_bytes()
-            + self.charged_bytes.load(Ordering::Relaxed);
+        let retained = self.views.retained_bytes() + self.charged_bytes.load(Ordering::Relaxed);
         let used = maps + retained + self.replicas.deps().log.stats().memory_bytes();
         self.memory.store(used, Ordering::Relaxed);
         self.map_bytes.store(maps, Ordering::Relaxed);
@@ -186,13 +177,11 @@ impl Storage {
             return;
         }
         let storage = self.clone();
-        blocking::spawn(move || {
-            storage.views.enforce_limits(storage.config.memory_max / FROZEN_VIEWS_MEMORY_DIVISOR, |view| {
-                let replica = storage.replicas.get(view.group)?;
-                let Lookup::Hit(entry) = replica.map().read().get(&view.key) else { return None };
-                if let Content::Collection(collection) = entry.content { Some(collection) } else { None }
-            });
-        });
+        let map_of = {
+            let storage = storage.clone();
+            move |group| Some(storage.replicas.get(group)?.map().clone())
+        };
+        blocking::spawn(move || storage.views.enforce_limits(storage.config.memory_max, map_of));
     }
 
     /// Counts leader changes, and fails the node if a replica has stopped unexpectedly.

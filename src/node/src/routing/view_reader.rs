@@ -1,0 +1,127 @@
+//! Reads a [frozen view](crate::storage::FrozenViews) on this node or another, through the `FROZEN_VIEW` RPC.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_base::NodeId;
+use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_group::replication::wire;
+use quorate_net::transport::Lane;
+use serde::{Deserialize, Serialize};
+use tokio::runtime::Handle;
+
+use super::Requests;
+use super::fetch::FetchStart;
+use super::router::{Attempt, attempt_of};
+use crate::limits::FROZEN_VIEW_PIECE_TIMEOUT;
+use crate::mirror::transfer::TransferStart;
+use crate::rpc::{self, Declined, Forwarded};
+use crate::storage::Storage;
+
+/// What to do with a view. The request has the view's ID before this.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) enum ViewRequest {
+    /// Takes a view of a collection at the leader of its group.
+    Fetch(FetchStart),
+    /// Takes a view of a value for a mirror, at the leader of its group.
+    Mirror(TransferStart),
+    /// Returns the piece at a cursor.
+    Piece(Vec<u8>),
+    Release,
+}
+
+/// The reader of a view. Dropping it releases the view.
+pub(crate) struct ViewReader {
+    storage: Arc<Storage>,
+    pub(crate) node: NodeId,
+    pub(crate) id: u64,
+    /// Whether the pieces travel on the bulk lane, where they delay no other request.
+    pub(crate) is_bulk: bool,
+}
+
+impl Drop for ViewReader {
+    fn drop(&mut self) {
+        if self.node == self.storage.id {
+            self.storage.views.remove(self.id);
+        } else if let Ok(runtime) = Handle::try_current() {
+            let (transport, node) = (self.storage.transport.clone(), self.node);
+            let body = wire::encode(|out| put_value(out, &(self.id, ViewRequest::Release)));
+            runtime.spawn(async move {
+                // If the message is lost, the view expires.
+                let _ = transport
+                    .call(node, Lane::Control, rpc::FROZEN_VIEW, body, FROZEN_VIEW_PIECE_TIMEOUT)
+                    .await;
+            });
+        }
+    }
+}
+
+impl Requests {
+    /// Returns the reader of a view that exists, or is about to.
+    pub(crate) fn view_reader(&self, node: NodeId, id: u64) -> ViewReader {
+        ViewReader { storage: self.storage.clone(), node, id, is_bulk: false }
+    }
+
+    /// Returns the piece of a view at a cursor.
+    ///
+    /// # Errors
+    /// If the view was dropped, or its node is unreachable.
+    pub(crate) async fn read_view(&self, reader: &ViewReader, cursor: &impl Serialize) -> Result<Bytes> {
+        let mut encoded = Vec::new();
+        put_value(&mut encoded, cursor);
+        match self.call_view(reader, ViewRequest::Piece(encoded)).await {
+            Attempt::Finished(result) => result,
+            _ => {
+                let detail = format!("node {} stopped sending a large value; try again", reader.node);
+                Err(Error::of_read(ErrorKind::NoLeader, detail))
+            }
+        }
+    }
+
+    /// Sends a request to the node of a view.
+    pub(crate) async fn call_view(&self, reader: &ViewReader, request: ViewRequest) -> Attempt<Bytes> {
+        let &ViewReader { node, id, is_bulk, .. } = reader;
+        if node == self.id {
+            return attempt_of(self.serve_view(id, request).await);
+        }
+        let body = wire::encode(|out| put_value(out, &(id, request)));
+        let response = if is_bulk {
+            self.transport.call(node, Lane::Bulk, rpc::FROZEN_VIEW, body, FROZEN_VIEW_PIECE_TIMEOUT).await
+        } else {
+            self.call_unless_failed(node, rpc::FROZEN_VIEW, body, FROZEN_VIEW_PIECE_TIMEOUT).await
+        };
+        match response.map(|response| rpc::forwarded(response, Decoder::bytes)) {
+            Ok(Ok(response)) => attempt_of(response),
+            Ok(Err(error)) => Attempt::Unavailable(error.to_string()),
+            Err(error) => Attempt::Unavailable(error.to_string()),
+        }
+    }
+
+    /// Returns the response to a peer's `FROZEN_VIEW` request.
+    pub(crate) async fn serve_peer_view(&self, (id, request): (u64, ViewRequest)) -> Bytes {
+        rpc::put_forwarded(&self.serve_view(id, request).await, |out, bytes| put_bytes(out, bytes))
+    }
+
+    async fn serve_view(&self, id: u64, request: ViewRequest) -> Forwarded<Bytes> {
+        match request {
+            ViewRequest::Fetch(start) => self.start_fetch(id, start).await,
+            ViewRequest::Mirror(start) => self.start_transfer(id, start).await,
+            ViewRequest::Piece(cursor) => {
+                self.storage.views.piece(id, cursor.into()).await.map_err(Declined::Error)
+            }
+            ViewRequest::Release => {
+                self.storage.views.remove(id);
+                Ok(Bytes::new())
+            }
+        }
+    }
+}
+
+/// Returns the error for a cursor or a piece that does not decode.
+pub(crate) fn malformed_piece(error: DecodeError) -> Error {
+    Error::of_read(
+        ErrorKind::Internal,
+        format!("internal error: a piece of a large value is malformed: {error}"),
+    )
+}
