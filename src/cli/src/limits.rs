@@ -61,3 +61,7 @@ pub const CONTAINER_MEMORY_DIVISOR: u64 = 2;
 pub const READY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often `serve` repeats which peers its node is waiting for.
 pub const PEER_WAIT_REPORT_INTERVAL: Duration = Duration::from_secs(10);
+/// The file descriptors that clients cannot use, because storage and peers need them. It is at most half of all.
+pub const RESERVED_DESCRIPTORS: usize = 1024;
+/// If the Redis ports could use all other descriptors, HTTP gets 1/N of them, so that health checks still work.
+pub const HTTP_DESCRIPTORS_DIVISOR: usize = 8;

@@ -3,6 +3,7 @@
 use std::io;
 use std::thread::available_parallelism;
 
+use quorate_common::config::Config;
 use rustix::process::{
     Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit,
 };
@@ -11,6 +12,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tracing::warn;
 
 use crate::error::{Exit, Failure};
+use crate::limits::{HTTP_DESCRIPTORS_DIVISOR, RESERVED_DESCRIPTORS};
 
 /// The listeners for the termination signals, SIGTERM and SIGINT.
 #[derive(Debug)]
@@ -47,14 +49,33 @@ pub(crate) fn exit_with_parent(parent: i32) -> Result<(), Failure> {
     Err(Failure::new(Exit::Error, "The parent process has exited", detail))
 }
 
-/// Raises the open file limit to its maximum, because the default may be too low for `connections`.
-pub(crate) fn raise_open_file_limit(connections: usize) {
+/// Raises the open file limit to its maximum, and lowers the connection limits until they leave enough descriptors for
+/// storage and peers.
+pub(crate) fn fit_connection_limits(config: &mut Config) {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
     // A limit of `None` means that the number of open files is unlimited.
-    let allowed = if raised.is_ok() { maximum } else { current };
-    if let Some(allowed) = allowed.filter(|allowed| *allowed <= connections as u64) {
-        warn!(allowed, connections, "the system allows fewer open files than --resp-connections needs");
+    let Some(allowed) = (if raised.is_ok() { maximum } else { current }) else { return };
+    let before = (config.resp_connections, config.http_connections);
+    lower_connection_limits(config, usize::try_from(allowed).unwrap_or(usize::MAX));
+    if before != (config.resp_connections, config.http_connections) {
+        warn!(
+            open_files = allowed,
+            resp_connections = config.resp_connections,
+            http_connections = config.http_connections,
+            "lowered the connection limits to fit the limit of open files; raise that with `ulimit -n` or LimitNOFILE"
+        );
+    }
+}
+
+fn lower_connection_limits(config: &mut Config, open_files: usize) {
+    let available = open_files - RESERVED_DESCRIPTORS.min(open_files / 2);
+    let resp_ports = [config.resp, config.resp_cluster].iter().flatten().count();
+    let unused_by_resp = available.saturating_sub(resp_ports * config.resp_connections);
+    let http_share = unused_by_resp.max(available / HTTP_DESCRIPTORS_DIVISOR).max(1);
+    config.http_connections = config.http_connections.min(http_share);
+    if let Some(per_port) = available.saturating_sub(config.http_connections).checked_div(resp_ports) {
+        config.resp_connections = config.resp_connections.min(per_port.max(1));
     }
 }
 

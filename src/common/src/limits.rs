@@ -47,3 +47,5 @@ pub const CLIENT_EVICTION_POLL: Duration = Duration::from_millis(1);
 pub const SYNC_WITHIN_MS_MAX: u64 = 1000;
 /// The maximum value of the `threads` setting.
 pub const THREADS_MAX: usize = 1024;
+/// Maximum number of HTTP connections to a node.
+pub const HTTP_CONNECTIONS_MAX: usize = 16_384;

@@ -18,8 +18,6 @@ pub const REDIS_COMMANDS_MAX: usize = 10_000;
 pub const BODY_PROGRESS_BYTES: usize = 4 << 20;
 /// Maximum number of operations in one `POST /v1/batch`.
 pub const BATCH_OPERATIONS_MAX: usize = 1000;
-/// Maximum number of HTTP connections that one node serves at once.
-pub const HTTP_CONNECTIONS_MAX: usize = 16_384;
 /// How long an HTTP client may take to send the head of a request, or stay idle between two requests.
 pub const HTTP_HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// Longest head of an HTTP request, in bytes. It fits the longest key in base64.

@@ -1,6 +1,6 @@
 //! The HTTP/1.1 listener (built on hyper), with connection limits and graceful shutdown.
 //!
-//! At most `HTTP_CONNECTIONS_MAX` connections are open. A client that does not send its request headers in
+//! Connections beyond the limit get a 503, unless they can displace one that has not authenticated. A client that does not send its request headers in
 //! time is disconnected. After `stop`, every connection closes within the shutdown timeout.
 
 use std::convert::Infallible;
@@ -19,8 +19,11 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use quorate_common::client_memory::ClientAccount;
+use quorate_common::limits::HTTP_CONNECTIONS_MAX;
 use quorate_common::task_supervision::poll_only_when_woken;
-use quorate_net::listener::{accept, close, finish};
+use quorate_net::admission::{Admission, Ticket};
+use quorate_net::limits::CLIENT_GRACE_PERIOD;
+use quorate_net::listener::{accept, close, finish, refuse};
 use quorate_net::tls::{ClientAcceptor, ClientListener, HTTP_PLAINTEXT_ERROR, Port, Stream};
 use quorate_node::{Node, Starting};
 use tokio::net::TcpStream;
@@ -29,7 +32,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::handlers::metrics::HttpMetrics;
-use crate::limits::{HTTP_CONNECTIONS_MAX, HTTP_HEAD_BYTES_MAX, HTTP_HEAD_TIMEOUT, HTTP_STOP_TIMEOUT};
+use crate::limits::{HTTP_HEAD_BYTES_MAX, HTTP_HEAD_TIMEOUT, HTTP_STOP_TIMEOUT};
 use crate::middleware::InstrumentedRouter;
 use crate::middleware::auth::RemoteAddr;
 use crate::middleware::client_memory::{ChargedStream, charge_request, charge_response};
@@ -38,6 +41,8 @@ use crate::middleware::linger::Linger;
 use crate::{AppState, StartupState, router, startup_router};
 
 const PROTOCOL: &str = "http";
+const TOO_MANY_CONNECTIONS: &[u8] =
+    b"HTTP/1.1 503 Service Unavailable\r\nretry-after: 1\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
 
 /// The routers for use during and after startup.
 #[derive(Debug)]
@@ -46,16 +51,18 @@ pub struct ServedRoutes {
     during_startup: InstrumentedRouter,
     started: OnceLock<InstrumentedRouter>,
     metrics: Arc<HttpMetrics>,
+    admission: Arc<Admission>,
 }
 
 impl ServedRoutes {
     /// Creates the routes of a node that may still be starting.
-    pub fn new(starting: Starting) -> Self {
+    pub fn new(starting: Starting, connections_max: usize) -> Self {
         let metrics = Arc::<HttpMetrics>::default();
         let router = startup_router(StartupState { starting: starting.clone() });
         let during_startup =
             InstrumentedRouter { router, metrics: metrics.clone(), node: None, allowed_hosts: None };
-        Self { starting, during_startup, started: OnceLock::new(), metrics }
+        let admission = Admission::new(connections_max, CLIENT_GRACE_PERIOD);
+        Self { starting, during_startup, started: OnceLock::new(), metrics, admission }
     }
 
     /// Builds the routes of the started node now. Otherwise the first request does, and a panic there ends only
@@ -91,7 +98,7 @@ pub async fn serve(
     node: impl Into<Starting>,
     stop: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
-    let routes = Arc::new(ServedRoutes::new(node.into()));
+    let routes = Arc::new(ServedRoutes::new(node.into(), HTTP_CONNECTIONS_MAX));
     serve_with_grace_period(listener, routes, stop, HTTP_STOP_TIMEOUT).await
 }
 
@@ -107,19 +114,32 @@ pub async fn serve_with_grace_period(
     let (stopping, watcher) = watch::channel(false);
     let mut connections = JoinSet::new();
     let admit = |stream, connections: &mut JoinSet<()>| {
-        connections.spawn(handle_connection(stream, acceptor.clone(), routes.clone(), watcher.clone()));
+        let Some((ticket, displaced)) = routes.admission.admit() else {
+            if acceptor.tls.is_none() {
+                refuse(&stream, TOO_MANY_CONNECTIONS);
+            }
+            return;
+        };
+        let served =
+            handle_connection(stream, Arc::new(ticket), acceptor.clone(), routes.clone(), watcher.clone());
+        connections.spawn(async move {
+            tokio::select! {
+                biased;
+                () = served => {}
+                // Health checks need no token, so only hyper's timeout ends an idle connection.
+                () = displaced.wait(Duration::MAX) => {}
+            }
+        });
     };
     tokio::pin!(stop);
     loop {
-        let has_capacity = connections.len() < HTTP_CONNECTIONS_MAX;
         tokio::select! {
             () = &mut stop => break,
             Some(_) = connections.join_next() => {}
-            stream = accept(&listener, PROTOCOL), if has_capacity => admit(stream, &mut connections),
+            stream = accept(&listener, PROTOCOL) => admit(stream, &mut connections),
         }
     }
-    let capacity = HTTP_CONNECTIONS_MAX.saturating_sub(connections.len());
-    close(listener).into_iter().take(capacity).for_each(|stream| admit(stream, &mut connections));
+    close(listener).into_iter().for_each(|stream| admit(stream, &mut connections));
     stopping.send_replace(true);
     finish(connections, grace_period, PROTOCOL).await;
     Ok(())
@@ -127,6 +147,7 @@ pub async fn serve_with_grace_period(
 
 async fn handle_connection(
     stream: TcpStream,
+    ticket: Arc<Ticket>,
     acceptor: ClientAcceptor,
     routes: Arc<ServedRoutes>,
     mut stopping: watch::Receiver<bool>,
@@ -147,12 +168,13 @@ async fn handle_connection(
         () = account.evicted() => {
             tracing::warn!(?addr, "disconnected an HTTP client: client buffers exceed --client-memory-max");
         }
-        () = account.scope(serve_connection(stream, addr, routes, account.clone(), stopping)) => {}
+        () = account.scope(serve_connection(stream, ticket, addr, routes, account.clone(), stopping)) => {}
     }
 }
 
 async fn serve_connection(
     stream: Stream,
+    ticket: Arc<Ticket>,
     addr: Option<SocketAddr>,
     routes: Arc<ServedRoutes>,
     account: Arc<ClientAccount>,
@@ -161,7 +183,13 @@ async fn serve_connection(
     let stream = ChargedStream::new(stream, &account);
     let remote = addr.filter(|_| routes.may_need_auth());
     let service = service_fn(move |mut request: Request<Incoming>| {
-        remote.map(|remote| request.extensions_mut().insert(RemoteAddr(remote.ip())));
+        match remote.filter(|_| routes.may_need_auth()) {
+            Some(remote) => {
+                request.extensions_mut().insert(RemoteAddr(remote.ip()));
+                request.extensions_mut().insert(ticket.clone());
+            }
+            None => ticket.trust(),
+        }
         handle_request(routes.clone(), account.clone(), addr, request)
     });
     let connection = http1::Builder::new()

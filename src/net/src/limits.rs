@@ -70,3 +70,7 @@ pub const AUTH_FAILURES_MAX: u64 = 20;
 pub const AUTH_FAILURE_WINDOW: Duration = Duration::from_secs(1);
 /// Maximum number of addresses whose failed authentication attempts are tracked.
 pub const AUTH_ADDRESSES_MAX: usize = 4096;
+/// How long a client may take to authenticate before a new connection to a full port displaces it.
+pub const CLIENT_GRACE_PERIOD: Duration = Duration::from_secs(1);
+/// A token may have this many connections to a port for each that is still free, so one token gets at most 16/17 of them.
+pub const TOKEN_CONNECTIONS_PER_FREE: usize = 16;

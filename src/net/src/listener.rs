@@ -2,9 +2,10 @@
 //! time-limited close.
 
 use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::JoinSet;
 
 /// The pause after an accept that failed for lack of resources, such as file descriptors.
@@ -12,6 +13,26 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 /// The maximum number of pending connections that are accepted while a listener closes, so that new clients
 /// cannot keep it open.
 const LAST_CLIENTS_MAX: usize = 4096;
+
+/// Listens with the longest backlog that the system allows, so that clients which all connect at once need not retry.
+///
+/// # Errors
+/// If the address cannot be bound.
+pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    // The kernel lowers this to `net.core.somaxconn`.
+    socket.listen(i32::MAX.unsigned_abs())
+}
+
+/// Sends an error to a client that is refused, if that is possible without waiting.
+pub fn refuse(stream: &TcpStream, error: &[u8]) {
+    // tokio would not write before it has polled the new socket.
+    if let Err(error) = rustix::net::send(stream, error, rustix::net::SendFlags::NOSIGNAL) {
+        tracing::debug!(%error, "failed to send the connection limit error to a client");
+    }
+}
 
 /// Waits for the next connection. `protocol` names the listener in log messages.
 pub async fn accept(listener: &TcpListener, protocol: &'static str) -> TcpStream {

@@ -47,7 +47,7 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
     if let Some(parent) = args.die_with_parent {
         process_setup::exit_with_parent(parent)?;
     }
-    let (settings, _) = args.sources.settings()?;
+    let (mut settings, _) = args.sources.settings()?;
     let security = crate::config::security(&settings)?;
     quorate_alloc::configure_malloc();
     let runtime = process_setup::runtime(settings.threads)?;
@@ -55,7 +55,7 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
     for warning in crate::config::environment_warnings() {
         warn!("{warning}");
     }
-    process_setup::raise_open_file_limit(settings.node.resp_connections);
+    process_setup::fit_connection_limits(&mut settings.node);
     let data_dir = settings.node.data_dir.clone();
     let budget = ShutdownBudget {
         delay: Duration::from_millis(settings.shutdown_delay),
@@ -92,9 +92,9 @@ async fn serve(
 ) -> anyhow::Result<()> {
     let mut signals = Signals::new().context("cannot install the shutdown signal handlers")?;
     let _watch = CertificateWatcher::new(security.clone()).context("cannot install the SIGHUP handler")?;
-    let listener = bind(config.http).await?;
+    let listener = bind(config.http)?;
     let http = listener.local_addr()?;
-    let resp = RespListeners::bind(&mut config).await?;
+    let resp = RespListeners::bind(&mut config)?;
     warn_exposed(&config);
     let id = config.id;
     // Log collectors merge stdout into the log, where they expect only JSON.
@@ -104,7 +104,7 @@ async fn serve(
     let stopped = async { stopped.await.unwrap_or_default() };
     // Serve before opening the stores, which may take a while, so that clients can see the startup progress.
     let listener = ClientListener::new(listener, security.clients());
-    let routes = Arc::new(ServedRoutes::new(starting.clone()));
+    let routes = Arc::new(ServedRoutes::new(starting.clone(), config.http_connections));
     let serving = quorate_http::serve_with_grace_period(listener, routes.clone(), stopped, budget.clients());
     let serving = tokio::spawn(serving);
     let resp = resp.serve(&config, &security, &starting, budget.clients());
@@ -123,9 +123,9 @@ async fn serve(
     served
 }
 
-async fn bind(http: SocketAddr) -> anyhow::Result<TcpListener> {
+fn bind(http: SocketAddr) -> anyhow::Result<TcpListener> {
     let port = http.port();
-    TcpListener::bind(http).await.with_context(|| {
+    quorate_net::listener::bind(http).with_context(|| {
         format!("cannot listen on {http}; is port {port} taken? --http chooses another address")
     })
 }

@@ -30,14 +30,14 @@ impl RespListeners {
     ///
     /// # Errors
     /// Fails if an address cannot be bound. The message names the flag that chooses another.
-    pub(super) async fn bind(config: &mut Config) -> anyhow::Result<Self> {
+    pub(super) fn bind(config: &mut Config) -> anyhow::Result<Self> {
         let mut bound = Vec::new();
         for (port_kind, flag, address) in [
             (ListenerKind::Standalone, "--resp", &mut config.resp),
             (ListenerKind::Cluster, "--resp-cluster", &mut config.resp_cluster),
         ] {
             if let Some(address) = address {
-                let listener = bind(*address, flag).await?;
+                let listener = bind(*address, flag)?;
                 *address = listener.local_addr()?;
                 bound.push((port_kind, listener));
             }
@@ -93,9 +93,9 @@ impl RespServing {
     }
 }
 
-async fn bind(address: SocketAddr, flag: &str) -> anyhow::Result<TcpListener> {
+fn bind(address: SocketAddr, flag: &str) -> anyhow::Result<TcpListener> {
     let port = address.port();
-    TcpListener::bind(address).await.with_context(|| {
+    quorate_net::listener::bind(address).with_context(|| {
         format!("cannot listen on {address}; is port {port} taken? {flag} chooses another address, or none")
     })
 }

@@ -54,6 +54,9 @@ pub struct Config {
     pub ordered_pipelines: bool,
     /// The maximum number of concurrent connections on each of the two Redis ports.
     pub resp_connections: usize,
+    /// The maximum number of HTTP connections. It is no setting, but a low limit of open files lowers it.
+    #[serde(skip)]
+    pub http_connections: usize,
     /// Whether the Redis protocol's `DEBUG` is allowed: for tests only.
     pub resp_debug: bool,
     /// The name under which Sentinel clients look up the master.
@@ -147,6 +150,7 @@ impl Default for Config {
             resp_consistency: Consistency::Linearizable,
             ordered_pipelines: true,
             resp_connections: crate::limits::RESP_CONNECTIONS_DEFAULT,
+            http_connections: crate::limits::HTTP_CONNECTIONS_MAX,
             resp_debug: false,
             sentinel_master_name: "quorate".to_owned(),
             tls_cert: None,

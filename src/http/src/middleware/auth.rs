@@ -6,12 +6,14 @@
 //! middleware is installed only if authentication is enabled.
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::http::{Extensions, HeaderMap, Method, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_net::admission::Ticket;
 use quorate_net::auth::{Caller, Denied, GuardedProtocol, Now, Verb};
 use quorate_node::Node;
 use quorate_util::clock;
@@ -105,7 +107,16 @@ pub(crate) async fn middleware(State(app): State<AppState>, mut request: Request
     let authenticator = app.node.authenticator();
     match authorize(&app.node, &request) {
         Ok(caller) => {
-            caller.map(|caller| request.extensions_mut().insert(caller));
+            if let Some(caller) = caller {
+                if let Some(ticket) = request.extensions().get::<Arc<Ticket>>()
+                    && let Err(refusal) = ticket.authenticate(&caller)
+                {
+                    let error = Error::not_applied(ErrorKind::QueueFull, refusal.to_string());
+                    return ([(header::CONNECTION, "close")], crate::problem::ApiError::from(error))
+                        .into_response();
+                }
+                request.extensions_mut().insert(caller);
+            }
             let response = next.run(request).await;
             authenticator.count(GuardedProtocol::Http, forbidden(&response).as_ref());
             response

@@ -6,13 +6,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_base::NodeId;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
 
 use super::connection::{CloseReason, ConnectionEnd, FrameReader, drive};
@@ -22,11 +23,13 @@ use super::handshake::{HandshakeError, Hello, Welcome, same_cluster};
 use super::link::Source;
 use super::network_backend::{Listener, PeerStream};
 use super::options::{
-    BACKOFF_MAX, BACKOFF_MIN, HELLO_BYTES_MAX, PROBE_BACKOFF_MAX, PROBE_INTERVAL, RELAYED_CONNECTIONS_MAX,
+    BACKOFF_MAX, BACKOFF_MIN, HELLO_BYTES_MAX, PEER_HANDSHAKES_MAX, PROBE_BACKOFF_MAX, PROBE_INTERVAL,
+    RELAYED_CONNECTIONS_MAX,
 };
 use super::responder::{Outbox, Responder};
 use super::shared_state::AcceptedPeer;
 use super::{CallOrigin, Handler, Lane, TransportShared, relay};
+use crate::admission::{Admission, Ticket};
 use crate::tls::AcceptError;
 
 /// What a peer has opened a connection for.
@@ -90,6 +93,7 @@ pub(super) async fn accept_all(
     handler: Arc<dyn Handler>,
 ) {
     let permits = Arc::new(Semaphore::new(shared.context.tuning.inbound_max));
+    let handshakes = Admission::new(PEER_HANDSHAKES_MAX, Duration::ZERO);
     let mut backoff = BACKOFF_MIN;
     loop {
         let stream = match listener.accept().await {
@@ -109,7 +113,16 @@ pub(super) async fn accept_all(
             continue;
         };
         let (peer, handler) = (Arc::clone(&shared), Arc::clone(&handler));
-        shared.context.spawn(serve(peer, stream, handler, permit));
+        let Some((ticket, displaced)) = handshakes.admit() else { continue };
+        shared.context.spawn(async move {
+            tokio::select! {
+                biased;
+                () = displaced.wait(Duration::MAX) => {}
+                () = serve(peer, stream, handler, permit, ticket) => {}
+            }
+        });
+        // A displaced connection releases its descriptor and its permit only when its task runs.
+        yield_now().await;
     }
 }
 
@@ -118,6 +131,7 @@ async fn serve(
     accepted: PeerStream,
     handler: Arc<dyn Handler>,
     permit: OwnedSemaphorePermit,
+    handshake_ticket: Ticket,
 ) {
     let Some(mut stream) = secure(&shared, accepted).await else { return };
     let mut reader = FrameReader::default();
@@ -127,6 +141,7 @@ async fn serve(
         Ok(Err(reason)) => return tracing::info!(%reason, "refused a peer connection"),
         Err(_) => return tracing::info!("closed a peer connection: the handshake timed out"),
     };
+    drop(handshake_ticket);
     match purpose {
         Purpose::Calls => {}
         Purpose::Reverse { announced } => {

@@ -54,7 +54,7 @@ impl Net {
 
     pub(super) async fn listen(&self, addr: SocketAddr) -> io::Result<Listener> {
         match self {
-            Self::Tcp | Self::Tls(_) => Ok(Listener::Tcp(TcpListener::bind(addr).await?)),
+            Self::Tcp | Self::Tls(_) => Ok(Listener::Tcp(crate::listener::bind(addr)?)),
             #[cfg(feature = "simulation")]
             Self::Simulated(net) => Ok(Listener::Simulated(net.listen(addr)?)),
         }
