@@ -42,7 +42,14 @@ pub(crate) struct RespClient {
     pub(crate) is_watching: AtomicBool,
     /// Subscription counts: channels, patterns and shard channels.
     pub(crate) subscriptions: [AtomicUsize; 3],
-    close_signal: Notify,
+    /// Whether the server has closed the connection. Its queued messages and later commands are dropped.
+    is_closed: AtomicBool,
+    /// Whether the connection is broken, so that no reply can arrive. The commands that were received are still executed.
+    is_broken: AtomicBool,
+    /// Whether a command runs that [`Self::unless_gone`] can cancel.
+    is_computing: AtomicBool,
+    /// Notifies all waiters after `is_closed` or `is_broken` is set.
+    changed: Notify,
     /// Delivers the reply of `CLIENT UNBLOCK` to a blocked command. Has a receiver only while a command is
     /// blocked.
     unblocked: watch::Sender<Option<Value>>,
@@ -78,13 +85,58 @@ impl RespClient {
         self.last_command.store(index.unwrap_or(NO_COMMAND), Relaxed);
     }
 
-    /// Closes the connection after its current batch of commands.
+    /// Closes the connection after its current run of commands.
     pub(crate) fn close(&self) {
-        self.close_signal.notify_one();
+        self.is_closed.store(true, Relaxed);
+        self.changed.notify_waiters();
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed.load(Relaxed)
+    }
+
+    pub(crate) fn mark_broken(&self) {
+        self.is_broken.store(true, Relaxed);
+        self.changed.notify_waiters();
+    }
+
+    pub(crate) fn is_broken(&self) -> bool {
+        self.is_broken.load(Relaxed)
+    }
+
+    pub(crate) fn is_computing(&self) -> bool {
+        self.is_computing.load(Relaxed)
+    }
+
+    /// Returns whether no reply can reach the client any more.
+    pub(crate) fn is_gone(&self) -> bool {
+        self.is_closed() || self.is_broken()
+    }
+
+    /// Runs work that only produces a reply. Returns `None` as soon as the connection is closed or broken.
+    pub(crate) async fn unless_gone<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        self.is_computing.store(true, Relaxed);
+        let result = tokio::select! {
+            biased;
+            () = self.until(|| self.is_gone()) => None,
+            result = work => Some(result),
+        };
+        self.is_computing.store(false, Relaxed);
+        result
+    }
+
+    async fn until(&self, is_met: impl Fn() -> bool) {
+        loop {
+            let changed = self.changed.notified();
+            if is_met() {
+                return;
+            }
+            changed.await;
+        }
     }
 
     pub(crate) async fn killed(&self) {
-        self.close_signal.notified().await;
+        self.until(|| self.is_closed()).await;
     }
 
     /// Waits until another client unblocks this connection, and returns the reply for the blocked command.
@@ -179,7 +231,10 @@ impl Clients {
             queued: AtomicI64::new(-1),
             is_watching: AtomicBool::new(false),
             subscriptions: [const { AtomicUsize::new(0) }; 3],
-            close_signal: Notify::new(),
+            is_closed: AtomicBool::new(false),
+            is_broken: AtomicBool::new(false),
+            is_computing: AtomicBool::new(false),
+            changed: Notify::new(),
             unblocked: watch::Sender::new(None),
             connected_at: Instant::now(),
             last_ms: AtomicU64::new(0),
@@ -189,7 +244,7 @@ impl Clients {
         client
     }
 
-    /// Unregisters a connection and closes it after its current batch of commands.
+    /// Unregisters a connection and closes it after its current run of commands.
     pub(crate) fn kill(&self, client: &RespClient) {
         self.unregister(client.id);
         client.close();

@@ -6,8 +6,10 @@ use std::ops::Range;
 use std::sync::OnceLock;
 
 use quorate_redis::commands::args::parse_integer;
-use quorate_redis::commands::spec::{DataCommand, KeyPositions, Spec};
+use quorate_redis::commands::spec::{DataCommand, KeyPositions, Property, Spec};
+use quorate_redis::protocol::parse::Frame;
 
+use crate::limits::RESP_RUN_TXN_COMMANDS_MAX;
 use crate::server;
 use crate::server::ServerCommand;
 
@@ -20,6 +22,17 @@ pub(crate) struct CommandEntry {
     pub(crate) spec: &'static Spec,
     pub(crate) row: usize,
     pub(crate) kind: CommandKind,
+}
+
+impl CommandEntry {
+    /// Returns whether a read is cheap enough for every replica to execute it. Bitmap commands are not: they fetch the whole
+    /// value, which every replica would store as their reply.
+    pub(crate) fn is_cheap_read(&self, frame: &Frame) -> bool {
+        matches!(self.kind, CommandKind::Data(_))
+            && frame.len() <= RESP_RUN_TXN_COMMANDS_MAX
+            && self.spec.group != "bitmap"
+            && (self.spec.flags.contains(&"fast") || self.spec.has(Property::RangeRead))
+    }
 }
 
 /// How a command is executed.

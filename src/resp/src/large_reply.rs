@@ -12,14 +12,58 @@ use quorate_redis::commands::collections::to_value;
 use quorate_redis::protocol::Value;
 use quorate_redis::protocol::encode::PieceEncoder;
 use quorate_state::collection::CollectionReply;
+use quorate_state::command::Content;
 use quorate_state::map::Entry;
 
+use crate::RespShared;
 use crate::session::Session;
 
-/// Returns whether building a reply from these results would stall the event loop.
-pub(crate) fn is_heavy(results: &[Result<ReadOk>]) -> bool {
-    let entries = results.iter().flatten().filter_map(|found| found.entry.as_ref());
-    entries.map(Entry::work_bytes).sum::<usize>() > HEAVY_READ_BYTES
+/// How long it takes to build the reply to a read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum BuildCost {
+    Light,
+    /// It would stall the event loop, but takes one pass over strings.
+    Heavy,
+    /// It combines large collections, which may take minutes.
+    Unlimited,
+}
+
+impl BuildCost {
+    pub(crate) fn of<'a>(entries: impl Iterator<Item = &'a Entry> + Clone) -> Self {
+        if entries.clone().map(Entry::work_bytes).sum::<usize>() <= HEAVY_READ_BYTES {
+            Self::Light
+        } else if entries.into_iter().any(|entry| matches!(entry.content, Content::Collection(_))) {
+            Self::Unlimited
+        } else {
+            Self::Heavy
+        }
+    }
+
+    pub(crate) fn of_results(results: &[Result<ReadOk>]) -> Self {
+        Self::of(results.iter().flatten().filter_map(|found| found.entry.as_ref()))
+    }
+
+    /// Builds a reply, off the event loop unless it is light. Unlimited work stops if the client has gone.
+    pub(crate) async fn build(
+        self,
+        shared: &RespShared,
+        session: &Session,
+        build: impl FnOnce() -> Value + Send + 'static,
+    ) -> Value {
+        if self != Self::Unlimited {
+            return blocking::compute_if(self == Self::Heavy, build).await;
+        }
+        let computed = async {
+            let _share = shared.heavy_reads.acquire(session.token().to_owned()).await;
+            blocking::compute_sliced(build).await
+        };
+        Box::pin(session.client.unless_gone(computed)).await.unwrap_or_else(cancelled)
+    }
+}
+
+/// Returns the reply to a read whose client has gone.
+pub(crate) fn cancelled() -> Value {
+    Value::err("the command was cancelled, because its connection is closing")
 }
 
 /// The part of a large reply that has not been encoded yet.

@@ -40,6 +40,7 @@ mod scripting;
 mod sentinel;
 mod server;
 mod session;
+mod shares;
 mod tracking;
 mod transaction;
 
@@ -77,6 +78,8 @@ struct RespShared {
     cluster: Clients,
     routes: TopologyCache,
     scripts: Arc<ScriptScheduler>,
+    /// The heavy reads of collections, by token.
+    heavy_reads: shares::Shares<String>,
     blocked: Arc<BlockedQueues>,
     broker: Arc<Broker>,
     reorder_buffer: parking_lot::Mutex<commit_order::ReorderBuffer>,
@@ -101,6 +104,7 @@ impl Resp {
             cluster: Clients::new(memory.clone()),
             routes: TopologyCache::default(),
             scripts: Arc::default(),
+            heavy_reads: shares::Shares::new(limits::HEAVY_READS_PER_TOKEN_MAX),
             blocked: Arc::default(),
             broker: Arc::new(Broker::new(&memory)),
             reorder_buffer: parking_lot::Mutex::default(),

@@ -1,7 +1,7 @@
 //! The RESP listeners: accept connections up to a limit, and shut down gracefully.
 //!
 //! Each listener has at most `resp-connections` open connections. Further clients get Redis's "max number of
-//! clients" error. After `stop`, no connection outlives the shutdown timeout.
+//! clients" error, unless they can displace a connection that has not authenticated. After `stop`, no connection outlives the shutdown timeout.
 
 use std::future::Future;
 use std::io;
@@ -9,14 +9,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use quorate_net::listener::{accept, close, finish};
+use quorate_net::admission::{Admission, Ticket};
+use quorate_net::limits::CLIENT_GRACE_PERIOD;
+use quorate_net::listener::{accept, close, finish, refuse};
 use quorate_net::tls::{ClientAcceptor, ClientListener, Port, RESP_PLAINTEXT_ERROR};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::limits::{RESP_KEEPALIVE, RESP_RATE_INTERVAL, RESP_STOP_TIMEOUT};
+use crate::limits::{RESP_AUTH_TIMEOUT, RESP_KEEPALIVE, RESP_RATE_INTERVAL, RESP_STOP_TIMEOUT};
 use crate::session::ListenerKind;
 use crate::{Resp, RespShared, connection};
 
@@ -53,15 +55,22 @@ impl Resp {
         let acceptor = ClientAcceptor { tls, port: Port::Resp, plaintext_error: RESP_PLAINTEXT_ERROR };
         let (stopping, watcher) = watch::channel(None);
         let mut connections = JoinSet::new();
-        let admit = |stream, connections: &mut JoinSet<()>| match connections.len() {
-            open if open >= self.shared.config.resp_connections => reject(&stream, &acceptor, &self.shared),
-            _ => drop(connections.spawn(handshake_and_serve(
-                stream,
-                acceptor.clone(),
-                listener_kind,
-                self.shared.clone(),
-                watcher.clone(),
-            ))),
+        let admission = Admission::new(self.shared.config.resp_connections, CLIENT_GRACE_PERIOD);
+        let admit = |stream, connections: &mut JoinSet<()>| {
+            let Some((ticket, displaced)) = admission.admit() else {
+                return reject(&stream, &acceptor, &self.shared);
+            };
+            if !self.shared.config.auth {
+                ticket.trust();
+            }
+            let (acceptor, shared, stopping) = (acceptor.clone(), self.shared.clone(), watcher.clone());
+            connections.spawn(async move {
+                tokio::select! {
+                    biased;
+                    () = handshake_and_serve(stream, ticket, acceptor, listener_kind, shared, stopping) => {}
+                    () = displaced.wait(RESP_AUTH_TIMEOUT) => {}
+                }
+            });
         };
         let sampling = sample_rates(&self.shared);
         tokio::pin!(stop, sampling);
@@ -95,15 +104,14 @@ async fn sample_rates(shared: &RespShared) {
 fn reject(stream: &TcpStream, acceptor: &ClientAcceptor, shared: &RespShared) {
     shared.metrics.rejected.fetch_add(1, Relaxed);
     // With TLS, the reply would have to wait for a handshake.
-    if acceptor.tls.is_none()
-        && let Err(error) = stream.try_write(MAX_CLIENTS_REPLY)
-    {
-        tracing::debug!(%error, "failed to send the connection limit error to a client");
+    if acceptor.tls.is_none() {
+        refuse(stream, MAX_CLIENTS_REPLY);
     }
 }
 
 async fn handshake_and_serve(
     stream: TcpStream,
+    ticket: Ticket,
     acceptor: ClientAcceptor,
     listener_kind: ListenerKind,
     shared: Arc<RespShared>,
@@ -125,7 +133,7 @@ async fn handshake_and_serve(
         () = shared.starting.hold_request() => {}
         _ = stopping.wait_for(Option::is_some) => {}
     }
-    if let Err(error) = connection::serve(stream, listener_kind, shared, stopping).await {
+    if let Err(error) = connection::serve(stream, ticket, listener_kind, shared, stopping).await {
         tracing::debug!(%error, "Redis connection closed with an error");
     }
 }

@@ -11,6 +11,7 @@ use quorate_base::key::{DEFAULT_NAMESPACE, Key, NamespaceId};
 use quorate_common::client_memory::MemoryCharge;
 use quorate_common::config::{Config, Consistency};
 use quorate_common::trace::SlowRequest;
+use quorate_net::admission::Ticket;
 use quorate_net::auth::{Caller, Grant};
 use quorate_redis::commands::spec::Property;
 use quorate_redis::errors;
@@ -153,6 +154,8 @@ pub(crate) struct Session {
     pub(crate) watched: WatchedKeys,
     /// The permissions of the client's token, or `None` if the client has not authenticated.
     pub(crate) grant: Option<Arc<Grant>>,
+    /// The connection's claim on its listener's limit. A session for an HTTP request has none.
+    pub(crate) ticket: Option<Ticket>,
     pub(crate) commands: u64,
     /// Whether the connection closes once its replies are sent.
     pub(crate) closing: bool,
@@ -207,6 +210,7 @@ impl Session {
             queue: None,
             watched: WatchedKeys::default(),
             grant: None,
+            ticket: None,
             commands: 0,
             closing: false,
             blocked: None,
@@ -346,6 +350,11 @@ impl Session {
         if let Some(queue) = &mut self.queue {
             queue.is_aborted = true;
         }
+    }
+
+    /// Returns the ID of the client's token, or an empty string if it has none.
+    pub(crate) fn token(&self) -> &str {
+        self.grant.as_ref().map_or("", |grant| &grant.id)
     }
 
     /// Handles a command that was rejected for a transient reason. If later commands depend on it, closes the

@@ -7,7 +7,7 @@ use std::task::{Context, Poll, Waker};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::sockopt::set_socket_send_buffer_size;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 
 use super::TlsStream;
@@ -33,6 +33,12 @@ impl Stream {
     /// Returns the address of the other end.
     pub fn peer_addr(&self) -> io::Result<SocketAddr> {
         self.tcp().peer_addr()
+    }
+
+    /// Waits until the other end has reset the connection. The end of its input is not such an event.
+    pub async fn reset(&self) {
+        // An error means that the runtime is shutting down.
+        let _ = self.tcp().ready(Interest::ERROR).await;
     }
 
     /// Returns the address of this end.

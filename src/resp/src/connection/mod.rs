@@ -3,6 +3,7 @@
 //! Guarantees:
 //!
 //! - Commands are executed and replied to in arrival order.
+//! - Commands that were received are executed even if the client has left, up to the first blocking one.
 //! - Memory is bounded: one incomplete command, one batch of commands, and `RESP_OUTPUT_BYTES_MAX` of replies
 //!   plus the replies of one batch. Above that limit, no more commands are read until the client has read its
 //!   replies.
@@ -15,7 +16,7 @@
 mod buffers;
 mod receive;
 
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -27,8 +28,10 @@ use bytes::{Buf, BytesMut};
 use quorate_common::client_memory::MemoryCharge;
 use quorate_common::error::Error;
 use quorate_common::task_supervision::{YieldBudget, poll_only_when_woken};
+use quorate_net::admission::Ticket;
 use quorate_net::tls::Stream;
 use quorate_redis::commands::args::above_value_max;
+use quorate_redis::commands::collections::block_timeout;
 use quorate_redis::protocol::Value;
 use quorate_redis::protocol::parse::{Frame, Limits, Parser, ProtocolError};
 use tokio::io::AsyncWriteExt;
@@ -37,6 +40,7 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::blocking::BlockedCommand;
 use crate::client_registry::RespClient;
+use crate::executor::execute_run;
 use crate::large_reply::LargeReply;
 use crate::limits::{
     RESP_BATCH_BYTES_MAX, RESP_BATCH_COMMANDS_MAX, RESP_LINGER_TIMEOUT, RESP_OUTPUT_BYTES_MAX,
@@ -45,7 +49,7 @@ use crate::limits::{
 };
 use crate::pubsub::{PushMessage, StreamedMessage};
 use crate::session::{ARGUMENT_BYTES, ListenerKind, Session};
-use crate::{RespShared, acl};
+use crate::{RespShared, acl, command_table};
 
 /// The reason why a connection closes.
 #[derive(Debug)]
@@ -95,6 +99,7 @@ struct Connection {
 /// pending replies are still sent.
 pub(crate) async fn serve(
     stream: Stream,
+    ticket: Ticket,
     listener_kind: ListenerKind,
     shared: Arc<RespShared>,
     stopping: watch::Receiver<Option<Instant>>,
@@ -104,6 +109,7 @@ pub(crate) async fn serve(
     let registration = Registration(shared.clone(), listener_kind, client.id);
     let mut session = Session::new(client.clone(), listener_kind, &shared.config);
     session.streams_replies = true;
+    session.ticket = Some(ticket);
     let mut connection = Connection::new(stream, session, shared);
     let served = async {
         let reason = connection.serve(pin!(poll_only_when_woken(next_signal(&client, stopping)))).await;
@@ -278,8 +284,14 @@ impl Connection {
             self.prepare_output();
         }
         while at < frames.len() {
-            at = crate::executor::execute_run(&self.shared, &mut self.session, frames, at, &mut self.output)
-                .await;
+            if self.session.client.is_closed() {
+                return Err(CloseReason::ByServer);
+            }
+            // An element that it pops would be lost.
+            if self.session.client.is_broken() && self.session.queue.is_none() && may_block(&frames[at]) {
+                return Err(CloseReason::Disconnected);
+            }
+            at = self.execute_run(frames, at).await;
             self.session.charge_state();
             self.send()?;
             if let Some(reply) = self.session.large_reply.take() {
@@ -300,11 +312,31 @@ impl Connection {
         Ok(())
     }
 
+    /// Executes one run. The socket is watched only during a heavy read, which a reset cancels.
+    async fn execute_run(&mut self, frames: &[Frame], at: usize) -> usize {
+        let client = self.session.client.clone();
+        let watch = async {
+            // The run is polled first and by the same task, so this needs no waker.
+            poll_fn(|_| if client.is_computing() { Poll::Ready(()) } else { Poll::Pending }).await;
+            Box::pin(self.stream.reset()).await;
+            client.mark_broken();
+            pending().await
+        };
+        tokio::select! {
+            biased;
+            next = execute_run(&self.shared, &mut self.session, frames, at, &mut self.output) => next,
+            next = watch => next,
+        }
+    }
+
     /// Encodes the rest of a large reply as the client reads it.
     async fn stream_reply(&mut self, mut reply: Box<LargeReply>) -> Result<(), CloseReason> {
         // The time spent waiting for the client to read does not count for the slow log.
         let mut encoding = Duration::ZERO;
-        loop {
+        while !self.session.client.is_broken() {
+            if self.session.client.is_closed() {
+                return Err(CloseReason::Disconnected);
+            }
             let started_at = Instant::now();
             let piece = reply.next_piece().await.map_err(|error| CloseReason::Truncated(Box::new(error)))?;
             encoding += started_at.elapsed();
@@ -398,7 +430,9 @@ impl Connection {
     async fn send_when_writable(&mut self) -> Result<(), CloseReason> {
         let stall_deadline = self.stall_deadline.unwrap_or_else(|| Instant::now() + RESP_STALL_MAX);
         tokio::select! {
-            ready = poll_fn(|cx| self.stream.poll_writable(cx)) => ready.map_err(|_| CloseReason::Disconnected)?,
+            ready = poll_fn(|cx| self.stream.poll_writable(cx)) => if ready.is_err() {
+                self.session.client.mark_broken();
+            },
             () = sleep_until(stall_deadline) => return Err(CloseReason::Stalled),
         }
         self.send()
@@ -413,12 +447,22 @@ impl Connection {
         if !self.session.reserve_output(self.output.len()) {
             return Err(CloseReason::Evicted);
         }
-        match self.send_now() {
+        let sent = if self.session.client.is_broken() {
+            Err(io::ErrorKind::BrokenPipe.into())
+        } else {
+            self.send_now()
+        };
+        match sent {
             Ok(()) => self.stall_deadline = None,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 self.stall_deadline.get_or_insert_with(|| Instant::now() + stall_max);
             }
-            Err(_) => return Err(CloseReason::Disconnected),
+            // The kernel still returns the commands that arrived before the reset.
+            Err(_) => {
+                self.session.client.mark_broken();
+                (self.streamed, self.stall_deadline) = (None, None);
+                self.output.clear();
+            }
         }
         if let Some(subscriptions) = &self.session.subscriptions {
             let since = self.stall_deadline.and_then(|deadline| deadline.checked_sub(stall_max));
@@ -447,7 +491,7 @@ impl Connection {
     }
 
     fn has_unsent_output(&self) -> bool {
-        !self.output.is_empty() || self.stream.has_buffered_output()
+        !self.output.is_empty() || self.stream.has_buffered_output() && !self.session.client.is_broken()
     }
 
     async fn wait(&mut self, mut signals: Pin<&mut impl Future<Output = Signal>>) -> Result<(), CloseReason> {
@@ -466,7 +510,7 @@ impl Connection {
             if let Poll::Ready(signal) = signals.as_mut().poll(cx) {
                 return Poll::Ready(Ok(Ready::Signal(signal)));
             }
-            if unsent && stream.poll_writable(cx)?.is_ready() {
+            if unsent && stream.poll_writable(cx).is_ready() {
                 return Poll::Ready(Ok(Ready::Writable));
             }
             if takes_messages
@@ -628,6 +672,12 @@ impl Connection {
         }
         Ok(())
     }
+}
+
+fn may_block(frame: &Frame) -> bool {
+    command_table::find(&frame[0]).is_some_and(|entry| {
+        entry.spec.accepts_arity(frame.len()) && block_timeout(entry.spec, &frame[1..]).is_some()
+    })
 }
 
 /// Ends a blocked command as if it had timed out. A client that set no timeout expects no null reply, so its connection

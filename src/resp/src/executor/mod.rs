@@ -41,9 +41,9 @@ use quorate_state::map::ValuePart;
 use quorate_util::outcome::Outcome;
 use tokio::time::Instant;
 
-use self::run::{CommandRun, Step, is_cheap_read};
+use self::run::{CommandRun, Step};
 use self::slow_request::RunStart;
-use crate::large_reply::is_heavy;
+use crate::large_reply::BuildCost;
 use crate::limits::{
     RESP_BATCH_COMMANDS_MAX, RESP_LOGGED_VALUE_BYTES_MAX, RESP_POOLED_ARGUMENTS_MAX,
     RESP_RUN_TXN_COMMANDS_MAX,
@@ -225,7 +225,7 @@ impl Executor<'_> {
             if frame.len() > RESP_POOLED_ARGUMENTS_MAX || has(Property::SlowToPlan) {
                 time_slice.yield_if_exhausted().await;
             }
-            let is_loggable = may_log_reads && entry.is_some_and(|entry| is_cheap_read(entry, frame));
+            let is_loggable = may_log_reads && entry.is_some_and(|entry| entry.is_cheap_read(frame));
             let is_queuing = self.session.queue.is_some();
             // Preparing a command updates counters, so skip it if the name alone shows that it cannot join
             // this run.
@@ -385,7 +385,7 @@ impl Executor<'_> {
                         self.session.rewind_transaction();
                         return completed;
                     }
-                    if is_heavy(results) {
+                    if BuildCost::of_results(results) != BuildCost::Light {
                         let results: Vec<_> = found.by_ref().take(count).collect();
                         // The later reads are repeated, so that their results do not wait for a slow client.
                         if !found.as_slice().is_empty() {

@@ -7,7 +7,6 @@
 use quorate_common::Few;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_node::{Node, Read, WriteOk};
-use quorate_redis::commands::spec::Property;
 use quorate_redis::plan::{ReadReplyBuilder, WriteReplyBuilder};
 use quorate_redis::protocol::Value;
 use quorate_redis::protocol::parse::Frame;
@@ -18,7 +17,7 @@ use super::PreparedCommand;
 use crate::command_table::{self, CommandEntry, CommandKind};
 use crate::limits::{
     RESP_BATCH_TXNS_MAX, RESP_LOGGED_VALUE_BYTES_MAX, RESP_RUN_CROSS_SLOT_MAX, RESP_RUN_READ_BYTES_MAX,
-    RESP_RUN_TXN_COMMANDS_MAX, RESP_RUN_WRITE_BYTES_MAX,
+    RESP_RUN_WRITE_BYTES_MAX,
 };
 use crate::server::ServerCommand;
 use crate::transaction::{BatchedExec, spans_slots};
@@ -217,15 +216,6 @@ impl CommandRun {
     }
 }
 
-/// Returns whether a read is cheap enough for every replica to execute it. Bitmap commands are not: they fetch the whole
-/// value, which every replica would store as their reply.
-pub(super) fn is_cheap_read(entry: &CommandEntry, frame: &Frame) -> bool {
-    matches!(entry.kind, CommandKind::Data(_))
-        && frame.len() <= RESP_RUN_TXN_COMMANDS_MAX
-        && entry.spec.group != "bitmap"
-        && (entry.spec.flags.contains(&"fast") || entry.spec.has(Property::RangeRead))
-}
-
 /// Returns whether `next` may share a run with the data commands before it.
 pub(super) fn joins_run(next: Option<&Frame>) -> bool {
     let entry = next.and_then(|frame| command_table::find(&frame[0]));
@@ -277,7 +267,7 @@ mod tests {
     fn reads_that_cost_more_than_their_reply_are_not_logged() {
         let is_cheap = |line: &'static str| {
             let frame: Frame = line.split(' ').map(Bytes::from).collect();
-            is_cheap_read(command_table::find(&frame[0]).unwrap(), &frame)
+            command_table::find(&frame[0]).unwrap().is_cheap_read(&frame)
         };
         assert_eq!(["GET k", "HGETALL k"].map(is_cheap), [true; 2]);
         assert_eq!(["GETBIT k 0", "BITFIELD_RO k GET u8 0", "LPOS k x"].map(is_cheap), [false; 3]);

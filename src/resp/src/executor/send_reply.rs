@@ -1,7 +1,6 @@
 //! Builds and writes the replies of a run, so that a large one neither stalls the event loop nor is copied as a whole.
 
 use bytes::BytesMut;
-use quorate_base::blocking;
 use quorate_base::limits::HEAVY_STRING_BYTES;
 use quorate_common::error::Result;
 use quorate_node::ReadOk;
@@ -10,20 +9,20 @@ use quorate_redis::plan::ReadReplyBuilder;
 use quorate_redis::protocol::Value;
 
 use super::Executor;
-use crate::large_reply::{LargeReply, is_heavy};
+use crate::large_reply::{BuildCost, LargeReply};
 use crate::reply::read_reply;
 use crate::session::ReplyMode;
 
 impl Executor<'_> {
-    /// Builds the reply to a read, off the event loop if that takes long.
+    /// Builds the reply to a read, off the event loop if that takes long. That stops if the client has gone.
     pub(super) async fn build_read_reply(
         &self,
         results: Vec<Result<ReadOk>>,
         builder: ReadReplyBuilder,
     ) -> Value {
-        let context = self.context;
-        let is_heavy = is_heavy(&results);
-        blocking::compute_if(is_heavy, move || read_reply(&context, results.into_iter(), builder)).await
+        let (context, cost) = (self.context, BuildCost::of_results(&results));
+        cost.build(self.shared, self.session, move || read_reply(&context, results.into_iter(), builder))
+            .await
     }
 
     /// Writes the reply to a heavy read of the command in `row`. No later reply may be written if this leaves a

@@ -112,7 +112,11 @@ fn sign_in(call: &mut Call<'_>, user: Option<&Bytes>, token: &[u8]) -> Result<()
         |grant: &Arc<Grant>| is_default || user.is_some_and(|user| user == grant.user.as_bytes());
     let result = result.and_then(|grant| if user_matches(&grant) { Ok(grant) } else { Err(Denied::Invalid) });
     authenticator.count(auth::GuardedProtocol::Resp, result.as_ref().err());
-    call.session.sign_in(result.map_err(|denied| acl::denied_reply(&denied))?);
+    let grant = result.map_err(|denied| acl::denied_reply(&denied))?;
+    if let Some(ticket) = &call.session.ticket {
+        ticket.authenticate(&auth::Caller::Granted(grant.clone())).map_err(Value::err)?;
+    }
+    call.session.sign_in(grant);
     Ok(())
 }
 
