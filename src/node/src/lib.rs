@@ -105,6 +105,7 @@ pub use storage::identity::stored_node;
 pub use storage::{MemoryCharge, MemoryUsage};
 use tokio::task::AbortHandle;
 pub use txn::delegation::{DelegatedProposal, Delegation};
+pub use txn::expiry_lock::ExpiryLock;
 pub use txn::staged_writes::StagedWrites;
 pub use watch::{DeliveredChange, GroupChanges, WatchCursor, WatchEvent, WatchSpec, Watcher};
 

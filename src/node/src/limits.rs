@@ -466,5 +466,11 @@ pub const LIBRARIES_MAX: usize = 1024;
 pub const LIBRARIES_BYTES_MAX: usize = 4 << 20;
 /// Maximum bytes of the scripts that a cluster keeps for its clients.
 pub const SCRIPTS_LOADED_BYTES_MAX: u64 = 32 << 20;
+/// The bytes of those that one token may have loaded.
+pub const SCRIPTS_BYTES_PER_TOKEN_MAX: u64 = SCRIPTS_LOADED_BYTES_MAX / 4;
+/// The number of scripts that one token may have loaded.
+pub const SCRIPTS_PER_TOKEN_MAX: usize = 4096;
+/// How often `SCRIPT LOAD` is tried if other nodes load scripts with the same token meanwhile.
+pub const SCRIPT_LOAD_ATTEMPTS_MAX: usize = 64;
 /// How long a cluster keeps a script after it was last loaded.
 pub const SCRIPTS_LOADED_FOR: Duration = Duration::from_secs(30 * 24 * 3600);

@@ -134,8 +134,6 @@ pub const TRACKED_KEYS_CEILING: usize = 1_000_000;
 pub const SCRIPTS_KNOWN_BYTES_MAX: usize = 16 << 20;
 /// Maximum number of scripts that wait for the same key on one node.
 pub const SCRIPTS_WAITING_MAX: usize = 10_000;
-/// Maximum number of script batches that wait for a worker thread.
-pub const SCRIPT_TASKS_QUEUED_MAX: usize = 16_384;
 /// The script worker threads for each CPU. A token may use one for scripts and one for commands on large values.
 pub const SCRIPT_THREADS_PER_CORE: usize = 3;
 /// The bytes of writes that a token's scripts, or its commands on large values, may have waiting for their commit. Further

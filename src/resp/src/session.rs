@@ -183,6 +183,8 @@ pub(crate) struct Session {
     pub(crate) has_large_reads: bool,
     /// The peak size of the reply buffer since it was allocated.
     pub(crate) output_charge: MemoryCharge,
+    /// The values that the commands of the current run have decoded from their arguments.
+    pub(crate) decoded_charge: MemoryCharge,
     /// The memory of the transaction, the watched keys, the subscriptions and the tracking prefixes.
     state_charge: MemoryCharge,
     requires_token: bool,
@@ -197,6 +199,7 @@ impl Session {
             run_commands_max: RESP_BATCH_COMMANDS_MAX,
             has_large_reads: false,
             output_charge: client.account.buffer(),
+            decoded_charge: client.account.buffer(),
             state_charge: client.account.buffer(),
             requires_token: config.auth,
             client,

@@ -12,6 +12,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_base::key::Key;
+use quorate_common::Few;
+use quorate_common::client_memory::MemoryCharge;
 use quorate_common::config::Consistency;
 use quorate_common::error::Error;
 use quorate_common::task_supervision::YieldBudget;
@@ -31,9 +33,10 @@ use tokio::time::Instant;
 
 use crate::command_table::CommandKind;
 use crate::commit_order::{self, Message, Publication};
+use crate::large_reply::{BuildCost, cancelled};
 use crate::limits::{RESP_OUTPUT_BYTES_MAX, RESP_RUN_TXN_COMMANDS_MAX, RESP_WATCHED_BYTES_MAX};
 use crate::scripting::commands as script;
-use crate::scripting::offload::{is_offloaded, is_slow_to_plan};
+use crate::scripting::offload::{charge_decoded, is_offloaded, is_slow_to_plan};
 use crate::server::connection::parse_select;
 use crate::server::{Call, ServerCommand};
 use crate::session::{ListenerKind, Session, WatchedKeys};
@@ -127,7 +130,7 @@ pub(crate) async fn exec(call: &mut Call<'_>) -> Value {
         return Value::Error(ABORTED.to_owned());
     }
     let queued = in_context(call.context, &queue.frames);
-    let (mut pending, commands) = match plan_all(call.node, &queued).await {
+    let (mut pending, commands) = match plan_all(call.node, &queued, &mut call.session.decoded_charge).await {
         Ok(planned) => planned,
         Err(error) => return error,
     };
@@ -176,7 +179,8 @@ pub(crate) async fn plan_batched(
     let is_simple = |frame: &Frame| {
         frame.len() <= RESP_RUN_TXN_COMMANDS_MAX
             && command_table::find(&frame[0]).is_some_and(|entry| {
-                matches!(entry.kind, CommandKind::Data(_)) && !entry.spec.has(Property::SlowToPlan)
+                let is_write = matches!(entry.kind, CommandKind::Data(_)) && entry.spec.writes();
+                is_write && !entry.spec.has(Property::SlowToPlan) || entry.is_cheap_read(frame)
             })
     };
     if queue.is_aborted
@@ -186,10 +190,15 @@ pub(crate) async fn plan_batched(
         return None;
     }
     let queued = in_context(context, &queue.frames);
-    let (pending, commands) = plan_all(node, &queued).await.ok()?;
+    let (pending, commands) = plan_all(node, &queued, &mut session.decoded_charge).await.ok()?;
     let txn = Txn::new(Vec::new(), commands);
     let has_scripts = pending.iter().any(|reply| matches!(reply, QueuedReply::Steps));
-    if has_scripts || txn.commands.is_empty() || check_slots(session, &txn).is_err() {
+    // If the transaction were rejected as too costly, the later commands of the batch would overtake it.
+    if has_scripts
+        || txn.may_be_too_costly()
+        || txn.commands.is_empty()
+        || check_slots(session, &txn).is_err()
+    {
         return None;
     }
     let exec = BatchedExec(with_rows(&queue.frames, pending));
@@ -258,6 +267,7 @@ fn in_context(mut context: Context, frames: &[Frame]) -> Vec<(Context, &Frame)> 
 async fn plan_all(
     node: &Node,
     queued: &[(Context, &Frame)],
+    charge: &mut MemoryCharge,
 ) -> Result<(Vec<QueuedReply>, Vec<Command>), Value> {
     let mut pending = Vec::new();
     let mut commands = Vec::new();
@@ -271,7 +281,7 @@ async fn plan_all(
             databases::check_selected(node, entry.spec, context.namespace)?;
         }
         let planned = commands.len();
-        pending.push(plan_one(node, context, frame, &mut commands));
+        pending.push(plan_one(node, context, frame, &mut commands, charge));
         bytes += commands[planned..].iter().map(Command::bytes).sum::<usize>();
         // The messages travel to the other nodes in one request, so they share the limit.
         if let Some(QueuedReply::Publish(message)) = pending.last() {
@@ -287,7 +297,13 @@ async fn plan_all(
     Ok((pending, commands))
 }
 
-fn plan_one(node: &Node, context: &Context, frame: &[Bytes], commands: &mut Vec<Command>) -> QueuedReply {
+fn plan_one(
+    node: &Node,
+    context: &Context,
+    frame: &[Bytes],
+    commands: &mut Vec<Command>,
+    charge: &mut MemoryCharge,
+) -> QueuedReply {
     if let Some(message) = Message::from_frame(frame) {
         return QueuedReply::Publish(message);
     }
@@ -300,7 +316,9 @@ fn plan_one(node: &Node, context: &Context, frame: &[Bytes], commands: &mut Vec<
     if is_slow_to_plan(&command.spec, &frame[1..]) {
         return QueuedReply::Steps;
     }
-    match databases::plan(node, command, context, &frame[1..]) {
+    match databases::plan(node, command, context, &frame[1..])
+        .inspect(|plan| charge_decoded(charge, &command.spec, plan))
+    {
         Ok(plan) if is_offloaded(node, &command.spec, &plan) => QueuedReply::Steps,
         Ok(Plan::Immediate(value)) | Err(value) => QueuedReply::Ready(value),
         Ok(Plan::Read { keys, part, builder }) => {
@@ -418,7 +436,7 @@ async fn build_replies(
     let (replies, time_ms) = applied;
     let mut replies = replies.into_iter();
     let mut values = Vec::with_capacity(pending.len());
-    let mut reply_bytes = 0;
+    let (mut reply_bytes, mut time_slice) = (0, YieldBudget::start());
     for (row, queued_reply) in pending {
         let command_reply = match queued_reply {
             QueuedReply::Server(..) if reply_bytes > RESP_OUTPUT_BYTES_MAX => Value::err(format_args!(
@@ -434,12 +452,36 @@ async fn build_replies(
                 reply_bytes += value.bytes();
                 value
             }
+            QueuedReply::Read(count, builder) => {
+                let found: Few<Reply> = replies.by_ref().take(count).collect();
+                build_read_reply(call, found, time_ms, builder).await
+            }
             other => data_reply(&call.context, other, &mut replies, time_ms),
         };
+        time_slice.yield_if_exhausted().await;
         call.shared.metrics.record_call(row, &command_reply, started_at.elapsed());
         values.push(command_reply);
     }
     Value::Array(values)
+}
+
+/// Like [`read_reply`], for a read that may be expensive, such as `SINTER` or `LCS`.
+async fn build_read_reply(
+    call: &Call<'_>,
+    found: Few<Reply>,
+    time_ms: u64,
+    builder: ReadReplyBuilder,
+) -> Value {
+    if call.session.client.is_gone() {
+        return cancelled();
+    }
+    let cost = BuildCost::of(found.iter().filter_map(|reply| match reply {
+        Reply::Found(entry) => entry.as_deref(),
+        _ => None,
+    }));
+    let context = call.context;
+    cost.build(call.shared, call.session, move || read_reply(&context, found.into_iter(), time_ms, builder))
+        .await
 }
 
 /// Builds the reply to a queued data command, and consumes its share of the transaction's `replies`.

@@ -69,7 +69,8 @@ async fn token_without_permissions_is_refused_by_the_whole_command_table() {
 #[tokio::test(flavor = "multi_thread")]
 async fn channel_rules_apply_to_commands_transactions_scripts_and_http() {
     let secured = AuthCluster::single().await;
-    let (_, token) = secured.token("news", &["publish,subscribe on channels news.*"]).await;
+    let (_, token) =
+        secured.token("news", &["publish,subscribe on channels news.*", "read on default"]).await;
     let mut other = secured.redis(AuthCluster::root()).await;
     other.call("SUBSCRIBE secret").await;
     let (mut subscriber, mut redis) = (secured.redis(&token).await, secured.redis(&token).await);

@@ -115,6 +115,15 @@ impl RdbValue {
         Self::load_within(dump, IMPORT_EXPANSION_MAX)
     }
 
+    /// Returns whether a payload decodes to more than [`RESTORE_EXPANSION_MAX`] times its size, and to more than `bytes`.
+    /// The work is limited to the larger of the two.
+    pub fn expands_beyond(dump: &Bytes, bytes: usize) -> bool {
+        let Ok((value_type, is_valkey, mut input)) = open_payload(dump) else { return false };
+        let stored_max = bytes.max(dump.len() * RESTORE_EXPANSION_MAX);
+        let budget = &mut DecodeBudget { decompressed: 0, stored: 0, stored_max };
+        matches!(Self::read_within(value_type, is_valkey, &mut input, budget), Err(DecodeError::TooLarge(_)))
+    }
+
     fn load_within(dump: &Bytes, expansion_max: usize) -> Result<Self, DumpError> {
         let (value_type, is_valkey, mut input) = open_payload(dump)?;
         let value = Self::read(value_type, is_valkey, &mut input, expansion_max)?;
@@ -130,6 +139,15 @@ impl RdbValue {
         expansion_max: usize,
     ) -> Result<Self, DecodeError> {
         let budget = &mut DecodeBudget::new(input.remaining(), expansion_max);
+        Self::read_within(value_type, is_valkey, input, budget)
+    }
+
+    fn read_within(
+        value_type: u8,
+        is_valkey: bool,
+        input: &mut Decoder,
+        budget: &mut DecodeBudget,
+    ) -> Result<Self, DecodeError> {
         let collection = match value_type {
             value_type::STRING => return string(input, budget).map(Self::String),
             _ if value_type::is_stream(value_type) => {

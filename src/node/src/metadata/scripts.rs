@@ -7,9 +7,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_base::key::{Key, NamespaceId};
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_state::command::{Command, Condition, Content, Expiry, Flush, Reply, Set};
+use quorate_state::collection::{Collection, CollectionCall, CollectionCommand};
+use quorate_state::command::{Command, Condition, Content, Expiry, Flush, OnCollection, Reply, Set, Txn};
 
-use crate::limits::{SCRIPTS_LOADED_BYTES_MAX, SCRIPTS_LOADED_FOR};
+use crate::limits::{
+    SCRIPT_LOAD_ATTEMPTS_MAX, SCRIPTS_BYTES_PER_TOKEN_MAX, SCRIPTS_LOADED_BYTES_MAX, SCRIPTS_LOADED_FOR,
+    SCRIPTS_PER_TOKEN_MAX,
+};
 use crate::metadata::META_GROUP;
 use crate::metadata::store::MetadataStore;
 use crate::storage::Storage;
@@ -26,11 +30,13 @@ fn key(sha: &str) -> Result<Key> {
 pub struct Scripts {
     storage: Arc<Storage>,
     metadata: Arc<MetadataStore>,
+    /// Keeps this node's changes of the ledgers from conflicting with each other.
+    loading: tokio::sync::Mutex<()>,
 }
 
 impl Scripts {
     pub(crate) fn new(storage: Arc<Storage>, metadata: Arc<MetadataStore>) -> Self {
-        Self { storage, metadata }
+        Self { storage, metadata, loading: tokio::sync::Mutex::default() }
     }
 
     /// Returns a script that was loaded on any node.
@@ -38,8 +44,8 @@ impl Scripts {
         Ok(self.metadata.read_entry(key(sha)?).await?.map(|entry| entry.value))
     }
 
-    /// Stores a script for `SCRIPTS_LOADED_FOR`.
-    pub async fn load(&self, sha: &str, code: Bytes) -> Result<()> {
+    /// Stores a script for `SCRIPTS_LOADED_FOR`. It counts towards the share of `token`, unless that ID is empty.
+    pub async fn load(&self, sha: &str, code: Bytes, token: &str) -> Result<()> {
         let key = key(sha)?;
         let used = self.storage.replicas.get(META_GROUP).map_or(0, |meta| meta.map().read().stats().bytes);
         if used + code.len() as u64 > SCRIPTS_LOADED_BYTES_MAX {
@@ -50,10 +56,55 @@ impl Scripts {
         }
         let (content, condition) = (Content::Octets, Condition::None);
         let expiry = Expiry::AfterMs(Duration::as_millis(&SCRIPTS_LOADED_FOR) as u64);
-        self.metadata
-            .execute(Command::Set(Set { key, value: code, content, expiry, condition }))
-            .await
-            .map(drop)
+        let bytes = code.len();
+        let set = Command::Set(Set { key, value: code, content, expiry, condition });
+        if token.is_empty() {
+            return self.metadata.execute(set).await.map(drop);
+        }
+        let _loading = self.loading.lock().await;
+        for _ in 0..SCRIPT_LOAD_ATTEMPTS_MAX {
+            let mut txn = self.charge(token, sha, bytes).await?;
+            txn.commands.push(set.clone());
+            if matches!(self.metadata.execute(Command::Txn(txn)).await?, Reply::Many(_)) {
+                return Ok(());
+            }
+        }
+        Err(Error::not_applied(
+            ErrorKind::Timeout,
+            "other nodes kept loading scripts with this token; try again",
+        ))
+    }
+
+    /// Returns the transaction that adds a script to a token's ledger: a hash with the size of each of its scripts, whose
+    /// fields expire with them.
+    async fn charge(&self, token: &str, sha: &str, bytes: usize) -> Result<Txn> {
+        let ledger = key(&format!("token:{token}"))?;
+        let entry = self.metadata.read_entry(ledger.clone()).await?;
+        let (mut count, mut total, mut is_new) = (1, bytes as u64, true);
+        if let Some(Content::Collection(Collection::Hash(sizes))) = entry.as_ref().map(|entry| &entry.content)
+        {
+            is_new = !sizes.contains(sha.as_bytes());
+            count += sizes.len();
+            total += sizes
+                .iter()
+                .filter_map(|(_, size)| Some(u64::from_le_bytes(*size.first_chunk()?)))
+                .sum::<u64>();
+        }
+        if is_new && (count > SCRIPTS_PER_TOKEN_MAX || total > SCRIPTS_BYTES_PER_TOKEN_MAX) {
+            let detail = format!(
+                "this token's share of the script cache is full: the limits are {SCRIPTS_PER_TOKEN_MAX} scripts and \
+                 {SCRIPTS_BYTES_PER_TOKEN_MAX} bytes; use EVAL, or free it with SCRIPT FLUSH"
+            );
+            return Err(Error::not_applied(ErrorKind::TooLarge, detail));
+        }
+        let unchanged = entry.map_or(Condition::Absent, |entry| Condition::Version(entry.version));
+        let watched = if is_new { vec![(ledger.clone(), unchanged)] } else { Vec::new() };
+        let (ttl_ms, size) = (SCRIPTS_LOADED_FOR.as_millis().to_string(), (bytes as u64).to_le_bytes());
+        let arguments =
+            [ttl_ms.as_bytes(), b"always", sha.as_bytes(), &size].map(Bytes::copy_from_slice).to_vec();
+        let command = CollectionCommand::find(b"hsetex").expect("the table has this command");
+        let add = OnCollection { key: ledger, call: CollectionCall { command, arguments } };
+        Ok(Txn::new(watched, vec![Command::OnCollection(add)]))
     }
 
     /// Deletes all scripts.

@@ -11,6 +11,7 @@
 
 pub(crate) mod consistent_read;
 pub(crate) mod delegation;
+pub(crate) mod expiry_lock;
 pub(crate) mod heartbeat;
 pub(crate) mod pipeline;
 pub(crate) mod resolver;

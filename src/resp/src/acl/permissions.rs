@@ -41,7 +41,7 @@ pub(super) fn check(
     let require = |is_allowed: bool, missing| if is_allowed { Ok(()) } else { Err(missing) };
     let is_admin = || caller.check_cluster(Verb::Admin).is_ok();
     let may = |verb, prefix: &[u8]| caller.check_prefix(verb, namespace, prefix).is_ok();
-    let may_script = || caller.check_any_key().is_ok() || caller.check_any_channel().is_ok();
+    let may_script = || caller.check_any_key().is_ok();
     let may_list = || is_admin() || caller.check_any_channel().is_ok();
     match permission {
         Permission::Nothing | Permission::Token => Ok(()),

@@ -134,6 +134,7 @@ pub(crate) async fn execute_run(
             trace::with_context(request, work).await
         };
         executor.invalidate_uncached(out);
+        session.decoded_charge.set(0);
         (next, stats, None)
     };
     if session.tracking.is_some() {

@@ -15,7 +15,7 @@ use super::{Executor, PreparedCommand, Step};
 use crate::command_table::{CommandEntry, CommandKind};
 use crate::limits::RESP_SERVER_ARGUMENTS_MAX;
 use crate::reply::unknown_command;
-use crate::scripting::offload::{is_offloaded, is_slow_to_plan};
+use crate::scripting::offload::{charge_decoded, is_offloaded, is_slow_to_plan};
 use crate::server::ServerCommand;
 use crate::session::{ListenerKind, WriteScope};
 use crate::{acl, databases, redirect, server, transaction};
@@ -167,7 +167,7 @@ impl Executor<'_> {
         self.queue(frame)
     }
 
-    fn plan(&self, command: &'static DataCommand, arguments: &[Bytes]) -> Result<PreparedCommand, Value> {
+    fn plan(&mut self, command: &'static DataCommand, arguments: &[Bytes]) -> Result<PreparedCommand, Value> {
         if is_slow_to_plan(&command.spec, arguments) {
             return Ok(PreparedCommand::Steps(command));
         }
@@ -177,6 +177,7 @@ impl Executor<'_> {
         if is_offloaded(self.node, &command.spec, &plan) {
             return Ok(PreparedCommand::Steps(command));
         }
+        charge_decoded(&mut self.session.decoded_charge, &command.spec, &plan);
         Ok(match plan {
             Plan::Immediate(value) => PreparedCommand::Step(Step::Ready(value)),
             Plan::Read { keys, part, builder } if self.node.spans_groups(&keys) => {

@@ -8,7 +8,7 @@ use quorate_net::auth::{Caller, Denied};
 use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
 use quorate_redis::commands::args::{is_keyword, parse_integer};
 use quorate_redis::commands::spec::DataCommand;
-use quorate_redis::lua::{Script, ScriptCall, sha1_hex};
+use quorate_redis::lua::{self, Script, ScriptCall, sha1_hex};
 use quorate_redis::plan::Context;
 use quorate_redis::protocol::Value;
 use quorate_redis::protocol::parse::Frame;
@@ -18,6 +18,7 @@ use super::forward;
 use super::functions::LibraryView;
 use super::overlay::{Actor, Origin};
 use super::scheduler::{JobStep, ScriptJob, StepWork, timed_out};
+use super::thread_pool::Owner;
 use crate::command_table::CommandKind;
 use crate::commit_order::Message;
 use crate::server::{Call, EvalVariant, ScriptSource, ServerCommand, help, subcommand_error};
@@ -233,8 +234,12 @@ pub(crate) async fn script(call: &Call<'_>) -> Value {
 
 async fn load(call: &Call<'_>, text: &Bytes) -> Result<Value, Value> {
     let script = Arc::new(Script::parse(text)?);
-    call.shared.scripts.check(call.node, script.clone()).await?;
-    call.node.scripts().load(&script.sha, Bytes::copy_from_slice(text)).await?;
+    let (checked, deadline) = (script.clone(), Instant::now() + REQUEST_TIMEOUT_DEFAULT);
+    call.shared
+        .scripts
+        .on_worker(call.node, Owner::of(call.session), deadline, move || lua::check(&checked))
+        .await?;
+    call.node.scripts().load(&script.sha, Bytes::copy_from_slice(text), call.session.token()).await?;
     call.shared.scripts.add_to_cache(&script);
     Ok(Value::Bulk(script.sha.clone().into()))
 }

@@ -101,12 +101,7 @@ pub(super) async fn run(
         Ok(Caller::Granted(grant)) => Some(grant.id.clone()),
         Err(_) => return None,
     };
-    let is_read_only = steps.iter().all(|step| match &step.work {
-        StepWork::Ready(_) => true,
-        StepWork::Publish(_) => false,
-        StepWork::Data(command, _) => !command.spec.writes(),
-        StepWork::Script(call) => call.is_read_only,
-    });
+    let is_read_only = steps.iter().all(JobStep::is_read_only);
     let proposal = (!is_read_only).then(|| node.delegate(group));
     // The leader extends the deadline of a command on large values. The call still ends if that node fails.
     let respond_by = if job.has_only_commands() {

@@ -20,6 +20,7 @@ use tokio::time::Instant;
 
 use super::commands::not_busy;
 use super::overlay::out_of_memory;
+use super::thread_pool::Owner;
 use crate::databases;
 use crate::reply::quoted;
 use crate::server::{Call, help, subcommand_error};
@@ -192,7 +193,11 @@ impl Change {
                 let payload = payload.clone();
                 let decode =
                     move || load_libraries(&payload, LIBRARIES_MAX, LIBRARIES_BYTES_MAX).map_err(Value::err);
-                let codes = call.shared.scripts.on_worker(call.node, deadline, decode).await?;
+                let codes = call
+                    .shared
+                    .scripts
+                    .on_worker(call.node, Owner::of(call.session), deadline, decode)
+                    .await?;
                 let mut libraries: Vec<Library> = Vec::with_capacity(codes.len());
                 let mut text_bytes = 0;
                 for code in codes {
@@ -275,7 +280,10 @@ async fn compile(call: &Call<'_>, code: Bytes, deadline: Instant) -> Result<Libr
     if call.node.is_out_of_memory() {
         return Err(out_of_memory());
     }
-    call.shared.scripts.on_worker(call.node, deadline, move || lua::load_library(&code)).await
+    call.shared
+        .scripts
+        .on_worker(call.node, Owner::of(call.session), deadline, move || lua::load_library(&code))
+        .await
 }
 
 async fn list(call: &Call<'_>, options: &[Bytes]) -> Result<Value, Value> {

@@ -2,17 +2,34 @@
 
 use bytes::Bytes;
 use quorate_base::key::Key;
+use quorate_base::limits::IMPORT_EXPANSION_MAX;
+use quorate_common::client_memory::MemoryCharge;
 use quorate_node::Node;
 use quorate_redis::commands::spec::{Property, Spec};
 use quorate_redis::plan::Plan;
 use quorate_state::command::Command;
+use quorate_state::rdb::RdbValue;
 
 use crate::limits::RESP_INLINE_DUMP_BYTES_MAX;
 
 /// Returns whether planning a command would stall the event loop, as for a large `RESTORE`.
 pub(crate) fn is_slow_to_plan(spec: &Spec, arguments: &[Bytes]) -> bool {
-    spec.has(Property::SlowToPlan)
-        && arguments.iter().any(|argument| argument.len() > RESP_INLINE_DUMP_BYTES_MAX)
+    let is_large = |argument: &Bytes| {
+        argument.len() > RESP_INLINE_DUMP_BYTES_MAX
+            || argument.len() * IMPORT_EXPANSION_MAX > RESP_INLINE_DUMP_BYTES_MAX
+                && RdbValue::expands_beyond(argument, RESP_INLINE_DUMP_BYTES_MAX)
+    };
+    spec.has(Property::SlowToPlan) && arguments.iter().any(is_large)
+}
+
+/// Adds the values that planning a command has decoded to a client's charge.
+pub(crate) fn charge_decoded(charge: &mut MemoryCharge, spec: &Spec, plan: &Plan) {
+    if let Plan::Write { commands, .. } = plan
+        && spec.has(Property::SlowToPlan)
+    {
+        // The value also exists in its encoded form while it is proposed.
+        charge.set(charge.bytes() + 2 * commands.iter().map(Command::bytes).sum::<usize>());
+    }
 }
 
 /// Returns whether a plan should run like a script: on a worker thread, and with remote collections left where they are.

@@ -15,13 +15,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_base::key::Key;
+use quorate_base::limits::SMALL_COLLECTION_BYTES_MAX;
 use quorate_base::mutant;
 use quorate_base::slot::Slot;
 use quorate_common::Few;
 use quorate_common::config::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_net::auth::{Caller, Denied};
-use quorate_node::{Delegation, Latches, MemoryCharge, Node, Read, StagedWrites};
+use quorate_node::{Delegation, ExpiryLock, Latches, MemoryCharge, Node, Read, ReadOk, StagedWrites};
 use quorate_redis::commands;
 use quorate_redis::commands::collections::script_rejection;
 use quorate_redis::commands::spec::DataCommand;
@@ -87,6 +88,9 @@ pub(super) struct Overlay {
     /// The total length of the keys in `read_set`. A missing key takes no memory in `scratch`.
     read_key_bytes: u64,
     read_requests: usize,
+    /// Whether a key is known to have changed since it was read.
+    is_outdated: bool,
+    expiry_lock: Option<ExpiryLock>,
     /// Whether a key in the read set is a large collection.
     has_large_collections: bool,
     /// The bytes of `scratch` that are large collections as they were read. They usually share a replica's memory.
@@ -127,6 +131,8 @@ impl Overlay {
             read_set: Vec::new(),
             read_key_bytes: 0,
             read_requests: 0,
+            is_outdated: false,
+            expiry_lock: None,
             has_large_collections: false,
             shared_bytes: 0,
             fetch_charges: Vec::new(),
@@ -163,6 +169,11 @@ impl Overlay {
 
     pub(super) fn set_deadline(&mut self, deadline: Instant) {
         self.deadline = deadline;
+    }
+
+    /// Returns the bytes of the writes and messages that wait for the commit.
+    pub(super) fn written_bytes(&self) -> usize {
+        self.write_budget.used_bytes() + self.largest_result_bytes
     }
 
     pub(super) fn has_large_collections(&self) -> bool {
@@ -204,6 +215,46 @@ impl Overlay {
 
     pub(super) fn into_keys(self) -> Vec<Key> {
         self.read_set.into_iter().map(|(key, _)| key).collect()
+    }
+
+    /// Returns the hashes in the read set whose fields expire, and whose elements this node can read while they are locked.
+    pub(super) fn expiring_hashes(&self) -> Vec<Key> {
+        let is_readable = |key: &&Key| {
+            let is_small = |entry: Entry| entry.len <= SMALL_COLLECTION_BYTES_MAX as u64;
+            self.node.local_collection(key, 0).is_some()
+                || self.scratch.entry(key, &ValuePart::Metadata).is_some_and(is_small)
+        };
+        let is_expiring = |key: &&Key| {
+            self.node.local_collection(key, 0).is_some_and(|entry| entry.content.field_deadline().is_some())
+        };
+        let omitted = self.scratch.added_omitted().filter(is_expiring);
+        self.scratch.expiring_hashes().filter(is_readable).chain(omitted).cloned().collect()
+    }
+
+    /// Loads latched hashes, and keeps their fields from expiring until the commit.
+    pub(super) async fn lock_expiry(&mut self, hashes: &[Key], latches: &Latches) -> Result<(), Value> {
+        let (lock, entries) = self.node.lock_expiry(hashes, latches, self.deadline).await?;
+        self.expiry_lock = Some(lock);
+        for (key, found) in entries {
+            self.add(key, found).await?;
+        }
+        self.fetch_omitted().await
+    }
+
+    /// Loads the elements of all collections, so that the commands need nothing more from the cluster.
+    pub(super) async fn fetch_omitted(&mut self) -> Result<(), Value> {
+        for key in self.scratch.added_omitted().cloned().collect::<Vec<_>>() {
+            self.fetch(&key).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether everything that was read is the state of one moment during this request.
+    pub(super) fn is_snapshot(&self) -> bool {
+        self.consistency != Consistency::Local
+            && self.read_requests <= 1
+            && !self.is_outdated
+            && self.expiry_lock.is_none()
     }
 
     pub(super) fn failed(&self) -> Option<&Value> {
@@ -256,31 +307,35 @@ impl Overlay {
                 Some(reply) if error.kind == ErrorKind::TooLarge => reply.clone(),
                 _ => Value::from(error),
             })?;
-            self.read_set.push((key.clone(), found.unchanged()));
-            self.read_key_bytes += key.user_key().len() as u64;
-            // A stale read reports the time of the last log entry, which may be a second old.
-            let now_ms = found.time_ms.max(self.node.time_of(found.group));
-            let before_ms = found
-                .entry
-                .as_ref()
-                .and_then(|entry| entry.deadline)
-                .map_or(now_ms, |deadline| deadline.saturating_sub(1));
-            let omitted_version =
-                found.entry.as_ref().filter(|entry| entry.is_omitted()).map(|entry| entry.version);
-            self.has_large_collections |= omitted_version.is_some();
-            let local = omitted_version.and_then(|version| {
-                self.node.local_collection(&key, version).filter(|local| local.version == version)
-            });
-            let is_shared = local.is_some();
-            let bytes_before = self.scratch.bytes();
-            self.scratch.add(&key, local.or(found.entry), now_ms.min(before_ms).max(found.time_ms));
-            if is_shared {
-                self.shared_bytes += self.scratch.bytes() - bytes_before;
-            } else if omitted_version.is_some()
-                && self.scratch.added_omitted().count() > SCRIPT_REMOTE_KEYS_MAX
-            {
-                self.fetch(&key).await?;
-            }
+            self.add(key, found).await?;
+        }
+        Ok(())
+    }
+
+    /// Adds a key as it was read.
+    async fn add(&mut self, key: Key, found: ReadOk) -> Result<(), Value> {
+        self.read_set.push((key.clone(), found.unchanged()));
+        self.read_key_bytes += key.user_key().len() as u64;
+        // A stale read reports the time of the last log entry, which may be a second old.
+        let now_ms = found.time_ms.max(self.node.time_of(found.group));
+        let before_ms = found
+            .entry
+            .as_ref()
+            .and_then(|entry| entry.deadline)
+            .map_or(now_ms, |deadline| deadline.saturating_sub(1));
+        let omitted_version =
+            found.entry.as_ref().filter(|entry| entry.is_omitted()).map(|entry| entry.version);
+        self.has_large_collections |= omitted_version.is_some();
+        let local = omitted_version.and_then(|version| self.node.local_collection(&key, version));
+        self.is_outdated |= local.as_ref().is_some_and(|local| Some(local.version) != omitted_version);
+        let local = local.filter(|local| Some(local.version) == omitted_version);
+        let is_shared = local.is_some();
+        let bytes_before = self.scratch.bytes();
+        self.scratch.add(&key, local.or(found.entry), now_ms.min(before_ms).max(found.time_ms));
+        if is_shared {
+            self.shared_bytes += self.scratch.bytes() - bytes_before;
+        } else if omitted_version.is_some() && self.scratch.added_omitted().count() > SCRIPT_REMOTE_KEYS_MAX {
+            self.fetch(&key).await?;
         }
         Ok(())
     }
@@ -549,20 +604,26 @@ impl Overlay {
             return Err(deadline_exceeded());
         }
         mutant!(TrustDryRuns => self.read_set.retain(|(key, _)| !self.scratch.is_omitted(key)););
-        let watched: Vec<_> = self.read_set.iter().chain(watched).cloned().collect();
+        // Reads that are a snapshot need no validation, unless writes depend on them.
+        let is_valid = commands.is_empty() && self.is_snapshot();
+        let reads = self.read_set.iter().filter(|_| !is_valid);
+        let mut watched: Vec<_> = reads.chain(watched).cloned().collect();
         // A forwarded script that left no record may run again, so one that only publishes must commit too.
-        if commands.is_empty() && (delegation.is_none() || self.messages.is_empty()) {
-            // A single read that is not stale is already a consistent snapshot, so it needs no validation.
-            let is_consistent = self.consistency != Consistency::Local
-                && self.read_requests == 1
-                && watched.len() == self.read_set.len();
-            return if watched.is_empty() || is_consistent {
+        let lock = self.expiry_lock.take();
+        if commands.is_empty() && lock.is_none() && (delegation.is_none() || self.messages.is_empty()) {
+            return if watched.is_empty() {
                 Ok(true)
             } else {
                 self.node.are_unchanged(&watched, self.deadline).await
             };
         }
-        let (mut txn, has_messages) = (Txn { is_measured: true, ..Txn::new(watched, commands) }, !self.messages.is_empty());
+        if is_valid {
+            // The commit needs a key by which it is routed.
+            watched.extend(self.read_set.first().map(|(key, _)| (key.clone(), Condition::None)));
+        }
+        let unlocks = lock.as_ref().map(ExpiryLock::id);
+        let mut txn = Txn { watched, commands, is_measured: true, unlocks };
+        let has_messages = !self.messages.is_empty();
         if self.memory.allows_oom() {
             txn.allow_oom(|key| self.node.group_of(key).ok());
         }

@@ -12,28 +12,32 @@ use parking_lot::Mutex;
 use quorate_base::key::Key;
 use quorate_common::config::Consistency;
 use quorate_common::error::{Error, ErrorKind};
+use quorate_net::auth::{Caller, Verb};
+use quorate_node::Latches;
 use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
 use quorate_node::{Node, StagedWrites};
 use quorate_redis::commands::spec::{DataCommand, Property};
 use quorate_redis::errors;
-use quorate_redis::lua::{self, Script, ScriptCall};
+use quorate_redis::lua::{Script, ScriptCall};
 use quorate_redis::plan::Context;
 use quorate_redis::protocol::Value;
 use quorate_state::command::Condition;
 use quorate_util::outcome::Outcome;
-use tokio::sync::oneshot;
-use tokio::time::Instant;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::time::{Instant, timeout_at};
 
 use super::execute;
 use super::forward::{self, Delegator};
 use super::overlay::{Actor, Overlay};
 use super::queues::{Pushed, Queues, SharedKey, Waiting};
-use super::thread_pool::{WorkerError, WorkerPool};
+use super::thread_pool::{Owner, WorkerError, WorkerPool};
 use crate::command_table;
 use crate::commit_order::{self, Message, Publication};
 use crate::limits::{
-    SCRIPT_BATCH_REPLY_BYTES_MAX, SCRIPT_EXTENSION_MAX, SCRIPT_SHARED_KEYS_MAX, SCRIPTS_KNOWN_BYTES_MAX,
+    READ_ONLY_RUNS_MAX, SCRIPT_BATCH_REPLY_BYTES_MAX, SCRIPT_EXTENSION_MAX, SCRIPT_RESULTS_BYTES_MAX,
+    SCRIPT_SHARED_KEYS_MAX, SCRIPT_SMALL_RESULT_BYTES_MAX, SCRIPTS_KNOWN_BYTES_MAX,
 };
+use crate::shares::Shares;
 
 /// One command or script call within a job of the script scheduler.
 #[derive(Clone)]
@@ -86,11 +90,19 @@ enum Contention {
 }
 
 /// The script scheduler and script cache of a node.
-#[derive(Default)]
 pub(crate) struct ScriptScheduler {
     threads: WorkerPool,
+    /// The bytes of writes that wait for their commit.
+    results: Shares<Owner>,
     cache: Mutex<ScriptCache>,
     queues: Mutex<Queues<QueuedJob>>,
+}
+
+impl Default for ScriptScheduler {
+    fn default() -> Self {
+        let results = Shares::new(SCRIPT_RESULTS_BYTES_MAX);
+        Self { threads: WorkerPool::default(), results, cache: Mutex::default(), queues: Mutex::default() }
+    }
 }
 
 impl std::fmt::Debug for ScriptScheduler {
@@ -130,25 +142,29 @@ impl ScriptScheduler {
         *self.cache.lock() = ScriptCache::default();
     }
 
-    pub(super) async fn check(&self, node: &Node, script: Arc<Script>) -> Result<(), Value> {
-        let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
-        self.on_worker(node, deadline, move || lua::check(&script)).await
-    }
-
     /// Runs work that changes nothing in the cluster on a worker thread.
     pub(super) async fn on_worker<T: Send + 'static>(
         &self,
         node: &Node,
+        owner: Owner,
         deadline: Instant,
         work: impl FnOnce() -> Result<T, Value> + Send + 'static,
     ) -> Result<T, Value> {
-        match self.threads.run(deadline, work).await {
-            Ok(result) => result,
+        self.on_reserved_worker(node, owner, deadline, work).await.map(|(result, _)| result)
+    }
+
+    /// Like [`Self::on_worker`], but the owner's next work cannot use the thread until the permit is dropped.
+    async fn on_reserved_worker<T: Send + 'static>(
+        &self,
+        node: &Node,
+        owner: Owner,
+        deadline: Instant,
+        work: impl FnOnce() -> Result<T, Value> + Send + 'static,
+    ) -> Result<(T, OwnedSemaphorePermit), Value> {
+        match self.threads.run(owner, deadline, work).await {
+            Ok((result, thread)) => Ok((result?, thread)),
             Err(WorkerError::Panicked) => Err(panicked()),
             Err(WorkerError::TimedOut) => Err(timed_out()),
-            Err(WorkerError::QueueFull) => {
-                Err(Value::Error("BUSY too many scripts are queued; try again".to_owned()))
-            }
             Err(WorkerError::NoThreads) => {
                 node.task_monitor().report_dead("script workers");
                 Err(Value::err("no script worker thread is running; restart the node"))
@@ -157,7 +173,8 @@ impl ScriptScheduler {
     }
 
     pub(super) async fn run(self: &Arc<Self>, node: &Node, job: Arc<ScriptJob>) -> JobReplies {
-        let first = job.keys().next();
+        // A job that cannot write commits nothing, and in a queue it would delay the writers.
+        let first = job.keys().next().filter(|_| !job.is_read_only());
         let (reply_tx, reply_rx) = oneshot::channel();
         let queued = QueuedJob { job, reply_tx };
         match first {
@@ -290,6 +307,8 @@ impl ScriptScheduler {
 
     /// Executes and commits the jobs, retrying after each conflict until the deadline. A retry latches the keys that
     /// the earlier attempts accessed, so that other writers cannot starve it.
+    ///
+    /// Jobs that cannot write need only a snapshot of those keys, so they release the latches before they run.
     async fn execute_with_retries(
         &self,
         node: &Node,
@@ -298,7 +317,9 @@ impl ScriptScheduler {
     ) -> Result<(Vec<JobReplies>, (Option<Publication>, Vec<Message>)), BatchFailure> {
         // The first attempt uses stale reads, which are usually current. This is safe because the commit
         // validates every version that was read.
-        let mut consistency = Consistency::Local;
+        let is_read_only = jobs.iter().all(|job| job.is_read_only());
+        let mut consistency = if is_read_only { Consistency::Linearizable } else { Consistency::Local };
+        let (mut expiring_hashes, mut runs) = (Vec::new(), 0);
         let mut deadline = jobs.iter().map(|job| job.deadline).min().unwrap_or_else(Instant::now);
         let extended = deadline + SCRIPT_EXTENSION_MAX;
         let mut staged = StagedWrites::default();
@@ -321,7 +342,22 @@ impl ScriptScheduler {
             let started_at = Instant::now();
             let identity = (jobs[0].actor.clone(), jobs[0].steps[0].context);
             let mut overlay = Overlay::new(node.clone(), identity, consistency, deadline);
+            if let Some(latches) = latches.as_ref().filter(|_| !expiring_hashes.is_empty()) {
+                overlay.lock_expiry(&expiring_hashes, latches).await.map_err(not_committed)?;
+            }
             overlay.load(keys).await.map_err(not_committed)?;
+            // A script that follows changing data to other keys each time never has a snapshot of them all.
+            if is_read_only && runs < READ_ONLY_RUNS_MAX {
+                if let Some(_latches) = latches.take() {
+                    overlay.fetch_omitted().await.map_err(not_committed)?;
+                }
+                if !overlay.is_snapshot() {
+                    keys = overlay.into_keys();
+                    latches = Some(latch_for_retry(node, &keys, deadline, Duration::ZERO).await?);
+                    continue;
+                }
+            }
+            runs += 1;
             let batch = jobs.to_vec();
             // Unlike a script, a command always ends, so one on large values gets the time that it needs.
             let is_long = jobs.iter().all(|job| job.has_only_commands())
@@ -330,8 +366,19 @@ impl ScriptScheduler {
                 overlay.set_deadline(extended);
             }
             let run_by = overlay.deadline();
-            let executed = self.on_worker(node, run_by, move || execute::batch(&batch, overlay)).await;
-            let (mut overlay, results) = executed.map_err(not_committed)?;
+            let token = jobs[0].actor.caller.as_ref().map_or("", Caller::name).to_owned();
+            let owner = Owner { token, is_long };
+            let executed =
+                self.on_reserved_worker(node, owner.clone(), run_by, move || execute::batch(&batch, overlay));
+            let ((mut overlay, results), thread) = executed.await.map_err(not_committed)?;
+            // While the result waits for memory, its thread builds no other. With latches it must not wait, because the
+            // earlier results may need those keys.
+            let mut _memory = None;
+            if overlay.written_bytes() > SCRIPT_SMALL_RESULT_BYTES_MAX && latches.is_none() {
+                let reserved = timeout_at(run_by, self.results.acquire_many(owner, overlay.written_bytes()));
+                _memory = Some(reserved.await.map_err(|_| not_committed(timed_out()))?);
+            }
+            drop(thread);
             if is_long {
                 overlay.set_deadline(deadline + started_at.elapsed());
             }
@@ -347,14 +394,14 @@ impl ScriptScheduler {
             if !watched.is_empty() && !node.are_unchanged(watched, deadline).await.unwrap_or(true) {
                 return Err(BatchFailure { reply: Value::NullArray, is_final: true });
             }
-            if Instant::now() >= deadline {
-                return Err(BatchFailure::from(conflict_timeout()));
-            }
             *contention = Contention::Conflicted;
             consistency = Consistency::Linearizable;
             // The next attempt will probably access the same keys, so prefetch them in one request.
+            if !is_read_only || runs >= READ_ONLY_RUNS_MAX {
+                expiring_hashes = overlay.expiring_hashes();
+            }
             keys = overlay.into_keys();
-            latches = Some(node.latch(&keys, deadline + hold).await?);
+            latches = Some(latch_for_retry(node, &keys, deadline, hold).await?);
         }
     }
 }
@@ -378,11 +425,18 @@ fn spans_groups(node: &Node, keys: &[Key]) -> bool {
     others.iter().any(|key| node.group_of(key).ok() != group)
 }
 
-fn conflict_timeout() -> Error {
-    Error::not_applied(
-        ErrorKind::Timeout,
-        "timed out retrying the script: other clients kept changing its keys",
-    )
+/// Latches keys until `extension` after the deadline, if there is time for another attempt.
+async fn latch_for_retry(
+    node: &Node,
+    keys: &[Key],
+    deadline: Instant,
+    extension: Duration,
+) -> Result<Latches, Error> {
+    if Instant::now() >= deadline {
+        let detail = "timed out retrying the script: other clients kept changing its keys";
+        return Err(Error::not_applied(ErrorKind::Timeout, detail));
+    }
+    node.latch(keys, deadline + extension).await
 }
 
 pub(super) fn deadline_exceeded() -> Error {
@@ -409,6 +463,12 @@ impl ScriptJob {
         !self.is_transaction && self.steps.iter().all(|step| matches!(step.work, StepWork::Data(..)))
     }
 
+    /// Returns whether the job cannot change a key, by its commands and flags or by its caller's permissions.
+    fn is_read_only(&self) -> bool {
+        let may_write = |caller: &Caller| caller.has_rule(|rule| rule.has_verb(Verb::Write));
+        self.steps.iter().all(JobStep::is_read_only) || !self.actor.caller.as_ref().is_ok_and(may_write)
+    }
+
     fn is_slow_to_plan(&self) -> bool {
         let is_slow = |step: &JobStep| matches!(step.work, StepWork::Data(command, _) if command.spec.has(Property::SlowToPlan));
         self.steps.iter().any(is_slow)
@@ -430,6 +490,16 @@ impl ScriptJob {
 }
 
 impl JobStep {
+    /// Returns whether the step neither writes nor publishes.
+    pub(super) fn is_read_only(&self) -> bool {
+        match &self.work {
+            StepWork::Ready(_) => true,
+            StepWork::Publish(_) => false,
+            StepWork::Data(command, _) => !command.spec.writes(),
+            StepWork::Script(call) => call.is_read_only,
+        }
+    }
+
     pub(super) fn keys(&self) -> impl Iterator<Item = Key> {
         let names = match &self.work {
             StepWork::Ready(_) | StepWork::Publish(_) => Vec::new(),

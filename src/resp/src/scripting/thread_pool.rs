@@ -5,22 +5,50 @@
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::OnceLock;
-use std::thread::{Builder, available_parallelism};
+use std::thread::Builder;
 
-use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
-use tokio::sync::oneshot;
+use crossbeam_channel::{Receiver, Sender, unbounded};
+use quorate_base::blocking::cores;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-use crate::limits::SCRIPT_TASKS_QUEUED_MAX;
+use crate::limits::SCRIPT_THREADS_PER_CORE;
+use crate::session::Session;
+use crate::shares::Shares;
 
 /// The stack size of a worker, in bytes. Nested pattern matching needs most of it.
 const STACK_BYTES: usize = 8 << 20;
 
 type ThreadWork = Box<dyn FnOnce() + Send>;
 
-/// One thread per CPU. The threads start on first use and stop when the pool is dropped.
-#[derive(Debug, Default)]
-pub(super) struct WorkerPool(OnceLock<Sender<ThreadWork>>);
+/// The worker threads. They start on first use, and stop when the pool is dropped.
+#[derive(Debug)]
+pub(super) struct WorkerPool {
+    queue: OnceLock<Sender<ThreadWork>>,
+    /// One thread per CPU for each owner. Further work waits here, so the queue is short.
+    shares: Shares<Owner>,
+}
+
+impl Default for WorkerPool {
+    fn default() -> Self {
+        Self { queue: OnceLock::new(), shares: Shares::new(cores()) }
+    }
+}
+
+/// The clients that have one share of the pool in common.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Owner {
+    /// The token's ID, which is empty without authentication.
+    pub(super) token: String,
+    /// Whether the work is a command on large values, which may run far longer than a script.
+    pub(super) is_long: bool,
+}
+
+impl Owner {
+    pub(super) fn of(session: &Session) -> Self {
+        Self { token: session.token().to_owned(), is_long: false }
+    }
+}
 
 /// The reason why a task on the script worker pool returned no result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,35 +56,34 @@ pub(super) enum WorkerError {
     Panicked,
     /// The deadline passed. Work that has started still runs to its end, and its result is discarded.
     TimedOut,
-    QueueFull,
     NoThreads,
 }
 
 impl WorkerPool {
+    /// Runs work on a thread. Also returns the owner's share of that thread, which the caller may keep for a while.
     pub(super) async fn run<T: Send + 'static>(
         &self,
+        owner: Owner,
         deadline: Instant,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, WorkerError> {
+    ) -> Result<(T, OwnedSemaphorePermit), WorkerError> {
+        let share =
+            timeout_at(deadline, self.shares.acquire(owner)).await.map_err(|_| WorkerError::TimedOut)?;
         let (done, result) = oneshot::channel();
         let work = Box::new(move || {
             if !done.is_closed() {
-                drop(done.send(work()));
+                drop(done.send((work(), share)));
             }
         });
-        self.0.get_or_init(spawn_workers).try_send(work).map_err(|error| match error {
-            TrySendError::Full(_) => WorkerError::QueueFull,
-            TrySendError::Disconnected(_) => WorkerError::NoThreads,
-        })?;
+        self.queue.get_or_init(spawn_workers).send(work).map_err(|_| WorkerError::NoThreads)?;
         let result = timeout_at(deadline, result).await.map_err(|_| WorkerError::TimedOut)?;
         result.map_err(|_| WorkerError::Panicked)
     }
 }
 
 fn spawn_workers() -> Sender<ThreadWork> {
-    let (sender, receiver) = bounded(SCRIPT_TASKS_QUEUED_MAX);
-    let threads = available_parallelism().map_or(1, usize::from);
-    for _ in 0..threads {
+    let (sender, receiver) = unbounded();
+    for _ in 0..SCRIPT_THREADS_PER_CORE * cores() {
         if let Err(error) = spawn_worker(receiver.clone()) {
             tracing::error!(%error, "failed to spawn a script worker thread");
         }

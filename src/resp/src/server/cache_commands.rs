@@ -26,6 +26,7 @@ use tokio::time::Instant;
 use super::{Call, millis, number};
 use crate::command_table::CommandKind;
 use crate::databases;
+use crate::scripting::offload::charge_decoded;
 use crate::{acl, command_table};
 
 const DURATION_MS_MAX: u64 = REQUEST_TIMEOUT_MAX.as_millis() as u64;
@@ -204,6 +205,7 @@ pub(super) async fn once(call: &mut Call<'_>) -> Result<Value, Value> {
     let CommandKind::Data(command) = entry.kind else { return Err(unsupported()) };
     let caller = acl::caller(call.node.authenticator(), call.session, &call.context);
     let plan = databases::plan(call.node, command, &call.context, arguments)?;
+    charge_decoded(&mut call.session.decoded_charge, entry.spec, &plan);
     acl::check_plan(call.node.authenticator(), &caller, entry.spec, &call.context, &plan)?;
     let Plan::Write { mut commands, builder } = plan else { return Err(unsupported()) };
     if commands.len() != 1 {

@@ -152,9 +152,7 @@ impl Overlay {
 
     /// If a key has changed since it was loaded, the reads are no longer one snapshot and must be validated.
     fn note_version(&mut self, key: &Key, entry: Option<&Entry>) {
-        if entry.map(|entry| entry.version) != self.version_read(key) {
-            self.read_requests += 1;
-        }
+        self.is_outdated |= entry.map(|entry| entry.version) != self.version_read(key);
     }
 
     fn version_read(&self, key: &Key) -> Option<u64> {

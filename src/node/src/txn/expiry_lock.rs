@@ -1,0 +1,93 @@
+//! Keeps the fields of latched hashes from expiring while a script runs (`docs/decisions/latches.md`).
+//!
+//! A latch holds back only requests, but every replica expires fields when it applies the log. The hashes therefore get the
+//! read lock of a prepared transaction, which is replicated. Readers that would see a field expire wait meanwhile.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_base::GroupId;
+use quorate_base::key::Key;
+use quorate_common::error::Result;
+use quorate_state::command::{Command, Get, Prepare, Reply, Txn, TxnId};
+use quorate_state::map::ValuePart;
+use quorate_util::random;
+use tokio::time::Instant;
+
+use super::heartbeat::HeartbeatSender;
+use super::resolver::DecidedTxn;
+use crate::routing::Requests;
+use crate::{Consistency, Latches, Node, ReadOk};
+
+/// A lock on hashes with expiring fields. It ends with the commit that names it in [`Txn::unlocks`], or when it is dropped.
+pub struct ExpiryLock {
+    requests: Arc<Requests>,
+    id: TxnId,
+    groups: Vec<GroupId>,
+    _heartbeats: HeartbeatSender,
+}
+
+impl ExpiryLock {
+    /// Returns the value for [`Txn::unlocks`].
+    pub fn id(&self) -> TxnId {
+        self.id
+    }
+}
+
+impl Drop for ExpiryLock {
+    fn drop(&mut self) {
+        let groups = std::mem::take(&mut self.groups);
+        let abort = DecidedTxn { id: self.id, commits: false, groups, decider: None, _round: None };
+        self.requests.resolve_later(abort);
+    }
+}
+
+impl Node {
+    /// Locks latched keys, and returns their entries without the elements of large collections. A later read would wait for
+    /// the lock. The keys of a group that refuses the lock are left out.
+    ///
+    /// # Errors
+    /// If a key cannot be routed.
+    pub async fn lock_expiry(
+        &self,
+        keys: &[Key],
+        latches: &Latches,
+        deadline: Instant,
+    ) -> Result<(ExpiryLock, Vec<(Key, ReadOk)>)> {
+        let requests = &self.inner.requests;
+        let mut by_group: BTreeMap<GroupId, Vec<Key>> = BTreeMap::new();
+        for key in keys {
+            by_group.entry(requests.group_of(key.slot())?).or_default().push(key.clone());
+        }
+        let id = TxnId(random::bits128());
+        let lock = ExpiryLock {
+            requests: requests.clone(),
+            id,
+            groups: by_group.keys().copied().collect(),
+            _heartbeats: requests.send_txn_heartbeats(id),
+        };
+        let mut entries = Vec::with_capacity(keys.len());
+        for (group, keys) in by_group {
+            let get = |key: &Key| Command::Get(Get { key: key.clone(), part: ValuePart::UnlessLarge });
+            let txn = Txn::new(Vec::new(), keys.iter().map(get).collect());
+            let prepare = Prepare { id, coordinator: group, in_order: false, is_pipeline: false, txn };
+            let prepared = requests.apply_step(group, Command::Prepare(prepare), Some(latches.id), deadline);
+            let Ok(prepared) = prepared.await else { continue };
+            for (key, reply) in keys.into_iter().zip(prepared.replies) {
+                let Reply::Found(Some(entry)) = reply else { continue };
+                let Ok(entry) = entry.decompressed() else { continue };
+                let found = ReadOk {
+                    group,
+                    version: entry.version,
+                    entry: Some(entry),
+                    last_cross_group_commit: 0,
+                    time_ms: prepared.time_ms,
+                    consistency: Consistency::Linearizable,
+                    staleness_ms: None,
+                };
+                entries.push((key, found));
+            }
+        }
+        Ok((lock, entries))
+    }
+}
