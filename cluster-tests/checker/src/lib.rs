@@ -29,6 +29,7 @@ pub mod minimise;
 pub mod model;
 mod observed_values;
 pub mod order;
+pub mod pubsub;
 pub mod register;
 pub mod search;
 #[cfg(test)]

@@ -78,7 +78,7 @@ pub trait ApplyObserver: Send + Sync {
     }
 
     /// Called with the keyspace events of one log entry.
-    fn on_key_events(&self, _events: Vec<KeyEvent>) {}
+    fn on_key_events(&self, _log_id: &LogId, _events: Vec<KeyEvent>) {}
 
     /// Returns whether [`Self::on_changes`] should be called.
     fn wants_changes(&self) -> bool {
@@ -240,7 +240,7 @@ impl GroupStateMachine {
         }
         drop(map);
         if !events.is_empty() {
-            self.observer.on_key_events(events);
+            self.observer.on_key_events(&log_id, events);
         }
         // Freeing millions of entries or elements takes a while, so no task waits for it.
         match dropped {

@@ -127,8 +127,8 @@ impl ApplyObserver for AppliedState {
         self.key_events.is_enabled()
     }
 
-    fn on_key_events(&self, events: Vec<KeyEvent>) {
-        self.key_events.add(self.group, events);
+    fn on_key_events(&self, log_id: &LogId, events: Vec<KeyEvent>) {
+        self.key_events.add(self.group, (log_id.leader_id.term, log_id.index), events);
     }
 
     fn wants_changes(&self) -> bool {

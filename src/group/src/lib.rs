@@ -100,7 +100,7 @@ use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 pub use watch::blocked_keys::WaitingTime;
-pub use watch::keyspace_events::KeyEventFeed;
+pub use watch::keyspace_events::{EntryEvents, KeyEventFeed};
 pub use watch::{ChangeNotifier, ChangePosition, ChangesAfter, ChangesPage, PositionedChange, WatchedKeys};
 
 pub(crate) type Raft = openraft::Raft<TypeConfig, GroupStateMachine>;

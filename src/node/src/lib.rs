@@ -26,6 +26,7 @@
 
 mod api;
 pub mod backup;
+mod broadcast;
 mod cluster;
 mod idempotency;
 pub mod limits;
@@ -92,7 +93,7 @@ pub use read_through::LoadedKey;
 use read_through::Loaders;
 pub use read_through::lease::{FillLease, FillOptions, FillToken};
 pub use request_types::{Few, GroupChange, Read, ReadOk, WriteOk};
-pub use resp_bridge::{ChannelMessage, JsonCommands, KeyEventMessage, RedisCommands};
+pub use resp_bridge::{ChannelMessage, JsonCommands, KeyEventBatch, KeyEventPosition, RedisCommands};
 use routing::Requests;
 pub use routing::heavy_read::RangeReader;
 pub use routing::latch::Latches;

@@ -29,8 +29,21 @@ pub const ORIGIN_BACKOFF_MIN: Duration = Duration::from_millis(500);
 pub const ORIGIN_BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// Maximum length of an idempotency key, in bytes.
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
-/// How long a node waits for its peers to accept a published message.
-pub const BROADCAST_TIMEOUT: Duration = Duration::from_secs(1);
+/// The bytes of Pub/Sub messages that a node keeps for a peer that is down or slow. If it drops more, the peer disconnects
+/// its subscribers.
+pub const BROADCAST_BACKLOG_BYTES_MAX: usize = 32 << 20;
+/// The size of a batch of Pub/Sub messages for a peer, in bytes. A larger message is sent alone.
+pub const BROADCAST_BATCH_BYTES: usize = 128 << 10;
+/// How long a node delivers the messages of one batch. The sender repeats the rest.
+pub const BROADCAST_TIME_SLICE: Duration = Duration::from_millis(5);
+/// The pause before a batch of messages is sent again.
+pub const BROADCAST_RETRY_PAUSE: Duration = Duration::from_millis(20);
+/// The bytes of a group's latest keyspace events that a follower keeps, to publish them if it becomes the leader.
+pub const KEY_EVENTS_RETAINED_BYTES_MAX: usize = 1 << 20;
+/// How long a follower keeps those events.
+pub const KEY_EVENTS_RETAINED_MAX: Duration = Duration::from_secs(5);
+/// How often a node that has such events checks whether it has become the leader.
+pub const KEY_EVENTS_LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum number of keyspace events in one broadcast.
 pub const KEY_EVENTS_BATCH_MAX: usize = 1024;
 /// A broadcast of keyspace events ends at this many bytes of events.

@@ -3,7 +3,6 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
@@ -11,10 +10,10 @@ use quorate_base::key::Key;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_net::auth::Caller;
-use quorate_net::transport::CallError;
+use quorate_net::transport::{CallError, PeerState};
 use tokio::time::{Instant, timeout};
 
-use crate::limits::{BROADCAST_TIMEOUT, LEADER_CHECK_INTERVAL};
+use crate::limits::{LEADER_CHECK_INTERVAL, REQUEST_TIMEOUT_DEFAULT};
 use crate::{GroupChanges, Node, WatchCursor, rpc};
 
 /// Commands that a client sent over HTTP.
@@ -33,8 +32,22 @@ pub struct JsonCommands {
 /// A channel, and a message for its subscribers.
 pub type ChannelMessage = (Bytes, Bytes);
 
-/// A keyspace notification. Only subscribers that may read the key receive the message.
-pub type KeyEventMessage = (Key, ChannelMessage);
+/// Orders the keyspace notifications of a group: the term and the index of a log entry, and a number within it. It is the
+/// same on all replicas.
+pub type KeyEventPosition = (u64, u64, u32);
+
+/// Consecutive keyspace notifications of one group. A new leader may repeat some that its predecessor has sent.
+#[derive(Debug, Clone, Default)]
+pub struct KeyEventBatch {
+    /// The group of the keys.
+    pub group: GroupId,
+    /// The position of the notification before these. A node that has not received it has missed some.
+    pub previous: KeyEventPosition,
+    /// Whether no node has received that notification.
+    pub is_after_loss: bool,
+    /// The notifications. Only subscribers that may read its key receive one.
+    pub events: Vec<(KeyEventPosition, Key, ChannelMessage)>,
+}
 
 /// The operations that the RESP server provides to the node.
 pub trait RedisCommands: Send + Sync {
@@ -45,16 +58,19 @@ pub trait RedisCommands: Send + Sync {
     /// Runs a script forwarded by another node.
     fn run_script(&self, message: Bytes) -> BoxFuture<'static, Bytes>;
 
-    /// Handles a broadcast from another node and responds without blocking.
+    /// Handles a message of [`Node::broadcast`] from another node, and responds without blocking.
     fn handle_broadcast(&self, message: Bytes) -> Bytes;
 
-    /// Handles a request of [`Node::send_ordered`].
-    fn handle_ordered(&self, request: Bytes) -> BoxFuture<'static, Bytes>;
+    /// Disconnects this node's subscribers, because they have missed messages.
+    fn disconnect_subscribers(&self);
+
+    /// Handles a request of [`Node::query_node`].
+    fn handle_query(&self, request: Bytes) -> BoxFuture<'static, Bytes>;
 
     /// Sends keyspace notifications to the subscribers on all nodes.
     ///
     /// Returns whether a subscriber on any node is reading but has a backlog.
-    fn publish_key_events(&self, events: Vec<KeyEventMessage>) -> BoxFuture<'static, bool>;
+    fn publish_key_events(&self, batch: KeyEventBatch) -> BoxFuture<'static, bool>;
 
     /// Notifies this node's subscribers that the address of the Sentinel master has changed.
     fn publish_master_switch(&self, old_address: &str, new_address: &str);
@@ -96,27 +112,21 @@ impl Node {
         self.inner.requests.changes_after(group, cursor, deadline).await
     }
 
-    /// Sends a message to the RESP server of every other node. Returns the responses of those that are
-    /// reachable.
-    pub async fn broadcast(&self, message: Bytes) -> Vec<Bytes> {
+    /// Returns the other nodes of the cluster.
+    pub fn peers(&self) -> Vec<NodeId> {
         let Some(metadata) = self.inner.requests.metadata() else { return Vec::new() };
-        let others = metadata.nodes.keys().copied().filter(|node| *node != self.inner.storage.id);
-        let requests = &self.inner.requests;
-        let calls = others.filter(|node| !requests.is_unresponsive(*node)).map(|node| {
-            requests.call_unless_failed(node, rpc::BROADCAST, message.clone(), BROADCAST_TIMEOUT)
-        });
-        join_all(calls).await.into_iter().flatten().collect()
+        metadata.nodes.keys().copied().filter(|node| *node != self.inner.storage.id).collect()
     }
 
-    /// Returns this node and the others that the failure detector does not suspect.
-    pub fn responsive_nodes(&self) -> Vec<NodeId> {
-        let own = self.inner.storage.id;
-        let mut nodes = vec![own];
-        if let Some(metadata) = self.inner.requests.metadata() {
-            let others = metadata.nodes.keys().copied().filter(|node| *node != own);
-            nodes.extend(others.filter(|node| !self.inner.requests.is_unresponsive(*node)));
+    /// Queues a message for the RESP server of every other node, which receives it once and in order, or else disconnects
+    /// its subscribers. The future returns the responses of the nodes that are alive, and may be dropped.
+    pub fn broadcast(&self, message: Bytes) -> impl Future<Output = Vec<(NodeId, Bytes)>> {
+        let mut responses = Vec::new();
+        for peer in self.peers() {
+            let response = self.inner.requests.send_message(peer, message.clone());
+            responses.push(async move { Some((peer, response.await?)) });
         }
-        nodes
+        async { join_all(responses).await.into_iter().flatten().collect() }
     }
 
     /// Returns whether another node is down, or has been silent for so long that groups replace it as their leader.
@@ -124,30 +134,16 @@ impl Node {
         self.inner.requests.has_failed(node)
     }
 
-    /// Sends a request about a transaction's Pub/Sub messages to `nodes`, which may include this one. Returns the
-    /// responses that arrive in time.
-    pub async fn send_ordered(
-        &self,
-        nodes: &[NodeId],
-        request: Bytes,
-        within: Duration,
-    ) -> Vec<(NodeId, Bytes)> {
-        let mut calls = Vec::with_capacity(nodes.len());
-        for &node in nodes {
-            let request = request.clone();
-            calls.push(async move {
-                let response = if node == self.inner.storage.id {
-                    // A task, as for a remote request, so that it finishes even if the caller is cancelled.
-                    let handled = self.redis()?.handle_ordered(request);
-                    tokio::spawn(handled).await.ok()?
-                } else {
-                    let requests = &self.inner.requests;
-                    requests.call_unless_failed(node, rpc::ORDERED_MESSAGES, request, within).await.ok()?
-                };
-                Some((node, response))
-            });
+    /// Sends a query that changes nothing to the RESP server of a node. Returns `None` if that node is down or slow.
+    pub async fn query_node(&self, peer: NodeId, query: Bytes) -> Option<Bytes> {
+        if peer == self.inner.storage.id {
+            return Some(self.redis()?.handle_query(query).await);
         }
-        join_all(calls).await.into_iter().flatten().collect()
+        let requests = &self.inner.requests;
+        if self.inner.storage.transport.health(peer).is_some_and(|health| health.state != PeerState::Alive) {
+            return None;
+        }
+        requests.call_unless_failed(peer, rpc::PUBSUB_QUERY, query, REQUEST_TIMEOUT_DEFAULT).await.ok()
     }
 
     /// Forwards a script to `node`, which leads the group of `key`, and returns the result of

@@ -12,7 +12,7 @@ use quorate_base::blocking;
 use quorate_base::limits::HEAVY_READ_BYTES;
 use quorate_common::trace;
 use quorate_net::auth::Caller;
-use quorate_node::{JsonCommands, KeyEventMessage, RedisCommands};
+use quorate_node::{JsonCommands, KeyEventBatch, RedisCommands};
 use quorate_redis::protocol::Value;
 use quorate_redis::protocol::parse::Frame;
 use serde_json::{Value as Json, json};
@@ -21,7 +21,7 @@ use crate::connection::Registration;
 use crate::limits::RESP_OUTPUT_BYTES_MAX;
 use crate::server::{pubsub, transaction_rejection};
 use crate::session::{ListenerKind, Session};
-use crate::{Resp, RespShared, command_table, commit_order, executor, scripting, sentinel};
+use crate::{Resp, RespShared, command_table, executor, scripting, sentinel};
 
 const EVICTED: &str =
     "UNKNOWN The replies were dropped because client buffers exceed --client-memory-max; request less data";
@@ -40,16 +40,20 @@ impl RedisCommands for Resp {
         pubsub::handle_broadcast(&self.shared, message).unwrap_or_default()
     }
 
-    fn handle_ordered(&self, request: Bytes) -> BoxFuture<'static, Bytes> {
-        let shared = self.shared.clone();
-        Box::pin(async move { commit_order::serve(&shared, request).await.unwrap_or_default() })
+    fn disconnect_subscribers(&self) {
+        self.shared.broker.disconnect_all();
     }
 
-    fn publish_key_events(&self, events: Vec<KeyEventMessage>) -> BoxFuture<'static, bool> {
+    fn handle_query(&self, request: Bytes) -> BoxFuture<'static, Bytes> {
+        let shared = self.shared.clone();
+        Box::pin(async move { pubsub::handle_query(&shared, request).await.unwrap_or_default() })
+    }
+
+    fn publish_key_events(&self, batch: KeyEventBatch) -> BoxFuture<'static, bool> {
         let shared = self.shared.clone();
         Box::pin(async move {
             let Some(node) = shared.node() else { return false };
-            pubsub::publish_key_events(node, &shared.broker, &events).await
+            pubsub::publish_key_events(node, &shared.broker, &batch).await
         })
     }
 

@@ -44,6 +44,7 @@ mod shares;
 mod tracking;
 mod transaction;
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use blocking::BlockedQueues;
@@ -83,6 +84,8 @@ struct RespShared {
     blocked: Arc<BlockedQueues>,
     broker: Arc<Broker>,
     reorder_buffer: parking_lot::Mutex<commit_order::ReorderBuffer>,
+    /// For each transaction whose messages wait in that buffer, a channel that ends when they leave it.
+    delayed_messages: parking_lot::Mutex<BTreeMap<u64, tokio::sync::oneshot::Receiver<()>>>,
     tracker: Arc<Tracker>,
     started_at: Instant,
     /// Differs after every restart, which is how clients detect one.
@@ -108,6 +111,7 @@ impl Resp {
             blocked: Arc::default(),
             broker: Arc::new(Broker::new(&memory)),
             reorder_buffer: parking_lot::Mutex::default(),
+            delayed_messages: parking_lot::Mutex::default(),
             tracker: Arc::new(Tracker::new(&memory)),
             started_at: Instant::now(),
             run_id: format!("{:032x}{:08x}", random::bits128(), random::bits64() >> 32),

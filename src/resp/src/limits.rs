@@ -29,8 +29,6 @@ pub const RESP_BATCH_BYTES_MAX: usize = 4 << 20;
 pub const MESSAGE_DELAY_MAX: Duration = Duration::from_secs(2);
 /// How often waiting messages check whether the sender of that other transaction has failed.
 pub const MESSAGE_SENDER_CHECK_INTERVAL: Duration = Duration::from_millis(25);
-/// How long a transaction waits for another node to deliver its messages. It exceeds [`MESSAGE_DELAY_MAX`].
-pub const MESSAGE_DELIVERY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a node expects the messages of an announced transaction that delays no other.
 pub const ANNOUNCEMENT_TTL: Duration = Duration::from_secs(30);
 /// Maximum bytes of the announced keys and delayed messages on a node. Further messages are dropped.
@@ -180,3 +178,5 @@ pub const RESP_RATE_INTERVAL: Duration = Duration::from_secs(1);
 pub const RESP_ERROR_CODES_MAX: usize = 128;
 /// Longest error code that `INFO errorstats` lists, in bytes. Longer ones are counted as `ERR`.
 pub const RESP_ERROR_CODE_BYTES_MAX: usize = 32;
+/// The most steps for matching the channel of one message against the patterns on a node. A step takes about 1.5 ns.
+pub const PATTERN_STEPS_MAX: usize = 32 << 20;

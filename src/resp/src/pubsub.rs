@@ -1,8 +1,8 @@
 //! Pub/sub: this node's subscribers, by channel and pattern.
 //!
 //! Messages are broadcast to all nodes and bypass the Raft log. A client that is subscribed when a message
-//! arrives receives it once, in the publisher's order. Other clients never do. A subscriber that reads too
-//! slowly is disconnected.
+//! arrives receives it once, in the publisher's order. A subscriber that would miss a message is disconnected
+//! instead: because it reads too slowly, or because the message was lost on its way to this node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,9 +12,11 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
+use quorate_base::GroupId;
 use quorate_base::key::Key;
 use quorate_common::client_memory::{ClientAccount, ClientMemory, MemoryCharge};
 use quorate_net::auth::Verb;
+use quorate_node::{KeyEventBatch, KeyEventPosition};
 use quorate_redis::commands::glob::Glob;
 use quorate_redis::protocol::{Value, encode};
 use tokio::sync::mpsc;
@@ -22,8 +24,8 @@ use tokio::time::Instant;
 
 use crate::client_registry::RespClient;
 use crate::limits::{
-    SUBSCRIBER_BACKLOG_BYTES, SUBSCRIBER_BYTES_MAX, SUBSCRIBER_MESSAGE_BYTES_MAX, SUBSCRIBER_MESSAGES_MAX,
-    SUBSCRIBER_OUTPUT_BYTES_MAX, SUBSCRIBER_STALL_TIMEOUT, SUBSCRIPTIONS_MAX,
+    PATTERN_STEPS_MAX, SUBSCRIBER_BACKLOG_BYTES, SUBSCRIBER_BYTES_MAX, SUBSCRIBER_MESSAGE_BYTES_MAX,
+    SUBSCRIBER_MESSAGES_MAX, SUBSCRIBER_OUTPUT_BYTES_MAX, SUBSCRIBER_STALL_TIMEOUT, SUBSCRIPTIONS_MAX,
 };
 use crate::monitor::Monitors;
 use crate::session::{ListenerKind, Session, detach_argument};
@@ -133,7 +135,8 @@ impl Mailbox {
         let account = &self.client.account;
         let counted = message.queued_bytes();
         let queued_bytes = self.bytes.fetch_add(counted, Relaxed) + counted;
-        if queued_bytes > SUBSCRIBER_BYTES_MAX || account.is_evicted() {
+        // A later message must not follow one that was dropped.
+        if queued_bytes > SUBSCRIBER_BYTES_MAX || account.is_evicted() || self.client.is_closed() {
             return self.client.close();
         }
         let charge = match message {
@@ -168,13 +171,23 @@ impl Mailbox {
     }
 }
 
+/// The subscribers of one topic.
+#[derive(Debug)]
+struct Subscribers {
+    /// The parsed name, if the topic is a pattern.
+    pattern: Option<Glob>,
+    mailboxes: Vec<Arc<Mailbox>>,
+}
+
 /// The pub/sub broker: all subscriptions on this node.
 #[derive(Debug)]
 pub(crate) struct Broker {
     pub(crate) monitors: Monitors,
-    topics: Mutex<BTreeMap<Topic, Vec<Arc<Mailbox>>>>,
+    topics: Mutex<BTreeMap<Topic, Subscribers>>,
     /// The recipients of keyspace notifications that were last seen catching up, by mailbox ID.
     backlogged: Mutex<BTreeMap<u64, Weak<Mailbox>>>,
+    /// The position of each group's last keyspace notification.
+    key_event_positions: Mutex<BTreeMap<GroupId, KeyEventPosition>>,
     next_id: AtomicU64,
     /// The memory account to which the payloads of queued messages are charged.
     account: Arc<ClientAccount>,
@@ -186,6 +199,7 @@ impl Broker {
             monitors: Monitors::default(),
             topics: Mutex::default(),
             backlogged: Mutex::default(),
+            key_event_positions: Mutex::default(),
             next_id: AtomicU64::new(0),
             account: memory.shared_account(),
         }
@@ -196,9 +210,44 @@ impl Broker {
         self.deliver(is_shard, channel, text, |_| true)
     }
 
+    /// Returns how many of this node's subscribers would receive a message.
+    pub(crate) fn count_subscribers(&self, is_shard: bool, channel: &Bytes) -> usize {
+        matching(&self.topics.lock(), is_shard, channel).map(|(_, found)| found.mailboxes.len()).sum()
+    }
+
+    /// Disconnects the subscribers of a message that cannot be delivered.
+    pub(crate) fn disconnect_subscribers(&self, is_shard: bool, channel: &Bytes) {
+        disconnect(matching(&self.topics.lock(), is_shard, channel));
+    }
+
+    /// Disconnects all subscribers, after unknown messages were lost.
+    pub(crate) fn disconnect_all(&self) {
+        self.key_event_positions.lock().clear();
+        disconnect(self.topics.lock().iter());
+    }
+
+    /// Delivers the notifications of a batch that are new to this node. If it has missed earlier ones, it first disconnects
+    /// their possible subscribers.
+    pub(crate) fn publish_key_events(&self, batch: &KeyEventBatch, leads_slots: bool) {
+        let mut positions = self.key_event_positions.lock();
+        let known = positions.get(&batch.group).copied();
+        if known.map_or(batch.is_after_loss, |last| last < batch.previous) {
+            tracing::warn!(group = batch.group, "disconnecting subscribers that have missed keyspace events");
+            disconnect(self.topics.lock().iter().filter(may_get_key_events));
+        }
+        let mut last = known.unwrap_or_default().max(batch.previous);
+        for (position, key, (channel, text)) in &batch.events {
+            if *position > last {
+                last = *position;
+                self.publish_key_event(key, channel, text, leads_slots);
+            }
+        }
+        positions.insert(batch.group, last);
+    }
+
     /// Delivers a keyspace notification to this node's subscribers that may read its key. Cluster clients
     /// subscribe at every master, so they get it only if this node leads the key's slot.
-    pub(crate) fn publish_key_event(&self, key: &Key, channel: &Bytes, text: &Bytes, leads_slot: bool) {
+    fn publish_key_event(&self, key: &Key, channel: &Bytes, text: &Bytes, leads_slot: bool) {
         self.deliver(false, channel, text, |mailbox| {
             let is_recipient =
                 (leads_slot || mailbox.listener_kind == ListenerKind::Standalone) && mailbox.may_read(key);
@@ -230,13 +279,9 @@ impl Broker {
         is_allowed: impl Fn(&Arc<Mailbox>) -> bool,
     ) -> usize {
         let topics = self.topics.lock();
-        let kind = if is_shard { TopicKind::Shard } else { TopicKind::Channel };
-        let direct = topics.get_key_value(&(kind, channel.clone()));
-        let patterns = topics.range((TopicKind::Pattern, Bytes::new())..(TopicKind::Shard, Bytes::new()));
-        let matching = patterns.filter(|((_, pattern), _)| !is_shard && Glob::new(pattern).matches(channel));
         let mut count = 0;
         let mut payload = None;
-        for (topic, mailboxes) in direct.into_iter().chain(matching) {
+        for (topic, Subscribers { mailboxes, .. }) in matching(&topics, is_shard, channel) {
             for mailbox in mailboxes.iter().filter(|mailbox| is_allowed(mailbox)) {
                 let payload = payload.get_or_insert_with(|| self.payload(channel, text)).clone();
                 mailbox.put(PushMessage::Published(PublishedMessage { topic: topic.clone(), payload }));
@@ -251,7 +296,7 @@ impl Broker {
     pub(crate) fn redirect(&self, client: &Arc<RespClient>, keys: Option<Vec<Bytes>>) -> bool {
         let topic = (TopicKind::Channel, Bytes::from_static(INVALIDATIONS.as_bytes()));
         let topics = self.topics.lock();
-        let mut mailboxes = topics.get(&topic).into_iter().flatten();
+        let mut mailboxes = topics.get(&topic).into_iter().flat_map(|found| &found.mailboxes);
         let found = mailboxes.find(|mailbox| Arc::ptr_eq(&mailbox.client, client));
         found.inspect(|mailbox| mailbox.put(PushMessage::RedirectedInvalidation(keys))).is_some()
     }
@@ -260,7 +305,7 @@ impl Broker {
     pub(crate) fn topics(&self, kind: TopicKind) -> Vec<(Bytes, u64)> {
         let topics = self.topics.lock();
         let of_kind = topics.iter().filter(|((other, _), _)| *other == kind);
-        of_kind.map(|((_, name), mailboxes)| (name.clone(), mailboxes.len() as u64)).collect()
+        of_kind.map(|((_, name), found)| (name.clone(), found.mailboxes.len() as u64)).collect()
     }
 
     /// Returns the numbers of channels, patterns and shard channels that have subscribers on this node.
@@ -274,13 +319,61 @@ impl Broker {
 
     fn unsubscribe(&self, topic: &Topic, id: u64) {
         let mut topics = self.topics.lock();
-        if let Some(mailboxes) = topics.get_mut(topic) {
+        if let Some(Subscribers { mailboxes, .. }) = topics.get_mut(topic) {
             mailboxes.retain(|mailbox| mailbox.id != id);
             if mailboxes.is_empty() {
                 topics.remove(topic);
             }
         }
     }
+}
+
+type Subscribed<'a> = (&'a Topic, &'a Subscribers);
+
+/// Returns the topics that receive the messages of a channel. If the patterns would take too long to match, it skips those that
+/// need more than an equal share of the time, and disconnects their subscribers.
+fn matching<'a>(
+    topics: &'a BTreeMap<Topic, Subscribers>,
+    is_shard: bool,
+    channel: &'a Bytes,
+) -> impl Iterator<Item = Subscribed<'a>> {
+    let kind = if is_shard { TopicKind::Shard } else { TopicKind::Channel };
+    let direct = topics.get_key_value(&(kind, channel.clone()));
+    let patterns = topics
+        .range((TopicKind::Pattern, Bytes::new())..(TopicKind::Shard, Bytes::new()))
+        .take_while(move |_| !is_shard)
+        .filter_map(|subscribed| Some((subscribed, subscribed.1.pattern.as_ref()?)));
+    let (mut total_steps, mut searches) = (0_usize, 0);
+    for (_, pattern) in patterns.clone() {
+        let steps = pattern.search_steps(channel);
+        total_steps = total_steps.saturating_add(steps);
+        searches += usize::from(steps > 0);
+    }
+    let share = (total_steps > PATTERN_STEPS_MAX).then(|| PATTERN_STEPS_MAX / searches);
+    let matches = patterns.filter(move |(subscribed, pattern)| {
+        let is_too_slow = share.is_some_and(|share| pattern.search_steps(channel) > share);
+        disconnect(is_too_slow.then_some(*subscribed).into_iter());
+        !is_too_slow && pattern.matches(channel)
+    });
+    direct.into_iter().chain(matches.map(|(subscribed, _)| subscribed))
+}
+
+fn disconnect<'a>(topics: impl Iterator<Item = Subscribed<'a>>) {
+    for mailbox in topics.flat_map(|(_, subscribers)| &subscribers.mailboxes) {
+        mailbox.client.close();
+    }
+}
+
+fn may_get_key_events(((kind, name), subscribers): &Subscribed<'_>) -> bool {
+    const PREFIX: &[u8] = b"__key";
+    match &subscribers.pattern {
+        Some(pattern) => pattern.literal_prefix().iter().zip(PREFIX).all(|(one, other)| one == other),
+        None => *kind == TopicKind::Channel && name.starts_with(PREFIX),
+    }
+}
+
+fn subscription_bytes(kind: TopicKind, name: &[u8]) -> usize {
+    SUBSCRIPTION_BYTES + name.len() + if kind == TopicKind::Pattern { Glob::bytes_max(name) } else { 0 }
 }
 
 /// The subscriptions of one connection. Dropping it unsubscribes from all of them.
@@ -334,9 +427,17 @@ impl Subscriptions {
             if self.topics.len() >= SUBSCRIPTIONS_MAX {
                 return None;
             }
-            self.broker.topics.lock().entry(topic.clone()).or_default().push(self.mailbox.clone());
+            let pattern = (kind == TopicKind::Pattern).then(|| Glob::new(name));
+            let new = Subscribers { pattern, mailboxes: Vec::new() };
+            self.broker
+                .topics
+                .lock()
+                .entry(topic.clone())
+                .or_insert(new)
+                .mailboxes
+                .push(self.mailbox.clone());
             self.topics.insert(topic);
-            self.topic_bytes += SUBSCRIPTION_BYTES + name.len();
+            self.topic_bytes += subscription_bytes(kind, name);
             self.client_counter(kind).fetch_add(1, Relaxed);
         }
         Some(self.count(kind))
@@ -347,7 +448,7 @@ impl Subscriptions {
         let topic = (kind, Bytes::copy_from_slice(name));
         if self.topics.remove(&topic) {
             self.broker.unsubscribe(&topic, self.mailbox.id);
-            self.topic_bytes -= SUBSCRIPTION_BYTES + name.len();
+            self.topic_bytes -= subscription_bytes(kind, name);
             self.client_counter(kind).fetch_sub(1, Relaxed);
         }
         self.count(kind)

@@ -23,7 +23,8 @@ const fn case(mutant: Mutant, seed_limit: u64, profile: Profile) -> Case {
 }
 
 /// The mutants in the Redis server, which the simulator does not run. `.ci/full` runs an integration test for each.
-pub(super) const NOT_SIMULATED: [Mutant; 2] = [Mutant::TrustDryRuns, Mutant::DeliverOnArrival];
+pub(super) const NOT_SIMULATED: [Mutant; 3] =
+    [Mutant::TrustDryRuns, Mutant::DeliverOnArrival, Mutant::SkipSuspectedNode];
 
 /// One case for each of the other mutants.
 pub(super) const CASES: [Case; Mutant::ALL.len() - NOT_SIMULATED.len()] = [

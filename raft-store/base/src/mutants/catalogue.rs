@@ -151,6 +151,8 @@ catalogue! {
         "a leader keeps its leadership although other voters reach a quorum far faster",
     58 OldEntrySetsClockBack "old-entry-sets-clock-back"
         "a replica sets its estimate of the leader's clock to the timestamp of each entry that it applies",
+    59 SkipSuspectedNode "skip-suspected-node"
+        "a published message is not sent to a node that has been silent for a moment",
 }
 
 impl Mutant {
@@ -191,6 +193,6 @@ mod tests {
             assert_eq!(mutant.number().to_string().parse(), Ok(mutant));
         }
         assert_eq!("0".parse::<Mutant>(), Err(UnknownMutant("0".to_owned())));
-        assert!(Mutant::ALL.iter().map(|mutant| mutant.number()).eq(1..=58));
+        assert!(Mutant::ALL.iter().map(|mutant| mutant.number()).eq(1..=59));
     }
 }

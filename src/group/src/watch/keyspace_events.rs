@@ -10,14 +10,22 @@ use tokio::sync::Notify;
 
 use crate::limits::KEY_EVENTS_WAITING_BYTES_MAX;
 
-/// Events of one group, in the order of its log.
-pub(crate) type GroupEvents = (GroupId, Vec<KeyEvent>);
+/// The keyspace events of one log entry.
+#[derive(Debug)]
+pub struct EntryEvents {
+    /// The group whose log has the entry.
+    pub group: GroupId,
+    /// The term and the index of the entry.
+    pub entry: (u64, u64),
+    /// `None` if the events of this entry were dropped. That also stands for earlier entries.
+    pub events: Option<Vec<KeyEvent>>,
+}
 
-/// A queue of undelivered keyspace events. When it is full, new events are dropped.
+/// A queue of undelivered keyspace events. When it is full, new events are replaced with a marker.
 #[derive(Debug, Default)]
 pub struct KeyEventFeed {
     is_enabled: AtomicBool,
-    waiting: Mutex<Vec<GroupEvents>>,
+    waiting: Mutex<Vec<EntryEvents>>,
     bytes: AtomicUsize,
     arrived: Notify,
 }
@@ -32,17 +40,22 @@ impl KeyEventFeed {
         self.is_enabled.load(Relaxed)
     }
 
-    pub(crate) fn add(&self, group: GroupId, events: Vec<KeyEvent>) {
-        let bytes = bytes_of(&events);
-        let before = self.bytes.fetch_add(bytes, Relaxed);
-        if before > KEY_EVENTS_WAITING_BYTES_MAX {
-            self.bytes.fetch_sub(bytes, Relaxed);
-            return;
+    pub(crate) fn add(&self, group: GroupId, entry: (u64, u64), events: Vec<KeyEvent>) {
+        let mut waiting = self.waiting.lock();
+        let before = self.bytes.load(Relaxed);
+        if before <= KEY_EVENTS_WAITING_BYTES_MAX {
+            self.bytes.store(before + events.iter().map(KeyEvent::bytes).sum::<usize>(), Relaxed);
+            waiting.push(EntryEvents { group, entry, events: Some(events) });
+        } else {
+            let mut markers = waiting.iter_mut().rev().take_while(|other| other.events.is_none());
+            match markers.find(|marker| marker.group == group) {
+                Some(marker) => marker.entry = entry,
+                None => {
+                    tracing::warn!(group, "the keyspace event queue is full; dropping events");
+                    waiting.push(EntryEvents { group, entry, events: None });
+                }
+            }
         }
-        if before + bytes > KEY_EVENTS_WAITING_BYTES_MAX {
-            tracing::warn!(group, "the keyspace event queue is full; dropping events");
-        }
-        self.waiting.lock().push((group, events));
         self.arrived.notify_one();
     }
 
@@ -52,18 +65,16 @@ impl KeyEventFeed {
     }
 
     /// Waits for events, and takes them.
-    pub async fn take(&self) -> Vec<GroupEvents> {
+    pub async fn take(&self) -> Vec<EntryEvents> {
         loop {
-            let taken = std::mem::take(&mut *self.waiting.lock());
-            if !taken.is_empty() {
-                self.bytes.fetch_sub(taken.iter().map(|(_, events)| bytes_of(events)).sum(), Relaxed);
-                return taken;
+            {
+                let mut waiting = self.waiting.lock();
+                if !waiting.is_empty() {
+                    self.bytes.store(0, Relaxed);
+                    return std::mem::take(&mut *waiting);
+                }
             }
             self.arrived.notified().await;
         }
     }
-}
-
-fn bytes_of(events: &[KeyEvent]) -> usize {
-    events.iter().map(KeyEvent::bytes).sum()
 }

@@ -45,6 +45,7 @@ pub use read_fast_path::ConfirmedReads;
 use stale_read::MonotonicReads;
 use tokio::time::{Instant, timeout};
 
+use crate::broadcast::Broadcasts;
 use crate::limits::ROUTE_PAUSE;
 use crate::metadata::ClusterMetadata;
 use crate::metadata::local_copy::LocalMetadata;
@@ -78,6 +79,7 @@ pub(crate) struct Requests {
     pub(crate) txns_pause: Mutex<Option<Instant>>,
     pub(crate) versions: KnownVersions,
     pub(crate) dispatcher: WatchDispatcher,
+    pub(crate) broadcasts: Broadcasts,
     pub(crate) full_peers: FullPeers,
     /// The `memory-max` of the other nodes, as last polled.
     pub(crate) memory_max: Mutex<BTreeMap<NodeId, u64>>,
@@ -109,6 +111,7 @@ impl Requests {
             txns_pause: Mutex::default(),
             versions: KnownVersions::default(),
             dispatcher: WatchDispatcher::default(),
+            broadcasts: Broadcasts::default(),
             full_peers: FullPeers::default(),
             memory_max: Mutex::default(),
             rates: RateLimiter::default(),

@@ -29,8 +29,8 @@ pub(crate) const BOOTSTRAP_PREPARE: Service = 17;
 /// Bootstrap phase two: announces the committed bootstrap plan. JSON.
 pub(crate) const BOOTSTRAP_COMMIT: Service = 18;
 pub(crate) const JOIN: Service = 19;
-/// Announces or delivers the Pub/Sub messages of a transaction.
-pub(crate) const ORDERED_MESSAGES: Service = 23;
+/// Queries the RESP server of a node about its subscribers.
+pub(crate) const PUBSUB_QUERY: Service = 23;
 /// Acquires or releases a latch at the leader of a group.
 pub(crate) const LATCH: Service = 20;
 /// Reports that the sender is still coordinating a large cross-group transaction.

@@ -81,10 +81,11 @@ impl NodeInner {
             }
             rpc::SNAPSHOT_REQUEST => self.storage.serve_snapshot_request(from, body, responder)?,
             rpc::SCRIPT => self.serve_script(body, responder),
-            rpc::ORDERED_MESSAGES => self.serve_ordered(body, responder),
-            rpc::BROADCAST => responder.send(
-                self.redis.lock().clone().map_or_else(Bytes::new, |redis| redis.handle_broadcast(body)),
-            ),
+            rpc::PUBSUB_QUERY => self.serve_pubsub_query(body, responder),
+            rpc::BROADCAST => {
+                let redis = self.redis.lock().clone();
+                responder.send(self.requests.broadcasts.receive(from.node, body, redis.as_deref())?);
+            }
             rpc::ADMIN => respond_json(responder, cluster.clone().handle_admin(rpc::from_json(&body)?)),
             other => return Err(DecodeError::Unknown { what: "service", value: other.into() }),
         }
@@ -168,9 +169,9 @@ impl NodeInner {
         tokio::spawn(async move { responder.send(redis.run_script(message).await) });
     }
 
-    fn serve_ordered(&self, request: Bytes, responder: Responder) {
+    fn serve_pubsub_query(&self, request: Bytes, responder: Responder) {
         let Some(redis) = self.redis.lock().clone() else { return responder.send(Bytes::new()) };
-        tokio::spawn(async move { responder.send(redis.handle_ordered(request).await) });
+        tokio::spawn(async move { responder.send(redis.handle_query(request).await) });
     }
 
     fn serve_read_indexes(&self, groups: Vec<(GroupId, ReadIndexRequest)>, responder: Responder) {

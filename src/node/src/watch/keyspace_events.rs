@@ -1,73 +1,161 @@
 //! Publishes keyspace events to Redis Pub/Sub subscribers. Each namespace's settings select the event
 //! classes.
 //!
-//! Like other Pub/Sub messages, events are delivered at most once, to current subscribers only. Each group's
-//! leader publishes the events for its keys.
+//! Each group's leader publishes the events for its keys. Followers keep the latest ones, and publish them after an election,
+//! because the old leader may not have. By the positions of the events, each node drops repeated ones and notices missing
+//! ones.
 
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_base::GroupId;
 use quorate_base::key::NamespaceId;
 use quorate_common::namespace::KeyspaceEventFlags;
+use quorate_group::{EntryEvents, KeyEventFeed};
 use quorate_state::map::KeyEvent;
 use tokio::task::yield_now;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::limits::{
-    KEY_EVENTS_BATCH_BYTES_MAX, KEY_EVENTS_BATCH_MAX, KEY_EVENTS_PAUSE, KEY_EVENTS_PAUSE_MAX,
+    KEY_EVENTS_BATCH_BYTES_MAX, KEY_EVENTS_BATCH_MAX, KEY_EVENTS_LEADER_CHECK_INTERVAL, KEY_EVENTS_PAUSE,
+    KEY_EVENTS_PAUSE_MAX, KEY_EVENTS_RETAINED_BYTES_MAX, KEY_EVENTS_RETAINED_MAX,
 };
 use crate::metadata::ClusterMetadata;
 use crate::routing::Requests;
-use crate::{ChannelMessage, RedisCommands};
+use crate::{ChannelMessage, KeyEventBatch, KeyEventPosition, RedisCommands};
+
+/// The number of the last notification of a log entry, so that a follower knows it without building the others.
+const LAST: u32 = u32::MAX;
+
+/// The events of one group that this node has not published.
+#[derive(Default)]
+struct GroupEvents {
+    entries: VecDeque<(EntryEvents, Instant)>,
+    bytes: usize,
+    /// The position of the last notification before `entries`.
+    previous: KeyEventPosition,
+    was_leader: bool,
+}
 
 pub(crate) async fn publish_keyspace_events(
     requests: Arc<Requests>,
     redis: Arc<Mutex<Option<Arc<dyn RedisCommands>>>>,
 ) {
     let feed = &requests.storage.replicas.deps().key_events;
+    let mut groups: BTreeMap<GroupId, GroupEvents> = BTreeMap::new();
     loop {
-        let events = feed.take().await;
-        let Some(metadata) = requests.metadata() else { continue };
-        let is_led = |group| requests.storage.leads(group);
-        let led = events.into_iter().filter(|(group, _)| is_led(*group)).flat_map(|(_, events)| events);
-        let led: Vec<KeyEvent> = led.collect();
-        let Some(subscribers) = redis.lock().clone() else { continue };
-        let deadline = Instant::now() + KEY_EVENTS_PAUSE_MAX;
-        let mut rest = &led[..];
-        while !rest.is_empty() {
-            let (batch, later) = rest.split_at(batch_len(rest));
-            rest = later;
-            let mut messages = Vec::new();
-            for event in batch {
-                messages.extend(
-                    metadata.messages_about(event).into_iter().map(|message| (event.key.clone(), message)),
-                );
+        let taken = match groups.is_empty() {
+            true => feed.take().await,
+            false => timeout(KEY_EVENTS_LEADER_CHECK_INTERVAL, feed.take()).await.unwrap_or_default(),
+        };
+        let subscribers = redis.lock().clone();
+        let (Some(metadata), Some(subscribers)) = (requests.metadata(), subscribers) else { continue };
+        let is_published = |event: &KeyEvent| metadata.publishes(event);
+        for entry in taken {
+            if entry.events.as_ref().is_none_or(|events| events.iter().any(is_published)) {
+                groups.entry(entry.group).or_default().push(entry);
             }
-            if messages.is_empty() {
-                continue;
+        }
+        let pause_until = Instant::now() + KEY_EVENTS_PAUSE_MAX;
+        let publisher = Publisher { metadata: &metadata, subscribers: &*subscribers, feed, pause_until };
+        for (&group, events) in &mut groups {
+            let leads = requests.storage.leads(group);
+            if !leads {
+                events.trim();
+            } else if !events.was_leader || !events.entries.is_empty() {
+                publisher.publish(group, events).await;
             }
-            // A burst waits here, where it is stored once, instead of overflowing the subscribers' queues.
-            while subscribers.publish_key_events(std::mem::take(&mut messages)).await
-                && Instant::now() < deadline
-                && !feed.is_filling()
-            {
-                sleep(KEY_EVENTS_PAUSE).await;
-            }
-            yield_now().await;
+            events.was_leader = leads;
+        }
+        groups.retain(|&group, _| {
+            metadata.has_keyspace_events() && requests.storage.replicas.get(group).is_some()
+        });
+    }
+}
+
+fn bytes_of(entry: &EntryEvents) -> usize {
+    entry.events.iter().flatten().map(KeyEvent::bytes).sum()
+}
+
+impl GroupEvents {
+    fn push(&mut self, entry: EntryEvents) {
+        self.bytes += bytes_of(&entry);
+        self.entries.push_back((entry, Instant::now()));
+    }
+
+    fn pop(&mut self) -> Option<EntryEvents> {
+        let (entry, _) = self.entries.pop_front()?;
+        self.bytes -= bytes_of(&entry);
+        self.previous = (entry.entry.0, entry.entry.1, LAST);
+        Some(entry)
+    }
+
+    /// Drops the events that the leader has probably published.
+    fn trim(&mut self) {
+        while self.entries.front().is_some_and(|(entry, applied_at)| {
+            self.bytes > KEY_EVENTS_RETAINED_BYTES_MAX
+                || applied_at.elapsed() > KEY_EVENTS_RETAINED_MAX
+                || entry.events.is_none()
+        }) {
+            self.pop();
         }
     }
 }
 
-/// Returns how many of these events form the next broadcast.
-fn batch_len(events: &[KeyEvent]) -> usize {
-    let mut bytes = 0;
-    let fits = |event: &&KeyEvent| {
-        let has_capacity = bytes < KEY_EVENTS_BATCH_BYTES_MAX;
-        bytes += event.bytes();
-        has_capacity
-    };
-    events.iter().take(KEY_EVENTS_BATCH_MAX).take_while(fits).count()
+struct Publisher<'a> {
+    metadata: &'a ClusterMetadata,
+    subscribers: &'a dyn RedisCommands,
+    feed: &'a KeyEventFeed,
+    /// The time after which slow subscribers no longer delay the events.
+    pause_until: Instant,
+}
+
+impl Publisher<'_> {
+    async fn publish(&self, group: GroupId, events: &mut GroupEvents) {
+        let mut batch = KeyEventBatch { group, previous: events.previous, ..KeyEventBatch::default() };
+        let mut bytes = 0;
+        while let Some(EntryEvents { entry: (term, index), events: emitted, .. }) = events.pop() {
+            let Some(emitted) = emitted else {
+                self.send(&mut batch).await;
+                (batch.previous, batch.is_after_loss) = (events.previous, true);
+                continue;
+            };
+            let mut messages = emitted
+                .iter()
+                .flat_map(|event| {
+                    self.metadata.messages_about(event).into_iter().map(move |message| (event, message))
+                })
+                .zip(0..)
+                .collect::<Vec<_>>()
+                .into_iter();
+            while let Some(((event, message), number)) = messages.next() {
+                let number = if messages.len() == 0 { LAST } else { number };
+                batch.events.push(((term, index, number), event.key.clone(), message));
+                bytes += event.bytes();
+                if batch.events.len() >= KEY_EVENTS_BATCH_MAX || bytes >= KEY_EVENTS_BATCH_BYTES_MAX {
+                    self.send(&mut batch).await;
+                    bytes = 0;
+                }
+            }
+        }
+        self.send(&mut batch).await;
+    }
+
+    /// Sends a batch, and replaces it with the empty one that follows it.
+    async fn send(&self, batch: &mut KeyEventBatch) {
+        let previous = batch.events.last().map_or(batch.previous, |(position, ..)| *position);
+        let next = KeyEventBatch { group: batch.group, previous, ..KeyEventBatch::default() };
+        // A burst waits here, where it is stored once, instead of overflowing the subscribers' queues.
+        while self.subscribers.publish_key_events(std::mem::replace(batch, next.clone())).await
+            && Instant::now() < self.pause_until
+            && !self.feed.is_filling()
+        {
+            sleep(KEY_EVENTS_PAUSE).await;
+        }
+        yield_now().await;
+    }
 }
 
 impl ClusterMetadata {
@@ -79,6 +167,11 @@ impl ClusterMetadata {
 
     pub(crate) fn key_events_of(&self, namespace: NamespaceId) -> KeyspaceEventFlags {
         self.setting_of(namespace, |settings| settings.key_events.clone()).unwrap_or_default()
+    }
+
+    fn publishes(&self, event: &KeyEvent) -> bool {
+        let events = self.key_events_of(event.key.namespace());
+        events.has(event.class.letter()) && (events.has('K') || events.has('E'))
     }
 
     fn messages_about(&self, event: &KeyEvent) -> Vec<ChannelMessage> {

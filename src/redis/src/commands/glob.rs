@@ -93,21 +93,36 @@ impl Glob {
         first.wildcards.first().map_or(&first.tail, |(literal, _)| literal).clone()
     }
 
-    /// Returns whether the pattern matches all of `text`.
-    pub fn matches(&self, text: &[u8]) -> bool {
+    /// Returns the most memory that the parsed form of a pattern needs, in bytes.
+    pub fn bytes_max(pattern: &[u8]) -> usize {
+        let wildcards = pattern.iter().filter(|byte| b"*?[".contains(byte)).count().min(GLOB_WILDCARDS_MAX);
+        // A vector may have twice the capacity that it uses.
+        2 * (pattern.len() + (wildcards + 1) * size_of::<GlobSegment>())
+    }
+
+    /// Returns the most steps that [`Self::matches`] needs beyond comparing the two ends of `text`.
+    pub fn search_steps(&self, text: &[u8]) -> usize {
+        let Some((middle, rest)) = self.match_ends(text) else { return 0 };
+        let steps_per_byte = middle.iter().map(GlobSegment::steps_per_byte).max().unwrap_or(0);
+        let wildcards: usize = middle.iter().map(|segment| segment.wildcards.len()).sum();
+        rest.len() * steps_per_byte + wildcards * rest.len().min(BYTE_VALUES)
+    }
+
+    /// If the first and the last segment match, returns the other segments and the text between those two.
+    fn match_ends<'a>(&self, text: &'a [u8]) -> Option<(&[GlobSegment], &'a [u8])> {
         let (first, middle, last) = match &self.segments[..] {
-            [] => return false,
-            [only] => return only.matches(text),
+            [] => return None,
+            [only] => return only.matches(text).then_some((&[], &[])),
             [first, middle @ .., last] => (first, middle, last),
         };
-        if text.len() < first.len + last.len {
-            return false;
-        }
-        let (start, rest) = text.split_at(first.len);
-        let (mut rest, end) = rest.split_at(rest.len() - last.len);
-        if !first.matches(start) || !last.matches(end) {
-            return false;
-        }
+        let (start, rest) = text.split_at_checked(first.len)?;
+        let (rest, end) = rest.split_at(rest.len().checked_sub(last.len)?);
+        (first.matches(start) && last.matches(end)).then_some((middle, rest))
+    }
+
+    /// Returns whether the pattern matches all of `text`.
+    pub fn matches(&self, text: &[u8]) -> bool {
+        let Some((middle, mut rest)) = self.match_ends(text) else { return false };
         for segment in middle {
             let Some(at) = segment.find(rest) else { return false };
             rest = &rest[at + segment.len..];
@@ -125,6 +140,10 @@ impl GlobSegment {
             }
         }
         text == self.tail
+    }
+
+    fn steps_per_byte(&self) -> usize {
+        if self.wildcards.is_empty() { 1 } else { self.len.div_ceil(64) }
     }
 
     fn find(&self, text: &[u8]) -> Option<usize> {

@@ -7,20 +7,24 @@ mod reorder_buffer;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use std::sync::Arc;
+
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_u64, put_varint};
+use futures_util::future::join_all;
+use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_u64, put_value, put_varint};
 use quorate_base::key::Key;
 use quorate_base::{NodeId, mutant};
 use quorate_common::error::Result;
-use quorate_node::limits::BROADCAST_TIMEOUT;
 use quorate_node::{Delegation, Latches, Node, WriteOk};
-use quorate_state::command::{Access, Command, NextVersion, Reply, Txn};
+use quorate_state::command::{Command, NextVersion, Reply, Txn};
 use quorate_util::random;
+use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 pub(crate) use self::reorder_buffer::ReorderBuffer;
 use crate::RespShared;
-use crate::limits::{MESSAGE_DELAY_MAX, MESSAGE_DELIVERY_TIMEOUT, MESSAGE_SENDER_CHECK_INTERVAL};
+use crate::limits::{MESSAGE_DELAY_MAX, MESSAGE_SENDER_CHECK_INTERVAL};
+use crate::server::pubsub::COMMIT_ORDER;
 
 /// The type tags of the requests between nodes.
 const ANNOUNCE: u8 = 0;
@@ -49,10 +53,11 @@ impl Message {
 }
 
 /// A committed transaction whose messages the nodes expect.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Publication {
     id: u64,
-    /// The nodes that confirmed the announcement before the commit. Any other node could deliver out of order.
+    /// The nodes that confirmed the announcement before the commit. Any other node could deliver out of order, so it
+    /// disconnects the subscribers instead.
     nodes: Vec<NodeId>,
     /// The version of the commit for each announced key.
     versions: Vec<u64>,
@@ -83,12 +88,13 @@ pub(crate) async fn write(
     for key in &keys {
         put_bytes(&mut announcement, key.as_bytes());
     }
-    let confirmed = node.send_ordered(&node.responsive_nodes(), announcement.into(), BROADCAST_TIMEOUT).await;
+    let confirmed = send(node, announcement).await;
     let nodes: Vec<NodeId> = confirmed.into_iter().map(|(node, _)| node).collect();
 
     let mut written = commit(node, txn, latches, delegation, deadline).await;
     let Ok(WriteOk { reply: Reply::Many(replies), .. }) = &mut written else {
-        node.send_ordered(&nodes, request(CANCEL, id).into(), BROADCAST_TIMEOUT).await;
+        // Nothing depends on the responses.
+        drop(send(node, request(CANCEL, id)));
         return Ok((written?, None));
     };
     let taken = replies.split_off(command_count.min(replies.len()));
@@ -116,14 +122,25 @@ async fn commit(
 }
 
 fn written_keys(txn: &Txn) -> BTreeSet<Key> {
-    let uses = txn.commands.iter().flat_map(Command::uses);
-    uses.filter(|(_, access)| *access != Access::Reads).map(|(key, _)| key.clone()).collect()
+    txn.commands.iter().flat_map(Command::written_keys).cloned().collect()
 }
 
 fn request(tag: u8, id: u64) -> Vec<u8> {
-    let mut out = vec![tag];
+    let mut out = vec![COMMIT_ORDER, tag];
     put_u64(&mut out, id);
     out
+}
+
+/// Sends a request to all nodes, including this one. The future returns the responses of those that are alive.
+fn send(node: &Node, request: Vec<u8>) -> impl Future<Output = Vec<(NodeId, Bytes)>> {
+    let request = Bytes::from(request);
+    let own = node.redis().map(|redis| (node.id(), redis.handle_broadcast(request.clone())));
+    let others = node.broadcast(request);
+    async {
+        let mut responses = others.await;
+        responses.extend(own);
+        responses
+    }
 }
 
 /// Delivers the messages of a committed transaction on all nodes, and returns the number of receivers of each.
@@ -134,38 +151,43 @@ pub(crate) async fn publish(node: &Node, publication: Option<Publication>, messa
     if messages.is_empty() {
         return Vec::new();
     }
-    let Publication { id, nodes, versions } = publication.unwrap_or_else(|| Publication {
-        id: 0,
-        nodes: node.responsive_nodes(),
-        versions: Vec::new(),
-    });
+    let Publication { id, nodes, versions } = publication.unwrap_or_default();
     let mut body = request(DELIVER, id);
-    put_varint(&mut body, versions.len() as u64);
-    for version in versions {
-        put_varint(&mut body, version);
-    }
+    put_value(&mut body, &(nodes, versions));
     for Message { is_shard, channel, text } in messages {
         body.push(u8::from(*is_shard));
         put_bytes(&mut body, channel);
         put_bytes(&mut body, text);
     }
-    let mut counts = vec![0; messages.len()];
-    for (_, response) in node.send_ordered(&nodes, body.into(), MESSAGE_DELIVERY_TIMEOUT).await {
+    let (mut counts, mut delayed) = (vec![0; messages.len()], Vec::new());
+    for (from, response) in send(node, body).await {
         let mut input = Decoder::new(response);
+        delayed.extend(input.bool().unwrap_or(true).then_some(from));
         for count in &mut counts {
             *count += input.varint().unwrap_or(0);
         }
     }
+    // The client's later messages must not overtake these.
+    let mut query = vec![COMMIT_ORDER];
+    put_u64(&mut query, id);
+    join_all(delayed.into_iter().map(|from| node.query_node(from, query.clone().into()))).await;
     counts
 }
 
-/// Handles a request of [`write`] or [`publish`], from this node or another one.
-pub(crate) async fn serve(shared: &RespShared, request: Bytes) -> Result<Bytes, DecodeError> {
+/// Waits until this node has delivered or dropped the messages of a transaction.
+pub(crate) async fn await_delivery(shared: &RespShared, id: u64) {
+    let delayed = shared.delayed_messages.lock().remove(&id);
+    if let Some(delayed) = delayed {
+        let _ = delayed.await;
+    }
+}
+
+/// Handles a request of [`write`] or [`publish`], from this node or another one. The response to the latter has whether
+/// the messages are delayed, and the number of receivers of each.
+pub(crate) fn serve(shared: &Arc<RespShared>, mut input: Decoder) -> Result<Bytes, DecodeError> {
     let buffer = &shared.reorder_buffer;
-    let deliver =
-        |message: &Message| shared.broker.publish(message.is_shard, &message.channel, &message.text) as u64;
-    let bytes = request.len();
-    let mut input = Decoder::new(request);
+    let deliver = |message: &Message| deliver(shared, message);
+    let bytes = input.remaining();
     let (tag, id) = (input.u8()?, input.u64()?);
     let mut out = Vec::new();
     match tag {
@@ -180,10 +202,8 @@ pub(crate) async fn serve(shared: &RespShared, request: Bytes) -> Result<Bytes, 
         }
         CANCEL => buffer.lock().cancel(id, &deliver),
         DELIVER => {
-            let (mut versions, mut messages) = (Vec::new(), Vec::new());
-            for _ in 0..input.count()? {
-                versions.push(input.varint()?);
-            }
+            let (nodes, versions): (Vec<NodeId>, Vec<u64>) = input.value()?;
+            let mut messages = Vec::new();
             while input.remaining() > 0 {
                 messages.push(Message {
                     is_shard: input.bool()?,
@@ -191,25 +211,15 @@ pub(crate) async fn serve(shared: &RespShared, request: Bytes) -> Result<Bytes, 
                     text: input.bytes()?,
                 });
             }
-            let counts: Vec<u64> = if versions.is_empty() || mutant!(DeliverOnArrival) {
-                messages.iter().map(deliver).collect()
+            let (is_delayed, counts) = if versions.is_empty() || mutant!(DeliverOnArrival) {
+                (false, messages.iter().map(deliver).collect())
             } else {
-                let mut delivered = buffer.lock().commit(id, versions, messages, bytes, &deliver);
-                let has_failed = |sender| shared.node().is_some_and(|node| node.has_failed(sender));
-                let mut overdue_at = Instant::now() + MESSAGE_DELAY_MAX;
-                loop {
-                    match timeout(MESSAGE_SENDER_CHECK_INTERVAL, &mut delivered).await {
-                        Ok(counts) => break counts.unwrap_or_default(),
-                        Err(_) if Instant::now() < overdue_at => {
-                            buffer.lock().cancel_failed(id, &has_failed, &deliver);
-                        }
-                        Err(_) => {
-                            buffer.lock().stop_waiting(id, &deliver);
-                            overdue_at = Instant::now() + MESSAGE_DELAY_MAX;
-                        }
-                    }
+                if !shared.node().is_some_and(|node| nodes.contains(&node.id())) {
+                    buffer.lock().cancel(id, &deliver);
                 }
+                commit_messages(shared, id, versions, messages, bytes)
             };
+            out.push(u8::from(is_delayed));
             for count in counts {
                 put_varint(&mut out, count);
             }
@@ -217,4 +227,68 @@ pub(crate) async fn serve(shared: &RespShared, request: Bytes) -> Result<Bytes, 
         other => return Err(DecodeError::Unknown { what: "message", value: other.into() }),
     }
     Ok(out.into())
+}
+
+fn deliver(shared: &RespShared, message: &Message) -> u64 {
+    shared.broker.publish(message.is_shard, &message.channel, &message.text) as u64
+}
+
+/// Passes messages to the reorder buffer, and disconnects their subscribers if it drops them. Returns whether they are
+/// delayed, and the number of receivers of each.
+fn commit_messages(
+    shared: &Arc<RespShared>,
+    id: u64,
+    versions: Vec<u64>,
+    messages: Vec<Message>,
+    bytes: usize,
+) -> (bool, Vec<u64>) {
+    let channels: Vec<_> =
+        messages.iter().map(|message| (message.is_shard, message.channel.clone())).collect();
+    let deliver = |message: &Message| deliver(shared, message);
+    let mut delivered = shared.reorder_buffer.lock().commit(id, versions, messages, bytes, &deliver);
+    let disconnect = |shared: &RespShared, channels: &[(bool, Bytes)]| {
+        for (is_shard, channel) in channels {
+            shared.broker.disconnect_subscribers(*is_shard, channel);
+        }
+    };
+    match delivered.try_recv() {
+        Ok(counts) => return (false, counts),
+        Err(oneshot::error::TryRecvError::Closed) => {
+            disconnect(shared, &channels);
+            return (false, Vec::new());
+        }
+        Err(oneshot::error::TryRecvError::Empty) => {}
+    }
+    let count =
+        |(is_shard, channel): &(bool, Bytes)| shared.broker.count_subscribers(*is_shard, channel) as u64;
+    let counts = channels.iter().map(count).collect();
+    let (delaying, delayed) = oneshot::channel();
+    shared.delayed_messages.lock().insert(id, delayed);
+    let shared = shared.clone();
+    tokio::spawn(async move {
+        if !await_release(&shared, id, delivered).await {
+            disconnect(&shared, &channels);
+        }
+        shared.delayed_messages.lock().remove(&id);
+        let _ = delaying.send(());
+    });
+    (true, counts)
+}
+
+/// Waits for delayed messages, and ends the announcements that delay them for too long. Returns whether they were delivered.
+async fn await_release(shared: &RespShared, id: u64, mut delivered: oneshot::Receiver<Vec<u64>>) -> bool {
+    let buffer = &shared.reorder_buffer;
+    let deliver = |message: &Message| deliver(shared, message);
+    let has_failed = |sender| shared.node().is_some_and(|node| node.has_failed(sender));
+    let mut overdue_at = Instant::now() + MESSAGE_DELAY_MAX;
+    loop {
+        match timeout(MESSAGE_SENDER_CHECK_INTERVAL, &mut delivered).await {
+            Ok(counts) => return counts.is_ok(),
+            Err(_) if Instant::now() < overdue_at => buffer.lock().cancel_failed(id, &has_failed, &deliver),
+            Err(_) => {
+                buffer.lock().stop_waiting(id, &deliver);
+                overdue_at = Instant::now() + MESSAGE_DELAY_MAX;
+            }
+        }
+    }
 }

@@ -3,21 +3,26 @@
 
 use std::collections::BTreeMap;
 
+use std::sync::Arc;
+
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_varint};
+use futures_util::future::join_all;
+use quorate_base::blocking;
+use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value, put_varint};
 use quorate_base::key::Key;
+use quorate_base::limits::HEAVY_READ_BYTES;
 use quorate_common::task_supervision::YieldBudget;
-use quorate_node::{KeyEventMessage, Node};
+use quorate_node::{KeyEventBatch, Node};
 use quorate_redis::commands::args::{is_keyword, syntax_error};
 use quorate_redis::commands::glob::Glob;
 use quorate_redis::protocol::Value;
 
 use super::{Call, help, subcommand_error};
-use crate::RespShared;
 use crate::acl::may_inspect;
 use crate::limits::SUBSCRIPTIONS_MAX;
 use crate::pubsub::{Broker, Subscriptions, TopicKind};
 use crate::session::ListenerKind;
+use crate::{RespShared, commit_order};
 
 const HELP: &[&str] = &[
     "CHANNELS [<pattern>]",
@@ -32,11 +37,13 @@ const HELP: &[&str] = &[
     "    Return the number of subscribers of each shard channel.",
 ];
 
-/// The type tags of the messages broadcast between nodes.
+/// The type tags of the messages and queries between nodes.
 const PUBLISH: u8 = 0;
 const SPUBLISH: u8 = 1;
 const TOPICS: u8 = 2;
 const KEY_EVENTS: u8 = 3;
+/// The rest is for [`commit_order`].
+pub(crate) const COMMIT_ORDER: u8 = 4;
 
 fn confirmation_names(kind: TopicKind) -> (&'static str, &'static str) {
     match kind {
@@ -105,25 +112,27 @@ pub(super) async fn publish(call: &Call<'_>, is_shard: bool) -> Value {
     put_bytes(&mut body, text);
     let local_count = call.shared.broker.publish(is_shard, channel, text) as u64;
     let responses = call.node.broadcast(body.into()).await;
-    let counts = responses.into_iter().filter_map(|response| Decoder::new(response).varint().ok());
+    let counts = responses.into_iter().filter_map(|(_, response)| Decoder::new(response).varint().ok());
     Value::Int((local_count + counts.sum::<u64>()) as i64)
 }
 
 /// Sends keyspace notifications to all nodes. Each node checks its subscribers' permission for the keys.
 /// Returns whether any node has a subscriber that is catching up.
-pub(crate) async fn publish_key_events(node: &Node, broker: &Broker, events: &[KeyEventMessage]) -> bool {
+pub(crate) async fn publish_key_events(node: &Node, broker: &Broker, batch: &KeyEventBatch) -> bool {
     let mut body = vec![KEY_EVENTS];
-    for (key, (channel, text)) in events {
+    put_value(&mut body, &(batch.group, batch.previous, batch.is_after_loss));
+    for (position, key, (channel, text)) in &batch.events {
+        put_value(&mut body, position);
         put_bytes(&mut body, key.as_bytes());
         put_bytes(&mut body, channel);
         put_bytes(&mut body, text);
-        broker.publish_key_event(key, channel, text, true);
     }
+    broker.publish_key_events(batch, true);
     let responses = node.broadcast(body.into()).await;
-    broker.is_catching_up() || responses.iter().any(|response| response.first() == Some(&1))
+    broker.is_catching_up() || responses.iter().any(|(_, response)| response.first() == Some(&1))
 }
 
-pub(crate) fn handle_broadcast(shared: &RespShared, message: Bytes) -> Result<Bytes, DecodeError> {
+pub(crate) fn handle_broadcast(shared: &Arc<RespShared>, message: Bytes) -> Result<Bytes, DecodeError> {
     let mut input = Decoder::new(message);
     let mut out = Vec::new();
     match input.u8()? {
@@ -132,12 +141,26 @@ pub(crate) fn handle_broadcast(shared: &RespShared, message: Bytes) -> Result<By
             put_varint(&mut out, shared.broker.publish(tag == SPUBLISH, &channel, &text) as u64);
         }
         KEY_EVENTS => {
+            let (group, previous, is_after_loss) = input.value()?;
+            let mut batch = KeyEventBatch { group, previous, is_after_loss, events: Vec::new() };
             while input.remaining() > 0 {
+                let position = input.value()?;
                 let key = Key::from_stored(input.bytes()?).map_err(|_| DecodeError::Invalid("key"))?;
-                shared.broker.publish_key_event(&key, &input.bytes()?, &input.bytes()?, false);
+                batch.events.push((position, key, (input.bytes()?, input.bytes()?)));
             }
+            shared.broker.publish_key_events(&batch, false);
             out.push(u8::from(shared.broker.is_catching_up()));
         }
+        COMMIT_ORDER => return commit_order::serve(shared, input),
+        other => return Err(DecodeError::Unknown { what: "message", value: other.into() }),
+    }
+    Ok(out.into())
+}
+
+pub(crate) async fn handle_query(shared: &RespShared, query: Bytes) -> Result<Bytes, DecodeError> {
+    let mut input = Decoder::new(query);
+    let mut out = Vec::new();
+    match input.u8()? {
         TOPICS => {
             let kind = match input.u8()? {
                 0 => TopicKind::Channel,
@@ -149,7 +172,8 @@ pub(crate) fn handle_broadcast(shared: &RespShared, message: Bytes) -> Result<By
                 put_varint(&mut out, count);
             }
         }
-        other => return Err(DecodeError::Unknown { what: "message", value: other.into() }),
+        COMMIT_ORDER => commit_order::await_delivery(shared, input.u64()?).await,
+        other => return Err(DecodeError::Unknown { what: "query", value: other.into() }),
     }
     Ok(out.into())
 }
@@ -173,9 +197,14 @@ pub(super) async fn pubsub(call: &Call<'_>) -> Value {
 async fn channels(call: &Call<'_>, kind: TopicKind, pattern: &[Bytes]) -> Value {
     let pattern = pattern.first().map(|pattern| Glob::new(pattern));
     let names = topics(call, kind).await.into_keys();
-    let names = names.filter(|name| call.session.client.is_allowed(|caller| may_inspect(caller, name)));
-    let matching = names.filter(|name| pattern.as_ref().is_none_or(|pattern| pattern.matches(name)));
-    Value::Array(matching.map(Value::Bulk).collect())
+    let mut names: Vec<Bytes> =
+        names.filter(|name| call.session.client.is_allowed(|caller| may_inspect(caller, name))).collect();
+    let is_heavy = names.iter().map(Bytes::len).sum::<usize>() > HEAVY_READ_BYTES;
+    let select = move || {
+        names.retain(|name| pattern.as_ref().is_none_or(|pattern| pattern.matches(name)));
+        Value::Array(names.into_iter().map(Value::Bulk).collect())
+    };
+    blocking::compute_if(is_heavy, select).await
 }
 
 async fn counts(call: &Call<'_>, kind: TopicKind, names: &[Bytes]) -> Value {
@@ -191,7 +220,8 @@ async fn topics(call: &Call<'_>, kind: TopicKind) -> BTreeMap<Bytes, u64> {
     if call.session.listener_kind == ListenerKind::Cluster {
         return all;
     }
-    for response in call.node.broadcast(Bytes::from(vec![TOPICS, kind as u8])).await {
+    let query = |peer| call.node.query_node(peer, Bytes::from(vec![TOPICS, kind as u8]));
+    for response in join_all(call.node.peers().into_iter().map(query)).await.into_iter().flatten() {
         let mut input = Decoder::new(response);
         while let (Ok(name), Ok(count)) = (input.bytes(), input.varint()) {
             *all.entry(name).or_default() += count;

@@ -1,0 +1,253 @@
+//! Delivers Pub/Sub messages to every other node exactly once and in order (`docs/decisions/message-order.md`).
+//!
+//! Each peer has an outbox of numbered messages, which are sent in batches until the peer acknowledges them. A publisher
+//! waits for the peers that are alive. For the others, the outbox keeps a limited backlog. If that overflows, the peer finds
+//! the missing numbers when it returns, and disconnects its subscribers.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
+use quorate_base::{NodeId, mutant};
+use quorate_group::replication::wire;
+use quorate_net::transport::{Health, PeerState};
+use quorate_util::random;
+use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::limits::{
+    BROADCAST_BACKLOG_BYTES_MAX, BROADCAST_BATCH_BYTES, BROADCAST_RETRY_PAUSE, BROADCAST_TIME_SLICE,
+    REQUEST_TIMEOUT_DEFAULT,
+};
+use crate::routing::Requests;
+use crate::{RedisCommands, rpc};
+
+/// The memory of a queued message in addition to its body, in bytes.
+const MESSAGE_EXTRA_BYTES: usize = 256;
+
+/// This node's end of the message streams to and from its peers.
+#[derive(Debug)]
+pub(crate) struct Broadcasts {
+    started_at: Instant,
+    outboxes: Mutex<BTreeMap<NodeId, Outbox>>,
+    /// For each peer, its stream and the number of the next message to deliver.
+    expected: Mutex<BTreeMap<NodeId, (u64, u64)>>,
+}
+
+/// The messages that one peer has not acknowledged.
+#[derive(Debug)]
+struct Outbox {
+    /// A random ID, which distinguishes these numbers from those before a restart.
+    stream: u64,
+    /// The number of the first of `messages`.
+    first: u64,
+    messages: VecDeque<QueuedMessage>,
+    bytes: usize,
+    /// When the newest message that was dropped had been published.
+    dropped_at: Option<Instant>,
+    /// Whether a task sends the messages.
+    is_sending: bool,
+}
+
+#[derive(Debug)]
+struct QueuedMessage {
+    body: Bytes,
+    published_at: Instant,
+    response_tx: oneshot::Sender<Bytes>,
+}
+
+/// The start of a batch. Each message follows with its age in ms.
+#[derive(Debug, Serialize, Deserialize)]
+struct BatchHeader {
+    stream: u64,
+    first: u64,
+    /// The age in ms of the newest message that the outbox has dropped.
+    dropped_ms: Option<u64>,
+}
+
+fn age_ms(published_at: Instant) -> u64 {
+    published_at.elapsed().as_millis() as u64
+}
+
+impl Outbox {
+    fn new() -> Self {
+        Self {
+            stream: random::bits64(),
+            first: 0,
+            messages: VecDeque::new(),
+            bytes: 0,
+            dropped_at: None,
+            is_sending: false,
+        }
+    }
+
+    /// Queues a message. Messages whose publishers still wait are never dropped, because they are the backpressure.
+    fn push(&mut self, body: Bytes) -> oneshot::Receiver<Bytes> {
+        while self.bytes > BROADCAST_BACKLOG_BYTES_MAX
+            && self.messages.front().is_some_and(|oldest| oldest.response_tx.is_closed())
+        {
+            self.dropped_at = self.pop().map(|dropped| dropped.published_at);
+        }
+        let (response_tx, response) = oneshot::channel();
+        self.bytes += body.len() + MESSAGE_EXTRA_BYTES;
+        self.messages.push_back(QueuedMessage { body, published_at: Instant::now(), response_tx });
+        response
+    }
+
+    fn pop(&mut self) -> Option<QueuedMessage> {
+        let message = self.messages.pop_front()?;
+        self.bytes -= message.body.len() + MESSAGE_EXTRA_BYTES;
+        self.first += 1;
+        Some(message)
+    }
+
+    fn encode_batch(&self) -> Bytes {
+        let header =
+            BatchHeader { stream: self.stream, first: self.first, dropped_ms: self.dropped_at.map(age_ms) };
+        wire::encode(|out| {
+            put_value(out, &header);
+            for (index, message) in self.messages.iter().enumerate() {
+                if index > 0 && out.len() + message.body.len() > BROADCAST_BATCH_BYTES {
+                    break;
+                }
+                put_value(out, &age_ms(message.published_at));
+                put_bytes(out, &message.body);
+            }
+        })
+    }
+
+    /// Removes the messages that have a result in the response to a batch that began with number `first`.
+    fn acknowledge(&mut self, first: u64, response: Bytes) {
+        let mut input = Decoder::new(response);
+        let mut number = first;
+        while let Ok(result) = input.bytes() {
+            // The message may have been dropped meanwhile.
+            if number == self.first
+                && let Some(message) = self.pop()
+            {
+                let _ = message.response_tx.send(result);
+            }
+            number += 1;
+        }
+    }
+}
+
+impl Default for Broadcasts {
+    fn default() -> Self {
+        Self { started_at: Instant::now(), outboxes: Mutex::default(), expected: Mutex::default() }
+    }
+}
+
+impl Broadcasts {
+    /// Delivers the new messages of a peer's batch, and returns a result for each message of a prefix of the batch. The
+    /// result of a message that is not delivered now is empty.
+    pub(crate) fn receive(
+        &self,
+        from: NodeId,
+        batch: Bytes,
+        redis: Option<&dyn RedisCommands>,
+    ) -> Result<Bytes, DecodeError> {
+        let mut input = Decoder::new(batch);
+        let BatchHeader { stream, first, dropped_ms } = input.value()?;
+        // No subscriber of this process is waiting for an older message.
+        let (uptime_ms, started_at) = (age_ms(self.started_at), Instant::now());
+        // The lock keeps a batch that was sent again from overtaking the original.
+        let mut expected = self.expected.lock();
+        let (known_stream, next) = expected.entry(from).or_insert((stream, 0));
+        if *known_stream != stream {
+            (*known_stream, *next) = (stream, 0);
+        }
+        if first > *next
+            && dropped_ms.is_some_and(|age_ms| age_ms <= uptime_ms)
+            && let Some(redis) = redis
+        {
+            tracing::warn!(
+                peer = from,
+                "disconnecting all subscribers, because they have missed a peer's messages"
+            );
+            redis.disconnect_subscribers();
+        }
+        *next = first.max(*next);
+        let (mut results, mut number) = (Vec::new(), first);
+        while input.remaining() > 0 && (number == first || started_at.elapsed() < BROADCAST_TIME_SLICE) {
+            let (age_ms, body): (u64, _) = (input.value()?, input.bytes()?);
+            let redis = redis.filter(|_| number == *next && age_ms <= uptime_ms);
+            put_bytes(&mut results, &redis.map_or_else(Bytes::new, |redis| redis.handle_broadcast(body)));
+            number += 1;
+            *next = number.max(*next);
+        }
+        Ok(results.into())
+    }
+}
+
+fn is_absent(health: &Health) -> bool {
+    health.state != PeerState::Alive
+}
+
+impl Requests {
+    /// Queues a message for a peer. The future returns the peer's result, or `None` once the peer is down or has taken too
+    /// long. The message is delivered even then, and even if the future is dropped.
+    pub(crate) fn send_message(
+        self: &Arc<Self>,
+        peer: NodeId,
+        body: Bytes,
+    ) -> impl Future<Output = Option<Bytes>> {
+        let mut outboxes = self.broadcasts.outboxes.lock();
+        let outbox = outboxes.entry(peer).or_insert_with(Outbox::new);
+        let is_skipped = mutant!(SkipSuspectedNode) && self.is_unresponsive(peer);
+        let response = (!is_skipped).then(|| outbox.push(body));
+        if !std::mem::replace(&mut outbox.is_sending, true) {
+            tokio::spawn(self.clone().drain_outbox(peer));
+        }
+        drop(outboxes);
+        async move {
+            tokio::select! {
+                biased;
+                response = timeout(REQUEST_TIMEOUT_DEFAULT, response?) => response.ok()?.ok(),
+                () = self.await_health(peer, is_absent) => None,
+            }
+        }
+    }
+
+    async fn drain_outbox(self: Arc<Self>, peer: NodeId) {
+        loop {
+            // The timeout notices that the peer was removed.
+            let alive = self.await_health(peer, |health| !is_absent(health));
+            let is_alive = timeout(REQUEST_TIMEOUT_DEFAULT, alive).await.is_ok();
+            let is_member = self.metadata().is_some_and(|metadata| metadata.nodes.contains_key(&peer));
+            let (first, batch) = {
+                let mut outboxes = self.broadcasts.outboxes.lock();
+                if !is_member || self.storage.replicas.is_stopping() && !is_alive {
+                    outboxes.remove(&peer);
+                }
+                let Some(outbox) = outboxes.get_mut(&peer) else { return };
+                if outbox.messages.is_empty() {
+                    outbox.is_sending = false;
+                    return;
+                }
+                if !is_alive {
+                    continue;
+                }
+                (outbox.first, outbox.encode_batch())
+            };
+            // A slow link gets a second for each MiB.
+            let within = REQUEST_TIMEOUT_DEFAULT + Duration::from_secs(batch.len() as u64 >> 20);
+            match self.call_unless_failed(peer, rpc::BROADCAST, batch, within).await {
+                Ok(response) => {
+                    if let Some(outbox) = self.broadcasts.outboxes.lock().get_mut(&peer) {
+                        outbox.acknowledge(first, response);
+                    }
+                }
+                Err(_) if self.storage.replicas.is_stopping() => {
+                    self.broadcasts.outboxes.lock().remove(&peer);
+                    return;
+                }
+                Err(_) => sleep(BROADCAST_RETRY_PAUSE).await,
+            }
+        }
+    }
+}
