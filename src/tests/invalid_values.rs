@@ -27,7 +27,12 @@ fn compressed_list() -> Vec<u8> {
     let packed = [vec![0, b'x'], [0xe0, 255, 0].repeat(COPIES as usize)].concat();
     let lengths =
         [packed.len() as u32, 1 + 264 * COPIES].map(|len| [&[0x80][..], &len.to_be_bytes()].concat());
-    let mut payload = [&[1, 1, 0xc3][..], &lengths.concat(), &packed, &[9, 0]].concat();
+    with_trailer([&[1, 1, 0xc3][..], &lengths.concat(), &packed].concat())
+}
+
+/// Appends the RDB version and the checksum of a `RESTORE` payload.
+pub(crate) fn with_trailer(mut payload: Vec<u8>) -> Vec<u8> {
+    payload.extend([9, 0]);
     // Redis's CRC-64, bit by bit.
     let mut crc = 0_u64;
     for byte in &payload {

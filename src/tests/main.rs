@@ -23,6 +23,7 @@ mod repair;
 mod request_tracing;
 mod resp;
 mod restore;
+mod shared_resources;
 mod single_node;
 mod support;
 mod tls;

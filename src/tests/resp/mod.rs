@@ -21,6 +21,7 @@ mod large_transfers;
 mod limits;
 mod many_arguments;
 mod many_clients;
+mod message_delivery;
 mod message_order;
 mod mixed_pipelines;
 mod pipelines;

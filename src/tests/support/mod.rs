@@ -7,6 +7,7 @@ mod cluster;
 mod http_client;
 mod process;
 mod resp_client;
+mod three_nodes;
 
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ pub(crate) use cluster::{Cluster, Server, fresh_config};
 pub(crate) use http_client::{Client, HttpResponse};
 pub(crate) use process::Process;
 pub(crate) use resp_client::{Redis, request};
+pub(crate) use three_nodes::{GROUP_COUNTS, ThreeNodes};
 use tokio::time::Instant;
 
 /// Maximum time to wait for a condition.

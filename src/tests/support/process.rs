@@ -16,6 +16,7 @@ pub(crate) struct Process {
     pub(crate) http: SocketAddr,
     pub(crate) resp: SocketAddr,
     child: Child,
+    command: Command,
     log: Log,
     _dir: TempDir,
 }
@@ -45,13 +46,20 @@ impl Process {
     }
 
     fn run(flags: &[&str]) -> Self {
-        let dir = tempfile::tempdir().unwrap();
         let any = "127.0.0.1:0";
-        let mut child = Command::new(env!("CARGO_BIN_EXE_quorate"))
-            .args(["serve", "--log-format=json", "--resp-cluster=none", "--log-segment=4MiB", "--data-dir"])
+        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+        command
+            .args(["serve", "--resp-cluster=none", "--http", any, "--peer", any, "--resp", any])
+            .args(flags);
+        Self::spawn(command)
+    }
+
+    /// Runs a command that ends with `quorate serve` and its addresses.
+    pub(crate) fn spawn(mut command: Command) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let mut child = command
+            .args(["--log-format=json", "--log-segment=4MiB", "--data-dir"])
             .arg(dir.path())
-            .args(["--http", any, "--peer", any, "--resp", any])
-            .args(flags)
             .env_remove("QUORATE_LOG")
             .env("QUORATE_SHUTDOWN_DELAY", "0")
             .stderr(Stdio::piped())
@@ -59,7 +67,20 @@ impl Process {
             .unwrap();
         let log = Log::default();
         let (resp, http) = listen_addresses(child.stderr.take().unwrap(), log.clone());
-        Self { http, resp, child, log, _dir: dir }
+        Self { http, resp, child, command, log, _dir: dir }
+    }
+
+    /// Kills the process, which must still be running, and starts it again with the same flags and data.
+    pub(crate) fn restart(&mut self) {
+        assert_eq!(self.child.try_wait().unwrap(), None, "the node has exited: {:?}", self.log().last());
+        self.child.kill().unwrap();
+        self.child.wait().unwrap();
+        self.child = self.command.spawn().unwrap();
+        (self.resp, self.http) = listen_addresses(self.child.stderr.take().unwrap(), self.log.clone());
+    }
+
+    pub(crate) fn pid(&self) -> Pid {
+        Pid::from_child(&self.child)
     }
 
     /// Waits until the node is ready, and returns an HTTP client for it.
@@ -72,7 +93,7 @@ impl Process {
 
     /// Sends it a signal.
     pub(crate) fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).unwrap();
+        kill_process(self.pid(), signal).unwrap();
     }
 
     /// Returns the resident set size, in bytes.

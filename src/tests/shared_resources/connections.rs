@@ -1,0 +1,152 @@
+//! File descriptors, the listen backlog, and clients that leave without reading.
+
+use std::net::SocketAddr;
+
+use futures_util::future::join_all;
+use rustix::process::{Resource, Rlimit, Signal, prlimit};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use crate::support::{AuthCluster, Client, GROUP_COUNTS, Redis, ThreeNodes, eventually, request};
+
+const OPEN_FILES: u64 = 1024;
+
+async fn connect_many(address: SocketAddr, count: usize) -> Vec<TcpStream> {
+    join_all((0..count).map(|_| TcpStream::connect(address))).await.into_iter().map(Result::unwrap).collect()
+}
+
+/// Writes several megabytes, and returns the first reply that is an error. `None` stands for a closed connection.
+async fn fill_segment(redis: &mut Redis) -> Result<(), Option<String>> {
+    for index in 0..6 {
+        redis.send(&request(&format!("SET k{index} {}", "v".repeat(1 << 20)))).await;
+        match redis.try_read_reply().await {
+            Some(reply) if reply == "+OK" => {}
+            failure => return Err(failure),
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn idle_connections_leave_descriptors_for_storage_peers_and_clients_with_a_token() {
+    for groups in GROUP_COUNTS {
+        let mut cluster = ThreeNodes::with_open_files(groups, &[], Some(OPEN_FILES)).await;
+        cluster.nodes[0].wait_for_log("lowered the connection limits").await;
+        let mut redis = cluster.redis(0).await;
+        assert_eq!(redis.call("CONFIG GET maxclients").await, "[\"maxclients\", \"448\"]");
+        let mut idle = Vec::new();
+        for (node, peer) in cluster.nodes.iter().zip(&cluster.peers) {
+            idle.push(connect_many(node.resp, 1_100).await);
+            idle.extend([connect_many(node.http, 200).await, connect_many(*peer, 500).await]);
+        }
+        let mut refusal = String::new();
+        idle[0].last_mut().unwrap().read_to_string(&mut refusal).await.unwrap();
+        assert_eq!(refusal, "-ERR max number of clients reached\r\n");
+
+        assert_eq!(fill_segment(&mut redis).await, Ok(()));
+        eventually("a request displaces an idle connection", async || {
+            let mut stream = TcpStream::connect(cluster.nodes[0].http).await.unwrap();
+            stream.write_all(b"GET /livez HTTP/1.1\r\nhost: a\r\n\r\n").await.ok()?;
+            let mut status = [0; 12];
+            stream.read_exact(&mut status).await.ok()?;
+            (status == *b"HTTP/1.1 200").then_some(())
+        })
+        .await;
+        cluster.http(AuthCluster::root(), "POST", "/v1/cluster/groups/1/snapshot", "").await.json(200);
+        cluster.nodes[2].restart();
+        cluster.nodes[2].ready().await;
+        // Connections without a token are closed, and the first one has had the longest time.
+        assert_eq!(idle[0][0].read(&mut [0]).await.unwrap(), 0);
+        drop(idle);
+        cluster.check_agreement_and_restart(&["STRLEN k0", "STRLEN k5"]).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_without_free_descriptors_continues_when_it_has_some_again() {
+    for groups in GROUP_COUNTS {
+        let cluster = ThreeNodes::with_open_files(groups, &["--snapshot-log=1MiB"], Some(OPEN_FILES)).await;
+        let mut redis = cluster.redis(0).await;
+        let set_limit = |current| {
+            for node in &cluster.nodes {
+                let limit = Rlimit { current: Some(current), maximum: Some(OPEN_FILES) };
+                prlimit(Some(node.pid()), Resource::Nofile, limit).unwrap();
+            }
+        };
+        set_limit(3);
+        let failure = loop {
+            if let Err(failure) = fill_segment(&mut redis).await {
+                break failure;
+            }
+        };
+        // A write that is already waiting for a new segment has an unknown outcome, which closes its connection.
+        assert!(failure.as_ref().is_none_or(|reply| reply.starts_with("-OOM")), "{failure:?}");
+        cluster.nodes[0].wait_for_log("the disk is full").await;
+        set_limit(OPEN_FILES);
+        eventually("writes resume", async || fill_segment(&mut cluster.redis(0).await).await.ok()).await;
+        cluster.check_agreement_and_restart(&["STRLEN k0", "STRLEN k5"]).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commands_are_executed_although_their_client_has_left() {
+    for groups in GROUP_COUNTS {
+        let cluster = ThreeNodes::start(groups, &[]).await;
+        let mut redis = cluster.redis(1).await;
+        redis.call("RPUSH jobs one").await;
+        let login = format!("AUTH {}", AuthCluster::root());
+        let commands =
+            [&login, "SET k v", "PUBLISH c m", "INCR n", "PUBLISH c m", "BLPOP jobs 0", "INCR after"];
+        for _ in 0..100 {
+            let mut stream = TcpStream::connect(cluster.nodes[0].resp).await.unwrap();
+            stream.write_all(&commands.map(request).concat()).await.unwrap();
+        }
+        eventually("all connections have ended", async || {
+            let mut redis = cluster.redis(0).await;
+            let is_done = redis.call("GET n").await == "\"100\"";
+            (is_done && redis.call("CLIENT LIST").await.matches("id=").count() == 1).then_some(())
+        })
+        .await;
+        assert_eq!([redis.call("LLEN jobs").await, redis.call("EXISTS after").await], [":1", ":0"]);
+        cluster.check_agreement_and_restart(&["GET n"]).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn burst_of_connections_fits_into_the_listen_backlog() {
+    let somaxconn = std::fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap();
+    let count = somaxconn.trim().parse::<usize>().unwrap().min(500);
+    for groups in GROUP_COUNTS {
+        let cluster = ThreeNodes::start(groups, &[]).await;
+        let node = &cluster.nodes[0];
+        // A paused process accepts nothing, so these connections succeed only if the backlog has them all.
+        node.signal(Signal::STOP);
+        let all =
+            join_all([node.resp, node.http, cluster.peers[0]].map(|address| connect_many(address, count)));
+        let connected = tokio::time::timeout(std::time::Duration::from_secs(10), all).await;
+        node.signal(Signal::CONT);
+        drop(connected.expect("a connection is waiting for its SYN to be accepted"));
+        assert_eq!(Client::new(node.http).get("/livez").await.status, 200);
+        cluster.check_agreement_and_restart(&[]).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_token_can_take_all_connections() {
+    for groups in GROUP_COUNTS {
+        let cluster = ThreeNodes::start(groups, &["--resp-connections=40"]).await;
+        let greedy = cluster.token("greedy", &["subscribe on channels *"]).await;
+        let other = cluster.token("other", &["read,write on *"]).await;
+        let mut connections = vec![cluster.redis_as(1, &greedy).await];
+        let refusal = loop {
+            let mut redis = Redis::connect(cluster.nodes[1].resp).await;
+            match redis.call_args(&["AUTH", &greedy]).await {
+                reply if reply == "+OK" => connections.push(redis),
+                refusal => break refusal,
+            }
+        };
+        assert!(refusal.contains("this token has 37 connections"), "{refusal}");
+        assert_eq!(cluster.redis_as(1, &other).await.call("INCR n").await, ":1");
+        cluster.check_agreement_and_restart(&["GET n"]).await;
+    }
+}
