@@ -148,7 +148,7 @@ def empty_reads_register_consumers(exchange, old, new):
             return reply
         names = [None, *reply]
         is_count = [name == b"consumers" and not isinstance(item, list) for name, item in zip(names, reply)]
-        return [strip(item) for item, skips in zip(reply, is_count) if not skips and not has_no_pending(item)]
+        return [":0" if hides else strip(item) for item, hides in zip(reply, is_count) if not has_no_pending(item)]
 
     if exchange.name == "XGROUP":
         return EQUAL if (old, new) == (":1", ":0") and exchange.command[1].lower() == b"createconsumer" else None
