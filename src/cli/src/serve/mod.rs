@@ -47,7 +47,7 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
     if let Some(parent) = args.die_with_parent {
         process_setup::exit_with_parent(parent)?;
     }
-    let (mut settings, _) = args.sources.settings()?;
+    let (settings, _) = args.sources.settings()?;
     let security = crate::config::security(&settings)?;
     quorate_alloc::configure_malloc();
     let runtime = process_setup::runtime(settings.threads)?;
@@ -55,7 +55,6 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
     for warning in crate::config::environment_warnings() {
         warn!("{warning}");
     }
-    process_setup::fit_connection_limits(&mut settings.node);
     let data_dir = settings.node.data_dir.clone();
     let budget = ShutdownBudget {
         delay: Duration::from_millis(settings.shutdown_delay),
@@ -95,6 +94,7 @@ async fn serve(
     let listener = bind(config.http)?;
     let http = listener.local_addr()?;
     let resp = RespListeners::bind(&mut config)?;
+    process_setup::fit_connection_limits(&mut config);
     warn_exposed(&config);
     let id = config.id;
     // Log collectors merge stdout into the log, where they expect only JSON.
