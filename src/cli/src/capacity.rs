@@ -7,7 +7,7 @@
 //! | disk | the size limit of the snapshot store, and the log |
 //! | CPU time | `bench/README.md`: 64 clients on three nodes with `--groups 3`; the default of one group may need less |
 
-use quorate_common::config::{Config, units};
+use quorate_common::config::units;
 use serde::Serialize;
 
 use crate::error::Failure;
@@ -87,12 +87,6 @@ pub(crate) fn node_memory(entries_bytes: u64) -> u64 {
     NODE_BYTES + log + entries_bytes + entries_bytes * FRAGMENTATION_PERCENT / 100
 }
 
-/// Returns the number of data groups with default settings, if the entries are spread evenly. Each split halves a group.
-fn automatic_groups(args: &PlanArgs, entries_bytes: u64) -> u64 {
-    let initial = quorate_node::groups_for(args.nodes as usize, args.replication_factor as usize) as u64;
-    initial * entries_bytes.div_ceil(initial * Config::default().split_size).next_power_of_two()
-}
-
 fn plan(args: &PlanArgs) -> ClusterPlan {
     let (nodes, replicas) = (args.nodes, args.replication_factor.min(args.nodes));
     let payload = args.key_bytes + args.value_bytes;
@@ -110,7 +104,7 @@ fn plan(args: &PlanArgs) -> ClusterPlan {
         disk_bytes: keys * payload * DISK_FACTOR + LOG_BYTES,
         network_bytes_per_second: network_bytes / nodes,
         cores: busy_us as f64 / 1e6 / nodes as f64,
-        groups: automatic_groups(args, args.keys * entry_bytes),
+        groups: quorate_node::groups_for(nodes as usize, args.replication_factor as usize) as u64,
     }
 }
 
@@ -170,7 +164,7 @@ mod tests {
         let six = plan(&PlanArgs { nodes: 6, ..args(6_000_000, 100) });
         let expiring = plan(&PlanArgs { ttl: true, ..args(6_000_000, 100) });
         assert_eq!((three.keys, three.groups, six.keys, six.groups), (6_000_000, 1, 3_000_000, 6));
-        assert_eq!(plan(&args(40_000_000, 100)).groups, 4);
+        assert_eq!(plan(&args(40_000_000, 100)).groups, 1);
         assert!(expiring.memory_bytes > three.memory_bytes && six.cores < three.cores);
     }
 }

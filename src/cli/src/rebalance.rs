@@ -210,7 +210,6 @@ fn is_in_effect(kind: &str, node: Option<u64>, slots_before: u32, group: &GroupS
         ("add-replica", Some(node)) => group.voters.contains(&node),
         ("remove-replica", Some(node)) => !group.voters.contains(&node),
         ("lead", Some(node)) => group.leader == Some(node),
-        ("split-group", _) => group.slots < slots_before,
         _ => group.slots > slots_before,
     }
 }

@@ -404,7 +404,7 @@ pub struct Operation {
     /// The operation id.
     pub id: String,
     /// `add-voter`, `remove-voter`, `add-learner`, `remove-learner`, `remove-node`, `spread-leaders`, `add-groups`,
-    /// `split-group`, `remove-group`, `move-slots`.
+    /// `remove-group`, `move-slots`.
     pub kind: String,
     /// The group that the operation affects, if any.
     pub group: Option<GroupId>,
@@ -467,9 +467,9 @@ pub struct RebalanceView {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct MoveView {
-    /// `add-replica`, `remove-replica`, `lead`, `move-slots`, `add-groups` or `split-group`.
+    /// `add-replica`, `remove-replica`, `lead`, `move-slots` or `add-groups`.
     pub kind: String,
-    /// The group; for a slot migration, the destination group; for `add-groups`, a new group; for `split-group`, the source.
+    /// The group; for a slot migration, the destination group; for `add-groups`, a new group.
     pub group: GroupId,
     /// The node that gains or loses the replica, or becomes leader; absent for the other kinds.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -31,14 +31,6 @@ pub struct ReleasedSlots {
     pub invalidated: Vec<ImportInvalidations>,
 }
 
-impl Group {
-    /// Returns each slot that this replica owns, in ascending order, with the size of its entries in bytes.
-    pub fn slot_sizes(&self) -> Vec<(Slot, u64)> {
-        let map = self.map.read();
-        map.migration_source().slot_sizes(map.owned().1)
-    }
-}
-
 impl MigrationSource {
     /// Starts tracking dirty keys in the first slots of `slots`, up to a total size of `bytes`.
     pub fn begin(replica: &Arc<Group>, slots: &SlotSet, bytes: u64) -> Self {

@@ -390,12 +390,6 @@ pub const SETTLED_AFTER: Duration = Duration::from_secs(4);
 pub const SETTLED_AFTER_MAX: Duration = Duration::from_secs(300);
 /// How long a node failure counts towards flap detection.
 pub const FLAP_WINDOW: Duration = Duration::from_secs(600);
-/// A split avoids moving a slot that is larger than its group divided by this number.
-pub const SPLIT_LARGE_SLOT_DIVISOR: u64 = 16;
-/// A split uses an existing group instead of a new one if that is smaller than the source divided by this number.
-pub const SPLIT_SMALL_GROUP_DIVISOR: u64 = 4;
-/// Each half of a split may exceed its memory quota by one part in this many, so that a full cache can be split.
-pub const SPLIT_QUOTA_EXCESS_DIVISOR: u64 = 16;
 /// Maximum number of groups that one request adds.
 pub const GROUPS_ADDED_MAX: u32 = 64;
 /// Bytes migrated in one step, or one slot if that is larger. The destination group must store all of a

@@ -99,8 +99,6 @@ pub struct Config {
     pub bootstrap_expect: usize,
     /// The number of data groups of a new cluster. 0: automatic, following the number of nodes and the data size.
     pub groups: u32,
-    /// The size above which a group is split, in bytes, unless the number of groups is fixed. 0: never.
-    pub split_size: u64,
     /// The replication factor of a new cluster: the number of voters per group.
     pub replication_factor: usize,
     /// Whether a new cluster rebalances replicas and leaders automatically.
@@ -171,7 +169,6 @@ impl Default for Config {
             seeds: Vec::new(),
             bootstrap_expect: 0,
             groups: 0,
-            split_size: 2 << 30,
             replication_factor: 3,
             rebalance: true,
             replace_after: 300_000,

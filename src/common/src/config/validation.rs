@@ -110,9 +110,6 @@ fn check_sizes(config: &Config, errors: &mut Vec<String>) {
         check("--client-memory-max", config.client_memory_max, MIB..=64 * TIB, 512 * MIB);
     }
     check("--value-max", config.value_max as u64, KIB..=VALUE_BYTES_CEILING as u64, default.value_max as u64);
-    if config.split_size != 0 {
-        check("--split-size", config.split_size, MIB..=64 * TIB, default.split_size);
-    }
     check("--log-segment", config.log_segment, LOG_SEGMENT_MIN..=GIB, default.log_segment);
     check("--snapshot-log", config.snapshot_log, 2 * KIB..=TIB, default.snapshot_log);
     check("--snapshot-rate", config.snapshot_rate, SNAPSHOT_RATE_MIN..=TIB, default.snapshot_rate);

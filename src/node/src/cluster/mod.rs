@@ -47,7 +47,6 @@ use crate::metadata::tokens::Tokens;
 use crate::migration::Migration;
 use crate::placement::load_stats::GroupLoads;
 use crate::placement::rebalance::Rebalancer;
-use crate::placement::split::Division;
 use crate::routing::Requests;
 use crate::rpc::admin::{AdminClient, AdminHandler, json_response};
 use crate::rpc::server::deadline;
@@ -295,9 +294,6 @@ impl Cluster {
             }
             AdminRequest::MigrateSlots { group, to, slots } => {
                 json_response(&self.migration.migrate_slots_local(group, to, &slots).await?)
-            }
-            AdminRequest::Divide { group } => {
-                json_response(&Division::of(&self.storage.replica(group)?.slot_sizes()))
             }
             AdminRequest::Rebalance { replication_factor } => {
                 json_response(&self.rebalancer.rebalance_view(replication_factor).await?)

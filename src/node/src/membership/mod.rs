@@ -11,6 +11,7 @@ pub(crate) mod replica_gc;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -174,8 +175,10 @@ impl Membership {
 
     async fn execute_change(&self, replica: &Arc<Group>, change: GroupChange) -> Result<(), ChangeError> {
         let node = change.node();
+        // A group can be as large as the node's memory, and its snapshot is throttled.
+        let transfer = Duration::from_secs(replica.memory_bytes() / self.storage.config.snapshot_rate);
         let catch_up = async {
-            timeout(CATCH_UP_TIMEOUT, replica.add_learner(node)).await.unwrap_or_else(|_| {
+            timeout(CATCH_UP_TIMEOUT + transfer, replica.add_learner(node)).await.unwrap_or_else(|_| {
                 Err(ChangeError::TimedOut(format!(
                     "node {node} did not catch up with the leader's Raft log in \
                     time"

@@ -26,9 +26,7 @@ use crate::limits::{META_VOTERS_MAX, OPERATIONS_KEPT_MAX};
 use crate::slot_ring::SlotTable;
 
 /// The kinds of operation that migrate slots. Only one may run at a time.
-pub(crate) const SLOT_MIGRATION_KINDS: [&str; 4] = ["move-slots", "add-groups", "remove-group", SPLIT_KIND];
-/// The kind of operation that splits a group by size.
-pub(crate) const SPLIT_KIND: &str = "split-group";
+pub(crate) const SLOT_MIGRATION_KINDS: [&str; 3] = ["move-slots", "add-groups", "remove-group"];
 
 pub(crate) const META_GROUP: GroupId = 0;
 
@@ -83,9 +81,6 @@ pub(crate) struct ClusterMetadata {
     /// Whether the rebalancer adds groups as the cluster grows. False once an operator has chosen their number.
     #[serde(default)]
     pub(crate) adds_groups: bool,
-    /// Whether slots are distributed by size since a split, so that evening out their numbers would undo it.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) has_split_groups: bool,
     pub(crate) replication_factor: usize,
     /// Whether automatic rebalancing of replicas and leaders is enabled.
     pub(crate) rebalances: bool,
@@ -159,7 +154,6 @@ impl BootstrapPlan {
             replaced: BTreeSet::new(),
             groups: data.map(|(&group, nodes)| (group, nodes.iter().copied().collect())).collect(),
             adds_groups: self.adds_groups,
-            has_split_groups: false,
             replication_factor: self.replication_factor,
             rebalances: self.rebalances,
             slot_migration_paused: false,
@@ -419,10 +413,7 @@ impl ClusterMetadata {
             if matches!(&*operation.kind, "add-groups" | "remove-group") {
                 // An operator who adds or removes a group has chosen the number of groups.
                 self.adds_groups &= operation.reason.is_some();
-                // Both give all groups equal numbers of slots.
-                self.has_split_groups = false;
             }
-            self.has_split_groups |= operation.kind == SPLIT_KIND;
             self.record(operation.clone());
         }
         is_free

@@ -1,4 +1,4 @@
-//! Adding, splitting and removing data groups.
+//! Adding and removing data groups.
 //!
 //! A new group starts with one voter, which initialises it on seeing it in the cluster metadata. The other
 //! replicas are added by ordinary membership changes, and then slots migrate to it. A group is removed only
@@ -19,9 +19,8 @@ use super::Migration;
 use crate::GroupChange;
 use crate::limits::{ADMIN_RPC_TIMEOUT, CATCH_UP_TIMEOUT, GROUPS_ADDED_MAX, OPERATION_POLL};
 use crate::membership::{conflict, is_transient};
+use crate::metadata::ClusterMetadata;
 use crate::metadata::store::{MetadataChange, unknown_group};
-use crate::metadata::{ClusterMetadata, SPLIT_KIND};
-use crate::placement::split::Split;
 use crate::placement::{NodeTrust, PlacedGroup, PlacedNode, Placement};
 
 impl Migration {
@@ -73,28 +72,6 @@ impl Migration {
                 migration.add_group().await?;
             }
             migration.migrate_until(&started, |metadata| metadata.rebalancing_target()).await
-        });
-        Ok(operation)
-    }
-
-    /// Starts a split for the rebalancer. If this is interrupted, the planner resumes it from the groups' sizes.
-    pub(crate) async fn split_group(self: &Arc<Self>, split: Split) -> Result<Operation> {
-        let Split { from, to, slots, reason } = split;
-        let operation =
-            Operation { reason: Some(reason), ..self.operations.create(SPLIT_KIND, Some(from), None) };
-        self.record_migration_start(&operation).await?;
-        let migration = self.clone();
-        let started = operation.clone();
-        self.operations.spawn(&operation, async move {
-            let to = match to {
-                Some(group) => group,
-                None => migration.add_group().await?,
-            };
-            migration.all_have_slots().await?;
-            let target = move |metadata: &ClusterMetadata| {
-                if metadata.rebalances { metadata.table().with(&slots, to) } else { metadata.table() }
-            };
-            migration.migrate_until(&started, target).await
         });
         Ok(operation)
     }

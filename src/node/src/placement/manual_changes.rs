@@ -58,7 +58,7 @@ pub(super) fn undoes_slot_move(metadata: &ClusterMetadata, slots: &SlotSet, to: 
     let moved = slots.without(&metadata.table().slots_of(to));
     let slots = metadata.table().with(slots, to).ranges().to_vec();
     let after = ClusterMetadata { slots, ..metadata.clone() };
-    if after.has_split_groups || !after.table().is_uneven(&after.groups_with_slots()) {
+    if !after.table().is_uneven(&after.groups_with_slots()) {
         return None;
     }
     let kept = after.balanced_table().slots_of(to);

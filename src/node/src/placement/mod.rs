@@ -14,14 +14,12 @@
 //! size, or for the leader of a group with average traffic. Nodes therefore have similar numbers of replicas
 //! and leaderships, unless some groups are much larger or busier.
 //!
-//! The number of groups follows the number of nodes ([`groups_for`]), and grows when a group is [`split`] by size. It
-//! never decreases, so it cannot flap.
+//! The number of groups follows the number of nodes ([`groups_for`]). It never decreases, so it cannot flap.
 
 pub(crate) mod load_stats;
 mod manual_changes;
 mod meta_voters;
 pub(crate) mod rebalance;
-pub(crate) mod split;
 #[cfg(test)]
 mod tests;
 

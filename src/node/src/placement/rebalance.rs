@@ -1,4 +1,4 @@
-//! The rebalancer: while this node leads the meta group, it adds and splits groups and moves replicas, slots and
+//! The rebalancer: while this node leads the meta group, it adds groups and moves replicas, slots and
 //! leaders as planned by [`crate::placement`].
 //!
 //! Manual operations take priority: while one is running, replicas move only to repair a group.
@@ -11,9 +11,7 @@ use futures_util::future::{join, join_all};
 use parking_lot::Mutex;
 use quorate_base::slot::SLOTS;
 use quorate_base::{GroupId, NodeId};
-use quorate_common::api_types::{
-    MoveView, NodeView, Operation, OperationState, RebalanceSettings, RebalanceView,
-};
+use quorate_common::api_types::{MoveView, Operation, OperationState, RebalanceSettings, RebalanceView};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::limits::CAUGHT_UP_LAG;
 use quorate_state::map::SlotSpan;
@@ -25,15 +23,13 @@ use crate::cluster::leader_discovery::leader_of;
 use crate::cluster::operation_tracker::Operations;
 use crate::limits::{
     LEADERS_PAUSE, LEADERSHIP_TRANSFER_TIMEOUT, REBALANCE_IDLE_INTERVAL, REBALANCE_INTERVAL, REBALANCE_PAUSE,
-    VIEW_TIMEOUT,
 };
 use crate::membership::{Membership, is_transient, unknown_node};
 use crate::metadata::store::{MetadataChange, MetadataStore};
-use crate::metadata::{ClusterMetadata, META_GROUP, SLOT_MIGRATION_KINDS, SPLIT_KIND};
+use crate::metadata::{ClusterMetadata, META_GROUP, SLOT_MIGRATION_KINDS};
 use crate::migration::Migration;
 use crate::placement::load_stats::GroupLoads;
 use crate::placement::manual_changes::undoes_slot_move;
-use crate::placement::split::{Division, NodeMemory, Split, SplitPlanner};
 use crate::placement::{MetaGroup, Move, MoveKind, NodeTrust, PlacedGroup, PlacedNode, Placement, Uptime};
 use crate::routing::router::nothing_written;
 use crate::rpc::AdminRequest;
@@ -134,8 +130,8 @@ impl Rebalancer {
         }
     }
 
-    /// Removes a replaced node, or else adds groups, or else moves one replica, or else slots, or else splits a
-    /// group, or else moves some leaders. Returns the delay before the next round.
+    /// Removes a replaced node, or else adds groups, or else moves one replica, or else slots, or else some
+    /// leaders. Returns the delay before the next round.
     async fn rebalance_once(&self, metadata: &ClusterMetadata, mut placement: Placement) -> Result<Duration> {
         if abandoned_group(metadata, &placement).is_some() {
             return self.forget_abandoned_group(&placement).await.map(|()| REBALANCE_INTERVAL);
@@ -160,12 +156,6 @@ impl Rebalancer {
             && !slot_moves(metadata).is_empty()
         {
             return self.spread_slots().await.map(|_| REBALANCE_INTERVAL);
-        }
-        if may_add_groups(metadata, wall_ms())
-            && let Some(split) = self.next_split(metadata, &placement).await
-        {
-            tracing::info!(group = split.from, reason = split.reason, "{}", SPLIT_KIND);
-            return self.migration.split_group(split).await.map(|_| REBALANCE_INTERVAL);
         }
         if let Err(error) = self.move_leaders(placement.leader_moves()).await {
             tracing::info!(%error, "leadership transfer failed");
@@ -220,47 +210,6 @@ impl Rebalancer {
             metadata.next_group_id()
         };
         Some(MoveView { kind: "add-groups".to_owned(), group, node: None, reason: MORE_NODES.to_owned() })
-    }
-
-    /// Returns the split of the largest group that needs one and can be split.
-    async fn next_split(&self, metadata: &ClusterMetadata, placement: &Placement) -> Option<Split> {
-        let planner = SplitPlanner { metadata, placement, split_size: self.storage.config.split_size };
-        let candidates = planner.candidates();
-        if candidates.is_empty() {
-            return None;
-        }
-        let memory = self.node_memory(metadata).await;
-        for (group, leader) in candidates {
-            let request = AdminRequest::Divide { group };
-            let division: Result<Option<Division>> =
-                self.admin.call_node(leader, &request, VIEW_TIMEOUT).await;
-            if let Ok(Some(division)) = division
-                && let Some(split) = planner.plan(group, &division, &memory)
-            {
-                return Some(split);
-            }
-        }
-        None
-    }
-
-    /// Returns the memory of each node that responds in time.
-    async fn node_memory(&self, metadata: &ClusterMetadata) -> BTreeMap<NodeId, NodeMemory> {
-        let nodes: Vec<NodeId> = metadata.nodes.keys().copied().collect();
-        let requests = nodes.into_iter().map(|node| async move {
-            let view: NodeView = self.admin.call_node(node, &AdminRequest::Node, VIEW_TIMEOUT).await.ok()?;
-            Some((node, NodeMemory { used: view.memory_bytes?, max: view.memory_max_bytes? }))
-        });
-        join_all(requests).await.into_iter().flatten().collect()
-    }
-
-    /// Returns the split that is running, or else the next one.
-    async fn split_view(&self, metadata: &ClusterMetadata, placement: &Placement) -> Option<MoveView> {
-        let running = metadata.running().find(|operation| operation.kind == SPLIT_KIND);
-        let (group, reason) = match running {
-            Some(operation) => (operation.group?, operation.reason.clone()?),
-            None => self.next_split(metadata, placement).await.map(|split| (split.from, split.reason))?,
-        };
-        Some(MoveView { kind: SPLIT_KIND.to_owned(), group, node: None, reason })
     }
 
     async fn forget_abandoned_group(&self, placement: &Placement) -> Result<()> {
@@ -411,7 +360,6 @@ impl Rebalancer {
         let settling = self.settling(&metadata);
         let placement = self.placement(&metadata).await;
         let growth = self.growth_view(&metadata, &placement);
-        let split = self.split_view(&metadata, &placement).await;
         let leaderless =
             placement.groups.iter().filter_map(|(&id, group)| group.is_stuck.then_some(id)).collect();
         let promotions = self.meta_group(&placement)?.promotions().map(|(node, reason)| Move {
@@ -426,7 +374,7 @@ impl Rebalancer {
             node: Some(next.node),
             reason: next.reason,
         });
-        let next = growth.into_iter().chain(views).chain(slot_moves(&metadata)).chain(split).collect();
+        let next = growth.into_iter().chain(views).chain(slot_moves(&metadata)).collect();
         Ok(RebalanceView {
             paused: !metadata.rebalances,
             replication_factor: metadata.replication_factor,
@@ -625,8 +573,7 @@ fn recent_failures(metadata: &ClusterMetadata, now_ms: u64) -> impl Iterator<Ite
 fn may_add_groups(metadata: &ClusterMetadata, now_ms: u64) -> bool {
     metadata.running().next().is_none()
         && !metadata.slot_migration_paused
-        && !recent_failures(metadata, now_ms)
-            .any(|failed| failed.kind == "add-groups" || failed.kind == SPLIT_KIND)
+        && !recent_failures(metadata, now_ms).any(|failed| failed.kind == "add-groups")
 }
 
 /// Returns a new group that lost a node, and with it its quorum, before it had all its replicas. It owns no slots
@@ -648,10 +595,9 @@ fn next_replica(metadata: &ClusterMetadata, placement: &mut Placement, now_ms: u
     if metadata.running().any(|operation| !SLOT_MIGRATION_KINDS.contains(&operation.kind.as_str())) {
         return None;
     }
-    // A failed split must not delay the repair of its group. A move that met a change of leader can be repeated
-    // at once.
-    let failures = recent_failures(metadata, now_ms)
-        .filter(|failed| failed.kind != SPLIT_KIND && !failed.error.as_ref().is_some_and(is_transient));
+    // A move that met a change of leader can be repeated at once.
+    let failures =
+        recent_failures(metadata, now_ms).filter(|failed| !failed.error.as_ref().is_some_and(is_transient));
     let mut stuck: BTreeSet<GroupId> = failures.filter_map(|failed| failed.group).collect();
     let moves_slots = metadata.running().next().is_some();
     if moves_slots {
@@ -666,9 +612,6 @@ fn next_replica(metadata: &ClusterMetadata, placement: &mut Placement, now_ms: u
 /// Returns the groups that should receive slots, if the distribution is very uneven or is already being
 /// evened out.
 fn slot_moves(metadata: &ClusterMetadata) -> Vec<MoveView> {
-    if metadata.has_split_groups {
-        return Vec::new();
-    }
     let (table, groups) = (metadata.table(), metadata.groups_with_slots());
     let has_started = metadata.running().any(|operation| operation.reason.as_deref() == Some(UNEVEN_SLOTS));
     if !has_started && !table.is_uneven(&groups) {
@@ -763,17 +706,6 @@ mod tests {
         assert!(!may_add_groups(&metadata, 100_000) && may_add_groups(&metadata, 200_000));
         metadata.slot_migration_paused = true;
         assert!(!may_add_groups(&metadata, 200_000));
-    }
-
-    #[test]
-    fn slot_counts_stay_uneven_after_a_split_until_groups_are_added() {
-        let mut metadata = bootstrap(3, 2).initial_metadata();
-        metadata.slots = metadata.table().with(&(0..SLOTS - 100).collect(), 1).ranges().to_vec();
-        for (kind, is_evened_out) in [(SPLIT_KIND, false), ("move-slots", false), ("add-groups", true)] {
-            metadata.operations.clear();
-            assert!(metadata.begin_migration(&new_operation(1, kind, None, None)));
-            assert_eq!(slot_moves(&metadata).len(), usize::from(is_evened_out), "{kind}");
-        }
     }
 
     #[test]

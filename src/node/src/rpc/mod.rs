@@ -180,10 +180,6 @@ pub(crate) enum AdminRequest {
         to: GroupId,
         slots: Vec<SlotSpan>,
     },
-    /// Returns the `Division` of a group for a split, if it has one.
-    Divide {
-        group: GroupId,
-    },
     /// Returns the rebalancing plan, for another replication factor if one is given.
     Rebalance {
         replication_factor: Option<usize>,

@@ -1,22 +1,18 @@
-//! Self-healing under adverse conditions, automatic growth and splits, and cancelled slot migrations.
+//! Self-healing under adverse conditions, automatic growth, and cancelled slot migrations.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use futures_util::future::join_all;
 use quorate_base::slot::SLOTS;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::{OperationState, RebalanceSettings};
 use quorate_common::config::Config;
-use quorate_common::config::read_consistency::Consistency;
-use quorate_state::command::{Command, Condition, Incr};
 use tokio::time::Instant;
 
-use super::fakes::key;
-use super::harness::{LONG, TestCluster, read, set, until, write};
+use super::harness::{LONG, TestCluster, until};
 use crate::cluster::operation_tracker::new_operation;
 use crate::metadata::store::MetadataChange;
-use crate::metadata::{ClusterMetadata, META_GROUP, SPLIT_KIND};
+use crate::metadata::{ClusterMetadata, META_GROUP};
 use crate::{GroupChange, Node};
 
 fn heals(config: &mut Config) {
@@ -179,47 +175,4 @@ async fn interrupted_growth_is_completed() {
     })
     .await;
     assert!(metadata(node).adds_groups);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn large_group_is_split_under_load_without_errors() {
-    const COUNTERS: usize = 8;
-    let cluster = TestCluster::with(|config| {
-        (config.groups, config.rebalance, config.split_size) = (0, true, 1 << 20);
-    })
-    .await;
-    let node = cluster.at(1);
-    let value = vec![7_u8; 5_000];
-    let names: Vec<String> = (0..260).map(|number| format!("value:{number}")).collect();
-    for written in join_all(names.iter().map(|name| write(node, set(name, value.clone())))).await {
-        written.unwrap();
-    }
-    let is_split = || {
-        let metadata = metadata(node);
-        metadata
-            .operations
-            .iter()
-            .any(|known| known.kind == SPLIT_KIND && known.state == OperationState::Done)
-    };
-    let (deadline, mut rounds) = (Instant::now() + 2 * LONG, 0);
-    while !is_split() || rounds == 0 {
-        assert!(Instant::now() < deadline, "{:?}", metadata(node).operations);
-        for number in 0..COUNTERS {
-            let key = key(&format!("counter:{number}"));
-            let incr = Command::Incr(Incr { key, by: 1, init: Some(0), condition: Condition::None });
-            write(cluster.at(number as NodeId % 3 + 1), incr).await.unwrap();
-        }
-        rounds += 1;
-    }
-    for number in 0..COUNTERS {
-        let count = read(node, &format!("counter:{number}"), Consistency::Linearizable).await.unwrap();
-        assert_eq!(count.unwrap(), rounds.to_string());
-    }
-    for found in join_all(names.iter().map(|name| read(node, name, Consistency::Linearizable))).await {
-        assert_eq!(found.unwrap().unwrap(), value);
-    }
-    let plan = node.rebalancer().status(None).await.unwrap().next;
-    assert!(plan.iter().all(|next| next.kind == "lead"), "{plan:?}");
-    let owners: Vec<GroupId> = metadata(node).slots.iter().map(|range| range.group).collect();
-    assert_eq!(owners, [1, 2]);
 }

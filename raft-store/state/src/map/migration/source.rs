@@ -62,11 +62,6 @@ impl<'a> MigrationSource<'a> {
         self.0.tombstone_versions().filter(|(slot, _)| slots.contains(*slot)).collect()
     }
 
-    /// Returns each of these slots with the size of its entries in bytes.
-    pub fn slot_sizes(&self, slots: &SlotSet) -> Vec<(Slot, u64)> {
-        slots.iter().map(|slot| (slot, self.0.table(slot).map_or(0, SlotTable::bytes))).collect()
-    }
-
     /// Returns a prefix of these slots whose entries total about `bytes`, and at least one slot.
     pub fn first_slots(&self, slots: &SlotSet, bytes: u64) -> SlotSet {
         let mut size = 0;

@@ -206,17 +206,9 @@ pub const SETTINGS: &[Setting] = &[
         name: "groups",
         value: "N",
         default: Some("0"),
-        help: "Fixed number of data groups of a new cluster; 0: one, one for each node once there are more \
-             nodes than replicas, and more as groups exceed --split-size",
+        help: "Fixed number of data groups of a new cluster; 0: one, and one for each node once there are more \
+             nodes than replicas",
         apply: |s, t| assign(&mut s.node.groups, number(t)),
-    },
-    Setting {
-        name: "split-size",
-        value: "SIZE",
-        default: Some("2GiB"),
-        help: "Size above which a data group is split, unless the number of groups is fixed; 0: never. Use the same \
-             on every node",
-        apply: |s, t| assign(&mut s.node.split_size, size(t)),
     },
     Setting {
         name: "replication-factor",
