@@ -132,7 +132,7 @@ fn requests_yield_at_a_failed_leader() {
 #[test]
 fn group_bootstraps_after_its_first_candidate_is_lost() {
     let dir = tempfile::tempdir().unwrap();
-    let options = Options { seconds: Some(4), profile: Profile::Quiescence, ..Options::default() };
+    let options = Options { seconds: Some(4), profile: Profile::Idle, ..Options::default() };
     let outcome = run_in_subprocess(&binary_path(), 70_258, &options, dir.path()).unwrap();
     assert!(outcome.violation.is_none(), "{:?}", outcome.violation);
 }

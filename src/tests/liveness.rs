@@ -19,8 +19,6 @@ async fn start(configure: impl Fn(&mut Config)) -> Cluster {
         config.heartbeat = 200;
         config.election_min = 600;
         config.election_max = 700;
-        // A quiesced follower has no election timer.
-        config.quiesce_after = 0;
         configure(config);
     })
     .await;

@@ -129,7 +129,6 @@ impl Cluster {
             heartbeat,
             election_min,
             election_max,
-            quiesce_after: self.plan.quiesce_after_ms,
             ..Config::default()
         }
     }

@@ -140,8 +140,6 @@ pub struct Plan {
     pub replication_factor: usize,
     /// Heartbeat, shortest and longest election timeout, ms.
     pub timing_ms: [u64; 3],
-    /// The idle time after which a group quiesces, in ms. 0 disables quiescence.
-    pub quiesce_after_ms: u64,
     /// Bytes of log after which a group takes a snapshot.
     pub snapshot_log: u64,
     /// The interval between snapshots, in seconds.
@@ -205,7 +203,6 @@ impl Plan {
             groups: random.random_range(1..=3),
             replication_factor: if random.random_bool(0.5) { 3 } else { nodes as usize },
             timing_ms: one_of(random, &[[50, 250, 500], [50, 250, 500], [20, 100, 200], [30, 100, 400]]),
-            quiesce_after_ms: one_of(&mut seed.stream("rest"), &[0, 20, 200, 1000]),
             snapshot_log: one_of(random, &[2 << 10, 8 << 10, 64 << 10, 64 << 20]),
             snapshot_interval: random.random_range(1..=20),
             sync_ns: one_of(random, &[(MS / 10, MS), (MS, 3 * MS), (MS / 10, 20 * MS)]),

@@ -35,8 +35,8 @@ pub enum Profile {
     Members,
     /// Very frequent snapshots, and restarts from them.
     Snapshots,
-    /// Groups that quiesce between requests, with node and link failures and leader changes.
-    Quiescence,
+    /// Groups that are idle between requests, with node and link failures and leader changes.
+    Idle,
     /// Cross-group transactions over three groups and few keys, with leader changes and snapshots.
     Transactions,
     /// Continuous slot migrations, with leader changes.
@@ -83,7 +83,7 @@ impl Profile {
             Self::PowerLoss => "power-loss",
             Self::Members => "members",
             Self::Snapshots => "snapshots",
-            Self::Quiescence => "quiescence",
+            Self::Idle => "idle",
             Self::Transactions => "transactions",
             Self::Slots => "slots",
             Self::Origin => "origin",
@@ -391,9 +391,8 @@ impl Plan {
                 fault_interval_ns: 1500 * MS,
                 ..three
             },
-            Profile::Quiescence => Self {
+            Profile::Idle => Self {
                 faults: calm.faults.iter().copied().filter(|fault| *fault != Fault::MoveSlots).collect(),
-                quiesce_after_ms: 20,
                 clients: 3,
                 txn_clients: 0,
                 eviction_keys_max: 0,
@@ -439,7 +438,7 @@ mod tests {
             Profile::PowerLoss,
             Profile::Members,
             Profile::Snapshots,
-            Profile::Quiescence,
+            Profile::Idle,
             Profile::Transactions,
             Profile::Failover,
             Profile::Retries,

@@ -1,6 +1,6 @@
 //! Group time: the leader's clock of one group, as every replica estimates it, and the ticks that move it.
 //!
-//! Leader time is this machine's boot clock plus an offset. The leader's appends and keepalives carry its time, and a
+//! Leader time is this machine's boot clock plus an offset. The leader's appends carry its time, and a
 //! replica adjusts its offset to them: forwards at once, and backwards only as fast as clocks drift. So the drift between
 //! two boot clocks does not add up, and a message or an entry that arrives late cannot undo the time that has passed. A
 //! replica that becomes leader continues from its estimate. If it has none, because no leader has reached it since it
@@ -173,7 +173,6 @@ pub(crate) async fn tick(leadership: Leadership, batcher: Batcher) {
         let due_at = (Instant::now() + due_in.min(TICK_INTERVAL)).max(earliest);
         tokio::select! {
             () = tokio::time::sleep_until(due_at) => {
-                leadership.quiescence.record_activity(&leadership.raft);
                 let pause = if batcher.propose(Batch::tick()).await.is_ok() { TICK_PAUSE_MIN } else { TICK_RETRY };
                 earliest = Instant::now() + pause;
             }

@@ -1,5 +1,5 @@
 //! This node's replica of one Raft group, built on openraft. It adds batching, leases, fast failover,
-//! quiescence, snapshot transfer, expiry and eviction.
+//! snapshot transfer, expiry and eviction.
 //!
 //! The node creates one [`GroupDeps`] with the resources that all groups share, and opens a [`Group`] for
 //! each of its replicas:
@@ -36,7 +36,6 @@ mod migration;
 mod mutants;
 mod open_replica;
 mod propose;
-mod quiesce;
 mod read;
 pub mod replication;
 #[cfg(feature = "simulation")]
@@ -68,7 +67,6 @@ pub use open_replica::settings;
 use openraft::async_runtime::WatchReceiver as _;
 use propose::Batcher;
 pub use propose::{Batch, ProposeError};
-pub use quiesce::keepalive::{receive_keepalive, send_keepalives};
 use quorate_base::codec::DecodeError;
 use quorate_base::key::Key;
 use quorate_base::{GroupId, NodeId, mutant};
@@ -130,8 +128,6 @@ pub struct GroupDeps {
     pub appends: Arc<AppendTimes>,
     /// Group commit: proposes the entries of all groups at the same time.
     pub group_commit: Arc<propose::group_commit::GroupCommit>,
-    /// The idle time after which a group quiesces. Zero disables quiescence.
-    pub quiesce_after: Duration,
     /// Keyspace events, for delivery to subscribers.
     pub key_events: Arc<KeyEventFeed>,
     /// The recent accesses to keys.
@@ -222,14 +218,12 @@ impl Group {
     /// Proposes commands and waits until they are applied on this replica, unless they are acknowledged
     /// asynchronously.
     pub async fn propose(&self, batch: Batch) -> Result<Replies, ProposeError> {
-        self.wake();
         self.batcher.propose(batch).await
     }
 
     /// Returns a read index that covers every write acknowledged before the call. Leader only. With `lease`,
     /// a valid leader lease replaces the quorum round.
     pub async fn read_index(&self, lease: bool) -> Result<u64, ReadIndexError> {
-        self.wake();
         self.batcher.async_writes.await_settled().await;
         if lease { self.lease.read_index().await } else { self.read_index.read_index().await }
     }
@@ -320,7 +314,7 @@ impl Group {
         evictor.set_quotas(quotas, &self.map.read());
         let evicted = || self.map.read().stats().evicted_total;
         let mut before = None;
-        // A group that has nothing to evict must not append entries, or it would never quiesce.
+        // A group that has nothing to evict must not append entries, or its log would grow while it is idle.
         let has_victims = || evictor.is_over() && evictor.has_victims(&self.map.read());
         while self.leadership.current().is_ok() && before != Some(evicted()) && has_victims() {
             before = Some(evicted());

@@ -87,15 +87,6 @@ pub const COMMIT_DELAY_MAX: Duration = Duration::from_millis(5);
 /// Maximum bytes of entries in one append request for which the commit index may wait. A follower applies
 /// this much in about a tenth of a millisecond.
 pub const COMMIT_DELAY_BYTES_MAX: usize = 16 << 10;
-/// Returns the interval at which a node checks which groups may quiesce, and sends keepalives for the
-/// quiesced groups that it leads. It is less than half of the lease, which is given in ms.
-pub const fn keepalive_interval(lease_ms: u64) -> Duration {
-    Duration::from_millis((lease_ms * 2).div_ceil(5))
-}
-/// Maximum number of consecutive checks without a keepalive before a quiesced follower wakes. Checks are
-/// counted instead of time, so that a process pause counts as one. The number can be large because the
-/// failure detector notices dead nodes, and waking groups on a busy machine would only add load.
-pub const KEEPALIVES_MISSED_MAX: u32 = 10;
 /// How long a replica may take to respond to an append or a vote request, including its fsync.
 pub const RAFT_RPC_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause before a group tries to reach an unreachable peer again. While the peer is down, the pause doubles

@@ -319,9 +319,7 @@ impl Group {
         ChangeError::NotAMember(format!("node {node} is not a {role} of group {}", self.id))
     }
 
-    /// Checks that this replica is the leader, and keeps the group awake during the change.
     fn ensure_leader(&self) -> Result<(), ChangeError> {
-        self.wake();
         self.leadership.current().map(drop).map_err(|not| ChangeError::NotLeader(not.0))
     }
 
@@ -333,7 +331,6 @@ impl Group {
         members: ChangeMembers<NodeId, EmptyNode>,
         retain: bool,
     ) -> Result<(), ChangeError> {
-        self.leadership.quiescence.confirm(&self.raft).await;
         // openraft refuses a change until the leader has committed an entry of its own term.
         self.leadership.established().await.map_err(|not| ChangeError::NotLeader(not.0))?;
         let _paused = self.batcher.async_writes.pause().await;

@@ -20,7 +20,6 @@ use crate::election::{Election, LastLeader, OwnCampaigns};
 use crate::limits::{SNAPSHOT_INSTALL_TIMEOUT, first_campaign_timeout};
 use crate::manual_repair::remove_keys;
 use crate::propose::Batcher;
-use crate::quiesce::Quiescer;
 use crate::read::lease::{LeaderLease, LeaseDemand, LeasePromises, VoteHoldOff};
 use crate::read::{Confirm, ReadRounds, leader_views};
 use crate::replication::inbound::Inbound;
@@ -84,7 +83,6 @@ impl Group {
         let (commit_guard, rejected_snapshots) = (machine.commit_guard(), machine.rejected_snapshots());
         let outgoing = Arc::new(OutgoingSnapshot::new(machine.pin()));
         let (demand, own_campaigns) = (Arc::new(LeaseDemand::new()), Arc::new(OwnCampaigns::default()));
-        let quiescence = Arc::new(Quiescer::new(deps.quiesce_after));
         let recovery = Arc::new(Recovery::new(deps.log.may_have_lost_entries(id)));
         let pre_votes = PreVoteFilter::new(deps.node, deps.transport.clone());
         let quorum_loss = Arc::new(QuorumLoss::default());
@@ -96,7 +94,6 @@ impl Group {
             throttle: deps.snapshot_throttle.clone(),
             appends: deps.appends.clone(),
             demand: demand.clone(),
-            quiescence: quiescence.clone(),
             recovery: recovery.clone(),
             own_campaigns: own_campaigns.clone(),
             pre_votes: pre_votes.clone(),
@@ -112,15 +109,14 @@ impl Group {
         } else {
             VoteHoldOff::none()
         };
-        vote_hold_off.enforce(&raft, floor, &progress, &recovery, &quiescence);
+        vote_hold_off.enforce(&raft, floor, &progress, &recovery);
         raft.run();
         await_stored_vote(&raft, vote).await.with_context(|| format!("starting group {id}"))?;
         let snapshots = {
             let to = Destination::Replica { raft: raft.clone(), install_permit: deps.install_permit.clone() };
             SnapshotReceiver::spawn(id, deps.snapshots.clone(), to)
         };
-        let leadership =
-            Leadership::new(raft, (applied, progress), map, quiescence, recovery, deps.transport.clone());
+        let leadership = Leadership::new(raft, (applied, progress), map, recovery, deps.transport.clone());
         let campaign_timeout = first_campaign_timeout(deps.raft.election_timeout_min);
         let election = Election {
             group: id,
@@ -130,7 +126,6 @@ impl Group {
             promises: Arc::new(LeasePromises::new(deps.lease(), vote_hold_off.until())),
             last_leader: Arc::new(Mutex::new(LastLeader::new(deps.node, campaign_timeout))),
             own_campaigns,
-            quiescence: leadership.quiescence.clone(),
             floor,
             progress: leadership.progress.clone(),
             recovery: leadership.recovery.clone(),

@@ -121,12 +121,12 @@ impl Group {
         (silent < HEALTHY_WITHIN).then_some(leader)
     }
 
-    /// Returns the time since this leader sent the newest append that a quorum has acknowledged, excluding quiesced time.
+    /// Returns the time since this leader sent the newest append that a quorum has acknowledged.
     pub(crate) fn quorum_ack_age(&self, metrics: &GroupMetrics) -> Option<Duration> {
         if metrics.membership_config.voter_ids().count() == 1 {
             return Some(Duration::ZERO);
         }
-        metrics.last_quorum_acked.map(|acked| self.leadership.quiescence.age(acked.elapsed()))
+        metrics.last_quorum_acked.map(|acked| acked.elapsed())
     }
 
     /// Like [`Self::leader`], but without its tolerance: returns `false` as soon as the leader or half of the voters
@@ -274,18 +274,18 @@ impl Group {
         replication.iter().map(view).collect()
     }
 
-    /// Returns whether a replica acknowledged a heartbeat of this leader within `window`, excluding quiesced
-    /// time and the two round trips by which even a prompt replica's acknowledgement is old.
+    /// Returns whether a replica acknowledged a heartbeat of this leader within `window`, excluding
+    /// the two round trips by which even a prompt replica's acknowledgement is old.
     pub(crate) fn acked_within(&self, metrics: &GroupMetrics, node: NodeId, window: Duration) -> bool {
         self.acked_ago(metrics, node)
             .is_some_and(|ago| ago < window + 2 * self.leadership.transport.round_trip(node))
     }
 
-    /// Returns the time since this leader sent the newest heartbeat that a replica acknowledged, excluding
-    /// quiesced time. The result is at least as long as the replica's node has been silent.
+    /// Returns the time since this leader sent the newest heartbeat that a replica acknowledged.
+    /// The result is at least as long as the replica's node has been silent.
     fn acked_ago(&self, metrics: &GroupMetrics, node: NodeId) -> Option<Duration> {
         let ago = metrics.heartbeat.as_ref()?.get(&node)?.as_ref()?.elapsed();
         let silent = self.leadership.transport.last_contact(node);
-        Some(self.leadership.quiescence.age(ago).max(silent.unwrap_or(ago)))
+        Some(ago.max(silent.unwrap_or(ago)))
     }
 }

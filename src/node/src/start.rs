@@ -13,7 +13,7 @@ use quorate_common::client_memory::ClientMemory;
 use quorate_common::config::Config;
 use quorate_common::task_supervision::count_panics;
 use quorate_common::trace::SlowLog;
-use quorate_group::{GroupDeps, SnapshotThrottle, send_keepalives, settings, watch_leader_progress};
+use quorate_group::{GroupDeps, SnapshotThrottle, settings, watch_leader_progress};
 use quorate_net::limits::peer_heartbeat_interval;
 use quorate_net::tls::Security;
 use quorate_net::transport::{Net, Transport, TransportConfig};
@@ -96,7 +96,6 @@ impl Node {
             raft: Arc::new(raft.validate().context("Raft settings")?),
             snapshot_throttle: Arc::new(SnapshotThrottle::new(config.snapshot_rate)),
             appends: Arc::default(),
-            quiesce_after: Duration::from_millis(config.quiesce_after),
             group_commit: Arc::default(),
             key_events: Arc::default(),
             key_stats: Arc::default(),
@@ -177,9 +176,6 @@ impl NodeInner {
         run("scheduled backups", Box::pin(cluster.backups.clone().run_backup_schedule()));
         run("peer discovery", Box::pin(cluster.addresses.clone().run()));
         run("leader discovery", Box::pin(cluster.leaders.clone().run()));
-        let (groups, lease_ms) = (storage.clone(), storage.config.election_max);
-        let transport = storage.transport.clone();
-        run("keepalives", Box::pin(send_keepalives(transport, lease_ms, move || groups.replicas.all())));
         let (groups, transport) = (storage.clone(), storage.transport.clone());
         run("leader progress", Box::pin(watch_leader_progress(transport, move || groups.replicas.all())));
         run("availability", Box::pin(cluster.availability.clone().run()));

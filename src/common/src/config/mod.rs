@@ -125,8 +125,6 @@ pub struct Config {
     pub election_min: u64,
     /// Longest election timeout, ms.
     pub election_max: u64,
-    /// How long a group must be idle before it quiesces (stops its heartbeats), in ms. 0: never.
-    pub quiesce_after: u64,
     /// The longest time in ms from a `semi-sync` write to the start of its sync.
     pub sync_within: u64,
 }
@@ -182,7 +180,6 @@ impl Default for Config {
             heartbeat: 50,
             election_min: 250,
             election_max: 500,
-            quiesce_after: 1000,
             sync_within: 100,
         }
     }

@@ -129,7 +129,6 @@ fn check_timing(config: &Config, errors: &mut Vec<String>) {
         ("--heartbeat", heartbeat, 1..=10 * SECOND),
         ("--election-min", shortest, HEARTBEATS_PER_ELECTION_MIN..=MINUTE),
         ("--election-max", longest, HEARTBEATS_PER_ELECTION_MIN..=2 * MINUTE),
-        ("--quiesce-after", config.quiesce_after, 0..=DAY),
         ("--sync-within", config.sync_within, 0..=SYNC_WITHIN_MS_MAX),
         ("--slow-log", config.slow_log, 0..=HOUR),
         ("--replace-after", config.replace_after, SECOND..=365 * DAY),

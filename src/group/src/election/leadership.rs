@@ -17,7 +17,6 @@ use super::divergence::DivergenceCheck;
 use super::power_loss::Recovery;
 use crate::apply_observer::{AppliedState, Progress};
 use crate::limits::LEADERSHIP_POLL;
-use crate::quiesce::Quiescer;
 use crate::{GroupMetrics, Raft};
 
 /// The error for a node that is not the leader. Contains the leader, if known.
@@ -31,7 +30,6 @@ pub(crate) struct Leadership {
     pub(crate) applied: Arc<AppliedState>,
     pub(crate) progress: Progress,
     pub(crate) map: SharedMap,
-    pub(crate) quiescence: Arc<Quiescer>,
     pub(crate) recovery: Arc<Recovery>,
     pub(crate) divergence: Arc<DivergenceCheck>,
     pub(crate) transport: Transport,
@@ -44,22 +42,11 @@ impl Leadership {
         raft: Raft,
         (applied, progress): (Arc<AppliedState>, Progress),
         map: SharedMap,
-        quiescence: Arc<Quiescer>,
         recovery: Arc<Recovery>,
         transport: Transport,
     ) -> Self {
         let raft_state = raft.metrics();
-        Self {
-            raft,
-            applied,
-            progress,
-            map,
-            quiescence,
-            recovery,
-            divergence: Arc::default(),
-            transport,
-            raft_state,
-        }
+        Self { raft, applied, progress, map, recovery, divergence: Arc::default(), transport, raft_state }
     }
 
     pub(crate) fn has_core_stopped(&self) -> bool {

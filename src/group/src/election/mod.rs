@@ -49,7 +49,6 @@ use crate::limits::{
     FAILOVER_RETRY_MAX, FAILOVER_RETRY_MIN, FAILOVER_STAGGER, FAILOVER_TERMS_MAX, VOTER_ACKED_WITHIN,
 };
 use crate::membership::LogFloor;
-use crate::quiesce::Quiescer;
 use crate::read::is_majority;
 use crate::read::lease::{LeasePromises, VotePermit};
 use crate::replication::wire;
@@ -87,7 +86,6 @@ pub(crate) struct Election {
     pub(crate) promises: Arc<LeasePromises>,
     pub(crate) last_leader: Arc<Mutex<LastLeader>>,
     pub(crate) own_campaigns: Arc<OwnCampaigns>,
-    pub(crate) quiescence: Arc<Quiescer>,
     /// Where the log ended when it was last cleared. Until the log reaches that point again, the replica does
     /// not campaign, and rejects candidates whose log ends before it.
     pub(crate) floor: Option<LogFloor>,
@@ -247,7 +245,6 @@ impl Election {
     /// Makes openraft start an election if its vote is still `vote`.
     pub(crate) async fn campaign_if_unchanged(&self, vote: Vote) -> Result<(), Fatal<TypeConfig>> {
         self.own_campaigns.record(vote.leader_id.term + 1);
-        self.quiescence.wake(&self.raft);
         let if_unchanged = TransferLeaderRequest::new(vote, self.node, None);
         // This response only means that openraft has received the request.
         let _ = self.raft.handle_transfer_leader(if_unchanged).await?;

@@ -152,7 +152,6 @@ impl Group {
     }
 
     pub(crate) fn handle_recovery_poll(&self, responder: Responder) {
-        self.wake();
         let (batcher, election, leads) = (self.batcher.clone(), self.inbound.election.clone(), self.leads());
         tokio::spawn(async move {
             let tick = timeout(RECOVERY_POLL_TIMEOUT / 2, batcher.propose(Batch::tick()));

@@ -329,7 +329,6 @@ impl BatchWorker {
             if self.queued.bytes.load(Ordering::Relaxed) < GROUP_COMMIT_BYTES_MAX {
                 self.group_commit.next().await;
             }
-            self.leadership.quiescence.confirm(&self.leadership.raft).await;
             self.leadership.await_lease().await;
             match self.ready_leadership().await {
                 Ok(leader) => {

@@ -55,7 +55,6 @@ use crate::election::leadership::Leadership;
 use crate::election::power_loss::Recovery;
 use crate::limits::{LEASE_DEMAND_DURATION, LEASE_DEMAND_PRECISION, SUSPEND_TOLERANCE_MS};
 use crate::membership::LogFloor;
-use crate::quiesce::Quiescer;
 
 /// The vote hold-off: the period after a restart in which a voter grants no ordinary vote and starts no
 /// election.
@@ -92,13 +91,11 @@ impl VoteHoldOff {
         floor: Option<LogFloor>,
         progress: &Progress,
         recovery: &Arc<Recovery>,
-        quiescence: &Arc<Quiescer>,
     ) {
         if self.until.is_none() && floor.is_none() && recovery.may_campaign() {
             return;
         }
-        quiescence.set_may_campaign(raft, false);
-        let quiescence = quiescence.clone();
+        raft.runtime_config().elect(false);
         let (raft, progress, recovery) = (raft.clone(), progress.clone(), recovery.clone());
         tokio::spawn(async move {
             if let Some(until) = self.until {
@@ -114,7 +111,7 @@ impl VoteHoldOff {
                 None => true,
             };
             if reached {
-                quiescence.set_may_campaign(&raft, true);
+                raft.runtime_config().elect(true);
             }
         });
     }

@@ -79,12 +79,7 @@ impl Group {
             LeadershipProof::Lease if self.leads_by_lease() => {
                 return self.applied(self.leader_lease.demand.announced_commit()).await;
             }
-            LeadershipProof::Follower(follower) => {
-                // A quiesced group sends nothing to its followers, and the requesting follower may be waiting
-                // for a message from the leader.
-                self.wake();
-                self.confirm_with_follower(follower).await
-            }
+            LeadershipProof::Follower(follower) => self.confirm_with_follower(follower).await,
             LeadershipProof::Quorum | LeadershipProof::Lease => None,
         };
         let index = match proven {

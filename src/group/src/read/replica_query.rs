@@ -260,7 +260,6 @@ impl Group {
     }
 
     pub(crate) fn leads_by_lease(&self) -> bool {
-        self.wake();
         self.leader_lease.is_valid(&self.leadership)
     }
 

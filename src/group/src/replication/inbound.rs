@@ -25,7 +25,6 @@ use crate::election::stall::PreVoteFilter;
 use crate::election::{Election, Poll};
 use crate::group_time::ClockReading;
 use crate::limits::APPENDS_QUEUED_MAX;
-use crate::quiesce::Quiescer;
 use crate::read::lease::VoteHoldOff;
 use crate::{Raft, election, metrics_of};
 
@@ -44,7 +43,6 @@ pub(crate) struct Inbound {
     raft: Raft,
     vote_hold_off: VoteHoldOff,
     pub(crate) election: Election,
-    quiescence: Arc<Quiescer>,
     appends: mpsc::Sender<QueuedAppend>,
     last_append: Arc<Mutex<Option<LastAppend>>>,
     pre_votes: PreVoteFilter,
@@ -68,10 +66,10 @@ impl Inbound {
         pre_votes: PreVoteFilter,
     ) -> Self {
         let (appends, queue) = mpsc::channel(APPENDS_QUEUED_MAX);
-        let (raft, quiescence) = (leadership.raft.clone(), leadership.quiescence.clone());
+        let raft = leadership.raft.clone();
         tokio::spawn(apply_appends(leadership, queue));
         let last_append = pre_votes.last_append.clone();
-        Self { raft, vote_hold_off, election, quiescence, appends, last_append, pre_votes }
+        Self { raft, vote_hold_off, election, appends, last_append, pre_votes }
     }
 
     pub(crate) fn has_stopped(&self) -> bool {
@@ -127,22 +125,7 @@ impl Inbound {
         });
     }
 
-    /// Handles a keepalive from the quiesced leader on `node`. Returns whether this replica relies on it. It
-    /// does only if the last append came from that leadership, because the keepalive then counts as another
-    /// append; otherwise the replica would be quiesced without a known live leader.
-    pub(crate) fn keepalive(&self, node: NodeId, term: u64) -> bool {
-        let relied = self.quiescence.keepalive(node, term);
-        let leader = LeaderId { term, node_id: node };
-        match self.last_append.lock().as_mut().filter(|last_append| relied && last_append.leader == leader) {
-            Some(last_append) => {
-                *last_append = LastAppend { at: Instant::now(), lacks_quorum: false, ..*last_append }
-            }
-            None => return false,
-        }
-        true
-    }
-
-    /// Returns how long ago the last append or keepalive of a leader arrived. Returns `None` if none has
+    /// Returns how long ago the last append of a leader arrived. Returns `None` if none has
     /// arrived since the start, if another leader followed, or if the leader has reported that it cannot commit.
     pub(crate) fn silence_of(&self, leader: NodeId) -> Option<Duration> {
         let last_append = self.last_append_of(leader)?;
@@ -161,10 +144,8 @@ impl Inbound {
 
     fn vote(&self, mut request: VoteRequest<TypeConfig>, responder: Responder, pre: bool) {
         let raft = self.raft.clone();
-        let promised =
-            self.vote_hold_off.is_active() || self.rejects_while_quiesced(request.vote.leader_id.node_id);
         let is_transfer = request.leadership_transfer_from.is_some();
-        if (promised && !is_transfer)
+        if (self.vote_hold_off.is_active() && !is_transfer)
             || !self.election.may_vote_for(request.last_log_id)
             || (pre && self.pre_votes.suppresses(&request))
         {
@@ -173,31 +154,15 @@ impl Inbound {
             return;
         }
         let permit = if pre || is_transfer { None } else { self.election.bypass_lease(&mut request) };
-        let (quiescence, majority_lost_entries) =
-            (self.quiescence.clone(), !pre && self.election.recovery.majority_lost_entries());
+        let majority_lost_entries = !pre && self.election.recovery.majority_lost_entries();
         tokio::spawn(async move {
             let _permit = permit;
             let response = if pre { raft.pre_vote(request).await } else { raft.vote(request).await };
             match response {
-                Ok(response) => {
-                    if response.vote_granted && !pre {
-                        quiescence.wake(&raft);
-                    }
-                    responder.send(encode_vote(&response, majority_lost_entries));
-                }
+                Ok(response) => responder.send(encode_vote(&response, majority_lost_entries)),
                 Err(error) => tracing::debug!(%error, "vote request failed"),
             }
         });
-    }
-
-    /// Returns whether this replica rejects a vote because the group is quiesced and the leader's node
-    /// appears to be up. If this replica is the leader, it also wakes and resumes heartbeats.
-    fn rejects_while_quiesced(&self, candidate: NodeId) -> bool {
-        let rejects = self.quiescence.rejects_candidate(candidate) && self.election.lost_leader().is_none();
-        if rejects {
-            self.quiescence.record_activity(&self.raft);
-        }
-        rejects
     }
 
     fn poll(&self, poll: Poll, responder: Responder) {
@@ -210,11 +175,6 @@ impl Inbound {
     fn transfer(&self, request: TransferLeaderRequest<TypeConfig>, responder: Responder) {
         if !self.election.is_log_complete() {
             return;
-        }
-        // Only the transferee wakes. After a long quiescence the election timers of the others would fire at
-        // once, and they would campaign against it.
-        if *request.to_node_id() == self.election.node {
-            self.quiescence.wake(&self.raft);
         }
         let raft = self.raft.clone();
         tokio::spawn(async move {
@@ -240,18 +200,15 @@ async fn apply_appends(leadership: Leadership, mut queue: mpsc::Receiver<QueuedA
                     if leadership.diverges_from(&request, header.first_index).await {
                         continue;
                     }
-                    let (raft, sender) = (leadership.raft.clone(), (request.vote.leader_id, header, clock));
+                    let (raft, sender) = (leadership.raft.clone(), (request.vote.leader_id, clock));
                     pipeline.start(async move { (raft.append_entries(request).await, sender, responder) }).await;
                 }
                 None => return,
             },
-            Some((response, (leader, header, clock), responder)) = pipeline.next() => match response {
+            Some((response, (leader, clock), responder)) = pipeline.next() => match response {
                 Ok(response) => {
                     if let Some(clock) = clock.filter(|_| !matches!(response, Err(AppendError::HigherVote(_)))) {
                         leadership.applied.clock.follow(&leader, clock);
-                    }
-                    if response.is_ok() {
-                        leadership.quiescence.appended(&leadership.raft, leader, header.keepalive);
                     }
                     responder.send(wire::encode(|out| messages::put_append_response(out, &response)));
                 }

@@ -11,7 +11,6 @@
 //! | takes any silence of the leader for a failure, and heartbeats for progress | One slow command causes elections, and a leader with a stuck disk stays | Suppress pre-votes during a stall; step down without progress | `blocked_event_loop_causes_no_election`, `leader_with_a_stuck_disk_steps_down` |
 //! | votes by the log it has | A node that cleared its log could elect a leader that lacks committed entries | The log floor records where the log ended | the group's replica removal tests |
 //! | treats every acknowledged entry as durable | With `semi-sync`, a voter that lost power may have lost entries | Exclude it from elections until it has recovered | `sim --profile semi-sync`, `blackout` |
-//! | sends heartbeats per group | A thousand idle groups send 40,000 messages a second | Quiesce idle groups and send one keepalive per node | the group's quiescence tests |
 
 pub(crate) mod append_pipeline;
 pub(crate) mod backoff;

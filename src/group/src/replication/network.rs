@@ -41,7 +41,6 @@ use crate::limits::{
     APPEND_BYTES_IN_FLIGHT_MAX, APPENDS_IN_FLIGHT_MAX, RAFT_RPC_TIMEOUT, RECONNECT_BACKOFF,
     SNAPSHOT_RETRY_PAUSE,
 };
-use crate::quiesce::Quiescer;
 use crate::read::lease::LeaseDemand;
 use crate::snapshot::send::{SendError, SnapshotSender, SnapshotThrottle};
 use crate::snapshot::transfer_pin::OutgoingSnapshot;
@@ -124,7 +123,6 @@ pub(crate) struct GroupNetwork {
     pub(crate) throttle: Arc<SnapshotThrottle>,
     pub(crate) appends: Arc<AppendTimes>,
     pub(crate) demand: Arc<LeaseDemand>,
-    pub(crate) quiescence: Arc<Quiescer>,
     pub(crate) recovery: Arc<Recovery>,
     pub(crate) own_campaigns: Arc<OwnCampaigns>,
     pub(crate) pre_votes: PreVoteFilter,
@@ -179,7 +177,6 @@ impl GroupClient {
         let (leader, entries) = (request.vote.leader_id, !request.entries.is_empty());
         let header = AppendHeader {
             lease: self.network.demand.requests_lease(),
-            keepalive: self.announces_keepalives(&request),
             lacks_quorum: self.network.quorum_loss.affects(leader),
             time_ms: self.network.applied.clock.synchronized_ms(),
             first_index: self.network.applied.first_index_of(leader),
@@ -197,18 +194,7 @@ impl GroupClient {
             return Err(rpc_error(CallError::Lost("response timed out".into())));
         });
         self.appends.counts.lock().count(entries, result.is_ok(), began.elapsed());
-        let response = wire::decode(result?, messages::append_response).map_err(malformed)?;
-        if header.keepalive && response.is_ok() {
-            self.network.quiescence.record_informed(leader, self.target);
-        }
-        Ok(response)
-    }
-
-    /// Returns whether the request announces that keepalives will replace the heartbeats. It does so only if
-    /// it also commits its last entry, since the replica then knows everything.
-    fn announces_keepalives(&self, request: &AppendEntriesRequest<TypeConfig>) -> bool {
-        let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
-        self.network.quiescence.announces_keepalives(request.vote.leader_id) && request.leader_commit == last
+        wire::decode(result?, messages::append_response).map_err(malformed)
     }
 
     /// Sends what the follower does not have of a snapshot, and waits until the follower has installed it. After an attempt

@@ -34,9 +34,6 @@ pub(crate) const SNAPSHOT_END: Service = 7;
 /// Fast failover poll: does the voter see the leader as down, and would it vote for this node?
 pub(crate) const POLL: Service = 8;
 
-/// A keepalive that lists the quiesced groups that the sender leads.
-pub const KEEPALIVE: Service = 9;
-
 pub(crate) const RECOVER: Service = 10;
 
 /// Precedes a leadership transfer: would the transferee campaign?
@@ -105,8 +102,6 @@ impl Offer {
 pub(crate) struct AppendHeader {
     /// Whether the leader requests a lease.
     pub(crate) lease: bool,
-    /// Whether keepalives will replace the leader's heartbeats.
-    pub(crate) keepalive: bool,
     /// Whether the leader has been unable to commit for a while, although this message gets through.
     pub(crate) lacks_quorum: bool,
     /// The leader's clock in ms, unless it has yet to account for an outage.
@@ -117,7 +112,7 @@ pub(crate) struct AppendHeader {
 
 impl AppendHeader {
     pub(crate) fn put(self, out: &mut Vec<u8>) {
-        out.extend([self.lease, self.keepalive, self.lacks_quorum].map(u8::from));
+        out.extend([self.lease, self.lacks_quorum].map(u8::from));
         put_option(out, self.time_ms.as_ref(), |out, time_ms| put_u64(out, *time_ms));
         put_option(out, self.first_index.as_ref(), |out, index| put_u64(out, *index));
     }
@@ -125,7 +120,6 @@ impl AppendHeader {
     pub(crate) fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
         Ok(Self {
             lease: input.bool()?,
-            keepalive: input.bool()?,
             lacks_quorum: input.bool()?,
             time_ms: input.option(Decoder::u64)?,
             first_index: input.option(Decoder::u64)?,

@@ -3,12 +3,16 @@
 
 use std::time::Duration;
 
+use openraft::raft::AppendEntriesRequest;
 use quorate_base::NodeId;
-use raft_store::types::Vote;
+use quorate_net::transport::Lane;
+use raft_store::messages;
+use raft_store::types::{TypeConfig, Vote};
 use tokio::time::Instant;
 
 use super::harness::*;
 use super::helpers::*;
+use crate::replication::wire::{self, AppendHeader};
 
 /// Far longer than a fast failover, and than any of these tests may take.
 const LONG_LEASE: u64 = 10_000;
@@ -114,4 +118,24 @@ async fn own_campaign_does_not_override_leases() {
     assert_eq!(rig.at(one).metrics().vote, Vote::new(before.leader_id.term + 1, one));
     pass(WHILE).await;
     assert_eq!(rig.at(other).metrics().vote, before, "a lease was promised");
+}
+
+/// Found by `cluster-tests nemesis`: packet loss delayed the old leader's last heartbeats until after the election.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn late_heartbeat_of_a_deposed_leader_is_ignored() {
+    let rig = TestGroup::three().await;
+    let old = rig.leader().await;
+    let [leader, other] = rig.others(&[old])[..] else { panic!("three nodes") };
+    let vote: Vote = rig.at(old).metrics().vote;
+    rig.at(old).transfer_to(leader, Instant::now() + LONG).await.unwrap();
+    until("the third voter follows", || rig.at(other).inbound.silence_of(leader).is_some()).await;
+    let late: AppendEntriesRequest<TypeConfig> =
+        AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+    let body = wire::body(GROUP, |out| {
+        AppendHeader::default().put(out);
+        messages::put_append(out, &late);
+    });
+    rig.transport(old).call(other, Lane::Control, wire::APPEND, body, LONG).await.unwrap();
+    assert_eq!(rig.at(other).inbound.silence_of(old), None);
+    assert!(rig.at(other).inbound.silence_of(leader).is_some());
 }

@@ -286,8 +286,7 @@ impl Replica {
         let snapshots = SnapshotStore::open(dir.join("snapshots")).unwrap();
         let log = reopened(dir.join("log")).await;
         let throttle = Arc::new(SnapshotThrottle::new(u64::MAX));
-        // Replicas quiesce only if a test runs the checks.
-        let (appends, quiesce_after) = (Arc::default(), Duration::from_millis(1));
+        let appends = Arc::default();
         let loads = Arc::new(SnapshotPreloads::begin(&snapshots));
         let install_permit = Arc::new(Semaphore::new(1));
         let deps = GroupDeps {
@@ -300,7 +299,6 @@ impl Replica {
             raft,
             snapshot_throttle: throttle,
             appends,
-            quiesce_after,
             group_commit: Arc::default(),
             key_events: Arc::default(),
             key_stats: Arc::default(),

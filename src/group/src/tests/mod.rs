@@ -15,7 +15,6 @@ mod leases;
 mod locks;
 mod membership;
 mod proposals;
-mod quiesce;
 mod reads;
 mod removed_replicas;
 mod scan;

@@ -35,8 +35,6 @@ fn losses(groups: &[Arc<Group>], scrape: &mut Scrape) {
 fn states(groups: &[Arc<Group>], scrape: &mut Scrape) {
     let leads = groups.iter().map(|group| (group.id(), group.leads()));
     scrape.gauge("quorate_group_leads", "1 if this node leads the group.").by("group", leads);
-    let quiesced = groups.iter().map(|group| (group.id(), group.is_quiesced()));
-    scrape.gauge("quorate_group_quiesced", "1 while the group is idle and quiesced.").by("group", quiesced);
     let queued = groups.iter().map(|group| (group.id(), group.proposals_queued()));
     scrape.gauge("quorate_group_proposals_queued", "Commands waiting to be proposed.").by("group", queued);
     let stored = groups.iter().map(|group| (group.id(), group.map().read().session_bytes()));

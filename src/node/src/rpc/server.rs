@@ -9,7 +9,7 @@ use quorate_base::GroupId;
 use quorate_base::codec::{DecodeError, Decoder, put_value};
 use quorate_common::trace::RequestTrace;
 use quorate_group::replication::wire;
-use quorate_group::{NeedsSnapshot, ReadIndexRequest, receive_keepalive};
+use quorate_group::{NeedsSnapshot, ReadIndexRequest};
 use quorate_net::limits::REQUEST_TIMEOUT_MAX;
 use quorate_net::transport::{CallOrigin, Handler, Responder, Service};
 use tokio::task::coop::unconstrained;
@@ -75,10 +75,6 @@ impl NodeInner {
                 tokio::spawn(async move { responder.send(requests.serve_peer_view(request).await) });
             }
             rpc::READ_INDEX => self.serve_read_indexes(wire::decode(body, Decoder::value)?, responder),
-            wire::KEEPALIVE => {
-                let group = |group| self.storage.replicas.get(group);
-                responder.send(receive_keepalive(from.node, body, group)?);
-            }
             rpc::SNAPSHOT_REQUEST => self.storage.serve_snapshot_request(from, body, responder)?,
             rpc::SCRIPT => self.serve_script(body, responder),
             rpc::PUBSUB_QUERY => self.serve_pubsub_query(body, responder),

@@ -21,7 +21,6 @@ mod locks;
 mod migration;
 mod multi_group;
 mod pipeline_order;
-mod quiesce;
 mod read_through;
 mod rebalance;
 mod rejoin;

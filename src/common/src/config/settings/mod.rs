@@ -306,13 +306,6 @@ pub const SETTINGS: &[Setting] = &[
         apply: |s, t| assign(&mut s.node.election_max, duration_ms(t)),
     },
     Setting {
-        name: "quiesce-after",
-        value: "TIME",
-        default: Some("1s"),
-        help: "Idle time after which a group quiesces (stops sending its own heartbeats); 0: never",
-        apply: |s, t| assign(&mut s.node.quiesce_after, duration_ms(t)),
-    },
-    Setting {
         name: "sync-within",
         value: "TIME",
         default: Some("100ms"),

@@ -1,6 +1,5 @@
 use std::net::Ipv4Addr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::vote::RaftLeaderId as _;
@@ -51,7 +50,6 @@ impl Disk {
             raft: settings(50, 250, 500).into(),
             snapshot_throttle: Arc::new(SnapshotThrottle::new(u64::MAX)),
             appends: Arc::default(),
-            quiesce_after: Duration::ZERO,
             group_commit: Arc::default(),
             key_events: Arc::default(),
             key_stats: Arc::default(),
