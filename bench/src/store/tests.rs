@@ -71,7 +71,7 @@ fn a_start_loads_every_group_and_its_tail() {
 fn due_tail_matches_the_snapshot_policy() {
     let config = quorate_common::config::Config::default();
     let interval = Duration::from_secs(config.snapshot_interval);
-    let policy = Policy::new(config.snapshot_log, interval, 3);
+    let policy = Policy::new(config.snapshot_log, interval);
     let due = startup::Tail::read("due").unwrap();
     for (snapshot_bytes, keys) in [(0, 0), (300 << 20, 3_200_000), (1 << 40, 1 << 30)] {
         let expected = (policy.threshold(snapshot_bytes), policy.changes(keys));

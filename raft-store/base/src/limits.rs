@@ -235,6 +235,8 @@ pub const FREED_AT_ONCE_BYTES: u64 = 16 << 20;
 pub const FREED_FOR_REUSE_BYTES: u64 = 72 << 20;
 /// The most groups in one cluster, including the meta group.
 pub const GROUPS_MAX: u32 = 1025;
+/// The most replicas of data groups on one node. Each has its own heartbeats, log budget and snapshot database.
+pub const REPLICAS_MAX: usize = 64;
 
 /// Maximum nesting depth of a collection reply from a peer. `XINFO STREAM FULL`, the deepest, has 8 levels.
 pub const COLLECTION_REPLY_DEPTH_MAX: usize = 16;

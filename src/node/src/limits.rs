@@ -229,9 +229,6 @@ pub const MEMORY_RELEASE_DIVISOR: u64 = 8;
 pub const MEMORY_RELEASE_BYTES_MAX: u64 = 64 << 20;
 /// Maximum log size between snapshots of a large group, as a multiple of `snapshot-log`.
 pub const SNAPSHOT_LOG_TIMES_MAX: u64 = 4;
-/// Maximum number of groups on a node that each get the full `snapshot-log` budget. More groups share the
-/// total budget of this many.
-pub const SNAPSHOT_GROUPS_FULL: usize = 32;
 /// Number of changes after which a group takes a snapshot, however little log they take.
 /// [`SNAPSHOT_CHANGES_DIVISOR`] raises it for large groups.
 pub const SNAPSHOT_CHANGES: u64 = 500_000;

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 
-use quorate_base::limits::{GROUPS_MAX, VALUE_BYTES_CEILING};
+use quorate_base::limits::{GROUPS_MAX, REPLICAS_MAX, VALUE_BYTES_CEILING};
 
 use super::Config;
 use super::units::{format_duration, format_size};
@@ -85,8 +85,17 @@ fn check_bootstrap(config: &Config, errors: &mut Vec<String>) {
     );
     require(errors, expect <= NODES_MAX, format!("--bootstrap-expect must be at most {NODES_MAX}"));
     require(errors, seeds <= NODES_MAX, format!("--seeds takes at most {NODES_MAX} addresses"));
+    let (groups, nodes) = (config.groups as usize, expect.clamp(1, NODES_MAX));
+    let groups_max = REPLICAS_MAX * nodes / config.replication_factor.clamp(1, nodes);
     // `--groups` does not count the meta group.
-    require(errors, config.groups < GROUPS_MAX, format!("--groups must be at most {}", GROUPS_MAX - 1));
+    let groups_max = groups_max.min(GROUPS_MAX as usize - 1);
+    require(
+        errors,
+        groups <= groups_max,
+        format!(
+            "--groups is {groups}, but must be at most {groups_max}, because a node has at most {REPLICAS_MAX} replicas"
+        ),
+    );
     let factors = 1..=NODES_MAX;
     require(
         errors,
@@ -187,7 +196,7 @@ mod tests {
         );
         assert!(problem(|c| c.auth = true).starts_with("--auth yes needs --root-token-file"));
         assert!(problem(|c| c.bootstrap_expect = 3).starts_with("--bootstrap-expect 3 needs --seeds"));
-        assert!(problem(|c| c.groups = 1025).starts_with("--groups"));
+        assert!(problem(|c| c.groups = 65).starts_with("--groups"));
         assert!(problem(|c| c.replication_factor = 0).starts_with("--replication-factor"));
         assert!(problem(|c| c.memory_max = 0).starts_with("--memory-max"));
         assert!(problem(|c| c.value_max = 65 << 20).starts_with("--value-max"));
@@ -202,8 +211,7 @@ mod tests {
 
     #[test]
     fn boundary_values_are_valid() {
-        let config =
-            Config { groups: 1024, heartbeat: 50, election_min: 150, log_segment: 1 << 20, ..good() };
+        let config = Config { groups: 64, heartbeat: 50, election_min: 150, log_segment: 1 << 20, ..good() };
         assert_eq!(problems(&config), Vec::<String>::new());
     }
 

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use quorate_base::limits::REPLICAS_MAX;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::{GroupView, NodeSpec, NodeView, Operation, OperationState};
 use quorate_common::error::{Error, ErrorKind, Result};
@@ -158,6 +159,15 @@ impl Membership {
             .update(|metadata| {
                 if change.adds() && !metadata.may_join_groups(change.node()) {
                     return Err(conflict(format!("node {} is leaving the cluster", change.node())));
+                }
+                let node = change.node();
+                let others =
+                    metadata.groups.iter().filter(|(id, nodes)| **id != group && nodes.contains(&node));
+                if change.adds() && group != META_GROUP && others.count() >= REPLICAS_MAX {
+                    let detail = format!(
+                        "node {node} has the maximum of {REPLICAS_MAX} replicas; choose another node"
+                    );
+                    return Err(conflict(detail));
                 }
                 metadata.record(operation.clone());
                 Ok(MetadataChange::Write(()))

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use quorate_base::limits::REPLICAS_MAX;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::Operation;
 use quorate_common::error::{Error, ErrorKind, Result};
@@ -95,11 +96,9 @@ impl Migration {
         let (metadata, _) = self.metadata.read().await?;
         let first = self.current_placement(&metadata).node_for_new_group();
         let first = first.ok_or_else(|| {
-            conflict(
-                "no node has capacity for another Raft group; add a \
-            node"
-                    .to_owned(),
-            )
+            conflict(format!(
+                "every node is down, full or has the maximum of {REPLICAS_MAX} replicas; add a node"
+            ))
         })?;
         let group = self
             .metadata

@@ -26,6 +26,7 @@ mod tests;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_base::limits::REPLICAS_MAX;
 use quorate_base::{GroupId, NodeId};
 
 pub(crate) use self::meta_voters::{MetaGroup, VoteChange};
@@ -203,6 +204,11 @@ impl Placement {
         self.trust(node) == NodeTrust::Stable
     }
 
+    fn may_receive_replica(&self, node: NodeId) -> bool {
+        let replicas = self.groups.values().filter(|group| group.voters.contains(&node));
+        self.is_stable(node) && replicas.count() < REPLICAS_MAX
+    }
+
     /// Returns what each group adds to a node that holds it: [`BASE_WEIGHT`] and its size, compared with the average.
     fn weights(&self, size: fn(&GroupLoad) -> u64, average_min: u64) -> BTreeMap<GroupId, u64> {
         let sum: u64 = self.groups.values().map(|group| size(&group.load)).sum();
@@ -249,7 +255,11 @@ impl Placement {
     /// Returns the node that should get a replica: one in a zone where the `working` replicas are not, if there is
     /// any, and of these the one that holds least.
     fn best_new(&self, voters: &BTreeSet<NodeId>, working: &BTreeSet<NodeId>) -> Option<NodeId> {
-        let free = self.nodes.keys().copied().filter(|&node| self.is_stable(node) && !voters.contains(&node));
+        let free = self
+            .nodes
+            .keys()
+            .copied()
+            .filter(|&node| self.may_receive_replica(node) && !voters.contains(&node));
         let zones = |node| self.zones(working.iter().copied().chain([node]));
         let loads = self.node_loads(&self.sizes());
         free.min_by_key(|&node| (Reverse(zones(node)), loads[&node]))
@@ -299,7 +309,8 @@ impl Placement {
         let weights = self.sizes();
         let loads = self.node_loads(&weights);
         let most = loads.values().copied().max()?;
-        let mut free: Vec<NodeId> = self.nodes.keys().copied().filter(|&node| self.is_stable(node)).collect();
+        let mut free: Vec<NodeId> =
+            self.nodes.keys().copied().filter(|&node| self.may_receive_replica(node)).collect();
         free.retain(|node| loads[node] + 2 * BASE_WEIGHT <= most);
         free.sort_by_key(|node| loads[node]);
         free.into_iter().find_map(|node| {

@@ -106,6 +106,13 @@ fn nothing_moves_without_a_free_node() {
 }
 
 #[test]
+fn full_node_gets_no_further_replica() {
+    let groups = |count| placement(&["", "", ""], &vec![&[1, 2, 3][..]; count]);
+    assert!(groups(REPLICAS_MAX - 1).node_for_new_group().is_some());
+    assert_eq!(groups(REPLICAS_MAX).node_for_new_group(), None);
+}
+
+#[test]
 fn replicas_spread_over_zones_and_nodes() {
     let groups: Vec<&[NodeId]> = vec![&[1, 2, 3]; 6];
     let mut cluster = placement(&["a", "a", "b", "b", "c", "c"], &groups);

@@ -14,16 +14,12 @@
 //! During a bulk load (an import or slot migration), a snapshot would only rewrite the log's contents and be
 //! outdated at once. Logs may then grow as long as they may for a follower: to four times the usual size, or
 //! by as much as the map has grown.
-//!
-//! Each log entry takes 12 bytes of memory. So a node with more than [`SNAPSHOT_GROUPS_FULL`] groups divides
-//! the log budget of that many groups among them, and neither memory nor disk use grows with the number of
-//! groups.
 
 use std::time::Duration;
 
 use crate::limits::{
-    SNAPSHOT_CHANGES, SNAPSHOT_CHANGES_DIVISOR, SNAPSHOT_CHECK_INTERVAL, SNAPSHOT_GROUPS_FULL,
-    SNAPSHOT_LOG_TIMES_MAX, SNAPSHOT_PINNED_LOG_FACTOR_MAX, SNAPSHOT_RETRY_MAX, SNAPSHOT_WORTH_DIVISOR,
+    SNAPSHOT_CHANGES, SNAPSHOT_CHANGES_DIVISOR, SNAPSHOT_CHECK_INTERVAL, SNAPSHOT_LOG_TIMES_MAX,
+    SNAPSHOT_PINNED_LOG_FACTOR_MAX, SNAPSHOT_RETRY_MAX, SNAPSHOT_WORTH_DIVISOR,
 };
 
 /// Attempts to replace a corrupt snapshot are spaced like retries after this many failures.
@@ -65,12 +61,9 @@ pub(crate) struct GroupStats {
 }
 
 impl Policy {
-    /// Returns the policy for a node with this many groups and these settings `snapshot-log` and
-    /// `snapshot-interval`.
-    pub fn new(snapshot_log: u64, interval: Duration, groups: usize) -> Self {
-        let (full, groups) = (SNAPSHOT_GROUPS_FULL as u128, groups.max(SNAPSHOT_GROUPS_FULL) as u128);
-        let share = |whole: u64| (u128::from(whole) * full / groups).max(1) as u64;
-        Self { log: share(snapshot_log), changes: share(SNAPSHOT_CHANGES), interval }
+    /// Returns the policy for the settings `snapshot-log` and `snapshot-interval`.
+    pub fn new(snapshot_log: u64, interval: Duration) -> Self {
+        Self { log: snapshot_log, changes: SNAPSHOT_CHANGES, interval }
     }
 
     /// Returns the bytes of new log after which a snapshot of `snapshot_bytes` is replaced.
@@ -161,17 +154,6 @@ mod tests {
             (None, false),
             "the log waits"
         );
-    }
-
-    #[test]
-    fn many_groups_share_the_log_of_a_few() {
-        let of = |groups| Policy::new(64 << 20, POLICY.interval, groups);
-        let terms = |policy: Policy| (policy.retained_bytes(), policy.threshold(0), policy.changes(0));
-        let whole = (16 << 20, 64 << 20, SNAPSHOT_CHANGES);
-        assert_eq!([0, 1, SNAPSHOT_GROUPS_FULL].map(|groups| terms(of(groups))), [whole; 3]);
-        let part = (whole.0 / 4, whole.1 / 4, whole.2 / 4);
-        assert_eq!(terms(of(4 * SNAPSHOT_GROUPS_FULL)), part);
-        assert_eq!(Policy::new(1, POLICY.interval, 1000).threshold(0), 1, "the threshold is never 0");
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //!
 //! # Disk usage
 //!
-//! Let L be `snapshot-log`, or a group's share of it if there are many groups ([`Policy::new`]). Let S be
+//! Let L be `snapshot-log`. Let S be
 //! `log-segment`. For each group g, let C(g) be the stored size of its snapshot, and T(g) = C(g) / 2, clamped
 //! between L and 4 L.
 //!
@@ -11,7 +11,7 @@
 //!   and being taken. While a follower receives the snapshot, or during a bulk load, it is at most 4 T(g) +
 //!   W(g), or T(g) + W(g) plus the map's growth.
 //! - With small changes the log stays smaller, because a snapshot is also due after max(500,000, a quarter of
-//!   the group's entries) changes. Many groups share the 500,000 as they share L.
+//!   the group's entries) changes.
 //! - The log files take at most max(8 S, 2 x the sum over all groups), plus the current segment, the next one
 //!   and the one being removed. (With more than 8 segments that are half empty, the WAL compacts the old
 //!   ones.) An idle node compacts only until a quarter of its log is live.
@@ -103,7 +103,7 @@ impl Storage {
             tokio::time::sleep(SNAPSHOT_CHECK_INTERVAL).await;
             let (groups, filling) =
                 (self.replicas.all(), grown(&before, &self.map_bytes()) >= FILLING_BYTES_MIN);
-            let policy = Policy::new(self.config.snapshot_log, interval, groups.len());
+            let policy = Policy::new(self.config.snapshot_log, interval);
             self.forget_closed(&groups);
             self.measure_snapshots().await;
             let mut due: Vec<(f64, &Arc<Group>)> = Vec::new();

@@ -116,7 +116,7 @@ async fn the_disk_a_node_takes_stays_bounded() {
     let (log, segment, value) =
         if long.is_some() { (8 << 20, 8 << 20, 64 << 10) } else { (256 << 10, 1 << 20, 4 << 10) };
     let single = SingleNode::with(|config| (config.snapshot_log, config.log_segment) = (log, segment)).await;
-    let policy = Policy::new(log, Duration::from_secs(600), 4);
+    let policy = Policy::new(log, Duration::from_secs(600));
     let mut soak = Soak { single, policy, segment, value, written: 0, log_max: 0, snapshots_max: 0 };
     for _ in 0..long.unwrap_or(ROUNDS) {
         let bytes = soak.write(WRITES).await;
