@@ -188,16 +188,14 @@ pub const SNAPSHOT_CHUNK_BYTES_MAX: usize = INVALIDATIONS_BYTES_MAX + (8 << 20);
 /// a value in one go, which stalls WAL syncs. Two pieces fit into one database slot, as two chunks do.
 pub const SNAPSHOT_PIECE_BYTES: usize = 255 << 10;
 /// The snapshot bytes that are written before the snapshot store flushes on its own. The log's next write may
-/// wait until they are on the disk. Snapshots of up to this size share a volume.
+/// wait until they are on the disk.
 pub const SNAPSHOT_UNFLUSHED_BYTES_MAX: usize = 2 << 20;
 /// The most written snapshot bytes that all volumes keep in memory in total. Beyond this, a volume is closed
 /// to free its share, and reopened.
 pub const SNAPSHOT_RESIDENT_BYTES_MAX: usize = 32 << 20;
-/// The bytes of small snapshots that are written to one volume before a new one is started.
-pub const SNAPSHOT_VOLUME_BYTES: u64 = 16 << 20;
 /// The number of volumes that stay open at startup between being inspected and being read. Each uses about 80
 /// file descriptors.
-pub const SNAPSHOT_VOLUMES_OPEN: usize = 16;
+pub const SNAPSHOT_VOLUMES_OPEN: usize = 4;
 /// A snapshot reader buffers at most 1/N of the snapshot's bytes, in addition to the decoded data.
 pub const SNAPSHOT_READ_BUFFER_DIVISOR: usize = 8;
 /// The bytes that a snapshot reader may buffer, however small the snapshot is.
@@ -213,11 +211,6 @@ pub const SNAPSHOT_RESERVED_SPACE_BYTES: u64 = 16 << 20;
 /// down to an eighth, so all abandoned volumes retain less than three times `SNAPSHOT_RESIDENT_BYTES_MAX`.
 /// After that, no snapshots are written until a restart.
 pub const SNAPSHOT_ABANDONED_MAX: u32 = 8;
-/// The snapshot store compacts its volumes when their total size exceeds this multiple of the size of the
-/// current snapshots, plus `SNAPSHOT_DISK_SLACK_BYTES`.
-pub const SNAPSHOT_DISK_FACTOR_MAX: u64 = 3;
-/// The additional bytes that volumes may use before they are compacted.
-pub const SNAPSHOT_DISK_SLACK_BYTES: u64 = 16 << 20;
 /// The assumed ratio of a map's memory use to the size of its first snapshot, for estimating the disk space
 /// needed.
 pub const SNAPSHOT_MEMORY_RATIO: u64 = 2;

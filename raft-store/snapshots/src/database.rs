@@ -18,8 +18,8 @@
 //!   cannot fail.
 //! - A `Db` is not `Sync`, but can be cloned. Clones flush when dropped, so they are all dropped at once.
 //!   Each clone has its own cache, so there are few.
-//! - Opening a database runs the machine-wide `sync` command twice and creates 80 files, so snapshots share
-//!   databases.
+//! - Opening a database runs the machine-wide `sync` command twice and creates 80 files, so idle databases are
+//!   closed, and only opened to read or write their snapshot.
 //! - Corruption can make sled panic. Panics are caught and converted to errors.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -212,8 +212,8 @@ impl VolumeBackend for SnapshotDir {
         }
     }
 
-    fn bytes(&self, volume: Option<u64>) -> io::Result<u64> {
-        bytes_in(&volume.map_or_else(|| self.root.clone(), |volume| self.path(volume)))
+    fn bytes(&self) -> io::Result<u64> {
+        bytes_in(&self.root)
     }
 
     fn name(&self) -> String {

@@ -37,8 +37,8 @@ pub(crate) trait VolumeBackend: Send + Sync {
     fn free(&self) -> Option<u64>;
     /// Allocates `bytes` on the disk and frees them again. Fails if there is not enough space.
     fn probe_space(&self, bytes: u64) -> io::Result<()>;
-    /// Returns the size in bytes of one volume's files, or of all volumes' files for `None`.
-    fn bytes(&self, volume: Option<u64>) -> io::Result<u64>;
+    /// Returns the size in bytes of all volumes' files.
+    fn bytes(&self) -> io::Result<u64>;
     /// Returns the backend's name, for error messages.
     fn name(&self) -> String;
 }
@@ -138,8 +138,8 @@ impl SnapshotDisk {
         error
     }
 
-    pub(crate) fn bytes(&self, volume: Option<u64>) -> Result<u64> {
-        let bytes = self.backend.bytes(volume);
+    pub(crate) fn bytes(&self) -> Result<u64> {
+        let bytes = self.backend.bytes();
         bytes.map_err(|error| SnapshotError::failed(format!("measuring {}", self.backend.name()), error))
     }
 }

@@ -183,10 +183,8 @@ impl VolumeBackend for FaultySnapshots {
         }
     }
 
-    fn bytes(&self, volume: Option<u64>) -> io::Result<u64> {
-        let disk = self.0.lock();
-        let stored = disk.durable.iter().filter(|((of, _), _)| volume.is_none_or(|volume| *of == volume));
-        Ok(stored.map(|(_, value)| value.len() as u64).sum())
+    fn bytes(&self) -> io::Result<u64> {
+        Ok(self.used())
     }
 
     fn name(&self) -> String {

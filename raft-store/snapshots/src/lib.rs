@@ -1,4 +1,4 @@
-//! The snapshot store: the snapshots of all of a node's groups, kept in a few sled databases.
+//! The snapshot store: the snapshots of all of a node's groups, each in a sled database of its own.
 //!
 //! A snapshot is a sequence of chunks plus its metadata. [`SnapshotStore::begin`] returns a writer for the
 //! chunks, [`SnapshotWriter::finish`] makes them durable, and [`SnapshotStore::commit`] makes the snapshot
@@ -7,14 +7,11 @@
 //! - A group's current snapshot never regresses to an older log id.
 //! - A [`StoredSnapshot`] stays readable until it is dropped, even if a newer snapshot replaces it.
 //! - A corrupt chunk or record causes an error that identifies it, and is never returned as data. Other
-//!   finished snapshots are unaffected, but one that is being written to the same database may have to be
-//!   rewritten.
+//!   snapshots are unaffected.
 //! - Memory usage is bounded regardless of snapshot size.
 //!
-//! The databases are called volumes. A large snapshot has its own volume, and small ones share volumes.
-//! Volumes are append-only, and are deleted as a whole once nothing in them is needed. If they use too much
-//! disk space, one is compacted by copying its current snapshots to another. No database lives long, so any
-//! problem in one is temporary.
+//! The databases are called volumes. A volume is append-only, and is deleted when its snapshot is neither current
+//! nor in use. No database lives long, so any problem in one is temporary.
 //!
 //! Chunks are opaque bytes: the store knows neither their format nor openraft.
 //!
@@ -23,7 +20,6 @@
 
 #![forbid(unsafe_code)]
 
-mod compaction;
 mod database;
 mod directory;
 mod disk;
@@ -106,8 +102,6 @@ struct StoreShared {
 #[derive(Default)]
 struct StoreState {
     volumes: BTreeMap<u64, Arc<Volume>>,
-    /// The volume that new small snapshots share.
-    common: Option<Arc<Volume>>,
     current: BTreeMap<GroupId, CurrentSnapshot>,
     /// The snapshots known to be corrupt. They stay here until their group has a newer one.
     corrupt: BTreeSet<SnapshotId>,
@@ -163,11 +157,8 @@ impl SnapshotStore {
         let checked = self.0.disk.ensure_space(0);
         checked.map_err(|error| error.with_context(format_args!("beginning a snapshot of group {group}")))?;
         self.sweep_best_effort();
-        Ok(self.writer(group))
-    }
-
-    fn writer(&self, group: GroupId) -> SnapshotWriter {
-        SnapshotWriter::new(self.clone(), SnapshotId { group, sequence: self.0.next_sequence() })
+        let id = SnapshotId { group, sequence: self.0.next_sequence() };
+        Ok(SnapshotWriter::new(self.clone(), id, self.0.new_volume()))
     }
 
     /// Durably makes `snapshot` its group's current one. Returns `false` if the group already has a newer
@@ -245,7 +236,9 @@ impl SnapshotStore {
         let was_there = self.current(group).is_some();
         let removed = {
             let _changing = self.0.change_lock.lock();
-            self.0.change(group, None, None)
+            // An older snapshot may still be in use, and must not become current again after a crash.
+            let is_recorded = self.0.state.lock().volumes_of(group) > 0;
+            if is_recorded { self.0.change(group, None, &self.0.new_volume()) } else { Ok(()) }
         };
         removed
             .map_err(|error| error.with_context(format_args!("removing the snapshot of group {group}")))?;
@@ -253,14 +246,21 @@ impl SnapshotStore {
         Ok(was_there)
     }
 
-    /// Removes obsolete volumes, and compacts one volume if the store uses much more space than the current
-    /// snapshots need. `begin`, `commit` and `remove` also do this. A volume that cannot be removed is
-    /// retried by the next sweep.
+    /// Removes obsolete volumes and closes idle ones. `begin`, `commit` and `remove` also do this. A volume that
+    /// cannot be removed is retried by the next sweep.
     pub fn sweep(&self) -> Result<()> {
         let _changing = self.0.change_lock.lock();
-        self.0.remove_unneeded()?;
-        self.compact_most_wasteful()?;
-        self.0.remove_unneeded()
+        loop {
+            let Some(volume) = self.0.state.lock().obsolete_volume() else { break };
+            volume.remove()?;
+            let mut state = self.0.state.lock();
+            state.volumes.remove(&volume.number());
+            state.current.retain(|_, current| current.volume != volume.number());
+        }
+        let volumes: Vec<_> = self.0.state.lock().volumes.values().cloned().collect();
+        // An idle volume has exactly two references: the store's and the one in `volumes`.
+        let mut idle = volumes.iter().filter(|volume| Arc::strong_count(volume) == 2);
+        idle.try_for_each(|volume| volume.close_if_flushed())
     }
 
     /// Sweeps and only logs errors, since failing to free space should not fail the caller.
@@ -272,7 +272,7 @@ impl SnapshotStore {
 
     /// Returns the bytes that the store's files take.
     pub fn disk_bytes(&self) -> Result<u64> {
-        self.0.disk.bytes(None)
+        self.0.disk.bytes()
     }
 
     /// Makes the next flush fail as on a failing disk.
@@ -294,6 +294,25 @@ impl SnapshotStore {
 }
 
 impl StoreState {
+    /// Returns the number of volumes that may contain a record about `group`.
+    fn volumes_of(&self, group: GroupId) -> usize {
+        self.volumes.values().filter(|volume| volume.group() == Some(group)).count()
+    }
+
+    /// Returns a volume that has no reader or writer, and contains neither a current snapshot nor the record that hides
+    /// a removed one.
+    fn obsolete_volume(&self) -> Option<Arc<Volume>> {
+        let is_needed = |number: u64| {
+            self.current.iter().any(|(&group, current)| {
+                current.volume == number && (current.record.is_some() || self.volumes_of(group) > 1)
+            })
+        };
+        self.volumes
+            .values()
+            .find(|volume| Arc::strong_count(volume) == 1 && !is_needed(volume.number()))
+            .cloned()
+    }
+
     /// Applies a change read from a volume at startup. The latest change of each group wins.
     fn recover_change(&mut self, volume: u64, StoreChange { order, group, record }: StoreChange) {
         if self.current.get(&group).is_none_or(|current| current.order < order) {
@@ -315,16 +334,6 @@ impl StoreShared {
         volume
     }
 
-    /// Returns the volume for small snapshots and for removals.
-    fn common_volume(&self) -> Arc<Volume> {
-        let common = self.state.lock().common.clone().filter(|volume| volume.has_capacity());
-        common.unwrap_or_else(|| {
-            let volume = self.new_volume();
-            self.state.lock().common = Some(volume.clone());
-            volume
-        })
-    }
-
     fn commit(&self, snapshot: &StoredSnapshot) -> Result<bool> {
         let (record, id) = (&snapshot.record, snapshot.id());
         let Some(volume) = &snapshot.volume else { return Ok(false) };
@@ -341,19 +350,13 @@ impl StoreShared {
             return Err(SnapshotError::Lost(id));
         }
         drop(state);
-        let changed = self.change(id.group, Some(record), Some(volume));
+        let changed = self.change(id.group, Some(record), volume);
         changed.map_err(|error| error.with_context(format_args!("making {id} current")))?;
         Ok(true)
     }
 
     /// The record goes to the same volume as its chunks, so that both exist or neither does.
-    fn change(
-        &self,
-        group: GroupId,
-        record: Option<&Arc<SnapshotRecord>>,
-        volume: Option<&Arc<Volume>>,
-    ) -> Result<()> {
-        let volume = volume.cloned().unwrap_or_else(|| self.common_volume());
+    fn change(&self, group: GroupId, record: Option<&Arc<SnapshotRecord>>, volume: &Volume) -> Result<()> {
         let order = self.next_sequence();
         volume.record(&StoreChange { order, group, record: record.map(|record| (**record).clone()) })?;
         let mut state = self.state.lock();

@@ -10,7 +10,7 @@ use quorate_base::codec::{DecodeError, Decoder, put_option, put_u64};
 use quorate_base::key::Key;
 use quorate_base::limits::{
     SNAPSHOT_CHUNK_BYTES_MAX, SNAPSHOT_PIECE_BYTES, SNAPSHOT_READ_BUFFER_BYTES_MIN,
-    SNAPSHOT_READ_BUFFER_DIVISOR, SNAPSHOT_UNFLUSHED_BYTES_MAX,
+    SNAPSHOT_READ_BUFFER_DIVISOR,
 };
 use quorate_state::snapshot::SnapshotValidator;
 
@@ -25,11 +25,7 @@ pub struct SnapshotWriter {
     id: SnapshotId,
     chunks: u32,
     bytes: u64,
-    /// The chunks not yet written. A small snapshot is buffered completely, because it shares a volume with
-    /// others.
-    buffered: Vec<Vec<u8>>,
-    /// The dedicated volume of a large snapshot. Small snapshots share a volume instead.
-    volume: Option<Arc<Volume>>,
+    volume: Arc<Volume>,
     /// The id that the received snapshot has at the node that sends it.
     source: Option<SnapshotId>,
 }
@@ -41,8 +37,8 @@ impl fmt::Debug for SnapshotWriter {
 }
 
 impl SnapshotWriter {
-    pub(crate) fn new(store: SnapshotStore, id: SnapshotId) -> Self {
-        Self { store, id, chunks: 0, bytes: 0, buffered: Vec::new(), volume: None, source: None }
+    pub(crate) fn new(store: SnapshotStore, id: SnapshotId, volume: Arc<Volume>) -> Self {
+        Self { store, id, chunks: 0, bytes: 0, volume, source: None }
     }
 
     /// Returns the id that the snapshot will have.
@@ -81,37 +77,24 @@ impl SnapshotWriter {
 
     fn append(&mut self, frame: &StoreFrame) -> Result<()> {
         let sealed = frame.encode();
-        self.chunks = self.chunks.checked_add(1).ok_or(SnapshotError::TooLarge(sealed.len()))?;
+        let (id, index) = (self.id, self.chunks);
+        self.chunks = index.checked_add(1).ok_or(SnapshotError::TooLarge(sealed.len()))?;
         self.bytes += sealed.len() as u64;
-        self.buffered.push(sealed);
-        if self.bytes <= SNAPSHOT_UNFLUSHED_BYTES_MAX as u64 {
-            return Ok(());
-        }
-        let volume = self.volume.get_or_insert_with(|| self.store.0.new_volume()).clone();
-        self.write(&volume)
-    }
-
-    fn write(&mut self, volume: &Volume) -> Result<()> {
-        let first = self.chunks - self.buffered.len() as u32;
-        for (index, sealed) in (first..).zip(self.buffered.drain(..)) {
-            let written = (0..).zip(sealed.chunks(SNAPSHOT_PIECE_BYTES)).try_for_each(|(piece, bytes)| {
-                volume.put(self.id, &frame::piece_key(self.id, index, piece), bytes)
-            });
-            written.map_err(|error| error.with_context(format_args!("chunk {index} of {}", self.id)))?;
+        for (piece, bytes) in (0..).zip(sealed.chunks(SNAPSHOT_PIECE_BYTES)) {
+            let written = self.volume.put(id, &frame::piece_key(id, index, piece), bytes);
+            written.map_err(|error| error.with_context(format_args!("chunk {index} of {id}")))?;
         }
         Ok(())
     }
 
     /// Makes the snapshot durable and complete, with the metadata `meta`. [`super::SnapshotStore::commit`]
     /// makes it current. Blocks on the disk.
-    pub fn finish(mut self, meta: impl Into<SnapshotMetadata>) -> Result<StoredSnapshot> {
-        let volume = self.volume.clone().unwrap_or_else(|| self.store.0.common_volume());
-        self.write(&volume)?;
-        let flushed = volume.flush(self.id);
+    pub fn finish(self, meta: impl Into<SnapshotMetadata>) -> Result<StoredSnapshot> {
+        let flushed = self.volume.flush(self.id);
         flushed.map_err(|error| error.with_context(format_args!("finishing {}", self.id)))?;
         let record =
             SnapshotRecord { id: self.id, chunks: self.chunks, bytes: self.bytes, meta: meta.into() };
-        Ok(StoredSnapshot::new(self.store, Arc::new(record), Some(volume)))
+        Ok(StoredSnapshot::new(self.store, Arc::new(record), Some(self.volume)))
     }
 }
 

@@ -1,4 +1,4 @@
-//! A volume of the snapshot store: one sled database that contains one large snapshot or many small ones.
+//! A volume of the snapshot store: one sled database that contains one snapshot, or the record of its removal.
 //!
 //! The database is closed and lazily reopened to work around three sled behaviours:
 //! - sled keeps written data in memory until it is reopened. The database is closed when the total for all
@@ -9,27 +9,27 @@
 //!   is retried once under the write lock.
 //!
 //! A database that fails with unflushed writes cannot even be closed. It is abandoned, and the volume accepts
-//! no more snapshots.
+//! no more writes.
 
 use std::io;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::RwLock;
-use quorate_base::limits::SNAPSHOT_VOLUME_BYTES;
+use quorate_base::GroupId;
 
 use crate::database::{Database, is_corruption};
 use crate::disk::SnapshotDisk;
 use crate::frame::StoreChange;
 use crate::{Result, SnapshotError, SnapshotId, frame};
 
-/// A database with the chunks and the records of snapshots.
+/// A database with the chunks and the record of a snapshot.
 pub(crate) struct Volume {
     number: u64,
     disk: Arc<SnapshotDisk>,
-    /// The bytes written to the volume since the store was opened.
-    written: AtomicU64,
+    /// The group of the volume's record, once it may have one.
+    group: OnceLock<GroupId>,
     /// The bytes read since the database was opened.
     read: AtomicUsize,
     state: RwLock<VolumeState>,
@@ -48,16 +48,15 @@ struct VolumeState {
 
 impl Volume {
     pub(crate) fn new(number: u64, disk: Arc<SnapshotDisk>) -> Self {
-        Self { number, disk, written: AtomicU64::new(0), read: AtomicUsize::new(0), state: RwLock::default() }
+        Self { number, disk, group: OnceLock::new(), read: AtomicUsize::new(0), state: RwLock::default() }
     }
 
     pub(crate) fn number(&self) -> u64 {
         self.number
     }
 
-    /// Returns whether another small snapshot may be written to the volume.
-    pub(crate) fn has_capacity(&self) -> bool {
-        self.written.load(Ordering::Relaxed) < SNAPSHOT_VOLUME_BYTES && !self.state.read().failed
+    pub(crate) fn group(&self) -> Option<GroupId> {
+        self.group.get().copied()
     }
 
     /// Returns the value of `key`. Reads can run concurrently. Closes the database after every
@@ -78,7 +77,10 @@ impl Volume {
         let mut changes = Vec::with_capacity(pairs.len());
         for (key, value) in &pairs {
             match StoreChange::decode(key, value) {
-                Ok(change) => changes.push(change),
+                Ok(change) => {
+                    self.group.get_or_init(|| change.group);
+                    changes.push(change);
+                }
                 Err(error) if error.is_corruption() => {
                     tracing::error!(%error, "skipping a corrupt snapshot record; the snapshot is lost")
                 }
@@ -171,7 +173,6 @@ impl Volume {
         state.unflushed += value.len();
         state.resident += value.len();
         self.disk.resident.fetch_add(value.len(), Ordering::Relaxed);
-        self.written.fetch_add(value.len() as u64, Ordering::Relaxed);
         self.write(state, "writing", |database| database.insert(key, value))
     }
 
@@ -215,6 +216,7 @@ impl Volume {
         }
         // Check free space before the insert: a rejected change must not become durable with a later flush.
         self.disk.ensure_space((state.unflushed + value.len()) as u64)?;
+        self.group.get_or_init(|| change.group);
         self.insert(&mut state, &key, &value)?;
         self.flush_now(&mut state)?;
         self.close_if_large(&mut state)

@@ -30,8 +30,6 @@ pub(super) enum Step {
     Retire,
     /// Sweep the snapshots.
     Sweep,
-    /// Copy the current snapshots to other volumes.
-    Rewrite,
 }
 
 /// Steps, each with the number of its group.
@@ -52,7 +50,6 @@ fn step(rng: &mut TestRng) -> Step {
         31..34 => Step::Purge(rng.below(3)),
         34..37 => Step::Install(1 + rng.below(8)),
         37 => Step::Retire,
-        38 => Step::Sweep,
-        _ => Step::Rewrite,
+        _ => Step::Sweep,
     }
 }

@@ -40,7 +40,6 @@ impl Replica {
                 Ok(())
             }
             Step::Sweep => Ok(stores.snapshots.sweep()?),
-            Step::Rewrite => Ok(stores.snapshots.rewrite()?),
         }
     }
 

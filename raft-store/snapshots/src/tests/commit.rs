@@ -131,8 +131,23 @@ fn snapshot_removal_is_durable() {
         let crashed = backend.crashed();
         let after = crashed.open();
         assert_eq!((store.groups(), after.groups()), (vec![2], vec![2]));
-        after.rewrite().unwrap();
+        after.sweep().unwrap();
         assert_eq!(crashed.crashed().open().groups(), [2]);
+    }
+}
+
+#[test]
+fn removed_snapshot_that_is_still_being_read_does_not_return() {
+    for backend in TestBackend::both() {
+        let store = backend.open();
+        let old = write_current(&store, 1, 10, &[b"old"]);
+        write_current(&store, 1, 20, &[b"new"]);
+        assert!(store.remove(1).unwrap());
+        assert_eq!((volumes(&store), chunks(&old)), (2, vec![b"old".to_vec()]));
+        let after = backend.crashed().open();
+        assert_eq!((after.groups(), volumes(&after)), (vec![], 0));
+        drop(old);
+        assert_eq!(volumes(&store), 0);
     }
 }
 

@@ -36,6 +36,8 @@ fn predicted_disk_full_rejects_before_writing() {
 fn repeated_attempts_on_a_full_disk_do_not_disable_the_store() {
     let (_backend, faulty, store) = memory();
     write_current(&store, 1, 10, &[b"old"]);
+    // This closes the volume, which would otherwise consume the first fault.
+    store.sweep().unwrap();
     faulty.set_capacity(Some(0), true);
     for _ in 0..=SNAPSHOT_ABANDONED_MAX {
         faulty.fail_flush(0, Before(StorageFull));
@@ -68,7 +70,7 @@ fn observed_disk_full_loses_only_the_current_write() {
     }
 }
 
-/// The record of a failed commit may still be found at the next startup.
+/// The record of a failed commit may still be found at the next startup, until it is removed with its chunks.
 #[test]
 fn failed_commit_that_may_be_durable_keeps_its_chunks() {
     for (fault, expected) in [(Before(StorageFull), b"old"), (After(StorageFull), b"new")] {
@@ -78,10 +80,12 @@ fn failed_commit_that_may_be_durable_keeps_its_chunks() {
         faulty.fail_flush(0, fault);
         assert!(store.commit(&new).unwrap_err().is_retryable());
         assert!(matches!(store.commit(&new), Err(SnapshotError::Lost(_))), "its volume takes no more");
+        assert_eq!(chunks(&current(&backend.crashed().open(), 1)), [expected]);
         drop(new);
         store.sweep().unwrap();
-        assert_eq!(chunks(&current(&store, 1)), [b"old"]);
-        assert_eq!(chunks(&current(&backend.crashed().open(), 1)), [expected]);
+        for store in [&store, &backend.crashed().open()] {
+            assert_eq!(chunks(&current(store, 1)), [b"old"]);
+        }
         write_current(&store, 1, 30, &[b"last"]);
         assert_eq!(chunks(&current(&backend.crashed().open(), 1)), [b"last"]);
     }

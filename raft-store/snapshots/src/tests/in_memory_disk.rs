@@ -8,6 +8,8 @@ fn store_with_snapshot() -> (FaultySnapshots, SnapshotStore) {
     let disk = FaultySnapshots::default();
     let store = SnapshotStore::open_simulated(&disk).unwrap();
     write_current(&store, 1, 10, &[b"ten"]);
+    // This closes the volume, which would otherwise consume a fault.
+    store.sweep().unwrap();
     (disk, store)
 }
 

@@ -114,7 +114,7 @@ fn volumes(store: &SnapshotStore) -> usize {
     store.0.state.lock().volumes.len()
 }
 
-/// Returns a chunk large enough to get its own volume.
+/// Returns a chunk large enough to be flushed before its snapshot is finished.
 fn large() -> Vec<u8> {
     noise(SNAPSHOT_UNFLUSHED_BYTES_MAX)
 }

@@ -1,9 +1,6 @@
 //! Tests that the snapshot store's memory and disk usage stay bounded.
 
-use quorate_base::limits::{
-    SNAPSHOT_CHUNK_BYTES, SNAPSHOT_DISK_FACTOR_MAX, SNAPSHOT_DISK_SLACK_BYTES, SNAPSHOT_RESIDENT_BYTES_MAX,
-    SNAPSHOT_VOLUME_BYTES,
-};
+use quorate_base::limits::{SNAPSHOT_CHUNK_BYTES, SNAPSHOT_RESIDENT_BYTES_MAX};
 
 use super::*;
 
@@ -18,16 +15,6 @@ fn snapshot_larger_than_resident_limit_round_trips() {
     assert!(store.commit(&snapshot).unwrap());
     assert!(chunks(&snapshot).iter().all(|read| *read == chunk));
     assert_eq!(snapshot.chunks() as usize, count);
-}
-
-#[test]
-fn many_small_snapshots_share_few_volumes() {
-    let (_dir, store) = open();
-    let chunk = noise(4 * SNAPSHOT_CHUNK_BYTES);
-    let count = (SNAPSHOT_VOLUME_BYTES as usize / chunk.len()) as GroupId + 2;
-    (0..count).for_each(|group| drop(write_current(&store, group, 1, &[&chunk])));
-    assert_eq!(volumes(&store), 2);
-    assert!((0..count).all(|group| chunks(&current(&store, group)) == [chunk.as_slice()]));
 }
 
 /// sled has few slot sizes, so a slightly larger chunk would use 50% more space.
@@ -56,32 +43,13 @@ fn disk_usage_stays_bounded_across_many_snapshots() {
         largest = largest.max(snapshot.bytes());
         drop(snapshot);
         store.sweep().unwrap();
-        let (disk, limit) =
-            (store.disk_bytes().unwrap(), SNAPSHOT_DISK_FACTOR_MAX * largest + SNAPSHOT_DISK_SLACK_BYTES);
+        let (disk, limit) = (store.disk_bytes().unwrap(), largest * 3 / 2 + (5 << 20));
         assert!(disk <= limit, "round {round}: {disk} bytes on disk, where {largest} are stored");
     }
 }
 
-/// Four groups replace their snapshots regularly. A fifth never does, so its snapshot must be copied to newer
-/// volumes.
 #[test]
-fn disk_usage_stays_bounded_with_shared_volumes() {
-    for backend in TestBackend::both() {
-        let store = backend.open();
-        let chunk = noise(4 * SNAPSHOT_CHUNK_BYTES);
-        write_current(&store, 99, 1, &[b"never replaced"]);
-        for index in 1..150 {
-            write_current(&store, index as GroupId % 4, index, &[&chunk]);
-        }
-        let (disk, live) = (store.disk_bytes().unwrap(), 4 * chunk.len() as u64);
-        let limit = SNAPSHOT_DISK_FACTOR_MAX * live + SNAPSHOT_DISK_SLACK_BYTES + SNAPSHOT_VOLUME_BYTES;
-        assert!(disk <= limit, "{disk} bytes on disk, where {live} are stored");
-        assert_eq!(chunks(&current(&backend.crashed().open(), 99)), [b"never replaced"]);
-    }
-}
-
-#[test]
-fn rewrite_frees_space_without_data_loss() {
+fn removal_frees_space_without_data_loss() {
     for backend in TestBackend::both() {
         let store = backend.open();
         let chunk = noise(SNAPSHOT_CHUNK_BYTES);
@@ -89,9 +57,8 @@ fn rewrite_frees_space_without_data_loss() {
         write_current(&store, 2, 10, &[chunk.as_slice(), b"small"]);
         drop(store);
         let store = backend.open();
-        store.remove(1).unwrap();
         let before = store.disk_bytes().unwrap();
-        store.rewrite().unwrap();
+        store.remove(1).unwrap();
         assert!(store.disk_bytes().unwrap() + (1 << 20) < before);
         for store in [&store, &backend.crashed().open()] {
             assert_eq!(store.groups(), [2]);

@@ -18,8 +18,7 @@
 //! - Snapshots take C(g) per group, and C(g) again for each group that is still sending an older snapshot,
 //!   for each that is receiving one, and for the one being written. An abandoned snapshot is removed within
 //!   [`SNAPSHOT_RESUME_WITHIN`](quorate_group::limits::SNAPSHOT_RESUME_WITHIN), or at the next snapshot of any group.
-//!   Between snapshots, the files total at most 3 x the current snapshots plus 32 MiB, and a reserve of 4
-//!   MiB.
+//!   A reserve file takes 4 MiB.
 //!
 //! The metrics `quorate_log_disk_bytes`, `quorate_snapshot_disk_bytes`, `quorate_group_log_bytes` and
 //! `quorate_group_snapshot_bytes` report these sizes, and the soak test checks them against these limits.

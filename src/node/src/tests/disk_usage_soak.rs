@@ -5,7 +5,6 @@
 use std::time::Duration;
 
 use quorate_base::GroupId;
-use quorate_base::limits::{SNAPSHOT_DISK_FACTOR_MAX, SNAPSHOT_DISK_SLACK_BYTES, SNAPSHOT_VOLUME_BYTES};
 use quorate_state::command::Command;
 
 use super::fakes::*;
@@ -23,7 +22,7 @@ const ENTRY_BYTES: u64 = 256;
 const SEGMENTS: [u64; 2] = [8, 3];
 /// The snapshot store's fixed overhead: the disk-full reserve, and what one volume can receive before its
 /// size is checked.
-const SNAPSHOT_FILES_BYTES: u64 = (5 << 20) + SNAPSHOT_DISK_SLACK_BYTES + SNAPSHOT_VOLUME_BYTES;
+const SNAPSHOT_FILES_BYTES: u64 = 8 << 20;
 
 /// Bytes that do not compress, different each time.
 fn noise(seed: u64, len: usize) -> String {
@@ -100,7 +99,7 @@ impl Soak {
         let maps = self.single.inner().storage.replicas.all();
         let largest = maps.iter().map(|group| group.map().read().stats().bytes).max().unwrap_or(0);
         let database = self.single.inner().storage.replicas.deps().snapshots.disk_bytes().unwrap();
-        let most = SNAPSHOT_DISK_FACTOR_MAX * (snapshots + largest) + SNAPSHOT_FILES_BYTES;
+        let most = 3 * (snapshots + largest) + SNAPSHOT_FILES_BYTES;
         assert!(
             database <= most,
             "the snapshots take {database} bytes on disk, {snapshots} live: {groups:?}"
