@@ -5,12 +5,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+use crate::support::ROOT;
+
 const SERVER: &[&str] = &["src"];
 const STORE: &[&str] = &["raft-store"];
 const PRODUCT: &[&str] = &["src", "raft-store"];
 const WORKSPACE: &[&str] = &["src", "raft-store", "cluster-tests", "bench"];
-const THIS_FILE: &str = "src/tests/architecture.rs";
+const THIS_FILE: &str = "src/quorate/tests/architecture.rs";
 
 /// A Rust file. `path` is relative to the workspace root.
 struct Source {

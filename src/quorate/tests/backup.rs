@@ -301,7 +301,7 @@ async fn export_round_trips_as_json_and_as_commands() {
 #[tokio::test(flavor = "multi_thread")]
 async fn rdb_file_is_imported() {
     let cluster = Cluster::single().await;
-    let dump = Path::new(env!("CARGO_MANIFEST_DIR")).join("cluster-tests/data/rdb/redis_8_8.rdb");
+    let dump = Path::new(crate::support::ROOT).join("cluster-tests/data/rdb/redis_8_8.rdb");
     let dump = dump.to_str().unwrap();
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     let dry_run = run(&cluster, &["import", dump, "--dry-run"], b"");

@@ -1,6 +1,6 @@
 //! Upgrade tests: this version must read the data directory and the backups that version 0.1.0 wrote.
 //!
-//! `src/tests/fixtures/create` wrote the fixtures, and describes them. The results depend neither on the date
+//! `src/quorate/tests/fixtures/create` wrote the fixtures, and describes them. The results depend neither on the date
 //! nor on the addresses that the node had.
 
 use std::fs;
@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use crate::backup::text;
 use crate::support::{AuthProcess, Cluster, Redis, eventually};
 
-const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/tests/fixtures/v1");
+const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/v1");
 
 /// The names under which the fixtures contain everything, each with the database of its namespace. The first
 /// is in the snapshots and the full backup, and the second only in the log and the incremental backup.

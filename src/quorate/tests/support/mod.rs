@@ -21,6 +21,8 @@ pub(crate) use resp_client::{Redis, request};
 pub(crate) use three_nodes::{GROUP_COUNTS, ThreeNodes};
 use tokio::time::Instant;
 
+/// The root of the workspace.
+pub(crate) const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 /// Maximum time to wait for a condition.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Polling interval.

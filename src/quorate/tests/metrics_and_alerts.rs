@@ -15,7 +15,7 @@ const METRICS: &str = "docs/reference/metrics.md";
 const MIRRORS: &str = "docs/guides/mirrors.md";
 
 fn file(path: &str) -> String {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
+    let path = Path::new(crate::support::ROOT).join(path);
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
