@@ -17,7 +17,7 @@ OTHER = "Other"
 # A name, the number of tasks among which the leader divides the work (None if it can use every thread), and a pattern for
 # the functions in which these tasks start.
 TASKS = [
-    ("Client connections", None, r"quorate_resp::"),
+    ("Client connections", None, r"quorate_redis_server::"),
     ("Proposal batcher", 1, r"quorate_group::propose::"),
     ("Read index rounds", 1, r"quorate_group::read::"),
     ("Raft core", 1, r"openraft::core::raft_core::|openraft::engine::"),

@@ -1,9 +1,9 @@
 //! Fuzz target for a whole connection (parse, plan, execute, reply), without the socket and the cluster.
 
 use bytes::BytesMut;
-use quorate_redis::protocol::encode;
-use quorate_redis::protocol::encode::RespVersion;
-use quorate_redis::protocol::parse::{Limits, Parser};
+use quorate_commands::protocol::encode;
+use quorate_commands::protocol::encode::RespVersion;
+use quorate_commands::protocol::parse::{Limits, Parser};
 use quorate_test_resp::Value;
 
 use crate::mock_server::{Server, VALUE_BYTES_MAX};
@@ -52,7 +52,7 @@ mod tests {
             let mut input = BytesMut::from(&Mutator::of(number).connection()[..]);
             while let Ok(Some(frame)) = parser.next(&mut input) {
                 match server.call(&frame) {
-                    quorate_redis::protocol::Value::Error(_) => errors += 1,
+                    quorate_commands::protocol::Value::Error(_) => errors += 1,
                     _ => replies += 1,
                 }
             }

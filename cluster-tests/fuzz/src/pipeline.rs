@@ -1,7 +1,7 @@
 //! Fuzz target for the RESP parser.
 
 use bytes::{Bytes, BytesMut};
-use quorate_redis::protocol::parse::{Frame, Limits, Parser, ProtocolError};
+use quorate_commands::protocol::parse::{Frame, Limits, Parser, ProtocolError};
 use quorate_test_resp::push_command;
 
 /// Parser limits, small enough that inputs of a few hundred bytes reach all of them.

@@ -6,11 +6,11 @@ use quorate_base::key::DEFAULT_NAMESPACE;
 use quorate_base::limits::VALUE_BYTES_CEILING;
 use quorate_checker::hash_field::{self, FieldReply};
 use quorate_checker::history::{Input, Outcome};
+use quorate_commands::commands;
+use quorate_commands::plan::{Applied, Context, Plan, ReadReplyBuilder, ReadResult, WriteReplyBuilder};
+use quorate_commands::protocol::Value;
 use quorate_common::Few;
 use quorate_node::{ReadOk, WriteOk};
-use quorate_redis::commands;
-use quorate_redis::plan::{Applied, Context, Plan, ReadReplyBuilder, ReadResult, WriteReplyBuilder};
-use quorate_redis::protocol::Value;
 use quorate_state::command::Command;
 use quorate_state::map::ValuePart;
 

@@ -73,17 +73,21 @@ fn only_the_adapters_and_the_group_layer_use_openraft() {
 #[test]
 fn front_ends_do_not_use_raft_or_the_transport() {
     for word in ["quorate_group", "quorate_wal", "quorate_net::transport"] {
-        assert_unused(word, &["src/http", "src/redis", "src/resp", "src/cli"], &[]);
+        assert_unused(word, &["src/http", "src/commands", "src/redis-server", "src/cli"], &[]);
     }
     // `quorate repair` parses the addresses of log entries.
-    assert_unused("raft_store", &["src/http", "src/redis", "src/resp", "src/cli"], &["src/cli/src/repair"]);
+    assert_unused(
+        "raft_store",
+        &["src/http", "src/commands", "src/redis-server", "src/cli"],
+        &["src/cli/src/repair"],
+    );
 }
 
 #[test]
 fn front_ends_do_not_use_each_other() {
-    assert_unused("quorate_resp", &["src/http"], &[]);
-    assert_unused("quorate_http", &["src/resp"], &[]);
-    assert_unused("quorate_node", &["src/redis"], &[]);
+    assert_unused("quorate_redis_server", &["src/http"], &[]);
+    assert_unused("quorate_http", &["src/redis-server"], &[]);
+    assert_unused("quorate_node", &["src/commands"], &[]);
 }
 
 #[test]

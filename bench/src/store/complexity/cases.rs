@@ -13,7 +13,7 @@
 //! | `{reply}` | The reply of the previous command |
 
 use bytes::Bytes;
-use quorate_redis::protocol::Value;
+use quorate_commands::protocol::Value;
 
 use super::Complexity;
 

@@ -5,11 +5,11 @@ use bytes::Bytes;
 use quorate_base::key::Key;
 use quorate_base::limits::VALUE_BYTES_CEILING;
 use quorate_base::slot::SLOTS;
+use quorate_commands::commands::spec::DataCommand;
+use quorate_commands::commands::{find, find_step};
+use quorate_commands::plan::{Applied, Context, KeyspaceOp, Plan, ReadResult};
+use quorate_commands::protocol::Value;
 use quorate_common::Few;
-use quorate_redis::commands::spec::DataCommand;
-use quorate_redis::commands::{find, find_step};
-use quorate_redis::plan::{Applied, Context, KeyspaceOp, Plan, ReadResult};
-use quorate_redis::protocol::Value;
 use quorate_state::command::{BatchBuilder, Command, Flush, Rejection, Reply};
 use quorate_state::map::{DryRun, Lookup, Position, ScanRequest, SlotSet, TtlMap, TtlPolicies, ValuePart};
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::Args;
-use quorate_redis::protocol::Value;
+use quorate_commands::protocol::Value;
 use serde_json::json;
 
 use self::cases::CASES;
@@ -155,7 +155,7 @@ mod tests {
         let covered: BTreeSet<String> =
             cases().filter_map(|(_, case)| measured(case)).map(str::to_lowercase).collect();
         let all: BTreeSet<String> =
-            quorate_redis::commands::commands().map(|command| command.spec.name.to_owned()).collect();
+            quorate_commands::commands::commands().map(|command| command.spec.name.to_owned()).collect();
         assert_eq!(covered, all);
     }
 

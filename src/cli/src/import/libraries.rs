@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate_client::ClientError;
-use quorate_redis::lua::library_name;
+use quorate_commands::lua::library_name;
 
 use super::Importer;
 use super::functions::function_command;

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use parking_lot::Mutex;
-use quorate_redis::protocol::parse::{Limits, Parser};
-use quorate_resp::changed_keys;
+use quorate_commands::protocol::parse::{Limits, Parser};
+use quorate_redis_server::changed_keys;
 use tempfile::NamedTempFile;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};

@@ -7,7 +7,7 @@ use anyhow::Context;
 use quorate_common::config::Config;
 use quorate_net::tls::{ClientListener, Security};
 use quorate_node::{Node, Starting};
-use quorate_resp::{ListenerKind, Resp};
+use quorate_redis_server::{ListenerKind, Resp};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;

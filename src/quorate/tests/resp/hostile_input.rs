@@ -1,7 +1,7 @@
 //! Hostile input: malformed, huge or incomplete requests, and short commands that are expensive.
 
-use quorate_redis::limits::RESP_ARGUMENTS_MAX;
-use quorate_resp::limits::RESP_SERVER_ARGUMENTS_MAX;
+use quorate_commands::limits::RESP_ARGUMENTS_MAX;
+use quorate_redis_server::limits::RESP_SERVER_ARGUMENTS_MAX;
 
 use crate::support::{Cluster, Redis, request};
 

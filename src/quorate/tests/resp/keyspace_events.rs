@@ -84,7 +84,7 @@ async fn burst_reaches_a_subscriber_that_reads() {
     const KEYS: usize = 4_200;
     const PATTERNS: usize = 16;
     const MESSAGES: usize = KEYS * PATTERNS * 2;
-    const _: () = assert!(MESSAGES > quorate_resp::limits::SUBSCRIBER_MESSAGES_MAX);
+    const _: () = assert!(MESSAGES > quorate_redis_server::limits::SUBSCRIBER_MESSAGES_MAX);
     let cluster = Cluster::single().await;
     let mut writer = enable(&cluster, "KE$").await;
     let mut listener = Redis::connect(cluster.servers[0].resp).await;

@@ -1,7 +1,7 @@
 //! Limits on clients: output buffers, connection count, and request size.
 
-use quorate_redis::limits::RESP_ARGUMENTS_MAX;
-use quorate_resp::limits::RESP_OUTPUT_BYTES_MAX;
+use quorate_commands::limits::RESP_ARGUMENTS_MAX;
+use quorate_redis_server::limits::RESP_OUTPUT_BYTES_MAX;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 

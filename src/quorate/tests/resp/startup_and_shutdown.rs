@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_common::config::Config;
 use quorate_node::Starting;
-use quorate_resp::{ListenerKind, Resp};
+use quorate_redis_server::{ListenerKind, Resp};
 use tokio::net::TcpListener;
 
 use crate::support::{Client, Cluster, Redis, fresh_config, request};

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use quorate_common::config::Config;
 use quorate_net::tls::{ClientListener, Security};
 use quorate_node::{Node, Starting};
-use quorate_resp::{ListenerKind, Resp};
+use quorate_redis_server::{ListenerKind, Resp};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;

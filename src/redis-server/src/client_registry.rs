@@ -1,0 +1,261 @@
+//! The registry of a listener's client connections, used by `CLIENT LIST` and `CLIENT KILL`.
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, AtomicU64, AtomicUsize};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use quorate_commands::protocol::Value;
+use quorate_common::client_memory::{ClientAccount, ClientMemory};
+use quorate_net::auth::Caller;
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
+
+use crate::command_table;
+
+/// Sentinel for a connection that has not sent a command yet.
+const NO_COMMAND: usize = usize::MAX;
+
+/// The state of one client connection that other connections can see.
+#[derive(Debug)]
+pub(crate) struct RespClient {
+    /// The connection id, unique for the lifetime of the process.
+    pub(crate) id: u64,
+    pub(crate) addr: SocketAddr,
+    pub(crate) local: SocketAddr,
+    pub(crate) name: Mutex<Bytes>,
+    pub(crate) user: Mutex<Bytes>,
+    /// The permissions of the connection, or `None` while it is not authenticated.
+    pub(crate) caller: Mutex<Option<Caller>>,
+    /// Accounts for the connection's buffer memory.
+    pub(crate) account: Arc<ClientAccount>,
+    /// Name and version of the client library, as reported by the client.
+    pub(crate) library: Mutex<[Bytes; 2]>,
+    pub(crate) protocol: AtomicI64,
+    pub(crate) database: AtomicU16,
+    /// The number of commands queued for `EXEC`, or negative outside a transaction.
+    pub(crate) queued: AtomicI64,
+    pub(crate) is_watching: AtomicBool,
+    /// Subscription counts: channels, patterns and shard channels.
+    pub(crate) subscriptions: [AtomicUsize; 3],
+    /// Whether the server has closed the connection. Its queued messages and later commands are dropped.
+    is_closed: AtomicBool,
+    /// Whether the connection is broken, so that no reply can arrive. The commands that were received are still executed.
+    is_broken: AtomicBool,
+    /// Whether a command runs that [`Self::unless_gone`] can cancel.
+    is_computing: AtomicBool,
+    /// Notifies all waiters after `is_closed` or `is_broken` is set.
+    changed: Notify,
+    /// Delivers the reply of `CLIENT UNBLOCK` to a blocked command. Has a receiver only while a command is
+    /// blocked.
+    unblocked: watch::Sender<Option<Value>>,
+    connected_at: Instant,
+    /// When the client last sent commands, in ms after `connected_at`.
+    last_ms: AtomicU64,
+    last_command: AtomicUsize,
+}
+
+impl RespClient {
+    pub(crate) fn is_allowed(&self, check: impl FnOnce(&Caller) -> bool) -> bool {
+        self.caller.lock().as_ref().is_some_and(check)
+    }
+
+    /// Returns whether two connections have the same rules, so that either may see the keys of the other.
+    pub(crate) fn has_permissions_of(&self, other: &Self) -> bool {
+        let other = other.caller.lock().clone();
+        other.is_some_and(|other| self.is_allowed(|caller| caller.rules() == other.rules()))
+    }
+
+    /// Returns an unrestricted client that belongs to no listener.
+    #[cfg(test)]
+    pub(crate) fn for_test() -> Arc<Self> {
+        let addr = SocketAddr::from(([127, 0, 0, 1], 1));
+        let client = Clients::new(Arc::default()).register(addr, addr);
+        *client.caller.lock() = Some(Caller::Trusted);
+        client
+    }
+
+    /// Records client activity. `index` is the last command's index in the command table.
+    pub(crate) fn record_command(&self, index: Option<usize>) {
+        self.last_ms.store(self.connected_at.elapsed().as_millis() as u64, Relaxed);
+        self.last_command.store(index.unwrap_or(NO_COMMAND), Relaxed);
+    }
+
+    /// Closes the connection after its current run of commands.
+    pub(crate) fn close(&self) {
+        self.is_closed.store(true, Relaxed);
+        self.changed.notify_waiters();
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed.load(Relaxed)
+    }
+
+    pub(crate) fn mark_broken(&self) {
+        self.is_broken.store(true, Relaxed);
+        self.changed.notify_waiters();
+    }
+
+    pub(crate) fn is_broken(&self) -> bool {
+        self.is_broken.load(Relaxed)
+    }
+
+    pub(crate) fn is_computing(&self) -> bool {
+        self.is_computing.load(Relaxed)
+    }
+
+    /// Returns whether no reply can reach the client any more.
+    pub(crate) fn is_gone(&self) -> bool {
+        self.is_closed() || self.is_broken()
+    }
+
+    /// Runs work that only produces a reply. Returns `None` as soon as the connection is closed or broken.
+    pub(crate) async fn unless_gone<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        self.is_computing.store(true, Relaxed);
+        let result = tokio::select! {
+            biased;
+            () = self.until(|| self.is_gone()) => None,
+            result = work => Some(result),
+        };
+        self.is_computing.store(false, Relaxed);
+        result
+    }
+
+    async fn until(&self, is_met: impl Fn() -> bool) {
+        loop {
+            let changed = self.changed.notified();
+            if is_met() {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    pub(crate) async fn killed(&self) {
+        self.until(|| self.is_closed()).await;
+    }
+
+    /// Waits until another client unblocks this connection, and returns the reply for the blocked command.
+    pub(crate) async fn unblocked(&self) -> Value {
+        let mut unblocked = self.unblocked.subscribe();
+        unblocked.mark_unchanged();
+        match unblocked.changed().await {
+            Ok(()) => unblocked.borrow().clone().unwrap_or(Value::NullArray),
+            Err(_) => std::future::pending().await,
+        }
+    }
+
+    pub(crate) fn age_seconds(&self) -> u64 {
+        self.connected_at.elapsed().as_secs()
+    }
+
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.unblocked.receiver_count() > 0
+    }
+
+    pub(crate) fn is_subscriber(&self) -> bool {
+        self.subscriptions.iter().any(|count| count.load(Relaxed) > 0)
+    }
+
+    /// Unblocks the connection with `reply`. Returns whether it was blocked.
+    pub(crate) fn unblock(&self, reply: Value) -> bool {
+        self.unblocked.send(Some(reply)).is_ok()
+    }
+
+    pub(crate) fn info_line(&self) -> String {
+        let Self { id, addr, local, .. } = self;
+        let age_ms = self.connected_at.elapsed().as_millis() as u64;
+        let idle = age_ms.saturating_sub(self.last_ms.load(Relaxed)) / 1000;
+        let queued = self.queued.load(Relaxed);
+        let flags = match queued {
+            _ if self.is_blocked() => "b",
+            0.. => "x",
+            _ if self.is_subscriber() => "P",
+            _ => "N",
+        };
+        let [channels, patterns, shards] = self.subscriptions.each_ref().map(|count| count.load(Relaxed));
+        let [library, version] = self.library.lock().clone();
+        let mut line = format!("id={id} addr={addr} laddr={local} fd=-1 name={}", text(&self.name.lock()));
+        // Writing to a string cannot fail.
+        let _ = write!(
+            line,
+            " age={} idle={idle} flags={flags} db={} sub={channels} psub={patterns} ssub={shards} multi={queued}",
+            age_ms / 1000,
+            self.database.load(Relaxed),
+        );
+        let _ = write!(
+            line,
+            " cmd={} user={} redir=-1 resp={}",
+            command_table::name_of(self.last_command.load(Relaxed)),
+            text(&self.user.lock()),
+            self.protocol.load(Relaxed)
+        );
+        let _ = writeln!(line, " lib-name={} lib-ver={}", text(&library), text(&version));
+        line
+    }
+}
+
+fn text(bytes: &Bytes) -> std::borrow::Cow<'_, str> {
+    String::from_utf8_lossy(bytes)
+}
+
+/// All open connections of a listener.
+#[derive(Debug)]
+pub(crate) struct Clients {
+    memory: Arc<ClientMemory>,
+    open: Mutex<BTreeMap<u64, Arc<RespClient>>>,
+    last_id: AtomicU64,
+}
+
+impl Clients {
+    pub(crate) fn new(memory: Arc<ClientMemory>) -> Self {
+        Self { memory, open: Mutex::default(), last_id: AtomicU64::new(0) }
+    }
+
+    pub(crate) fn register(&self, addr: SocketAddr, local: SocketAddr) -> Arc<RespClient> {
+        let client = Arc::new(RespClient {
+            id: self.last_id.fetch_add(1, Relaxed) + 1,
+            addr,
+            local,
+            name: Mutex::default(),
+            user: Mutex::new(Bytes::from_static(crate::session::USER_DEFAULT.as_bytes())),
+            caller: Mutex::new(None),
+            account: self.memory.open_account(),
+            library: Mutex::default(),
+            protocol: AtomicI64::new(quorate_commands::protocol::encode::RespVersion::Resp2.number()),
+            database: AtomicU16::new(0),
+            queued: AtomicI64::new(-1),
+            is_watching: AtomicBool::new(false),
+            subscriptions: [const { AtomicUsize::new(0) }; 3],
+            is_closed: AtomicBool::new(false),
+            is_broken: AtomicBool::new(false),
+            is_computing: AtomicBool::new(false),
+            changed: Notify::new(),
+            unblocked: watch::Sender::new(None),
+            connected_at: Instant::now(),
+            last_ms: AtomicU64::new(0),
+            last_command: AtomicUsize::new(NO_COMMAND),
+        });
+        self.open.lock().insert(client.id, client.clone());
+        client
+    }
+
+    /// Unregisters a connection and closes it after its current run of commands.
+    pub(crate) fn kill(&self, client: &RespClient) {
+        self.unregister(client.id);
+        client.close();
+    }
+
+    pub(crate) fn unregister(&self, id: u64) {
+        self.open.lock().remove(&id);
+    }
+
+    /// Returns every connection, the oldest first.
+    pub(crate) fn all(&self) -> Vec<Arc<RespClient>> {
+        self.open.lock().values().cloned().collect()
+    }
+}

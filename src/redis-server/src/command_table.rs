@@ -1,0 +1,158 @@
+//! The command table: all data and server commands, sorted by name.
+//!
+//! A command's row number also indexes its metrics.
+
+use std::ops::Range;
+use std::sync::OnceLock;
+
+use quorate_commands::commands::args::parse_integer;
+use quorate_commands::commands::spec::{DataCommand, KeyPositions, Property, Spec};
+use quorate_commands::protocol::parse::Frame;
+
+use crate::limits::RESP_RUN_TXN_COMMANDS_MAX;
+use crate::server;
+use crate::server::ServerCommand;
+
+/// Separates a command from its subcommand in spec names. Clients cannot call a command by such a name.
+const SUBCOMMAND: char = '|';
+
+/// An entry of the command table.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct CommandEntry {
+    pub(crate) spec: &'static Spec,
+    pub(crate) row: usize,
+    pub(crate) kind: CommandKind,
+}
+
+impl CommandEntry {
+    /// Returns whether a read is cheap enough for every replica to execute it. Bitmap commands are not: they fetch the whole
+    /// value, which every replica would store as their reply.
+    pub(crate) fn is_cheap_read(&self, frame: &Frame) -> bool {
+        matches!(self.kind, CommandKind::Data(_))
+            && frame.len() <= RESP_RUN_TXN_COMMANDS_MAX
+            && self.spec.group != "bitmap"
+            && (self.spec.flags.contains(&"fast") || self.spec.has(Property::RangeRead))
+    }
+}
+
+/// How a command is executed.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum CommandKind {
+    Data(&'static DataCommand),
+    Server(ServerCommand),
+}
+
+pub(crate) fn all() -> &'static [CommandEntry] {
+    static ALL: OnceLock<Vec<CommandEntry>> = OnceLock::new();
+    ALL.get_or_init(|| {
+        let data =
+            quorate_commands::commands::commands().map(|command| (&command.spec, CommandKind::Data(command)));
+        let server = server::COMMANDS.iter().map(|(spec, server)| (spec, CommandKind::Server(*server)));
+        let mut all: Vec<_> =
+            data.chain(server).filter(|(spec, _)| !spec.name.contains(SUBCOMMAND)).collect();
+        all.sort_by_key(|(spec, _)| spec.name);
+        all.into_iter().enumerate().map(|(row, (spec, kind))| CommandEntry { spec, row, kind }).collect()
+    })
+}
+
+pub(crate) fn find(name: &[u8]) -> Option<&'static CommandEntry> {
+    // A binary search over contiguous integers is much faster than one over scattered strings.
+    static PREFIXES: OnceLock<Vec<u64>> = OnceLock::new();
+    let prefixes =
+        PREFIXES.get_or_init(|| all().iter().map(|entry| prefix_of(entry.spec.name.as_bytes())).collect());
+    let prefix = prefix_of(name);
+    let rows =
+        prefixes.partition_point(|other| *other < prefix)..prefixes.partition_point(|other| *other <= prefix);
+    all()[rows].iter().find(|entry| entry.spec.name.as_bytes().eq_ignore_ascii_case(name))
+}
+
+/// Returns the first eight bytes of a lower-cased name as an integer with the same sort order.
+fn prefix_of(name: &[u8]) -> u64 {
+    u64::from_be_bytes(std::array::from_fn(|at| name.get(at).map_or(0, u8::to_ascii_lowercase)))
+}
+
+pub(crate) fn all_specs() -> impl Iterator<Item = &'static Spec> {
+    all().iter().flat_map(|entry| [entry.spec].into_iter().chain(entry.spec.subcommands))
+}
+
+/// Returns the description of a command or, for a name such as `object|encoding`, of a subcommand.
+pub(crate) fn spec_by_name(name: &[u8]) -> Option<&'static Spec> {
+    all_specs().find(|spec| spec.is_named(name))
+}
+
+pub(crate) fn rows() -> usize {
+    all().len()
+}
+
+/// Returns the name of the command in a row, or `NULL`, as Redis does, if there is none.
+pub(crate) fn name_of(row: usize) -> &'static str {
+    all().get(row).map_or("NULL", |entry| entry.spec.name)
+}
+
+/// Returns the keys among a command's arguments. `args[0]` is the command name.
+pub(crate) fn keys<'a, T: AsRef<[u8]>>(spec: &Spec, args: &'a [T]) -> impl Iterator<Item = &'a T> {
+    let subcommand = || args.get(1).and_then(|arg| spec.subcommand(arg.as_ref()));
+    let resolved = if spec.subcommands.is_empty() { None } else { subcommand() };
+    let positions = resolved.unwrap_or(spec).keys;
+    let count =
+        || args.get(positions.first as usize - 1).and_then(|arg| parse_integer(arg.as_ref())).unwrap_or(0);
+    let last = match positions.last {
+        KeyPositions::LAST_FROM_NUMKEYS if positions.first > 0 => {
+            count().clamp(0, args.len() as i64) as i32 * positions.step + positions.first - 1
+        }
+        last if last < 0 => args.len() as i32 + last,
+        last => last,
+    };
+    let range = match positions.first {
+        0 => 0..0,
+        from @ ..0 => keys_of_streams(args, from.unsigned_abs() as usize),
+        first => first..last + 1,
+    };
+    range.step_by(positions.step.max(1) as usize).filter_map(|at| args.get(usize::try_from(at).ok()?))
+}
+
+/// Returns the indexes of the keys after `STREAMS`: the first half of the remaining arguments. The second
+/// half are their ids.
+fn keys_of_streams<T: AsRef<[u8]>>(args: &[T], from: usize) -> Range<i32> {
+    let keyword_at =
+        args.iter().skip(from).position(|keyword_at| keyword_at.as_ref().eq_ignore_ascii_case(b"streams"));
+    let first = keyword_at.map_or(args.len(), |at| from + at + 1);
+    first as i32..((first + args.len()) / 2) as i32
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn command_lookup_is_case_insensitive_and_unique() {
+        for entry in all() {
+            let found = find(entry.spec.name.to_ascii_uppercase().as_bytes()).map(|found| found.row);
+            assert_eq!(found, Some(entry.row), "{}", entry.spec.name);
+        }
+        assert!(all().windows(2).all(|pair| pair[0].spec.name < pair[1].spec.name));
+        for none in [&b""[..], b"nosuch", b"client|list", &[b'x'; 100]] {
+            assert!(find(none).is_none());
+        }
+    }
+
+    #[test]
+    fn keys_follow_key_positions() {
+        let of = |positions, args: &'static str| {
+            let spec = Spec::new("generic", "x", -1, &[], positions);
+            let args: Vec<&str> = args.split(' ').collect();
+            keys(&spec, &args).copied().collect::<Vec<_>>()
+        };
+        assert_eq!(of(KeyPositions::NONE, "ping a"), Vec::<&str>::new());
+        assert_eq!(of(KeyPositions::ONE, "get a b"), ["a"]);
+        assert_eq!(of(KeyPositions::ALL, "del a b c"), ["a", "b", "c"]);
+        assert_eq!(of(KeyPositions::PAIRS, "mset a 1 b 2"), ["a", "b"]);
+        assert_eq!(of(KeyPositions::TWO, "rename a"), ["a"]);
+        assert_eq!(of(KeyPositions::NUMKEYS_SECOND, "eval x 2 a b c"), ["a", "b"]);
+        assert_eq!(of(KeyPositions::NUMKEYS_SECOND, "eval x 9 a b"), ["a", "b"]);
+        assert_eq!(of(KeyPositions::STREAMS, "xread count 1 STREAMS a b 0 0"), ["a", "b"]);
+        assert_eq!(of(KeyPositions::STREAMS_OF_GROUP, "xreadgroup group streams c streams a >"), ["a"]);
+        assert_eq!(of(KeyPositions::STREAMS, "xread count 1"), Vec::<&str>::new());
+        assert_eq!(of(KeyPositions::NUMKEYS_SECOND, "eval x -1 a b"), Vec::<&str>::new());
+    }
+}

@@ -1,0 +1,48 @@
+//! Refuses the database numbers of deleted namespaces, whose keys no backup would restore. Planning is pure and
+//! knows only the range of numbers, so the gaps in that range are checked here.
+
+use bytes::Bytes;
+use quorate_base::key::NamespaceId;
+use quorate_commands::commands::spec::{DataCommand, Permission, Spec};
+use quorate_commands::plan::{Context, Plan};
+use quorate_commands::protocol::Value;
+use quorate_node::Node;
+use quorate_state::command::Command;
+
+/// Checks a number that a command names, with the same error as for a number that was never assigned.
+pub(crate) fn check_exists(node: &Node, database: NamespaceId) -> Result<(), Value> {
+    if node.namespaces().exists(database) { Ok(()) } else { Err(Value::err("DB index is out of range")) }
+}
+
+/// Refuses a command that uses keys if the selected database was deleted. Others, such as `SELECT`, still work.
+pub(crate) fn check_selected(node: &Node, spec: &Spec, selected: NamespaceId) -> Result<(), Value> {
+    let uses_keys = matches!(
+        spec.permission,
+        Some(Permission::Data | Permission::ScriptKeys | Permission::ReadArguments)
+    );
+    if !uses_keys || node.namespaces().exists(selected) {
+        return Ok(());
+    }
+    Err(Value::err(format_args!("database {selected} was deleted; SELECT another database")))
+}
+
+/// Plans a data command, and checks the destination database of `MOVE` and `COPY`.
+pub(crate) fn plan(
+    node: &Node,
+    command: &DataCommand,
+    context: &Context,
+    arguments: &[Bytes],
+) -> Result<Plan, Value> {
+    let plan = command.plan(context, arguments)?;
+    if let Plan::Write { commands, .. } = &plan {
+        let destination = match commands.first() {
+            Some(Command::Rename(rename)) => rename.to.namespace(),
+            Some(Command::Copy(copy)) => copy.to.namespace(),
+            _ => context.namespace,
+        };
+        if destination != context.namespace {
+            check_exists(node, destination)?;
+        }
+    }
+    Ok(plan)
+}

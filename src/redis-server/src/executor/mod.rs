@@ -1,0 +1,473 @@
+//! The command executor. It splits a pipeline into *runs*, each of which is one request to the node. Commands for the
+//! same group thus share a read index round or a log entry.
+//!
+//! Replies are sent in command order. If a run has a write, its reads and transactions go through the log too, in
+//! order (`docs/decisions/mixed-pipelines.md`). A command's plan decides whether it writes, because some commands can
+//! do either.
+
+mod get_fast_path;
+mod prepare;
+mod read_through;
+mod run;
+mod script_batch;
+mod send_reply;
+mod set_fast_path;
+mod slow_request;
+mod tracking_invalidations;
+mod unbatched;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use quorate_base::blocking;
+use quorate_base::key::Key;
+use quorate_commands::commands::spec::{DataCommand, Property};
+use quorate_commands::errors;
+use quorate_commands::plan::{Context, KeyspaceOp, PopPlan, ReadReplyBuilder, WriteReplyBuilder};
+use quorate_commands::protocol::Value;
+use quorate_commands::protocol::parse::Frame;
+use quorate_common::config::Consistency;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::namespace::ReplicationMode;
+use quorate_common::task_supervision::YieldBudget;
+use quorate_common::trace::{Protocol, RequestTrace};
+use quorate_common::{Few, trace};
+use quorate_net::auth::{Caller, Denied};
+use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
+use quorate_node::{LoadedKey, Node, Read, ReadOk, WriteOk};
+use quorate_state::command::{Command, Encode, Reply};
+use quorate_state::map::ValuePart;
+use quorate_util::outcome::Outcome;
+use tokio::time::Instant;
+
+use self::run::{CommandRun, Step};
+use self::slow_request::RunStart;
+use crate::large_reply::BuildCost;
+use crate::limits::{
+    RESP_BATCH_COMMANDS_MAX, RESP_LOGGED_VALUE_BYTES_MAX, RESP_POOLED_ARGUMENTS_MAX,
+    RESP_RUN_TXN_COMMANDS_MAX,
+};
+use crate::reply::{hit_reply_limit, read_reply, write_reply};
+use crate::server::ServerCommand;
+use crate::session::{ListenerKind, Session, WriteScope};
+use crate::{RespShared, acl, command_table, transaction};
+
+/// A command that has been validated and planned. `Step`, `Read` and `Write` always join a run. Most others are
+/// executed alone.
+enum PreparedCommand {
+    /// A command that needs nothing from the node.
+    Step(Step),
+    /// A read of keys in one group.
+    Read(Few<Key>, ValuePart, ReadReplyBuilder),
+    Write(Few<Command>, WriteReplyBuilder),
+    Server(ServerCommand),
+    Keyspace(KeyspaceOp),
+    /// A multi-step command, which is executed like a script.
+    Steps(&'static DataCommand),
+    /// A write with source keys. If it is too costly for the log, it is executed like a script, and later commands
+    /// must not overtake it.
+    Store(&'static DataCommand, Box<Command>, WriteReplyBuilder),
+    Pop(&'static DataCommand, Few<PopPlan>, Value),
+    /// A consistent read of keys in several groups.
+    CrossGroupRead(Few<Key>, ValuePart, ReadReplyBuilder),
+    /// `XREAD`, which may block.
+    ReadStreams(&'static DataCommand),
+    /// `XREADGROUP` with `BLOCK`.
+    ReadGroup(&'static DataCommand, Few<Command>, WriteReplyBuilder),
+}
+
+/// Executes one run of `frames`, starting at index `at`, and appends the replies to `out`. Returns the index
+/// of the next command to execute.
+pub(crate) async fn execute_run(
+    shared: &RespShared,
+    session: &mut Session,
+    frames: &[Frame],
+    at: usize,
+    out: &mut BytesMut,
+) -> usize {
+    let started_at = Instant::now();
+    let Some(node) = shared.node() else {
+        let reply = Value::Error(errors::LOADING.to_owned());
+        let entry = command_table::find(&frames[at][0]);
+        shared.metrics.record_rejection(entry.map(|entry| entry.row), &reply);
+        session.write_reply(&reply, out);
+        session.on_transient_rejection(entry);
+        shared.metrics.record_latency(1, None, started_at.elapsed());
+        return at + 1;
+    };
+    let first = session.commands + 1;
+    let client = session.client.id;
+    let context = session.context(node.namespaces().databases());
+    let caller = acl::caller(node.authenticator(), session, &context);
+    let is_authenticated = caller.is_ok();
+    if is_authenticated {
+        session.write_queued_messages(&shared.broker, out);
+    }
+    let start = RunStart::new(session, &frames[at]);
+    let is_tracking = session.tracking.is_some();
+    let replies_at = out.len();
+    let mut frames = &frames[..frames.len().min(at + session.run_commands_max)];
+    if let Some(tracking) = &mut session.tracking {
+        let queued = session.queue.as_ref().map(|queue| &queue.frames[..]);
+        frames = &frames[..at + tracking.begin_run(&frames[at..], queued)];
+    }
+    let needs_slow_path = trace::enabled() || is_tracking;
+    let (gets, stats) = if needs_slow_path {
+        Default::default()
+    } else {
+        get_fast_path::execute(shared, node, session, (&caller, &context), &frames[at..], out).await
+    };
+    let (next, stats, row) = if gets > 0 {
+        let row = command_table::find(get_fast_path::GET.as_bytes()).map(|entry| entry.row);
+        row.inspect(|row| shared.metrics.record_successes(*row, gets as u64));
+        session.client.record_command(row);
+        (at + gets, stats, row)
+    } else {
+        let traced = start_trace(&frames[at], client, first);
+        let request = trace::RequestContext::new(Protocol::Resp, traced, false);
+        let mut executor =
+            Executor { shared, node, context, caller, session, started_at, uncached: BTreeMap::new() };
+        let (next, stats, _) = {
+            // The future is large, and would otherwise be part of every idle connection.
+            let work = Box::pin(executor.advance(frames, at, out));
+            trace::with_context(request, work).await
+        };
+        executor.invalidate_uncached(out);
+        session.decoded_charge.set(0);
+        (next, stats, None)
+    };
+    if session.tracking.is_some() {
+        Box::pin(tracking_invalidations::write_invalidations(shared, node, session, out, replies_at)).await;
+    }
+    // The run size shrinks when replies hit their limit. Double it again after each full run.
+    if next == at + session.run_commands_max {
+        session.run_commands_max = (2 * session.run_commands_max).min(RESP_BATCH_COMMANDS_MAX);
+    }
+    session.commands += (next - at) as u64;
+    if is_authenticated {
+        acl::charge_rate_limit(node.authenticator(), session, next - at);
+    }
+    let elapsed = started_at.elapsed();
+    shared.metrics.record_latency((next - at) as u64, row, elapsed);
+    node.record_latency(Protocol::Resp, &stats, elapsed);
+    // A command that blocks is attempted in several runs, and completes only in the last one.
+    let completed = &frames[at..next];
+    if shared.broker.monitors.is_active() {
+        let context = Context { namespace: start.namespace, ..context };
+        shared.broker.monitors.report(completed, context, session.client.addr, is_authenticated);
+    }
+    let took = elapsed.saturating_sub(stats.timings.blocked);
+    if !completed.is_empty() && (session.large_reply.is_some() || node.slow_log().is_slow(took)) {
+        let request = start.describe(completed, &session.client, request_id(client, first), &stats);
+        if session.large_reply.is_some() {
+            session.streamed_request = Some(Box::new((request, took)));
+        } else {
+            node.slow_log().record(request, took);
+        }
+    }
+    next
+}
+
+fn start_trace(frame: &Frame, client: u64, command: u64) -> Option<Arc<RequestTrace>> {
+    trace::enabled()
+        .then(|| RequestTrace::begin(Protocol::Resp, name_of(frame), request_id(client, command), None))
+}
+
+/// Returns a request id made of the connection's id and the command's sequence number, both starting at 1.
+fn request_id(client: u64, command: u64) -> String {
+    format!("resp-{client}-{command}")
+}
+
+fn name_of(frame: &Frame) -> &'static str {
+    command_table::find(&frame[0]).map_or(UNKNOWN, |entry| entry.spec.name)
+}
+
+const UNKNOWN: &str = "unknown";
+
+struct Executor<'a> {
+    shared: &'a RespShared,
+    node: &'a Node,
+    context: Context,
+    /// The connection's identity for the duration of this run.
+    caller: Result<Caller, Denied>,
+    session: &'a mut Session,
+    started_at: Instant,
+    /// Values that a read-through loader fetched for this run but may not cache.
+    uncached: BTreeMap<Key, LoadedKey>,
+}
+
+impl Executor<'_> {
+    async fn advance(&mut self, frames: &[Frame], at: usize, out: &mut BytesMut) -> usize {
+        let sets = self.execute_simple_sets(&frames[at..], out).await;
+        if sets > 0 {
+            return at + sets;
+        }
+        self.catch_up_for_select(&frames[at]).await;
+        let frames = match self.load_missing(&frames[at..]).await {
+            Ok(loaded) => &frames[..at + loaded],
+            Err(error) => {
+                self.send_reply(error, true, out).await;
+                return at + 1;
+            }
+        };
+        let commands = frames.len() - at;
+        let mut run = CommandRun::new(commands);
+        // Invalidations are written before or after the replies of a run, and loaders fetch keys before a run.
+        let may_mix =
+            commands > 1 && self.session.tracking.is_none() && !self.node.has_loader(self.context.namespace);
+        // A `local` read that follows a logged one could return an older value.
+        let may_log_reads =
+            may_mix && self.session.read_consistency() != Consistency::Local && !self.session.has_large_reads;
+        let mut time_slice = YieldBudget::start();
+        for frame in &frames[at..] {
+            let entry = command_table::find(&frame[0]);
+            let has = |property| entry.is_some_and(|entry| entry.spec.has(property));
+            if frame.len() > RESP_POOLED_ARGUMENTS_MAX || has(Property::SlowToPlan) {
+                time_slice.yield_if_exhausted().await;
+            }
+            let is_loggable = may_log_reads && entry.is_some_and(|entry| entry.is_cheap_read(frame));
+            let is_queuing = self.session.queue.is_some();
+            // Preparing a command updates counters, so skip it if the name alone shows that it cannot join
+            // this run.
+            if run.is_full() || !is_queuing && entry.is_some_and(|entry| run.excludes(entry, is_loggable)) {
+                break;
+            }
+            let row = entry.map(|entry| entry.row);
+            let prepared = self.prepare(entry, frame);
+            if !run.reserve_reads(self.node, &prepared) {
+                break;
+            }
+            match prepared {
+                PreparedCommand::Step(step) => run.push_step(row, step),
+                PreparedCommand::Read(..) if !is_loggable && !run.writes.is_empty() => break,
+                PreparedCommand::Read(keys, part, builder) => {
+                    run.is_read_only |= !is_loggable;
+                    run.push_read(row, keys.into_iter().map(|key| self.read(key, part.clone())), builder);
+                }
+                PreparedCommand::CrossGroupRead(keys, part, builder)
+                    if is_loggable && !run.writes.is_empty() =>
+                {
+                    run.push_read(row, keys.into_iter().map(|key| self.read(key, part.clone())), builder);
+                }
+                PreparedCommand::Write(..) if run.is_read_only => break,
+                PreparedCommand::Write(writes, builder) if writes.len() == 1 => {
+                    run.needs_replies |= !has(Property::AsyncAck);
+                    run.push_write(row, Step::Write(1, builder), writes);
+                }
+                PreparedCommand::Write(writes, builder)
+                    if may_mix && writes.len() <= RESP_RUN_TXN_COMMANDS_MAX =>
+                {
+                    run.needs_replies = true;
+                    run.push_atomic_write(row, writes, builder);
+                }
+                // Large replies can interrupt a run, and a command such as `DEL a b` cannot resume halfway.
+                PreparedCommand::Write(writes, builder) if run.steps.is_empty() => {
+                    run.needs_replies = true;
+                    run.push_write(row, Step::Write(writes.len(), builder), writes);
+                    break;
+                }
+                // A run that is cut short resumes at a `MULTI`, which could not restore the watched keys.
+                PreparedCommand::Server(ServerCommand::Multi)
+                    if may_mix && !is_queuing && self.session.watched.is_empty() =>
+                {
+                    self.session.begin_transaction();
+                    run.multi_at = Some(run.steps.len());
+                    run.push_step(row, Step::Ready(Value::OK));
+                }
+                PreparedCommand::Server(ServerCommand::Exec) if run.multi_at.is_some() => {
+                    let planned = transaction::plan_batched(self.node, self.context, self.session).await;
+                    let Some((multi_at, (txn, exec))) = run.multi_at.take().zip(planned) else { break };
+                    run.count_txn_reads(self.node, &txn);
+                    run.needs_replies = true;
+                    run.push_write(row, Step::Exec(multi_at, exec), Few::from([Command::Txn(txn)]));
+                }
+                _ if !run.steps.is_empty() => break,
+                PreparedCommand::Server(ServerCommand::Eval(_)) => {
+                    self.session.client.record_command(row);
+                    return at + self.run_scripts(&frames[at..], out).await;
+                }
+                prepared => {
+                    self.session.client.record_command(row);
+                    let reply = self.execute_alone(prepared, frame).await;
+                    if self.session.blocked.is_some() {
+                        return at;
+                    }
+                    let elapsed = self.started_at.elapsed();
+                    self.shared.metrics.record_call(row, reply.as_ref().unwrap_or(&Value::OK), elapsed);
+                    if let Some(reply) = reply {
+                        self.send_reply(reply, true, out).await;
+                    }
+                    return at + 1;
+                }
+            }
+        }
+        self.session.client.record_command(run.steps.last().and_then(|(row, _)| *row));
+        at + self.finish(run, out).await
+    }
+
+    fn deadline(&self) -> Instant {
+        self.started_at + REQUEST_TIMEOUT_DEFAULT
+    }
+
+    fn read(&self, key: Key, part: ValuePart) -> Read {
+        Read { key, consistency: self.session.read_consistency(), max_staleness: None, part }
+    }
+
+    /// Sends a run's requests to the node and writes the replies. Returns the number of commands completed.
+    /// Commands that failed only because of the others are left for the next run.
+    async fn finish(&mut self, mut run: CommandRun, out: &mut BytesMut) -> usize {
+        let reads = std::mem::take(&mut run.reads);
+        let deadline = self.deadline();
+        let tracked = self.tracked_keys(&reads);
+        let count = |(_, step): &(_, Step)| if let Step::Read(count, _) = step { Some(*count) } else { None };
+        let has_writes = !run.writes.is_empty();
+        let first_command_reads = if has_writes { None } else { run.steps.iter().find_map(count) };
+        let uncached = self.uncached_for(&reads);
+        let is_snapshot = reads.len() > 1 && first_command_reads == Some(reads.len());
+        let mut found = match first_command_reads {
+            Some(_) if is_snapshot => self.node.read_consistent(reads, deadline).await,
+            Some(required) => self.node.read_pipeline(reads, required, deadline).await,
+            None => Vec::new(),
+        };
+        uncached.complete(&mut found);
+        // On the cluster port, groups execute their shares independently, unless the run may be cut short.
+        let is_ordered = match run.steps.len() {
+            // A single cross-group write, such as `MSET`, shares the transaction of concurrent pipelines.
+            1 => run.writes.len() == 1,
+            _ => self.session.listener_kind == ListenerKind::Standalone || run.may_return_data(),
+        };
+        let written = self.write(&run.writes, !run.needs_replies, is_ordered).await;
+        self.record_versions(&tracked, &found);
+        if let Some(tracking) = &mut self.session.tracking {
+            let written = run.writes.iter().zip(&written);
+            tracking.record_versions(
+                written.filter_map(|(write, written)| {
+                    Some((write.keys().next(), &written.as_ref().ok()?.reply))
+                }),
+            );
+        }
+        if let Some(retry) = run.find_retry(&written) {
+            run.steps.truncate(retry.step);
+            self.session.rewind_transaction();
+            // Otherwise each run would log the whole rest of the pipeline again, and charge it to the rate limit.
+            self.session.run_commands_max = if retry.is_out_of_space { 1 } else { retry.step + 1 };
+        }
+        let (mut found, mut written) = (found.into_iter(), written.into_iter());
+        let mut first_read = true;
+        // Covers the reads whose size cannot be estimated.
+        let watches_reads = has_writes || self.session.has_large_reads;
+        let mut largest_read = 0;
+        let commands = run.steps.len();
+        let mut time_slice = YieldBudget::start();
+        let elapsed = self.started_at.elapsed();
+        for (completed, (row, step)) in run.steps.into_iter().enumerate() {
+            let is_read = matches!(step, Step::Read(..));
+            let reply = match step {
+                Step::Ready(value) => value,
+                Step::Rejected(reply) => {
+                    self.shared.metrics.record_rejection(row, &reply);
+                    self.session.write_reply(&reply, out);
+                    continue;
+                }
+                Step::Queued => {
+                    self.session.write_reply(&Value::Simple("QUEUED"), out);
+                    continue;
+                }
+                Step::Read(_, shape) if has_writes => {
+                    self.logged_read_reply(next_result(&mut written), shape)
+                }
+                Step::Read(count, shape) => {
+                    let results = &found.as_slice()[..count.min(found.len())];
+                    let is_cut = !std::mem::take(&mut first_read) && results.iter().any(hit_reply_limit);
+                    // A torn read is repeated in shorter runs, until it is the only read and thus a snapshot.
+                    if is_cut || !is_snapshot && may_be_torn(results) {
+                        self.session.run_commands_max = completed + 1;
+                        self.session.rewind_transaction();
+                        return completed;
+                    }
+                    if BuildCost::of_results(results) != BuildCost::Light {
+                        let results: Vec<_> = found.by_ref().take(count).collect();
+                        // The later reads are repeated, so that their results do not wait for a slow client.
+                        if !found.as_slice().is_empty() {
+                            blocking::free(found);
+                        }
+                        Box::pin(self.send_heavy_read(row, results, shape, out)).await;
+                        if completed + 1 < commands {
+                            self.session.run_commands_max = completed + 1;
+                            self.session.rewind_transaction();
+                        }
+                        return completed + 1;
+                    }
+                    read_reply(&self.context, found.by_ref().take(count), shape)
+                }
+                Step::Exec(_, exec) => {
+                    exec.reply(self.shared, &self.context, next_result(&mut written), elapsed)
+                }
+                Step::Write(count, shape) => write_reply(&self.context, written.by_ref().take(count), shape),
+            };
+            if watches_reads && is_read {
+                largest_read = reply.bytes().max(largest_read);
+                self.session.has_large_reads = largest_read > RESP_LOGGED_VALUE_BYTES_MAX;
+            }
+            self.shared.metrics.record_call(row, &reply, elapsed);
+            self.send_reply(reply, completed + 1 == commands, out).await;
+            time_slice.yield_if_exhausted().await;
+        }
+        commands
+    }
+
+    fn logged_read_reply(&self, result: Result<WriteOk>, builder: ReadReplyBuilder) -> Value {
+        let WriteOk { reply, time_ms, .. } = match result {
+            Ok(ok) => ok,
+            // A read changes nothing, so its outcome is never unknown.
+            Err(mut error) => {
+                if error.outcome == Some(Outcome::Unknown) {
+                    error.detail = "no result arrived for the batch that contained this read".to_owned();
+                }
+                return errors::to_reply(&error.without_outcome());
+            }
+        };
+        let replies = match reply {
+            Reply::Many(replies) => Few::from_vec(replies),
+            reply => Few::from([reply]),
+        };
+        self.node.count_lookups(&replies);
+        transaction::read_reply(&self.context, replies.into_iter(), time_ms, builder)
+    }
+
+    /// Submits writes. `ok_only` means that their replies are just `OK`. An asynchronous acknowledgement
+    /// carries no version, so it is used only then, and only if the client neither tracks keys nor uses
+    /// `WAIT`. `is_ordered` keeps the order across groups, too.
+    async fn write<W: Encode + Sync>(
+        &mut self,
+        writes: &[W],
+        ok_only: bool,
+        is_ordered: bool,
+    ) -> Vec<Result<WriteOk>> {
+        self.session.write_scope.include(WriteScope::Selected);
+        let allows_async_ack = ok_only && self.session.tracking.is_none() && !self.session.uses_wait;
+        let weakest = if allows_async_ack { ReplicationMode::Async } else { ReplicationMode::SemiSync };
+        let deadline = self.deadline();
+        let written = if is_ordered {
+            self.node.write_pipeline(writes, weakest, deadline).await
+        } else {
+            self.node.write_replicated(writes, weakest, deadline).await
+        };
+        self.session.has_async_write |=
+            allows_async_ack && written.iter().flatten().any(|ok| ok.reply == Reply::Done);
+        written
+    }
+}
+
+/// Returns whether the keys of one command were read from several states. That happens even in one group, if the values
+/// exceed one response or a slot migrates.
+fn may_be_torn(results: &[Result<ReadOk>]) -> bool {
+    let mut states = results.iter().flatten().map(|found| (found.group, found.version, found.time_ms));
+    states.next().is_some_and(|first| states.any(|state| state != first))
+}
+
+fn next_result(written: &mut impl Iterator<Item = Result<WriteOk>>) -> Result<WriteOk> {
+    let missing = || Err(Error::unknown(ErrorKind::Internal, "internal error: the write returned no result"));
+    written.next().unwrap_or_else(missing)
+}

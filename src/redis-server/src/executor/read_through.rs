@@ -1,0 +1,91 @@
+//! Read-through for `GET` and `MGET`: fetches missing keys from the origin in namespaces that have a loader.
+
+use bytes::{Bytes, BytesMut};
+use quorate_base::key::Key;
+use quorate_commands::commands::spec::Property;
+use quorate_commands::protocol::Value;
+use quorate_commands::protocol::parse::Frame;
+use quorate_net::auth::Verb;
+use quorate_node::limits::CONCURRENT_LOADS_MAX;
+use quorate_node::{LoadedKey, Read, ReadOk};
+
+use super::Executor;
+use crate::pubsub::PushMessage;
+use crate::{acl, command_table};
+
+impl Executor<'_> {
+    /// Loads the keys that the leading reads of `frames` would miss. Returns how many commands can then be
+    /// executed.
+    ///
+    /// # Errors
+    /// The error reply for the first command, if one of its keys could not be loaded.
+    pub(super) async fn load_missing(&mut self, frames: &[Frame]) -> Result<usize, Value> {
+        if !self.node.has_loader(self.context.namespace) || self.session.queue.is_some() {
+            return Ok(frames.len());
+        }
+        let others = frames.iter().take_while(|frame| !reads_through(frame)).count();
+        if others > 0 {
+            return Ok(others);
+        }
+        let may_read = |key: &Key| acl::is_key_allowed(&self.caller, Verb::Read, key.into());
+        let (mut keys, mut ends) = (Vec::new(), Vec::new());
+        for frame in frames.iter().take_while(|frame| reads_through(frame)) {
+            let read = frame[1..].iter().filter_map(|key| Key::new(self.context.namespace, key).ok());
+            keys.extend(read.filter(may_read));
+            ends.push(keys.len());
+            if keys.len() >= CONCURRENT_LOADS_MAX {
+                break;
+            }
+        }
+        let loaded = self.node.load(&keys, self.deadline()).await;
+        for (key, loaded) in keys.into_iter().zip(&loaded) {
+            if let Ok(uncached @ LoadedKey::Uncached(..)) = loaded {
+                self.uncached.insert(key, uncached.clone());
+            }
+        }
+        let failed = loaded.iter().position(Result::is_err);
+        match failed.map(|failed| ends.partition_point(|end| *end <= failed)) {
+            Some(0) => Err(loaded.into_iter().find_map(Result::err).map_or(Value::Null, Value::from)),
+            Some(before) => Ok(before),
+            None => Ok(ends.len()),
+        }
+    }
+
+    /// Returns the fetched but uncacheable values for these reads, each with its read's index.
+    pub(super) fn uncached_for(&self, reads: &[Read]) -> UncachedValues {
+        let mut values = Vec::new();
+        if !self.uncached.is_empty() {
+            for (index, read) in reads.iter().enumerate() {
+                values.extend(self.uncached.get(&read.key).map(|value| (index, value.clone())));
+            }
+        }
+        UncachedValues(values)
+    }
+
+    /// Sends a tracking client invalidations for the uncached values. They are not stored, so no write would
+    /// ever invalidate them.
+    pub(super) fn invalidate_uncached(&mut self, out: &mut BytesMut) {
+        if self.session.tracking.is_some() && !self.uncached.is_empty() {
+            let keys = self.uncached.keys().map(|key| Bytes::copy_from_slice(key.user_key())).collect();
+            self.session.write_push(PushMessage::Invalidation(Some(keys)), &self.shared.broker, out);
+        }
+    }
+}
+
+/// Values that the origin forbids caching, each with the index of its read.
+pub(super) struct UncachedValues(Vec<(usize, LoadedKey)>);
+
+impl UncachedValues {
+    /// Fills in the uncacheable origin values as the results of the reads that missed.
+    pub(super) fn complete(self, found: &mut [quorate_common::error::Result<ReadOk>]) {
+        for (index, value) in self.0 {
+            if let Some(Ok(found)) = found.get_mut(index) {
+                value.complete(found);
+            }
+        }
+    }
+}
+
+fn reads_through(frame: &Frame) -> bool {
+    command_table::find(&frame[0]).is_some_and(|entry| entry.spec.has(Property::ReadThrough))
+}

@@ -1,0 +1,275 @@
+//! A run: consecutive commands of a pipeline that are sent to the node as one request.
+//!
+//! A run without writes is a list of reads. From its first write on, it is a list of store commands, in which a read is
+//! a `Get` (a *logged read*). Each step of such a run has at most one store command, so a run that is cut short never
+//! stops within a Redis command. The exception is a multi-key `DEL` that is a run of its own.
+
+use quorate_commands::plan::{ReadReplyBuilder, WriteReplyBuilder};
+use quorate_commands::protocol::Value;
+use quorate_commands::protocol::parse::Frame;
+use quorate_common::Few;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_node::{Node, Read, WriteOk};
+use quorate_state::command::{Access, Command, Get, Growth, Txn};
+use quorate_util::outcome::Outcome;
+
+use super::PreparedCommand;
+use crate::command_table::{self, CommandEntry, CommandKind};
+use crate::limits::{
+    RESP_BATCH_TXNS_MAX, RESP_LOGGED_VALUE_BYTES_MAX, RESP_RUN_CROSS_SLOT_MAX, RESP_RUN_READ_BYTES_MAX,
+    RESP_RUN_WRITE_BYTES_MAX,
+};
+use crate::server::ServerCommand;
+use crate::transaction::{BatchedExec, spans_slots};
+
+/// The work that remains to build the reply of one command in a run.
+pub(super) enum Step {
+    Ready(Value),
+    Rejected(Value),
+    Queued,
+    /// The command consumes this many of the run's read results or, if the run has writes, one write result.
+    Read(usize, ReadReplyBuilder),
+    /// The command consumes this many of the run's write results.
+    Write(usize, WriteReplyBuilder),
+    /// An `EXEC`, with the index of its `MULTI` among the steps. It consumes one write result.
+    Exec(usize, BatchedExec),
+}
+
+/// Consecutive commands that are sent to the node as one request.
+#[derive(Default)]
+pub(super) struct CommandRun {
+    /// One step per command, with the command's row in the command table.
+    pub(super) steps: Vec<(Option<usize>, Step)>,
+    /// Empty if the run has writes.
+    pub(super) reads: Vec<Read>,
+    /// The writes, logged reads and transactions, in pipeline order.
+    pub(super) writes: Vec<Command>,
+    /// Whether any client reply may depend on a write's result, such as the previous value or the version.
+    pub(super) needs_replies: bool,
+    /// Whether the run has a read that must not be logged, so that no write can join it.
+    pub(super) is_read_only: bool,
+    /// The index of the `MULTI` of the open transaction, if it is in this run.
+    pub(super) multi_at: Option<usize>,
+    /// The number of commands that could join the run.
+    capacity: usize,
+    /// The number of store commands whose keys are in several slots.
+    cross_slot: usize,
+    /// How many of those may need a cross-group transaction of their own.
+    txns: usize,
+    write_bytes: usize,
+    /// The estimated size of the values that logged reads and transactions return.
+    read_bytes: usize,
+}
+
+/// The point from which the commands of a run are executed again.
+pub(super) struct Retry {
+    /// The index of the first step to repeat.
+    pub(super) step: usize,
+    /// Whether the leader refused the step for lack of memory or disk space, which other steps may have caused.
+    pub(super) is_out_of_space: bool,
+}
+
+impl CommandRun {
+    pub(super) fn new(capacity: usize) -> Self {
+        Self { capacity, ..Self::default() }
+    }
+
+    /// Returns whether the name of a command outside `MULTI` shows that it cannot join the run.
+    pub(super) fn excludes(&self, entry: &CommandEntry, is_loggable: bool) -> bool {
+        if entry.spec.writes() || is_multi(entry) {
+            self.is_read_only
+        } else {
+            !self.writes.is_empty() && !is_loggable
+        }
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.cross_slot >= RESP_RUN_CROSS_SLOT_MAX
+            || self.txns >= RESP_BATCH_TXNS_MAX
+            || self.write_bytes >= RESP_RUN_WRITE_BYTES_MAX
+            || self.read_bytes > RESP_RUN_READ_BYTES_MAX
+    }
+
+    /// Accounts for the reads that would be logged if `command` joined the run. Returns `false` if their values are too
+    /// large, in which case the run must end before the command. An empty run accepts every command.
+    pub(super) fn reserve_reads(&mut self, node: &Node, command: &PreparedCommand) -> bool {
+        let add_value = |total: usize, bytes: usize| {
+            (bytes <= RESP_LOGGED_VALUE_BYTES_MAX && total + bytes <= RESP_RUN_READ_BYTES_MAX)
+                .then_some(total + bytes)
+        };
+        let total = match command {
+            PreparedCommand::Read(keys, part, _) | PreparedCommand::CrossGroupRead(keys, part, _)
+                if !self.writes.is_empty() =>
+            {
+                keys.iter()
+                    .map(|key| node.estimate_read_bytes(key, part))
+                    .try_fold(self.read_bytes, add_value)
+            }
+            PreparedCommand::Write(..) | PreparedCommand::Server(ServerCommand::Multi)
+                if !self.is_read_only =>
+            {
+                let mut sizes = self.reads.iter().map(|read| node.estimate_read_bytes(&read.key, &read.part));
+                sizes.try_fold(self.read_bytes, add_value)
+            }
+            _ => return true,
+        };
+        self.read_bytes = total.unwrap_or(self.read_bytes);
+        total.is_some()
+    }
+
+    /// Accounts for the reads of a `MULTI` block. They are logged whatever their size, but may fill the run.
+    pub(super) fn count_txn_reads(&mut self, node: &Node, txn: &Txn) {
+        for command in &txn.commands {
+            if let Command::Get(Get { key, part }) = command {
+                self.read_bytes += node.estimate_read_bytes(key, part);
+            }
+        }
+    }
+
+    pub(super) fn push_step(&mut self, row: Option<usize>, step: Step) {
+        add(&mut self.steps, [(row, step)], self.capacity);
+    }
+
+    pub(super) fn push_read(
+        &mut self,
+        row: Option<usize>,
+        reads: impl ExactSizeIterator<Item = Read>,
+        builder: ReadReplyBuilder,
+    ) {
+        self.push_step(row, Step::Read(reads.len(), builder));
+        if self.writes.is_empty() {
+            add(&mut self.reads, reads, self.capacity);
+        } else {
+            self.push_command(logged_read(reads));
+            self.needs_replies = true;
+        }
+    }
+
+    /// Appends a step that writes. The reads before the first write become logged reads.
+    pub(super) fn push_write(&mut self, row: Option<usize>, step: Step, writes: Few<Command>) {
+        if !self.reads.is_empty() {
+            let mut reads = std::mem::take(&mut self.reads).into_iter();
+            for (_, step) in &self.steps {
+                if let Step::Read(count, _) = step {
+                    add(&mut self.writes, [logged_read(reads.by_ref().take(*count))], self.capacity);
+                }
+            }
+            self.needs_replies = true;
+        }
+        self.push_step(row, step);
+        for write in writes {
+            self.push_command(write);
+        }
+    }
+
+    /// Appends a write with several store commands, such as `DEL a b`, as one transaction.
+    pub(super) fn push_atomic_write(
+        &mut self,
+        row: Option<usize>,
+        writes: Few<Command>,
+        builder: WriteReplyBuilder,
+    ) {
+        let txn = Command::Txn(Txn::new(Vec::new(), writes.into_vec()));
+        self.push_write(row, Step::Write(1, builder.for_transaction()), Few::from([txn]));
+    }
+
+    fn push_command(&mut self, command: Command) {
+        if spans_slots(&command) {
+            self.cross_slot += 1;
+            self.txns += usize::from(may_commit_alone(&command));
+        }
+        self.write_bytes += command.bytes();
+        add(&mut self.writes, [command], self.capacity);
+    }
+
+    /// Returns whether the replies to the run's writes may contain stored data.
+    pub(super) fn may_return_data(&self) -> bool {
+        self.writes.iter().any(Command::may_return_data)
+    }
+
+    /// Finds the first step that failed only because it was batched with others. It is never one that precedes a write
+    /// that may have taken effect, because it would then observe or overwrite that write.
+    pub(super) fn find_retry(&self, written: &[Result<WriteOk>]) -> Option<Retry> {
+        if self.steps.len() < 2 {
+            return None;
+        }
+        let may_have_written = |(command, result): (&Command, &Result<WriteOk>)| {
+            !result.as_ref().is_err_and(|error| error.outcome == Some(Outcome::NotApplied))
+                && command.uses().any(|(_, access)| access != Access::Reads)
+        };
+        let first = self.writes.iter().zip(written).rposition(may_have_written).map_or(0, |last| last + 1);
+        let (index, is_out_of_space) = (first..written.len()).find_map(|index| match &written[index] {
+            Err(Error { kind: ErrorKind::TooLarge, .. }) if index > 0 => Some((index, false)),
+            Err(Error { kind: ErrorKind::QuotaExceeded | ErrorKind::DiskFull, .. })
+                if self.writes[index].growth() != Growth::Data =>
+            {
+                Some((index, true))
+            }
+            _ => None,
+        })?;
+        let mut starts = self.steps.iter().enumerate().filter_map(|(at, (_, step))| match step {
+            Step::Read(..) | Step::Write(..) => Some(at),
+            Step::Exec(multi_at, _) => Some(*multi_at),
+            Step::Ready(_) | Step::Rejected(_) | Step::Queued => None,
+        });
+        Some(Retry { step: starts.nth(index)?, is_out_of_space })
+    }
+}
+
+/// Returns whether `next` may share a run with the data commands before it.
+pub(super) fn joins_run(next: Option<&Frame>) -> bool {
+    let entry = next.and_then(|frame| command_table::find(&frame[0]));
+    entry.is_some_and(|entry| matches!(entry.kind, CommandKind::Data(_)) || is_multi(entry))
+}
+
+fn is_multi(entry: &CommandEntry) -> bool {
+    matches!(entry.kind, CommandKind::Server(ServerCommand::Multi))
+}
+
+/// Converts the reads of one Redis command to a store command. Several keys are read atomically.
+fn logged_read(reads: impl Iterator<Item = Read>) -> Command {
+    let gets: Few<Command> = reads.map(|Read { key, part, .. }| Command::Get(Get { key, part })).collect();
+    match gets.into_inner() {
+        Ok([get]) => get,
+        Err(gets) => Command::Txn(Txn::new(Vec::new(), gets.into_vec())),
+    }
+}
+
+/// Returns whether a write whose keys span groups may be unable to share a transaction with other writes.
+fn may_commit_alone(write: &Command) -> bool {
+    match write {
+        Command::Txn(txn) => !txn.watched.is_empty() || txn.commands.iter().any(spans_slots),
+        _ => true,
+    }
+}
+
+/// Appends `items` to `all`. The first append reserves one slot per command, which is what most commands
+/// need.
+fn add<T>(
+    all: &mut Vec<T>,
+    items: impl IntoIterator<Item = T, IntoIter: ExactSizeIterator>,
+    commands: usize,
+) {
+    let items = items.into_iter();
+    if all.is_empty() && items.len() > 0 {
+        all.reserve_exact(commands.max(items.len()));
+    }
+    all.extend(items);
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+
+    #[test]
+    fn reads_that_cost_more_than_their_reply_are_not_logged() {
+        let is_cheap = |line: &'static str| {
+            let frame: Frame = line.split(' ').map(Bytes::from).collect();
+            command_table::find(&frame[0]).unwrap().is_cheap_read(&frame)
+        };
+        assert_eq!(["GET k", "HGETALL k"].map(is_cheap), [true; 2]);
+        assert_eq!(["GETBIT k 0", "BITFIELD_RO k GET u8 0", "LPOS k x"].map(is_cheap), [false; 3]);
+    }
+}

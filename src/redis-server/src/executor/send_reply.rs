@@ -1,0 +1,89 @@
+//! Builds and writes the replies of a run, so that a large one neither stalls the event loop nor is copied as a whole.
+
+use bytes::BytesMut;
+use quorate_base::limits::HEAVY_STRING_BYTES;
+use quorate_commands::errors;
+use quorate_commands::plan::ReadReplyBuilder;
+use quorate_commands::protocol::Value;
+use quorate_common::error::Result;
+use quorate_node::ReadOk;
+
+use super::Executor;
+use crate::large_reply::{BuildCost, LargeReply};
+use crate::reply::read_reply;
+use crate::session::ReplyMode;
+
+impl Executor<'_> {
+    /// Builds the reply to a read, off the event loop if that takes long. That stops if the client has gone.
+    pub(super) async fn build_read_reply(
+        &self,
+        results: Vec<Result<ReadOk>>,
+        builder: ReadReplyBuilder,
+    ) -> Value {
+        let (context, cost) = (self.context, BuildCost::of_results(&results));
+        cost.build(self.shared, self.session, move || read_reply(&context, results.into_iter(), builder))
+            .await
+    }
+
+    /// Writes the reply to a heavy read of the command in `row`. No later reply may be written if this leaves a
+    /// `large_reply` in the session.
+    pub(super) async fn send_heavy_read(
+        &mut self,
+        row: Option<usize>,
+        results: Vec<Result<ReadOk>>,
+        builder: ReadReplyBuilder,
+        out: &mut BytesMut,
+    ) {
+        let range = match &results[..] {
+            [Ok(found)] => self.node.range_reader(found),
+            _ => Ok(None),
+        };
+        let reply = match range {
+            Ok(Some(range)) => {
+                // From here on, only the node's frozen view may keep the collection alive.
+                drop(results);
+                self.shared.metrics.record_call(row, &Value::OK, self.started_at.elapsed());
+                let reply = LargeReply::of_range(range, self.session);
+                return self.send_large(reply, true, out).await;
+            }
+            Ok(None) => self.build_read_reply(results, builder).await,
+            Err(error) => errors::to_reply(&error),
+        };
+        self.shared.metrics.record_call(row, &reply, self.started_at.elapsed());
+        self.send_reply(reply, true, out).await;
+    }
+
+    /// Writes a reply. If it is large and `is_last` in the run, most of it may be left in the session as `large_reply`.
+    pub(super) async fn send_reply(&mut self, reply: Value, is_last: bool, out: &mut BytesMut) {
+        let bytes = reply.bytes();
+        if bytes > HEAVY_STRING_BYTES && !reply.is_push() && !matches!(reply, Value::Error(_)) {
+            let reply = LargeReply::of_value(reply, bytes, self.session);
+            Box::pin(self.send_large(reply, is_last, out)).await;
+        } else if self.session.reply_mode != ReplyMode::On || self.session.reserve_output(out.len() + bytes) {
+            self.session.write_reply(&reply, out);
+        }
+    }
+
+    async fn send_large(&mut self, mut reply: LargeReply, is_last: bool, out: &mut BytesMut) {
+        if self.session.reply_mode != ReplyMode::On {
+            return self.session.write_reply(&Value::Null, out);
+        }
+        // Invalidations are written around the replies of a run, and must not wait for the client to read.
+        let may_stream = is_last && self.session.streams_replies && self.session.tracking.is_none();
+        let start = out.len();
+        while self.session.reserve_output(out.len()) {
+            match reply.next_piece().await {
+                Ok(Some(piece)) => out.extend_from_slice(&piece),
+                Ok(None) => return,
+                Err(error) => {
+                    out.truncate(start);
+                    return self.session.write_reply(&errors::to_reply(&error), out);
+                }
+            }
+            if may_stream {
+                self.session.large_reply = Some(Box::new(reply));
+                return;
+            }
+        }
+    }
+}

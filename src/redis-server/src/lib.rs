@@ -1,0 +1,147 @@
+//! The Redis protocol (RESP) server: parses requests, calls the node and writes replies. It contains no
+//! cluster logic and does not depend on openraft.
+//!
+//! Create one [`Resp`] for a node, and call [`Resp::serve`] for each Redis port; [`ListenerKind`] selects the
+//! standalone or the Redis Cluster behaviour. `quorate-commands` plans the data commands, and this crate
+//! executes the plans on the [`quorate_node::Node`]. It also implements the commands that depend on the
+//! connection or the server: transactions, pub/sub, client tracking, Lua scripts and introspection.
+//!
+//! Guarantees:
+//!
+//! - Replies are sent in request order and match those of Redis 7.0.
+//! - No client input causes a panic or lets a connection exceed its limits.
+//! - An error that starts with `UNKNOWN`, or a connection that closes before the reply, means that a write may
+//!   have been applied. Any other error means that it was not.
+
+#![forbid(unsafe_code)]
+
+mod acl;
+mod blocking;
+mod client_registry;
+#[cfg(test)]
+mod command_docs;
+mod command_info;
+mod command_table;
+mod commands_over_http;
+mod commit_order;
+mod connection;
+mod databases;
+mod executor;
+mod keyspace;
+mod large_reply;
+pub mod limits;
+mod listener;
+mod metrics;
+mod monitor;
+mod pubsub;
+mod redirect;
+mod reply;
+mod scripting;
+mod sentinel;
+mod server;
+mod session;
+mod shares;
+mod tracking;
+mod transaction;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use blocking::BlockedQueues;
+use client_registry::Clients;
+pub use command_info::changed_keys;
+use metrics::RespMetrics;
+use pubsub::Broker;
+use quorate_common::config::Config;
+use quorate_node::{Node, Starting};
+use quorate_util::random;
+use redirect::TopologyCache;
+use scripting::ScriptScheduler;
+pub use session::ListenerKind;
+use tokio::time::Instant;
+use tracking::Tracker;
+
+/// The RESP server of one node. Its listeners and clones share state and metrics.
+#[derive(Debug, Clone)]
+pub struct Resp {
+    shared: Arc<RespShared>,
+}
+
+/// The state that all connections share.
+#[derive(Debug)]
+struct RespShared {
+    /// Lets a script call server commands from its worker thread.
+    this: Weak<Self>,
+    starting: Starting,
+    config: Config,
+    metrics: RespMetrics,
+    standalone: Clients,
+    cluster: Clients,
+    routes: TopologyCache,
+    scripts: Arc<ScriptScheduler>,
+    /// The heavy reads of collections, by token.
+    heavy_reads: shares::Shares<String>,
+    blocked: Arc<BlockedQueues>,
+    broker: Arc<Broker>,
+    reorder_buffer: parking_lot::Mutex<commit_order::ReorderBuffer>,
+    /// For each transaction whose messages wait in that buffer, a channel that ends when they leave it.
+    delayed_messages: parking_lot::Mutex<BTreeMap<u64, tokio::sync::oneshot::Receiver<()>>>,
+    tracker: Arc<Tracker>,
+    started_at: Instant,
+    /// Differs after every restart, which is how clients detect one.
+    run_id: String,
+}
+
+impl Resp {
+    /// Creates the RESP server for `node`, which may still be starting. Until it has started, commands
+    /// [wait](Starting::hold_request) or get a `LOADING` error.
+    pub fn new(config: Config, node: impl Into<Starting>) -> Self {
+        let starting: Starting = node.into();
+        let memory = starting.client_memory().clone();
+        let shared = Arc::new_cyclic(|this| RespShared {
+            this: this.clone(),
+            starting,
+            config,
+            metrics: RespMetrics::new(),
+            standalone: Clients::new(memory.clone()),
+            cluster: Clients::new(memory.clone()),
+            routes: TopologyCache::default(),
+            scripts: Arc::default(),
+            heavy_reads: shares::Shares::new(limits::HEAVY_READS_PER_TOKEN_MAX),
+            blocked: Arc::default(),
+            broker: Arc::new(Broker::new(&memory)),
+            reorder_buffer: parking_lot::Mutex::default(),
+            delayed_messages: parking_lot::Mutex::default(),
+            tracker: Arc::new(Tracker::new(&memory)),
+            started_at: Instant::now(),
+            run_id: format!("{:032x}{:08x}", random::bits128(), random::bits64() >> 32),
+        });
+        Self { shared }
+    }
+
+    /// Registers the server with `node`, so that the node exposes its metrics and can execute Redis commands
+    /// received over other protocols.
+    pub fn register(&self, node: &Node) {
+        let resp = self.clone();
+        node.register_metrics(move || resp.metrics());
+        node.serve_redis(Arc::new(self.clone()));
+    }
+
+    /// Returns the metrics as Prometheus text.
+    pub fn metrics(&self) -> String {
+        self.shared.metrics.text()
+    }
+}
+
+impl RespShared {
+    fn node(&self) -> Option<&Node> {
+        self.starting.node()
+    }
+
+    fn clients(&self, listener_kind: ListenerKind) -> &Clients {
+        match listener_kind {
+            ListenerKind::Standalone => &self.standalone,
+            ListenerKind::Cluster => &self.cluster,
+        }
+    }
+}

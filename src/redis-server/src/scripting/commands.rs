@@ -1,0 +1,264 @@
+//! `EVAL`, `EVALSHA`, `FCALL`, their `_RO` forms, and `SCRIPT`.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_base::key::NamespaceId;
+use quorate_commands::commands::args::{is_keyword, parse_integer};
+use quorate_commands::commands::spec::DataCommand;
+use quorate_commands::lua::{self, Script, ScriptCall, sha1_hex};
+use quorate_commands::plan::Context;
+use quorate_commands::protocol::Value;
+use quorate_commands::protocol::parse::Frame;
+use quorate_net::auth::{Caller, Denied};
+use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
+use tokio::time::{Instant, timeout_at};
+
+use super::forward;
+use super::functions::LibraryView;
+use super::overlay::{Actor, Origin};
+use super::scheduler::{JobStep, ScriptJob, StepWork, timed_out};
+use super::thread_pool::Owner;
+use crate::command_table::CommandKind;
+use crate::commit_order::Message;
+use crate::server::{Call, EvalVariant, ScriptSource, ServerCommand, help, subcommand_error};
+use crate::session::{ListenerKind, Watched};
+use crate::{acl, command_table};
+
+const HELP: &[&str] = &[
+    "EXISTS <sha1> [<sha1> ...]",
+    "    Check whether scripts are in the script cache.",
+    "FLUSH [ASYNC|SYNC]",
+    "    Remove all scripts from the script cache.",
+    "KILL",
+    "    Has no effect: scripts are stopped automatically at the time limit.",
+    "LOAD <script>",
+    "    Load a script for EVALSHA on all nodes.",
+];
+
+/// Executes a batch of `EVAL script numkeys [key ...] [argument ...]` calls and variants, usually in one
+/// commit. Returns the replies of a prefix of the calls, at least one. The remaining calls were not executed.
+pub(crate) async fn eval_batch(call: &mut Call<'_>, requests: &[(EvalVariant, &[Bytes])]) -> Vec<Value> {
+    let (mut rejections, mut scripts) =
+        (Vec::with_capacity(requests.len()), Vec::with_capacity(requests.len()));
+    let mut libraries = LibraryView::default();
+    for &(variant, arguments) in requests {
+        match script_call(call, &mut libraries, call.context.namespace, variant, arguments).await {
+            Ok(script) => {
+                scripts.push(StepWork::Script(script));
+                rejections.push(None);
+            }
+            Err(error) => rejections.push(Some(error)),
+        }
+    }
+    let mut replies = run(call, scripts).await.into_iter();
+    rejections.into_iter().map_while(|error| error.or_else(|| replies.next())).collect()
+}
+
+/// Executes scripts or commands in order. Returns the replies of a prefix of them, at least one. The rest
+/// were not executed.
+async fn run(call: &mut Call<'_>, work: Vec<StepWork>) -> Vec<Value> {
+    if work.is_empty() {
+        return Vec::new();
+    }
+    let context = call.context;
+    let caller = acl::caller(call.node.authenticator(), call.session, &call.context);
+    let steps: Vec<_> = work.into_iter().map(|work| JobStep { context, work }).collect();
+    let job = job(call, caller, steps);
+    if call.session.listener_kind == ListenerKind::Standalone
+        && let Some(replies) = forward::run(call.node, &job, &context, call.session.protocol).await
+    {
+        return replies;
+    }
+    call.shared.scripts.run_each(call.node, job).await
+}
+
+/// Executes a command that consists of other commands, in the same way as a script.
+pub(crate) async fn execute_steps(
+    call: &mut Call<'_>,
+    command: &'static DataCommand,
+    frame: &Frame,
+) -> Value {
+    run(call, vec![StepWork::Data(command, frame[1..].to_vec())]).await.pop().unwrap_or(Value::Null)
+}
+
+/// Executes a transaction that contains scripts. Returns one reply per command, or a single reply for the
+/// whole transaction. Connection and server commands get a placeholder.
+pub(crate) async fn transaction(
+    call: &mut Call<'_>,
+    queued: &[(Context, &Frame)],
+    watched: Watched,
+) -> Result<Vec<Value>, Value> {
+    let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
+    let mut steps = Vec::with_capacity(queued.len());
+    let mut libraries = LibraryView::default();
+    for &(context, frame) in queued {
+        let work = match command_table::find(&frame[0]).map(|known| known.kind) {
+            Some(CommandKind::Server(ServerCommand::Eval(variant))) => {
+                let script = script_call(call, &mut libraries, context.namespace, variant, &frame[1..]);
+                let script = timeout_at(deadline, script).await;
+                script.map_err(|_| timed_out())?.map_or_else(StepWork::Ready, StepWork::Script)
+            }
+            // `SCRIPT LOAD` itself runs after the commit, but a later `EVALSHA` must already find the script.
+            Some(CommandKind::Server(ServerCommand::Script)) => {
+                if let [_, subcommand, text] = &frame[..]
+                    && is_keyword(subcommand, "load")
+                {
+                    drop(script_from_text(call, text));
+                }
+                StepWork::Ready(Value::OK)
+            }
+            Some(CommandKind::Server(ServerCommand::Function)) => {
+                let previewed = libraries.preview(call, context.namespace, &frame[1..]);
+                timeout_at(deadline, previewed).await.map_err(|_| timed_out())?;
+                StepWork::Ready(Value::OK)
+            }
+            Some(CommandKind::Data(command)) => StepWork::Data(command, frame[1..].to_vec()),
+            _ => Message::from_frame(frame).map_or(StepWork::Ready(Value::OK), StepWork::Publish),
+        };
+        steps.push(JobStep { context, work });
+    }
+    let caller = acl::caller(call.node.authenticator(), call.session, &call.context);
+    let job = ScriptJob { watched, is_transaction: true, deadline, ..job(call, caller, steps) };
+    call.shared.scripts.run(call.node, Arc::new(job)).await
+}
+
+fn job(call: &Call<'_>, caller: Result<Caller, Denied>, steps: Vec<JobStep>) -> ScriptJob {
+    let slot = steps.iter().flat_map(JobStep::keys).map(|key| key.slot()).next();
+    let slot = if call.session.listener_kind == ListenerKind::Cluster { slot } else { None };
+    let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
+    ScriptJob {
+        actor: Actor { caller, slot, origin: Origin::of(call) },
+        steps,
+        watched: Vec::new(),
+        is_transaction: false,
+        delegator: None,
+        deadline,
+    }
+}
+
+async fn script_call(
+    call: &Call<'_>,
+    libraries: &mut LibraryView,
+    namespace: NamespaceId,
+    variant: EvalVariant,
+    arguments: &[Bytes],
+) -> Result<ScriptCall, Value> {
+    let [script, count, rest @ ..] = arguments else { return Err(Value::err("syntax error")) };
+    let not_a_number = match variant.source {
+        ScriptSource::Function => "Bad number of keys provided",
+        ScriptSource::Text | ScriptSource::Sha => "value is not an integer or out of range",
+    };
+    let split = parse_integer(count).ok_or_else(|| Value::err(not_a_number)).and_then(|count| {
+        let count = usize::try_from(count).map_err(|_| Value::err("Number of keys can't be negative"))?;
+        rest.split_at_checked(count)
+            .ok_or_else(|| Value::err("Number of keys can't be greater than number of args"))
+    });
+    // Redis reports a missing function before a bad number of keys, but a missing script after it.
+    if split.is_err() && matches!(variant.source, ScriptSource::Function) {
+        libraries.resolve(call, namespace, script).await?;
+    }
+    let (keys, arguments) = split?;
+    let mut is_read_only = variant.is_read_only;
+    let (script, function) = match variant.source {
+        ScriptSource::Text => (script_from_text(call, script)?, None),
+        ScriptSource::Sha => (script_by_sha(call, script).await?, None),
+        ScriptSource::Function => {
+            let (library, function, only_reads) = libraries.resolve(call, namespace, script).await?;
+            if is_read_only && !only_reads {
+                return Err(Value::err("Can not execute a script with write flag using *_ro command."));
+            }
+            is_read_only = only_reads;
+            (library, Some(function))
+        }
+    };
+    is_read_only |= script.is_read_only;
+    Ok(ScriptCall { script, keys: keys.to_vec(), arguments: arguments.to_vec(), is_read_only, function })
+}
+
+/// Returns the script with this text, and caches it for `EVALSHA`.
+fn script_from_text(call: &Call<'_>, text: &[u8]) -> Result<Arc<Script>, Value> {
+    if let Some(known) = call.shared.scripts.cached(&sha1_hex(text)) {
+        return Ok(known);
+    }
+    let script = Arc::new(Script::parse(text)?);
+    call.shared.scripts.add_to_cache(&script);
+    Ok(script)
+}
+
+/// Returns the script with this SHA-1, even if it was loaded through another node.
+async fn script_by_sha(call: &Call<'_>, sha: &[u8]) -> Result<Arc<Script>, Value> {
+    let sha = parse_sha(sha).ok_or_else(no_script)?;
+    if let Some(known) = call.shared.scripts.cached(&sha) {
+        return Ok(known);
+    }
+    let text = call.node.scripts().get(&sha).await?;
+    let script = Arc::new(Script::parse(&text.ok_or_else(no_script)?)?);
+    call.shared.scripts.add_to_cache(&script);
+    Ok(script)
+}
+
+pub(super) fn no_script() -> Value {
+    Value::Error("NOSCRIPT No matching script. Please use EVAL.".to_owned())
+}
+
+pub(super) fn not_busy() -> Value {
+    Value::Error("NOTBUSY No scripts in execution right now.".to_owned())
+}
+
+fn parse_sha(arg: &[u8]) -> Option<String> {
+    let is_sha = arg.len() == 40 && arg.iter().all(u8::is_ascii_hexdigit);
+    is_sha.then(|| String::from_utf8_lossy(arg).to_ascii_lowercase())
+}
+
+pub(crate) async fn script(call: &Call<'_>) -> Value {
+    let reply = match call.arguments {
+        [arg, text] if is_keyword(arg, "load") => load(call, text).await,
+        [arg, shas @ ..] if is_keyword(arg, "exists") && !shas.is_empty() => exist(call, shas).await,
+        [arg] if is_keyword(arg, "flush") => flush(call).await,
+        [arg, mode]
+            if is_keyword(arg, "flush") && (is_keyword(mode, "async") || is_keyword(mode, "sync")) =>
+        {
+            flush(call).await
+        }
+        [arg, ..] if is_keyword(arg, "flush") => {
+            Err(Value::err("SCRIPT FLUSH only support SYNC|ASYNC option"))
+        }
+        [arg] if is_keyword(arg, "kill") => Err(not_busy()),
+        [arg] if is_keyword(arg, "help") => Ok(help("SCRIPT", HELP)),
+        [arg, ..] => Err(subcommand_error("SCRIPT", arg)),
+        [] => Err(Value::err("syntax error")),
+    };
+    reply.unwrap_or_else(|error| error)
+}
+
+async fn load(call: &Call<'_>, text: &Bytes) -> Result<Value, Value> {
+    let script = Arc::new(Script::parse(text)?);
+    let (checked, deadline) = (script.clone(), Instant::now() + REQUEST_TIMEOUT_DEFAULT);
+    call.shared
+        .scripts
+        .on_worker(call.node, Owner::of(call.session), deadline, move || lua::check(&checked))
+        .await?;
+    call.node.scripts().load(&script.sha, Bytes::copy_from_slice(text), call.session.token()).await?;
+    call.shared.scripts.add_to_cache(&script);
+    Ok(Value::Bulk(script.sha.clone().into()))
+}
+
+async fn exist(call: &Call<'_>, shas: &[Bytes]) -> Result<Value, Value> {
+    let mut flags = Vec::with_capacity(shas.len());
+    for sha in shas {
+        let is_loaded = match parse_sha(sha) {
+            None => false,
+            Some(sha) if call.shared.scripts.cached(&sha).is_some() => true,
+            Some(sha) => call.node.scripts().get(&sha).await?.is_some(),
+        };
+        flags.push(Value::flag(is_loaded));
+    }
+    Ok(Value::Array(flags))
+}
+
+async fn flush(call: &Call<'_>) -> Result<Value, Value> {
+    call.node.scripts().flush().await?;
+    call.shared.scripts.clear_cache();
+    Ok(Value::OK)
+}

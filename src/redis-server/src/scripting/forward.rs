@@ -1,0 +1,409 @@
+//! Forwards scripts to the leader of their first key. All scripts for a key then share one queue, and most of
+//! their reads are local.
+//!
+//! The leader commits a job's replies and writes atomically, under a proposal of the client's node. That node recovers
+//! them if the response is lost, or runs the job itself once the group has fenced the proposal.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use quorate_base::GroupId;
+use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_value, put_varint};
+use quorate_commands::errors;
+use quorate_commands::lua::{CalledFunction, Script, ScriptCall};
+use quorate_commands::plan::Context;
+use quorate_commands::protocol::encode::RespVersion;
+use quorate_commands::protocol::{Value, encode};
+use quorate_common::error::{Error, ErrorKind};
+use quorate_net::auth::Caller;
+use quorate_node::limits::{KEY_WAIT_MARGIN_MAX, REQUEST_TIMEOUT_DEFAULT};
+use quorate_node::{DelegatedProposal, Delegation, Node};
+use quorate_state::command::ProposalTag;
+use quorate_util::clock;
+use quorate_util::outcome::Outcome;
+use tokio::time::{Duration, Instant};
+
+use super::commands::no_script;
+use super::overlay::{Actor, Origin};
+use super::scheduler::{JobReplies, JobStep, ScriptJob, StepWork};
+use crate::command_table::CommandKind;
+use crate::limits::SCRIPT_EXTENSION_MAX;
+use crate::{RespShared, acl, command_table};
+
+/// Response tag: nothing was changed, because the receiver does not know the token or the job failed.
+const NOT_EXECUTED: u8 = 0;
+/// Response tag: the steps were executed, and their replies follow.
+const EXECUTED: u8 = 1;
+/// Response tag: nothing was executed, because the receiver needs the text of a script.
+const UNKNOWN_SCRIPT: u8 = 2;
+/// Response tag: the receiver does not know whether its commit succeeded.
+const UNKNOWN_OUTCOME: u8 = 3;
+
+const SCRIPT_STEP: u8 = 0;
+const COMMAND_STEP: u8 = 1;
+
+/// A request to run one client's scripts on another node.
+#[derive(Debug, PartialEq, Eq)]
+struct ForwardRequest {
+    /// The id of the client's token.
+    grant: Option<String>,
+    namespace: u16,
+    protocol: RespVersion,
+    timeout_ms: u64,
+    /// The sender's proposal and its group, unless the steps are read-only.
+    proposal: Option<(GroupId, ProposalTag)>,
+    steps: Vec<ForwardedStep>,
+}
+
+/// One step of a job. The variant, never the content, decides how the receiver executes it.
+#[derive(Debug, PartialEq, Eq)]
+enum ForwardedStep {
+    Script(ForwardedScript),
+    /// A command that consists of other commands: its name and its arguments.
+    Command(Bytes, Vec<Bytes>),
+}
+
+/// A call of a script.
+#[derive(Debug, PartialEq, Eq)]
+struct ForwardedScript {
+    is_read_only: bool,
+    sha: String,
+    /// The script's source, sent only if the receiving node did not know its SHA-1.
+    text: Option<Bytes>,
+    /// The function to call, if the script is a library.
+    function: Option<CalledFunction>,
+    keys: Vec<Bytes>,
+    arguments: Vec<Bytes>,
+}
+
+/// The proposal under which the client's node can recover the replies of a forwarded job.
+pub(super) struct Delegator {
+    group: GroupId,
+    tag: ProposalTag,
+    protocol: RespVersion,
+}
+
+/// Runs a job on the leader of its first key. Returns `None` if nothing was changed and it must run locally instead, for
+/// example because this node leads or the leader has failed.
+pub(super) async fn run(
+    node: &Node,
+    job: &ScriptJob,
+    context: &Context,
+    protocol: RespVersion,
+) -> Option<Vec<Value>> {
+    let (steps, deadline) = (&job.steps, job.deadline);
+    let first = steps.first()?.keys().next()?;
+    let group = node.group_of(&first).ok().filter(|&group| !node.leads(group))?;
+    let (leader, _) = node.leader_of(&first).filter(|(leader, _)| *leader != node.id())?;
+    let grant = match &job.actor.caller {
+        Ok(Caller::Trusted) => None,
+        Ok(Caller::Granted(grant)) => Some(grant.id.clone()),
+        Err(_) => return None,
+    };
+    let is_read_only = steps.iter().all(JobStep::is_read_only);
+    let proposal = (!is_read_only).then(|| node.delegate(group));
+    // The leader extends the deadline of a command on large values. The call still ends if that node fails.
+    let respond_by = if job.has_only_commands() {
+        deadline + SCRIPT_EXTENSION_MAX + REQUEST_TIMEOUT_DEFAULT
+    } else {
+        deadline
+    };
+    // Sends only the SHA-1s first, and the script texts if the leader does not have them.
+    for with_texts in [false, true] {
+        let request = ForwardRequest {
+            grant: grant.clone(),
+            namespace: context.namespace,
+            protocol,
+            // The leader gives up first, so that its refusal arrives before the deadline makes the outcome unknown.
+            timeout_ms: (deadline - KEY_WAIT_MARGIN_MAX).saturating_duration_since(Instant::now()).as_millis()
+                as u64,
+            proposal: proposal.as_ref().map(|proposal| (group, proposal.tag())),
+            steps: forwarded_steps(steps, with_texts)?,
+        };
+        match node.send_script(leader, &first, request.encode(), respond_by).await {
+            Ok(response) => match response.first().copied() {
+                Some(UNKNOWN_SCRIPT) => continue,
+                Some(NOT_EXECUTED) | None => return None,
+                Some(EXECUTED) => {
+                    if let Ok(replies) = decode_replies(response.slice(1..), steps.len()) {
+                        return Some(replies);
+                    }
+                }
+                Some(_) => {}
+            },
+            Err(error) if error.outcome == Some(Outcome::Unknown) => {}
+            Err(_) => return None,
+        }
+        // The writes may have been committed. The job may run again only if the group rules that out.
+        let recover_by = deadline.max(respond_by.min(Instant::now() + REQUEST_TIMEOUT_DEFAULT));
+        return recover(proposal.as_ref()?, steps.len(), recover_by).await;
+    }
+    None
+}
+
+/// Returns the replies of a job whose response was lost, or `None` if it changed nothing and never will.
+async fn recover(
+    proposal: &DelegatedProposal<'_>,
+    step_count: usize,
+    deadline: Instant,
+) -> Option<Vec<Value>> {
+    let error = match proposal.recover(deadline).await {
+        Ok(stored) => match decode_replies(stored?, step_count) {
+            Ok(replies) => return Some(replies),
+            Err(error) => {
+                Error::unknown(ErrorKind::Internal, format!("the stored replies are malformed: {error}"))
+            }
+        },
+        Err(error) => error,
+    };
+    Some(vec![errors::to_reply(&error); step_count])
+}
+
+/// Returns the replies that the commit of a batch must store for the nodes that forwarded its jobs.
+///
+/// # Errors
+/// If those nodes disagree about the group, because the key's slot has just migrated. The jobs then commit separately.
+pub(super) fn delegation(
+    jobs: &[Arc<ScriptJob>],
+    results: &[JobReplies],
+) -> Result<Option<Delegation>, Value> {
+    let mut delegation = None;
+    for (job, replies) in jobs.iter().zip(results) {
+        let (Some(Delegator { group, tag, protocol }), Ok(replies)) = (&job.delegator, replies) else {
+            continue;
+        };
+        let all = delegation.get_or_insert_with(|| Delegation { group: *group, results: Vec::new() });
+        if all.group != *group {
+            return Err(Value::err("the scripts of one batch were forwarded to different groups"));
+        }
+        let mut encoded = Vec::new();
+        put_replies(&mut encoded, replies, *protocol);
+        all.results.push((tag.clone(), encoded.into()));
+    }
+    Ok(delegation)
+}
+
+fn put_replies(out: &mut Vec<u8>, replies: &[Value], protocol: RespVersion) {
+    let mut encoded = BytesMut::new();
+    for reply in replies {
+        encoded.clear();
+        encode::put(&mut encoded, reply, protocol);
+        put_bytes(out, &encoded);
+    }
+}
+
+fn decode_replies(encoded: Bytes, step_count: usize) -> Result<Vec<Value>, DecodeError> {
+    let mut input = Decoder::new(encoded);
+    let mut replies = Vec::with_capacity(step_count);
+    for _ in 0..step_count {
+        replies.push(Value::encoded(input.bytes()?));
+    }
+    input.finish()?;
+    Ok(replies)
+}
+
+/// Converts steps to their wire form, or returns `None` if one already has its reply. Each script's text is
+/// included at most once.
+fn forwarded_steps(steps: &[JobStep], with_texts: bool) -> Option<Vec<ForwardedStep>> {
+    let mut texts_sent = BTreeSet::new();
+    let mut forwarded = Vec::with_capacity(steps.len());
+    for step in steps {
+        forwarded.push(match &step.work {
+            StepWork::Ready(_) | StepWork::Publish(_) => return None,
+            StepWork::Data(command, arguments) => {
+                ForwardedStep::Command(Bytes::from_static(command.spec.name.as_bytes()), arguments.clone())
+            }
+            StepWork::Script(call) => ForwardedStep::Script(ForwardedScript {
+                is_read_only: call.is_read_only,
+                sha: call.script.sha.clone(),
+                text: (with_texts && texts_sent.insert(&call.script.sha)).then(|| call.script.text.clone()),
+                function: call.function.clone(),
+                keys: call.keys.clone(),
+                arguments: call.arguments.clone(),
+            }),
+        });
+    }
+    Some(forwarded)
+}
+
+pub(crate) async fn serve(shared: Arc<RespShared>, message: Bytes) -> Bytes {
+    let not_executed = || Bytes::from_static(&[NOT_EXECUTED]);
+    let (Some(node), Ok(request)) = (shared.node(), ForwardRequest::decode(message)) else {
+        return not_executed();
+    };
+    let Some(caller) = caller(node, request.grant.as_deref()) else { return not_executed() };
+    let context = Context {
+        namespace: request.namespace,
+        databases: node.namespaces().databases(),
+        value_bytes_max: shared.config.value_max,
+        wall_ms: clock::wall_ms(),
+        seed: 0,
+    };
+    let mut steps = Vec::with_capacity(request.steps.len());
+    for step in request.steps {
+        let work = match step {
+            ForwardedStep::Command(name, arguments) => {
+                match command_table::find(&name).map(|entry| entry.kind) {
+                    Some(CommandKind::Data(command)) if command.spec.accepts_arity(1 + arguments.len()) => {
+                        StepWork::Data(command, arguments)
+                    }
+                    _ => return not_executed(),
+                }
+            }
+            ForwardedStep::Script(call) => match call.script(&shared) {
+                Ok(script) => {
+                    let ForwardedScript { keys, arguments, is_read_only, function, .. } = call;
+                    StepWork::Script(ScriptCall { script, keys, arguments, is_read_only, function })
+                }
+                Err(error) if error == no_script() => return Bytes::from_static(&[UNKNOWN_SCRIPT]),
+                Err(error) => StepWork::Ready(error),
+            },
+        };
+        steps.push(JobStep { context, work });
+    }
+    let deadline = Instant::now() + Duration::from_millis(request.timeout_ms);
+    let actor = Actor { caller: Ok(caller), slot: None, origin: Origin::remote(Arc::downgrade(&shared)) };
+    let protocol = request.protocol;
+    let delegator = request.proposal.map(|(group, tag)| Delegator { group, tag, protocol });
+    let job = ScriptJob { actor, steps, watched: Vec::new(), is_transaction: false, delegator, deadline };
+    // A proposal commits once, so the steps cannot be retried separately here. The sender does that.
+    match shared.scripts.run(node, Arc::new(job)).await {
+        Ok(replies) => {
+            let mut out = vec![EXECUTED];
+            put_replies(&mut out, &replies, protocol);
+            out.into()
+        }
+        Err(error) if errors::is_unknown(&error) => Bytes::from_static(&[UNKNOWN_OUTCOME]),
+        Err(_) => not_executed(),
+    }
+}
+
+/// Resolves a forwarded token id to a caller, or returns `None` if this node does not accept the token.
+fn caller(node: &Node, grant: Option<&str>) -> Option<Caller> {
+    let authenticator = node.authenticator();
+    let Some(id) = grant else { return (!authenticator.is_enabled()).then_some(Caller::Trusted) };
+    let grant = authenticator.grant_by_id(id)?;
+    authenticator.recheck(&grant, acl::now(clock::wall_ms())).ok()?;
+    Some(Caller::Granted(grant))
+}
+
+impl ForwardedScript {
+    fn script(&self, shared: &RespShared) -> Result<Arc<Script>, Value> {
+        if let Some(cached) = shared.scripts.cached(&self.sha) {
+            return Ok(cached);
+        }
+        let text = self.text.as_ref().ok_or_else(no_script)?;
+        let script = Arc::new(if self.function.is_some() {
+            Script::parse_library(text)?
+        } else {
+            Script::parse(text)?
+        });
+        shared.scripts.add_to_cache(&script);
+        Ok(script)
+    }
+}
+
+impl ForwardRequest {
+    fn encode(&self) -> Bytes {
+        let mut out = Vec::new();
+        put_option(&mut out, self.grant.as_ref(), |out, id| put_bytes(out, id.as_bytes()));
+        put_varint(&mut out, self.namespace.into());
+        out.push(self.protocol.number() as u8);
+        put_u64(&mut out, self.timeout_ms);
+        put_value(&mut out, &self.proposal);
+        let put_arguments = |out: &mut Vec<u8>, arguments: &[Bytes]| {
+            put_varint(out, arguments.len() as u64);
+            arguments.iter().for_each(|argument| put_bytes(out, argument));
+        };
+        put_varint(&mut out, self.steps.len() as u64);
+        for step in &self.steps {
+            match step {
+                ForwardedStep::Script(script) => {
+                    out.extend([SCRIPT_STEP, u8::from(script.is_read_only)]);
+                    put_bytes(&mut out, script.sha.as_bytes());
+                    put_option(&mut out, script.text.as_ref(), |out, text| put_bytes(out, text));
+                    put_option(&mut out, script.function.as_ref(), |out, function| {
+                        put_bytes(out, function.name.as_bytes());
+                        out.push(u8::from(function.allows_oom));
+                    });
+                    put_arguments(&mut out, &script.keys);
+                    put_arguments(&mut out, &script.arguments);
+                }
+                ForwardedStep::Command(name, arguments) => {
+                    out.push(COMMAND_STEP);
+                    put_bytes(&mut out, name);
+                    put_arguments(&mut out, arguments);
+                }
+            }
+        }
+        out.into()
+    }
+
+    fn decode(message: Bytes) -> Result<Self, DecodeError> {
+        let mut input = Decoder::new(message);
+        let text = |bytes: Bytes| {
+            String::from_utf8(bytes.to_vec()).map_err(|_| DecodeError::Invalid("text of a forwarded script"))
+        };
+        let decode_args = |input: &mut Decoder| {
+            let count = input.count()?;
+            (0..count).map(|_| input.bytes()).collect::<Result<Vec<_>, _>>()
+        };
+        let step = |input: &mut Decoder| match input.u8()? {
+            SCRIPT_STEP => Ok(ForwardedStep::Script(ForwardedScript {
+                is_read_only: input.bool()?,
+                sha: text(input.bytes()?)?,
+                text: input.option(Decoder::bytes)?,
+                function: input.option(|input| {
+                    Ok(CalledFunction { name: text(input.bytes()?)?, allows_oom: input.bool()? })
+                })?,
+                keys: decode_args(input)?,
+                arguments: decode_args(input)?,
+            })),
+            COMMAND_STEP => Ok(ForwardedStep::Command(input.bytes()?, decode_args(input)?)),
+            other => Err(DecodeError::Unknown { what: "script step", value: other.into() }),
+        };
+        let request = Self {
+            grant: input.option(Decoder::bytes)?.map(text).transpose()?,
+            namespace: input.varint()?.try_into().map_err(|_| DecodeError::Invalid("namespace"))?,
+            protocol: if input.u8()? == 3 { RespVersion::Resp3 } else { RespVersion::Resp2 },
+            timeout_ms: input.u64()?,
+            proposal: input.value()?,
+            steps: (0..input.count()?).map(|_| step(&mut input)).collect::<Result<_, _>>()?,
+        };
+        input.finish()?;
+        Ok(request)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_state::command::{ProposalId, Sender};
+
+    use super::*;
+
+    #[test]
+    fn forward_request_round_trips() {
+        let bytes = |text: &'static str| Bytes::from_static(text.as_bytes());
+        for (grant, text) in [(None, None), (Some("root".to_owned()), Some(bytes("return 1")))] {
+            let script = ForwardedScript {
+                is_read_only: true,
+                sha: "ab".to_owned(),
+                function: text.is_some().then(|| CalledFunction { name: "f".to_owned(), allows_oom: true }),
+                text,
+                keys: vec![bytes("k"), bytes("")],
+                arguments: vec![bytes("a")],
+            };
+            let command = ForwardedStep::Command(bytes("sort"), vec![bytes("k")]);
+            let (protocol, steps) = (RespVersion::Resp3, vec![ForwardedStep::Script(script), command]);
+            let id = ProposalId { sender: Sender { node: 2, incarnation: 9 }, sequence: 4 };
+            let tag = ProposalTag { id, acknowledged_below: 1, acknowledged: vec![3] };
+            let proposal = grant.is_some().then_some((5, tag));
+            let request =
+                ForwardRequest { grant, namespace: 7, protocol, timeout_ms: 5_000, proposal, steps };
+            assert_eq!(ForwardRequest::decode(request.encode()).unwrap(), request);
+            let encoded = request.encode();
+            assert!((0..encoded.len()).all(|len| ForwardRequest::decode(encoded.slice(..len)).is_err()));
+        }
+    }
+}

@@ -1,0 +1,518 @@
+//! The script scheduler. It queues jobs by their keys, executes each queue in batches, and retries a
+//! batch that conflicts with another writer.
+
+use std::collections::BTreeMap;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use parking_lot::Mutex;
+use quorate_base::key::Key;
+use quorate_commands::commands::spec::{DataCommand, Property};
+use quorate_commands::errors;
+use quorate_commands::lua::{Script, ScriptCall};
+use quorate_commands::plan::Context;
+use quorate_commands::protocol::Value;
+use quorate_common::config::Consistency;
+use quorate_common::error::{Error, ErrorKind};
+use quorate_net::auth::{Caller, Verb};
+use quorate_node::Latches;
+use quorate_node::limits::REQUEST_TIMEOUT_DEFAULT;
+use quorate_node::{Node, StagedWrites};
+use quorate_state::command::Condition;
+use quorate_util::outcome::Outcome;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::time::{Instant, timeout_at};
+
+use super::execute;
+use super::forward::{self, Delegator};
+use super::overlay::{Actor, Overlay};
+use super::queues::{Pushed, Queues, SharedKey, Waiting};
+use super::thread_pool::{Owner, WorkerError, WorkerPool};
+use crate::command_table;
+use crate::commit_order::{self, Message, Publication};
+use crate::limits::{
+    READ_ONLY_RUNS_MAX, SCRIPT_BATCH_REPLY_BYTES_MAX, SCRIPT_EXTENSION_MAX, SCRIPT_RESULTS_BYTES_MAX,
+    SCRIPT_SHARED_KEYS_MAX, SCRIPT_SMALL_RESULT_BYTES_MAX, SCRIPTS_KNOWN_BYTES_MAX,
+};
+use crate::shares::Shares;
+
+/// One command or script call within a job of the script scheduler.
+#[derive(Clone)]
+pub(super) struct JobStep {
+    pub(super) context: Context,
+    pub(super) work: StepWork,
+}
+
+/// The work that a step performs.
+#[derive(Clone)]
+pub(super) enum StepWork {
+    Ready(Value),
+    Data(&'static DataCommand, Vec<Bytes>),
+    Script(ScriptCall),
+    /// A `PUBLISH` or `SPUBLISH` in `MULTI`. Until the message is delivered, its reply is the index of the message.
+    Publish(Message),
+}
+
+/// Commands of one client that are committed atomically.
+pub(super) struct ScriptJob {
+    pub(super) actor: Actor,
+    pub(super) steps: Vec<JobStep>,
+    /// The conditions of the client's `WATCH`ed keys. If one fails, nothing is applied.
+    pub(super) watched: Vec<(Key, Condition)>,
+    /// Whether the steps are those of one `MULTI`, and share its limits.
+    pub(super) is_transaction: bool,
+    /// Set if another node forwarded the job, and it may write.
+    pub(super) delegator: Option<Delegator>,
+    pub(super) deadline: Instant,
+}
+
+/// One reply per step, or a single reply for the whole job.
+pub(super) type JobReplies = Result<Vec<Value>, Value>;
+
+/// A job and the channel for its result.
+struct QueuedJob {
+    job: Arc<ScriptJob>,
+    reply_tx: oneshot::Sender<JobReplies>,
+}
+
+/// The contention that a queue has seen since it was last empty. It selects how a cross-group batch begins, because a
+/// failed two-phase commit costs several round trips.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Contention {
+    None,
+    /// The previous batch may still have write intents, which a stale read would miss.
+    Queued,
+    /// There are other writers. An optimistic commit would wait behind their latches, fail, and then wait again.
+    Conflicted,
+}
+
+/// The script scheduler and script cache of a node.
+pub(crate) struct ScriptScheduler {
+    threads: WorkerPool,
+    /// The bytes of writes that wait for their commit.
+    results: Shares<Owner>,
+    cache: Mutex<ScriptCache>,
+    queues: Mutex<Queues<QueuedJob>>,
+}
+
+impl Default for ScriptScheduler {
+    fn default() -> Self {
+        let results = Shares::new(SCRIPT_RESULTS_BYTES_MAX);
+        Self { threads: WorkerPool::default(), results, cache: Mutex::default(), queues: Mutex::default() }
+    }
+}
+
+impl std::fmt::Debug for ScriptScheduler {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("ScriptScheduler")
+    }
+}
+
+/// The scripts that this node has run or loaded, by SHA-1.
+#[derive(Debug, Default)]
+struct ScriptCache {
+    scripts: BTreeMap<String, Arc<Script>>,
+    bytes: usize,
+}
+
+impl ScriptScheduler {
+    pub(super) fn cached(&self, sha: &str) -> Option<Arc<Script>> {
+        self.cache.lock().scripts.get(sha).cloned()
+    }
+
+    /// Caches a script. A full cache is cleared first; clients resend scripts after `NOSCRIPT`.
+    pub(super) fn add_to_cache(&self, script: &Arc<Script>) {
+        let mut cache = self.cache.lock();
+        if cache.bytes + script.code.len() > SCRIPTS_KNOWN_BYTES_MAX {
+            *cache = ScriptCache::default();
+        }
+        if cache.scripts.insert(script.sha.clone(), script.clone()).is_none() {
+            cache.bytes += script.code.len();
+        }
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.cache.lock().scripts.len()
+    }
+
+    pub(super) fn clear_cache(&self) {
+        *self.cache.lock() = ScriptCache::default();
+    }
+
+    /// Runs work that changes nothing in the cluster on a worker thread.
+    pub(super) async fn on_worker<T: Send + 'static>(
+        &self,
+        node: &Node,
+        owner: Owner,
+        deadline: Instant,
+        work: impl FnOnce() -> Result<T, Value> + Send + 'static,
+    ) -> Result<T, Value> {
+        self.on_reserved_worker(node, owner, deadline, work).await.map(|(result, _)| result)
+    }
+
+    /// Like [`Self::on_worker`], but the owner's next work cannot use the thread until the permit is dropped.
+    async fn on_reserved_worker<T: Send + 'static>(
+        &self,
+        node: &Node,
+        owner: Owner,
+        deadline: Instant,
+        work: impl FnOnce() -> Result<T, Value> + Send + 'static,
+    ) -> Result<(T, OwnedSemaphorePermit), Value> {
+        match self.threads.run(owner, deadline, work).await {
+            Ok((result, thread)) => Ok((result?, thread)),
+            Err(WorkerError::Panicked) => Err(panicked()),
+            Err(WorkerError::TimedOut) => Err(timed_out()),
+            Err(WorkerError::NoThreads) => {
+                node.task_monitor().report_dead("script workers");
+                Err(Value::err("no script worker thread is running; restart the node"))
+            }
+        }
+    }
+
+    pub(super) async fn run(self: &Arc<Self>, node: &Node, job: Arc<ScriptJob>) -> JobReplies {
+        // A job that cannot write commits nothing, and in a queue it would delay the writers.
+        let first = job.keys().next().filter(|_| !job.is_read_only());
+        let (reply_tx, reply_rx) = oneshot::channel();
+        let queued = QueuedJob { job, reply_tx };
+        match first {
+            None => {
+                let (scheduler, node) = (self.clone(), node.clone());
+                tokio::spawn(async move {
+                    let mut contention = Contention::None;
+                    scheduler.execute_batch(&node, vec![queued], &mut contention).await;
+                });
+            }
+            Some(key) => self.enqueue(node, key, queued)?,
+        }
+        let lost =
+            || Value::Error("UNKNOWN The script may have taken effect: its task was interrupted".to_owned());
+        reply_rx.await.unwrap_or_else(|_| Err(lost()))
+    }
+
+    /// Executes commands that are usually committed as one batch, but need not be. If the batch fails, each command
+    /// is retried separately, with a new request timeout.
+    ///
+    /// Returns the replies of the first commands, at least one. If these replies are large, the remaining commands are
+    /// not executed, and the caller submits them again.
+    pub(super) async fn run_each(self: &Arc<Self>, node: &Node, job: ScriptJob) -> Vec<Value> {
+        let job = Arc::new(job);
+        let error = match self.run(node, job.clone()).await {
+            Ok(replies) => return replies,
+            Err(error) => error,
+        };
+        if job.steps.len() < 2 || errors::is_unknown(&error) {
+            return vec![error; job.steps.len()];
+        }
+        // The batch may have exceeded a limit, or one command may need an unavailable group. The outcome is
+        // known to be "not applied", so retrying separately is safe.
+        let mut replies = Vec::with_capacity(job.steps.len());
+        let mut reply_bytes = 0;
+        for step in &job.steps {
+            let single = ScriptJob {
+                actor: job.actor.clone(),
+                steps: vec![step.clone()],
+                watched: Vec::new(),
+                is_transaction: false,
+                delegator: None,
+                deadline: Instant::now() + REQUEST_TIMEOUT_DEFAULT,
+            };
+            let result = self.run(node, Arc::new(single)).await;
+            let reply = result.map_or_else(|error| error, |mut all| all.remove(0));
+            reply_bytes += reply.bytes();
+            replies.push(reply);
+            if reply_bytes > SCRIPT_BATCH_REPLY_BYTES_MAX {
+                break;
+            }
+        }
+        replies
+    }
+
+    /// Queues a job behind a batch that uses its keys, or starts it if there is none.
+    fn enqueue(self: &Arc<Self>, node: &Node, key: Key, queued: QueuedJob) -> Result<(), Value> {
+        let shared_keys = queued.job.shared_keys(node);
+        // A job with watched keys runs alone, so that a failed condition can be attributed to it.
+        let runs_alone = !queued.job.watched.is_empty();
+        let pushed = self.queues.lock().push(&key, Waiting { job: queued, shared_keys, runs_alone });
+        match pushed {
+            Pushed::Started(first) => drop(tokio::spawn(self.clone().serve(node.clone(), key, first))),
+            Pushed::Queued => {}
+            Pushed::QueueFull => {
+                return Err(Value::Error(
+                    "BUSY too many scripts are queued for this key; try again".to_owned(),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Executes the jobs of a queue until it is empty.
+    async fn serve(self: Arc<Self>, node: Node, key: Key, first: QueuedJob) {
+        let mut next = vec![first];
+        let mut contention = Contention::None;
+        while !next.is_empty() {
+            // After a panic the queue must still be served, or the key would be blocked forever.
+            drop(AssertUnwindSafe(self.execute_batch(&node, next, &mut contention)).catch_unwind().await);
+            contention = contention.max(Contention::Queued);
+            next = self.queues.lock().next_batch(&key);
+        }
+    }
+
+    /// Executes jobs as one batch. If that fails and a retry is safe, retries each job separately.
+    async fn execute_batch(&self, node: &Node, queued: Vec<QueuedJob>, contention: &mut Contention) {
+        let (jobs, clients): (Vec<_>, Vec<_>) = queued.into_iter().map(|one| (one.job, one.reply_tx)).unzip();
+        let failed = match self.execute_and_publish(node, &jobs, contention).await {
+            Ok(results) => {
+                for (client, result) in clients.into_iter().zip(results) {
+                    let _ = client.send(result);
+                }
+                return;
+            }
+            Err(failed) => failed,
+        };
+        if failed.is_final || jobs.len() < 2 {
+            for client in clients {
+                let _ = client.send(Err(failed.reply.clone()));
+            }
+            return;
+        }
+        for (job, client) in jobs.into_iter().zip(clients) {
+            let results = self.execute_and_publish(node, &[job], contention).await;
+            drop(client.send(results.map_or_else(|failed| Err(failed.reply), |mut all| all.remove(0))));
+        }
+    }
+
+    /// Commits the jobs and then delivers their messages. Delivery waits for other writers of the same keys, so it
+    /// must not begin while the jobs still block them.
+    async fn execute_and_publish(
+        &self,
+        node: &Node,
+        jobs: &[Arc<ScriptJob>],
+        contention: &mut Contention,
+    ) -> Result<Vec<JobReplies>, BatchFailure> {
+        let (mut results, (publication, messages)) =
+            self.execute_with_retries(node, jobs, contention).await?;
+        let counts = commit_order::publish(node, publication, &messages).await;
+        for (job, replies) in jobs.iter().zip(&mut results) {
+            for (step, reply) in job.steps.iter().zip(replies.iter_mut().flatten()) {
+                if let (StepWork::Publish(_), Value::Int(number)) = (&step.work, reply) {
+                    *number = counts.get(*number as usize).map_or(0, |&count| count as i64);
+                }
+            }
+        }
+        Ok(results)
+    }
+
+    /// Executes and commits the jobs, retrying after each conflict until the deadline. A retry latches the keys that
+    /// the earlier attempts accessed, so that other writers cannot starve it.
+    ///
+    /// Jobs that cannot write need only a snapshot of those keys, so they release the latches before they run.
+    async fn execute_with_retries(
+        &self,
+        node: &Node,
+        jobs: &[Arc<ScriptJob>],
+        contention: &mut Contention,
+    ) -> Result<(Vec<JobReplies>, (Option<Publication>, Vec<Message>)), BatchFailure> {
+        // The first attempt uses stale reads, which are usually current. This is safe because the commit
+        // validates every version that was read.
+        let is_read_only = jobs.iter().all(|job| job.is_read_only());
+        let mut consistency = if is_read_only { Consistency::Linearizable } else { Consistency::Local };
+        let (mut expiring_hashes, mut runs) = (Vec::new(), 0);
+        let mut deadline = jobs.iter().map(|job| job.deadline).min().unwrap_or_else(Instant::now);
+        let extended = deadline + SCRIPT_EXTENSION_MAX;
+        let mut staged = StagedWrites::default();
+        let mut keys: Vec<Key> = jobs.iter().flat_map(|job| job.keys()).collect();
+        let watched: &[_] = if let [job] = jobs { &job.watched } else { &[] };
+        let not_committed = |reply| BatchFailure { reply, is_final: false };
+        if Instant::now() >= deadline {
+            return Err(not_committed(timed_out()));
+        }
+        let mut latches = None;
+        if *contention != Contention::None && spans_groups(node, &keys) {
+            consistency = Consistency::Linearizable;
+            if *contention == Contention::Conflicted {
+                keys.sort_unstable();
+                keys.dedup();
+                latches = Some(node.latch(&keys, deadline).await?);
+            }
+        }
+        loop {
+            let started_at = Instant::now();
+            let identity = (jobs[0].actor.clone(), jobs[0].steps[0].context);
+            let mut overlay = Overlay::new(node.clone(), identity, consistency, deadline);
+            if let Some(latches) = latches.as_ref().filter(|_| !expiring_hashes.is_empty()) {
+                overlay.lock_expiry(&expiring_hashes, latches).await.map_err(not_committed)?;
+            }
+            overlay.load(keys).await.map_err(not_committed)?;
+            // A script that follows changing data to other keys each time never has a snapshot of them all.
+            if is_read_only && runs < READ_ONLY_RUNS_MAX {
+                if let Some(_latches) = latches.take() {
+                    overlay.fetch_omitted().await.map_err(not_committed)?;
+                }
+                if !overlay.is_snapshot() {
+                    keys = overlay.into_keys();
+                    latches = Some(latch_for_retry(node, &keys, deadline, Duration::ZERO).await?);
+                    continue;
+                }
+            }
+            runs += 1;
+            let batch = jobs.to_vec();
+            // Unlike a script, a command always ends, so one on large values gets the time that it needs.
+            let is_long = jobs.iter().all(|job| job.has_only_commands())
+                && (overlay.has_large_collections() || jobs.iter().any(|job| job.is_slow_to_plan()));
+            if is_long {
+                overlay.set_deadline(extended);
+            }
+            let run_by = overlay.deadline();
+            let token = jobs[0].actor.caller.as_ref().map_or("", Caller::name).to_owned();
+            let owner = Owner { token, is_long };
+            let executed =
+                self.on_reserved_worker(node, owner.clone(), run_by, move || execute::batch(&batch, overlay));
+            let ((mut overlay, results), thread) = executed.await.map_err(not_committed)?;
+            // While the result waits for memory, its thread builds no other. With latches it must not wait, because the
+            // earlier results may need those keys.
+            let mut _memory = None;
+            if overlay.written_bytes() > SCRIPT_SMALL_RESULT_BYTES_MAX && latches.is_none() {
+                let reserved = timeout_at(run_by, self.results.acquire_many(owner, overlay.written_bytes()));
+                _memory = Some(reserved.await.map_err(|_| not_committed(timed_out()))?);
+            }
+            drop(thread);
+            if is_long {
+                overlay.set_deadline(deadline + started_at.elapsed());
+            }
+            let delegation = forward::delegation(jobs, &results).map_err(not_committed)?;
+            if overlay.commit(watched, latches.take(), delegation, &mut staged, extended).await? {
+                return Ok((results, overlay.into_messages()));
+            }
+            // The latches must last for another attempt that is as long as this one.
+            let hold = if overlay.deadline() > deadline { 2 * started_at.elapsed() } else { Duration::ZERO };
+            deadline = overlay.deadline().min(extended);
+            // The commit hit a conflict and changed nothing. If a watched key caused it, the transaction
+            // aborts. Otherwise it is retried.
+            if !watched.is_empty() && !node.are_unchanged(watched, deadline).await.unwrap_or(true) {
+                return Err(BatchFailure { reply: Value::NullArray, is_final: true });
+            }
+            *contention = Contention::Conflicted;
+            consistency = Consistency::Linearizable;
+            // The next attempt will probably access the same keys, so prefetch them in one request.
+            if !is_read_only || runs >= READ_ONLY_RUNS_MAX {
+                expiring_hashes = overlay.expiring_hashes();
+            }
+            keys = overlay.into_keys();
+            latches = Some(latch_for_retry(node, &keys, deadline, hold).await?);
+        }
+    }
+}
+
+/// A failure that affects a whole batch of jobs.
+struct BatchFailure {
+    reply: Value,
+    /// Whether a retry would be useless or unsafe.
+    is_final: bool,
+}
+
+impl From<Error> for BatchFailure {
+    fn from(error: Error) -> Self {
+        Self { reply: errors::to_reply(&error), is_final: error.outcome == Some(Outcome::Unknown) }
+    }
+}
+
+fn spans_groups(node: &Node, keys: &[Key]) -> bool {
+    let Some((first, others)) = keys.split_first() else { return false };
+    let group = node.group_of(first).ok();
+    others.iter().any(|key| node.group_of(key).ok() != group)
+}
+
+/// Latches keys until `extension` after the deadline, if there is time for another attempt.
+async fn latch_for_retry(
+    node: &Node,
+    keys: &[Key],
+    deadline: Instant,
+    extension: Duration,
+) -> Result<Latches, Error> {
+    if Instant::now() >= deadline {
+        let detail = "timed out retrying the script: other clients kept changing its keys";
+        return Err(Error::not_applied(ErrorKind::Timeout, detail));
+    }
+    node.latch(keys, deadline + extension).await
+}
+
+pub(super) fn deadline_exceeded() -> Error {
+    let seconds = (REQUEST_TIMEOUT_DEFAULT + SCRIPT_EXTENSION_MAX).as_secs();
+    let detail =
+        format!("the large result was not transferred within {seconds} seconds; nothing was changed");
+    Error::not_applied(ErrorKind::Timeout, detail)
+}
+
+pub(super) fn timed_out() -> Value {
+    let seconds = REQUEST_TIMEOUT_DEFAULT.as_secs();
+    let detail = format!("the request did not finish within {seconds} seconds; nothing was changed");
+    errors::to_reply(&Error::not_applied(ErrorKind::Timeout, detail))
+}
+
+/// Returns the reply to a request that panicked before its commit.
+pub(super) fn panicked() -> Value {
+    Value::err("internal error: the request caused a panic, see the node's log; nothing was changed")
+}
+
+impl ScriptJob {
+    /// Returns whether the job has neither scripts nor the time limit of a transaction.
+    pub(super) fn has_only_commands(&self) -> bool {
+        !self.is_transaction && self.steps.iter().all(|step| matches!(step.work, StepWork::Data(..)))
+    }
+
+    /// Returns whether the job cannot change a key, by its commands and flags or by its caller's permissions.
+    fn is_read_only(&self) -> bool {
+        let may_write = |caller: &Caller| caller.has_rule(|rule| rule.has_verb(Verb::Write));
+        self.steps.iter().all(JobStep::is_read_only) || !self.actor.caller.as_ref().is_ok_and(may_write)
+    }
+
+    fn is_slow_to_plan(&self) -> bool {
+        let is_slow = |step: &JobStep| matches!(step.work, StepWork::Data(command, _) if command.spec.has(Property::SlowToPlan));
+        self.steps.iter().any(is_slow)
+    }
+
+    fn keys(&self) -> impl Iterator<Item = Key> {
+        self.steps.iter().flat_map(JobStep::keys)
+    }
+
+    /// Returns the job's first keys if they span groups.
+    fn shared_keys(&self, node: &Node) -> Vec<SharedKey> {
+        let keys: Vec<Key> = self.keys().take(SCRIPT_SHARED_KEYS_MAX).collect();
+        if !spans_groups(node, &keys) {
+            return Vec::new();
+        }
+        let Ok(group) = node.group_of(&keys[0]) else { return Vec::new() };
+        keys.into_iter().map(|key| (group, key)).collect()
+    }
+}
+
+impl JobStep {
+    /// Returns whether the step neither writes nor publishes.
+    pub(super) fn is_read_only(&self) -> bool {
+        match &self.work {
+            StepWork::Ready(_) => true,
+            StepWork::Publish(_) => false,
+            StepWork::Data(command, _) => !command.spec.writes(),
+            StepWork::Script(call) => call.is_read_only,
+        }
+    }
+
+    pub(super) fn keys(&self) -> impl Iterator<Item = Key> {
+        let names = match &self.work {
+            StepWork::Ready(_) | StepWork::Publish(_) => Vec::new(),
+            StepWork::Script(call) => call.keys.clone(),
+            StepWork::Data(command, arguments) => {
+                let name = [Bytes::from_static(command.spec.name.as_bytes())];
+                let args: Vec<Bytes> = name.into_iter().chain(arguments.iter().cloned()).collect();
+                command_table::keys(&command.spec, &args).cloned().collect()
+            }
+        };
+        names.into_iter().filter_map(|name| Key::new(self.context.namespace, &name).ok())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,435 @@
+//! The rows of the command table for connection and server commands. A row without `needs` requires `admin`.
+
+use quorate_commands::commands::spec::Property::{
+    BypassesQueue, NoMulti, Stateful, SubscriberMode, UnlimitedArgs, WritesAnyKey, WritesNamedKeys,
+};
+use quorate_commands::commands::spec::{KeyPositions, NO_FLAGS, Permission, Property, Spec};
+
+use super::{EvalVariant, ScriptSource, ServerCommand, subcommand_specs};
+use crate::pubsub::TopicKind;
+
+const SUBSCRIPTION: &[Property] = &[NoMulti, SubscriberMode, UnlimitedArgs];
+
+pub(super) const fn server_spec(
+    group: &'static str,
+    name: &'static str,
+    arity: i32,
+    since: &'static str,
+    summary: &'static str,
+) -> Spec {
+    Spec::new(group, name, arity, NO_FLAGS, KeyPositions::NONE).docs(since, "O(1)", summary)
+}
+
+/// Describes a command that is a Quorate extension. They all operate on keys.
+const fn extension_spec(group: &'static str, name: &'static str, arity: i32, summary: &'static str) -> Spec {
+    server_spec(group, name, arity, "", summary).needs(Permission::Data)
+}
+
+const fn shard_pubsub_spec(name: &'static str, arity: i32, summary: &'static str) -> Spec {
+    let channels = if arity > 0 { KeyPositions::ONE } else { KeyPositions::ALL };
+    Spec::new("pubsub", name, arity, NO_FLAGS, channels).docs("7.0.0", "O(N) for N subscribers", summary)
+}
+
+const fn eval_spec(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
+    let spec = Spec::new("scripting", name, -3, NO_FLAGS, KeyPositions::NUMKEYS_SECOND);
+    spec.docs(since, "Depends on the script", summary)
+        .needs(Permission::ScriptKeys)
+        .differs("A script that raises an error changes nothing. It may access any key in any group.")
+}
+
+pub(crate) const COMMANDS: &[(Spec, ServerCommand)] = &[
+    (
+        server_spec("server", "acl", -2, "6.0.0", "Inspect the current user and the command categories.")
+            .with_subcommands(subcommand_specs::ACL)
+            .differs("Users are tokens, managed with `quorate token`."),
+        ServerCommand::Acl,
+    ),
+    (
+        server_spec("cluster", "asking", 1, "3.0.0", "Accepted for clients of Redis Cluster.")
+            .needs(Permission::Token)
+            .with(&[Stateful])
+            .differs("Has no effect: clients never see a partially migrated slot."),
+        ServerCommand::Asking,
+    ),
+    (
+        server_spec("connection", "auth", -2, "1.0.0", "Authenticate the connection.")
+            .needs(Permission::Nothing)
+            .with(&[Stateful])
+            .differs("The password is a token. The optional user name is the token's user or `default`."),
+        ServerCommand::Auth,
+    ),
+    (
+        extension_spec(
+            "cache",
+            "cache.absent",
+            -4,
+            "Record that a key does not exist at the origin (negative caching): `key PX ms [FILL \
+             token]`.",
+        )
+        .with(&[WritesNamedKeys])
+        .differs("Not in Redis. Returns null if the key has changed since the fill token was issued."),
+        ServerCommand::CacheAbsent,
+    ),
+    (
+        extension_spec(
+            "cache",
+            "cache.get",
+            -2,
+            "Read a key, or acquire the fill lease to fetch it from the origin: `key [FILL ms \
+             [WAIT ms] [REFRESH ms]]`.",
+        )
+        .with(&[NoMulti])
+        .differs("Not in Redis. With FILL, returns the value and the fill token. See `docs/guides/read-through.md`."),
+        ServerCommand::CacheGet,
+    ),
+    (
+        extension_spec(
+            "cache",
+            "cache.invalidate",
+            -3,
+            "Invalidate keys by tag or prefix: `TAG tag …` or `PREFIX prefix`.",
+        )
+        .with(&[UnlimitedArgs, WritesAnyKey])
+        .differs("Not in Redis. Its cost does not depend on the number of keys."),
+        ServerCommand::CacheInvalidate,
+    ),
+    (
+        extension_spec(
+            "cache",
+            "cache.once",
+            -3,
+            "Execute a command at most once per idempotency key: `name command …`.",
+        )
+        .with(&[UnlimitedArgs, WritesNamedKeys])
+        .differs("Not in Redis. Accepts simple write commands, not scripts."),
+        ServerCommand::CacheOnce,
+    ),
+    (
+        extension_spec(
+            "cache",
+            "cache.set",
+            -3,
+            "Store a value fetched from the origin: `key value [PX ms] [FILL token] [TAGS count \
+             tag …]`.",
+        )
+        .with(&[NoMulti, WritesNamedKeys])
+        .differs("Not in Redis. Returns null if the key has changed since the fill token was issued."),
+        ServerCommand::CacheSet,
+    ),
+    (
+        server_spec("connection", "client", -2, "2.4.0", "Inspect and configure client connections.")
+            .with(&[Stateful])
+            .with_subcommands(subcommand_specs::CLIENT)
+            .differs("CLIENT PAUSE is not supported."),
+        ServerCommand::Client,
+    ),
+    (
+        server_spec("cluster", "cluster", -2, "3.0.0", "Inspect the cluster's nodes and slots.")
+            .with_subcommands(subcommand_specs::CLUSTER)
+            .differs("Read-only, and on the cluster port only. Use the `quorate` CLI to change the cluster."),
+        ServerCommand::Cluster,
+    ),
+    (
+        server_spec("server", "command", -1, "2.8.13", "Get information about the supported commands.")
+            .needs(Permission::Token)
+            .with_subcommands(subcommand_specs::COMMAND),
+        ServerCommand::Command,
+    ),
+    (
+        server_spec("server", "config", -2, "2.0.0", "Inspect and change settings.")
+            .with_subcommands(subcommand_specs::CONFIG)
+            .differs("Supports a few settings, under their Redis names."),
+        ServerCommand::Config,
+    ),
+    (
+        server_spec("server", "debug", -2, "1.0.0", "Debugging commands for tests.").differs(
+            "Only SLEEP is supported. It requires the `resp-debug` setting and blocks only its own \
+             connection.",
+        ),
+        ServerCommand::Debug,
+    ),
+    (
+        server_spec("transactions", "discard", 1, "2.0.0", "Discard the queued commands of a transaction.")
+            .needs(Permission::Token)
+            .with(&[BypassesQueue, Stateful]),
+        ServerCommand::Discard,
+    ),
+    (
+        server_spec("connection", "echo", 2, "1.0.0", "Return the given message.").needs(Permission::Token),
+        ServerCommand::Echo,
+    ),
+    (
+        eval_spec("eval", "2.6.0", "Run a Lua script.").with(&[UnlimitedArgs, WritesAnyKey]),
+        ServerCommand::Eval(EvalVariant { source: ScriptSource::Text, is_read_only: false }),
+    ),
+    (
+        eval_spec("eval_ro", "7.0.0", "Run a read-only Lua script.").with(&[UnlimitedArgs]),
+        ServerCommand::Eval(EvalVariant { source: ScriptSource::Text, is_read_only: true }),
+    ),
+    (
+        eval_spec("evalsha", "2.6.0", "Run a cached script by its SHA-1.")
+            .with(&[UnlimitedArgs, WritesAnyKey]),
+        ServerCommand::Eval(EvalVariant { source: ScriptSource::Sha, is_read_only: false }),
+    ),
+    (
+        eval_spec("evalsha_ro", "7.0.0", "Run a cached read-only script by its SHA-1.")
+            .with(&[UnlimitedArgs]),
+        ServerCommand::Eval(EvalVariant { source: ScriptSource::Sha, is_read_only: true }),
+    ),
+    (
+        server_spec("transactions", "exec", 1, "1.2.0", "Execute the queued commands atomically.")
+            .needs(Permission::Token)
+            .with(&[BypassesQueue, Stateful]),
+        ServerCommand::Exec,
+    ),
+    (
+        eval_spec("fcall", "7.0.0", "Call a function.").with(&[UnlimitedArgs, WritesAnyKey]),
+        ServerCommand::Eval(EvalVariant { source: ScriptSource::Function, is_read_only: false }),
+    ),
+    (
+        eval_spec("fcall_ro", "7.0.0", "Call a read-only function.").with(&[UnlimitedArgs]),
+        ServerCommand::Eval(EvalVariant { source: ScriptSource::Function, is_read_only: true }),
+    ),
+    (
+        server_spec("scripting", "function", -2, "7.0.0", "Manage function libraries.")
+            .with_subcommands(subcommand_specs::FUNCTION)
+            .differs(
+                "A change applies to all nodes. Databases from 1024 up have their own libraries. The local variables \
+                 of a library do not keep their values between calls.",
+            ),
+        ServerCommand::Function,
+    ),
+    (
+        server_spec("connection", "hello", -1, "6.0.0", "Negotiate the protocol version.")
+            .needs(Permission::Nothing)
+            .with(&[Stateful]),
+        ServerCommand::Hello,
+    ),
+    // `INFO` omits the sections that the token may not see.
+    (
+        server_spec("server", "info", -1, "1.0.0", "Get server information and statistics.")
+            .needs(Permission::Token)
+            .differs(
+                "Fields that do not apply are omitted. In a pipelined batch, each command counts the \
+             latency of the whole batch.",
+            ),
+        ServerCommand::Info,
+    ),
+    (
+        extension_spec(
+            "locks",
+            "lock.acquire",
+            -4,
+            "Acquire or renew a lock: `name owner ms [WAIT ms]`. Returns its fencing token, or \
+             null.",
+        )
+        .with(&[NoMulti, WritesAnyKey])
+        .differs("Not in Redis. See `docs/guides/locks.md`."),
+        ServerCommand::LockAcquire,
+    ),
+    (
+        extension_spec("locks", "lock.release", 3, "Release a lock: `name owner`.")
+            .with(&[NoMulti, WritesAnyKey])
+            .differs("Not in Redis."),
+        ServerCommand::LockRelease,
+    ),
+    (
+        server_spec("server", "monitor", 1, "1.0.0", "Stream the commands that this node receives.")
+            .with(&[NoMulti])
+            .differs(
+                "A command is shown once it is executed or queued, without the commands that a script calls. Long \
+             commands are truncated, and arguments are redacted unless the token may read the whole database.",
+            ),
+        ServerCommand::Monitor,
+    ),
+    (
+        server_spec("transactions", "multi", 1, "1.2.0", "Start a transaction.")
+            .needs(Permission::Token)
+            .with(&[BypassesQueue, Stateful]),
+        ServerCommand::Multi,
+    ),
+    (
+        server_spec("connection", "ping", -1, "1.0.0", "Check that the server responds.")
+            .needs(Permission::Token)
+            .with(&[SubscriberMode]),
+        ServerCommand::Ping,
+    ),
+    (
+        server_spec("pubsub", "psubscribe", -2, "2.0.0", "Subscribe to channel patterns.")
+            .needs(Permission::SubscribePatterns)
+            .with(SUBSCRIPTION),
+        ServerCommand::Subscribe(TopicKind::Pattern),
+    ),
+    (
+        server_spec(
+            "pubsub",
+            "publish",
+            3,
+            "2.0.0",
+            "Publish a message to a channel's subscribers on all nodes.",
+        )
+        .needs(Permission::Publish)
+        .differs("In a script, the message is sent after the script commits, and the reply is 0."),
+        ServerCommand::Publish,
+    ),
+    (
+        server_spec("pubsub", "pubsub", -2, "2.8.0", "Inspect the subscriptions on all nodes.")
+            .with(&[UnlimitedArgs])
+            .with_subcommands(subcommand_specs::PUBSUB),
+        ServerCommand::Pubsub,
+    ),
+    (
+        server_spec("pubsub", "punsubscribe", -1, "2.0.0", "Unsubscribe from channel patterns.")
+            .needs(Permission::Token)
+            .with(SUBSCRIPTION),
+        ServerCommand::Unsubscribe(TopicKind::Pattern),
+    ),
+    (
+        server_spec("connection", "quit", -1, "1.0.0", "Close the connection.")
+            .needs(Permission::Nothing)
+            .with(&[BypassesQueue, SubscriberMode]),
+        ServerCommand::Quit,
+    ),
+    (
+        server_spec("cluster", "readonly", 1, "3.0.0", "Allow reads from this node's replicas.")
+            .needs(Permission::Token)
+            .with(&[Stateful])
+            .differs("On the cluster port only. Such reads may be stale."),
+        ServerCommand::Readonly,
+    ),
+    (
+        server_spec("cluster", "readwrite", 1, "3.0.0", "Stop allowing stale reads.")
+            .needs(Permission::Token)
+            .with(&[Stateful]),
+        ServerCommand::Readwrite,
+    ),
+    (
+        server_spec("connection", "reset", 1, "6.2.0", "Reset the connection's state.")
+            .needs(Permission::Nothing)
+            .with(&[BypassesQueue, SubscriberMode, Stateful]),
+        ServerCommand::Reset,
+    ),
+    (
+        server_spec("server", "role", 1, "2.8.12", "Get the replication role of this node.")
+            .needs(Permission::Token)
+            .differs("Every standalone port is a master. No replicas are listed, and the offset is 0."),
+        ServerCommand::Role,
+    ),
+    (
+        server_spec("scripting", "script", -2, "2.6.0", "Manage the script cache.")
+            .with(&[UnlimitedArgs])
+            .with_subcommands(subcommand_specs::SCRIPT)
+            .differs(
+                "A loaded script is available on all nodes for 30 days. A script that was only run \
+             with EVAL is cached on the nodes that ran it.",
+            ),
+        ServerCommand::Script,
+    ),
+    (
+        server_spec("connection", "select", 2, "1.0.0", "Select a database.")
+            .needs(Permission::Token)
+            .with(&[Stateful])
+            .differs(
+                "Each database is a namespace, and 0 is the default namespace. Databases 0 to 1,023 always \
+             exist. `quorate namespace list` shows the numbers of named namespaces.",
+            ),
+        ServerCommand::Select,
+    ),
+    (
+        server_spec("sentinel", "sentinel", -2, "2.8.4", "Discover the master, as from Redis Sentinel.")
+            .needs(Permission::Token)
+            .with(&[NoMulti])
+            .with_subcommands(subcommand_specs::SENTINEL)
+            .differs("Read-only, and on the standalone port only. See `docs/reference/sentinel.md`."),
+        ServerCommand::Sentinel,
+    ),
+    (
+        server_spec("server", "slowlog", -2, "2.2.12", "Inspect the slow log.")
+            .with_subcommands(subcommand_specs::SLOWLOG)
+            .differs(
+                "Covers both RESP and HTTP, with the threshold set by --slow-log. An entry shows the \
+             command and its first key, if the token may read it, but no values.",
+            ),
+        ServerCommand::Slowlog,
+    ),
+    (
+        shard_pubsub_spec("spublish", 3, "Publish a message to a shard channel.")
+            .needs(Permission::Publish)
+            .differs("The message reaches all nodes, so clients may use any of them."),
+        ServerCommand::Spublish,
+    ),
+    (
+        shard_pubsub_spec("ssubscribe", -2, "Subscribe to shard channels.")
+            .needs(Permission::SubscribeChannels)
+            .with(SUBSCRIPTION),
+        ServerCommand::Subscribe(TopicKind::Shard),
+    ),
+    (
+        server_spec("pubsub", "subscribe", -2, "2.0.0", "Subscribe to channels.")
+            .needs(Permission::SubscribeChannels)
+            .with(SUBSCRIPTION),
+        ServerCommand::Subscribe(TopicKind::Channel),
+    ),
+    (
+        shard_pubsub_spec("sunsubscribe", -1, "Unsubscribe from shard channels.")
+            .needs(Permission::Token)
+            .with(SUBSCRIPTION),
+        ServerCommand::Unsubscribe(TopicKind::Shard),
+    ),
+    (
+        server_spec("server", "time", 1, "2.6.0", "Get the server's wall-clock time.")
+            .needs(Permission::Token),
+        ServerCommand::Time,
+    ),
+    (
+        server_spec("pubsub", "unsubscribe", -1, "2.0.0", "Unsubscribe from channels.")
+            .needs(Permission::Token)
+            .with(SUBSCRIPTION),
+        ServerCommand::Unsubscribe(TopicKind::Channel),
+    ),
+    (
+        server_spec("transactions", "unwatch", 1, "2.2.0", "Stop watching all keys.")
+            .needs(Permission::Token)
+            .with(&[Stateful]),
+        ServerCommand::Unwatch,
+    ),
+    (
+        server_spec(
+            "generic",
+            "wait",
+            3,
+            "3.0.0",
+            "Get the number of replicas that have the preceding writes.",
+        )
+        .needs(Permission::Token)
+        .differs(
+            "Writes reach a majority before they are acknowledged, so this returns immediately \
+             with the size of the majority minus the leader. Returns 0 after `async` writes.",
+        ),
+        ServerCommand::Wait,
+    ),
+    (
+        server_spec("generic", "waitaof", 4, "7.2.0", "Get the number of replicas that synced the writes.")
+            .needs(Permission::Token)
+            .differs(
+                "Returns immediately. In `sync` mode the reply is 1 and the size of the majority minus one, \
+                 where the 1 stands for one member of that majority. Returns 0 and 0 if the connection may \
+                 have written to a `semi-sync` or `async` namespace.",
+            ),
+        ServerCommand::WaitAof,
+    ),
+    (
+        Spec::new("transactions", "watch", -2, NO_FLAGS, KeyPositions::ALL)
+            .needs(Permission::ReadArguments)
+            .with(&[BypassesQueue, Stateful, UnlimitedArgs])
+            .docs("2.2.0", "O(1) for every key", "Abort the next transaction if any of these keys changes.")
+            .differs(
+                "A missing key also counts as changed if another key in its slot has since been \
+             written and removed. A removal earlier in the same pipeline can have that effect too. \
+             A stream counts as changed after XSETID or a change to its consumer groups. \
+             A write that leaves the key as it was, such as an LTRIM that removes nothing, may not \
+             count.",
+            ),
+        ServerCommand::Watch,
+    ),
+];

@@ -1,0 +1,318 @@
+//! `CONFIG`: settings under their Redis names.
+//!
+//! The slow log settings and the size of the tracking table can be changed at runtime, for this node only.
+//! The memory limit, eviction policy and keyspace events apply to the selected namespace across the cluster.
+//! All other settings are read-only and come from startup options.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_commands::commands::args::{is_keyword, syntax_error};
+use quorate_commands::commands::glob::Glob;
+use quorate_commands::protocol::Value;
+use quorate_common::limits::SLOW_KEPT_MAX;
+use quorate_common::namespace::{EvictionPolicy, KeyspaceEventFlags};
+
+use super::{Call, help, number, subcommand_error};
+use crate::limits::{RESP_KEEPALIVE, TRACKED_KEYS_CEILING};
+use crate::reply::quoted;
+use crate::session::ListenerKind;
+
+const HELP: &[&str] = &[
+    "GET <pattern> [<pattern> ...]",
+    "    Return the settings that match the patterns.",
+    "SET <name> <value> [<name> <value> ...]",
+    "    Changes slowlog-log-slower-than and slowlog-max-len on this node, until it stops.",
+    "    Changes maxmemory, maxmemory-policy and notify-keyspace-events of the selected database, in the whole cluster.",
+    "RESETSTAT",
+    "    Reset the statistics of INFO. The counters of /metrics are not affected.",
+];
+
+const DATABASES: &str = "databases";
+const SLOWER_THAN: &str = "slowlog-log-slower-than";
+const SLOWLOG_MAX_LEN: &str = "slowlog-max-len";
+const MAX_BYTES: &str = "maxmemory";
+const POLICY: &str = "maxmemory-policy";
+const TRACKED_MAX: &str = "tracking-table-max-keys";
+const EVENTS: &str = "notify-keyspace-events";
+
+pub(super) async fn run(call: &Call<'_>) -> Value {
+    let Some((subcommand, arguments)) = call.arguments.split_first() else { return syntax_error() };
+    let name = subcommand.to_ascii_lowercase();
+    match (name.as_slice(), arguments) {
+        (b"get", [_, ..]) => get(&table(call), arguments),
+        (b"set", [_, _, ..]) if arguments.len() % 2 == 0 => {
+            set(call, arguments).await.err().unwrap_or(Value::OK)
+        }
+        (b"resetstat", []) => {
+            call.shared.metrics.reset(call.node);
+            Value::OK
+        }
+        (b"rewrite", []) => Value::err("The server is running without a config file"),
+        (b"rewrite", _) => Value::err("wrong number of arguments for 'config|rewrite' command"),
+        (b"help", []) => help("CONFIG", HELP),
+        _ => subcommand_error("CONFIG", subcommand),
+    }
+}
+
+/// The current settings, by name.
+type SettingTable = Vec<(&'static str, String)>;
+
+fn table(call: &Call<'_>) -> SettingTable {
+    let config = &call.shared.config;
+    let slow = call.node.slow_log();
+    let (address, cluster) = match call.session.listener_kind {
+        ListenerKind::Standalone => (config.resp, "no"),
+        ListenerKind::Cluster => (config.resp_cluster, "yes"),
+    };
+    let slower_than_us = slow.threshold().map_or("-1".to_owned(), |from| from.as_micros().to_string());
+    let text = str::to_owned;
+    vec![
+        ("appendfsync", text("always")),
+        ("appendonly", text("yes")),
+        ("bind", address.map(|address| address.ip().to_string()).unwrap_or_default()),
+        ("cluster-enabled", text(cluster)),
+        (DATABASES, call.context.databases.to_string()),
+        ("latency-tracking", text("no")),
+        ("lazyfree-lazy-user-flush", text("no")),
+        ("maxclients", config.resp_connections.to_string()),
+        (MAX_BYTES, maxmemory(call).to_string()),
+        ("maxmemory-clients", call.shared.starting.client_memory().limit().to_string()),
+        (POLICY, text(maxmemory_policy(call))),
+        (EVENTS, call.node.namespaces().key_events_of(call.session.namespace).to_string()),
+        ("port", call.session.client.local.port().to_string()),
+        ("proto-max-bulk-len", config.value_max.to_string()),
+        ("save", String::new()),
+        (SLOWER_THAN, slower_than_us),
+        (SLOWLOG_MAX_LEN, slow.max_len().to_string()),
+        ("tcp-keepalive", RESP_KEEPALIVE.as_secs().to_string()),
+        ("timeout", text("0")),
+        (TRACKED_MAX, call.shared.tracker.keys_max().to_string()),
+    ]
+}
+
+fn get(table: &SettingTable, patterns: &[Bytes]) -> Value {
+    // redis_exporter sends `CONFIG GET *`, and then exports two series for each of the more than 1,000 databases,
+    // even if it is empty. Without the setting it does so for 16, and for any other that has keys.
+    let hides_databases = patterns.iter().all(|pattern| pattern == "*");
+    let patterns: Vec<Glob> =
+        patterns.iter().map(|pattern| Glob::new(&pattern.to_ascii_lowercase())).collect();
+    let is_requested = |name: &str| {
+        let is_hidden = hides_databases && name == DATABASES;
+        !is_hidden && patterns.iter().any(|pattern| pattern.matches(name.as_bytes()))
+    };
+    let matching = table.iter().filter(|(name, _)| is_requested(name));
+    Value::Map(matching.map(|(name, value)| (Value::text(name), Value::Bulk(value.clone().into()))).collect())
+}
+
+/// Returns the memory quota of the connection's namespace, or this node's memory limit if it has none.
+pub(super) fn maxmemory(call: &Call<'_>) -> u64 {
+    let own = call.node.namespaces().settings_of(call.session.namespace).memory_max_bytes;
+    own.unwrap_or(call.shared.config.memory_max)
+}
+
+/// Returns Redis's name for the eviction policy of the connection's namespace.
+pub(super) fn maxmemory_policy(call: &Call<'_>) -> &'static str {
+    call.node.namespaces().settings_of(call.session.namespace).eviction.unwrap_or_default().redis_name()
+}
+
+/// A validated change of one setting.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum SettingChange {
+    SlowerThan(Option<Duration>),
+    SlowlogMaxLen(usize),
+    TrackedMax(usize),
+    MaxBytes(Option<u64>),
+    Policy(EvictionPolicy),
+    Events(KeyspaceEventFlags),
+}
+
+impl SettingChange {
+    fn is_cluster_wide(&self) -> bool {
+        matches!(self, Self::MaxBytes(_) | Self::Policy(_) | Self::Events(_))
+    }
+}
+
+/// Applies all changes, or none if one is invalid.
+async fn set(call: &Call<'_>, pairs: &[Bytes]) -> Result<(), Value> {
+    let changes = parse_changes(&table(call), pairs)?;
+    if changes.iter().any(SettingChange::is_cluster_wide) {
+        let namespace = call.session.namespace.to_string();
+        let changed = call.node.namespaces().change(&namespace, |settings| {
+            for change in &changes {
+                match change {
+                    SettingChange::MaxBytes(max) => settings.memory_max_bytes = *max,
+                    SettingChange::Policy(eviction) => settings.eviction = Some(*eviction),
+                    SettingChange::Events(letters) => settings.key_events = Some(letters.clone()),
+                    SettingChange::SlowerThan(_)
+                    | SettingChange::SlowlogMaxLen(_)
+                    | SettingChange::TrackedMax(_) => {}
+                }
+            }
+        });
+        changed.await?;
+    }
+    let slow = call.node.slow_log();
+    for change in changes {
+        match change {
+            SettingChange::SlowerThan(from) => slow.set_threshold(from),
+            SettingChange::SlowlogMaxLen(max_len) => slow.set_max_len(max_len),
+            SettingChange::TrackedMax(keys_max) => call.shared.tracker.set_keys_max(keys_max),
+            SettingChange::MaxBytes(_) | SettingChange::Policy(_) | SettingChange::Events(_) => {}
+        }
+    }
+    Ok(())
+}
+
+/// Parses the name-value pairs of `CONFIG SET`. Setting an immutable option to its current value is accepted.
+fn parse_changes(table: &SettingTable, pairs: &[Bytes]) -> Result<Vec<SettingChange>, Value> {
+    let mut changes = Vec::new();
+    for pair in pairs.chunks(2) {
+        let [name, value] = pair else { return Err(syntax_error()) };
+        let Some((name, current)) = table.iter().find(|(known, _)| is_keyword(name, known)) else {
+            let name = quoted(name);
+            return Err(Value::err(format_args!(
+                "Unknown option or number of arguments for CONFIG SET - '{name}'"
+            )));
+        };
+        match *name {
+            SLOWER_THAN => changes.push(SettingChange::SlowerThan(
+                u64::try_from(parse_in_range(name, value, -1, i64::MAX)?).ok().map(Duration::from_micros),
+            )),
+            SLOWLOG_MAX_LEN => {
+                let max_len = parse_in_range(name, value, 0, SLOW_KEPT_MAX as i64)? as usize;
+                changes.push(SettingChange::SlowlogMaxLen(max_len));
+            }
+            TRACKED_MAX => {
+                let keys_max = parse_in_range(name, value, 1, TRACKED_KEYS_CEILING as i64)? as usize;
+                changes.push(SettingChange::TrackedMax(keys_max));
+            }
+            MAX_BYTES => {
+                let max =
+                    parse_memory(value).ok_or_else(|| set_error(name, "argument must be a memory value"))?;
+                changes.push(SettingChange::MaxBytes(Some(max).filter(|max| *max > 0)));
+            }
+            POLICY => {
+                let policy =
+                    String::from_utf8_lossy(value).parse().map_err(|_| set_error(name, NO_POLICY))?;
+                changes.push(SettingChange::Policy(policy));
+            }
+            EVENTS => {
+                let letters =
+                    String::from_utf8_lossy(value).parse().map_err(|error| set_error(name, error))?;
+                changes.push(SettingChange::Events(letters));
+            }
+            _ if is_keyword(value, current) => {}
+            _ => return Err(set_error(name, immutable_reason(name))),
+        }
+    }
+    Ok(changes)
+}
+
+const NO_POLICY: &str = "argument(s) must be one of the following: noeviction, allkeys-lru, allkeys-lfu, \
+    allkeys-random, allkeys-s3-fifo, volatile-ttl, volatile-lru, volatile-lfu, volatile-random, volatile-s3-fifo";
+
+/// Parses a size as Redis does: `100mb` has units of 1024, `100m` units of 1000.
+fn parse_memory(text: &[u8]) -> Option<u64> {
+    let text = std::str::from_utf8(text).ok()?.to_ascii_lowercase();
+    let (number, unit) =
+        text.split_at(text.find(|digit: char| !digit.is_ascii_digit()).unwrap_or(text.len()));
+    let units = [
+        ("", 1),
+        ("b", 1),
+        ("k", 1000),
+        ("kb", 1 << 10),
+        ("m", 1_000_000),
+        ("mb", 1 << 20),
+        ("g", 1_000_000_000),
+        ("gb", 1 << 30),
+    ];
+    let (_, bytes) = units.into_iter().find(|(known, _)| *known == unit)?;
+    number.parse::<u64>().ok()?.checked_mul(bytes)
+}
+
+fn parse_in_range(name: &str, value: &Bytes, min: i64, max: i64) -> Result<i64, Value> {
+    match number(value) {
+        None => Err(set_error(name, "argument couldn't be parsed into an integer")),
+        Some(number) if (min..=max).contains(&number) => Ok(number),
+        Some(_) => Err(set_error(name, format_args!("argument must be between {min} and {max} inclusive"))),
+    }
+}
+
+fn set_error(name: &str, reason: impl std::fmt::Display) -> Value {
+    Value::err(format_args!("CONFIG SET failed (possibly related to argument '{name}') - {reason}"))
+}
+
+/// Returns the error for an immutable setting, naming the startup option that sets it.
+fn immutable_reason(name: &str) -> &'static str {
+    match name {
+        "bind" | "port" => {
+            "can't set immutable config: --resp and --resp-cluster set it when the node starts"
+        }
+        "maxclients" => "can't set immutable config: --resp-connections sets it when the node starts",
+        "maxmemory-clients" => "can't set immutable config: --client-memory-max sets it when the node starts",
+        "proto-max-bulk-len" => "can't set immutable config: --value-max sets it when the node starts",
+        _ => "can't set immutable config",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn args(text: &str) -> Vec<Bytes> {
+        text.split(' ').map(|arg| Bytes::copy_from_slice(arg.as_bytes())).collect()
+    }
+
+    fn table() -> SettingTable {
+        let all = [
+            ("appendonly", "yes"),
+            (MAX_BYTES, "99"),
+            (POLICY, "noeviction"),
+            (EVENTS, ""),
+            (SLOWER_THAN, "-1"),
+            (SLOWLOG_MAX_LEN, "128"),
+        ];
+        all.map(|(name, value)| (name, value.to_owned())).to_vec()
+    }
+
+    #[test]
+    fn config_get_matches_patterns() {
+        let expected = vec![(Value::text("maxmemory"), Value::text("99"))];
+        assert_eq!(get(&table(), &args("MAXMEMORY")), Value::Map(expected));
+        let Value::Map(found) = get(&table(), &args("slow* appendonly")) else { panic!("expected a map") };
+        assert_eq!(found.len(), 3);
+    }
+
+    #[test]
+    fn config_set_rejects_all_changes_if_one_is_invalid() {
+        let read = |text: &str| parse_changes(&table(), &args(text));
+        let good = "appendonly YES slowlog-log-slower-than 0 slowlog-max-len 7 maxmemory 2kb maxmemory-policy allkeys-lru notify-keyspace-events KEx";
+        let expected = vec![
+            SettingChange::SlowerThan(Some(Duration::ZERO)),
+            SettingChange::SlowlogMaxLen(7),
+            SettingChange::MaxBytes(Some(2048)),
+            SettingChange::Policy(EvictionPolicy::Lru),
+            SettingChange::Events("xKE".parse().unwrap()),
+        ];
+        assert_eq!(read(good), Ok(expected));
+        assert_eq!(read("slowlog-log-slower-than -1"), Ok(vec![SettingChange::SlowerThan(None)]));
+        assert_eq!(read("maxmemory 0"), Ok(vec![SettingChange::MaxBytes(None)]));
+        for invalid in [
+            "appendonly no",
+            "maxmemory -1",
+            "maxmemory 1x",
+            "maxmemory 99999999999999999999",
+            "maxmemory-policy random",
+            "hz 10",
+            "notify-keyspace-events Kq",
+            "slowlog-log-slower-than x",
+            "slowlog-log-slower-than -2",
+            "slowlog-max-len -1",
+            "slowlog-max-len 10001",
+        ] {
+            let result = read(&format!("slowlog-log-slower-than -1 {invalid}"));
+            assert!(matches!(result, Err(Value::Error(_))), "{invalid}");
+        }
+    }
+}

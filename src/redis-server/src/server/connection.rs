@@ -1,0 +1,193 @@
+//! Connection commands: `HELLO`, `AUTH`, `PING`, `ECHO`, `SELECT`, `RESET`, `QUIT` and similar.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_base::key::NamespaceId;
+use quorate_commands::commands::args::{is_keyword, small_integer};
+use quorate_commands::plan::Context;
+use quorate_commands::protocol::Value;
+use quorate_commands::protocol::encode::RespVersion;
+use quorate_common::config::Consistency;
+use quorate_net::auth;
+use quorate_net::auth::{Denied, Grant};
+
+use super::{Call, client_command, cluster, info, number};
+use crate::acl;
+use crate::session::{ListenerKind, USER_DEFAULT};
+
+const NO_PASSWORD: &str = "AUTH <password> called without any password configured for the default user. Are you sure your \
+                           configuration is correct?";
+const NO_AUTH_HELLO: &str = "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO AUTH \
+                             <user> <pass> option can be used to authenticate the client and select the RESP protocol \
+                             version at the same time";
+
+pub(crate) fn ping(arguments: &[Bytes]) -> Value {
+    match arguments {
+        [] => Value::Simple("PONG"),
+        [message] => Value::Bulk(message.clone()),
+        _ => Value::err("wrong number of arguments for 'ping' command"),
+    }
+}
+
+/// Returns whether the node is of no use to this connection. Subscriptions and local reads work without a majority.
+pub(super) fn is_unavailable(call: &Call<'_>) -> bool {
+    call.node.is_unavailable()
+        && !call.session.is_subscribed()
+        && call.session.read_consistency() != Consistency::Local
+}
+
+/// `PING` in RESP2 subscriber mode.
+pub(super) fn pong(arguments: &[Bytes]) -> Value {
+    Value::Array(vec![Value::text("pong"), Value::Bulk(arguments.first().cloned().unwrap_or_default())])
+}
+
+pub(crate) fn echo(arguments: &[Bytes]) -> Value {
+    arguments.first().map_or(Value::Null, |message| Value::Bulk(message.clone()))
+}
+
+pub(super) fn quit(call: &mut Call<'_>) -> Value {
+    call.session.closing = true;
+    Value::OK
+}
+
+pub(super) fn reset(call: &mut Call<'_>) -> Value {
+    call.session.reset();
+    Value::Simple("RESET")
+}
+
+pub(super) fn select(call: &mut Call<'_>) -> Result<Value, Value> {
+    call.session.select(parse_select(&call.context, call.arguments)?);
+    Ok(Value::OK)
+}
+
+pub(crate) fn parse_select(context: &Context, arguments: &[Bytes]) -> Result<NamespaceId, Value> {
+    let number = small_integer(arguments.first().map_or(&[][..], |number| number))?;
+    match NamespaceId::try_from(number) {
+        Ok(namespace) if namespace < context.databases => Ok(namespace),
+        _ if context.databases == 1 => Err(Value::err("SELECT is not allowed in cluster mode")),
+        _ => Err(Value::err("DB index is out of range")),
+    }
+}
+
+pub(super) fn unwatch(call: &mut Call<'_>) -> Value {
+    call.session.watched.clear();
+    Value::OK
+}
+
+pub(super) fn readonly(call: &mut Call<'_>, readonly: bool) -> Value {
+    if call.session.listener_kind == ListenerKind::Standalone {
+        return Value::err("This instance has cluster support disabled");
+    }
+    call.session.readonly = readonly;
+    Value::OK
+}
+
+/// `AUTH [user] token`. Without `--auth` the default user has no password. So, as in Redis, any password is
+/// accepted if the client names that user.
+pub(super) fn auth(call: &mut Call<'_>) -> Value {
+    let arguments = call.arguments;
+    match arguments {
+        [token] => sign_in(call, None, token).err().unwrap_or(Value::OK),
+        [user, token] => sign_in(call, Some(user), token).err().unwrap_or(Value::OK),
+        _ => Value::err("syntax error"),
+    }
+}
+
+/// Authenticates the connection with a token. The user must be the token's user or the default user. Clients
+/// send the default user if they have only a password.
+fn sign_in(call: &mut Call<'_>, user: Option<&Bytes>, token: &[u8]) -> Result<(), Value> {
+    let authenticator = call.node.authenticator();
+    let is_default = user.is_none_or(|user| user == USER_DEFAULT);
+    if !authenticator.is_enabled() {
+        return match user {
+            Some(_) if is_default => Ok(()),
+            Some(_) => Err(acl::denied_reply(&Denied::Invalid)),
+            None => Err(Value::err(NO_PASSWORD)),
+        };
+    }
+    let result =
+        authenticator.authenticate(token, call.session.client.addr.ip(), acl::now(call.context.wall_ms));
+    let user_matches =
+        |grant: &Arc<Grant>| is_default || user.is_some_and(|user| user == grant.user.as_bytes());
+    let result = result.and_then(|grant| if user_matches(&grant) { Ok(grant) } else { Err(Denied::Invalid) });
+    authenticator.count(auth::GuardedProtocol::Resp, result.as_ref().err());
+    let grant = result.map_err(|denied| acl::denied_reply(&denied))?;
+    if let Some(ticket) = &call.session.ticket {
+        ticket.authenticate(&auth::Caller::Granted(grant.clone())).map_err(Value::err)?;
+    }
+    call.session.sign_in(grant);
+    Ok(())
+}
+
+/// The options of a `HELLO`. They include a secret, so this type does not implement `Debug`.
+#[derive(Default)]
+struct HelloOptions {
+    protocol: Option<RespVersion>,
+    user: Option<(Bytes, Bytes)>,
+    name: Option<Bytes>,
+}
+
+/// `HELLO`: applies all of its options, or none of them.
+pub(super) fn hello(call: &mut Call<'_>) -> Result<Value, Value> {
+    let hello = parse_hello_options(call.arguments)?;
+    if let Some((user, token)) = &hello.user {
+        sign_in(call, Some(user), token)?;
+    } else if call.node.authenticator().is_enabled() && call.session.grant.is_none() {
+        return Err(Value::Error(NO_AUTH_HELLO.to_owned()));
+    }
+    if let Some(protocol) = hello.protocol {
+        call.session.set_protocol(protocol);
+    }
+    if let Some(name) = hello.name {
+        *call.session.client.name.lock() = name;
+    }
+    Ok(hello_reply(call))
+}
+
+fn parse_hello_options(arguments: &[Bytes]) -> Result<HelloOptions, Value> {
+    let mut hello = HelloOptions::default();
+    let Some((version, mut options)) = arguments.split_first() else { return Ok(hello) };
+    hello.protocol = match number(version) {
+        None => return Err(Value::err("Protocol version is not an integer or out of range")),
+        Some(2) => Some(RespVersion::Resp2),
+        Some(3) => Some(RespVersion::Resp3),
+        Some(_) => return Err(Value::Error("NOPROTO unsupported protocol version".to_owned())),
+    };
+    while let Some((option, rest)) = options.split_first() {
+        options = match rest {
+            [user, token, rest @ ..] if is_keyword(option, "auth") => {
+                hello.user = Some((user.clone(), token.clone()));
+                rest
+            }
+            [name, rest @ ..] if is_keyword(option, "setname") => {
+                hello.name = Some(client_command::parse_name(name)?);
+                rest
+            }
+            _ => {
+                let option = crate::reply::quoted(option);
+                return Err(Value::err(format_args!("Syntax error in HELLO option '{option}'")));
+            }
+        };
+    }
+    Ok(hello)
+}
+
+fn hello_reply(call: &Call<'_>) -> Value {
+    let role = if cluster::master(call).is_some() { "replica" } else { "master" };
+    let mut fields = vec![
+        (Value::text("server"), Value::text("redis")),
+        (Value::text("version"), Value::text(quorate_commands::REDIS_VERSION)),
+        (Value::text("proto"), Value::Int(call.session.protocol.number())),
+        (Value::text("id"), Value::count(call.session.client.id)),
+        (Value::text("mode"), Value::text(info::mode(call))),
+        (Value::text("role"), Value::text(role)),
+        (Value::text("modules"), Value::Array(Vec::new())),
+    ];
+    // As in Valkey, the field is absent without a zone.
+    let zone = &call.node.config().zone;
+    if !zone.is_empty() {
+        fields.push((Value::text("availability_zone"), Value::Bulk(zone.clone().into())));
+    }
+    Value::Map(fields)
+}

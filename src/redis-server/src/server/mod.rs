@@ -1,0 +1,197 @@
+//! Connection and server commands: their dispatch and shared helpers.
+
+mod cache_commands;
+mod client_command;
+mod cluster;
+mod command_and_acl;
+mod command_specs;
+mod config;
+pub(crate) mod connection;
+mod info;
+mod locks;
+mod misc_commands;
+pub(crate) mod pubsub;
+mod slowlog;
+mod subcommand_specs;
+mod tracking;
+
+use bytes::Bytes;
+pub(crate) use cluster::topology::{host_and_port, redis_node_id};
+pub(crate) use command_specs::COMMANDS;
+pub(crate) use misc_commands::time;
+use quorate_commands::commands::spec::{Property, Spec};
+use quorate_commands::errors::UNAVAILABLE;
+use quorate_commands::plan::Context;
+use quorate_commands::protocol::Value;
+use quorate_node::Node;
+
+use crate::pubsub::TopicKind;
+use crate::scripting::{commands, functions};
+use crate::session::Session;
+use crate::{RespShared, command_table, sentinel, transaction};
+
+/// A command about a connection or the server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ServerCommand {
+    Acl,
+    Asking,
+    Auth,
+    CacheAbsent,
+    CacheGet,
+    CacheInvalidate,
+    CacheOnce,
+    CacheSet,
+    Client,
+    Cluster,
+    Command,
+    Config,
+    Debug,
+    Discard,
+    Echo,
+    Eval(EvalVariant),
+    Exec,
+    Function,
+    Hello,
+    Info,
+    LockAcquire,
+    LockRelease,
+    Monitor,
+    Multi,
+    Ping,
+    Publish,
+    Pubsub,
+    Quit,
+    Readonly,
+    Readwrite,
+    Reset,
+    Role,
+    Script,
+    Select,
+    Sentinel,
+    Slowlog,
+    Spublish,
+    Subscribe(TopicKind),
+    Time,
+    Unsubscribe(TopicKind),
+    Unwatch,
+    Wait,
+    WaitAof,
+    Watch,
+}
+
+/// Distinguishes `EVAL`, `EVALSHA`, `FCALL` and their `_RO` forms.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct EvalVariant {
+    pub(crate) source: ScriptSource,
+    pub(crate) is_read_only: bool,
+}
+
+/// How the first argument of a call identifies its script.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ScriptSource {
+    Text,
+    Sha,
+    Function,
+}
+
+/// One invocation of a connection or server command.
+pub(crate) struct Call<'a> {
+    pub(crate) shared: &'a RespShared,
+    pub(crate) node: &'a Node,
+    pub(crate) context: Context,
+    pub(crate) session: &'a mut Session,
+    /// The arguments after the name of the command.
+    pub(crate) arguments: &'a [Bytes],
+}
+
+pub(crate) fn transaction_rejection(spec: &'static Spec, arguments: &[Bytes]) -> Option<Value> {
+    spec.call_has(arguments, Property::NoMulti)
+        .then(|| Value::err("Command not allowed inside a transaction"))
+}
+
+/// Executes a server command. Returns `None` if it has no reply.
+pub(crate) async fn run(server: ServerCommand, call: &mut Call<'_>) -> Option<Value> {
+    Some(match server {
+        ServerCommand::Acl => command_and_acl::acl(call),
+        ServerCommand::Asking => Value::OK,
+        ServerCommand::Auth => connection::auth(call),
+        ServerCommand::CacheAbsent => flatten(cache_commands::absent(call).await),
+        ServerCommand::CacheGet => flatten(cache_commands::get(call).await),
+        ServerCommand::CacheInvalidate => cache_commands::invalidate(call).await,
+        ServerCommand::CacheOnce => flatten(cache_commands::once(call).await),
+        ServerCommand::CacheSet => flatten(cache_commands::set(call).await),
+        ServerCommand::Client => return client_command::run(call).await,
+        ServerCommand::Cluster => flatten(cluster::run(call).await),
+        ServerCommand::Command => command_and_acl::run(call),
+        ServerCommand::Config => config::run(call).await,
+        ServerCommand::Debug => misc_commands::debug(call).await,
+        ServerCommand::Discard => transaction::discard(call),
+        ServerCommand::Echo => connection::echo(call.arguments),
+        ServerCommand::Eval(variant) => {
+            let sent = [(variant, call.arguments)];
+            commands::eval_batch(call, &sent).await.pop().unwrap_or(Value::Null)
+        }
+        ServerCommand::Exec => transaction::exec(call).await,
+        ServerCommand::Function => flatten(functions::run(call).await),
+        ServerCommand::Hello => flatten(connection::hello(call)),
+        ServerCommand::Info => info::run(call).await,
+        ServerCommand::LockAcquire => flatten(locks::acquire(call).await),
+        ServerCommand::LockRelease => flatten(locks::release(call).await),
+        ServerCommand::Monitor => crate::monitor::run(call),
+        ServerCommand::Multi => transaction::multi(call),
+        ServerCommand::Ping if call.session.is_resp2_subscriber() => connection::pong(call.arguments),
+        ServerCommand::Ping if connection::is_unavailable(call) => Value::Error(UNAVAILABLE.to_owned()),
+        ServerCommand::Ping => connection::ping(call.arguments),
+        ServerCommand::Publish => pubsub::publish(call, false).await,
+        ServerCommand::Pubsub => pubsub::pubsub(call).await,
+        ServerCommand::Quit => connection::quit(call),
+        ServerCommand::Readonly => connection::readonly(call, true),
+        ServerCommand::Readwrite => connection::readonly(call, false),
+        ServerCommand::Reset => connection::reset(call),
+        ServerCommand::Role => info::role(call),
+        ServerCommand::Script => commands::script(call).await,
+        ServerCommand::Select => flatten(connection::select(call)),
+        ServerCommand::Sentinel => sentinel::run(call).await,
+        ServerCommand::Slowlog => slowlog::run(call),
+        ServerCommand::Spublish => pubsub::publish(call, true).await,
+        ServerCommand::Subscribe(kind) => pubsub::subscribe(call, kind).await,
+        ServerCommand::Time => misc_commands::time(call.context.wall_ms),
+        ServerCommand::Unsubscribe(kind) => pubsub::unsubscribe(call, kind).await,
+        ServerCommand::Unwatch => connection::unwatch(call),
+        ServerCommand::Wait => misc_commands::wait(call),
+        ServerCommand::WaitAof => misc_commands::wait_aof(call),
+        ServerCommand::Watch => flatten(transaction::watch(call).await),
+    })
+}
+
+/// Returns the reply of a command, whether it succeeded or failed.
+fn flatten(result: Result<Value, Value>) -> Value {
+    result.unwrap_or_else(|error| error)
+}
+
+fn number(arg: &Bytes) -> Option<i64> {
+    std::str::from_utf8(arg).ok()?.parse().ok()
+}
+
+fn millis(arg: &Bytes, min: u64, max: u64) -> Option<u64> {
+    u64::try_from(number(arg)?).ok().filter(|ms| (min..=max).contains(ms))
+}
+
+pub(crate) fn unknown_subcommand(command: &str, subcommand: &[u8]) -> Value {
+    let subcommand = crate::reply::quoted(subcommand);
+    Value::err(format_args!("unknown subcommand '{subcommand}'. Try {command} HELP."))
+}
+
+/// Returns the error for a call that matches no form of a subcommand: the arity error if the command table has the
+/// subcommand.
+pub(crate) fn subcommand_error(command: &str, subcommand: &[u8]) -> Value {
+    match command_table::find(command.as_bytes()).and_then(|entry| entry.spec.subcommand(subcommand)) {
+        Some(spec) => Value::err(format_args!("wrong number of arguments for '{}' command", spec.name)),
+        None => unknown_subcommand(command, subcommand),
+    }
+}
+
+pub(crate) fn help(command: &'static str, lines: &[&'static str]) -> Value {
+    let head = Value::Bulk(Bytes::from(format!("{command} <subcommand> [<arg> ...]. Subcommands are:")));
+    Value::Array([head].into_iter().chain(lines.iter().map(|line| Value::Simple(line))).collect())
+}
