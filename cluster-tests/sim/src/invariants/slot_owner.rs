@@ -1,4 +1,4 @@
-//! Every slot has at most one owning group (`ARCHITECTURE.md`, invariant 8). Otherwise the wrong group could
+//! Every slot has at most one owning group (`docs/internals/invariants.md`, invariant 8). Otherwise the wrong group could
 //! serve a request routed by an outdated slot table.
 
 use std::collections::BTreeMap;

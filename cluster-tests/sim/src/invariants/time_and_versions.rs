@@ -1,5 +1,5 @@
 //! Group time and versions never decrease along the log, and are equal on all replicas at the same entry
-//! (`ARCHITECTURE.md`, invariants 6 and 7). The rule `max(old, stamped)` is TigerBeetle's
+//! (`docs/internals/invariants.md`, invariants 6 and 7). The rule `max(old, stamped)` is TigerBeetle's
 //! (`src/vsr/clock.zig`).
 
 use std::collections::BTreeMap;
