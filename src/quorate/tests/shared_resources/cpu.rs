@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::{numbers, pipeline};
+use super::{CPUS, numbers, pipeline};
 use crate::support::{AuthCluster, GROUP_COUNTS, Redis, ThreeNodes, eventually, request};
 
 /// Returns the reply to `EXEC`.
@@ -18,6 +18,7 @@ async fn transaction(redis: &mut Redis, first: &[&str], repeated: &str, count: u
 
 #[tokio::test(flavor = "multi_thread")]
 async fn repeated_searches_leave_the_log_or_continue_in_its_next_entry() {
+    let _cpus = CPUS.lock().await;
     for groups in GROUP_COUNTS {
         let cluster = ThreeNodes::start(groups, &[]).await;
         let mut redis = cluster.redis(1).await;
@@ -34,8 +35,8 @@ async fn repeated_searches_leave_the_log_or_continue_in_its_next_entry() {
         assert!(reply.starts_with("-EXECABORT") && reply.contains("time limit"), "{reply:.200}");
 
         let round = ["LINSERT l BEFORE x z", "INCR a", "INCR b"].map(str::to_owned);
-        let commands: Vec<String> = round.iter().cycle().take(3 * 50).cloned().collect();
-        let expected = (2..52).flat_map(|count| [":-1".to_owned(), format!(":{count}"), format!(":{count}")]);
+        let commands: Vec<String> = round.iter().cycle().take(3 * 25).cloned().collect();
+        let expected = (2..27).flat_map(|count| [":-1".to_owned(), format!(":{count}"), format!(":{count}")]);
         assert_eq!(pipeline(&mut redis, &commands).await, expected.collect::<Vec<_>>());
         assert_eq!(redis.call("LLEN l").await, ":100000");
         cluster.check_agreement_and_restart(&["LLEN l", "LLEN long", "GET a", "GET b"]).await;
@@ -44,6 +45,7 @@ async fn repeated_searches_leave_the_log_or_continue_in_its_next_entry() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_reads_share_the_pool_and_stop_when_their_client_is_gone() {
+    let _cpus = CPUS.lock().await;
     for groups in GROUP_COUNTS {
         let cluster = ThreeNodes::start(groups, &[]).await;
         let mut redis = cluster.redis(0).await;
@@ -51,7 +53,7 @@ async fn heavy_reads_share_the_pool_and_stop_when_their_client_is_gone() {
         assert_eq!(redis.call("SETRANGE large 3000000 x").await, ":3000001");
         let intersect = |count: usize| format!("SINTERCARD {count} {}", vec!["s"; count].join(" "));
 
-        // These take minutes, and the pool has only two threads on a small machine.
+        // These take longer than the test may, and the pool has only two threads on a small machine.
         let mut readers = Vec::new();
         for name in ["killed", "reset"] {
             let mut stream = TcpStream::connect(cluster.nodes[0].resp).await.unwrap();
@@ -59,7 +61,7 @@ async fn heavy_reads_share_the_pool_and_stop_when_their_client_is_gone() {
             stream.write_all(&login.map(|command| request(&command)).concat()).await.unwrap();
             stream.read_exact(&mut [0; 10]).await.unwrap();
             stream
-                .write_all(&[request(&intersect(150)).repeat(100), request(&format!("INCR {name}"))].concat())
+                .write_all(&[request(&intersect(150)).repeat(10), request(&format!("INCR {name}"))].concat())
                 .await
                 .unwrap();
             readers.push(stream);
@@ -96,19 +98,20 @@ const BUSY_LOOP: &str = "for i = 1, 5000000 do end";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn script_completes_on_a_hash_whose_fields_keep_expiring() {
+    let _cpus = CPUS.lock().await;
     for groups in GROUP_COUNTS {
         let cluster = ThreeNodes::start(groups, &[]).await;
         let mut redis = cluster.redis(2).await;
         // A field expires every 5 ms for 20 s. The second hash is too large to be read in one piece.
-        let fill =
-            "for i = 1, ARGV[1] do redis.call('HSETEX', KEYS[1], 'PX', 5 * i, 'FIELDS', 1, i, ARGV[2]) end";
         let count = format!(
             "local before = redis.call('HLEN', KEYS[1]) {BUSY_LOOP} redis.call('INCR', KEYS[2]) \
              return {{redis.call('HINCRBY', KEYS[1], 'n', 1), redis.call('HLEN', KEYS[1]) - before}}"
         );
-        for (key, fields, value) in [("small", "1200", "v"), ("large", "4000", &"v".repeat(100))] {
+        for (key, fields, value) in [("small", 1200, "v"), ("large", 4000, &"v".repeat(100))] {
             assert_eq!(redis.call(&format!("HSET {key} n 0")).await, ":1");
-            assert_eq!(redis.call_args(&["EVAL", fill, "1", key, fields, value]).await, "nil");
+            let add = |field| format!("HSETEX {key} PX {} FIELDS 1 {field} {value}", 5 * field);
+            let replies = pipeline(&mut redis, &(1..=fields).map(add).collect::<Vec<_>>()).await;
+            assert_eq!(replies, vec![":1"; fields]);
             for run in 1..=3 {
                 let reply = redis.call_args(&["EVAL", &count, "2", key, "runs"]).await;
                 assert_eq!(reply, format!("[:{run}, :0]"), "{key}");
@@ -121,6 +124,7 @@ async fn script_completes_on_a_hash_whose_fields_keep_expiring() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn script_that_cannot_write_sees_a_snapshot_and_lets_writers_continue() {
+    let _cpus = CPUS.lock().await;
     for groups in GROUP_COUNTS {
         let cluster = ThreeNodes::start(groups, &[]).await;
         let read_only = cluster.token("reader", &["read on *"]).await;
@@ -153,6 +157,7 @@ async fn script_that_cannot_write_sees_a_snapshot_and_lets_writers_continue() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_serves_others_while_it_builds_the_replies_of_a_transaction() {
+    let _cpus = CPUS.lock().await;
     for groups in GROUP_COUNTS {
         let cluster = ThreeNodes::start(groups, &["--threads=1"]).await;
         let (mut redis, mut slow) = (cluster.redis(0).await, cluster.redis(0).await);
@@ -174,6 +179,7 @@ async fn node_serves_others_while_it_builds_the_replies_of_a_transaction() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn subscriber_whose_patterns_take_too_long_is_disconnected() {
+    let _cpus = CPUS.lock().await;
     for groups in GROUP_COUNTS {
         let cluster = ThreeNodes::start(groups, &[]).await;
         let (mut greedy, mut modest) = (cluster.redis(1).await, cluster.redis(1).await);

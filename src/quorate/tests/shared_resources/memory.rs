@@ -3,6 +3,7 @@
 use futures_util::future::join_all;
 use quorate_test_resp::push_command;
 
+use super::CPUS;
 use crate::support::{GROUP_COUNTS, ThreeNodes};
 
 const MIB: usize = 1 << 20;
@@ -27,6 +28,7 @@ async fn concurrent_expanding_writes_stay_within_the_documented_memory() {
     let payload = compressed_zeros(5 * MIB);
     let script =
         format!("return redis.call('SET', KEYS[1], string.rep(string.rep('x', 1024), {}))", 5 * 1024);
+    let _cpus = CPUS.lock().await;
     for groups in GROUP_COUNTS {
         let cluster = ThreeNodes::start(groups, &["--memory-max=32MiB", "--value-max=8MiB"]).await;
         let clients = (0..CLIENTS).map(async |client| {

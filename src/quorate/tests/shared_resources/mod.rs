@@ -7,6 +7,9 @@ mod tenants;
 
 use crate::support::{Redis, request};
 
+/// Locked by each test that saturates the CPUs on purpose. Two of them would make each other's requests time out.
+static CPUS: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
 /// Sends commands as a pipeline, and returns their replies.
 async fn pipeline(redis: &mut Redis, commands: &[String]) -> Vec<String> {
     redis.send(&commands.iter().flat_map(|command| request(command)).collect::<Vec<_>>()).await;
