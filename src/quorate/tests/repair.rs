@@ -1,7 +1,7 @@
 //! The runbook's procedures for a key or a command that stops every replica, on three real processes.
 
 use std::fs;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{Child, Command};
 
@@ -25,8 +25,8 @@ struct Nodes {
 
 impl Nodes {
     async fn start() -> Self {
-        let listeners = NODES.map(|_| TcpListener::bind("127.0.0.1:0").unwrap());
-        let peers = listeners.map(|listener| listener.local_addr().unwrap()).into();
+        let ip = crate::support::own_loopback();
+        let peers = NODES.map(|node| SocketAddr::from((ip, 7171 + node as u16))).into();
         let mut nodes = Self { directory: tempfile::tempdir().unwrap(), peers, children: Vec::new() };
         nodes.spawn_all();
         nodes.ready().await;

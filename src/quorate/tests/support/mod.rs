@@ -18,7 +18,7 @@ pub(crate) use cluster::{Cluster, Server, fresh_config};
 pub(crate) use http_client::{Client, HttpResponse};
 pub(crate) use process::Process;
 pub(crate) use resp_client::{Redis, request};
-pub(crate) use three_nodes::{GROUP_COUNTS, ThreeNodes};
+pub(crate) use three_nodes::{GROUP_COUNTS, ThreeNodes, own_loopback};
 use tokio::time::Instant;
 
 /// The root of the workspace.

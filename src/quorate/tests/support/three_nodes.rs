@@ -12,6 +12,13 @@ use super::{AuthCluster, Client, HttpResponse, Process, Redis, eventually};
 /// The numbers of groups with which each such test runs.
 pub(crate) const GROUP_COUNTS: [u32; 2] = [1, 3];
 
+/// Returns a loopback address that nothing else uses, so that its ports are free and stay free during a restart.
+pub(crate) fn own_loopback() -> Ipv4Addr {
+    static CLUSTERS: AtomicU8 = AtomicU8::new(0);
+    let [low, high, ..] = std::process::id().to_le_bytes();
+    Ipv4Addr::new(127, high.max(1), low, 1 + CLUSTERS.fetch_add(1, Ordering::Relaxed))
+}
+
 /// Three nodes that require tokens.
 pub(crate) struct ThreeNodes {
     pub(crate) nodes: Vec<Process>,
@@ -26,14 +33,11 @@ impl ThreeNodes {
 
     /// Starts the nodes with a hard limit of open files.
     pub(crate) async fn with_open_files(groups: u32, flags: &[&str], open_files: Option<u64>) -> Self {
-        static CLUSTERS: AtomicU8 = AtomicU8::new(0);
         let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
         setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
         let root = NamedTempFile::new().unwrap();
         std::fs::write(&root, AuthCluster::root()).unwrap();
-        // Each cluster has a loopback address of its own, so the ports are free and stay the same after a restart.
-        let [low, high, ..] = std::process::id().to_le_bytes();
-        let ip = Ipv4Addr::new(127, high.max(1), low, 1 + CLUSTERS.fetch_add(1, Ordering::Relaxed));
+        let ip = own_loopback();
         let address = |port: u16, id: u16| SocketAddr::from((ip, port + id));
         let peers: Vec<SocketAddr> = (1..=3).map(|id| address(7170, id)).collect();
         let seeds = peers.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(",");
