@@ -58,9 +58,14 @@ fn tagged_content() -> impl Strategy<Value = Content> {
         .prop_map(|(content, tags)| content.tagged(Tags::of(tags).unwrap()))
 }
 
-/// Returns a value in stored form, sometimes compressed, with its content type.
+/// Returns a value in stored form, sometimes compressed, with its content type. As in the protocol adapters, only UTF-8
+/// is labelled as text.
 fn stored() -> impl Strategy<Value = (Bytes, Content)> {
     (value(), tagged_content(), prop::bool::weighted(0.2)).prop_map(|(value, content, is_compressed)| {
+        let content = content.map_base(|base| match base {
+            Content::Text if std::str::from_utf8(&value).is_err() => Content::Octets,
+            other => other,
+        });
         match is_compressed {
             true => (value_compression::compress(&value), Content::Compressed(Box::new(content))),
             false => (value, content),

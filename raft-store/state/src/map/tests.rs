@@ -120,6 +120,27 @@ fn apply(map: &mut TtlMap, time_ms: u64, commands: &[Command]) -> Vec<Reply> {
     replies
 }
 
+/// Only a forged backup can label other bytes as text. An edit checks just the characters that it touches, so the label
+/// stays. The HTTP API sends such a value as base64.
+#[test]
+fn edit_of_mislabelled_text_changes_only_its_range() {
+    let mut map = TtlMap::owning_all();
+    let key = numbered(0);
+    let value = Bytes::from_static(b"\0\xc0");
+    let set = Set {
+        key: key.clone(),
+        value,
+        content: Content::Text,
+        expiry: Expiry::Never,
+        condition: Condition::None,
+    };
+    let edit = SetRange { key: key.clone(), offset: 0, value: Bytes::from_static(b"0"), len_max: u64::MAX };
+    apply(&mut map, 100, &[Command::Set(set), Command::SetRange(edit)]);
+
+    let Lookup::Hit(entry) = map.get(&key) else { panic!("the key exists") };
+    assert_eq!((&entry.value[..], entry.content), (&b"0\xc0"[..], Content::Text));
+}
+
 #[test]
 fn expiry_removes_limited_number_per_entry() {
     let mut map = TtlMap::owning_all();
