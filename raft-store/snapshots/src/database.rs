@@ -22,6 +22,7 @@
 //!   closed, and only opened to read or write their snapshot.
 //! - Corruption can make sled panic. Panics are caught and converted to errors.
 
+use std::io::Write as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::{io, mem};
@@ -30,8 +31,6 @@ use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 use quorate_base::blocking::cores;
 use quorate_base::limits::{SNAPSHOT_CACHE_BYTES, SNAPSHOT_READERS_MAX};
-
-use crate::directory::SPAWN_LOCK;
 
 /// The number of values in one leaf, sled's unit of reading and writing. It is small because the values are
 /// large.
@@ -63,17 +62,6 @@ pub(crate) trait Database: Send + Sync {
     /// Abandons the database without another write. If it is `dirty` (has unflushed writes), its memory and
     /// file locks are leaked.
     fn abandon(self: Box<Self>, dirty: bool);
-}
-
-/// Returns whether an operation failed for lack of disk space or file descriptors, and can be retried.
-pub(crate) fn is_full(error: &io::Error) -> bool {
-    // sled keeps only the text of some errors, and the standard library has no kind for this one.
-    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
-        || error.to_string().contains("Too many open files")
-}
-
-pub(crate) fn is_corruption(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof) && !is_full(error)
 }
 
 /// An open sled database, with one clone for each thread that may use it at once.
@@ -209,6 +197,10 @@ impl Drop for Sled {
         }
     }
 }
+
+/// Locked while a child process is spawned and while a file lock is acquired. Until a forked child calls
+/// exec, it holds all file locks of this process, even those just released.
+pub(crate) static SPAWN_LOCK: Mutex<()> = Mutex::new(());
 
 #[cfg(test)]
 mod tests {

@@ -14,23 +14,20 @@
 //! affect the links.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File, TryLockError};
-use std::io::{self, Write as _};
+use std::fs::{File, TryLockError};
+use std::io::Write as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use parking_lot::Mutex;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use rustix::io::Errno;
 
 use crate::Result;
-use crate::database::{Database, Sled};
+use crate::database::{Database, SPAWN_LOCK, Sled};
 use crate::disk::VolumeBackend;
 use crate::error::SnapshotError;
-
-/// Locked while a child process is spawned and while a file lock is acquired. Until a forked child calls
-/// exec, it holds all file locks of this process, even those just released.
-pub(crate) static SPAWN_LOCK: Mutex<()> = Mutex::new(());
 
 const PREFIX: &str = "volume-";
 const UNFINISHED: &str = ".tmp";
@@ -148,7 +145,7 @@ impl VolumeBackend for SnapshotDir {
     fn open(&self, volume: u64) -> Result<Box<dyn Database>> {
         let opened = match self.try_open(volume) {
             Err(error)
-                if crate::database::is_full(&error) && fs::remove_file(self.root.join(RESERVE)).is_ok() =>
+                if crate::error::is_full(&error) && fs::remove_file(self.root.join(RESERVE)).is_ok() =>
             {
                 self.try_open(volume)
             }

@@ -1,5 +1,6 @@
 //! Errors from storing and reading snapshots.
 
+use std::io::Write as _;
 use std::path::PathBuf;
 use std::{fmt, io};
 
@@ -8,7 +9,6 @@ use quorate_base::codec::DecodeError;
 use quorate_state::snapshot::InvalidSnapshot;
 
 use crate::SnapshotId;
-use crate::database::{is_corruption, is_full};
 
 /// The reason why a snapshot could not be stored or read.
 #[derive(Debug, thiserror::Error)]
@@ -156,4 +156,15 @@ impl From<SnapshotError> for io::Error {
         };
         Self::new(kind, error)
     }
+}
+
+/// Returns whether an operation failed for lack of disk space or file descriptors, and can be retried.
+pub(crate) fn is_full(error: &io::Error) -> bool {
+    // sled keeps only the text of some errors, and the standard library has no kind for this one.
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+        || error.to_string().contains("Too many open files")
+}
+
+pub(crate) fn is_corruption(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof) && !is_full(error)
 }

@@ -19,8 +19,9 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 use quorate_base::GroupId;
 
-use crate::database::{Database, is_corruption};
+use crate::database::Database;
 use crate::disk::SnapshotDisk;
+use crate::error::is_corruption;
 use crate::frame::StoreChange;
 use crate::{Result, SnapshotError, SnapshotId, frame};
 

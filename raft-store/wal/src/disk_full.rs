@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use quorate_base::GroupId;
 
+use crate::operation::{LogChange, LogOperation};
 use crate::options::{RESERVE_BYTES_MAX, RESERVE_DIVISOR};
-use crate::state::{LogChange, LogOperation};
 
 /// Returns the bytes reserved at the end of a segment for operations admitted by [`StalledQueue::push_or_bypass`].
 pub(crate) fn reserve(segment_bytes: u64) -> u64 {
@@ -102,8 +102,8 @@ fn lowest_index(change: &LogChange) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::operation::Callback;
     use crate::record::{EntryId, LogEntry};
-    use crate::state::Callback;
 
     fn append(number: u64, group: GroupId) -> LogOperation {
         let entry = LogEntry {

@@ -44,6 +44,7 @@ mod index;
 mod log;
 #[cfg(any(test, feature = "simulation"))]
 mod manual_driver;
+mod operation;
 mod options;
 mod preallocate;
 mod read;
@@ -69,7 +70,7 @@ pub use error::WalError;
 pub use log::SharedLog;
 #[cfg(any(test, feature = "simulation"))]
 pub use manual_driver::LogSteps;
+pub use operation::OnDurable;
 pub use options::{APPEND_BYTES_MAX, WalOptions};
 pub use record::{EntryId, LogEntry};
-pub use state::OnDurable;
 pub use stats::{GroupStats, WalHistograms, WalStats};

@@ -15,12 +15,13 @@ use tokio::sync::{SemaphorePermit, oneshot};
 use crate::disk::{Disk, FsDisk};
 use crate::error::WalError;
 use crate::frame::parse_segment_name;
+use crate::operation::{Callback, LogChange, LogOperation, OnDurable};
 use crate::options::WalOptions;
 use crate::read::{EntryLocation, load_all};
 use crate::record::{EntryId, LogEntry};
 use crate::recover::{Recovered, recover};
 use crate::segment_thread::SegmentThread;
-use crate::state::{Callback, LogChange, LogOperation, OnDurable, WalState, closed};
+use crate::state::{WalState, closed};
 use crate::stats::{GroupStats, WalHistograms, WalStats};
 use crate::writer_thread::{Driver, LogShared};
 

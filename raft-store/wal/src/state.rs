@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use quorate_base::GroupId;
 
 use crate::deferred_sync::Boot;
@@ -17,111 +16,16 @@ use crate::disk_full::StalledQueue;
 use crate::entry_positions::Entries;
 use crate::error::LogFailure;
 use crate::index::Index;
-use crate::options::{APPEND_BYTES_MAX, OPERATION_COST};
+use crate::operation::{Callback, LogChange, LogOperation};
+use crate::options::APPEND_BYTES_MAX;
 use crate::read::EntryLocation;
 use crate::read_view::{CacheLimits, Cached, View};
-use crate::record::{Effect, EntryId, LogEntry, LogPosition, RECORD_BYTES_MAX};
+use crate::record::{Effect, EntryId, LogPosition};
 use crate::segment::Retired;
-use crate::stats::{WalHistograms, WalStats};
-
-/// A callback that is called once: when an operation is durable, or when it has failed. It runs on the
-/// writer's thread, so it must not block.
-pub type OnDurable = Box<dyn FnOnce(io::Result<()>) + Send>;
-
-/// A [`OnDurable`] callback that is always called. If it is dropped by a panic, it is called with an error.
-pub(crate) struct Callback(Option<OnDurable>);
-
-impl Callback {
-    pub(crate) fn new(done: Option<OnDurable>) -> Self {
-        Self(done)
-    }
-
-    pub(crate) fn complete(mut self, result: io::Result<()>) {
-        if let Some(done) = self.0.take() {
-            done(result);
-        }
-    }
-
-    #[cfg(any(test, feature = "simulation"))]
-    pub(crate) fn is_awaited(&self) -> bool {
-        self.0.is_some()
-    }
-
-    /// Drops the callback without calling it. The caller gets the result in another way.
-    fn disarm(mut self) {
-        self.0 = None;
-    }
-}
-
-impl Drop for Callback {
-    fn drop(&mut self) {
-        if let Some(done) = self.0.take() {
-            done(Err(io::Error::other("the log writer panicked; the write may or may not be durable")));
-        }
-    }
-}
+use crate::stats::{BatchStats, WalHistograms, WalStats};
 
 pub(crate) fn closed() -> io::Error {
     io::Error::new(io::ErrorKind::BrokenPipe, "the log is closed")
-}
-
-/// A change that a caller requests.
-#[derive(Debug, Clone)]
-pub(crate) enum LogChange {
-    Append { group: GroupId, entries: Vec<LogEntry>, deferred: bool },
-    Vote { group: GroupId, vote: Bytes },
-    Truncate { group: GroupId, from: u64 },
-    Purge { group: GroupId, upto: EntryId },
-    Clear { group: GroupId },
-    Recovered { group: GroupId },
-}
-
-impl LogChange {
-    /// Returns an upper bound of the bytes that the change takes in a batch.
-    pub(crate) fn stored_bytes(&self) -> usize {
-        match self {
-            // An append may also write the group's commit record and its deferred-sync marker.
-            Self::Append { entries, deferred, .. } => {
-                RECORD_BYTES_MAX * (1 + usize::from(*deferred))
-                    + entries.iter().map(LogEntry::stored_bytes).sum::<usize>()
-            }
-            Self::Vote { vote, .. } => RECORD_BYTES_MAX + vote.len(),
-            Self::Truncate { .. } | Self::Purge { .. } | Self::Clear { .. } | Self::Recovered { .. } => {
-                RECORD_BYTES_MAX
-            }
-        }
-    }
-
-    /// Returns the bytes that the change is charged in the queue.
-    pub(crate) fn cost(&self) -> usize {
-        OPERATION_COST + self.stored_bytes()
-    }
-
-    fn deferring_group(&self) -> Option<GroupId> {
-        matches!(self, Self::Append { deferred: true, .. }).then(|| self.group())
-    }
-
-    pub(crate) fn group(&self) -> GroupId {
-        match self {
-            Self::Append { group, .. }
-            | Self::Vote { group, .. }
-            | Self::Truncate { group, .. }
-            | Self::Purge { group, .. }
-            | Self::Clear { group }
-            | Self::Recovered { group } => *group,
-        }
-    }
-}
-
-/// A change that is queued for the writer.
-pub(crate) struct LogOperation {
-    pub(crate) change: LogChange,
-    pub(crate) done: Callback,
-    /// The bytes that the operation was charged in the queue. They are returned when it is complete.
-    pub(crate) charged: usize,
-    /// The operation's sequence number, starting at 1. [`WalState::enqueue`] sets it.
-    pub(crate) number: u64,
-    pub(crate) enqueued_ns: u64,
 }
 
 /// The log's in-memory state.
@@ -352,5 +256,27 @@ impl Completions {
         for done in self.done {
             done.complete(self.failure.as_ref().map_or(Ok(()), |failure| Err(failure.to_io())));
         }
+    }
+}
+
+impl WalState {
+    pub(crate) fn count_batch(&mut self, batch: BatchStats) {
+        let BatchStats { operations, bytes, relocated, sync_ns } = batch;
+        self.stats.batches += 1;
+        self.stats.operations += operations as u64;
+        self.stats.written_bytes += bytes as u64;
+        self.stats.relocated_bytes += relocated as u64;
+        if let Some(sync_ns) = sync_ns {
+            self.count_sync(sync_ns);
+        }
+        self.histograms.batch_operations.observe(operations as f64);
+        self.histograms.batch_bytes.observe(bytes as f64);
+    }
+
+    pub(crate) fn count_sync(&mut self, sync_ns: u64) {
+        self.stats.syncs += 1;
+        self.stats.sync_ns += sync_ns;
+        self.stats.sync_ns_max = self.stats.sync_ns_max.max(sync_ns);
+        self.histograms.sync.observe(sync_ns as f64 * 1e-9);
     }
 }

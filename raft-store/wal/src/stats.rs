@@ -2,8 +2,6 @@
 
 use prometheus::{Histogram, HistogramOpts};
 
-use crate::state::WalState;
-
 /// One group's usage of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct GroupStats {
@@ -82,7 +80,7 @@ fn doubling_histogram(first: f64) -> Histogram {
     Histogram::with_opts(options).expect("bucket bounds are ascending")
 }
 
-/// The measurements of one batch, for [`WalState::count_batch`].
+/// The measurements of one batch, for `WalState::count_batch`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct BatchStats {
     pub(crate) operations: usize,
@@ -99,33 +97,12 @@ impl WalStats {
     }
 }
 
-impl WalState {
-    pub(crate) fn count_batch(&mut self, batch: BatchStats) {
-        let BatchStats { operations, bytes, relocated, sync_ns } = batch;
-        self.stats.batches += 1;
-        self.stats.operations += operations as u64;
-        self.stats.written_bytes += bytes as u64;
-        self.stats.relocated_bytes += relocated as u64;
-        if let Some(sync_ns) = sync_ns {
-            self.count_sync(sync_ns);
-        }
-        self.histograms.batch_operations.observe(operations as f64);
-        self.histograms.batch_bytes.observe(bytes as f64);
-    }
-
-    pub(crate) fn count_sync(&mut self, sync_ns: u64) {
-        self.stats.syncs += 1;
-        self.stats.sync_ns += sync_ns;
-        self.stats.sync_ns_max = self.stats.sync_ns_max.max(sync_ns);
-        self.histograms.sync.observe(sync_ns as f64 * 1e-9);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use prometheus::core::Metric;
 
     use super::*;
+    use crate::state::WalState;
 
     #[test]
     fn batch_size_is_counted_in_the_smallest_matching_bucket() {

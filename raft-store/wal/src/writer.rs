@@ -18,13 +18,14 @@ use crate::compaction::{Cursor, Relocation};
 use crate::disk::Disk;
 use crate::error::io_context;
 use crate::frame::{ALIGN, BATCH_HEADER_BYTES, HEADER_BYTES, SegmentId, segment_name};
+use crate::operation::{LogChange, LogOperation};
 use crate::options::{BUFFER_RETAINED_BYTES, SEGMENT_NUMBER_MAX, WalOptions};
 use crate::preallocate::SegmentSource;
 use crate::read::EntryLocation;
 use crate::record::{Effect, LogBatch, LogEntry, RECORD_BYTES_MAX};
 use crate::recover::Recovered;
 use crate::segment::ZeroFill;
-use crate::state::{Completions, LogChange, LogOperation, WalState};
+use crate::state::{Completions, WalState};
 use crate::stats::BatchStats;
 use crate::{compaction, disk_full, frame};
 

@@ -173,7 +173,7 @@ fn space_probe_works_on_a_real_disk() {
     let snapshot_dir = SnapshotDir::lock(dir.path()).unwrap();
     snapshot_dir.probe_space(1 << 20).unwrap();
     let error = snapshot_dir.probe_space(1 << 60).unwrap_err();
-    assert!(database::is_full(&error) || error.kind() == io::ErrorKind::FileTooLarge, "{error}");
+    assert!(crate::error::is_full(&error) || error.kind() == io::ErrorKind::FileTooLarge, "{error}");
     assert!(!dir.path().join("TRIAL").exists());
 }
 

@@ -1,8 +1,8 @@
 //! Tests of commit records: they are never wrong, and are persisted with the next append or seal.
 
 use super::harness::{TestWal, entry, id};
+use crate::operation::LogChange;
 use crate::record::{EntryId, LogEntry};
-use crate::state::LogChange;
 use crate::testing::FaultyDisk;
 
 fn commit(wal: &TestWal, id: EntryId) {

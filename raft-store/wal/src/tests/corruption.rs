@@ -5,9 +5,9 @@ use quorate_base::power_loss::TestRng;
 use super::harness::{OPTIONS, TestWal, entry, id};
 use crate::disk::Disk;
 use crate::frame::{BATCH_HEADER_BYTES, HEADER_BYTES, SegmentId, parse, segment_name};
+use crate::operation::LogChange;
 use crate::options::WalOptions;
 use crate::record::LogEntry;
-use crate::state::LogChange;
 use crate::testing::{Fault, FaultyDisk};
 use crate::{WalError, frame};
 

@@ -5,7 +5,7 @@ use quorate_base::power_loss::TestRng;
 
 use super::harness::{Model, ModelRun, TestWal, entry};
 use crate::WalError;
-use crate::state::LogChange;
+use crate::operation::LogChange;
 use crate::testing::{Fault, FaultyDisk};
 
 const STEPS: u64 = 100;

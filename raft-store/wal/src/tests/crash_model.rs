@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use quorate_base::GroupId;
 
 use super::harness::{Model, ModelGroup, ModelRun, TestWal};
-use crate::state::LogChange;
+use crate::operation::LogChange;
 use crate::testing::FaultyDisk;
 
 /// Returns whether `change` may become durable before the earlier operations of its group that are `waiting`.

@@ -7,7 +7,7 @@ use quorate_base::power_loss::TestRng;
 
 use super::crash::run_count;
 use super::harness::{Model, ModelRun, OPTIONS, TestWal, entry, id};
-use crate::state::LogChange;
+use crate::operation::LogChange;
 use crate::testing::{Fault, FaultyDisk};
 use crate::{SharedLog, WalError, WalOptions};
 

@@ -3,8 +3,8 @@
 use quorate_base::GroupId;
 
 use super::harness::{OPTIONS, TestWal, entry, id};
+use crate::operation::LogChange;
 use crate::options::WalOptions;
-use crate::state::LogChange;
 use crate::testing::FaultyDisk;
 
 fn write(wal: &mut TestWal, group: GroupId, indexes: std::ops::Range<u64>) {

@@ -11,13 +11,14 @@ use quorate_base::GroupId;
 use quorate_base::power_loss::TestRng;
 
 use crate::error::WalError;
+use crate::operation::{Callback, LogChange, LogOperation};
 use crate::options::WalOptions;
 use crate::preallocate::{Preallocator, SegmentSource};
 use crate::record::{EntryId, LogEntry};
 use crate::recover::recover;
 use crate::segment::SegmentPool;
 use crate::segment_thread::InlineSource;
-use crate::state::{Callback, LogChange, LogOperation, WalState};
+use crate::state::WalState;
 use crate::testing::FaultyDisk;
 use crate::writer::Writer;
 
