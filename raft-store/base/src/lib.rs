@@ -16,6 +16,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod integer;
 pub mod mutants;
 
 pub mod blocking;

@@ -238,3 +238,6 @@ pub const COLLECTION_REPLY_DEPTH_MAX: usize = 16;
 pub const SMALL_COLLECTION_BYTES_MAX: usize = 64 << 10;
 /// The reply budget that the commands of a dry run at another node share, in bytes.
 pub const DRY_RUN_REPLY_BYTES_MAX: usize = 1 << 20;
+
+/// The latest possible deadline, in group time (ms): some 8,900 years. The expiry index has 48 bits for it.
+pub const DEADLINE_MS_MAX: u64 = (1 << 48) - 1;

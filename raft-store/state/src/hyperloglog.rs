@@ -5,7 +5,7 @@
 
 use std::borrow::Cow;
 
-use crate::command::Rejection;
+use crate::rejection::Rejection;
 
 /// The number of hash bits that select an element's register.
 const INDEX_BITS: u32 = 14;

@@ -15,7 +15,7 @@
 
 use quorate_base::limits::{COMMAND_WORK_BYTES_MAX, REPLY_BYTES_MAX, REPLY_ELEMENT_OVERHEAD_BYTES};
 
-use crate::command::Rejection;
+use crate::rejection::Rejection;
 
 /// A reply would exceed its budget.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -131,5 +131,11 @@ impl ReplyBudget {
 impl Default for ReplyBudget {
     fn default() -> Self {
         Self::new(REPLY_BYTES_MAX)
+    }
+}
+
+impl From<ReplyTooLarge> for Rejection {
+    fn from(_: ReplyTooLarge) -> Self {
+        Self::OverBudget
     }
 }

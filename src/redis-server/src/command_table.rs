@@ -5,7 +5,7 @@
 use std::ops::Range;
 use std::sync::OnceLock;
 
-use quorate_commands::commands::args::parse_integer;
+use quorate_base::integer::parse_integer;
 use quorate_commands::commands::spec::{DataCommand, KeyPositions, Property, Spec};
 use quorate_commands::protocol::parse::Frame;
 

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::Bytes;
+use quorate_base::integer::parse_integer;
 
-use crate::command::{Rejection, parse_integer};
+use crate::rejection::Rejection;
 use crate::reply_budget::ReplyBudget;
 
 pub(super) fn redis_error(message: &'static str) -> Rejection {

@@ -9,7 +9,7 @@ use quorate_base::limits::HASHED_NAME_BYTES;
 use super::paged_list::bulk::{BULK_CHANGES_MIN, SearchResult};
 use super::paged_list::{PagedList, split_item};
 use super::validation::are_distinct;
-use crate::map::{KeyRef, hash_of};
+use crate::key_hash::{KeyRef, hash_of};
 
 /// A dictionary with more names, or with a longer name or value, is converted to hash order. Redis uses the
 /// same limits.

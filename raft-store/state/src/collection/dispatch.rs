@@ -13,7 +13,8 @@ use super::{
     Collection, CollectionKind, CollectionReply, Dict, EntryStream, Hash, PagedList, SortedSet, geo, hash,
     hash_expiry, list, set,
 };
-use crate::command::{Growth, Rejection};
+use crate::growth::Growth;
+use crate::rejection::Rejection;
 use crate::reply_budget::ReplyBudget;
 
 /// The result of a collection command. A rejected command has modified nothing.

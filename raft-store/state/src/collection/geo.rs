@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::arguments::{double, integer, is_keyword, redis_error, syntax_error};
 use super::dispatch::{CollectionCommand, CommandResult, Handler};
 use super::{CollectionReply, SortedSet};
-use crate::command::Rejection;
+use crate::rejection::Rejection;
 use crate::reply_budget::ReplyBudget;
 
 /// The geospatial commands. `geoquery` executes all other searches, whose name is its first argument. If the

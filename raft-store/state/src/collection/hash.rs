@@ -1,12 +1,14 @@
 //! Hash commands.
 
 use bytes::Bytes;
+use quorate_base::integer::parse_integer;
 
 use super::arguments::{Sampler, arity_error, count_and_option, exactly, integer, redis_error, syntax_error};
 use super::dispatch::{CollectionCommand, CommandResult, Handler};
 use super::selection::{Projection, Selection};
 use super::{CollectionReply, Dict, Hash, NameAndValue};
-use crate::command::{Rejection, decimal_sum, parse_integer};
+use crate::decimal;
+use crate::rejection::Rejection;
 use crate::reply_budget::ReplyBudget;
 
 pub(super) const COMMANDS: &[CollectionCommand] = &[
@@ -72,11 +74,11 @@ fn hincrby(hash: &mut Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> Command
 fn hincrbyfloat(hash: &mut Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     let [field, by] = exactly(arguments)?;
     // Validate the increment first, to distinguish an invalid argument from an invalid stored value.
-    decimal_sum(b"0", by).map_err(|error| match error {
+    decimal::sum(b"0", by).map_err(|error| match error {
         Rejection::Overflow => redis_error("value is NaN or Infinity"),
         error => error,
     })?;
-    let sum = decimal_sum(hash.get(field).unwrap_or(b"0"), by).map_err(|error| match error {
+    let sum = decimal::sum(hash.get(field).unwrap_or(b"0"), by).map_err(|error| match error {
         Rejection::NotAFloat => redis_error("hash value is not a float"),
         Rejection::Overflow => redis_error("increment would produce NaN or Infinity"),
         error => error,

@@ -12,7 +12,7 @@ use super::arguments::{integer, syntax_error};
 use super::dispatch::{CollectionCommand, CommandResult, Handler};
 use super::hash::value_of;
 use super::{CollectionCall, CollectionReply, Hash};
-use crate::command::Rejection;
+use crate::rejection::Rejection;
 use crate::reply_budget::ReplyBudget;
 
 pub(super) const COMMANDS: &[CollectionCommand] = &[

@@ -6,9 +6,9 @@
 use std::ops::Deref;
 
 use quorate_base::codec::{DecodeError, Decoder, put_u64};
+use quorate_base::limits::DEADLINE_MS_MAX;
 
 use super::{Collection, Dict, PagedList, SortedSet};
-use crate::command::{Content, DEADLINE_MS_MAX};
 
 /// A hash. It dereferences to its fields, including those that are due but not removed yet. Clones share their pages.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -163,20 +163,6 @@ impl Collection {
     pub fn shift_field_deadlines(&mut self, by_ms: i64) {
         if let Self::Hash(Hash { deadlines: Some(deadlines), .. }) = self {
             deadlines.origin_ms = deadlines.origin_ms.saturating_add(by_ms);
-        }
-    }
-}
-
-impl Content {
-    /// See [`Collection::field_deadline`].
-    pub fn field_deadline(&self) -> Option<u64> {
-        if let Self::Collection(collection) = self { collection.field_deadline() } else { None }
-    }
-
-    /// See [`Collection::shift_field_deadlines`].
-    pub fn shift_field_deadlines(&mut self, by_ms: i64) {
-        if let Self::Collection(collection) = self {
-            collection.shift_field_deadlines(by_ms);
         }
     }
 }

@@ -12,7 +12,7 @@ use super::arguments::{
 use super::dispatch::{CollectionCommand, CommandResult, Handler};
 use super::selection::{Projection, Selection};
 use super::{Collection, CollectionReply, PagedList};
-use crate::command::Rejection;
+use crate::rejection::Rejection;
 use crate::reply_budget::ReplyBudget;
 
 pub(super) const COMMANDS: &[CollectionCommand] = &[

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_u64, put_value, put_varint};
 use quorate_base::limits::COLLECTION_REPLY_DEPTH_MAX;
 
-use crate::command::Rejection;
+use crate::rejection::Rejection;
 use crate::reply_budget::ReplyBudget;
 
 /// The first byte of an encoded [`CollectionReply::Deadlines`].

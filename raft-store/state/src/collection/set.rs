@@ -1,12 +1,12 @@
 //! Commands on a single set.
 
 use bytes::Bytes;
+use quorate_base::integer::parse_integer;
 
 use super::arguments::{Sampler, exactly, positive, syntax_error};
 use super::dispatch::{CollectionCommand, CommandResult, Handler};
 use super::selection::{Projection, Selection};
 use super::{CollectionReply, Dict, hash};
-use crate::command::parse_integer;
 use crate::reply_budget::ReplyBudget;
 
 pub(super) const COMMANDS: &[CollectionCommand] = &[

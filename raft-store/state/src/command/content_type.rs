@@ -172,6 +172,20 @@ fn uncompressed_content(first: u8, input: &mut Decoder) -> Result<Content, Decod
     Ok(Content::from_tag(tag, || input.bytes())?.tagged(tags))
 }
 
+impl Content {
+    /// See [`Collection::field_deadline`].
+    pub fn field_deadline(&self) -> Option<u64> {
+        if let Self::Collection(collection) = self { collection.field_deadline() } else { None }
+    }
+
+    /// See [`Collection::shift_field_deadlines`].
+    pub fn shift_field_deadlines(&mut self, by_ms: i64) {
+        if let Self::Collection(collection) = self {
+            collection.shift_field_deadlines(by_ms);
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -6,6 +6,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{Command, Condition, Decide, Idempotent, Prepare, Rejection, Reply};
+use crate::growth::Growth;
 use crate::map::{KeyLocation, TtlMap};
 
 /// How a command accesses a key.
@@ -17,18 +18,6 @@ pub enum Access {
     Writes,
     /// The command changes the key, and reveals its old or new value.
     Both,
-}
-
-/// How a command may increase the memory use of a map, in ascending order of severity.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Growth {
-    /// The command stores nothing new, except for a deadline.
-    None,
-    /// The command stores no new values, but may add pending entries to a stream or make a key longer. Clients need such
-    /// commands to free memory, so a full node accepts them until a small reserve is used up.
-    Metadata,
-    /// The command may store new data. A full node rejects it.
-    Data,
 }
 
 /// A kind of command.

@@ -1,5 +1,6 @@
 //! The expiry option of a write. Deadlines derive from group time, never from a local clock.
 
+use quorate_base::limits::DEADLINE_MS_MAX;
 use serde::{Deserialize, Serialize};
 
 /// The deadline of a written key. It is capped by the namespace's maximum TTL ([`crate::map::TtlPolicy`]).
@@ -18,9 +19,6 @@ pub enum Expiry {
     /// The key's current deadline, if any. A new key gets that of [`Expiry::Default`].
     Keep,
 }
-
-/// The latest possible deadline, in group time (ms): some 8,900 years. The expiry index has 48 bits for it.
-pub(crate) const DEADLINE_MS_MAX: u64 = (1 << 48) - 1;
 
 impl Expiry {
     /// Returns the same expiry without jitter.

@@ -4,10 +4,12 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use quorate_base::codec::byte_string;
+use quorate_base::integer::parse_integer;
 use quorate_base::key::Key;
 use serde::{Deserialize, Serialize};
 
-use super::{Access, CommandKind, Condition, Content, Growth, Rejection, Reply, Written, decimal};
+use super::{Access, CommandKind, Condition, Content, Growth, Rejection, Reply, Written};
+use crate::decimal;
 use crate::map::{FoundRecord, KeyLocation, RecordValue, TtlMap};
 
 /// Increment an integer. The content type and deadline are preserved. A new key is JSON and gets the deadline
@@ -55,14 +57,6 @@ impl CommandKind for Incr {
         let written = map.write_value(at, stamp, &content, RecordValue::Borrowed(&text))?;
         Ok(Reply::Written(Written { value: Some(text), ..written }))
     }
-}
-
-/// Reads an integer exactly as Redis does (`string2ll` in its `util.c`): an optional `-`, then digits without
-/// a leading zero. `0` alone is zero. `-0`, `+1` and ` 1` are not integers.
-pub(crate) fn parse_integer(text: &[u8]) -> Option<i64> {
-    let digits = text.strip_prefix(b"-").unwrap_or(text);
-    let canonical = text == b"0" || matches!(digits.first(), Some(b'1'..=b'9'));
-    canonical.then(|| std::str::from_utf8(text).ok()?.parse().ok()).flatten()
 }
 
 /// Add to a decimal number. An absent key counts as zero. The content and the deadline stay; a new key is

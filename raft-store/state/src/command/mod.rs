@@ -18,7 +18,6 @@ mod collection;
 mod compare_and_set;
 mod condition;
 mod content_type;
-mod decimal;
 mod delegated;
 mod delete;
 mod dispatch;
@@ -64,20 +63,17 @@ pub use collection::OnCollection;
 pub use compare_and_set::{CompareAndDelete, CompareAndSet, ValueCondition};
 pub use condition::Condition;
 pub use content_type::{Content, content, put_content};
-pub(crate) use decimal::sum as decimal_sum;
 pub use delegated::Delegated;
 pub use delete::{Delete, Evict, Flush, Victim};
-pub use dispatch::{Access, Growth};
+pub use dispatch::Access;
 use dispatch::{CommandCodec, CommandKind, commands};
 pub use encode::{Encode, SimpleSet};
 pub use expire::{Expire, ExpireCondition, Persist, SetTtlPolicies, Touch};
-pub(crate) use expiry_option::DEADLINE_MS_MAX;
 pub use expiry_option::Expiry;
 pub use get::Get;
 pub use hyperloglog::{PfAdd, PfMerge};
 pub use idempotency::Idempotent;
 pub use if_then_else::Branch;
-pub(crate) use incr::parse_integer;
 pub use incr::{Incr, IncrFloat};
 pub use invalidate::{ImportInvalidations, Invalidate, Invalidation, PurgeInvalidations};
 pub use migration::{AcquireSlots, AssignSlots, CopySlots, Import, ReleaseSlots};
@@ -91,7 +87,7 @@ use quorate_base::key::Key;
 pub use read_group::ReadGroup;
 pub use rename::{Copy, Rename};
 pub(crate) use reply::put_reply_list;
-pub use reply::{Rejection, Replies, Reply, Written, put_replies, put_reply, replies, reply};
+pub use reply::{Replies, Reply, Written, put_replies, put_reply, replies, reply};
 pub use set::Set;
 pub use set_range::{SetBit, SetRange};
 pub use skip_versions::SkipVersions;
@@ -106,7 +102,9 @@ pub(crate) use txn_prepare::{put_txn_id, txn_id};
 pub use value_compression::CompressionThreshold;
 pub(crate) use value_compression::{decompress, uncompressed_len};
 
+pub use crate::growth::Growth;
 use crate::map::{KeyLocation, TtlMap};
+pub use crate::rejection::Rejection;
 
 commands! {
     /// Set a value.

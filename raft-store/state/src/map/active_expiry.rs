@@ -22,7 +22,8 @@ use quorate_base::limits::{
 
 use super::expiry_index::ExpiryItem;
 use super::lookup::PREFETCH_BATCH;
-use super::{EventClass, KeyEvents, KeyLocation, KeyRef, Keyspace, Record, Transactions, hash_of};
+use super::{EventClass, KeyEvents, KeyLocation, KeyRef, Keyspace, Record, Transactions};
+use crate::key_hash::hash_of;
 
 /// Removes expired entries after `commands` commands were applied.
 pub(super) fn remove_expired(

@@ -3,13 +3,14 @@
 
 use quorate_base::slot::Slot;
 
-use super::key_hash::KeyHash;
 use super::leaf::Leaf;
 use super::page::{LOADED_EXTRA_BYTES_MAX, PAGE_BYTES_MAX, PageBuilder};
 use super::record::{LargeValue, Record, RecordValue};
 use super::slot_tree::SlotTable;
 use super::slots::Slots;
-use super::usage::{self, UsageByNamespace};
+use super::usage;
+use super::usage::UsageByNamespace;
+use crate::key_hash::KeyHash;
 
 /// Bulk loading fills a page to at most this many bytes, so that the first writes need not split it.
 const FILL_BYTES: usize = PAGE_BYTES_MAX / 16 * if cfg!(test) { 11 } else { 13 };

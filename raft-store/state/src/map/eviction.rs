@@ -4,8 +4,9 @@ use quorate_base::key::{IDEMPOTENCY_RECORDS, NamespaceId};
 use quorate_base::mutant;
 use quorate_base::slot::{SLOTS, Slot};
 
-use super::{EventClass, FoundRecord, KeyLocation, KeyView, Position, TtlMap, hash_of};
+use super::{EventClass, FoundRecord, KeyLocation, KeyView, Position, TtlMap};
 use crate::command::Victim;
+use crate::key_hash::hash_of;
 
 /// An entry that could be evicted, with the attributes that eviction policies use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

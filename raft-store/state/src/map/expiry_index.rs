@@ -9,10 +9,10 @@
 
 use std::collections::VecDeque;
 
+use quorate_base::limits::DEADLINE_MS_MAX;
 use quorate_base::slot::{SLOTS, Slot};
 
-use super::key_hash::{KeyHash, KeyLocation};
-use crate::command::DEADLINE_MS_MAX;
+use crate::key_hash::{KeyHash, KeyLocation};
 
 /// The most items in one sorted run of the expiry index. An insert moves half of them on average.
 const RUN_ITEMS_MAX: usize = if cfg!(test) { 8 } else { 256 };

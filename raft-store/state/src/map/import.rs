@@ -2,13 +2,13 @@
 
 use std::borrow::Cow;
 
-use quorate_base::limits::IMPORTED_VERSION_MAX;
+use quorate_base::limits::{DEADLINE_MS_MAX, IMPORTED_VERSION_MAX};
 use quorate_base::mutant;
 
 use super::keyspace::BulkLoad;
 use super::lookup::PREFETCH_BATCH;
 use super::{CopiedKey, Entry, EventClass, KeyLocation, Stamp, TtlMap, revoke_fill_lease};
-use crate::command::{DEADLINE_MS_MAX, Import, Rejection, Reply};
+use crate::command::{Import, Rejection, Reply};
 
 impl TtlMap {
     /// Applies an [`Import`]. Nothing changes if the group does not own all slots, or if a key is locked.

@@ -14,12 +14,12 @@ use quorate_base::limits::{HEAVY_STRING_BYTES, SMALL_COLLECTION_BYTES_MAX};
 use quorate_base::slot::Slot;
 
 use super::expiry_index::ExpiryItem;
-use super::key_hash::{KeyHash, KeyRef, hash_of};
 use super::page::{PAGE_BYTES_MAX, Piece, RecordPage};
 use super::record::{LargeValue, Record, field_deadline_of};
 use super::{Entry, ValuePart, usage};
 use crate::collection::{Collection, CollectionReply};
 use crate::command::{Content, Rejection, decompress, uncompressed_len};
+use crate::key_hash::{KeyHash, KeyRef, hash_of};
 use crate::reply_budget::ReplyBudget;
 
 /// A sorted run of a slot's entries. Clones share the data.

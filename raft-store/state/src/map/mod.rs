@@ -34,7 +34,6 @@ mod fill_lease;
 mod flush;
 mod import;
 mod invalidation;
-mod key_hash;
 mod key_summary;
 mod keyspace;
 mod leaf;
@@ -74,8 +73,6 @@ pub(crate) use fill_lease::revoke_fill_lease;
 pub(crate) use flush::flush;
 pub use invalidation::InvalidationTable;
 pub(crate) use invalidation::{invalidated, put_invalidated};
-pub use key_hash::KeyRef;
-pub(crate) use key_hash::{KeyHash, KeyLocation, hash_of};
 pub use key_summary::KeySummary;
 pub(crate) use keyspace::MapHeader;
 pub use keyspace::{Dropped, Keyspace, MapStats};
@@ -105,6 +102,8 @@ pub(crate) use usage::UsageByNamespace;
 pub use watch::keyspace_events::{EventClass, KeyEvent, KeyEvents};
 pub use watch::{ChangeFeed, ChangeKind, ChangeRecord, RemovalCause};
 
+pub use crate::key_hash::KeyRef;
+pub(crate) use crate::key_hash::{KeyHash, KeyLocation};
 use crate::reply_budget::ReplyBudget;
 
 /// The replicated state of one group: the composition of the parts that a log entry is applied to.

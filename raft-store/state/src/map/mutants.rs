@@ -4,9 +4,10 @@ use quorate_base::mutant;
 
 use super::keyspace::store;
 use super::record::{Record, RecordValue, Stamp, put_head};
-use super::{FrozenMap, KeyLocation, KeyRef, SlotsBuilder, hash_of};
+use super::{FrozenMap, KeyLocation, KeyRef, SlotsBuilder};
 use crate::collection::{Collection, Dict};
 use crate::command::Content;
+use crate::key_hash::hash_of;
 
 impl FrozenMap {
     /// Returns the altered map that a snapshot stores when a seeded snapshot bug is active.

@@ -20,8 +20,8 @@ use std::iter::repeat_n;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::key_hash::{KeyHash, KeyRef, hash_of};
 use super::record::{BESIDES_KEY_BYTES_MAX, Record, key_of};
+use crate::key_hash::{KeyHash, KeyRef, hash_of};
 
 /// A page longer than this is split, so a write copies at most this much. A larger limit lowers the page
 /// overhead per entry.

@@ -23,11 +23,13 @@
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, put_varint};
 use quorate_base::key::NamespaceId;
-use quorate_base::limits::{CONTENT_TYPE_BYTES_MAX, KEY_BYTES_MAX, TAGS_BYTES_MAX, VALUE_BYTES_CEILING};
+use quorate_base::limits::{
+    CONTENT_TYPE_BYTES_MAX, DEADLINE_MS_MAX, KEY_BYTES_MAX, TAGS_BYTES_MAX, VALUE_BYTES_CEILING,
+};
 
 use super::{Entry, KeyRef};
 use crate::collection::Collection;
-use crate::command::{Content, DEADLINE_MS_MAX, Tags, are_tags, tags_in};
+use crate::command::{Content, Tags, are_tags, tags_in};
 
 /// The longest value that is stored in a page. A longer one has an allocation of its own, which reads share.
 pub(super) const INLINE_VALUE_BYTES_MAX: usize = if cfg!(test) { 8 } else { 1024 };

@@ -17,11 +17,11 @@ use quorate_base::key::FILL_LEASES;
 use quorate_base::slot::Slot;
 
 use super::fill_lease::has_fill_leases;
-use super::key_hash::KeyHash;
 use super::keyspace::{DeadlineChange, store};
 use super::lookup::PREFETCH_BATCH;
 use super::{Change, KeyLocation, KeyRef, Keyspace, Slots, Stamp, TtlMap};
 use crate::command::{Command, CommandBatch, Expiry, Set, TaggedProposal};
+use crate::key_hash::KeyHash;
 
 /// The fewest consecutive replayed writes for which a second thread is worthwhile.
 const PARALLEL_WRITES_MIN: usize = if cfg!(test) { 4 } else { 1024 };

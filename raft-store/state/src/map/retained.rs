@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use quorate_base::slot::SLOTS;
 
 use super::TtlMap;
-use super::key_hash::hash_of;
 use super::leaf::{FoundRecord, Leaf};
 use super::slot_tree::SlotTable;
+use crate::key_hash::hash_of;
 
 impl TtlMap {
     /// Estimates the bytes that this frozen view does not share with `current`, a later view of the same map. The time is

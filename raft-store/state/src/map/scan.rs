@@ -17,7 +17,8 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::leaf::FoundRecord;
-use super::{Entry, KeyHash, KeyView, Slots, Usage, hash_of};
+use super::{Entry, KeyHash, KeyView, Slots, Usage};
+use crate::key_hash::hash_of;
 
 /// A range of slots: the first and the last one.
 pub type SlotSpan = (Slot, Slot);

@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use quorate_base::slot::{SLOTS, Slot};
 
-use super::key_hash::{KeyHash, KeyRef};
 use super::leaf::{EntrySummary, FoundRecord, NewEntry};
 use super::slot_tree::SlotTable;
 use super::tombstone_versions::TombstoneVersions;
 use super::usage::{SLOT_OVERHEAD_BYTES, UsageByNamespace};
+use crate::key_hash::{KeyHash, KeyRef};
 
 pub(super) const PAGE_SLOTS: usize = 64;
 const PAGES: usize = SLOTS as usize / PAGE_SLOTS;

@@ -13,6 +13,7 @@ use super::model::Model;
 use super::*;
 use crate::command::arbitrary::{cases, commands, keys, packed};
 use crate::command::*;
+use crate::key_hash::hash_of;
 use crate::snapshot::{ChunkWriter, read_all};
 
 #[derive(Debug, Clone)]

@@ -15,9 +15,9 @@ use std::ops::{Add, Sub};
 use quorate_base::key::{DEFAULT_NAMESPACE, NamespaceId};
 use serde::{Deserialize, Serialize};
 
-use super::key_hash::KeyRef;
 use super::leaf::EntrySummary;
 use super::record::{INLINE_VALUE_BYTES_MAX, Record};
+use crate::key_hash::KeyRef;
 
 /// The usage of a set of entries: their number, size and deadlines.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

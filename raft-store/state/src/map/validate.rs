@@ -6,8 +6,9 @@ use quorate_base::slot::{Slot, slot_of};
 use super::expiry_index::ExpiryItem;
 use super::field_expiry::FieldIndex;
 use super::leaf::FoundRecord;
-use super::usage::{self, SLOT_OVERHEAD_BYTES};
-use super::{SlotTable, TtlMap, UsageByNamespace, hash_of, used_slots};
+use super::usage::SLOT_OVERHEAD_BYTES;
+use super::{SlotTable, TtlMap, UsageByNamespace, usage, used_slots};
+use crate::key_hash::hash_of;
 
 impl TtlMap {
     /// Checks that the tables, expiry index, usage totals and header are consistent. Returns the first

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use quorate_base::codec::{DecodeError, Decoder, put_u64};
+use quorate_base::integer::parse_integer;
 
 use super::listpack::{PackedElements, PackedEncoding};
 use super::strings::{count, number, put_length, put_string, string};
@@ -13,7 +14,6 @@ use crate::collection::stream::group_tables::{
     ConsumerGroup, ConsumerTimes, GroupTables, NEVER, PENDING_HEAD_BYTES, PendingChanges, PendingEntry,
 };
 use crate::collection::stream::{EntryStream, ID_BYTES, StreamId};
-use crate::command::parse_integer;
 
 const INVALID: DecodeError = DecodeError::Invalid("stream");
 const IS_DELETED: i64 = 1;

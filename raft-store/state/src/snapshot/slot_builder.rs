@@ -9,7 +9,8 @@ use super::{InvalidSnapshot, VALUE_CHUNK};
 use crate::chunk::{ValueAssembler, is_last};
 use crate::collection::Collection;
 use crate::command::Content;
-use crate::map::{ExpiryItem, KeyHash, KeyRef, Record, RecordValue, Slots, SlotsBuilder, hash_of};
+use crate::key_hash::hash_of;
+use crate::map::{ExpiryItem, KeyHash, KeyRef, Record, RecordValue, Slots, SlotsBuilder};
 
 /// A range of consecutive slots.
 #[derive(Debug, Clone, Copy)]

@@ -1,10 +1,11 @@
 //! `APPEND`, `SETRANGE` and `SETBIT`: partial updates of a string.
 
 use bytes::Bytes;
+use quorate_base::integer::parse_integer;
 use quorate_base::key::Key;
 use quorate_state::command::{Command, Condition, Expiry, Reply, SetBit, SetRange};
 
-use super::args::{PlanResult, exactly, fallback_reply, integer, key, parse_integer, write_one};
+use super::args::{PlanResult, exactly, fallback_reply, integer, key, write_one};
 use super::atomic_plan::read_string_then;
 use super::bitmap::bit_offset;
 use super::set::write_command;

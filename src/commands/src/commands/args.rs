@@ -1,6 +1,7 @@
 //! Helpers shared by the planners: argument parsing, plan construction and Redis's error replies.
 
 use bytes::Bytes;
+use quorate_base::integer::parse_integer;
 use quorate_base::key::{Key, check_user_key};
 use quorate_common::Few;
 use quorate_state::command::{Command, Content, Rejection, Reply};
@@ -79,14 +80,6 @@ pub fn small_integer(arg: &[u8]) -> Result<i32, Value> {
     i32::try_from(integer(arg)?).map_err(|_| {
         Value::err(format_args!("value is out of range, value must between {} and {}", i32::MIN, i32::MAX))
     })
-}
-
-/// Parses an integer exactly as Redis does (`string2ll` in its `util.c`): an optional `-`, then digits
-/// without a leading zero. `0` alone is zero. `-0`, `+1` and ` 1` are not integers.
-pub fn parse_integer(text: &[u8]) -> Option<i64> {
-    let digits = text.strip_prefix(b"-").unwrap_or(text);
-    let canonical = text == b"0" || matches!(digits.first(), Some(b'1'..=b'9'));
-    canonical.then(|| std::str::from_utf8(text).ok()?.parse().ok()).flatten()
 }
 
 pub(super) fn read_one(key: Key, to_reply: impl FnOnce(Option<Entry>) -> Value + Send + 'static) -> Plan {

@@ -2,11 +2,11 @@
 //! of the first byte.
 
 use bytes::Bytes;
+use quorate_base::integer::parse_integer;
 use quorate_state::command::{BitField, Command, EditBitFields, FieldOp, Overflow};
 
 use super::args::{
-    PlanResult, above_value_max, at_least, integer, is_keyword, key, parse_integer, read_value, syntax_error,
-    write_one,
+    PlanResult, above_value_max, at_least, integer, is_keyword, key, read_value, syntax_error, write_one,
 };
 use super::bitmap::READ_BYTES_MAX;
 use super::collections::write_reply;

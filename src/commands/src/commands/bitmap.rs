@@ -4,12 +4,13 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use quorate_base::integer::parse_integer;
 use quorate_state::command::{BitOp, BitOperator, Command, Reply};
 use quorate_state::map::IndexRange;
 
 use super::args::{
-    PlanResult, at_least, exactly, fallback_reply, integer, is_keyword, key, parse_integer, read_value,
-    syntax_error, write_one,
+    PlanResult, at_least, exactly, fallback_reply, integer, is_keyword, key, read_value, syntax_error,
+    write_one,
 };
 use super::spec::{DataCommand, GROW, KeyPositions, READ, READ_FAST, Spec};
 use crate::plan::Context;

@@ -1,11 +1,10 @@
 //! `INCR`, `INCRBY`, `DECR`, `DECRBY` and `INCRBYFLOAT`.
 
 use bytes::Bytes;
+use quorate_base::integer::parse_integer;
 use quorate_state::command::{Command, Condition, Incr, IncrFloat, Rejection, Reply};
 
-use super::args::{
-    PlanResult, exactly, fallback_reply, integer, key, parse_integer, unexpected_reply, write_one,
-};
+use super::args::{PlanResult, exactly, fallback_reply, integer, key, unexpected_reply, write_one};
 use super::spec::{DataCommand, GROW_FAST, KeyPositions, Spec};
 use crate::plan::Context;
 use crate::protocol::Value;

@@ -3,11 +3,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use quorate_base::integer::parse_integer;
 use quorate_state::command::{Command, Condition, Expiry, Rejection, Reply};
 
-use super::args::{
-    PlanResult, arity_error, at_least, fallback_reply, key, parse_integer, syntax_error, value, write_one,
-};
+use super::args::{PlanResult, arity_error, at_least, fallback_reply, key, syntax_error, value, write_one};
 use super::atomic_plan::transaction;
 use super::set::{SetOptions, write_command};
 use super::spec::{DataCommand, GROW, KeyPositions, Property, Spec};

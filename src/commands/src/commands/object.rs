@@ -2,13 +2,12 @@
 //! reports the one that Redis would choose if the value were written in a single command.
 
 use bytes::Bytes;
+use quorate_base::integer::parse_integer;
 use quorate_base::key::Key;
 use quorate_state::command::Content;
 use quorate_state::map::{Entry, ValuePart};
 
-use super::args::{
-    PlanResult, arity_error, at_least, is_keyword, key, parse_integer, read_metadata, unknown_subcommand,
-};
+use super::args::{PlanResult, arity_error, at_least, is_keyword, key, read_metadata, unknown_subcommand};
 use super::spec::{DataCommand, KeyPositions, NO_FLAGS, READ, Spec};
 use crate::plan::{AccessStatistic, Context, KeyspaceOp, Plan};
 use crate::protocol::Value;

@@ -4,8 +4,9 @@
 //! Access is denied by default: a command whose row in the command table names no permission needs `admin`.
 
 use bytes::Bytes;
+use quorate_base::integer::parse_integer;
 use quorate_base::key::NamespaceId;
-use quorate_commands::commands::args::{is_keyword, parse_integer};
+use quorate_commands::commands::args::is_keyword;
 use quorate_commands::commands::glob::Glob;
 use quorate_commands::commands::spec::{Permission, Spec};
 use quorate_net::auth::{Caller, Verb};

@@ -2,8 +2,8 @@
 //! pays nothing for it.
 
 use bytes::Bytes;
+use quorate_base::integer::parse_integer;
 use quorate_base::key::NamespaceId;
-use quorate_commands::commands::args::parse_integer;
 use quorate_commands::commands::spec::{KeyPositions, Permission};
 use quorate_commands::limits::SCRIPT_BYTES_MAX;
 use quorate_commands::lua::sha1_hex;
@@ -13,7 +13,8 @@ use quorate_common::trace::{LoggedKey, Protocol, RequestStats, SlowRequest};
 
 use super::UNKNOWN;
 use crate::client_registry::RespClient;
-use crate::command_table::{self, CommandKind};
+use crate::command_table;
+use crate::command_table::CommandKind;
 use crate::server::{ScriptSource, ServerCommand};
 use crate::session::Session;
 

@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_base::integer::parse_integer;
 use quorate_base::key::NamespaceId;
-use quorate_commands::commands::args::{is_keyword, parse_integer};
+use quorate_commands::commands::args::is_keyword;
 use quorate_commands::commands::spec::DataCommand;
-use quorate_commands::lua::{self, Script, ScriptCall, sha1_hex};
+use quorate_commands::lua;
+use quorate_commands::lua::{Script, ScriptCall, sha1_hex};
 use quorate_commands::plan::Context;
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;

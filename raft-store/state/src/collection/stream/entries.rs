@@ -9,7 +9,7 @@ use crate::collection::arguments::{arity_error, exactly, integer, is_keyword, re
 use crate::collection::dispatch::{CollectionCommand, CommandResult, Handler};
 use crate::collection::selection::{Projection, Selection};
 use crate::collection::{Collection, CollectionReply};
-use crate::command::Rejection;
+use crate::rejection::Rejection;
 use crate::reply_budget::ReplyBudget;
 
 /// The command table. `xread` is the single-stream step of `XREAD`, and `xlast` returns the last generated

@@ -10,7 +10,7 @@ use super::{EntryStream, StreamId};
 use crate::collection::CollectionReply;
 use crate::collection::arguments::{exactly, integer, is_keyword, redis_error, syntax_error};
 use crate::collection::dispatch::{CollectionCommand, CommandResult, Handler};
-use crate::command::Rejection;
+use crate::rejection::Rejection;
 use crate::reply_budget::ReplyBudget;
 
 /// The command table. `xreadgroup` is the single-stream step of `XREADGROUP`.

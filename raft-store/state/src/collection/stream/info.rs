@@ -9,7 +9,7 @@ use super::{EntryStream, StreamId};
 use crate::collection::CollectionReply;
 use crate::collection::arguments::{integer, is_keyword, syntax_error};
 use crate::collection::dispatch::{CollectionCommand, CommandResult, Handler};
-use crate::command::Rejection;
+use crate::rejection::Rejection;
 use crate::reply_budget::ReplyBudget;
 
 pub(crate) const COMMANDS: &[CollectionCommand] =

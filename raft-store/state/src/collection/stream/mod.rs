@@ -15,7 +15,7 @@ use self::entries::state_error;
 use self::group_tables::{ConsumerGroup, GroupTables};
 use self::groups::NO_GROUP;
 use super::paged_list::PagedList;
-use crate::command::Rejection;
+use crate::rejection::Rejection;
 
 pub(crate) const ID_BYTES: usize = 2 * size_of::<u64>();
 

@@ -12,7 +12,7 @@ use crate::collection::dict::Update;
 use crate::collection::dispatch::{CollectionCommand, CommandResult, Handler};
 use crate::collection::selection::{Projection, Selection};
 use crate::collection::{Collection, CollectionReply, Dict, SortedSet, hash};
-use crate::command::Rejection;
+use crate::rejection::Rejection;
 use crate::reply_budget::ReplyBudget;
 
 pub(crate) const COMMANDS: &[CollectionCommand] = &[

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
 use quorate_base::key::Key;
-use quorate_base::limits::{BATCH_COMMANDS_MAX, STAGED_SLOTS_TTL_MS, VALUE_BYTES_CEILING};
+use quorate_base::limits::{BATCH_COMMANDS_MAX, DEADLINE_MS_MAX, STAGED_SLOTS_TTL_MS, VALUE_BYTES_CEILING};
 use quorate_base::mutant;
 
 use super::keyspace::BulkLoad;
@@ -29,9 +29,7 @@ use super::{
     ChangeKind, Entry, FoundRecord, KeyLocation, Keyspace, SlotSet, Stamp, Transactions, entry, put_entry,
     put_slot_set, slot_set,
 };
-use crate::command::{
-    AcquireSlots, AssignSlots, Content, CopySlots, DEADLINE_MS_MAX, Rejection, TxnId, put_txn_id, txn_id,
-};
+use crate::command::{AcquireSlots, AssignSlots, Content, CopySlots, Rejection, TxnId, put_txn_id, txn_id};
 
 /// The estimated overhead of an entry in a command, excluding its key and value.
 const ENTRY_EXTRA_BYTES: usize = 48;

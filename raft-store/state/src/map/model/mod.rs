@@ -4,12 +4,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use collections::{is_collection, is_of};
+use migration::check_copied;
 use quorate_base::key::Key;
+use txn::ModelTxn;
 
 use super::record::INLINE_VALUE_BYTES_MAX;
 use super::usage::*;
-use super::{Entry, Lookup, MapStats, Position, SlotSet, TtlPolicies, ValuePart, hash_of};
+use super::{Entry, Lookup, MapStats, Position, SlotSet, TtlPolicies, ValuePart};
 use crate::command::*;
+use crate::key_hash::hash_of;
 
 mod collections;
 mod field_expiry;
@@ -19,10 +23,6 @@ mod migration;
 mod redis;
 mod strings;
 mod txn;
-
-use collections::{is_collection, is_of};
-use migration::check_copied;
-use txn::ModelTxn;
 
 #[derive(Debug, Clone)]
 pub(super) struct Model {

@@ -20,9 +20,9 @@ use std::sync::Arc;
 
 use node::{TableNode, remaining_leaves};
 
-use super::key_hash::{KeyHash, KeyRef};
 use super::leaf::{EntrySummary, FoundRecord, Leaf, NewEntry};
 use super::usage::UsageByNamespace;
+use crate::key_hash::{KeyHash, KeyRef};
 
 /// The most children of a branch. A write after a freeze copies up to this many addresses at each level.
 const CHILDREN_MAX: usize = if cfg!(test) { 4 } else { 64 };
@@ -142,7 +142,7 @@ impl SlotTable {
         self.root.validate()?;
         let firsts: Vec<_> = self.leaves().map(Leaf::first).collect();
         let lasts = self.leaves().map(|leaf| leaf.at(leaf.count() - 1).record.key);
-        let lasts = lasts.map(|key| (super::key_hash::hash_of(key), key));
+        let lasts = lasts.map(|key| (crate::key_hash::hash_of(key), key));
         let ordered = lasts.zip(&firsts[1.min(firsts.len())..]).all(|(last, next)| last < *next);
         if ordered { Ok(()) } else { Err("leaves are out of order") }
     }

@@ -6,7 +6,7 @@ use std::slice;
 use std::sync::Arc;
 
 use super::{CHILDREN_MAX, Child, TableBranch};
-use crate::map::key_hash::{KeyHash, KeyRef};
+use crate::key_hash::{KeyHash, KeyRef};
 use crate::map::leaf::Leaf;
 
 #[derive(Debug, Clone)]

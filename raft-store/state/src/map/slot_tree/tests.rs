@@ -7,12 +7,12 @@ use proptest::prelude::*;
 use quorate_base::key::Key;
 use quorate_base::limits::KEY_BYTES_MAX;
 
-use super::super::key_hash::hash_of;
 use super::super::record::{RecordValue, Stamp, put_head};
 use super::super::{Record, usage};
 use super::*;
 use crate::command::Content;
 use crate::command::arbitrary::cases;
+use crate::key_hash::hash_of;
 
 fn key(number: u16) -> Key {
     let Some(rank) = number.checked_sub(UNUSUAL_KEYS_FROM) else {

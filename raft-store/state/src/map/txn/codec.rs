@@ -7,12 +7,13 @@ use quorate_base::codec::{
     DecodeError, Decoder, put_bytes, put_option, put_u32, put_u64, put_value, put_varint,
 };
 use quorate_base::key::{Key, NamespaceId};
+use quorate_base::limits::DEADLINE_MS_MAX;
 use quorate_base::slot::Slot;
 
 use super::{Decision, GroupTxns, LockedKey, PreparedTxn};
 use crate::chunk::Value;
 use crate::chunk::detached::DetachedValues;
-use crate::command::{DEADLINE_MS_MAX, put_txn_id, txn_id};
+use crate::command::{put_txn_id, txn_id};
 use crate::map::{Entry, MapHeader, Transactions, put_slot_set, slot_set};
 
 /// The flags of a locked key.

@@ -33,12 +33,12 @@ use quorate_base::limits::{
 use quorate_base::slot::Slot;
 use quorate_base::{GroupId, mutant};
 
-use super::key_hash::KeyHash;
 use super::{
     Entry, InvalidationTable, KeyEvent, KeyEvents, KeyLocation, KeyRef, KeyView, Keyspace, SlotSet,
     revoke_fill_lease,
 };
 use crate::command::{Access, Command, Content, Rejection, Txn, TxnId};
+use crate::key_hash::KeyHash;
 
 pub(crate) use self::codec::{put_txns, txns};
 

@@ -5,12 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use quorate_base::chunk_size::chunk_bytes;
 use quorate_base::key::Key;
-use quorate_base::limits::{DRY_RUN_REPLY_BYTES_MAX, SMALL_COLLECTION_BYTES_MAX, WORK_BYTES_MAX};
+use quorate_base::limits::{
+    DEADLINE_MS_MAX, DRY_RUN_REPLY_BYTES_MAX, SMALL_COLLECTION_BYTES_MAX, WORK_BYTES_MAX,
+};
 
 use crate::collection::CollectionCall;
 use crate::command::{
-    BitOp, Command, Condition, Content, DEADLINE_MS_MAX, Delete, Expiry, MoveMember, Persist, Rejection,
-    Reply, Set, Store, Touch,
+    BitOp, Command, Condition, Content, Delete, Expiry, MoveMember, Persist, Rejection, Reply, Set, Store,
+    Touch,
 };
 use crate::map::{
     Entry, FrozenMap, IncomingMigration, KeyLocation, Keyspace, Lookup, Sessions, Slots, TtlMap, TtlPolicies,

@@ -3,15 +3,14 @@
 //! The options are parsed here, because a timestamp must be converted to a TTL before it reaches the store.
 
 use bytes::Bytes;
+use quorate_base::integer::parse_integer;
 use quorate_common::Few;
 use quorate_state::collection::{CollectionKind, CollectionReply};
 use quorate_state::command::Content;
 use quorate_state::map::ValuePart;
 use quorate_state::reply_budget::ReplyBudget;
 
-use super::super::args::{
-    PlanResult, at_least, integer, is_keyword, key, parse_integer, read_metadata, unexpected_reply,
-};
+use super::super::args::{PlanResult, at_least, integer, is_keyword, key, read_metadata, unexpected_reply};
 use super::super::expiry_time::ExpiryFormat;
 use super::super::spec::{DataCommand, GROW_FAST, KeyPositions, READ_FAST, Spec, WRITE_FAST};
 use super::{call, plan, to_value, wrong_type};

@@ -1,13 +1,13 @@
 //! Commands that move an element between collections, or pop from the first non-empty of several keys.
 
 use bytes::Bytes;
+use quorate_base::integer::parse_integer;
 use quorate_common::Few;
 use quorate_state::collection::CollectionCommand;
 use quorate_state::command::{Command, MoveElement, MoveMember, PushCommand};
 
 use super::super::args::{
-    PlanResult, at_least, exactly, is_keyword, key, parse_integer, syntax_error, unexpected_reply, value,
-    write_one,
+    PlanResult, at_least, exactly, is_keyword, key, syntax_error, unexpected_reply, value, write_one,
 };
 use super::super::spec::{DataCommand, GROW, GROW_FAST, KeyPositions, Spec, WRITE};
 use super::{call, plan, write_reply};

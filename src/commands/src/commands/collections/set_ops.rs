@@ -1,14 +1,13 @@
 //! Union, intersection and difference of sets.
 
 use bytes::Bytes;
+use quorate_base::integer::parse_integer;
 use quorate_state::collection::{Collection, CollectionKind, Combination, SetOperation};
 use quorate_state::command::{Command, Store, StoreQuery};
 use quorate_state::map::ValuePart;
 use quorate_state::reply_budget::ReplyBudget;
 
-use super::super::args::{
-    PlanResult, at_least, is_keyword, key, keys, parse_integer, syntax_error, write_one,
-};
+use super::super::args::{PlanResult, at_least, is_keyword, key, keys, syntax_error, write_one};
 use super::super::spec::{DataCommand, GROW, KeyPositions, READ, Spec};
 use super::move_element::split_numkeys;
 use super::{collection_of, write_reply, wrong_type};

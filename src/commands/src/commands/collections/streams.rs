@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_base::integer::parse_integer;
 use quorate_base::key::Key;
 use quorate_common::Few;
 use quorate_state::collection::{CollectionCall, CollectionCommand, CollectionReply, NO_GROUP};
@@ -11,7 +12,7 @@ use quorate_state::map::{Entry, ValuePart};
 use quorate_state::reply_budget::ReplyBudget;
 
 use super::super::args::{
-    PlanResult, arity_error, at_least, integer, is_keyword, parse_integer, syntax_error, unexpected_reply,
+    PlanResult, arity_error, at_least, integer, is_keyword, syntax_error, unexpected_reply,
     unknown_subcommand, write_one,
 };
 use super::super::spec::{

@@ -13,8 +13,8 @@ mod fast_path;
 mod inline;
 
 use bytes::{Buf, Bytes, BytesMut};
+use quorate_base::integer::parse_integer;
 
-use crate::commands::args::parse_integer;
 use crate::limits::{
     RESP_ANNOUNCED_ARGUMENTS_MAX, RESP_ANNOUNCED_BULK_BYTES_MAX, RESP_ARGUMENTS_MAX, RESP_LINE_BYTES_MAX,
     RESP_UNAUTHENTICATED_ARGUMENTS_MAX, RESP_UNAUTHENTICATED_BULK_BYTES_MAX, resp_command_bytes_max,

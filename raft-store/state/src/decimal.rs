@@ -10,7 +10,7 @@ use std::cmp::Ordering;
 
 use quorate_base::limits::{FLOAT_INTEGER_DIGITS_MAX, FLOAT_TEXT_BYTES_MAX};
 
-use super::Rejection;
+use crate::rejection::Rejection;
 
 const DECIMALS: usize = 17;
 /// The most zeros between the point and the first other digit. Redis refuses smaller numbers, because they

@@ -1,0 +1,82 @@
+//! The reasons why the state machine rejects a command.
+
+use std::borrow::Cow;
+
+use quorate_base::limits::{REPLY_BYTES_MAX, VALUE_BYTES_CEILING, WORK_BYTES_MAX};
+use serde::{Deserialize, Serialize};
+
+/// The reason why a command was rejected. A rejected command changed nothing and will not take effect later.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+pub enum Rejection {
+    /// The key does not exist, but the command requires it to.
+    #[error("no such key")]
+    Missing,
+    /// The precondition failed.
+    #[error("the key's version does not match the expected version")]
+    VersionMismatch {
+        /// The current version of the key, or `None` if it is absent.
+        current: Option<u64>,
+    },
+    /// The value is not a 64-bit signed integer.
+    #[error("the value is not an integer")]
+    NotANumber,
+    /// The sum does not fit into a 64-bit signed integer, or is larger than the largest decimal number.
+    #[error("the result is out of range")]
+    Overflow,
+    /// The content type does not allow the command (such as appending to a JSON number), or the media type is
+    /// invalid.
+    #[error("the operation is not valid for the value's content type")]
+    WrongContent,
+    /// The value would be longer than allowed.
+    #[error("the value would exceed the limit that --value-max sets (at most {VALUE_BYTES_CEILING} bytes)")]
+    TooLarge,
+    /// The group does not own the slot: the router's table is outdated.
+    #[error("the group does not own this slot")]
+    NotOwner,
+    /// The `NX`, `XX`, `GT` or `LT` condition on the deadline failed, or the destination key already exists.
+    #[error("the command's condition on the key is not met")]
+    ConditionNotMet,
+    /// The value, or the number to add to it, is not a decimal number.
+    #[error("the value is not a decimal number")]
+    NotAFloat,
+    /// A cross-group transaction has locked a key, or earlier commands used up the budget of the log entry. The node that
+    /// proposed the command retries it.
+    #[error("the key is locked by a cross-group transaction")]
+    Locked,
+    /// The cross-group transaction was aborted before it could commit.
+    #[error("the transaction was aborted")]
+    Aborted,
+    /// The key holds a value of another type.
+    #[error("Operation against a key holding the wrong kind of value")]
+    WrongType,
+    /// The arguments are invalid, or the collection does not allow the command.
+    #[error("{0}")]
+    InvalidArgument(Cow<'static, str>),
+    /// The collection's current state does not allow the command. The message begins with a Redis error code,
+    /// such as `NOGROUP`.
+    #[error("{0}")]
+    InvalidState(Cow<'static, str>),
+    /// The group has reached its limit of idempotency keys, invalidations or transaction records. Old ones
+    /// are purged soon.
+    #[error("too many idempotency keys, invalidations or transaction records are stored; retry later")]
+    TooMany,
+    /// The idempotency key was already used for a different request.
+    #[error("the idempotency key was already used for a different request")]
+    IdempotencyKeyReused,
+    /// The reply, or data that the command generates such as zero padding, exceeds [`REPLY_BYTES_MAX`].
+    #[error(
+        "reply or generated data exceeds the limit of {REPLY_BYTES_MAX} bytes per command or transaction; \
+         request fewer elements or use smaller transactions"
+    )]
+    OverBudget,
+    /// The command or transaction would delay the log of every replica. The node that proposed it executes it as a dry run
+    /// instead, and commits the result.
+    #[error(
+        "the commands could process more than {WORK_BYTES_MAX} bytes of stored data in one step; split the transaction"
+    )]
+    TooCostly,
+    /// The group refused the whole proposal, because it stores too many replies for the sender, or because the
+    /// proposal is obsolete. A sender that still waits for it sends the commands again.
+    #[error("too many replies are waiting to be acknowledged; retry later")]
+    NotAdmitted,
+}
