@@ -22,7 +22,6 @@
 //!   closed, and only opened to read or write their snapshot.
 //! - Corruption can make sled panic. Panics are caught and converted to errors.
 
-use std::io::Write as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::{io, mem};

@@ -1,18 +1,17 @@
 //! Single-key requests: the parsing, authorisation and execution steps shared by all key handlers.
 
 use axum::http::request::Parts;
-use axum::http::{HeaderName, HeaderValue, StatusCode, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use quorate_base::key::Key;
+use quorate_base::key::{Key, NamespaceId};
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_net::auth::{Caller, Verb};
-use quorate_node::{Fence, FillLease, FillToken, IdempotencyKey, LoadedKey, Node, Read, ReadOk};
+use quorate_node::{Fence, FillLease, FillToken, IdempotencyKey, LoadedKey, Node, Read, ReadOk, lock_key};
 use quorate_state::command::{Command, Condition, Delete};
 use quorate_state::map::ValuePart;
 use tokio::time::Instant;
 
-use crate::handlers::locks;
 use crate::middleware::auth;
 use crate::problem::{ApiResult, bad_request};
 use crate::query_string::Query;
@@ -53,7 +52,7 @@ impl KeyRequest {
         let target = resolve_key(node, data_path.namespace, &data_path.key)?;
         let caller = auth::caller(node, &parts.extensions)?;
         caller.check_key(auth::verb(&parts.method), &target.key)?;
-        let fence = locks::fence(&parts.headers, target.key.namespace())?;
+        let fence = fence(&parts.headers, target.key.namespace())?;
         fence.iter().try_for_each(|fence| caller.check_key(Verb::Read, &fence.lock))?;
         let (fill, idempotency_key) = (
             fill_lease::parse_fill_token(&parts.headers)?,
@@ -174,4 +173,15 @@ pub(crate) fn resolve_key(node: &Node, namespace: String, user_key: &[u8]) -> Re
     let key = Key::new(number, user_key)
         .map_err(|error| Error::not_applied(ErrorKind::BadKey, error.to_string()))?;
     Ok(NamespacedKey { namespace, key })
+}
+
+const FENCE: HeaderName = HeaderName::from_static("x-quorate-fence");
+
+/// Parses `X-Quorate-Fence: <name>=<fence>`, in which the lock name is percent-encoded.
+fn fence(headers: &HeaderMap, namespace: NamespaceId) -> Result<Option<Fence>> {
+    let Some(value) = headers.get(FENCE) else { return Ok(None) };
+    let wrong = || bad_request("X-Quorate-Fence must have the form <lock name>=<fencing token>");
+    let (name, number) = value.to_str().ok().and_then(|text| text.rsplit_once('=')).ok_or_else(wrong)?;
+    let lock = lock_key(namespace, &key_path::decode(name).ok_or_else(wrong)?)?;
+    Ok(Some(Fence { lock, number: number.parse().map_err(|_| wrong())? }))
 }

@@ -23,6 +23,7 @@ mod key_path;
 mod key_request;
 pub mod limits;
 mod listener;
+mod metrics;
 mod middleware;
 mod openapi;
 mod problem;
@@ -51,8 +52,8 @@ pub use value_encoding::json_value;
 #[cfg(feature = "simulation")]
 pub use self::simulation_client::NodeInProcess;
 use crate::handlers::{
-    backup, batch, cluster, groups, health, invalidate, key_stats, kv, locks, logs, metrics, mirror,
-    namespaces, operations, raw, redis, tokens, txn, watch,
+    backup, batch, cluster, groups, health, invalidate, key_stats, kv, locks, logs, mirror, namespaces,
+    operations, raw, redis, tokens, txn, watch,
 };
 use crate::problem::ApiError;
 
@@ -148,7 +149,7 @@ fn routes() -> Router<AppState> {
         .route("/v1/log", get(logs::show_filter).put(logs::change_filter))
         .route("/livez", get(health::livez))
         .route("/readyz", get(health::readyz))
-        .route("/metrics", get(metrics::show))
+        .route("/metrics", get(handlers::metrics::show))
         .route("/v1/openapi.json", get(openapi::show))
         .router()
         .merge(console::routes())

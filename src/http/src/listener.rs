@@ -31,8 +31,8 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::handlers::metrics::HttpMetrics;
 use crate::limits::{HTTP_HEAD_BYTES_MAX, HTTP_HEAD_TIMEOUT, HTTP_STOP_TIMEOUT};
+use crate::metrics::HttpMetrics;
 use crate::middleware::InstrumentedRouter;
 use crate::middleware::auth::RemoteAddr;
 use crate::middleware::client_memory::{ChargedStream, charge_request, charge_response};

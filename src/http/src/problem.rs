@@ -10,7 +10,6 @@ use quorate_util::outcome::Outcome;
 use serde::Serialize;
 
 use crate::etag;
-use crate::middleware::RequestId;
 
 /// A relative reference with a full path, which RFC 9457 allows. It identifies the problem, and is not served.
 const TYPE_PREFIX: &str = "/problems/";
@@ -178,8 +177,8 @@ const fn challenge(kind: ErrorKind) -> Option<&'static str> {
     }
 }
 
-pub(crate) fn render(response: &mut Response, error: &Error, id: &RequestId) {
-    let text = serde_json::to_vec(&Problem::from_error(error, Some(id.as_str()))).unwrap_or_default();
+pub(crate) fn render(response: &mut Response, error: &Error, request_id: &str) {
+    let text = serde_json::to_vec(&Problem::from_error(error, Some(request_id))).unwrap_or_default();
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
     headers.remove(header::CONTENT_LENGTH);

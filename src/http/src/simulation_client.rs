@@ -7,13 +7,12 @@ use axum::Router;
 use axum::body::Body;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use http_body_util::BodyExt;
+use http_body_util::BodyExt as _;
 use hyper::{Request, Response};
 use quorate_client::{PeerClient, PeerError, ResponseBody};
 use quorate_node::Node;
-use tower::ServiceExt;
+use tower::ServiceExt as _;
 
-use crate::handlers::metrics;
 use crate::{AppState, router};
 
 /// An HTTP client that sends every request to one node in the same process.
@@ -28,7 +27,7 @@ impl fmt::Debug for NodeInProcess {
 impl NodeInProcess {
     /// Creates a client for a started node.
     pub fn new(node: Node) -> Self {
-        Self(router(AppState { node, metrics: Arc::new(metrics::HttpMetrics::default()) }))
+        Self(router(AppState { node, metrics: Arc::default() }))
     }
 }
 

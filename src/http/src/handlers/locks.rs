@@ -4,12 +4,11 @@ use std::time::Duration;
 
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderName};
-use quorate_base::key::{Key, NamespaceId};
+use quorate_base::key::Key;
 use quorate_base::limits::TTL_MS_MAX;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_node::limits::LOCK_OWNER_BYTES_MAX;
-use quorate_node::{Fence, LockAcquisition, LockInfo, LockResult, Node, lock_key};
+use quorate_node::{LockAcquisition, LockInfo, LockResult, Node, lock_key};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -18,9 +17,8 @@ use crate::middleware::auth;
 use crate::problem::{ApiResult, bad_request, invalid_value};
 use crate::query_string::Query;
 use crate::response::json;
-use crate::{AppState, key_path, request_body};
+use crate::{AppState, request_body};
 
-const FENCE: HeaderName = HeaderName::from_static("x-quorate-fence");
 /// Indices of the path segments.
 const NAMESPACE_SEGMENT: usize = 2;
 const NAME_SEGMENT: usize = 3;
@@ -127,13 +125,4 @@ pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> Api
     let owner = lock_request.query.get("owner").filter(|owner| !owner.is_empty()).ok_or_else(needed)?;
     let released = app.node.release_lock(&lock_request.key, owner, lock_request.query.deadline()?).await?;
     json(&Released { released })
-}
-
-/// Parses `X-Quorate-Fence: <name>=<fence>`, in which the lock name is percent-encoded.
-pub(crate) fn fence(headers: &HeaderMap, namespace: NamespaceId) -> Result<Option<Fence>> {
-    let Some(value) = headers.get(FENCE) else { return Ok(None) };
-    let wrong = || bad_request("X-Quorate-Fence must have the form <lock name>=<fencing token>");
-    let (name, number) = value.to_str().ok().and_then(|text| text.rsplit_once('=')).ok_or_else(wrong)?;
-    let lock = lock_key(namespace, &key_path::decode(name).ok_or_else(wrong)?)?;
-    Ok(Some(Fence { lock, number: number.parse().map_err(|_| wrong())? }))
 }

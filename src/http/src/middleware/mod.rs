@@ -21,7 +21,7 @@ use quorate_common::trace::{Protocol, RequestTrace, SlowRequest, is_valid_reques
 use quorate_node::Node;
 use tower::ServiceExt as _;
 
-use crate::handlers::metrics::{HttpMetrics, MeasuredOperation};
+use crate::metrics::{HttpMetrics, MeasuredOperation};
 use crate::problem;
 
 /// The header that names the trace a request belongs to (W3C Trace Context).
@@ -70,7 +70,7 @@ impl InstrumentedRouter {
             if response.status() == StatusCode::INTERNAL_SERVER_ERROR {
                 tracing::error!(request_id = id.as_str(), %error, "request failed");
             }
-            problem::render(&mut response, &error, &id);
+            problem::render(&mut response, &error, id.as_str());
         }
         response.headers_mut().insert(REQUEST_ID, id.header());
         let took = started.elapsed();
